@@ -25,6 +25,8 @@ import java.util.concurrent.atomic.AtomicReference;
 public final class Claim implements ClaimResult, AutoCloseable {
     static final String NOT_STARTED = "the handler was never started";
     static final String CANCELLED = "cancelled";
+    /** The members of a claim that carry data, and are not needed to prove or withdraw it. */
+    static final Set<String> PAYLOADS = Set.of("kept_request", "after", "reads");
     private static final int KEY_HASH_DIGITS = 16;
     private static final Set<String> OWNERSHIP_LOST =
             Set.of("stale_fence", "lease_lapsed", "wrong_state", "outcome_immutable", "not_found");
@@ -65,8 +67,7 @@ public final class Claim implements ClaimResult, AutoCloseable {
         this.id = id;
         this.grant = grant;
         this.proven = grant.has("proof")
-                ? Wire.object().<ObjectNode>setAll((ObjectNode) request).without(Set.of("kept_request", "after"))
-                : null;
+                ? Wire.object().<ObjectNode>setAll((ObjectNode) request).without(PAYLOADS) : null;
         this.progress = grant.path("steps").asBoolean() ? new StepProgress(request, grant) : null;
         this.isStep = request.has("step_of");
         this.fence = Wire.number(grant, "fence");
@@ -440,6 +441,10 @@ public final class Claim implements ClaimResult, AutoCloseable {
 
     OutcomeLabels labels() {
         return labels;
+    }
+
+    boolean takesReads() {
+        return grant.path("takes_reads").asBoolean();
     }
 
     boolean isStep() {

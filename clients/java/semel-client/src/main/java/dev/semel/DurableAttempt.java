@@ -21,6 +21,7 @@ final class DurableAttempt {
 
     private final Claim call;
     private final DurableWorker worker;
+    private final DurableReads reads;
     private final AtomicReference<Failure> failure = new AtomicReference<>();
     private volatile DurableCompletion heldBack;
     private volatile boolean isFreed;
@@ -31,6 +32,7 @@ final class DurableAttempt {
     DurableAttempt(Claim call, DurableWorker worker) {
         this.call = call;
         this.worker = worker;
+        this.reads = new DurableReads(call);
     }
 
     /** The first error. {@code held} is the store's reason not to grant the step, or null. */
@@ -96,7 +98,11 @@ final class DurableAttempt {
         long giveUp = System.nanoTime() + call.api().callNanos();
         while (true) {
             Api run = call.api().forRun(step.at("/record/operation").asText(), call.api().telemetry().headers());
-            ClaimAnswer answer = write(step, body -> call.client().ask(run, body, Duration.ZERO));
+            ObjectNode withReads = reads.attach(step);
+            ClaimAnswer answer = write(withReads, body -> call.client().ask(run, body, Duration.ZERO));
+            if (answer.granted() != null) {
+                reads.noteRecorded(withReads);
+            }
             long left = giveUp - System.nanoTime();
             if (!answer.is("in_progress") || left <= 0) {
                 return answer;
@@ -113,6 +119,10 @@ final class DurableAttempt {
         }
         heldBack = new DurableCompletion(step, outcome);
         return true;
+    }
+
+    DurableReads reads() {
+        return reads;
     }
 
     void uses(JdbcReceipts receipts) {
@@ -163,8 +173,8 @@ final class DurableAttempt {
 
     private void complete(Outcome outcome) {
         try {
-            call.finish("ran", new Report(call, "complete", outcome, sender -> call.completion(outcome)
-                    .send((verb, command) -> write((ObjectNode) command, body -> sender.send(verb, body)))));
+            call.finish("ran", new Report(call, "complete", outcome, sender -> call.completion(outcome).send(
+                    (verb, command) -> write(reads.attach((ObjectNode) command), body -> sender.send(verb, body)))));
         } catch (SemelException e) {
             if (!Report.isFinal(e)) {
                 throw new PendingException("its result is not recorded yet", e);

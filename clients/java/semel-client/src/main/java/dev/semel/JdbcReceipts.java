@@ -345,17 +345,15 @@ public final class JdbcReceipts implements Resolver {
                 : JpaSession.of(SpringTransaction.resource(dataSource, client.transactionManagers()));
     }
 
+    /** {@link ReceiptTable#insertNew} configures this transaction. */
     Transaction beginForHandler(int level) throws SQLException {
-        return configured(OptionalLibraries.SPRING_JDBC
+        return OptionalLibraries.SPRING_JDBC
                 ? SpringTransaction.begin(dataSource, client.transactionManagers(), level, timeoutSeconds)
-                : JdbcTransaction.begin(dataSource, level));
+                : JdbcTransaction.begin(dataSource, level);
     }
 
     private Transaction open() throws SQLException {
-        return configured(JdbcTransaction.begin(dataSource, Transaction.DEFAULT));
-    }
-
-    private Transaction configured(Transaction transaction) throws SQLException {
+        Transaction transaction = JdbcTransaction.begin(dataSource, Transaction.DEFAULT);
         try {
             table.configure(transaction.connection());
             return transaction;

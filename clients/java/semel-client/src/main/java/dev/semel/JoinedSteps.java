@@ -32,6 +32,12 @@ class JoinedSteps implements AutoCloseable {
         return !undone.isEmpty();
     }
 
+    void requireNoneUndone() {
+        if (anyUndone()) {
+            throw new IllegalStateException("The handler returned, but one of its receipts did not commit");
+        }
+    }
+
     @Override
     public void close() {
         CURRENT.set(outer);

@@ -132,7 +132,7 @@ final class ReceiptOwner {
         ambient.setExclusive(true);
         AtomicBoolean wrote = new AtomicBoolean();
         try {
-            Outcome earlier = lock(db);
+            Outcome earlier = lock(db, false);
             if (earlier != null) {
                 return new Written<>(earlier, null, true, null);
             }
@@ -195,7 +195,7 @@ final class ReceiptOwner {
             throw unreadable(e);
         }
         try {
-            return new OpenReceipt(transaction, lock(transaction.connection()));
+            return new OpenReceipt(transaction, lock(transaction.connection(), true));
         } catch (SQLException | RuntimeException | Error e) {
             transaction.close();
             throw e;
@@ -203,13 +203,16 @@ final class ReceiptOwner {
     }
 
     /** Returns an earlier attempt's outcome, or else writes the provisional receipt and returns null. */
-    private Outcome lock(Connection db) throws SQLException {
+    private Outcome lock(Connection db, boolean ownsTransaction) throws SQLException {
         if (recorded.isEmpty() && claim.isRecovering() && claim.hasEmptyFields()) {
             recorded = readRecord();
         }
+        String digest = recorded.isEmpty() || recorded.contains(fingerprint) ? fingerprint : recorded.get(0);
+        boolean isNew;
         ReceiptTable.Row row;
         try {
-            row = receipts.table().lock(db, claim.downstreamKey());
+            isNew = receipts.table().insertNew(db, claim, digest, ownsTransaction);
+            row = isNew ? ReceiptTable.Row.MISSING : receipts.table().lock(db, claim.downstreamKey());
         } catch (SQLException e) {
             throw unreadable(e);
         }
@@ -225,8 +228,9 @@ final class ReceiptOwner {
         }
         // During a long pause before the lock, another attempt may have committed, and cleanUp deleted its receipt.
         claim.confirmOwnership();
-        boolean settles = recorded.isEmpty() || recorded.contains(fingerprint);
-        receipts.table().writeProvisional(db, claim, settles ? fingerprint : recorded.get(0));
+        if (!isNew) {
+            receipts.table().writeProvisional(db, claim, digest);
+        }
         claim.noteReceiptFence(claim.fence());
         return null;
     }

@@ -26,38 +26,39 @@ final class ReceiptTable {
 
     private final String name;
     private final Duration lockTimeout;
-    private final Duration idleTimeout;
+    /** The query that applies PostgreSQL's settings to a transaction. */
+    private final String settings;
     private volatile boolean isInnoDb;
 
     /** A null timeout leaves the application's own in place. */
     ReceiptTable(String name, Duration lockTimeout, Duration idleTimeout) {
         this.name = name;
         this.lockTimeout = lockTimeout;
-        this.idleTimeout = idleTimeout;
+        // Semel must never record an outcome whose commit a database crash could lose.
+        this.settings = "SELECT count(set_config(name, value, true)) FROM (VALUES ('synchronous_commit', 'on', false), "
+                + timeout("lock_timeout", lockTimeout, LOCK_TIMEOUT) + ", "
+                + timeout("idle_in_transaction_session_timeout", idleTimeout, IDLE_TIMEOUT)
+                + ") AS settings (name, value, is_given) WHERE is_given OR current_setting(name) IN ('0', 'off')";
     }
 
     private enum Dialect { POSTGRES, MYSQL, SQLITE, H2 }
 
     /** Without an outcome it is a fence row, which stops owners with a smaller fence. */
     record Row(long fence, String fingerprint, Outcome outcome) {
+        static final Row MISSING = new Row(0, "", null);
     }
 
     /** Only for a transaction that is not the application's. */
     void configure(Connection db) throws SQLException {
         if (dialect(db) == Dialect.POSTGRES) {
-            // Semel must never record an outcome whose commit a database crash could lose.
-            execute(db, timeout("lock_timeout", lockTimeout, LOCK_TIMEOUT)
-                    + timeout("idle_in_transaction_session_timeout", idleTimeout, IDLE_TIMEOUT)
-                    + "SELECT set_config('synchronous_commit', 'on', true)"
-                    + " WHERE current_setting('synchronous_commit') = 'off'");
+            execute(db, settings);
         } else if (dialect(db) == Dialect.SQLITE) {
             SqliteRollbacks.begin(db);
         }
     }
 
     private static String timeout(String setting, Duration given, Duration usual) {
-        return "SELECT set_config('" + setting + "', '" + (given == null ? usual : given).toMillis() + "', true)"
-                + (given == null ? " WHERE current_setting('" + setting + "') = '0'; " : "; ");
+        return "('" + setting + "', '" + (given == null ? usual : given).toMillis() + "', " + (given != null) + ")";
     }
 
     Duration lockTimeout() {
@@ -85,6 +86,40 @@ final class ReceiptTable {
         });
         if (dialect(db) == Dialect.MYSQL) {
             requireInnoDb(db);
+        }
+    }
+
+    /**
+     * Writes the provisional receipt in one statement, and returns false if the key has a row. With
+     * {@code configures}, it also does the work of {@link #configure}.
+     */
+    boolean insertNew(Connection db, Claim claim, String fingerprint, boolean configures) throws SQLException {
+        Dialect dialect = dialect(db);
+        String row = "?, ?, ?, ?, " + now(db);
+        String source = "VALUES (" + row + ")";
+        if (configures && dialect == Dialect.POSTGRES) {
+            // The aggregate sets the timeouts before the insert waits for the row.
+            source = "SELECT " + row + " FROM (" + settings + ") AS applied";
+        } else if (configures) {
+            configure(db);
+        }
+        if (dialect == Dialect.MYSQL) {
+            requireInnoDb(db);
+        }
+        String insert = "INSERT INTO " + name + " (id, " + COLUMNS + ", touched_at) " + source + switch (dialect) {
+            case POSTGRES, SQLITE -> " ON CONFLICT (id) DO NOTHING";
+            // A changed row counts as 2. An unchanged one could count as 1, like a new one.
+            case MYSQL -> " ON DUPLICATE KEY UPDATE touched_at = touched_at + INTERVAL 1 SECOND";
+            case H2 -> "";
+        };
+        try {
+            byte[] digest = HexFormat.of().parseHex(fingerprint);
+            return execute(db, insert, claim.downstreamKey(), claim.fence(), digest, PROVISIONAL) == 1;
+        } catch (SQLException e) {
+            if (dialect == Dialect.H2 && DUPLICATE_KEY.equals(e.getSQLState())) {
+                return false;
+            }
+            throw e;
         }
     }
 
@@ -239,7 +274,7 @@ final class ReceiptTable {
         try (PreparedStatement statement = db.prepareStatement(sql);
                 ResultSet row = bind(limit(db, statement), id).executeQuery()) {
             if (!row.next()) {
-                return new Row(0, "", null);
+                return Row.MISSING;
             }
             String fingerprint = HexFormat.of().formatHex(Objects.requireNonNullElse(row.getBytes(2), new byte[0]));
             byte[] json = row.getBytes(3);

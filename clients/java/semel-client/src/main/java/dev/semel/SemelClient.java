@@ -259,9 +259,7 @@ public final class SemelClient implements AutoCloseable {
     static <T, E extends Throwable> T invoke(Claim claim, Handler<T, E> handler) throws E {
         try (JoinedSteps steps = new JoinedSteps()) {
             T value = handler.handle(claim);
-            if (steps.anyUndone()) {
-                throw new IllegalStateException("The handler returned, but one of its receipts did not commit");
-            }
+            steps.requireNoneUndone();
             return value;
         } catch (Throwable e) {
             if (claim.isOpen()) {

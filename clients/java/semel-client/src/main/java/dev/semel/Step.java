@@ -17,6 +17,7 @@ import java.math.BigInteger;
 import java.sql.SQLException;
 import java.time.Duration;
 import java.util.List;
+import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.UUID;
@@ -44,7 +45,7 @@ final class Step<T> {
     private final DurableAttempt attempt;
     private DurableType<T> durableType;
     private JavaType type;
-    /** Null unless the function has started. */
+    /** Null unless the function has started under a claim. */
     private Claim own;
     /** The store's reason not to grant the step, or null. */
     private String held;
@@ -190,22 +191,55 @@ final class Step<T> {
                 throw new ConfigurationException("A rollback would not undo the step '" + name + "'. Remove the "
                         + "@Transactional or other transaction around it, and put the writes in a transaction step.");
             }
-            ClaimAnswer answer = ask(client.prepare(run));
-            if (answer.granted() == null) {
-                if (answer.outcome().headers().containsKey(FLUSHED)) {
-                    JpaSession.all().forEach(JpaSession::discardChanges);
-                }
-                return new RunResult<>(answer.outcome(), true);
-            }
-            try (Claim claim = answer.granted()) {
-                List<BooleanSupplier> flushes = JpaSession.all().stream().map(JpaSession::watch).toList();
-                claim.begin();
-                own = claim;
-                Outcome outcome = SemelClient.<Outcome, E>invoke(claim, owned -> call(method, function));
-                boolean hasFlushed = outcome.isStored() && flushes.stream().anyMatch(BooleanSupplier::getAsBoolean);
-                return record(claim, hasFlushed ? outcome.withHeader(FLUSHED, "true") : outcome);
-            }
+            ObjectNode body = client.prepare(run);
+            boolean mayRead = method == OnFailure.RETRY && !isOptional && attempt != null && attempt.reads().hasRoom();
+            return mayRead ? read(body, function) : claimAndCall(body, () -> call(method, function));
         });
+    }
+
+    /** Runs a retry step without a claim. The store does not know of the step, so an error is not reported. */
+    private <E extends Exception> RunResult<Outcome> read(ObjectNode body, Steps.Call<T, E> function) throws E {
+        Telemetry telemetry = request.api().telemetry().forRun(name, Map.of());
+        UnaryOperator<Outcome> markFlush = watchFlushes();
+        Outcome outcome;
+        try (JoinedSteps joined = new JoinedSteps()) {
+            outcome = markFlush.apply(call(OnFailure.RETRY, function));
+            joined.requireNoneUndone();
+        } catch (Throwable e) {
+            // Uses up the evidence, which says nothing about an enclosing handler.
+            Throwables.provesNoEffect(e);
+            telemetry.endRun("no_effect");
+            throw e;
+        }
+        if (!attempt.reads().add(body, outcome)) {
+            return claimAndCall(body, () -> outcome);
+        }
+        telemetry.endRun("ran");
+        return new RunResult<>(outcome, false);
+    }
+
+    private <E extends Exception> RunResult<Outcome> claimAndCall(ObjectNode body, Steps.Call<Outcome, E> function)
+            throws E {
+        ClaimAnswer answer = ask(body);
+        if (answer.granted() == null) {
+            if (answer.outcome().headers().containsKey(FLUSHED)) {
+                JpaSession.all().forEach(JpaSession::discardChanges);
+            }
+            return new RunResult<>(answer.outcome(), true);
+        }
+        try (Claim claim = answer.granted()) {
+            UnaryOperator<Outcome> markFlush = watchFlushes();
+            claim.begin();
+            own = claim;
+            return record(claim, markFlush.apply(SemelClient.<Outcome, E>invoke(claim, owned -> function.call())));
+        }
+    }
+
+    /** Returns a function that marks an outcome if a session has been flushed since this call. */
+    private static UnaryOperator<Outcome> watchFlushes() {
+        List<BooleanSupplier> flushes = JpaSession.all().stream().map(JpaSession::watch).toList();
+        return outcome -> outcome.isStored() && flushes.stream().anyMatch(BooleanSupplier::getAsBoolean)
+                ? outcome.withHeader(FLUSHED, "true") : outcome;
     }
 
     private <E extends Exception> Outcome call(OnFailure method, Steps.Call<T, E> function) throws E {
@@ -220,7 +254,7 @@ final class Step<T> {
             }
             if (Throwables.isEvidence(e)) {
                 mayHaveActed = false;
-            } else if (method == OnFailure.RETRY) {
+            } else if (method == OnFailure.RETRY && own != null) {
                 Background.bestEffort(() -> own.release("the step is harmless to repeat: " + client.reasonFor(e)));
             }
             throw e;

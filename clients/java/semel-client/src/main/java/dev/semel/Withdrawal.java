@@ -24,7 +24,7 @@ final class Withdrawal {
     Withdrawal(SemelClient client, ObjectNode claim) {
         this.client = client;
         // No handler will run, so the queue need not hold the request.
-        this.claim = claim.deepCopy().without("kept_request");
+        this.claim = claim.deepCopy().without(Claim.PAYLOADS);
         this.id = RecordId.fromJson(claim.get("record"));
     }
 

@@ -20,6 +20,7 @@ import java.nio.file.Path;
 import java.sql.Connection;
 import java.sql.DriverManager;
 import java.sql.SQLException;
+import java.sql.Statement;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.HexFormat;
@@ -57,6 +58,8 @@ final class ReceiptSuite {
     private Claim crashed;
     private Integer isolation;
     private boolean commitsBeside;
+    /** Null unless the SQL that reaches the driver is being recorded. */
+    private List<String> statements;
     private JdbcReceipts.TransactionHandler<Void> nextCommit;
 
     private ReceiptSuite(String database, Layer layer, Path directory) throws SQLException {
@@ -88,6 +91,7 @@ final class ReceiptSuite {
 
     private Stream<DynamicTest> tests() {
         Stream<DynamicTest> own = Stream.of(dynamicTest(database + ": a write after a rollback", this::lateWrite),
+                dynamicTest(database + ": a new receipt takes two statements", this::twoStatements),
                 dynamicTest(database + ": a level that the function sets", this::raisedLevel));
         return Stream.of(cases("transactions", this::compare), cases("protocol", this::follow),
                 cases("commit-errors", this::failCommit), own).flatMap(tests -> tests).onClose(() -> {
@@ -147,6 +151,22 @@ final class ReceiptSuite {
         assertThat(rows()).isEmpty();
         call(mode, db -> perform(db, actions, ""));
         assertThat(rows()).containsExactly("a", "b");
+    }
+
+    private void twoStatements() throws SQLException {
+        isolation = null;
+        for (String mode : MODES.subList(1, MODES.size())) {
+            prepare("reset");
+            List<String> sent = new ArrayList<>();
+            statements = sent;
+            try {
+                call(mode, db -> insert(db, "a"));
+            } finally {
+                statements = null;
+            }
+            assertThat(sent).as(mode).filteredOn(sql -> !sql.equals("BEGIN") && !sql.contains("items")).hasSize(2);
+            assertThat(rows()).containsExactly("a");
+        }
     }
 
     private void lateWrite() throws SQLException {
@@ -292,13 +312,31 @@ final class ReceiptSuite {
         if (isolation != null) {
             db.setTransactionIsolation(isolation);
         }
+        if (statements != null) {
+            return recording(Connection.class, db, statements);
+        }
         return nextCommit == null ? db : intercept(Connection.class, db, "commit", () -> nextCommit.handle(db));
     }
 
+    private static <T> T recording(Class<T> type, Object target, List<String> sent) {
+        return proxy(type, (proxy, method, arguments) -> {
+            if (method.getName().matches("prepare.*|execute.*|addBatch") && arguments != null) {
+                sent.addAll(List.of(arguments[0].toString().split(";")));
+            }
+            Object result = method.invoke(target, arguments);
+            return method.getName().equals("createStatement") ? recording(Statement.class, result, sent) : result;
+        });
+    }
+
     private static <T> T intercept(Class<T> type, T target, String name, Callable<?> instead) {
+        return proxy(type, (proxy, method, arguments) ->
+                method.getName().equals(name) ? instead.call() : method.invoke(target, arguments));
+    }
+
+    private static <T> T proxy(Class<T> type, InvocationHandler calls) {
         InvocationHandler handler = (proxy, method, arguments) -> {
             try {
-                return method.getName().equals(name) ? instead.call() : method.invoke(target, arguments);
+                return calls.invoke(proxy, method, arguments);
             } catch (InvocationTargetException e) {
                 throw e.getCause();
             }

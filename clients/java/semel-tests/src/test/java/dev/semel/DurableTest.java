@@ -3,6 +3,7 @@ package dev.semel;
 import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
+import static org.assertj.core.api.Assertions.catchThrowable;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 
 import com.fasterxml.jackson.databind.JsonNode;
@@ -27,12 +28,15 @@ import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.io.TempDir;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
 
 /** What is Java's own in durable functions. The generated handlers cover the rules that all SDKs share. */
 @ExtendWith(SemelExtension.class)
 class DurableTest {
     private final List<SemelClient> clients = new ArrayList<>();
     private final List<Object> effects = new CopyOnWriteArrayList<>();
+    private final List<SemelEvent> events = new CopyOnWriteArrayList<>();
     private SemelClient client;
 
     record Cart(String item) {
@@ -43,7 +47,7 @@ class DurableTest {
 
     /** Stands for a new process with this code. */
     private <I> DurableFunction<I, String> deploy(Class<I> input, DurableFunction.Body<I, String> body) {
-        client = Fixtures.builder(Fixtures.KIT.endpoint()).build();
+        client = Fixtures.builder(Fixtures.KIT.endpoint()).onEvent(events::add).build();
         clients.add(client);
         return DurableFunctions.of(client).register("checkout", input, String.class, body);
     }
@@ -73,6 +77,44 @@ class DurableTest {
         assertThat(checkout.call(new Cart("tea"), "k", "ann")).isEqualTo("tea5");
         assertThat(effects).containsExactly(effects.get(0), effects.get(0));
         assertThat(checkout.call(new Cart("tea"), "k", "bob")).isEqualTo("tea6");
+    }
+
+    @ParameterizedTest
+    @CsvSource({"16, 1, 0", "18, 1, 1", "1, 16384, 1"})
+    void readsAreClaimedOnlyBeyondTheirLimits(int count, int bytes, int claims) {
+        AtomicInteger attempts = new AtomicInteger();
+        var checkout = deploy(Void.class, (steps, none) -> {
+            for (int item = 0; item < count; item++) {
+                steps.forItem(item).retry("price", String.class, () -> effects.add("read") + "x".repeat(bytes));
+            }
+            steps.once("charge", () -> effects.add("charge"));
+            if (attempts.incrementAndGet() == 1) {
+                throw new IOException();
+            }
+            return "done";
+        });
+        assertThrows(PendingException.class, () -> checkout.call(null, "k", "ann"));
+        List<SemelEvent> ofReads = events.stream().filter(event -> "price".equals(event.operation())).toList();
+        assertThat(ofReads).filteredOn(event -> event.name().equals("claim")).hasSize(claims);
+        assertThat(ofReads).filteredOn(event -> event.result().equals("ran")).hasSize(count);
+        assertThat(checkout.call(null, "k", "ann")).isEqualTo("done");
+        assertThat(effects).hasSize(count + 1);
+    }
+
+    @Test
+    void aReadKeepsTheRulesOfAStep() {
+        var checkout = deploy(Boolean.class, (steps, nests) -> {
+            for (int turn = 0; turn < 2; turn++) {
+                catchThrowable(() -> steps.retry("price", boolean.class,
+                        () -> nests && steps.once("inner", boolean.class, () -> effects.add("inner"))));
+            }
+            return "" + steps.once("charge", boolean.class, () -> effects.add("charge"));
+        });
+        assertThatThrownBy(() -> checkout.call(true, "k", "ann")).hasMessageContaining("inside the step");
+        assertThatThrownBy(() -> checkout.call(false, "k", "ann")).hasMessageContaining("two steps");
+        assertThat(effects).isEmpty();
+        assertThat(events).filteredOn(event -> "price".equals(event.operation()))
+                .extracting(SemelEvent::result).containsExactly("no_effect", "ran");
     }
 
     @Test

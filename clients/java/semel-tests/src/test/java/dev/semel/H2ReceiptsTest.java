@@ -71,6 +71,16 @@ class H2ReceiptsTest {
         assertThat(receipts.cleanUp(Duration.ofDays(28))).isOne();
     }
 
+    @Test
+    void aNewReceiptTakesTwoStatements() throws SQLException {
+        open("Regular");
+        receipts.createTable();
+        sql.execute("SET QUERY_STATISTICS TRUE");
+        order("first", () -> { });
+        assertThat(sql.queryForObject("SELECT sum(execution_count) FROM information_schema.query_statistics"
+                + " WHERE sql_statement LIKE '%semel_receipts%'", int.class)).isEqualTo(2);
+    }
+
     @ParameterizedTest
     @ValueSource(strings = {"Regular", "PostgreSQL", "PostgreSQL;DATABASE_TO_LOWER=TRUE", "MySQL", "MariaDB"})
     void worksInEveryMode(String mode) throws SQLException {

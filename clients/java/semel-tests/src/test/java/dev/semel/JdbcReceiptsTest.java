@@ -101,6 +101,17 @@ class JdbcReceiptsTest {
     }
 
     @Test
+    void onlyAGivenTimeoutReplacesThatOfTheApplication() throws SQLException {
+        database.setOptions("-c lock_timeout=47s -c synchronous_commit=off");
+        JdbcReceipts.TransactionHandler<String> settings = db -> sql.queryForObject("""
+                SELECT concat_ws(' ', current_setting('lock_timeout'), current_setting('synchronous_commit'),
+                    current_setting('idle_in_transaction_session_timeout'))""", String.class);
+        assertThat(receipts.runOnce(request.build(), String.class, settings).value()).isEqualTo("47s on 30s");
+        JdbcReceipts given = JdbcReceipts.builder(client, database).lockTimeout(Duration.ofSeconds(9)).build();
+        assertThat(given.runOnce(request.key("other").build(), String.class, settings).value()).isEqualTo("9s on 30s");
+    }
+
+    @Test
     void failuresRollBackAndFreeTheKey() throws SQLException {
         assertThrows(SQLException.class, () -> receipts.runOnce(request.build(), Void.class, connection -> {
             insert(connection, "commits by itself");

@@ -141,6 +141,7 @@ final class Relay {
             named.put("tenant", test.tenant(named.path("tenant").asText("default")));
         }
         Stream.of("step_of", "after").filter(command::has).forEach(part -> moveToTenant(test, call, command.get(part)));
+        command.path("reads").forEach(read -> moveToTenant(test, call, read));
     }
 
     /** Leaves the records as a crash does once its lease and effect time are over. A final refusal stops resends. */
