@@ -1,4 +1,4 @@
-// The benchmark has its own module, so that the client's has no dependencies. benches/routes/run builds and runs it.
+// The benchmark has its own module, so that the client's has no dependencies. benches/checkout/run builds and runs it.
 module github.com/semel-db/semel/clients/go/bench
 
 go 1.26.0

@@ -7,7 +7,7 @@
     <version>0.5.0</version>
   </parent>
   <artifactId>semel-bench</artifactId>
-  <description>The application that benches/routes/run measures</description>
+  <description>The application that benches/checkout/run measures</description>
 
   <properties>
     <module.name>dev.semel.bench</module.name>
@@ -17,20 +17,16 @@
   <dependencies>
     <dependency>
       <groupId>dev.semel</groupId>
-      <artifactId>semel-spring-boot-starter</artifactId>
+      <artifactId>semel-client</artifactId>
       <version>${project.version}</version>
     </dependency>
     <dependency>
-      <groupId>org.springframework.boot</groupId>
-      <artifactId>spring-boot-starter-jdbc</artifactId>
+      <groupId>com.zaxxer</groupId>
+      <artifactId>HikariCP</artifactId>
     </dependency>
     <dependency>
       <groupId>org.postgresql</groupId>
       <artifactId>postgresql</artifactId>
-    </dependency>
-    <dependency>
-      <groupId>org.springframework.boot</groupId>
-      <artifactId>spring-boot-starter-web</artifactId>
     </dependency>
   </dependencies>
 

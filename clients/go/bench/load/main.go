@@ -1,39 +1,35 @@
-// Command load is the load generator of benches/routes/run. It sends checkouts with new keys to one route, checks the
-// answers, and prints the result as JSON.
+// Command load is the load generator of benches/checkout/run. It sends checkouts with new keys to one route, checks the
+// answers and effects, and prints the result as JSON.
 package main
 
 import (
 	"bufio"
-	"bytes"
+	"cmp"
 	"crypto/rand"
 	"encoding/json"
 	"flag"
 	"fmt"
 	"io"
 	"log"
+	"maps"
 	"net"
 	"net/http"
+	"net/url"
 	"os"
 	"runtime"
 	"slices"
-	"strconv"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 )
 
-const (
-	effectsPerCheckout = 3
-	requestTimeout     = time.Minute
-	cart               = `{"item":"tea"}`
-	unprotectedRoute   = "plain"
-)
+const requestTimeout = time.Minute
 
 // A caller has one connection. It uses no http.Client, whose goroutines would take CPU from the servers.
 type caller struct {
-	address string
-	conn    net.Conn
-	reader  *bufio.Reader
+	route  *url.URL
+	conn   net.Conn
+	reader *bufio.Reader
 }
 
 func (c *caller) close() {
@@ -46,7 +42,7 @@ func (c *caller) close() {
 // send returns the body of a 200 response. Any other status is an error.
 func (c *caller) send(request string) (body []byte, err error) {
 	if c.conn == nil {
-		if c.conn, err = net.DialTimeout("tcp", c.address, requestTimeout); err != nil {
+		if c.conn, err = net.DialTimeout("tcp", c.route.Host, requestTimeout); err != nil {
 			return nil, err
 		}
 		c.reader = bufio.NewReader(c.conn)
@@ -60,7 +56,7 @@ func (c *caller) send(request string) (body []byte, err error) {
 		return nil, err
 	}
 	body, err = io.ReadAll(response.Body)
-	if response.Close { // Tomcat closes a connection after 100 requests.
+	if response.Close {
 		c.close()
 	}
 	if response.StatusCode != http.StatusOK {
@@ -69,43 +65,46 @@ func (c *caller) send(request string) (body []byte, err error) {
 	return body, err
 }
 
-func (c *caller) checkout(route, key string) ([]byte, error) {
-	return c.send(fmt.Sprintf("POST /%s HTTP/1.1\r\nHost: %s\r\nAuthorization: Bearer a\r\nIdempotency-Key: %s\r\n"+
-		"Content-Type: application/json\r\nContent-Length: %d\r\n\r\n%s", route, c.address, key, len(cart), cart))
+// A checkout's key is also the id of its cart.
+type checkout struct {
+	key      string
+	purchase map[string]int
+	took     time.Duration
 }
 
-func countEffects(address string) (int, error) {
-	c := caller{address: address}
-	defer c.close()
-	body, err := c.send("GET /effects HTTP/1.1\r\nHost: " + address + "\r\n\r\n")
-	if err != nil {
-		return 0, err
+func (c *caller) checkOut(key string) (checkout, error) {
+	cart, start := fmt.Sprintf(`{"id":%q}`, key), time.Now()
+	body, err := c.send(fmt.Sprintf("POST %s HTTP/1.1\r\nHost: %s\r\nIdempotency-Key: %s\r\n"+
+		"Content-Type: application/json\r\nContent-Length: %d\r\n\r\n%s", c.route.Path, c.route.Host, key, len(cart), cart))
+	done := checkout{key: key, took: time.Since(start)}
+	if err == nil {
+		err = json.Unmarshal(body, &done.purchase)
 	}
-	return strconv.Atoi(string(body))
+	return done, err
 }
 
-// shop sends at least one checkout, and more until the end. It returns their times. If asked to, it repeats the last.
-func shop(address, route string, end time.Time, repeat bool) (times []time.Duration, err error) {
-	c := caller{address: address}
+// shop sends at least one checkout, and more until the end.
+func shop(route *url.URL, end time.Time) (checkouts []checkout, err error) {
+	c := caller{route: route}
 	defer c.close()
-	var key string
-	var body []byte
-	for len(times) == 0 || time.Now().Before(end) {
-		key = rand.Text()
-		start := time.Now()
-		if body, err = c.checkout(route, key); err != nil {
+	for len(checkouts) == 0 || time.Now().Before(end) {
+		done, err := c.checkOut(rand.Text())
+		if err != nil {
 			return nil, err
 		}
-		times = append(times, time.Since(start))
+		checkouts = append(checkouts, done)
 	}
-	if !repeat {
-		return times, nil
+	return checkouts, nil
+}
+
+func checkReplay(route *url.URL, first checkout) error {
+	c := caller{route: route}
+	defer c.close()
+	again, err := c.checkOut(first.key)
+	if err == nil && !maps.Equal(again.purchase, first.purchase) {
+		err = fmt.Errorf("a repeated key got %v, not a replay of %v", again.purchase, first.purchase)
 	}
-	replay, err := c.checkout(route, key)
-	if err == nil && !bytes.Equal(replay, body) {
-		err = fmt.Errorf("a repeated key got %s, not a replay of %s", replay, body)
-	}
-	return times, err
+	return err
 }
 
 type result struct {
@@ -114,47 +113,45 @@ type result struct {
 	MedianMs  float64 `json:"median_ms"`
 }
 
-func measure(address, route string, callers int, duration time.Duration) (result, error) {
-	before, err := countEffects(address)
-	if err != nil {
-		return result{}, err
-	}
+func measure(route *url.URL, callers int, duration time.Duration, replays bool, take func() (effects, error)) (result, error) {
 	var group errgroup.Group
-	byCaller := make([][]time.Duration, callers)
+	byCaller := make([][]checkout, callers)
 	start := time.Now()
 	for at := range byCaller {
 		group.Go(func() (err error) {
-			byCaller[at], err = shop(address, route, start.Add(duration), at == 0 && route != unprotectedRoute)
+			byCaller[at], err = shop(route, start.Add(duration))
 			return err
 		})
 	}
 	if err := group.Wait(); err != nil {
 		return result{}, err
 	}
-	elapsed := time.Since(start)
-	after, err := countEffects(address)
+	elapsed, all := time.Since(start), slices.Concat(byCaller...)
+	if replays {
+		if err := checkReplay(route, all[0]); err != nil {
+			return result{}, err
+		}
+	}
+	found, err := take()
 	if err != nil {
 		return result{}, err
 	}
-	times := slices.Concat(byCaller...)
-	if after-before != effectsPerCheckout*len(times) {
-		return result{}, fmt.Errorf("%d checkouts had %d effects, not %d each", len(times), after-before, effectsPerCheckout)
-	}
-	slices.Sort(times)
-	return result{len(times), float64(len(times)) / elapsed.Seconds(), 1000 * times[len(times)/2].Seconds()}, nil
+	slices.SortFunc(all, func(a, b checkout) int { return cmp.Compare(a.took, b.took) })
+	return result{len(all), float64(len(all)) / elapsed.Seconds(), 1000 * all[len(all)/2].took.Seconds()}, found.check(all)
 }
 
 func main() {
-	address := flag.String("address", "", "the application's host and port")
-	route := flag.String("route", unprotectedRoute, "the path, without its slash")
+	address := flag.String("url", "", "the URL of the checkout")
 	callers := flag.Int("callers", 1, "the number of concurrent callers")
 	duration := flag.Duration("duration", time.Second, "how long new requests are started")
+	replays := flag.Bool("replays", true, "whether a repeated key must replay")
 	flag.Parse()
-	if *address == "" || *callers < 1 {
-		log.Fatal("set -address, and -callers to at least 1")
+	route, err := url.ParseRequestURI(*address)
+	if err != nil || *callers < 1 || os.Getenv("POSTGRES_URL") == "" || os.Getenv("PROVIDER_URL") == "" {
+		log.Fatal("set POSTGRES_URL, PROVIDER_URL, -url, and -callers to at least 1")
 	}
 	runtime.GOMAXPROCS(1) // Further threads would spin while they look for work.
-	measured, err := measure(*address, *route, *callers, *duration)
+	measured, err := measure(route, *callers, *duration, *replays, takeEffects)
 	if err != nil {
 		log.Fatal(err)
 	}

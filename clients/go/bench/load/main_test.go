@@ -4,28 +4,43 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"net/url"
 	"strings"
-	"sync/atomic"
 	"testing"
 )
 
-func TestABrokenRouteGetsNoResult(t *testing.T) {
-	for want, respond := range map[string]func(w http.ResponseWriter, order int64){
-		"answered 503":  func(w http.ResponseWriter, _ int64) { w.WriteHeader(http.StatusServiceUnavailable) },
-		"not a replay":  func(w http.ResponseWriter, order int64) { fmt.Fprint(w, order) },
-		"had 6 effects": func(w http.ResponseWriter, _ int64) { fmt.Fprint(w, "always the same") },
+func TestABrokenCheckoutGetsNoResult(t *testing.T) {
+	for want, shop := range map[string]struct {
+		status, replayedOrder int
+		mails                 []int
+		hasStray              bool
+	}{
+		"<nil>":                 {200, 1, []int{3}, false},
+		"answered 503":          {503, 1, []int{3}, false},
+		"not a replay":          {200, 4, []int{3}, false},
+		"had the mails []":      {200, 1, nil, false},
+		"had the mails [4]":     {200, 1, []int{4}, false},
+		"had the mails [3 4]":   {200, 1, []int{3, 4}, false},
+		"belong to no checkout": {200, 1, []int{3}, true},
 	} {
 		t.Run(want, func(t *testing.T) {
-			var effects atomic.Int64
+			keys := make(chan string, 2)
 			server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-				if r.URL.Path == "/effects" {
-					fmt.Fprint(w, effects.Load())
-				} else {
-					respond(w, effects.Add(effectsPerCheckout))
-				}
+				order := []int{1, shop.replayedOrder}[len(keys)]
+				keys <- r.Header.Get("Idempotency-Key")
+				w.WriteHeader(shop.status)
+				fmt.Fprintf(w, `{"order":%d,"charge":2,"mail":3}`, order)
 			}))
 			defer server.Close()
-			if _, err := measure(server.Listener.Addr().String(), "claim", 1, 0); !strings.Contains(fmt.Sprint(err), want) {
+			_, err := measure(&url.URL{Host: server.Listener.Addr().String(), Path: "/"}, 1, 0, true, func() (effects, error) {
+				key := <-keys
+				found := effects{"order " + key: {1}, "charge " + key: {2}, "mail " + key: shop.mails}
+				if shop.hasStray {
+					found["mail other"] = []int{4}
+				}
+				return found, nil
+			})
+			if !strings.Contains(fmt.Sprint(err), want) {
 				t.Errorf("the error is %v", err)
 			}
 		})

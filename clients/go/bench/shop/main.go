@@ -1,128 +1,115 @@
-// Command shop is the net/http application that benches/routes/run measures.
+// Command shop is the net/http application that benches/checkout/run measures.
 package main
 
 import (
 	"context"
-	"crypto/sha256"
 	"database/sql"
 	"encoding/json"
-	"errors"
-	"fmt"
+	"io"
 	"log"
 	"net/http"
 	"os"
-	"sync/atomic"
+	"strconv"
+	"strings"
 	"time"
 
 	_ "github.com/jackc/pgx/v5/stdlib"
 	semel "github.com/semel-db/semel/clients/go"
-	"github.com/semel-db/semel/clients/go/semelhttp"
+	"github.com/semel-db/semel/clients/go/semelsql"
 )
 
-const (
-	poolConnections = 32
-	resendWindow    = 23 * time.Hour
-
-	insertKey     = "INSERT INTO idempotency_keys (principal, key, fingerprint) VALUES ($1, $2, $3) ON CONFLICT DO NOTHING"
-	storeResponse = "UPDATE idempotency_keys SET status = 200, body = $1 WHERE principal = $2 AND key = $3"
-	readResponse  = "SELECT body FROM idempotency_keys WHERE principal = $1 AND key = $2 AND fingerprint = $3 AND status = 200"
-)
+const resendWindow = 23 * time.Hour
 
 var (
-	sessions = map[string]string{"Bearer a": "user-a"}
-	effects  atomic.Int64
+	poolSize    = must(strconv.Atoi(os.Getenv("POOL_SIZE")))
+	db          = must(sql.Open("pgx", os.Getenv("POSTGRES_URL")))
+	providerURL = os.Getenv("PROVIDER_URL")
+	provider    = http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: poolSize}}
 )
 
-type Cart struct{ Item string }
-
 type Purchase struct {
-	Item   string `json:"item"`
-	Order  int64  `json:"order"`
-	Charge int64  `json:"charge"`
-	Mail   int64  `json:"mail"`
+	Order  int `json:"order"`
+	Charge int `json:"charge"`
+	Mail   int `json:"mail"`
 }
 
-func currentUser(r *http.Request) string { return sessions[r.Header.Get("Authorization")] }
-
-func effect() int64 { return effects.Add(1) }
-
-func checkout(_ *http.Request, cart Cart) ([]byte, error) {
-	return json.Marshal(Purchase{cart.Item, effect(), effect(), effect()})
+func insert(ctx context.Context, tx semelsql.Tx, cart string) (id int, err error) {
+	err = tx.QueryRowContext(ctx, "INSERT INTO orders (cart) VALUES ($1) RETURNING id", cart).Scan(&id)
+	return id, err
 }
 
-func checkoutInSteps(r *http.Request, cart Cart) (body []byte, err error) {
-	ctx, p := r.Context(), Purchase{Item: cart.Item}
-	call := func(context.Context, string) (int64, error) { return effect(), nil }
-	if p.Order, err = semel.Resend(ctx, "order", resendWindow, call); err != nil {
-		return nil, err
+func post(ctx context.Context, path, cart, key string) (int, error) {
+	request := must(http.NewRequestWithContext(ctx, http.MethodPost, providerURL+path, strings.NewReader(cart)))
+	if key != "" {
+		request.Header.Set("Idempotency-Key", key)
 	}
-	if p.Charge, err = semel.Resend(ctx, "charge", resendWindow, call); err != nil {
-		return nil, err
+	response, err := provider.Do(request)
+	if err != nil {
+		return 0, err
 	}
-	if p.Mail, err = semel.Once(ctx, "mail", func(context.Context) (int64, error) { return effect(), nil }); err != nil {
-		return nil, err
+	defer response.Body.Close()
+	body, err := io.ReadAll(response.Body)
+	if err != nil {
+		return 0, err
 	}
-	return json.Marshal(p)
+	return strconv.Atoi(string(body))
 }
 
-func checkoutWithKeyTable(db *sql.DB) route {
-	return func(r *http.Request, cart Cart) (body []byte, err error) {
-		ctx, user, key := r.Context(), currentUser(r), r.Header.Get("Idempotency-Key")
-		fingerprint := sha256.Sum256(must(json.Marshal(cart)))
-		inserted, err := db.ExecContext(ctx, insertKey, user, key, fingerprint[:])
-		if err != nil {
-			return nil, err
+func unprotected(ctx context.Context, cart, key string) (p Purchase, err error) {
+	if p.Order, err = insert(ctx, db, cart); err != nil {
+		return p, err
+	}
+	if p.Charge, err = post(ctx, "/charges", cart, key); err != nil {
+		return p, err
+	}
+	p.Mail, err = post(ctx, "/mails", cart, "")
+	return p, err
+}
+
+func durable() route {
+	must(db.Exec(semelsql.Schema))
+	client := must(semel.New(semel.Config{}))
+	receipts := &semelsql.Receipts{Client: client, DB: db}
+	checkout := must(semel.NewDurable(client, "checkout", func(ctx context.Context, cart string) (p Purchase, err error) {
+		order := func(ctx context.Context, tx semelsql.Tx) (int, error) { return insert(ctx, tx, cart) }
+		if p.Order, err = semelsql.Transaction(ctx, receipts, "order", order); err != nil {
+			return p, err
 		}
-		if must(inserted.RowsAffected()) == 0 {
-			err = db.QueryRowContext(ctx, readResponse, user, key, fingerprint[:]).Scan(&body)
-			return body, err
+		charge := func(ctx context.Context, key string) (int, error) { return post(ctx, "/charges", cart, key) }
+		if p.Charge, err = semel.Resend(ctx, "charge", resendWindow, charge); err != nil {
+			return p, err
 		}
-		if body, err = checkout(r, cart); err == nil {
-			_, err = db.ExecContext(ctx, storeResponse, string(body), user, key)
-		}
-		return body, err
+		p.Mail, err = semel.Once(ctx, "mail", func(ctx context.Context) (int, error) { return post(ctx, "/mails", cart, "") })
+		return p, err
+	}))
+	client.StartWorker()
+	return func(ctx context.Context, cart, key string) (Purchase, error) {
+		return checkout.Call(ctx, semel.Caller{Key: key, Principal: "anonymous"}, cart)
 	}
 }
 
-// A route returns the body of its response.
-type route func(*http.Request, Cart) ([]byte, error)
+type route func(ctx context.Context, cart, key string) (Purchase, error)
 
-func (handle route) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	var cart Cart
+func (checkout route) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	var cart struct{ ID string }
 	if json.NewDecoder(r.Body).Decode(&cart) != nil {
 		http.Error(w, "send a cart as JSON", http.StatusBadRequest)
-	} else if body, err := handle(r, cart); errors.Is(err, sql.ErrNoRows) {
-		http.Error(w, "the key is in use", http.StatusConflict)
-	} else if err != nil {
+	} else if purchase, err := checkout(r.Context(), cart.ID, r.Header.Get("Idempotency-Key")); err != nil {
 		http.Error(w, err.Error(), http.StatusInternalServerError)
 	} else {
 		w.Header().Set("Content-Type", "application/json")
-		w.Write(body)
+		json.NewEncoder(w).Encode(purchase)
 	}
 }
 
-func requireLogin(next http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if currentUser(r) == "" {
-			http.Error(w, "sign in first", http.StatusUnauthorized)
-			return
-		}
-		next.ServeHTTP(w, r)
-	})
-}
-
 func main() {
-	db := must(sql.Open("pgx", os.Getenv("POSTGRES_URL")))
-	db.SetMaxOpenConns(poolConnections)
-	db.SetMaxIdleConns(poolConnections)
-	client := must(semel.New(semel.Config{}))
-	idempotent := must(semelhttp.New(client, semelhttp.Options{Principal: currentUser}, semelhttp.WithSteps("POST /steps")))
-
-	http.Handle("POST /plain", requireLogin(route(checkout)))
-	http.Handle("POST /table", requireLogin(checkoutWithKeyTable(db)))
-	http.Handle("POST /claim", requireLogin(idempotent(route(checkout))))
-	http.Handle("POST /steps", requireLogin(idempotent(route(checkoutInSteps))))
-	http.HandleFunc("GET /effects", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, effects.Load()) })
+	db.SetMaxOpenConns(poolSize)
+	db.SetMaxIdleConns(poolSize)
+	checkout := route(unprotected)
+	if os.Getenv("SYSTEM") == "semel" {
+		checkout = durable()
+	}
+	http.Handle("POST /checkout", checkout)
 	log.Fatal(http.ListenAndServe("127.0.0.1:"+os.Getenv("PORT"), nil))
 }
 

@@ -1,146 +1,116 @@
 package dev.semel.bench;
 
+import static java.nio.charset.StandardCharsets.UTF_8;
+
 import com.fasterxml.jackson.databind.ObjectMapper;
-import dev.semel.Steps;
-import dev.semel.spring.IdempotencyFilterCustomizer;
-import dev.semel.spring.Idempotent;
+import com.sun.net.httpserver.HttpHandler;
+import com.sun.net.httpserver.HttpServer;
+import com.zaxxer.hikari.HikariDataSource;
+import dev.semel.DurableFunctions;
+import dev.semel.JdbcReceipts;
+import dev.semel.SemelClient;
 import java.io.IOException;
+import java.net.InetSocketAddress;
 import java.net.URI;
-import java.security.MessageDigest;
-import java.security.NoSuchAlgorithmException;
+import java.sql.Connection;
+import java.sql.SQLException;
 import java.time.Duration;
-import java.util.Map;
-import java.util.concurrent.atomic.AtomicLong;
-import org.springframework.beans.factory.config.BeanPostProcessor;
-import org.springframework.boot.SpringApplication;
-import org.springframework.boot.autoconfigure.SpringBootApplication;
-import org.springframework.boot.web.servlet.FilterRegistrationBean;
-import org.springframework.context.annotation.Bean;
-import org.springframework.http.HttpStatus;
-import org.springframework.jdbc.core.JdbcTemplate;
-import org.springframework.web.bind.annotation.GetMapping;
-import org.springframework.web.bind.annotation.PostMapping;
-import org.springframework.web.bind.annotation.RequestBody;
-import org.springframework.web.bind.annotation.RequestHeader;
-import org.springframework.web.bind.annotation.RestController;
-import org.springframework.web.server.ResponseStatusException;
+import java.util.concurrent.Executors;
 
-/** The Spring Boot application that benches/routes/run measures. */
-@RestController
-@SpringBootApplication(proxyBeanMethods = false)
-public class Shop {
-    private static final int POOL_CONNECTIONS = 32;
-    private static final Duration RESEND_WINDOW = Duration.ofHours(23);
-    private static final Map<String, String> SESSIONS = Map.of("Bearer a", "user-a");
+/**
+ * The application that benches/checkout/run measures. It serves /plain, and /NAME for each argument NAME=ENDPOINTS. It
+ * uses the JDK's HTTP server, because Spring Boot takes minutes to warm up on a small machine.
+ */
+public final class Shop {
+    private static final Duration WINDOW = Duration.ofHours(23);
+    private static final String PROVIDER_URL = System.getenv("PROVIDER_URL");
+    private static final ObjectMapper JSON = new ObjectMapper();
+    private static final HikariDataSource POOL = new HikariDataSource();
 
-    private static final String INSERT_KEY =
-            "INSERT INTO idempotency_keys (principal, key, fingerprint) VALUES (?, ?, ?) ON CONFLICT DO NOTHING";
-    private static final String STORE_RESPONSE =
-            "UPDATE idempotency_keys SET status = 200, body = ? WHERE principal = ? AND key = ?";
-    private static final String READ_RESPONSE =
-            "SELECT body FROM idempotency_keys WHERE principal = ? AND key = ? AND fingerprint = ? AND status = 200";
-
-    private final AtomicLong effects = new AtomicLong();
-    private final JdbcTemplate sql;
-    private final ObjectMapper json;
-
-    record Cart(String item) {
+    record Cart(String id) {
     }
 
-    record Purchase(String item, long order, long charge, long mail) {
+    record Purchase(int order, int charge, int mail) {
     }
 
-    Shop(JdbcTemplate sql, ObjectMapper json) {
-        this.sql = sql;
-        this.json = json;
+    interface Checkout {
+        Purchase call(String cart, String key) throws IOException, SQLException;
     }
 
-    @Bean
-    static IdempotencyFilterCustomizer login() {
-        return filter -> filter.principal(request -> SESSIONS.get(String.valueOf(request.getHeader("Authorization"))));
+    private Shop() {
     }
 
-    /** The routes without Semel must not pay for its filter. */
-    @Bean
-    static BeanPostProcessor filterOnlyProtectedRoutes() {
-        return new BeanPostProcessor() {
-            @Override
-            public Object postProcessBeforeInitialization(Object bean, String name) {
-                if (name.equals("semelFilter")) {
-                    ((FilterRegistrationBean<?>) bean).addUrlPatterns("/claim", "/steps");
-                }
-                return bean;
+    private static int insert(Connection db, String cart) throws SQLException {
+        try (var statement = db.prepareStatement("INSERT INTO orders (cart) VALUES (?) RETURNING id")) {
+            statement.setString(1, cart);
+            var rows = statement.executeQuery();
+            rows.next();
+            return rows.getInt(1);
+        }
+    }
+
+    private static int post(String path, String cart, String key) throws IOException {
+        var request = URI.create(PROVIDER_URL + path).toURL().openConnection();
+        request.setRequestProperty("Idempotency-Key", key);
+        request.setDoOutput(true);
+        request.getOutputStream().write(cart.getBytes(UTF_8));
+        try (var body = request.getInputStream()) {
+            return Integer.parseInt(new String(body.readAllBytes(), UTF_8));
+        }
+    }
+
+    private static Purchase unprotected(String cart, String key) throws IOException, SQLException {
+        int order;
+        try (Connection db = POOL.getConnection()) {
+            order = insert(db, cart);
+        }
+        return new Purchase(order, post("/charges", cart, key), post("/mails", cart, ""));
+    }
+
+    private static Checkout durable(String endpoints) throws SQLException {
+        SemelClient semel = SemelClient.builder().endpoints(endpoints.split(",")).build();
+        JdbcReceipts receipts = JdbcReceipts.create(semel, POOL);
+        receipts.createTable();
+        DurableFunctions functions = DurableFunctions.of(semel);
+        var checkout = functions.register("checkout", String.class, Purchase.class, (steps, cart) -> new Purchase(
+                steps.transaction("order", receipts, int.class, db -> insert(db, cart)),
+                steps.resend("charge", WINDOW, int.class, key -> post("/charges", cart, key)),
+                steps.once("mail", int.class, () -> post("/mails", cart, ""))));
+        functions.startWorker();
+        return (cart, key) -> checkout.call(cart, key, "anonymous");
+    }
+
+    private static HttpHandler route(Checkout checkout) {
+        return exchange -> {
+            try (exchange) {
+                Cart cart = JSON.readValue(exchange.getRequestBody(), Cart.class);
+                String key = exchange.getRequestHeaders().getFirst("Idempotency-Key");
+                byte[] body = JSON.writeValueAsBytes(checkout.call(cart.id(), key));
+                exchange.getResponseHeaders().set("Content-Type", "application/json");
+                exchange.sendResponseHeaders(200, body.length);
+                exchange.getResponseBody().write(body);
+            } catch (IOException | SQLException | RuntimeException error) {
+                error.printStackTrace(); // The closed connection fails the run.
             }
         };
     }
 
-    @PostMapping("/plain")
-    Purchase unprotected(@RequestBody Cart cart, @RequestHeader String authorization) {
-        requireUser(authorization);
-        return checkout(cart);
-    }
-
-    @PostMapping("/table")
-    Purchase withKeyTable(@RequestBody Cart cart, @RequestHeader String authorization,
-            @RequestHeader("Idempotency-Key") String key) throws IOException, NoSuchAlgorithmException {
-        String user = requireUser(authorization);
-        byte[] fingerprint = MessageDigest.getInstance("SHA-256").digest(json.writeValueAsBytes(cart));
-        if (sql.update(INSERT_KEY, user, key, fingerprint) == 0) {
-            String stored = sql.queryForList(READ_RESPONSE, String.class, user, key, fingerprint).stream()
-                    .findFirst()
-                    .orElseThrow(() -> new ResponseStatusException(HttpStatus.CONFLICT));
-            return json.readValue(stored, Purchase.class);
-        }
-        Purchase purchase = checkout(cart);
-        sql.update(STORE_RESPONSE, json.writeValueAsString(purchase), user, key);
-        return purchase;
-    }
-
-    @PostMapping("/claim")
-    @Idempotent
-    Purchase withClaim(@RequestBody Cart cart, @RequestHeader String authorization) {
-        requireUser(authorization);
-        return checkout(cart);
-    }
-
-    @PostMapping("/steps")
-    @Idempotent(steps = true)
-    Purchase withSteps(@RequestBody Cart cart, @RequestHeader String authorization, Steps steps) {
-        requireUser(authorization);
-        long order = steps.resend("order", RESEND_WINDOW, long.class, key -> effect());
-        long charge = steps.resend("charge", RESEND_WINDOW, long.class, key -> effect());
-        long mail = steps.once("mail", long.class, () -> effect());
-        return new Purchase(cart.item(), order, charge, mail);
-    }
-
-    @GetMapping("/effects")
-    long countEffects() {
-        return effects.get();
-    }
-
-    private Purchase checkout(Cart cart) {
-        return new Purchase(cart.item(), effect(), effect(), effect());
-    }
-
-    private long effect() {
-        return effects.incrementAndGet();
-    }
-
-    private static String requireUser(String authorization) {
-        String user = SESSIONS.get(authorization);
-        if (user == null) {
-            throw new ResponseStatusException(HttpStatus.UNAUTHORIZED);
-        }
-        return user;
-    }
-
-    public static void main(String[] args) {
+    public static void main(String[] args) throws IOException, SQLException {
+        System.setProperty("sun.net.httpserver.nodelay", "true");
+        System.setProperty("http.maxConnections", System.getenv("POOL_SIZE"));
         URI database = URI.create(System.getenv("POSTGRES_URL"));
-        SpringApplication.run(Shop.class,
-                "--server.address=127.0.0.1",
-                "--server.port=" + System.getenv("PORT"),
-                "--spring.datasource.url=jdbc:" + database.toString().replace(database.getUserInfo() + "@", ""),
-                "--spring.datasource.username=" + database.getUserInfo(),
-                "--spring.datasource.hikari.maximum-pool-size=" + POOL_CONNECTIONS);
+        POOL.setJdbcUrl("jdbc:" + database.toString().replace(database.getUserInfo() + "@", ""));
+        POOL.setUsername(database.getUserInfo());
+        POOL.setMaximumPoolSize(Integer.parseInt(System.getenv("POOL_SIZE")));
+
+        HttpServer server = HttpServer.create();
+        server.createContext("/plain", route(Shop::unprotected));
+        for (String cluster : args) {
+            String[] parts = cluster.split("=", 2);
+            server.createContext("/" + parts[0], route(durable(parts[1])));
+        }
+        server.setExecutor(Executors.newCachedThreadPool());
+        server.bind(new InetSocketAddress("127.0.0.1", Integer.parseInt(System.getenv("PORT"))), 0);
+        server.start();
     }
 }

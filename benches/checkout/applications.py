@@ -1,0 +1,115 @@
+"""Installs and builds each language's application, with the SDKs of this working tree.
+
+An application listens on $PORT, and reads $POSTGRES_URL, $POOL_SIZE and $PROVIDER_URL. $SYSTEM is `plain`, `semel`,
+`dbos` or `restate`. `POST /checkout` takes {"id": CART}, and returns the numbers of the order, charge and mail.
+"""
+
+from __future__ import annotations
+
+import functools
+import json
+import os
+import shutil
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+from kit import ROOT
+
+HERE = Path(__file__).resolve().parent
+CLIENTS = ROOT / "clients"
+GO_PROGRAMS = CLIENTS / "go/bench/build"
+NODE_MODULES = HERE / "typescript/node_modules"
+
+#: Returns the command that starts the application for a system.
+Command = Callable[[str], list[object]]
+
+
+@dataclass(frozen=True)
+class Application:
+    title: str
+    build: Callable[[], Command]
+    #: For each variant.
+    warm_up_s: float
+    has_rivals: bool = False
+    restate_over_http1: bool = False
+    #: Whether one process serves every variant at /VARIANT, so that only one JVM has to warm up.
+    is_shared: bool = False
+
+
+def run(directory: Path, *command: object) -> None:
+    subprocess.run(list(map(str, command)), cwd=directory, stdout=sys.stderr, check=True)
+
+
+@contextmanager
+def installation(pins: Path, directory: Path) -> Iterator[bool]:
+    """Yields whether the pins have changed since the last successful installation into the directory."""
+    stamp = directory / pins.name
+    yield not stamp.exists() or stamp.read_bytes() != pins.read_bytes()
+    shutil.copy(pins, stamp)
+
+
+def install_npm_packages() -> None:
+    with installation(HERE / "typescript/package-lock.json", NODE_MODULES) as is_stale:
+        if is_stale:
+            run(HERE / "typescript", "npm", "ci", "--ignore-scripts")
+
+
+def build_go(*programs: str) -> Command:
+    run(GO_PROGRAMS.parent, "go", "build", "-o", "build/", *(f"./{program}" for program in programs))
+    return lambda _: [GO_PROGRAMS / programs[0]]
+
+
+def build_python(style: str) -> Command:
+    install_npm_packages()  # For Restate's server.
+    pins, python = HERE / "python/requirements.txt", HERE / ".venv/bin/python"
+    with installation(pins, HERE / ".venv") as is_stale:
+        if is_stale:
+            run(HERE, sys.executable, "-m", "venv", ".venv")
+            run(HERE, python, "-m", "pip", "install", "--quiet", "--requirement", pins)
+    return lambda system: [python, HERE / f"python/{system}_shop.py", style]
+
+
+def build_typescript() -> Command:
+    install_npm_packages()
+    sdk, link = CLIENTS / "typescript", NODE_MODULES / "semel"
+    run(sdk, "node", "build.js", "--if-stale")
+    link.unlink(missing_ok=True)
+    link.symlink_to(sdk)
+    run(HERE / "typescript", sdk / "node_modules/.bin/tsc")
+    return lambda system: ["node", HERE / f"typescript/build/{system}-shop.js"]
+
+
+def build_java() -> Command:
+    target = CLIENTS / "java/bench/target"
+    shutil.rmtree(target / "dependency", ignore_errors=True)  # Maven leaves the JARs of earlier builds there.
+    run(CLIENTS / "java", *"mvn --batch-mode --quiet -P bench --projects bench --also-make package".split())
+    # The JIT compiler would otherwise still be starting on methods after the warm-up.
+    flag = "-XX:CompileThresholdScaling=0.2"
+    return lambda _: ["java", flag, "-cp", f"{target}/classes:{target}/dependency/*", "dev.semel.bench.Shop"]
+
+
+def build_rust() -> Command:
+    if not (path := os.environ.get("CHECKOUT_RUST_BIN", "")):
+        command = "cargo bench --locked --bench checkout --no-run --message-format=json-render-diagnostics".split()
+        messages = map(json.loads, subprocess.check_output(command, cwd=ROOT).splitlines())
+        [path] = (one["executable"] for one in messages if one.get("executable") and "bench" in one["target"]["kind"])
+    binary = Path(path).resolve(strict=True)
+    return lambda _: [binary]
+
+
+APPLICATIONS = {
+    "python": Application(
+        "Python", functools.partial(build_python, "blocking"), 0.5, has_rivals=True, restate_over_http1=True
+    ),
+    "python-async": Application(
+        "Python, async", functools.partial(build_python, "async"), 0.5, has_rivals=True, restate_over_http1=True
+    ),
+    "typescript": Application("TypeScript", build_typescript, 12, has_rivals=True),
+    "go": Application("Go", functools.partial(build_go, "shop"), 0.5),
+    "java": Application("Java", build_java, 25, is_shared=True),
+    "rust": Application("Rust", build_rust, 0.5),
+}

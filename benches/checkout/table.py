@@ -1,0 +1,71 @@
+"""Prints the medians of the rounds as a Markdown table."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from statistics import median
+
+from rounds import Results
+from variants import MANY_CALLERS
+
+TITLES = {
+    "plain": "Unprotected",
+    "semel-1": "Semel, one node",
+    "semel-3": "Semel, three nodes",
+    "dbos": "DBOS",
+    "restate": "Restate",
+}
+RIVALS = {"dbos", "restate"}
+COLUMNS = (
+    "Language",
+    "Variant",
+    "One caller (ms)",
+    "Added (ms)",
+    f"Checkouts/s at {MANY_CALLERS}",
+    "Application CPU (ms)",
+    "Added ÷ better rival",
+    "Rate ÷ better rival",
+)
+#: The largest ratio of the median round's CPU time to the best round's that passes without a warning.
+STEADY_RATIO = 1.3
+#: The largest share of the machine that idle variants may take without a warning.
+OTHERS_SHARE_MAX = 0.02
+
+
+def print_row(*cells: str) -> None:
+    print("|", " | ".join(cells), "|", flush=True)
+
+
+def print_header() -> None:
+    print_row(*COLUMNS)
+    print_row(*("---" for _ in COLUMNS))
+
+
+def print_rows(language: str, results: Results) -> None:
+    times = {name: median(turn.one.median_ms for turn in turns) for name, turns in results.items()}
+    rates = {name: median(turn.many.per_second for turn in turns) for name, turns in results.items()}
+    added = {name: times[name] - times["plain"] for name in results}
+    rival_added = min((added[name] for name in results if name in RIVALS), default=0)
+    rival_rate = max((rates[name] for name in results if name in RIVALS), default=0)
+    for name, turns in results.items():
+        is_semel = name.startswith("semel")
+        print_row(
+            language if name == "plain" else "",
+            TITLES[name],
+            f"{times[name]:.1f}",
+            f"{added[name]:.1f}" if name != "plain" else "",
+            f"{rates[name]:,.0f}",
+            f"{median(turn.many.cpu_ms for turn in turns):.2f}",
+            f"{added[name] / rival_added:.2f}" if is_semel and rival_added > 0 else "",
+            f"{rates[name] / rival_rate:.2f}" if is_semel and rival_rate > 0 else "",
+        )
+
+
+def warnings(language: str, results: Results) -> Iterator[str]:
+    for name, turns in results.items():
+        row, costs = f"{language}; {TITLES[name]}", [turn.many.cpu_ms for turn in turns]
+        if median(costs) > STEADY_RATIO * min(costs):
+            series = ", ".join(f"{cost:.2f}" for cost in costs)
+            yield f"{row}: CPU time varied between rounds ({series} ms). Use a quiet machine or a longer --warm-up."
+        if (share := median(turn.others_share for turn in turns)) > OTHERS_SHARE_MAX:
+            yield f"{row}: idle variants took {share:.1%} of the machine's CPU time."

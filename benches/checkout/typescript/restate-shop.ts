@@ -1,0 +1,17 @@
+// The checkout as a Restate service.
+import { createServer } from 'node:http2';
+import * as restate from '@restatedev/restate-sdk';
+import { insert, PORT, pool, post } from './shop.js';
+
+async function checkout(ctx: restate.Context, { id: cart }: { id: string }) {
+  const key = ctx.rand.uuidv4();
+  return {
+    order: await ctx.run('order', () => insert(pool, cart)),
+    charge: await ctx.run('charge', () => post('/charges', cart, key)),
+    mail: await ctx.run('mail', () => post('/mails', cart)),
+  };
+}
+
+const services = [restate.service({ name: 'Shop', handlers: { checkout } })];
+// `restate.serve` does the same, but listens on every interface.
+createServer(restate.createEndpointHandler({ services })).listen(PORT, '127.0.0.1');
