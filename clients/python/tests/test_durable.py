@@ -439,3 +439,58 @@ def test_adapters_answer_errors(client, adapter):
 
 def test_django_a_kill_and_a_fork(client, tmp_path):
     subprocess.run([sys.executable, "-m", "tests.durable_site", tmp_path], cwd=PACKAGE, check=True, timeout=180)
+
+
+def test_a_read_has_no_call_of_its_own_but_the_event_and_guards_of_a_step(client, events):
+    client.records.set_policy({"lease_ms_default": 60_000})
+    bodies = {
+        "plain": lambda steps: steps.retry("price", lambda: (1, 2)),
+        "two steps": lambda steps: [steps.retry("price", int) for _ in range(2)],
+        "inside the step": lambda steps: steps.retry("price", lambda: steps.once("charge", must_not_run)),
+    }
+    order = client.durable("order")(lambda steps, body: bodies[body](steps))
+    assert order("plain", **ANN) == [1, 2]
+    assert [one.name for one in events if one.kind == "call"] == ["policy/set", "claim", "complete"]
+    for mistake in ("two steps", "inside the step"):
+        assert mistake in str(fails(ConfigurationError, order, mistake, key=mistake))
+    assert [one.result for one in events if one.operation == "price"] == ["ran", "ran", "no_effect"]
+
+
+def test_more_reads_side_by_side_than_a_write_takes_are_all_replayed(client):
+    effects, numbers, seen = Effects(charge=OSError()), itertools.count(), []
+
+    async def main():
+        async with semel.AsyncClient(client) as runner:
+
+            @runner.durable("order")
+            async def order(steps):
+                reads = (steps.retry("price", lambda: asyncio.sleep(0, next(numbers)), id=one) for one in range(20))
+                seen.append(await asyncio.gather(*reads))
+                await steps.resend("charge", effects("charge"), within=3600)
+
+            with pytest.raises(Pending):
+                await order(**ANN)
+            await order(**ANN)
+
+    asyncio.run(main())
+    assert seen[0] == seen[1]
+
+
+def test_a_read_that_the_policy_cannot_store_starts_no_effect(client):
+    client.records.set_policy({"outcome_bytes_max": 8}, operation="page")
+    order = client.durable("order")(lambda steps: (steps.retry("page", lambda: "x" * 9), steps.once("m", must_not_run)))
+    assert "outcome_bytes_max" in str(fails(semel.Refused, order))
+
+
+def test_the_test_kit_crashes_the_effect_after_a_read(semel_store):
+    prices, charged = itertools.count(5), []
+
+    @semel_store.client.durable("pay")
+    def pay(steps):
+        price = steps.retry("price", lambda: next(prices))
+        steps.resend("charge", lambda _: charged.append(price), within=3600)
+
+    semel_store.crash_after_effect()
+    fails(Pending, pay)
+    pay(**ANN)
+    assert charged == [5, 5]

@@ -68,7 +68,10 @@ def taking(declared):
 
 
 def round_trip(declared, value):
-    return taking(declared).restore(*taking(declared).keep((value,), {}))["value"]
+    kept, fingerprint, copies = taking(declared).keep((value,), {})
+    restored = taking(declared).restore(kept, fingerprint)
+    assert repr(copies) == repr(restored)
+    return restored["value"]
 
 
 @pytest.mark.parametrize(
@@ -126,11 +129,11 @@ def test_a_deploy_adds_a_parameter_and_a_field():
 
     old, new = taking(before), Arguments(deployed)
     assert old.keep((before("tea"),), {})[1] == new.keep((), {"value": after("tea")})[1]
-    assert new.restore(*old.keep((before("tea"),), {})) == {"value": after("tea")}
-    assert old.restore(*new.keep((after("tea"),), {})) == {"value": before("tea")}
+    assert new.restore(*old.keep((before("tea"),), {})[:2]) == {"value": after("tea")}
+    assert old.restore(*new.keep((after("tea"),), {})[:2]) == {"value": before("tea")}
     for arguments in ((after("tea", 2),), (after("tea"), "USD")):
         with pytest.raises(ConfigurationError, match="this code lacks"):
-            old.restore(*new.keep(arguments, {}))
+            old.restore(*new.keep(arguments, {})[:2])
 
 
 def failure(case):
@@ -157,7 +160,7 @@ def call(case):
 
 
 def arguments(case):
-    kept, fingerprint = Arguments(lambda steps, user, currency="EUR": None).keep((), case["arguments"])
+    kept, fingerprint, _ = Arguments(lambda steps, user, currency="EUR": None).keep((), case["arguments"])
     return {"kept": kept, "fingerprint": f"{fingerprint.scheme}:{fingerprint.hex}"}
 
 

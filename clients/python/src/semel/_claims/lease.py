@@ -7,6 +7,7 @@ count always ends before the cluster's. It starts no effect after 95 % of it.
 from __future__ import annotations
 
 import heapq
+import math
 import os
 import threading
 import time
@@ -16,6 +17,8 @@ from .._telemetry import start_detached
 
 LEASE_PART_MAX = 0.95
 RENEWALS_PER_LEASE = 3
+#: While timers are being set, their thread looks at them this often, so that setting one need not wake it.
+TICK_S = 0.02
 
 
 class Lease:
@@ -75,6 +78,7 @@ class Renewals:
         self._due: List[Tuple[float, int]] = []
         self._wanted: Dict[int, Callable[[], None]] = {}
         self._thread: Optional[threading.Thread] = None
+        self._wakes_at = 0.0
 
     def at(self, when: float, renew: Callable[[], None]) -> int:
         """Calls `renew` in a new thread at this time. Returns a ticket for `cancel`."""
@@ -88,7 +92,8 @@ class Renewals:
             if self._thread is None:
                 self._thread = threading.Thread(target=self._wait, name="semel-renewals", daemon=True)
                 start_detached(self._thread)
-            if self._due[0][1] == self._count:
+            if when < self._wakes_at:
+                self._wakes_at = when
                 self._changed.notify()
             return self._count
 
@@ -97,10 +102,16 @@ class Renewals:
         self._wanted.pop(ticket, None)
 
     def _wait(self) -> None:
+        seen = 0
         while True:
             with self._changed:
-                while not self._due or self._due[0][0] > time.monotonic():
-                    self._changed.wait(self._due[0][0] - time.monotonic() if self._due else None)
+                while self._due and self._due[0][1] not in self._wanted:
+                    heapq.heappop(self._due)
+                now, first = time.monotonic(), self._due[0][0] if self._due else math.inf
+                if first > now:
+                    self._wakes_at, seen = first if seen == self._count else min(first, now + TICK_S), self._count
+                    self._changed.wait(None if self._wakes_at == math.inf else self._wakes_at - now)
+                    continue
                 renew = self._wanted.pop(heapq.heappop(self._due)[1], None)
             if renew is not None:
                 threading.Thread(target=renew, name="semel-renewal", daemon=True).start()

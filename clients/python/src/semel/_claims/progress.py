@@ -70,14 +70,19 @@ class Progress:
             self._unreached.pop((name, key), None)
             self._failed.pop((name, key), None)
             self._unreported.pop((name, key), None)
-        token, started = _enclosing.set((self, name)), threading.Event()
+        token, has_started = _enclosing.set((self, name)), False
+
+        def note_start() -> None:
+            nonlocal has_started
+            has_started = True
+
         try:
-            yield started.set
+            yield note_start
         except BaseException as error:
             with self._lock:
                 self._taken.discard((name, key))
-                self._failed[name, key] = started.is_set()
-                if isinstance(error, Exception) and (not started.is_set() or is_queued()):
+                self._failed[name, key] = has_started
+                if isinstance(error, Exception) and (not has_started or is_queued()):
                     self._unreported[name, key] = error
             raise
         finally:

@@ -10,7 +10,7 @@ from typing import Any
 
 from .._contract import rules
 from .._values.arguments import fingerprint_of
-from .._values.declared import dumps, from_json, survives
+from .._values.declared import dumps, from_json, is_json, survives
 from .._values.exports import converter_of
 from .._values.models import defaults_of, fields_of, generated_fields, is_model
 from .._values.signatures import annotation_of, signature_of
@@ -33,14 +33,18 @@ class Arguments:
                 raise ConfigurationError(f"arguments are stored by name; make {one.name!r} an ordinary parameter")
         self._signature = inspect.Signature(declared[1:])
 
-    def keep(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> tuple[str, Fingerprint]:
+    def keep(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> tuple[str, Fingerprint, dict[str, Any]]:
+        """Also returns what `restore` would, for the caller's own attempt."""
         bound = self._signature.bind(*args, **kwargs)
         bound.apply_defaults()
-        kept = dumps({name: self._plain(name, value) for name, value in bound.arguments.items()})
+        plain, copies = {}, {}
+        for name, value in bound.arguments.items():
+            plain[name], copies[name] = self._round_trip(name, value)
+        kept = dumps(plain)
         if len(kept) > rules.LIMIT_KEPT_REQUEST_BYTES:
             limit = f"the arguments take {len(kept)} bytes as JSON, and the limit is {rules.LIMIT_KEPT_REQUEST_BYTES}"
             raise _InvalidCall("arguments_too_large", f"{limit}; store large data first, and pass its id")
-        return kept.decode(), self._fingerprint(bound.arguments)
+        return kept.decode(), self._fingerprint(bound.arguments), copies
 
     def restore(self, kept: str, fingerprint: Fingerprint) -> dict[str, Any]:
         stored, known = json.loads(kept), self._signature.parameters
@@ -55,13 +59,14 @@ class Arguments:
             return None
         return from_json(plain, annotation_of(self._function, name))
 
-    def _plain(self, name: str, value: Any) -> Any:
+    def _round_trip(self, name: str, value: Any) -> tuple[Any, Any]:
+        """The argument as a JSON value, and restored from that."""
         # A model's unset fields stay unset if they can, because code may ask which were sent.
         for exclude_unset in (True, False):
             try:
-                plain = json.loads(dumps(value, exclude_unset=exclude_unset))
-                if survives(value, self._decode(name, plain)):
-                    return plain
+                text = dumps(value, exclude_unset=exclude_unset).decode()
+                if survives(value, copy := self._decode(name, json.loads(text))):
+                    return json.loads(text), copy  # Parsed again, because a constructor may change what it is given.
                 why = "JSON and its annotation do not restore it"
             except Exception as error:
                 why = str(error)
@@ -84,6 +89,8 @@ def _is_default(value: Any, default: Any, factory: Callable[[], Any] | None = No
 
 
 def _without_defaults(value: Any) -> Any:
+    if is_json(value):
+        return value
     if isinstance(value, Mapping):
         return {name: _without_defaults(item) for name, item in value.items()}
     if isinstance(value, (list, tuple)):

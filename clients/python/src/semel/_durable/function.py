@@ -62,23 +62,26 @@ class Function:
         return wrapper
 
     async def attempt(self, request: Owner, kept: str, fingerprint: Fingerprint) -> Outcome:
+        return await self._attempt(request, lambda: self._arguments.restore(kept, fingerprint))
+
+    async def _attempt(self, request: Owner, arguments: Callable[[], dict[str, Any]]) -> Outcome:
         attempt = Attempt(self._host, request)
         steps = (AsyncDurableSteps if self._host.runner else DurableSteps)(attempt)
-        return await attempt.run(lambda: self._body(steps, **self._arguments.restore(kept, fingerprint)))
+        return await attempt.run(lambda: self._body(steps, **arguments()))
 
     async def _call(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         with answerable():
             key, principal = kwargs.pop("key", None), kwargs.pop("principal", None)
             nobody = self._host.blocking.named({}).get("principal")
             record, formerly = names.identify(self._operations, key, principal, nobody)
-            kept, fingerprint = self._arguments.keep(args, kwargs)
+            kept, fingerprint, copies = self._arguments.keep(args, kwargs)
             if ambient.open_connections():
                 raise ConfigurationError(
                     "a rollback would not undo a durable function, and a worker could not see uncommitted rows; "
                     "call it outside atomic(), and mark the view non_atomic_requests"
                 )
             found = await self._claim(record, formerly, kept, fingerprint)
-            outcome = found if isinstance(found, Outcome) else await self.attempt(found, kept, fingerprint)
+            outcome = found if isinstance(found, Outcome) else await self._attempt(found, lambda: copies)
             value = value_of(self._operations[0], outcome, self._body)
             if isinstance(value, Unusable):
                 error = NotStored({"answer": "completed"})

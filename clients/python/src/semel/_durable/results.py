@@ -11,7 +11,7 @@ from .._claims.refusals import body_of, raise_if_declined
 from .._contract import rules
 from .._results import NO_RESULT_STATUS, NOT_STORED, not_stored
 from .._values.codec import contains
-from .._values.declared import dumps, from_json, survives
+from .._values.declared import dumps, from_json, is_json, survives
 from .._values.signatures import annotation_of
 from .._values.unusable import Unusable
 from ..outcome import Outcome
@@ -36,6 +36,8 @@ def outcome_of(name: str, value: Any, refuse: tuple[type[Exception], ...] = ()) 
     try:
         if len(body := dumps(value)) > rules.DEFAULT_OUTCOME_BYTES_MAX:
             raise ValueError(f"it is larger than {rules.DEFAULT_OUTCOME_BYTES_MAX} bytes")
+        if is_json(value):
+            return Outcome(200, body, "application/json")
         headers = {} if survives(value, json.loads(body)) else {NEEDS_TYPE: "true"}
         if contains(value, lambda part: isinstance(part, dict) and hasattr(type(part), "__getattr__")):
             headers[HAS_ATTRIBUTES] = "true"

@@ -22,6 +22,7 @@ _ARRAYS: dict[Any, Any] = {
     **{kind: kind for kind in (list, tuple, set, frozenset)},
     **{abc.Sequence: list, abc.Collection: list, abc.Iterable: list, abc.Set: set},
 }
+_encode = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
 
 
 class EntityError(TypeError):
@@ -29,8 +30,15 @@ class EntityError(TypeError):
 
 
 def dumps(value: Any, *, exclude_unset: bool = False) -> bytes:
-    plain = _to_json(value, exclude_unset)
-    return json.dumps(plain, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
+    return _encode(value if is_json(value) else _to_json(value, exclude_unset)).encode()
+
+
+def is_json(value: Any) -> bool:
+    """Whether it has only the types that `json.loads` returns, and no subclass. It then needs no conversion."""
+    kind = type(value)
+    if kind is dict:
+        return set(map(type, value)) <= {str} and all(map(is_json, value.values()))
+    return all(map(is_json, value)) if kind is list else kind in _JSON_SCALARS
 
 
 def _to_json(value: Any, exclude_unset: bool) -> Any:
@@ -61,6 +69,8 @@ def _to_json(value: Any, exclude_unset: bool) -> Any:
 
 def from_json(plain: Any, declared: Any) -> Any:
     """Raises if the value does not fit. Unknown fields are ignored, and missing ones get their defaults."""
+    if declared is Any or declared is type(plain):
+        return plain
     kind, parts = typing.get_origin(declared) or declared, typing.get_args(declared)
     if kind in (Any, object) or isinstance(kind, typing.TypeVar):
         return plain
@@ -126,6 +136,8 @@ def _instance(plain: Any, kind: Any) -> Any:
 
 def survives(value: Any, copy: Any) -> bool:
     """Whether a round trip has kept a value. A tuple may have become a list."""
+    if type(value) in _JSON_SCALARS:
+        return bool(value == copy)
     if isinstance(value, abc.Mapping):
         return isinstance(copy, abc.Mapping) and survives(list(value.items()), list(copy.items()))
     if isinstance(value, (list, tuple)):

@@ -22,15 +22,18 @@ def annotation_of(function: Any, name: str) -> Any:
     """The declared type of one parameter, or of `return`. It is `Any` if it is not defined at run time."""
     while isinstance(function, functools.partial):
         function = function.func
-    function = inspect.unwrap(function)
+    if hasattr(function, "__wrapped__"):
+        function = inspect.unwrap(function)
     try:
         declared = getattr(function, "__annotations__", {}).get(name, Any)
     except NameError:
         signature = signature_of(function)
         declared = signature.return_annotation if name == "return" else signature.parameters[name].annotation
-    if declared is not inspect.Signature.empty:
-        with contextlib.suppress(NameError):
-            return typing.get_type_hints(types.SimpleNamespace(__annotations__={name: declared}, __wrapped__=function))[
-                name
-            ]
+    if declared is Any or declared is inspect.Signature.empty:
+        return Any
+    if issubclass(type(declared), type):  # Before Python 3.11, `isinstance` takes list["Item"] for a class.
+        return declared
+    holder = types.SimpleNamespace(__annotations__={name: declared}, __wrapped__=function)
+    with contextlib.suppress(NameError):
+        return typing.get_type_hints(holder)[name]
     return Any
