@@ -1,10 +1,10 @@
 // Transactional receipts for any database library.
 import type { Semel } from './claims/client.js';
-import { type Database as Driver, postgresSettings } from './receipts/database.js';
+import type { Database as Driver } from './receipts/database.js';
 import { commitError, isConflict, rolledBack } from './receipts/errors.js';
 import { BaseReceipts, type ReceiptsOptions } from './receipts/receipts.js';
 import type { Scope } from './receipts/scope.js';
-import type { Dialect, Query } from './receipts/table.js';
+import type { Dialect, NoteId, Query } from './receipts/table.js';
 import { ConfigurationError } from './values/errors.js';
 
 export type { CleanUpParams, ReceiptsOptions } from './receipts/receipts.js';
@@ -15,7 +15,10 @@ export interface Database<Tx> {
   dialect: 'postgres' | 'mysql';
   /** Calls `work` in a new transaction. It commits if `work` returns, and otherwise rolls back and rethrows. */
   transaction(work: (tx: Tx) => Promise<void>): PromiseLike<unknown>;
-  /** Runs one statement, given as for a tagged template. `rowCount` is the number of rows that it changed. */
+  /**
+   * Runs one statement, given as for a tagged template. `rowCount` is the number of rows that it changed, which in MySQL
+   * is `affectedRows`.
+   */
   execute(
     tx: Tx,
     strings: TemplateStringsArray,
@@ -27,10 +30,7 @@ class AnyDatabase<Tx> implements Driver<Tx> {
   readonly dialect: Dialect;
   #isChecked = false;
 
-  constructor(
-    private readonly library: Database<Tx>,
-    private readonly settings: string,
-  ) {
+  constructor(private readonly library: Database<Tx>) {
     if (!['postgres', 'mysql'].includes(library?.dialect) || !library.transaction || !library.execute) {
       throw new ConfigurationError("Pass an object with a dialect ('postgres' or 'mysql'), transaction and execute.");
     }
@@ -49,11 +49,15 @@ class AnyDatabase<Tx> implements Driver<Tx> {
     };
   }
 
-  async transaction<T>(work: (tx: Tx) => Promise<T>): Promise<T> {
+  async transaction<T>(work: (tx: Tx, noteId?: NoteId) => Promise<T>): Promise<T> {
     if (this.dialect === 'mysql') return this.#transaction(work);
     const { id, result } = await this.#transaction(async (tx) => {
-      const { rows } = await this.query(tx)(`${this.settings}; SELECT txid_current()::text AS id`, []);
-      return { id: String(rows[0]?.id), result: await work(tx) };
+      let id: string | undefined;
+      const result = await work(tx, (known) => {
+        id = known;
+      });
+      id ??= String((await this.query(tx)('SELECT txid_current()::text AS id', [])).rows[0]?.id);
+      return { id, result };
     });
     // PostgreSQL answers the COMMIT of a failed transaction with ROLLBACK, which libraries take for a success.
     const status = await this.query()('SELECT txid_status(?::bigint) AS status', [id]).then(
@@ -93,6 +97,6 @@ class AnyDatabase<Tx> implements Driver<Tx> {
  */
 export class Receipts<Tx> extends BaseReceipts<Tx> {
   constructor(semel: Semel, database: Database<Tx>, options: ReceiptsOptions = {}) {
-    super(semel, new AnyDatabase(database, postgresSettings(options)), options);
+    super(semel, new AnyDatabase(database), options);
   }
 }

@@ -49,7 +49,7 @@ export class Receipts extends BaseReceipts<Knex.Transaction> {
   readonly #joined = new Map<string, Joined>();
 
   constructor(semel: Semel, knex: Knex, options: ReceiptsOptions = {}) {
-    super(semel, new KnexDatabase(knex, options), options);
+    super(semel, new KnexDatabase(knex), options);
     const { joinTimeoutMs = 300_000 } = options;
     checkRange({ joinTimeoutMs });
     this.#knex = knex;
@@ -97,7 +97,10 @@ export class Receipts extends BaseReceipts<Knex.Transaction> {
     const { claim } = joined;
     await rejectSilentRollback(root);
     const applied = await trx.transaction(
-      async (savepoint) => this.apply(savepoint, claim, await this.lock(savepoint, claim), params, handler),
+      async (savepoint) => {
+        const row = await this.insertOrLock(savepoint, claim, params, { isJoined: true });
+        return this.apply(savepoint, claim, row, params, handler);
+      },
       { doNotRejectOnRollback: false },
     );
     RequestCommits.expect(id, () => hasCommitted(joined));

@@ -2,7 +2,7 @@
 import type { Pool, PoolClient } from 'pg';
 import type { Semel } from './claims/client.js';
 import { type PgClient, rejectQuery, statementOf, watchOtherConnections } from './introspection/pg-watch.js';
-import { type Database, numbered, postgresSettings } from './receipts/database.js';
+import { type Database, numbered } from './receipts/database.js';
 import { CommitUnknown, commitError, endedByHandler, rolledBack } from './receipts/errors.js';
 import { BaseReceipts, type ReceiptsOptions } from './receipts/receipts.js';
 import { handlerHasEnded, type Scope } from './receipts/scope.js';
@@ -14,10 +14,7 @@ export type { CleanUpParams, ReceiptsOptions } from './receipts/receipts.js';
 class PgDatabase implements Database<PoolClient> {
   readonly dialect = 'postgres';
 
-  constructor(
-    private readonly pool: Pool,
-    private readonly settings: string,
-  ) {}
+  constructor(private readonly pool: Pool) {}
 
   query(tx: PoolClient | Pool = this.pool): Query {
     return async (sql, values) => {
@@ -35,7 +32,7 @@ class PgDatabase implements Database<PoolClient> {
     // Without a listener, a connection that drops between two queries would crash the process.
     tx.on('error', onError);
     try {
-      await tx.query(`BEGIN; ${this.settings}`);
+      await tx.query('BEGIN');
       const result = await work(tx);
       const { command } = await tx.query('COMMIT').catch((cause) => Promise.reject(commitError(cause)));
       if (command !== 'COMMIT') throw rolledBack();
@@ -84,6 +81,6 @@ class PgDatabase implements Database<PoolClient> {
  */
 export class Receipts extends BaseReceipts<PoolClient> {
   constructor(semel: Semel, pool: Pool, options: ReceiptsOptions = {}) {
-    super(semel, new PgDatabase(pool, postgresSettings(options)), options);
+    super(semel, new PgDatabase(pool), options);
   }
 }

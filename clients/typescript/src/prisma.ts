@@ -24,6 +24,6 @@ export class Receipts<Client extends { $connect(): unknown; $transaction: unknow
   Omit<Client, '$connect' | '$disconnect' | '$on' | '$use' | '$extends'>
 > {
   constructor(semel: Semel, prisma: Client, options: ReceiptsOptions = {}) {
-    super(semel, new PrismaDatabase(prisma, options), options);
+    super(semel, new PrismaDatabase(prisma), options);
   }
 }

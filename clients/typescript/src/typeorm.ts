@@ -28,6 +28,6 @@ export class Receipts<DataSource extends { manager: object; createQueryRunner():
   DataSource['manager']
 > {
   constructor(semel: Semel, dataSource: DataSource, options: ReceiptsOptions = {}) {
-    super(semel, new TypeOrmDatabase(dataSource, options), options);
+    super(semel, new TypeOrmDatabase(dataSource), options);
   }
 }

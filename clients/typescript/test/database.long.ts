@@ -11,11 +11,12 @@ it('finds a receipt after a crash, and undoes a refusal', { skip: skipWithoutMys
   const [kit, { url, drop }] = [await startKit(), await createDatabase()];
   const db = knex({ client: 'mysql2', connection: url });
   t.after(() => db.destroy().then(drop));
+  let counted = 'changedRows';
   const receipts = new Receipts<Knex.Transaction>(kit.client, {
     dialect: 'mysql',
     transaction: (work) => db.transaction(work),
     execute: (tx, strings, values) =>
-      tx.raw(strings.join('?'), values).then(([rows]) => ({ rows, rowCount: rows.affectedRows ?? 0 })),
+      tx.raw(strings.join('?'), values).then(([rows]) => ({ rows, rowCount: rows[counted] ?? 0 })),
   });
   await Promise.all([receipts.createTable(), db.raw('CREATE TABLE orders (id int)')]);
   const order = kit.client.durable('order', async (steps) => {
@@ -25,6 +26,8 @@ it('finds a receipt after a crash, and undoes a refusal', { skip: skipWithoutMys
       throw new DeclinedError();
     });
   });
+  await assert.rejects(order(null, { key: 'k', principal: 1 }), /Return MySQL's affectedRows/);
+  counted = 'affectedRows';
   kit.crashAfterEffect();
   for (const code of ['pending', 'declined']) await assert.rejects(order(null, { key: 'k', principal: 1 }), { code });
   assert.deepEqual(await db('orders'), [{ id: 1 }]);

@@ -18,7 +18,7 @@ import { Receipts } from 'semel/pg';
 import { gate, intercept, mustNotRun, timeOut } from './faults.js';
 import { caller, result } from './http.js';
 import { createSchema, skipWithoutPostgres } from './postgres.js';
-import { listen, startNode, until } from './server.js';
+import { listen, startKit, startNode, until } from './server.js';
 
 const node = await startNode();
 const semel = node.client();
@@ -103,6 +103,49 @@ it('finishes with the first read, and sends an optional mail later', async (t) =
   client.startWorker();
   await until(() => effects.length === 2);
   assert.deepEqual([await call(), effects], [null, [1, 'mail']]);
+});
+
+describe('a retry step without a claim', () => {
+  it('has its event, and is sent only until a claim has recorded it', async () => {
+    const [sent, runs] = [[] as number[], [] as string[]];
+    const client = node.client({
+      fetch: intercept((method, send, body) => {
+        if (method === 'claim') sent.push(JSON.parse(body).reads?.length ?? 0);
+        return send();
+      }),
+      onEvent: ({ kind, operation, result }) => kind === 'run' && operation === 'read' && runs.push(result),
+    });
+    const call = define(async (steps) => {
+      await steps.retry('read', () => 1);
+      await steps.once('order', () => 1);
+      await steps.once('mail', () => 1);
+      await steps.retry('read', timeOut, { id: 2 });
+    }, client);
+    await assert.rejects(call(), { code: 'pending', message: /`read`/ });
+    assert.deepEqual({ sent, runs }, { sent: [0, 1, 0], runs: ['ran', 'failed'] });
+  });
+
+  it('needs a unique name, and may contain no step', async () => {
+    await assert.rejects(
+      define((steps) => steps.retry('a', () => 1).then(() => steps.retry('a', mustNotRun)))(),
+      /two steps/,
+    );
+    await assert.rejects(define((steps) => steps.retry('a', () => steps.once('b', mustNotRun)))(), /inside the step/);
+  });
+
+  it('is replayed after a crash in the test kit, also with more beside it than one write takes', async () => {
+    const kit = await startKit();
+    let reads = 0;
+    const call = define(async (steps) => {
+      const isFirst = reads === 0;
+      await Promise.all(Array.from({ length: 18 }, (_, id) => steps.retry('read', () => ++reads, { id })));
+      if (isFirst) kit.crashAfterEffect();
+      await steps.resend('charge', () => 1, HOUR);
+    }, kit.connect());
+    await assert.rejects(call(), { code: 'pending' });
+    await call();
+    assert.equal(reads, 18);
+  });
 });
 
 it('lets a second click wait for the first', async () => {

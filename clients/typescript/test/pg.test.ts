@@ -169,6 +169,20 @@ describe('Receipts', { skip: skipWithoutPostgres, concurrency: true }, async () 
     assert.equal((await receipts.run(renamed, mustNotRun)).value, 7);
   });
 
+  it('has its lock time-out while it waits for the row, and in a resolver', async (t) => {
+    const [params, impatient] = [order(), new Receipts(semel, pool, { lockTimeoutMs: 20 })];
+    const { claim } = await semel.claim({ ...params, onFailure: 'receipt' });
+    await claim?.suspend('paused', { ended: true });
+    const record = await until(() => semel.records.get(params));
+    const owner = new pg.Client(url);
+    t.after(() => owner.end());
+    await owner.connect();
+    await owner.query('BEGIN');
+    await owner.query('INSERT INTO semel_receipts VALUES ($1, 1, NULL, NULL, now())', [record.downstream_key]);
+    await assert.rejects(impatient.run(params, mustNotRun), /lock timeout/);
+    await assert.rejects(impatient.resolve({ ...record, downstreamKey: record.downstream_key }), /lock timeout/);
+  });
+
   it('allows savepoints and keywords in text, and stores a query result', async () => {
     const { value } = await receipts.run(order(), async (tx) => {
       await tx.query("SAVEPOINT a; ROLLBACK TO a; SELECT E'\\'; end', $x$; commit$x$ -- ; begin");

@@ -61,12 +61,28 @@ export const casesFor = <T>(database: DatabaseName, name: string): T[] =>
 const firstValue = ([row = {}]: object[]) => String(Object.values(row)[0]);
 const causes = (error: unknown): Error[] => (error instanceof Error ? [error, ...causes(error.cause)] : []);
 
-/** A TCP relay to the database that can drop the answer to one COMMIT. */
+/** The statements that a client's messages execute. A prepared one has no text. */
+function* statementsIn(data: Buffer, isMysql: boolean): Generator<string> {
+  for (let at = 0, end = 0; at + 5 <= data.length; at = end) {
+    end = at + (isMysql ? 4 + data.readUIntLE(at, 3) : 1 + data.readUInt32BE(at + 1));
+    const type = String.fromCharCode(data.readUInt8(isMysql ? at + 4 : at));
+    // MySQL's COM_STMT_EXECUTE and COM_QUERY, or PostgreSQL's Execute and Query.
+    if (type === (isMysql ? '\x17' : 'E')) yield '';
+    if (type === (isMysql ? '\x03' : 'Q')) yield* data.toString('latin1', at + 5, end).match(/[a-z][^;]*/gi) ?? [];
+  }
+}
+
+/** A TCP relay to the database that counts the statements before each COMMIT, and can drop the answer to one. */
 async function startRelay(target: URL) {
-  const relay = { url: '', losesCommit: false, close: () => server.close() };
+  const relay = { url: '', losesCommit: false, counts: [] as number[], close: () => server.close() };
   const server = createServer({ noDelay: true }, (client) => {
     const upstream = connect({ port: Number(target.port), host: target.hostname, noDelay: true });
+    let count = 0;
     client.on('data', (data) => {
+      for (const sql of statementsIn(data, target.protocol === 'mysql:')) {
+        if (sql.startsWith('COMMIT')) relay.counts.push(count);
+        count = /^(BEGIN|START TRANSACTION)/.test(sql) ? 0 : count + 1;
+      }
       if (!relay.losesCommit || !/\bCOMMIT\b/.test(data.toString('latin1'))) return;
       relay.losesCommit = false;
       upstream
@@ -231,6 +247,14 @@ export function receiptSuite<Tx>(
     after(() => usual.close().then(db.drop));
     await usual.receipts.createTable();
     const lacks = { guard: !usual.hasGuard, after_commit: !usual.afterCommit };
+
+    it("adds two statements to a new key's transaction", async () => {
+      for (const mode of ['bare', 'receipt', 'step', 'durable'] as const) {
+        db.relay.counts = [];
+        await new Run(semel, usual, db).caller(mode)([['sql', 'SELECT 1']]);
+        assert.deepEqual([mode, db.relay.counts[0]], [mode, mode === 'bare' ? 1 : 3]);
+      }
+    });
 
     for (const one of casesFor<TransactionCase>(database, 'transactions')) {
       if (one.needs && lacks[one.needs]) continue;

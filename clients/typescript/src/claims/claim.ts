@@ -17,6 +17,7 @@ import {
 } from '../values/errors.js';
 import { addLabel, BEHIND_PROXY } from '../values/labels.js';
 import { OUTCOME_BYTES_MAX, toNote } from '../values/limits.js';
+import { merge } from '../values/merge.js';
 import { fromValue, NO_RESULT_STATUS, notStored, Outcome, UNSTORABLE } from '../values/outcome.js';
 import { downstreamUuid } from '../values/recovery.js';
 import type { Grant, OnFailure, RecordId, WireCheckpoint } from '../values/wire.js';
@@ -66,7 +67,7 @@ export class Claim {
   readonly #owner: Owner;
   #untrack: (() => void) | undefined;
   #signal: AbortSignal | undefined;
-  #queue: Promise<unknown> = Promise.resolve();
+  #queue: Promise<unknown> | undefined;
   #labels: Map<string, string> | undefined;
   #decided = false;
   #cancelled = false;
@@ -92,7 +93,7 @@ export class Claim {
       trace,
       owner: true,
     });
-    return Claim.start(transport, record, { ...grant, lease_ms }, sentAt, options);
+    return Claim.start(transport, record, merge(grant, { lease_ms }), sentAt, options);
   }
 
   /** @internal Takes over a claim that has begun. Its lease counts from `sentAt`. */
@@ -179,7 +180,8 @@ export class Claim {
 
   /** @internal The labels for a step's claim or a `suspend`: those that the store does not have yet. */
   get earlyLabels(): Record<string, string> | undefined {
-    const unsent = [...(this.#labels ?? [])].filter(([name, value]) => this.#sentLabels?.[name] !== value);
+    if (!this.#labels) return undefined;
+    const unsent = [...this.#labels].filter(([name, value]) => this.#sentLabels?.[name] !== value);
     return this.#grant.follows_path && unsent.length > 0 ? Object.fromEntries(unsent) : undefined;
   }
 
@@ -212,6 +214,11 @@ export class Claim {
   /** @internal Whether a proxy in front owns the key. It renews the lease and reports the outcome. */
   get nested(): boolean {
     return this.#grant.nested === true;
+  }
+
+  /** @internal Whether a `retry` step of this request may run without a claim. */
+  get takesReads(): boolean {
+    return this.#grant.takes_reads === true && this.#lease.isLive;
   }
 
   /** @internal Which of `release` and `suspend` was called last. */
@@ -301,9 +308,12 @@ export class Claim {
   async complete(result: unknown): Promise<Outcome | undefined> {
     this.#decided = true;
     if (this.#steps) {
-      const { progress, completions } = this.#steps;
-      await progress.claimed();
-      await completions.answered();
+      const { progress, completions, attempt } = this.#steps;
+      // The attempt of a durable function has waited for its steps already.
+      if (!attempt) {
+        await progress.claimed();
+        await completions.answered();
+      }
       await this.throwIfCancelled();
       if (completions.failure) return this.#leaveUnfinished(rules.STEP_OPEN);
       const obstacle = progress.obstacle(result instanceof Outcome ? result.status : 200);
@@ -342,7 +352,7 @@ export class Claim {
     });
     const complete = (call: Call): Promise<unknown> =>
       this.#steps?.attempt?.write((more) =>
-        sendComplete(this.#transport, { ...command(), ...more }, this.#grant, call),
+        sendComplete(this.#transport, Object.assign(command(), more), this.#grant, call),
       ) ?? sendComplete(this.#transport, command(), this.#grant, call);
     const send = (call: Call): Promise<unknown> =>
       complete(call).catch((error) => {
@@ -352,6 +362,7 @@ export class Claim {
       });
     const bytes =
       (outcome?.body.length ?? 0) +
+      (this.#steps?.attempt?.reads.bytes ?? 0) +
       JSON.stringify(stored.headers).length +
       (labels ? JSON.stringify(labels).length : 0);
     const record = () => this.#record({ method: 'complete', status: String(stored.status), bytes, send }, outcome);
@@ -466,7 +477,7 @@ export class Claim {
     this.#untrack?.();
     const limit = this.#hasReceipt ? { onceMs: Math.min(SINGLE_TRY_MS, timeoutMs) } : { timeoutMs };
     try {
-      if (this.#steps) await this.#steps.completions.answered();
+      if (this.#steps && !this.#grant.durable) await this.#steps.completions.answered();
       if (!this.nested && !this.#cancelled) await this.#inOrder(() => reports.submit(report, limit));
     } catch (error) {
       await this.throwIfCancelled(error);
@@ -482,7 +493,7 @@ export class Claim {
 
   /** Sends commands one at a time, so that a retry never overtakes a later command. */
   #inOrder(send: () => Promise<unknown>): Promise<unknown> {
-    this.#queue = this.#queue.then(send, send);
+    this.#queue = this.#queue?.then(send, send) ?? send();
     return this.#queue;
   }
 

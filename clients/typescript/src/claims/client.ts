@@ -28,6 +28,7 @@ import {
 import { Fingerprint } from '../values/fingerprint.js';
 import { keptJson } from '../values/kept-request.js';
 import { checkRange } from '../values/limits.js';
+import { merge } from '../values/merge.js';
 import { checkStored, fromValue, isDeclined, type Jsonified, notStored, type Outcome } from '../values/outcome.js';
 import { checkRecovery, checkService, type RecoveryOptions } from '../values/recovery.js';
 import { formerIdentities, forOlderServer, type RenameOptions } from '../values/rename.js';
@@ -311,7 +312,7 @@ export class Semel {
   }
 
   /** `run` for code that does not fit in a callback. Returns an earlier outcome, or a claim that you must end. */
-  async claim(params: ClaimParams): Promise<Claimed> {
+  claim(params: ClaimParams): Promise<Claimed> {
     return this.claimWith(params, {});
   }
 
@@ -321,8 +322,8 @@ export class Semel {
     const command = claimCommand(this.records.identify(params), params, this.defaultService);
     if (params.steps) Object.assign(command, { staged: false, steps: true });
     if (params.stepOf) Object.assign(command, { staged: false, step_of: params.stepOf });
-    const send = (more: object) => this.acquire({ ...command, ...more }, params);
-    const answer = await (params.durableAttempt?.claim((more) => send({ ...more, attempt_id: randomUUID() })) ??
+    const send = (more: object) => this.acquire(merge(command, more) as ClaimCommand, params);
+    const answer = await (params.durableAttempt?.claim((more) => send(merge(more, { attempt_id: randomUUID() }))) ??
       send(members));
     if (answer instanceof Claim) {
       if (params.completions) await answer.follow(params.completions);
@@ -338,7 +339,7 @@ export class Semel {
   async acquire(command: ClaimCommand, { signal, timeoutMs, waitMs, trace }: Call): Promise<Claim | NoGrant> {
     signal?.throwIfAborted();
     const { reports } = this.transport;
-    await reports.beforeClaim(recordsOf(command), { signal, timeoutMs, forClaim: true });
+    if (!reports.isEmpty) await reports.beforeClaim(recordsOf(command), { signal, timeoutMs, forClaim: true });
     const untrack = reports.track({ record: command.record });
     const sentAt = now();
     let answer: ClaimAnswer | undefined;
@@ -400,13 +401,11 @@ export class Semel {
     await this.transport.reports.close();
   }
 
-  async #sendClaim(command: ClaimCommand, call: Call): Promise<ClaimAnswer> {
-    try {
-      return await this.transport.call('claim', command, call);
-    } catch (error) {
+  #sendClaim(command: ClaimCommand, call: Call): Promise<ClaimAnswer> {
+    return this.transport.call<ClaimAnswer>('claim', command, call).catch((error) => {
       if (!needsServerUpgrade(error) || !(command.created_at || command.formerly)) throw error;
-      return this.transport.call('claim', forOlderServer(command), call);
-    }
+      return this.transport.call<ClaimAnswer>('claim', forOlderServer(command), call);
+    });
   }
 }
 

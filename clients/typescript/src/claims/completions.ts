@@ -26,6 +26,11 @@ export class Completions {
     return undefined;
   }
 
+  /** Whether all have been recorded. */
+  get isIdle(): boolean {
+    return this.#pending.size === 0 && !this.failure;
+  }
+
   async answered(): Promise<void> {
     await Promise.all(this.#pending);
   }

@@ -20,13 +20,17 @@ import { refuseHiddenFields } from '../values/hidden-fields.js';
 import { fromValue, isDeclined, type Outcome } from '../values/outcome.js';
 import type { NoGrant } from '../values/wire.js';
 import { Claim, provesNoEffect } from './claim.js';
-import { HeldCompletion, type Write } from './durable-held.js';
+import { HeldCompletion } from './durable-held.js';
 import { StepPromise } from './durable-promises.js';
+import { CARRIED_BODY_BYTES_MAX, type Read, Reads } from './durable-reads.js';
 
-const HELD_BODY_BYTES_MAX = 16 << 10;
 const POLL_MS = 10;
 
+/** Sends a command with the results of earlier steps as further members. */
+type Write<T> = (members: { after?: object; reads?: readonly Read[] }) => Promise<T>;
+
 export class Attempt {
+  readonly reads = new Reads();
   #underWay = 0;
   #hasEnded = false;
   #failure: { error: unknown; step?: string } | undefined;
@@ -121,21 +125,26 @@ export class Attempt {
   async claim(send: Write<Claim | NoGrant>): Promise<Claim | NoGrant> {
     const deadline = performance.now() + this.transport.timeoutMs;
     for (;;) {
-      const found = await this.write(send);
-      if (found instanceof Claim) found.stepOf = this;
-      if (found instanceof Claim || found.answer !== 'in_progress' || performance.now() > deadline) return found;
+      const reads = this.reads.waiting;
+      const found = await this.write(send, reads);
+      if (found instanceof Claim) {
+        found.stepOf = this;
+        this.reads.noteRecorded(reads);
+        return found;
+      }
+      if (found.answer !== 'in_progress' || performance.now() > deadline) return found;
       await sleep(Math.max(POLL_MS, Math.min(found.retry_after_ms, deadline - performance.now())));
       if (this.#failure) throw this.#failure.error;
     }
   }
 
-  write<T>(send: Write<T>): Promise<T> {
-    return this.#held ? this.#held.sendWith(send) : send({});
+  write<T>(send: Write<T>, reads = this.reads.waiting): Promise<T> {
+    return this.#held ? this.#held.sendWith((after) => send({ after, reads })) : send({ after: undefined, reads });
   }
 
   /** Whether the attempt takes over a step's completion. */
   holdBack(after: { outcome: Outcome }, report: () => Promise<void>): boolean {
-    if (!this.mayHoldBack || this.#underWay > 1 || after.outcome.body.length > HELD_BODY_BYTES_MAX) return false;
+    if (!this.mayHoldBack || this.#underWay > 1 || after.outcome.body.length > CARRIED_BODY_BYTES_MAX) return false;
     this.#held = new HeldCompletion(after, report);
     return true;
   }

@@ -29,7 +29,8 @@ export interface DurableCall {
 
 export type Durable<Input, Result> = (input: Plain<Input>, call: DurableCall) => Promise<Jsonified<Result>>;
 
-type Command = Pick<ClaimCommand, 'record' | 'fingerprints'> & Partial<ClaimCommand>;
+type Command = Pick<ClaimCommand, 'record' | 'fingerprints'> &
+  Partial<Pick<ClaimCommand, 'formerly' | 'kept_request' | 'resumes'>>;
 
 export class DurableFunction {
   constructor(
@@ -39,13 +40,13 @@ export class DurableFunction {
     private readonly body: (steps: Steps, input: never) => unknown,
   ) {}
 
-  call(input: unknown, { signal, ...caller }: Partial<DurableCall> = {}): Promise<unknown> {
+  call(input: unknown, { signal, key, principal }: Partial<DurableCall> = {}): Promise<unknown> {
     return new Promise((resolve, reject) => {
       signal?.throwIfAborted();
       const leave = (): void => reject(signal?.reason);
       signal?.addEventListener('abort', leave);
       this.semel.transport.telemetry
-        .run(this.name, (entered) => this.#call(input, caller, entered))
+        .run(this.name, (entered) => this.#call(input, { key, principal }, entered))
         .then(({ outcome }) => resolve(this.#valueOf(outcome)))
         .catch((error) => {
           if (error instanceof SemelError) callErrors.add(error);
@@ -56,9 +57,20 @@ export class DurableFunction {
   }
 
   claim(command: Command, waitMs?: number): Promise<Claim | NoGrant> {
-    const usual = { formerly: undefined, kept_request: undefined, service: this.semel.defaultService, staged: false };
+    const { record, fingerprints, formerly, kept_request, resumes } = command;
     return this.semel.acquire(
-      { ...usual, ...command, attempt_id: randomUUID(), steps: true, durable: true },
+      {
+        record,
+        fingerprints,
+        formerly,
+        kept_request,
+        resumes,
+        service: this.semel.defaultService,
+        attempt_id: randomUUID(),
+        staged: false,
+        steps: true,
+        durable: true,
+      },
       { waitMs },
     );
   }

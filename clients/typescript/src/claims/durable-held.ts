@@ -3,9 +3,6 @@ import { isTemporary } from '../transport/reports.js';
 
 const HOLD_MS = 20;
 
-/** Sends a command with these further members. */
-export type Write<T> = (members: { after?: object }) => Promise<T>;
-
 /** Sending a completion twice is harmless, so the timer and several steps may all send it. */
 export class HeldCompletion {
   readonly #timer = setTimeout(() => this.flush(), HOLD_MS);
@@ -18,18 +15,18 @@ export class HeldCompletion {
     private readonly report: () => Promise<void>,
   ) {}
 
-  async sendWith<T>(write: Write<T>): Promise<T> {
-    if (this.#isRecorded) return write({});
+  async sendWith<T>(write: (after?: object) => Promise<T>): Promise<T> {
+    if (this.#isRecorded) return write();
     clearTimeout(this.#timer);
     try {
-      const answer = await write({ after: this.after });
+      const answer = await write(this.after);
       this.#isRecorded = true;
       return answer;
     } catch (error) {
       void this.flush();
       if (isTemporary(error)) throw error;
       await this.#sending;
-      return write({});
+      return write();
     }
   }
 

@@ -1,11 +1,8 @@
 // Which steps one attempt at a request has reached.
-import { AsyncLocalStorage } from 'node:async_hooks';
 import * as rules from '../contract/rules.js';
 import { ConfigurationError, isHeld } from '../values/errors.js';
 import type { RecordId } from '../values/wire.js';
-
-/** Work that a step has started, such as a timer, keeps this context after the step has ended. */
-const enclosing = new AsyncLocalStorage<{ progress: Progress; name: string; isRunning: boolean }>();
+import { ambient, runWith } from './ambient.js';
 
 /** Steps are known by their name and key. They may run side by side. */
 export class Progress {
@@ -54,7 +51,7 @@ export class Progress {
 
   /** `work` calls `granted` once its claim is. A step that has failed may be called again. */
   async step<T>(name: string, key: string, work: (granted: () => void) => Promise<T>): Promise<T> {
-    const outer = enclosing.getStore();
+    const outer = ambient().step;
     if (outer?.progress === this && outer.isRunning) {
       throw new ConfigurationError(`The step "${name}" is inside the step "${outer.name}". Call one after the other.`);
     }
@@ -75,10 +72,12 @@ export class Progress {
     );
     const current = { progress: this, name, isRunning: true };
     try {
-      return await enclosing.run(current, work, () => {
-        hasStarted = true;
-        answered();
-      });
+      return await runWith('step', current, () =>
+        work(() => {
+          hasStarted = true;
+          answered();
+        }),
+      );
     } catch (error) {
       this.#taken.delete(id);
       // An earlier attempt has gone on without this step, so it is not open.
@@ -88,7 +87,8 @@ export class Progress {
       throw error;
     } finally {
       current.isRunning = false;
-      answered();
+      // Node.js takes a slow path for a promise that is resolved twice.
+      if (!hasStarted) answered();
     }
   }
 }

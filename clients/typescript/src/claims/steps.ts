@@ -1,5 +1,6 @@
 // Runs each effect of a request as a record of its own. The store decides what may run; see conformance/steps.md.
 import type { CallOptions } from '../transport/options.js';
+import { handlerResult } from '../transport/telemetry.js';
 import {
   ConfigurationError,
   DeclinedError,
@@ -12,7 +13,16 @@ import {
 } from '../values/errors.js';
 import { objectsIn, refuseHiddenFields } from '../values/hidden-fields.js';
 import { isName, NAME_BYTES_MAX } from '../values/limits.js';
-import { fromValue, isDeclined, isStored, type Jsonified, NO_RESULT_STATUS, notStored } from '../values/outcome.js';
+import { merge } from '../values/merge.js';
+import {
+  fromValue,
+  isDeclined,
+  isStored,
+  type Jsonified,
+  NO_RESULT_STATUS,
+  notStored,
+  type Outcome,
+} from '../values/outcome.js';
 import { RESEND_SECONDS_MAX, type RecoveryOptions } from '../values/recovery.js';
 import { type StepId, stepKey } from '../values/step-names.js';
 import { bodyOf, throwIfDeclined, unusable } from '../values/step-results.js';
@@ -66,6 +76,8 @@ type Storable<T> = unknown extends T
     : 'This result cannot be stored. Return an id or plain data.';
 
 export type Effect<Args extends unknown[], T> = ((...args: Args) => T | PromiseLike<T>) & Storable<T>;
+/** `value` is read only where a result could not be stored. */
+type StepResult = { outcome: Outcome; replayed: boolean; value?: unknown };
 type Result<T, Optional extends boolean> = Jsonified<T> | (Optional extends true ? undefined : never);
 
 /**
@@ -86,7 +98,8 @@ export class Steps {
   readonly attempt: Attempt | undefined;
   readonly #semel: Semel;
   readonly #request: Claim;
-  readonly #shared: Omit<RunParams, 'operation' | 'key'>;
+  readonly #command: ClaimCommand;
+  readonly #options: CallOptions;
   readonly #isTesting: boolean;
 
   /** @internal */
@@ -100,15 +113,8 @@ export class Steps {
     this.completions = new Completions(semel.transport);
     this.#semel = semel;
     this.#request = request;
-    const { fingerprints, service } = command;
-    this.#shared = {
-      ...call,
-      tenant: request.record.tenant ?? '',
-      request: null,
-      fingerprints,
-      service,
-      durableAttempt: this.attempt,
-    };
+    this.#command = command;
+    this.#options = call;
     this.#isTesting = grant.test_kit === true && !this.attempt;
   }
 
@@ -134,11 +140,11 @@ export class Steps {
       );
     }
     if (optional) throw new ConfigurationError(`The step "${name}" is a transaction, so it cannot be optional.`);
-    const params = { ...this.#params(name, work, { id }), strict: true };
+    const params = merge(this.#params(name, work, { id }), { strict: true });
     if (this.attempt) this.#semel.worker.noteTable(receipts);
     return this.#step(params, async (granted) => {
       refuseInTransaction(`the step "${name}"`);
-      await this.completions.beforeClaim(false);
+      if (!this.completions.isIdle) await this.completions.beforeClaim(false);
       let hasStarted = false;
       try {
         const result = (await receipts.run(params as never, async (tx, claim) => {
@@ -187,8 +193,7 @@ export class Steps {
           `The step "${name}" needs withinSeconds, a whole number. If the provider remembers keys for 24 hours, use 82_800.`,
         );
       }
-      const method: RecoveryOptions = { onFailure: 'resend', resendForSeconds: seconds };
-      const params = { ...this.#params(name, send, options), ...method };
+      const params = this.#params(name, send, options, { onFailure: 'resend', resendForSeconds: seconds });
       return this.#run(params, (claim) => send(claim.downstreamKey));
     });
   }
@@ -200,7 +205,7 @@ export class Steps {
     options: OnceOptions<Optional> = {},
   ): Promise<Result<T, Optional>> {
     return this.#inAttempt(name, () =>
-      this.#run({ ...this.#params(name, effect, options), onFailure: 'hold' }, () => effect()),
+      this.#run(this.#params(name, effect, options, { onFailure: 'hold' }), () => effect()),
     );
   }
 
@@ -210,9 +215,11 @@ export class Steps {
     read: Effect<[], T>,
     options: OnceOptions<Optional> = {},
   ): Promise<Result<T, Optional>> {
-    return this.#inAttempt(name, () =>
-      this.#run({ ...this.#params(name, read, options), onFailure: 'retry' }, () => read()),
-    );
+    return this.#inAttempt(name, () => {
+      const params = this.#params(name, read, options, { onFailure: 'retry' });
+      const needsNoClaim = !options.optional && this.attempt?.reads.hasRoom && this.#request.takesReads;
+      return needsNoClaim ? this.#read(params, read) : this.#run(params, () => read());
+    });
   }
 
   /** Labels the request, as `Claim.label` does. Call it after a step and not inside, so that a retry calls it too. */
@@ -225,18 +232,19 @@ export class Steps {
     return (this.attempt ? this.attempt.step(name, work) : (async () => work())()) as Promise<T>;
   }
 
-  /** Returns the step's value. `work` calls `granted` before the step's function. */
+  /** Returns the step's value. `work` calls `granted` before the step's function, with its claim if it has one. */
   async #step(
     { operation: name, key, stepOf }: RunParams,
-    work: (granted: (claim: Claim) => void) => Promise<RunResult<unknown> | undefined>,
+    work: (granted: (claim?: Claim) => void) => Promise<StepResult | undefined>,
   ): Promise<unknown> {
     let own: Claim | undefined;
     const run = (granted: () => void) =>
       work((claim) => {
+        granted();
+        if (!claim) return;
         own = claim;
         this.progress.hasStarted ||= claim.onFailure !== 'retry';
         this.#request.noteSentLabels(stepOf?.labels);
-        granted();
       }).catch(async (error) => {
         await this.#request.throwIfCancelled(error);
         throw error;
@@ -261,7 +269,12 @@ export class Steps {
   }
 
   /** Checks a step before it has any effect, and returns the parameters of its claim. */
-  #params(name: string, effect: unknown, { id, optional }: OnceOptions): RunParams {
+  #params(
+    name: string,
+    effect: unknown,
+    { id, optional }: OnceOptions,
+    { onFailure, resendForSeconds }: RecoveryOptions = {},
+  ): RunParams {
     const { record, fence, downstreamKey, decided, gaveUp } = this.#request;
     if (!isName(name, NAME_BYTES_MAX)) {
       throw new ConfigurationError(`A step's name must be 1 to ${NAME_BYTES_MAX} printable ASCII characters.`);
@@ -277,21 +290,38 @@ export class Steps {
     const stepOf = { record, fence, optional: Boolean(optional), labels: this.#request.earlyLabels };
     // The test kit has to know at once whether the store has taken a result.
     const completions = optional || this.#isTesting || this.attempt ? undefined : this.completions;
-    return { ...this.#shared, operation: name, key: stepKey(downstreamKey, id), stepOf, completions };
+    const { signal, timeoutMs, trace } = this.#options;
+    const { fingerprints, service } = this.#command;
+    return {
+      tenant: record.tenant ?? '',
+      operation: name,
+      key: stepKey(downstreamKey, id),
+      request: null,
+      fingerprints,
+      service,
+      onFailure,
+      resendForSeconds,
+      stepOf,
+      completions,
+      durableAttempt: this.attempt,
+      signal,
+      timeoutMs,
+      trace,
+    };
   }
 
   #run(params: RunParams, effect: (claim: Claim) => unknown): Promise<unknown> {
     const { operation: name, stepOf } = params;
     return this.#step(params, async (granted) => {
       if (params.onFailure !== 'retry') refuseInTransaction(`the step "${name}"`);
-      await this.completions.beforeClaim(Boolean(stepOf?.optional));
+      if (!this.completions.isIdle) await this.completions.beforeClaim(Boolean(stepOf?.optional));
       let own: Claim | undefined;
       let result: RunResult<unknown>;
       try {
         result = await this.#semel.run(params, (claim) => {
           own = claim;
           granted(claim);
-          return this.#call(name, claim, effect);
+          return this.#call(name, () => effect(claim), claim);
         });
       } catch (error) {
         const isRestored = !own && error instanceof IndeterminateError && error.reason === 'restored';
@@ -313,17 +343,40 @@ export class Steps {
     });
   }
 
+  /** Runs a `retry` step without a claim. Its result travels with the next write. */
+  #read(params: RunParams, read: () => unknown): Promise<unknown> {
+    const { transport, records } = this.#semel;
+    return this.#step(params, async (granted) => {
+      const emit = transport.telemetry.start('run', 'run', params.operation);
+      granted();
+      const outcome = await this.#call(params.operation, read).then(fromValue, (error) => {
+        emit(handlerResult(error));
+        throw error;
+      });
+      const { fingerprints } = this.#command;
+      if (this.attempt?.reads.add({ record: records.identify(params), fingerprints, outcome })) {
+        emit('ran');
+        return { outcome, replayed: false };
+      }
+      return this.#semel.run(params, (claim) => {
+        granted(claim);
+        return outcome;
+      });
+    });
+  }
+
   #onOuterWrite(name: string): void {
     const message = `The step "${name}" writes in a transaction around it, so a rollback would lose the write for good. Use steps.transaction.`;
     throw new ConfigurationError(message);
   }
 
   /** Calls the function of a step outside the database, and returns what to record. */
-  async #call(name: string, claim: Claim, effect: (claim: Claim) => unknown): Promise<unknown> {
-    if (claim.onFailure !== 'retry') this.progress.effects.push(claim);
+  async #call(name: string, effect: () => unknown, claim?: Claim): Promise<unknown> {
+    const isHarmless = !claim || claim.onFailure === 'retry';
+    if (!isHarmless) this.progress.effects.push(claim);
     try {
       const step = { onOuterWrite: () => this.#onOuterWrite(name) };
-      const checked = refuseHiddenFields(name, await runAsStep(step, () => effect(claim)));
+      const checked = refuseHiddenFields(name, await runAsStep(step, effect));
       const { attempt } = this;
       if (!attempt) return await checked;
       return await checked.then(
@@ -332,10 +385,10 @@ export class Steps {
       );
     } catch (error) {
       if (error instanceof DeclinedError) return fromValue(error);
-      if (claim.onFailure === 'retry') {
+      if (isHarmless) {
         provesNoEffect(error);
         // If the release fails, it is repeated in the background.
-        await claim.release('the step is harmless to repeat').catch(() => {});
+        await claim?.release('the step is harmless to repeat').catch(() => {});
       }
       throw error;
     }

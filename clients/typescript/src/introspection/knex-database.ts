@@ -1,5 +1,5 @@
 import type { Knex } from 'knex';
-import { type Database, postgresSettings, type Timeouts } from '../receipts/database.js';
+import type { Database } from '../receipts/database.js';
 import { commitError, endedByHandler, rolledBack, unknownInternals } from '../receipts/errors.js';
 import { Scope } from '../receipts/scope.js';
 import { beginsOrEnds, writes } from '../receipts/statements.js';
@@ -76,16 +76,14 @@ function checkCommitted(answer: unknown): void {
 export class KnexDatabase implements Database<Knex.Transaction> {
   readonly dialect: Dialect;
   readonly #knex: Knex;
-  readonly #settings: string;
 
-  constructor(knex: Knex, timeouts: Timeouts) {
+  constructor(knex: Knex) {
     const dialect = DIALECTS[knex?.client?.dialect];
     if (!dialect) throw new ConfigurationError('Pass a Knex instance whose client is pg or mysql2.');
     if (knex.isTransaction)
       throw new ConfigurationError('Pass the Knex instance. Join a transaction with receipts.transacting(trx).');
     this.dialect = dialect;
     this.#knex = knex;
-    this.#settings = postgresSettings(timeouts);
     if (!knex.client.listeners('query').includes(checkStatement))
       knex.client.on('query', checkStatement).on('query-error', noteError);
   }
@@ -109,8 +107,7 @@ export class KnexDatabase implements Database<Knex.Transaction> {
     const trx = await this.#knex.transaction();
     let result: T;
     try {
-      if (this.dialect === 'postgres') await this.query(trx)(this.#settings, []);
-      else guardConnection(await trx.client.acquireConnection());
+      if (this.dialect === 'mysql') guardConnection(await trx.client.acquireConnection());
       result = await work(trx);
     } catch (error) {
       await trx.rollback(error);

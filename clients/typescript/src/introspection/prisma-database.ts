@@ -1,4 +1,4 @@
-import { type Database, numbered, postgresSettings, type Timeouts } from '../receipts/database.js';
+import { type Database, numbered } from '../receipts/database.js';
 import { commitError } from '../receipts/errors.js';
 import type { Scope } from '../receipts/scope.js';
 import type { Dialect, Query } from '../receipts/table.js';
@@ -22,9 +22,8 @@ export class PrismaDatabase<Tx> implements Database<Tx> {
   readonly dialect: Dialect;
   readonly #client: Client;
   readonly #router: PrismaRouter;
-  readonly #settings: string;
 
-  constructor(prisma: unknown, timeouts: Timeouts) {
+  constructor(prisma: unknown) {
     const client = prisma as Client;
     const dialect = DIALECTS[client?._activeProvider];
     if (!dialect || !client.$connect || !client._requestHandler?.request) {
@@ -32,7 +31,6 @@ export class PrismaDatabase<Tx> implements Database<Tx> {
     }
     this.dialect = dialect;
     this.#client = client;
-    this.#settings = postgresSettings(timeouts);
     this.#router = PrismaRouter.of(client._requestHandler, dialect);
   }
 
@@ -54,7 +52,6 @@ export class PrismaDatabase<Tx> implements Database<Tx> {
     let committing = false;
     try {
       return await this.#client.$transaction(async (tx) => {
-        if (this.dialect === 'postgres') await executeEach(tx, this.#settings);
         const result = await work(tx as Tx);
         committing = true;
         return result;

@@ -1,5 +1,5 @@
 import { ambientSources, type RunningStep, runningStep } from '../claims/ambient.js';
-import { type Database, numbered, postgresSettings, type Timeouts } from '../receipts/database.js';
+import { type Database, numbered } from '../receipts/database.js';
 import { commitError, HookFailed } from '../receipts/errors.js';
 import { Scope } from '../receipts/scope.js';
 import { writes } from '../receipts/statements.js';
@@ -75,10 +75,9 @@ export class TypeOrmDatabase<Manager> implements Database<Manager> {
   readonly dialect: Dialect;
   readonly #dataSource: DataSource;
   readonly #hook: Hook;
-  readonly #settings: string;
   readonly #transactions = new WeakMap<QueryRunner, Promise<unknown>>();
 
-  constructor(source: unknown, timeouts: Timeouts) {
+  constructor(source: unknown) {
     const dataSource = source as DataSource;
     const dialect = DIALECTS[dataSource?.options?.type];
     if (!dialect || typeof dataSource.createQueryRunner !== 'function') {
@@ -86,7 +85,6 @@ export class TypeOrmDatabase<Manager> implements Database<Manager> {
     }
     this.dialect = dialect;
     this.#dataSource = dataSource;
-    this.#settings = postgresSettings(timeouts);
     this.#hook = hooks.get(dataSource) ?? install(dataSource, dialect);
   }
 
@@ -117,8 +115,7 @@ export class TypeOrmDatabase<Manager> implements Database<Manager> {
     try {
       // TypeORM 0.3 does not read this option itself.
       await runner.startTransaction(this.#dataSource.options.isolationLevel);
-      if (this.dialect === 'postgres') await runner.query(this.#settings);
-      else guardConnection((await runner.connect()) as MysqlConnection);
+      if (this.dialect === 'mysql') guardConnection((await runner.connect()) as MysqlConnection);
       const result = await work(runner.manager as Manager);
       await commit(runner);
       return result;

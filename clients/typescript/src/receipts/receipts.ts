@@ -28,12 +28,13 @@ import {
 } from '../values/errors.js';
 import { receiptDigest, SCHEME_WITHOUT_DEFAULTS } from '../values/fingerprint.js';
 import { checkRange, OUTCOME_BYTES_DEFAULT } from '../values/limits.js';
+import { merge } from '../values/merge.js';
 import { checkStored, decodeOutcome, fromValue, notStored, Outcome, UNSTORABLE } from '../values/outcome.js';
 import type { StoredRecord, WireFingerprint } from '../values/wire.js';
-import type { Database, Timeouts } from './database.js';
+import { type Database, postgresSettings, type Timeouts } from './database.js';
 import { CommitUnknown, endedByHandler, HookFailed, isConflict } from './errors.js';
 import { Scope } from './scope.js';
-import { type Receipt, Table } from './table.js';
+import { type NoteId, type Provisional, type Receipt, Table, type TransactionInfo } from './table.js';
 
 const ATTEMPTS_MAX = 3;
 const SETTLE_RETRY_MS = 1000;
@@ -73,7 +74,9 @@ interface Params extends Omit<RunParams, 'onLapse' | 'onFailure' | 'resendForSec
 }
 export type Prepared = ClaimParams & { fingerprints: WireFingerprint[]; strict?: boolean };
 export type Settlement = { committed: boolean; reported?: Promise<unknown> };
-type Applied = { outcome: Outcome; replayed: boolean };
+/** A locked row. It is `new` if the attempt has just inserted it, with its provisional receipt. */
+type Row = Receipt | 'new';
+type Applied = { outcome: Outcome; replayed: boolean; fence: string };
 
 type Attempt = Pick<Question, 'downstreamKey' | 'version' | 'fingerprints' | 'onFailure'> & {
   /** @internal */
@@ -115,7 +118,7 @@ export class BaseReceipts<Tx> {
     checkRange({ maxResultBytes });
     this.#semel = semel;
     this.#database = database;
-    this.#table = new Table(table, database.dialect);
+    this.#table = new Table(table, database.dialect, postgresSettings(options));
     this.#maxResultBytes = maxResultBytes;
     this.#adopt = adopt;
     RequestCommits.enable();
@@ -155,11 +158,12 @@ export class BaseReceipts<Tx> {
     run: (params: Prepared, handler: Handler<Tx, T>) => Promise<RunResult<T>>,
   ): Promise<RunResult<T>> {
     checkHandler(handler);
-    const { request, ignore: _ignore, onLapse: _onLapse, onFailure = 'receipt', ...rest }: ClaimParams = params;
+    const { onFailure = 'receipt', steps }: ClaimParams = params;
     if (onFailure !== 'receipt') throw new ConfigurationError('Receipts sets onFailure itself. Remove onFailure.');
-    if (rest.steps) throw new ConfigurationError('Set steps on the client, and pass Receipts to steps.transaction().');
+    if (steps) throw new ConfigurationError('Set steps on the client, and pass Receipts to steps.transaction().');
     const fingerprints = fingerprintsOf(params);
-    const claimParams = { ...rest, fingerprints, onFailure, request: params.keepRequest ? request : undefined };
+    const request = params.keepRequest ? params.request : undefined;
+    const claimParams = merge(params, { fingerprints, onFailure, request, ignore: undefined, onLapse: undefined });
     return this.#semel.transport.telemetry.run(params.operation, (entered) =>
       run(claimParams, (tx, claim) => {
         entered();
@@ -209,10 +213,10 @@ export class BaseReceipts<Tx> {
 
       let result!: Applied;
       let hookFailed: HookFailed | undefined;
-      let receipt: Receipt | undefined;
+      let receipt: Row | undefined;
       const commit = (work: Handler<Tx, unknown>) =>
-        this.#transaction(async (tx) => {
-          receipt = await this.lock(tx, claim);
+        this.#repeatOnConflict(async (tx, noteId) => {
+          receipt = await this.insertOrLock(tx, claim, params, { isJoined: false, noteId });
           result = await this.apply(tx, claim, receipt, params, work);
         }).catch((error) => {
           if (!(error instanceof HookFailed)) throw error;
@@ -240,7 +244,7 @@ export class BaseReceipts<Tx> {
           cause: error,
         });
       }
-      claim.noteReceiptFence(result.replayed ? receipt?.fence : claim.fence);
+      claim.noteReceiptFence(result.fence);
       await claim.complete(result.outcome);
       // A caller could take one of Semel's own errors for a refusal, or for proof that nothing has happened.
       if (hookFailed)
@@ -263,7 +267,7 @@ export class BaseReceipts<Tx> {
       throw new IndeterminateError(`no receipt in ${this.#table.name}, but the attempt did not promise one; see adopt`);
     }
     return this.#transaction(async (tx) => {
-      const completed = this.#completed(question, await this.lock(tx, question));
+      const completed = this.#completed(question, await this.#lock(tx, question));
       if (completed) return completed;
       // The version is above every fence granted so far, even across a restore, and below every later one.
       await this.#table.raiseFence(this.#database.query(tx), downstreamKey, version);
@@ -292,7 +296,17 @@ export class BaseReceipts<Tx> {
   }
 
   /** @internal */
-  protected lock(tx: Tx, { downstreamKey }: { downstreamKey: string }): Promise<Receipt> {
+  protected async insertOrLock(tx: Tx, claim: Claim, params: Prepared, info: TransactionInfo): Promise<Row> {
+    const isNew = await this.#table.insert(this.#database.query(tx), this.#provisional(claim, params), info);
+    return isNew ? 'new' : this.#lock(tx, claim);
+  }
+
+  #provisional(claim: Claim, { fingerprints }: Prepared): Provisional {
+    const fingerprint = Buffer.from(receiptDigest(this.#recorded.get(claim) ?? fingerprints), 'hex');
+    return { id: claim.downstreamKey, fence: claim.fence, fingerprint, outcome: PROVISIONAL };
+  }
+
+  #lock(tx: Tx, { downstreamKey }: { downstreamKey: string }): Promise<Receipt> {
     return this.#table.lock(this.#database.query(tx), downstreamKey);
   }
 
@@ -302,7 +316,7 @@ export class BaseReceipts<Tx> {
    */
   protected async reportFromTable(claim: Claim, fingerprints: WireFingerprint[]): Promise<Settlement> {
     try {
-      const receipt = await this.#transaction((tx) => this.lock(tx, claim));
+      const receipt = await this.#transaction((tx) => this.#lock(tx, claim));
       const { outcome } = receipt;
       const committed = outcome !== null && this.#isOwn(receipt, claim, fingerprints);
       const report = committed
@@ -322,23 +336,22 @@ export class BaseReceipts<Tx> {
   protected async apply<T>(
     tx: Tx,
     claim: Claim,
-    receipt: Receipt,
+    receipt: Row,
     params: Prepared,
     handler: Handler<Tx, T>,
   ): Promise<Applied> {
     const { fingerprints } = params;
-    if (receipt.outcome !== null) {
+    if (receipt !== 'new' && receipt.outcome !== null) {
       // The store has matched this request with the first attempt's, which may have been spelled differently.
       if (claim.recovering && !this.#isOwn(receipt, claim, fingerprints)) await this.#readRecord(claim, params);
       if (!this.#isOwn(receipt, claim, fingerprints)) throw new ConflictError();
-      return { outcome: decodeOutcome(JSON.parse(receipt.outcome)), replayed: true };
+      return { outcome: decodeOutcome(JSON.parse(receipt.outcome)), replayed: true, fence: receipt.fence };
     }
-    if (BigInt(receipt.fence) > BigInt(claim.fence)) throw new LeaseLostError();
+    if (receipt !== 'new' && BigInt(receipt.fence) > BigInt(claim.fence)) throw new LeaseLostError();
     // During a long pause another attempt may have committed, and `cleanUp` may have deleted its receipt.
     await claim.confirm();
     const query = this.#database.query(tx);
-    const digest = receiptDigest(this.#recorded.get(claim) ?? fingerprints);
-    await this.#table.write(query, claim.downstreamKey, claim.fence, digest, PROVISIONAL);
+    if (receipt !== 'new') await this.#table.write(query, this.#provisional(claim, params));
     const scope = new Scope({
       strict: params.strict === true,
       hasReceipt: () => this.#table.hasReceipt(query, claim.downstreamKey, claim.fence),
@@ -353,7 +366,7 @@ export class BaseReceipts<Tx> {
       }
       const stored = Buffer.from(JSON.stringify(outcome));
       if (!(await this.#table.replaceOutcome(query, claim.downstreamKey, claim.fence, stored))) throw endedByHandler();
-      return { outcome, replayed: false };
+      return { outcome, replayed: false, fence: claim.fence };
     } catch (error) {
       throw scope.explain(error);
     }
@@ -362,7 +375,7 @@ export class BaseReceipts<Tx> {
   /** Keeps the earlier attempts from committing. False if one has, or if that is unknown. */
   #fenceOff(claim: Claim): Promise<boolean> {
     return this.#transaction(async (tx) => {
-      if ((await this.lock(tx, claim)).outcome !== null) return false;
+      if ((await this.#lock(tx, claim)).outcome !== null) return false;
       await this.#table.raiseFence(this.#database.query(tx), claim.downstreamKey, claim.fence);
       return true;
     }).catch(() => false);
@@ -427,7 +440,14 @@ export class BaseReceipts<Tx> {
     }
   }
 
-  async #transaction<T>(work: (tx: Tx) => Promise<T>): Promise<T> {
+  #transaction<T>(work: (tx: Tx) => Promise<T>): Promise<T> {
+    return this.#repeatOnConflict(async (tx) => {
+      await this.#table.applySettings(this.#database.query(tx));
+      return work(tx);
+    });
+  }
+
+  async #repeatOnConflict<T>(work: (tx: Tx, noteId?: NoteId) => Promise<T>): Promise<T> {
     for (let attempt = 1; ; attempt++) {
       try {
         return await this.#database.transaction(work);

@@ -1,10 +1,11 @@
 // Tracks one call of a receipt's handler, so that statements anywhere below it can be tied to its transaction.
-import type { AsyncLocalStorage } from 'node:async_hooks';
-import { ambientTransaction } from '../claims/ambient.js';
+import { ambient, runWith } from '../claims/ambient.js';
 import { ConfigurationError } from '../values/errors.js';
 import { isAborted, isConflict } from './errors.js';
 
-const storage = ambientTransaction as AsyncLocalStorage<Scope | undefined>;
+function current(): Scope | undefined {
+  return ambient().transaction as Scope | undefined;
+}
 
 export interface ScopeOptions {
   /** Refuses a write on another connection even where a release allowed it. */
@@ -22,14 +23,14 @@ export class Scope {
   state: 'running' | 'returned' | 'failed' = 'running';
   /** Why the transaction must not commit, even if the handler swallows the error. */
   failure: unknown;
-  readonly #parent = storage.getStore();
+  readonly #parent = current();
   #lastError: unknown;
 
   constructor(readonly options: ScopeOptions) {}
 
   /** What `entries` has for the innermost of the caller's scopes that is in it and has not returned. */
   static find<T>(entries: WeakMap<Scope, T>): T | undefined {
-    for (let scope = storage.getStore(); scope; scope = scope.#parent) {
+    for (let scope = current(); scope; scope = scope.#parent) {
       if (scope.state !== 'returned' && entries.has(scope)) return entries.get(scope);
     }
     return undefined;
@@ -37,20 +38,20 @@ export class Scope {
 
   /** Keeps the caller's scope for a callback that a pool or a socket will call from another one. */
   static bind(callback: (...args: unknown[]) => unknown): (...args: unknown[]) => unknown {
-    const scope = storage.getStore();
+    const scope = current();
     return function (this: unknown, ...args) {
-      return storage.run(scope, () => callback.apply(this, args));
+      return runWith('transaction', scope, () => callback.apply(this, args));
     };
   }
 
   static outside<T>(work: () => T): T {
-    return storage.run(undefined, work);
+    return runWith('transaction', undefined, work);
   }
 
   async run<T>(handler: () => T | PromiseLike<T>): Promise<T> {
     try {
       // A query builder that the handler returns runs only when it is awaited.
-      const result = await storage.run(this, async () => await handler());
+      const result = await runWith('transaction', this, async () => await handler());
       if (this.failure) throw this.failure;
       this.state = 'returned';
       return result;

@@ -9,11 +9,27 @@ export type Query = (
   values: (string | number | Buffer)[],
 ) => Promise<{ rows: Record<string, unknown>[]; count: number }>;
 
+export type NoteId = (transactionId: string) => void;
+
+/** The transaction in which an attempt writes its receipt. */
+export interface TransactionInfo {
+  isJoined: boolean;
+  noteId?: NoteId;
+}
+
 export interface Receipt {
   fence: string;
   fingerprint: string | null;
   /** JSON of a `WireOutcome`, or null in a fence row. */
   outcome: string | null;
+}
+
+/** The receipt that an attempt writes before its handler runs. */
+export interface Provisional {
+  id: string;
+  fence: string;
+  fingerprint: Buffer;
+  outcome: Buffer;
 }
 
 /** The casts in `columns` bypass the application's type parsers. */
@@ -50,6 +66,7 @@ export class Table {
   constructor(
     readonly name: string,
     private readonly dialect: Dialect,
+    private readonly settings: string,
   ) {
     if (!/^([a-z_]\w*\.)?[a-z_]\w*$/i.test(name)) {
       throw new ConfigurationError('table must be a name or schema.name of letters, digits and underscores.');
@@ -61,6 +78,36 @@ export class Table {
     const lock = this.dialect === 'postgres' ? "SELECT pg_advisory_xact_lock(hashtext('semel_receipts'));" : '';
     await query(`${lock} CREATE TABLE IF NOT EXISTS ${this.name} ${this.#sql.definition}`, []);
     await this.#checkEngine(query);
+  }
+
+  /** Sets the time-outs and the durability of a transaction that does not start with `insert`. */
+  async applySettings(query: Query): Promise<void> {
+    if (this.dialect === 'postgres') await query(this.settings, []);
+  }
+
+  /** Writes the receipt unless its key has a row, and says whether it did. A joined transaction keeps its settings. */
+  async insert(
+    query: Query,
+    { id, fence, fingerprint, outcome }: Provisional,
+    { isJoined, noteId }: TransactionInfo,
+  ): Promise<boolean> {
+    const insert = `INSERT INTO ${this.name} (id, fence, fingerprint, outcome, touched_at)`;
+    const values = [id, fence, fingerprint, outcome];
+    if (this.dialect === 'postgres') {
+      const from = isJoined ? '' : `FROM (${this.settings}) AS applied`;
+      const sql = `${insert} SELECT ?, ?::bigint, ?::bytea, ?::bytea, now() ${from}
+        ON CONFLICT (id) DO NOTHING RETURNING ${noteId ? 'txid_current()::text AS txid' : 'id'}`;
+      const [row] = (await query(sql, values)).rows;
+      if (row) noteId?.(String(row.txid));
+      return row !== undefined;
+    }
+    await this.#checkEngine(query);
+    // With CLIENT_FOUND_ROWS, a row that stays as it is would count as 1, like a new one. A changed row counts as 2.
+    const sql = `${insert} VALUES (?, ${this.#sql.fence}, ?, ?, UTC_TIMESTAMP(6))
+      ON DUPLICATE KEY UPDATE touched_at = touched_at + INTERVAL 1 SECOND`;
+    const { count } = await query(sql, values);
+    if (count === 1 || count === 2) return count === 1;
+    throw new ConfigurationError(`An INSERT has the row count ${count}. Return MySQL's affectedRows as rowCount.`);
   }
 
   /** Creates the row if it is missing, locks it and reads it. */
@@ -87,8 +134,8 @@ export class Table {
   }
 
   /** The row must be locked. */
-  async write(query: Query, id: string, fence: string, digest: string, outcome: Buffer): Promise<void> {
-    const values = [fence, Buffer.from(digest, 'hex'), outcome];
+  async write(query: Query, { id, fence, fingerprint, outcome }: Provisional): Promise<void> {
+    const values = [fence, fingerprint, outcome];
     const set = `SET fence = ${this.#sql.fence}, fingerprint = ?, outcome = ?`;
     if (this.dialect === 'postgres') await query(this.#upsert(set), [id, ...values]);
     else await query(`UPDATE ${this.name} ${set} WHERE id = ?`, [...values, id]);

@@ -11,6 +11,7 @@ interface Command {
   fence?: string;
   tenant?: string;
   step_of?: { record: RecordId; fence: string };
+  reads?: { record: RecordId }[];
   items?: Record<string, Command>[];
 }
 
@@ -40,7 +41,8 @@ export class Relay {
     const body: Command = JSON.parse(String(bytes));
     const commands = (body.items ?? [{ [method]: body }]).flatMap((item) => Object.entries(item));
     for (const [name, command] of commands) {
-      for (const scope of [name === 'list' || name === 'due' ? command : command.record, command.step_of?.record]) {
+      const own = name === 'list' || name === 'due' ? command : command.record;
+      for (const scope of [own, command.step_of?.record, ...(command.reads ?? []).map((read) => read.record)]) {
         if (scope) scope.tenant = this.#rename(scope.tenant || 'default');
       }
     }

@@ -1,11 +1,13 @@
 // Lets an outcome be recorded although a restore has lost its claim.
 import { hasCode } from '../values/errors.js';
+import { merge } from '../values/merge.js';
 import type { Grant } from '../values/wire.js';
 import type { Call, Transport } from './transport.js';
 
 /** The grant with the claim that it answers. */
 export function withClaim<T extends Grant>(grant: T, command: object): T {
-  return grant.proof ? { ...grant, claim: { ...command, kept_request: undefined, after: undefined } } : grant;
+  if (!grant.proof) return grant;
+  return merge(grant, { claim: merge(command, { kept_request: undefined, after: undefined, reads: undefined }) }) as T;
 }
 
 /** Whether a `complete` that failed like this may succeed with the grant's proof. */

@@ -137,6 +137,10 @@ export class Reports {
     if (!this.#sending) void this.#sendAll();
   }
 
+  get isEmpty(): boolean {
+    return this.#queue.size === 0;
+  }
+
   /** Whether a report of this record waits for the store. */
   has(record: RecordId): boolean {
     return [...this.#queue.values()].some((report) => isSameRecord(record, report.record));

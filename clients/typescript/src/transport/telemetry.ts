@@ -35,7 +35,14 @@ export function errorCode(error: unknown): string {
   return Object(error).name === 'AbortError' ? 'cancelled' : 'failed';
 }
 
-function validTrace({ traceparent = '', tracestate = '' }: TraceContext = {}): TraceContext | undefined {
+/** The result of a run that has failed after its handler started. */
+export function handlerResult(error: unknown): string {
+  return hasCode(error, 'no_effect', 'unrecorded') ? errorCode(error) : 'failed';
+}
+
+function validTrace(trace: TraceContext | undefined): TraceContext | undefined {
+  if (!trace) return undefined;
+  const { traceparent = '', tracestate = '' } = trace;
   if (!TRACEPARENT.test(traceparent)) return undefined;
   return TRACESTATE.test(tracestate) ? { traceparent, tracestate } : { traceparent };
 }
@@ -76,7 +83,14 @@ export class Telemetry {
   }
 
   /** Emits the event of one run. `work` calls `entered` before the handler, whose errors may be about other keys. */
-  async run<R extends { replayed: boolean }>(operation: string, work: (entered: Entered) => Promise<R>): Promise<R> {
+  run<R extends { replayed: boolean }>(operation: string, work: (entered: Entered) => Promise<R>): Promise<R> {
+    return this.#onEvent ? this.#observe(operation, work) : work(() => {});
+  }
+
+  async #observe<R extends { replayed: boolean }>(
+    operation: string,
+    work: (entered: Entered) => Promise<R>,
+  ): Promise<R> {
     const emit = this.start('run', 'run', operation);
     let entered: { isPartial?: boolean } | undefined;
     try {
@@ -86,7 +100,7 @@ export class Telemetry {
       emit(result.replayed ? 'replayed' : entered?.isPartial ? 'partial' : 'ran');
       return result;
     } catch (error) {
-      emit(!entered || hasCode(error, 'no_effect', 'unrecorded') ? errorCode(error) : 'failed');
+      emit(entered ? handlerResult(error) : errorCode(error));
       throw error;
     }
   }

@@ -7,7 +7,8 @@ type Transformer = { classToPlain(object: object): unknown };
 
 /** Each copy of class-transformer has its own decorators. `semel/nestjs` adds the one in a webpack bundle. */
 export const transformers = shared('transformers', (): Promise<Transformer | undefined>[] => []);
-let installed: Promise<Transformer | undefined> | undefined;
+/** The installed copy, and the first `count` of `transformers`. */
+let loaded: { count: number; all: Set<Transformer | undefined> } | undefined;
 
 /** Bundlers follow a literal name, and take an import in `try` as optional. Only webpack would warn of it. */
 async function load(): Promise<Transformer | undefined> {
@@ -32,8 +33,9 @@ export function objectsIn(result: unknown): object[] {
 
 /** Returns the result, unless it holds an instance of a class that hides fields. */
 export async function refuseHiddenFields<T>(name: string, result: T, kind = 'step'): Promise<T> {
-  installed ??= load();
-  for (const transformer of new Set(await Promise.all([installed, ...transformers]))) {
+  const count = transformers.length;
+  if (loaded?.count !== count) loaded = { count, all: new Set(await Promise.all([load(), ...transformers])) };
+  for (const transformer of loaded.all) {
     const found = transformer && objectsIn(result).find((object) => hidesFields(transformer, object));
     if (!found) continue;
     throw new ConfigurationError(

@@ -32,7 +32,8 @@ export function toNote(text: string, maxBytes = NOTE_BYTES_MAX): string {
 
 /** Checks the numeric options that are set. */
 export function checkRange(options: Record<string, number | undefined>, min = 1, max = TIMER_MS_MAX): void {
-  for (const [name, value] of Object.entries(options)) {
+  for (const name in options) {
+    const value = options[name];
     if (value !== undefined && !(Number.isInteger(value) && value >= min && value <= max)) {
       throw new ConfigurationError(`${name} must be an integer from ${min} to ${max}.`);
     }

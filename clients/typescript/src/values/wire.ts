@@ -133,6 +133,8 @@ export interface Grant {
   durable?: boolean;
   /** Labels may be sent with a step's claim and with `suspend`. */
   follows_path?: boolean;
+  /** A `retry` step may run without a claim, and leave its result to the next write. */
+  takes_reads?: boolean;
   /** The test kit's relay adds it. */
   test_kit?: boolean;
 }
