@@ -103,10 +103,10 @@ def build_rust() -> Command:
 
 APPLICATIONS = {
     "python": Application(
-        "Python", functools.partial(build_python, "blocking"), 0.5, has_rivals=True, restate_over_http1=True
+        "Python", functools.partial(build_python, "blocking"), 1, has_rivals=True, restate_over_http1=True
     ),
     "python-async": Application(
-        "Python, async", functools.partial(build_python, "async"), 0.5, has_rivals=True, restate_over_http1=True
+        "Python, async", functools.partial(build_python, "async"), 1, has_rivals=True, restate_over_http1=True
     ),
     "typescript": Application("TypeScript", build_typescript, 12, has_rivals=True),
     "go": Application("Go", functools.partial(build_go, "shop"), 0.5),

@@ -9,7 +9,7 @@ from typing import Annotated, Any
 import aiohttp
 import urllib3
 import uvicorn
-import uvloop
+import uvloop  # type: ignore[import-not-found, unused-ignore]
 from fastapi import Header
 from psycopg import AsyncConnection, Connection
 from psycopg_pool import AsyncConnectionPool, ConnectionPool

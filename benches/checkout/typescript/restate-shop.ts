@@ -3,6 +3,13 @@ import { createServer } from 'node:http2';
 import * as restate from '@restatedev/restate-sdk';
 import { insert, PORT, pool, post } from './shop.js';
 
+// Restate's SDK needs this function, which Node.js 20 lacks.
+Promise.withResolvers ??= <T>() => {
+  const parts = {} as PromiseWithResolvers<T>;
+  parts.promise = new Promise((resolve, reject) => Object.assign(parts, { resolve, reject }));
+  return parts;
+};
+
 async function checkout(ctx: restate.Context, { id: cart }: { id: string }) {
   const key = ctx.rand.uuidv4();
   return {
