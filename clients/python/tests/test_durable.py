@@ -9,6 +9,7 @@ import sqlite3
 import subprocess
 import sys
 import threading
+import time
 from decimal import Decimal
 
 import flask
@@ -97,6 +98,23 @@ def test_a_held_completion_is_sent_while_the_function_goes_on(client):
         return until("it is recorded", lambda: len(list(client.records.list(operation="mail", state="completed"))))
 
     assert slow(**ANN) == 1
+
+
+def test_a_busy_event_loop_adds_no_write_before_the_result(client, events):
+    async def count_calls():
+        runner, loop = semel.AsyncClient(client), asyncio.get_running_loop()
+
+        @runner.durable("order")
+        async def order(steps):
+            await steps.once("mail", int)
+            loop.call_soon(time.sleep, 3 * held.HOLD_S)
+
+        events.clear()
+        await order(key=next(keys), principal="ann")
+        return sum(one.kind == "call" for one in events)
+
+    keys = itertools.count()
+    until("a call takes three writes", lambda: asyncio.run(count_calls()) == 3)
 
 
 def test_bad_definitions_and_calls_name_their_fix(client, events):

@@ -99,7 +99,8 @@ class Attempt:
                 lambda more: self.blocking._claim(self.records, record, fingerprints, _more=more, **options), reads
             )
             if answer["answer"] == "new":
-                self.reads.note_recorded(reads)
+                if reads:
+                    self.reads.note_recorded(reads)
                 step: Any = self.host.own(named, answer, sent_at)
                 step._hold_back = self._hold_back
                 return Once(step)
@@ -135,6 +136,8 @@ class Attempt:
         return outcome
 
     async def _wait_for_steps(self) -> None:
+        if self._held:
+            self._held.wait_for_result()
         await self.host.sleep(0)  # A task that was only created starts now.
         was_busy = False
         while True:

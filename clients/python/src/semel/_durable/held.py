@@ -17,6 +17,8 @@ from ..records import Answer, Commands
 
 BODY_BYTES_MAX = 16 << 10
 HOLD_S = 0.02
+#: Once the function has ended, its result follows after one turn of the event loop, which may be a busy one.
+LAST_HOLD_S = 0.25
 
 
 class HeldCompletion:
@@ -24,15 +26,19 @@ class HeldCompletion:
 
     def __init__(self, client: ClaimSession, step: Owner, outcome: Outcome) -> None:
         self._client, self._report = client, step._as_report("complete", {"outcome": outcome})
-        self.is_recorded = False
+        self.is_recorded, self._timer = False, 0  # The timer may fire before `at` has returned.
         step._count("ran")
         step._stop_renewing()
         self._timer = client.renewals.at(time.monotonic() + HOLD_S, self._send_late)
 
+    def wait_for_result(self) -> None:
+        self._client.renewals.cancel(self._timer)
+        self._timer = self._client.renewals.at(time.monotonic() + max(HOLD_S, LAST_HOLD_S), self._send_late)
+
     async def send_with(self, records: Commands[Any], write: Callable[[Answer], Any]) -> Any:
         """Calls `write` with the members to add to its request."""
+        self._client.renewals.cancel(self._timer)
         if not self.is_recorded:
-            self._client.renewals.cancel(self._timer)
             try:
                 answer = await resolved(write({"after": self._report.body}))
                 self.is_recorded = True

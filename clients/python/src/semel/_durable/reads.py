@@ -41,4 +41,4 @@ class Reads:
 
     def note_recorded(self, member: Answer) -> None:
         with self._lock:
-            self._waiting = [read for read in self._waiting if read not in member.get("reads", ())]
+            self._waiting = [read for read in self._waiting if read not in member["reads"]]

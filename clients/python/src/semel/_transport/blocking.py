@@ -227,6 +227,8 @@ class Transport:
             data += more
             if len(data) > ANSWER_BYTES_MAX:
                 raise http.client.HTTPException(f"the response is larger than {ANSWER_BYTES_MAX} bytes")
+            if response.length == 0:
+                return bytes(data)
 
     def _check_cluster(self, node: Node, status: int, headers: Any) -> None:
         try:
@@ -239,7 +241,7 @@ class Transport:
     def interpret(self, node: Node, status: int, headers: Any, data: Union[bytes, Dict[str, Any]]) -> Dict[str, Any]:
         self._check_cluster(node, status, headers)
         try:
-            answer = data if isinstance(data, dict) else json.loads(data)
+            answer = data if isinstance(data, dict) else json.loads(data.decode())
         except ValueError:
             answer = None
         if status == 200 and isinstance(answer, dict):

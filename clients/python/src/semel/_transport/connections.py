@@ -7,6 +7,7 @@ import re
 from typing import Any
 
 _SUCCESS = re.compile(rb"HTTP/1\.1 200 OK\r\n((?:[a-z0-9-]+: [!-~][ -~]*\r\n){1,32})\r\n")
+_FIELD = re.compile(r"([^:]+): (.*)\r\n")
 
 
 class Response(http.client.HTTPResponse):
@@ -14,8 +15,8 @@ class Response(http.client.HTTPResponse):
 
     def begin(self) -> None:
         head = _SUCCESS.match(self.fp.peek())
-        lines = head[1].decode().splitlines() if head else []
-        fields = dict(line.split(": ", 1) for line in lines)
+        lines = _FIELD.findall(head[1].decode()) if head else []
+        fields = dict(lines)
         length = fields.get("content-length", "")
         is_plain = len(fields) == len(lines) and "transfer-encoding" not in fields and "connection" not in fields
         if not (head and is_plain and length.isdecimal() and len(length) < 10):

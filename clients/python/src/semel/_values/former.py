@@ -13,7 +13,9 @@ FORMER_NAMES_MAX = 16
 
 
 def former_names(formerly: object) -> list[str]:
-    names = [] if formerly is None else [formerly] if isinstance(formerly, str) else formerly
+    if formerly is None:
+        return []
+    names = [formerly] if isinstance(formerly, str) else formerly
     # Not an iterator: a decorator's second call would find it empty, and run an old key again.
     if not isinstance(names, Collection) or len(names) > FORMER_NAMES_MAX:
         raise ConfigurationError(f"formerly: expected a list of up to {FORMER_NAMES_MAX} operation names")

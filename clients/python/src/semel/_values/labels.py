@@ -34,8 +34,7 @@ class Labels:
         return {name: value for name, value in self.copy().items() if self.sent.get(name) != value}
 
     def copy(self) -> dict[str, str]:
-        with self._lock:
-            return dict(self._labels)
+        return self._labels.copy()
 
 
 def _text(value: object, bytes_max: int) -> str:

@@ -16,9 +16,11 @@ from .._introspection.private import SQLALCHEMY_PREFIX
 from .signatures import signature_of
 
 
-@functools.lru_cache(1024)
-def is_model(kind: type) -> bool:
+def _is_model(kind: type) -> bool:
     return any(base.__name__ == "BaseModel" and base.__module__.startswith("pydantic.") for base in kind.__mro__)
+
+
+is_model: Callable[[type], bool] = functools.lru_cache(1024)(_is_model)
 
 
 def is_named_tuple(kind: Any) -> bool:

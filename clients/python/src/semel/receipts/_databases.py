@@ -192,7 +192,7 @@ class Psycopg(Database["psycopg.Connection[Any]"]):
 
         with tx.cursor(row_factory=tuple_row) as cursor:
             cursor.execute(sql.replace("?", "%s"), parameters)
-            return cursor.fetchall() if cursor.description else []
+            return cursor.fetchall() if cursor.pgresult and cursor.pgresult.nfields else []
 
 
 class AsyncPsycopg(Database["psycopg.AsyncConnection[Any]"]):
@@ -218,7 +218,7 @@ class AsyncPsycopg(Database["psycopg.AsyncConnection[Any]"]):
 
         async with tx.cursor(row_factory=tuple_row) as cursor:
             await cursor.execute(sql.replace("?", "%s"), parameters)
-            return await cursor.fetchall() if cursor.description else []
+            return await cursor.fetchall() if cursor.pgresult and cursor.pgresult.nfields else []
 
 
 class Asyncpg(Database[Any]):

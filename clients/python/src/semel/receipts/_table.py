@@ -27,6 +27,7 @@ CLEAN_UP_ROWS_MAX = 500
 _SETTINGS = """SELECT count(set_config(name, value, true)) FROM (VALUES ('lock_timeout', CAST(? AS text), '5000'),
     ('idle_in_transaction_session_timeout', CAST(? AS text), '30000'), ('synchronous_commit', 'on', 'on')
 ) AS settings (name, value, usual) WHERE current_setting(name) IN ('0', 'off') OR value <> usual"""
+_encode = json.JSONEncoder(separators=(",", ":")).encode
 
 
 class Attempt(NamedTuple):
@@ -59,7 +60,7 @@ class Receipt(NamedTuple):
 
 
 def _serialize(outcome: Outcome) -> bytes:
-    return json.dumps(given(**outcome.to_wire()), separators=(",", ":")).encode()
+    return _encode(given(**outcome.to_wire())).encode()
 
 
 #: Written before the handler runs, so that even a handler that commits by itself commits a receipt.
