@@ -65,6 +65,7 @@ def load(variant: Variant, callers: int, seconds: float) -> Load:
 
 def warm_up(variants: list[Variant], seconds: float) -> None:
     for variant in variants:
+        load(variant, 1, 0)  # The first request loads the code.
         # Many callers make the code hot, and one leaves a core to the JIT compiler.
         for callers in (MANY_CALLERS, 1):
             load(variant, callers, seconds / 2)

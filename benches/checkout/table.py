@@ -28,8 +28,6 @@ COLUMNS = (
 )
 #: The largest ratio of the median round's CPU time to the best round's that passes without a warning.
 STEADY_RATIO = 1.3
-#: The largest share of the machine that idle variants may take without a warning.
-OTHERS_SHARE_MAX = 0.02
 
 
 def print_row(*cells: str) -> None:
@@ -61,11 +59,11 @@ def print_rows(language: str, results: Results) -> None:
         )
 
 
-def warnings(language: str, results: Results) -> Iterator[str]:
+def notes(language: str, results: Results) -> Iterator[str]:
     for name, turns in results.items():
         row, costs = f"{language}; {TITLES[name]}", [turn.many.cpu_ms for turn in turns]
         if median(costs) > STEADY_RATIO * min(costs):
             series = ", ".join(f"{cost:.2f}" for cost in costs)
             yield f"{row}: CPU time varied between rounds ({series} ms). Use a quiet machine or a longer --warm-up."
-        if (share := median(turn.others_share for turn in turns)) > OTHERS_SHARE_MAX:
-            yield f"{row}: idle variants took {share:.1%} of the machine's CPU time."
+    share = max(median(turn.others_share for turn in turns) for turns in results.values())
+    yield f"{language}: idle variants took up to {share:.1%} of the machine's CPU time."
