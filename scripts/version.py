@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Checks that every package has the version of the Cargo workspace, or sets a new version everywhere.
 
-The Go module is not listed, because Go takes a module's version from a Git tag.
+Go takes a module's own version from a Git tag, so only the requirements on Semel's modules are listed.
 """
 
 import argparse
@@ -14,6 +14,7 @@ VERSION = r"\d+\.\d+\.\d+"
 WORKSPACE = r'^\[workspace\.package\]\n(?:.+\n)*?version = "'
 NPM = r'"name": "semel(?:-fetch)?",\s+"version": "'
 MAVEN = r"<artifactId>semel-[\w-]+</artifactId>\s*<version>"
+GO = r"semel/clients/go(?:/\w+)?[ @]v"
 IMAGE = r"/semel:"
 # A glob, and a regular expression for the text before each version in those files.
 PLACES = [
@@ -26,6 +27,8 @@ PLACES = [
     ("clients/typescript/package*.json", NPM),
     ("clients/fetch/package*.json", NPM),
     ("examples/*/package-lock.json", NPM),
+    ("clients/go/**/*.mod", GO),
+    ("examples/*/go/go.mod", GO),
     ("clients/java/pom.xml", MAVEN),
     ("clients/java/*/pom.xml", MAVEN),
     ("clients/java/README.md", MAVEN),

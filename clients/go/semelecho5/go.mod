@@ -2,9 +2,10 @@ module github.com/semel-db/semel/clients/go/semelecho5
 
 go 1.25.0
 
+// For work in this directory only. Go ignores it in a dependency, and takes the version below.
 replace github.com/semel-db/semel/clients/go => ../
 
 require (
 	github.com/labstack/echo/v5 v5.0.4
-	github.com/semel-db/semel/clients/go v0.0.0
+	github.com/semel-db/semel/clients/go v0.5.0
 )

@@ -2,11 +2,12 @@ module github.com/semel-db/semel/clients/go/semelgin
 
 go 1.24
 
+// For work in this directory only. Go ignores it in a dependency, and takes the version below.
 replace github.com/semel-db/semel/clients/go => ../
 
 require (
 	github.com/gin-gonic/gin v1.9.0
-	github.com/semel-db/semel/clients/go v0.0.0
+	github.com/semel-db/semel/clients/go v0.5.0
 )
 
 require (

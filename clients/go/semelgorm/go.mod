@@ -2,10 +2,11 @@ module github.com/semel-db/semel/clients/go/semelgorm
 
 go 1.24
 
+// For work in this directory only. Go ignores it in a dependency, and takes the version below.
 replace github.com/semel-db/semel/clients/go => ../
 
 require (
-	github.com/semel-db/semel/clients/go v0.0.0
+	github.com/semel-db/semel/clients/go v0.5.0
 	gorm.io/gorm v1.25.7
 )
 

@@ -2,10 +2,11 @@ module github.com/semel-db/semel/clients/go/semelotel
 
 go 1.24
 
+// For work in this directory only. Go ignores it in a dependency, and takes the version below.
 replace github.com/semel-db/semel/clients/go => ../
 
 require (
-	github.com/semel-db/semel/clients/go v0.0.0
+	github.com/semel-db/semel/clients/go v0.5.0
 	go.opentelemetry.io/otel v1.21.0
 	go.opentelemetry.io/otel/metric v1.21.0
 	go.opentelemetry.io/otel/trace v1.21.0

@@ -1,7 +1,6 @@
 package integration
 
 import (
-	"bytes"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -10,8 +9,6 @@ import (
 	"testing"
 
 	"github.com/semel-db/semel/clients/go/internal/test"
-	"golang.org/x/mod/module"
-	"golang.org/x/mod/zip"
 )
 
 // snippetHeader completes the README's examples that are not whole programs.
@@ -59,16 +56,8 @@ func TestPackage(t *testing.T) {
 	}
 
 	// A module proxy on disk that has this module alone, so any dependency would fail the install.
-	proxy, version := t.TempDir(), module.Version{Path: "github.com/semel-db/semel/clients/go", Version: "v0.0.1"}
-	clean := t.TempDir()
-	test.NoError(t, os.CopyFS(clean, os.DirFS(source)))
-	test.NoError(t, os.RemoveAll(filepath.Join(clean, "bin")))
-	var archive bytes.Buffer
-	test.NoError(t, zip.CreateFromDir(&archive, version, clean))
-	stem := filepath.Join(proxy, version.Path, "@v", version.Version)
-	write(stem+".zip", archive.String())
-	write(stem+".mod", read("go.mod"))
-	write(stem+".info", `{"Version":"`+version.Version+`"}`)
+	proxy := t.TempDir()
+	version := publish(t, proxy, "clients/go")
 
 	for name, install := range map[string]string{
 		"zip":      "go get " + version.String(),
