@@ -1,0 +1,45 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    # .ci/install needs Debian. The full-disk tests mount a tmpfs, and the storage tests use a large /dev/shm.
+    container:
+      image: rust:1.95-bookworm
+      options: --init --cap-add SYS_ADMIN --security-opt apparmor=unconfined --shm-size 6g
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          # The compatibility checks read the commits of earlier releases.
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          cache-dependency-path: "**/go.sum"
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 20
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - name: Install the other toolchains
+        run: |
+          git config --system --add safe.directory "$GITHUB_WORKSPACE"
+          rustup component add rustfmt clippy
+          apt-get update --quiet
+          apt-get install --quiet --yes --no-install-recommends maven openjdk-17-jdk-headless python3-dev python3-venv
+      - run: .ci/run
