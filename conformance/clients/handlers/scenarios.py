@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import re
+import time
+from itertools import pairwise
 from typing import Any
 
 from runner.cluster import Json
@@ -20,6 +23,9 @@ BACKLOG = 10
 PAUSE_S = 1.3
 #: Sooner than the first renewal of a lease. One call of many must meet it, so a busy machine does no harm.
 PROMPT_S = 1.0
+#: After this, an SDK sends a step's completion alone.
+HOLD_S = 0.02
+LATE_CALLS_MIN = 5
 
 
 async def enter(f: Fixture, key: str, **members: Any) -> tuple[asyncio.Future[Json], Lane]:
@@ -37,8 +43,8 @@ async def start(lane: Lane, kind: str, item: str = "") -> None:
     expect(f"in {event}", event["event"], "act")
 
 
-async def step(lane: Lane, kind: str, do: str = "return", item: str = "") -> None:
-    await start(lane, kind, item)
+async def step(lane: Lane, kind: str, do: str = "return") -> None:
+    await start(lane, kind)
     await lane.order(do, value=lane.id)
 
 
@@ -67,16 +73,41 @@ async def an_error_before_any_effect_frees_the_key(f: Fixture) -> None:
 
 
 async def expect_five_writes(f: Fixture, *kinds: str) -> None:
+    """The function's start, its three effects and its answer each follow one round trip and one log entry.
+
+    On a busy machine, a timer may send a completion alone or renew a lease. So each part may pass in another call.
+    If most calls outlast that timer just in getting a part's orders to the driver, the part may have its one write too.
+    """
+    passed: set[int] = set()
+    #: For each part, the calls in which its orders came too late, less those in which they did not.
+    late = [0] * 5
+
+    async def totals() -> tuple[int, float]:
+        return f.relay.requests, await f.log_index()
+
     async def count() -> None:
-        entries, requests = await f.log_index(), f.relay.requests
+        marks = [await totals()]
         call, lane = await enter(f, f.new_key())
+        marks.append(await totals())
+        delays, held_at = [0.0] * 5, math.inf
         for number, kind in enumerate(kinds):
-            await step(lane, kind, item=str(number))
+            delays[len(marks) - 1] = time.monotonic() - held_at
+            await start(lane, kind, str(number))
+            if kind != "retry":
+                marks.append(await totals())
+                held_at = time.monotonic()
+            await lane.order("return", value=lane.id)
+        delays[-1] = time.monotonic() - held_at
         lane.end("return", "done")
         await ends(call, "ok")
-        expect("the round trips and log entries", (f.relay.requests - requests, await f.log_index() - entries), (5, 5))
+        marks.append(await totals())
+        costs = [(after[0] - before[0], after[1] - before[1]) for before, after in pairwise(marks)]
+        for part, cost in enumerate(costs):
+            late[part] += 1 if delays[part] > HOLD_S else -1
+            if cost == (1, 1) or (late[part] >= LATE_CALLS_MIN and max(cost) == 2):
+                passed.add(part)
+        expect(f"the parts with one round trip and log entry (the last call had {costs})", len(passed), 5)
 
-    # On a busy machine, a completion may leave alone before the next step is called, or a lease may be renewed.
     await eventually(count)
 
 
