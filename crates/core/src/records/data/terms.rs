@@ -136,9 +136,8 @@ impl SharedTerms {
     }
 
     pub(crate) fn edit<T>(&mut self, change: impl FnOnce(&mut Terms) -> T) -> T {
-        let mut terms = self.0.take().map(Arc::unwrap_or_clone).unwrap_or_default();
-        let result = change(&mut terms);
-        *self = terms.into();
+        let result = change(Arc::make_mut(self.0.get_or_insert_default()));
+        self.0.take_if(|terms| **terms == NO_TERMS);
         result
     }
 

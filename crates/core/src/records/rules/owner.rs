@@ -24,8 +24,8 @@ use crate::{
         codec::size,
         data::{
             Answer, AuditKind, Effective, Ending, Feature, Function, Grant, Head, Indeterminate, Moment, OnFailure,
-            OwnerAction, OwnerCommand, OwnerOption, Point, ProposedOutcome, ProposedPoint, ReasonTag, RecordRef,
-            Recovery, Row, RowKind, Runner, Sealed, Standing, StateWord, Steps, Stored,
+            OutcomeDetails, OwnerAction, OwnerCommand, OwnerOption, Point, ProposedOutcome, ProposedPoint, ReasonTag,
+            RecordRef, Recovery, Row, RowKind, Runner, Sealed, Standing, StateWord, Steps, Stored,
         },
     },
     refusal::{Code, Refusal},
@@ -45,13 +45,13 @@ pub(crate) fn apply(
         None => (Ending::Unknown, None),
     };
     if let (OwnerAction::Renew(_), Some(added)) = (&command.action, details) {
-        let answer = run(state, command, ending, false, moment)?;
+        let answer = run(state, command, ending, false, &mut None, moment)?;
         details::set_labels(state, &command.record, added.labels.as_ref(), &added.search, moment.at);
         return Ok(answer);
     }
     let is_refusal = details.is_some_and(|details| details.is_refusal);
-    details::with_outcome(state, &command.record, details, moment.at, |state| {
-        run(state, command, ending, is_refusal, moment)
+    details::with_outcome(state, &command.record, details, moment.at, |state, details| {
+        run(state, command, ending, is_refusal, details, moment)
     })
 }
 
@@ -60,6 +60,7 @@ fn run(
     command: &OwnerCommand,
     ending: Ending,
     is_refusal: bool,
+    details: &mut Option<&OutcomeDetails>,
     moment: Moment,
 ) -> Result<Answer, Refusal> {
     let now = moment.at;
@@ -129,7 +130,7 @@ fn run(
         OwnerAction::Begin(lease_ms) => owner.begin(state, *lease_ms),
         OwnerAction::Renew(lease_ms) => owner.renew(state, *lease_ms),
         OwnerAction::Checkpoint(point) => owner.checkpoint(state, point),
-        OwnerAction::Complete(outcome) => owner.complete(state, outcome, is_refusal),
+        OwnerAction::Complete(outcome) => owner.complete(state, outcome, is_refusal, details),
         OwnerAction::Release(evidence) => owner.release(state, evidence.as_ref(), ending == Ending::Ended),
         OwnerAction::Suspend(reason) => owner.suspend(state, ReasonTag::Owner, reason.as_ref(), ending),
         OwnerAction::SuspendInFlight(reason) => owner.suspend(state, ReasonTag::InFlight, reason.as_ref(), ending),
@@ -261,7 +262,13 @@ impl CurrentOwner<'_> {
         Ok(())
     }
 
-    fn complete(&self, state: &mut impl State, outcome: &ProposedOutcome, is_refusal: bool) -> Result<Answer, Refusal> {
+    fn complete(
+        &self,
+        state: &mut impl State,
+        outcome: &ProposedOutcome,
+        is_refusal: bool,
+        details: &mut Option<&OutcomeDetails>,
+    ) -> Result<Answer, Refusal> {
         if let Stored::Completed(grant, done) = &self.stored.stored
             && !planted!(OutcomeOverwritten)
         {
@@ -287,7 +294,10 @@ impl CurrentOwner<'_> {
             path::check_result(state, record, &head.terms, is_refusal, moment.at)?;
         }
         let completion = Completion { record, head, grant, outcome, fence: grant.fence(), moment, is_by_other: false };
-        let head = completion.store(state)?;
+        let mut head = completion.store(state)?;
+        if let Some(added) = details.take() {
+            details::label(&mut head, added.labels.as_ref(), &added.search);
+        }
         Ok(self.put(state, head))
     }
 

@@ -137,7 +137,7 @@ pub(crate) fn resolve(
     if let Some(first) = known_request(state, command, moment.at) {
         return Ok(Answer::Changed(first));
     }
-    details::with_outcome(state, &command.record, details, moment.at, |state| {
+    details::with_outcome(state, &command.record, details, moment.at, |state, _| {
         store_verdict(state, command, options, moment)
     })
 }
