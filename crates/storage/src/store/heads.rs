@@ -1,4 +1,4 @@
-//! The heads of a layer. One that is in progress changes again soon, and is held as it is. All others are held encoded, side by
+//! The heads of a layer. One that will change again soon is held as it is. All others are held encoded, side by
 //! side: each is a dozen small allocations otherwise, and to come back to those at the flush, when no cache of the processor
 //! has them any more, costs several times what encoding does now.
 
@@ -14,7 +14,7 @@ use semel_core::{
     limits,
     records::{
         codec,
-        data::{Head, RecordRef, Stored},
+        data::{Head, RecordRef, Stored, WHILE_OPEN},
         rules::queue::QUEUE,
     },
 };
@@ -53,6 +53,11 @@ pub(super) struct Heads {
     last: Vec<u8>,
 }
 
+/// A completed step is read by each later step of its request, and gets its windows when that finishes.
+fn changes_soon(head: &Head) -> bool {
+    matches!(head.stored, Stored::InProgress(_)) || head.evidence_until() == Some(WHILE_OPEN)
+}
+
 fn range(start: u32, end: u32) -> Range<usize> {
     start as usize..end as usize
 }
@@ -78,7 +83,7 @@ impl Heads {
     /// Writes or removes a head, and keeps count of the memory that they take in `bytes`.
     pub(crate) fn put(&mut self, record: &RecordRef, head: Option<Arc<Head>>, bytes: &mut usize) {
         let held = match head {
-            Some(head) if matches!(head.stored, Stored::InProgress(_)) => Held::Open(head),
+            Some(head) if changes_soon(&head) => Held::Open(head),
             Some(head) => {
                 if self.last.capacity() - self.last.len() < HEAD_ROOM {
                     let full = std::mem::replace(&mut self.last, Vec::with_capacity(limits::OVERLAY_CHUNK_BYTES));
