@@ -85,7 +85,7 @@ impl Fields {
             Json::Object(members) if members.len() > limits::JSON_FIELDS_MAX => {
                 Err(FieldError::TooMany { path: shown.to_owned() })
             }
-            Json::Object(members) => Ok(Fields { path, members, taken: 0, known: Vec::with_capacity(16) }),
+            Json::Object(members) => Ok(Fields { path, members, taken: 0, known: Vec::with_capacity(32) }),
             Json::Null => Err(FieldError::Missing { path: shown.to_owned(), expected: OBJECT.into() }),
             other => {
                 let found = other.kind_name();
@@ -96,6 +96,10 @@ impl Fields {
 
     /// Any value at all, `None` where the field is absent; unlike elsewhere, `null` is a value here.
     pub fn opt_value(&mut self, name: &'static str) -> Option<Json> {
+        // Most optional fields are absent. Once every member is taken, there is none to find and none to give a hint for.
+        if self.taken.count_ones() as usize == self.members.len() {
+            return None;
+        }
         self.known.push(name);
         let index = self.members.iter().position(|(own, _)| own == name)?;
         let bit = 1 << index;
@@ -288,7 +292,7 @@ impl Fields {
     }
 
     fn take(&mut self, name: &'static str) -> Option<Json> {
-        self.opt_value(name).filter(|value| *value != Json::Null)
+        self.opt_value(name).filter(|value| !matches!(value, Json::Null))
     }
 
     fn opt_integer<T>(
