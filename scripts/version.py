@@ -29,6 +29,8 @@ PLACES = [
     ("examples/*/package-lock.json", NPM),
     ("clients/go/**/*.mod", GO),
     ("examples/*/go/go.mod", GO),
+    ("clients/go/README.md", GO),
+    ("docs/start/go.md", GO),
     ("clients/java/pom.xml", MAVEN),
     ("clients/java/*/pom.xml", MAVEN),
     ("clients/java/README.md", MAVEN),

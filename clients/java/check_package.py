@@ -1,14 +1,17 @@
-"""Installs the jars into the local Maven repository, and tries the README's examples in empty projects.
+"""Checks a release's files, installs them into the local Maven repository, and tries the README's examples with them.
 
 The complete programs run against a real node (SEMEL_BIN); the fragments are compiled.
 """
 
 import os
 import re
+import shutil
 import subprocess
 import sys
 import tempfile
 from pathlib import Path
+from xml.etree import ElementTree
+from zipfile import ZipFile
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests"))
 
@@ -16,6 +19,7 @@ from kit import Sandbox, request, start_dev
 
 HERE = Path(__file__).resolve().parent
 JVM_OPTIONS = (HERE / ".mvn/jvm.config").read_text()
+MODULES = {"semel-client", "semel-junit", "semel-servlet", "semel-spring-boot-starter"}
 
 POM = """<project>
   <modelVersion>4.0.0</modelVersion>
@@ -88,12 +92,37 @@ def project(directory: Path, pom: str, sources: dict[str, str]) -> list[str]:
     return ["java", *JVM_OPTIONS.split(), f"-Djava.io.tmpdir={directory}", "-cp", path]
 
 
+def build_release(root: Path) -> Path:
+    """Installs an unsigned release, and returns a directory with the files that would be published."""
+    # A copy, so that no class of an earlier build gets into a jar.
+    source = shutil.copytree(HERE, root / "source", ignore=shutil.ignore_patterns("target"))
+    destination = f"-DaltDeploymentRepository=bundle::{(root / 'bundle').as_uri()}"
+    maven(source, "deploy", "--activate-profiles=release", "--projects=!semel-tests", "-Dgpg.skip", destination)
+    return root / "bundle/dev/semel"
+
+
+def check_release(group: Path) -> None:
+    poms = {pom.parents[1].name: pom for pom in group.glob("*/*/*.pom")}
+    assert set(poms) == {"semel-parent", *MODULES}, poms
+    inherited = ["url", "licenses/license/url", "developers/developer/name", "scm/connection", "scm/url"]
+    for module, pom in poms.items():
+        for field in ["name", "description", *([] if module in MODULES else inherited)]:
+            assert ElementTree.parse(pom).findtext(field, namespaces={"": "*"}), f"{pom.name} has no {field}"
+    for module in MODULES:
+        for classifier, suffix in (("", ".class"), ("-sources", ".java"), ("-javadoc", ".html")):
+            with ZipFile(f"{poms[module].with_suffix('')}{classifier}.jar") as jar:
+                assert any("dev/semel/" in name and name.endswith(suffix) for name in jar.namelist()), jar
+                if classifier != "-javadoc":
+                    for name in ("LICENSE-APACHE", "LICENSE-MIT"):
+                        assert jar.read(f"META-INF/{name}") == (HERE.parents[1] / name).read_bytes(), (jar, name)
+
+
 def main(root: Path) -> None:
     (dependency,) = blocks("xml")
     shop, quickstart = (text for text in blocks("java") if "public class" in text)
     fragments = [text for text in blocks("java") if "public class" not in text]
     starter = dependency.replace("semel-client", "semel-spring-boot-starter")
-    maven(HERE, "install", "--projects", "!semel-tests")
+    check_release(build_release(root))
     plain = project(root / "plain", POM % ("", dependency), {"Quickstart.java": quickstart})
     members = "".join(text for text in fragments if text.startswith("@"))
     statements = "".join(text for text in fragments if not text.startswith("@"))

@@ -5,7 +5,7 @@ import json
 from pathlib import Path
 
 from .archive import File, tar, under
-from .release import LICENSE, SUMMARY, Release
+from .release import LICENSE, REPOSITORY, SUMMARY, Release
 
 NODE_ARCHITECTURES = {"x86_64": "x64", "aarch64": "arm64"}
 
@@ -17,6 +17,7 @@ def build(release: Release) -> Path:
         "version": release.version,
         "description": SUMMARY,
         "license": LICENSE,
+        "repository": {"type": "git", "url": f"git+{REPOSITORY}.git"},
         "os": ["linux"],
         "cpu": [cpu],
         "bin": {"semel": "bin/semel"},

@@ -15,6 +15,7 @@ from .archive import File, Tree
 ROOT = Path(__file__).resolve().parents[2]
 SUMMARY = "Replicated idempotency store: a retried request takes effect at most once"
 LICENSE = "Apache-2.0 OR MIT"
+REPOSITORY = "https://github.com/semel-db/semel"
 # ELF e_machine: the kernel's name for the architecture, and that of Debian and OCI.
 ARCHITECTURES = {62: ("x86_64", "amd64"), 183: ("aarch64", "arm64")}
 ZIP_EPOCH_S = 315532800

@@ -9,7 +9,7 @@ import zipfile
 from pathlib import Path
 
 from .archive import File, under
-from .release import LICENSE, SUMMARY, Release, run
+from .release import LICENSE, REPOSITORY, SUMMARY, Release, run
 
 # The libraries that a Rust program may need and that every manylinux system has.
 MANYLINUX_LIBRARY = re.compile(r"(lib(c|m|dl|rt|pthread|gcc_s)|ld-linux-[\w-]+)\.so\.\d+")
@@ -37,6 +37,7 @@ def build(release: Release) -> Path:
     tag = f"py3-none-{platform_tag(elf, release.machine)}"
     metadata = (
         f"Metadata-Version: 2.4\nName: semel-server\nVersion: {version}\nSummary: {SUMMARY}\n"
+        f"Project-URL: Source, {REPOSITORY}\n"
         f"License-Expression: {LICENSE}\n" + "".join(f"License-File: {file}\n" for file in sorted(release.licenses))
     )
     header = f"Wheel-Version: 1.0\nGenerator: semel\nRoot-Is-Purelib: false\nTag: {tag}\n"

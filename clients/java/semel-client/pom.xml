@@ -7,6 +7,7 @@
     <version>0.5.0</version>
   </parent>
   <artifactId>semel-client</artifactId>
+  <name>Semel client</name>
   <description>Client for Semel, the replicated idempotency store</description>
 
   <properties>

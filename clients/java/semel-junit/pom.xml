@@ -7,6 +7,7 @@
     <version>0.5.0</version>
   </parent>
   <artifactId>semel-junit</artifactId>
+  <name>Semel JUnit extension</name>
   <description>JUnit extension with a throw-away Semel node</description>
 
   <properties>

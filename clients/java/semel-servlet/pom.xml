@@ -7,6 +7,7 @@
     <version>0.5.0</version>
   </parent>
   <artifactId>semel-servlet</artifactId>
+  <name>Semel servlet filter</name>
   <description>Idempotency-Key filter for Jakarta Servlet containers</description>
 
   <properties>

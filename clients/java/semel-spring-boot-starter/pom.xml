@@ -7,6 +7,7 @@
     <version>0.5.0</version>
   </parent>
   <artifactId>semel-spring-boot-starter</artifactId>
+  <name>Semel Spring Boot starter</name>
   <description>Spring Boot auto-configuration and the Idempotent annotation</description>
 
   <properties>
