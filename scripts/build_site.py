@@ -1,13 +1,12 @@
 #!/usr/bin/env python3
 """Builds the manual into a searchable site with mdBook, and checks every link of the result.
 
-    scripts/build_site.py [DIRECTORY]        by default target/site
-
 docs/README.md gives the table of contents. Whatever a page links to is included too, source files as plain text.
 """
 
 from __future__ import annotations
 
+import argparse
 import os
 import re
 import shutil
@@ -17,6 +16,8 @@ import tempfile
 from html.parser import HTMLParser
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
+
+import api_docs
 
 ROOT = Path(__file__).resolve().parents[1]
 #: A link's target, or a code block, in which nothing is a link.
@@ -113,7 +114,9 @@ class Page(HTMLParser):
 
 
 def broken_links(site: Path) -> list[str]:
-    pages = {path: Page(path) for path in site.rglob("*.html")}
+    # The links inside a generated reference are left to its generator.
+    generated = set(site.glob("api/*/**/*.html"))
+    pages = {path: Page(path) for path in site.rglob("*.html") if path not in generated}
     broken = []
     for path, page in pages.items():
         for link in page.links:
@@ -126,7 +129,7 @@ def broken_links(site: Path) -> list[str]:
     return broken
 
 
-def build(site: Path) -> None:
+def build(site: Path, sdks: list[str]) -> None:
     if not shutil.which("mdbook"):
         sys.exit("mdbook is not on the PATH. Run .ci/install, and then `source scripts/lib/steps.sh`.")
     if site.exists() and not (site / MARKER).exists() and (site.is_file() or any(site.iterdir())):
@@ -135,7 +138,8 @@ def build(site: Path) -> None:
         book = Path(directory)
         staged: list[Path] = []
         stage(ROOT / "README.md", book / "src", staged)
-        (book / "src/SUMMARY.md").write_text(summary(staged), "utf-8")
+        references = api_docs.generate(book / "src", sdks) if sdks else ""
+        (book / "src/SUMMARY.md").write_text(summary(staged) + references, "utf-8")
         (book / "src" / MARKER).touch()
         # A search should find the manual, and not the formats and the history behind it.
         unsearched = ("CHANGELOG.md", "conformance", "crates", "simulation", "src", "tests")
@@ -150,6 +154,10 @@ def build(site: Path) -> None:
 
 
 if __name__ == "__main__":
-    if len(sys.argv) > 2 or sys.argv[-1].startswith("-"):
-        sys.exit(__doc__)
-    build(Path(sys.argv[1] if len(sys.argv) == 2 else ROOT / "target/site").resolve())
+    parser = argparse.ArgumentParser(description=__doc__, usage="%(prog)s [DIRECTORY] [--api [SDK ...]]")
+    parser.add_argument("directory", nargs="?", type=Path, default=ROOT / "target/site", help="by default target/site")
+    parser.add_argument(
+        "--api", nargs="*", choices=api_docs.REFERENCES, help="add the API references of these SDKs, by default of all"
+    )
+    arguments = parser.parse_args()
+    build(arguments.directory.resolve(), [] if arguments.api is None else arguments.api or list(api_docs.REFERENCES))
