@@ -1,15 +1,16 @@
 //! Semel beside etcd, PostgreSQL and Redis: the same cycle, from the same generator, in turns.
 //!
-//! `benches/peers/run [SECONDS] [rounds=N] [at=1,16,64,256,1024] [of=NAME,...] [sessions=N] [dir=DIR] [bin=SEMEL] [against=SEMEL]
+//! `benches/peers/run [SECONDS] [rounds=N] [at=1,16,64,256,1024] [of=NAME,...] [sessions=N] [dir=DIR] [bin=SEMEL] [against=BUILD,...]
 //! [tenants=N] [follower] [svg=DIR] [proxy]`
 //!
 //! A cycle is two durable writes: a claim of a random key and its completion with an outcome of 300 B. All servers run all
 //! the while; at each number of callers each is driven in turn, round by round, so that the machine's moods hit all of them.
 //! Every answer is checked: each grant is new, no fence comes twice, and of a sample of the keys the outcome is read back
-//! byte by byte. `of` names what is measured, by the beginning of its name. `against` is another build of Semel, which is
-//! measured beside this one as `before-...`. `svg` names a directory for pictures. The servers' directory must not be in
+//! byte by byte. `of` names what is measured, by the beginning of its name. `against` lists other builds of Semel, such as
+//! `0.3.0`, to measure beside this one. `svg` names a directory for pictures. The servers' directory must not be in
 //! memory. Without `--bench` (as a test runner calls it) Semel alone is driven, and shortly.
 
+mod builds;
 mod drive;
 mod etcd;
 mod floor;
@@ -31,6 +32,7 @@ use std::{
     time::Duration,
 };
 
+use builds::Build;
 use drive::{Seen, drive};
 use etcd::Etcd;
 use postgres::Postgres;
@@ -76,7 +78,7 @@ struct Asked {
     spread: Spread,
     dir: Option<PathBuf>,
     bin: PathBuf,
-    against: Option<PathBuf>,
+    against: Vec<Build>,
     svg: Option<PathBuf>,
     /// Compare `semel proxy` with nginx instead.
     proxy: bool,
@@ -89,19 +91,22 @@ impl Asked {
         let named = |name: &str| arguments.iter().find_map(|argument| argument.strip_prefix(name));
         let number = |text: &str| text.parse::<usize>().expect("a number");
         let seconds = if measured { SECONDS } else { SECONDS_IN_A_TEST };
-        let against = named("against=").map(PathBuf::from);
+        let against: Vec<_> = named("against=").into_iter().flat_map(|list| list.split(',')).map(Build::of).collect();
         let proxy = named("proxy").is_some();
         let mut all = if proxy { proxy::names() } else { ALL.map(str::to_owned).to_vec() };
-        if against.is_some() {
-            let own = all.iter().filter(|name| proxy || name.starts_with("semel") || name.starts_with("production"));
-            all.extend(own.map(|name| format!("before-{name}")).collect::<Vec<_>>());
-        }
         let wanted = named("of=").unwrap_or(if measured { "" } else { "semel-3" });
         let wanted: Vec<&str> = wanted.split(',').collect();
         for wanted in &wanted {
             assert!(all.iter().any(|name| name.starts_with(wanted)), "of={wanted} matches none of {all:?}");
         }
         all.retain(|name| wanted.iter().any(|wanted| name.starts_with(wanted)));
+        let mut own = all.clone();
+        own.retain(|name| proxy || name.starts_with("semel") || name.starts_with("production"));
+        for (place, build) in against.iter().enumerate() {
+            let is_new = against[..place].iter().all(|other| other.name != build.name);
+            assert!(is_new, "against= has two builds called {}; name them as NAME=FILE", build.name);
+            all.extend(own.iter().map(|name| format!("{}@{name}", build.name)));
+        }
         Self {
             time: Duration::from_secs_f64(
                 arguments.iter().find_map(|argument| argument.parse().ok()).unwrap_or(seconds),
@@ -131,7 +136,8 @@ impl Asked {
 
     /// The build of Semel that a server runs, and the rest of its name.
     fn build<'a>(&self, server: &'a str) -> (&Path, &'a str) {
-        self.against.as_deref().zip(server.strip_prefix("before-")).unwrap_or((&self.bin, server))
+        let Some((name, rest)) = server.rsplit_once('@') else { return (&self.bin, server) };
+        (&self.against.iter().find(|build| build.name == name).expect("the name came from a build").bin, rest)
     }
 }
 

@@ -3,8 +3,7 @@
 use super::{drive::Seen, measure::percentile_ms, plot::Line};
 
 /// What the others are compared with, where it was measured: (name, heading).
-const COMPARED: [(&str, &str); 4] =
-    [("etcd-3", "etcd-3"), ("postgres-2", "pg-2"), ("redis-1", "redis-1"), ("before-", "before")];
+const COMPARED: [(&str, &str); 3] = [("etcd-3", "etcd-3"), ("postgres-2", "pg-2"), ("redis-1", "redis-1")];
 
 #[derive(Default)]
 struct Row {
@@ -106,12 +105,14 @@ impl Table {
     pub fn print(&self, concurrent: usize) {
         let rows: Vec<&Row> = self.rows.iter().filter(|row| row.concurrent == concurrent).collect();
         let other = |row: &Row, name: &str| {
-            // The build before is compared door by door.
-            let name = if name == "before-" { format!("before-{}", row.name) } else { name.to_owned() };
-            rows.iter().find(|row| row.name == name).copied()
+            // Another build is compared protocol by protocol.
+            let twin = format!("{name}@{}", row.name);
+            rows.iter().find(|row| row.name == name || row.name == twin).copied()
         };
-        let compared: Vec<_> =
-            COMPARED.iter().filter(|(name, _)| rows.iter().any(|row| row.name.starts_with(name))).collect();
+        let mut compared: Vec<_> =
+            COMPARED.into_iter().filter(|(name, _)| rows.iter().any(|row| row.name == *name)).collect();
+        compared.extend(rows.iter().filter_map(|row| row.name.rsplit_once('@')).map(|(build, _)| (build, build)));
+        compared.dedup();
         println!(
             "\n{:<27} {:>9} {:-^26} {:-^18} {:>8} {:>8}",
             "", "", " a write, ms ", " s/1,000 cycles ", "written", "resident"
