@@ -2,13 +2,17 @@
 //! by valgrind, and are the same on a machine that is busy: unlike times, they can be held to a few per cent.
 //!
 //! `cargo bench --bench guard` counts each path and fails where one takes more than its limit. `-- only=NAME` counts one,
-//! and `-- run=NAME COUNT` runs it alone, to be looked at with callgrind.
+//! and `-- run=NAME COUNT` runs one of `paths.rs` alone, to be looked at with callgrind. With `bin=SEMEL`, the paths of
+//! `node.rs` count another binary.
 
+mod callers;
 #[path = "../apply/cycle.rs"]
 mod cycle;
+mod node;
 mod paths;
 
 use std::{
+    path::Path,
     process::{Command, ExitCode},
     str::FromStr,
 };
@@ -20,6 +24,8 @@ static ALLOCATOR: semel::allocator::Allocator = semel::allocator::Allocator;
 const LIMITS: &str = include_str!("limits.txt");
 /// Libraries and processors differ a little in what they execute for the same bytes.
 const TOLERANCE: f64 = 1.03;
+/// A node also has timers, so a slow run executes more.
+const NODE_TOLERANCE: f64 = 1.08;
 
 fn limits() -> Vec<(&'static str, u64)> {
     let lines = LIMITS.lines().filter(|line| !line.starts_with('#') && !line.trim().is_empty());
@@ -62,12 +68,25 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let only = arguments.iter().find_map(|argument| argument.strip_prefix("only="));
+    if only.is_some_and(|only| limits().iter().all(|(name, _)| only != *name)) {
+        eprintln!("only= takes a name from benches/guard/limits.txt");
+        return ExitCode::from(2);
+    }
+    let bin = arguments.iter().find_map(|argument| argument.strip_prefix("bin="));
+    let bin = Path::new(bin.unwrap_or(env!("CARGO_BIN_EXE_semel")));
     println!("{:<12}{:>14}{:>14}", "", "instructions", "limit");
     let mut is_within = true;
     for (name, limit) in limits().into_iter().filter(|(name, _)| only.is_none_or(|only| only == *name)) {
-        match each(name) {
+        let (count, tolerance) = match node::cycle(name) {
+            Some(cycle) => {
+                let count = node::instructions(bin, cycle);
+                (count.map_err(|error| format!("can't run {} under valgrind: {error}", bin.display())), NODE_TOLERANCE)
+            }
+            None => (each(name), TOLERANCE),
+        };
+        match count {
             Ok(taken) => {
-                let is_over = taken as f64 > limit as f64 * TOLERANCE;
+                let is_over = taken as f64 > limit as f64 * tolerance;
                 is_within &= !is_over;
                 println!("{name:<12}{taken:>14}{limit:>14}{}", if is_over { "  over its limit" } else { "" });
             }
