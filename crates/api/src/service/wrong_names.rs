@@ -30,6 +30,8 @@ const SAMPLE_POINTERS: usize = 8;
 const UUIDS_MIN: usize = 3;
 /// Other routes that stand in for one without records.
 const SAMPLE_ROUTES: usize = 4;
+/// The principal of a durable function's guests.
+const ANONYMOUS: &str = "anonymous";
 
 /// The method and path of an operation that is written like a route.
 pub(super) fn route(operation: &str) -> Option<(&str, &str)> {
@@ -51,6 +53,7 @@ pub(super) fn as_guest(id: &RecordId) -> RecordId {
 pub(super) struct Sample {
     sampled: usize,
     with_principal: usize,
+    anonymous: usize,
     of_webhooks: usize,
     steps: usize,
     uuids: usize,
@@ -67,6 +70,7 @@ impl Sample {
                 sample.sampled += 1;
                 sample.uuids += usize::from(Uuid::parse_hyphenated(&id.key.as_str().to_ascii_lowercase()).is_some());
                 sample.with_principal += usize::from(!id.principal.as_str().is_empty());
+                sample.anonymous += usize::from(is_form_of(id.principal.as_str(), ANONYMOUS));
                 sample.steps += usize::from(head.terms.step_of.is_some());
                 sample.of_webhooks += usize::from(webhooks::event_of(&id.key).is_some());
             }
@@ -114,6 +118,7 @@ impl<L: Log> Unused<'_, L> {
                 "this user has no such key, but a guest has; if that is the same customer, give an empty principal",
             ));
         }
+        self.check_not_anonymous()?;
         self.check_key_spelling()?;
         if !planted!(LabelTakenForKey) {
             self.check_not_a_label().await?;
@@ -214,6 +219,24 @@ impl<L: Log> Unused<'_, L> {
             }
         }
         Ok(None)
+    }
+
+    /// Refuses an empty principal where guests have the principal `anonymous`.
+    fn check_not_anonymous(&self) -> Result<(), Refusal> {
+        let principal = Principal::parse(&super::users::hash(ANONYMOUS)).expect("a hash is a principal");
+        let has_key = |name: &Target| {
+            has_run(
+                self.replica,
+                &Target::under(name.names.clone(), RecordId { principal: principal.clone(), ..name.id.clone() }),
+            )
+        };
+        let has_no_other_guests = self.sample.anonymous > 0 && self.sample.with_principal == self.sample.sampled;
+        if self.principal.is_none_or(str::is_empty) && (has_no_other_guests || self.names.iter().any(has_key)) {
+            return Err(Refusal::invalid(
+                "this operation's guests have the principal `anonymous`; give that, or the user's id",
+            ));
+        }
+        Ok(())
     }
 
     /// Refuses a key that the same user has sent in a similar spelling.
