@@ -50,7 +50,7 @@ pub(super) fn print(connection: &Connection, request: &Json, tenant: Option<&str
         } else if offers(record, "declined") {
             line("It didn't:", "too early to tell, because it may still be on its way; look again later".to_owned());
         }
-        if offers(record, "declined") {
+        if offers(record, "declined") && (step.is_empty() || offers(record, "no_effect")) {
             line("It was refused:", resolve("--declined=null"));
         }
     }

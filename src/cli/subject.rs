@@ -39,7 +39,10 @@ impl Subject {
         let request = stored_name::find(connection, self.name(connection)?)?;
         let Some(step) = step else { return Ok(request) };
         let request = Node::of(connection)?.post("/v1/get", &Members::of(&request).json(), 0)?.json;
-        let named: Vec<_> = steps_of(&request).iter().filter(|one| step_name(one) == step).collect();
+        let mut named: Vec<_> = steps_of(&request).iter().filter(|one| step_name(one) == step).collect();
+        if named.is_empty() {
+            named.extend(steps_of(&request).iter().filter(|one| show::member(one, "record.operation") == step));
+        }
         if let [only] = named[..] {
             return Ok(name_of(only, "record"));
         }

@@ -1,6 +1,7 @@
 """Durable functions through the HTTP API and the command line."""
 
 import base64
+import hashlib
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -201,6 +202,27 @@ def test_an_operator_stops_a_call_and_declines_its_step(api: Api, box: Sandbox) 
     stored = call.read("charge")["outcome"]
     assert (stored["status"], stored["headers"]) == (422, {"semel-declined": "true"})
     assert base64.b64decode(stored["body"]) == b'"expired"'
+
+
+def test_a_step_is_not_declined_while_its_request_may_be_on_its_way(api: Api, box: Sandbox) -> None:
+    call = Call(api)
+    step = {"operation": "charge", "key": f"{call.grant['downstream_key']}/{'ab' * 32}"}
+    grant = api("claim", **call.step_claim("charge") | {"record": step})
+    api("policy/set", policy={"effect_ms_max": 3_600_000})
+    api("suspend", record=step, fence=grant["fence"], in_flight=True)
+    decline = ["resolve", "checkout", call.key, "--step=charge", "--declined=null", "--evidence=no charge"]
+    assert "may still" in box.run(*decline, status=None).stderr
+    assert api("get", record=step)["state"] == "indeterminate"
+    api("policy/set", policy={"effect_ms_max": 0})
+    box.run(*decline)
+
+
+def test_an_anonymous_call_is_not_cancelled_under_an_empty_principal(api: Api, box: Sandbox) -> None:
+    record = {"operation": "checkout", "key": "first", "principal": hashlib.sha256(b"anonymous").hexdigest()}
+    Call(api, record=record)
+    for key in ["first", "late"]:
+        assert "`anonymous`" in box.run("cancel", "checkout", key, "--principal=", status=None).stderr
+    box.run("cancel", "checkout", "late", "--principal=anonymous")
 
 
 def test_a_stopped_call_is_ended_in_the_order_that_the_errors_name(api: Api, box: Sandbox) -> None:

@@ -185,7 +185,7 @@ def test_no_verdict_is_offered_too_early_or_against_a_reservation(api: Api) -> N
     api("policy/set", policy={"effect_ms_max": 3_600_000})
     api("suspend", record=call.name_of("ship"), fence=call.start("ship")["fence"], in_flight=True)
     call.fail()
-    assert set(person.choices(call.record)) == {("completed", "ship"), ("declined", "ship"), ("stop", "checkout")}
+    assert set(person.choices(call.record)) == {("completed", "ship"), ("stop", "checkout")}
     assert "may still be on its way" in person.page(call.record)
     api("investigate", record=call.name_of("ship"), actor="ann", lease_ms=300_000)
     assert set(person.choices(call.record)) == {("stop", "checkout")}

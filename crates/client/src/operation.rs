@@ -362,10 +362,10 @@ impl Operation {
                 (answer, None) => Some(answer?),
             };
             let Some((other, mut found)) = answer else { continue };
-            parent.reads.note_recorded(&self.request.reads);
             match &mut found {
                 Found::New(claim) => {
                     parent.note_sent(labels);
+                    parent.reads.note_recorded(&self.request.reads);
                     claim.parent = parent.is_durable.then_some(parent);
                 }
                 // It waits for the steps beside it.

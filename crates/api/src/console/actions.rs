@@ -178,7 +178,7 @@ impl Forms<'_> {
             } @else if !record.recovery.has_steps {
                 p.notice { "Nothing will run this step again. If it didn't happen and is still wanted, do it by hand. In any case, close it with “It happened”." }
             }
-            @if triage.offers(Action::Declined) {
+            @if triage.offers(Action::Declined) && !(is_step && triage.no_effect_at.is_some()) {
                 label {
                     input type="radio" name="verdict" value="declined"; " " strong { "It was refused" } " for good, like a declined card. "
                     @if question.is_optional { "The step is dropped." } @else if is_step { "The code handles it." }

@@ -5,11 +5,9 @@ use maud::{Markup, html};
 use semel_core::{json::Json, limits};
 
 use super::{html::fact, units};
-use crate::service::{answer::Outcome, request::Headers};
+use crate::service::{answer::Outcome, outcome::DECLINED, request::Headers};
 
 pub(super) const HIDDEN: &str = "Hidden: requires the read_outcomes permission";
-/// The header that marks an outcome as a refusal.
-pub(super) const DECLINED: &str = "semel-declined";
 /// JSON up to this length stays on one line.
 const LINE_BYTES_MAX: usize = 60;
 /// Deeper JSON is not indented any further.

@@ -30,7 +30,7 @@ mod misspelling;
 mod names;
 mod node;
 mod open_keys;
-mod outcome;
+pub(crate) mod outcome;
 mod owner;
 mod path;
 mod piggyback;

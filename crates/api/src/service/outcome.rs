@@ -15,6 +15,9 @@ use super::{
     request::{Labels, Outcome},
 };
 
+/// The header of an outcome that the SDKs raise as `Declined`.
+pub(crate) const DECLINED: &str = "semel-declined";
+
 impl<L: Log> Replica<L> {
     /// The details that the cluster's feature level allows, if there are any. `fence` is the reporter's, and 0 for a verdict.
     pub(super) async fn outcome_details(
@@ -29,7 +32,10 @@ impl<L: Log> Replica<L> {
         if receipt.is_some() && Box::pin(self.supports(Feature::ReceiptEvidence)).await? {
             details.receipt = receipt;
         }
-        details.is_refusal = fence > 0 && self.is_refusal(outcome);
+        details.is_refusal = match fence {
+            0 => outcome.headers.as_map().contains_key(DECLINED) && Box::pin(self.supports(Feature::Functions)).await?,
+            _ => self.is_refusal(outcome),
+        };
         Ok((details != OutcomeDetails::default()).then_some(details))
     }
 

@@ -53,7 +53,7 @@
 //!   a missing receipt frees only `receipt` attempts
 //! - R18 a resolver settles only the records of the services that it names
 //! - R19 `no_effect` waits `effect_ms_max` for every attempt that may be in flight, even if its handler has ended, and
-//!   for a resolver that may have resent the request
+//!   for a resolver that may have resent the request. So does a person's refusal of a durable function's step
 //! - R20 failed attempts are spaced by a backoff, and after `attempts_max` of them the record is held
 //! - R21 in quarantine, a key that the backup lacks counts as a failed attempt with the claim's method, which began
 //!   at the gap's start and renewed its lease until the gap's end, unless the request was created after the gap

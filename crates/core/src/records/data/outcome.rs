@@ -86,6 +86,6 @@ pub struct OutcomeDetails {
     pub search: Vec<SearchTerm>,
     /// R42: the fence of the attempt that committed the receipt with this outcome.
     pub receipt: Option<Fence>,
-    /// R41: the outcome has an error status.
+    /// R41: the outcome has an error status. For a verdict (R19): it declines a step.
     pub is_refusal: bool,
 }

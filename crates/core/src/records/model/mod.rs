@@ -169,8 +169,9 @@ impl Model {
             Command::Cancel(request, _) => return self.cancel(&request.claim, &request.options, actual),
             Command::Owner(owner, option) => return self.owner(owner, *option == Some(OwnerOption::Ended), actual),
             Command::Investigate(investigate, resolver) => return self.investigate(investigate, resolver),
-            Command::Resolve(resolve, resolver, _) => {
-                return self.once(resolve, |model| model.resolve(resolve, resolver));
+            Command::Resolve(resolve, resolver, details) => {
+                let has_receipt = details.as_ref().is_some_and(|details| details.receipt.is_some());
+                return self.once(resolve, |model| model.resolve(resolve, resolver, has_receipt));
             }
             Command::Steer(steer, steering) => return self.once(steer, |model| model.steer(steer, *steering)),
             Command::Forget(forget) => return self.forget(forget),

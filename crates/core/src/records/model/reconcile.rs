@@ -75,7 +75,7 @@ impl Model {
         said
     }
 
-    pub(super) fn resolve(&mut self, command: &Resolve, resolver: &ResolverOptions) -> Said {
+    pub(super) fn resolve(&mut self, command: &Resolve, resolver: &ResolverOptions, has_receipt: bool) -> Said {
         let of = &command.record;
         let (mut record, doubtful) = match self.doubtful(of, &command.by.digest, resolver) {
             Ok(found) => found,
@@ -90,7 +90,9 @@ impl Model {
         let held_call = record.grant.step_of.clone().filter(|_| is_of_call && is_held);
         let is_question = matches!(command.verdict, Verdict::Unknown(_));
         record.note(self.now, "resolved", merged(resolver).filter(|_| is_question));
+        let is_guess = is_of_call && self.is_refusal && !has_receipt && resolver.services.is_empty();
         let said = match &command.verdict {
+            Verdict::Completed(_) if is_guess && let Some(refused) = self.may_still_act(of, &record) => refused,
             Verdict::Completed(outcome) => {
                 let fence = record.grant.fence;
                 self.complete(of, Record { cleared: self.position, ..record }, fence, outcome)
@@ -166,8 +168,15 @@ impl Model {
             (Some(Basis::Receipt), None) | (Some(_), Some(_)) => return refused,
             _ => {}
         }
-        let by_others =
-            method.and_then(|method| method.others_sent_until).map(|at| self.at_the_latest(&record.grant, at));
+        self.may_still_act(of, record)
+    }
+
+    fn may_still_act(&self, of: &RecordRef, record: &Record) -> Option<Said> {
+        let by_others = record
+            .grant
+            .method
+            .and_then(|method| method.others_sent_until)
+            .map(|at| self.at_the_latest(&record.grant, at));
         let until = self.last_sent(record).max(by_others)? + self.effect_ms(of, &[of.operation]);
         (self.now < until).then(|| Said::OwnerMayAct { retry_after_ms: until - self.now })
     }

@@ -137,8 +137,10 @@ pub(crate) fn resolve(
     if let Some(first) = known_request(state, command, moment.at) {
         return Ok(Answer::Changed(first));
     }
+    let is_declined_by_hand =
+        details.is_some_and(|it| it.is_refusal && it.receipt.is_none()) && !options.is_automatic();
     details::with_outcome(state, &command.record, details, moment.at, |state, _| {
-        store_verdict(state, command, options, moment)
+        store_verdict(state, command, options, is_declined_by_hand, moment)
     })
 }
 
@@ -146,6 +148,7 @@ fn store_verdict(
     state: &mut impl State,
     command: &Resolve,
     options: &ResolverOptions,
+    is_declined_by_hand: bool,
     moment: Moment,
 ) -> Result<Answer, Refusal> {
     let Moment { position: at, at: now } = moment;
@@ -167,6 +170,10 @@ fn store_verdict(
     let mut head = match &command.verdict {
         Verdict::Completed(outcome) => {
             let (record, head, grant) = (&command.record, &*found.stored, &found.grant);
+            // R19: the function may answer a refusal with a fallback, while the first request is still on its way.
+            if is_declined_by_hand && is_of_function {
+                owner_is_out(owner_may_act_ms(state, record, head, now))?;
+            }
             let completion =
                 Completion { record, head, grant, outcome, fence: grant.fence(), moment, is_by_other: true };
             Head { cleared: at, ..completion.store(state)? }

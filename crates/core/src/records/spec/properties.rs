@@ -340,7 +340,10 @@ fn attempts() -> impl Strategy<Value = (bool, Vec<Line>)> {
                     8 | 9 => format!("suspend a fence=own; {}", claim(how)),
                     10 | 11 => claim(how),
                     12 => format!("complete a fence={}", pick(how, &["own", "own", "own refusal", "before"])),
-                    13 => format!("resolve {step} version=now verdict={}", pick(how, &["no_effect", "completed"])),
+                    13 => format!(
+                        "resolve {step} version=now verdict={}",
+                        pick(how, &["no_effect", "completed", "completed refusal"])
+                    ),
                     14 if restores => {
                         pick(how, &["restored kept=0s", "restored kept=0s", "end-doubt", "trust-receipts"]).to_owned()
                     }
