@@ -272,7 +272,11 @@ def test_a_worker_needs_its_permission_and_sees_only_its_own_calls(box: Sandbox)
     reader, narrow = issue(node, "finish"), issue(node, "claim finish", operations="refund")
     assert reader("open-keys", downstream_keys=["unknown"])["open"] == []
     assert [len(one.due("checkout", "refund")) for one in [reader, narrow, other]] == [1, 0, 0]
+    assert narrow("policy/get")["policy"]["evidence_s"] == 30 * 86400
     forbidden = [
+        narrow("policy/get", operation="checkout"),
+        other("policy/get", tenant="acme"),
+        worker("policy/set", policy={}),
         other("due", tenant="acme", operations=["checkout"]),
         reader("claim", **call.claim, resumes=True),
         reader("list"),
