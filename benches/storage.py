@@ -95,7 +95,7 @@ def measure(node: kit.Node) -> list[int]:
     """Stops the node. Returns the bytes of its log, of its store, of that store once compacted, and of a snapshot."""
     log = size(node.stop().data / "wal")
     restart(node)
-    snapshot = [node.binary, "cluster", "snapshot", f"--admin-endpoint=http://{node.admin}"]
+    snapshot = [str(node.binary), "cluster", "snapshot", f"--admin-endpoint=http://{node.admin}"]
     subprocess.run(snapshot, check=True, stdout=subprocess.DEVNULL)
     store = size(node.stop().data / "store")
     newest = max((file.stat() for file in (node.data / "snapshots").iterdir()), key=lambda it: it.st_mtime).st_size
