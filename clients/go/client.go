@@ -291,7 +291,7 @@ func (c *Client) claim(ctx context.Context, request *claimRequest, wait time.Dur
 }
 
 // postClaim makes one attempt. An unstaged claim whose grant nobody hears of becomes indeterminate, so it is not
-// canceled on its way, and its repeats are staged. The store stages a request with steps by itself.
+// canceled on its way, and its repeats are staged unless it is a step. The store stages a request with steps by itself.
 func (c *Client) postClaim(ctx context.Context, timeout time.Duration, request *claimRequest, answer *claimAnswer) *Error {
 	if request.Staged || request.Steps {
 		return c.transport.post(ctx, timeout, "claim", request, answer)
@@ -299,6 +299,6 @@ func (c *Client) postClaim(ctx context.Context, timeout time.Duration, request *
 	ctx, cancel := call.KeepDeadline(ctx)
 	defer cancel()
 	err := c.transport.post(ctx, timeout, "claim", request, answer)
-	request.Staged = err != nil || answer.Answer != "new"
+	request.Staged = request.StepOf == nil && (err != nil || answer.Answer != "new")
 	return err
 }

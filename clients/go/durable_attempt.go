@@ -171,7 +171,7 @@ func (a *durableAttempt) claimStep(ctx context.Context, request *claimRequest, _
 	for deadline := time.Now().Add(client.timeout); err == nil; {
 		reads := a.reads.list()
 		err = a.held.Load().sendWith(func(after *ownerRequest) (err error) {
-			request.After, request.Reads, request.Staged = after, reads, false
+			request.After, request.Reads = after, reads
 			answer, err = client.claim(ctx, request, 0)
 			request.After, request.Reads = nil, nil
 			return err

@@ -12,6 +12,7 @@ import (
 
 	semel "github.com/semel-db/semel/clients/go"
 	"github.com/semel-db/semel/clients/go/internal/test"
+	"github.com/semel-db/semel/clients/go/semeltest"
 )
 
 func TestDurableStepThatPanicsInAGoroutineEndsOnlyItsAttempt(t *testing.T) {
@@ -97,4 +98,15 @@ func TestDurableCallWhoseGrantComesLateIsLeftToAWorker(t *testing.T) {
 	_, err := test.Must(semel.NewDurable(client, "checkout", body)).Call(t.Context(), ann, 0)
 	test.Mentions(t, err, "only a retry with the same key")
 	finishOneDue(t, worker)
+}
+
+func TestDurableStepRunsAlthoughTheAnswerToItsClaimIsLost(t *testing.T) {
+	var charges tally
+	store := semeltest.New(t)
+	f := test.Must(semel.NewDurable(store.Client, "checkout", func(ctx context.Context, _ string) (int64, error) {
+		store.LoseAnswer("claim")
+		return semel.Once(ctx, "charge", charges.act)
+	}))
+	charge, err := f.Call(t.Context(), ann, "tea")
+	test.Equal(t, []any{charge, err}, []any{int64(1), nil})
 }
