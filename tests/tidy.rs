@@ -83,7 +83,7 @@ const NOWHERE: &[&str] = &[concat!("TO", "DO"), concat!("FIX", "ME"), concat!("/
 const NO_NAMES: &[&str] = &["util", "utils", "helper", "helpers", "manager", "common", "misc"];
 
 /// Folders that build tools fill.
-const GENERATED: &[&str] = &["target", "node_modules", "dist", "build", ".next", ".mypy_cache", ".hypothesis"];
+const GENERATED: &[&str] = &["target", "node_modules", "dist", "build", ".next", ".mypy_cache", ".hypothesis", ".venv"];
 
 fn root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))

@@ -288,6 +288,9 @@ def test_a_worker_needs_its_permission_and_sees_only_its_own_calls(box: Sandbox)
         issue(node, "claim administer")("token/create", permissions=["finish"], operations=["*"]),
     ]
     assert [one.get("code") for one in forbidden] == ["forbidden"] * len(forbidden)
+    limited = Call(issue(node, "claim", operations="checkout"))
+    refusal = limited.finish(reads=limited.reads("price"))
+    assert refusal["code"] == "wrong_state" and "the step `price`" in refusal["detail"]
 
 
 def leave_mail_held(api: Api) -> Call:

@@ -204,6 +204,7 @@ impl<C: Calls> Clients<C> {
         match (method, head.uri.path()) {
             (Some(_), OPEN_KEYS_PATH | OPEN_KEYS_RPC) => caller.permit_open_keys()?,
             (Some(_), DUE_PATH | DUE_RPC) => caller.permit_finish()?,
+            (Some(Method::GetPolicy), _) if caller.permit_finish().is_ok() => {}
             (Some(method), _) => caller.permit(method).map_err(forbidden)?,
             (None, _) => {}
         }

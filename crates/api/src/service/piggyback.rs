@@ -81,8 +81,11 @@ impl Piggyback {
         let request = (request, call.fence);
         let mut piggyback = Self::prepare(replica, caller, request, call.after.as_deref(), call.early_labels()).await?;
         piggyback.required = piggyback.results.len();
-        call.reads.iter().try_for_each(|read| piggyback.add_read(replica, caller, request, read))?;
-        Ok(piggyback)
+        match call.reads.iter().try_for_each(|read| piggyback.add_read(replica, caller, request, read)) {
+            // An SDK would queue a forbidden result until its token changes. This code ends the attempt with the reason.
+            Err(refusal) if refusal.code == Code::Forbidden => Err(Refusal::new(Code::WrongState, refusal.detail)),
+            added => added.map(|()| piggyback),
+        }
     }
 
     async fn prepare(
