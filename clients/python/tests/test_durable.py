@@ -235,6 +235,7 @@ def test_a_person_declines_a_held_step(client):
     fails(Pending, order)
     assert fails(Pending, order).held == "step"
     (step,) = client.records.list(operation="ship")
+    client.records.set_policy({"effect_ms_max": 0}, operation="ship")
     outcome = semel.Outcome.json(422, "lost", {"semel-declined": "true"})
     client.records.resolve(step["record"], version=step["version"], verdict="completed", evidence="x", outcome=outcome)
     assert fails(Declined, order).data == "lost"
