@@ -74,6 +74,8 @@ pub(crate) fn field(message: &str, name: &str) -> Value {
         ("Policy", "on_failure") => json!({"$ref": null, "type": "string", "enum": ["hold", "resend", "retry"]}),
         (_, "cursor") => json!({"minLength": 1}),
         (_, "scheme") => json!({"minimum": 1}),
+        ("StepRead", "fingerprints") => json!({"minItems": 1, "maxItems": FINGERPRINTS_MAX, "uniqueItems": true}),
+        (_, "reads") => json!({"maxItems": 16}),
         (_, "fingerprints") => json!({"maxItems": FINGERPRINTS_MAX, "uniqueItems": true}),
         (_, "formerly") => json!({"maxItems": FORMER_IDENTITIES_MAX}),
         (_, "items") => json!({"maxItems": BATCH_ITEMS_MAX}),
