@@ -21,7 +21,7 @@ export interface TestKit {
   /**
    * The next outcome never reaches the store. Its caller gets an error, and its key is left as after a crash, except that
    * `onLapse: 'retake'` does not apply. A crash of a step, or of a run whose key contains a route's `downstreamKey`, also
-   * ends its request's attempt. A `retry` step whose result travels with the next write has no outcome of its own to lose.
+   * ends its request's attempt. A `retry` step whose result travels with the next write has no separate completion to lose.
    */
   crashAfterEffect(): void;
   /** Every call fails at once as unavailable while `during` runs. */

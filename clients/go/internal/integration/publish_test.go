@@ -61,7 +61,7 @@ func TestPackagedAdaptersNeedNoReplace(t *testing.T) {
 	if os.Getenv("SEMEL_TEST_PACKAGE") == "" {
 		t.Skip("check-package runs this test")
 	}
-	// The install has a module cache of its own, because Go would keep these zips as the real release.
+	// The install uses a separate module cache, because Go would keep these zips as the real release.
 	// The usual cache serves it the frameworks, so it asks no server for Semel's modules.
 	proxy, cache := t.TempDir(), t.TempDir()
 	frameworks := filepath.Join(outputOf(t, exec.Command("go", "env", "GOMODCACHE")), "cache/download")
