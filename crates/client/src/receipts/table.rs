@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use futures_util::future::try_join;
+use futures_util::future::{try_join, try_join3};
 use tokio_postgres::{
     Client, Error, Row, Transaction,
     error::SqlState,
@@ -99,9 +99,13 @@ impl Table {
     ) -> Result<(Transaction<'a>, Option<Receipt>), Error> {
         let (transaction, sql) = (db.transaction().await?, self.first_insert("$2, $3, $4"));
         let values = provisional.values(&id);
-        // Pipelined, in this order.
-        let (rows, ()) =
-            try_join(transaction.query_typed(&sql, &values), transaction.batch_execute(BEFORE_HANDLER)).await?;
+        // Pipelined, in this order. The insert waits for a lock on the whole table before its own safeguards apply.
+        let ((), rows, ()) = try_join3(
+            transaction.batch_execute(SAFEGUARDS),
+            transaction.query_typed(&sql, &values),
+            transaction.batch_execute(BEFORE_HANDLER),
+        )
+        .await?;
         let earlier = if rows.is_empty() { Some(self.lock_in(&transaction, id).await?) } else { None };
         Ok((transaction, earlier))
     }

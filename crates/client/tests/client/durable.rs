@@ -257,3 +257,18 @@ async fn a_transaction_step_has_its_receipt_deleted_once_that_is_old() {
     }
     assert_eq!(shop.count("semel_receipts").await, 0);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs scripts/with-postgres"]
+async fn a_lock_on_the_whole_receipts_table_times_out() {
+    let shop = Shop::open().await;
+    let migration = connect(&shop.url).await;
+    migration.batch_execute("BEGIN; LOCK TABLE semel_receipts IN SHARE MODE").await.unwrap();
+    let url = shop.url.clone();
+    let function = shop.client.durable("f", async move |steps, (): ()| {
+        Ok(steps.transaction("order", &Receipts::default(), &mut connect(&url).await, async |_| Ok(())).await?)
+    });
+    let result = tokio::time::timeout(Duration::from_mins(1), function.unwrap().call("k", "ann", ())).await;
+    let error = format!("{:?}", result.expect("the step waits without a bound").unwrap_err());
+    assert!(error.contains("lock timeout"), "{error}");
+}
