@@ -112,6 +112,7 @@ def run_schemathesis(selection: str, directory: Path) -> subprocess.CompletedPro
         return subprocess.run(command, cwd=directory, env=env, capture_output=True, text=True, check=False)
 
 
+@pytest.mark.slow
 def test_schemathesis_finds_nothing(tmp_path: Path) -> None:
     # Two nodes share the work, which also keeps random policies from rejecting valid claims. A watch never ends.
     half = "policy|token|batch|list|audit"
