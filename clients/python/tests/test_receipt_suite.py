@@ -166,7 +166,7 @@ class Suite:
             assert self.call(mode, [["insert", "retry"]], "retry") == ("first" if expected["rows"] else "retry")
             assert (self.rows(), self.events) == (expected["rows"] or ["retry"], expected["events"])
 
-    def test_a_new_receipt_takes_two_statements(self):
+    def test_a_durable_step_takes_two_statements_and_other_calls_may_add_the_settings(self):
         self.layer = self.connect(self.url)
         # After the application's own transaction, another one reads whether the receipt was committed.
         read_back = 0 if not self.layer.joins else 1 if self.database == "sqlite" else 2
@@ -175,7 +175,8 @@ class Suite:
             with self.layer.recording() as statements:
                 self.call(mode, [["insert", "first"]], "first")
             added = [sql for sql in statements if not re.match(TRANSACTION_CONTROL, sql) and "items" not in sql]
-            assert (len(added), self.rows()) == (2 + read_back, ["first"]), (mode, added)
+            settings = int(self.database == "postgresql" and mode != "durable" and not self.layer.joins)
+            assert (len(added), self.rows()) == (settings + 2 + read_back, ["first"]), (mode, added)
 
     def test_protocol(self):
         direct = self.connect(self.url)
@@ -238,7 +239,40 @@ for kinds, databases in [
             globals()[name] = type(name, (Suite, ClientTest), members)
 
 
-def test_the_first_statement_obeys_the_lock_timeout_that_it_sets():
+class LockTimeout(ClientTest):
+    def test_a_call_times_out_while_the_table_is_locked(self):
+        url, table = database_on("SEMEL_TEST_POSTGRES"), f"receipts_{uuid.uuid4().hex}"
+        database = Psycopg(url + "?options=-cstatement_timeout%3D30s")
+        Receipts(None, database, table=table).create_table()
+        receipts = Receipts(self.client, database, table=table, lock_timeout_s=0.05)
+        headers = {"Semel-Fence": "1", "Semel-Downstream-Key": f"sml_{'a' * 40}", "Semel-Fingerprint": "00" * 32}
+
+        def in_step(steps):
+            return steps.transaction("write", receipts, must_not_run)
+
+        with psycopg.connect(url) as rival:
+            rival.execute(f"LOCK TABLE {table} IN SHARE MODE")
+            with pytest.raises(psycopg.errors.LockNotAvailable):
+                receipts.run(self.operation, "receipt", must_not_run, request=1)
+            with pytest.raises(psycopg.errors.LockNotAvailable):
+                receipts.commit(headers, must_not_run)
+            with pytest.raises(psycopg.errors.LockNotAvailable):
+                self.client.run(self.operation, "step", in_step, request=1, steps=True)
+            rival.execute(f"DROP TABLE {table}")
+
+    def test_a_durable_step_has_the_lock_timeout_after_its_first_statement(self):
+        database = Psycopg(database_on("SEMEL_TEST_POSTGRES"))
+        receipts = Receipts(self.client, database, lock_timeout_s=41)
+        receipts.create_table()
+
+        @self.client.durable(self.operation)
+        def read(steps):
+            return steps.transaction("read", receipts, lambda tx: tx.execute("SHOW lock_timeout").fetchone()[0])
+
+        assert read(key="k", principal="ann") == "41s"
+
+
+def test_the_wait_for_a_row_obeys_the_lock_timeout():
     url = database_on("SEMEL_TEST_POSTGRES") + "?options=-cstatement_timeout%3D30s"
     receipts = Receipts(None, Psycopg(url), lock_timeout_s=0.05)
     receipts.create_table()

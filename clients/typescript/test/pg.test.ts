@@ -183,6 +183,24 @@ describe('Receipts', { skip: skipWithoutPostgres, concurrency: true }, async () 
     await assert.rejects(impatient.resolve({ ...record, downstreamKey: record.downstream_key }), /lock timeout/);
   });
 
+  it('has its lock time-out while the table is locked, and inside a durable step', async (t) => {
+    const bounded = new pg.Pool({ connectionString: url, statement_timeout: 30_000 });
+    const rival = new pg.Client(url);
+    t.after(() => Promise.all([rival.end(), bounded.end()]));
+    const impatient = new Receipts(semel, bounded, { table: 'locked', lockTimeoutMs: 20 });
+    await Promise.all([impatient.createTable(), rival.connect()]);
+    const show = async (tx: pg.PoolClient) => (await tx.query('SHOW lock_timeout')).rows[0].lock_timeout;
+    const durable = semel.durable('show', (steps) => steps.transaction('show', impatient, show));
+    assert.equal(await durable(null, { key: 'k', principal: 1 }), '20ms');
+
+    await rival.query('BEGIN; LOCK TABLE locked IN SHARE MODE');
+    await assert.rejects(impatient.run(order(), mustNotRun), /lock timeout/);
+    await assert.rejects(
+      semel.run({ ...order(), steps: true }, ({ steps }) => steps.transaction('write', impatient, mustNotRun)),
+      /lock timeout/,
+    );
+  });
+
   it('allows savepoints and keywords in text, and stores a query result', async () => {
     const { value } = await receipts.run(order(), async (tx) => {
       await tx.query("SAVEPOINT a; ROLLBACK TO a; SELECT E'\\'; end', $x$; commit$x$ -- ; begin");

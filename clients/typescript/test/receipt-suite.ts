@@ -248,11 +248,12 @@ export function receiptSuite<Tx>(
     await usual.receipts.createTable();
     const lacks = { guard: !usual.hasGuard, after_commit: !usual.afterCommit };
 
-    it("adds two statements to a new key's transaction", async () => {
+    it("adds two statements to a durable step, and also PostgreSQL's settings to other calls", async () => {
       for (const mode of ['bare', 'receipt', 'step', 'durable'] as const) {
         db.relay.counts = [];
         await new Run(semel, usual, db).caller(mode)([['sql', 'SELECT 1']]);
-        assert.deepEqual([mode, db.relay.counts[0]], [mode, mode === 'bare' ? 1 : 3]);
+        const settings = database === 'postgresql' && mode !== 'durable' ? 1 : 0;
+        assert.deepEqual([mode, db.relay.counts[0]], [mode, mode === 'bare' ? 1 : 3 + settings]);
       }
     });
 

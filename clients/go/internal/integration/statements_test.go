@@ -81,7 +81,11 @@ func countStatements(t *testing.T, layerName string, d *emptyDatabase, l layer) 
 		d.sent.take()
 		test.Must(l.caller(t, mode)((&script{emptyDatabase: d, t: t}).body("", []any{"insert", "a"})))
 		if i > 0 { // The first call also asks for the dialect.
-			test.Equal(t, d.sent.take(), cmp.Or(addedStatements[layerName], addedStatements[d.name]))
+			want := cmp.Or(addedStatements[layerName], addedStatements[d.name])
+			if d.name == "postgresql" && mode != "durable" {
+				want = "SELECT " + want // The limits come first.
+			}
+			test.Equal(t, d.sent.take(), want)
 		}
 		test.Equal(t, d.rows(), []string{"a"})
 	}
@@ -94,6 +98,10 @@ func TestLimitsApplyOnlyToAnOwnTransaction(t *testing.T) {
 		return value, err
 	}
 	test.Equal(t, test.Must(semelsql.Run(t.Context(), s.Receipts, test.Params(), limit)).Value, "10s")
+	durable := test.Must(semel.NewDurable(s.Client, test.Params().Operation+".durable", func(ctx context.Context, _ int) (string, error) {
+		return semelsql.Transaction(ctx, s.Receipts, "read", limit)
+	}))
+	test.Equal(t, test.Must(durable.Call(t.Context(), semel.Caller{Key: "k", Principal: "ann"}, 1)), "10s")
 	s.crash("receipt")
 	test.Must(s.Client.Settle(t.Context(), s.params.ID(), s.Resolver(s.params.Operation))) // leaves a fence row
 	test.Equal(t, test.Must(semelsql.Run(t.Context(), s.Receipts, s.params, limit)).Value, "10s")

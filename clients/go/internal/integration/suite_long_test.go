@@ -6,7 +6,9 @@ import (
 	"context"
 	"database/sql"
 	"database/sql/driver"
+	"fmt"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -117,6 +119,25 @@ func gormLayer(t *testing.T, d *emptyDatabase, isolation string) layer {
 		step: func(ctx context.Context, do body) (string, error) {
 			return semelgorm.Transaction(ctx, receipts, db, "write", throughGORM(db, do))
 		},
+	}
+}
+
+func TestCallTimesOutWhileTheTableIsLocked(t *testing.T) {
+	for _, mode := range []string{"receipt", "step"} {
+		t.Run(mode, func(t *testing.T) {
+			t.Parallel()
+			d := openDatabase(t, "postgresql")
+			// Semel keeps the lock_timeout that the suite's schema sets.
+			database := d.observe("SELECT current_database()")[0]
+			d.observe("ALTER DATABASE "+database+" RESET lock_timeout", "ALTER DATABASE "+database+" SET statement_timeout = '40s'")
+			rival := test.Must(d.observer.Begin())
+			defer rival.Rollback()
+			test.Must(rival.Exec("LOCK TABLE semel_receipts IN SHARE MODE"))
+			_, err := sqlLayer(t, d, "").caller(t, mode)(func(handle) (string, error) { return "ran", nil })
+			if !strings.Contains(fmt.Sprint(err), "SQLSTATE 55P03") {
+				t.Errorf("got %v, want a lock time-out", err)
+			}
+		})
 	}
 }
 

@@ -252,7 +252,7 @@ func TestReceiptSuite(t *testing.T) {
 			test.Store(t)
 			d := openDatabase(t, strings.Fields(name)[1])
 			l := connect(t, d, "")
-			t.Run("a new receipt takes two statements", func(t *testing.T) { countStatements(t, name, d, l) })
+			t.Run("the statements of a new receipt", func(t *testing.T) { countStatements(t, name, d, l) })
 			for _, c := range load[[]suiteCase]("transactions") {
 				if c.Databases.allows(d.name) && (c.Needs == "" || c.Needs == l.has) {
 					t.Run(c.Name, func(t *testing.T) { c.compareModes(t, d, connect(t, d, c.Isolation)) })

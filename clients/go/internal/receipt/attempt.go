@@ -105,6 +105,10 @@ func (a *attempt[T]) run(ctx context.Context, params semel.Params) (none semel.R
 	return semel.Result[T]{Value: a.value}, nil
 }
 
+func (a *attempt[T]) isDurableStep(ctx context.Context) bool {
+	return a.isStep && call.FunctionFrom(ctx) != nil
+}
+
 // transact runs one transaction, and a second one for a refusal that has no savepoint to roll back to.
 func (a *attempt[T]) transact(ctx context.Context, claim *semel.Claim) (semel.Outcome, error) {
 	tx, t, err := a.receipts.begin(ctx, ForHandler)
@@ -112,6 +116,12 @@ func (a *attempt[T]) transact(ctx context.Context, claim *semel.Claim) (semel.Ou
 		return semel.Outcome{}, semel.NoEffect(err)
 	}
 	defer rollBack(ctx, tx)
+	// The insert sets the limits only once it has the table's lock. A durable step accepts that to save a round trip.
+	if t.dialect == Postgres && !a.isDurableStep(ctx) {
+		if err := t.exec(ctx, limitsOnPostgres); err != nil {
+			return semel.Outcome{}, semel.NoEffect(err)
+		}
+	}
 	outcome, err := a.mutate(ctx, tx, t, claim)
 	if err == errUndoWrites {
 		rollBack(ctx, tx)
@@ -226,7 +236,7 @@ func (a *attempt[T]) encode(ctx context.Context, claim *semel.Claim) (semel.Outc
 		return outcome, fmt.Errorf("the value has %d bytes, but MaxValueBytes is %d", len(outcome.Body), limit)
 	}
 	if err := jsonvalue.CheckStored(&a.value, outcome.Body, outcome.Headers, a.isStep); err != nil {
-		if a.isStep && call.FunctionFrom(ctx) != nil { // The function could never go on.
+		if a.isDurableStep(ctx) { // The function could never go on.
 			return outcome, fmt.Errorf("the result cannot be stored; return an id or plain data: %w", err)
 		}
 		const message = "semel: the value does not survive JSON, so retries will not get it"

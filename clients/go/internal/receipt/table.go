@@ -73,7 +73,7 @@ func (r *Receipts) begin(ctx context.Context, purpose Purpose) (Tx, table, error
 		return nil, table{}, err
 	}
 	t, err := r.table(ctx, tx)
-	if err == nil && t.dialect == Postgres && purpose == ForSettling { // A handler's limits come with its receipt.
+	if err == nil && t.dialect == Postgres && purpose == ForSettling { // An attempt sets its own limits.
 		err = t.exec(ctx, limitsOnPostgres)
 	}
 	if err != nil {

@@ -211,12 +211,13 @@ export class BaseReceipts<Tx> {
       const claim = await this.acquire(params);
       if (claim instanceof Outcome) return runResult(claim, true);
 
+      const isDurableStep = claim.stepOf !== undefined;
       let result!: Applied;
       let hookFailed: HookFailed | undefined;
       let receipt: Row | undefined;
       const commit = (work: Handler<Tx, unknown>) =>
         this.#repeatOnConflict(async (tx, noteId) => {
-          receipt = await this.insertOrLock(tx, claim, params, { isJoined: false, noteId });
+          receipt = await this.insertOrLock(tx, claim, params, { isJoined: false, isDurableStep, noteId });
           result = await this.apply(tx, claim, receipt, params, work);
         }).catch((error) => {
           if (!(error instanceof HookFailed)) throw error;

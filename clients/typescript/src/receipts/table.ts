@@ -14,6 +14,7 @@ export type NoteId = (transactionId: string) => void;
 /** The transaction in which an attempt writes its receipt. */
 export interface TransactionInfo {
   isJoined: boolean;
+  isDurableStep?: boolean;
   noteId?: NoteId;
 }
 
@@ -80,7 +81,7 @@ export class Table {
     await this.#checkEngine(query);
   }
 
-  /** Sets the time-outs and the durability of a transaction that does not start with `insert`. */
+  /** Sets the time-outs and the durability of a transaction. `insert` does so itself. */
   async applySettings(query: Query): Promise<void> {
     if (this.dialect === 'postgres') await query(this.settings, []);
   }
@@ -89,12 +90,14 @@ export class Table {
   async insert(
     query: Query,
     { id, fence, fingerprint, outcome }: Provisional,
-    { isJoined, noteId }: TransactionInfo,
+    { isJoined, isDurableStep, noteId }: TransactionInfo,
   ): Promise<boolean> {
     const insert = `INSERT INTO ${this.name} (id, fence, fingerprint, outcome, touched_at)`;
     const values = [id, fence, fingerprint, outcome];
     if (this.dialect === 'postgres') {
-      const from = isJoined ? '' : `FROM (${this.settings}) AS applied`;
+      // Settings inside the INSERT save a round trip, but apply only after PostgreSQL has waited for the table's lock.
+      if (!isJoined && !isDurableStep) await this.applySettings(query);
+      const from = !isJoined && isDurableStep ? `FROM (${this.settings}) AS applied` : '';
       const sql = `${insert} SELECT ?, ?::bigint, ?::bytea, ?::bytea, now() ${from}
         ON CONFLICT (id) DO NOTHING RETURNING ${noteId ? 'txid_current()::text AS txid' : 'id'}`;
       const [row] = (await query(sql, values)).rows;

@@ -322,12 +322,14 @@ class ReceiptProtocol(Generic[Tx]):
                 raise ValueError(f"rolled back: the result is over outcome_bytes_max ({self._outcome_bytes_max} bytes)")
             return results[-1].outcome
 
+        is_durable_step = claim is not None and claim._hold_back is not None
         try:
-            receipt = (await self._table.commit([attempt], work, joined, strict=strict)).get(attempt.id)
+            stopped = await self._table.commit([attempt], work, joined, strict=strict, is_durable_step=is_durable_step)
         except Rollback as rollback:
             # A second transaction or savepoint, so that an ORM also drops its pending objects and hooks.
             result = rollback.result
             return await self._commit(attempt, lambda _: result, claim, joined)
+        receipt = stopped.get(attempt.id)
         if claim:
             claim._note_receipt_fence(attempt.fence if receipt is None else receipt.fence)
         if receipt is None:

@@ -112,6 +112,7 @@ class Table(Generic[Tx]):
         joined: Joined[Tx] | None = None,
         *,
         strict: bool = False,
+        is_durable_step: bool = False,
     ) -> dict[str, Receipt]:
         """Calls `work` with the attempts that have no receipt and are not fenced off, and commits their receipts.
 
@@ -119,9 +120,11 @@ class Table(Generic[Tx]):
         `strict` also refuses writes through other engines and threads, and rows that are added to another session.
         """
         is_single = len(attempts) == 1
+        # This saves a round trip, but PostgreSQL waits for the table's lock before the insert sets the time-out.
+        insert_has_settings = is_durable_step and is_single and joined is None
 
         async def commit(tx: Tx) -> dict[str, Receipt]:
-            is_new = is_single and await self._insert_new(tx, attempts[0], with_settings=joined is None)
+            is_new = is_single and await self._insert_new(tx, attempts[0], with_settings=insert_has_settings)
             stopped = {} if is_new else await self._take_over(tx, attempts)
             if not (allowed := [one for one in attempts if one.id not in stopped]):
                 return stopped
@@ -136,7 +139,7 @@ class Table(Generic[Tx]):
             return stopped
 
         if joined is None:
-            return await self._transact(commit, with_settings=not is_single)
+            return await self._transact(commit, with_settings=not insert_has_settings)
         async with joined.savepoint() as tx:
             return await commit(tx)
 
