@@ -78,7 +78,7 @@ async function startRelay(target: URL) {
   const server = createServer({ noDelay: true }, (client) => {
     const upstream = connect({ port: Number(target.port), host: target.hostname, noDelay: true });
     let count = 0;
-    client.on('data', (data) => {
+    client.on('data', (data: Buffer) => {
       for (const sql of statementsIn(data, target.protocol === 'mysql:')) {
         if (sql.startsWith('COMMIT')) relay.counts.push(count);
         count = /^(BEGIN|START TRANSACTION)/.test(sql) ? 0 : count + 1;

@@ -65,9 +65,9 @@ func checkHiddenColumn[Model any](t *testing.T, s shop) {
 		}
 		test.Equal(t, callOnce(t, s, 0, body) != nil, true)
 		semel.ConsumeSteps(t.Context(), s.Client, test.Params(), body)
-		var order Order
-		s.db.First(&order)
-		test.Equal(t, order.Item, "tea")
+		var item string
+		test.NoError(t, s.db.Raw("SELECT item FROM orders").Row().Scan(&item))
+		test.Equal(t, item, "tea")
 	}
 	test.Mentions(t, callOnce(t, s, test.Must(load(t.Context(), s.db)), func(context.Context) error { return nil }), "field Item")
 }
