@@ -75,6 +75,8 @@ macro_rules! discriminants {
 #[path = "bcc8ebc/paths.rs"]
 mod release_0_1_0;
 
+// Some items of `traces` have other signatures with `otel`. This file has those without it.
+#[cfg(not(feature = "otel"))]
 #[allow(warnings, clippy::all)]
 mod release_0_2_0 {
     include!("042485f/api.rs");

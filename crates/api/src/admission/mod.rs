@@ -8,7 +8,7 @@
 //! | Rate limiter | Requests per second | [`rate`] |
 //! | Proposal queue | Each tenant's share of the log | `pipeline::propose` in the Raft crate |
 //!
-//! `service::admit` applies them to each kind of call, and [`delay`] keeps one call from waiting for another.
+//! `service::admit` applies them to each kind of call, and `delay` keeps one call from waiting for another.
 
 pub(crate) mod delay;
 pub mod rate;
