@@ -98,7 +98,8 @@ def measure(node: kit.Node) -> list[int]:
     snapshot = [str(node.binary), "cluster", "snapshot", f"--admin-endpoint=http://{node.admin}"]
     subprocess.run(snapshot, check=True, stdout=subprocess.DEVNULL)
     store = size(node.stop().data / "store")
-    newest = max((file.stat() for file in (node.data / "snapshots").iterdir()), key=lambda it: it.st_mtime).st_size
+    # The pattern leaves out a snapshot that the daily cleanup was still writing.
+    newest = max((node.data / "snapshots").glob("snapshot-*.semel")).stat().st_size
     # A store that is rebuilt from the snapshot has no overwritten rows.
     shutil.rmtree(node.data / "store")
     restart(node)
