@@ -108,7 +108,7 @@ APPLICATIONS = {
     "python-async": Application(
         "Python, async", functools.partial(build_python, "async"), 1, has_rivals=True, restate_over_http1=True
     ),
-    "typescript": Application("TypeScript", build_typescript, 12, has_rivals=True),
+    "typescript": Application("TypeScript", build_typescript, 25, has_rivals=True),
     "go": Application("Go", functools.partial(build_go, "shop"), 0.5),
     "java": Application("Java", build_java, 25, is_shared=True),
     "rust": Application("Rust", build_rust, 0.5),

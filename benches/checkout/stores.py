@@ -74,7 +74,7 @@ def start_postgres(box: Sandbox) -> str:
 def start_semel(box: Sandbox, size: int) -> Store:
     """The endpoint lists the nodes, with the leader first."""
     own = box.enter_context(Sandbox(box.dir / f"cluster-{size}"))
-    write_tokens(own, "acme", permissions="claim finish reconcile administer")
+    write_tokens(own, "acme", permissions="claim finish")
     nodes = form([Node(own, number + 1, wal_segment_bytes=WAL_SEGMENT_BYTES).start() for number in range(size)])
     leader = leader_of(nodes)
     nodes.sort(key=lambda node: node is not leader)
