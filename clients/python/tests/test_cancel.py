@@ -292,6 +292,25 @@ def test_labels_fit_the_limits_and_outlast_an_outage(semel_store):
     assert labels_of(client, "k") == {"n" * 64: "€" * 85, "odd": "?\0\n", str(ID): "ch_1", **items}
 
 
+@pytest.mark.parametrize("begun", [False, True])
+@pytest.mark.parametrize("method", [{"on_failure": "retry"}, {"on_failure": "resend", "resend_for_s": 86400}])
+def test_an_attempt_after_a_failure_sends_its_labels_and_can_prove_its_claim(semel_store, method, begun):
+    def post(path, body, until):
+        if path == "/v1/complete" and "proof" not in body:  # As after a restore that has lost the claim.
+            raise semel.OwnershipLost({"code": "stale_fence", "detail": "no such record", "effect": "none"})
+        return real(path, body, until)
+
+    client, real = semel_store.client, semel_store.client.transport.post
+    with pytest.raises(ZeroDivisionError):
+        client.run("pay", "k", lambda _: 1 / 0, request=1, **method)
+    claim = client.claim("pay", "k", request=1, begun=begun, **method).claim
+    claim.begin()
+    claim.label("order", 7)
+    with mock.patch.object(client.transport, "post", post):
+        claim.complete(201)
+    assert (claim.recovering, labels_of(client, "k")) == (True, {"order": "7"})
+
+
 @pytest.mark.parametrize("gives_proof", [False, True])
 def test_a_node_that_does_not_know_labels_still_gets_the_outcome(semel_store, gives_proof):
     def post(path, body, until):

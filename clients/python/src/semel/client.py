@@ -294,7 +294,7 @@ class Client:
                     answer = await resolved(records.claim(record, **options))
             if answer.get("recovering") and not begun:
                 # The record is begun, but this attempt is not: its `begin` checks the resend window.
-                answer = {**answer, "phase": "staged"}
+                answer["phase"] = "staged"
             if answer.get("steps"):
                 answer["phase"] = "begun"  # The store begins it with its first step.
             if answer.get("answer") != "new":
