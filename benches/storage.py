@@ -134,7 +134,12 @@ def main() -> None:
     args = parser.parse_args()
     if args.count <= 0 or args.count % BATCH or not set(args.kinds) <= set(KINDS):
         parser.error(f"give a multiple of {BATCH}, and any of {', '.join(KINDS)}")
+    if not kit.SEMEL.is_file():
+        parser.error("set SEMEL_BIN to a build of semel, such as target/release/semel")
+    if not shutil.which("faketime"):
+        parser.error("install faketime, which ends the replay window")
     print("| Bytes each | Count | Log | Store | Compacted | Snapshot | Later: compacted | Later: snapshot |")
+    print("| --- " * 8 + "|")
     for kind in args.kinds:
         with tempfile.TemporaryDirectory() as root, kit.Sandbox(Path(root)) as box:
             report(box, kind, args.count, ["--sealed"] if args.sealed else [])
