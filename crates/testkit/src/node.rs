@@ -1,6 +1,6 @@
 //! One node in the test's process.
 
-use std::{net::SocketAddr, ops::Deref, path::Path};
+use std::{cell::RefCell, net::SocketAddr, ops::Deref, path::Path, sync::Arc};
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
@@ -21,7 +21,7 @@ pub struct TestNode {
     config: Config,
     _ports: [Port; 3],
     // Removed last.
-    dir: TempDir,
+    dir: Arc<TempDir>,
 }
 
 impl TestNode {
@@ -38,7 +38,7 @@ impl TestNode {
         let [listen, peer_listen, admin_listen] = ports.each_ref().map(Port::address);
         let mut config = Config { listen, peer_listen, admin_listen, ..dev_config(&dir.path().join("data")) };
         change(&mut config);
-        let mut node = Self { node: None, config, _ports: ports, dir };
+        let mut node = Self { node: None, config, _ports: ports, dir: Arc::new(dir) };
         node.start_again().await;
         // Only the first start gets it, so a later one must find it in the log.
         node.config.first_token = None;
@@ -113,6 +113,17 @@ impl TestNode {
     pub async fn metric(&self, name: &str) -> Option<u64> {
         let (_, text) = self.admin("/metrics").await;
         text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
+    }
+}
+
+impl Drop for TestNode {
+    /// A node that was not stopped has tasks until the test's runtime ends, and a task that misses a file ends the process.
+    /// So its directory stays until the test's thread ends.
+    fn drop(&mut self) {
+        thread_local!(static IN_USE: RefCell<Vec<Arc<TempDir>>> = const { RefCell::new(Vec::new()) });
+        if self.is_running() {
+            IN_USE.with_borrow_mut(|dirs| dirs.push(Arc::clone(&self.dir)));
+        }
     }
 }
 

@@ -93,3 +93,14 @@ async fn values_survive_or_are_refused() {
     assert_eq!(nested().await.unwrap(), Some(None));
     assert!(matches!(nested().await, Err(ValueError::NotStored)));
 }
+
+#[test]
+fn the_directory_of_a_test_node_outlives_its_tasks_and_is_then_removed() {
+    let test = || {
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        let dir = runtime.block_on(async { TestNode::start().await.dir().to_owned() });
+        assert!(dir.exists());
+        dir
+    };
+    assert!(!std::thread::spawn(test).join().unwrap().exists());
+}
