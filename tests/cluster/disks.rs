@@ -118,3 +118,32 @@ async fn a_damaged_snapshot_is_rebuilt() {
     cluster.wait_until_level().await;
     cluster.stop_and_compare().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn a_node_that_cannot_read_its_store_stops_and_logs_the_cause() {
+    let mut cluster = Cluster::unformed(1).await;
+    cluster.nodes[0].start();
+    cluster.init().await;
+    let (listen, store) = (cluster.nodes[0].listen, cluster.nodes[0].data_dir().join("store"));
+    let claim = |number: u32| json!({"record": record(&format!("k-{number}")), "request": {}});
+    // Enough for several blocks, because the start reads a few into the cache.
+    for number in 0..300 {
+        cluster.caller.post(listen, "/v1/claim", &claim(number), WITHIN).await.unwrap();
+    }
+    cluster.nodes[0].stop(PATIENCE).await;
+    cluster.nodes[0].start();
+    cluster.wait_until_ready(&[listen]).await;
+
+    let inside = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().map(|entry| entry.unwrap().path());
+    for number in 0..300 {
+        // A compaction may replace the tables at any time.
+        for table in inside(store.clone()).flat_map(inside).flat_map(|run| inside(run.join("tables"))) {
+            let _ = fs::File::options().write(true).truncate(true).open(table);
+        }
+        let _ = cluster.caller.post(listen, "/v1/claim", &claim(number), WITHIN).await;
+    }
+    assert_eq!(cluster.nodes[0].ended(PATIENCE).await, Some(70));
+    let log = cluster.nodes[0].log_tail();
+    assert!(log.lines().any(|line| line.starts_with("semel: fatal:") && line.contains("LsmTreeError")), "{log}");
+}

@@ -5,7 +5,10 @@
 
 pub mod backup;
 pub mod disk;
+mod error_chain;
 pub mod progress;
 pub mod seal;
 pub mod store;
 pub mod wal;
+
+pub use error_chain::ErrorChain;

@@ -8,6 +8,7 @@ use semel_core::{
     refusal::{Code, Refusal},
 };
 use semel_storage::{
+    ErrorChain,
     disk::DiskError,
     store::{StoreError, engine::EngineError, snapshot::SnapshotError},
     wal::WalError,
@@ -225,19 +226,4 @@ impl From<RestoreError> for Refusal {
 pub fn failed(error: &dyn std::error::Error) -> Refusal {
     tracing::error!(error = %ErrorChain(error), "a backup could not be restored");
     Refusal::new(Code::Internal, "the backup could not be restored; the node's log says why")
-}
-
-/// An error with what is beneath it.
-struct ErrorChain<'a>(&'a dyn std::error::Error);
-
-impl std::fmt::Display for ErrorChain<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}", self.0)?;
-        let mut source = self.0.source();
-        while let Some(error) = source {
-            write!(f, ": {error}")?;
-            source = error.source();
-        }
-        Ok(())
-    }
 }

@@ -19,7 +19,7 @@ use std::{
 use openraft::async_runtime::WatchReceiver;
 use semel_core::limits;
 use semel_runtime::fatal;
-use semel_storage::store::inbox::FileId;
+use semel_storage::{ErrorChain, store::inbox::FileId};
 use tokio::{sync::Mutex, time::Instant};
 
 use crate::{
@@ -173,7 +173,7 @@ impl Compaction {
         if let Err(error) = &written
             && !self.state.records.is_for_room(error)
         {
-            fatal::end(format!("a snapshot can't be written: {error}"));
+            fatal::end(format!("a snapshot can't be written: {}", ErrorChain(error)));
         }
         written
     }

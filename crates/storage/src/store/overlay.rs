@@ -75,7 +75,7 @@ fn end(what: &str, why: impl Display) -> ! {
 
 fn read<T>(result: Result<T, EngineError>) -> T {
     // Apply has no answer for a read that fails, and a guess would differ between replicas.
-    result.unwrap_or_else(|error| end("the store can't be read", error))
+    result.unwrap_or_else(|error| end("the store can't be read", crate::ErrorChain(&error)))
 }
 
 fn decoded<T: bincode::Decode<()>>(bytes: &[u8]) -> T {

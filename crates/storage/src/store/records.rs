@@ -529,7 +529,7 @@ impl Records {
             && let Err(error) = self.flush_or_put_off()
         {
             if !self.wanted.lock().is_abandoned {
-                fatal::end(format!("the store can't be written: {error}"));
+                fatal::end(format!("the store can't be written: {}", crate::ErrorChain(&error)));
             }
             return true;
         }
