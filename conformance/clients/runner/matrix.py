@@ -71,12 +71,12 @@ def pause(method: str) -> Steps:
 
 
 def lost_failure_report(method: str) -> Steps:
-    lose = [step("lose_requests", verb=verb) for verb in ("renew", "suspend")]
+    lose = [step("lose_requests", verb=verb, keep_session=True) for verb in ("renew", "suspend")]
     return [ENTER_SHORT, *lose, THROW, LAPSED, *recover_unreported(method, step("heal"), THREW)]
 
 
 def lost_outcome_report(method: str) -> Steps:
-    lose = [step("lose_requests", verb=verb) for verb in ("renew", "complete")]
+    lose = [step("lose_requests", verb=verb, keep_session=True) for verb in ("renew", "complete")]
     lost = [ENTER_SHORT, *lose, step("return", run="first"), LAPSED]
     return [*lost, *recover_unreported(method, step("heal"), late_value(method))]
 

@@ -33,6 +33,8 @@ class Traffic:
     #: Calls that were the first on their connection. A pool may spread the others over any number of idle connections.
     new_connections: int = 0
     lose_requests: set[str] = field(default_factory=set)
+    #: Whether the other calls of a gRPC session get through when one is lost.
+    keep_session: bool = False
     lose_answers: set[str] = field(default_factory=set)
 
     def heal(self) -> None:
@@ -71,11 +73,20 @@ class FaultProxy:
     async def _requests(self, reader: asyncio.StreamReader, connection: Connection) -> None:
         with suppress(OSError, asyncio.IncompleteReadError):
             async for data, calls in wire.pieces(reader):
-                if not all([self._admit(call, connection) for call in calls]):
+                rest = self._drop([call for call in calls if not self._admit(call, connection)], data)
+                if rest is None:
                     break
-                connection.node.write(data)
+                connection.node.write(rest)
                 await connection.node.drain()
         connection.cut()
+
+    def _drop(self, lost: list[wire.Call], data: bytes) -> bytes | None:
+        """What to forward, or None to cut the connection."""
+        for call in lost:
+            if not self.traffic[call.key].keep_session or (rest := wire.without(call, data)) is None:
+                return None
+            data = rest
+        return data
 
     def _admit(self, call: wire.Call, connection: Connection) -> bool:
         traffic = self.traffic[call.key]

@@ -164,7 +164,8 @@ class Trial:
 
     # Faults.
 
-    async def do_lose_requests(self, verb: str) -> None:
+    async def do_lose_requests(self, verb: str, keep_session: bool = False) -> None:
+        self._traffic.keep_session = keep_session
         self._traffic.lose_requests.add(verb)
 
     async def do_lose_answers(self, verb: str) -> None:

@@ -11,6 +11,9 @@ from typing import NamedTuple
 HTTP2_PREFACE_HEAD = b"PRI * HTTP/2.0\r\n\r\n"
 HTTP2_PREFACE_TAIL = b"SM\r\n\r\n"
 HTTP2_DATA = 0
+HTTP2_HEADER_BYTES = 9
+#: The tag of a length-delimited field 15, which `SessionRequest` lacks.
+UNKNOWN_FIELD = b"\x7a"
 #: The field numbers of `Item` in records.proto.
 VERBS = dict(enumerate(["claim", "begin", "renew", "checkpoint", "complete", "release", "suspend", "get"], start=1))
 VERBS |= {9: "suspend", 10: "claim"}
@@ -19,6 +22,8 @@ VERBS |= {9: "suspend", 10: "claim"}
 class Call(NamedTuple):
     verb: str
     key: str
+    #: The encoded `SessionItem`, if the call is part of a gRPC session.
+    item: bytes = b""
 
 
 class Request(NamedTuple):
@@ -75,7 +80,7 @@ async def http1_body(reader: StreamReader, head: bytes) -> tuple[bytes, bytes]:
 async def _http2_frames(reader: StreamReader) -> AsyncIterator[tuple[bytes, list[Request]]]:
     streams: dict[bytes, bytearray] = {}
     while True:
-        header = await reader.readexactly(9)
+        header = await reader.readexactly(HTTP2_HEADER_BYTES)
         payload = await reader.readexactly(int.from_bytes(header[:3], "big"))
         messages = []
         if header[3] == HTTP2_DATA:
@@ -94,14 +99,22 @@ def _grpc_calls(message: bytes) -> list[Call]:
     latter has a field 4, the key.
     """
     calls = []
-    for first in (dict(_fields(value)) for number, value in _fields(message) if number == 1):
+    for item in (value for number, value in _fields(message) if number == 1):
+        first = dict(_fields(item))
         if 4 in first:
             calls.append(Call("claim", first[4].decode()))
         else:
             [(verb, command)] = _fields(first[2])
             record = dict(_fields(command))[1]
-            calls.append(Call(VERBS.get(verb, "other"), dict(_fields(record))[4].decode()))
+            calls.append(Call(VERBS.get(verb, "other"), dict(_fields(record))[4].decode(), item))
     return calls
+
+
+def without(call: Call, frame: bytes) -> bytes | None:
+    """Turns a session's call into a field that the node ignores. None if the frame doesn't hold all of it."""
+    length_bytes = (len(call.item).bit_length() + 6) // 7
+    tag = frame.find(call.item) - length_bytes - 1
+    return frame[:tag] + UNKNOWN_FIELD + frame[tag + 1 :] if tag >= HTTP2_HEADER_BYTES else None
 
 
 def _fields(message: bytes) -> list[tuple[int, bytes]]:
