@@ -125,23 +125,52 @@ fn proof(report: &Report) -> Option<String> {
     is_invariant(name).then(|| format!("{name} (asserted)"))
 }
 
-fn hunt(children: &Children, from: u64, seeds_max: u64, bug: Bug, holds: &mut BTreeMap<u64, bool>) -> Hunt {
+/// The run of this seed for a bug. If the bug needs no cluster, a single node with one workload finds it much sooner.
+fn options_for(bug: Bug, seed: u64) -> Options {
+    const SHOP: &str = "operations=20 reconcilers=1 duration_ms=60000 functions=0";
+    const FUNCTIONS: &str = "operations=1 reconcilers=0 duration_ms=12000 functions=60";
+    let (workload, faults) = match bug {
+        Bug::LostOwnersIgnored
+        | Bug::LostReportDropped
+        | Bug::OtherNameIgnored
+        | Bug::RenamingForgotten
+        | Bug::LostStepsForgotten
+        | Bug::RestoreClockTrusted
+        | Bug::UnknownReceiptIgnored
+        | Bug::ReceiptsTrustedUnasked => (SHOP, "handler_failure:800,restore:4"),
+        Bug::LateClockTrusted | Bug::CatchUpShortensWait => (SHOP, "handler_failure:800,freeze:6"),
+        Bug::RestoredCallResumed => (FUNCTIONS, "restore:30"),
+        _ if (Bug::ResendWindowRestarted..Bug::ErrorCaught).contains(&bug) => (SHOP, "handler_failure:800"),
+        _ if (Bug::ErrorCaught..Bug::RestoredCallResumed).contains(&bug) => (FUNCTIONS, "none"),
+        _ => return Options::draw(seed),
+    };
+    let line = format!("seed={seed} nodes=1 clients=1 latency_ms=10-12 {workload} faults={faults}");
+    line.parse().expect("these options are valid")
+}
+
+fn hunt(children: &Children, from: u64, seeds_max: u64, bug: Bug, holds: &mut BTreeMap<String, bool>) -> Hunt {
     let planted = Children { bug: Some(bug.word()), ..children.clone() };
     let mut hunt = Hunt::default();
-    parent::each(&planted, (from..from.saturating_add(seeds_max)).map(Options::draw), |options, report| {
-        hunt.tried += 1;
-        hunt.simulated_ms += report.simulated_ms;
-        if proof(&report).is_none() {
-            hunt.unproven += u64::from(report.failure.is_some());
-            return hunt.caught.is_none();
-        }
-        // Of several at once, the first seed counts.
-        let is_first = hunt.caught.as_ref().is_none_or(|catch| options.seed < catch.options.seed);
-        if is_first && *holds.entry(options.seed).or_insert_with(|| children.run(options, false).failure.is_none()) {
-            hunt.caught = Some(Catch { options: options.clone(), report });
-        }
-        hunt.caught.is_none()
-    });
+    parent::each(
+        &planted,
+        (from..from.saturating_add(seeds_max)).map(|seed| options_for(bug, seed)),
+        |options, report| {
+            hunt.tried += 1;
+            hunt.simulated_ms += report.simulated_ms;
+            if proof(&report).is_none() {
+                hunt.unproven += u64::from(report.failure.is_some());
+                return hunt.caught.is_none();
+            }
+            // Of several at once, the first seed counts.
+            let is_first = hunt.caught.as_ref().is_none_or(|catch| options.seed < catch.options.seed);
+            if is_first
+                && *holds.entry(options.to_string()).or_insert_with(|| children.run(options, false).failure.is_none())
+            {
+                hunt.caught = Some(Catch { options: options.clone(), report });
+            }
+            hunt.caught.is_none()
+        },
+    );
     hunt
 }
 
