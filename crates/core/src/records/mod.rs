@@ -80,7 +80,7 @@
 //!   may have, it needs no verdict
 //! - R32 a finished step keeps its result for as long as its request is open
 //! - R33 while a required step is running or held, the request gets no further attempt. An attempt in which one has failed
-//!   starts no new step until that one has a result
+//!   starts no new step until that one has a result. From level 7, it must also claim that result, before an outcome too
 //! - R34 the request completes only when no required step is open, and an optional step that it has left behind is not freed.
 //!   While the request is open, an optional step that has only been released may run, under `hold` too
 //! - R35 if a restore may have lost an attempt, each unknown step counts as lost, also after the quarantine

@@ -107,7 +107,7 @@ pub struct Failed {
     /// The step's record.
     pub name: Name,
     /// How many of the request's listed steps had started by then. None in a durable function, where no later step
-    /// can stand in for it.
+    /// can stand in for it, and for the error of a listed step (R33).
     pub started_before: Option<usize>,
 }
 
@@ -116,7 +116,8 @@ pub struct Failed {
 pub struct Path {
     /// The steps of earlier attempts that this one has yet to claim.
     pub unreached: Vec<Name>,
-    /// The required steps that were freed, and outside durable functions the optional ones that have failed.
+    /// The required steps that were freed. Outside durable functions, also the optional ones that have failed, and the
+    /// listed ones whose error this attempt has seen.
     pub failed: Vec<Failed>,
     /// The steps that an operator has allowed the code to skip.
     pub waived: Vec<Name>,

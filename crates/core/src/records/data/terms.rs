@@ -79,6 +79,11 @@ impl Terms {
         self.function.as_ref()?.queued_at
     }
 
+    /// R33: whether the attempt has reported that a listed step failed, and has not claimed it since.
+    pub(crate) fn has_seen_error(&self) -> bool {
+        self.function.is_none() && self.path.failed.iter().any(|one| one.started_before.is_none())
+    }
+
     /// Takes a step without effect off the list. With `keeps_failed`, a required one stays known.
     pub(crate) fn remove_step(&mut self, place: usize, keeps_failed: bool) {
         let (Some(steps), path) = (&mut self.steps, &mut self.path) else { return };
@@ -86,7 +91,8 @@ impl Terms {
         for count in path.failed.iter_mut().filter_map(|one| one.started_before.as_mut()) {
             *count -= usize::from(*count > place);
         }
-        let earlier = path.failed.extract_if(.., |one| one.name == name).next().and_then(|one| one.started_before);
+        let earlier = path.failed.iter().find(|one| one.name == name).and_then(|one| one.started_before);
+        path.failed.retain(|one| one.name != name);
         let started_before = self.function.is_none().then_some(earlier.unwrap_or(steps.started.len()));
         if keeps_failed && !is_optional && !path.waived.contains(&name) {
             path.failed.push(Failed { name, started_before });

@@ -226,6 +226,7 @@ impl Model {
             steps.path.missed.remove(&step);
             steps.path.owed.remove(&step);
             steps.path.failed.remove(&step);
+            steps.path.errors.remove(&step);
             if steps.has(&step) {
                 steps.path.excused.insert(step);
             }

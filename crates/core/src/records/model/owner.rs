@@ -14,6 +14,14 @@ use crate::{
 
 impl Model {
     pub(super) fn owner(&mut self, command: &OwnerCommand, has_ended: bool, actual: &Said) -> Said {
+        let said = self.act(command, has_ended, actual);
+        if let OwnerAction::Release(_) | OwnerAction::Suspend(_) | OwnerAction::SuspendInFlight(_) = command.action {
+            self.note_error(&command.record, command.fence.0);
+        }
+        said
+    }
+
+    fn act(&mut self, command: &OwnerCommand, has_ended: bool, actual: &Said) -> Said {
         let (of, fence) = (&command.record, command.fence.0);
         if matches!(command.action, OwnerAction::Complete(_))
             && !self.is_refusal

@@ -2,7 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Grant, Model, Said, Word, steps::Steps};
+use super::{
+    Grant, Model, Said, Word,
+    steps::{Steps, is_open},
+};
 use crate::{
     records::data::{ClaimOptions, OnFailure, RecordRef, StepOf},
     refusal::Code,
@@ -16,6 +19,8 @@ pub(super) struct Path {
     pub owed: BTreeSet<RecordRef>,
     /// The steps that have failed, each with those that may have taken its place.
     pub failed: BTreeMap<RecordRef, Option<BTreeSet<RecordRef>>>,
+    /// The listed steps of which the attempt has only seen an error.
+    pub errors: BTreeSet<RecordRef>,
     pub excused: BTreeSet<RecordRef>,
     pub missed: BTreeSet<RecordRef>,
     pub waits_until: Option<u64>,
@@ -43,6 +48,7 @@ impl Steps {
 
     /// A new attempt begins.
     pub(super) fn restart(&mut self) {
+        self.path.errors.clear();
         let failed = self.path.failed.keys().filter(|_| self.call.is_some());
         self.path.owed = self.all().chain(failed).filter(|step| !self.path.excused.contains(step)).cloned().collect();
         (self.path.waits_until, self.path.has_strayed, self.path.has_freed) = (None, false, false);
@@ -51,6 +57,7 @@ impl Steps {
     /// A listed step has had no effect.
     pub(super) fn remember(&mut self, step: &RecordRef) {
         let path = &mut self.path;
+        path.errors.remove(step);
         path.failed.values_mut().flatten().for_each(|substitutes| substitutes.retain(|one| one != step));
         let substitutes = path.failed.remove(step).flatten().unwrap_or_default();
         if !path.excused.remove(step) && self.started.contains(&(step.clone(), false)) {
@@ -74,6 +81,7 @@ impl Model {
             .filter_map(|other| self.read(other))
             .any(|(word, other)| matches!(word, Word::Owned { .. }) && other.grant.fence > of.fence.0);
         let (now, steps) = (self.now, self.steps_mut(&of.request.within(&step.tenant)));
+        steps.path.errors.remove(step);
         if steps.path.owed.is_empty() && steps.path.excused.is_empty() {
             return false;
         }
@@ -114,6 +122,9 @@ impl Model {
 
     /// Whether a required step has failed in this attempt.
     pub(super) fn has_error(&self, steps: &Steps) -> bool {
+        if !steps.path.errors.is_empty() {
+            return true;
+        }
         steps.all().chain(steps.path.failed.keys().filter(|_| steps.call.is_some() || steps.path.has_freed)).any(
             |step| {
                 !steps.started.contains(&(step.clone(), true))
@@ -122,6 +133,19 @@ impl Model {
                     && matches!(self.read(step), None | Some((Word::Doubtful(_), _)))
             },
         )
+    }
+
+    /// The attempt with this fence has reported that it failed.
+    pub(super) fn note_error(&mut self, step: &RecordRef, fence: u64) {
+        let Some((word, record)) = self.read(step).filter(|_| self.level >= 7) else { return };
+        let Some(request) = record.grant.step_of.clone().filter(|_| record.grant.fence == fence) else { return };
+        let requires_it = |steps: &Steps| steps.call.is_none() && steps.started.contains(&(step.clone(), false));
+        let counts = self.read(&request).is_some_and(|(word, record)| {
+            is_open(&word) && record.grant.fence < fence && record.grant.steps.iter().any(requires_it)
+        });
+        if counts && !matches!(word, Word::Owned { .. }) {
+            self.steps_mut(&request).path.errors.insert(step.clone());
+        }
     }
 
     /// A step is about to run or to be listed.
@@ -143,9 +167,10 @@ impl Model {
         }
     }
 
-    /// Whether the owner of a durable function may record its result.
+    /// Whether the owner of a request may record its result.
     pub(super) fn may_end(&mut self, request: &RecordRef) -> bool {
-        let Some(steps @ Steps { call: Some(call), .. }) = &self.records[request].grant.steps else { return true };
+        let Some(steps) = &self.records[request].grant.steps else { return true };
+        let Some(call) = &steps.call else { return steps.path.errors.is_empty() };
         if call.is_stopped || self.has_error(steps) {
             return false;
         }

@@ -68,7 +68,8 @@ impl Model {
         let has_failed = self.steps_of(grant).any(|(other, is_optional, word)| {
             !is_optional && matches!(word, Word::Doubtful(_)) && self.records[other].grant.fence > grant.fence
         });
-        if has_failed { Err(Said::Refused(Code::WrongState)) } else { Ok(()) }
+        let has_error = grant.steps.iter().any(|steps| !steps.path.errors.is_empty());
+        if has_failed || has_error { Err(Said::Refused(Code::WrongState)) } else { Ok(()) }
     }
 
     /// If a restore may have lost an attempt at this step: the earliest time at which that began.

@@ -50,9 +50,13 @@ pub(crate) fn apply(
         return Ok(answer);
     }
     let is_refusal = details.is_some_and(|details| details.is_refusal);
-    details::with_outcome(state, &command.record, details, moment.at, |state, details| {
+    let answer = details::with_outcome(state, &command.record, details, moment.at, |state, details| {
         run(state, command, ending, is_refusal, details, moment)
-    })
+    });
+    if matches!(command.action, OwnerAction::Release(_) | OwnerAction::Suspend(_) | OwnerAction::SuspendInFlight(_)) {
+        path::note_error(state, &command.record, command.fence, moment.at);
+    }
+    answer
 }
 
 fn run(
@@ -292,6 +296,9 @@ impl CurrentOwner<'_> {
         let (record, head, moment) = (self.record(), &*self.stored, self.moment);
         if head.terms.function.is_some() {
             path::check_result(state, record, &head.terms, is_refusal, moment.at)?;
+        } else if let Some(steps) = head.terms.steps.as_ref().filter(|_| head.terms.has_seen_error()) {
+            steps::check_finished(state, &record.tenant, steps, moment.at)?;
+            return Err(path::attempt_failed());
         }
         let completion = Completion { record, head, grant, outcome, fence: grant.fence(), moment, is_by_other: false };
         let mut head = completion.store(state)?;

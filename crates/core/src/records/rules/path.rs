@@ -87,7 +87,9 @@ pub(super) fn restarted(request: &Terms) -> Path {
         unreached.extend(before.failed.iter().map(|one| one.name).filter(|name| !request.has_step(*name)));
     }
     unreached.retain(|name| !before.waived.contains(name));
-    Path { unreached, waits_since: None, has_strayed: false, has_freed: false, ..before.clone() }
+    let mut failed = before.failed.clone();
+    failed.retain(|one| request.function.is_some() || one.started_before.is_some());
+    Path { unreached, failed, waits_since: None, has_strayed: false, has_freed: false, ..before.clone() }
 }
 
 fn is_known(request: &Terms, step: Name) -> bool {
@@ -132,10 +134,16 @@ pub(super) fn after_claim(
     now: Time,
 ) -> Option<Path> {
     let Path { unreached, waived, .. } = &before.path;
+    let name = Name::of(step);
+    if before.function.is_none() && before.path.failed.contains(&seen_error(name)) {
+        let mut request = before.clone();
+        request.path.failed.retain(|one| *one != seen_error(name));
+        return after_claim(state, of, step, &request, now).or(Some(request.path));
+    }
     if unreached.is_empty() && waived.is_empty() {
         return None;
     }
-    let (name, mut request) = (Name::of(step), before.clone());
+    let mut request = before.clone();
     request.path.waived.retain(|one| *one != name);
     request.path.unreached.retain(|one| *one != name);
     // Where several steps were passed, only the first of them waits.
@@ -187,11 +195,12 @@ fn has_failed(state: &impl State, tenant: &Tenant, request: &Terms, now: Time) -
     let counts_freed = request.function.is_some() || request.path.has_freed;
     let freed = failed.iter().map(|one| one.name).filter(|name| counts_freed && !request.has_step(*name));
     let mut reached = required.chain(freed).chain(request.reads().iter().copied());
-    reached.any(|name| {
-        let (word, _) = state_of(state, &name.within(tenant), Fence(0), now);
-        matches!(word, StateWord::Absent | StateWord::Indeterminate)
-            && !(unreached.contains(&name) || waived.contains(&name) || planted!(ErrorCaught))
-    })
+    request.has_seen_error()
+        || reached.any(|name| {
+            let (word, _) = state_of(state, &name.within(tenant), Fence(0), now);
+            matches!(word, StateWord::Absent | StateWord::Indeterminate)
+                && !(unreached.contains(&name) || waived.contains(&name) || planted!(ErrorCaught))
+        })
 }
 
 pub(super) fn lost() -> Refusal {
@@ -205,7 +214,7 @@ fn check_running(request: &Terms) -> Result<(), Refusal> {
     if is_stopped && !planted!(StopIgnored) { Obstacle::Stopped.refuse() } else { Ok(()) }
 }
 
-fn attempt_failed() -> Refusal {
+pub(super) fn attempt_failed() -> Refusal {
     let detail =
         "a step has failed, so this attempt can start no other step and record no result; let its error propagate";
     Refusal::new(Code::WrongState, detail)
@@ -233,6 +242,28 @@ pub(super) fn note_start(state: &mut impl State, of: &StepOf, step: &RecordRef, 
     }
     if path != request.path {
         store(state, &record, path, now);
+    }
+}
+
+fn seen_error(name: Name) -> Failed {
+    Failed { name, started_before: None }
+}
+
+/// R33: notes that the owner of a required step has reported its failure. A verdict or a late report can give the step
+/// a result while the handler acts on the error. A durable function needs no note, because the error ends its attempt.
+pub(super) fn note_error(state: &mut impl State, step: &RecordRef, fence: Fence, now: Time) {
+    let head = read::head(state, step, now).filter(|_| Feature::Functions.is_on(state.globals()));
+    let standing = Standing::of(head.as_deref(), now, state.globals());
+    let Some((head, grant)) = standing.present().filter(|_| standing.word() != StateWord::InProgress) else { return };
+    let Some(record) = head.terms.step_of.map(|request| request.within(&step.tenant)) else { return };
+    let request = read::head(state, &record, now);
+    let standing = Standing::of(request.as_deref(), now, state.globals());
+    let Some((request, attempt)) = standing.present().filter(|_| standing.is_open()) else { return };
+    let (terms, error) = (&request.terms, seen_error(Name::of(step)));
+    let is_required = terms.started().iter().any(|one| one.name == error.name && !one.is_optional);
+    let is_of_attempt = grant.fence() == fence && fence > attempt.fence();
+    if terms.function.is_none() && is_required && is_of_attempt && !terms.path.failed.contains(&error) {
+        amend(state, &record, now, |head| head.terms.edit(|terms| terms.path.failed.push(error)));
     }
 }
 

@@ -62,7 +62,7 @@ pub(super) fn check_start(state: &impl State, of: &StepOf, claim: &Request<'_>, 
         let standing = Standing::of(head.as_deref(), now, state.globals());
         matches!(standing, Standing::Indeterminate { grant, .. } if grant.fence().0 > of.fence.0)
     };
-    if terms.steps.iter().flat_map(|steps| steps.required(&step.tenant)).any(has_failed) {
+    if terms.has_seen_error() || terms.steps.iter().flat_map(|steps| steps.required(&step.tenant)).any(has_failed) {
         let detail = "a required step of this request has failed and may have taken effect, so no other step can \
                           start; let its error propagate";
         return Err(Refusal::new(Code::WrongState, detail));
