@@ -112,8 +112,19 @@ class Aio(ClientTest, unittest.IsolatedAsyncioTestCase):
         self.assert_in_flight()
 
     async def test_cancellation_does_not_lose_a_finished_effect(self):
-        cancelled = threading.Event()
-        fake = self.serve(lambda before, path, body: cancelled.wait(LONG_S) and LOSE if before == 2 else granted(body))
+        cancelled, arrived, threads = threading.Event(), threading.Event(), []
+
+        def answer(before, path, body):
+            threads.append(threading.current_thread())
+            # The repeated report can overtake the cancelled one, which is on the first connection.
+            if threading.current_thread() is not threads[0]:
+                arrived.wait(LONG_S)
+            elif before >= 2:
+                arrived.set()
+                return cancelled.wait(LONG_S) and LOSE
+            return granted(body)
+
+        fake = self.serve(answer)
         async with semel.AsyncClient(fake.endpoint) as client:
             task = asyncio.create_task(client.run("op", "k", lambda _: task.cancel(), request=1))
             with self.assertRaises(asyncio.CancelledError):
