@@ -4,6 +4,7 @@ import json
 import shutil
 
 import pytest
+import tomllib
 from clusters import CONTINUOUS, RESEND, SetupNode, refusal
 from harness import HERE, b64, scratch, within
 from kit import Node, Sandbox, until, write_tokens
@@ -108,6 +109,13 @@ def test_a_setup_directory_serves(unpack, renew):
         box.run("setup", "--renew", "--out=cluster")
         changed = {path.name for path, content in before.items() if path.read_bytes() != content}
         assert "node-1-client.pem" in changed
+        if box.dir / "cluster/app/finish.token" not in before:
+            # A directory of 0.3.0 gains that token, and nothing else in its tables changes.
+            token = (box.dir / "cluster/app/finish.token").read_text().strip()
+            for path in (path for path in before if path.name == "tokens.toml"):
+                *kept, added = tomllib.loads(path.read_text())["token"]
+                assert (kept, added["token"]) == (tomllib.loads(before[path].decode())["token"], token)
+            changed.remove("tokens.toml")
         assert not [name for name in changed if name.endswith((".token", ".keys", ".toml", "-ca.pem"))]
     node = SetupNode(box, name="data").launch()
     assert_replays(node, "encrypted")
