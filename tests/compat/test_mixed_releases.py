@@ -133,6 +133,10 @@ def test_a_retry_at_the_other_release(pair, protected, direction):
         # Release 0.2.0 can't verify a header that its fingerprint ignores, so it may have to refuse.
         usual = {"Content-Type", "Content-Encoding", "Idempotency-Key", "Authorization", "X-User"}
         may_refuse = pair.release == "0.2.0" and second is pair.old and set(request["headers"]) - usual
+        # R28: it sends this user's id as it is, which could be the hash of another user's.
+        is_ambiguous = pair.release == "0.2.0" and second is pair.old and request["headers"].get("X-User") == "ab" * 32
+        if is_ambiguous and running["status"] == completed["status"] and completed["status"] in (409, 422):
+            return
         if not (may_refuse and running["status"] == completed["status"] == 422):
             assert running["status"] == 409, f"while the first runs: {running}"
             assert completed == replay, f"not replayed: {completed}"
