@@ -1,4 +1,5 @@
-//! Short stories in which a wrong name, a wrong verdict or a late report could hide an effect (R23 and R39 to R41).
+//! Short stories in which a wrong name, a wrong verdict, a new policy or a late report could hide an effect
+//! (R23, R26 and R39 to R41).
 //!
 //! A story ends as soon as a fault keeps one of its calls from succeeding.
 
@@ -6,7 +7,7 @@ use std::rc::Rc;
 
 use serde_json::{Value, json};
 
-use super::{PAY, Shop, fingerprints, pause};
+use super::{PAY, RETRY_PAUSE_MS, Shop, fingerprints, pause};
 use crate::{
     orders::{NEW_SCHEME, TENANT},
     world::restores::Shelf,
@@ -25,12 +26,13 @@ pub async fn run(shop: Rc<Shop>, shelf: Rc<Shelf>) {
     while shop.goes_on() {
         let (story, losses) =
             (Story { shop: &shop, key: format!("abc{}", &shop.attempt_id()[3..]) }, shelf.losses.get());
-        let finding = match shop.draw(0..11) {
+        let finding = match shop.draw(0..12) {
             0 | 1 => story.guest_asks().await,
             2 | 3 => story.support_mistypes().await,
             4 | 5 => story.first_click_is_cancelled().await,
             6 | 7 => story.paused_attempt_refuses().await,
             8 | 9 => story.verdict_is_wrong().await,
+            11 => story.window_is_shortened().await,
             _ => story.name_is_crowded().await,
         };
         // A restore loses a part of the story. `shipments` covers what must hold then.
@@ -119,6 +121,24 @@ impl Story<'_> {
         // A delayed copy of the claim is a retry, which the verdict has allowed.
         let now = self.shop.ask("get", json!({"record": record})).await?;
         (now["code"] == "not_found").then(|| format!("R40: a success after a wrong verdict got {answer}"))
+    }
+
+    async fn window_is_shortened(&self) -> Finding {
+        let operation = format!("{OPERATION}-{}", self.key);
+        let set_window = async |seconds: u64| {
+            let policy = json!({"on_failure": "resend", "resend_for_s": seconds});
+            self.shop.post("policy/set", json!({"tenant": TENANT, "operation": operation, "policy": policy})).await
+        };
+        let (record, started) = (name("ann", &operation, &self.key), self.shop.now());
+        // If this call was sent twice, a delayed copy could bring the long window back.
+        set_window(7_200).await.filter(|_| self.shop.now() - started < RETRY_PAUSE_MS)?;
+        let failed = self.own(&record, json!({})).await?;
+        self.shop.post("suspend", failed).await?;
+        let before = self.shop.post("get", json!({"record": record})).await?;
+        set_window(3_600).await?;
+        let after = self.shop.post("get", json!({"record": record})).await?;
+        (after["resend_until"] == before["resend_until"].as_str()?)
+            .then(|| format!("R26: the old window stays: {after}"))
     }
 
     async fn name_is_crowded(&self) -> Finding {
