@@ -136,6 +136,7 @@ fn options_for(bug: Bug, seed: u64) -> Options {
         | Bug::RenamingForgotten
         | Bug::LostStepsForgotten
         | Bug::RestoreClockTrusted
+        | Bug::LateStepUnlisted
         | Bug::UnknownReceiptIgnored
         | Bug::ReceiptsTrustedUnasked => (SHOP, "handler_failure:800,restore:4"),
         Bug::LateClockTrusted | Bug::CatchUpShortensWait => (SHOP, "handler_failure:800,freeze:6"),
