@@ -89,7 +89,8 @@ fn backed_up(count: usize, flags: &str) -> (tempfile::TempDir, PathBuf, String) 
     let fence = old.work(count);
     let backup = temporary.path().join("backup");
     assert_eq!(run(&format!("backup --out {} --admin-endpoint {}{flags}", backup.display(), old.admin())), 0);
-    assert!(!temporary.path().join("old/backup").read_dir().unwrap().any(|_| true), "the node's copy is gone");
+    // The node deletes its copy in the background.
+    until(|| temporary.path().join("old/backup").read_dir().unwrap().next().is_none());
     if !flags.is_empty() {
         let body = r#"{"record":{"operation":"pay","key":"late"},"request":1}"#;
         assert_eq!(old.post("/v1/claim", body), Err(3), "unavailable, until the command gives up");
