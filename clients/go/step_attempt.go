@@ -55,7 +55,6 @@ type stepAttempt struct {
 	route         *call.HTTP      // nil for a call
 	durable       *durableAttempt // nil unless the request is a call of a durable function
 	hasActed      *atomic.Bool    // a step of this attempt or an earlier one may have taken effect
-	hasPassed     atomic.Bool     // a step was refused because an earlier attempt went on without it
 
 	mu        sync.Mutex
 	ended     bool
@@ -173,7 +172,6 @@ func (a *stepAttempt) runChecked(ctx context.Context, name string, options []Ste
 	}
 	isQueued = !succeeded && a.client.reports.find(params.ID()) != nil
 	if isPassed = !started && details(err).held == "passed"; isPassed {
-		a.hasPassed.Store(true)
 		message := fmt.Sprintf("the step %q has failed before, and the handler went on without it", name)
 		return &Error{Code: CodeNoEffect, Message: message, StillOpen: true}
 	}
@@ -226,8 +224,7 @@ func (a *stepAttempt) around(handler func(context.Context) error) func(context.C
 			a.ended = true
 		}()
 		err := handler(context.WithValue(ctx, call.StepsKey{}, a))
-		// The store holds a request as diverged only after a suspension.
-		if ErrorCode(err) == CodeNoEffect && !a.hasPassed.Load() {
+		if ErrorCode(err) == CodeNoEffect {
 			return NoEffect(err) // The store keeps the key if another step may have acted.
 		}
 		return err

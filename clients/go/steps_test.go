@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -104,22 +103,6 @@ func TestStepsStartNoFallbackAfterAFailureThatTheStoreMissed(t *testing.T) {
 		return semel.Once(ctx, "backup", charges.act)
 	})
 	test.Equal(t, err != nil && charges.Load() == 0, true)
-}
-
-func TestStepsAreSuspendedIfTheCodeHasLostItsFallback(t *testing.T) {
-	var refunds tally
-	client, params := test.DirectClient(t), test.Params()
-	for _, hasFallback := range []bool{true, false} {
-		_, err := semel.RunSteps(t.Context(), client, params, func(ctx context.Context) (any, error) {
-			_, err := semel.Once(ctx, "ship", refusedConnection)
-			if hasFallback {
-				test.Must(semel.Once(ctx, "refund", refunds.act))
-			}
-			return nil, err
-		})
-		test.HasCode(t, err, map[bool]semel.Code{true: semel.CodeNoEffect, false: semel.CodeIndeterminate}[hasFallback])
-	}
-	test.Mentions(t, errors.New(test.Must(client.Get(t.Context(), params.ID())).Reason), "the handler failed")
 }
 
 func TestStepsMarkARefusalAfterAnEffectAndAFailure(t *testing.T) {

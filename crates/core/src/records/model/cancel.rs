@@ -104,6 +104,7 @@ impl Model {
         let until = self.now + self.evidence_lag_ms() + evidence_ms;
         let (meta, body, digest) = Default::default();
         State::Done(Done {
+            is_by_other: false,
             at: self.now,
             outcome: ProposedOutcome { meta, body, digest, body_bytes: 0 },
             fence: self.position,

@@ -216,7 +216,7 @@ impl Model {
                 (call.is_stopped, call.since, call.wanted) = (false, self.now, self.position);
                 call.is_accepted |= std::mem::take(&mut call.is_unsure);
             }
-            (None, _) if skipped.is_empty() => skipped = steps.missing(),
+            (None, _) if skipped.is_empty() => skipped = &steps.missing() | &steps.blockers(),
             (None, _) => {}
         }
         if steering == Steering::Continue && steps.started.iter().any(|(step, _)| skipped.contains(step)) {

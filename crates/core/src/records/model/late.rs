@@ -23,7 +23,11 @@ impl Model {
         };
         steps.started.iter().any(|(step, is_optional)| {
             let counts = self.is_refusal || (!is_optional && fence >= self.loss.floor);
-            counts && self.read(step).is_some_and(|(_, step)| step.grant.attempt > 0 && step.grant.fence > *later)
+            self.read(step).is_some_and(|(_, step)| {
+                let is_settled = matches!(&step.state, State::Done(done) if done.is_by_other);
+                (counts && step.grant.attempt > 0 && step.grant.fence > *later)
+                    || (self.is_refusal && !is_optional && is_settled)
+            })
         })
     }
 

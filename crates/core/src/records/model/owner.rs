@@ -268,6 +268,7 @@ impl Model {
             at: self.now,
             outcome: outcome.clone(),
             fence,
+            is_by_other: grant.earlier.contains(&fence) || fence < self.floor.min(grant.fence),
             is_stored,
             has_lapsed: record.has_lapsed(self.now),
             replay_until: end(replay_ms.max(grant.replay_ms) + lag_ms),

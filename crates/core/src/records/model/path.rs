@@ -30,7 +30,7 @@ pub(super) struct Path {
 
 impl Steps {
     pub(super) fn missing(&self) -> BTreeSet<RecordRef> {
-        let counts = |step: &RecordRef| self.call.is_some() || !self.started.contains(&(step.clone(), true));
+        let counts = |step: &RecordRef| self.call.is_some() || self.started.contains(&(step.clone(), false));
         self.path.owed.iter().filter(|step| counts(step)).cloned().collect()
     }
 
@@ -46,10 +46,17 @@ impl Steps {
         self.path.failed.get(step).cloned().flatten().unwrap_or_default()
     }
 
+    /// What the attempt has yet to claim before the required steps that it has claimed can run.
+    pub(super) fn blockers(&self) -> BTreeSet<RecordRef> {
+        let counts =
+            |step: &&RecordRef| !self.path.owed.contains(step) && !self.started.contains(&((*step).clone(), true));
+        self.path.failed.keys().filter(counts).flat_map(|step| &self.substitutes(step) & &self.path.owed).collect()
+    }
+
     /// A new attempt begins.
     pub(super) fn restart(&mut self) {
         self.path.errors.clear();
-        let failed = self.path.failed.keys().filter(|_| self.call.is_some());
+        let failed = self.path.failed.keys();
         self.path.owed = self.all().chain(failed).filter(|step| !self.path.excused.contains(step)).cloned().collect();
         (self.path.waits_until, self.path.has_strayed, self.path.has_freed) = (None, false, false);
     }
@@ -86,10 +93,12 @@ impl Model {
             return false;
         }
         steps.path.excused.remove(step);
-        if steps.path.owed.remove(step) {
-            steps.path.waits_until.take_if(|until| steps.call.is_some() || now < *until);
-        }
+        let is_first_claim = steps.path.owed.remove(step);
         let (leaves, is_passed) = (steps.leaves_path(step), !steps.substitutes(step).is_disjoint(&steps.path.owed));
+        if is_first_claim {
+            let ended = steps.path.waits_until.filter(|until| steps.call.is_none() && *until <= now);
+            steps.path.waits_until = ended.map(|until| if is_passed { now + 250 } else { until });
+        }
         if leaves || is_passed {
             steps.path.waits_until = steps.path.waits_until.or(Some(now + 2_000)).filter(|_| !is_busy);
         }

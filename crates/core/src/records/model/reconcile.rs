@@ -95,7 +95,11 @@ impl Model {
             Verdict::Completed(_) if is_guess && let Some(refused) = self.may_still_act(of, &record) => refused,
             Verdict::Completed(outcome) => {
                 let fence = record.grant.fence;
-                self.complete(of, Record { cleared: self.position, ..record }, fence, outcome)
+                let said = self.complete(of, Record { cleared: self.position, ..record }, fence, outcome);
+                if let Some(Record { state: State::Done(done), .. }) = self.records.get_mut(of) {
+                    done.is_by_other = true;
+                }
+                said
             }
             Verdict::NoEffect(()) => match self.objection(of, &record, resolver) {
                 Some(refused) => refused,

@@ -86,6 +86,8 @@ pub struct Done {
     pub outcome: ProposedOutcome,
     /// The attempt whose outcome it is.
     pub fence: u64,
+    /// Whether a verdict or an earlier attempt has brought it.
+    pub is_by_other: bool,
     pub is_stored: bool,
     pub has_lapsed: bool,
     pub replay_until: u64,

@@ -119,7 +119,7 @@ impl Report<'_> {
 
     /// R41: whether a later attempt may have done what this outcome doesn't tell.
     fn is_outdated(self, state: &impl State, head: &Head, grant: &Grant) -> bool {
-        let has_later = match head.terms.steps {
+        let has_later = match &head.terms.steps {
             None => {
                 let terms = &head.terms;
                 // A step returns a provider's refusal like any result. The next resend tells what stands.
@@ -134,7 +134,13 @@ impl Report<'_> {
             Some(_) if head.terms.function.is_some() => true,
             // After a restore, a retry repeats the steps that a successful attempt has already taken.
             Some(_) if !self.is_refusal && self.fence.0 < loss(state).floor.0 => false,
-            Some(_) => steps::has_later_one(state, &self.record.tenant, head, self.fence, self.is_refusal),
+            Some(listed) => {
+                let (tenant, has_successor) = (&self.record.tenant, grant.fence() > self.fence);
+                steps::has_later_one(state, tenant, head, self.fence, self.is_refusal)
+                    || (self.is_refusal
+                        && has_successor
+                        && steps::has_settled_one(state, tenant, listed, self.moment.at))
+            }
         };
         has_later && Feature::LateEvidence.is_on(state.globals()) && !planted!(LateRefusalRecorded)
     }

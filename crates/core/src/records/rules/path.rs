@@ -7,13 +7,16 @@ use super::{change::amend, losses, read, state::State};
 use crate::{
     id::{Fence, Tenant, Time},
     records::data::{
-        Failed, Feature, Function, Head, Name, Path, RecordRef, Reread, Standing, StateWord, StepOf, Stored, Terms,
+        Ending, Failed, Feature, Function, Head, Name, Path, RecordRef, Reread, Standing, StateWord, StepOf, Stored,
+        Terms,
     },
     refusal::{Code, Refusal},
 };
 
 /// How long a step waits while no other step of its attempt runs or is reached, ms. Replicas must agree on it.
 const WAIT_MS: u64 = 2_000;
+/// Outside durable functions, the wait of each further passed step, ms. It is short because a loop may have many.
+const FURTHER_WAIT_MS: u64 = 250;
 /// Why a `continue` is refused while there are [`skipped_effects`].
 pub const SKIPS_EFFECTS: &str = "continuing would skip steps that have or may have taken effect";
 
@@ -58,17 +61,30 @@ pub fn missing(request: &Terms) -> Option<Name> {
     all_missing(request).next().or(request.path.diverged.first().copied())
 }
 
-/// Outside durable functions, an attempt may leave optional steps out.
+/// Outside durable functions, an attempt may leave out the steps that are optional or were freed.
 pub(super) fn all_missing(request: &Terms) -> impl Iterator<Item = Name> {
-    let is_optional = |name: &Name| request.started().iter().any(|one| one.is_optional && one.name == *name);
-    request.path.unreached.iter().copied().filter(move |name| request.function.is_some() || !is_optional(name))
+    let is_needed = |name: &Name| request.has_step(*name) && !is_optional(request, *name);
+    request.path.unreached.iter().copied().filter(move |name| request.function.is_some() || is_needed(name))
+}
+
+fn is_optional(request: &Terms, step: Name) -> bool {
+    request.started().iter().any(|one| one.is_optional && one.name == step)
+}
+
+/// R47: the unreached steps, optional ones too, that keep a required step of this attempt from running.
+fn blockers(request: &Terms) -> impl Iterator<Item = Name> {
+    let Path { unreached, failed, .. } = &request.path;
+    let claimed = failed.iter().map(|one| one.name).filter(|name| !unreached.contains(name));
+    let required = claimed.filter(|name| !is_optional(request, *name));
+    required.flat_map(|name| followers(request, name)).filter(|name| unreached.contains(name))
 }
 
 /// The steps that an operator's `continue` would skip.
 pub(super) fn skipped(request: &Terms) -> Vec<Name> {
     // Outside durable functions, the SDK may have noticed the missing step, and the store has only seen the attempt end.
     if request.function.is_none() && request.path.diverged.is_empty() {
-        return all_missing(request).collect();
+        let wanted: Vec<_> = all_missing(request).chain(blockers(request)).collect();
+        return request.path.unreached.iter().copied().filter(|name| wanted.contains(name)).collect();
     }
     request.path.diverged.clone()
 }
@@ -83,12 +99,12 @@ pub fn skipped_effects(request: &Terms) -> Vec<Name> {
 pub(super) fn restarted(request: &Terms) -> Path {
     let before = &request.path;
     let mut unreached: Vec<_> = request.all_steps().collect();
-    if request.function.is_some() && !planted!(FailedStepForgotten) {
-        unreached.extend(before.failed.iter().map(|one| one.name).filter(|name| !request.has_step(*name)));
-    }
-    unreached.retain(|name| !before.waived.contains(name));
     let mut failed = before.failed.clone();
     failed.retain(|one| request.function.is_some() || one.started_before.is_some());
+    if !planted!(FailedStepForgotten) {
+        unreached.extend(failed.iter().map(|one| one.name).filter(|name| !request.has_step(*name)));
+    }
+    unreached.retain(|name| !before.waived.contains(name));
     Path { unreached, failed, waits_since: None, has_strayed: false, has_freed: false, ..before.clone() }
 }
 
@@ -146,9 +162,12 @@ pub(super) fn after_claim(
     let mut request = before.clone();
     request.path.waived.retain(|one| *one != name);
     request.path.unreached.retain(|one| *one != name);
-    // Where several steps were passed, only the first of them waits.
-    if unreached.contains(&name) && (request.function.is_some() || !has_waited(&request.path, now)) {
-        request.path.waits_since = None;
+    if unreached.contains(&name) {
+        if request.function.is_some() || !has_waited(&request.path, now) {
+            request.path.waits_since = None;
+        } else if is_passed(&request, name) {
+            request.path.waits_since = Some(Time(now.0.saturating_sub(WAIT_MS - FURTHER_WAIT_MS)));
+        }
     }
     if all_missing(&request).next().is_none() {
         request.path.diverged.clear();
@@ -279,10 +298,15 @@ pub(super) fn replaced(state: &impl State, tenant: &Tenant, request: &Terms, now
 /// Outside durable functions: whether the handler has ended short of an earlier step, although none has failed it anew.
 pub(super) fn has_ended_short(state: &impl State, tenant: &Tenant, head: &Head, now: Time) -> bool {
     let request = &head.terms;
-    request.function.is_none()
-        && matches!(&head.stored, Stored::Indeterminate(_, why) if why.reason.is_some())
+    let (None, Stored::Indeterminate(_, why)) = (&request.function, &head.stored) else { return false };
+    let has_waited = has_waited(&request.path, now);
+    if has_waited && blockers(request).next().is_some() {
+        // The error of a passed step says that it had no effect, so an SDK may release the request.
+        return why.reason.is_some() || request.recovery.is_some_and(|it| it.ending == Ending::Released);
+    }
+    why.reason.is_some()
         && all_missing(request).next().is_some()
-        && (has_waited(&request.path, now) || !has_failed(state, tenant, request, now))
+        && (has_waited || !has_failed(state, tenant, request, now))
 }
 
 /// R44, R45 and R51: refuses the result of a durable function that does not tell what has happened.

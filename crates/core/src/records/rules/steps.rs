@@ -231,6 +231,12 @@ pub(super) fn has_later_one(
     heads.any(|head| head.grant().is_some_and(|grant| grant.attempt > 0 && grant.fence() > next))
 }
 
+/// R33: whether a required step has a result that its owner did not bring. The handler may have seen an error instead.
+pub(super) fn has_settled_one(state: &impl State, tenant: &Tenant, steps: &Steps, now: Time) -> bool {
+    let mut heads = steps.required(tenant).filter_map(|step| read::head(state, &step, now));
+    heads.any(|head| matches!(&head.stored, Stored::Completed(_, done) if done.by_verdict))
+}
+
 /// Makes a record that exists a step of this request: one from before steps, or one that a late report has recorded.
 pub(super) fn adopt(state: &mut impl State, of: &StepOf, step: &RecordRef, moment: Moment) {
     amend(state, step, moment.at, |head| {
