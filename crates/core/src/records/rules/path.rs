@@ -17,6 +17,8 @@ use crate::{
 const WAIT_MS: u64 = 2_000;
 /// Outside durable functions, the wait of each further passed step, ms. It is short because a loop may have many.
 const FURTHER_WAIT_MS: u64 = 250;
+/// How much longer the step waits that [`waits_longest`], ms.
+const EXTRA_WAIT_MS: u64 = 500;
 /// Why a `continue` is refused while there are [`skipped_effects`].
 pub const SKIPS_EFFECTS: &str = "continuing would skip steps that have or may have taken effect";
 
@@ -73,10 +75,21 @@ fn is_optional(request: &Terms, step: Name) -> bool {
 
 /// R47: the unreached steps, optional ones too, that keep a required step of this attempt from running.
 fn blockers(request: &Terms) -> impl Iterator<Item = Name> {
-    let Path { unreached, failed, .. } = &request.path;
-    let claimed = failed.iter().map(|one| one.name).filter(|name| !unreached.contains(name));
-    let required = claimed.filter(|name| !is_optional(request, *name));
-    required.flat_map(|name| followers(request, name)).filter(|name| unreached.contains(name))
+    let required = blocked(request).filter(|name| !is_optional(request, *name));
+    required.flat_map(|name| followers(request, name)).filter(|name| request.path.unreached.contains(name))
+}
+
+/// R47: the failed steps that this attempt has claimed, and that may not run yet.
+fn blocked(request: &Terms) -> impl Iterator<Item = Name> {
+    let failed = request.path.failed.iter().map(|one| one.name);
+    failed.filter(|name| !request.path.unreached.contains(name) && is_passed(request, *name))
+}
+
+/// R47: if steps have failed side by side, a fallback may stand in for only some of them. So one waits until the others
+/// have their errors, and runs if the fallback is then reached without it. Each attempt tries another required step.
+fn waits_longest(request: &Terms, step: Name, attempt: usize) -> bool {
+    let (optional, required): (Vec<_>, Vec<_>) = blocked(request).partition(|name| is_optional(request, *name));
+    optional.len() + required.len() > 1 && attempt.checked_rem(required.len()).is_some_and(|at| required[at] == step)
 }
 
 /// The steps that an operator's `continue` would skip.
@@ -194,10 +207,14 @@ pub(super) fn check_known(request: &Terms, step: Name, now: Time) -> Result<(), 
 }
 
 /// Refuses a step that is about to run.
-pub(super) fn check_start(state: &impl State, request: &Terms, step: &RecordRef, now: Time) -> Result<(), Refusal> {
+pub(super) fn check_start(state: &impl State, head: &Head, step: &RecordRef, now: Time) -> Result<(), Refusal> {
+    let request = &head.terms;
     check_running(request)?;
     if is_passed(request, Name::of(step)) {
-        return if has_waited(&request.path, now) { Obstacle::Passed } else { Obstacle::Waits }.refuse();
+        let attempt = head.grant().map_or(0, |grant| grant.attempt as usize);
+        let extra_ms = if waits_longest(request, Name::of(step), attempt) { EXTRA_WAIT_MS } else { 0 };
+        let is_over = has_waited(&request.path, Time(now.0.saturating_sub(extra_ms)));
+        return if is_over { Obstacle::Passed } else { Obstacle::Waits }.refuse();
     }
     if request.function.is_some() && !is_known(request, Name::of(step)) && has_failed(state, &step.tenant, request, now)
     {

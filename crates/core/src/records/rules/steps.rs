@@ -45,7 +45,7 @@ pub(super) fn check_start(state: &impl State, of: &StepOf, claim: &Request<'_>, 
     if !claim.options.after.is_none_or(is_recorded) {
         return Err(Refusal::new(Code::WrongState, "the result in `after` was not recorded; report it alone first"));
     }
-    path::check_start(state, terms, step, now)?;
+    path::check_start(state, &request, step, now)?;
     if is_listed {
         return Ok(());
     }
