@@ -100,6 +100,7 @@ impl Forms<'_> {
                 "The code no longer reaches "
                 @if names.is_empty() { "a step of an earlier attempt" } @else { strong { (names.join(", ")) } }
                 ". Ask a developer why. " strong { "If a step was only renamed, continuing runs it a second time." }
+                " If it was a fallback, the step that it replaced may run too."
             }
         };
         if self.two_person {

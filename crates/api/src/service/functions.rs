@@ -111,8 +111,8 @@ impl<L: Log> Replica<L> {
         }
         let detail = format!(
             "{SKIPS_EFFECTS}: {}. If one was only renamed, it would take \
-             effect a second time under its new name, so deploy the old name instead. If they were removed on purpose, \
-             pass --skip-steps (skip_steps)",
+             effect a second time under its new name, so deploy the old name instead. If one was a fallback, \
+             the step that it replaced may run too. If they were removed on purpose, pass --skip-steps (skip_steps)",
             names.join(", ")
         );
         Refusal { detail: detail.into(), ..refusal }

@@ -96,8 +96,7 @@ impl Model {
         let is_first_claim = steps.path.owed.remove(step);
         let (leaves, is_passed) = (steps.leaves_path(step), !steps.substitutes(step).is_disjoint(&steps.path.owed));
         if is_first_claim {
-            let ended = steps.path.waits_until.filter(|until| steps.call.is_none() && *until <= now);
-            steps.path.waits_until = ended.map(|until| if is_passed { now + 250 } else { until });
+            steps.path.waits_until.take_if(|until| steps.call.is_some() || now < *until || is_passed);
         }
         if leaves || is_passed {
             steps.path.waits_until = steps.path.waits_until.or(Some(now + 2_000)).filter(|_| !is_busy);
@@ -179,6 +178,12 @@ impl Model {
     /// Whether the owner of a request may record its result.
     pub(super) fn may_end(&mut self, request: &RecordRef) -> bool {
         let Some(steps) = &self.records[request].grant.steps else { return true };
+        if self.is_refusal && steps.call.is_none() && steps.path.errors.is_empty() && !steps.blockers().is_empty() {
+            if steps.path.missed.is_empty() {
+                self.steps_mut(request).path.missed = &steps.missing() | &steps.blockers();
+            }
+            return false;
+        }
         let Some(call) = &steps.call else { return steps.path.errors.is_empty() };
         if call.is_stopped || self.has_error(steps) {
             return false;

@@ -299,6 +299,8 @@ impl CurrentOwner<'_> {
         } else if let Some(steps) = head.terms.steps.as_ref().filter(|_| head.terms.has_seen_error()) {
             steps::check_finished(state, &record.tenant, steps, moment.at)?;
             return Err(path::attempt_failed());
+        } else if is_refusal {
+            path::check_refusal(state, record, &head.terms, moment.at)?;
         }
         let completion = Completion { record, head, grant, outcome, fence: grant.fence(), moment, is_by_other: false };
         let mut head = completion.store(state)?;

@@ -15,8 +15,6 @@ use crate::{
 
 /// How long a step waits while no other step of its attempt runs or is reached, ms. Replicas must agree on it.
 const WAIT_MS: u64 = 2_000;
-/// Outside durable functions, the wait of each further passed step, ms. It is short because a loop may have many.
-const FURTHER_WAIT_MS: u64 = 250;
 /// How much longer the step waits that [`waits_longest`], ms.
 const EXTRA_WAIT_MS: u64 = 500;
 /// Why a `continue` is refused while there are [`skipped_effects`].
@@ -175,12 +173,10 @@ pub(super) fn after_claim(
     let mut request = before.clone();
     request.path.waived.retain(|one| *one != name);
     request.path.unreached.retain(|one| *one != name);
-    if unreached.contains(&name) {
-        if request.function.is_some() || !has_waited(&request.path, now) {
-            request.path.waits_since = None;
-        } else if is_passed(&request, name) {
-            request.path.waits_since = Some(Time(now.0.saturating_sub(WAIT_MS - FURTHER_WAIT_MS)));
-        }
+    // A wait that has ended is kept for `has_ended_short`, until another passed step begins to wait.
+    let keeps_wait = request.function.is_none() && has_waited(&request.path, now) && !is_passed(&request, name);
+    if unreached.contains(&name) && !keeps_wait {
+        request.path.waits_since = None;
     }
     if all_missing(&request).next().is_none() {
         request.path.diverged.clear();
@@ -324,6 +320,20 @@ pub(super) fn has_ended_short(state: &impl State, tenant: &Tenant, head: &Head, 
     why.reason.is_some()
         && all_missing(request).next().is_some()
         && (has_waited || !has_failed(state, tenant, request, now))
+}
+
+/// R47: refuses a refusal that answers a passed step's error, although its fallback may have acted.
+pub(super) fn check_refusal(
+    state: &mut impl State,
+    record: &RecordRef,
+    request: &Terms,
+    now: Time,
+) -> Result<(), Refusal> {
+    if blockers(request).next().is_none() {
+        return Ok(());
+    }
+    store(state, record, Path { diverged: skipped(request), ..request.path.clone() }, now);
+    Obstacle::Diverged.refuse()
 }
 
 /// R44, R45 and R51: refuses the result of a durable function that does not tell what has happened.
