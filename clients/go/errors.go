@@ -87,6 +87,7 @@ type Error struct {
 	retryable    bool
 	redirected   bool
 	skipsBackoff bool
+	isOfStep     bool // outside a durable function, where it says nothing about the effects of the other steps
 	sign         sign
 	record, step RecordID
 	held         string

@@ -121,7 +121,13 @@ func (a *stepAttempt) run(ctx context.Context, name string, options []StepOption
 		ctx, cancel = call.KeepDeadline(ctx)
 		defer cancel()
 	}
-	return a.guard(name, func() error { return a.runChecked(ctx, name, options, method, do) })
+	err := a.guard(name, func() error { return a.runChecked(ctx, name, options, method, do) })
+	if failure, ok := err.(*Error); ok && a.durable == nil && !IsDeclined(err) {
+		marked := *failure
+		marked.isOfStep = true
+		return &marked
+	}
+	return err
 }
 
 // runChecked checks a step before it has any effect. A step that fails may be called again. A transaction has no method.

@@ -105,6 +105,19 @@ func TestStepsStartNoFallbackAfterAFailureThatTheStoreMissed(t *testing.T) {
 	test.Equal(t, err != nil && charges.Load() == 0, true)
 }
 
+func TestTheAnswerToAnErrorOfAStepDoesNotDenyTheOtherEffects(t *testing.T) {
+	var charges tally
+	var headers map[string]string
+	_, err := semel.RunSteps(t.Context(), test.DirectClient(t), test.Params(), func(ctx context.Context) (any, error) {
+		test.Must(semel.Once(ctx, "charge", charges.act))
+		_, err := semel.Once(ctx, "ship", refusedConnection)
+		_, headers, _ = semel.HTTPAnswer(err)
+		return nil, err
+	})
+	test.HasCode(t, err, semel.CodeNoEffect)
+	test.Equal(t, headers["semel-effect"], "unknown")
+}
+
 func TestStepsMarkARefusalAfterAnEffectAndAFailure(t *testing.T) {
 	var charges, partial tally
 	client, params := test.Client(t, semel.Config{}, semel.WithOnEvent(func(_ context.Context, e semel.Event) {

@@ -175,3 +175,13 @@ def test_a_new_process_restores_classes_that_load_lazily(client):
     run(client, lambda _: objects)
     replay = "semel.Client().run('order', 'k', print, request=1, steps=True).value"
     subprocess.run([sys.executable, "-c", f"import semel, stripe; assert all(o.id for o in {replay})"], check=True)
+
+
+def test_the_answer_to_an_error_of_a_step_does_not_deny_the_other_effects(client):
+    def handler(steps):
+        steps.once("charge", lambda: 1)
+        steps.once("ship", raising(NoEffect("refused")))
+
+    with pytest.raises(NoEffect) as caught:
+        run(client, handler)
+    assert semel.http_answer(caught.value).headers.get("semel-effect") == "unknown"

@@ -8,7 +8,7 @@ import express from 'express';
 import Fastify from 'fastify';
 import { Hono } from 'hono';
 import knex from 'knex';
-import { consume, DeclinedError, NoEffectError, Outcome, type Steps, stepsOf } from 'semel';
+import { consume, DeclinedError, httpAnswer, NoEffectError, Outcome, type Steps, stepsOf } from 'semel';
 import { idempotency as forExpress, type IdempotencyOptions } from 'semel/express';
 import { idempotency as forFastify } from 'semel/fastify';
 import { idempotency as forHono } from 'semel/hono';
@@ -115,6 +115,16 @@ describe('a checkout', { skip: skipWithoutPostgres }, async () => {
       }
     });
   }
+
+  it('does not deny the other effects in the answer to an error of a step', async () => {
+    const { value } = await (await startNode()).client().run(request(), async ({ steps }) => {
+      await steps.once('charge', () => 1);
+      const error = await steps.once('ship', () => Promise.reject(new NoEffectError('refused'))).catch((it) => it);
+      await steps.once('ship', () => 2);
+      return httpAnswer(error).headers['semel-effect'];
+    });
+    assert.equal(value, 'unknown');
+  });
 
   it('sends a completion with the next claim, or alone if none follows', async () => {
     const sent: string[] = [];

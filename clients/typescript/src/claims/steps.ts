@@ -1,4 +1,5 @@
 // Runs each effect of a request as a record of its own. The store decides what may run; see conformance/steps.md.
+import { stepErrors } from '../contract/durable-answers.js';
 import type { CallOptions } from '../transport/options.js';
 import { handlerResult } from '../transport/telemetry.js';
 import {
@@ -250,9 +251,11 @@ export class Steps {
         throw error;
       });
     const result = await this.progress.step(name, key, run).catch((error) => {
+      if (!this.attempt && error instanceof Error) stepErrors.add(error);
       if (own || !isHeld(error, 'passed')) throw error;
       const passed = new NoEffectError(`The step "${name}" has failed before, and the handler went on without it.`);
       provesNoEffect(passed); // It is used up here, so that it cannot free the request's key.
+      stepErrors.add(passed);
       throw passed;
     });
     if (!result) return undefined;

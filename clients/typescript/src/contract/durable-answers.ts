@@ -25,6 +25,8 @@ const GRPC_BY_STATUS: Record<number, number> = { 400: 3, 401: 16, 413: 3, 429: 8
 
 /** The errors that calls of durable functions have thrown. */
 export const callErrors = shared('callErrors', () => new WeakSet<SemelError>());
+/** The errors of steps outside durable functions. They say nothing about the effects of the other steps. */
+export const stepErrors = shared('stepErrors', () => new WeakSet<Error>());
 
 export interface HttpAnswer {
   status: number;
@@ -68,6 +70,12 @@ export function adapterAnswer(error: SemelError, header: (name: string) => unkno
 }
 
 function problemOf(error: SemelError): Problem {
+  const problem = problemOfCall(error);
+  if (problem.text.effect !== 'none' || !stepErrors.has(error)) return problem;
+  return new Problem(rules.PROBLEM_UNFINISHED, undefined, { afterMs: error.retryAfterMs });
+}
+
+function problemOfCall(error: SemelError): Problem {
   if (!(error instanceof SemelError)) throw new TypeError('Expected a SemelError. Rethrow others.', { cause: error });
   const { code: kind, retryAfterMs, retryable } = error;
   const known = PROBLEMS.get(kind);

@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from datetime import timedelta
 from typing import Any, Protocol, TypeVar, overload
 
+from .._contract.failures import note_step_error
 from .._results import DECLINED, NOT_STORED, Done, not_stored, result_of
 from .._transport.bridge import resolved, run_blocking
 from .._values.codec import register_result_of
@@ -23,6 +24,7 @@ from ..errors import (
     NoEffect,
     NotStored,
     OwnershipLost,
+    SemelError,
     Unrecorded,
 )
 from ..fingerprint import Fingerprint
@@ -115,12 +117,15 @@ class _Steps:
         try:
             with claim._progress.step(name, key, lambda: claim._client._reports.has(record)) as note_start:
                 yield key, options, start
-        except Indeterminate as error:
-            if has_started or error.held != "passed":
+        except SemelError as error:
+            if not self._is_durable:
+                note_step_error(error)
+            if has_started or not isinstance(error, Indeterminate) or error.held != "passed":
                 raise
             claim._progress.pass_over(name, key)
             passed = NoEffect(f"the step {name!r} has failed before, and the handler went on without it")
             proves_no_effect(passed, claim._claimed_at)  # Used up here, so that it cannot free the request's key.
+            note_step_error(passed)
             raise passed from None
 
     def _note_effect(self) -> None:

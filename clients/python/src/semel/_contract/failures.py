@@ -31,6 +31,7 @@ _GRPC_CODES = {
     500: _GRPC_INTERNAL,
 }
 _ANSWERABLE = "_semel_answerable"
+_OF_STEP = "_semel_of_step"
 
 
 class HttpAnswer(NamedTuple):
@@ -76,6 +77,11 @@ def answerable() -> Iterator[None]:
         raise
 
 
+def note_step_error(error: SemelError) -> None:
+    """Outside durable functions, a step's error says nothing about the effects of the other steps."""
+    vars(error)[_OF_STEP] = True
+
+
 def answer_for_adapter(error: BaseException) -> HttpAnswer | None:
     if isinstance(error, SemelError) and (isinstance(error, Declined) or vars(error).get(_ANSWERABLE)):
         return http_answer(error)
@@ -87,6 +93,13 @@ def _json(value: object) -> str:
 
 
 def _problem(error: SemelError) -> Problem:
+    problem = _problem_of_call(error)
+    if problem.effect == NONE and vars(error).get(_OF_STEP):
+        return Problem(rules.PROBLEM_UNFINISHED, retry_after_ms=error.retry_after_ms)
+    return problem
+
+
+def _problem_of_call(error: SemelError) -> Problem:
     if not isinstance(error, SemelError):
         raise TypeError(f"expected a semel.SemelError, not {type(error).__name__}; let other errors propagate")
     after = error.retry_after_ms

@@ -225,6 +225,11 @@ public final class MiddlewareSupport {
         return error instanceof DeclinedException || DurableFunction.hasThrown(error);
     }
 
+    /** Whether it comes from a step outside a durable function. */
+    public static boolean isOfStep(SemelException error) {
+        return StepErrors.contains(error);
+    }
+
     public static Outcome responseTo(DeclinedException refusal) {
         return Refusals.response(refusal);
     }

@@ -305,7 +305,11 @@ final class Step<T> {
                 }
                 return copy;
             } catch (SemelException e) {
-                throw own == null ? request.explain(e) : e;
+                var error = own == null ? request.explain(e) : e;
+                if (attempt == null) {
+                    StepErrors.add(error);
+                }
+                throw error;
             }
         };
         return attempt == null ? work.run() : attempt.step(name, () -> held, work);

@@ -9,9 +9,11 @@ import com.fasterxml.jackson.databind.JsonNode;
 import dev.semel.exception.ConfigurationException;
 import dev.semel.exception.DeclinedException;
 import dev.semel.exception.IndeterminateException;
+import dev.semel.exception.NoEffectException;
 import dev.semel.exception.NotStoredException;
 import dev.semel.exception.UnavailableException;
 import dev.semel.junit.SemelExtension;
+import dev.semel.servlet.ErrorAnswer;
 import java.io.IOException;
 import java.nio.file.Files;
 import java.time.Duration;
@@ -54,6 +56,17 @@ class StepsTest {
         JsonNode reasons = load("conformance/http/rules.json").get("step");
         assertThat(StepProgress.OPEN).isEqualTo(reasons.get("open").asText());
         assertThat(StepProgress.SKIPPED).isEqualTo(reasons.get("skipped").asText());
+    }
+
+    @Test
+    void theAnswerToAnErrorOfAStepDoesNotDenyTheOtherEffects() {
+        NoEffectException error = assertThrows(NoEffectException.class, () -> run(steps -> {
+            steps.once("charge", () -> effects.add(1));
+            return steps.once("ship", String.class, () -> {
+                throw new NoEffectException();
+            });
+        }));
+        assertThat(ErrorAnswer.of(error).headers()).containsEntry("semel-effect", "unknown");
     }
 
     @Test

@@ -80,7 +80,7 @@ public final class ErrorAnswer {
         long after = error.retryAfter().orElse(Duration.ZERO).toMillis();
         Problem unfinished = new Problem(Rules.PROBLEM_UNFINISHED, Rules.PROBLEM_UNFINISHED.detail(), after);
         String code = error.code();
-        return switch (code) {
+        Problem problem = switch (code) {
             case "pending" -> error.retryable() ? unfinished : unfinished.needingOperator();
             case "key_missing" -> new Problem(Rules.PROBLEM_KEY_MISSING, "this request needs an idempotency key", 0);
             case "key_invalid" ->
@@ -98,6 +98,7 @@ public final class ErrorAnswer {
             default -> error.effect() != Effect.NONE ? unfinished
                     : error.retryable() ? new Problem(Rules.PROBLEM_STORE_DOWN) : internalError();
         };
+        return problem.deniesEffect() && MiddlewareSupport.isOfStep(error) ? unfinished : problem;
     }
 
     private static Problem internalError() {

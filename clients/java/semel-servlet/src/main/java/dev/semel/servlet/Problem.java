@@ -44,13 +44,17 @@ final class Problem extends Exception {
         return text.code();
     }
 
+    boolean deniesEffect() {
+        return text.effect().equals("none");
+    }
+
     Reply toReply(Settings settings, RequestHead request) {
         Rules.ErrorCode code = CODES.get(code());
         int status = code().equals(Rules.PROBLEM_EXPIRED.code()) ? settings.expiredStatus : text.status();
         String url = settings.problemBase + code().replace('_', '-');
         Map<String, String> headers = headers(code);
         StoredResponse.expose(request, headers);
-        if (text.effect().equals("none")) {
+        if (deniesEffect()) {
             headers.putAll(new ClaimDetails(settings, request).proofOfRefusal());
         }
         ObjectNode body = JsonNodeFactory.instance.objectNode();
