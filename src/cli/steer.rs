@@ -19,7 +19,7 @@ pub(super) const CONTINUE_HELP: &str = "Example:
 
 If the request has diverged, --skip-steps skips the steps that its code no longer reaches. Their effects stay. A step that \
 was only renamed runs again under its new name: a renamed charge charges a second time. To avoid that, deploy the old \
-name instead.";
+name instead. If you skip a fallback, the step that it replaced may run too.";
 
 pub(super) const STOP_HELP: &str = "Example:
   semel stop order=1234 --reason 'suspected fraud'

@@ -45,7 +45,8 @@ pub fn way_out(held: &str) -> Option<&'static str> {
         "step" => "One of its steps may have taken effect. Find out, and settle it with `semel resolve --step`.",
         "diverged" => {
             "Its code no longer reaches a step of an earlier attempt. Deploy code that does, or skip that step with \
-             `semel continue --skip-steps`. A step that was only renamed then runs again under its new name."
+             `semel continue --skip-steps`. A step that was only renamed then runs again under its new name. If \
+             you skip a fallback, the step that it replaced may run too."
         }
         "stopped" => "An operator has stopped it. Run `semel continue` to let it go on.",
         "overdue" => "It has not finished within a day. Fix the cause, and then run `semel continue`.",

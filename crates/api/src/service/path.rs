@@ -28,7 +28,7 @@ use super::{
 use crate::{admission::delay, auth::Caller};
 
 /// How long a step's claim waits for the steps beside it. Released SDKs don't repeat it, so this outlasts the store's wait.
-const WAIT_MAX: Duration = Duration::from_secs(3);
+const WAIT_MAX: Duration = Duration::from_secs(4);
 const POLL_MS: u32 = 50;
 /// When to ask again about a step that only other code or an operator can let run.
 const HELD_RETRY_AFTER_MS: u32 = 5000;

@@ -15,8 +15,8 @@ use crate::{
 
 /// How long a step waits while no other step of its attempt runs or is reached, ms. Replicas must agree on it.
 const WAIT_MS: u64 = 2_000;
-/// How much longer the step waits that [`waits_longest`], ms.
-const EXTRA_WAIT_MS: u64 = 500;
+/// How much longer the step waits that [`waits_longest`], ms. Both waits must fit into one call, which SDKs give 5 s.
+const EXTRA_WAIT_MS: u64 = 1_500;
 /// Why a `continue` is refused while there are [`skipped_effects`].
 pub const SKIPS_EFFECTS: &str = "continuing would skip steps that have or may have taken effect";
 
@@ -73,20 +73,20 @@ fn is_optional(request: &Terms, step: Name) -> bool {
 
 /// R47: the unreached steps, optional ones too, that keep a required step of this attempt from running.
 fn blockers(request: &Terms) -> impl Iterator<Item = Name> {
-    let required = blocked(request).filter(|name| !is_optional(request, *name));
+    let required = claimed_failures(request).filter(|name| !is_optional(request, *name));
     required.flat_map(|name| followers(request, name)).filter(|name| request.path.unreached.contains(name))
 }
 
-/// R47: the failed steps that this attempt has claimed, and that may not run yet.
-fn blocked(request: &Terms) -> impl Iterator<Item = Name> {
-    let failed = request.path.failed.iter().map(|one| one.name);
-    failed.filter(|name| !request.path.unreached.contains(name) && is_passed(request, *name))
+/// R47: the failed steps that this attempt has claimed.
+fn claimed_failures(request: &Terms) -> impl Iterator<Item = Name> {
+    request.path.failed.iter().map(|one| one.name).filter(|name| !request.path.unreached.contains(name))
 }
 
 /// R47: if steps have failed side by side, a fallback may stand in for only some of them. So one waits until the others
 /// have their errors, and runs if the fallback is then reached without it. Each attempt tries another required step.
 fn waits_longest(request: &Terms, step: Name, attempt: usize) -> bool {
-    let (optional, required): (Vec<_>, Vec<_>) = blocked(request).partition(|name| is_optional(request, *name));
+    let (optional, required): (Vec<_>, Vec<_>) =
+        claimed_failures(request).partition(|name| is_optional(request, *name));
     optional.len() + required.len() > 1 && attempt.checked_rem(required.len()).is_some_and(|at| required[at] == step)
 }
 
