@@ -1,5 +1,5 @@
 //! Instructions that the paths of every request take, against the limits that `limits.txt` holds. Instructions are counted
-//! by valgrind, and are the same on a machine that is busy: unlike times, they can be held to a few per cent.
+//! by valgrind, so unlike times they can be held to a few per cent. The paths of `node.rs` need an idle machine.
 //!
 //! `cargo bench --bench guard` counts each path and fails where one takes more than its limit. `-- only=NAME` counts one,
 //! and `-- run=NAME COUNT` runs one of `paths.rs` alone, to be looked at with callgrind. With `bin=SEMEL`, the paths of
