@@ -7,6 +7,9 @@ from kit import SEMEL, request, until
 from mixed_cluster import NODES, Cluster
 from traffic import Traffic
 
+# These are not stored. A node computes them for each answer, and older releases lack some of them.
+COMPUTED = ("index", "may_act_from", "may_act_until", "waits_for", "actions")
+
 
 def write_records(node):
     """Returns the keys of a completed record, an open one, and one that was released and claimed again."""
@@ -22,7 +25,7 @@ def read(node, key):
     record, events = node.call("get", key, "shop"), node.call("history", key, "shop")["events"]
     assert record["record"]["key"] == key and record["fingerprints"] and events[0]["actor"].startswith("token:")
     assert node.claim(key, "shop", request="another")["answer"] == "conflict"
-    return record | {"index": None}, events, node.claim(key, "shop")["answer"]
+    return record | dict.fromkeys(COMPUTED), events, node.claim(key, "shop")["answer"]
 
 
 def rotate(cluster, leader):
