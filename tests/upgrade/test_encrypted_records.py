@@ -7,8 +7,8 @@ from kit import SEMEL, request, until
 from mixed_cluster import NODES, Cluster
 from traffic import Traffic
 
-# These are not stored. A node computes them for each answer, and older releases lack some of them.
-COMPUTED = ("index", "may_act_from", "may_act_until", "waits_for", "actions")
+# Fields that a node computes for each answer, with the feature level of the first release that returns them.
+ADDED = {"may_act_from": 6, "may_act_until": 6, "waits_for": 7, "actions": 7}
 
 
 def write_records(node):
@@ -21,11 +21,12 @@ def write_records(node):
     return keys
 
 
-def read(node, key):
+def read(node, key, release):
     record, events = node.call("get", key, "shop"), node.call("history", key, "shop")["events"]
     assert record["record"]["key"] == key and record["fingerprints"] and events[0]["actor"].startswith("token:")
     assert node.claim(key, "shop", request="another")["answer"] == "conflict"
-    return record | dict.fromkeys(COMPUTED), events, node.claim(key, "shop")["answer"]
+    ignored = ["index", *(field for field, level in ADDED.items() if level > release.level)]
+    return record | dict.fromkeys(ignored), events, node.claim(key, "shop")["answer"]
 
 
 def rotate(cluster, leader):
@@ -61,9 +62,9 @@ def test_encrypted_records(box, release):
     expected, bundled = {}, release.level >= 5
 
     def compare(*new_keys):
-        expected.update({key: read(first, key) for key in new_keys})
+        expected.update({key: read(first, key, release) for key in new_keys})
         for node in NODES:
-            assert {key: read(cluster.nodes[node], key) for key in expected} == expected
+            assert {key: read(cluster.nodes[node], key, release) for key in expected} == expected
 
     compare(*write_records(first))
     cluster.restart(1, SEMEL)
