@@ -154,7 +154,8 @@ pub struct Head {
     pub id: Sealed,
     /// Position of the last visible change.
     pub version: Position,
-    /// Position of the last grant, verdict or release: what a restore's doubt looks at.
+    /// Position of the last grant, verdict or release: what a restore's doubt looks at. A job that may have run under
+    /// another name keeps its earlier position when it is granted again (R29).
     pub cleared: Position,
     /// Slots of history rows in use: rows 0..rows.
     pub rows: u8,

@@ -294,17 +294,19 @@ impl Model {
                 }
             }
         }
+        let cleared = old.as_ref().map_or(0, |old| old.cleared);
+        let is_job = start == Start::Repeat && grant.steps.is_none() && grant.step_of.is_none();
+        let stays_uncertain = self.level >= 7 && is_job && self.may_have_run_elsewhere(of, grant.has_other_names);
         self.reserve(claim, options, &grant.prints, grant.deadline + grant.evidence_ms);
         self.unreserve(of);
         let mut record = Record {
             version: self.position,
-            cleared: self.position,
+            cleared: if stays_uncertain { cleared } else { self.position },
             grant,
             state: State::Owned(None),
             verdicts: Vec::new(),
             events: Vec::new(),
         };
-        let cleared = old.as_ref().map_or(0, |old| old.cleared);
         if let Some(mut old) = old {
             if start == Start::Reported && !matches!(old.state, State::Gone { .. }) {
                 self.end_steps(&old.grant, self.now);

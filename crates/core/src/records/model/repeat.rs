@@ -157,9 +157,10 @@ impl Model {
 
     /// R29: whether a lost attempt may have had another downstream key.
     pub(super) fn may_have_run_elsewhere(&self, of: &RecordRef, has_other_names: bool) -> bool {
-        let Some((_, Record { grant, .. })) = self.read(of) else { return false };
+        let Some((Word::Doubtful(_), Record { grant, cleared, .. })) = self.read(of) else { return false };
+        let is_uncertain = self.may_hide_writes(of) || (self.level >= 7 && *cleared < self.loss.floor);
         let is_renamed = self.renamed.get(&(of.tenant.clone(), of.operation)).is_some_and(|until| self.now < *until);
-        self.level >= 6 && self.may_hide_writes(of) && (has_other_names || grant.has_other_names || is_renamed)
+        self.level >= 6 && is_uncertain && (has_other_names || grant.has_other_names || is_renamed)
     }
 
     pub(super) fn may_hide_writes(&self, of: &RecordRef) -> bool {

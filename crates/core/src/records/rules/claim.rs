@@ -426,6 +426,13 @@ impl NewAttempt<'_> {
             Some((head, grant)) => self.terms_after(state, head, grant).into(),
             None => self.first_terms(state.globals()).into(),
         };
+        // R29: running a job again doesn't tell what a lost attempt has done under another key.
+        if let Some(head) = taken_over.filter(|_| new.terms.steps.is_none() && new.terms.step_of.is_none())
+            && Feature::KeptOtherNames.is_on(state.globals())
+            && quarantine::may_have_run_elsewhere(state, &claim.record, head, new.terms.has_other_names, now)
+        {
+            new.cleared = head.cleared;
+        }
         let past = history::inherit(state, &claim.record, old.map(|old| &**old), &mut new, now);
         if let Some(row) = past.filter(|past| !past.is_cancelled()).and_then(|past| history::past_attempt(past, now)) {
             add_row(state, &claim.record, &mut new, row);

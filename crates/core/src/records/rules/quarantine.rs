@@ -70,7 +70,13 @@ pub fn may_have_run_elsewhere(
     now: Time,
 ) -> bool {
     let globals = state.globals();
-    may_hide_writes(globals, head, now)
+    // The end of a quarantine says nothing about what became of the backup's open records.
+    let predates_loss = || {
+        Feature::KeptOtherNames.is_on(globals)
+            && matches!(Standing::of(Some(head), now, globals), Standing::Indeterminate { .. })
+            && head.cleared < loss(state).floor
+    };
+    (may_hide_writes(globals, head, now) || predates_loss())
         && Feature::OtherNames.is_on(globals)
         && (has_other_names || head.terms.has_other_names || Mark::Renamed.is_set(state, record, now))
         && !planted!(OtherNameIgnored)

@@ -374,6 +374,36 @@ fn attempts() -> impl Strategy<Value = (bool, Vec<Line>)> {
     )
 }
 
+/// A request that is open in a backup, and what is done with it during and after the quarantine.
+fn restores() -> impl Strategy<Value = Vec<Line>> {
+    (any::<[u8; 5]>(), prop::collection::vec(any::<u8>(), 1..12)).prop_map(
+        |([level, names, how, phase, end], seeds)| {
+            let names = pick(names, &["", "names=a,content window=10m", "names=a,old/a renamed"]);
+            let method = ["on_failure=resend resend_for=1h", "on_failure=receipt", "on_failure=retry", "", "steps"];
+            let claim = format!("claim a {names} {} {}", pick(how, &method), pick(phase, &["", "", "staged"]));
+            let later = [
+                &claim,
+                &claim,
+                "end-doubt",
+                "end-doubt",
+                "restored kept=0s",
+                "suspend a fence=own",
+                "resolve a version=now verdict=no_effect",
+                "resolve a version=now verdict=no_effect services=*",
+                "resolve a version=now verdict=no_effect basis=receipt",
+            ];
+            let mut lines = vec![
+                format!("raise level={}", pick(level, &["6", "7", "7"])),
+                claim.clone(),
+                format!("{} a fence=own", pick(end, &["renew", "suspend"])),
+                "restored kept=0s at=1s".to_owned(),
+            ];
+            lines.extend(seeds.iter().zip(1..).map(|(seed, minute)| format!("{} at={minute}m", pick(*seed, &later))));
+            lines.iter().map(|line| Line::parse(line)).collect()
+        },
+    )
+}
+
 fn failed(mode: &str, told: &[Line], problem: &str) -> TestCaseError {
     let story: Vec<_> = told.iter().map(Line::to_string).collect();
     TestCaseError::fail(format!("{mode}\n{}\n{problem}", story.join("\n")))
@@ -458,5 +488,10 @@ proptest! {
             }
             told_in_entries(&lines, &wanted)?;
         }
+    }
+
+    #[test]
+    fn a_restored_request_is_answered_as_in_the_model(lines in restores()) {
+        told_in_full(&lines, Sweeps::Eagerly)?;
     }
 }
