@@ -126,10 +126,12 @@ impl Faults {
         let Some(node) = node else { return false };
         let slot = self.slot(node);
         // What happens rarely is not waited for several times.
-        let after = match trap {
-            Trap::Purge => after % 3,
-            Trap::Vote => 0,
-            _ => after,
+        let (trap, after) = match trap {
+            // Every purge writes a frame, but few runs fill a segment that it could remove.
+            Trap::Purge if after % 2 == 0 => (Trap::PurgeFrame, 0),
+            Trap::Purge => (trap, after % 3),
+            Trap::Vote => (trap, 0),
+            _ => (trap, after),
         };
         slot.disk.borrow().arm(trap, after);
         true

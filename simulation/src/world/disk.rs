@@ -26,6 +26,8 @@ pub enum Trap {
     Snapshot,
     /// While the log gives away what it needs no more.
     Purge,
+    /// As it writes to its log how far that is purged.
+    PurgeFrame,
     /// While it reads its log at the start.
     Recovery,
     /// As it writes or syncs its log.
@@ -41,7 +43,7 @@ impl Trap {
     pub fn kind(self) -> FaultKind {
         match self {
             Self::Snapshot => FaultKind::CrashInSnapshotBuild,
-            Self::Purge => FaultKind::CrashInPurge,
+            Self::Purge | Self::PurgeFrame => FaultKind::CrashInPurge,
             Self::Recovery => FaultKind::CrashInRecovery,
             Self::Sync => FaultKind::CrashInSync,
             Self::Vote => FaultKind::CrashInVote,
@@ -51,6 +53,8 @@ impl Trap {
 
     fn springs(self, call: Call, path: &Path, written: &[u8]) -> bool {
         let is_below = |dir: &str| path.components().any(|part| part.as_os_str() == dir);
+        let writes =
+            |kind: Kind| is_below("wal") && call == Call::Write && written.get(FRAME_KIND_AT) == Some(&(kind as u8));
         match self {
             Self::Snapshot => {
                 is_below("snapshots") && matches!(call, Call::Write | Call::Sync | Call::Rename | Call::SyncDir)
@@ -58,10 +62,8 @@ impl Trap {
             Self::Purge => is_below("wal") && matches!(call, Call::Rename | Call::Remove),
             Self::Recovery => is_below("wal") && matches!(call, Call::Open | Call::Read),
             Self::Sync => is_below("wal") && matches!(call, Call::Write | Call::Sync),
-            Self::Vote => {
-                let is_vote = written.get(FRAME_KIND_AT) == Some(&(Kind::Vote as u8));
-                is_below("wal") && call == Call::Write && is_vote
-            }
+            Self::PurgeFrame => writes(Kind::Purge),
+            Self::Vote => writes(Kind::Vote),
             Self::Install => true,
         }
     }
