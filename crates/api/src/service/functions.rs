@@ -46,7 +46,8 @@ pub fn way_out(held: &str) -> Option<&'static str> {
         "diverged" => {
             "Its code no longer reaches a step of an earlier attempt. Deploy code that does, or skip that step with \
              `semel continue --skip-steps`. A step that was only renamed then runs again under its new name. If \
-             you skip a fallback, the step that it replaced may run too."
+             you skip a fallback, the step that it replaced may run too. If a route's code has not changed, check \
+             first that its Semel client has a deadline of at least five seconds."
         }
         "stopped" => "An operator has stopped it. Run `semel continue` to let it go on.",
         "overdue" => "It has not finished within a day. Fix the cause, and then run `semel continue`.",
