@@ -56,7 +56,9 @@ pub fn way_out(held: &str) -> Option<&'static str> {
              effects. Then settle it with `semel resolve`, or let it go on with `semel continue`."
         }
         "other_name" => {
-            "It may have run under another name before a restore. Find out, and settle it with `semel resolve`."
+            "It may have run under another name before a restore. Search by its content, and settle its open steps with \
+             `semel resolve --step`. If a step took effect under its own downstream key, run `semel continue`. Otherwise \
+             settle the request with `semel resolve`."
         }
         _ => return None,
     })

@@ -12,7 +12,8 @@ use semel_core::{
         },
         rules::{
             State, functions,
-            quarantine::{may_have_run_elsewhere, shown_reason},
+            other_names::may_have_run_elsewhere,
+            quarantine::shown_reason,
             read,
             repeat::{self, Held, Outlook},
         },

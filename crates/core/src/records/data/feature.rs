@@ -60,6 +60,6 @@ features! {
     7 ReceiptEvidence   "R42 and R43: a step's receipt tells whether an attempt was lost."
     7 DisputedLag       "R27: an evidence window allows for a lag of cluster time that only some clocks show."
     7 Moves             "R35: a restore without a gap loses no steps."
-    7 KeptOtherNames    "R29: neither the end of a quarantine nor a job's retry rules out a run under another name."
+    7 KeptOtherNames    "R29: a request's steps are held with it, and the hold outlasts the quarantine."
     7 Functions         "R44 to R51: durable functions, and the path of every request with steps."
 }

@@ -207,6 +207,12 @@ impl Model {
             return WRONG_STATE;
         }
         let mut record = record.clone();
+        if steering != Steering::Stop
+            && self.may_have_run_elsewhere(&command.record, true)
+            && self.has_finished_step(&record.grant)
+        {
+            record.cleared = self.position;
+        }
         let Some(steps) = &mut record.grant.steps else { return Said::Refused(Code::InvalidArgument) };
         let mut skipped = steps.path.missed.clone();
         match (&mut steps.call, steering) {

@@ -89,7 +89,7 @@ impl Model {
         let is_of_call = self.is_of_call(of, grant);
         if (method.on_failure == OnFailure::Hold && !(never_ran && self.is_needed(of, grant)))
             || (grant.is_barred && !has_finished_step)
-            || (!is_job && !has_finished_step && self.may_have_run_elsewhere(of, has_other_names))
+            || (!is_job && !self.has_run_here(record) && self.may_have_run_elsewhere(of, has_other_names))
             || (grant.steps.is_none()
                 && !is_of_call
                 && operations.iter().any(|operation| failures >= limit(*operation)))
@@ -160,7 +160,20 @@ impl Model {
         let Some((Word::Doubtful(_), Record { grant, cleared, .. })) = self.read(of) else { return false };
         let is_uncertain = self.may_hide_writes(of) || (self.level >= 7 && *cleared < self.loss.floor);
         let is_renamed = self.renamed.get(&(of.tenant.clone(), of.operation)).is_some_and(|until| self.now < *until);
-        self.level >= 6 && is_uncertain && (has_other_names || grant.has_other_names || is_renamed)
+        let is_held =
+            |request| self.may_have_run_elsewhere(request, false) && !self.has_run_here(&self.records[request]);
+        (self.level >= 6 && is_uncertain && (has_other_names || grant.has_other_names || is_renamed))
+            || (self.level >= 7 && self.is_needed(of, grant) && grant.step_of.iter().any(is_held))
+    }
+
+    fn has_run_here(&self, request: &Record) -> bool {
+        if self.level < 7 || request.cleared >= self.loss.floor {
+            return self.has_finished_step(&request.grant);
+        }
+        let is_reported = |step: &Record| !step.grant.is_cancelled && step.cleared <= step.grant.fence;
+        self.steps_of(&request.grant).any(|(step, _, word)| {
+            matches!(word, Word::Completed | Word::Expired { .. }) && is_reported(&self.records[step])
+        })
     }
 
     pub(super) fn may_hide_writes(&self, of: &RecordRef) -> bool {

@@ -11,7 +11,7 @@ use super::{
     losses,
     method::Declared,
     names::{self, Relation},
-    path,
+    other_names, path,
     policy::{self, effective},
     quarantine::{self, Gap},
     quota, read,
@@ -429,7 +429,7 @@ impl NewAttempt<'_> {
         // R29: running a job again doesn't tell what a lost attempt has done under another key.
         if let Some(head) = taken_over.filter(|_| new.terms.steps.is_none() && new.terms.step_of.is_none())
             && Feature::KeptOtherNames.is_on(state.globals())
-            && quarantine::may_have_run_elsewhere(state, &claim.record, head, new.terms.has_other_names, now)
+            && other_names::may_have_run_elsewhere(state, &claim.record, head, new.terms.has_other_names, now)
         {
             new.cleared = head.cleared;
         }

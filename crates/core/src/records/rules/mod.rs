@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | `claim`, `owner`, `late_report`, `cancel`, `reconcile`, `steer`, `forget` | The commands on a record |
 //! | `cluster`, `tenant`, `policy`, `restore`, `token`, `sealing`, `rekey`, `reseal`, `closing` | The administrative commands |
-//! | `names`, `method`, `repeat`, `steps`, `path`, `functions`, `quarantine`, `losses`, `in_flight`, `clocks`, `quota`, `completion` | Decisions that several commands share |
+//! | `names`, `method`, `repeat`, `steps`, `path`, `functions`, `quarantine`, `other_names`, `losses`, `in_flight`, `clocks`, `quota`, `completion` | Decisions that several commands share |
 //! | `change`, `index`, `history`, `reservation`, `marks`, `search`, `queue`, `details`, `late_step`, `receipts`, `audit` | Writes |
 //! | `sweep`, `expiry` | What happens when a deadline passes |
 //! | `read`, `timeline`, `answers` | Reads and common answers |
@@ -31,6 +31,7 @@ pub mod losses;
 mod marks;
 mod method;
 pub mod names;
+pub mod other_names;
 pub(crate) mod owner;
 pub mod path;
 pub mod policy;

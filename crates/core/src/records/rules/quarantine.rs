@@ -1,10 +1,10 @@
 //! The quarantine after a restore or a disk rollback: which writes may be lost, and which requests that affects (R21).
 
 pub use super::losses::loss;
-use super::{clocks::Clocks, marks::Mark, state::State};
+use super::{clocks::Clocks, state::State};
 use crate::{
     id::Time,
-    records::data::{Feature, Globals, Head, ReasonTag, RecordRef, Request, Standing},
+    records::data::{Feature, Globals, Head, ReasonTag, Request, Standing},
 };
 
 /// How far a request's time may be ahead of cluster time and still prove that it is new, ms. Replicas must agree on it.
@@ -58,28 +58,6 @@ pub(super) fn gap_for(state: &impl State, request: &Request<'_>, head: Option<&H
 pub(super) fn may_hide_writes(globals: &Globals, head: &Head, now: Time) -> bool {
     let Standing::Indeterminate { grant, tag, .. } = Standing::of(Some(head), now, globals) else { return false };
     grant.attempt == 0 || tag == ReasonTag::Restored || restored_at(globals, head).is_some()
-}
-
-/// R29: whether a lost attempt may have run this record's request under another downstream key. Then neither a resend
-/// nor a look-up by the record's own key proves anything. `has_other_names` is what a retry says of the request.
-pub fn may_have_run_elsewhere(
-    state: &impl State,
-    record: &RecordRef,
-    head: &Head,
-    has_other_names: bool,
-    now: Time,
-) -> bool {
-    let globals = state.globals();
-    // The end of a quarantine says nothing about what became of the backup's open records.
-    let predates_loss = || {
-        Feature::KeptOtherNames.is_on(globals)
-            && matches!(Standing::of(Some(head), now, globals), Standing::Indeterminate { .. })
-            && head.cleared < loss(state).floor
-    };
-    (may_hide_writes(globals, head, now) || predates_loss())
-        && Feature::OtherNames.is_on(globals)
-        && (has_other_names || head.terms.has_other_names || Mark::Renamed.is_set(state, record, now))
-        && !planted!(OtherNameIgnored)
 }
 
 /// Why a record is indeterminate, as people are told. A lease that was still running at the last write before a restore

@@ -10,8 +10,9 @@ use super::{
     details, functions,
     history::{self, add_row, merge_row},
     in_flight::owner_may_act_ms,
+    other_names,
     policy::{self, effective},
-    quarantine, read, repeat,
+    read, repeat,
     state::State,
     steps,
     tenant::open_tenant,
@@ -283,7 +284,7 @@ fn check_no_effect(
         return Err(Refusal::new(Code::WrongState, detail));
     }
     if (options.is_automatic() || options.basis.is_some())
-        && quarantine::may_have_run_elsewhere(state, record, head, false, now)
+        && other_names::may_have_run_elsewhere(state, record, head, false, now)
     {
         let detail = "before the restore, this request may have run under another name or key, which a look-up \
                       by its downstream key would miss; search by the request's content, and resolve the record by hand";

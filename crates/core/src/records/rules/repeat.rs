@@ -9,9 +9,9 @@ use super::{
     in_flight::last_sent,
     losses::{loss, may_have_lost_path},
     method::Declared,
-    names,
+    names, other_names,
     policy::{effective_of, effective_recovery},
-    quarantine::{self, restored_at},
+    quarantine::restored_at,
     read,
     state::State,
     steps,
@@ -200,8 +200,8 @@ impl<'a> Sender<'a> {
         }
         // R29. The provider and the receipts table know a request only by its downstream key.
         if (method != OnFailure::Retry || has_steps)
-            && quarantine::may_have_run_elsewhere(state, self.record, head, self.has_other_names, now)
-            && !steps::has_finished_one(state, tenant, &terms, now)
+            && other_names::may_have_run_elsewhere(state, self.record, head, self.has_other_names, now)
+            && !other_names::has_run_here(state, self.record, head, now)
         {
             return Held::OtherName.into();
         }

@@ -4,8 +4,9 @@ use super::{
     answers::{not_found, wrong_state},
     change::load_for_update,
     history::add_row,
-    path, reconcile,
+    other_names, path, reconcile,
     state::State,
+    steps,
     tenant::open_tenant,
 };
 use crate::{
@@ -47,6 +48,13 @@ pub(crate) fn apply(
         (Steering::Stop, Some(function)) => function.is_stopped = true,
         _ => go_on(terms, moment),
     });
+    // R29: the operator confirms that the settled steps ran under this name.
+    if steering != Steering::Stop
+        && other_names::may_have_run_elsewhere(state, record, &old, true, now)
+        && steps::has_finished_one(state, &record.tenant, &old.terms, now)
+    {
+        new.cleared = moment.position;
+    }
     let row = Row::new(RowKind::Resolved, moment, grant.fence(), Some(&command.by.actor), Some(&command.evidence));
     add_row(state, record, &mut new, row);
     Ok(reconcile::store_decision(state, command, &old, new, true, moment))

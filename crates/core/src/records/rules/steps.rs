@@ -250,8 +250,7 @@ pub(super) fn adopt(state: &mut impl State, of: &StepOf, step: &RecordRef, momen
     enlist(state, of, step, moment);
 }
 
-/// Whether a step of a request is known to have acted. The request was then never freed, so it can't have run under
-/// another name. Below level 7, a cancelled step counts too.
+/// Whether a step of a request is known to have acted. Below level 7, a cancelled step counts too.
 pub(super) fn has_finished_one(state: &impl State, tenant: &Tenant, request: &Terms, now: Time) -> bool {
     request.steps.iter().flat_map(|steps| &steps.started).any(|one| {
         let head = read::head(state, &one.name.within(tenant), now);

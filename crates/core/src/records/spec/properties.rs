@@ -379,7 +379,15 @@ fn restores() -> impl Strategy<Value = Vec<Line>> {
     (any::<[u8; 5]>(), prop::collection::vec(any::<u8>(), 1..12)).prop_map(
         |([level, names, how, phase, end], seeds)| {
             let names = pick(names, &["", "names=a,content window=10m", "names=a,old/a renamed"]);
-            let method = ["on_failure=resend resend_for=1h", "on_failure=receipt", "on_failure=retry", "", "steps"];
+            let method = [
+                "on_failure=resend resend_for=1h",
+                "on_failure=receipt",
+                "on_failure=retry",
+                "",
+                "steps",
+                "steps",
+                "steps keep=cart runner=caller",
+            ];
             let claim = format!("claim a {names} {} {}", pick(how, &method), pick(phase, &["", "", "staged"]));
             let later = [
                 &claim,
@@ -388,14 +396,19 @@ fn restores() -> impl Strategy<Value = Vec<Line>> {
                 "end-doubt",
                 "restored kept=0s",
                 "suspend a fence=own",
+                "continue a",
+                "resolve s version=now verdict=completed",
+                "resolve s version=now verdict=no_effect services=*",
                 "resolve a version=now verdict=no_effect",
                 "resolve a version=now verdict=no_effect services=*",
                 "resolve a version=now verdict=no_effect basis=receipt",
             ];
             let mut lines = vec![
-                format!("raise level={}", pick(level, &["6", "7", "7"])),
+                // The service refuses a durable function below level 7.
+                format!("raise level={}", if claim.contains("runner") { "7" } else { pick(level, &["6", "7", "7"]) }),
                 claim.clone(),
-                format!("{} a fence=own", pick(end, &["renew", "suspend"])),
+                "claim s of=a on_failure=resend resend_for=1h".to_owned(),
+                format!("{} fence=own", pick(end, &["renew a", "suspend a", "complete s"])),
                 "restored kept=0s at=1s".to_owned(),
             ];
             lines.extend(seeds.iter().zip(1..).map(|(seed, minute)| format!("{} at={minute}m", pick(*seed, &later))));
