@@ -13,7 +13,7 @@ use semel_core::{
         rules::{
             State, functions,
             in_flight::owner_may_act_ms,
-            read,
+            other_names, read,
             repeat::{self, Held},
             steps,
         },
@@ -197,6 +197,7 @@ impl<S: State> Subject<'_, S> {
         is_left_alone
             && self.standing().is_open()
             && !self.head.terms.started().iter().any(|step| !step.is_optional && is_open(step.name))
+            && !other_names::holds_an_open_step(self.state, self.record, self.head, self.now)
     }
 
     fn add_verdicts(&self, triage: &mut Triage) {

@@ -93,6 +93,7 @@ impl Model {
         let is_guess = is_of_call && self.is_refusal && !has_receipt && resolver.services.is_empty();
         let said = match &command.verdict {
             Verdict::Completed(_) if is_guess && let Some(refused) = self.may_still_act(of, &record) => refused,
+            Verdict::Completed(_) if self.holds_an_open_step(of, &record) => Said::Refused(Code::WrongState),
             Verdict::Completed(outcome) => {
                 let fence = record.grant.fence;
                 let said = self.complete(of, Record { cleared: self.position, ..record }, fence, outcome);

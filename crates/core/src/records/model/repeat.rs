@@ -166,6 +166,13 @@ impl Model {
             || (self.level >= 7 && self.is_needed(of, grant) && grant.step_of.iter().any(is_held))
     }
 
+    pub(super) fn holds_an_open_step(&self, of: &RecordRef, request: &Record) -> bool {
+        self.level >= 7
+            && self.may_have_run_elsewhere(of, false)
+            && !self.has_run_here(request)
+            && self.steps_of(&request.grant).any(|(_, _, word)| super::steps::is_open(&word))
+    }
+
     fn has_run_here(&self, request: &Record) -> bool {
         if self.level < 7 || request.cleared >= self.loss.floor {
             return self.has_finished_step(&request.grant);

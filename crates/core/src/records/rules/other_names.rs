@@ -15,18 +15,26 @@ pub fn may_have_run_elsewhere(
     has_other_names: bool,
     now: Time,
 ) -> bool {
-    let globals = state.globals();
-    let holds_its_steps = |name: Name| {
+    let is_held_by = |name: Name| {
         let name = name.within(&record.tenant);
-        Feature::KeptOtherNames.is_on(globals)
-            && matches!(Standing::of(Some(head), now, globals), Standing::Indeterminate { .. })
+        matches!(Standing::of(Some(head), now, state.globals()), Standing::Indeterminate { .. })
             && state.load(&name).is_some_and(|request| {
-                request.terms.has_step(Name::of(record))
-                    && is_uncertain(state, &name, &request, false, now)
-                    && !has_run_here(state, &name, &request, now)
+                request.terms.has_step(Name::of(record)) && holds_its_steps(state, &name, &request, now)
             })
     };
-    is_uncertain(state, record, head, has_other_names, now) || head.terms.step_of.is_some_and(holds_its_steps)
+    is_uncertain(state, record, head, has_other_names, now) || head.terms.step_of.is_some_and(is_held_by)
+}
+
+/// Whether a request holds a step that is still open. Completing the request would release that step for a resend.
+pub fn holds_an_open_step(state: &impl State, record: &RecordRef, request: &Head, now: Time) -> bool {
+    holds_its_steps(state, record, request, now)
+        && !steps::open_ones(state, &record.tenant, &request.terms, now).is_empty()
+}
+
+fn holds_its_steps(state: &impl State, record: &RecordRef, request: &Head, now: Time) -> bool {
+    Feature::KeptOtherNames.is_on(state.globals())
+        && is_uncertain(state, record, request, false, now)
+        && !has_run_here(state, record, request, now)
 }
 
 /// Whether a step has acted under this request's name, which was then never freed. A verdict may rest on the effect

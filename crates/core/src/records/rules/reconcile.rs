@@ -175,6 +175,12 @@ fn store_verdict(
             if is_declined_by_hand && is_of_function {
                 owner_is_out(owner_may_act_ms(state, record, head, now))?;
             }
+            if other_names::holds_an_open_step(state, record, head, now) {
+                let detail = "before the restore, this request may have run under another name or key; search by its \
+                              content, and first resolve each open step as completed, also the optional ones; perform \
+                              a step by hand if it never ran";
+                return Err(Refusal::new(Code::WrongState, detail));
+            }
             let completion =
                 Completion { record, head, grant, outcome, fence: grant.fence(), moment, is_by_other: true };
             Head { cleared: at, ..completion.store(state)? }

@@ -376,8 +376,8 @@ fn attempts() -> impl Strategy<Value = (bool, Vec<Line>)> {
 
 /// A request that is open in a backup, and what is done with it during and after the quarantine.
 fn restores() -> impl Strategy<Value = Vec<Line>> {
-    (any::<[u8; 5]>(), prop::collection::vec(any::<u8>(), 1..12)).prop_map(
-        |([level, names, how, phase, end], seeds)| {
+    (any::<[u8; 6]>(), prop::collection::vec(any::<u8>(), 1..12)).prop_map(
+        |([level, names, how, phase, step, end], seeds)| {
             let names = pick(names, &["", "names=a,content window=10m", "names=a,old/a renamed"]);
             let method = [
                 "on_failure=resend resend_for=1h",
@@ -398,7 +398,9 @@ fn restores() -> impl Strategy<Value = Vec<Line>> {
                 "suspend a fence=own",
                 "continue a",
                 "resolve s version=now verdict=completed",
+                "resolve s version=now verdict=no_effect",
                 "resolve s version=now verdict=no_effect services=*",
+                "resolve a version=now verdict=completed",
                 "resolve a version=now verdict=no_effect",
                 "resolve a version=now verdict=no_effect services=*",
                 "resolve a version=now verdict=no_effect basis=receipt",
@@ -407,7 +409,7 @@ fn restores() -> impl Strategy<Value = Vec<Line>> {
                 // The service refuses a durable function below level 7.
                 format!("raise level={}", if claim.contains("runner") { "7" } else { pick(level, &["6", "7", "7"]) }),
                 claim.clone(),
-                "claim s of=a on_failure=resend resend_for=1h".to_owned(),
+                format!("claim s of=a on_failure=resend resend_for=1h {}", pick(step, &["", "optional"])),
                 format!("{} fence=own", pick(end, &["renew a", "suspend a", "complete s"])),
                 "restored kept=0s at=1s".to_owned(),
             ];
