@@ -35,6 +35,8 @@ pub struct Loss {
     pub start: Option<Time>,
     /// R43: whether the operator has stated that the applications' databases have every receipt since then.
     pub are_receipts_trusted: bool,
+    /// The quarantine that it started. The wait for lost owners (R21) may outlast it.
+    pub quarantine: Option<Doubt>,
 }
 
 /// The end of an incarnation's writes: a value of its own, so that the small state keeps its shape.

@@ -205,7 +205,8 @@ impl Model {
                 } else {
                     (self.floor, None)
                 };
-                self.loss = receipts::Loss { kept, floor: self.floor, start, is_trusted: false };
+                let times = self.gap_end().filter(|_| self.level >= 7).map(|end| (self.now, end));
+                self.loss = receipts::Loss { kept, floor: self.floor, start, is_trusted: false, times };
             }
             Command::Moved(restored, gap_start) => self.restore(restored, *gap_start),
             Command::ReceiptsTrusted(_) if self.loss.floor == 0 => return Said::Refused(Code::WrongState),

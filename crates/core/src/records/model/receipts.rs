@@ -10,6 +10,8 @@ pub(super) struct Loss {
     pub floor: u64,
     pub start: Option<u64>,
     pub is_trusted: bool,
+    /// From level 7: the time of the restore, and the end of its gap.
+    pub times: Option<(u64, u64)>,
 }
 
 fn is_transaction(grant: &Grant) -> bool {

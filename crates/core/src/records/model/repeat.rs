@@ -101,7 +101,7 @@ impl Model {
             Word::Doubtful(doubtful) => (doubtful.since, doubtful.tag == ReasonTag::Restored),
             _ => (grant.deadline, false),
         };
-        let may_be_running = method.ending == Ending::Unknown || is_restored || self.restored_at(grant).is_some();
+        let may_be_running = method.ending == Ending::Unknown || is_restored || self.lost_owners(record).0.is_some();
         if is_job && !is_of_call && may_be_running {
             at = self.last_sent(record).map_or(at, |sent| sent + self.effect_ms(of, operations));
         }
@@ -193,9 +193,17 @@ impl Model {
         self.doubt.filter(|doubt| self.level >= 4 && grant.fence < doubt.first).map(|doubt| doubt.since)
     }
 
+    /// The times from which a record waits for lost owners: the restore, and the end of the gap.
+    fn lost_owners(&self, record: &Record) -> (Option<u64>, Option<u64>) {
+        match self.loss.times.filter(|_| self.doubt.is_none() && record.cleared < self.loss.floor) {
+            Some((restored_at, end)) => ((record.grant.fence < self.loss.floor).then_some(restored_at), Some(end)),
+            None => (self.restored_at(&record.grant), self.gap_end()),
+        }
+    }
+
     /// The last time at which the record's owner may have sent something. None if it has said that nothing is in flight.
     pub(super) fn last_sent(&self, record: &Record) -> Option<u64> {
-        let (grant, restored_at) = (&record.grant, self.restored_at(&record.grant));
+        let (grant, (restored_at, gap_end)) = (&record.grant, self.lost_owners(record));
         let last = match record.word(self.now, self.doubt)? {
             Word::Doubtful(doubtful) => match doubtful.tag {
                 ReasonTag::Owner if restored_at.is_none() => return None,
@@ -208,7 +216,7 @@ impl Model {
             _ => grant.deadline,
         };
         // From level 5, a lost owner may have renewed its lease until the gap's end.
-        let renewed = self.gap_end().filter(|_| restored_at.is_some() || grant.attempt == 0);
+        let renewed = gap_end.filter(|_| restored_at.is_some() || grant.attempt == 0);
         let last = last.max(renewed.map_or(0, |at| at + u64::from(grant.lease_ms))).max(restored_at.unwrap_or(0));
         Some(self.at_the_latest(grant, last))
     }

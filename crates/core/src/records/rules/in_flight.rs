@@ -1,9 +1,14 @@
 //! How long a failed attempt's request may still be on its way to the provider (R19).
 
-use super::{clocks::Clocks, policy::effective, quarantine::restored_at, state::State};
+use super::{
+    clocks::Clocks,
+    policy::effective,
+    quarantine::{of_lost_owners, restored_at},
+    state::State,
+};
 use crate::{
     id::Time,
-    records::data::{Feature, Globals, Grant, Head, ReasonTag, RecordRef, Standing},
+    records::data::{Doubt, Feature, Globals, Grant, Head, ReasonTag, RecordRef, Standing},
 };
 
 /// How long the owner of this head may still cause an effect. `no_effect` is accepted only at 0.
@@ -16,9 +21,9 @@ pub fn owner_may_act_ms(state: &impl State, record: &RecordRef, head: &Head, now
 
 /// The last time at which the owner of this head may have sent something. None: nothing of it is in flight.
 pub(super) fn last_sent(state: &impl State, head: &Head, now: Time) -> Option<Time> {
-    let globals = state.globals();
+    let (globals, quarantine) = (state.globals(), of_lost_owners(state, head));
     // Whatever the backup says of a record, the lost cluster may have freed it and run it again.
-    let restored_at = restored_at(globals, head);
+    let restored_at = restored_at(globals, quarantine, head);
     let last_sent = match Standing::of(Some(head), now, globals) {
         Standing::Absent { .. } | Standing::Completed { .. } | Standing::Cancelled { .. } => return None,
         Standing::InProgress { grant, .. } => grant.deadline,
@@ -32,14 +37,14 @@ pub(super) fn last_sent(state: &impl State, head: &Head, now: Time) -> Option<Ti
             ReasonTag::Restored => grant.deadline.max(globals.doubt.map_or(since, |doubt| doubt.since)),
         },
     };
-    let last_sent = Some(last_sent).max(restored_at).max(lost_lease_end(globals, head))?;
+    let last_sent = Some(last_sent).max(restored_at).max(lost_lease_end(globals, quarantine, head))?;
     Some(at_the_latest(state, head.grant()?, last_sent))
 }
 
 /// R21: when the lease of an owner in the lost cluster ends, if this head may have had one. Its lease is taken to be as
 /// long as this one's, and renewed just before the loss.
-fn lost_lease_end(globals: &Globals, head: &Head) -> Option<Time> {
-    let (doubt, grant) = (globals.doubt?, head.grant()?);
+fn lost_lease_end(globals: &Globals, quarantine: Option<Doubt>, head: &Head) -> Option<Time> {
+    let (doubt, grant) = (quarantine?, head.grant()?);
     let may_be_lost = grant.attempt == 0 || grant.granted.position < doubt.first_position;
     let lease_end = doubt.gap_end.unwrap_or(doubt.since).plus_ms(u64::from(grant.lease_ms));
     (may_be_lost && Feature::LostAttempts.is_on(globals)).then_some(lease_end)

@@ -4,7 +4,7 @@ pub use super::losses::loss;
 use super::{clocks::Clocks, state::State};
 use crate::{
     id::Time,
-    records::data::{Feature, Globals, Head, ReasonTag, Request, Standing},
+    records::data::{Doubt, Feature, Globals, Head, ReasonTag, Request, Standing},
 };
 
 /// How far a request's time may be ahead of cluster time and still prove that it is new, ms. Replicas must agree on it.
@@ -57,7 +57,7 @@ pub(super) fn gap_for(state: &impl State, request: &Request<'_>, head: Option<&H
 /// Whether a record is indeterminate, and a restore may have lost what became of it.
 pub(super) fn may_hide_writes(globals: &Globals, head: &Head, now: Time) -> bool {
     let Standing::Indeterminate { grant, tag, .. } = Standing::of(Some(head), now, globals) else { return false };
-    grant.attempt == 0 || tag == ReasonTag::Restored || restored_at(globals, head).is_some()
+    grant.attempt == 0 || tag == ReasonTag::Restored || restored_at(globals, globals.doubt, head).is_some()
 }
 
 /// Why a record is indeterminate, as people are told. A lease that was still running at the last write before a restore
@@ -70,9 +70,14 @@ pub fn shown_reason(state: &impl State, head: &Head, now: Time) -> Option<Reason
     Some(if is_restored { ReasonTag::Restored } else { tag })
 }
 
-/// During a quarantine: the time of the restore, if this head comes from the backup.
-pub(super) fn restored_at(globals: &Globals, head: &Head) -> Option<Time> {
-    let doubt = globals.doubt?;
+/// The quarantine whose lost owners may have run this record. Ending it doesn't stop them.
+pub(super) fn of_lost_owners(state: &impl State, head: &Head) -> Option<Doubt> {
+    state.globals().doubt.or_else(|| loss(state).quarantine.filter(|ended| head.cleared < ended.first_position))
+}
+
+/// The time of the quarantine's restore, if this head comes from its backup.
+pub(super) fn restored_at(globals: &Globals, quarantine: Option<Doubt>, head: &Head) -> Option<Time> {
+    let doubt = quarantine?;
     let is_from_backup = head.grant()?.granted.position < doubt.first_position;
     (is_from_backup && Feature::StrictQuarantine.is_on(globals)).then_some(doubt.since)
 }

@@ -11,7 +11,7 @@ use super::{
     method::Declared,
     names, other_names,
     policy::{effective_of, effective_recovery},
-    quarantine::restored_at,
+    quarantine::{of_lost_owners, restored_at},
     read,
     state::State,
     steps,
@@ -338,7 +338,7 @@ pub(super) fn next_attempt(
 
 /// The time from which `effect_ms_max` counts for a handler that may still be running. None: it has ended.
 fn may_run_until(state: &impl State, head: &Head, tag: ReasonTag, ending: Ending, now: Time) -> Option<Time> {
-    if tag != ReasonTag::Restored && restored_at(state.globals(), head).is_none() {
+    if tag != ReasonTag::Restored && restored_at(state.globals(), of_lost_owners(state, head), head).is_none() {
         return last_sent(state, head, now).filter(|_| ending == Ending::Unknown && !planted!(RetryOverlaps));
     }
     // R21. The lost cluster may have started an attempt of which the backup knows nothing.

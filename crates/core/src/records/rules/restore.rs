@@ -41,8 +41,8 @@ pub(crate) fn apply(
     let kept = if state.globals().doubt.is_some() { loss(state).kept } else { Position(at.0.saturating_sub(2)) };
     start_anew(state, restored, gap_start, at, now)?;
     if Feature::ReceiptEvidence.is_on(state.globals()) {
-        let (floor, start) = (restored.first_position, state.gap_start());
-        state.put_last_loss(Loss { kept, floor, start, are_receipts_trusted: false });
+        let (floor, start, quarantine) = (restored.first_position, state.gap_start(), state.globals().doubt);
+        state.put_last_loss(Loss { kept, floor, start, are_receipts_trusted: false, quarantine });
     }
     Ok(Answer::Done)
 }

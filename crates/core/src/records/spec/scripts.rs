@@ -29,6 +29,8 @@ const CORRECTED_BY_LEVEL_6: &[&str] = &[
 const CORRECTED_BY_LEVEL_7: &[&str] = &[
     // A success overrules a verdict (R40).
     "an-abandoned-retake-record-can-be-settled.txt",
+    // The wait for a lost owner outlasts the quarantine (R21).
+    "end-doubt-keeps-the-backups-records-indeterminate.txt",
 ];
 
 #[test]
