@@ -104,7 +104,7 @@ impl Model {
             }
             Verdict::NoEffect(()) => match self.objection(of, &record, resolver) {
                 Some(refused) => refused,
-                None if is_of_call && self.is_optional(of, &record.grant) => {
+                None if self.stays_queued(of, &record) => {
                     let (first_at, ending) = (self.now, Ending::Released);
                     record.grant.method = record.grant.method.map(|old| Method {
                         first_at,
@@ -139,6 +139,17 @@ impl Model {
         said
     }
 
+    /// R48: whether a step without effect is left to a worker.
+    fn stays_queued(&self, of: &RecordRef, record: &Record) -> bool {
+        let is_in_question = |call| {
+            matches!(self.read(call), Some((Word::Doubtful(_), Record { grant, .. }))
+                if (grant.is_barred || self.may_have_run_elsewhere(call, false)) && !self.has_finished_step(grant))
+        };
+        self.is_of_call(of, &record.grant)
+            && self.is_optional(of, &record.grant)
+            && !record.grant.step_of.iter().any(is_in_question)
+    }
+
     /// Why `no_effect` proves nothing, or nothing yet.
     fn objection(&self, of: &RecordRef, record: &Record, resolver: &ResolverOptions) -> Option<Said> {
         let (method, refused) = (record.grant.method, Some(Said::Refused(Code::WrongState)));
@@ -158,11 +169,7 @@ impl Model {
         let never_ran = record.cleared >= self.loss.floor
             && method
                 .is_some_and(|it| it.failures == 0 && it.ending == Ending::Released && it.others_sent_until.is_none());
-        if never_ran
-            && !resolver.services.is_empty()
-            && self.is_of_call(of, &record.grant)
-            && self.is_optional(of, &record.grant)
-        {
+        if never_ran && !resolver.services.is_empty() && self.stays_queued(of, record) {
             return refused;
         }
         if goes_by_key && self.may_have_run_elsewhere(of, false) {

@@ -167,7 +167,9 @@ fn store_verdict(
         ..Row::new(RowKind::Resolved, moment, found.grant.fence(), Some(&by.actor), Some(&command.evidence))
     };
     let is_of_function = steps::is_of_function(state, &command.record, terms, now);
-    let stays_queued = is_of_function && steps::is_optional(state, &command.record, terms, now);
+    let stays_queued = is_of_function
+        && steps::is_optional(state, &command.record, terms, now)
+        && !is_call_in_question(state, &command.record, terms, now);
     let mut head = match &command.verdict {
         Verdict::Completed(outcome) => {
             let (record, head, grant) = (&command.record, &*found.stored, &found.grant);
@@ -238,6 +240,17 @@ fn store_verdict(
         functions::edit(state, &request.within(&command.record.tenant), now, |function| function.since = now);
     }
     Ok(store_decision(state, command, &found.stored, head, !is_repeat, moment))
+}
+
+/// Whether a step's call waits for the verdict that it never acted (R29 and R37). No worker would run a queued step of
+/// it, and that step would block the verdict.
+fn is_call_in_question(state: &impl State, step: &RecordRef, terms: &Terms, now: Time) -> bool {
+    let Some(call) = terms.step_of.map(|name| name.within(&step.tenant)) else { return false };
+    state.load(&call).is_some_and(|head| {
+        Standing::of(Some(&head), now, state.globals()).is_open()
+            && (head.terms.is_barred || other_names::may_have_run_elsewhere(state, &call, &head, false, now))
+            && !steps::has_finished_one(state, &step.tenant, &head.terms, now)
+    })
 }
 
 /// Stores the head that a decision leaves, which remembers it for a repeated request.

@@ -397,6 +397,7 @@ fn restores() -> impl Strategy<Value = Vec<Line>> {
                 "restored kept=0s",
                 "suspend a fence=own",
                 "continue a",
+                "claim a fp=none cancel",
                 "resolve s version=now verdict=completed",
                 "resolve s version=now verdict=no_effect",
                 "resolve s version=now verdict=no_effect services=*",
