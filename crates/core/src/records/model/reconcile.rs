@@ -143,7 +143,8 @@ impl Model {
     fn stays_queued(&self, of: &RecordRef, record: &Record) -> bool {
         let is_in_question = |call| {
             matches!(self.read(call), Some((Word::Doubtful(_), Record { grant, .. }))
-                if (grant.is_barred || self.may_have_run_elsewhere(call, false)) && !self.has_finished_step(grant))
+                if (grant.is_barred || self.may_have_run_elsewhere(call, false)) && !self.has_finished_step(grant)
+                    && self.steps_of(grant).last().is_some_and(|(last, ..)| last == of))
         };
         self.is_of_call(of, &record.grant)
             && self.is_optional(of, &record.grant)

@@ -21,7 +21,7 @@ use crate::{
     id::{Position, Time},
     records::data::{
         Answer, AuditKind, Basis, Changed, Ending, Feature, Grant, Head, Indeterminate, Investigate, Investigation,
-        KeyedDigest, Moment, OnFailure, OutcomeDetails, ReasonTag, RecordRef, Recovery, Resolve, Resolved,
+        KeyedDigest, Moment, Name, OnFailure, OutcomeDetails, ReasonTag, RecordRef, Recovery, Resolve, Resolved,
         ResolverOptions, Row, RowKind, Standing, StateWord, Stored, Terms, Verdict, VerdictWord,
     },
     refusal::{Code, Refusal},
@@ -169,7 +169,7 @@ fn store_verdict(
     let is_of_function = steps::is_of_function(state, &command.record, terms, now);
     let stays_queued = is_of_function
         && steps::is_optional(state, &command.record, terms, now)
-        && !is_call_in_question(state, &command.record, terms, now);
+        && !blocks_its_calls_verdict(state, &command.record, terms, now);
     let mut head = match &command.verdict {
         Verdict::Completed(outcome) => {
             let (record, head, grant) = (&command.record, &*found.stored, &found.grant);
@@ -243,11 +243,12 @@ fn store_verdict(
 }
 
 /// Whether a step's call waits for the verdict that it never acted (R29 and R37). No worker would run a queued step of
-/// it, and that step would block the verdict.
-fn is_call_in_question(state: &impl State, step: &RecordRef, terms: &Terms, now: Time) -> bool {
+/// it. Only the last step counts: if a later one turns out to have acted, the call must replay both in order (R45).
+fn blocks_its_calls_verdict(state: &impl State, step: &RecordRef, terms: &Terms, now: Time) -> bool {
     let Some(call) = terms.step_of.map(|name| name.within(&step.tenant)) else { return false };
     state.load(&call).is_some_and(|head| {
         Standing::of(Some(&head), now, state.globals()).is_open()
+            && head.terms.started().last().is_some_and(|last| last.name == Name::of(step))
             && (head.terms.is_barred || other_names::may_have_run_elsewhere(state, &call, &head, false, now))
             && !steps::has_finished_one(state, &step.tenant, &head.terms, now)
     })

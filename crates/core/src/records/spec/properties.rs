@@ -398,6 +398,8 @@ fn restores() -> impl Strategy<Value = Vec<Line>> {
                 "suspend a fence=own",
                 "continue a",
                 "claim a fp=none cancel",
+                "resolve t version=now verdict=completed",
+                "resolve t version=now verdict=no_effect",
                 "resolve s version=now verdict=completed",
                 "resolve s version=now verdict=no_effect",
                 "resolve s version=now verdict=no_effect services=*",
@@ -411,6 +413,11 @@ fn restores() -> impl Strategy<Value = Vec<Line>> {
                 format!("raise level={}", if claim.contains("runner") { "7" } else { pick(level, &["6", "7", "7"]) }),
                 claim.clone(),
                 format!("claim s of=a on_failure=resend resend_for=1h {}", pick(step, &["", "optional"])),
+                pick(
+                    step / 2,
+                    &["get t", "get t", "claim t of=a on_failure=hold", "claim t of=a on_failure=hold optional"],
+                )
+                .to_owned(),
                 format!("{} fence=own", pick(end, &["renew a", "suspend a", "complete s"])),
                 "restored kept=0s at=1s".to_owned(),
             ];
