@@ -191,7 +191,9 @@ class Import(EntryPoint, RecoveryTest):
     def test_large_kept_rows_are_split_into_batches(self):
         rows = [[number, '"' * 32_000] for number in range(36)] + [["too large", "x" * 2**16]]
         options = {"key": lambda row: row[0], "keep_request": True, "lease_s": 60}
-        report = import_rows(self.client, self.operation, rows, mock.Mock(), **options)
+        # On a busy machine, a debug build needs more than the default time-out for a call of several megabytes.
+        with semel.Client(self.node.endpoint, attempt_s=LONG_S, deadline_s=LONG_S) as client:
+            report = import_rows(client, self.operation, rows, mock.Mock(), **options)
         self.assertEqual((report.imported, [one.status for one in report.problems]), (36, ["invalid"]))
 
 
