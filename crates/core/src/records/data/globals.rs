@@ -35,7 +35,7 @@ pub struct Loss {
     pub start: Option<Time>,
     /// R43: whether the operator has stated that the applications' databases have every receipt since then.
     pub are_receipts_trusted: bool,
-    /// The quarantine that it started. The wait for lost owners (R21) may outlast it.
+    /// Its quarantine, once that has ended. The wait for lost owners (R21) may outlast it.
     pub quarantine: Option<Doubt>,
 }
 

@@ -205,8 +205,7 @@ impl Model {
                 } else {
                     (self.floor, None)
                 };
-                let times = self.gap_end().filter(|_| self.level >= 7).map(|end| (self.now, end));
-                self.loss = receipts::Loss { kept, floor: self.floor, start, is_trusted: false, times };
+                self.loss = receipts::Loss { kept, floor: self.floor, start, is_trusted: false, ended: None };
             }
             Command::Moved(restored, gap_start) => self.restore(restored, *gap_start),
             Command::ReceiptsTrusted(_) if self.loss.floor == 0 => return Said::Refused(Code::WrongState),
@@ -271,6 +270,7 @@ impl Model {
                     record.state = State::Doubtful(doubtful);
                 }
             }
+            self.loss.ended = Some(doubt).filter(|_| self.level >= 7);
         }
         self.doubt = None;
     }

@@ -1,6 +1,6 @@
 //! Receipts as evidence of lost attempts (R42 and R43).
 
-use super::{Grant, Model, Record, State, names::mark, steps::is_open};
+use super::{Doubt, Grant, Model, Record, State, names::mark, steps::is_open};
 use crate::records::data::{EARLIER_FENCES_MAX, OnFailure, RecordRef};
 
 /// The last restore with a gap. It may have lost the positions between `kept` and `floor`.
@@ -10,8 +10,8 @@ pub(super) struct Loss {
     pub floor: u64,
     pub start: Option<u64>,
     pub is_trusted: bool,
-    /// From level 7: the time of the restore, and the end of its gap.
-    pub times: Option<(u64, u64)>,
+    /// From level 7: its quarantine, once that has ended.
+    pub ended: Option<Doubt>,
 }
 
 fn is_transaction(grant: &Grant) -> bool {

@@ -1,6 +1,6 @@
 //! When a request may be sent again, and how long what was sent may still take effect.
 
-use super::{Grant, Model, Record, Said, Word, at_least_zero, names::names, policy::Declared, record::Method};
+use super::{Doubt, Grant, Model, Record, Said, Word, at_least_zero, names::names, policy::Declared, record::Method};
 use crate::{
     id::KeyedHash,
     records::data::{Claim, ClaimOptions, Ending, LapseRule, OnFailure, ReasonTag, RecordRef, Runner},
@@ -195,8 +195,10 @@ impl Model {
 
     /// The times from which a record waits for lost owners: the restore, and the end of the gap.
     fn lost_owners(&self, record: &Record) -> (Option<u64>, Option<u64>) {
-        match self.loss.times.filter(|_| self.doubt.is_none() && record.cleared < self.loss.floor) {
-            Some((restored_at, end)) => ((record.grant.fence < self.loss.floor).then_some(restored_at), Some(end)),
+        match self.loss.ended.filter(|ended| self.doubt.is_none() && record.cleared < ended.first) {
+            Some(Doubt { first, since, gap_end, .. }) => {
+                ((record.grant.fence < first).then_some(since), gap_end.or(Some(since)))
+            }
             None => (self.restored_at(&record.grant), self.gap_end()),
         }
     }

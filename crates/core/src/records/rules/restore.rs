@@ -41,8 +41,8 @@ pub(crate) fn apply(
     let kept = if state.globals().doubt.is_some() { loss(state).kept } else { Position(at.0.saturating_sub(2)) };
     start_anew(state, restored, gap_start, at, now)?;
     if Feature::ReceiptEvidence.is_on(state.globals()) {
-        let (floor, start, quarantine) = (restored.first_position, state.gap_start(), state.globals().doubt);
-        state.put_last_loss(Loss { kept, floor, start, are_receipts_trusted: false, quarantine });
+        let (floor, start) = (restored.first_position, state.gap_start());
+        state.put_last_loss(Loss { kept, floor, start, are_receipts_trusted: false, quarantine: None });
     }
     Ok(Answer::Done)
 }
@@ -140,6 +140,10 @@ pub(crate) fn end_quarantine(
     let has_gap = at.0 - 1 != doubt.first_position.0;
     if has_gap && Feature::StrictQuarantine.is_on(state.globals()) {
         keep_indeterminate(state, doubt, now)?;
+    }
+    // The restore can't store this: it runs at the backup's feature level, which may be lower.
+    if has_gap && Feature::ReceiptEvidence.is_on(state.globals()) {
+        state.put_last_loss(Loss { quarantine: Some(doubt), ..loss(state) });
     }
     state.globals_mut().doubt = None;
     if !Feature::KeptGapStart.is_on(state.globals()) {

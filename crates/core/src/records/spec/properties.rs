@@ -395,6 +395,7 @@ fn restores() -> impl Strategy<Value = Vec<Line>> {
                 "end-doubt",
                 "end-doubt",
                 "restored kept=0s",
+                "raise level=7",
                 "suspend a fence=own",
                 "continue a",
                 "claim a fp=none cancel",
