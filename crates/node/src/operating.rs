@@ -10,7 +10,11 @@ use semel_core::{
     id::NodeId,
     json::{Fields, Json, Number},
     limits,
-    records::{codec::packed::Command, data::DoubtEnded, rules::State},
+    records::{
+        codec::packed::Command,
+        data::{DoubtEnded, Feature},
+        rules::State,
+    },
     refusal::{Code, Refusal},
 };
 use semel_raft::{Addresses, Consensus, FormError, Forming, MemberStanding};
@@ -21,6 +25,10 @@ use super::{
     keys::Keys,
 };
 use crate::config::{BackupConfig, MemberAt};
+
+/// How long the end of a quarantine waits for the feature level, ms. A new cluster raises it within a few hellos.
+const LEVEL_WAIT_MS: u64 = 5 * limits::HELLO_MS;
+const LEVEL_POLL_MS: u64 = 50;
 
 /// A node, operated.
 #[derive(Clone)]
@@ -141,7 +149,22 @@ impl Operating {
         }
     }
 
+    /// R21: a restored cluster starts at its backup's feature level, at which the wait for lost owners may end with the
+    /// quarantine. The level stays there if a voter runs an older release, so this gives up after a while.
+    async fn wait_for_feature_level(&self) {
+        let records = self.consensus.records();
+        let is_pending = || {
+            let state = records.read();
+            state.globals().doubt.is_some() && !Feature::ReceiptEvidence.is_on(state.globals())
+        };
+        let until = tokio::time::Instant::now() + Duration::from_millis(LEVEL_WAIT_MS);
+        while is_pending() && tokio::time::Instant::now() < until {
+            tokio::time::sleep(Duration::from_millis(LEVEL_POLL_MS)).await;
+        }
+    }
+
     async fn end_doubt(&self, caller: &Caller) -> Result<Json, Refusal> {
+        self.wait_for_feature_level().await;
         let cipher = self.consensus.keys().cipher(&*self.consensus.records().read(), None)?;
         let actor = cipher.seal(Field::AuditActor, Subject::Audit, caller.actor(None).as_bytes().to_vec());
         let applied = self.consensus.propose(Arc::new(Command::DoubtEnded(DoubtEnded { actor }))).await?;
