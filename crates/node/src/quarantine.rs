@@ -37,7 +37,8 @@ fn summary(gap: Gap) -> String {
 fn advice(gap: Gap) -> String {
     format!(
         "Run `semel cluster end-quarantine` once no caller or queue still retries a request from before {}, or once you \
-         have recorded every lost request. Until then, resolve the held keys; see docs/operations/restore.md.",
+         have recorded every lost request. In both cases, the longest duplicate window must have passed since that time. \
+         Until then, resolve the held keys; see docs/operations/restore.md.",
         gap.end.text()
     )
 }

@@ -47,7 +47,9 @@ pub fn way_out(held: &str) -> Option<&'static str> {
             "Its code no longer reaches a step of an earlier attempt. Deploy code that does, or skip that step with \
              `semel continue --skip-steps`. A step that was only renamed then runs again under its new name. If \
              you skip a fallback, the step that it replaced may run too. If a route's code has not changed, check \
-             first that its Semel client has a deadline of at least five seconds."
+             first that its Semel client has a deadline of at least five seconds. A call that was running during a restore \
+             can also diverge, because the restore has lost its earlier steps. If its code has not changed, \
+             `--skip-steps` then lets it go on, and the skipped step is replayed when the code reaches it."
         }
         "stopped" => "An operator has stopped it. Run `semel continue` to let it go on.",
         "overdue" => "It has not finished within a day. Fix the cause, and then run `semel continue`.",
@@ -57,8 +59,9 @@ pub fn way_out(held: &str) -> Option<&'static str> {
         }
         "other_name" => {
             "It may have run under another name before a restore. Search by its content, and settle its open steps with \
-             `semel resolve --step`. If a step took effect under its own downstream key, run `semel continue`. Otherwise \
-             settle the request with `semel resolve`."
+             `semel resolve --step`. If one of its listed steps took effect under its own downstream key, run `semel \
+             continue`. Otherwise, also if it lists no step, settle the request with `semel resolve`: with \
+             `--no-effect` if nothing ran, or else as completed once you have performed its missing steps by hand."
         }
         _ => return None,
     })

@@ -85,7 +85,8 @@ impl Plan {
             format!(
                 "Lost requests: {}. They ran, and the restore has lost their records. They will be recorded as \
                  completed, so their retries get 410 and don't run. Check the spelling of each key below against your \
-                 application's: one that is recorded under another spelling can still run again.",
+                 application's: one that is recorded under another spelling can still run again. If the operation is \
+                 being renamed, give its old name, because old code doesn't look under the new one.",
                 self.lost.len()
             )
         });
