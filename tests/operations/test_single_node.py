@@ -1,5 +1,6 @@
 """A node on a platform, with the variables of docs/operations/one-host.md."""
 
+import os
 import re
 import shutil
 from urllib.parse import urlencode
@@ -59,7 +60,10 @@ def test_from_the_first_start_to_a_lost_volume(box, node):
     def report(token=app):
         return box.run("run", "report", "monday", "--", "date", "+%N", SEMEL_TOKEN=token).stdout
 
+    node.binary = shutil.copy(SEMEL, box.dir)
     node.start().wait_ready()
+    # The checks must go on after an upgrade has replaced the file.
+    os.replace(shutil.copy(SEMEL, box.dir / "new-semel"), node.binary)
     outcome = report()
     eventually(lambda: "every check passes" in inbox.read_text())
     eventually(lambda: "verified the backup" in node.log.read_text())

@@ -8,7 +8,7 @@ use std::{
     ffi::OsString,
     fs::{self, File},
     io,
-    os::fd::AsRawFd,
+    os::{fd::AsRawFd, unix::process::CommandExt},
     path::Path,
     process::{Command, Stdio},
     thread,
@@ -187,7 +187,10 @@ fn run_maintenance(config: &Config, token: &str) -> anyhow::Result<()> {
     // A verification that was killed leaves its files behind. On a full disk, the checks must still run.
     let _ = fs::remove_dir_all(&scratch);
     let _ = fs::create_dir_all(&scratch);
-    let status = Command::new(env::current_exe()?)
+    // The link still leads to this version after an upgrade has replaced the file.
+    let program = if cfg!(target_os = "linux") { "/proc/self/exe".into() } else { env::current_exe()? };
+    let status = Command::new(program)
+        .arg0("semel")
         .args(["maintain", "--insecure-plaintext-admin", "--state-dir"])
         .arg(state)
         .env("SEMEL_LISTEN", config.listen.to_string())
