@@ -47,6 +47,9 @@ def test_a_quarantine_continues(unpack, without_store):
     node = serve(box, "restored")
     # The advice uses the command's plain name. The released name is run below.
     gap = json.loads(json.dumps(expected["gap"]).replace("end-doubt", "end-quarantine"))
+    # Without the wait for the duplicate window, following it could repeat a lost request.
+    window = "In both cases, the longest duplicate window must have passed since that time. "
+    gap["advice"] = gap["advice"].replace("Until then", window + "Until then")
     within(gap, node.status()["quarantine"], "quarantine")
     assert_replays(node, "backed-up")
     assert_held(node, "running", "held-unseen")

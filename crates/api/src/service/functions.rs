@@ -47,15 +47,14 @@ pub fn way_out(held: &str) -> Option<&'static str> {
             "Its code no longer reaches a step of an earlier attempt. Deploy code that does, or skip that step with \
              `semel continue --skip-steps`. A step that was only renamed then runs again under its new name. If \
              you skip a fallback, the step that it replaced may run too. If a route's code has not changed, check \
-             first that its Semel client has a deadline of at least five seconds. A call that was running during a restore \
-             can also diverge, because the restore has lost its earlier steps. If its code has not changed, \
-             `--skip-steps` then lets it go on, and the skipped step is replayed when the code reaches it."
+             first that its Semel client has a deadline of at least five seconds."
         }
         "stopped" => "An operator has stopped it. Run `semel continue` to let it go on.",
         "overdue" => "It has not finished within a day. Fix the cause, and then run `semel continue`.",
         "restored" => {
-            "A restore may have lost an attempt that read other values, or that told its caller of a failure. Check its \
-             effects. Then settle it with `semel resolve`, or let it go on with `semel continue`."
+            "A restore may have lost some of its steps, or an attempt that read other values or told its caller of a \
+             failure. Check its effects. Then settle it with `semel resolve`, or let it go on with `semel continue`. If \
+             that asks for `--skip-steps`, pass it only if the code has not changed: a renamed step would run again."
         }
         "other_name" => {
             "It may have run under another name before a restore. Search by its content, and settle its open steps with \
@@ -119,7 +118,8 @@ impl<L: Log> Replica<L> {
         let detail = format!(
             "{SKIPS_EFFECTS}: {}. If one was only renamed, it would take \
              effect a second time under its new name, so deploy the old name instead. If one was a fallback, \
-             the step that it replaced may run too. If they were removed on purpose, pass --skip-steps (skip_steps)",
+             the step that it replaced may run too. If they were removed on purpose, or if the code is unchanged and a \
+             restore has lost the steps before them, pass --skip-steps (skip_steps)",
             names.join(", ")
         );
         Refusal { detail: detail.into(), ..refusal }

@@ -314,7 +314,9 @@ pub(super) fn stuck(state: &impl State, tenant: &Tenant, request: &Terms, now: T
     };
     let is_required = |step: &&Name| request.started().iter().any(|one| one.name == **step && !one.is_optional);
     if !request.path.diverged.is_empty() {
-        Some(Held::Diverged)
+        // A step that a restore has lost looks like a new one, so the code may not have changed.
+        let may_lack_steps = request.function.is_some() && request.steps.iter().any(|steps| steps.is_incomplete);
+        Some(if may_lack_steps { Held::Restored } else { Held::Diverged })
     } else if may_have_lost_path(state, request) {
         Some(Held::Restored)
     } else {
