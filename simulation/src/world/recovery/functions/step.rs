@@ -13,6 +13,8 @@ use crate::{
 const RESEND_FOR_S: u32 = 90 * 24 * 3_600;
 /// How often a claim is sent while the step is in progress or waits for others.
 const CLAIMS_MAX: u32 = 5;
+/// An attempt ends instead of pausing for longer, ms. A restore that a fast clock has dated makes steps wait for hours.
+const PAUSE_MS_MAX: u64 = 600_000;
 
 /// Replays or runs a step. It fails more often if its error `is_caught`.
 pub async fn run(attempt: &Attempt, step: Step, input: u64, is_caught: bool) -> Outcome {
@@ -41,7 +43,7 @@ async fn try_to_run(attempt: &Attempt, step: Step, input: u64, is_caught: bool) 
             (_, Some("passed")) => return Some(Outcome::Failed),
             ("in_progress", _) if step.is_optional && !attempt.is_durable() => return Some(Outcome::Failed),
             ("indeterminate", _) if step.is_optional => return Some(Outcome::Failed),
-            ("in_progress", _) => pause(answer["retry_after_ms"].as_u64()?).await,
+            ("in_progress", _) => pause(answer["retry_after_ms"].as_u64().filter(|ms| *ms <= PAUSE_MS_MAX)?).await,
             _ => return None,
         }
     }
