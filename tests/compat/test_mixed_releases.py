@@ -12,7 +12,7 @@ from key_cases import http_cases, preset_cases, with_new_key
 from kit import ROOT, SEMEL, Relay, Sandbox, start_dev, until
 from kit.releases import extract_release, release_binary
 
-RELEASES = ["0.2.0", "0.3.0", "0.4.0"]
+RELEASES = ["0.2.0", "0.3.0", "0.4.0", "0.5.0"]
 WITH_HTTP = ["proxy", "tower", "asgi", "wsgi", "typescript", "go", "java"]
 # Text that only the report of an outcome has. Over gRPC, that is the outcome's content type.
 REPORTS = {"proxy": b"application/json", "tower": b"text/plain"}

@@ -10,7 +10,7 @@ from kit import ROOT
 from kit.releases import release_binary
 
 # The feature level of each release.
-RELEASES = {"0.1.0": 2, "0.2.0": 4, "0.3.0": 5, "0.4.0": 6}
+RELEASES = {"0.1.0": 2, "0.2.0": 4, "0.3.0": 5, "0.4.0": 6, "0.5.0": 7}
 sys.path.insert(0, str(ROOT / "clients/python/src"))
 pytest.register_assert_rewrite("mixed_cluster", "traffic")
 
