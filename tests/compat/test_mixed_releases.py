@@ -49,7 +49,7 @@ def with_headers(request, headers):
 @pytest.fixture(scope="module")
 def pair(request, tmp_path_factory):
     release, name = request.param
-    binary = release_binary(release, "orders")
+    binary = release_binary(release)
     with Sandbox(tmp_path_factory.mktemp(name)) as box:
         node = start_dev(box, binary=binary)
         relay = Relay(box, node.ports["client"])
