@@ -46,7 +46,7 @@ impl Freeing {
             may_act_from: first_sent(state, record, head, grant, terms),
             may_act_until: Some(ends.fold(until, Time::max)),
             refuses_no_effect: is_passed_over
-                || terms.function.is_some()
+                || terms.is_call()
                 || terms.steps.as_ref().is_some_and(|steps| !steps.started.is_empty()),
         }
     }
@@ -60,7 +60,7 @@ fn first_sent(state: &impl State, record: &RecordRef, head: &Head, grant: &Grant
         Some(recovery) => recovery.first_at,
         None if !is_lost => grant.granted.at,
         // Only the latest gap is remembered, and a step may have been lost in an earlier one.
-        None if grant.granted.position < state.globals().fence_floor || terms.step_of.is_some() => return None,
+        None if grant.granted.position < state.globals().fence_floor || terms.is_step() => return None,
         None => state.gap_start()?,
     };
     if !grant.begun_before || grant.attempt == 1 {

@@ -96,9 +96,7 @@ impl<L: Log> Replica<L> {
             let head = state.load(&step.name.within(&request.record.tenant));
             !step.is_optional && Standing::of(head.as_deref(), state.globals().time, state.globals()).is_open()
         };
-        let head = state
-            .load(&request.record)
-            .filter(|head| head.terms.function.is_some() && refusal.code == Code::WrongState);
+        let head = state.load(&request.record).filter(|head| head.terms.is_call() && refusal.code == Code::WrongState);
         let open = head.and_then(|head| head.terms.started().iter().find(is_open).map(|step| step.name));
         drop(state);
         let Some(step) = open.and_then(|name| self.step_id(caller, request, name)) else { return refusal };

@@ -152,7 +152,7 @@ pub struct RecordRecovery {
 
 /// Whether a record is a transaction step whose outcome should come with `receipt_fence`. Older nodes refuse that field.
 pub(super) fn wants_receipt_fence(globals: &Globals, terms: &Terms) -> bool {
-    terms.step_of.is_some()
+    terms.is_step()
         && terms.recovery.is_some_and(|recovery| recovery.on_failure == OnFailure::Receipt)
         && Feature::ReceiptEvidence.is_on(globals)
 }

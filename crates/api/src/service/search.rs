@@ -203,7 +203,7 @@ impl<L: Log> Replica<L> {
     /// The labels that the attempt with this fence has stored so far.
     async fn stored_labels(&self, target: &Target, fence: u64) -> Result<Labels, Refusal> {
         // A request with steps may have added some through another node.
-        let has_steps = self.records.read().load(&target.record).is_some_and(|head| head.terms.steps.is_some());
+        let has_steps = self.records.read().load(&target.record).is_some_and(|head| head.terms.has_steps());
         let grant = || self.records.read().load(&target.record)?.grant().cloned();
         if has_steps || grant().is_none_or(|grant| grant.fence().0 < fence) {
             self.log.barrier().await?;

@@ -117,7 +117,7 @@ impl<L: Log> Replica<L> {
     /// A handler goes on with a step's verdict, which can't be changed. So mistyped JSON must not pass as text.
     pub(super) fn check_step_result(&self, target: &Target, outcome: &Outcome) -> Result<(), Refusal> {
         let head = self.records.read().load(&target.record);
-        let is_step = head.is_some_and(|head| head.terms.step_of.is_some());
+        let is_step = head.is_some_and(|head| head.terms.is_step());
         let is_json = outcome.content_type.as_ref().is_none_or(|kind| kind.to_ascii_lowercase().contains("json"));
         if is_step && is_json && !outcome.body.0.is_empty() && Json::parse(&outcome.body.0).is_err() {
             return Err(Refusal::invalid(

@@ -171,7 +171,7 @@ impl<S: State> Subject<'_, S> {
         let request = self.request();
         Some(match request.as_ref().map(|request| self.other(request)) {
             _ if runs_at.is_none() => WaitsFor::Person { since },
-            Some(call) if call.head.terms.function.is_some() => {
+            Some(call) if call.head.terms.is_call() => {
                 // A call that has its result is listed only through its open steps.
                 let is_held = !call.standing().is_open() && call.held().is_some();
                 if is_held { WaitsFor::Person { since } } else { WaitsFor::Worker }
@@ -210,14 +210,14 @@ impl<S: State> Subject<'_, S> {
             }
         }
         // Any other request may be run by an SDK of release 0.4.0, which doesn't know refusals.
-        if terms.function.is_some() || self.request().is_some_and(|(_, request)| request.terms.function.is_some()) {
+        if terms.is_call() || self.request().is_some_and(|(_, request)| request.terms.is_call()) {
             triage.actions.push(Action::Declined);
         }
     }
 
     fn add_steering(&self, actions: &mut Vec<Action>) {
         let terms = &self.head.terms;
-        if terms.steps.is_none() || !Feature::Functions.is_on(self.state.globals()) {
+        if !terms.has_steps() || !Feature::Functions.is_on(self.state.globals()) {
             return;
         }
         let (held, is_stopped) = (self.held(), terms.function.as_ref().map(|call| call.is_stopped));

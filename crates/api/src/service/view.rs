@@ -53,7 +53,7 @@ impl Loaded {
             has_other_name,
             reason: shown_reason(state, &head, now),
             freeing: Freeing::of(state, record, &head, outlook, now),
-            held: head.terms.steps.as_ref().and_then(|_| functions::held(state, record, &head, now)),
+            held: functions::held(state, record, &head, now),
             triage: Triage::of(state, record, &head, now),
             head,
         }
@@ -129,7 +129,7 @@ pub(super) fn record(
     let (doubt, why) = match standing {
         Standing::Indeterminate { stored, .. } if *has_other_name => (stored, Some(Reason("other_name".to_owned()))),
         Standing::Indeterminate { stored, .. } if let Some(recovery) = released => {
-            let is_own_doubt = terms.steps.is_none() && (terms.step_of.is_none() || recovery.may_have_acted());
+            let is_own_doubt = !terms.has_steps() && (!terms.is_step() || recovery.may_have_acted());
             (stored, Some(Reason(if is_own_doubt { "earlier_attempt" } else { "unfinished" }.to_owned())))
         }
         Standing::Indeterminate { tag, stored, .. } => {
@@ -190,7 +190,7 @@ pub(super) fn record(
             freeing: *freeing,
             triage: triage.clone(),
             held: held.and_then(Held::word),
-            is_durable: terms.function.is_some(),
+            is_durable: terms.is_call(),
             ..recovery_of((names, of), terms, *outlook, with_outcome)?
         },
     }))

@@ -71,7 +71,7 @@ impl Sample {
                 sample.uuids += usize::from(Uuid::parse_hyphenated(&id.key.as_str().to_ascii_lowercase()).is_some());
                 sample.with_principal += usize::from(!id.principal.as_str().is_empty());
                 sample.anonymous += usize::from(is_form_of(id.principal.as_str(), ANONYMOUS));
-                sample.steps += usize::from(head.terms.step_of.is_some());
+                sample.steps += usize::from(head.terms.is_step());
                 sample.of_webhooks += usize::from(webhooks::event_of(&id.key).is_some());
             }
         }

@@ -56,7 +56,47 @@ pub struct Terms {
     pub path: Path,
 }
 
+/// What kind of record the [`Terms`] belong to. It isn't stored, and it can change during the record's life.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role<'a> {
+    /// A key without steps. Every completed record ends as one, when the sweep deletes its outcome.
+    Key,
+    /// A step of a request or of a call.
+    Step,
+    /// A request with steps that is not a call. That is the legacy form, and also a call that has nothing left to do, or
+    /// that is known only from a step's late report (R40). An open one becomes a call when a caller claims it as one.
+    Request(&'a Steps),
+    /// A call of a durable function that has work left. After its result, that is an open optional step (R48).
+    Call(&'a Function),
+}
+
 impl Terms {
+    /// The record's role. The rules ask this, or one of the three questions below, instead of testing the fields.
+    pub fn role(&self) -> Role<'_> {
+        match (&self.function, &self.steps, self.step_of) {
+            (Some(function), _, _) => Role::Call(function),
+            (None, Some(steps), _) => Role::Request(steps),
+            (None, None, Some(_)) => Role::Step,
+            (None, None, None) => Role::Key,
+        }
+    }
+
+    /// Whether the record is a [call](Role::Call).
+    pub fn is_call(&self) -> bool {
+        matches!(self.role(), Role::Call(_))
+    }
+
+    /// Whether the record's effects are steps, as those of a [request](Role::Request) and of a call are.
+    pub fn has_steps(&self) -> bool {
+        self.steps.is_some()
+    }
+
+    /// Whether a request or a call has the record as a step. A step's claim adopts any record that has its name, so
+    /// this can also be true of one whose role is not [`Role::Step`].
+    pub fn is_step(&self) -> bool {
+        self.step_of.is_some()
+    }
+
     /// The steps of a request that may have acted.
     pub fn started(&self) -> &[Started] {
         self.steps.as_ref().map_or(&[], |steps| &steps.started)
@@ -81,11 +121,12 @@ impl Terms {
 
     /// R33: whether the attempt has reported that a listed step failed, and has not claimed it since.
     pub(crate) fn has_seen_error(&self) -> bool {
-        self.function.is_none() && self.path.failed.iter().any(|one| one.started_before.is_none())
+        !self.is_call() && self.path.failed.iter().any(|one| one.started_before.is_none())
     }
 
     /// Takes a step without effect off the list. With `keeps_failed`, a required one stays known.
     pub(crate) fn remove_step(&mut self, place: usize, keeps_failed: bool) {
+        let is_call = self.is_call();
         let (Some(steps), path) = (&mut self.steps, &mut self.path) else { return };
         let Started { name, is_optional } = steps.started.remove(place);
         for count in path.failed.iter_mut().filter_map(|one| one.started_before.as_mut()) {
@@ -93,13 +134,13 @@ impl Terms {
         }
         let earlier = path.failed.iter().find(|one| one.name == name).and_then(|one| one.started_before);
         path.failed.retain(|one| one.name != name);
-        let started_before = self.function.is_none().then_some(earlier.unwrap_or(steps.started.len()));
+        let started_before = (!is_call).then_some(earlier.unwrap_or(steps.started.len()));
         if keeps_failed && !is_optional && !path.waived.contains(&name) {
             path.failed.push(Failed { name, started_before });
             path.has_freed = true;
         }
         path.waived.retain(|one| *one != name);
-        if self.function.is_none() {
+        if !is_call {
             path.unreached.retain(|one| *one != name);
         }
     }

@@ -219,7 +219,7 @@ impl Whole {
             let is_right = if record.operation == queue::QUEUE {
                 holders(record).iter().all(|one| place(&one.name.within(&record.tenant)).as_ref() == Some(record))
             } else {
-                head.terms.function.is_none()
+                !head.terms.is_call()
                     || self.demanded(record, head).counts.in_progress > 0
                     || place(record).is_some_and(|entry| holders(&entry).iter().any(|one| one.name == Name::of(record)))
             };

@@ -152,7 +152,7 @@ fn plan(state: &impl State, request: &Request<'_>, is_gap_ahead: bool, now: Time
         let is_uncertain = is_gap_ahead || lacks_steps || quarantine::may_hide_writes(globals, head, now);
         // A request that is known to have acted must be able to finish, and so must its steps.
         let has_acted = terms.waiting.is_some() || steps::has_finished_one(state, &record.tenant, terms, now);
-        is_uncertain && !has_acted && terms.step_of.is_none() && !terms.is_barred
+        is_uncertain && !has_acted && !terms.is_step() && !terms.is_barred
     };
     let open: Vec<_> = records(state, request, now).into_iter().filter(may_bar).map(|(record, _)| record).collect();
     if open.is_empty() { Plan::Nothing } else { Plan::Bar(open) }
@@ -305,7 +305,7 @@ impl<'a> Cancelling<'a> {
             let Standing::Absent { trace } = Standing::of(Some(&head), self.moment.at, state.globals()) else {
                 return None;
             };
-            let freed = trace?.freed().filter(|freed| freed.terms.steps.is_none())?;
+            let freed = trace?.freed().filter(|freed| !freed.terms.has_steps())?;
             Some([&freed.terms.earlier_fences[..], &[freed.grant.fence()]].concat())
         });
         fences.unwrap_or_default()
@@ -400,7 +400,7 @@ impl<'a> Cancelling<'a> {
         new.terms = Terms { is_barred: true, ..terms }.into();
         let old = state.load(record);
         let past = history::inherit(state, record, old.as_deref(), &mut new, now);
-        let staged = past.filter(|past| matches!(past.stored, Stored::InProgress(_)) || past.terms.function.is_some());
+        let staged = past.filter(|past| matches!(past.stored, Stored::InProgress(_)) || past.terms.is_call());
         if let Some(row) = staged.and_then(|staged| history::past_attempt(staged, now)) {
             add_row(state, record, &mut new, row);
         }

@@ -35,7 +35,7 @@ pub(super) fn change(
                 Moment { position: new.version, at: now },
             );
         }
-        if old.terms.steps.is_some()
+        if old.terms.has_steps()
             && let Some(until) = steps_needed_until(state, old, &new, now)
         {
             old.terms.all_steps().for_each(|step| limit_windows(state, &step.within(&record.tenant), until, now));
@@ -98,7 +98,7 @@ fn steps_needed_until(state: &impl State, old: &Head, new: &Head, now: Time) -> 
             Some(done.forgotten.map_or(done.replay_until, |at| at.min(done.replay_until)))
         }
         (_, Stored::Cancelled { grant, .. }) => Some(grant.granted.at),
-        (_, Stored::Trace { .. }) if old.terms.function.is_some() => Some(now),
+        (_, Stored::Trace { .. }) if old.terms.is_call() => Some(now),
         // A late report has given the key to another request.
         (_, Stored::Indeterminate(other, _)) if other.attempt == 0 && other.granted != old.grant()?.granted => {
             Some(now)
@@ -142,7 +142,7 @@ fn remove_step(state: &mut impl State, request: &RecordRef, step: &RecordRef, ma
     new.terms.edit(|terms| terms.remove_step(place, Feature::Functions.is_on(state.globals())));
     // R44: a durable function goes on until its caller is told of the failure.
     let is_idle = new.terms.steps.iter().any(|steps| !losses::may_have_acted(state, steps, grant))
-        && new.terms.function.is_none()
+        && !new.terms.is_call()
         && !planted!(IdleRequestKept);
     if is_idle && matches!(old.stored, Stored::InProgress(_)) {
         new.stored = Stored::InProgress(Arc::new(Grant { begun: None, begun_before: false, ..(**grant).clone() }));

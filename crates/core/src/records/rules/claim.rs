@@ -28,8 +28,8 @@ use crate::{
         data::{
             Claim, ClaimAnswer, ClaimOptions, Completed, EARLIER_FENCES_MAX, Effective, ExpiredClaims, ExpiredReason,
             Feature, Fingerprints, Function, Globals, Grant, Head, Identities, Indeterminate, LapseRule, Moment, Name,
-            OnFailure, Path, Reason, ReasonTag, RecordRef, Replay, Request, Reread, Runner, Standing, StateWord, Steps,
-            Stored, Terms,
+            OnFailure, Path, Reason, ReasonTag, RecordRef, Replay, Request, Reread, Role, Runner, Standing, StateWord,
+            Steps, Stored, Terms,
         },
     },
     refusal::{Code, Refusal},
@@ -205,7 +205,7 @@ fn decided<'a>(
         }
         path::check_known(&running.terms, Name::of(&claim.record), now)?;
     }
-    let resumed = head.filter(|head| head.terms.function.is_some() && options.runner == Some(Runner::Worker));
+    let resumed = head.filter(|head| head.terms.is_call() && options.runner == Some(Runner::Worker));
     if options.runner == Some(Runner::Worker) && resumed.is_none() {
         // R49: the call has ended since it was listed, and its caller may have been told that nothing has happened.
         return Ok(too_old());
@@ -316,14 +316,12 @@ fn decided<'a>(
 /// Whether a record was claimed with steps. The sweep drops them after its replay window, and an answer must not depend on when.
 fn has_steps(state: &impl State, head: &Head, now: Time) -> bool {
     let is_over = matches!(&head.stored, Stored::Completed(_, done) if now >= done.replay_until);
-    head.terms.steps.is_some()
-        && !head.terms.is_inferred
-        && !(is_over && Feature::WholeCancellation.is_on(state.globals()))
+    head.terms.has_steps() && !head.terms.is_inferred && !(is_over && Feature::WholeCancellation.is_on(state.globals()))
 }
 
 /// R17: the enclosing attempt's method decides what is repeated, so it must not be one that this claim rules out.
 fn check_enclosing(options: &ClaimOptions, terms: &Terms) -> Result<(), Refusal> {
-    if options.has_steps != terms.steps.is_some() {
+    if options.has_steps != terms.has_steps() {
         return Err(Refusal::invalid(
             "a request with steps must be claimed in one place only; leave this route out of the proxy or the \
                  other middleware",
@@ -427,7 +425,7 @@ impl NewAttempt<'_> {
             None => self.first_terms(state.globals()).into(),
         };
         // R29: running a job again doesn't tell what a lost attempt has done under another key.
-        if let Some(head) = taken_over.filter(|_| new.terms.steps.is_none() && new.terms.step_of.is_none())
+        if let Some(head) = taken_over.filter(|_| new.terms.role() == Role::Key)
             && Feature::KeptOtherNames.is_on(state.globals())
             && other_names::may_have_run_elsewhere(state, &claim.record, head, new.terms.has_other_names, now)
         {

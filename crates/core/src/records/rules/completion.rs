@@ -12,7 +12,7 @@ use crate::{
     id::{Fence, Time},
     records::data::{
         BodyPlace, Completed, Effective, Function, Grant, Head, Moment, Outcome, Oversize, ProposedOutcome, RecordRef,
-        Reread, Started, WHILE_OPEN,
+        Reread, Role, Started, WHILE_OPEN,
     },
     refusal::{Code, Refusal},
 };
@@ -44,7 +44,9 @@ impl Completion<'_> {
             *place = BodyPlace::Separate(bytes);
         }
         let mut head = self.head.completed(state.globals(), self.grant, done);
-        self.head.terms.function.iter().for_each(|function| self.end_function(state, function, &mut head));
+        if let Role::Call(function) = self.head.terms.role() {
+            self.end_function(state, function, &mut head);
+        }
         Ok(head)
     }
 

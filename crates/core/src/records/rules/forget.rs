@@ -24,7 +24,7 @@ pub(crate) fn apply(state: &mut impl State, command: &Forget, moment: Moment) ->
     let has_labels = !stored.terms.search.is_empty() && Feature::WholeCancellation.is_on(state.globals());
     let (grant, replay_until) = match Standing::of(Some(&stored), now, state.globals()) {
         Standing::Absent { .. } => return Err(not_found()),
-        Standing::Completed { head, .. } if head.terms.function.is_some() => {
+        Standing::Completed { head, .. } if head.terms.is_call() => {
             let detail =
                 "an optional step of this request is unfinished and needs its results; resolve that step first";
             return Err(Refusal::new(Code::WrongState, detail));

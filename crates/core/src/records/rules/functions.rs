@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     id::Time,
-    records::data::{Command, Function, Head, Name, RecordRef, Standing, Stored, WHILE_OPEN},
+    records::data::{Command, Function, Head, Name, RecordRef, Role, Standing, Stored, WHILE_OPEN},
 };
 
 // Replicas must agree on these numbers.
@@ -23,13 +23,14 @@ const RECHECK_RESTORED_S: u32 = 30;
 
 /// From when a worker may take a call, which may be in the past. None if it is running or held.
 pub fn due_at(state: &impl State, record: &RecordRef, head: &Head, now: Time) -> Option<Time> {
-    head.terms.function.as_ref()?;
-    next(state, record, head, now)?.ok()
+    if head.terms.is_call() { next(state, record, head, now)?.ok() } else { None }
 }
 
 /// Why a request with steps needs a person. One that has diverged stays due, because other code may match.
 pub fn held(state: &impl State, record: &RecordRef, head: &Head, now: Time) -> Option<Held> {
-    head.terms.steps.as_ref()?;
+    if !head.terms.has_steps() {
+        return None;
+    }
     match next(state, record, head, now)? {
         Ok(_) | Err(Held::Overdue) if let Some(held) = repeat::stuck(state, &record.tenant, &head.terms, now) => {
             Some(held)
@@ -44,7 +45,7 @@ fn next(state: &impl State, record: &RecordRef, head: &Head, now: Time) -> Optio
     if !matches!(head.stored, Stored::Completed(..)) {
         return repeat::next_attempt(state, record, head, now);
     }
-    let function = head.terms.function.as_ref()?;
+    let Role::Call(function) = head.terms.role() else { return None };
     let open = steps::open_ones(state, &record.tenant, &head.terms, now);
     let Some((first, _)) = open.first() else { return Some(Ok(function.next_attempt_at())) };
     let runs_at = |(step, head): &(RecordRef, Arc<Head>)| match repeat::next_attempt(state, step, head, now) {
@@ -60,7 +61,7 @@ fn next(state: &impl State, record: &RecordRef, head: &Head, now: Time) -> Optio
 pub(super) fn request_of(state: &impl State, record: &RecordRef) -> Option<RecordRef> {
     let head = state.load(record)?;
     let terms = head.freed().map_or(&head.terms, |freed| &freed.terms);
-    let own = terms.function.as_ref().map(|_| record.clone());
+    let own = terms.is_call().then(|| record.clone());
     own.or_else(|| Some(terms.step_of?.within(&record.tenant)))
 }
 
@@ -81,7 +82,7 @@ pub(crate) fn affected_by(state: &impl State, command: &Command<'_>) -> Option<R
 
 /// Ends a call that has nothing left to do, and moves any other to its place in the queue.
 pub(crate) fn update(state: &mut impl State, request: &RecordRef, now: Time) {
-    let Some(head) = state.load(request).filter(|head| head.terms.function.is_some()) else { return };
+    let Some(head) = state.load(request).filter(|head| head.terms.is_call()) else { return };
     let is_over = matches!(head.stored, Stored::Completed(..))
         && steps::open_ones(state, &request.tenant, &head.terms, now).is_empty();
     if is_over && open_tenant(state, &request.tenant).is_ok() {
@@ -93,7 +94,7 @@ pub(crate) fn update(state: &mut impl State, request: &RecordRef, now: Time) {
 
 /// Moves a call to its place in the queue, which changes no answer.
 pub(super) fn schedule(state: &mut impl State, request: &RecordRef, now: Time) {
-    let Some(head) = read::head(state, request, now).filter(|head| head.terms.function.is_some()) else { return };
+    let Some(head) = read::head(state, request, now).filter(|head| head.terms.is_call()) else { return };
     let Some(next) = next(state, request, &head, now).filter(|_| open_tenant(state, &request.tenant).is_ok()) else {
         return;
     };
@@ -113,5 +114,5 @@ pub(super) fn edit(state: &mut impl State, request: &RecordRef, now: Time, edit:
 /// R36: whether a call can be cancelled, because none of its steps may have acted.
 pub(super) fn is_idle(state: &impl State, standing: Standing<'_>) -> bool {
     let Some((head, grant)) = standing.present().filter(|_| standing.is_open()) else { return false };
-    head.terms.function.is_some() && head.terms.steps.iter().any(|steps| !losses::may_have_acted(state, steps, grant))
+    head.terms.is_call() && head.terms.steps.iter().any(|steps| !losses::may_have_acted(state, steps, grant))
 }

@@ -22,7 +22,7 @@ use crate::{
     id::{Fence, Time},
     records::data::{
         Answer, Ending, Feature, Grant, Head, LostReport, Moment, Name, OnFailure, ProposedOutcome, RecordRef, Request,
-        Standing, StepOf,
+        Role, Standing, StepOf,
     },
     refusal::Refusal,
 };
@@ -105,7 +105,7 @@ impl Report<'_> {
         let Self { record, fence, outcome, is_refusal, moment } = self;
         let head = trace
             .before_verdict(moment)
-            .filter(|head| head.was_granted(fence) && head.terms.steps.is_none() && !is_refusal);
+            .filter(|head| head.was_granted(fence) && !head.terms.has_steps() && !is_refusal);
         let Some((head, grant)) = head.as_ref().and_then(|head| Some((head, head.grant()?))) else { return Ok(None) };
         let completion =
             Completion { record, head, grant, outcome, fence, moment, is_by_other: grant.fence() != fence };
@@ -119,11 +119,11 @@ impl Report<'_> {
 
     /// R41: whether a later attempt may have done what this outcome doesn't tell.
     fn is_outdated(self, state: &impl State, head: &Head, grant: &Grant) -> bool {
-        let has_later = match &head.terms.steps {
-            None => {
+        let has_later = match head.terms.role() {
+            Role::Key | Role::Step => {
                 let terms = &head.terms;
                 // A step returns a provider's refusal like any result. The next resend tells what stands.
-                let is_resent = terms.step_of.is_some()
+                let is_resent = terms.is_step()
                     && terms.recovery.is_some_and(|it| it.on_failure == OnFailure::Resend)
                     && !steps::is_optional(state, self.record, terms, self.moment.at);
                 let is_last_sender = terms.earlier_fences.last().is_none_or(|last| *last <= self.fence)
@@ -131,10 +131,10 @@ impl Report<'_> {
                 (self.is_refusal || is_resent) && grant.attempt > 0 && grant.fence() > self.fence && !is_last_sender
             }
             // R45: only the running attempt's result can be checked against the path, and a worker will bring one.
-            Some(_) if head.terms.function.is_some() => true,
+            Role::Call(_) => true,
             // After a restore, a retry repeats the steps that a successful attempt has already taken.
-            Some(_) if !self.is_refusal && self.fence.0 < loss(state).floor.0 => false,
-            Some(listed) => {
+            Role::Request(_) if !self.is_refusal && self.fence.0 < loss(state).floor.0 => false,
+            Role::Request(listed) => {
                 let (tenant, has_successor) = (&self.record.tenant, grant.fence() > self.fence);
                 steps::has_later_one(state, tenant, head, self.fence, self.is_refusal)
                     || (self.is_refusal
@@ -160,7 +160,7 @@ impl Report<'_> {
             Standing::Cancelled { .. } => Ok(None),
             _ if self.is_outdated(state, head, grant) => Ok(None),
             // An attempt at a request with steps has no effect of its own, so a report need not wait for it.
-            Standing::InProgress { lapsed: false, .. } if grant.fence() != fence && head.terms.steps.is_none() => {
+            Standing::InProgress { lapsed: false, .. } if grant.fence() != fence && !head.terms.has_steps() => {
                 if head.terms.waiting.is_none() && !planted!(WaitingReportDropped) {
                     let (mut new, done) = ((**head).clone(), completion.prepare(state)?);
                     new.terms.edit(|terms| terms.waiting = Some(Box::new(done)));

@@ -49,7 +49,7 @@ pub(super) fn attach(
             request = record;
         }
     } else if let Standing::Absent { trace } = Standing::of(old.as_deref(), now, state.globals()) {
-        match (trace.and_then(|head| head.before_verdict(moment)).filter(|head| head.terms.steps.is_some()), lost) {
+        match (trace.and_then(|head| head.before_verdict(moment)).filter(|head| head.terms.has_steps()), lost) {
             (_, Some(claim)) => claim::store_inferred(state, claim, old.as_ref(), step, moment)?,
             (Some(head), None) => drop(change(state, &named, old.as_ref(), Some(head), now)),
             (None, None) => {}

@@ -294,7 +294,7 @@ impl CurrentOwner<'_> {
         }
         let Some(grant) = self.stored.grant() else { return Err(wrong_state(StateWord::Absent)) };
         let (record, head, moment) = (self.record(), &*self.stored, self.moment);
-        if head.terms.function.is_some() {
+        if head.terms.is_call() {
             path::check_result(state, record, &head.terms, is_refusal, moment.at)?;
         } else if let Some(steps) = head.terms.steps.as_ref().filter(|_| head.terms.has_seen_error()) {
             steps::check_finished(state, &record.tenant, steps, moment.at)?;
@@ -321,7 +321,7 @@ impl CurrentOwner<'_> {
             // Its request may complete without an optional step, which must then be in the queue.
             None if steps::is_optional(state, self.record(), terms, self.now()) => true,
             // The receipts table speaks for every attempt. Kept open, the step would block its request's refusal.
-            None if is_fenced && terms.step_of.is_some() && recovery.on_failure == OnFailure::Receipt => false,
+            None if is_fenced && terms.is_step() && recovery.on_failure == OnFailure::Receipt => false,
             None => (grant.begun_before || recovery.sent_until.is_some()) && !planted!(DoubtReleased),
         };
         if let Some(recovery) = terms.recovery.filter(stays) {
@@ -332,7 +332,7 @@ impl CurrentOwner<'_> {
                 _ => Ok(self.release_attempt(state, grant, evidence)),
             };
         }
-        let begun = grant.ever_begun() && terms.function.is_none();
+        let begun = grant.ever_begun() && !terms.is_call();
         if begun && evidence.is_none() {
             return Err(evidence_missing());
         }

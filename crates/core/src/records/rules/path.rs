@@ -64,7 +64,7 @@ pub fn missing(request: &Terms) -> Option<Name> {
 /// Outside durable functions, an attempt may leave out the steps that are optional or were freed.
 pub(super) fn all_missing(request: &Terms) -> impl Iterator<Item = Name> {
     let is_needed = |name: &Name| request.has_step(*name) && !is_optional(request, *name);
-    request.path.unreached.iter().copied().filter(move |name| request.function.is_some() || is_needed(name))
+    request.path.unreached.iter().copied().filter(move |name| request.is_call() || is_needed(name))
 }
 
 fn is_optional(request: &Terms, step: Name) -> bool {
@@ -93,7 +93,7 @@ fn waits_longest(request: &Terms, step: Name, attempt: usize) -> bool {
 /// The steps that an operator's `continue` would skip.
 pub(super) fn skipped(request: &Terms) -> Vec<Name> {
     // Outside durable functions, the SDK may have noticed the missing step, and the store has only seen the attempt end.
-    if request.function.is_none() && request.path.diverged.is_empty() {
+    if !request.is_call() && request.path.diverged.is_empty() {
         let wanted: Vec<_> = all_missing(request).chain(blockers(request)).collect();
         return request.path.unreached.iter().copied().filter(|name| wanted.contains(name)).collect();
     }
@@ -111,7 +111,7 @@ pub(super) fn restarted(request: &Terms) -> Path {
     let before = &request.path;
     let mut unreached: Vec<_> = request.all_steps().collect();
     let mut failed = before.failed.clone();
-    failed.retain(|one| request.function.is_some() || one.started_before.is_some());
+    failed.retain(|one| request.is_call() || one.started_before.is_some());
     if !planted!(FailedStepForgotten) {
         unreached.extend(failed.iter().map(|one| one.name).filter(|name| !request.has_step(*name)));
     }
@@ -125,7 +125,7 @@ fn is_known(request: &Terms, step: Name) -> bool {
 
 /// R45: whether a step is new, although the attempt must first reach others.
 fn is_off_path(request: &Terms, step: Name) -> bool {
-    (request.function.is_some() || !request.path.diverged.is_empty())
+    (request.is_call() || !request.path.diverged.is_empty())
         && all_missing(request).next().is_some()
         && !is_known(request, step)
         && !planted!(PathLeft)
@@ -162,7 +162,7 @@ pub(super) fn after_claim(
 ) -> Option<Path> {
     let Path { unreached, waived, .. } = &before.path;
     let name = Name::of(step);
-    if before.function.is_none() && before.path.failed.contains(&seen_error(name)) {
+    if !before.is_call() && before.path.failed.contains(&seen_error(name)) {
         let mut request = before.clone();
         request.path.failed.retain(|one| *one != seen_error(name));
         return after_claim(state, of, step, &request, now).or(Some(request.path));
@@ -174,7 +174,7 @@ pub(super) fn after_claim(
     request.path.waived.retain(|one| *one != name);
     request.path.unreached.retain(|one| *one != name);
     // A wait that has ended is kept for `has_ended_short`, until another passed step begins to wait.
-    let keeps_wait = request.function.is_none() && has_waited(&request.path, now) && !is_passed(&request, name);
+    let keeps_wait = !request.is_call() && has_waited(&request.path, now) && !is_passed(&request, name);
     if unreached.contains(&name) && !keeps_wait {
         request.path.waits_since = None;
     }
@@ -212,8 +212,7 @@ pub(super) fn check_start(state: &impl State, head: &Head, step: &RecordRef, now
         let is_over = has_waited(&request.path, Time(now.0.saturating_sub(extra_ms)));
         return if is_over { Obstacle::Passed } else { Obstacle::Waits }.refuse();
     }
-    if request.function.is_some() && !is_known(request, Name::of(step)) && has_failed(state, &step.tenant, request, now)
-    {
+    if request.is_call() && !is_known(request, Name::of(step)) && has_failed(state, &step.tenant, request, now) {
         return Err(attempt_failed());
     }
     Ok(())
@@ -224,7 +223,7 @@ fn has_failed(state: &impl State, tenant: &Tenant, request: &Terms, now: Time) -
     let Path { unreached, waived, failed, .. } = &request.path;
     let required = request.started().iter().filter(|one| !one.is_optional).map(|one| one.name);
     // Outside durable functions, an attempt need not reach the steps that were freed before it.
-    let counts_freed = request.function.is_some() || request.path.has_freed;
+    let counts_freed = request.is_call() || request.path.has_freed;
     let freed = failed.iter().map(|one| one.name).filter(|name| counts_freed && !request.has_step(*name));
     let mut reached = required.chain(freed).chain(request.reads().iter().copied());
     request.has_seen_error()
@@ -261,7 +260,7 @@ pub(super) fn note_start(state: &mut impl State, of: &StepOf, step: &RecordRef, 
     if followers(request, name).all(|follower| follower == name) {
         path.failed.retain(|one| one.name != name);
     }
-    if request.function.is_none() && !request.has_step(name) {
+    if !request.is_call() && !request.has_step(name) {
         path.has_strayed |= !is_known(request, name) && all_missing(request).next().is_some();
         // The handler has seen these fail, and may be starting a substitute.
         for other in request.started().iter().filter(|one| one.is_optional) {
@@ -294,7 +293,7 @@ pub(super) fn note_error(state: &mut impl State, step: &RecordRef, fence: Fence,
     let (terms, error) = (&request.terms, seen_error(Name::of(step)));
     let is_required = terms.started().iter().any(|one| one.name == error.name && !one.is_optional);
     let is_of_attempt = grant.fence() == fence && fence > attempt.fence();
-    if terms.function.is_none() && is_required && is_of_attempt && !terms.path.failed.contains(&error) {
+    if !terms.is_call() && is_required && is_of_attempt && !terms.path.failed.contains(&error) {
         amend(state, &record, now, |head| head.terms.edit(|terms| terms.path.failed.push(error)));
     }
 }

@@ -10,7 +10,7 @@ use crate::{
 
 /// Whether a request's attempt may run such steps. Only the first has no stored result to replay.
 pub fn are_taken(request: &Head) -> bool {
-    request.terms.function.is_some() && matches!(&request.stored, Stored::InProgress(grant) if !grant.begun_before)
+    request.terms.is_call() && matches!(&request.stored, Stored::InProgress(grant) if !grant.begun_before)
 }
 
 /// Applies a claim that brings its result. It is answered with the replay of that result, also when it is repeated.

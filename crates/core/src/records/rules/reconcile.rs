@@ -43,7 +43,7 @@ impl Found {
         let terms = &self.stored.terms;
         let is_over =
             self.grant.attempt == 0 || (self.doubt.tag == ReasonTag::Owner && terms.earlier_fences.is_empty());
-        !is_over && options.basis.is_none() && terms.steps.is_none() && !planted!(SuccessAfterVerdictDropped)
+        !is_over && options.basis.is_none() && !terms.has_steps() && !planted!(SuccessAfterVerdictDropped)
     }
 
     /// The head at a new version, still unsettled. An abandoned record stays in progress, so a retry can take it over.

@@ -20,7 +20,7 @@ use crate::{
     id::{KeyedHash, Tenant, Time},
     records::data::{
         ATTEMPTS_MAX_DEFAULT, Effective, Ending, Feature, Function, Grant, Head, LapseRule, Name, OnFailure, ReasonTag,
-        RecordRef, Recovery, RecoveryPolicy, Request, Runner, Standing, Steps, Terms,
+        RecordRef, Recovery, RecoveryPolicy, Request, Role, Runner, Standing, Steps, Terms,
     },
     refusal::{Code, Refusal},
     services,
@@ -145,9 +145,9 @@ impl<'a> Sender<'a> {
     /// A sender with the settings of the record's last attempt, such as a resolver.
     fn like(record: &'a RecordRef, grant: &Grant, terms: &Terms) -> Option<Self> {
         let Recovery { on_failure, resend_for_s, from_policy, .. } = terms.recovery?;
-        let (lease_ms, has_own_window, has_steps) = (grant.lease_ms, terms.has_own_window, terms.steps.is_some());
+        let (lease_ms, has_own_window, has_steps) = (grant.lease_ms, terms.has_own_window, terms.has_steps());
         let declared = Some(Declared { on_failure, resend_for_s, lease_ms, from_policy, has_own_window, has_steps });
-        let runner = terms.function.as_ref().map(|_| Runner::Worker);
+        let runner = terms.is_call().then_some(Runner::Worker);
         Some(Self {
             record,
             declared,
@@ -187,8 +187,8 @@ impl<'a> Sender<'a> {
         let method = self.declared.map_or(OnFailure::Hold, |declared| declared.on_failure);
         let has_steps = self.declared.is_some_and(|declared| declared.has_steps);
         let recorded = terms.recovery.map_or(OnFailure::Hold, |recovery| recovery.on_failure);
-        let drops_function = terms.function.is_some() && self.runner.is_none();
-        if ((method, has_steps) != (recorded, terms.steps.is_some()) || drops_function) && !planted!(MethodLoosened) {
+        let drops_function = terms.is_call() && self.runner.is_none();
+        if ((method, has_steps) != (recorded, terms.has_steps()) || drops_function) && !planted!(MethodLoosened) {
             return Held::MethodChanged.into();
         }
         let may_repeat = |_: &_| method != OnFailure::Hold || steps::awaits_first_run(state, self.record, head, now);
@@ -207,7 +207,7 @@ impl<'a> Sender<'a> {
         }
         let ready =
             terms.steps.as_ref().map_or(Ok(since), |steps| ready_at(state, tenant, steps, now)).map_err(Held::Step);
-        if let Some(function) = &terms.function {
+        if let Role::Call(function) = terms.role() {
             let runs_at =
                 unless_held(function, ready, now).and_then(|at| self.turn(state, head, function, at.max(since), now));
             return Repeat { runs_at, resend_until: None };
@@ -315,7 +315,7 @@ pub(super) fn stuck(state: &impl State, tenant: &Tenant, request: &Terms, now: T
     let is_required = |step: &&Name| request.started().iter().any(|one| one.name == **step && !one.is_optional);
     if !request.path.diverged.is_empty() {
         // A step that a restore has lost looks like a new one, so the code may not have changed.
-        let may_lack_steps = request.function.is_some() && request.steps.iter().any(|steps| steps.is_incomplete);
+        let may_lack_steps = request.is_call() && request.steps.iter().any(|steps| steps.is_incomplete);
         Some(if may_lack_steps { Held::Restored } else { Held::Diverged })
     } else if may_have_lost_path(state, request) {
         Some(Held::Restored)

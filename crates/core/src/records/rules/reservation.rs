@@ -77,7 +77,7 @@ pub(super) fn prolong(state: &mut impl State, record: &RecordRef, now: Time) -> 
     let Some(holders) = head.holders() else { return false };
     let existing = read::holders(state, &record.tenant, &head, now);
     let ends = existing.iter().map(|(_, holder)| {
-        holder.evidence_until().filter(|_| holder.terms.function.is_none()).unwrap_or(now.plus_s(RECHECK_S))
+        holder.evidence_until().filter(|_| !holder.terms.is_call()).unwrap_or(now.plus_s(RECHECK_S))
     });
     let Some(until) = ends.max().filter(|_| !planted!(ReservationExpires)) else { return false };
     // The history under this name has expired all the same.

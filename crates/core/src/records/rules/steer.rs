@@ -29,11 +29,11 @@ pub(crate) fn apply(
     let old = load_for_update(state, record, now).ok_or_else(not_found)?;
     let standing = Standing::of(Some(&old), now, state.globals());
     let (_, grant) = standing.present().ok_or_else(not_found)?;
-    if old.terms.function.is_none() {
+    if !old.terms.is_call() {
         if !matches!(standing, Standing::Indeterminate { .. }) {
             return Err(wrong_state(standing.word()));
         }
-        if old.terms.steps.is_none() || steering == Steering::Stop {
+        if !old.terms.has_steps() || steering == Steering::Stop {
             return Err(Refusal::invalid(
                 "only a call of a durable function can be stopped, and only a request with steps can be continued; \
                  for a step, name its request",

@@ -93,7 +93,7 @@ pub(super) fn running_request(
     let is_current = |grant: &Grant| grant.fence() == of.fence && of.fence.0 >= state.globals().fence_floor.0;
     match standing {
         Standing::InProgress { grant, lapsed: false, .. } if is_current(grant) || planted!(StaleOwnerStartsStep) => {}
-        Standing::Completed { head, grant, .. } if head.terms.function.is_some() && grant.fence() == of.fence => {}
+        Standing::Completed { head, grant, .. } if head.terms.is_call() && grant.fence() == of.fence => {}
         Standing::InProgress { grant, .. } | Standing::Indeterminate { grant, .. } if is_current(grant) => {
             let detail = "the request's attempt has ended or lost its lease, so it can't start a step; retry the \
                               request";
@@ -101,7 +101,7 @@ pub(super) fn running_request(
         }
         _ => return Err(stale()),
     }
-    head.filter(|head| head.terms.steps.is_some())
+    head.filter(|head| head.terms.has_steps())
         .ok_or_else(|| Refusal::invalid("step_of names a request that was not claimed with steps"))
 }
 
@@ -137,7 +137,7 @@ pub(super) fn gap(state: &impl State, of: &StepOf, tenant: &Tenant, head: Option
 pub(super) fn is_read(state: &impl State, of: &StepOf, claim: &Request<'_>) -> bool {
     let step = &claim.claim.record;
     let takes_it = |request: Arc<Head>| {
-        request.terms.function.is_some() && request.terms.steps.iter().all(|steps| steps.find(step).is_none())
+        request.terms.is_call() && request.terms.steps.iter().all(|steps| steps.find(step).is_none())
     };
     claim.options.on_failure == Some(OnFailure::Retry)
         && !of.is_optional
@@ -275,8 +275,7 @@ pub(super) fn check_finished(state: &impl State, tenant: &Tenant, steps: &Steps,
 /// The request of a step, while it is open or has optional steps to run.
 fn open_request(state: &impl State, step: &RecordRef, terms: &Terms, now: Time) -> Option<Arc<Head>> {
     let request = state.load(&terms.step_of?.within(&step.tenant))?;
-    (request.terms.function.is_some() || Standing::of(Some(&request), now, state.globals()).is_open())
-        .then_some(request)
+    (request.terms.is_call() || Standing::of(Some(&request), now, state.globals()).is_open()).then_some(request)
 }
 
 fn entry_in(request: &Head, step: &RecordRef) -> Option<Started> {
@@ -301,7 +300,7 @@ pub(super) fn is_optional(state: &impl State, step: &RecordRef, terms: &Terms, n
     match open_request(state, step, terms, now) {
         Some(request) => entry_in(&request, step).is_some_and(|one| one.is_optional),
         // A request that has finished left only optional steps open.
-        None => terms.step_of.is_some(),
+        None => terms.is_step(),
     }
 }
 
@@ -310,8 +309,7 @@ pub fn is_passed_over(state: &impl State, step: &RecordRef, terms: &Terms, now: 
     let request = open_request(state, step, terms, now);
     let awaits_retry = matches!(Standing::of(request.as_deref(), now, state.globals()), Standing::Indeterminate { .. });
     let runs_again = request.is_some_and(|request| {
-        (awaits_retry || request.terms.function.is_some())
-            && path::followers(&request.terms, Name::of(step)).next().is_none()
+        (awaits_retry || request.terms.is_call()) && path::followers(&request.terms, Name::of(step)).next().is_none()
     });
     !runs_again && is_optional(state, step, terms, now)
 }
@@ -319,7 +317,7 @@ pub fn is_passed_over(state: &impl State, step: &RecordRef, terms: &Terms, now: 
 /// Whether a record is a step of a durable function that has work left.
 pub(super) fn is_of_function(state: &impl State, step: &RecordRef, terms: &Terms, now: Time) -> bool {
     open_request(state, step, terms, now)
-        .is_some_and(|request| request.terms.function.is_some() && request.terms.has_step(Name::of(step)))
+        .is_some_and(|request| request.terms.is_call() && request.terms.has_step(Name::of(step)))
 }
 
 /// The listed steps of a request that are running or indeterminate.
