@@ -7,7 +7,10 @@ use std::{sync::Arc, time::Duration};
 use semel_core::{
     id::{Position, Uuid},
     limits,
-    records::{self, codec::packed::Applied, rules::names::is_moved},
+    records::{
+        self,
+        codec::{is_moved, packed::Applied},
+    },
     refusal::{Code, Refusal},
 };
 use tokio::{task::yield_now, time::Instant};

@@ -7,14 +7,14 @@ use semel_core::{
     limits, planted,
     records::{
         codec::{
-            self,
+            self, is_moved,
             packed::{Answer, Applied, Command},
         },
         data::{
             self, Effective, ExpiredReason, Feature, Grant, Head, LowEntropyKeys, Phase, ReasonTag, RecordRef,
             Standing, StateWord, Stored,
         },
-        rules::{State, claim::Decision, names::is_moved, quarantine::shown_reason, reads, repeat::Held},
+        rules::{State, claim::Decision, quarantine::shown_reason, reads, repeat::Held},
     },
     refusal::{Code, Refusal},
 };

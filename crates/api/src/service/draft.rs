@@ -7,15 +7,14 @@ use semel_core::{
     records::{
         codec::{self, bundle::reference},
         data::{
-            Claim, ClaimAnswer, ClaimOptions, Fingerprints, Identities, Identity, Name, RecordRef, Request, Sealed,
-            StepOf,
+            Claim, ClaimAnswer, ClaimOptions, Fingerprints, Identities, Identity, Name, Obstacle, RecordRef, Request,
+            Sealed, StepOf,
         },
         rules::{
             State,
             cancel::{self, Fate},
             claim::{self, Decision},
             late_report,
-            path::Obstacle,
             repeat::Held,
         },
     },
@@ -124,8 +123,9 @@ impl<'a> Draft<'a> {
     /// Whether a wait has ended between applied time and `now`, so that only the log can answer. `decision` is the one at
     /// applied time. These waits depend on other records, so the addressed one has no deadline for them.
     pub(super) fn is_outdated(&self, state: &impl State, decision: &Result<Decision, Refusal>, now: Time) -> bool {
-        let waits =
-            |decision: &Result<_, _>| matches!(decision.as_ref().err().and_then(Obstacle::of), Some(Obstacle::Waits));
+        let waits = |decision: &Result<_, _>| {
+            matches!(decision.as_ref().err().and_then(codec::unpack_obstacle), Some(Obstacle::Waits))
+        };
         if waits(decision) {
             return !waits(&claim::decide(state, &self.unsealed, now));
         }

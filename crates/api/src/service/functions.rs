@@ -6,11 +6,8 @@ use semel_core::{
     id::{Position, Time, Uuid},
     records::{
         codec,
-        data::{Command, Feature, Resolve, Runner, Standing, Started, Steering, Verdict},
-        rules::{
-            State,
-            path::{SKIPS_EFFECTS, skipped_effects},
-        },
+        data::{Command, Feature, Obstacle, Resolve, Runner, Standing, Started, Steering, Verdict},
+        rules::{State, path::skipped_effects},
     },
     refusal::{Code, Refusal},
 };
@@ -106,7 +103,8 @@ impl<L: Log> Replica<L> {
 
     /// Names the steps for which the store has refused to continue a request.
     fn explain_skipped(&self, caller: &Caller, request: &Target, refusal: Refusal) -> Refusal {
-        let head = self.records.read().load(&request.record).filter(|_| refusal.detail == SKIPS_EFFECTS);
+        let skips_effects = codec::unpack_obstacle(&refusal) == Some(Obstacle::SkipsEffects);
+        let head = self.records.read().load(&request.record).filter(|_| skips_effects);
         let Some(skipped) = head.map(|head| skipped_effects(&head.terms)) else { return refusal };
         let shown = skipped.iter().take(NAMED_STEPS_MAX).filter_map(|step| self.step_id(caller, request, *step));
         let mut names: Vec<_> = shown.map(|id| format!("`{}`", id.operation.as_str())).collect();
@@ -114,10 +112,11 @@ impl<L: Log> Replica<L> {
             names.push(format!("{} not shown", skipped.len() - names.len()));
         }
         let detail = format!(
-            "{SKIPS_EFFECTS}: {}. If one was only renamed, it would take \
+            "{}: {}. If one was only renamed, it would take \
              effect a second time under its new name, so deploy the old name instead. If one was a fallback, \
              the step that it replaced may run too. If they were removed on purpose, or if the code is unchanged and a \
              restore has lost the steps before them, pass --skip-steps (skip_steps)",
+            refusal.detail,
             names.join(", ")
         );
         Refusal { detail: detail.into(), ..refusal }

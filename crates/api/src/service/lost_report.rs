@@ -6,9 +6,9 @@
 use semel_core::{
     id::Fence,
     records::{
-        codec,
+        codec::{self, is_moved},
         data::{Claim, Command, Feature, LostReport},
-        rules::{State, names::is_moved},
+        rules::State,
     },
     refusal::Refusal,
 };

@@ -6,11 +6,9 @@ use std::time::Duration;
 use semel_core::{
     id::{Operation, Uuid},
     records::{
-        data,
-        rules::{
-            State,
-            path::{self, Obstacle},
-        },
+        codec::unpack_obstacle,
+        data::{self, Obstacle},
+        rules::{State, path},
     },
     refusal::Refusal,
 };
@@ -47,7 +45,7 @@ impl<L: Log> Claims<L> {
         claim: &Draft<'_>,
         until: Option<Instant>,
     ) -> Result<Decided, Refusal> {
-        let waits = |refusal: &Refusal| matches!(Obstacle::of(refusal), Some(Obstacle::Waits));
+        let waits = |refusal: &Refusal| matches!(unpack_obstacle(refusal), Some(Obstacle::Waits));
         if request.has_piggyback() {
             match self.claim_with_piggyback(caller, request, step, claim.clone()).await {
                 Ok(Decided { answer: data::ClaimAnswer::InProgress { .. }, .. }) if until.is_some() => {}
@@ -85,11 +83,12 @@ impl<L: Log> Replica<L> {
         let held = |word, reason| {
             (Some(word), Found::Indeterminate { since, reason: Reason(reason), retry_after_ms: HELD_RETRY_AFTER_MS })
         };
-        let (held, found) = match Obstacle::of(refusal)? {
+        let (held, found) = match unpack_obstacle(refusal)? {
             Obstacle::Waits => (None, Found::InProgress { retry_after_ms: POLL_MS, since }),
             Obstacle::Diverged => held("diverged", self.divergence(caller, &of.target(step), Some(&step.id.operation))),
             Obstacle::Passed => held("passed", PASSED.to_owned()),
             Obstacle::Stopped => held("stopped", STOPPED.to_owned()),
+            Obstacle::Moved | Obstacle::SkipsEffects => return None,
         };
         let index = refusal.index.unwrap_or_else(|| self.position());
         Some(ClaimAnswer { attempt_id, index, found, recovery: AnswerRecovery { held, ..AnswerRecovery::default() } })
@@ -97,10 +96,10 @@ impl<L: Log> Replica<L> {
 
     /// Rewords the refusal of a request's completion, if an obstacle has caused it.
     pub(super) fn explain_obstacle(&self, caller: &Caller, request: &Target, refusal: Refusal) -> Refusal {
-        match Obstacle::of(&refusal) {
+        match unpack_obstacle(&refusal) {
             Some(Obstacle::Diverged) => Refusal { detail: self.divergence(caller, request, None).into(), ..refusal },
             Some(Obstacle::Stopped) => Refusal { detail: STOPPED.into(), ..refusal },
-            Some(Obstacle::Waits | Obstacle::Passed) | None => refusal,
+            Some(Obstacle::Moved | Obstacle::Waits | Obstacle::Passed | Obstacle::SkipsEffects) | None => refusal,
         }
     }
 

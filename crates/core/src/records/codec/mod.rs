@@ -11,6 +11,7 @@ mod entry;
 mod head;
 mod key_table;
 pub mod keys;
+mod obstacle;
 pub mod size;
 mod slot;
 mod value;
@@ -22,6 +23,7 @@ pub use command::{pack, unpack};
 pub(crate) use head::has_unreadable_terms;
 pub use head::{pack_head, unpack_head};
 pub use key_table::{KeyRow, KeyTable};
+pub use obstacle::{is_moved, unpack_obstacle};
 #[cfg(test)]
 pub(crate) use slot::split;
 pub use value::{CodecError, FORMAT_VERSION, decode, encode, encode_globals, encode_onto};

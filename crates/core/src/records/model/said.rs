@@ -2,9 +2,11 @@
 
 use crate::{
     records::{
-        codec::packed::{Answer, ClaimAnswer},
+        codec::{
+            is_moved,
+            packed::{Answer, ClaimAnswer},
+        },
         data::{ExpiredReason, KeyedDigest, Phase, ReasonTag, Sealed, StateWord},
-        rules::names::is_moved,
     },
     refusal::{Code, Refusal},
 };

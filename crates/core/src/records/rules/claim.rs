@@ -28,8 +28,8 @@ use crate::{
         data::{
             Claim, ClaimAnswer, ClaimOptions, Completed, EARLIER_FENCES_MAX, Effective, ExpiredClaims, ExpiredReason,
             Feature, Fingerprints, Function, Globals, Grant, Head, Identities, Indeterminate, LapseRule, Moment, Name,
-            OnFailure, Path, Reason, ReasonTag, RecordRef, Replay, Request, Reread, Role, Runner, Standing, StateWord,
-            Steps, Stored, Terms,
+            Obstacle, OnFailure, Path, Reason, ReasonTag, RecordRef, Replay, Request, Reread, Role, Runner, Standing,
+            StateWord, Steps, Stored, Terms,
         },
     },
     refusal::{Code, Refusal},
@@ -195,7 +195,7 @@ fn decided<'a>(
     let standing = Standing::of(head.map(|head| &**head), now, state.globals());
     let (holder, relation) = locate(state, request, &options.identities, head, now);
     if holder != Name::of(&claim.record) {
-        return Err(names::moved());
+        return Err(Obstacle::Moved.into());
     }
     if let Some(of) = &options.step_of
         && let Ok(running) = steps::running_request(state, of, &claim.record.tenant, now)

@@ -21,8 +21,8 @@ use super::{
 use crate::{
     id::{Fence, Time},
     records::data::{
-        Answer, Ending, Feature, Grant, Head, LostReport, Moment, Name, OnFailure, ProposedOutcome, RecordRef, Request,
-        Role, Standing, StepOf,
+        Answer, Ending, Feature, Grant, Head, LostReport, Moment, Name, Obstacle, OnFailure, ProposedOutcome,
+        RecordRef, Request, Role, Standing, StepOf,
     },
     refusal::Refusal,
 };
@@ -50,7 +50,7 @@ pub(crate) fn apply(
     let head = load_for_update(state, &claim.record, now);
     let (holder, relation) = locate(state, request, head.as_ref(), now);
     if holder != Name::of(&claim.record) {
-        return Err(names::moved());
+        return Err(Obstacle::Moved.into());
     }
     let is_lost = report.fence.0 < state.globals().fence_floor.0;
     let standing = Standing::of(head.as_deref(), now, state.globals());

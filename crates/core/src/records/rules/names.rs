@@ -2,7 +2,7 @@
 //!
 //! One request can be known under several names, for example before and after its operation was renamed. A claim lists
 //! them all. Its fields are encrypted for one record, so a claim that was addressed to another is refused as
-//! [moved](is_moved), and the service sends it again to the [holder](super::claim::holder).
+//! [moved](crate::records::data::Obstacle::Moved), and the service sends it again to the [holder](super::claim::holder).
 
 use std::sync::Arc;
 
@@ -13,10 +13,7 @@ use crate::{
         Claim, ExpiredClaims, Feature, Grant, Head, Holder, Identities, Identity, KeyedDigest, Moment, Name, NameOwner,
         RecordRef, Standing,
     },
-    refusal::{Code, Refusal},
 };
-
-const MOVED: &str = "the key's record moved to another of its identities; retry the claim";
 
 /// What a record is to a claim. Of several records, the first in this order answers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -260,13 +257,4 @@ fn is_vacant(state: &impl State, record: &RecordRef, standing: Standing<'_>, now
 /// Whether new code has lately listed the record's operation as a former name.
 pub fn is_renamed(state: &impl State, record: &RecordRef) -> bool {
     Mark::Renamed.is_set(state, record, state.globals().time)
-}
-
-pub(super) fn moved() -> Refusal {
-    Refusal::new(Code::Unavailable, MOVED)
-}
-
-/// Whether a claim was refused, without any change, because it was not addressed to its holder.
-pub fn is_moved(refusal: &Refusal) -> bool {
-    refusal.code == Code::Unavailable && refusal.detail == MOVED
 }

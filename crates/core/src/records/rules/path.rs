@@ -7,8 +7,8 @@ use super::{change::amend, losses, read, state::State};
 use crate::{
     id::{Fence, Tenant, Time},
     records::data::{
-        Ending, Failed, Feature, Function, Head, Name, Path, RecordRef, Reread, Standing, StateWord, StepOf, Stored,
-        Terms,
+        Ending, Failed, Feature, Function, Head, Name, Obstacle, Path, RecordRef, Reread, Standing, StateWord, StepOf,
+        Stored, Terms,
     },
     refusal::{Code, Refusal},
 };
@@ -17,44 +17,6 @@ use crate::{
 const WAIT_MS: u64 = 2_000;
 /// How much longer the step waits that [`waits_longest`], ms. Both waits must fit into one call, which SDKs give 5 s.
 const EXTRA_WAIT_MS: u64 = 1_500;
-/// Why a `continue` is refused while there are [`skipped_effects`].
-pub const SKIPS_EFFECTS: &str = "continuing would skip steps that have or may have taken effect";
-
-/// Why a step may not start, or a result may not be recorded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Obstacle {
-    /// Steps beside it may still be reached.
-    Waits,
-    /// R45: a step of an earlier attempt was not reached.
-    Diverged,
-    /// R47: it has failed, and the handler has gone on without it.
-    Passed,
-    /// R50: an operator has stopped the request.
-    Stopped,
-}
-
-impl Obstacle {
-    fn detail(self) -> &'static str {
-        match self {
-            Self::Waits => "the step waits for the steps of an earlier attempt; claim it again",
-            Self::Diverged => {
-                "diverged: the code did not reach a step of an earlier attempt; deploy code that does, or run `semel continue`"
-            }
-            Self::Passed => "this step has failed and the request has gone on without it, so it does not run again",
-            Self::Stopped => "an operator has stopped this request; run `semel continue` to let it go on",
-        }
-    }
-
-    /// The obstacle that a refusal stands for.
-    pub fn of(refusal: &Refusal) -> Option<Self> {
-        let all = [Self::Waits, Self::Diverged, Self::Passed, Self::Stopped];
-        all.into_iter().find(|one| refusal.code == Code::WrongState && refusal.detail == one.detail())
-    }
-
-    fn refuse(self) -> Result<(), Refusal> {
-        Err(Refusal::new(Code::WrongState, self.detail()))
-    }
-}
 
 /// The first step that the request's attempt has yet to reach, or that it missed when it diverged.
 pub fn missing(request: &Terms) -> Option<Name> {
@@ -196,8 +158,8 @@ pub(super) fn after_claim(
 /// R45: refuses a new step while one of an earlier attempt is unreached.
 pub(super) fn check_known(request: &Terms, step: Name, now: Time) -> Result<(), Refusal> {
     match is_off_path(request, step) {
-        true if has_waited(&request.path, now) => Obstacle::Diverged.refuse(),
-        true => Obstacle::Waits.refuse(),
+        true if has_waited(&request.path, now) => Err(Obstacle::Diverged.into()),
+        true => Err(Obstacle::Waits.into()),
         false => Ok(()),
     }
 }
@@ -210,7 +172,7 @@ pub(super) fn check_start(state: &impl State, head: &Head, step: &RecordRef, now
         let attempt = head.grant().map_or(0, |grant| grant.attempt as usize);
         let extra_ms = if waits_longest(request, Name::of(step), attempt) { EXTRA_WAIT_MS } else { 0 };
         let is_over = has_waited(&request.path, Time(now.0.saturating_sub(extra_ms)));
-        return if is_over { Obstacle::Passed } else { Obstacle::Waits }.refuse();
+        return Err(if is_over { Obstacle::Passed } else { Obstacle::Waits }.into());
     }
     if request.is_call() && !is_known(request, Name::of(step)) && has_failed(state, &step.tenant, request, now) {
         return Err(attempt_failed());
@@ -242,7 +204,7 @@ pub(super) fn lost() -> Refusal {
 
 fn check_running(request: &Terms) -> Result<(), Refusal> {
     let is_stopped = request.function.as_ref().is_some_and(|function| function.is_stopped);
-    if is_stopped && !planted!(StopIgnored) { Obstacle::Stopped.refuse() } else { Ok(()) }
+    if is_stopped && !planted!(StopIgnored) { Err(Obstacle::Stopped.into()) } else { Ok(()) }
 }
 
 pub(super) fn attempt_failed() -> Refusal {
@@ -332,7 +294,7 @@ pub(super) fn check_refusal(
         return Ok(());
     }
     store(state, record, Path { diverged: skipped(request), ..request.path.clone() }, now);
-    Obstacle::Diverged.refuse()
+    Err(Obstacle::Diverged.into())
 }
 
 /// R44, R45 and R51: refuses the result of a durable function that does not tell what has happened.
@@ -349,7 +311,7 @@ pub(super) fn check_result(
     }
     if !request.path.unreached.is_empty() && !planted!(SkippedStepIgnored) {
         store(state, record, Path { diverged: request.path.unreached.clone(), ..request.path.clone() }, now);
-        return Obstacle::Diverged.refuse();
+        return Err(Obstacle::Diverged.into());
     }
     let may_lack_steps =
         request.steps.as_ref().is_some_and(|steps| steps.is_incomplete) && !losses::had_no_receipt(state, request);

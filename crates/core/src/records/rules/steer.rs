@@ -10,8 +10,8 @@ use super::{
     tenant::open_tenant,
 };
 use crate::{
-    records::data::{Answer, Head, Moment, Reread, Resolve, Row, RowKind, Standing, Steering, Terms},
-    refusal::{Code, Refusal},
+    records::data::{Answer, Head, Moment, Obstacle, Reread, Resolve, Row, RowKind, Standing, Steering, Terms},
+    refusal::Refusal,
 };
 
 /// Applies the decision. It names no version, because workers change that all the time.
@@ -41,7 +41,7 @@ pub(crate) fn apply(
         }
     }
     if steering == Steering::Continue && !path::skipped_effects(&old.terms).is_empty() {
-        return Err(Refusal::new(Code::WrongState, path::SKIPS_EFFECTS));
+        return Err(Obstacle::SkipsEffects.into());
     }
     let mut new = Head { version: moment.position, ..(*old).clone() };
     new.terms.edit(|terms| match (steering, &mut terms.function) {

@@ -8,13 +8,13 @@ use crate::{
     records::{
         codec::{
             packed::{Answer, Applied, ClaimAnswer, New},
-            unpack_head,
+            unpack_head, unpack_obstacle,
         },
         data::{
-            BodyPlace, Changed, Completed, Effective, Event, Head, Indeterminate, Point, Reason, RecordRef, Sealed,
-            SinceList, Standing, StateWord, Terms,
+            BodyPlace, Changed, Completed, Effective, Event, Head, Indeterminate, Obstacle, Point, Reason, RecordRef,
+            Sealed, SinceList, Standing, StateWord, Terms,
         },
-        rules::{State, functions, path::Obstacle, read, repeat, timeline},
+        rules::{State, functions, read, repeat, timeline},
     },
     refusal::{Code, Refusal},
 };
@@ -69,11 +69,10 @@ pub(super) fn due(world: &World, record: &RecordRef, now: Time) -> String {
 }
 
 fn refused(refusal: &Refusal) -> String {
-    if let Some(obstacle) = Obstacle::of(refusal) {
+    if let Some(obstacle) = unpack_obstacle(refusal).filter(|obstacle| *obstacle != Obstacle::SkipsEffects) {
         return format!("{obstacle:?}").to_lowercase();
     }
-    let mut words =
-        if crate::records::rules::names::is_moved(refusal) { "moved" } else { refusal.code.as_str() }.to_owned();
+    let mut words = refusal.code.as_str().to_owned();
     if refusal.code == Code::QuotaExceeded {
         let quota = refusal.detail.split([' ', '(', ')']).find(|word| word.ends_with("_max"));
         let _ = write!(words, " quota={}", quota.expect("the detail names the quota"));
