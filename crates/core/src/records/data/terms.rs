@@ -119,11 +119,6 @@ impl Terms {
         self.function.as_ref()?.queued_at
     }
 
-    /// R33: whether the attempt has reported that a listed step failed, and has not claimed it since.
-    pub(crate) fn has_seen_error(&self) -> bool {
-        !self.is_call() && self.path.failed.iter().any(|one| one.started_before.is_none())
-    }
-
     /// Takes a step without effect off the list. With `keeps_failed`, a required one stays known.
     pub(crate) fn remove_step(&mut self, place: usize, keeps_failed: bool) {
         let is_call = self.is_call();

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use super::{
+    call_path,
     change::{amend, change, load_for_update},
     functions,
     history::{self, add_row},
@@ -14,7 +15,7 @@ use super::{
     other_names, path,
     policy::{self, effective},
     quarantine::{self, Gap},
-    quota, read,
+    quota, reach, read,
     repeat::{Held, Sender},
     search,
     state::State,
@@ -89,7 +90,7 @@ pub(crate) fn apply(state: &mut impl State, request: &Request<'_>, moment: Momen
                 names::reserve(state, &options.identities, claim, head.as_ref(), grant, moment);
             }
             Decided::Reach(request, new) => {
-                path::store(state, &request.within(&claim.record.tenant), new, now);
+                reach::store(state, &request.within(&claim.record.tenant), new, now);
                 continue;
             }
             Decided::Resume(head) => {
@@ -107,7 +108,7 @@ pub(crate) fn apply(state: &mut impl State, request: &Request<'_>, moment: Momen
         Some(of) => steps::gap(state, of, &claim.record.tenant, head.as_deref(), now),
         None => quarantine::gap_for(state, request, head.as_deref(), now),
     };
-    let is_read = options.step_of.is_some_and(|of| steps::is_read(state, &of, request));
+    let is_read = options.step_of.is_some_and(|of| call_path::is_read(state, &of, request));
     let gap = gap.filter(|_| !matches!(change, Change::Recovery) && !is_read);
     let head = quota::admit(state, request, head, policy, moment)?;
     let head = NewAttempt { request, policy, declared, change, moment }.store(state, head.as_ref(), gap)?;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{
     change::{amend, change},
-    losses, path, queue, read,
+    legacy_path, losses, queue, read,
     repeat::{self, Held},
     state::State,
     steps,
@@ -35,7 +35,9 @@ pub fn held(state: &impl State, record: &RecordRef, head: &Head, now: Time) -> O
         Ok(_) | Err(Held::Overdue) if let Some(held) = repeat::stuck(state, &record.tenant, &head.terms, now) => {
             Some(held)
         }
-        Ok(_) if path::has_ended_short(state, &record.tenant, head, now) => Some(Held::Diverged),
+        Ok(_) if !head.terms.is_call() && legacy_path::has_ended_short(state, &record.tenant, head, now) => {
+            Some(Held::Diverged)
+        }
         next => next.err(),
     }
 }

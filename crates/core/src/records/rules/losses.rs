@@ -3,7 +3,7 @@
 use super::state::State;
 use crate::{
     id::{Fence, Time},
-    records::data::{Function, Grant, Loss, Reread, Steps, Terms},
+    records::data::{Function, Grant, Loss, Steps, Terms},
 };
 
 /// The last restore that may have lost writes. Below feature level 7, every restore counts as one.
@@ -45,10 +45,4 @@ pub(super) fn note_lost_attempt(loss: Loss, request: &mut Terms, fence: Fence) {
         request.function.iter_mut().filter(|function| !function.reads.is_empty()).for_each(Function::note_reread);
     }
     request.no_receipt_before = None;
-}
-
-/// R51: whether a durable function may be on another path than a lost attempt was.
-pub(super) fn may_have_lost_path(state: &impl State, request: &Terms) -> bool {
-    request.function.as_ref().is_some_and(|function| function.reread == Reread::Maybe)
-        && !had_no_receipt(state, request)
 }

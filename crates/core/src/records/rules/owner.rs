@@ -4,16 +4,16 @@ use std::sync::Arc;
 
 use super::{
     answers::{absent, changed, stale, wrong_state},
-    audit, cancel,
+    audit, call_path, cancel,
     change::{change, load_for_update},
     completion::Completion,
     details,
     history::{self, add_row},
     late_report::Report,
-    losses, path,
+    legacy_path, losses,
     policy::{self, effective},
     quota::over_quota,
-    read, receipts, repeat,
+    reach, read, receipts, repeat,
     state::State,
     steps,
     tenant::open_tenant,
@@ -25,7 +25,7 @@ use crate::{
         data::{
             Answer, AuditKind, Effective, Ending, Feature, Function, Grant, Head, Indeterminate, Moment, OnFailure,
             OutcomeDetails, OwnerAction, OwnerCommand, OwnerOption, Point, ProposedOutcome, ProposedPoint, ReasonTag,
-            RecordRef, Recovery, Row, RowKind, Runner, Sealed, Standing, StateWord, Steps, Stored,
+            RecordRef, Recovery, Role, Row, RowKind, Runner, Sealed, Standing, StateWord, Steps, Stored,
         },
     },
     refusal::{Code, Refusal},
@@ -54,7 +54,7 @@ pub(crate) fn apply(
         run(state, command, ending, is_refusal, details, moment)
     });
     if matches!(command.action, OwnerAction::Release(_) | OwnerAction::Suspend(_) | OwnerAction::SuspendInFlight(_)) {
-        path::note_error(state, &command.record, command.fence, moment.at);
+        legacy_path::note_error(state, &command.record, command.fence, moment.at);
     }
     answer
 }
@@ -294,13 +294,13 @@ impl CurrentOwner<'_> {
         }
         let Some(grant) = self.stored.grant() else { return Err(wrong_state(StateWord::Absent)) };
         let (record, head, moment) = (self.record(), &*self.stored, self.moment);
-        if head.terms.is_call() {
-            path::check_result(state, record, &head.terms, is_refusal, moment.at)?;
-        } else if let Some(steps) = head.terms.steps.as_ref().filter(|_| head.terms.has_seen_error()) {
+        if let Role::Call(function) = head.terms.role() {
+            call_path::check_result(state, record, &head.terms, function, is_refusal, moment.at)?;
+        } else if let Some(steps) = head.terms.steps.as_ref().filter(|_| legacy_path::has_seen_error(&head.terms)) {
             steps::check_finished(state, &record.tenant, steps, moment.at)?;
-            return Err(path::attempt_failed());
+            return Err(reach::attempt_failed());
         } else if is_refusal {
-            path::check_refusal(state, record, &head.terms, moment.at)?;
+            legacy_path::check_refusal(state, record, &head.terms, moment.at)?;
         }
         let completion = Completion { record, head, grant, outcome, fence: grant.fence(), moment, is_by_other: false };
         let mut head = completion.store(state)?;
@@ -392,7 +392,7 @@ impl CurrentOwner<'_> {
         };
         let mut head = self.with(Stored::Indeterminate(grant.clone(), Box::new(doubt)));
         head.terms.edit_recovery(|recovery| recovery.ending = ending);
-        if let Some(missing) = path::replaced(state, &self.record().tenant, &head.terms, self.now()) {
+        if let Some(missing) = legacy_path::replaced(state, &self.record().tenant, &head.terms, self.now()) {
             head.terms.edit(|terms| terms.path.diverged = missing);
         }
         add_row(state, self.record(), &mut head, self.row(RowKind::Suspended, reason));

@@ -2,7 +2,9 @@
 //!
 //! Its outcome has the fence of its request. The next step names that in `after`, so no effect follows an unrecorded read.
 
-use super::{change::change, claim, completion::Completion, functions, policy::effective, state::State, steps};
+use super::{
+    call_path, change::change, claim, completion::Completion, functions, policy::effective, state::State, steps,
+};
 use crate::{
     records::data::{ClaimAnswer, Function, Head, Moment, ProposedOutcome, Request, Stored},
     refusal::{Code, Refusal},
@@ -31,7 +33,7 @@ pub(crate) fn apply(
         functions::edit(state, &request, now, Function::note_reread);
     }
     let running = steps::running_request(state, &of, &record.tenant, now)?;
-    if !(are_taken(&running) && steps::is_read(state, &of, read)) {
+    if !(are_taken(&running) && call_path::is_read(state, &of, read)) {
         return Err(must_be_claimed());
     }
     Completion::check_size(&effective(state, record), outcome)?;

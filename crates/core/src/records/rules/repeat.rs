@@ -5,9 +5,10 @@
 //! `on_lapse` rule instead. Claims, resolvers and every view of a record ask `Sender::decide`.
 
 use super::{
+    call_path::may_have_lost_path,
     clocks::Clocks,
     in_flight::last_sent,
-    losses::{loss, may_have_lost_path},
+    losses::loss,
     method::Declared,
     names, other_names,
     policy::{effective_of, effective_recovery},
@@ -317,7 +318,7 @@ pub(super) fn stuck(state: &impl State, tenant: &Tenant, request: &Terms, now: T
         // A step that a restore has lost looks like a new one, so the code may not have changed.
         let may_lack_steps = request.is_call() && request.steps.iter().any(|steps| steps.is_incomplete);
         Some(if may_lack_steps { Held::Restored } else { Held::Diverged })
-    } else if may_have_lost_path(state, request) {
+    } else if matches!(request.role(), Role::Call(function) if may_have_lost_path(state, request, function)) {
         Some(Held::Restored)
     } else {
         request.path.waived.iter().filter(is_required).find(is_open).map(|step| Held::Step(*step))

@@ -11,7 +11,8 @@ use std::sync::Arc;
 use super::{
     answers::stale,
     change::{amend, change},
-    losses::{is_proven_new, loss, may_have_lost_path},
+    fallbacks, legacy_path,
+    losses::{is_proven_new, loss},
     marks::Mark,
     path,
     quarantine::Gap,
@@ -45,16 +46,9 @@ pub(super) fn check_start(state: &impl State, of: &StepOf, claim: &Request<'_>, 
     if !claim.options.after.is_none_or(is_recorded) {
         return Err(Refusal::new(Code::WrongState, "the result in `after` was not recorded; report it alone first"));
     }
-    path::check_start(state, &request, step, now)?;
+    path::check_start(state, &request, of, claim, now)?;
     if is_listed {
         return Ok(());
-    }
-    // R51. The first transaction may still prove the call new.
-    let is_proof = claim.options.on_failure == Some(OnFailure::Receipt)
-        && terms.started().is_empty()
-        && loss(state).are_receipts_trusted;
-    if may_have_lost_path(state, terms) && !is_proof && !is_read(state, of, claim) {
-        return Err(path::lost());
     }
     // R33: the new step may be a substitute for the failed one, such as a charge at a second provider.
     let has_failed = |other| {
@@ -62,7 +56,9 @@ pub(super) fn check_start(state: &impl State, of: &StepOf, claim: &Request<'_>, 
         let standing = Standing::of(head.as_deref(), now, state.globals());
         matches!(standing, Standing::Indeterminate { grant, .. } if grant.fence().0 > of.fence.0)
     };
-    if terms.has_seen_error() || terms.steps.iter().flat_map(|steps| steps.required(&step.tenant)).any(has_failed) {
+    if legacy_path::has_seen_error(terms)
+        || terms.steps.iter().flat_map(|steps| steps.required(&step.tenant)).any(has_failed)
+    {
         let detail = "a required step of this request has failed and may have taken effect, so no other step can \
                           start; let its error propagate";
         return Err(Refusal::new(Code::WrongState, detail));
@@ -133,18 +129,7 @@ pub(super) fn gap(state: &impl State, of: &StepOf, tenant: &Tenant, head: Option
     (!is_known && is_remembered && !is_proven_new(state, &terms)).then_some(gap)
 }
 
-/// R46: whether a claim is for a required `retry` step of a durable function.
-pub(super) fn is_read(state: &impl State, of: &StepOf, claim: &Request<'_>) -> bool {
-    let step = &claim.claim.record;
-    let takes_it = |request: Arc<Head>| {
-        request.terms.is_call() && request.terms.steps.iter().all(|steps| steps.find(step).is_none())
-    };
-    claim.options.on_failure == Some(OnFailure::Retry)
-        && !of.is_optional
-        && state.load(&of.request.within(&step.tenant)).is_some_and(takes_it)
-}
-
-/// Adds such a step to its request.
+/// R46: adds a required `retry` step to its call.
 pub(super) fn enlist_read(state: &mut impl State, of: &StepOf, step: &RecordRef, now: Time) {
     path::note_start(state, of, step, now);
     amend(state, &of.request.within(&step.tenant), now, |head| {
@@ -309,7 +294,8 @@ pub fn is_passed_over(state: &impl State, step: &RecordRef, terms: &Terms, now: 
     let request = open_request(state, step, terms, now);
     let awaits_retry = matches!(Standing::of(request.as_deref(), now, state.globals()), Standing::Indeterminate { .. });
     let runs_again = request.is_some_and(|request| {
-        (awaits_retry || request.terms.is_call()) && path::followers(&request.terms, Name::of(step)).next().is_none()
+        (awaits_retry || request.terms.is_call())
+            && fallbacks::followers(&request.terms, Name::of(step)).next().is_none()
     });
     !runs_again && is_optional(state, step, terms, now)
 }
