@@ -5,7 +5,7 @@ use semel_core::{
     records::{
         data::RecordRef,
         rules::{
-            State, functions,
+            State, call_schedule,
             queue::{self, QUEUE},
             read,
         },
@@ -27,7 +27,7 @@ pub(super) fn oldest_due(records: &Records, tenant: &Tenant, now: Time) -> Optio
         let calls = next.found.iter().flat_map(|(_, head)| read::holders(&*state, tenant, head, now));
         let times = calls.filter_map(|(record, head)| {
             // The time for which it was held doesn't count.
-            Some(functions::due_at(&*state, &record, &head, now)?.max(head.terms.function.as_ref()?.since))
+            Some(call_schedule::due_at(&*state, &record, &head, now)?.max(head.terms.function.as_ref()?.since))
         });
         let due = times.filter(|at| *at <= now).min();
         oldest = oldest.into_iter().chain(due).min();

@@ -11,10 +11,10 @@ use semel_core::{
             packed::{Answer, Applied, Command},
         },
         data::{
-            self, Effective, ExpiredReason, Feature, Grant, Head, LowEntropyKeys, Phase, ReasonTag, RecordRef,
+            self, Effective, ExpiredReason, Feature, Grant, Head, Held, LowEntropyKeys, Phase, ReasonTag, RecordRef,
             Standing, StateWord, Stored,
         },
-        rules::{State, claim::Decision, quarantine::shown_reason, reads, repeat::Held},
+        rules::{State, claim::Decision, quarantine::shown_reason, reads},
     },
     refusal::{Code, Refusal},
 };

@@ -7,15 +7,14 @@ use semel_core::{
     records::{
         codec::{self, bundle::reference},
         data::{
-            Claim, ClaimAnswer, ClaimOptions, Fingerprints, Identities, Identity, Name, Obstacle, RecordRef, Request,
-            Sealed, StepOf,
+            Claim, ClaimAnswer, ClaimOptions, Fingerprints, Held, Identities, Identity, Name, Obstacle, RecordRef,
+            Request, Sealed, StepOf,
         },
         rules::{
             State,
             cancel::{self, Fate},
             claim::{self, Decision},
             late_report,
-            repeat::Held,
         },
     },
     refusal::Refusal,

@@ -12,7 +12,7 @@ use semel_core::{
     records::{
         data::{Head, RecordRef},
         rules::{
-            State, functions,
+            State, call_schedule,
             queue::{self, QUEUE},
             read,
         },
@@ -189,7 +189,7 @@ impl<L: Log> Scan<'_, L> {
 
     fn is_due(&self, state: &impl State, record: &RecordRef, head: &Head) -> bool {
         !services::differ(self.service.as_deref(), head.terms.service.as_deref())
-            && functions::due_at(state, record, head, self.now).is_some_and(|at| at <= self.until)
+            && call_schedule::due_at(state, record, head, self.now).is_some_and(|at| at <= self.until)
     }
 
     /// A call with its arguments and without its outcome, if it is still due.

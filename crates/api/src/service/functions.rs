@@ -1,4 +1,4 @@
-//! Stops and continues requests with steps. The rules are in [`semel_core::records::rules::functions`].
+//! Stops and continues requests with steps. The rules are in the state machine's `rules/steer.rs`.
 
 use std::borrow::Cow;
 

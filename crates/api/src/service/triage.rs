@@ -9,14 +9,8 @@ use std::sync::Arc;
 use semel_core::{
     id::Time,
     records::{
-        data::{Feature, Head, Name, RecordRef, Standing},
-        rules::{
-            State, functions,
-            in_flight::owner_may_act_ms,
-            other_names, read,
-            repeat::{self, Held},
-            steps,
-        },
+        data::{Feature, Head, Held, Name, RecordRef, Standing},
+        rules::{State, held, in_flight::owner_may_act_ms, other_names, read, repeat, steps},
     },
 };
 
@@ -123,7 +117,7 @@ impl<S: State> Subject<'_, S> {
     }
 
     fn held(&self) -> Option<Held> {
-        functions::held(self.state, self.record, self.head, self.now)
+        held::reason(self.state, self.record, self.head, self.now)
     }
 
     fn load(&self, name: Name) -> Option<(RecordRef, Arc<Head>)> {

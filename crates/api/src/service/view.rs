@@ -7,15 +7,15 @@ use semel_core::{
     id::{Position, Time},
     records::{
         data::{
-            self, Blob, BodyPlace, Ending, Globals, Head, KEPT_REQUEST_FENCE, Phase, Point, ReasonTag, RecordRef,
+            self, Blob, BodyPlace, Ending, Globals, Head, Held, KEPT_REQUEST_FENCE, Phase, Point, ReasonTag, RecordRef,
             Sealed, Standing, Terms, WHILE_OPEN,
         },
         rules::{
-            State, functions,
+            State, held,
             other_names::may_have_run_elsewhere,
             quarantine::shown_reason,
             read,
-            repeat::{self, Held, Outlook},
+            repeat::{self, Outlook},
         },
     },
     refusal::{Code, Refusal},
@@ -53,7 +53,7 @@ impl Loaded {
             has_other_name,
             reason: shown_reason(state, &head, now),
             freeing: Freeing::of(state, record, &head, outlook, now),
-            held: functions::held(state, record, &head, now),
+            held: held::reason(state, record, &head, now),
             triage: Triage::of(state, record, &head, now),
             head,
         }

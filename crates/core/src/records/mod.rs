@@ -8,6 +8,10 @@
 //! A record is stored as a **head**, beside its history rows. The head holds the state, the **grant** (the lease of the
 //! latest attempt) and the **terms** (what is carried from one attempt to the next, such as its steps).
 //!
+//! The terms give the record its [**role**](data::Role): a plain key, a step, a **call** of a durable function, or a
+//! **legacy request**, whose effects are steps too but which is never queued for a worker. The rules for calls start
+//! at `rules/calls.rs`, and those for legacy requests at `rules/legacy.rs`.
+//!
 //! | Layer | Job |
 //! | --- | --- |
 //! | [`data`] | Typed commands, records and answers, and the table of [features](data::Feature) by level |

@@ -10,6 +10,9 @@ pub use crate::limits::{KEPT_REQUEST_BYTES_MAX, SERVICE_BYTES_MAX, SERVICES_MAX}
 /// Failed attempts after which a record is held, unless the policy says otherwise. Replicas must agree on it.
 pub const ATTEMPTS_MAX_DEFAULT: u32 = 50;
 
+/// Failures after which the next attempt still runs without a delay. Replicas must agree on it.
+pub(crate) const FAILURES_WITHOUT_BACKOFF: u32 = 3;
+
 tagged_words! {
     /// How a record recovers after an attempt has failed.
     OnFailure {

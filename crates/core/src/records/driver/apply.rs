@@ -9,7 +9,7 @@ use crate::{
         },
         data::{Answer, Command, Moment},
         rules::{
-            State, cancel, claim, clocks, closing, cluster, forget, functions, late_report, owner, policy, reads,
+            State, call_schedule, cancel, claim, clocks, closing, cluster, forget, late_report, owner, policy, reads,
             reconcile, rekey, reseal, restore, sealing, steer, sweep, tenant, token,
         },
     },
@@ -26,9 +26,9 @@ pub fn apply(state: &mut impl State, entry: &Entry) -> Vec<Applied> {
         let moment = Moment { position: advance(state, now), at: now };
         let token = if let packed::Command::ByToken(by) = &**logged { Some(&by.token) } else { None };
         let command = codec::unpack(logged);
-        let request = functions::affected_by(state, &command);
+        let request = call_schedule::affected_by(state, &command);
         let answer = run(state, &command, token, moment);
-        request.iter().for_each(|request| functions::update(state, request, now));
+        request.iter().for_each(|request| call_schedule::update(state, request, now));
         // A restore moves the position.
         let index = state.globals().position;
         let answer = answer.map(codec::pack_answer).map_err(|refusal| Refusal { index: Some(index), ..refusal });

@@ -8,7 +8,9 @@ use std::sync::Arc;
 use super::{change::amend, fallbacks, losses, reach, state::State};
 use crate::{
     id::{Tenant, Time},
-    records::data::{Function, Head, Name, Obstacle, OnFailure, Path, RecordRef, Request, Reread, StepOf, Terms},
+    records::data::{
+        Function, Head, Name, Obstacle, OnFailure, Path, RecordRef, Request, Reread, StepOf, Stored, Terms,
+    },
     refusal::{Code, Refusal},
 };
 
@@ -55,6 +57,17 @@ pub(super) fn after_claim(
         }
     }
     (call.path != before.path).then_some(call.path)
+}
+
+/// R48: refuses all but the listed optional steps once the call has its result.
+pub(super) fn check_wanted(call: &Head, of: &StepOf, step: &RecordRef) -> Result<(), Refusal> {
+    let is_listed = call.terms.has_step(Name::of(step));
+    if matches!(call.stored, Stored::Completed(..)) && !(is_listed && of.is_optional) && !planted!(StepAfterResult) {
+        let detail =
+            "this request has its result, so only its unfinished optional steps can run; deploy code that reaches them";
+        return Err(Refusal::new(Code::WrongState, detail));
+    }
+    Ok(())
 }
 
 /// Refuses a step that is about to run.

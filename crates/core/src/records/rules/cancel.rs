@@ -9,10 +9,9 @@
 use std::sync::Arc;
 
 use super::{
-    audit,
+    audit, call_schedule, calls,
     change::{change, load_for_update},
     clocks::evidence_start,
-    functions,
     history::{self, add_row},
     losses, names,
     policy::{self, effective},
@@ -80,7 +79,7 @@ pub fn fate(state: &impl State, request: &Request<'_>, now: Time) -> Fate {
             Standing::InProgress { grant, .. } if !grant.ever_begun() || planted!(BegunCancelled) => {
                 staged = Some(record);
             }
-            standing if functions::is_idle(state, standing) => staged = Some(record),
+            standing if calls::is_idle(state, standing) => staged = Some(record),
             Standing::Cancelled { .. } => cancelled = Some(record),
             _ => return Fate::Recorded(record),
         }
@@ -341,7 +340,7 @@ impl<'a> Cancelling<'a> {
         let is_own = *record == self.request.claim.record;
         add_row(state, record, &mut new, if is_own { row } else { Row { actor: None, detail: None, ..row } });
         change(state, record, Some(&old), Some(new), now);
-        functions::schedule(state, record, now);
+        call_schedule::schedule(state, record, now);
     }
 
     fn identities(&self) -> Vec<Identity> {

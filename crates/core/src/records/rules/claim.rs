@@ -4,9 +4,8 @@
 use std::sync::Arc;
 
 use super::{
-    call_path,
+    call_path, call_schedule, calls,
     change::{amend, change, load_for_update},
-    functions,
     history::{self, add_row},
     in_flight::last_sent,
     losses,
@@ -16,7 +15,7 @@ use super::{
     policy::{self, effective},
     quarantine::{self, Gap},
     quota, reach, read,
-    repeat::{Held, Sender},
+    repeat::Sender,
     search,
     state::State,
     steps,
@@ -28,8 +27,8 @@ use crate::{
         codec::bundle,
         data::{
             Claim, ClaimAnswer, ClaimOptions, Completed, EARLIER_FENCES_MAX, Effective, ExpiredClaims, ExpiredReason,
-            Feature, Fingerprints, Function, Globals, Grant, Head, Identities, Indeterminate, LapseRule, Moment, Name,
-            Obstacle, OnFailure, Path, Reason, ReasonTag, RecordRef, Replay, Request, Reread, Role, Runner, Standing,
+            Feature, Fingerprints, Function, Globals, Grant, Head, Held, Identities, Indeterminate, LapseRule, Moment,
+            Name, Obstacle, OnFailure, Path, Reason, ReasonTag, RecordRef, Replay, Request, Role, Runner, Standing,
             StateWord, Steps, Stored, Terms,
         },
     },
@@ -94,7 +93,7 @@ pub(crate) fn apply(state: &mut impl State, request: &Request<'_>, moment: Momen
                 continue;
             }
             Decided::Resume(head) => {
-                functions::edit(state, &claim.record, now, |function| function.taken_at = now);
+                calls::edit(state, &claim.record, now, |function| function.taken_at = now);
                 return Ok(ClaimAnswer::New { head: head.clone(), repeated: true });
             }
             Decided::Adopt => {
@@ -113,7 +112,7 @@ pub(crate) fn apply(state: &mut impl State, request: &Request<'_>, moment: Momen
     let head = quota::admit(state, request, head, policy, moment)?;
     let head = NewAttempt { request, policy, declared, change, moment }.store(state, head.as_ref(), gap)?;
     match &options.step_of {
-        Some(of) if is_read => steps::enlist_read(state, of, &claim.record, now),
+        Some(of) if is_read => calls::enlist_read(state, of, &claim.record, now),
         Some(of) => steps::enlist(state, of, &claim.record, moment),
         None => {}
     }
@@ -281,7 +280,7 @@ fn decided<'a>(
             }
         }
         Standing::Completed { grant, .. } if let Some(head) = resumed => {
-            match functions::due_at(state, &claim.record, head, now) {
+            match call_schedule::due_at(state, &claim.record, head, now) {
                 Some(at) if now >= at && !options.identities.read_only => Decided::Resume(head),
                 _ => in_progress(state, grant, 0),
             }
@@ -519,19 +518,7 @@ impl NewAttempt<'_> {
             }
         }
         if let Some(new) = first.function {
-            before.function = Some(match before.function {
-                Some(Function { since, reads, reread, wanted, .. }) => {
-                    // What an operator has accepted doesn't cover a later restore.
-                    let is_outdated = reread == Reread::Accepted && grant.granted.position < losses::loss(state).floor;
-                    let wanted = if new.runner == Runner::Worker { wanted } else { new.wanted };
-                    Function { since, reads, reread: if is_outdated { Reread::No } else { reread }, wanted, ..new }
-                }
-                None => {
-                    // The request becomes a durable function, which needs its arguments in place of what was kept.
-                    before.request = None;
-                    new
-                }
-            });
+            calls::take_over(state, &mut before, grant, new);
         }
         let path = if Feature::Functions.is_on(globals) { path::restarted(&before) } else { Path::default() };
         let mut earlier_fences = before.earlier_fences;

@@ -1,8 +1,9 @@
 //! How an outcome is recorded, whether an owner, an earlier attempt or a verdict brings it.
 
-use std::{mem::replace, sync::Arc};
+use std::sync::Arc;
 
 use super::{
+    calls,
     clocks::{Clocks, evidence_start},
     policy::effective,
     state::State,
@@ -11,8 +12,8 @@ use super::{
 use crate::{
     id::{Fence, Time},
     records::data::{
-        BodyPlace, Completed, Effective, Function, Grant, Head, Moment, Outcome, Oversize, ProposedOutcome, RecordRef,
-        Reread, Role, Started, WHILE_OPEN,
+        BodyPlace, Completed, Effective, Grant, Head, Moment, Outcome, Oversize, ProposedOutcome, RecordRef, Role,
+        WHILE_OPEN,
     },
     refusal::{Code, Refusal},
 };
@@ -45,26 +46,9 @@ impl Completion<'_> {
         }
         let mut head = self.head.completed(state.globals(), self.grant, done);
         if let Role::Call(function) = self.head.terms.role() {
-            self.end_function(state, function, &mut head);
+            calls::complete(state, &self.record.tenant, &self.head.terms, function, &mut head, self.moment.at);
         }
         Ok(head)
-    }
-
-    /// Lists a call's `retry` steps like its others. R48: while an optional step is open, it keeps everything.
-    fn end_function(self, state: &impl State, function: &Function, head: &mut Head) {
-        let (before, now) = (&self.head.terms, self.moment.at);
-        let reads = function.reads.iter().map(|name| Started { name: *name, is_optional: false });
-        let started = reads.chain(before.started().iter().copied()).collect();
-        head.terms.edit(|terms| terms.steps.get_or_insert_default().started = started);
-        if steps::open_ones(state, &self.record.tenant, before, now).is_empty() || planted!(OptionalStepDropped) {
-            return;
-        }
-        let windows = head.edit_completion(|done| {
-            (replace(&mut done.replay_until, WHILE_OPEN), replace(&mut done.evidence_until, WHILE_OPEN))
-        });
-        let function =
-            Function { since: now, taken_at: now, reads: Vec::new(), reread: Reread::No, windows, ..*function };
-        head.terms.edit(|terms| (terms.function, terms.request) = (Some(function), before.request.clone()));
     }
 
     /// Refuses an outcome that is too large, unless the policy records it without its body.

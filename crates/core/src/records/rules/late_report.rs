@@ -10,7 +10,7 @@ use super::{
     change::{change, load_for_update, rewrite},
     claim,
     completion::Completion,
-    details, late_step,
+    details, late_step, legacy,
     losses::loss,
     names::{self, Relation},
     read,
@@ -132,14 +132,9 @@ impl Report<'_> {
             }
             // R45: only the running attempt's result can be checked against the path, and a worker will bring one.
             Role::Call(_) => true,
-            // After a restore, a retry repeats the steps that a successful attempt has already taken.
-            Role::Request(_) if !self.is_refusal && self.fence.0 < loss(state).floor.0 => false,
             Role::Request(listed) => {
-                let (tenant, has_successor) = (&self.record.tenant, grant.fence() > self.fence);
-                steps::has_later_one(state, tenant, head, self.fence, self.is_refusal)
-                    || (self.is_refusal
-                        && has_successor
-                        && steps::has_settled_one(state, tenant, listed, self.moment.at))
+                let Self { record, fence, is_refusal, moment, .. } = self;
+                legacy::is_outdated(state, &record.tenant, head, listed, fence, is_refusal, moment.at)
             }
         };
         has_later && Feature::LateEvidence.is_on(state.globals()) && !planted!(LateRefusalRecorded)

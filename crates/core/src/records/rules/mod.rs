@@ -4,14 +4,20 @@
 //! | --- | --- |
 //! | `claim`, `owner`, `late_report`, `cancel`, `reconcile`, `steer`, `forget` | The commands on a record |
 //! | `cluster`, `tenant`, `policy`, `restore`, `token`, `sealing`, `rekey`, `reseal`, `closing` | The administrative commands |
-//! | `names`, `method`, `repeat`, `steps`, `path`, `functions`, `quarantine`, `other_names`, `losses`, `in_flight`, `clocks`, `quota`, `completion` | Decisions that several commands share |
-//! | `change`, `index`, `history`, `reservation`, `marks`, `search`, `queue`, `details`, `late_step`, `receipts`, `audit` | Writes |
+//! | `names`, `method`, `repeat`, `quarantine`, `other_names`, `in_flight`, `clocks`, `quota`, `completion` | Decisions that several commands share |
+//! | `calls`, `call_path`, `call_schedule`, `reads`, `queue` | Calls of durable functions |
+//! | `legacy`, `legacy_path`, `fallbacks` | Legacy requests with steps |
+//! | `steps`, `reach`, `losses` | What both share |
+//! | `path`, `held` | The choice between the two, by the record's [role](super::data::Role) |
+//! | `change`, `index`, `history`, `reservation`, `marks`, `search`, `details`, `late_step`, `receipts`, `audit` | Writes |
 //! | `sweep`, `expiry` | What happens when a deadline passes |
 //! | `read`, `timeline`, `answers` | Reads and common answers |
 
 mod answers;
 pub mod audit;
 mod call_path;
+pub mod call_schedule;
+mod calls;
 pub mod cancel;
 mod change;
 pub mod claim;
@@ -23,12 +29,13 @@ mod details;
 pub(crate) mod expiry;
 mod fallbacks;
 pub mod forget;
-pub mod functions;
+pub mod held;
 mod history;
 pub mod in_flight;
 pub(crate) mod index;
 pub mod late_report;
 mod late_step;
+mod legacy;
 mod legacy_path;
 pub mod losses;
 mod marks;

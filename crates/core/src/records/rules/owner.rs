@@ -4,16 +4,16 @@ use std::sync::Arc;
 
 use super::{
     answers::{absent, changed, stale, wrong_state},
-    audit, call_path, cancel,
+    audit, call_path, calls, cancel,
     change::{change, load_for_update},
     completion::Completion,
     details,
     history::{self, add_row},
     late_report::Report,
-    legacy_path, losses,
+    legacy, legacy_path, losses,
     policy::{self, effective},
     quota::over_quota,
-    reach, read, receipts, repeat,
+    read, receipts, repeat,
     state::State,
     steps,
     tenant::open_tenant,
@@ -23,9 +23,9 @@ use crate::{
     records::{
         codec::size,
         data::{
-            Answer, AuditKind, Effective, Ending, Feature, Function, Grant, Head, Indeterminate, Moment, OnFailure,
+            Answer, AuditKind, Effective, Ending, Feature, Grant, Head, Indeterminate, Moment, OnFailure,
             OutcomeDetails, OwnerAction, OwnerCommand, OwnerOption, Point, ProposedOutcome, ProposedPoint, ReasonTag,
-            RecordRef, Recovery, Role, Row, RowKind, Runner, Sealed, Standing, StateWord, Steps, Stored,
+            RecordRef, Recovery, Role, Row, RowKind, Sealed, Standing, StateWord, Steps, Stored,
         },
     },
     refusal::{Code, Refusal},
@@ -157,12 +157,10 @@ impl CurrentOwner<'_> {
         self.moment.at
     }
 
-    /// R31 and R44: whether a request with steps stays after a failure. A worker has no caller to tell of one.
+    /// R31 and R44: whether a request with steps stays after a failure.
     fn must_go_on(&self, state: &impl State, steps: &Steps, grant: &Grant) -> bool {
-        let stays = |function: &Function| {
-            function.is_stopped || (function.runner == Runner::Worker && !planted!(WorkerFreesKey))
-        };
-        losses::may_have_acted(state, steps, grant) || self.stored.terms.function.as_ref().is_some_and(stays)
+        losses::may_have_acted(state, steps, grant)
+            || matches!(self.stored.terms.role(), Role::Call(function) if calls::outlasts_failure(function))
     }
 
     /// The grant while its lease runs, for what an owner may do only then.
@@ -294,13 +292,12 @@ impl CurrentOwner<'_> {
         }
         let Some(grant) = self.stored.grant() else { return Err(wrong_state(StateWord::Absent)) };
         let (record, head, moment) = (self.record(), &*self.stored, self.moment);
-        if let Role::Call(function) = head.terms.role() {
-            call_path::check_result(state, record, &head.terms, function, is_refusal, moment.at)?;
-        } else if let Some(steps) = head.terms.steps.as_ref().filter(|_| legacy_path::has_seen_error(&head.terms)) {
-            steps::check_finished(state, &record.tenant, steps, moment.at)?;
-            return Err(reach::attempt_failed());
-        } else if is_refusal {
-            legacy_path::check_refusal(state, record, &head.terms, moment.at)?;
+        match head.terms.role() {
+            Role::Call(function) => {
+                call_path::check_result(state, record, &head.terms, function, is_refusal, moment.at)?
+            }
+            Role::Request(steps) => legacy::check_result(state, record, &head.terms, steps, is_refusal, moment.at)?,
+            Role::Key | Role::Step => {}
         }
         let completion = Completion { record, head, grant, outcome, fence: grant.fence(), moment, is_by_other: false };
         let mut head = completion.store(state)?;

@@ -2,9 +2,7 @@
 //!
 //! Its outcome has the fence of its request. The next step names that in `after`, so no effect follows an unrecorded read.
 
-use super::{
-    call_path, change::change, claim, completion::Completion, functions, policy::effective, state::State, steps,
-};
+use super::{call_path, calls, change::change, claim, completion::Completion, policy::effective, state::State, steps};
 use crate::{
     records::data::{ClaimAnswer, Function, Head, Moment, ProposedOutcome, Request, Stored},
     refusal::{Code, Refusal},
@@ -30,7 +28,7 @@ pub(crate) fn apply(
         && matches!(&head.stored, Stored::InProgress(grant) | Stored::Indeterminate(grant, _) if grant.fence() == of.fence)
         && head.terms.steps.as_ref().is_some_and(|steps| steps.is_incomplete)
     {
-        functions::edit(state, &request, now, Function::note_reread);
+        calls::edit(state, &request, now, Function::note_reread);
     }
     let running = steps::running_request(state, &of, &record.tenant, now)?;
     if !(are_taken(&running) && call_path::is_read(state, &of, read)) {

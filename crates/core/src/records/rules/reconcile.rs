@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use super::{
     answers::{absent, changed, not_found, wrong_state},
-    audit, cancel,
+    audit, calls, cancel,
     change::{change, load_for_update},
     completion::Completion,
-    details, functions,
+    details,
     history::{self, add_row, merge_row},
     in_flight::owner_may_act_ms,
     other_names,
@@ -166,7 +166,7 @@ fn store_verdict(
         verdict: Some(word),
         ..Row::new(RowKind::Resolved, moment, found.grant.fence(), Some(&by.actor), Some(&command.evidence))
     };
-    let is_of_function = steps::is_of_function(state, &command.record, terms, now);
+    let is_of_function = calls::is_step_of_call(state, &command.record, terms, now);
     let stays_queued = is_of_function
         && steps::is_optional(state, &command.record, terms, now)
         && !blocks_its_calls_verdict(state, &command.record, terms, now);
@@ -237,7 +237,7 @@ fn store_verdict(
     let was_held = is_of_function
         && repeat::next_attempt(state, &command.record, &found.stored, now).is_some_and(|next| next.is_err());
     if let Some(request) = terms.step_of.filter(|_| was_held && word != VerdictWord::Unknown) {
-        functions::edit(state, &request.within(&command.record.tenant), now, |function| function.since = now);
+        calls::edit(state, &request.within(&command.record.tenant), now, |function| function.since = now);
     }
     Ok(store_decision(state, command, &found.stored, head, !is_repeat, moment))
 }

@@ -5,10 +5,10 @@
 //! `on_lapse` rule instead. Claims, resolvers and every view of a record ask `Sender::decide`.
 
 use super::{
-    call_path::may_have_lost_path,
+    calls,
     clocks::Clocks,
     in_flight::last_sent,
-    losses::loss,
+    legacy,
     method::Declared,
     names, other_names,
     policy::{effective_of, effective_recovery},
@@ -20,8 +20,8 @@ use super::{
 use crate::{
     id::{KeyedHash, Tenant, Time},
     records::data::{
-        ATTEMPTS_MAX_DEFAULT, Effective, Ending, Feature, Function, Grant, Head, LapseRule, Name, OnFailure, ReasonTag,
-        RecordRef, Recovery, RecoveryPolicy, Request, Role, Runner, Standing, Steps, Terms,
+        ATTEMPTS_MAX_DEFAULT, Effective, Ending, FAILURES_WITHOUT_BACKOFF, Feature, Grant, Head, Held, LapseRule, Name,
+        OnFailure, ReasonTag, RecordRef, Recovery, RecoveryPolicy, Request, Role, Runner, Standing, Steps, Terms,
     },
     refusal::{Code, Refusal},
     services,
@@ -29,60 +29,11 @@ use crate::{
 
 // Replicas must agree on these numbers.
 
-/// Failures after which the next attempt still runs without a delay.
-const FAILURES_WITHOUT_BACKOFF: u32 = 3;
-
 /// The first delay between the starts of two attempts, ms. It doubles with each failure.
 const BACKOFF_MS: u64 = 250;
 
 /// The longest such delay, ms.
 const BACKOFF_MS_MAX: u64 = 60_000;
-
-/// Why a request may not be sent again.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Held {
-    /// That is what `hold` does, or nobody declared a method.
-    Hold,
-    /// R17.
-    MethodChanged,
-    /// R17.
-    OtherService,
-    /// R29.
-    OtherName,
-    /// R20.
-    AttemptsMax,
-    /// R15.
-    ResendWindow,
-    /// R33: this step is held.
-    Step(Name),
-    /// R45.
-    Diverged,
-    /// R50.
-    Stopped,
-    /// R49.
-    Overdue,
-    /// R51.
-    Restored,
-}
-
-impl Held {
-    /// The word in a claim's answer.
-    pub fn word(self) -> Option<&'static str> {
-        match self {
-            Held::Hold => None,
-            Held::MethodChanged => Some("method_changed"),
-            Held::OtherService => Some("other_service"),
-            Held::OtherName => Some("other_name"),
-            Held::AttemptsMax => Some("attempts_max"),
-            Held::ResendWindow => Some("resend_window"),
-            Held::Step(_) => Some("step"),
-            Held::Diverged => Some("diverged"),
-            Held::Stopped => Some("stopped"),
-            Held::Overdue => Some("overdue"),
-            Held::Restored => Some("restored"),
-        }
-    }
-}
 
 /// What a sender may do once the record's attempt has failed.
 #[derive(Clone, Copy, Debug)]
@@ -209,8 +160,8 @@ impl<'a> Sender<'a> {
         let ready =
             terms.steps.as_ref().map_or(Ok(since), |steps| ready_at(state, tenant, steps, now)).map_err(Held::Step);
         if let Role::Call(function) = terms.role() {
-            let runs_at =
-                unless_held(function, ready, now).and_then(|at| self.turn(state, head, function, at.max(since), now));
+            let runs_at = calls::unless_held(function, ready, now)
+                .and_then(|at| calls::turn(state, tenant, head, function, self.runner, at.max(since), now));
             return Repeat { runs_at, resend_until: None };
         }
         let steps_ready_at = match ready {
@@ -218,7 +169,7 @@ impl<'a> Sender<'a> {
             Err(held) => return held.into(),
         };
         // R49. A durable function paces its steps and limits their time, so an outage uses up no attempts.
-        let is_paced = steps::is_of_function(state, self.record, &terms, now) && !planted!(OutageUsesAttempts);
+        let is_paced = calls::is_step_of_call(state, self.record, &terms, now) && !planted!(OutageUsesAttempts);
         let backoff_ms = if is_paced { Some(0) } else { self.backoff_ms(state, &recovery) };
         // R15. The whole attempt must fit into the time for which the provider remembers the key.
         let arrives_until = self.arrives_until(state, &terms);
@@ -232,28 +183,6 @@ impl<'a> Sender<'a> {
             Some(at) => Ok(at),
         };
         Repeat { runs_at, resend_until }
-    }
-
-    /// When this sender may run a durable function whose steps are ready at the given time.
-    fn turn(
-        &self,
-        state: &impl State,
-        head: &Head,
-        function: &Function,
-        ready_at: Time,
-        now: Time,
-    ) -> Result<Time, Held> {
-        let is_worker = self.runner == Some(Runner::Worker);
-        // R51. The lost cluster may have freed or cancelled the key, unless a step had acted by then.
-        if is_worker
-            && function.wanted < loss(state).floor
-            && !steps::has_finished_one(state, &self.record.tenant, &head.terms, now)
-            && !planted!(RestoredCallResumed)
-        {
-            return Err(Held::Restored);
-        }
-        let waits = is_worker || head.grant().is_some_and(|grant| grant.attempt > FAILURES_WITHOUT_BACKOFF);
-        Ok(if waits { ready_at.max(function.next_attempt_at()) } else { ready_at })
     }
 
     /// Under `resend`: the last time at which a request may leave and still arrive while the provider knows its key.
@@ -299,30 +228,17 @@ impl<'a> Sender<'a> {
     }
 }
 
-/// Adds the reasons to hold a durable function to those of its steps.
-pub(super) fn unless_held(function: &Function, ready_at: Result<Time, Held>, now: Time) -> Result<Time, Held> {
-    match ready_at {
-        _ if function.is_stopped && !planted!(StopIgnored) => Err(Held::Stopped),
-        Ok(_) if function.is_overdue(now) => Err(Held::Overdue),
-        _ => ready_at,
-    }
-}
-
 /// Why further attempts at a request are unlikely to end it. They still run, because the cause may go away.
 pub(super) fn stuck(state: &impl State, tenant: &Tenant, request: &Terms, now: Time) -> Option<Held> {
     let is_open = |step: &&Name| {
         Standing::of(read::head(state, &step.within(tenant), now).as_deref(), now, state.globals()).is_open()
     };
     let is_required = |step: &&Name| request.started().iter().any(|one| one.name == **step && !one.is_optional);
-    if !request.path.diverged.is_empty() {
-        // A step that a restore has lost looks like a new one, so the code may not have changed.
-        let may_lack_steps = request.is_call() && request.steps.iter().any(|steps| steps.is_incomplete);
-        Some(if may_lack_steps { Held::Restored } else { Held::Diverged })
-    } else if matches!(request.role(), Role::Call(function) if may_have_lost_path(state, request, function)) {
-        Some(Held::Restored)
-    } else {
-        request.path.waived.iter().filter(is_required).find(is_open).map(|step| Held::Step(*step))
-    }
+    let of_path = match request.role() {
+        Role::Call(function) => calls::stuck(state, request, function),
+        _ => legacy::stuck(request),
+    };
+    of_path.or_else(|| request.path.waived.iter().filter(is_required).find(is_open).map(|step| Held::Step(*step)))
 }
 
 /// From when a claim like the last one may take a record over. None unless it is indeterminate.

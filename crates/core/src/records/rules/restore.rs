@@ -4,9 +4,8 @@ use std::{borrow::Cow, sync::Arc};
 
 use super::{
     answers::forbidden,
-    audit,
+    audit, call_schedule,
     change::{load_for_update, rewrite},
-    functions,
     losses::loss,
     quarantine::Gap,
     state::State,
@@ -171,7 +170,7 @@ fn keep_indeterminate(state: &mut impl State, doubt: Doubt, now: Time) -> Result
             let why = Indeterminate::new(doubt.since, ReasonTag::Restored);
             let new = head.moved_to(head.version, Stored::Indeterminate(grant.clone(), Box::new(why)));
             rewrite(state, record, &head, new, now);
-            functions::schedule(state, record, now);
+            call_schedule::schedule(state, record, now);
         }
     }
     if records.len() < RECORDS_MAX {

@@ -1,7 +1,8 @@
-//! An operator's `continue` and `stop` of a request with steps (R50).
+//! Applies an operator's `stop` of a call, and `continue` of a call or a legacy request with steps (R50).
 
 use super::{
     answers::{not_found, wrong_state},
+    calls,
     change::load_for_update,
     history::add_row,
     other_names, path, reconcile,
@@ -10,7 +11,7 @@ use super::{
     tenant::open_tenant,
 };
 use crate::{
-    records::data::{Answer, Head, Moment, Obstacle, Reread, Resolve, Row, RowKind, Standing, Steering, Terms},
+    records::data::{Answer, Head, Moment, Obstacle, Resolve, Role, Row, RowKind, Standing, Steering, Terms},
     refusal::Refusal,
 };
 
@@ -29,11 +30,11 @@ pub(crate) fn apply(
     let old = load_for_update(state, record, now).ok_or_else(not_found)?;
     let standing = Standing::of(Some(&old), now, state.globals());
     let (_, grant) = standing.present().ok_or_else(not_found)?;
-    if !old.terms.is_call() {
-        if !matches!(standing, Standing::Indeterminate { .. }) {
-            return Err(wrong_state(standing.word()));
-        }
-        if !old.terms.has_steps() || steering == Steering::Stop {
+    match old.terms.role() {
+        Role::Call(_) => {}
+        _ if !matches!(standing, Standing::Indeterminate { .. }) => return Err(wrong_state(standing.word())),
+        Role::Request(_) if steering != Steering::Stop => {}
+        Role::Request(_) | Role::Step | Role::Key => {
             return Err(Refusal::invalid(
                 "only a call of a durable function can be stopped, and only a request with steps can be continued; \
                  for a step, name its request",
@@ -63,12 +64,7 @@ pub(crate) fn apply(
 fn go_on(request: &mut Terms, moment: Moment) {
     let mut skipped = path::skipped(request);
     request.path.diverged.clear();
-    if let Some(function) = &mut request.function {
-        (function.since, function.wanted, function.is_stopped) = (moment.at, moment.position, false);
-        if function.reread == Reread::Maybe {
-            function.reread = Reread::Accepted;
-        }
-    }
+    request.function.iter_mut().for_each(|function| calls::go_on(function, moment));
     request.path.unreached.retain(|name| !skipped.contains(name));
     request.path.failed.retain(|one| !skipped.contains(&one.name));
     skipped.retain(|name| request.has_step(*name));

@@ -1,15 +1,19 @@
-//! Requests whose effects are steps (R30 to R35).
+//! Links steps to their request or call, and says when a step may start (R30 to R35).
 //!
 //! A step is an ordinary record that names its request, and the request lists its steps. The request itself has no
 //! effect, so it may run again at once. It is stored under `retry`, and is staged for as long as its list is empty.
 //!
 //! A step's claim passes `check_start` and ends with `enlist`. When a step is freed or its request finishes, `change`
 //! updates the other side.
+//!
+//! These rules apply to calls and to legacy requests alike, and "request" means both. What differs is in `calls`
+//! and `legacy`.
 
 use std::sync::Arc;
 
 use super::{
     answers::stale,
+    call_path,
     change::{amend, change},
     fallbacks, legacy_path,
     losses::{is_proven_new, loss},
@@ -33,10 +37,8 @@ pub(super) fn check_start(state: &impl State, of: &StepOf, claim: &Request<'_>, 
     let step = &claim.claim.record;
     let request = running_request(state, of, &step.tenant, now)?;
     let (terms, is_listed) = (&request.terms, request.terms.has_step(Name::of(step)));
-    if matches!(request.stored, Stored::Completed(..)) && !(is_listed && of.is_optional) && !planted!(StepAfterResult) {
-        let detail =
-            "this request has its result, so only its unfinished optional steps can run; deploy code that reaches them";
-        return Err(Refusal::new(Code::WrongState, detail));
+    if terms.is_call() {
+        call_path::check_wanted(&request, of, step)?;
     }
     let is_recorded = |(name, fence): (Name, Fence)| {
         let head = read::head(state, &name.within(&step.tenant), now);
@@ -129,22 +131,6 @@ pub(super) fn gap(state: &impl State, of: &StepOf, tenant: &Tenant, head: Option
     (!is_known && is_remembered && !is_proven_new(state, &terms)).then_some(gap)
 }
 
-/// R46: adds a required `retry` step to its call.
-pub(super) fn enlist_read(state: &mut impl State, of: &StepOf, step: &RecordRef, now: Time) {
-    path::note_start(state, of, step, now);
-    amend(state, &of.request.within(&step.tenant), now, |head| {
-        head.terms.edit(|terms| {
-            let Some(function) = &mut terms.function else { return };
-            if !function.reads.contains(&Name::of(step)) {
-                function.reads.push(Name::of(step));
-            }
-            if terms.steps.as_ref().is_some_and(|steps| steps.is_incomplete) {
-                function.note_reread();
-            }
-        });
-    });
-}
-
 /// Adds a step that may act to its request, which has begun from then on.
 pub(super) fn enlist(state: &mut impl State, of: &StepOf, step: &RecordRef, moment: Moment) {
     path::note_start(state, of, step, moment.at);
@@ -199,29 +185,6 @@ pub(super) fn is_held_in_vain(state: &impl State, step: &RecordRef, head: &Head,
             .is_some_and(|request| entry_in(&request, step).is_some() && is_proven_new(state, &request.terms))
 }
 
-/// R41: whether an attempt after the one with this fence has started a step. If `counts_optional` is false, it must be
-/// a required one.
-pub(super) fn has_later_one(
-    state: &impl State,
-    tenant: &Tenant,
-    request: &Head,
-    fence: Fence,
-    counts_optional: bool,
-) -> bool {
-    let mut attempts = request.terms.earlier_fences.iter().copied().chain(request.grant().map(|grant| grant.fence()));
-    let Some(next) = attempts.find(|later| *later > fence) else { return false };
-    let steps = request.terms.steps.iter().flat_map(|steps| &steps.started);
-    let mut heads =
-        steps.filter(|one| counts_optional || !one.is_optional).filter_map(|one| state.load(&one.name.within(tenant)));
-    heads.any(|head| head.grant().is_some_and(|grant| grant.attempt > 0 && grant.fence() > next))
-}
-
-/// R33: whether a required step has a result that its owner did not bring. The handler may have seen an error instead.
-pub(super) fn has_settled_one(state: &impl State, tenant: &Tenant, steps: &Steps, now: Time) -> bool {
-    let mut heads = steps.required(tenant).filter_map(|step| read::head(state, &step, now));
-    heads.any(|head| matches!(&head.stored, Stored::Completed(_, done) if done.by_verdict))
-}
-
 /// Makes a record that exists a step of this request: one from before steps, or one that a late report has recorded.
 pub(super) fn adopt(state: &mut impl State, of: &StepOf, step: &RecordRef, moment: Moment) {
     amend(state, step, moment.at, |head| {
@@ -258,7 +221,7 @@ pub(super) fn check_finished(state: &impl State, tenant: &Tenant, steps: &Steps,
 }
 
 /// The request of a step, while it is open or has optional steps to run.
-fn open_request(state: &impl State, step: &RecordRef, terms: &Terms, now: Time) -> Option<Arc<Head>> {
+pub(super) fn open_request(state: &impl State, step: &RecordRef, terms: &Terms, now: Time) -> Option<Arc<Head>> {
     let request = state.load(&terms.step_of?.within(&step.tenant))?;
     (request.terms.is_call() || Standing::of(Some(&request), now, state.globals()).is_open()).then_some(request)
 }
@@ -298,12 +261,6 @@ pub fn is_passed_over(state: &impl State, step: &RecordRef, terms: &Terms, now: 
             && fallbacks::followers(&request.terms, Name::of(step)).next().is_none()
     });
     !runs_again && is_optional(state, step, terms, now)
-}
-
-/// Whether a record is a step of a durable function that has work left.
-pub(super) fn is_of_function(state: &impl State, step: &RecordRef, terms: &Terms, now: Time) -> bool {
-    open_request(state, step, terms, now)
-        .is_some_and(|request| request.terms.is_call() && request.terms.has_step(Name::of(step)))
 }
 
 /// The listed steps of a request that are running or indeterminate.

@@ -5,9 +5,9 @@
 use std::sync::Arc;
 
 use super::{
-    audit,
+    audit, call_schedule,
     change::load_for_update,
-    closing, expiry, functions,
+    closing, expiry,
     index::{Indexed, reindex},
     queue::QUEUE,
     reservation, search,
@@ -33,7 +33,7 @@ pub(crate) fn sweep(state: &mut impl State, at: Position, now: Time) {
             migration = Some(record);
         } else {
             if deadline.kind == DeadlineKind::LeaseHold {
-                calls.extend(functions::request_of(state, &record));
+                calls.extend(call_schedule::request_of(state, &record));
             } else if record.operation == QUEUE
                 && let Some(entry) = state.load(&record)
             {
@@ -45,7 +45,7 @@ pub(crate) fn sweep(state: &mut impl State, at: Position, now: Time) {
         }
     }
     // After the loop, because both rewrite deadline entries that `found` may hold.
-    calls.iter().for_each(|request| functions::schedule(state, request, now));
+    calls.iter().for_each(|request| call_schedule::schedule(state, request, now));
     if let Some(cursor) = migration {
         expiry::migrate(state, Some(&cursor), now);
     }

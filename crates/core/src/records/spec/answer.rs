@@ -14,7 +14,7 @@ use crate::{
             BodyPlace, Changed, Completed, Effective, Event, Head, Indeterminate, Obstacle, Point, Reason, RecordRef,
             Sealed, SinceList, Standing, StateWord, Terms,
         },
-        rules::{State, functions, read, repeat, timeline},
+        rules::{State, call_schedule, held, read, repeat, timeline},
     },
     refusal::{Code, Refusal},
 };
@@ -62,9 +62,9 @@ pub(crate) fn of(world: &World, applied: &Applied) -> String {
 /// When a worker may take a request, and why it needs a person.
 pub(super) fn due(world: &World, record: &RecordRef, now: Time) -> String {
     let Some(head) = world.state.load(record) else { return "never".to_owned() };
-    let at = functions::due_at(&world.state, record, &head, now)
+    let at = call_schedule::due_at(&world.state, record, &head, now)
         .map(|at| format!("due from={}ms", at.since_ms(world.time(0))));
-    let held = functions::held(&world.state, record, &head, now).and_then(|held| held.word());
+    let held = held::reason(&world.state, record, &head, now).and_then(|held| held.word());
     format!("{} held={}", at.as_deref().unwrap_or("never"), held.unwrap_or("no"))
 }
 

@@ -7,7 +7,7 @@ use crate::records::{
     data::{RecordRef, Standing},
     driver::MemoryState,
     model::{self, Model, Said, record_of},
-    rules::{State, functions, read, timeline::history},
+    rules::{State, call_schedule, read, timeline::history},
 };
 
 /// Gives the model an entry that the core has applied. Its answers must be the same, and so must the records after it.
@@ -44,7 +44,7 @@ fn record(model: &Model, state: &MemoryState, of: &RecordRef) {
         (word.state(), Some(record.since(&word)), record.version, record.grant.fence, record.grant.attempt, windows)
     });
     assert_eq!(found, expected, "the core's record and the model's");
-    let due_at = head.as_ref().and_then(|head| functions::due_at(state, of, head, now));
+    let due_at = head.as_ref().and_then(|head| call_schedule::due_at(state, of, head, now));
     assert_eq!(due_at.is_some_and(|at| at <= now), model.is_due(of), "R49: whether it is due");
 
     // The model's history has no limit, and leaves out what happens to a reserved name.

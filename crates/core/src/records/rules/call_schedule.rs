@@ -1,18 +1,11 @@
-//! Gets durable functions finished: says when one is due or why it is held, and keeps its place in the queue (R48, R49).
+//! Says when a call of a durable function is due or why it is held, and keeps its place in the queue (R48 and R49).
 
 use std::sync::Arc;
 
-use super::{
-    change::{amend, change},
-    legacy_path, losses, queue, read,
-    repeat::{self, Held},
-    state::State,
-    steps,
-    tenant::open_tenant,
-};
+use super::{calls, change::change, losses, queue, read, repeat, state::State, steps, tenant::open_tenant};
 use crate::{
     id::Time,
-    records::data::{Command, Function, Head, Name, RecordRef, Role, Standing, Stored, WHILE_OPEN},
+    records::data::{Command, Head, Held, Name, RecordRef, Role, Stored, WHILE_OPEN},
 };
 
 // Replicas must agree on these numbers.
@@ -26,17 +19,11 @@ pub fn due_at(state: &impl State, record: &RecordRef, head: &Head, now: Time) ->
     if head.terms.is_call() { next(state, record, head, now)?.ok() } else { None }
 }
 
-/// Why a request with steps needs a person. One that has diverged stays due, because other code may match.
-pub fn held(state: &impl State, record: &RecordRef, head: &Head, now: Time) -> Option<Held> {
-    if !head.terms.has_steps() {
-        return None;
-    }
+/// Why a call needs a person. One that has diverged stays due, because other code may match.
+pub(super) fn held(state: &impl State, record: &RecordRef, head: &Head, now: Time) -> Option<Held> {
     match next(state, record, head, now)? {
         Ok(_) | Err(Held::Overdue) if let Some(held) = repeat::stuck(state, &record.tenant, &head.terms, now) => {
             Some(held)
-        }
-        Ok(_) if !head.terms.is_call() && legacy_path::has_ended_short(state, &record.tenant, head, now) => {
-            Some(Held::Diverged)
         }
         next => next.err(),
     }
@@ -55,7 +42,7 @@ fn next(state: &impl State, record: &RecordRef, head: &Head, now: Time) -> Optio
         None => head.grant().map(|running| running.deadline),
     };
     let ready_at = open.iter().filter_map(runs_at).min().ok_or(Held::Step(Name::of(first)));
-    Some(repeat::unless_held(function, ready_at, now).map(|at| at.max(function.next_attempt_at())))
+    Some(calls::unless_held(function, ready_at, now).map(|at| at.max(function.next_attempt_at())))
 }
 
 /// The request that a record is, or is a step of. It may be a durable function.
@@ -102,19 +89,8 @@ pub(super) fn schedule(state: &mut impl State, request: &RecordRef, now: Time) {
     };
     let is_overlooked = planted!(LapseNeverDue) && matches!(head.stored, Stored::InProgress(_));
     let at = next.ok().filter(|_| !is_overlooked).unwrap_or(WHILE_OPEN).min(WHILE_OPEN);
-    edit(state, request, now, |function| function.queued_at = Some(at));
+    calls::edit(state, request, now, |function| function.queued_at = Some(at));
     let is_restored = state.globals().doubt.is_some()
         && head.terms.steps.iter().zip(head.grant()).any(|(steps, grant)| losses::may_lack_steps(state, steps, grant));
     queue::add(state, request, at, now.plus_s(if is_restored { RECHECK_RESTORED_S } else { RECHECK_S }), now);
-}
-
-/// Changes a request without a new version, if it is a call of a durable function.
-pub(super) fn edit(state: &mut impl State, request: &RecordRef, now: Time, edit: impl FnOnce(&mut Function)) {
-    amend(state, request, now, |head| head.terms.edit(|terms| terms.function.as_mut().map_or((), edit)));
-}
-
-/// R36: whether a call can be cancelled, because none of its steps may have acted.
-pub(super) fn is_idle(state: &impl State, standing: Standing<'_>) -> bool {
-    let Some((head, grant)) = standing.present().filter(|_| standing.is_open()) else { return false };
-    head.terms.is_call() && head.terms.steps.iter().any(|steps| !losses::may_have_acted(state, steps, grant))
 }

@@ -1,0 +1,22 @@
+//! Says why a call or a legacy request with steps needs a person.
+
+use super::{call_schedule, legacy_path, repeat, state::State};
+use crate::{
+    id::Time,
+    records::data::{Head, Held, RecordRef},
+};
+
+/// None for a record without steps, while an attempt runs, and if further attempts are likely to finish it.
+pub fn reason(state: &impl State, record: &RecordRef, head: &Head, now: Time) -> Option<Held> {
+    if !head.terms.has_steps() {
+        return None;
+    }
+    if head.terms.is_call() {
+        return call_schedule::held(state, record, head, now);
+    }
+    match repeat::next_attempt(state, record, head, now)? {
+        Ok(_) => repeat::stuck(state, &record.tenant, &head.terms, now)
+            .or_else(|| legacy_path::has_ended_short(state, &record.tenant, head, now).then_some(Held::Diverged)),
+        Err(held) => Some(held),
+    }
+}
