@@ -6,7 +6,7 @@ use semel_core::{
     id::{Position, Time, Uuid},
     records::{
         codec,
-        data::{Command, Feature, Obstacle, Resolve, Runner, Standing, Started, Steering, Verdict},
+        data::{Command, Feature, Obstacle, Resolve, Role, Runner, Standing, Started, Steering, Verdict},
         rules::{State, path::skipped_effects},
     },
     refusal::{Code, Refusal},
@@ -83,7 +83,7 @@ impl<L: Log> Replica<L> {
         let state = self.records.read();
         let request = state.load(record).and_then(|head| head.terms.step_of).map(|name| name.within(&record.tenant));
         let head = state.load(request.as_ref().unwrap_or(record));
-        head.is_some_and(|head| head.terms.function.as_ref().is_some_and(|call| call.runner == Runner::Worker))
+        head.is_some_and(|head| matches!(head.terms.role(), Role::Call(call) if call.runner == Runner::Worker))
     }
 
     /// Names the open step for which a verdict on a durable function was refused, if there is one.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use semel_core::{
     id::Time,
     records::{
-        data::{Feature, Head, Held, Name, RecordRef, Standing},
+        data::{Feature, Head, Held, Name, RecordRef, Role, Standing},
         rules::{State, held, in_flight::owner_may_act_ms, other_names, read, repeat, steps},
     },
 };
@@ -153,13 +153,15 @@ impl<S: State> Subject<'_, S> {
         if matches!(standing, Standing::InProgress { .. }) {
             return standing.is_abandoned(self.state.globals()).then_some(WaitsFor::Retry);
         }
-        match (self.held(), &terms.function) {
+        match (self.held(), terms.role()) {
             // Workers keep trying these, and every attempt resets the record's own time.
-            (Some(Held::Diverged | Held::Restored), Some(call)) => return Some(WaitsFor::Person { since: call.since }),
+            (Some(Held::Diverged | Held::Restored), Role::Call(call)) => {
+                return Some(WaitsFor::Person { since: call.since });
+            }
             (Some(_), _) => return Some(WaitsFor::Person { since }),
-            (None, Some(_)) => return Some(WaitsFor::Worker),
-            (None, None) if !standing.is_open() => return None,
-            (None, None) => {}
+            (None, Role::Call(_)) => return Some(WaitsFor::Worker),
+            (None, _) if !standing.is_open() => return None,
+            (None, _) => {}
         }
         let runs_at = repeat::outlook(self.state, self.record, self.head, self.now).and_then(|next| next.runs_at);
         let request = self.request();
