@@ -18,7 +18,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests"))
 from kit import ROOT, SEMEL, Sandbox
 from runner import imports, key_status, matrix, outages, requests_in_steps, sharing
 from runner.cluster import Cluster, Json
-from runner.driver import Driver, Program, discover
+from runner.driver import Driver, Program, choose, discover
 from runner.suite import Suite
 
 HERE = Path(__file__).resolve().parent
@@ -49,9 +49,9 @@ async def run(programs: dict[str, Program], required: bool, plan: Json, box: San
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("drivers", nargs="*", metavar="DRIVER", help="the drivers to test (default: all)")
+    parser.add_argument("drivers", nargs="*", metavar="NAME", help="the SDKs or drivers to test (default: all)")
     parser.add_argument("-k", default="", metavar="TEXT", help="run only scenarios whose name contains TEXT")
-    parser.add_argument("--full", action="store_true", help="add the slow scenarios and the whole recovery matrix")
+    parser.add_argument("--slow", action="store_true", help="run the slow scenarios instead of the others")
     parser.add_argument("-v", action="store_true", help="print every message to and from a driver")
     arguments = parser.parse_args()
     logging.basicConfig(format="%(relativeCreated)8d ms  %(message)s")
@@ -59,17 +59,19 @@ def main() -> int:
 
     if not SEMEL.is_file():
         parser.error(f"{SEMEL} does not exist: run `cargo build` or set SEMEL_BIN")
-    programs = discover(ROOT, SEMEL)
-    if unknown := [name for name in arguments.drivers if name not in programs]:
-        parser.error(f"unknown driver {unknown[0]!r}: choose from {', '.join(programs)}")
-    programs = {name: programs[name] for name in arguments.drivers or programs}
+    try:
+        programs = choose(discover(ROOT, SEMEL), arguments.drivers)
+    except ValueError as error:
+        parser.error(str(error))
     plan = json.loads((HERE / "scenarios.json").read_bytes())
-    plan["scenarios"] = [*matrix.scenarios(arguments.full), *plan["scenarios"], *sharing.scenarios, *outages.scenarios]
+    plan["scenarios"] = [*matrix.scenarios(), *plan["scenarios"], *sharing.scenarios, *outages.scenarios]
     plan["scenarios"] += [*requests_in_steps.scenarios, *key_status.scenarios, *imports.scenarios]
-    plan["scenarios"] = [scenario for scenario in plan["scenarios"] if arguments.full or not scenario.get("slow")]
+    plan["scenarios"] = [scenario for scenario in plan["scenarios"] if scenario.get("slow", False) == arguments.slow]
     plan["scenarios"] = [scenario for scenario in plan["scenarios"] if arguments.k in scenario["name"]]
     if not plan["scenarios"]:
-        parser.error(f"no scenario has {arguments.k!r} in its name")
+        parser.error(
+            f"no scenario has {arguments.k!r} in its name; try {'without' if arguments.slow else 'with'} --slow"
+        )
 
     # Stop the nodes and drivers on SIGTERM as on Ctrl-C.
     signal.signal(signal.SIGTERM, signal.default_int_handler)

@@ -19,13 +19,15 @@ from handlers.generator import generate
 from handlers.model import Case
 from handlers.suite import Suite, report
 from kit import ROOT, SEMEL, Sandbox
-from runner.driver import STDERR_BYTES_SHOWN, discover
+from runner.driver import STDERR_BYTES_SHOWN, choose, discover
 from runner.waiting import Failure
 
 
-def cases(arguments: argparse.Namespace) -> list[Case]:
+def cases(name: str, arguments: argparse.Namespace) -> list[Case]:
+    """Each driver has seeds of its own, which don't depend on the drivers that run beside it."""
+    first = arguments.seed + list(discover(ROOT, SEMEL)).index(name) * arguments.count
     chosen = []
-    for case in map(generate, range(arguments.seed, arguments.seed + arguments.count)):
+    for case in map(generate, arguments.case or range(first, first + arguments.count)):
         if arguments.form != "steps":
             chosen.append(case)
         if arguments.form != "durable":
@@ -44,7 +46,7 @@ async def run_driver(name: str, box: Sandbox, database: str, arguments: argparse
             await fixture.start()
             suite = Suite(fixture, arguments.wait)
             has_passed = await suite.run_scenarios()
-            return await suite.run_cases(cases(arguments), arguments.reduce) and has_passed
+            return await suite.run_cases(cases(name, arguments), arguments.reduce) and has_passed
     except* (Failure, OSError) as errors:
         report("failed", name, f"{errors.exceptions[0]}\n{fixture.stderr.read_text()[-STDERR_BYTES_SHOWN:]}")
     return False
@@ -57,9 +59,10 @@ async def run(names: list[str], box: Sandbox, arguments: argparse.Namespace) -> 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("drivers", nargs="*", metavar="DRIVER", help="the drivers to test side by side (default: all)")
-    parser.add_argument("--seed", type=int, default=1, help="the seed of the first handler (default: 1)")
-    parser.add_argument("--count", type=int, default=12, help="the number of handlers (default: 12)")
+    parser.add_argument("drivers", nargs="*", metavar="NAME", help="the SDKs or drivers to test (default: all)")
+    parser.add_argument("--seed", type=int, default=1, help="the first seed of the first driver (default: 1)")
+    parser.add_argument("--count", type=int, default=12, help="the number of handlers for each driver (default: 12)")
+    parser.add_argument("--case", type=int, action="append", metavar="SEED", help="run this handler; can be repeated")
     parser.add_argument("--form", choices=("durable", "steps"), help="run them in this form only")
     parser.add_argument("--wait", type=float, default=180, metavar="S", help="the wait for progress (default: 180)")
     parser.add_argument("--reduce", action="store_true", help="shrink each handler that fails")
@@ -72,14 +75,15 @@ def main() -> int:
         parser.error(f"{SEMEL} does not exist: run `cargo build` or set SEMEL_BIN")
     if arguments.count < 0 or arguments.wait <= 0:
         parser.error("--count must be at least 0, and --wait more than 0")
-    names = list(discover(ROOT, SEMEL))
-    if unknown := [name for name in arguments.drivers if name not in names]:
-        parser.error(f"unknown driver {unknown[0]!r}: choose from {', '.join(names)}")
+    try:
+        names = list(choose(discover(ROOT, SEMEL), arguments.drivers))
+    except ValueError as error:
+        parser.error(str(error))
 
     # Stop the nodes and drivers on SIGTERM as on Ctrl-C.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with tempfile.TemporaryDirectory(prefix="semel-handlers-") as directory, Sandbox(Path(directory)) as box:
-        return 0 if asyncio.run(run(sorted(set(arguments.drivers)) or names, box, arguments)) else 1
+        return 0 if asyncio.run(run(names, box, arguments)) else 1
 
 
 if __name__ == "__main__":

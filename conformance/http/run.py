@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import argparse
+import os
 import signal
 import sys
 import tempfile
@@ -51,6 +52,15 @@ def run(arguments: argparse.Namespace, applications: list[Application], box: San
     return any(suite.requests.values()) and not suite.failures
 
 
+def choose(application: Application, wanted: set[str]) -> Application:
+    """A language stands for all its entry points, or in a sample for the first."""
+    names = list(application.entries) if application.language in wanted else []
+    if os.environ.get("SEMEL_TEST_SAMPLE") == "1":
+        names = names[:1]
+    entries = {name: entry for name, entry in application.entries.items() if name in wanted or name in names}
+    return replace(application, entries=entries)
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("entries", nargs="*", metavar="ENTRY", help="entry points or languages (default: all)")
@@ -67,14 +77,10 @@ def main() -> int:
         parser.error(f"{SEMEL} does not exist: run `cargo build --bins --examples` or set SEMEL_BIN")
     found = discover()
     known = sorted({"proxy", *(name for one in found for name in (one.language, *one.entries))})
-    wanted = arguments.entries = set(arguments.entries or known)
+    wanted = arguments.entries = set(arguments.entries or ["proxy", *(one.language for one in found)])
     if unknown := wanted.difference(known):
         parser.error(f"unknown entry point {min(unknown)!r}: choose from {', '.join(known)}")
-    applications = [
-        replace(one, entries=entries)
-        for one in found
-        if (entries := {name: entry for name, entry in one.entries.items() if wanted & {name, one.language}})
-    ]
+    applications = [chosen for one in found if (chosen := choose(one, wanted)).entries]
 
     # Stop the servers on SIGTERM as on Ctrl-C.
     signal.signal(signal.SIGTERM, signal.default_int_handler)

@@ -82,5 +82,7 @@ class Suite:
         case, trace = world.history.case, world.trace
         if len(trace) > TRACE_LINES_SHOWN:
             trace = [*trace[: TRACE_LINES_SHOWN - 5], "…", *trace[-5:]]
-        name = f"seed {case.seed}, {'durable' if case.is_durable else 'steps'}: {self._fixture.name}"
-        report("failed", name, "\n".join([f"{finding.rule}: {finding.text}", str(case), *trace]))
+        driver, form = self._fixture.name, "durable" if case.is_durable else "steps"
+        command = f"python3 conformance/clients/run_handlers.py {driver} --case {case.seed} --form {form}"
+        lines = [f"{finding.rule}: {finding.text}", str(case), *trace, f"Repeat it: {command}"]
+        report("failed", f"seed {case.seed}, {form}: {driver}", "\n".join(lines))

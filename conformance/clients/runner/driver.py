@@ -23,6 +23,7 @@ log = logging.getLogger("conformance")
 
 @dataclass(frozen=True)
 class Program:
+    sdk: str
     command: list[str]
     directory: Path
 
@@ -30,11 +31,19 @@ class Program:
 def discover(
     root: Path, binary: Path, file: str = "conformance.json", example: str = "conformance_driver"
 ) -> dict[str, Program]:
-    programs = {"rust": Program([str(binary.parent / "examples" / example)], root)}
+    programs = {"rust": Program("rust", [str(binary.parent / "examples" / example)], root)}
     for manifest in sorted(root.glob(f"clients/*/{file}")):
         for name, command in json.loads(manifest.read_bytes()).items():
-            programs[name] = Program(command, manifest.parent)
+            programs[name] = Program(manifest.parent.name, command, manifest.parent)
     return programs
+
+
+def choose(programs: dict[str, Program], names: list[str]) -> dict[str, Program]:
+    """The drivers with these names or of these SDKs. Without a name, all."""
+    known = sorted({*programs, *(program.sdk for program in programs.values())})
+    if unknown := [name for name in names if name not in known]:
+        raise ValueError(f"unknown SDK or driver {unknown[0]!r}: choose from {', '.join(known)}")
+    return {name: program for name, program in programs.items() if not names or name in names or program.sdk in names}
 
 
 class Driver:

@@ -110,7 +110,7 @@ def closed_window(method: str) -> Steps:
     return [*late, held, long, held, *HELD]  # A later claim cannot widen the window.
 
 
-#: Each failure, and its cells that run without --full.
+#: Each failure, and its cells that are not left to --slow.
 FAILURES: dict[Callable[[str], Steps], list[str]] = {
     exception: ["hold from the call", "retry from the policy"],
     cancellation: ["resend from the policy"],
@@ -128,17 +128,17 @@ def declaration(method: str, window_s: int = OPEN_WINDOW_S) -> Json:
     return {"on_failure": method, "resend_for_s": window_s if method == "resend" else None}
 
 
-def scenarios(full: bool) -> Iterator[Json]:
+def scenarios() -> Iterator[Json]:
     rows = [(method, source) for method in METHODS for source in ("call", "policy")]
     rows.remove(("receipt", "policy"))
     for failure, sample in FAILURES.items():
         for method, source in rows:
             row, steps = f"{method} from the {source}", failure(method)
-            if full or row in sample:
-                yield {
-                    "name": f"recovery: {failure.__name__.replace('_', ' ')}, {row}",
-                    "declare_in": source,
-                    "needs": ["cancel"] if failure is cancellation else [],
-                    "timing": ENTER_SHORT in steps,
-                    "steps": [step("declare", **declaration(method)), *steps],
-                }
+            yield {
+                "name": f"recovery: {failure.__name__.replace('_', ' ')}, {row}",
+                "declare_in": source,
+                "needs": ["cancel"] if failure is cancellation else [],
+                "slow": row not in sample,
+                "timing": ENTER_SHORT in steps,
+                "steps": [step("declare", **declaration(method)), *steps],
+            }
