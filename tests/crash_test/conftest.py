@@ -1,4 +1,5 @@
 import json
+import os
 import shlex
 import sqlite3
 import subprocess
@@ -10,6 +11,9 @@ import pytest
 from kit import ROOT, SEMEL, WAIT_S
 
 HERE = Path(__file__).parent
+SEED = int(os.environ.get("SEMEL_TEST_SEED") or 1)
+#: Multiplies the whole runs that depend on the seed.
+SEEDS = int(os.environ.get("SEMEL_TEST_CRASH_SEEDS") or 1)
 PYTHON = shlex.quote(sys.executable)
 ORDERS = "import sqlite3; print(*sqlite3.connect('shop.db', 60).execute('SELECT count(*) FROM orders').fetchone())"
 COUNTS = {"mails": "wc -l < mails", "charges": "ls charges | wc -l", "orders": f'{PYTHON} -IS -c "{ORDERS}"'}

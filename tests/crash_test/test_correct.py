@@ -2,6 +2,7 @@
 
 import pytest
 from conftest import PYTHON, USERS
+from test_mistakes import MISTAKES
 
 
 def check(report, verdicts):
@@ -35,10 +36,16 @@ def test_each_call_of_a_shared_request_is_a_point(shop):
 
 
 @pytest.mark.slow
+def test_a_whole_run_has_the_scenario_for_each_mistake(shop):
+    report = shop.report("hold", "mails", *USERS)
+    check(report, {"once", "held"})
+    assert {scenario for _, _, scenario, *_ in MISTAKES} <= report["verdicts"].keys()
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("application", "effects", "options", "verdicts"),
     [
-        ("hold", "mails", [], {"once", "held"}),
         ("resend", "charges", [], {"once"}),
         ("receipt", "orders", [], {"once"}),
         ("shared_requests", "charges", [], {"once"}),

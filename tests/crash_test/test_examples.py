@@ -1,20 +1,26 @@
-"""The example applications pass with their own crash-test.toml, on five seeds each."""
+"""The example applications pass with their own crash-test.toml.
+
+A seed only chooses the moments of six timed kills, so each application runs once, with a seed of its own.
+SEMEL_TEST_SEED is the first seed, and SEMEL_TEST_CRASH_SEEDS the number of runs of each application.
+"""
 
 import os
+import shutil
 import subprocess
 import sys
 
 import pytest
-from conftest import read_report
-from kit import ROOT, need_tools, start_postgres
+from conftest import SEED, SEEDS, Shop, read_report
+from kit import ROOT, Sandbox, need_tools, start_postgres
 
 pytestmark = pytest.mark.slow
 APPS = ROOT / "examples/apps"
 TARGET = os.environ.get("CARGO_TARGET_DIR") or str(ROOT / "target")
+# Java takes longest, so it starts first.
 BUILDS = {
+    "java": "mvn -B -f ../../../clients/java install -DskipTests -pl '!semel-tests' && mvn -B package -DskipTests",
     "go": "go build",
     "typescript": "npm install --no-save --install-links ../../../clients/typescript && npm run build",
-    "java": "mvn -B -f ../../../clients/java install -DskipTests -pl '!semel-tests' && mvn -B package -DskipTests",
     "rust": "cp ../../../Cargo.lock . && cargo build",
     "python": "python3 -m pip install --quiet --requirement requirements.txt",
 }
@@ -36,16 +42,20 @@ MIGRATIONS = {
 }
 
 
-@pytest.fixture(scope="module", params=BUILDS)
-def language(request):
-    need_tools(BUILDS[request.param].split("&& ")[-1].split()[0], "psql", "curl", "jq")
+@pytest.mark.parametrize("language", BUILDS)
+def test_an_example_application_raises_no_alarm(tmp_path, language):
+    need_tools(BUILDS[language].split("&& ")[-1].split()[0], "psql", "curl", "jq")
     env = os.environ | {"CARGO_TARGET_DIR": TARGET}
-    subprocess.run(BUILDS[request.param], shell=True, cwd=APPS / request.param, env=env, check=True)
-    return request.param
+    subprocess.run(BUILDS[language], shell=True, cwd=APPS / language, env=env, check=True)
+    # One test has all runs of an application, so that no other worker builds it meanwhile.
+    first = SEED + list(BUILDS).index(language) * SEEDS
+    assert SEEDS > 0
+    for seed in range(first, first + SEEDS):
+        with Sandbox(tmp_path / str(seed)) as box:
+            check(crash_test(Shop(box), language, seed))
 
 
-@pytest.mark.parametrize("seed", range(1, 6))
-def test_an_example_application_raises_no_alarm(shop, language, seed):
+def crash_test(shop, language, seed):
     box = shop.box
     database = start_postgres(box)
     box.serve(provider := box.port(), sys.executable, APPS / "provider.py", provider)
@@ -61,8 +71,25 @@ def test_an_example_application_raises_no_alarm(shop, language, seed):
         "MAIL_DIR": str(box.dir / "outbox"),
     }
     subprocess.run(MIGRATIONS[language], shell=True, cwd=APPS / language, env=box.env, check=True)
-    config = APPS / language / "crash-test.toml"
-    report = read_report(shop.command("crash-test", "--config", config, f"--seed={seed}", "--wait=2m", "--json"))
+    config = (archive_classes(box) if language == "java" else APPS / language) / "crash-test.toml"
+    return read_report(shop.command("crash-test", "--config", config, f"--seed={seed}", "--wait=2m", "--json"))
+
+
+def archive_classes(box):
+    """Returns a copy of the Java shop with a class-data sharing archive, which more than halves each restart."""
+    shutil.copy(APPS / "java/crash-test.toml", box.dir)
+    box.run(
+        "-Djarmode=tools", "-jar", APPS / "java/target/shop-1.jar", "extract", "--destination", "target", binary="java"
+    )
+    options = (
+        "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -XX:ArchiveClassesAtExit=shop.jsa -Dspring.context.exit=onRefresh"
+    )
+    box.run(*options.split(), "-jar", "target/shop-1.jar", binary="java", SEMEL_ENDPOINT=f"http://{box.address()}")
+    box.env["JDK_JAVA_OPTIONS"] = "-XX:+UseSerialGC -XX:SharedArchiveFile=shop.jsa"
+    return box.dir
+
+
+def check(report):
     assert (report["status"], report["passed"]) == (0, True)
     # The only effect that can be held is a mail.
     for name, verdict in report["verdicts"].items():

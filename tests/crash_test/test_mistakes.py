@@ -1,7 +1,7 @@
-"""Planted mistakes. The sample plays the scenario that exposes one; the slow tests find it among all scenarios."""
+"""Planted mistakes. Each gets the scenario that exposes it, and two for each seed also get a whole run."""
 
 import pytest
-from conftest import PYTHON, USERS
+from conftest import PYTHON, SEED, SEEDS, USERS
 from kit import need_tools, start_redis
 
 # The application, its effects, a scenario, that scenario's verdict, and words of the likely cause.
@@ -22,6 +22,7 @@ MISTAKES = [
     ("body_not_in_the_fingerprint", "orders", "changed-body", "lost", "fingerprint"),
 ]
 SAMPLE = {"new_provider_key_for_each_attempt", "constant_principal", "mail_outside_a_step"}
+WHOLE = [row for index, row in enumerate(MISTAKES) if (index - SEED) % len(MISTAKES) < 2 * SEEDS]
 CADDY = """{
     admin off
     auto_https off
@@ -43,14 +44,16 @@ def check(report, scenario, verdict, cause):
     assert cause in report["scenarios"][scenario]["cause"]
 
 
-@pytest.mark.parametrize("mistake", [row for row in MISTAKES if row[0] in SAMPLE], ids=lambda row: row[0])
+@pytest.mark.parametrize(
+    "mistake", [pytest.param(row, id=row[0], marks=[] if row[0] in SAMPLE else pytest.mark.slow) for row in MISTAKES]
+)
 def test_its_scenario_exposes_a_mistake(shop, mistake):
     application, effects, *expected = mistake
     check(shop.report(application, effects, *USERS, "--only", expected[0]), *expected)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("mistake", MISTAKES, ids=lambda row: row[0])
+@pytest.mark.parametrize("mistake", WHOLE, ids=lambda row: row[0])
 def test_a_whole_run_finds_a_mistake(shop, mistake):
     application, effects, *expected = mistake
     check(shop.report(application, effects, *USERS), *expected)
