@@ -12,6 +12,11 @@ ENCRYPTION = """
 
 
 class Member(Node):
+    def launch(self):
+        # Linux shares the CPU among process sessions, so other suites do not starve the heartbeats.
+        self.process = self.box.spawn(self.name, self.binary, *self.arguments(), start_new_session=True)
+        return self
+
     def token(self, name):
         """Tokens are stored in the cluster, so that they are upgraded too."""
         path = self.box.dir / f"{name}.token"
@@ -36,9 +41,10 @@ class Cluster:
     def status(self, node):
         return self.nodes[node].status()
 
-    def token(self, tenant):
+    def token(self, tenant, *permissions):
         connection = [f"--endpoint={self.nodes[1].url}", "--token=@admin.token"]
-        grant = ["--permission=claim", f"--tenant={tenant}", f"--out={tenant}.token"]
+        grant = [f"--permission={name}" for name in ("claim", *permissions)]
+        grant += [f"--tenant={tenant}", f"--out={tenant}.token"]
         self.box.run("token", "create", *connection, *grant, binary=self.old)
         return self.nodes[1].token(tenant)
 

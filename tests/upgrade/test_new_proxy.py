@@ -4,6 +4,7 @@ import uuid
 
 import pytest
 from kit import SEMEL, leader_of, request, start_cluster, start_dev, start_mock, start_proxy, token, until
+from kit.releases import COMMITS
 
 
 def post(url, key, **headers):
@@ -31,9 +32,9 @@ def test_nothing_is_forwarded_until_every_node_is_upgraded(box, release):
     assert (nodes[0].api("get", {"record": record})["state"], len(paths)) == ("completed", 1)
 
 
+# Release 0.1.0 has no alias records and no presets.
+@pytest.mark.parametrize("release", [version for version in COMMITS if version != "0.1.0"], indirect=True)
 def test_spellings_and_webhooks_run_once_across_releases(box, release):
-    if release.level < 4:
-        pytest.skip("release 0.1.0 has no alias records and no presets")
     store, (upstream, paths) = start_dev(box), start_mock(box, lambda path: (201, ""))
     settings = 'route = [{ match = "POST /orders" }, { match = "POST /hook", preset = "shopify-webhook" }]'
     proxies = [

@@ -6,6 +6,7 @@ import uuid
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from durable_calls import DURABLE_LEVEL, DurableCalls
 from kit import ROOT, SEMEL, WAIT_S, request, until
 from mixed_cluster import NODES, Cluster
 from traffic import TENANTS, Traffic
@@ -88,8 +89,11 @@ def test_rolling_upgrade(box, release, encrypted):
     cluster = Cluster(box, release.binary, encrypted)
     disks = [cluster.status(node)["disk_id"] for node in NODES]
     traffic = Traffic(cluster)
+    calls = DurableCalls(cluster) if release.level >= DURABLE_LEVEL else None
     with traffic.running():
         serve_under(cluster, traffic, leader=1)
+        if calls:
+            calls.open("old then mixed", "old then new", "old then a worker")
 
         cluster.restart(1, SEMEL)
         serve_under(cluster, traffic, leader=3)
@@ -101,10 +105,15 @@ def test_rolling_upgrade(box, release, encrypted):
         cluster.restart(2, SEMEL)
         serve_under(cluster, traffic, leader=3)
         serve_under(cluster, traffic, leader=1)
+        if calls:
+            calls.retry("old then mixed")
+            calls.open("mixed then old")
 
         # The new release has written this node's log, snapshots and store.
         cluster.restart(1, release.binary)
         serve_under(cluster, traffic, leader=1)
+        if calls:
+            calls.retry("mixed then old")
         traffic.replay_finished(every=10)
         cluster.restart(1, SEMEL)
 
@@ -123,6 +132,9 @@ def test_rolling_upgrade(box, release, encrypted):
             assert box.spawn(first.name, release.binary, *first.arguments()).wait(WAIT_S) > 0
             first.launch().wait_ready()
         assert accepts_in_flight(cluster, traffic)
+        if calls:
+            calls.retry("old then new")
+            calls.finish_due_and_replay()
         serve_under(cluster, traffic, leader=1)
         send_snapshot(cluster, traffic, sender=1, receiver=2)
         # The cleanup after an upgrade purges the log, and the comparison below needs it from this position on.
