@@ -10,17 +10,21 @@ from databases import start_databases
 from entry_points import PROGRAMS, attempt
 from key_cases import http_cases, preset_cases, with_new_key
 from kit import ROOT, SEMEL, Relay, Sandbox, start_dev, until
-from kit.releases import extract_release, release_binary
+from kit.releases import COMMITS, extract_release, release_binary
 
-RELEASES = ["0.2.0", "0.3.0", "0.4.0", "0.5.0"]
+RELEASES = [version for version in COMMITS if version != "0.1.0"]
 WITH_HTTP = ["proxy", "tower", "asgi", "wsgi", "typescript", "go", "java"]
 # Text that only the report of an outcome has. Over gRPC, that is the outcome's content type.
 REPORTS = {"proxy": b"application/json", "tower": b"text/plain"}
 
 pytestmark = pytest.mark.slow
-each_http_program = pytest.mark.parametrize(
-    "pair", [(release, name) for release in RELEASES for name in WITH_HTTP], indirect=True, ids="-".join
-)
+# With `--dist loadgroup`, one worker runs all the tests of a pair, so that the pair is built and started once.
+PAIRS = [
+    pytest.param((release, name), id=f"{release}-{name}", marks=pytest.mark.xdist_group(f"{release}-{name}"))
+    for release in RELEASES
+    for name in WITH_HTTP
+]
+each_http_program = pytest.mark.parametrize("pair", PAIRS, indirect=True)
 
 
 class Pair(NamedTuple):
