@@ -26,20 +26,5 @@ jobs:
           # The compatibility checks read the commits of earlier releases.
           fetch-depth: 0
           persist-credentials: false
-      - uses: actions/setup-go@v6
-        with:
-          go-version: "1.26"
-          cache-dependency-path: "**/go.sum"
-      - uses: actions/setup-node@v6
-        with:
-          node-version: 20
-      - uses: mamba-org/setup-micromamba@v2
-        with:
-          init-shell: none
-      - name: Install the other toolchains
-        run: |
-          git config --system --add safe.directory "$GITHUB_WORKSPACE"
-          rustup component add rustfmt clippy
-          apt-get update --quiet
-          apt-get install --quiet --yes --no-install-recommends maven openjdk-17-jdk-headless python3-dev python3-venv
+      - uses: ./.github/actions/toolchains
       - run: .ci/run

@@ -7,6 +7,8 @@ export SEMEL_BIN=${SEMEL_BIN:-$target/debug/semel}
 # .ci/install puts here what it doesn't install system-wide.
 tools=${SEMEL_TOOLS:-$HOME/.cache/semel-tools}
 PATH=$tools/venv/bin:$PATH:$tools/conda/bin:$tools/ops/bin:$tools/go/bin:$tools/kubernetes/bin:$tools/debian/usr/bin:/usr/sbin
+# Debian's psql is a wrapper in Perl that takes six times as long to start, and the crash tests run it in a loop.
+for directory in /usr/lib/postgresql/*/bin; do [[ ! -d $directory ]] || PATH=$directory:$PATH; done
 # Suites start hundreds of interpreters, which would each compile the SDK and the test kit.
 unset PYTHONDONTWRITEBYTECODE
 # Go's compiler, staticcheck and promtool take less CPU time with a larger heap.
@@ -17,12 +19,25 @@ export GOGC=${GOGC:-400}
 long_cluster_tests=(behind::a_node_that_the_log full::one_full_disk restore::what_was_completed_before
     kills::nothing_acknowledged_is_lost_when_nodes_are_killed_in_turn disks::a_damaged_snapshot
     partitions::a_slow_and_flapping partitions::a_leader_that_hears_but shredding::three_nodes_shred)
+# shellcheck disable=SC2034
+long_backup_tests='total_loss or several or idle or retention'
+# The kit's plugin makes a skipped test fail when CI=true.
+# shellcheck disable=SC2034
+python_sdk_options='-o pythonpath=../../tests -p kit.plugin'
 
 # Parts can run in background processes, so their results are files in the directory $results:
 #   PART/N.log, PART/steps    the output of each step, and their times
-#   PART/time                 written when the part ends
-#   started, passed, failed, skipped    a line for each part or step
-results='' workers=() is_worker=0
+#   PART/ended                written when the part ends
+#   started, passed, recalled, failed, skipped    a line for each part or step
+results='' chosen=() workers=() is_worker=0
+
+is_chosen() { [[ " ${chosen[*]} " == *" $1 "* ]]; }
+
+# hash_inputs: sets `inputs` to a hash of the files that can break this part, or to nothing without Python and Git.
+hash_inputs() { inputs=$(has python3 && scripts/paths.py hash "$part"); }
+
+# The first random seed follows the part's files, so that every change tries new seeds and a run can be repeated.
+first_seed() { echo "${SEMEL_TEST_SEED:-$((16#0${inputs:0:7} * 100000 + 1))}"; }
 
 # timed FILE LABEL COMMAND…: appends the command's elapsed, user and system seconds to FILE.
 timed() {
@@ -36,37 +51,39 @@ logged() {
     return "${PIPESTATUS[0]}"
 }
 
-# step COMMAND…: a failure is recorded, and later steps still run.
-step() {
+# step COMMAND…: a failure is recorded, and later steps still run. passes.sh replaces this function.
+step() { run_step "$@"; }
+
+run_step() {
     local log=$results/$part/$((++step_count)).log verdict=passed
     printf '== %s: %s (after %d s)\n' "$part" "$*" "$SECONDS"
     timed "$results/$part/steps" "  $*" logged "$log" "$@" || verdict=failed
     printf '%s\t%s\n' "$log" "$part: $*" >>"$results/$verdict"
-    if [[ $verdict == failed ]]; then echo "== $part: failed, see $log"; fi
+    if [[ $verdict == failed ]]; then echo "== $part: failed, see $log" && return 1; fi
 }
 
 # run_part NAME: calls the function part_NAME, unless the part has already been started.
 run_part() {
-    local part=$1 step_count=0
+    local part=$1 step_count=0 inputs=''
     mkdir "$results/$part" 2>/dev/null || return 0
     echo "$part" >>"$results/started"
     touch "$results/$part/steps"
-    timed "$results/$part/time" "$part" call_part
+    # In a subshell, so that a part which exits early is a failure and does not end its worker.
+    (start_part; "part_$part"; touch "$results/$part/complete")
+    touch "$results/$part/ended"
 }
 
-# In a subshell, so that a part which exits early is a failure and does not end its worker.
-call_part() {
-    ("part_$part"; touch "$results/$part/complete")
-}
+# What every part does first. A script can redefine it.
+start_part() { :; }
 
-# start_worker NICENESS PART…: runs the parts in order in the background. Workers with the same list share it as a queue.
+# start_worker NICENESS PART…: runs the chosen ones in order in the background. Workers with the same list share it as a queue.
 start_worker() {
     # A process group, so that its compilers and servers stop with it.
     set -m
     {
         is_worker=1
         sh -c 'renice -n "$0" -p $PPID' "$1" >/dev/null
-        for name in "${@:2}"; do run_part "$name"; done
+        for name in "${@:2}"; do ! is_chosen "$name" || run_part "$name"; done
     } </dev/null &
     workers+=("-$!")
     set +m
@@ -78,11 +95,11 @@ wait_for_workers() {
     workers=()
 }
 
-# after PART…: waits for those of the parts that are running. They must come earlier in the queue.
+# after PART…: waits for those of the parts that are chosen. They must come earlier in the queue, or be in another.
 after() {
     local name
     for name; do
-        while [[ -d $results/$name && ! -s $results/$name/time ]]; do sleep 1; done
+        while is_chosen "$name" && [[ ! -f $results/$name/ended ]]; do sleep 1; done
     done
 }
 
@@ -147,13 +164,37 @@ print_skips() {
 
 with_databases() { scripts/with-postgres scripts/with-mysql "$@"; }
 
+# The storage tests and the generated handlers sync thousands of times, which takes minutes on a slow disk.
+memory_dir() {
+    local free_kib
+    free_kib=$(df -Pk /dev/shm 2>/dev/null | awk 'NR == 2 { print $4 }')
+    if ((${free_kib:-0} > 4 << 20)); then echo /dev/shm; else echo "${TMPDIR:-/tmp}"; fi
+}
+
+in_memory() { TMPDIR=$(memory_dir) "$@"; }
+
+build_rust() { cargo build --workspace --locked --bins --examples --tests; }
+
+# build_drivers SDK: builds the programs that the conformance suites start, as the SDK's `check` also does.
+build_drivers() {
+    case $1 in
+    typescript) (cd clients/typescript && node build.js --if-stale && node_modules/.bin/tsc --noCheck) ;;
+    go) go -C clients/go test -c -vet=off -o bin/driver . &&
+        go -C clients/go/internal/integration build -o ../../bin/handlers ./handlers ;;
+    java) mvn --batch-mode --quiet --file clients/java -DskipTests package ;;
+    esac
+}
+
 # One optimized build serves seeds and planted bugs: a planted bug is inactive unless it is chosen.
 simulate() { cargo run --profile simulation --locked --package semel-simulation --features planted -- "$@"; }
 
 print_times() {
-    local part
+    local name
     printf '\n== finished after %d s; the logs are in %s\n elapsed      CPU\n' "$SECONDS" "$results"
-    while read -r part; do cat "$results/$part"/{time,steps}; done <"$results/started" |
+    while read -r name; do
+        awk -v name="$name" '{ elapsed += $1; cpu += $2 + $3 } END { print elapsed + 0, cpu + 0, 0, name }' "$results/$name/steps"
+        cat "$results/$name/steps"
+    done <"$results/started" |
         awk '{ times = sprintf("%6d s %6d s", $1, $2 + $3); sub(/^[0-9]+ [0-9]+ [0-9]+/, ""); printf "%s %.110s\n", times, $0 }'
 }
 
@@ -169,31 +210,28 @@ fail() { printf '/dev/null\t%s\n' "$1" >>"$results/failed"; }
 
 count() { awk 'END { print NR }' "$results/$1"; }
 
-# How a run without arguments runs its parts. A script can redefine it to use workers.
+# How a run of several parts runs them. A script can redefine it to use workers.
 run_all() {
     local name
     for name; do run_part "$name"; done
 }
 
-# run_parts "ALL PARTS" [CHOSEN…]: runs the chosen parts in order, or else all, and prints the summary.
+# run_parts "ALL PARTS" [CHOSEN…]: runs the chosen parts, or else all, and prints the summary.
 run_parts() {
     local all name
     read -ra all <<<"$1"
     shift
     for name; do
         if [[ " ${all[*]} " != *" $name "* ]]; then
-            echo "usage: $0 [PART…], where a part is one of: ${all[*]}" >&2
+            echo "usage: $0 ${usage:-[PART…]}, where a part is one of: ${all[*]}" >&2
             exit 2
         fi
     done
     mkdir -p "$target/test-logs" && results=$(mktemp -d "$target/test-logs/XXXXXX") || exit
-    touch "$results"/{started,passed,failed,skipped}
-    if (($#)); then
-        for name; do run_part "$name"; done
-    else
-        set -- "${all[@]}"
-        run_all "$@"
-    fi
+    touch "$results"/{started,passed,recalled,failed,skipped}
+    (($#)) || set -- "${all[@]}"
+    chosen=("$@")
+    if (($# == 1)); then run_part "$1"; else run_all "$@"; fi
     wait_for_workers
 
     for name; do [[ -f $results/$name/complete ]] || fail "$name: did not run to its end"; done
@@ -201,6 +239,7 @@ run_parts() {
     print_times
     print_skips
     print_failures
+    if [[ -s $results/recalled ]]; then echo "$(count recalled) steps had passed earlier, and did not run again"; fi
     echo "steps: $(count passed) passed, $(count failed) failed, $(count skipped) skipped"
     [[ ! -s $results/failed ]]
 }

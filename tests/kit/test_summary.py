@@ -45,6 +45,16 @@ def test_workers_run_each_part_once_and_time_it(run):
     assert re.search(r"(?m)^ +[1-9]\d* s +\d+ s  a\n +[1-9]\d* s +\d+ s    sleep 1$", summary), summary
 
 
+def test_a_part_waits_for_one_that_another_worker_has_yet_to_start(run):
+    status, _ = run("""
+        part_a() { step sleep 1; }
+        part_b() { step touch built; }
+        part_c() { after b; step rm built; }
+        run_all() { start_worker 0 a b; start_worker 0 c; }
+    """)
+    assert status == 0
+
+
 def test_a_part_that_exits_or_never_starts_fails_the_run(run):
     status, summary = run("""
         part_a() { exit 0; }
@@ -62,7 +72,7 @@ def test_a_skip_in_a_worker_fails_only_in_ci(run, ci, expected):
 
 
 def test_skips_are_counted_and_explained(tmp_path):
-    for tool in "awk bash cat dirname mkdir mktemp sed sort touch tr".split():
+    for tool in "awk bash cat dirname mkdir mktemp sed sh sort touch tr".split():
         (tmp_path / tool).symlink_to(shutil.which(tool))
     env = dict.fromkeys(["PATH", "HOME", "CARGO_TARGET_DIR"], str(tmp_path))
     summary = subprocess.check_output([ROOT / "scripts/test", "python", "go"], env=env, text=True, timeout=WAIT_S)

@@ -1,0 +1,121 @@
+#!/usr/bin/env python3
+"""Reads scripts/paths.txt, which says what a change to each path can break.
+
+scripts/paths.py since COMMIT   each part that the changes can break, `whole` or `sample`, and a path that asks for it
+scripts/paths.py hash PART      a hash of the files that can break the part
+"""
+
+from __future__ import annotations
+
+import fnmatch
+import hashlib
+import os
+import re
+import subprocess
+import sys
+from dataclasses import dataclass
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[1]
+TABLE = ROOT / "scripts/paths.txt"
+#: The group of the parts that every change can break.
+ALWAYS = "@always"
+
+
+@dataclass(frozen=True)
+class Row:
+    patterns: list[str]
+    #: Whether each part runs whole. If not, a sample of its older forms is enough.
+    parts: dict[str, bool]
+
+
+class Table:
+    def __init__(self, text: str) -> None:
+        self.groups: dict[str, list[str]] = {}
+        self.rows: list[Row] = []
+        # An indented line continues the one before it.
+        for line in re.sub(r"\n[ \t]+(?=\S)", " ", re.sub(r"#.*", "", text)).splitlines():
+            left, colon, right = line.partition(":")
+            if not line.strip():
+                continue
+            if not (colon and left.split()):
+                raise ValueError(f"write `PATTERN…: PART…` or `@GROUP: PART…`, not {line.strip()!r}")
+            if left.startswith("@"):
+                self.groups[left.strip()] = list(self._expand(right.split()))
+            else:
+                self.rows.append(Row(left.split(), self._expand([ALWAYS, *right.split()])))
+        self.parts = {part for row in self.rows for part in row.parts}
+        self._matchers = [re.compile("|".join(map(fnmatch.translate, row.patterns))) for row in self.rows]
+
+    def _expand(self, names: list[str]) -> dict[str, bool]:
+        groups = [name for name in names if name.startswith("@")]
+        if unknown := [name for name in groups if name not in self.groups]:
+            raise ValueError(f"define {unknown[0]} above the line that uses it")
+        sampled = {part: False for name in groups for part in self.groups[name]}
+        return sampled | {name: True for name in names if name not in groups}
+
+    def row(self, path: str) -> Row | None:
+        return next((row for row, matcher in zip(self.rows, self._matchers, strict=True) if matcher.match(path)), None)
+
+    def broken_by(self, path: str) -> dict[str, bool]:
+        row = self.row(path)
+        return row.parts if row else dict.fromkeys(self.parts, True)
+
+
+def git(*arguments: str) -> list[str]:
+    done = subprocess.run(["git", *arguments], cwd=ROOT, stdout=subprocess.PIPE, check=True)
+    return [os.fsdecode(name) for name in done.stdout.split(b"\0") if name]
+
+
+def changed_since(commit: str) -> list[str]:
+    """Committed or not. A file that has moved counts under both of its names."""
+    try:
+        found = git("rev-parse", "--quiet", "--verify", "--end-of-options", f"{commit}^{{commit}}")[0].strip()
+    except subprocess.CalledProcessError:
+        sys.exit(f"{commit!r} is not a commit of this repository: name one, such as HEAD or origin/main")
+    tracked = git("diff", "-z", "--name-only", "--no-renames", found, "--")
+    return sorted({*tracked, *git("ls-files", "-z", "--others", "--exclude-standard")})
+
+
+def print_parts(table: Table, commit: str) -> None:
+    chosen: dict[str, tuple[bool, str]] = {}
+    for path in changed_since(commit):
+        for part, is_whole in table.broken_by(path).items():
+            if part not in chosen or is_whole > chosen[part][0]:
+                chosen[part] = is_whole, path
+    for part, (is_whole, path) in sorted(chosen.items()):
+        # Quoted, because a name can contain a line break or a terminal's control characters.
+        print(part, "whole" if is_whole else "sample", repr(path))
+
+
+def hash_inputs(table: Table, part: str) -> str:
+    if part not in table.parts:
+        sys.exit(f"no row of scripts/paths.txt names the part {part!r}: add it to the rows of the files that it reads")
+    digest = hashlib.sha256()
+    # The gate's script can break each of its own parts, but none of the same name in scripts/test-long.
+    for name in sorted(set(git("ls-files", "-z", "--cached", "--others", "--exclude-standard")) - {"scripts/test"}):
+        path = ROOT / name
+        if part in table.broken_by(name) and path.is_file():
+            is_executable = bool(path.stat().st_mode & 0o100)
+            digest.update(b"%s\0%d%s" % (os.fsencode(name), is_executable, hashlib.sha256(path.read_bytes()).digest()))
+    return digest.hexdigest()
+
+
+def main() -> None:
+    try:
+        table = Table(TABLE.read_text("utf-8-sig"))
+    except ValueError as error:
+        sys.exit(f"scripts/paths.txt: {error}")
+    if len(sys.argv) != 3 or sys.argv[1] not in ("since", "hash"):
+        sys.exit(__doc__)
+    try:
+        if sys.argv[1] == "since":
+            print_parts(table, sys.argv[2])
+        else:
+            print(hash_inputs(table, sys.argv[2]))
+    except (subprocess.CalledProcessError, FileNotFoundError) as error:
+        sys.exit(f"could not list the files; this needs Git and a clone of the repository: {error}")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,197 @@
+"""What `scripts/test --since` chooses, and what scripts/test-long doesn't repeat."""
+
+import importlib.util
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sys
+
+import pytest
+
+from kit import ROOT, SEMEL, WAIT_S, until
+
+spec = importlib.util.spec_from_file_location("paths", ROOT / "scripts/paths.py")
+paths = sys.modules["paths"] = importlib.util.module_from_spec(spec)
+spec.loader.exec_module(paths)
+TABLE = paths.Table(paths.TABLE.read_text())
+GATE, LONG = (
+    set(re.findall(r"(?m)^part_(\w+)\(\)", (ROOT / f"scripts/{n}").read_text())) for n in ("test", "test-long")
+)
+
+
+def test_the_table_and_the_scripts_have_the_same_parts():
+    assert TABLE.parts == GATE | LONG
+
+
+def test_every_pattern_decides_some_file():
+    files = paths.git("ls-files", "-z")
+    for row in TABLE.rows:
+        decided = [name for name in files if TABLE.row(name) is row]
+        assert [one for one in row.patterns if not paths.fnmatch.filter(decided, one)] == []
+
+
+@pytest.mark.parametrize(
+    ("program", "group"), [("semel", "@binary"), ("semel", "@rust"), ("semel-simulation", "@simulation")]
+)
+def test_every_source_of_a_program_can_break_the_parts_that_run_it(program, group):
+    # Cargo lists what it has compiled into a program, including the files of `include_str!`.
+    listed = (SEMEL.parent / f"{program}.d").read_text().partition(": ")[2].split()
+    tracked = set(paths.git("ls-files", "-z"))
+    sources = tracked & {os.path.relpath(os.path.realpath(ROOT / name), ROOT) for name in listed}
+    assert len(sources) > 100
+    assert [name for name in sorted(sources) if not TABLE.broken_by(name).keys() >= set(TABLE.groups[group])] == []
+
+
+class Checkout:
+    """A repository with the real scripts, whose parts only log their names."""
+
+    def __init__(self, directory):
+        self.dir, self.log = directory / "checkout", directory / "log"
+        shutil.copytree(ROOT / "scripts", self.dir / "scripts", ignore=shutil.ignore_patterns("__pycache__"))
+        self.env = {"PATH": os.environ["PATH"], "HOME": str(directory), "LOG": str(self.log)}
+        self.write(".gitignore", "/target")
+        self.git("init", "--quiet")
+
+    def git(self, *arguments):
+        user = ["-c", "user.name=test", "-c", "user.email=test@localhost"]
+        subprocess.run(["git", *user, *arguments], cwd=self.dir, env=self.env, check=True)
+
+    def write(self, name, text="changed"):
+        (self.dir / name).parent.mkdir(parents=True, exist_ok=True)
+        (self.dir / name).write_text(text)
+
+    def commit(self):
+        self.git("add", "--all")
+        self.git("commit", "--quiet", "--message=change")
+
+    def replace_parts(self, script, parts):
+        path = self.dir / "scripts" / script
+        before, last = path.read_text().rsplit("\nrun_parts ", 1)
+        path.write_text(f"{before}\n{parts}\nrun_parts {last}")
+
+    def start(self, script, *arguments, **env):
+        self.log.write_text("")
+        output = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
+        return subprocess.Popen([self.dir / "scripts" / script, *arguments], env=self.env | env, **output)
+
+    def run(self, script, *arguments, status=0, **env):
+        """The lines that the parts have logged."""
+        with self.start(script, *arguments, **env) as process:
+            self.output, _ = process.communicate(timeout=WAIT_S)
+        assert process.returncode == status, self.output
+        return sorted(self.log.read_text().splitlines())
+
+
+@pytest.fixture
+def gate(tmp_path):
+    checkout = Checkout(tmp_path)
+    parts = (f'part_{name}() {{ echo "{name}${{SEMEL_TEST_SAMPLE:+ sample}}" >>"$LOG"; }}' for name in GATE)
+    checkout.replace_parts("test", "\n".join(parts))
+    checkout.write("clients/go/client.go", "package semel")
+    checkout.commit()
+    return checkout
+
+
+ALWAYS = ["build sample", "lint sample", "tidy sample"]
+
+
+def test_the_whole_gate_runs_a_sample_of_every_part_but_the_seeds(gate):
+    assert gate.run("test") == sorted(f"{name} sample" for name in GATE - {"seeds"})
+
+
+def test_named_parts_run_whole(gate):
+    assert gate.run("test", "go", "seeds") == ["go", "seeds"]
+
+
+@pytest.mark.parametrize("change", ["edit", "add", "delete", "commit"])
+def test_a_change_to_one_sdk_runs_it_whole(gate, change):
+    if change == "delete":
+        (gate.dir / "clients/go/client.go").unlink()
+    else:
+        gate.write("clients/go/a new\nfile ü.go" if change == "add" else "clients/go/client.go")
+    if change == "commit":
+        gate.commit()
+    ran = gate.run("test", "--since", "HEAD~" if change == "commit" else "HEAD")
+    assert ran == sorted([*ALWAYS, "go", "site sample"])
+
+
+def test_a_move_counts_for_both_places(gate):
+    (gate.dir / "clients/java").mkdir()
+    gate.git("mv", "clients/go/client.go", "clients/java")
+    assert {"go", "java"} <= set(gate.run("test", "--since=HEAD"))
+
+
+def test_a_change_to_the_core_runs_the_seeds_and_all_that_uses_the_binary(gate):
+    gate.write("crates/core/src/records/rules/claim.rs")
+    assert gate.run("test", "--since", "HEAD") == sorted(f"{name} sample" for name in GATE)
+
+
+def test_an_unknown_path_runs_everything(gate):
+    gate.write("unheard/of.txt")
+    assert gate.run("test", "--since", "HEAD") == sorted([*(GATE - {"build"}), "build sample"])
+
+
+def test_no_change_runs_nothing(gate):
+    assert gate.run("test", "--since", "HEAD") == [] and "Nothing has changed" in gate.output
+
+
+@pytest.mark.parametrize("arguments", [["--since", "no-such-commit"], ["--since", "--help"], ["--since"], ["typo"]])
+def test_a_wrong_argument_is_refused(gate, arguments):
+    assert gate.run("test", *arguments, status=2) == []
+    assert re.search("is not a commit|usage: ", gate.output)
+
+
+@pytest.fixture
+def long(tmp_path):
+    checkout = Checkout(tmp_path)
+    checkout.replace_parts(
+        "test-long",
+        """
+        say() { echo "$1" >>"$LOG"; eval "${ACTION:-}"; }
+        part_go() { prepare say build; step say first; step say "second${SUFFIX:-}"; }
+        part_java() { step say java; }
+        """,
+    )
+    checkout.write("clients/go/client.go", "package semel")
+    checkout.commit()
+    return checkout
+
+
+def test_a_pass_counts_until_its_inputs_change(long):
+    assert long.run("test-long", "go", "java") == ["build", "first", "java", "second"]
+    assert long.run("test-long", "go", "java") == [] and "3 steps had passed earlier" in long.output
+    long.write("docs/README.md")
+    long.commit()
+    assert long.run("test-long", "go", "java") == []
+    long.write("clients/go/client.go")
+    assert long.run("test-long", "go", "java") == ["build", "first", "second"]
+    assert long.run("test-long", "go", SUFFIX=" command") == ["build", "second command"]
+    for env in ({"SEMEL_TEST_SEED": "7"}, {"CI": "true"}, {"SEMEL_BIN": sys.executable}):
+        assert long.run("test-long", "java", **env) == ["java"]
+
+
+@pytest.mark.parametrize(
+    ("action", "status", "again"),
+    [
+        ("[[ $1 != first ]]", 1, ["build", "first"]),
+        ("[[ $1 != build ]]", 1, ["build", "first", "second"]),
+        ("[[ $1 != second ]] || echo edit >>clients/go/client.go", 0, ["build", "second"]),
+    ],
+    ids=["the step fails", "its build fails", "its files change"],
+)
+def test_only_a_true_pass_is_recorded(long, action, status, again):
+    long.run("test-long", "go", status=status, ACTION=action)
+    long.git("checkout", "--quiet", ".")
+    assert long.run("test-long", "go") == again
+
+
+def test_it_goes_on_after_an_interruption(long):
+    with long.start("test-long", "go", "java", ACTION=f"[[ $1 != second ]] || sleep {10 * WAIT_S}") as process:
+        passes = long.dir.parent / ".cache/semel-tools/passes"
+        until(lambda: "second" in long.log.read_text() and len(list(passes.iterdir())) == 2, "two passes")
+        process.send_signal(signal.SIGTERM)
+        # The output ends only when the step that was running has stopped too.
+        process.communicate(timeout=WAIT_S)
+    assert long.run("test-long", "go", "java") == ["build", "second"]
