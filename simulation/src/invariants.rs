@@ -1,5 +1,6 @@
 //! The invariants of the contract, a file for each, over what a run left behind: the clients' history, the provider's
-//! ledger, the committed log, and the whole states of all replicas at the end. Each file cites its number and its source.
+//! ledger, the committed log, and the whole states of all replicas at the end. Their numbers are those of the list in
+//! `crates/core/src/records/mod.rs`.
 //!
 //! None of them asks the product's core what is right: what they need of the contract they say themselves.
 

@@ -4,8 +4,8 @@
 //! # Reading order
 //!
 //! `cli`, `parent`, `report` (a process for each seed, and what it says) · `options`, `fault`, `handlers` (what a seed draws) ·
-//! `history`, `ledger`, `orders`, `calls`, `log` (what a run leaves behind) · `workload` (the clients) · `world` (the run itself) · `spec` (the
-//! contract) · `invariants`, `witness`, `wgl`, `checks` (what must hold) · `story` (how a failure is told) · `shrink` (a smaller
+//! `history`, `ledger`, `orders`, `calls`, `log` (what a run leaves behind) · `workload` (the clients) · `world` (the run itself) ·
+//! `invariants`, `witness`, `wgl`, `checks` (what must hold) · `story` (how a failure is told) · `shrink` (a smaller
 //! run that fails the same way).
 
 mod calls;

@@ -1,8 +1,7 @@
-//! R1: at most one owner per record; under `hold` at most one effect between two statements that none happened (records.md,
-//! Invariants; reliability.md, Online oracles).
+//! R1: a record has at most one owner. Under `hold`, a second effect needs a statement that the first did not happen.
 //!
-//! A statement is a `no_effect` verdict or an owner's release that was taken. A grant that begins a new life (the evidence
-//! of the one before is over, or the tenant chose `run_as_new`) permits an effect anew as well.
+//! Such a statement is an accepted `no_effect` verdict or an owner's release. A key may also act again once its evidence window
+//! has ended, or if the tenant chose `run_as_new`.
 
 use std::collections::BTreeMap;
 

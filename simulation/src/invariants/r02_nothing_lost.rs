@@ -1,5 +1,5 @@
-//! R2: an acknowledged command is never lost (records.md, Invariants): it stands in the log at the position that its answer
-//! named, every replica reaches that position, and what it completed is in every final state.
+//! R2: an acknowledged command is never lost. It is in the log at the position that its answer named, every replica reaches
+//! that position, and every final state has what it completed.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! R3: a fence other than the current one changes nothing (records.md, Invariants): every such command in the log is refused.
-//! The one exception is the success of an attempt that was granted for the same request (R25).
+//! R3: a command with any fence but the current one is refused, and changes nothing. The one exception is the success of an
+//! attempt that was granted for the same request (R25).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,6 @@
-//! R4: a completed outcome never changes (records.md, Invariants): whoever is shown an outcome is shown, byte for byte, the
-//! one that was recorded last before, in the life of the record at that position. A report that waited for another attempt to
-//! fail (R25) is recorded without a command of its own.
+//! R4: a completed outcome never changes. Every outcome that a client sees equals, byte for byte, the one that was last
+//! recorded for that record before the answer's position. A report that waited for another attempt to fail (R25) is recorded
+//! without a command of its own.
 
 use std::collections::{BTreeMap, BTreeSet};
 

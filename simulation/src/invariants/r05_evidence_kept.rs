@@ -1,5 +1,5 @@
-//! R5: within the evidence window expired never becomes new, unless the policy in force at the claim says `run_as_new`
-//! (records.md, Invariants). What counts is what callers were told: until when the key can't run again.
+//! R5: an expired key does not run again within its evidence window, unless the policy at the time of the claim says
+//! `run_as_new`. The check uses the end of the window that callers were told.
 
 use std::collections::BTreeMap;
 

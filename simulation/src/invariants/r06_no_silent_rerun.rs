@@ -1,8 +1,7 @@
-//! R6: an indeterminate record becomes claimable only by a `no_effect` verdict, or the owner's own release (records.md,
-//! Invariants). Once anybody was told, or the log says, that a record is indeterminate, no grant comes before one of these.
+//! R6: an indeterminate record can be claimed again only after a `no_effect` verdict or its owner's release. This holds from
+//! the moment when an answer or the log shows the record as indeterminate.
 //!
-//! A record that was in progress in a backup is indeterminate only while the restore's doubt is on, unless it was marked meanwhile
-//! (records.md, Restore).
+//! A record that was in progress in a backup is indeterminate only during the restore's quarantine, unless it was marked meanwhile.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! R7: another fingerprint is a conflict in every state of a record that exists (records.md, Invariants): whatever else a
-//! claim in the log is answered, it carries a fingerprint of the grant that the record stands under.
+//! R7: a claim with another fingerprint is a conflict, in every state of an existing record. So a claim that gets any other
+//! answer must carry a fingerprint of the record's grant.
 
 use std::collections::BTreeMap;
 

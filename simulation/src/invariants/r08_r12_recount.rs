@@ -1,6 +1,6 @@
-//! R8: counters equal a recount; admission holds at every position. R12: every head with a next deadline has exactly one
-//! deadline entry, at it (records.md, Invariants). The recount is the product's own check of a whole state, which shares no
-//! code with what counts while applying; admission is judged by the witness.
+//! R8: the counters equal a recount, and quotas hold at every position. R12: a record with a next deadline has exactly one
+//! entry in the deadline index, at that time. The recount is the product's own check of a whole state, which shares no code
+//! with the counting in `apply`. The witness checks the quotas.
 
 use semel_core::records::driver::check;
 

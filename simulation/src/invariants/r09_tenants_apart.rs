@@ -1,5 +1,5 @@
-//! R9: nothing of one tenant can be seen, probed, changed or counted by another (records.md, Invariants). Records keep their
-//! tenant in the log, answers are about the record that was asked for, and no two records share a downstream key.
+//! R9: no tenant can see, probe, change or count another's data. Records keep their tenant in the log, each answer is about
+//! the record that was asked for, and no two records share a downstream key.
 
 use std::collections::BTreeMap;
 

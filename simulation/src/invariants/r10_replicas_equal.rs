@@ -1,5 +1,4 @@
-//! R10: replicas at the same position have byte-equal logical dumps (records.md, Invariants), and applied the same entries on
-//! the way there.
+//! R10: replicas at the same position have applied the same entries, and their logical dumps are equal byte for byte.
 
 use super::{Broken, Checked, Evidence, Names};
 

@@ -1,5 +1,5 @@
-//! R11: fences strictly increase; cluster time never decreases (records.md, Invariants). A fence is the position of its
-//! grant, over all records and lives of the cluster.
+//! R11: fences strictly increase, across all records and restores, and cluster time never decreases. A fence is the log
+//! position of its grant.
 
 use semel_core::records::codec::packed::Command;
 

@@ -1,5 +1,5 @@
-//! R13: a window promised is never shortened (records.md, Invariants): of one completion, nobody is told an earlier end than
-//! somebody before; and within the replay window that was told, a claim of the same request is not answered `expired`.
+//! R13: a promised window is never shortened. No answer about a completion gives an earlier end than a previous answer did,
+//! and a claim of the same request is not answered `expired` within the promised replay window.
 
 use std::collections::BTreeMap;
 
