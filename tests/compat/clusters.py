@@ -1,15 +1,31 @@
 """How make_clusters.py and test_clusters.py start the nodes of a fixture, and talk to them."""
 
+import functools
 import json
 import ssl
+import tarfile
 from contextlib import closing
 from http.client import HTTPSConnection
 
-from harness import DAY_S
+from harness import DAY_S, HERE
 from kit import WAIT_S, Node, until
+from writing import good
 
 CONTINUOUS = 'backup.url = "continuous"'
+PEER_PORT = 26960
+SEALED_CONTINUOUS = f'{CONTINUOUS}\nbackup.keyring_url = "ring"\nseal.key_file = "seal.keys"'
 RESEND = {"on_failure": "resend", "resend_for_s": 90 * DAY_S}
+
+
+def archives_with(cluster):
+    """The archives of the releases that have left this cluster."""
+    return [archive for archive in sorted(HERE.glob("*/clusters.tar.xz")) if cluster in _members(archive)]
+
+
+@functools.cache
+def _members(archive):
+    with tarfile.open(archive) as tar:
+        return tar.getnames()
 
 
 def refusal(node, key):
@@ -33,6 +49,28 @@ def step_claim(key, parent, name):
 def resolve(node, key, verdict, **fields):
     version = node.call("get", key)["version"]
     return node.call("resolve", key, version=version, verdict=verdict, evidence="the provider says so", **fields)
+
+
+def fixed_nodes(box):
+    """Three nodes whose peer ports never change, because their data names them."""
+    nodes = [Node(box, number) for number in (1, 2, 3)]
+    for node in nodes:
+        node.ports["peer"] = PEER_PORT + node.id
+    return nodes
+
+
+def is_waiting_for_voters(node):
+    return "waiting for node" in node.get("/readyz").text
+
+
+def export_audit(node, reason, **env):
+    """Adds a row to the audit log, and runs `semel maintain`. Returns the files that hold that log."""
+    token = good(node.api("token/create", {"tenant": "acme", "operations": ["*"], "permissions": ["claim"]}, "admin"))
+    good(node.api("token/revoke", {"token_id": token["token_id"], "reason": reason}, "admin"))
+    node.box.run("backup", "--now", *node.admin_flags())
+    done = node.box.run("maintain", f"--config={node.name}.toml", "--state-dir=state", **env)
+    assert "verified the backup" in done.stderr, done
+    return sorted(node.box.dir.glob("continuous/audit/*/tenant-acme/*"))
 
 
 class SetupNode(Node):

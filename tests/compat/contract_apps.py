@@ -5,7 +5,7 @@ import re
 import socket
 from functools import partial
 
-from builds import build, build_lock
+from builds import build, once
 from harness import WINDOW_S, b64
 from key_cases import MOVED
 from proxies import send_to
@@ -46,9 +46,13 @@ class ContractApp:
         if sdk != "rust":
             directory = clients / sdk
             manifest = json.loads((directory / "conformance-http.json").read_text())
-        with build_lock(sdk):
+
+        def build_application(_):
             for command in manifest["build"]:
                 build(directory, *command)
+            return []
+
+        once(directory, "contract", build_application)
         self.ports = {name: box.port() for name in FRAMEWORKS[sdk]}
         env = {
             "SEMEL_ENDPOINT": endpoint,

@@ -6,7 +6,7 @@ import subprocess
 import sys
 import uuid
 
-from builds import BUILDERS, SOURCES, build_lock
+from builds import BUILDERS, SOURCES
 from contract_apps import FRAMEWORKS, PROFILES, ContractApp
 from key_cases import UNREPORTED
 from kit import SEMEL, WAIT_S, Relay, need
@@ -163,8 +163,7 @@ def start(box, name, clients, endpoint, databases=(), binary=SEMEL):
     if name == "tower":
         command, env["LISTEN"] = [binary.parent / "examples/orders"], f"127.0.0.1:{port}"
     elif builder := BUILDERS.get(sdk):
-        with build_lock(sdk):
-            command = [*builder(clients / sdk, box.dir, kind or "shop"), port]
+        command = [*builder(clients / sdk, kind or "shop"), port]
     else:
         env["PYTHONPATH"] = str(clients / "python/src")
         shop = [SOURCES / "shop.py", name if name in ("asgi", "wsgi") else "calls"]

@@ -20,6 +20,7 @@ import time
 
 HERE = pathlib.Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parent))
+import kit  # noqa: E402
 from kit import SEMEL, Sandbox, until  # noqa: E402
 
 DAY_S = 24 * 3600
@@ -67,8 +68,18 @@ def digested(answer):
     return answer
 
 
+def unix_s(text):
+    return datetime.datetime.fromisoformat(text.replace("Z", "+00:00")).timestamp()
+
+
 def left_s(text):
-    return datetime.datetime.fromisoformat(text.replace("Z", "+00:00")).timestamp() - time.time()
+    return unix_s(text) - time.time()
+
+
+def clock(at_s):
+    """The environment of a process whose clock starts at this Unix time."""
+    library = kit.need(next(pathlib.Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None), "libfaketime")
+    return {"LD_PRELOAD": str(library), "FAKETIME": f"{at_s - time.time():+.0f}", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
 
 
 # ---- processes

@@ -1,16 +1,28 @@
 #!/usr/bin/env python3
-"""Writes COMMIT/clusters.tar.xz, once: restored, superseded and rolled-back clusters, and one from `semel setup`."""
+"""Writes COMMIT/clusters.tar.xz, once: clusters after a restore, a fault or maintenance, and one from `semel setup`."""
 
 import argparse
 import json
 import shutil
+import struct
 import sys
 from concurrent.futures import ThreadPoolExecutor
 
-from clusters import CONTINUOUS, RESEND, SetupNode, refusal, resolve, step_claim
+from clusters import (
+    CONTINUOUS,
+    RESEND,
+    SEALED_CONTINUOUS,
+    SetupNode,
+    export_audit,
+    fixed_nodes,
+    is_waiting_for_voters,
+    refusal,
+    resolve,
+    step_claim,
+)
 from harness import HERE, b64, scratch
 from kit import Node, Sandbox, form, until, write_tokens
-from writing import LEASE_MS, LONGEST, good, pack
+from writing import LEASE_MS, LONGEST, good, pack, stamp
 
 POLICY = {"policy": LONGEST | {"lease_ms_max": LEASE_MS}}
 CERTIFICATE_DAYS = 3650
@@ -129,6 +141,47 @@ def rolled_back(box):
     return {}
 
 
+def trusted_receipts(box):
+    """A restore after which the operator has stated that no receipt is missing."""
+    original = start_original(box)
+    box.run("backup", "--out=backup", *original.admin_flags())
+    parent = original.claim("lost", steps=True)
+    lost = good(original.api("claim", step_claim("lost", parent, "order") | {"on_failure": "receipt"}))
+    original.kill()
+    node = restore(box, "backup", "restored").wait_ready()
+    box.run("cluster", "trust-receipts", *node.admin_flags())
+    for name in ("original", "backup"):
+        shutil.rmtree(box.dir / name)
+    return {"lost_fence": lost["fence"]}
+
+
+def cut(box):
+    """Node 2 has cut a torn write from its log, and was killed while it waited for the other voters."""
+    write_tokens(box, "acme")
+    first, second, _ = nodes = form([node.start() for node in fixed_nodes(box)])
+    good(first.api("policy/set", POLICY))
+    first.complete("before-the-cut")
+    for node in nodes:
+        node.kill()
+    # Half of the first frame goes after the last one. See crates/storage/src/wal/FORMAT.md.
+    segment, end = min(second.data.glob("wal/*.wal")), 4096
+    data = bytearray(segment.read_bytes())
+    while data[end + 36 : end + 40] == data[96:100]:
+        end += 40 + (struct.unpack_from("<I", data, end + 4)[0] + 7) // 8 * 8
+    data[end : end + 44] = data[4096 : 4096 + 44]
+    segment.write_bytes(data)
+    second.launch().process.until(lambda: is_waiting_for_voters(second), "the wait")
+    assert (second.kill().data / "wal/cut").exists()
+    return {}
+
+
+def maintained(box):
+    """An encrypted cluster, with the audit export and the state of `semel maintain`."""
+    box.run("keys", "generate", "--out=seal.keys")
+    assert len(export_audit(start_original(box, SEALED_CONTINUOUS), "of the release")) == 1
+    return {"made_at": stamp()}
+
+
 def setup(box):
     box.run("setup", "--out=cluster", "--hosts=127.0.0.1", "--no-backup", f"--days={CERTIFICATE_DAYS}")
     node = SetupNode(box, name="data").launch()
@@ -145,7 +198,7 @@ def main():
     folder = HERE / parser.parse_args().commit
     if (folder / "clusters.tar.xz").exists():
         sys.exit(f"{folder.name} has its clusters already, and a release's fixtures are never made twice")
-    makers = (quarantine, lost_requests, superseded, rolled_back, setup)
+    makers = (quarantine, lost_requests, superseded, rolled_back, trusted_receipts, cut, maintained, setup)
     with scratch() as root:
 
         def write(make):

@@ -85,6 +85,7 @@ class RetryCases:
         self.closed_window(f"{age}-closed-window")
         self.former_fingerprint(f"{age}-former-fingerprint")
         self.shared_name(f"{age}-shared")
+        self.crowded_name(f"{age}-crowded")
 
     def read(self):
         for case in self.cases:
@@ -242,3 +243,12 @@ class RetryCases:
         claims = [claim_of(name("POST /hook", f"{key}@{scope}"), old | {"shared": True}) for scope in "ab"]
         steps = [self.reach(claim, "completed")[1](claim) for claim in claims]
         self.add(key, step(claim_of(old), None), *steps)
+
+    def crowded_name(self, key):
+        """More records have reserved a name than it can list, and only the one that it has dropped has run."""
+        old = name("POST /hook", key)
+        first, *others = (claim_of(name("POST /hook", f"{key}@{n}"), old | {"shared": True}) for n in range(17))
+        _, retry = self.reach(first, "completed")
+        for claim, grant in [(claim, self.grant(claim)) for claim in others]:
+            self.report("release", claim, grant, evidence="nothing was sent")
+        self.add(key, step(claim_of(old), None), retry(first))

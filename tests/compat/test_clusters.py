@@ -1,22 +1,45 @@
-"""The clusters that make_clusters.py left behind go on as they were: in quarantine, superseded or rolled back."""
+"""The clusters that make_clusters.py left behind go on as they were, such as in quarantine or superseded."""
 
+import functools
 import json
 import shutil
+from contextlib import ExitStack
 
 import pytest
 import tomllib
-from clusters import CONTINUOUS, RESEND, SetupNode, refusal
-from harness import HERE, b64, scratch, within
+from clusters import (
+    CONTINUOUS,
+    RESEND,
+    SEALED_CONTINUOUS,
+    SetupNode,
+    archives_with,
+    export_audit,
+    fixed_nodes,
+    is_waiting_for_voters,
+    refusal,
+    step_claim,
+)
+from harness import DAY_S, b64, clock, scratch, unix_s, within
 from kit import Node, Sandbox, until, write_tokens
-from writing import stamp
+from writing import good, stamp
 
-pytestmark = pytest.mark.parametrize("archive", sorted(HERE.glob("*/clusters.tar.xz")), ids=lambda one: one.parent.name)
+
+def having(cluster):
+    return pytest.mark.parametrize("archive", archives_with(cluster), ids=lambda one: one.parent.name)
+
+
+@pytest.fixture(scope="module")
+def extracted():
+    """Extracts each archive once."""
+    with ExitStack() as stack:
+        yield functools.cache(lambda archive: stack.enter_context(scratch(archive)))
 
 
 @pytest.fixture
-def unpack(archive, box):
+def unpack(archive, extracted, box):
     def unpack(name):
-        inner = box.enter_context(Sandbox(box.enter_context(scratch(archive)) / name))
+        copy = shutil.copytree(extracted(archive) / name, box.enter_context(scratch()) / name)
+        inner = box.enter_context(Sandbox(copy))
         if name != "setup":  # It has its own.
             write_tokens(inner, "acme")
         return inner, json.loads((inner.dir / "expected.json").read_text())
@@ -39,6 +62,7 @@ def assert_held(node, *keys, **terms):
 
 
 @pytest.mark.parametrize("without_store", [False, True], ids=["whole", "without_store"])
+@having("quarantine")
 def test_a_quarantine_continues(unpack, without_store):
     box, expected = unpack("quarantine")
     if without_store:
@@ -49,7 +73,7 @@ def test_a_quarantine_continues(unpack, without_store):
     gap = json.loads(json.dumps(expected["gap"]).replace("end-doubt", "end-quarantine"))
     # Without the wait for the duplicate window, following it could repeat a lost request.
     window = "In both cases, the longest duplicate window must have passed since that time. "
-    gap["advice"] = gap["advice"].replace("Until then", window + "Until then")
+    gap["advice"] = gap["advice"].replace(window, "").replace("Until then", window + "Until then")
     within(gap, node.status()["quarantine"], "quarantine")
     assert_replays(node, "backed-up")
     assert_held(node, "running", "held-unseen")
@@ -70,6 +94,7 @@ def test_a_quarantine_continues(unpack, without_store):
 
 # Without its backup, a copy is an independent cluster.
 @pytest.mark.parametrize(("name", "source"), [("original", "disk"), ("original", "backup"), ("copy", "backup")])
+@having("superseded")
 def test_an_inactive_cluster_refuses_claims(unpack, name, source):
     box, _ = unpack("superseded")
     if source == "backup":
@@ -78,6 +103,7 @@ def test_an_inactive_cluster_refuses_claims(unpack, name, source):
     assert refusal(node, "of-the-successor")["code"] == "unavailable"
 
 
+@having("superseded")
 def test_a_successor_notices_its_predecessors_later_write(unpack):
     box, expected = unpack("superseded")
     node = serve(box, "successor", CONTINUOUS)
@@ -86,12 +112,14 @@ def test_a_successor_notices_its_predecessors_later_write(unpack):
     assert_held(node, "after-the-gap")
 
 
+@having("superseded")
 def test_a_restore_takes_the_active_cluster(unpack):
     box, _ = unpack("superseded")
     box.run("restore", "continuous", "--data-dir=restored")
     assert_replays(serve(box, "restored"), "backed-up", "uploaded", "of-the-successor")
 
 
+@having("rolled_back")
 def test_a_rollback_is_remembered_and_gets_no_second_quarantine(unpack):
     box, _ = unpack("rolled_back")
     node = serve(box, "original", CONTINUOUS)
@@ -104,7 +132,47 @@ def test_a_rollback_is_remembered_and_gets_no_second_quarantine(unpack):
     assert_replays(serve(box, "restored"), "lost")
 
 
+@having("trusted_receipts")
+def test_receipts_stay_trusted(unpack):
+    box, expected = unpack("trusted_receipts")
+    node = serve(box, "restored")
+    for key, answer in {"new": "new", "lost": "indeterminate"}.items():
+        parent = node.claim(key, steps=True)
+        order = step_claim(key, parent, "order") | {"on_failure": "receipt"}
+        fence = good(node.api("claim", order))["fence"]
+        receipt = {"receipt_fence": expected["lost_fence"] if key == "lost" else fence, "outcome": {"status": 200}}
+        good(node.api("complete", {"record": order["record"], "fence": fence, **receipt}))
+        within({"answer": answer}, node.api("claim", step_claim(key, parent, "ship")), key)
+
+
+@having("cut")
+def test_a_node_that_has_cut_its_log_waits_for_the_other_voters(fixed_ports, unpack):
+    box, _ = unpack("cut")
+    first, second, third = fixed_nodes(box)
+    second.launch().process.until(lambda: is_waiting_for_voters(second), "the wait")
+    for node in (first, third):
+        node.launch()
+    assert_replays(second, "before-the-cut")
+    until(lambda: not (second.data / "wal/cut").exists(), "the node to catch up")
+
+
+@having("maintained")
+def test_an_audit_export_is_read_and_continued(unpack):
+    box, expected = unpack("maintained")
+    # The daily work is due again, and no audit row is old enough to be deleted.
+    later = clock(unix_s(expected["made_at"]) + 2 * DAY_S)
+    node = Node(box, name="original", config=SEALED_CONTINUOUS, env=later).start().wait_ready()
+    files = export_audit(node, "of today", **later)
+    keys = ["--keys=seal.keys", f"--keyring={max(box.dir.glob('ring/*/*.ring'))}"]
+    released, current = (box.run("audit", "decrypt", file, *keys).stdout for file in files)
+    assert "of the release" in released and "of the release" not in current and "of today" in current
+    # The last line of each is the head.
+    whole = box.file("whole", "\n".join(released.splitlines()[:-1] + current.splitlines()))
+    assert "from row 1 " in box.run("verify", "audit", whole, *keys).stdout
+
+
 @pytest.mark.parametrize("renew", [False, True], ids=["unchanged", "renewed"])
+@having("setup")
 def test_a_setup_directory_serves(unpack, renew):
     box, _ = unpack("setup")
     if renew:

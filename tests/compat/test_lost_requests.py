@@ -2,11 +2,10 @@
 
 import json
 import shutil
-import tarfile
 
 import pytest
-from clusters import resolve, step_claim
-from harness import HERE, b64, scratch, within
+from clusters import archives_with, resolve, step_claim
+from harness import b64, scratch, within
 from kit import Node, Sandbox, write_tokens
 from writing import good
 
@@ -14,11 +13,9 @@ AGES = ("early", "late")
 
 
 def variants():
-    for archive in sorted(HERE.glob("*/clusters.tar.xz")):
-        with tarfile.open(archive) as tar:
-            if "lost_requests" in tar.getnames():
-                for variant in ("whole", "without_store"):
-                    yield pytest.param((archive, variant), id=f"{archive.parent.name}-{variant}")
+    for archive in archives_with("lost_requests"):
+        for variant in ("whole", "without_store"):
+            yield pytest.param((archive, variant), id=f"{archive.parent.name}-{variant}")
 
 
 @pytest.fixture(scope="module", params=list(variants()))
