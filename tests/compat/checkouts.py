@@ -1,7 +1,8 @@
-"""Runs the `checkout` program of an SDK against a mock provider, for make_steps.py and the tests of steps."""
+"""Runs the `checkout` program of an SDK against a mock provider, for the fixtures and tests of steps and calls."""
 
 from __future__ import annotations
 
+import json
 import sys
 import threading
 import uuid
@@ -12,12 +13,15 @@ from typing import Any, TypedDict
 from builds import BUILDERS, SOURCES
 from kit import SEMEL, Node, Sandbox, need, request, start_mock
 from kit.web import Response
+from writing import good
 
 USER = "User@Example.com"
+#: An argument that the durable function returns.
+NOTE = "größer €"
 #: The calls that the steps make: a transaction, a resend, a `once` step for each of two items, and an optional one.
 EFFECTS = ["order", "charge", "parcel", "pallet", "mail"]
 #: The operation of each entry point.
-OPERATIONS = {"route": "POST /route", "run": "checkout", "decorator": "buy"}
+OPERATIONS = {"route": "POST /route", "run": "checkout", "decorator": "buy", "call": "purchase"}
 #: Each SDK's entry points, and fingerprint schemes that their records must have.
 SCHEMES = {
     "python": {"route": {3}, "run": {4}, "decorator": {101, 103}},
@@ -53,6 +57,8 @@ class Checkout:
         self.failing: set[tuple[str, str]] = set()
         self.blocking: set[tuple[str, str]] = set()
         self.unblocked = threading.Event()
+        #: Those at which it answers 402, which the program turns into `Declined`.
+        self.declining: set[tuple[str, str]] = set()
         provider, _ = start_mock(box, self._provide)
         box.callback(self.unblocked.set)
 
@@ -64,13 +70,14 @@ class Checkout:
             command = [example := SEMEL.parent / "examples/compat_checkout"]
             need(example.exists(), f"{example}: run cargo build --examples")
         else:
-            command = BUILDERS[sdk](clients / sdk, box.dir, "checkout")
+            command = [*BUILDERS[sdk](clients / sdk, "checkout")]
         port = box.port()
         self.url = box.serve(port, *command, port, **env | settings)
 
     def send(self, case: Case, key: str = "") -> Response:
         headers = {"Idempotency-Key": key or case["name"], "X-User": USER, "X-Merchant-Id": "m1"}
-        return request(f"{self.url}/{case['entry']}", {"name": case["name"], "count": 0}, headers=headers)
+        cart = {"name": case["name"], "count": 0} | ({"note": NOTE} if case["entry"] == "call" else {})
+        return request(f"{self.url}/{case['entry']}", cart, headers=headers)
 
     def _provide(self, path: str) -> tuple[int, str]:
         _, cart, point, argument = path.split("/", 3)
@@ -78,10 +85,29 @@ class Checkout:
         self.calls[cart].append({"point": point, "argument": argument, "result": result})
         if (cart, point) in self.blocking:
             self.unblocked.wait()
-        return 500 if (cart, point) in self.failing else 200, result
+        return 500 if (cart, point) in self.failing else 402 if (cart, point) in self.declining else 200, result
 
 
 def about(node: Node, verb: str, case: Case, key: str = "") -> Any:
     """Calls `key-status` or `cancel`, which take a key by the names that the application knows."""
     record = {"operation": OPERATIONS[case["entry"]], "key": key or case["name"], "principal": USER}
     return node.api(verb, {"record": record})
+
+
+def record_of(node: Node, case: Case, key: str = "") -> Any:
+    return node.api("get", {"record": about(node, "key-status", case, key)["record"]["record"]})
+
+
+def last_step(node: Node, case: Case) -> Any:
+    return node.api("get", {"record": record_of(node, case)["steps"][-1]["record"]})
+
+
+def resolve_last_step(node: Node, case: Case) -> None:
+    """As an operator does who has found the result at the provider."""
+    step, outcome = last_step(node, case), {"status": 200, "body_text": json.dumps(case["calls"][-1]["result"])}
+    verdict = {"verdict": "completed", "outcome": outcome, "evidence": "found at the provider"}
+    good(node.api("resolve", {"record": step["record"], "version": step["version"], **verdict}))
+
+
+def fingerprints(node: Node, case: Case, key: str = "") -> dict[int, str]:
+    return {one["scheme"]: one["digest"] for one in record_of(node, case, key)["fingerprints"]}

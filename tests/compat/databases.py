@@ -1,17 +1,47 @@
 """The databases in which programs keep receipts, and their dumps in a fixture."""
 
+import atexit
 import re
+import threading
+import uuid
+from contextlib import ExitStack
 from subprocess import PIPE
 from urllib.parse import urlsplit
 
-from kit import ROOT, WAIT_S, need_tools, start_postgres
+from harness import scratch
+from kit import ROOT, WAIT_S, Sandbox, need_tools, start_postgres
+
+_servers, _lock, _cleanup = {}, threading.Lock(), ExitStack()
+atexit.register(_cleanup.close)
+
+
+def server(start):
+    """The URL of this process's one server of a kind, and the name for a new database in it."""
+    with _lock:
+        if start not in _servers:
+            _servers[start] = start(_cleanup.enter_context(Sandbox(_cleanup.enter_context(scratch()))))
+    return urlsplit(_servers[start]), f"test_{uuid.uuid4().hex}"
+
+
+def start_mysql(box):
+    need_tools("mariadbd")
+    # The script stops the server when `cat` reaches the end of its input.
+    command = [ROOT / "scripts/with-mysql", "sh", "-c", "echo $SEMEL_TEST_MYSQL; cat"]
+    process = box.spawn("mysql", *command, stdin=PIPE, stdout=PIPE, stderr=None)
+    box.callback(process.communicate, timeout=WAIT_S)
+    assert (url := process.stdout.readline().strip()), "MariaDB did not start"
+    return url
 
 
 class Postgres:
     variable, suffix = "DATABASE_URL", "sql"
 
     def __init__(self, box):
-        self.box, self.url = box, start_postgres(box)
+        url, name = server(start_postgres)
+        # A recording keeps transactions open until its end, which on a busy machine outlasts the SDKs' own limit.
+        patience = f"ALTER DATABASE {name} SET idle_in_transaction_session_timeout = '15min'"
+        box.run(f"--command=CREATE DATABASE {name}", f"--command={patience}", url.geturl(), binary="psql")
+        self.box, self.url = box, url._replace(path=name).geturl()
 
     def dump(self):
         text = self.box.run("--inserts", "--no-owner", self.url, binary="pg_dump").stdout
@@ -25,15 +55,10 @@ class MySQL:
     variable, suffix = "MYSQL_URL", "mysql"
 
     def __init__(self, box):
-        need_tools("mariadbd")
-        # The script stops the server when `cat` reaches the end of its input.
-        command = [ROOT / "scripts/with-mysql", "sh", "-c", "echo $SEMEL_TEST_MYSQL; cat"]
-        process = box.spawn("mysql", *command, stdin=PIPE, stdout=PIPE, stderr=None)
-        box.callback(process.communicate, timeout=WAIT_S)
-        self.box, self.url = box, process.stdout.readline().strip()
-        assert self.url, "MariaDB did not start"
-        url = urlsplit(self.url)
-        self.flags = ["--no-defaults", f"--host={url.hostname}", f"--port={url.port}", "--user=root", url.path[1:]]
+        url, name = server(start_mysql)
+        flags = ["--no-defaults", f"--host={url.hostname}", f"--port={url.port}", "--user=root"]
+        box.run(*flags, f"--execute=CREATE DATABASE {name} CHARACTER SET utf8mb4", binary="mariadb")
+        self.box, self.url, self.flags = box, url._replace(path=name).geturl(), [*flags, name]
 
     def dump(self):
         return self.box.run(*self.flags, "--compact", "--hex-blob", binary="mariadb-dump").stdout

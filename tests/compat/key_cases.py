@@ -30,6 +30,7 @@ BODIES = [
     ({}, b'{"item":'),
     ({"Content-Type": "application/merge-patch+json; charset=utf-8"}, b'{"n": 1}'),
     ({"Content-Type": "application/x-www-form-urlencoded"}, b"b=2&a=1+%C3%A9&a=0&r[][x]=1"),
+    ({"Content-Type": "application/x-www-form-urlencoded"}, b"a=1&csrf_token=t1"),
     ({"Content-Type": "multipart/form-data; boundary=b"}, MULTIPART),
     ({"Content-Type": "application/octet-stream"}, bytes(range(256))),
     ({"Content-Type": "text/plain"}, b""),
@@ -93,6 +94,8 @@ def http_cases(program, entry):
         retries = []
         if change.get("path") in ("/orders", "/orders/", "/Orders"):
             retries = [{"path": "/orders"}, {"path": "/ORDERS/"}, {"body": b'{"n":1.0}'}, {"body": b'{"n": 2}'}]
+        elif b"csrf_token" in change.get("body", b""):
+            retries = [{"body": b"a=1&csrf_token=t2"}]
         elif change.get("headers") == CREDENTIALS[0]:
             retries = [{"headers": {"Authorization": "Bearer another"}}, {"headers": {}}]
         yield [build(number, **(change | retry)) for retry in [{}, *retries]]

@@ -12,7 +12,8 @@ from typing import Any
 import harness
 import pytest
 from checkouts import EFFECTS, SCHEMES, USER, Checkout
-from kit import ROOT, Sandbox, request, start_dev, start_postgres, until
+from databases import Postgres
+from kit import ROOT, Sandbox, request, start_dev, until
 from kit.web import Response
 from writing import good
 
@@ -31,7 +32,7 @@ class Shop:
     """A checkout whose store has been restored from a backup that lacks the carts in `LOST`."""
 
     def __init__(self, box: Sandbox, sdk: str) -> None:
-        self.box, self.node, self.database = box, start_dev(box), start_postgres(box)
+        self.box, self.node, self.database = box, start_dev(box), Postgres(box).url
         #: The Rust client uses gRPC, which the relay can't carry.
         self.has_relay = sdk != "rust"
         #: The requests that reported a receipt, and the errors that the next ones get.

@@ -3,21 +3,20 @@
 import json
 
 import pytest
-from checkouts import EFFECTS, SCHEMES, USER, Checkout, about
+from checkouts import EFFECTS, SCHEMES, USER, Checkout, about, fingerprints, last_step, resolve_last_step
 from databases import Postgres
 from harness import EDGE_S, HERE, left_s, scratch
 from kit import ROOT, Sandbox, request, start_dev
-from writing import good
 
 # For scripts/test.
-QUICK = ("python",)
+QUICK = ("ac250e3c-python",)
 
 
 def recordings():
     for archive in sorted(HERE.glob("*/steps-*.tar.xz")):
         sdk = archive.name.removeprefix("steps-").removesuffix(".tar.xz")
-        marks = [] if sdk in QUICK else pytest.mark.slow
-        yield pytest.param(archive, sdk, marks=marks, id=f"{archive.parent.name}-{sdk}")
+        name = f"{archive.parent.name}-{sdk}"
+        yield pytest.param(archive, sdk, marks=[] if name in QUICK else pytest.mark.slow, id=name)
 
 
 def effects(calls):
@@ -28,18 +27,6 @@ def assert_refused(checkout, case):
     response = checkout.send(case)
     assert not checkout.calls[case["name"]], f"RAN AGAIN: {case}"
     assert response.status >= 400, (case, response)
-
-
-def last_step(node, case):
-    steps = node.api("get", {"record": about(node, "key-status", case)["record"]["record"]})["steps"]
-    return node.api("get", {"record": steps[-1]["record"]})
-
-
-def resolve_last_step(node, case):
-    """As an operator does who has found the result at the provider."""
-    step, outcome = last_step(node, case), {"status": 200, "body_text": json.dumps(case["calls"][-1]["result"])}
-    verdict = {"verdict": "completed", "outcome": outcome, "evidence": "found at the provider"}
-    good(node.api("resolve", {"record": step["record"], "version": step["version"], **verdict}))
 
 
 def check_retry(checkout, node, case):
@@ -77,10 +64,7 @@ def check_fingerprints(checkout, node, case, schemes):
     assert not checkout.calls[case["name"]], f"the handler ran for a replay: {case}"
     assert checkout.send(case, "new-key").status == 200
     assert len(effects(checkout.calls[case["name"]])) == len(EFFECTS)
-    released, current = (
-        {one["scheme"]: one["digest"] for one in about(node, "key-status", case, key)["record"]["fingerprints"]}
-        for key in (case["name"], "new-key")
-    )
+    released, current = fingerprints(node, case), fingerprints(node, case, "new-key")
     assert schemes <= released.keys(), case
     assert released.items() <= current.items(), case
 

@@ -1,21 +1,26 @@
 package checkout;
 
 import dev.semel.AbandonedRequest;
+import dev.semel.DurableFunction;
+import dev.semel.DurableFunctions;
 import dev.semel.JdbcReceipts;
 import dev.semel.ResolverHandler;
 import dev.semel.SemelClient;
 import dev.semel.Steps;
+import dev.semel.exception.DeclinedException;
 import dev.semel.spring.IdempotencyFilterCustomizer;
 import dev.semel.spring.Idempotent;
 import java.io.IOException;
 import java.io.InputStream;
 import java.io.UncheckedIOException;
+import java.net.HttpURLConnection;
 import java.net.URI;
 import java.nio.charset.StandardCharsets;
 import java.sql.SQLException;
 import java.time.Duration;
 import java.util.List;
 import java.util.UUID;
+import java.util.stream.Stream;
 import org.springframework.boot.SpringApplication;
 import org.springframework.boot.autoconfigure.SpringBootApplication;
 import org.springframework.context.annotation.Bean;
@@ -26,7 +31,7 @@ import org.springframework.web.bind.annotation.RequestBody;
 import org.springframework.web.bind.annotation.RequestHeader;
 import org.springframework.web.bind.annotation.RestController;
 
-/** Steps and typed requests in the Java SDK: {@code checkout.Checkout PORT}. See ../README.md. */
+/** Steps, typed requests and a durable function in the Java SDK: {@code checkout.Checkout PORT}. See ../README.md. */
 @RestController
 @SpringBootApplication(proxyBeanMethods = false)
 public class Checkout {
@@ -34,9 +39,13 @@ public class Checkout {
 
     private final SemelClient semel;
     private final JdbcReceipts receipts;
+    private final DurableFunctions functions;
+    private final DurableFunction<Cart, String[]> purchase;
 
-    Checkout(SemelClient semel) throws SQLException {
+    Checkout(SemelClient semel, DurableFunctions functions) throws SQLException {
         this.semel = semel;
+        this.functions = functions;
+        purchase = functions.register("purchase", Cart.class, String[].class, this::buy);
         URI url = URI.create(System.getenv("DATABASE_URL"));
         String jdbc = "jdbc:postgresql://" + url.getHost() + ":" + url.getPort() + url.getPath();
         receipts = JdbcReceipts.create(semel, new DriverManagerDataSource(jdbc, url.getUserInfo(), ""));
@@ -50,8 +59,16 @@ public class Checkout {
 
     static String call(Cart cart, String point, String argument) {
         URI url = URI.create(String.join("/", System.getenv("PROVIDER_URL"), cart.name(), point, argument));
-        try (InputStream body = url.toURL().openStream()) {
-            return new String(body.readAllBytes(), StandardCharsets.UTF_8);
+        try {
+            HttpURLConnection connection = (HttpURLConnection) url.toURL().openConnection();
+            boolean isDeclined = connection.getResponseCode() == 402;
+            try (InputStream body = isDeclined ? connection.getErrorStream() : connection.getInputStream()) {
+                String text = new String(body.readAllBytes(), StandardCharsets.UTF_8);
+                if (isDeclined) {
+                    throw new DeclinedException(text);
+                }
+                return text;
+            }
         } catch (IOException error) {
             throw new UncheckedIOException(error);
         }
@@ -69,6 +86,19 @@ public class Checkout {
         steps.label("order", results[0]);
         call(cart, "end", "");
         return results;
+    }
+
+    String[] buy(Steps steps, Cart cart) throws SQLException {
+        String price = steps.retry("price", String.class, () -> call(cart, "price", ""));
+        String[] results;
+        try {
+            results = place(cart, steps);
+        } catch (DeclinedException refusal) {
+            steps.transaction("undo", receipts, String.class, db -> call(cart, "undo", ""));
+            throw refusal;
+        }
+        steps.optional().resend("notify", Duration.ofDays(90), String.class, key -> call(cart, "notify", key));
+        return Stream.concat(Stream.of(cart.note(), price), Stream.of(results)).toArray(String[]::new);
     }
 
     String[] resume(Cart cart, AbandonedRequest left, Steps steps) throws SQLException {
@@ -121,6 +151,22 @@ public class Checkout {
     int finish() {
         return Steps.finish(semel, "checkout", (left, steps) -> resume(left.payload(Cart.class), left, steps))
                 + Steps.finish(semel, "POST /route", (left, steps) -> resume(left.body(Cart.class), left, steps));
+    }
+
+    @PostMapping("/call")
+    String[] callPurchase(@RequestBody Cart cart, @RequestHeader("Idempotency-Key") String key,
+            @RequestHeader("X-User") String user) {
+        return purchase.call(cart, key, user);
+    }
+
+    @PostMapping("/finish-due")
+    int finishDue() {
+        return functions.finishDue();
+    }
+
+    @PostMapping("/start-worker")
+    void startWorker() {
+        functions.startWorker();
     }
 
     public static void main(String[] args) {

@@ -1,7 +1,8 @@
-// Steps and typed requests in the Go SDK: `checkout PORT`. See ../README.md.
+// Steps, typed requests and a durable function in the Go SDK: `checkout PORT`. See ../README.md.
 package main
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"encoding/json"
@@ -40,6 +41,9 @@ func parse(text []byte) (cart Cart, err error) {
 func (c Cart) call(point, argument string) (string, error) {
 	response := must(http.Get(fmt.Sprintf("%s/%s/%s/%s", os.Getenv("PROVIDER_URL"), c.Name, point, argument)))
 	defer response.Body.Close()
+	if response.StatusCode == http.StatusPaymentRequired {
+		return "", semel.Declined(string(must(io.ReadAll(response.Body))))
+	}
 	if response.StatusCode != http.StatusOK {
 		return "", fmt.Errorf("the provider answered %s", response.Status)
 	}
@@ -70,6 +74,24 @@ func place(ctx context.Context, receipts *semelsql.Receipts, cart Cart) (results
 	semel.Label(ctx, "order", results[0])
 	_, err = cart.call("end", "")
 	return results, err
+}
+
+func purchase(ctx context.Context, receipts *semelsql.Receipts, cart Cart) ([]string, error) {
+	price, err := semel.Retry(ctx, "price", func(context.Context) (string, error) { return cart.call("price", "") })
+	if err != nil {
+		return nil, err
+	}
+	results, err := place(ctx, receipts, cart)
+	if semel.IsDeclined(err) {
+		_, failure := semelsql.Transaction(ctx, receipts, "undo", func(context.Context, semelsql.Tx) (string, error) { return cart.call("undo", "") })
+		return nil, cmp.Or(failure, err)
+	}
+	if err != nil {
+		return nil, err
+	}
+	notify := func(_ context.Context, key string) (string, error) { return cart.call("notify", key) }
+	_, err = semel.Resend(ctx, "notify", 90*24*time.Hour, notify, semel.Optional())
+	return append([]string{cart.Note, price}, results[:]...), err
 }
 
 func serve(handler func(*http.Request, Cart) (any, error)) http.Handler {
@@ -124,5 +146,19 @@ func main() {
 		calls := must(semel.Finish(r.Context(), client, "checkout", resume))
 		return calls + must(semel.Finish(r.Context(), client, "POST /route", resume)), nil
 	}))
+	durable := must(semel.NewDurable(client, "purchase", func(ctx context.Context, cart Cart) ([]string, error) {
+		return purchase(ctx, receipts, cart)
+	}))
+	http.HandleFunc("POST /call", func(w http.ResponseWriter, r *http.Request) {
+		caller := semel.Caller{Key: r.Header.Get("Idempotency-Key"), Principal: user(r)}
+		if value, err := durable.Call(r.Context(), caller, must(parse(must(io.ReadAll(r.Body))))); err != nil {
+			status, _, body := semel.HTTPAnswer(err)
+			http.Error(w, string(body), status)
+		} else {
+			w.Write(must(json.Marshal(value)))
+		}
+	})
+	http.Handle("POST /finish-due", serve(func(r *http.Request, _ Cart) (any, error) { return client.FinishDue(r.Context()) }))
+	http.HandleFunc("POST /start-worker", func(http.ResponseWriter, *http.Request) { client.StartWorker() })
 	log.Fatal(http.ListenAndServe("127.0.0.1:"+os.Args[1], nil))
 }

@@ -1,8 +1,8 @@
-// Steps and typed requests in the TypeScript SDK: `node checkout.mjs PORT`. See ../README.md.
+// Steps, typed requests and a durable function in the TypeScript SDK: `node checkout.mjs PORT`. See ../README.md.
 import express from 'express';
 import pg from 'pg';
-import { createResolver, Semel, stepsOf } from 'semel';
-import { idempotency } from 'semel/express';
+import { createResolver, DeclinedError, Semel, stepsOf } from 'semel';
+import { answerErrors, idempotency } from 'semel/express';
 import { Receipts } from 'semel/pg';
 
 const semel = new Semel();
@@ -18,6 +18,7 @@ class Cart {
 
 async function call(cart, point, argument = '') {
   const response = await fetch(`${process.env.PROVIDER_URL}/${cart.name}/${point}/${argument}`);
+  if (response.status === 402) throw new DeclinedError(await response.text());
   if (!response.ok) throw new Error(`the provider answered ${response.status}`);
   return response.text();
 }
@@ -39,6 +40,19 @@ async function resume(cart, left, steps) {
   await call(cart, 'user', left.principal ?? left.record.principal);
   return place(cart, steps);
 }
+
+const purchase = semel.durable('purchase', async (steps, cart) => {
+  const price = await steps.retry('price', () => call(cart, 'price'));
+  let results;
+  try {
+    results = await place(cart, steps);
+  } catch (error) {
+    if (error instanceof DeclinedError) await steps.transaction('undo', receipts, () => call(cart, 'undo'));
+    throw error;
+  }
+  await steps.resend('notify', (key) => call(cart, 'notify', key), { withinSeconds: 90 * 86400, optional: true });
+  return [cart.note, price, ...results];
+});
 
 const tryOrder = (cart, steps) => steps.transaction('order', receipts, () => call(cart, 'order')).catch(() => {});
 const principal = (req) => req.get('x-user');
@@ -67,4 +81,13 @@ express()
     const calls = await semel.finish('checkout', (left, steps) => resume(left.request, left, steps));
     res.json(calls + (await semel.finish('POST /route', (left, steps) => resume(left.json(), left, steps))));
   })
+  .post('/call', async (req, res) => {
+    res.json(await purchase(req.body, { key: req.get('idempotency-key'), principal: principal(req) }));
+  })
+  .post('/finish-due', async (_, res) => res.json(await semel.finishDue()))
+  .post('/start-worker', (_, res) => {
+    semel.startWorker();
+    res.end();
+  })
+  .use('/call', answerErrors)
   .listen(Number(process.argv[2]), '127.0.0.1');

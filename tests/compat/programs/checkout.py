@@ -1,4 +1,4 @@
-"""Steps and typed requests in the Python SDK: `checkout.py PORT`. See ../README.md."""
+"""Steps, typed requests and a durable function in the Python SDK: `checkout.py PORT`. See ../README.md."""
 
 import contextlib
 import os
@@ -6,6 +6,7 @@ import sys
 import uuid
 from dataclasses import dataclass, field
 from datetime import timedelta
+from urllib.error import HTTPError
 from urllib.request import urlopen
 
 import semel
@@ -30,8 +31,13 @@ class Cart:
 
 
 def call(cart: Cart, point: str, argument: object = "") -> str:
-    with urlopen(f"{os.environ['PROVIDER_URL']}/{cart.name}/{point}/{argument}") as response:
-        return str(response.read().decode())
+    try:
+        with urlopen(f"{os.environ['PROVIDER_URL']}/{cart.name}/{point}/{argument}") as response:
+            return str(response.read().decode())
+    except HTTPError as error:
+        if error.code == 402:
+            raise semel.Declined(error.read().decode()) from error
+        raise
 
 
 def place(cart: Cart, steps: semel.Steps) -> list[str]:
@@ -45,6 +51,18 @@ def place(cart: Cart, steps: semel.Steps) -> list[str]:
     steps.label("order", results[0])
     call(cart, "end")
     return results
+
+
+@client.durable("purchase")
+def purchase(steps: semel.Steps, cart: Cart, currency: str = "EUR") -> list[str]:
+    price = steps.retry("price", lambda: call(cart, "price"))
+    try:
+        results = place(cart, steps)
+    except semel.Declined:
+        steps.transaction("undo", receipts, lambda _: call(cart, "undo"))
+        raise
+    steps.resend("notify", lambda key: call(cart, "notify", key), within=timedelta(days=90), optional=True)
+    return [cart.note, price, *results]
 
 
 def current_user(x_user: str = Header()) -> str:
@@ -104,6 +122,21 @@ def finish() -> int:
 
     calls = client.finish("checkout", lambda left, steps: resume(Cart(**left.request), left, steps))
     return calls + client.finish("POST /route", lambda left, steps: resume(Cart(**left.json()), left, steps))
+
+
+@app.post("/call")
+def call_purchase(cart: Cart, idempotency_key: str = Header(), x_user: str = Header()) -> object:
+    return purchase(cart, key=idempotency_key, principal=x_user)
+
+
+@app.post("/finish-due")
+def finish_due() -> int:
+    return client.finish_due()
+
+
+@app.post("/start-worker")
+def start_worker() -> None:
+    client.start_worker()
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-//! Steps and typed requests in Rust: `compat_checkout PORT`. See ../README.md.
+//! Steps, typed requests and a durable function in Rust: `compat_checkout PORT`. See ../README.md.
 
 use std::{env, error::Error, fmt::Debug, time::Duration};
 
@@ -6,11 +6,12 @@ use axum::{
     Extension, Router,
     extract::State,
     http::{HeaderMap, StatusCode},
+    response::Result as Answer,
     routing::post,
 };
 use semel::{
     Client,
-    client::{Abandoned, Builder, Outcome, StepFailure, Steps, receipts::Receipts},
+    client::{Abandoned, Builder, Declined, Durable, Outcome, StepError, StepFailure, Steps, receipts::Receipts},
     proxy::{
         IdempotencyLayer,
         engine::Who,
@@ -49,10 +50,14 @@ async fn database() -> Result<tokio_postgres::Client, tokio_postgres::Error> {
 async fn call(cart: &Cart, point: &str, argument: String) -> Result<String, StepFailure> {
     let url = format!("{}/{}/{point}/{argument}", env::var("PROVIDER_URL")?, cart.name);
     let client = reqwest::Client::builder().tls_certs_only([]).build()?;
-    Ok(client.get(url).send().await?.error_for_status()?.text().await?)
+    let response = client.get(url).send().await?;
+    if response.status() == StatusCode::PAYMENT_REQUIRED {
+        return Err(Declined::new(response.text().await?).into());
+    }
+    Ok(response.error_for_status()?.text().await?)
 }
 
-async fn place(cart: &Cart, steps: Steps) -> Result<[String; 5], StepFailure> {
+async fn place(cart: &Cart, steps: Steps) -> Result<[String; 5], Box<dyn Error + Send + Sync>> {
     let effect = |point| call(cart, point, String::new());
     let order = effect("order");
     let results = [
@@ -63,8 +68,20 @@ async fn place(cart: &Cart, steps: Steps) -> Result<[String; 5], StepFailure> {
         steps.optional().once("mail", || effect("mail")).await?.unwrap_or_default(),
     ];
     steps.label("order", &results[0]);
-    effect("end").await?;
+    effect("end").await.map_err(|error| error.to_string())?;
     Ok(results)
+}
+
+async fn purchase(steps: Steps, cart: Cart) -> Result<Vec<String>, StepFailure> {
+    let price = steps.retry("price", || call(&cart, "price", String::new())).await?;
+    let results = place(&cart, steps.clone()).await;
+    if results.as_ref().is_err_and(|error| matches!(error.downcast_ref(), Some(StepError::Declined(_)))) {
+        let undo = call(&cart, "undo", String::new());
+        steps.transaction("undo", &Receipts::default(), &mut database().await?, async |_| undo.await).await?;
+    }
+    let results = results?;
+    steps.optional().resend("notify", Duration::from_hours(90 * 24), |key| call(&cart, "notify", key)).await?;
+    Ok([cart.note, price].into_iter().chain(results).collect())
 }
 
 async fn resume(left: Abandoned, steps: Steps) -> Result<Outcome, StepFailure> {
@@ -89,13 +106,28 @@ async fn run(State(semel): State<Client>, headers: HeaderMap, body: String) -> R
     let cart: Cart = serde_json::from_str(&body).map_err(failure)?;
     let (key, user) = (header(&headers, "idempotency-key"), header(&headers, "x-user"));
     let checkout = semel.operation("checkout").key(key).principal(user).request_value(&cart).map_err(failure)?;
-    let results = checkout.keep_request(true).run_steps(|steps| place(&cart, steps)).await.map_err(failure)?;
+    let handler = |steps| async { Ok::<_, StepFailure>(place(&cart, steps).await?) };
+    let results = checkout.keep_request(true).run_steps(handler).await.map_err(failure)?;
     serde_json::to_string(&results).map_err(failure)
 }
 
 async fn finish(State(semel): State<Client>) -> Result<String, Failure> {
     let calls = semel.finish("checkout", resume).await.map_err(failure)?;
     Ok((calls + semel.finish("POST /route", resume).await.map_err(failure)?).to_string())
+}
+
+async fn call_purchase(
+    State(purchase): State<Durable<Cart, Vec<String>>>,
+    headers: HeaderMap,
+    body: String,
+) -> Answer<String> {
+    let cart = serde_json::from_str(&body).map_err(failure)?;
+    let results = purchase.call(header(&headers, "idempotency-key"), header(&headers, "x-user"), cart).await?;
+    Ok(serde_json::to_string(&results).map_err(failure)?)
+}
+
+async fn finish_due(State(semel): State<Client>) -> Result<String, Failure> {
+    Ok(semel.finish_due().await.map_err(failure)?.to_string())
 }
 
 #[tokio::main]
@@ -107,11 +139,15 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .who(|head| Ok(Who { tenant: None, principal: Some(header(&head.headers, "x-user")) }))
         .options(Options::default().steps(["POST /route", "POST /refuse"]))?
         .recovery(Recovery::default().keep_request(true))?;
+    let semel = Builder::from_env()?.connect_lazy()?;
     let app = Router::new()
         .route("/refuse", post(refuse).layer(idempotent.clone()))
         .route("/route", post(route).layer(idempotent))
         .route("/run", post(run))
         .route("/finish", post(finish))
-        .with_state(Builder::from_env()?.connect_lazy()?);
+        .route("/call", post(call_purchase).with_state(semel.durable("purchase", purchase)?))
+        .route("/finish-due", post(finish_due))
+        .route("/start-worker", post(async |State(semel): State<Client>| semel.start_worker()))
+        .with_state(semel);
     Ok(axum::serve(TcpListener::bind(format!("127.0.0.1:{port}")).await?, app).await?)
 }
