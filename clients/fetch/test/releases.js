@@ -61,6 +61,8 @@ async function record(dist, file) {
         const { state, key } = await intents.send(one.name, API, REQUESTS[request]);
         Object.assign(one, { state, key });
       }
+      // Since 0.5.0, a later call asks for the replay of a recorded response.
+      if (history === 'done' || history === 'declined') one.history = `${history}-replayable`;
       fixture.cases.push(one);
     }
   }
