@@ -32,6 +32,8 @@ pub struct Call {
     /// The records of the steps that were claimed.
     pub steps: BTreeMap<Name, Step>,
     pub runs: Vec<Run>,
+    /// An attempt has ended in a refusal, whether or not the store recorded it.
+    pub has_declined: bool,
     /// The results and refusals that the store has confirmed or shown, each with its log position.
     pub answers: Vec<(u64, Outcome)>,
     /// The store says that it has its result, and that no optional step is left.

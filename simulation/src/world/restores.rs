@@ -67,6 +67,8 @@ pub struct Shelf {
     pub acknowledged: Acknowledged,
     /// How often all was lost.
     pub losses: Cell<u64>,
+    /// For each of those losses, the position of the backup that was left.
+    pub backups_left: RefCell<Vec<u64>>,
     /// The operations have their ways: what is restored has them, too.
     pub is_prepared: Cell<bool>,
     /// A node has said that it is done.
@@ -240,6 +242,7 @@ impl Faults {
         self.restores.log.restoring(position);
         *shelf.acknowledged.borrow_mut() = shelf.held.borrow().clone();
         shelf.losses.set(shelf.losses.get() + 1);
+        shelf.backups_left.borrow_mut().push(position);
         shelf.is_restored.set(false);
         shelf.is_sure.set(false);
         shelf.is_waiting.set(true);

@@ -1,9 +1,11 @@
 //! Calls of generated handlers, most of them durable functions (R44 to R51).
 //!
 //! This file has the callers and the worker. `attempt` interprets a handler, `step` runs one step, and `on_call` is the
-//! operator. Unlike the rest of the shop, they go on after the faults until every call has ended or is held.
+//! operator. Unlike the rest of the shop, they go on after the faults until every call has ended or is held. `exposure` says
+//! which calls a restore concerns.
 
 mod attempt;
+mod exposure;
 mod on_call;
 mod step;
 
@@ -16,7 +18,7 @@ use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tokio::task::spawn_local;
 
-use self::attempt::Attempt;
+use self::{attempt::Attempt, exposure::Span};
 use super::{Operation, PAY, Shop, fingerprints, id, number, pause};
 use crate::{
     calls::Call,
@@ -51,6 +53,7 @@ struct Case {
     argument: usize,
     call: RefCell<Call>,
     started_at: u64,
+    span: Cell<Span>,
     /// The providers fail every step from this number on, while the call is in trouble.
     outage_from: u32,
     /// While it is in trouble, attempts may run the other version of the handler, and read another value.
@@ -136,10 +139,13 @@ impl Functions {
         let is_careless = is_durable && !shop.setting.options.has(FaultKind::Restore) && shop.one_in(3);
         let name = FUNCTION.record(format!("call-{argument}"));
         let catches_errors = is_careless || !is_durable;
+        let losses_before = self.shelf.backups_left.borrow().len();
+        let began_in_quarantine = losses_before > 0 && !self.shelf.is_sure.get();
         Case {
             argument,
             call: RefCell::new(Call { name, handler, is_durable, catches_errors, ..Call::default() }),
             started_at: shop.now(),
+            span: Cell::new(Span { losses_before, began_in_quarantine, finished_at: None }),
             outage_from: if shop.one_in(4) { shop.choose(&[1, 1, 2, 3]) } else { u32::MAX },
             changes: shop.one_in(if is_durable { 2 } else { 4 }),
             variant: self.draw_variant(),

@@ -159,6 +159,7 @@ impl Attempt {
 
     /// Records the outcome, or else suspends the request. True if it was recorded.
     async fn end(&self, outcome: Outcome) -> bool {
+        self.case.call.borrow_mut().has_declined |= matches!(outcome, Outcome::Declined(_));
         // Outside durable functions, this check is the SDK's.
         let mut earlier = self.grant["earlier_steps"].as_array().into_iter().flatten();
         let has_skipped = !self.is_durable() && earlier.any(|step| !self.reached.borrow().contains(&step["key"]));

@@ -4,7 +4,10 @@ use std::rc::Rc;
 
 use serde_json::{Value, json};
 
-use super::{Case, Functions, encode};
+use super::{
+    Case, Functions, encode,
+    exposure::{Exposure, Span},
+};
 use crate::{
     fault::FaultKind,
     handlers::{Kind, Step},
@@ -12,7 +15,7 @@ use crate::{
     world::{
         host::ADMIN_PORT,
         operator,
-        recovery::{Shop, id, pause, record_in},
+        recovery::{Shop, id, number, pause, record_in},
     },
 };
 
@@ -59,18 +62,23 @@ pub async fn attend(functions: &Functions, case: &Case) {
     if record["state"] == "completed" {
         case.note_answer(&record, &record["outcome"]);
     }
-    let is_over = !had_caller && !case.has_caller.get() && has_ended(case, &record, losses > 0);
-    let held_steps = held_steps(case, &record, losses > 0);
+    let is_finished = record["state"] == "completed" && record["durable"] != true;
+    if is_finished {
+        case.span.update(|span| Span { finished_at: span.finished_at.or(Some(number(&record["index"]))), ..span });
+    }
+    let exposure = Exposure::of(case.span.get(), &functions.shelf.backups_left.borrow());
+    let is_over = !had_caller && !case.has_caller.get() && has_ended(case, &record, exposure);
+    let held_steps = held_steps(case, &record, exposure);
     let is_held = match record["held"].as_str() {
         Some("step") => !held_steps.is_empty(),
         Some("diverged") => case.call.borrow().has_changed(),
         Some("stopped") => case.was_stopped.get(),
-        Some("restored") => losses > 0,
+        Some("restored") => exposure.justifies_hold(&case.call.borrow()),
         _ => false,
     };
     let is_left = (is_held && case.is_neglected && record["held"] != "step") || becomes_overdue(case, &record);
     case.ended_after.set(is_over.then_some(losses));
-    case.call.borrow_mut().is_finished = record["state"] == "completed" && record["durable"] != true;
+    case.call.borrow_mut().is_finished = is_finished;
     case.call.borrow_mut().unsettled = (!is_over && !is_left).then(|| record.to_string());
     if is_held && record["held"] == "step" {
         for (name, step) in held_steps {
@@ -82,13 +90,13 @@ pub async fn attend(functions: &Functions, case: &Case) {
 }
 
 /// Whether nothing is left that the store must get done without a caller.
-fn has_ended(case: &Case, record: &Value, is_restored: bool) -> bool {
-    let call = case.call.borrow();
+fn has_ended(case: &Case, record: &Value, exposure: Exposure) -> bool {
+    let (call, may_be_lost) = (case.call.borrow(), exposure == Exposure::MayHaveLostWrites);
     if record["code"] == "not_found" {
-        return call.effects().is_empty() || is_restored;
+        return call.effects().is_empty() || may_be_lost;
     }
     // A step's late report brings a lost request back without its arguments.
-    let needs_caller = record["state"].is_string() && (!call.is_durable || is_restored);
+    let needs_caller = record["state"].is_string() && (!call.is_durable || may_be_lost);
     record["durable"] != true && (record["state"] == "completed" || needs_caller)
 }
 
@@ -104,14 +112,16 @@ fn becomes_overdue(case: &Case, record: &Value) -> bool {
 }
 
 /// The steps that wait for a verdict, and have a reason to.
-fn held_steps(case: &Case, record: &Value, is_restored: bool) -> Vec<(Name, Step)> {
+fn held_steps(case: &Case, record: &Value, exposure: Exposure) -> Vec<(Name, Step)> {
     let call = case.call.borrow();
     let may_be_skipped = case.was_continued.get() && call.has_changed();
     let listed = record["steps"].as_array().into_iter().flatten();
     let names = listed
         .filter(|step| step["state"] == "indeterminate" && (step["next"] != "retry" || may_be_skipped))
         .filter_map(record_in);
-    let has_reason = |step: &Step| step.kind == Kind::Once || is_restored || may_be_skipped || !call.is_durable;
+    // In a quarantine, every step that the store doesn't know counts as one that may have run.
+    let may_have_run = exposure != Exposure::Untouched;
+    let has_reason = |step: &Step| step.kind == Kind::Once || may_have_run || may_be_skipped || !call.is_durable;
     names.filter_map(|name| call.steps.get(&name).copied().filter(has_reason).map(|step| (name, step))).collect()
 }
 
