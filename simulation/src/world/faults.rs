@@ -363,7 +363,8 @@ impl Faults {
         // An old disk is the one of which there is a copy.
         let node = if kind == FaultKind::OldDisk { self.wounds.old_of(now) } else { Some(self.node()) };
         let Some(node) = node.filter(|node| self.members.has(*node)) else { return false };
-        // With more nodes away, committed entries are lost. `rollback` covers that case, under its own invariant.
+        // With more nodes away, committed entries can be lost. One that has just rejoined counts as away, because it would
+        // vouch for the old disk. `rollback` covers both cases without other faults, under its own invariants.
         let is_away = |slot: &&Rc<Slot>| {
             self.down.contains(&slot.id) || now < slot.started_ms.get().max(slot.absent_ms.get()) + NOTED_MS
         };

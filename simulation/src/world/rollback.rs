@@ -7,17 +7,21 @@
 //!   their logs.
 //! - With `wait_for_all_members`, nothing is served before, and the key is replayed.
 //! - So it is if the writes were lost to a damaged tail, which the node can see.
+//!
+//! In some runs the witnesses stay up instead, and the disk is rolled back just as the absent nodes have rejoined. Those would
+//! vouch for it, so everything depends on the witnesses' answers. The node must be rebuilt, and the key replayed.
 
 use std::{
     cell::RefCell,
     rc::Rc,
+    slice,
     sync::{Arc, PoisonError},
     time::Duration,
 };
 
 use rand::{Rng, seq::SliceRandom};
 use semel_core::{json::Json, records::rules::State as _};
-use semel_storage::disk::fault::Crash;
+use semel_storage::disk::fault::{Crash, FaultDisk};
 use tokio::sync::mpsc;
 
 use super::{
@@ -66,6 +70,8 @@ pub(super) fn run(run: &mut Run<'_>) -> Result<(), Broken> {
     let (loses_power, reelects): (bool, bool) = (rng.random(), rng.random());
     let is_torn = has_rot && rolled_back.len() == 1 && (!has_old || rng.random());
     let is_strict = is_strict && !is_torn;
+    let keeps_witnesses =
+        !is_torn && !is_strict && rolled_back.len() == 1 && run.options.rng("rejoin").random_ratio(1, 3);
     trace::tell(|| {
         let id = after[0].id;
         format!("rollback of n{id}: strict {is_strict}, torn {is_torn}, power loss {loses_power}, election {reelects}")
@@ -84,6 +90,9 @@ pub(super) fn run(run: &mut Run<'_>) -> Result<(), Broken> {
     let fence = text(&scenario.claim(&before[0], LOST_KEY, 1)?, "fence");
     let outcome = format!(r#"{{"record":{},"fence":"{fence}","outcome":{{"status":200}}}}"#, record(LOST_KEY));
     scenario.ask(&before[quorum - 1], CLIENT_PORT, "POST /v1/complete", outcome)?;
+    if keeps_witnesses {
+        return after_rejoin(scenario, absent, &rolled_back[0], copies[0].copy());
+    }
     if loses_power {
         scenario.pass(SETTLE_MS)?;
     }
@@ -139,6 +148,29 @@ pub(super) fn run(run: &mut Run<'_>) -> Result<(), Broken> {
     require(logs() == kept, "the log of a witness was changed")?;
     let floor = after[0].records().map(|records| records.read().globals().fence_floor.0);
     require(floor > fence.parse().ok(), "new fences are not above the lost one")
+}
+
+/// Puts the copy back as soon as the absent nodes have rejoined, before they have noted what `node` has acknowledged.
+fn after_rejoin(
+    mut scenario: Scenario<'_, '_>,
+    absent: &Nodes,
+    node: &Rc<Slot>,
+    copy: FaultDisk,
+) -> Result<(), Broken> {
+    let joined_disk = |slot: &Rc<Slot>| slot.status().filter(|status| status.applied.is_some())?.disk_id;
+    // The witnesses learn the end of a leader's log only from its status.
+    scenario.pass(SETTLE_MS)?;
+    let old_disk = joined_disk(node);
+    scenario.start(absent);
+    scenario.until("the absent nodes to rejoin", || absent.iter().all(|slot| joined_disk(slot).is_some()))?;
+    scenario.kill(slice::from_ref(node), Crash::LoseUnsynced);
+    node.engines.delete();
+    node.disk.replace(SimDisk::new(node.id, copy));
+    scenario.start(slice::from_ref(node));
+    let answer = text(&scenario.claim(&absent[0], LOST_KEY, 2)?, "answer");
+    require(answer == "completed", &format!("a completed key is {answer} after a rollback that followed a rejoin"))?;
+    scenario.until("the rolled-back node to take part", || joined_disk(node).is_some())?;
+    require(joined_disk(node) != old_disk, "a rolled-back node took part without being rebuilt")
 }
 
 impl<'r, 'a> Scenario<'r, 'a> {
