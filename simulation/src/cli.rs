@@ -37,6 +37,12 @@ struct Arguments {
     /// How many processes at once.
     #[arg(long, value_name = "J")]
     jobs: Option<usize>,
+    /// Leaves out the kept runs of seeds.txt.
+    #[arg(long)]
+    skip_kept: bool,
+    /// Prints each run's seed and hash, to compare two builds.
+    #[arg(long)]
+    hashes: bool,
     /// Runs this seed alone.
     #[arg(long, value_name = "N", conflicts_with_all = ["seeds", "minutes", "options"])]
     seed: Option<u64>,
@@ -73,13 +79,13 @@ enum Child {
         #[arg(long, value_name = "N", default_value_t = 48)]
         seeds: u64,
     },
-    /// Plants bugs in the product, one after the other, and runs seeds until a check catches each: prints the table.
+    /// Shows that a check catches each planted bug: with its seed in planted.txt, or else with one that a search finds.
     #[cfg(feature = "planted")]
     Planted {
         /// This bug alone.
         #[arg(long, value_name = "NAME", value_parser = planted::named)]
         bug: Option<Bug>,
-        /// How many seeds at most for each.
+        /// How many seeds a search tries at most.
         #[arg(long, value_name = "N", default_value_t = planted::SEEDS_MAX)]
         seeds: u64,
         /// The first of them.
@@ -137,8 +143,9 @@ fn run(arguments: Arguments) -> Result<bool, NoOptions> {
     }
     let limit = arguments.minutes.map(|minutes| Duration::from_secs(60 * minutes));
     let seeds = arguments.seeds.or(limit.is_none().then_some(500));
-    let plan = Plan { from: arguments.from, seeds, limit, failures_max: FAILURES_MAX };
-    Ok(parent::run(&children, plan, &known(KNOWN)?))
+    let plan = Plan { from: arguments.from, seeds, limit, failures_max: FAILURES_MAX, shows_hashes: arguments.hashes };
+    let kept = if arguments.skip_kept { Vec::new() } else { known(KNOWN)? };
+    Ok(parent::run(&children, plan, &kept))
 }
 
 /// One run, in this process.

@@ -115,29 +115,34 @@ pub fn bound_work() {
 }
 
 /// Runs options after options, several at once, and hands over each result, until `each` says that it is enough.
-pub fn each(
+pub fn each(children: &Children, drawn: impl Iterator<Item = Options>, mut each: impl FnMut(&Options, Report) -> bool) {
+    each_with_bug(children, drawn.map(|options| (children.bug, options)), |_, options, report| each(options, report));
+}
+
+/// Like [`each`], but every run names the bug that is planted in it.
+pub fn each_with_bug(
     children: &Children,
-    mut drawn: impl Iterator<Item = Options>,
-    mut each: impl FnMut(&Options, Report) -> bool,
+    mut drawn: impl Iterator<Item = (Option<&'static str>, Options)>,
+    mut each: impl FnMut(Option<&'static str>, &Options, Report) -> bool,
 ) {
     let (done, results) = mpsc::channel();
     let (mut running, mut goes_on) = (0, true);
     loop {
         while goes_on && running < children.jobs.max(1) {
-            let Some(options) = drawn.next() else { break };
-            let (done, children) = (done.clone(), children.clone());
+            let Some((bug, options)) = drawn.next() else { break };
+            let (done, children) = (done.clone(), Children { bug, ..children.clone() });
             std::thread::spawn(move || {
                 let report = children.run(&options, false);
-                let _ = done.send((options, report));
+                let _ = done.send((bug, options, report));
             });
             running += 1;
         }
         if running == 0 {
             return;
         }
-        let (options, report) = results.recv().expect("a sender is kept here");
+        let (bug, options, report) = results.recv().expect("a sender is kept here");
         running -= 1;
-        goes_on = goes_on && each(&options, report);
+        goes_on = goes_on && each(bug, &options, report);
     }
 }
 
@@ -192,6 +197,8 @@ pub struct Plan {
     pub limit: Option<Duration>,
     /// After how many failures to stop.
     pub failures_max: usize,
+    /// Whether each run's hash is printed.
+    pub shows_hashes: bool,
 }
 
 /// Runs what was found before, a sample of the seeds twice, then all of them. True if all held.
@@ -208,6 +215,9 @@ pub fn run(children: &Children, plan: Plan, known: &[Options]) -> bool {
     let mut shown = counted;
     each(children, drawn, |options, report| {
         total.add(options, &report);
+        if plan.shows_hashes {
+            println!("hash {} {:016x}", options.seed, report.hash);
+        }
         if report.failure.is_some() {
             show_failure(options, &report);
         }
@@ -304,11 +314,11 @@ pub fn show_failure(options: &Options, report: &Report) {
 }
 
 #[cfg(test)]
-mod tests {
+pub mod tests {
     use super::*;
 
     /// A program that stands in for the child.
-    fn children(script: &str) -> (tempdir::Dir, Children) {
+    pub fn children(script: &str) -> (tempdir::Dir, Children) {
         let dir = tempdir::Dir::new();
         let program = dir.path.join("child");
         std::fs::write(&program, format!("#!/bin/sh\n{script}\n")).unwrap();
@@ -317,7 +327,7 @@ mod tests {
         (dir, Children { program, jobs: 2, bug: None })
     }
 
-    mod tempdir {
+    pub mod tempdir {
         pub struct Dir {
             pub path: std::path::PathBuf,
         }
@@ -383,7 +393,7 @@ mod tests {
             seen < 3
         });
         assert!((3..=5).contains(&seen));
-        let plan = Plan { from: 1, seeds: Some(50), limit: None, failures_max: 1 };
+        let plan = Plan { from: 1, seeds: Some(50), limit: None, failures_max: 1, shows_hashes: false };
         assert!(!run(&bad, plan, &[]));
     }
 }

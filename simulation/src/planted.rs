@@ -1,4 +1,5 @@
-//! The table of seeds-to-catch: with one bug after the other planted in the product, seed after seed until a check fails.
+//! Shows that a check catches each planted bug. It tries the seed that `planted.txt` keeps for the bug, and searches for
+//! another only if that one no longer catches it.
 //!
 //! A catch is what a check found, or an assertion of the product that names its invariant: a run that only panicked, hung or
 //! died caught nothing. And it is the bug's: the same seed holds without it. That says nothing of a cluster that comes back
@@ -14,6 +15,9 @@ use crate::{
     report::Report,
     shrink::{TRIES_MAX, shrink},
 };
+
+/// A line for each bug: its name, and a seed that catches it.
+const KEPT: &str = include_str!("../planted.txt");
 
 /// Within this many seeds each bug is to be caught.
 pub const SEEDS_MAX: u64 = 2_000;
@@ -35,9 +39,9 @@ pub fn named(word: &str) -> Result<Bug, String> {
 /// What is to be hunted.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
-    /// The first seed.
+    /// The first seed of a search.
     pub from: u64,
-    /// How many seeds at most for each bug.
+    /// How many seeds a search tries at most.
     pub seeds_max: u64,
     /// This bug alone.
     pub only: Option<Bug>,
@@ -53,47 +57,78 @@ struct Catch {
     report: Report,
 }
 
-/// What became of a bug in all seeds that were run.
-#[derive(Default)]
-struct Hunt {
-    caught: Option<Catch>,
-    /// Seeds that were run.
-    tried: u64,
-    /// Runs that failed, and proved nothing.
-    unproven: u64,
-    /// Simulated time up to the catch, ms.
-    simulated_ms: u64,
-}
+/// Whether a run holds without any bug, by its line of options. Bugs that are caught by the same run share it.
+type Controls = BTreeMap<String, bool>;
 
-/// Runs each bug, or the one that is named, until it is caught, and prints the table. True if all were.
+/// Catches each bug, or the one that is named, and prints the table. True if all were caught.
 pub fn run(children: &Children, plan: Plan) -> bool {
-    let Plan { from, seeds_max, only, story, shrinks } = plan;
-    println!("{:<28} {:>6} {:>11}  {:<14} what is wrong", "planted bug", "seeds", "simulated", "caught by");
-    let mut missed = Vec::new();
-    let mut holds = BTreeMap::new();
-    for bug in Bug::ALL.iter().copied().filter(|bug| only.is_none_or(|only| only == *bug)) {
-        let hunt = hunt(children, from, seeds_max, bug, &mut holds);
-        let simulated = format!("{:.1} min", hunt.simulated_ms as f64 / 60_000.0);
-        let (seeds, by) = match &hunt.caught {
-            Some(Catch { options, report }) => (options.seed - from + 1, proof(report).unwrap_or_default()),
-            None => (hunt.tried, "NOT CAUGHT".to_owned()),
+    let bugs = Bug::ALL.iter().copied().filter(|bug| plan.only.is_none_or(|only| only == *bug));
+    let kept = kept_seeds(KEPT).into_iter().filter(|(bug, _)| plan.only.is_none_or(|only| only == *bug));
+    let (mut controls, mut missed, mut new_lines) = (Controls::new(), Vec::new(), Vec::new());
+    let mut caught = try_kept(children, kept, &mut controls);
+    println!("{:<30} {:>6}  {:<14} what is wrong", "planted bug", "seed", "caught by");
+    for bug in bugs {
+        let catch = caught.remove(&bug).or_else(|| {
+            search(children, plan, bug, &mut controls)
+                .inspect(|catch| new_lines.push(format!("{} {}", bug.word(), catch.options.seed)))
+        });
+        let (seed, by) = match &catch {
+            Some(Catch { options, report }) => (options.seed.to_string(), proof(report).unwrap_or_default()),
+            None => (String::new(), "NOT CAUGHT".to_owned()),
         };
-        println!("{:<28} {seeds:>6} {simulated:>11}  {by:<14} {}", bug.word(), bug.doc());
-        if hunt.unproven > 0 {
-            println!("{:<28} {} runs ended themselves or came back late", "", hunt.unproven);
-        }
-        match hunt.caught {
-            Some(catch) if shrinks => shrunk(children, bug, &catch),
-            Some(Catch { options, report }) if story => parent::show_failure(&options, &report),
+        println!("{:<30} {seed:>6}  {by:<14} {}", bug.word(), bug.doc());
+        match catch {
+            Some(catch) if plan.shrinks => shrunk(children, bug, &catch),
+            Some(Catch { options, report }) if plan.story => parent::show_failure(&options, &report),
             Some(_) => {}
             None => missed.push(bug.word()),
         }
     }
+    if !new_lines.is_empty() {
+        println!(
+            "\nThese bugs needed a search. Update their lines in simulation/planted.txt:\n{}",
+            new_lines.join("\n")
+        );
+    }
     match missed.is_empty() {
         true => println!("\nEach of them was caught."),
-        false => println!("\nNOT CAUGHT within {seeds_max} seeds: {}", missed.join(", ")),
+        false => println!("\nNOT CAUGHT within {} seeds: {}", plan.seeds_max, missed.join(", ")),
     }
     missed.is_empty()
+}
+
+/// Reads the lines of `planted.txt`.
+fn kept_seeds(text: &str) -> BTreeMap<Bug, u64> {
+    let read = |line: &str| {
+        let (name, seed) = line.split_once(' ')?;
+        Some((Bug::parse(name)?, seed.parse().ok()?))
+    };
+    let lines = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+    lines.map(|line| read(line).unwrap_or_else(|| panic!("planted.txt: expected a bug and a seed: {line}"))).collect()
+}
+
+/// Runs the bugs side by side, each with its kept seed, and then the controls. Returns the bugs that this catches.
+fn try_kept(
+    children: &Children,
+    kept: impl Iterator<Item = (Bug, u64)>,
+    controls: &mut Controls,
+) -> BTreeMap<Bug, Catch> {
+    let mut caught = BTreeMap::new();
+    let runs = kept.map(|(bug, seed)| (Some(bug.word()), options_for(bug, seed)));
+    parent::each_with_bug(children, runs, |word, options, report| {
+        if let Some(bug) = word.and_then(Bug::parse).filter(|_| proof(&report).is_some()) {
+            caught.insert(bug, Catch { options: options.clone(), report });
+        }
+        true
+    });
+    let distinct: BTreeMap<_, _> =
+        caught.values().map(|catch| (catch.options.to_string(), catch.options.clone())).collect();
+    parent::each(children, distinct.into_values(), |options, report| {
+        controls.insert(options.to_string(), report.failure.is_none());
+        true
+    });
+    caught.retain(|_, catch| controls[&catch.options.to_string()]);
+    caught
 }
 
 /// Looks for a smaller run in which the same check catches the bug, and tells its story.
@@ -149,30 +184,24 @@ fn options_for(bug: Bug, seed: u64) -> Options {
     line.parse().expect("these options are valid")
 }
 
-fn hunt(children: &Children, from: u64, seeds_max: u64, bug: Bug, holds: &mut BTreeMap<String, bool>) -> Hunt {
+/// Runs seed after seed until one catches the bug.
+fn search(children: &Children, plan: Plan, bug: Bug, controls: &mut Controls) -> Option<Catch> {
     let planted = Children { bug: Some(bug.word()), ..children.clone() };
-    let mut hunt = Hunt::default();
-    parent::each(
-        &planted,
-        (from..from.saturating_add(seeds_max)).map(|seed| options_for(bug, seed)),
-        |options, report| {
-            hunt.tried += 1;
-            hunt.simulated_ms += report.simulated_ms;
-            if proof(&report).is_none() {
-                hunt.unproven += u64::from(report.failure.is_some());
-                return hunt.caught.is_none();
-            }
-            // Of several at once, the first seed counts.
-            let is_first = hunt.caught.as_ref().is_none_or(|catch| options.seed < catch.options.seed);
-            if is_first
-                && *holds.entry(options.to_string()).or_insert_with(|| children.run(options, false).failure.is_none())
-            {
-                hunt.caught = Some(Catch { options: options.clone(), report });
-            }
-            hunt.caught.is_none()
-        },
-    );
-    hunt
+    let seeds = plan.from..plan.from.saturating_add(plan.seeds_max);
+    let (mut caught, mut unproven) = (None, 0);
+    parent::each(&planted, seeds.map(|seed| options_for(bug, seed)), |options, report| {
+        if proof(&report).is_none() {
+            unproven += u64::from(report.failure.is_some());
+        } else if *controls.entry(options.to_string()).or_insert_with(|| children.run(options, false).failure.is_none())
+        {
+            caught = Some(Catch { options: options.clone(), report });
+        }
+        caught.is_none()
+    });
+    if unproven > 0 {
+        println!("{unproven} runs with {} ended themselves or came back late", bug.word());
+    }
+    caught
 }
 
 #[cfg(test)]
@@ -188,5 +217,30 @@ mod tests {
         assert_eq!(proven("panic", "panicked at src/x.rs:1:2:\nindex out of bounds: the len is 0"), None);
         assert_eq!(proven("liveness", "n2 is a learner"), None);
         assert_eq!(proof(&Report::default()), None);
+    }
+
+    #[test]
+    fn every_bug_has_a_kept_seed() {
+        assert_eq!(kept_seeds(KEPT).into_keys().collect::<Vec<_>>(), Bug::ALL);
+    }
+
+    #[test]
+    fn a_kept_seed_counts_only_if_it_fails_with_the_bug_and_holds_without_it() {
+        // Seed 1 never fails, seed 2 always does, and seed 3 only with a bug.
+        let (dir, children) = parent::tests::children(
+            "echo \"$*\" >> \"$0.calls\"
+             case \"$*\" in
+                 *'seed=2 '* | *'seed=3 '*--bug*) echo 'report hash=0f\tR1\ttwo effects' ;;
+                 *) echo 'report hash=0f' ;;
+             esac",
+        );
+        let kept = [(Bug::StaleRead, 1), (Bug::FenceReused, 2), (Bug::RenewShortens, 3), (Bug::HoldRetaken, 3)];
+        let mut controls = Controls::new();
+        let caught = try_kept(&children, kept.into_iter(), &mut controls);
+        assert_eq!(caught.into_keys().collect::<Vec<_>>(), [Bug::RenewShortens, Bug::HoldRetaken]);
+        let plan = Plan { from: 1, seeds_max: 5, only: None, story: false, shrinks: false };
+        assert_eq!(search(&children, plan, Bug::StaleRead, &mut controls).unwrap().options.seed, 3);
+        let calls = std::fs::read_to_string(dir.path.join("child.calls")).unwrap();
+        assert_eq!(calls.lines().filter(|call| !call.contains("--bug")).count(), 2, "seeds 2 and 3, once each");
     }
 }

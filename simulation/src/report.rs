@@ -7,7 +7,7 @@ use crate::fault::FaultKind;
 /// What a run came to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
-    /// Hash of every message, disk operation and state change, in order.
+    /// Hash of every message, disk operation, state change and answer, in order, and of the final states.
     pub hash: u64,
     /// How many of these there were.
     pub steps: u64,

@@ -34,7 +34,10 @@ use futures_util::future::try_join_all;
 use rand::{Rng, seq::IndexedRandom};
 use semel_client::Client;
 use semel_core::records::{
-    codec::keys::{META_GLOBALS, StoreKey},
+    codec::{
+        keys::{META_GLOBALS, StoreKey},
+        wire::encode_answers,
+    },
     data::FEATURE_LEVEL,
     driver::check::check,
     rules::State as _,
@@ -393,7 +396,7 @@ impl<'a> Run<'a> {
 
     /// Simulated time in ms, and what the run leaves behind, or what does not hold already.
     fn finish(mut self) -> (u64, Result<Evidence, Broken>) {
-        let mut ended = self.phases().map(|()| self.evidence());
+        let mut ended = self.phases().map(|()| self.evidence()).inspect(note_results);
         // A failure of the ordinary checks comes first.
         if let Ok(evidence) = &ended
             && let Err(broken) = rollback::run(&mut self)
@@ -567,6 +570,17 @@ impl<'a> Run<'a> {
         };
         let standing: Vec<String> = self.slots.iter().map(one).collect();
         format!("{}; down: {:?}", standing.join(", "), self.faults.down())
+    }
+}
+
+/// Adds to the run's hash the answer to every command, also if no client received it, and each replica's final state.
+fn note_results(evidence: &Evidence) {
+    for step in &evidence.steps {
+        let answers = step.commands.iter().map(|(_, applied)| Ok(applied.clone())).collect();
+        trace::note(step.by, "answers", step.position, &encode_answers(&answers));
+    }
+    for (id, position, rows) in &evidence.dumps {
+        trace::note(*id, "dump", *position, &rows.iter().fold(0_u64, trace::fold).to_le_bytes());
     }
 }
 

@@ -1,5 +1,6 @@
 //! What happened, in order, as one hash: every delivered message, every disk operation, every entry applied, the states that
-//! are compared, every fault. Two runs of one seed must agree in it.
+//! are compared, every fault, and at the end the answer to every command and each replica's whole state. Two runs of one seed
+//! must agree in it.
 
 use std::{
     cell::RefCell,
