@@ -92,6 +92,11 @@ mod release_0_4_0 {
     include!("ac250e3c/api.rs");
 }
 
+#[allow(warnings, clippy::all)]
+mod release_0_5_0 {
+    include!("0ba3a178/api.rs");
+}
+
 #[test]
 fn the_settings_list_the_tables_of_0_1_0() {
     let tables: [_; 12] = semel::config::Source::default().settings().tables();
