@@ -20,9 +20,15 @@ environment=$({
 # prepare COMMAND…: builds what the part's later steps need. It runs before the first of them that has no record.
 prepare() { preparations+=("$(printf '%q ' "$@")"); }
 
+# definitions WORD…: the code of those words that name shell functions.
+definitions() {
+    local word
+    for word; do [[ $(type -t -- "$word") != function ]] || declare -f -- "$word"; done
+}
+
 step() {
     local record command
-    record=$passes/$({ echo "$inputs $part $environment"; printf '%q ' "$@"; declare -f -- "$@"; } | sha256)
+    record=$passes/$({ echo "$inputs $part $environment"; printf '%q ' "$@"; definitions "$@"; } | sha256)
     if [[ -s $record ]]; then
         echo "== $part: $* has passed with these inputs"
         cat "$record" >>"$results/$part/steps"
