@@ -33,6 +33,11 @@ for (const { commit, madeAt, items, cases } of releases) {
       },
     );
 
+    each(['done-replayable', 'declined-replayable'], 'asks for a replay', answer(201), async (one, { send, sent }) => {
+      const { state, key } = await send();
+      assert.deepEqual([state, key, sent()], [one.state, one.key, [one.sent]]);
+    });
+
     each(['lost', 'unauthorized', 'used', 'invalid'], 'is sent as before', answer(201), async (one, { send, sent }) => {
       assert.deepEqual([(await send()).state, sent()], ['done', [one.sent]]);
     });
