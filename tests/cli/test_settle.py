@@ -67,14 +67,25 @@ class Queue:
         self.call("suspend", *name, fence=claim["fence"])
         return keys[sent:]
 
+    def batch(self, method, requests):
+        """Repeats the batch until every item has succeeded, because a change of leader fails some."""
+
+        def answers():
+            items = self.node.api("batch", {"items": [{method: request} for request in requests]})["items"]
+            assert [item for item in items if method not in item][:1] == []
+            return [item[method] for item in items]
+
+        return until(answers, f"a batch of {method}s", tolerate=AssertionError)
+
     def hold_many(self, count):
         keys = []
         for start in range(0, count, 250):
             names = [self.name(f"order-{n}") for n in range(start, min(count, start + 250))]
-            claims = [{"claim": {"record": name, "request": {}, "lease_ms": 600_000}} for name in names]
-            claims = [item["claim"] for item in self.node.api("batch", {"items": claims})["items"]]
-            ends = [{"suspend": {"record": name, "fence": claim["fence"]}} for name, claim in zip(names, claims)]
-            self.node.api("batch", {"items": ends})
+            options = {"request": {}, "lease_ms": 600_000}
+            claims = self.batch(
+                "claim", [{"record": name, "attempt_id": str(uuid.uuid4()), **options} for name in names]
+            )
+            self.batch("suspend", [{"record": name, "fence": claim["fence"]} for name, claim in zip(names, claims)])
             keys += [claim["downstream_key"] for claim in claims]
         return keys
 
