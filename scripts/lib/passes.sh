@@ -6,13 +6,16 @@
 # A record is a file that is named after their hash and holds the step's times.
 
 passes=${SEMEL_PASSES:-$tools/passes}
+mkdir -p "$passes" || { echo "SEMEL_PASSES must name a directory that you can write to" >&2 && exit 2; }
 preparations=() is_prepared=1
 
 sha256() { python3 -c 'import hashlib, sys; print(hashlib.sha256(sys.stdin.buffer.read()).hexdigest())'; }
 
 environment=$({
-    rustc --version; go version; node --version; java -version; python3 --version
-    env | grep -E '^(CI=true$|SEMEL_TEST_)' | sort
+    rustc --version; go version; node --version; java -version 2>&1; python3 --version
+    # These can select tests or change what they do, as PYTEST_ADDOPTS=--collect-only does.
+    env | grep -E '^(CI=true$|SEMEL_|PYTEST_|PYTHON|NODE_OPTIONS|GOFLAGS|MAVEN_|MVN_|JAVA_TOOL_|RUST(DOC)?FLAGS|PROPTEST_)' |
+        grep -vE '^SEMEL_(BIN|PASSES|TOOLS)=' | sort
     # Another binary than the checkout's own is not described by its files.
     [[ $SEMEL_BIN == "$target/debug/semel" ]] || sha256 <"$SEMEL_BIN"
 } 2>/dev/null)
@@ -39,7 +42,7 @@ step() {
     preparations=()
     run_step "$@" || return
     if ((is_prepared)) && [[ -n $inputs && $inputs == "$(scripts/paths.py hash "$part")" ]]; then
-        mkdir -p "$passes" && tail -n 1 "$results/$part/steps" | sed 's/  /  (earlier) /' >"$record"
+        tail -n 1 "$results/$part/steps" | sed 's/  /  (earlier) /' >"$record"
     else
         echo "== $part: this pass is not recorded, because a build has failed or the part's files have changed"
     fi

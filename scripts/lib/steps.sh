@@ -223,11 +223,13 @@ run_parts() {
     shift
     for name; do
         if [[ " ${all[*]} " != *" $name "* ]]; then
+            [[ $name == -* ]] || echo "there is no part '$name'" >&2
             echo "usage: $0 ${usage:-[PART…]}, where a part is one of: ${all[*]}" >&2
             exit 2
         fi
     done
     mkdir -p "$target/test-logs" && results=$(mktemp -d "$target/test-logs/XXXXXX") || exit
+    echo "== the logs are in $results"
     touch "$results"/{started,passed,recalled,failed,skipped}
     (($#)) || set -- "${all[@]}"
     chosen=("$@")
@@ -239,7 +241,7 @@ run_parts() {
     print_times
     print_skips
     print_failures
-    if [[ -s $results/recalled ]]; then echo "$(count recalled) steps had passed earlier, and did not run again"; fi
+    if [[ -s $results/recalled ]]; then echo "steps that had passed earlier, and whose times are from then: $(count recalled)"; fi
     echo "steps: $(count passed) passed, $(count failed) failed, $(count skipped) skipped"
     [[ ! -s $results/failed ]]
 }

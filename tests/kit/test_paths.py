@@ -161,14 +161,19 @@ def long(tmp_path):
 
 def test_a_pass_counts_until_its_inputs_change(long):
     assert long.run("test-long", "go", "java") == ["build", "first", "java", "second"]
-    assert long.run("test-long", "go", "java") == [] and "3 steps had passed earlier" in long.output
+    assert long.run("test-long", "go", "java") == [] and "from then: 3\n" in long.output
     long.write("docs/README.md")
     long.commit()
     assert long.run("test-long", "go", "java") == []
     long.write("clients/go/client.go")
     assert long.run("test-long", "go", "java") == ["build", "first", "second"]
     assert long.run("test-long", "go", SUFFIX=" command") == ["build", "second command"]
-    for env in ({"SEMEL_TEST_SEED": "7"}, {"CI": "true"}, {"SEMEL_BIN": sys.executable}):
+    for env in (
+        {"SEMEL_TEST_SEED": "7"},
+        {"CI": "true"},
+        {"PYTEST_ADDOPTS": "--collect-only"},
+        {"SEMEL_BIN": sys.executable},
+    ):
         assert long.run("test-long", "java", **env) == ["java"]
 
 
@@ -185,6 +190,11 @@ def test_only_a_true_pass_is_recorded(long, action, status, again):
     long.run("test-long", "go", status=status, ACTION=action)
     long.git("checkout", "--quiet", ".")
     assert long.run("test-long", "go") == again
+
+
+@pytest.mark.parametrize("env", [{"SEEDS": "-1"}, {"SEMEL_TEST_SEED": "abc"}, {"SEMEL_PASSES": os.devnull}])
+def test_a_wrong_variable_is_refused(long, env):
+    assert long.run("test-long", "java", status=2, **env) == [] and next(iter(env)) in long.output
 
 
 def test_it_goes_on_after_an_interruption(long):
