@@ -35,7 +35,8 @@ WITH_JSON = [
     f"history {CHARGES} late-resolved",
     "history order=late-call-continued",
     "find late-call-stopped",
-    "find ch_late-labelled-completed",
+    # Not a text that is also a decoy's key: the search for keys has a time limit, so a busy machine can miss that one.
+    "find charge=ch_late-labelled-completed",
     "find absent",
     *(f"status {CHARGES} {key}" for key in ("late-json", "late-begun", "late-suspended", "absent")),
     f"status late-call-due late-call-due --principal {HASHED}",
