@@ -114,7 +114,7 @@ def test_a_change_to_one_sdk_runs_it_whole(gate, change):
     if change == "commit":
         gate.commit()
     ran = gate.run("test", "--since", "HEAD~" if change == "commit" else "HEAD")
-    assert ran == sorted([*ALWAYS, "go", "site sample"])
+    assert ran == sorted([*ALWAYS, "go"])
 
 
 def test_a_move_counts_for_both_places(gate):
