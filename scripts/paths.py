@@ -92,7 +92,7 @@ def hash_inputs(table: Table, part: str) -> str:
     if part not in table.parts:
         sys.exit(f"no row of scripts/paths.txt names the part {part!r}: add it to the rows of the files that it reads")
     digest = hashlib.sha256()
-    # The gate's script can break each of its own parts, but none of the same name in scripts/test-long.
+    # scripts/test is left out, because no part of scripts/test-long runs it.
     for name in sorted(set(git("ls-files", "-z", "--cached", "--others", "--exclude-standard")) - {"scripts/test"}):
         path = ROOT / name
         if part in table.broken_by(name) and path.is_file():

@@ -1,6 +1,6 @@
 """The example applications pass with their own crash-test.toml.
 
-A seed only chooses the moments of six timed kills, so each application runs once, with a seed of its own.
+A seed only chooses the moments of six timed kills, so each application runs once, with a different seed.
 SEMEL_TEST_SEED is the first seed, and SEMEL_TEST_CRASH_SEEDS the number of runs of each application.
 """
 
