@@ -9,13 +9,14 @@ use super::{
     args::{Connection, Members, RecordName},
     call::Node,
     failure::Failure,
-    records::records_of,
     requests::{self, Part, name_of, step_name, steps_of},
-    show, stored_name,
+    show, stored_name, support,
 };
 
 /// The most candidates that an error names.
 const NAMED_MAX: usize = 10;
+/// The most pages of a search that are read for a label that is not in the index.
+const PAGES_MAX: usize = 8;
 
 #[derive(Debug, Args)]
 pub(super) struct Subject {
@@ -64,15 +65,11 @@ impl Subject {
         let Some((name, value)) = operation.split_once('=').filter(|_| principal.is_none()) else {
             return Err(Failure::Usage("give an operation and a key, or only a label, such as order=1234".into()));
         };
-        let mut members = Members::default();
-        members.text("text", value);
-        members.opt_text("tenant", tenant.as_deref());
-        let page = Node::of(connection)?.post("/v1/find", &members.json(), 0)?.json;
+        let (records, is_whole) = support::search(&Node::of(connection)?, value, tenant.as_deref(), None, PAGES_MAX)?;
         let has_label = |one: &&Json| one.member("labels").and_then(|all| all.member(name)?.as_str()) == Some(value);
-        let found: Vec<_> = records_of(&page).iter().filter(has_label).collect();
-        let is_whole = records_of(&page).len() < FOUND_MAX && show::member(&page, "cursor").is_empty();
+        let found: Vec<_> = records.iter().filter(has_label).collect();
         match found[..] {
-            [only] if is_whole => Ok(name_of(only, "record")),
+            [only] if is_whole && records.len() < FOUND_MAX => Ok(name_of(only, "record")),
             [] => Err(anyhow!("no request was found with exactly the label {operation}; try `semel find`").into()),
             _ => {
                 let mut found = found;

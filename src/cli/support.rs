@@ -10,6 +10,7 @@ use super::{
     args::{Connection, Members, RecordName},
     call::Node,
     failure::Failure,
+    records::records_of,
     requests::{self, Part, Table},
     show,
     stored_name::with_stored_principal,
@@ -61,40 +62,50 @@ impl Find {
     }
 
     pub(super) fn run(self) -> Result<(), Failure> {
-        let (node, mut cursor) = (Node::of(&self.connection)?, None);
-        let mut records = Vec::new();
-        loop {
-            let mut members = Members::default();
-            members.text("text", &self.text.join(" "));
-            members.opt_text("tenant", self.tenant.as_deref());
-            members.opt_text("principal", self.principal.as_deref());
-            members.opt_text("cursor", cursor.as_deref());
-            let page = node.post("/v1/find", &members.json(), 0)?.json;
-            if let Some(Json::Array(found)) = page.member("records") {
-                let is_new =
-                    |one: &&Json| records.iter().all(|known: &Json| known.member("record") != one.member("record"));
-                records.extend(found.iter().filter(is_new).cloned().collect::<Vec<_>>());
-            }
-            cursor = page.member("cursor").and_then(Json::as_str).map(str::to_owned);
-            if cursor.is_none() || !self.all || records.len() >= FOUND_MAX {
-                break;
-            }
-        }
+        let (node, pages) = (Node::of(&self.connection)?, if self.all { usize::MAX } else { 1 });
+        let (records, is_whole) =
+            search(&node, &self.text.join(" "), self.tenant.as_deref(), self.principal.as_deref(), pages)?;
         let count = records.len();
         if self.connection.json {
             println!("{}", show::json(&Json::object([("records", Json::Array(records))]).to_text()));
         } else if count > 0 {
-            self.print(&node, &records, cursor.is_none())?;
+            self.print(&node, &records, is_whole)?;
         }
-        match (count, cursor) {
-            (0, None) => return Err(anyhow!("no record matches").into()),
-            (0, Some(_)) => return Err(anyhow!("no indexed record matches; add --all to read the others too").into()),
+        match (count, is_whole) {
+            (0, true) => return Err(anyhow!("no record matches").into()),
+            (0, false) => return Err(anyhow!("no indexed record matches; add --all to read the others too").into()),
             (FOUND_MAX.., _) => eprintln!("\nOnly {FOUND_MAX} matches are shown. Search for a more specific value."),
-            (_, Some(_)) => eprintln!("\nNot every record was read. Add --all to look for more."),
-            (_, None) => {}
+            (_, false) => eprintln!("\nNot every record was read. Add --all to look for more."),
+            (_, true) => {}
         }
         Ok(())
     }
+}
+
+/// The records on the first pages of a search, and whether there is no further page.
+pub(super) fn search(
+    node: &Node,
+    text: &str,
+    tenant: Option<&str>,
+    principal: Option<&str>,
+    pages: usize,
+) -> Result<(Vec<Json>, bool), Failure> {
+    let (mut records, mut cursor) = (Vec::new(), None);
+    for _ in 0..pages {
+        let mut members = Members::default();
+        members.text("text", text);
+        members.opt_text("tenant", tenant);
+        members.opt_text("principal", principal);
+        members.opt_text("cursor", cursor.as_deref());
+        let page = node.post("/v1/find", &members.json(), 0)?.json;
+        let is_new = |one: &&Json| records.iter().all(|known: &Json| known.member("record") != one.member("record"));
+        records.extend(records_of(&page).iter().filter(is_new).cloned().collect::<Vec<_>>());
+        cursor = page.member("cursor").and_then(Json::as_str).map(str::to_owned);
+        if cursor.is_none() || records.len() >= FOUND_MAX {
+            break;
+        }
+    }
+    Ok((records, cursor.is_none()))
 }
 
 #[derive(Debug, Args)]

@@ -232,6 +232,13 @@ def test_a_key_is_sought_in_every_operation_or_the_result_says_that_it_was_not(n
     whole = cli(node, "find", "k", "--json", "--all")
     assert (len(json.loads(whole.stdout)["records"]), whole.stderr) == (60, "")
 
+    # A label names its request all the same, whether the index has it or only the scan finds it.
+    labels = {"order": "1234", "request_id": "req-77"}
+    node.api("claim", {"record": {"operation": "checkout", "key": "mine"}, "request": 1, "labels": labels})
+    assert node.api("find", {"text": "1234"}).get("cursor") is None
+    for name, value in labels.items():
+        assert json.loads(cli(node, "get", f"{name}={value}", "--json").stdout)["record"]["key"] == "mine"
+
 
 def test_commands_take_the_hashed_id_that_a_list_shows(node):
     name = {"principal": sha256(b"ann").hexdigest(), "operation": "checkout", "key": "k"}

@@ -3,7 +3,7 @@
 //! Records are ordered by the hash of their operation. A skip scan reads one record of each operation to learn its
 //! name, then checks for the key there, so the cost depends on the number of operations and not of records.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use semel_core::{
     id::{Key, KeyedHash, Operation, Principal, RecordId, Tenant},
@@ -13,7 +13,6 @@ use semel_core::{
     },
     refusal::Refusal,
 };
-use tokio::time::Instant;
 
 use super::{
     Log,
@@ -25,12 +24,9 @@ use crate::{
     auth::{Caller, Method},
 };
 
-/// Seeks of one skip scan: one for each operation, and more where many records were deleted.
+/// Seeks of one skip scan: one for each operation, and more where many records were deleted. There is no time limit, so
+/// a busy node gives the same answer as an idle one.
 const SEEKS_MAX: usize = 1000;
-/// So many are made however busy the node is, because an unfinished search can't name a request by its label.
-const SEEKS_MIN: usize = 256;
-/// With many operations, a search goes on with a cursor.
-const SEEK_TIME_MAX: Duration = Duration::from_millis(250);
 /// Heads read to find one that names its operation. Reservations don't, and can be more than half of them.
 const HEADS_PER_SEEK: usize = 32;
 
@@ -110,8 +106,8 @@ pub(super) async fn operations_after(
     names: &Names,
     mut after: Option<RecordRef>,
 ) -> Result<(Vec<Operation>, Option<RecordRef>), Refusal> {
-    let (mut operations, started) = (Vec::new(), Instant::now());
-    for _ in (0..SEEKS_MAX).take_while(|seeks| *seeks < SEEKS_MIN || started.elapsed() < SEEK_TIME_MAX) {
+    let mut operations = Vec::new();
+    for _ in 0..SEEKS_MAX {
         let _turn = work::exclusive().await;
         let next = replica.records.read().scan_heads(tenant, None, after.as_ref(), HEADS_PER_SEEK);
         after = match next.found.first() {

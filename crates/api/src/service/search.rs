@@ -226,7 +226,7 @@ pub(super) async fn find(
     request: FindRequest,
 ) -> Result<ListAnswer, Refusal> {
     caller.permit(Method::List)?;
-    let (started, tenant) = (Instant::now(), caller.tenant(request.tenant.as_ref())?);
+    let tenant = caller.tenant(request.tenant.as_ref())?;
     replica.log.barrier().await?;
     replica.judge(caller, Some(&tenant))?;
     let mut answer = ListAnswer {
@@ -248,13 +248,15 @@ pub(super) async fn find(
     if scan_from.is_none() {
         answer.cursor = search.by_key(request.principal.as_deref(), keys_from, &mut answer.records).await?;
     }
-    if request.cursor.is_none() {
-        search.by_index(&mut answer.records).await?;
-    }
     // A cancellation under a wrong name must not hide the request that has run.
     let is_cancellation = |record: &Record| record.reason.as_ref().is_some_and(|reason| reason.0 == CANCELLED);
+    if request.cursor.is_none() {
+        search.by_index(&mut answer.records).await?;
+        // The index has every request with that label, and a cursor would tell the caller that there may be more.
+        answer.cursor.take_if(|_| answer.records.iter().any(|one| search.has_label(one) && !is_cancellation(one)));
+    }
     if answer.cursor.is_none() && answer.records.iter().all(is_cancellation) && request.scans {
-        answer.cursor = search.by_scan(scan_from, started, &mut answer.records).await?;
+        answer.cursor = search.by_scan(scan_from, &mut answer.records).await?;
     }
     answer.records.truncate(FOUND_MAX);
     for record in &mut answer.records {
@@ -418,12 +420,8 @@ impl<L: Log> Search<'_, L> {
     }
 
     /// Reads the records that the index doesn't cover, the held ones first. Returns where to go on.
-    async fn by_scan(
-        &self,
-        mut cursor: Option<String>,
-        started: Instant,
-        found: &mut Vec<Record>,
-    ) -> Result<Option<String>, Refusal> {
+    async fn by_scan(&self, mut cursor: Option<String>, found: &mut Vec<Record>) -> Result<Option<String>, Refusal> {
+        let started = Instant::now();
         let page = async |state, cursor| {
             let request = ListRequest {
                 tenant: Some(self.tenant.clone()),
