@@ -87,13 +87,7 @@ async fn wait_for_feature_level(consensus: &Consensus, needs_level: bool) -> Res
     let held_until = || Gap::of(&*records.read()).map(Gap::retried_until).filter(|until| consensus.now() < *until);
     while lacks_level() && (needs_level || held_until().is_some()) {
         // Such a node keeps the level from rising, and upgrading it would not help.
-        if let Some(node) = consensus.diverged_members().first() {
-            let detail = format!(
-                "node {node} holds acknowledged writes that the cluster has lost; save them and replace the node first \
-                 (docs/operations/restore.md)"
-            );
-            return Err(Refusal::new(Code::WrongState, detail));
-        }
+        consensus.check_no_member_diverged()?;
         if started.elapsed() > LEVEL_WAIT {
             let or_wait =
                 held_until().filter(|_| !needs_level).map(|until| format!(", or wait until {}", until.text()));

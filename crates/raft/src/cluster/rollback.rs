@@ -20,7 +20,7 @@ use tokio::time::sleep;
 use crate::{
     base::{blocking::blocking, types::Payload},
     cluster::shared::{Consensus, Shared},
-    running::Running,
+    running::{Running, proposals::holds_lost_writes},
     storage::history::History,
 };
 
@@ -39,6 +39,12 @@ impl Consensus {
             None => self.shared.peers.history.diverged(),
         };
         diverged.into_iter().map(|(member, _)| member.node_id).collect()
+    }
+
+    /// Refuses while such a member keeps a quarantine from ending.
+    #[doc(hidden)]
+    pub fn check_no_member_diverged(&self) -> Result<(), Refusal> {
+        self.diverged_members().first().map_or(Ok(()), |node| Err(holds_lost_writes(*node)))
     }
 
     /// Starts a quarantine for lost writes that came after `kept_until` and have positions up to `lost`. Does nothing if

@@ -45,6 +45,14 @@ pub(crate) fn diverged() -> Refusal {
     unavailable("the members' logs have diverged because a disk was rolled back; see docs/operations/restore.md")
 }
 
+/// Why a quarantine can't end while this member has diverged.
+pub(crate) fn holds_lost_writes(node: NodeId) -> Refusal {
+    wrong_state(format!(
+        "node {node} holds acknowledged writes that the cluster has lost; save them and replace the node first \
+         (docs/operations/restore.md)"
+    ))
+}
+
 /// The proposal queue and the checks in front of it.
 pub(crate) struct Proposals {
     pub queue: Queue,
@@ -125,10 +133,7 @@ impl Proposals {
     pub(crate) fn check_divergence(&self, commands: &[Arc<Command>]) -> Result<(), Refusal> {
         let Some((End { node_id, .. }, _)) = self.members.diverged().pop() else { return Ok(()) };
         if commands.iter().any(|command| matches!(**command, Command::DoubtEnded(_))) {
-            return Err(wrong_state(format!(
-                "node {node_id} holds acknowledged writes that the cluster has lost; save them and replace the \
-                 node first (docs/operations/restore.md)"
-            )));
+            return Err(holds_lost_writes(node_id));
         }
         let enters_doubt = commands.first().is_some_and(|command| matches!(**command, Command::Restored(_)));
         if !enters_doubt && self.undoubted_position().is_some() { Err(diverged()) } else { Ok(()) }
