@@ -211,6 +211,10 @@ class Batch:
         states = {key: (await self._fixture.record(key))["state"] for key in list(world.inner_keys)}
         history.open_calls = {key for key, state in states.items() if state not in ("completed", "absent")}
         history.state, history.held = record["state"], record.get("held")
+        if history.state == "completed" and history.held == "step":
+            steps = [await self._fixture.api("get", record=one["record"], with_outcome=True) for one in record["steps"]]
+            headers = [(step.get("outcome") or {}).get("headers", {}) for step in steps]
+            history.has_dropped_read = any("semel-declined" in one for one in headers)
         if history.case.changes_a_key and history.held == "step" and str(record.get("reason")).startswith("diverged"):
             history.held = "diverged"  # The `once` step around the inner call is held too, and is named first.
         if history.attempts and history.state == "indeterminate" and not history.case.is_durable:

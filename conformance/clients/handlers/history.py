@@ -84,6 +84,8 @@ class History:
     is_rolled_back: bool = False
     #: The steps that were told to wait for their outcome.
     waited: set[str] = field(default_factory=set)
+    #: The store has a waiting read that lost a race. It counts as a refusal, because the winner may lead to an undo.
+    has_dropped_read: bool = False
     #: A caller was told that the call goes on without it.
     is_accepted: bool = False
 
