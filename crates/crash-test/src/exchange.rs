@@ -1,4 +1,4 @@
-//! What the application has said to a dependency.
+//! The requests that the application has sent to a dependency, and their responses.
 
 use std::{
     collections::BTreeMap,

@@ -129,7 +129,7 @@ fn names_loopback(variables: &Json) -> bool {
     let Json::Object(variables) = variables else { return false };
     variables.iter().filter_map(|(_, value)| value.as_str()).any(|value| {
         let rest = value.split_once("://").map_or(value, |(_, rest)| rest);
-        // The port may be a variable. With a scheme of its own, a number such as 2130706433 is not an address.
+        // The port may be a variable. Under the scheme `tcp`, a number such as 2130706433 is not an address.
         let url = Url::parse(&format!("tcp://{}", rest.split_once(":{{").map_or(rest, |(host, _)| host)));
         url.is_ok_and(|url| url.host_str().is_some_and(is_loopback))
     })
