@@ -357,8 +357,8 @@ impl Receipts {
     /// Deletes the rows that have not been used for `older_than`, except those of open records, and returns their number.
     ///
     /// `older_than` must be at least the evidence window (30 days by default). The client's token needs the
-    /// `reconcile` permission. In a cluster with several tenants, nothing is deleted unless it has `cluster` instead, or
-    /// the nodes list its tenant in `receipts.tenants_with_own_table`.
+    /// `finish` or `reconcile` permission. In a cluster with several tenants, nothing is deleted unless it has `cluster`
+    /// instead, or the nodes list its tenant in `receipts.tenants_with_own_table`.
     ///
     /// # Errors
     /// If a statement fails, or Semel can't say which keys are open. No row is deleted without its answer.
