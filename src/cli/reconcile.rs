@@ -179,7 +179,7 @@ impl Resolve {
 
     /// A forgotten `--step` must not make a step's result that of its request.
     fn check(&self, record: &Json) -> Result<(), Failure> {
-        if self.key.is_none() && record.member("has_steps").is_some() {
+        if self.key.is_none() && record.member("has_steps").is_some() && self.only_step(record).is_none() {
             return Err(Failure::Usage(format!(
                 "say with --step which step this is about: {}. To end the whole request by hand, name it in full: {}",
                 requests::glance(record),

@@ -70,11 +70,14 @@ def test_resolve_takes_the_row_of_a_step(queue):
         assert queue.call("get", key, "mail")["state"] == "completed"
 
 
+@pytest.mark.parametrize("by_label", [False, True])
 @pytest.mark.parametrize("sent, held", [(0, 1), (1, 1), (0, 2)])
-def test_a_verdict_on_a_request_reaches_a_step_only_if_it_means_the_same(queue, sent, held):
-    steps = queue.hold_mail("order-7", sent=sent, held=held)
-    [row] = names(queue.box, "list", "--state=indeterminate")
-    assert "semel resolve --step=mail" in queue.box.run("resolve", *row, *COMPLETED, status=1).stderr
+def test_a_verdict_on_a_request_reaches_a_step_only_if_it_means_the_same(queue, sent, held, by_label):
+    steps = queue.hold_mail("order-7", sent=sent, held=held, labels={"order": "7"})
+    [row] = [["order=7"]] if by_label else names(queue.box, "list", "--state=indeterminate")
+    refused = 2 if by_label else 1
+    advice = "say with --step" if by_label else "semel resolve --step=mail"
+    assert advice in queue.box.run("resolve", *row, *COMPLETED, status=refused).stderr
     is_only = sent + held == 1
-    queue.box.run("resolve", *row, *NO_EFFECT, status=0 if is_only else 1)
+    queue.box.run("resolve", *row, *NO_EFFECT, status=0 if is_only else refused)
     assert [queue.call("get", step, "mail").get("state") == "indeterminate" for step in steps] == [not is_only] * held
