@@ -39,8 +39,12 @@ var (
 
 // enter ties a guard to the context and the goroutine, until leave is called.
 func enter(ctx context.Context, guard *Guard) (_ context.Context, leave func()) {
-	own, id := &scope{guard: guard, outer: innermost(ctx)}, introspect.GoroutineID()
+	own, id := &scope{guard: guard}, introspect.GoroutineID()
 	previous, nested := scopes.Swap(id, own)
+	// The same as innermost, which would walk the stack again.
+	if own.outer, _ = previous.(*scope); !nested {
+		own.outer, _ = ctx.Value(scopeKey{}).(*scope)
+	}
 	openScopes.Add(1)
 	return context.WithValue(ctx, scopeKey{}, own), func() {
 		own.ended.Store(true)
