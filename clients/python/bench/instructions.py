@@ -1,26 +1,36 @@
-"""Counts the instructions that the SDK adds to a checkout. It needs valgrind, and the server in SEMEL_BIN.
+"""Counts the instructions that the SDK adds to a checkout. It needs valgrind, Git, and the server in SEMEL_BIN.
 
-    scripts/with-postgres python3 clients/python/bench/instructions.py {psycopg|sqlalchemy} SDK_SOURCE...
+    scripts/with-postgres python3 clients/python/bench/instructions.py [psycopg|sqlalchemy|async]...
 
-The checkout is a blocking durable function with a transaction on PostgreSQL, a `resend` and a `once`, one at a time.
+The checkout is a whole durable call with a transaction on PostgreSQL, a `resend` and a `once`, one at a time.
 Its provider calls do nothing, and it has no web framework. Cachegrind counts the user-space instructions of all
-threads. A short run is subtracted from a long one, which removes start-up, and so is the same checkout without Semel.
-The receipt's statements count as the SDK's. Timers fire more often than at full speed, so the result is a little high.
+threads after a warm-up, and the same checkout without Semel is subtracted. The receipt's statements count as the SDK's.
+Timers fire more often than at full speed, so the result is a little high.
+
+The counts depend on how Python was built. So the limits are ratios to release 0.5.0, which is counted in the same run.
 """
 
 from __future__ import annotations
 
+import asyncio
 import os
 import re
 import subprocess
 import sys
 import tempfile
 import uuid
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from pathlib import Path
 from typing import Any
 
-SHORT, LONG = 30, 230
+#: About 5% above the measured ratios. Lower one when the path gets shorter, and give the reason for raising one.
+RATIOS_MAX = {"psycopg": 0.68, "sqlalchemy": 0.61, "async": 0.88}
+RELEASE_COMMIT = "0ba3a178"
+WARM_UP, COUNTED = 30, 100
+SDK = Path(__file__).resolve().parents[1]
+CREATE = "CREATE TABLE IF NOT EXISTS bench_orders (id serial)"
 INSERT = "INSERT INTO bench_orders DEFAULT VALUES RETURNING id"
+WINDOW_S = 82_800
 
 
 def shop(library: str, is_durable: bool) -> Callable[[], object]:
@@ -44,7 +54,7 @@ def shop(library: str, is_durable: bool) -> Callable[[], object]:
     receipts: Receipts[Any] = Receipts(client, database)
     receipts.create_table()
     with begin() as db:
-        db.execute(sql("CREATE TABLE IF NOT EXISTS bench_orders (id serial)"))
+        db.execute(sql(CREATE))
 
     def plain() -> object:
         with begin() as db:
@@ -54,46 +64,113 @@ def shop(library: str, is_durable: bool) -> Callable[[], object]:
     def checkout(steps: Any, cart: str) -> dict[str, Any]:
         return {
             "order": steps.transaction("order", receipts, lambda db: db.execute(sql(INSERT)).fetchone()[0]),
-            "charge": steps.resend("charge", lambda key: "ch_1", within=82_800),
+            "charge": steps.resend("charge", lambda key: "ch_1", within=WINDOW_S),
             "mail": steps.once("mail", lambda: "sent"),
         }
 
     return (lambda: checkout("tea", key=uuid.uuid4().hex, principal="user")) if is_durable else plain
 
 
-def instructions(library: str, source: str, kind: str, endpoint: str) -> float:
+async def async_shop(is_durable: bool) -> Callable[[], Awaitable[object]]:
+    import psycopg_pool
+    import semel
+    from semel.receipts import AsyncPsycopg, AsyncReceipts
+
+    pool = psycopg_pool.AsyncConnectionPool(os.environ["SEMEL_TEST_POSTGRES"], min_size=1, open=False)
+    await pool.open()
+    client = semel.AsyncClient()
+    receipts = AsyncReceipts(client, AsyncPsycopg(pool.connection))
+    await receipts.create_table()
+    async with pool.connection() as db:
+        await db.execute(CREATE)
+
+    async def insert(db: Any) -> Any:
+        return (await (await db.execute(INSERT)).fetchone())[0]
+
+    async def answer(text: str) -> str:
+        return text
+
+    async def plain() -> object:
+        async with pool.connection() as db:
+            return uuid.uuid4().hex, await insert(db)
+
+    @client.durable("checkout")
+    async def checkout(steps: Any, cart: str) -> dict[str, Any]:
+        return {
+            "order": await steps.transaction("order", receipts, insert),
+            "charge": await steps.resend("charge", lambda key: answer("ch_1"), within=WINDOW_S),
+            "mail": await steps.once("mail", lambda: answer("sent")),
+        }
+
+    return (lambda: checkout("tea", key=uuid.uuid4().hex, principal="user")) if is_durable else plain
+
+
+def check_out(library: str, is_durable: bool, counts: list[int]) -> None:
+    """After each count of checkouts, a fork ends at once, which makes Cachegrind print the total so far."""
+    loop = asyncio.new_event_loop()
+    order: Any = loop.run_until_complete(async_shop(is_durable)) if library == "async" else shop(library, is_durable)
+
+    async def repeat(count: int) -> None:
+        for _ in range(count):
+            await order()
+
+    for count in counts:
+        if library == "async":
+            loop.run_until_complete(repeat(count))
+        else:
+            for _ in range(count):
+                order()
+        if not (child := os.fork()):
+            os._exit(0)
+        os.waitpid(child, 0)
+    os._exit(0)  # The pools and the client are still open.
+
+
+def instructions(library: str, source: Path, kind: str, endpoint: str, scratch: str) -> float:
     """For one checkout, in millions."""
-    with tempfile.TemporaryDirectory() as cache:
-        settings = {"PYTHONPATH": source, "PYTHONHASHSEED": "0", "PYTHONPYCACHEPREFIX": cache}
-        environment = {**os.environ, **settings, "PYTHONDONTWRITEBYTECODE": "", "SEMEL_ENDPOINT": endpoint}
+    settings = {"PYTHONPATH": str(source), "PYTHONHASHSEED": "0", "PYTHONPYCACHEPREFIX": scratch}
+    environment = {**os.environ, **settings, "PYTHONDONTWRITEBYTECODE": "", "SEMEL_ENDPOINT": endpoint}
 
-        def run(count: int, *tool: str) -> str:
-            command = [*tool, sys.executable, __file__, "--run", library, kind, str(count)]
-            return subprocess.run(command, env=environment, check=True, capture_output=True, text=True).stderr
+    def run(counts: list[int], *tool: str) -> str:
+        command = [*tool, sys.executable, __file__, "--run", library, kind, *map(str, counts)]
+        done = subprocess.run(command, env=environment, capture_output=True, text=True)
+        if done.returncode:
+            sys.exit(f"the {kind} checkout on {library} failed:\n{done.stderr}")
+        return done.stderr
 
-        run(1)  # Compiles the modules.
-        tool = ("valgrind", "--tool=cachegrind", "--cache-sim=no", f"--cachegrind-out-file={cache}/out")
-        short, long = (re.findall(r"I +refs: +(\d+)", run(count, *tool).replace(",", "")) for count in (SHORT, LONG))
-    return (int(long[-1]) - int(short[-1])) / (LONG - SHORT) / 1e6
+    run([1])  # Compiles the modules.
+    tool = ("valgrind", "--tool=cachegrind", "--cache-sim=no", f"--cachegrind-out-file={scratch}/out")
+    *_, before, after, _ = re.findall(r"I +refs: +(\d+)", run([WARM_UP, COUNTED], *tool).replace(",", ""))
+    return (int(after) - int(before)) / COUNTED / 1e6
 
 
-def main(library: str, *sources: str) -> None:
-    sys.path.insert(0, sources[0])
+def main(libraries: list[str]) -> None:
+    sys.path.insert(0, str(SDK / "src"))
     from semel.testing._node import dev_node
 
-    with dev_node() as port:
-        endpoint = f"http://127.0.0.1:{port}"
-        print(f"without Semel: {(plain := instructions(library, sources[0], 'plain', endpoint)):.2f} million")
-        for source in sources:
-            print(f"{source} adds {instructions(library, source, 'durable', endpoint) - plain:.2f} million")
+    over = []
+    with dev_node() as port, tempfile.TemporaryDirectory() as scratch:
+        archive = subprocess.check_output(["git", "archive", RELEASE_COMMIT, "src"], cwd=SDK)
+        subprocess.run(["tar", "-x"], cwd=scratch, input=archive, check=True)
+        runs = [(SDK / "src", "plain"), (SDK / "src", "durable"), (Path(scratch, "src"), "durable")]
+        for library in libraries:
+            plain, today, release = (instructions(library, *run, f"http://127.0.0.1:{port}", scratch) for run in runs)
+            ratio = (today - plain) / (release - plain)
+            print(
+                f"{library}: the SDK adds {today - plain:.2f} million to {plain:.2f}, and 0.5.0 adds "
+                f"{release - plain:.2f}; the ratio is {ratio:.2f}, and its limit {RATIOS_MAX[library]}",
+                flush=True,
+            )
+            if not 0 < ratio <= RATIOS_MAX[library]:
+                over.append(library)
+    if over:
+        sys.exit(f"over the limit: {', '.join(over)}. Shorten the path, or raise RATIOS_MAX and give the reason.")
 
 
 if __name__ == "__main__":
-    if len(sys.argv) < 3:
-        sys.exit(__doc__)
-    if sys.argv[1] == "--run":
-        order = shop(sys.argv[2], sys.argv[3] == "durable")
-        for _ in range(int(sys.argv[4])):
-            order()
+    if sys.argv[1:2] == ["--run"]:
+        check_out(sys.argv[2], sys.argv[3] == "durable", [*map(int, sys.argv[4:])])
+    elif set(sys.argv[1:]) <= set(RATIOS_MAX):
+        main(sys.argv[1:] or [*RATIOS_MAX])
     else:
-        main(*sys.argv[1:])
+        sys.exit(__doc__)
