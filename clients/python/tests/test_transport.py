@@ -13,6 +13,7 @@ import semel
 from semel import Client, Outcome, record_id
 from semel._transport.retry import RETRIES_MAX, RETRIES_RESERVED, Backoff, Budget
 from semel._transport.blocking import _is_quiet
+from semel._transport.proof import Granted, proof_of
 
 from .node import port, until
 
@@ -353,6 +354,11 @@ class Transport(unittest.TestCase):
         assert once.claim is not None
         once.claim.complete(200, "done")
         self.assertEqual(once.outcome.body, b"done")
+
+
+def test_a_proof_repeats_its_claim_without_the_kept_request_or_earlier_results() -> None:
+    claim = {"record": RECORD, "kept_request": "{}", "after": {}, "reads": []}
+    assert proof_of(Granted({"proof": "p"}, claim)) == {"claim": {"record": RECORD}, "proof": "p"}
 
 
 if __name__ == "__main__":

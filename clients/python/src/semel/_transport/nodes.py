@@ -116,8 +116,7 @@ class Nodes:
 
     def asks_for_leader(self) -> bool:
         """Whether a node that doesn't lead is to name the leader instead of forwarding."""
-        with self._lock:
-            return time.monotonic() >= self._leader_unreachable_until
+        return time.monotonic() >= self._leader_unreachable_until
 
     def follow(self, endpoint: str) -> None:
         """A node said that this one leads. An address that the client would not accept is not followed."""

@@ -8,8 +8,8 @@ from typing import Any
 from ..errors import SemelError
 from .bridge import resolved
 
-#: The members in which a write carries the results of earlier steps.
-CARRIED = ("after", "reads")
+#: The members that a proof leaves out: the kept request, and the results of earlier steps that the claim carried.
+_UNPROVEN = ("kept_request", "after", "reads")
 
 
 class Granted(dict[str, Any]):
@@ -17,7 +17,7 @@ class Granted(dict[str, Any]):
 
     def __init__(self, answer: Mapping[str, Any], claim: Mapping[str, Any]) -> None:
         super().__init__(answer)
-        self.claim = {name: value for name, value in claim.items() if name not in ("kept_request", *CARRIED)}
+        self.claim = {name: value for name, value in claim.items() if name not in _UNPROVEN}
 
 
 def proof_of(grant: Mapping[str, Any]) -> dict[str, Any]:
