@@ -67,8 +67,11 @@ impl Shop {
 
     async fn unprotected(&self, cart: &str, key: &str) -> Result<Purchase> {
         let order = {
-            let Connection { db, insert } = &*self.connection()?;
-            db.query_one(insert, &[&cart]).await?.get(0)
+            let Connection { db, insert } = &mut *self.connection()?;
+            let tx = db.transaction().await?;
+            let order = tx.query_one(&*insert, &[&cart]).await?.get(0);
+            tx.commit().await?;
+            order
         };
         let charge = self.post("/charges", cart, key).await?;
         Ok(Purchase { order, charge, mail: self.post("/mails", cart, "").await? })

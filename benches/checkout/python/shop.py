@@ -58,12 +58,12 @@ async def insert_async(db: AsyncConnection[Any], cart: str) -> int:
 
 
 def commit_order(cart: str) -> int:
-    with pool.connection() as db:
+    with pool.connection() as db, db.transaction():
         return insert(db, cart)
 
 
 async def commit_order_async(cart: str) -> int:
-    async with async_pool.connection() as db:
+    async with async_pool.connection() as db, db.transaction():
         return await insert_async(db, cart)
 
 

@@ -1,11 +1,11 @@
 // The checkout as a DBOS workflow. The row is a plain step, which is cheaper than a datasource transaction.
 import { DBOS } from '@dbos-inc/dbos-sdk';
 import pg from 'pg';
-import { insert, POSTGRES_URL, pool, post, serve } from './shop.js';
+import { commitOrder, POSTGRES_URL, pool, post, serve } from './shop.js';
 
 const checkout = DBOS.registerWorkflow(
   async (cart: string) => ({
-    order: await DBOS.runStep(() => insert(pool, cart), { name: 'order' }),
+    order: await DBOS.runStep(() => commitOrder(cart), { name: 'order' }),
     charge: await DBOS.runStep(() => post('/charges', cart, DBOS.workflowID), { name: 'charge' }),
     mail: await DBOS.runStep(() => post('/mails', cart), { name: 'mail' }),
   }),

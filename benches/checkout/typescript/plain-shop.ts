@@ -1,8 +1,8 @@
 // The unprotected checkout.
-import { insert, pool, post, serve } from './shop.js';
+import { commitOrder, post, serve } from './shop.js';
 
 serve(async (cart, key) => ({
-  order: await insert(pool, cart),
+  order: await commitOrder(cart),
   charge: await post('/charges', cart, key),
   mail: await post('/mails', cart),
 }));

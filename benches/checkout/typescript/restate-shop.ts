@@ -1,7 +1,7 @@
 // The checkout as a Restate service.
 import { createServer } from 'node:http2';
 import * as restate from '@restatedev/restate-sdk';
-import { insert, PORT, pool, post } from './shop.js';
+import { commitOrder, PORT, post } from './shop.js';
 
 // Restate's SDK needs this function, which Node.js 20 lacks.
 Promise.withResolvers ??= <T>() => {
@@ -13,7 +13,7 @@ Promise.withResolvers ??= <T>() => {
 async function checkout(ctx: restate.Context, { id: cart }: { id: string }) {
   const key = ctx.rand.uuidv4();
   return {
-    order: await ctx.run('order', () => insert(pool, cart)),
+    order: await ctx.run('order', () => commitOrder(cart)),
     charge: await ctx.run('charge', () => post('/charges', cart, key)),
     mail: await ctx.run('mail', () => post('/mails', cart)),
   };

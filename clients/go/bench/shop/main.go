@@ -55,8 +55,21 @@ func post(ctx context.Context, path, cart, key string) (int, error) {
 	return strconv.Atoi(string(body))
 }
 
+func commitOrder(ctx context.Context, cart string) (int, error) {
+	tx, err := db.BeginTx(ctx, nil)
+	if err != nil {
+		return 0, err
+	}
+	defer tx.Rollback()
+	id, err := insert(ctx, tx, cart)
+	if err != nil {
+		return 0, err
+	}
+	return id, tx.Commit()
+}
+
 func unprotected(ctx context.Context, cart, key string) (p Purchase, err error) {
-	if p.Order, err = insert(ctx, db, cart); err != nil {
+	if p.Order, err = commitOrder(ctx, cart); err != nil {
 		return p, err
 	}
 	if p.Charge, err = post(ctx, "/charges", cart, key); err != nil {

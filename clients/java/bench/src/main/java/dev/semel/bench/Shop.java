@@ -62,7 +62,9 @@ public final class Shop {
     private static Purchase unprotected(String cart, String key) throws IOException, SQLException {
         int order;
         try (Connection db = POOL.getConnection()) {
+            db.setAutoCommit(false);
             order = insert(db, cart);
+            db.commit();
         }
         return new Purchase(order, post("/charges", cart, key), post("/mails", cart, ""));
     }
