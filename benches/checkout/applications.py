@@ -2,6 +2,7 @@
 
 An application listens on $PORT, and reads $POSTGRES_URL, $POOL_SIZE and $PROVIDER_URL. $SYSTEM is `plain`, `semel`,
 `dbos` or `restate`. `POST /checkout` takes {"id": CART}, and returns the numbers of the order, charge and mail.
+With Restate, that route calls $RESTATE_URL, and the same process serves the handler on $SERVICE_PORT.
 """
 
 from __future__ import annotations

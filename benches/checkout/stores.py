@@ -81,10 +81,10 @@ def start_semel(box: Sandbox, size: int) -> Store:
     return Store(",".join(node.url for node in nodes), [node.process for node in nodes])
 
 
-def start_restate(box: Sandbox, deployment: dict[str, object]) -> Store:
+def start_restate(box: Sandbox, ingress_port: int, deployment: dict[str, object]) -> Store:
     """Registers a running application. The endpoint is the ingress."""
     [binary] = NODE_MODULES.glob("@restatedev/restate-server-*/bin/restate-server")
-    ports = {name: box.port() for name in ("fabric", "admin", "ingress")}
+    ports = {"fabric": box.port(), "admin": box.port(), "ingress": ingress_port}
     config = box.file("restate.toml", RESTATE_SETTINGS.format(**ports))
     process = box.spawn("restate-server", binary, f"--config-file={config}", env={"DO_NOT_TRACK": "1"})
     admin, ingress = (f"http://127.0.0.1:{ports[name]}" for name in ("admin", "ingress"))

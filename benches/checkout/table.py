@@ -13,9 +13,10 @@ TITLES = {
     "semel-1": "Semel, one node",
     "semel-3": "Semel, three nodes",
     "dbos": "DBOS",
-    "restate": "Restate",
+    "restate": "Restate, called directly",
+    "restate-route": "Restate, behind the route",
 }
-RIVALS = {"dbos", "restate"}
+RIVALS = {"dbos", "restate", "restate-route"}
 COLUMNS = (
     "Language",
     "Variant",

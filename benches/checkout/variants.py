@@ -60,7 +60,10 @@ def start_variants(box: Sandbox, application: Application, command: Command) -> 
     variants += [start(name, "semel", one.processes, SEMEL_ENDPOINT=one.endpoint) for name, one in clusters.items()]
     if application.has_rivals:
         variants.append(start("dbos", "dbos", []))
-        url, process = serve("restate")
-        ingress, store = start_restate(box, {"uri": url, "use_http_11": application.restate_over_http1})
-        variants.append(Variant("restate", f"{ingress}/restate/call/Shop/checkout", process, store, env))
+        ingress, service = box.port(), box.port()
+        url, process = serve("restate", RESTATE_URL=f"http://127.0.0.1:{ingress}", SERVICE_PORT=str(service))
+        deployment = {"uri": f"http://127.0.0.1:{service}", "use_http_11": application.restate_over_http1}
+        endpoint, store = start_restate(box, ingress, deployment)
+        variants.append(Variant("restate", f"{endpoint}/restate/call/Shop/checkout", process, store, env))
+        variants.append(Variant("restate-route", f"{url}/checkout", process, store, env))
     return variants

@@ -70,4 +70,4 @@ async def set_up_async() -> None:
     DBOS.launch()
 
 
-shop.serve(app, set_up, set_up_async)
+shop.serve({shop.PORT: app}, set_up, set_up_async)

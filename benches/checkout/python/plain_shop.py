@@ -31,4 +31,4 @@ async def set_up_async() -> None:
         }
 
 
-shop.serve(app, set_up, set_up_async)
+shop.serve({shop.PORT: app}, set_up, set_up_async)

@@ -1,14 +1,24 @@
-"""The checkout as a Restate service. Its handlers are always async, and it runs blocking effects in threads."""
+"""The checkout as a Restate service, and a FastAPI route that calls it.
+
+Restate's handlers are always async, and it runs blocking effects in threads.
+"""
 
 import asyncio
+import os
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import restate
 import shop
-from shop import Cart, Purchase
+import urllib3
+from fastapi import FastAPI, Response
+from shop import Cart, FromHeader, Purchase
 
+RESTATE_URL = os.environ["RESTATE_URL"]
+CHECKOUT = "/restate/call/Shop/checkout"
+
+app = FastAPI()
 service = restate.Service("Shop")
 
 
@@ -26,12 +36,31 @@ def set_up() -> None:
     shop.pool.open(wait=True)
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(shop.POOL_SIZE))
     add_handler(shop.commit_order, shop.post)
+    ingress = urllib3.connection_from_url(RESTATE_URL, maxsize=shop.POOL_SIZE, retries=False)
+
+    def forward(path: str, body: object, headers: dict[str, str]) -> Response:
+        response = ingress.request("POST", path, json=body, headers=headers)
+        return Response(response.data, response.status, media_type="application/json")
+
+    @app.post("/checkout")
+    def route(cart: Cart, idempotency_key: FromHeader) -> Response:
+        return forward(CHECKOUT, {"id": cart.id}, {"Idempotency-Key": idempotency_key})
 
 
 async def set_up_async() -> None:
     await shop.async_pool.open(wait=True)
     add_handler(shop.commit_order_async, shop.post_async)
+    ingress = shop.async_session(RESTATE_URL, shop.POOL_SIZE)
+
+    async def forward(path: str, body: object, headers: dict[str, str]) -> Response:
+        async with ingress.post(path, json=body, headers=headers) as response:
+            return Response(await response.read(), response.status, media_type="application/json")
+
+    @app.post("/checkout")
+    async def route(cart: Cart, idempotency_key: FromHeader) -> Response:
+        return await forward(CHECKOUT, {"id": cart.id}, {"Idempotency-Key": idempotency_key})
 
 
 # Without `bidi`, Restate would suspend and replay the handler after each step, because Uvicorn has no HTTP/2.
-shop.serve(restate.app([service], protocol="bidi"), set_up, set_up_async)
+handlers = restate.app([service], protocol="bidi")
+shop.serve({shop.PORT: app, int(os.environ["SERVICE_PORT"]): handlers}, set_up, set_up_async)

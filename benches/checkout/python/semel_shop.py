@@ -58,4 +58,4 @@ async def set_up_async() -> None:
     client.start_worker()
 
 
-shop.serve(app, set_up, set_up_async)
+shop.serve({shop.PORT: app}, set_up, set_up_async)

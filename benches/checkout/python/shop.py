@@ -1,9 +1,10 @@
 """The effects and the server that the Python variants share. Their argument is `blocking` or `async`."""
 
+import asyncio
 import functools
 import os
 import sys
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable
 from typing import Annotated, Any
 
 import aiohttp
@@ -18,6 +19,7 @@ from pydantic import BaseModel
 POSTGRES_URL = os.environ["POSTGRES_URL"]
 PROVIDER_URL = os.environ["PROVIDER_URL"]
 POOL_SIZE = int(os.environ["POOL_SIZE"])
+PORT = int(os.environ["PORT"])
 KEEP_ALIVE_S = 3600
 INSERT = "INSERT INTO orders (cart) VALUES (%s) RETURNING id"
 
@@ -34,9 +36,9 @@ class Cart(BaseModel):
 
 
 @functools.cache
-def async_provider() -> aiohttp.ClientSession:
-    connector = aiohttp.TCPConnector(limit=POOL_SIZE, keepalive_timeout=KEEP_ALIVE_S)
-    return aiohttp.ClientSession(PROVIDER_URL, connector=connector)
+def async_session(url: str, connections: int = POOL_SIZE) -> aiohttp.ClientSession:
+    connector = aiohttp.TCPConnector(limit=connections, keepalive_timeout=KEEP_ALIVE_S)
+    return aiohttp.ClientSession(url, connector=connector)
 
 
 def post(path: str, cart: str, key: str = "") -> int:
@@ -44,7 +46,7 @@ def post(path: str, cart: str, key: str = "") -> int:
 
 
 async def post_async(path: str, cart: str, key: str = "") -> int:
-    async with async_provider().post(path, data=cart, headers={"Idempotency-Key": key}) as response:
+    async with async_session(PROVIDER_URL).post(path, data=cart, headers={"Idempotency-Key": key}) as response:
         return int(await response.read())
 
 
@@ -67,14 +69,16 @@ async def commit_order_async(cart: str) -> int:
         return await insert_async(db, cart)
 
 
-def serve(app: Any, set_up: Callable[[], None], set_up_async: Callable[[], Coroutine[None, None, None]]) -> None:
+def serve(apps: dict[int, Any], set_up: Callable[[], None], set_up_async: Callable[[], Awaitable[None]]) -> None:
+    """`apps` are by port."""
+
     async def main() -> None:
         if sys.argv[1] == "async":
             await set_up_async()
         else:
             set_up()
-        port = int(os.environ["PORT"])
-        config = uvicorn.Config(app, "127.0.0.1", port, access_log=False, timeout_keep_alive=KEEP_ALIVE_S)
-        await uvicorn.Server(config).serve()
+        options: dict[str, Any] = {"access_log": False, "timeout_keep_alive": KEEP_ALIVE_S}
+        servers = (uvicorn.Server(uvicorn.Config(app, "127.0.0.1", port, **options)) for port, app in apps.items())
+        await asyncio.gather(*(server.serve() for server in servers))
 
     uvloop.run(main())

@@ -3,7 +3,7 @@ import express from 'express';
 import pg from 'pg';
 import { Pool } from 'undici';
 
-export const PORT = Number(process.env.PORT);
+const PORT = Number(process.env.PORT);
 export const POOL_SIZE = Number(process.env.POOL_SIZE);
 export const POSTGRES_URL = String(process.env.POSTGRES_URL);
 export const KEEP_ALIVE_MS = 600_000;
