@@ -64,14 +64,14 @@ def build_go(*programs: str) -> Command:
     return lambda _: [GO_PROGRAMS / programs[0]]
 
 
-def build_python(style: str) -> Command:
+def build_python(*arguments: str) -> Command:
     install_npm_packages()  # For Restate's server.
     pins, python = HERE / "python/requirements.txt", HERE / ".venv/bin/python"
     with installation(pins, HERE / ".venv") as is_stale:
         if is_stale:
             run(HERE, sys.executable, "-m", "venv", ".venv")
             run(HERE, python, "-m", "pip", "install", "--quiet", "--requirement", pins)
-    return lambda system: [python, HERE / f"python/{system}_shop.py", style]
+    return lambda system: [python, HERE / f"python/{system}_shop.py", *arguments]
 
 
 def build_typescript() -> Command:
@@ -108,6 +108,20 @@ APPLICATIONS = {
     ),
     "python-async": Application(
         "Python, async", functools.partial(build_python, "async"), 1, has_rivals=True, restate_over_http1=True
+    ),
+    "python-webhook": Application(
+        "Python, webhook",
+        functools.partial(build_python, "blocking", "webhook"),
+        1,
+        has_rivals=True,
+        restate_over_http1=True,
+    ),
+    "python-async-webhook": Application(
+        "Python, async, webhook",
+        functools.partial(build_python, "async", "webhook"),
+        1,
+        has_rivals=True,
+        restate_over_http1=True,
     ),
     "typescript": Application("TypeScript", build_typescript, 25, has_rivals=True),
     "go": Application("Go", functools.partial(build_go, "shop"), 0.5),

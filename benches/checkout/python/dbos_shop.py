@@ -32,11 +32,15 @@ def set_up() -> None:
 
     @DBOS.workflow()
     def checkout(cart: str) -> Purchase:
-        return {
-            "order": insert(cart),
-            "charge": post("/charges", cart, str(DBOS.workflow_id)),
-            "mail": post("/mails", cart),
-        }
+        key, order = str(DBOS.workflow_id), insert(cart)
+        charge = post("/charges", cart, key, shop.webhook_url(key))
+        if shop.WAITS:
+            DBOS.recv(timeout_seconds=shop.WAIT_S)
+        return {"order": order, "charge": charge, "mail": post("/mails", cart)}
+
+    @app.post("/webhook/{key}")
+    def webhook(key: str) -> None:
+        DBOS.send(key, "paid")
 
     @app.post("/checkout", response_model=None)
     def route(cart: Cart, idempotency_key: FromHeader) -> Purchase:
@@ -56,11 +60,15 @@ async def set_up_async() -> None:
 
     @DBOS.workflow()
     async def checkout(cart: str) -> Purchase:
-        return {
-            "order": await insert(cart),
-            "charge": await post("/charges", cart, str(DBOS.workflow_id)),
-            "mail": await post("/mails", cart),
-        }
+        key, order = str(DBOS.workflow_id), await insert(cart)
+        charge = await post("/charges", cart, key, shop.webhook_url(key))
+        if shop.WAITS:
+            await DBOS.recv_async(timeout_seconds=shop.WAIT_S)
+        return {"order": order, "charge": charge, "mail": await post("/mails", cart)}
+
+    @app.post("/webhook/{key}")
+    async def webhook(key: str) -> None:
+        await DBOS.send_async(key, "paid")
 
     @app.post("/checkout", response_model=None)
     async def route(cart: Cart, idempotency_key: FromHeader) -> Purchase:

@@ -10,8 +10,15 @@ from semel.receipts import AsyncPsycopg, AsyncReceipts, Psycopg, Receipts
 from shop import Cart, FromHeader, Purchase
 
 WINDOW = timedelta(hours=23)
+# Under load, the charge would otherwise be paid before the first look, and the call would never wait.
+CHARGES = "/charges?after-look" if shop.WAITS else "/charges"
 
 app = FastAPI()
+
+
+def require_paid(is_paid: int) -> None:
+    if not is_paid:
+        raise semel.Later(shop.WAIT_S)
 
 
 def set_up() -> None:
@@ -22,15 +29,30 @@ def set_up() -> None:
 
     @client.durable("checkout")
     def checkout(steps: semel.Steps, cart: str) -> Purchase:
-        return {
-            "order": steps.transaction("order", receipts, lambda db: shop.insert(db, cart)),
-            "charge": steps.resend("charge", lambda key: shop.post("/charges", cart, key), within=WINDOW),
-            "mail": steps.once("mail", lambda: shop.post("/mails", cart)),
-        }
+        def look() -> None:
+            require_paid(shop.post("/paid", cart))
+
+        url = shop.webhook_url(cart)
+        order = steps.transaction("order", receipts, lambda db: shop.insert(db, cart))
+        charge = steps.resend("charge", lambda key: shop.post(CHARGES, cart, key, url), within=WINDOW)
+        if shop.WAITS:
+            steps.label("cart", cart)
+            steps.retry("paid", look)
+        mail = steps.once("mail", lambda: shop.post("/mails", cart))
+        return {"order": order, "charge": charge, "mail": mail}
+
+    @app.post("/webhook/{cart}")
+    def webhook(cart: str) -> None:
+        client.wake(cart=cart)
 
     @app.post("/checkout", response_model=None)
     def route(cart: Cart, idempotency_key: FromHeader) -> Purchase:
-        return checkout(cart.id, key=idempotency_key, principal="anonymous")
+        try:
+            return checkout(cart.id, key=idempotency_key, principal="anonymous")
+        except semel.Pending:
+            if not shop.WAITS:
+                raise
+        return checkout.result(key=idempotency_key, principal="anonymous", wait_s=shop.WAIT_S)
 
     install(app, client)
     client.start_worker()
@@ -44,15 +66,30 @@ async def set_up_async() -> None:
 
     @client.durable("checkout")
     async def checkout(steps: semel.AsyncSteps, cart: str) -> Purchase:
-        return {
-            "order": await steps.transaction("order", receipts, lambda db: shop.insert_async(db, cart)),
-            "charge": await steps.resend("charge", lambda key: shop.post_async("/charges", cart, key), within=WINDOW),
-            "mail": await steps.once("mail", lambda: shop.post_async("/mails", cart)),
-        }
+        async def look() -> None:
+            require_paid(await shop.post_async("/paid", cart))
+
+        url = shop.webhook_url(cart)
+        order = await steps.transaction("order", receipts, lambda db: shop.insert_async(db, cart))
+        charge = await steps.resend("charge", lambda key: shop.post_async(CHARGES, cart, key, url), within=WINDOW)
+        if shop.WAITS:
+            steps.label("cart", cart)
+            await steps.retry("paid", look)
+        mail = await steps.once("mail", lambda: shop.post_async("/mails", cart))
+        return {"order": order, "charge": charge, "mail": mail}
+
+    @app.post("/webhook/{cart}")
+    async def webhook(cart: str) -> None:
+        await client.wake(cart=cart)
 
     @app.post("/checkout", response_model=None)
     async def route(cart: Cart, idempotency_key: FromHeader) -> Purchase:
-        return await checkout(cart.id, key=idempotency_key, principal="anonymous")
+        try:
+            return await checkout(cart.id, key=idempotency_key, principal="anonymous")
+        except semel.Pending:
+            if not shop.WAITS:
+                raise
+        return await checkout.result(key=idempotency_key, principal="anonymous", wait_s=shop.WAIT_S)
 
     install(app, client)
     client.start_worker()

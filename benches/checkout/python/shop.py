@@ -1,4 +1,8 @@
-"""The effects and the server that the Python variants share. Their argument is `blocking` or `async`."""
+"""The effects and the server that the Python variants share.
+
+Their first argument is `blocking` or `async`. With `webhook` after it, the mail must wait until the charge is paid,
+which the provider tells with a webhook.
+"""
 
 import asyncio
 import functools
@@ -20,6 +24,9 @@ POSTGRES_URL = os.environ["POSTGRES_URL"]
 PROVIDER_URL = os.environ["PROVIDER_URL"]
 POOL_SIZE = int(os.environ["POOL_SIZE"])
 PORT = int(os.environ["PORT"])
+WAITS = "webhook" in sys.argv[2:]
+#: Longer than the load generator waits, so that a lost webhook fails the run.
+WAIT_S = 600
 KEEP_ALIVE_S = 3600
 INSERT = "INSERT INTO orders (cart) VALUES (%s) RETURNING id"
 
@@ -41,12 +48,20 @@ def async_session(url: str, connections: int = POOL_SIZE) -> aiohttp.ClientSessi
     return aiohttp.ClientSession(url, connector=connector)
 
 
-def post(path: str, cart: str, key: str = "") -> int:
-    return int(provider.request("POST", path, body=cart, headers={"Idempotency-Key": key}).data)
+def webhook_url(reference: str) -> str:
+    return f"http://127.0.0.1:{PORT}/webhook/{reference}" if WAITS else ""
 
 
-async def post_async(path: str, cart: str, key: str = "") -> int:
-    async with async_session(PROVIDER_URL).post(path, data=cart, headers={"Idempotency-Key": key}) as response:
+def provider_headers(key: str, webhook: str) -> dict[str, str]:
+    return {"Idempotency-Key": key, "Webhook": webhook} if webhook else {"Idempotency-Key": key}
+
+
+def post(path: str, cart: str, key: str = "", webhook: str = "") -> int:
+    return int(provider.request("POST", path, body=cart, headers=provider_headers(key, webhook)).data)
+
+
+async def post_async(path: str, cart: str, key: str = "", webhook: str = "") -> int:
+    async with async_session(PROVIDER_URL).post(path, data=cart, headers=provider_headers(key, webhook)) as response:
         return int(await response.read())
 
 
