@@ -71,11 +71,12 @@ def start_postgres(box: Sandbox) -> str:
     return url
 
 
-def start_semel(box: Sandbox, size: int) -> Store:
+def start_semel(box: Sandbox, name: str, size: int, binary: Path) -> Store:
     """The endpoint lists the nodes, with the leader first."""
-    own = box.enter_context(Sandbox(box.dir / f"cluster-{size}"))
+    own = box.enter_context(Sandbox(box.dir / name))
     write_tokens(own, "acme", permissions="claim finish")
-    nodes = form([Node(own, number + 1, wal_segment_bytes=WAL_SEGMENT_BYTES).start() for number in range(size)])
+    nodes = [Node(own, number + 1, binary=binary, wal_segment_bytes=WAL_SEGMENT_BYTES) for number in range(size)]
+    form([node.start() for node in nodes])
     leader = leader_of(nodes)
     nodes.sort(key=lambda node: node is not leader)
     return Store(",".join(node.url for node in nodes), [node.process for node in nodes])

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from statistics import median
 
+from applications import RELEASE
 from rounds import Results
 from variants import MANY_CALLERS
 
@@ -12,11 +13,14 @@ TITLES = {
     "plain": "Unprotected",
     "semel-1": "Semel, one node",
     "semel-3": "Semel, three nodes",
+    "release-1": f"Semel {RELEASE}, one node",
+    "release-3": f"Semel {RELEASE}, three nodes",
     "dbos": "DBOS",
     "restate": "Restate, called directly",
     "restate-route": "Restate, behind the route",
 }
-RIVALS = {"dbos", "restate", "restate-route"}
+#: The variants by which a row is divided, in the order of the columns.
+PEERS = {"semel-1": ("release-1", "restate"), "semel-3": ("release-3", "restate")}
 COLUMNS = (
     "Language",
     "Variant",
@@ -24,8 +28,10 @@ COLUMNS = (
     "Added (ms)",
     f"Checkouts/s at {MANY_CALLERS}",
     "Application CPU (ms)",
-    "Added ÷ better rival",
-    "Rate ÷ better rival",
+    f"Added ÷ {RELEASE}",
+    f"Rate ÷ {RELEASE}",
+    "Added ÷ direct Restate",
+    "Rate ÷ direct Restate",
 )
 #: The largest ratio of the median round's CPU time to the best round's that passes without a warning.
 STEADY_RATIO = 1.3
@@ -40,14 +46,15 @@ def print_header() -> None:
     print_row(*("---" for _ in COLUMNS))
 
 
+def ratio(figures: dict[str, float], name: str, peer: str) -> str:
+    return f"{figures[name] / figures[peer]:.2f}" if figures.get(peer, 0) > 0 else ""
+
+
 def print_rows(language: str, results: Results) -> None:
     times = {name: median(turn.one.median_ms for turn in turns) for name, turns in results.items()}
     rates = {name: median(turn.many.per_second for turn in turns) for name, turns in results.items()}
     added = {name: times[name] - times["plain"] for name in results}
-    rival_added = min((added[name] for name in results if name in RIVALS), default=0)
-    rival_rate = max((rates[name] for name in results if name in RIVALS), default=0)
     for name, turns in results.items():
-        is_semel = name.startswith("semel")
         print_row(
             language if name == "plain" else "",
             TITLES[name],
@@ -55,8 +62,7 @@ def print_rows(language: str, results: Results) -> None:
             f"{added[name]:.1f}" if name != "plain" else "",
             f"{rates[name]:,.0f}",
             f"{median(turn.many.cpu_ms for turn in turns):.2f}",
-            f"{added[name] / rival_added:.2f}" if is_semel and rival_added > 0 else "",
-            f"{rates[name] / rival_rate:.2f}" if is_semel and rival_rate > 0 else "",
+            *(ratio(figures, name, peer) for peer in PEERS.get(name, ("", "")) for figures in (added, rates)),
         )
 
 
