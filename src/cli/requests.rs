@@ -142,12 +142,22 @@ pub(super) fn labels(record: &Json) -> Vec<String> {
 
 /// A request's steps on one line.
 pub(super) fn glance(request: &Json) -> String {
+    summary(request, steps_of(request).len() <= NAMED_STEPS_MAX)
+}
+
+/// The same for a table, where the names of finished steps must not push an open one out of its cell.
+fn glance_in_cell(request: &Json) -> String {
+    let whole = glance(request);
+    if whole.chars().count() <= show::CELL_CHARS_MAX { whole } else { summary(request, false) }
+}
+
+fn summary(request: &Json, names_finished: bool) -> String {
     let steps = steps_of(request);
     let named = steps.iter().filter_map(|step| match Part::of_step(request, step) {
         Part::NeedsPerson => Some(format!("{} (held)", step_name(step))),
         Part::AwaitsRetry | Part::Finishing => Some(format!("{} (open)", step_name(step))),
         Part::Waiting => Some(format!("{} (waiting)", step_name(step))),
-        Part::Finished => (steps.len() <= NAMED_STEPS_MAX).then(|| step_name(step)),
+        Part::Finished => names_finished.then(|| step_name(step)),
     });
     let mut names: Vec<_> = named.collect();
     if names.len() < steps.len() {
@@ -254,7 +264,7 @@ fn row(request: &Json) -> Vec<String> {
         key,
         principal,
         labels,
-        glance(request),
+        glance_in_cell(request),
         service,
         recovery::next_step(request),
         reason,

@@ -6,7 +6,7 @@ use semel_core::json::Json;
 use super::requests;
 
 /// Longest text that a cell of a table shows whole.
-const CELL_CHARS_MAX: usize = 64;
+pub(super) const CELL_CHARS_MAX: usize = 64;
 
 /// Whether a character can control a terminal, start a line or reorder the text around it.
 fn needs_escape(c: char) -> bool {

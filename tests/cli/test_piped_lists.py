@@ -49,6 +49,22 @@ def test_a_pipe_gets_headings_and_rows_whatever_the_store_holds(queue):
         ]
 
 
+def test_a_row_never_cuts_off_the_held_step(queue):
+    claim = queue.call("claim", "order-7", request={}, steps=True)
+    options = {
+        "request": {},
+        "on_failure": "hold",
+        "step_of": {"record": queue.name("order-7"), "fence": claim["fence"]},
+    }
+    for name in ("reserve-" + "x" * 30, "charge-" + "x" * 30):
+        fence = queue.call("claim", claim["downstream_key"], name, **options)["fence"]
+        queue.call("complete", claim["downstream_key"], name, fence=fence, outcome={"status": 0})
+    fence = queue.call("claim", claim["downstream_key"], "mail", **options)["fence"]
+    queue.call("suspend", claim["downstream_key"], "mail", fence=fence, in_flight=True)
+    queue.call("suspend", "order-7", fence=claim["fence"])
+    assert "2 done, mail (held)" in queue.box.run("list").stdout
+
+
 def test_records_has_the_columns_of_release_0_4(queue):
     def headings():
         return re.split(r"  +", queue.box.run("list", "--records").stdout.splitlines()[0])
