@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"fmt"
+	"log/slog"
 	"net/http"
 	"slices"
 
@@ -30,11 +31,11 @@ var grpcCodes = map[int]uint32{
 }
 
 // HTTPAnswer returns the response for an error of [Durable.Call]: 422 for [Declined], 503 for [CodePending], and 500 for
-// an error that is not Semel's. It shows the data of a refusal or of [Later], and no error's text. With net/http, use
-// semelhttp.Error.
+// an error that is not Semel's. It shows the data of a refusal or of [Later], and no error's text, so it logs an error
+// that gets a 500. With net/http, use semelhttp.Error.
 func HTTPAnswer(err error) (status int, headers map[string]string, body []byte) {
 	settings := contract.Defaults()
-	response := settings.Render(&contract.Request{}, problemOf(err))
+	response := settings.Render(&contract.Request{}, loggedProblemOf(err))
 	if IsDeclined(err) {
 		response = contract.DeclinedResponse([]byte(details(err).data))
 	} else if data, ok := PendingData[json.RawMessage](err); ok {
@@ -46,7 +47,7 @@ func HTTPAnswer(err error) (status int, headers map[string]string, body []byte) 
 // GRPCStatus is like [HTTPAnswer], for status.Error(codes.Code(code), message). Only [Declined] is FailedPrecondition, and
 // [CodePending] is Unavailable. A nil error is OK. A refusal's data is null if it takes over 7.5 KiB.
 func GRPCStatus(err error) (code uint32, message string) {
-	problem := problemOf(err)
+	problem := loggedProblemOf(err)
 	switch code = grpcCodes[problem.Status]; {
 	case err == nil:
 		return 0, ""
@@ -70,6 +71,14 @@ func grpcSize(message string) (size int) {
 		}
 	}
 	return size
+}
+
+func loggedProblemOf(err error) *contract.Problem {
+	problem := problemOf(err)
+	if err != nil && !IsDeclined(err) && problem.Status == http.StatusInternalServerError {
+		slog.Error("semel: a request failed", "error", err)
+	}
+	return problem
 }
 
 func problemOf(err error) *contract.Problem {

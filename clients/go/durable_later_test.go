@@ -35,8 +35,8 @@ func TestDurableCallWaitsUntilItIsWoken(t *testing.T) {
 		})
 	})
 	_, err := f.Result(t.Context(), ann, 0)
-	status, _, _ := semel.HTTPAnswer(err)
-	test.Equal(t, []any{semel.ErrorCode(err), status}, []any{semel.CodeNotFound, 404})
+	status, headers, _ := semel.HTTPAnswer(err)
+	test.Equal(t, []any{semel.ErrorCode(err), status, headers["semel-error"]}, []any{semel.CodeNotFound, 404, "not_found"})
 
 	_, first := f.Call(t.Context(), ann, 0)
 	_, retried := f.Call(t.Context(), ann, 0) // A wait with a new label looks once more at once.

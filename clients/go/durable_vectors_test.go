@@ -4,8 +4,10 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
+	"log"
 	"os"
 	"reflect"
+	"strings"
 	"testing"
 
 	"github.com/semel-db/semel/clients/go/internal/contract"
@@ -77,6 +79,19 @@ func (v durableVector) arguments() any {
 func (v durableVector) refusal() any {
 	o := refusalOutcome(details(Declined(v.Data)).data)
 	return map[string]any{"status": o.Status, "content_type": o.ContentType, "headers": o.Headers, "body": string(o.Body)}
+}
+
+func TestOnlyTheErrorBehindA500IsLogged(t *testing.T) {
+	var logged strings.Builder
+	defer log.SetOutput(log.Writer())
+	log.SetOutput(&logged)
+	for _, err := range []error{nil, Declined("quiet"), pending(RecordID{}, "quiet", nil), misconfigured("loud")} {
+		HTTPAnswer(err)
+		GRPCStatus(err)
+	}
+	if text := logged.String(); strings.Count(text, "loud") != 2 || strings.Count(text, "a request failed") != 2 {
+		t.Errorf("logged %q", text)
+	}
 }
 
 func TestDurableVectors(t *testing.T) {

@@ -3,7 +3,6 @@ package semelhttp
 import (
 	"context"
 	"errors"
-	"log/slog"
 	"net/http"
 	"strings"
 	"time"
@@ -19,9 +18,6 @@ type problem = contract.Problem
 // middleware. It logs an error that it answers with 500, since the response does not show it.
 func Error(w http.ResponseWriter, err error) {
 	status, headers, body := semel.HTTPAnswer(err)
-	if status == http.StatusInternalServerError {
-		slog.Error("semel: a request failed", "error", err)
-	}
 	writeResponse(w, contract.Response{Status: status, Headers: headers, Body: body})
 }
 

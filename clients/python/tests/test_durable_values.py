@@ -178,5 +178,12 @@ def test_vectors():
         assert runners[case["function"]](case) == case["expect"], case["name"]
 
 
+def test_only_the_error_behind_a_500_is_logged(caplog):
+    for case in (one for one in load("durable") if one["function"] == "failure"):
+        caplog.clear()
+        is_internal = failure(case)["status"] == 500
+        assert [bool(one.exc_info) for one in caplog.records] == [True, True] * is_internal, case["name"]
+
+
 def test_no_sdk_patches_or_inspects_other_code():
     subprocess.run([sys.executable, ROOT / "conformance/check_durable_code.py"], check=True)

@@ -46,6 +46,15 @@ const functions: Record<string, (vector: Json) => unknown> = {
   },
 };
 
+it('logs the error behind a 500, and no other', (t) => {
+  const log = t.mock.method(console, 'error', () => {});
+  for (const one of vectors.filter((vector) => vector.function === 'failure')) {
+    log.mock.resetCalls();
+    functions.failure?.(one);
+    assert.deepEqual([one.name, log.mock.callCount()], [one.name, one.expect.status === 500 ? 2 : 0]);
+  }
+});
+
 for (const [name, run] of Object.entries(functions)) {
   it(`passes the ${name} vectors of durable functions`, () => {
     // An input has no declared defaults.

@@ -16,10 +16,13 @@ var (
 	ProblemCallKeyMissing = ProblemKeyMissing.saying("this request needs an idempotency key")
 	ProblemCallKeyInvalid = ProblemKeyEmpty.saying("send a key of 1 to 255 printable ASCII characters")
 	ProblemCallTooLarge   = ProblemKeptTooLarge.saying("the request is too large to be stored")
-	ProblemNoCall         = ProblemText{ProblemKeyEmpty.Code, 404, "none", "no request of this user has this key"}
+	ProblemNoCall         = ProblemText{codeNoCall.Name, 404, "none", "no request of this user has this key"}
 	ProblemCallFailed     = ProblemText{"internal", 500, "unknown", "the application has failed"}
 	ProblemCallNoEffect   = ProblemText{"unavailable", 503, "none", "the request has had no effect; retry it"}
 )
+
+// Only a call's result has this code, so the contract of the routes lacks it.
+var codeNoCall = ErrorCode{"not_found", 404, "Idempotency-Key is not known", false, "none", "idempotency_error", "not_found"}
 
 func (t ProblemText) saying(detail string) ProblemText {
 	t.Detail = detail

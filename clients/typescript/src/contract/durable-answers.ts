@@ -47,7 +47,7 @@ export interface HttpAnswer {
 /** The response for an error of a durable function. It shows the error's `data`, and none of its text. */
 export function httpAnswer(error: SemelError): HttpAnswer {
   if (!(error instanceof DeclinedError)) {
-    const { status, headers, body } = problemOf(error).toResponse(FORMAT);
+    const { status, headers, body } = loggedProblemOf(error).toResponse(FORMAT);
     const data = error instanceof PendingError ? error.data : undefined;
     return { status, headers, body: data == null ? `${body}` : JSON.stringify({ ...JSON.parse(`${body}`), data }) };
   }
@@ -68,7 +68,7 @@ export function grpcStatus(error: SemelError): { code: number; message: string }
       message: `declined: ${encodeURI(data).length > GRPC_DATA_BYTES_MAX ? null : data}`,
     };
   }
-  const { text, message } = problemOf(error);
+  const { text, message } = loggedProblemOf(error);
   const code = GRPC_BY_STATUS[text.status] ?? (CODES.get(text.code)?.retryable ? UNAVAILABLE : ALREADY_EXISTS);
   return { code, message: `${text.code}: ${message}` };
 }
@@ -84,6 +84,13 @@ export function adapterAnswer(error: SemelError, header: (name: string) => unkno
   const answer = httpAnswer(error);
   answer.headers[EXPOSE_HEADERS] = mergeHeader(EXPOSE_HEADERS, rules.REPLAY_EXPOSED, header(EXPOSE_HEADERS));
   return answer;
+}
+
+/** The answer hides the error's text, so nobody would learn the cause of a 500. */
+function loggedProblemOf(error: SemelError): Problem {
+  const problem = problemOf(error);
+  if (problem.text.status === 500) console.error('semel: a call is answered with an internal error:', error);
+  return problem;
 }
 
 function problemOf(error: SemelError): Problem {

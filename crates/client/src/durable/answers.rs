@@ -76,7 +76,7 @@ impl CallError {
             Self::Invalid { code: Code::KeyMissing, .. } => refused(Code::KeyMissing, 400, NO_KEY),
             Self::Invalid { code: Code::KeyInvalid, .. } => refused(Code::KeyInvalid, 400, BAD_KEY),
             Self::Invalid { code: Code::BodyTooLarge, .. } => refused(Code::BodyTooLarge, 413, TOO_LARGE),
-            Self::Invalid { code: Code::NotFound, .. } => refused(Code::KeyInvalid, 404, NO_CALL),
+            Self::Invalid { code: Code::NotFound, .. } => refused(Code::NotFound, 404, NO_CALL),
             Self::Invalid { .. } => refused(Code::InvalidArgument, 401, NO_PRINCIPAL),
             Self::Other(StepError::Failed { source, .. }) if source.is::<Panicked>() || source.is::<Self>() => internal,
             // The key is free again, as after a database that was down at the first step.

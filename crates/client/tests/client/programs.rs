@@ -385,7 +385,8 @@ async fn a_function_that_hangs_leaves_slots_to_the_others_and_a_waiting_call_tak
     let status = async || waits.status("3", "ann").await.unwrap();
     until("the wait", async || status().await.activity == Some(Activity::Waiting)).await;
     assert_eq!((status().await.data, &*status().await.steps[0].0), (Some(json!(3)), "paid"));
-    assert_eq!(waits.result("3", "bob", HOUR).await.unwrap_err().http_response().status(), 404);
+    let unknown = waits.result("3", "bob", HOUR).await.unwrap_err().http_response();
+    assert_eq!((unknown.status().as_u16(), unknown.headers()["semel-error"].as_bytes()), (404, &b"not_found"[..]));
     paid.add_permits(1);
     assert_eq!(client.wake("order", 3).await.unwrap(), 1);
     assert_eq!((waits.result("3", "ann", Duration::from_secs(60)).await.unwrap(), log.all().len()), (3, 6));

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import logging
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -13,6 +14,8 @@ from . import rules
 
 if TYPE_CHECKING:
     from .problems import Problem
+
+log = logging.getLogger("semel")
 
 _INVALID = {
     "key_missing": rules.PROBLEM_KEY_MISSING._replace(detail="this request needs an idempotency key"),
@@ -57,11 +60,14 @@ class GrpcStatus(NamedTuple):
 
 
 def http_answer(error: SemelError) -> HttpAnswer:
-    """The response for an error of a durable function. It shows the error's `data`, and none of its text."""
+    """The response for an error of a durable function. It shows the error's `data`, and none of its text.
+
+    An error that gets a 500, such as a `ConfigurationError`, is logged.
+    """
     if not isinstance(error, Declined):
         from .settings import Settings
 
-        response = _problem(error).response(Settings())
+        response = _logged_problem(error).response(Settings())
         body = response.body
         if isinstance(error, Pending) and error.data is not None:
             body = _json({**json.loads(body), "data": error.data}).encode()
@@ -83,7 +89,7 @@ def grpc_status(error: SemelError) -> GrpcStatus:
         data = _json(error.data)
         fits = len(data.replace("%", "%25")) <= GRPC_DATA_BYTES_MAX
         return GrpcStatus(_FAILED_PRECONDITION, f"declined: {data if fits else 'null'}")
-    problem = _problem(error)
+    problem = _logged_problem(error)
     code = _GRPC_CODES.get(problem.status, _UNAVAILABLE if problem.code.retryable else _ALREADY_EXISTS)
     return GrpcStatus(code, f"{problem.code.name}: {problem.detail}")
 
@@ -116,6 +122,13 @@ def answer_for_adapter(error: BaseException) -> HttpAnswer | None:
 
 def _json(value: object) -> str:
     return json.dumps(Outcome.json(200, value).value(), separators=(",", ":"))
+
+
+def _logged_problem(error: SemelError) -> Problem:
+    problem = _problem(error)
+    if problem.status == _INTERNAL.status:
+        log.error("a call is answered with an internal error: %s", error, exc_info=error)
+    return problem
 
 
 def _problem(error: SemelError) -> Problem:

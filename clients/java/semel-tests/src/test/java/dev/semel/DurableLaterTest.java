@@ -67,6 +67,7 @@ class DurableLaterTest extends DurableFixture {
         assertThat(checkout.result("k", "ann", Fixtures.PATIENCE)).isEqualTo("teatrue");
         ErrorAnswer unknown = ErrorAnswer.of(assertThrows(SemelException.class, () -> checkout.result("k", "bob")));
         assertThat(List.of(unknown.status(), unknown.grpcCode())).containsExactly(404, 5);
+        assertThat(unknown.headers()).containsEntry("semel-error", "not_found");
     }
 
     @Test

@@ -13,8 +13,10 @@ import dev.semel.servlet.ErrorAnswer;
 import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
+import java.util.logging.Logger;
 import org.junit.jupiter.api.Test;
 
 /** The shared vectors of durable functions (conformance/http/vectors/README.md). */
@@ -74,6 +76,22 @@ class DurableVectorsTest {
             JsonNode actual = Wire.JSON.valueToTree(Map.of("status", answer.status(), "headers", answer.headers(),
                     "json", Wire.parse(answer.body()), "grpc", List.of(answer.grpcCode(), answer.grpcMessage())));
             assertThat(actual).as(one.get("name").asText()).isEqualTo(one.get("expect"));
+        }
+    }
+
+    @Test
+    void onlyTheErrorBehindA500IsLogged() throws IOException {
+        Logger logger = Logger.getLogger(ErrorAnswer.class.getName());
+        List<Throwable> logged = new ArrayList<>();
+        logger.setFilter(entry -> !logged.add(entry.getThrown()));
+        try {
+            for (JsonNode one : vectors("failure")) {
+                SemelException error = error(one.get("error"));
+                assertThat(ErrorAnswer.of(error).status() == 500).as(one.get("name").asText())
+                        .isEqualTo(logged.contains(error));
+            }
+        } finally {
+            logger.setFilter(null);
         }
     }
 

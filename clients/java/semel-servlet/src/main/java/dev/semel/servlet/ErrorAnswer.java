@@ -26,6 +26,7 @@ public final class ErrorAnswer {
             Map.of(400, 3, 413, 3, 401, 16, 404, 5, 429, 8, INTERNAL_ERROR, 13);
     /** A gRPC client may turn over 8 KiB of trailers into RESOURCE_EXHAUSTED, which looks like a reason to retry. */
     private static final int MAX_GRPC_DATA_BYTES = 7680;
+    private static final System.Logger LOG = System.getLogger(ErrorAnswer.class.getName());
 
     private final Reply reply;
     private final int grpcCode;
@@ -37,7 +38,16 @@ public final class ErrorAnswer {
         this.grpcMessage = grpcMessage;
     }
 
+    /** Logs an error that gets a 500, because the answer does not show its cause. */
     public static ErrorAnswer of(SemelException error) {
+        ErrorAnswer answer = unlogged(error);
+        if (answer.status() == INTERNAL_ERROR) {
+            LOG.log(System.Logger.Level.ERROR, "a call is answered with an internal error", error);
+        }
+        return answer;
+    }
+
+    private static ErrorAnswer unlogged(SemelException error) {
         if (error instanceof DeclinedException refusal) {
             Outcome response = MiddlewareSupport.responseTo(refusal);
             Reply reply = new Reply(response.status(), response.headers(), Bytes.of(response.body()))
@@ -54,7 +64,7 @@ public final class ErrorAnswer {
             String data = Bytes.utf8(",\"data\":" + pending.json().get() + "}");
             reply = new Reply(reply.status(), reply.headers(), Bytes.withoutSuffix(reply.body(), "}") + data);
         }
-        int otherCode = Problem.CODES.get(problem.code()).retryable() ? UNAVAILABLE : ALREADY_EXISTS;
+        int otherCode = problem.errorCode().retryable() ? UNAVAILABLE : ALREADY_EXISTS;
         return new ErrorAnswer(reply, GRPC_CODES.getOrDefault(reply.status(), otherCode),
                 problem.code() + ": " + problem.getMessage());
     }
@@ -62,7 +72,8 @@ public final class ErrorAnswer {
     /** What an adapter answers. A programming error is left to the framework, which logs it. */
     static Optional<Reply> forAdapter(Throwable error) {
         return MiddlewareSupport.unwrap(error) instanceof SemelException own && MiddlewareSupport.isAnswerable(own)
-                ? Optional.of(of(own).reply).filter(reply -> reply.status() != INTERNAL_ERROR) : Optional.empty();
+                ? Optional.of(unlogged(own).reply).filter(reply -> reply.status() != INTERNAL_ERROR)
+                : Optional.empty();
     }
 
     public int status() {
@@ -92,9 +103,7 @@ public final class ErrorAnswer {
         Problem unfinished = new Problem(Rules.PROBLEM_UNFINISHED, Rules.PROBLEM_UNFINISHED.detail(), after);
         String code = error.code();
         if (MiddlewareSupport.isUnknownCall(error)) {
-            Rules.ProblemText text = Rules.PROBLEM_KEY_EMPTY;
-            return new Problem(
-                    new Rules.ProblemText(text.code(), 404, text.effect(), "no request of this user has this key"));
+            return new Problem(new Rules.ProblemText("not_found", 404, "none", "no request of this user has this key"));
         }
         Problem problem = switch (code) {
             case "pending" -> error.retryable() ? unfinished : unfinished.needingOperator();

@@ -10,6 +10,9 @@ import java.util.stream.Collectors;
 final class Problem extends Exception {
     static final Map<String, Rules.ErrorCode> CODES =
             Rules.CODES.stream().collect(Collectors.toUnmodifiableMap(Rules.ErrorCode::name, code -> code));
+    /** Only a call's result has this code, so the contract of the routes lacks it. */
+    private static final Rules.ErrorCode NO_CALL = new Rules.ErrorCode(
+            "not_found", 404, "Idempotency-Key is not known", false, "none", "idempotency_error", "not_found");
     private static final long serialVersionUID = 1L;
 
     private final transient Rules.ProblemText text;
@@ -48,8 +51,12 @@ final class Problem extends Exception {
         return text.effect().equals("none");
     }
 
+    Rules.ErrorCode errorCode() {
+        return code().equals(NO_CALL.name()) ? NO_CALL : CODES.get(code());
+    }
+
     Reply toReply(Settings settings, RequestHead request) {
-        Rules.ErrorCode code = CODES.get(code());
+        Rules.ErrorCode code = errorCode();
         int status = code().equals(Rules.PROBLEM_EXPIRED.code()) ? settings.expiredStatus : text.status();
         String url = settings.problemBase + code().replace('_', '-');
         Map<String, String> headers = headers(code);
