@@ -178,11 +178,15 @@ def test_vectors():
         assert runners[case["function"]](case) == case["expect"], case["name"]
 
 
-def test_only_the_error_behind_a_500_is_logged(caplog):
+def test_the_error_behind_a_server_error_is_logged_unless_the_call_waits(caplog):
     for case in (one for one in load("durable") if one["function"] == "failure"):
         caplog.clear()
-        is_internal = failure(case)["status"] == 500
-        assert [bool(one.exc_info) for one in caplog.records] == [True, True] * is_internal, case["name"]
+        levels = {500: ["ERROR"], 503: ["WARNING"]}.get(failure(case)["status"], [])
+        assert [one.levelname for one in caplog.records if one.exc_info] == levels * 2, case["name"]
+    waiting = semel.Pending("it waits")
+    waiting.waits_until = "2027-01-01T00:00:00Z"
+    caplog.clear()
+    assert (semel.http_answer(waiting).status, caplog.records) == (503, [])
 
 
 def test_no_sdk_patches_or_inspects_other_code():

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import sys
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any
@@ -13,9 +12,6 @@ from ._gateway import Message, Receive, Response, Send
 from .aio import AsyncClient
 from .client import Client
 from .errors import Declined, Pending, SemelError, _InvalidCall
-
-log = logging.getLogger("semel")
-
 
 #: How long the default client holds a response that it cannot record. Below the usual time-outs of web servers.
 REPORT_S = 10.0
@@ -44,8 +40,6 @@ def draining(client: AsyncClient, send: Send) -> Send:
 def response_to(error: BaseException) -> Response | None:
     if (answer := answer_for_adapter(error)) is None:
         return None
-    if answer.status >= 500:
-        log.warning("answering %d: %s", answer.status, error, exc_info=error)
     return Response(answer.status, list(answer.headers.items()), answer.body)
 
 

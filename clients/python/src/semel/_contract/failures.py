@@ -62,7 +62,7 @@ class GrpcStatus(NamedTuple):
 def http_answer(error: SemelError) -> HttpAnswer:
     """The response for an error of a durable function. It shows the error's `data`, and none of its text.
 
-    An error that gets a 500, such as a `ConfigurationError`, is logged.
+    So it logs an error that gets a 5xx, unless the call is only waiting.
     """
     if not isinstance(error, Declined):
         from .settings import Settings
@@ -126,8 +126,9 @@ def _json(value: object) -> str:
 
 def _logged_problem(error: SemelError) -> Problem:
     problem = _problem(error)
-    if problem.status == _INTERNAL.status:
-        log.error("a call is answered with an internal error: %s", error, exc_info=error)
+    if problem.status >= _INTERNAL.status and not (isinstance(error, Pending) and error.waits_until):
+        level = logging.ERROR if problem.status == _INTERNAL.status else logging.WARNING
+        log.log(level, "answering %d: %s", problem.status, error, exc_info=error)
     return problem
 
 
