@@ -31,6 +31,7 @@ import java.util.Map;
 import java.util.Optional;
 import java.util.UUID;
 import java.util.concurrent.Callable;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Supplier;
 import java.util.stream.Stream;
@@ -318,6 +319,15 @@ final class ReceiptSuite {
     }
 
     private void beside(String sql) throws SQLException {
+        if (sql.equals("COMMIT")) {
+            // It is another request's. On the step's own thread, the starter would hand out the step's connection.
+            CompletableFuture.runAsync(() -> assertDoesNotThrow(() -> onSecondConnection(sql))).join();
+        } else {
+            onSecondConnection(sql);
+        }
+    }
+
+    private void onSecondConnection(String sql) throws SQLException {
         try (Connection second = layer.source.getConnection()) {
             if (commitsBeside) {
                 second.setAutoCommit(false);
