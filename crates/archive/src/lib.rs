@@ -14,7 +14,8 @@
 //! - A5. A replay applies an unbroken sequence of entries of one history, or fails.
 //! - A6. Of the clusters of one lineage that reach a URL, only the active one grants claims. One that is superseded
 //!   uploads the rest of its log, and nothing more.
-//! - A7. A cluster that finds lost writes in its backup grants nothing until it is in quarantine.
+//! - A7. A cluster that finds lost writes in its backup grants nothing until it is in quarantine, and has repeated
+//!   the cancellations and stops that it can read there.
 //! - A8. The active cluster's gap reaches past every write that the clusters it superseded have uploaded.
 #![warn(unreachable_pub)]
 

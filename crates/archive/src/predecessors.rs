@@ -128,13 +128,6 @@ fn cover(shared: &Shared, root: &Store, id: ClusterId, examined: u64, last_gap_e
     if has_served {
         shared.consensus.gate().set_lacks_writes(true);
     }
-    let repeat_after = match start {
-        // The restore carried over all revocations of a cluster that had stopped.
-        Some(start) if examined == 0 => index_before(&catalog, if has_served { start } else { end }),
-        _ => examined,
-    };
-    // First, because a second attempt would take the wider gap to mean that all is done.
-    revocations::repeat_lost(shared, &catalog, repeat_after)?;
     // Another node may have been faster.
     if has_served && current_gap(shared).is_none_or(|now| now.end <= end) {
         tracing::error!(
@@ -145,6 +138,16 @@ fn cover(shared: &Shared, root: &Store, id: ClusterId, examined: u64, last_gap_e
         );
         shared.quarantine(root, clock_position().max(identity(shared)?.1.position), start)?;
     }
+    let repeat_after = match start {
+        // The restore carried over all revocations of a cluster that had stopped. The current gap can't tell whether it
+        // had, because an earlier attempt or another node may have widened it.
+        Some(start) if examined == 0 => {
+            index_before(&catalog, if may_have_served(&catalog, 0, last_gap_end)? { start } else { last_gap_end })
+        }
+        _ => examined,
+    };
+    // After the quarantine has begun, which keeps a cancellation pending. The log doesn't say whether it had won.
+    revocations::repeat_lost(shared, &catalog, repeat_after)?;
     Ok(catalog.end())
 }
 

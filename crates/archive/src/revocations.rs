@@ -260,8 +260,9 @@ pub(super) fn repeat_lost(shared: &Shared, catalog: &Catalog, index: u64) -> Res
         let command = command_for(shared, revocation, time)?;
         lost += usize::from(is_key && command.is_none());
         lost_stops += usize::from(is_stop && command.is_none());
-        if let Some(command) = command {
-            let applied = catalog.store.wait(CONSENSUS_TIMEOUT, shared.consensus.propose(Arc::new(command)))??;
+        if let Some(command) = command.map(Arc::new) {
+            shared.consensus.gate().exempt(&command);
+            let applied = catalog.store.wait(CONSENSUS_TIMEOUT, shared.consensus.propose(command))??;
             if let Err(refusal) = applied.answer {
                 tracing::warn!(%refusal, "continuous backup: could not repeat a lost `token revoke`, `forget`, `cancel` or `stop`");
             }

@@ -126,11 +126,13 @@ fn respond(shared: &Shared, root: &Store, lost: Marker) -> Result<()> {
         // The clock, because the same disks may be rolled back again, after an earlier quarantine.
         shared.quarantine(root, lost.position.max(clock_position()), fork.map(|(_, time)| time))?;
     }
-    shared.consensus.gate().set_rolled_back(false);
-    if globals().doubt.is_some() {
-        revocations::repeat_lost(shared, &catalog?, fork.map_or(0, |(index, _)| index))?;
+    let is_in_doubt = globals().doubt.is_some();
+    // Before the gate opens, because a quarantine lets a resend run although its key was cancelled in a lost write.
+    if is_in_doubt && let Ok(catalog) = &catalog {
+        revocations::repeat_lost(shared, catalog, fork.map_or(0, |(index, _)| index))?;
     }
-    Ok(())
+    shared.consensus.gate().set_rolled_back(false);
+    if is_in_doubt { catalog.map(drop) } else { Ok(()) }
 }
 
 /// The index of an entry that both histories have, and a time that no lost write precedes. None if the backup or the

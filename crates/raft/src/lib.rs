@@ -270,7 +270,8 @@ impl Consensus {
                     "this cluster is read-only since its final backup; use the cluster restored from that backup",
                 ));
             }
-            if running.leadership.role().leading.is_some() {
+            let waits = self.gate().is_checking() && !commands.iter().all(|command| self.gate().is_exempt(command));
+            if waits && running.leadership.role().leading.is_some() {
                 self.gate().wait_for_check().await;
             }
         }

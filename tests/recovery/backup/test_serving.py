@@ -9,6 +9,8 @@ import pytest
 from backup_harness import SEAL, Node, backed_up, backup_config, purge_log
 from kit import leader_of, request, until
 
+RESEND = {"on_failure": "resend", "resend_for_s": 3600}
+
 
 def try_claim(node, key, token=None):
     body = {"record": {"operation": "pay", "key": key}, "request": {}, "attempt_id": str(uuid.uuid4())}
@@ -77,11 +79,13 @@ def test_reverting_all_disks_starts_the_quarantine_before_any_claim(site):
     for _ in range(2):
         restart(nodes, revert_disk)
         with ThreadPoolExecutor() as pool:
+            # The quarantine alone would let this resend run, so the cancellation must be back before the first claim.
+            resends = pool.map(lambda each: each.claim("given-up", **RESEND)["answer"], nodes)
             assert list(pool.map(lambda each: each.claim("lost")["answer"], nodes)) == ["indeterminate"] * 3
+            assert list(resends) == ["indeterminate"] * 3
         assert node.wait_ready().answers(["private"]) == ["expired"]
         assert try_claim(node, "any", token).status == 401
-        assert node.claim("given-up", on_failure="resend", resend_for_s=3600)["answer"] == "indeterminate"
-        resent = node.claim("fresh", on_failure="resend", resend_for_s=3600)
+        resent = node.claim("fresh", **RESEND)
         assert resent.get("answer") == "new" and int(resent["fence"]) > fence, resent
         fence = int(resent["fence"])
     assert "the disks were rolled back" in node.run("doctor", None).stdout
@@ -90,6 +94,18 @@ def test_reverting_all_disks_starts_the_quarantine_before_any_claim(site):
     restart(nodes)
     node.complete("after")
     assert node.metric("semel_unreadable_fields_total") == 0
+
+
+def test_a_lost_cancellation_is_repeated_by_the_first_check(site):
+    [node] = site.cluster(backup_config("archive"))
+    backed_up(site, "archive", node.complete("kept"))
+    restart([node], save_disk)
+    assert node.call("cancel", "given-up")["state"] == "cancelled"
+    backed_up(site, "archive", node.complete("lost"))
+    restart([node], revert_disk)
+    assert node.claim("given-up", **RESEND)["answer"] == "indeterminate"
+    # A repeat that had to wait for the gate would race with the first claims.
+    assert "could not check the backup" not in (site.root / f"{node.name}.log").read_text()
 
 
 def test_a_damaged_head_is_not_taken_for_a_rollback(site):

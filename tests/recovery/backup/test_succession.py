@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 import pytest
 from backup_harness import Node, backed_up, backup_config, purge_log
 from kit import Ledger, leader_of, request, start_proxy, until
-from test_serving import new_token, refuses, restart, revoke, try_claim
+from test_serving import RESEND, new_token, refuses, restart, revoke, try_claim
 
 pytestmark = pytest.mark.slow
 
@@ -28,6 +28,7 @@ def test_a_standby_extends_its_gap_over_later_writes(site, relay, is_bucket_down
     start = backed_up(site, url, old.complete("kept"))["cluster_time"]
     new = standby(site, url, backup_config(url, endpoint=relay.url))
     revoke(old, token)
+    assert old.call("cancel", "given-up")["state"] == "cancelled"
     lost_at, fence = datetime.now(UTC), old.claim("running")["fence"]
     backed_up(site, url, old.complete("lost"))
     old.kill()
@@ -38,6 +39,8 @@ def test_a_standby_extends_its_gap_over_later_writes(site, relay, is_bucket_down
         relay.drops = False
         until(lambda: gap(new, "end") > lost_at, "the wider gap", wait_s=30)
     assert gap(new, "end") > lost_at and gap(new, "start") == datetime.fromisoformat(start)
+    # The gate is closed from the wider gap until the lost revocations are repeated.
+    assert new.claim("given-up", **RESEND)["answer"] == "indeterminate"
     assert try_claim(new, "kept", token).status == 401
     assert "before a restore" in new.call("complete", "running", fence=fence, outcome={"status": 200})["detail"]
 
@@ -52,12 +55,15 @@ def test_a_predecessor_that_served_on_brings_one_more_quarantine(site, relay, th
     new.run("cluster end-doubt")
     lost_at = datetime.now(UTC)
     old.complete("lost")
+    assert [old.call("cancel", key)["state"] for key in ("given-up", "lost")] == ["cancelled", "completed"]
     if then != "reconnects":
         purge_log(old, "filler")
         restart([old])
     relay.drops = False
     until(lambda: new.metric("semel_in_doubt"), "the quarantine", wait_s=30)
     assert new.answers(["lost"]) == ["indeterminate"] and gap(new, "start") < lost_at < gap(new, "end")
+    if then == "reconnects":
+        assert [new.claim(key, **RESEND)["answer"] for key in ("given-up", "lost")] == ["indeterminate"] * 2
 
     new.run("cluster end-doubt")
     restart([old, new])

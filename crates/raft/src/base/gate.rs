@@ -1,7 +1,12 @@
 //! Refuses claims for reasons that are not in the replicated state: what the backup shows, or a drain.
 
-use std::{sync::OnceLock, time::Duration};
+use std::{
+    ptr,
+    sync::{Arc, OnceLock, Weak},
+    time::Duration,
+};
 
+use parking_lot::Mutex;
 use semel_core::{
     id::{ClusterId, LineageId},
     limits,
@@ -31,6 +36,7 @@ struct Reasons {
 pub struct Gate {
     reasons: watch::Sender<Reasons>,
     backup: OnceLock<[u8; 16]>,
+    exempt: Mutex<Vec<Weak<Command>>>,
 }
 
 impl Gate {
@@ -61,7 +67,7 @@ impl Gate {
         self.reasons.send_modify(|reasons| reasons.is_checking = is_checking);
     }
 
-    /// Closed from the detection of a rollback until the quarantine has begun.
+    /// Closed from the detection of a rollback until the quarantine has begun, and the lost cancellations are repeated.
     pub fn set_rolled_back(&self, is_rolled_back: bool) {
         self.reasons.send_modify(|reasons| reasons.is_rolled_back = is_rolled_back);
     }
@@ -74,6 +80,18 @@ impl Gate {
     /// Closed while another cluster of the lineage is active.
     pub fn set_inactive(&self, inactive: Option<Inactive>) {
         self.reasons.send_modify(|reasons| reasons.inactive = inactive);
+    }
+
+    /// Lets this command pass while the node checks or repairs its state, so that a lost cancellation or stop is repeated
+    /// before any claim. The exemption stays on this node, so a follower must try again once the leader's gate is open.
+    pub fn exempt(&self, command: &Arc<Command>) {
+        let mut exempt = self.exempt.lock();
+        exempt.retain(|one| one.strong_count() > 0);
+        exempt.push(Arc::downgrade(command));
+    }
+
+    pub(crate) fn is_exempt(&self, command: &Command) -> bool {
+        self.exempt.lock().iter().any(|one| ptr::eq(one.as_ptr(), command))
     }
 
     /// Whether a drain is holding claims back.
@@ -95,9 +113,13 @@ impl Gate {
         reasons.inactive.map_or(reasons.is_checking, |inactive| inactive.is_copy)
     }
 
+    pub(crate) fn is_checking(&self) -> bool {
+        self.reasons.borrow().is_checking
+    }
+
     /// Gives the start-up check, which usually takes milliseconds, a moment to finish.
     pub(crate) async fn wait_for_check(&self) {
-        if self.reasons.borrow().is_checking {
+        if self.is_checking() {
             let mut reasons = self.reasons.subscribe();
             // Boxed, to keep the future of every call small.
             let _ = Box::pin(tokio::time::timeout(CHECK_WAIT, reasons.wait_for(|now| !now.is_checking))).await;
@@ -125,6 +147,9 @@ impl Gate {
     }
 
     pub(crate) fn admit(&self, cluster_id: ClusterId, command: &Command) -> Result<(), Refusal> {
+        if self.is_exempt(command) {
+            return self.check_active(cluster_id);
+        }
         if is_gated(command) {
             self.check_ready(cluster_id)?;
         }
