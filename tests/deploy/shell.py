@@ -4,6 +4,7 @@ import functools
 import os
 import re
 import subprocess
+import textwrap
 from pathlib import Path
 
 import kit
@@ -42,4 +43,4 @@ def manual(page, heading, language="sh"):
     """The code blocks under a heading of an operations page."""
     text = (ROOT / "docs/operations" / f"{page}.md").read_text()
     section = re.search(rf"^##+ {re.escape(heading)}\n(.*?)(?=^##|\Z)", text, re.M | re.S)[1]
-    return re.findall(rf"^```{language}\n(.*?)^```$", section, re.M | re.S)
+    return [textwrap.dedent(block) for block in re.findall(rf"^ *```{language}\n(.*?)^ *```$", section, re.M | re.S)]

@@ -4,6 +4,7 @@ import json
 import re
 import shutil
 import ssl
+import time
 
 import pytest
 from containers import fetch, trusting
@@ -32,8 +33,8 @@ class Site:
         for host in self.hosts:
             host.start()
 
-    def follow(self, heading, block=0, page="cluster", **options):
-        return self.sh(ADMIN + manual(page, heading)[block], **options)
+    def follow(self, heading, block=0, **options):
+        return self.sh(ADMIN + manual("cluster", heading)[block], **options)
 
     def renew(self, heading="Keep the nodes current"):
         """The commands that a renewal prints, but for the final `semel doctor`."""
@@ -150,10 +151,12 @@ def test_a_year_with_the_manual(site):
     second.sh("cp ../../laptop/home/june/tokens.toml /etc/semel")
     for host in site.hosts:
         host.start()
-    assert "node 2 has other static tokens" in site.follow("Run the restore", page="restore", status=1).stderr
+    now = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
+    restore = re.sub(r"--gap-end \S+", f"--gap-end {now}", "set -e\n" + manual("restore", "Run the restore")[0])
+    assert "node 2 has other static tokens" in site.sh(restore, status=1).stderr
     second.sh(f"sh {site.dir}/node-2/install --force")
     until(lambda: "--ignore-backup" in site.sh(site.init, status=1).stderr, "the reload")
-    site.follow("Run the restore", page="restore")
+    site.sh(restore)
     site.sh(ADMIN + "semel cluster end-quarantine")
     assert site.clean_report().splitlines()[0] == outcome
     assert not any(site.accepts(host, "proxy") for host in site.hosts)
