@@ -115,7 +115,7 @@ class Pod:
         if source := volume.get("secret"):
             files = self.kubelet.secret(source["secretName"])
         elif source := volume.get("configMap"):
-            files = self.api.call("GET", f"{CORE}/configmaps/{source['name']}")["data"]
+            files = self.config_maps[source["name"]]["data"]
         else:
             return path
         if "items" in source:
@@ -194,7 +194,17 @@ class Pod:
         if self.container.stop(grace_s - pause_s) and self.spec["restartPolicy"] != "Never":
             self.incident("did not stop cleanly")
 
-    def run(self):
+    def wait_for_config_maps(self):
+        """A pod stays pending while one is missing, as during an uninstall. Returns False if it is deleted first."""
+        names = {volume["configMap"]["name"] for volume in self.spec["volumes"] if "configMap" in volume}
+        while self.grace_s is None and not self.kubelet.stopping.is_set():
+            self.config_maps = {item["metadata"]["name"]: item for item in self.api.items(f"{CORE}/configmaps")}
+            if names <= self.config_maps.keys():
+                return True
+            time.sleep(TICK_S)
+        return False
+
+    def run_container(self):
         address = self.kubelet.network.attach()
         self.create(address)
         try:
@@ -204,6 +214,10 @@ class Pod:
         finally:
             self.container.stop()
             self.kubelet.network.detach(address)
+
+    def run(self):
+        if self.wait_for_config_maps():
+            self.run_container()
         while self.grace_s is None and not self.kubelet.stopping.is_set():
             time.sleep(TICK_S)
         if self.grace_s is not None:
