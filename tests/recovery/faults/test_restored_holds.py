@@ -3,6 +3,7 @@
 import itertools
 import json
 import re
+import shutil
 from collections import Counter
 from datetime import UTC, datetime, timedelta
 from typing import Any
@@ -17,6 +18,17 @@ WINDOW = timedelta(minutes=10)
 MARGIN = timedelta(seconds=45)
 
 
+def backed_up(node: Node, key: str) -> Any:
+    """Completes the key, and waits until the backup has it."""
+
+    def report() -> Any:
+        found = json.loads(node.box.run("verify", "log").stdout)
+        return int(found["position"]) >= position and found
+
+    position = node.complete(key)
+    return until(report, "the backup", tolerate=AssertionError)
+
+
 def restore(node: Node, *arguments: str) -> Node:
     """Replaces the node, whose clock was ten minutes late, and puts the gap's end so early that its owners are gone."""
     node.kill().box.run("restore", *arguments, "--data-dir=restored", f"--gap-end={moment(-300)}")
@@ -29,13 +41,6 @@ def restore(node: Node, *arguments: str) -> Node:
 )
 @pytest.mark.parametrize("began", ["before", "after"])
 def test_a_stop_outlasts_a_restore_to_an_earlier_time(box: Sandbox, began: str, statement: str) -> None:
-    def backed_up(position: int) -> Any:
-        def report() -> Any:
-            found = json.loads(box.run("verify", "log").stdout)
-            return int(found["position"]) >= position and found
-
-        return until(report, "the backup", tolerate=AssertionError)
-
     def pending() -> semel.Pending:
         with pytest.raises(semel.Pending) as raised:
             checkout(**CALL)
@@ -61,11 +66,11 @@ def test_a_stop_outlasts_a_restore_to_an_earlier_time(box: Sandbox, began: str, 
 
     if began == "before":
         pending()
-    restored_to = backed_up(node.complete("kept"))["cluster_time"]
+    restored_to = backed_up(node, "kept")["cluster_time"]
     if began == "after":
         pending()
     box.run("stop", *NAME, "--reason=fraud", *tenant_flags(node))
-    backed_up(node.complete("lost"))
+    backed_up(node, "lost")
     restore(node, "log", f"--to={restored_to}")
     assert [node.call("get", key).get("state") for key in ("kept", "lost")] == ["completed", None]
     is_carrier_up = True
@@ -81,6 +86,39 @@ def test_a_stop_outlasts_a_restore_to_an_earlier_time(box: Sandbox, began: str, 
     assert until(lambda: checkout(**CALL), "the call", wait_s=20, tolerate=semel.Pending) == "parcel"
     assert effects == {"charge": 1, "ship": 1}
     assert not needing_a_person(node)
+
+
+def test_a_stop_is_back_before_the_first_claim_after_a_rollback(box: Sandbox) -> None:
+    node = start(box, '[backup]\nurl = "log"')
+    client, sent, is_provider_up = connect(node), list[str](), False
+
+    def charge(key: str) -> None:
+        if not is_provider_up:
+            raise semel.NoEffect("the provider is down")
+        sent.append(key)
+
+    # A quarantine alone lets a resend run.
+    @client.durable("checkout")
+    def checkout(steps: semel.Steps) -> None:
+        steps.once("reserve", lambda: None)
+        steps.resend("charge", charge, within=3600)
+
+    with pytest.raises(semel.Pending):
+        checkout(**CALL)
+    backed_up(node, "kept")
+    shutil.copytree(node.kill().data, box.dir / "copy")
+    box.run("stop", *NAME, "--reason=fraud", *tenant_flags(node.start().wait_ready()))
+    backed_up(node, "lost")
+    shutil.rmtree(node.kill().data)
+    shutil.copytree(box.dir / "copy", node.data)
+    is_provider_up = True
+    node.start()
+
+    with pytest.raises(semel.Pending) as raised:
+        checkout(**CALL)
+    assert (raised.value.held, sent, node.metric("semel_in_doubt")) == ("stopped", [], 1)
+    # A repeat that had to wait for the gate would race with the first claims.
+    assert "could not check the backup" not in node.log.read_text()
 
 
 @pytest.mark.slow
