@@ -92,7 +92,7 @@ impl ContinuousBackup {
             checked: None,
             looked_at: Instant::now(),
             is_reachable: false,
-            is_candidate: false,
+            must_check: false,
             owes_upload: false,
         });
         let shared = Arc::new(Shared {
@@ -183,8 +183,8 @@ pub(super) struct Progress {
     pub looked_at: Instant,
     /// Whether the storage has responded since the monitor's last error.
     pub is_reachable: bool,
-    /// Whether it has found another cluster active, and not finished superseding it.
-    pub is_candidate: bool,
+    /// Whether it has found another cluster active, and not yet accounted for that one's writes.
+    pub must_check: bool,
     /// Whether it was just superseded. Its successor learns from the rest of its log how long it served.
     pub owes_upload: bool,
 }

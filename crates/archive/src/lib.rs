@@ -9,7 +9,7 @@
 //! - A1. Only committed entries are uploaded, under names derived from their content, so a deposed leader is harmless.
 //! - A2. A cluster deletes only below its own id, and writes only there and to its lineage's markers.
 //! - A3. No root key is stored at the backup URL. The key ring is exported before anything that needs it.
-//! - A4. The node waits for the backup only at its start, for a bounded time unless it found another cluster active.
+//! - A4. The node waits for the backup only at its start, for a bounded time, or after it found another cluster active.
 //!   It keeps no log for it and queues nothing.
 //! - A5. A replay applies an unbroken sequence of entries of one history, or fails.
 //! - A6. Of the clusters of one lineage that reach a URL, only the active one grants claims. One that is superseded

@@ -34,7 +34,7 @@ pub(super) async fn bound_start(shared: Arc<Shared>) {
         tokio::time::sleep(POLL).await;
     }
     let progress = shared.progress.lock();
-    if progress.is_candidate {
+    if progress.must_check {
         return;
     }
     if progress.checked.is_none() && !shared.consensus.is_inactive() {
@@ -97,8 +97,8 @@ fn look(
     if covered.is_ok() {
         let mut progress = shared.progress.lock();
         progress.checked = (role == Role::Active).then_some(cluster_id);
-        progress.is_candidate = role == Role::Candidate;
-        shared.consensus.gate().set_checking(progress.is_candidate);
+        progress.must_check = role != Role::Active;
+        shared.consensus.gate().set_checking(progress.must_check);
     }
     if role == Role::Active {
         shared.succession.lock().answer_probe(shared, root)?;

@@ -17,7 +17,7 @@ use super::{
     catalog::{self, LOG, LogName},
     continuous::Shared,
     lineage::{self, Lineage, Marker},
-    revocations,
+    revocations::{online::repeat_lost, snapshot_before},
     rollback::clock_position,
     segment::{SEGMENT_BYTES_MAX, Segment},
     succession::identity,
@@ -147,13 +147,8 @@ fn cover(shared: &Shared, root: &Store, id: ClusterId, examined: u64, last_gap_e
         _ => examined,
     };
     // After the quarantine has begun, which keeps a cancellation pending. The log doesn't say whether it had won.
-    revocations::repeat_lost(shared, &catalog, repeat_after)?;
+    repeat_lost(shared, &catalog, repeat_after)?;
     Ok(catalog.end())
-}
-
-/// The last entry of the newest snapshot that is not later than `time`, or 0.
-fn snapshot_before(catalog: &Catalog, time: Time) -> u64 {
-    catalog.snapshots.iter().rfind(|name| name.time <= time).map_or(0, |name| name.last.index)
 }
 
 /// A recent entry that is not later than `time`, or 0.

@@ -1,34 +1,27 @@
 //! Carries token revocations, erased outcomes, cancelled keys and stopped calls over a restore to an earlier time, and over a rollback.
 
-use std::{borrow::Cow, collections::BTreeSet, sync::Arc};
+use std::collections::BTreeSet;
 
 use anyhow::Result;
 use semel_core::{
     id::{Tenant, Time},
     records::{
         codec::{self, keys::StoreKey, packed::Command},
-        data::{
-            self, Cancellation, Forget, Head, RecordRef, Request, Resolve, Runner, Steering, Stored, Token,
-            TokenRevoked,
-        },
-        rules::{State, cancel, closing, forget::erase_outcome, steer},
+        data::{self, Cancellation, Head, RecordRef, Request, Resolve, Runner, Steering, Stored, Token},
+        rules::{State, cancel, forget::erase_outcome, steer},
     },
 };
-use semel_storage::{
-    seal::{Field, Subject},
-    store::{records::Records, snapshot::read::SnapshotRows},
-};
+use semel_storage::store::{records::Records, snapshot::read::SnapshotRows};
 
 use super::{
     Catalog,
     catalog::{DATA, SnapshotName},
-    continuous::{CONSENSUS_TIMEOUT, Shared},
     lineage,
     replay::download,
     snapshot::{self, Parts},
 };
 
-const ROLLBACK_ACTOR: &[u8] = b"disk-rollback";
+pub(super) mod online;
 
 enum Revocation<'a> {
     /// A token's id, and the tenant that the caller was limited to.
@@ -133,6 +126,16 @@ fn scan_snapshot(catalog: &Catalog, name: SnapshotName, found: Found) -> Result<
     Ok(())
 }
 
+/// The last entry of the newest snapshot that is not later than `time`, or 0.
+pub(super) fn snapshot_before(catalog: &Catalog, time: Time) -> u64 {
+    catalog.snapshots.iter().rfind(|name| name.time <= time).map_or(0, |name| name.last.index)
+}
+
+/// Whether nothing has the call's key. The log also has the refused stops, of records that are no calls.
+fn lacks(state: &impl State, call: &RecordRef) -> bool {
+    state.load(call).is_none_or(|head| head.grant().is_none())
+}
+
 fn incomplete(catalog: &Catalog) -> String {
     format!("part of {} can't be read; repeat any recent `token revoke`, `forget`, `cancel` and `stop`", catalog.store)
 }
@@ -201,19 +204,16 @@ pub fn carry_forward(
         }
     }
     let later = || is_earlier.then_some(catalog).into_iter().chain(&others);
-    let base = |catalog: &Catalog| {
-        catalog.snapshots.iter().rfind(|name| name.time <= globals.time).map_or(0, |name| name.last.index)
-    };
+    let base = |catalog: &Catalog| snapshot_before(catalog, globals.time);
     for catalog in later() {
         if !scan(catalog, base(catalog), &mut apply)? {
             warn(incomplete(catalog));
         }
     }
-    // The log also has the refused stops, of records that are no calls.
     records.edit(|state| {
         stops.retain(|call| {
             carried.stops += usize::from(steer::carry_stop_forward(state, call, None));
-            state.load(call).is_none_or(|head| head.grant().is_none())
+            lacks(state, call)
         });
     });
     // The other calls began after this state's time. Their claims came before their stops, so the log is read again.
@@ -250,69 +250,4 @@ pub fn last_write(catalog: &Catalog, records: &Records) -> Result<Time> {
     let members = formed.map(|formed| lineage::members(&catalog.root, formed.lineage_id)).transpose()?;
     let mut others = members.into_iter().flatten().filter(|id| *id != catalog.cluster_id);
     others.try_fold(catalog.last_time(), |last, id| Ok(last.max(Catalog::read_recent(&catalog.root, id)?.last_time())))
-}
-
-/// Proposes again what a rolled-back or superseded cluster revoked after log entry `index`.
-pub(super) fn repeat_lost(shared: &Shared, catalog: &Catalog, index: u64) -> Result<()> {
-    let (mut lost, mut lost_stops) = (0, 0);
-    let mut propose = |revocation: Revocation, time| {
-        let (is_key, is_stop) = (matches!(revocation, Revocation::Key(..)), matches!(revocation, Revocation::Stop(..)));
-        let command = command_for(shared, revocation, time)?;
-        lost += usize::from(is_key && command.is_none());
-        lost_stops += usize::from(is_stop && command.is_none());
-        if let Some(command) = command.map(Arc::new) {
-            shared.consensus.gate().exempt(&command);
-            let applied = catalog.store.wait(CONSENSUS_TIMEOUT, shared.consensus.propose(command))??;
-            if let Err(refusal) = applied.answer {
-                tracing::warn!(%refusal, "continuous backup: could not repeat a lost `token revoke`, `forget`, `cancel` or `stop`");
-            }
-        }
-        Ok(())
-    };
-    if !scan(catalog, index, &mut propose)? {
-        tracing::warn!("continuous backup: {}", incomplete(catalog));
-    }
-    if lost > 0 {
-        tracing::warn!("continuous backup: {}", keys_missing(lost));
-    }
-    if lost_stops > 0 {
-        tracing::warn!("continuous backup: {}", stops_missing(lost_stops));
-    }
-    Ok(())
-}
-
-fn command_for(shared: &Shared, revocation: Revocation, time: Time) -> Result<Option<Command>> {
-    let records = shared.consensus.records();
-    let state = &*records.read();
-    let tenant = match &revocation {
-        Revocation::Token(id, _) => state.token(id).and_then(|token| token.tenant.clone()),
-        Revocation::Outcome(record) | Revocation::Stop(record, Some(_)) => Some(record.tenant.clone()),
-        Revocation::Stop(_, None) | Revocation::Call(_) => return Ok(None),
-        Revocation::Key(request, _) => {
-            let claim = &request.claim;
-            // A tenant that was opened again after the loss hashes its names with another key.
-            if state.tenant(&claim.record.tenant).is_none_or(|tenant| tenant.opened >= state.globals().fence_floor) {
-                return Ok(None);
-            }
-            Some(claim.record.tenant.clone())
-        }
-    };
-    if !revocation.applies_to(state, time) || tenant.as_ref().is_some_and(|tenant| closing::is_closed(state, tenant)) {
-        return Ok(None);
-    }
-    let cipher = shared.consensus.keys().cipher(state, tenant.as_ref())?;
-    Ok(Some(match revocation {
-        Revocation::Token(id, _) => {
-            let actor = cipher.seal(Field::AuditActor, Subject::Audit, ROLLBACK_ACTOR.to_vec());
-            let reason = cipher.seal(Field::AuditDetail, Subject::Audit, b"revoked in a lost write".to_vec());
-            Command::TokenRevoked(Box::new(TokenRevoked { id, tenant, actor, reason }))
-        }
-        Revocation::Outcome(record) => {
-            let actor = cipher.seal(Field::Actor, Subject::Record(record.record), ROLLBACK_ACTOR.to_vec());
-            Command::Forget(Box::new(Forget { record, actor, reason: None }))
-        }
-        Revocation::Key(request, by) => codec::pack(data::Command::Cancel(*request, by)),
-        Revocation::Stop(_, Some(stop)) => codec::pack(data::Command::Steer(Cow::Owned(*stop), Steering::Stop)),
-        Revocation::Stop(_, None) | Revocation::Call(_) => return Ok(None),
-    }))
 }

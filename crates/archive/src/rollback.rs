@@ -12,7 +12,7 @@ use super::{
     catalog::{self, DIVERGED_MARKER},
     continuous::Shared,
     lineage::{MARKER_BYTES_MAX, Marker},
-    revocations,
+    revocations::online::repeat_lost,
     segment::EntryId,
 };
 
@@ -129,7 +129,7 @@ fn respond(shared: &Shared, root: &Store, lost: Marker) -> Result<()> {
     let is_in_doubt = globals().doubt.is_some();
     // Before the gate opens, because a quarantine lets a resend run although its key was cancelled in a lost write.
     if is_in_doubt && let Ok(catalog) = &catalog {
-        revocations::repeat_lost(shared, catalog, fork.map_or(0, |(index, _)| index))?;
+        repeat_lost(shared, catalog, fork.map_or(0, |(index, _)| index))?;
     }
     shared.consensus.gate().set_rolled_back(false);
     if is_in_doubt { catalog.map(drop) } else { Ok(()) }

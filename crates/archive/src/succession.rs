@@ -170,6 +170,12 @@ impl Succession {
 
     fn set(&mut self, shared: &Shared, inactive: Option<Inactive>) -> Result<Role> {
         self.probe = None;
+        if inactive.is_none() && self.inactive.is_some() {
+            // After a take-over, the other cluster's cancellations and stops must come before the first claim.
+            let mut progress = shared.progress.lock();
+            (progress.checked, progress.must_check) = (None, true);
+            shared.consensus.gate().set_checking(true);
+        }
         shared.consensus.gate().set_inactive(inactive);
         if inactive != self.inactive {
             Inactive::store(&self.data_dir, inactive)?;

@@ -1,10 +1,11 @@
 """The Python SDK and the operator's commands, against one node."""
 
 import hashlib
+import json
 import sys
 from typing import Any
 
-from kit import ROOT, Node, Sandbox, form, token, write_tokens
+from kit import ROOT, Node, Sandbox, form, token, until, write_tokens
 
 sys.path.insert(0, str(ROOT / "clients/python/src"))
 import semel  # noqa: E402
@@ -26,6 +27,17 @@ def tenant_flags(node: Node) -> list[str]:
 
 def needing_a_person(node: Node) -> list[Any]:
     return list(node.box.json("list", "--needs-person", *tenant_flags(node))["records"])
+
+
+def backed_up(node: Node, key: str) -> Any:
+    """Completes the key, and waits until the backup in the directory `log` has it."""
+
+    def report() -> Any:
+        found = json.loads(node.box.run("verify", "log").stdout)
+        return int(found["position"]) >= position and found
+
+    position = node.complete(key)
+    return until(report, "the backup", tolerate=AssertionError)
 
 
 def start(box: Sandbox, config: str = "", **env: str) -> Node:

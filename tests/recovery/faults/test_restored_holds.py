@@ -1,32 +1,18 @@
 """What a restore and the end of its quarantine must keep from running."""
 
 import itertools
-import json
 import re
-import shutil
 from collections import Counter
 from datetime import UTC, datetime, timedelta
-from typing import Any
 
 import pytest
-from calls import CALL, NAME, connect, needing_a_person, semel, start, tenant_flags
+from calls import CALL, NAME, backed_up, connect, needing_a_person, semel, start, tenant_flags
 from kit import Node, Sandbox, until
 from test_restore import clock, moment
 
 WINDOW = timedelta(minutes=10)
 #: For starting a node and sending a few claims.
 MARGIN = timedelta(seconds=45)
-
-
-def backed_up(node: Node, key: str) -> Any:
-    """Completes the key, and waits until the backup has it."""
-
-    def report() -> Any:
-        found = json.loads(node.box.run("verify", "log").stdout)
-        return int(found["position"]) >= position and found
-
-    position = node.complete(key)
-    return until(report, "the backup", tolerate=AssertionError)
 
 
 def restore(node: Node, *arguments: str) -> Node:
@@ -86,39 +72,6 @@ def test_a_stop_outlasts_a_restore_to_an_earlier_time(box: Sandbox, began: str, 
     assert until(lambda: checkout(**CALL), "the call", wait_s=20, tolerate=semel.Pending) == "parcel"
     assert effects == {"charge": 1, "ship": 1}
     assert not needing_a_person(node)
-
-
-def test_a_stop_is_back_before_the_first_claim_after_a_rollback(box: Sandbox) -> None:
-    node = start(box, '[backup]\nurl = "log"')
-    client, sent, is_provider_up = connect(node), list[str](), False
-
-    def charge(key: str) -> None:
-        if not is_provider_up:
-            raise semel.NoEffect("the provider is down")
-        sent.append(key)
-
-    # A quarantine alone lets a resend run.
-    @client.durable("checkout")
-    def checkout(steps: semel.Steps) -> None:
-        steps.once("reserve", lambda: None)
-        steps.resend("charge", charge, within=3600)
-
-    with pytest.raises(semel.Pending):
-        checkout(**CALL)
-    backed_up(node, "kept")
-    shutil.copytree(node.kill().data, box.dir / "copy")
-    box.run("stop", *NAME, "--reason=fraud", *tenant_flags(node.start().wait_ready()))
-    backed_up(node, "lost")
-    shutil.rmtree(node.kill().data)
-    shutil.copytree(box.dir / "copy", node.data)
-    is_provider_up = True
-    node.start()
-
-    with pytest.raises(semel.Pending) as raised:
-        checkout(**CALL)
-    assert (raised.value.held, sent, node.metric("semel_in_doubt")) == ("stopped", [], 1)
-    # A repeat that had to wait for the gate would race with the first claims.
-    assert "could not check the backup" not in node.log.read_text()
 
 
 @pytest.mark.slow

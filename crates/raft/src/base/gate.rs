@@ -31,6 +31,13 @@ struct Reasons {
     paused_until: Option<Instant>,
 }
 
+impl Reasons {
+    /// An inactive cluster's check may never end.
+    fn awaits_check(&self) -> bool {
+        self.is_checking && self.inactive.is_none()
+    }
+}
+
 /// Open by default. The leader consults it for every batch that it proposes.
 #[derive(Default)]
 pub struct Gate {
@@ -62,7 +69,7 @@ impl Gate {
         self.backup.get().map_or(lineage, |digest| LineageId(std::array::from_fn(|at| lineage.0[at] ^ digest[at])))
     }
 
-    /// Closed while the node has not looked at its backup.
+    /// Closed while the node has not looked at its backup since it started or its cluster became the active one.
     pub fn set_checking(&self, is_checking: bool) {
         self.reasons.send_modify(|reasons| reasons.is_checking = is_checking);
     }
@@ -114,7 +121,7 @@ impl Gate {
     }
 
     pub(crate) fn is_checking(&self) -> bool {
-        self.reasons.borrow().is_checking
+        self.reasons.borrow().awaits_check()
     }
 
     /// Gives the start-up check, which usually takes milliseconds, a moment to finish.
@@ -122,7 +129,7 @@ impl Gate {
         if self.is_checking() {
             let mut reasons = self.reasons.subscribe();
             // Boxed, to keep the future of every call small.
-            let _ = Box::pin(tokio::time::timeout(CHECK_WAIT, reasons.wait_for(|now| !now.is_checking))).await;
+            let _ = Box::pin(tokio::time::timeout(CHECK_WAIT, reasons.wait_for(|now| !now.awaits_check()))).await;
         }
     }
 
