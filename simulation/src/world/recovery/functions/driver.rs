@@ -123,6 +123,8 @@ impl Driver {
                 Event::Answered(write.subject, self.writes.send(&write).await)
             }
             Action::Renew(_) if self.attempt.has_stalled.get() => return,
+            // Its release was answered before this task began.
+            Action::Renew(Subject::Step(id)) if self.writes.step(id).grant.is_null() => return,
             Action::Renew(subject) => {
                 let sent_at = self.attempt.functions.shop.now();
                 Event::Renewed { subject, sent_at, answer: self.writes.send(&Write::alone(subject, Verb::Renew)).await }
