@@ -196,6 +196,7 @@ impl<L: Log> Claims<L> {
         if request.recovery.runner.is_some() {
             self.replica.require_functions("durable functions").await?;
         }
+        self.replica.learn_of_index(request).await?;
         let created_at = self.replica.created_at(&target.record, request).await?;
         let mut claim = Draft::of(&target, identities, request, not_after, created_at);
         claim.step_of(self.replica.step_of(caller, request, &target).await?);

@@ -182,6 +182,15 @@ impl<L: Log> Replica<L> {
         repeat::next_change(&*state, record, read::head(&*state, record, applied).as_deref(), applied)
     }
 
+    /// Like [`Self::supports`], but it does not wait for the feature level to rise.
+    pub(super) async fn has(&self, feature: Feature) -> Result<bool, Refusal> {
+        let is_on = || feature.is_on(self.records.read().globals());
+        if !is_on() {
+            Box::pin(self.log.barrier()).await?;
+        }
+        Ok(is_on())
+    }
+
     /// Whether the cluster has a feature. `false` is linearizable.
     pub(super) async fn supports(&self, feature: Feature) -> Result<bool, Refusal> {
         let wanted = feature.level();

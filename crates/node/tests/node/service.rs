@@ -33,6 +33,7 @@ use semel_core::{
     records::{
         codec::packed::{Applied, Command},
         data::{Blob, FEATURE_LEVEL, Init, Limits, Patch, Policy, PolicyPatch, Wrapped},
+        rules::State,
     },
     refusal::{Code, Refusal},
 };
@@ -480,6 +481,31 @@ async fn a_large_outcome_is_read_in_its_turn_and_holds_up_nobody() {
     drop(turn);
     assert!(reading.await.unwrap().unwrap().outcome.unwrap().body == Some(outcome.body));
     assert!(matches!(replaying.await.unwrap().unwrap().found, Found::Completed(_)));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_label_or_a_refusal_asks_for_the_feature_level_before_it_is_left_out() {
+    for (level, barriers) in [(5, 1), (FEATURE_LEVEL, 0)] {
+        let running = Running::at_level(level).await;
+        let raised = async {
+            while running.log.consensus.records().read().globals().formed.as_ref().unwrap().feature_level < level {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(30), raised).await.unwrap();
+        running.release(running.own().await).await;
+        assert_eq!(running.spent(), (0, 1));
+
+        let labels = Labels::parse([("order".to_owned(), "7".to_owned())].into()).unwrap();
+        let labelled = Box::new(ClaimRequest { labels, ..*request(0) });
+        let Found::New(new) = running.service.claim(&Caller::open(), labelled).await.unwrap().found else { panic!() };
+        assert_eq!(running.spent(), (barriers, 1));
+
+        let (headers, body) = (Headers::default(), Payload(Vec::new().into()));
+        let refusal = Outcome { status: 409, headers, content_type: None, body, valid_until: None };
+        running.service.owner(&Caller::open(), owner(new.fence, OwnerAction::Complete(refusal))).await.unwrap();
+        assert_eq!(running.spent(), (barriers, 0));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
