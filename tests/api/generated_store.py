@@ -66,6 +66,8 @@ class Store:
         self.calls: list[Call] = []
         #: Every request that was ever claimed, by its tenant.
         self.records: dict[str, list[dict[str, str]]] = {tenant: [] for tenant in TENANTS}
+        #: By tenant, and by operation and key: each step that a request has listed, and that request's key.
+        self.seen_steps: dict[str, dict[tuple[str, str], tuple[Any, str]]] = {tenant: {} for tenant in TENANTS}
         #: How far the nodes' clocks are ahead.
         self.offset_s = 0
         #: By key: a time before its first claim, and one since which it must have needed a person.

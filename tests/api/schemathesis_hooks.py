@@ -34,6 +34,7 @@ BEYOND_THE_SCHEMA = re.compile(
             "context and keep need durable",
             "(start|settles_after_ms|data) needs",
             "give later_ms or retry_after_ms",
+            "give either record and its formerly, or exactly one label",
             "(later_ms|retry_after_ms|checked) cannot be combined",
             "step_of.link( needs|.inside must)",
             "(after|reads) needs step_of",

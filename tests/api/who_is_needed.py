@@ -21,8 +21,8 @@ PAGE_SIZE = 7
 class Truth:
     """What `get` says of each request of a tenant."""
 
-    #: The keys of the requests that need a person.
-    requests: frozenset[str]
+    #: The keys of the requests that need a person. A step that has outlasted its request's list of steps counts as one.
+    requests: tuple[str, ...]
     #: The operation and key of those, and of their steps that need one.
     records: frozenset[tuple[str, str]]
 
@@ -31,13 +31,25 @@ def name(one: Any) -> tuple[str, str]:
     return one["record"]["operation"], one["record"]["key"]
 
 
+def former_steps(store: Store, tenant: str, requests: list[Any]) -> list[Any]:
+    """Reads the steps that were seen earlier, and that no request lists now. An expired request lists none."""
+    listed = {name(step): (step["record"], name(one)[1]) for one in requests for step in one.get("steps", [])}
+    store.seen_steps[tenant] |= listed
+    former = {named: step for named, step in store.seen_steps[tenant].items() if named not in listed}
+    answers = store.apis[tenant].each("get", ({"record": record} for record, _ in former.values()), absent=True)
+    for held in (name(one) for one in answers if one.get("waits_for") == "person"):
+        store.created[held[1]] = store.created[former[held][1]]
+    return answers
+
+
 def read_each(store: Store) -> dict[str, Truth]:
     found = {}
     for tenant, api in store.apis.items():
         answers = api.each("get", ({"record": record} for record in store.records[tenant]), absent=True)
+        answers += former_steps(store, tenant, answers)
         held = [one for one in answers if one.get("waits_for") == "person"]
         parts = [part for one in answers for part in [one, *one.get("steps", [])] if part.get("waits_for") == "person"]
-        found[tenant] = Truth(frozenset(name(one)[1] for one in held), frozenset(map(name, parts)))
+        found[tenant] = Truth(tuple(name(one)[1] for one in held), frozenset(map(name, parts)))
     return found
 
 
