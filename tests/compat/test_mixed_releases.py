@@ -1,5 +1,6 @@
 """The same program with the SDK or proxy of a release and with today's, on one store, runs no key twice."""
 
+import base64
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, NamedTuple
@@ -137,6 +138,9 @@ def test_a_retry_at_the_other_release(pair, protected, direction):
         # Release 0.2.0 can't verify a header that its fingerprint ignores, so it may have to refuse.
         usual = {"Content-Type", "Content-Encoding", "Idempotency-Key", "Authorization", "X-User"}
         may_refuse = pair.release == "0.2.0" and second is pair.old and set(request["headers"]) - usual
+        # Before 0.5.0, a form's CSRF token was part of its fingerprint.
+        has_token = b"csrf_token" in base64.b64decode(request.get("body") or "")
+        may_refuse = may_refuse or (has_token and pair.release in ("0.3.0", "0.4.0") and second is pair.old)
         # R28: it sends this user's id as it is, which could be the hash of another user's.
         is_ambiguous = pair.release == "0.2.0" and second is pair.old and request["headers"].get("X-User") == "ab" * 32
         if is_ambiguous and running["status"] == completed["status"] and completed["status"] in (409, 422):

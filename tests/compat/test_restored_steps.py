@@ -114,7 +114,8 @@ def test_a_restore_holds_the_lost_orders_and_no_others(shop: Shop) -> None:
     check_late_step(shop)
 
     shop.admin("cluster", "end-doubt")
-    assert shop.node.api("cancel", {"record": shop.lost["running"][0]["record"]})["state"] == "indeterminate"
+    cancelled = shop.node.api("cancel", {"record": shop.lost["running"][0]["record"] | {"principal": USER}})
+    assert cancelled.get("state") == "indeterminate", cancelled
     shop.assert_held("late")
     assert (shop.send("call", "run").status, shop.effects("call")) == (500, ONCE)
     check_reconciler(shop, "postgres", shop.database)
