@@ -205,6 +205,15 @@ def test_the_hash_of_an_id_is_not_that_user_unless_it_is_given_as_stored(post, u
         assert {post("key-status", {"record": name, "stored_principal": True})["state"] for name in names} == {state}
 
 
+@pytest.mark.parametrize("schemes", [[2], [3], [2, 3], [6]], ids=str)
+def test_the_hash_of_an_id_is_refused_with_each_scheme_of_routes_and_calls(post, schemes):
+    name = {"principal": hashed("ann"), "operation": "checkout", "key": "k"}
+    post("claim", {"record": name, "fingerprints": [{**PRINTS[0], "scheme": scheme} for scheme in schemes]})
+    for call in ["key-status", "cancel"]:
+        assert "another principal" in post(call, {"record": name}).get("detail", ""), call
+    assert post("key-status", {"record": {**name, "principal": "ann"}})["state"] == "in_progress"
+
+
 def test_an_id_that_the_application_has_hashed_itself_is_its_user(post):
     name = {"principal": hashed("ann"), "operation": "charge", "key": "k"}
     post("claim", {"record": name, "request": 1})

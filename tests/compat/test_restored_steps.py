@@ -114,7 +114,10 @@ def test_a_restore_holds_the_lost_orders_and_no_others(shop: Shop) -> None:
     check_late_step(shop)
 
     shop.admin("cluster", "end-doubt")
-    cancelled = shop.node.api("cancel", {"record": shop.lost["running"][0]["record"] | {"principal": USER}})
+    stored = shop.lost["running"][0]["record"]
+    refused = shop.node.api("cancel", {"record": stored})
+    assert "another principal" in refused.get("detail", ""), refused
+    cancelled = shop.node.api("cancel", {"record": stored | {"principal": USER}})
     assert cancelled.get("state") == "indeterminate", cancelled
     shop.assert_held("late")
     assert (shop.send("call", "run").status, shop.effects("call")) == (500, ONCE)

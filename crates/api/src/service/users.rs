@@ -12,8 +12,9 @@ use sha2::{Digest, Sha256};
 
 use super::{names::Names, request::ClaimRequest};
 
-/// The fingerprint schemes of routes and of durable functions. Only these hash a user's id.
-const HASHING_SCHEMES: [u32; 2] = [2, 6];
+/// The fingerprint schemes of routes and of durable functions. Only these hash a user's id. A route's record has scheme 3
+/// alone if it was rebuilt from the late report of a step.
+const HASHING_SCHEMES: [u32; 3] = [2, 3, 6];
 
 /// The principals of a request's names.
 pub(super) struct User<'a> {
