@@ -117,14 +117,11 @@ impl<L: Log> Replica<L> {
     /// Whether a claim may say whose its names are. A cluster that was restored from an older backup is about to allow
     /// that, and its quarantine depends on it.
     async fn knows_name_owners(&self) -> Result<bool, Refusal> {
-        let has_level = || Feature::NameOwners.is_on(self.records.read().globals());
-        if has_level() {
+        if self.has(Feature::NameOwners).await? {
             return Ok(true);
         }
-        // A node that has just started may not have applied the level yet.
-        Box::pin(self.log.barrier()).await?;
         let is_restored = self.records.read().globals().doubt.is_some();
-        if is_restored { Box::pin(self.supports(Feature::NameOwners)).await } else { Ok(has_level()) }
+        Ok(is_restored && Box::pin(self.supports(Feature::NameOwners)).await?)
     }
 }
 

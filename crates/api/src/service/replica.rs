@@ -193,12 +193,11 @@ impl<L: Log> Replica<L> {
 
     /// Whether the cluster has a feature. `false` is linearizable.
     pub(super) async fn supports(&self, feature: Feature) -> Result<bool, Refusal> {
-        let wanted = feature.level();
-        let level = || self.records.read().globals().formed.as_ref().map_or(0, |formed| formed.feature_level);
-        if level() >= wanted {
+        if self.has(feature).await? {
             return Ok(true);
         }
-        Box::pin(self.log.barrier()).await?;
+        let wanted = feature.level();
+        let level = || self.records.read().globals().formed.as_ref().map_or(0, |formed| formed.feature_level);
         // A new cluster stays at level 1 until its first status poll, and one that was just upgraded or restored at its
         // old level. In a cluster with an old voter, only the first calls wait in vain.
         let grace_end = *self.first_below_level.get_or_init(Instant::now) + LEVEL_POLL * LEVEL_POLLS_MAX;
