@@ -18,7 +18,7 @@ from handlers.extensions import EXTENSIONS, generate_extended, supported
 from handlers.fixture import Fixture, start_database
 from handlers.generator import generate
 from handlers.model import Case
-from handlers.suite import Suite, report
+from handlers.suite import Suite, report, summarize_failures
 from kit import ROOT, SEMEL, Sandbox
 from runner.driver import STDERR_BYTES_SHOWN, choose, discover
 from runner.waiting import Failure
@@ -61,7 +61,9 @@ async def run_driver(name: str, box: Sandbox, database: str, arguments: argparse
 
 async def run(names: list[str], box: Sandbox, arguments: argparse.Namespace) -> bool:
     database = start_database(box)
-    return all(await asyncio.gather(*(run_driver(name, box, database, arguments) for name in names)))
+    passes = await asyncio.gather(*(run_driver(name, box, database, arguments) for name in names))
+    summarize_failures()
+    return all(passes)
 
 
 def main() -> int:

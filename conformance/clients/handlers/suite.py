@@ -18,10 +18,21 @@ from .world import World
 
 BATCH_CASES_MAX = 80
 TRACE_LINES_SHOWN = 50
+SUMMARY_CHARACTERS = 400
+
+_failures: list[str] = []
 
 
 def report(status: str, what: str, detail: str = "") -> None:
     print(f"{status:9}{what}\n{textwrap.indent(detail, ' ' * 11)}".rstrip(), flush=True)
+    if status == "failed":
+        _failures.append(" ".join(f"{what}. {detail}".split())[:SUMMARY_CHARACTERS])
+
+
+def summarize_failures() -> None:
+    """Repeats each failure in one line, so that the end of a log shows it."""
+    for failure in _failures:
+        print(f"FAILED   {failure}", flush=True)
 
 
 class Suite:
