@@ -37,7 +37,16 @@ def cases(name: str, supports: frozenset[str], arguments: argparse.Namespace) ->
     return [case for case in chosen if not arguments.form or case.form in arguments.form]
 
 
-async def run_driver(name: str, box: Sandbox, database: str, arguments: argparse.Namespace) -> bool:
+async def run_driver(
+    name: str, box: Sandbox, database: str, arguments: argparse.Namespace, ready: dict[str, asyncio.Event]
+) -> bool:
+    """`ready` says of each driver whether it has reached the table of endings, or has ended."""
+
+    async def wait_for_others() -> None:
+        ready[name].set()
+        for other in ready.values():
+            await other.wait()
+
     program = discover(ROOT, SEMEL, "handlers.json", "handler_driver").get(name)
     if program is None:
         report("failed", name, "no clients/*/handlers.json names this driver; see conformance/handlers.md")
@@ -51,7 +60,7 @@ async def run_driver(name: str, box: Sandbox, database: str, arguments: argparse
                 return await suite.run_endings(arguments.endings)
             if arguments.form:
                 await fixture.start_worker()
-            has_passed = bool(arguments.form) or await suite.run_scenarios()
+            has_passed = bool(arguments.form) or await suite.run_scenarios(wait_for_others)
             chosen = cases(name, fixture.process.supports, arguments)
             return await suite.run_cases(chosen, arguments.reduce) and has_passed
     except* (Failure, OSError) as errors:
@@ -61,7 +70,15 @@ async def run_driver(name: str, box: Sandbox, database: str, arguments: argparse
 
 async def run(names: list[str], box: Sandbox, arguments: argparse.Namespace) -> bool:
     database = start_database(box)
-    passes = await asyncio.gather(*(run_driver(name, box, database, arguments) for name in names))
+    ready = {name: asyncio.Event() for name in names}
+
+    async def run_one(name: str) -> bool:
+        try:
+            return await run_driver(name, box, database, arguments, ready)
+        finally:
+            ready[name].set()
+
+    passes = await asyncio.gather(*map(run_one, names))
     summarize_failures()
     return all(passes)
 

@@ -51,7 +51,8 @@ async def check_rows(fixture: Fixture, rows: list[Json]) -> dict[str, str]:
             except (Failure, TimeoutError) as failure:
                 wrong[row["name"]] = f"{'; '.join(row['do'])}\n{str(failure)[:1000] or 'timed out'}"
             await _stop(fixture, script.key)
-            await _stop(fixture, script.inner_key)
+            if script.inner_key in fixture.functions:  # The status of an unused key is slow in a debug build.
+                await _stop(fixture, script.inner_key)
 
     await asyncio.gather(*map(check, rows))
     return wrong

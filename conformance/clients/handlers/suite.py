@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import textwrap
 from collections import Counter
+from collections.abc import Awaitable, Callable
 
 from runner.waiting import WAIT_S, Failure
 
@@ -41,10 +42,12 @@ class Suite:
         self._counts: Counter[str] = Counter()
         self._needs_restart = False
 
-    async def run_scenarios(self) -> bool:
+    async def run_scenarios(self, wait_for_others: Callable[[], Awaitable[None]]) -> bool:
         fixture, has_passed = self._fixture, True
         for play in scenarios.SCENARIOS:
             if play is scenarios.an_idle_worker_writes_nothing:  # It starts the worker.
+                # The endings keep a node busy, which would starve a late driver while its writes are counted.
+                await wait_for_others()
                 has_passed &= await self.run_endings()
             name = f"{play.__name__.replace('_', ' ')}: {fixture.name}"
             if play is scenarios.a_caller_that_hangs_up_does_not_stop_the_function and not fixture.process.can_hang_up:
