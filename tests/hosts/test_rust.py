@@ -48,23 +48,28 @@ class Shop:
             connection.sendall(f"{key} tenant-{key} {mails} {patience_ms}\n".encode())
             return connection.makefile().read()
 
-    def effects(self, key):
+    def rows(self, key):
         rows = self.db.execute("SELECT tenant, effect FROM effects WHERE key = %s", [key]).fetchall()
         assert {tenant for tenant, _ in rows} <= {f"tenant-{key}"}
-        return Counter(effect for _, effect in rows)
+        return [effect for _, effect in rows]
+
+    def effects(self, key):
+        return Counter(row for row in self.rows(key) if not row.startswith("check"))
+
+    def checked(self, key):
+        """The steps that were in doubt. One that had no effect is checked several times, until it has settled."""
+        return {row for row in self.rows(key) if row.startswith("check")}
 
     def wait_for_more(self, key):
         before = self.effects(key).total()
         until(lambda: self.effects(key).total() >= before + 4, f"further effects of {key}")
 
     def check(self, key, mails):
-        """Returns the number of checks. The caller retries only after the effects, so it does none of the work."""
+        """Returns the checked steps. The caller retries only after the effects, so it does none of the work."""
         until(lambda: f"mail {mails - 1}" in self.effects(key), f"the last mail of {key}")
         carrier = until(lambda: {"air", "sea"} & {self.order(key, mails, PATIENT_MS)}, f"the result of {key}").pop()
-        effects = self.effects(key)
-        checks = effects.pop("check", 0)
-        assert effects == Counter(["order", f"book {carrier}", *(f"mail {number}" for number in range(mails))])
-        return checks
+        assert self.effects(key) == Counter(["order", f"book {carrier}", *(f"mail {one}" for one in range(mails))])
+        return self.checked(key)
 
 
 @pytest.fixture
@@ -75,7 +80,7 @@ def shop(box, program):
 def test_a_call_goes_on_after_its_caller_has_lost_a_select_and_a_refusal_is_rolled_back(shop):
     for patience_ms in (1, 20, 100):
         assert shop.order(f"k{patience_ms}", 6, patience_ms) == "gone"
-        assert shop.check(f"k{patience_ms}", 6) == 0
+        assert shop.check(f"k{patience_ms}", 6) == set()
     assert (shop.order("sold-out", 1, PATIENT_MS), shop.effects("sold-out")) == ("422", Counter())
 
 
@@ -90,12 +95,12 @@ def test_kills_repeat_nothing_and_sigterm_leaves_no_step_in_doubt(shop):
         shop.process.wait(WAIT_S)
         shop.start()
         shop.wait_for_more("a")
-        if kills >= 2 and shop.effects("a")["check"]:
+        if kills >= 2 and shop.checked("a"):
             break
-    assert shop.effects("a")["check"]
+    assert shop.checked("a")
     shop.process.terminate()
     assert shop.process.wait(WAIT_S) == 0
     assert f"mail {mails - 1}" not in shop.effects("a"), "the worker has not handed over"
-    checks = shop.effects("a")["check"]
+    checked = shop.checked("a")
     shop.start()
-    assert [shop.check(key, mails) for key in keys][0] == checks
+    assert [shop.check(key, mails) for key in keys][0] == checked

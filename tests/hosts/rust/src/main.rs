@@ -29,7 +29,7 @@ async fn act(pool: &PgPool, steps: &Steps<anyhow::Error>, key: &str, effect: &st
         Ok(())
     };
     let check = Check::new(Duration::from_secs(3), async |_| {
-        record(pool, key, "check").await?;
+        record(pool, key, &format!("check {effect}")).await?;
         let find = sqlx::query("SELECT 1 FROM effects WHERE key = $1 AND effect = $2").bind(key).bind(effect);
         Ok(find.fetch_optional(pool).await?.map_or(Checked::NotFound, |_| Checked::Found(())))
     });
