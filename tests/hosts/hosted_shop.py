@@ -34,6 +34,8 @@ class Provider:
         #: The keys of each customer's charges, and the numbers of the mails.
         self.effects = defaultdict(list)
         self.pids = set()
+        #: The processes that have sent each customer's mails.
+        self.senders = defaultdict(set)
         #: While this is clear, mails are slow.
         self.is_fast, self._has_ended = threading.Event(), threading.Event()
         self.is_fast.set()
@@ -45,6 +47,7 @@ class Provider:
         self.pids.add(int(pid))
         self.effects[customer, effect].append(key)
         if effect == "mail":
+            self.senders[customer].add(int(pid))
             self.is_fast.wait(SLOW_MAIL_S)
         elif len(self.effects[customer, effect]) == 1:
             if customer.startswith("stuck"):

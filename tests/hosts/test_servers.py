@@ -84,8 +84,13 @@ def interrupt_mails(shop, process, number, customers):
     for customer in customers:
         responses.append(shop.order(customer, MAILS))
         until(lambda customer=customer: shop.mails(customer), "the first mail")
+    working = set(shop.provider.pids)
     shop.stop(process, number)
-    assert all(len(shop.mails(customer)) < MAILS for customer in customers), "a call was not handed over"
+    is_gunicorn = "--no-control-socket" in process.args
+    for customer in customers:
+        # A gunicorn worker that is still booting misses the signal. It then takes the call, and finishes it.
+        is_taken_over = is_gunicorn and shop.provider.senders[customer] - working
+        assert len(shop.mails(customer)) < MAILS or is_taken_over, "a call was not handed over"
     assert all(response.result() == "pending" for response in responses if response)
     shop.provider.is_fast.set()
 
@@ -98,6 +103,15 @@ def test_a_worker_in_a_process_of_its_own(shop, number):
     shop.start(f"{GUNICORN} shop")
     interrupt_mails(shop, shop.start("python3 worker.py"), number, ["flaky"])
     assert shop.start("python3 worker.py").pid in shop.check()
+
+
+@pytest.mark.slow
+def test_an_idle_celery_child_takes_no_call_while_it_exits(shop):
+    shop.start_worker_from("import")
+    interrupt_mails(shop, shop.start(f"{CELERY} --include lingering"), SIGTERM, ["flaky"])
+    assert len(shop.provider.senders["flaky"]) == 1
+    shop.start(CELERY)
+    shop.check()
 
 
 @pytest.mark.slow

@@ -94,11 +94,16 @@ def follow_forks(follower: ForkAware) -> None:
         _follow_uwsgi(uwsgi)
 
 
+def at_celery_child_exit(hook: Callable[..., None]) -> None:
+    """Forks inherit this hook. An idle child needs it too, because it lives on after that signal for a moment."""
+    if signals := sys.modules.get("celery.signals"):
+        signals.worker_process_shutdown.connect(hook)
+
+
 @functools.cache
 def at_child_exit(pid: int, hook: Callable[..., None]) -> None:
     """The children of Celery and `multiprocessing` skip `atexit`. This registers `hook` once for each process."""
-    if signals := sys.modules.get("celery.signals"):
-        signals.worker_process_shutdown.connect(hook)
+    at_celery_child_exit(hook)
     if (util := sys.modules.get("multiprocessing.util")) and _is_multiprocessing_child():
         util.Finalize(None, hook, exitpriority=20)  # Before pools are terminated, which a step may use.
 

@@ -87,6 +87,7 @@ class Worker:
             return
         if not self._host.runner:
             process.prepare_for_worker()
+            process.at_celery_child_exit(_drain_all)
         self._follow_process()
         self._paused_until = -math.inf
         if self._host.runner:
@@ -246,8 +247,8 @@ class Worker:
         unused = slots.take([*records], len({*self._functions.values()}), time.monotonic()) if due else []
         try:
             for call in unused.copy():
+                process.at_child_exit(os.getpid(), _drain_all)  # Before the claim, during which the process may exit.
                 if may_take() and (job := await self._claim(records[call])):
-                    process.at_child_exit(os.getpid(), _drain_all)
                     self._host.spawn(finish(call, job))
                     unused.remove(call)
                     has_taken = True
