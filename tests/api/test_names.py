@@ -192,7 +192,7 @@ def test_a_cancellation_that_omits_a_former_name_hides_no_record(post):
     assert post("cancel", {"record": {**late, "operation": "refund"}})["state"] == "cancelled"
 
 
-@pytest.mark.parametrize("user", ["hashed", "hashed lookalike"])
+@pytest.mark.parametrize("user", ["hashed", "readable", "hashed lookalike", "readable lookalike"])
 def test_the_hash_of_an_id_is_not_that_user_unless_it_is_given_as_stored(post, user):
     for alias, state in itertools.product(ALIASES, STATES):
         order = Order(post, user, alias, state)
@@ -203,6 +203,17 @@ def test_the_hash_of_an_id_is_not_that_user_unless_it_is_given_as_stored(post, u
             assert "another principal" in answer.get("detail", ""), (alias, state, name, call, answer)
         assert order.read() == before, (alias, state)
         assert {post("key-status", {"record": name, "stored_principal": True})["state"] for name in names} == {state}
+
+
+@pytest.mark.parametrize("user", ["ann", hashed("bob")])
+def test_the_hash_of_an_id_does_not_show_that_users_cancellation(post, user):
+    name = {"principal": user, "operation": "checkout", "key": str(uuid.uuid4())}
+    assert post("cancel", {"record": name})["state"] == "cancelled"
+    hashed_name = {**name, "principal": hashed(user)}
+    for call in ["key-status", "cancel"]:
+        assert "another principal" in post(call, {"record": hashed_name}).get("detail", ""), call
+        assert post(call, {"record": name})["state"] == "cancelled"
+        assert post(call, {"record": hashed_name, "stored_principal": True})["state"] == "cancelled"
 
 
 @pytest.mark.parametrize("schemes", [[2], [3], [2, 3], [6]], ids=str)

@@ -26,7 +26,7 @@ use super::{
     replica::{Passed, Replica, Target},
     request::{ClaimRequest, Labels, Statement},
     resolution::is_cancellation,
-    users::{has_hashed_id, hash},
+    users::{has_hashed_id, has_hashing_scheme, hash},
     wrong_names::{Sample, Unused, as_guest, check_not_a_pattern, route, window_s},
 };
 use crate::auth::{Caller, Method};
@@ -218,17 +218,21 @@ impl<'a, L: Log> Named<'a, L> {
         Ok(names)
     }
 
-    /// R39: whether a name has the request of a user whose hashed id is the caller's own id.
+    /// R39: whether a name has the record of a user whose hashed id is the caller's own id. That record may have either
+    /// form of its user's id, because one with the readable id reserves the hashed one.
     fn has_id_as_hash(&self, name: &Target) -> bool {
-        let principal = name.id.principal.as_str();
-        let is_given = !self.request.is_stored_principal && self.request.principal.as_deref() == Some(principal);
-        let has_hashed_id = || {
-            let state = self.replica.records.read();
-            let head = state.load(&name.record).filter(|head| !is_cancellation(head));
-            let standing = Standing::of(head.as_deref(), state.globals().time, state.globals());
-            standing.present().is_some() && head.as_deref().is_some_and(|head| has_hashed_id(principal, head))
+        let Some(given) = self.request.principal.as_deref().filter(|_| !self.request.is_stored_principal) else {
+            return false;
         };
-        is_given && has_hashed_id() && !planted!(HashTakenForId)
+        let (principal, state) = (name.id.principal.as_str(), self.replica.records.read());
+        let Some(head) = state.load(&name.record) else { return false };
+        let is_hash = if principal == given {
+            !is_cancellation(&head) && has_hashed_id(principal, &head)
+        } else {
+            (is_cancellation(&head) || has_hashing_scheme(&head)) && hash(principal) == given
+        };
+        let standing = Standing::of(Some(&head), state.globals().time, state.globals());
+        is_hash && standing.present().is_some() && !planted!(HashTakenForId)
     }
 
     async fn draft<'c>(&self, names: &[Target], claim: &'c ClaimRequest) -> Result<Draft<'c>, Refusal> {

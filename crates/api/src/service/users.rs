@@ -87,10 +87,12 @@ pub(crate) fn is_form_of(stored: &str, id: &str) -> bool {
 
 /// Whether this record's principal is the hash of its user's id. A route marks a readable id that only looks like one.
 pub(super) fn has_hashed_id(principal: &str, head: &Head) -> bool {
+    looks_hashed(principal) && head.terms.owner != NameOwner::Readable && has_hashing_scheme(head)
+}
+
+pub(super) fn has_hashing_scheme(head: &Head) -> bool {
     let mut schemes = head.grant().into_iter().flat_map(|grant| &grant.fingerprints.keyed);
-    looks_hashed(principal)
-        && head.terms.owner != NameOwner::Readable
-        && schemes.any(|(scheme, _)| HASHING_SCHEMES.contains(scheme))
+    schemes.any(|(scheme, _)| HASHING_SCHEMES.contains(scheme))
 }
 
 pub(crate) fn looks_hashed(id: &str) -> bool {
