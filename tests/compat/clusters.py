@@ -68,6 +68,8 @@ def export_audit(node, reason, **env):
     token = good(node.api("token/create", {"tenant": "acme", "operations": ["*"], "permissions": ["claim"]}, "admin"))
     good(node.api("token/revoke", {"token_id": token["token_id"], "reason": reason}, "admin"))
     node.box.run("backup", "--now", *node.admin_flags())
+    # `maintain` leaves the backup to its next run while this gauge is 0, and a node sets it on a timer.
+    until(lambda: node.metric("semel_backup_snapshot_age_seconds"), "the snapshot's age")
     done = node.box.run("maintain", f"--config={node.name}.toml", "--state-dir=state", **env)
     assert "verified the backup" in done.stderr, done
     return sorted(node.box.dir.glob("continuous/audit/*/tenant-acme/*"))
