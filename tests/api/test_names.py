@@ -208,12 +208,14 @@ def test_the_hash_of_an_id_is_not_that_user_unless_it_is_given_as_stored(post, u
 @pytest.mark.parametrize("user", ["ann", hashed("bob")])
 def test_the_hash_of_an_id_does_not_show_that_users_cancellation(post, user):
     name = {"principal": user, "operation": "checkout", "key": str(uuid.uuid4())}
-    assert post("cancel", {"record": name})["state"] == "cancelled"
+    assert post("cancel", {"record": name})["record"]["record"]["principal"] == user
     hashed_name = {**name, "principal": hashed(user)}
     for call in ["key-status", "cancel"]:
-        assert "another principal" in post(call, {"record": hashed_name}).get("detail", ""), call
-        assert post(call, {"record": name})["state"] == "cancelled"
-        assert post(call, {"record": hashed_name, "stored_principal": True})["state"] == "cancelled"
+        # An attempt that has lost its claim asks like this, and needs the state.
+        answer = post(call, {"record": hashed_name})
+        assert answer.get("state") == "cancelled", (call, answer)
+        assert user not in json.dumps(answer), (call, answer)
+        assert post("key-status", {"record": name})["state"] == "cancelled"
 
 
 @pytest.mark.parametrize("schemes", [[2], [3], [2, 3], [6]], ids=str)

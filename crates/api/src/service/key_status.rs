@@ -218,21 +218,35 @@ impl<'a, L: Log> Named<'a, L> {
         Ok(names)
     }
 
-    /// R39: whether a name has the record of a user whose hashed id is the caller's own id. That record may have either
+    /// The principal, unless it may have been copied from a record.
+    fn user_id(&self) -> Option<&str> {
+        self.request.principal.as_deref().filter(|_| !self.request.is_stored_principal)
+    }
+
+    /// R39: whether a name has the request of a user whose hashed id is the caller's own id. That request may have either
     /// form of its user's id, because one with the readable id reserves the hashed one.
     fn has_id_as_hash(&self, name: &Target) -> bool {
-        let Some(given) = self.request.principal.as_deref().filter(|_| !self.request.is_stored_principal) else {
-            return false;
-        };
         let (principal, state) = (name.id.principal.as_str(), self.replica.records.read());
-        let Some(head) = state.load(&name.record) else { return false };
+        let head = state.load(&name.record).filter(|head| !is_cancellation(head));
+        let (Some(given), Some(head)) = (self.user_id(), head) else { return false };
         let is_hash = if principal == given {
-            !is_cancellation(&head) && has_hashed_id(principal, &head)
+            has_hashed_id(principal, &head)
         } else {
-            (is_cancellation(&head) || has_hashing_scheme(&head)) && hash(principal) == given
+            has_hashing_scheme(&head) && hash(principal) == given
         };
         let standing = Standing::of(Some(&head), state.globals().time, state.globals());
         is_hash && standing.present().is_some() && !planted!(HashTakenForId)
+    }
+
+    /// R39: leaves out the record of such a user's cancellation. The state stays, because an attempt asks under its stored
+    /// principal whether it has lost to a cancellation.
+    fn without_foreign_record(&self, mut answer: StatusAnswer) -> StatusAnswer {
+        answer.record.take_if(|record| {
+            let name = || Target::under(self.names[0].names.clone(), record.id.clone()).record;
+            self.user_id().is_some_and(|given| hash(record.id.principal.as_str()) == given)
+                && self.replica.records.read().load(&name()).is_none_or(|head| is_cancellation(&head))
+        });
+        answer
     }
 
     async fn draft<'c>(&self, names: &[Target], claim: &'c ClaimRequest) -> Result<Draft<'c>, Refusal> {
@@ -350,7 +364,7 @@ pub(super) async fn key_status(
             if is_unknown {
                 named.unused().check_plausible().await?;
             }
-            return Ok(answer);
+            return Ok(named.without_foreign_record(answer));
         }
     }
     Err(unsteady())
@@ -389,7 +403,7 @@ pub(super) async fn cancel(
             named.unused().check_not_an_event()?;
         }
         match found {
-            Some((answer, false)) => return Ok(answer),
+            Some((answer, false)) => return Ok(named.without_foreign_record(answer)),
             Some((answer, true)) => {
                 let is_unused = answer.record.is_none();
                 let similar = if is_unused { named.unused().check_plausible().await? } else { named.sample };
