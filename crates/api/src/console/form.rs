@@ -59,13 +59,15 @@ impl Form {
         let kind = request.headers().get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
         let boundary =
             multer::parse_boundary(kind.unwrap_or_default()).map_err(|_| crate::auth::caller::forbidden())?;
-        let (file_max, form_max) = (FILE_BYTES_MAX as u64, limits::CONSOLE_FORM_BYTES_MAX as u64);
-        let sizes =
-            multer::SizeLimit::new().whole_stream(file_max + form_max).per_field(form_max).for_field("file", file_max);
-        let constraints = multer::Constraints::new().size_limit(sizes);
-        let mut parts =
-            multer::Multipart::with_constraints(request.into_body().into_data_stream(), boundary, constraints);
         let read = async {
+            // multer takes a whole body for a truncated one if it arrives while the first boundary is being looked for,
+            // so it gets the body only when all of it is here.
+            let body_max = FILE_BYTES_MAX + limits::CONSOLE_FORM_BYTES_MAX;
+            let body = axum::body::to_bytes(request.into_body(), body_max).await.ok()?;
+            let sizes = multer::SizeLimit::new().per_field(limits::CONSOLE_FORM_BYTES_MAX as u64);
+            let constraints = multer::Constraints::new().size_limit(sizes.for_field("file", FILE_BYTES_MAX as u64));
+            let body = axum::body::Body::from(body).into_data_stream();
+            let mut parts = multer::Multipart::with_constraints(body, boundary, constraints);
             let mut form = Self::default();
             for _ in 0..UPLOAD_FIELDS_MAX {
                 let Some(part) = parts.next_field().await.ok()? else { return Some(form) };
@@ -168,7 +170,56 @@ pub(super) fn identity(record: &RecordId) -> [(&'static str, &str); 4] {
 
 #[cfg(test)]
 mod tests {
+    use std::{collections::VecDeque, convert::Infallible, task::Poll};
+
+    use proptest::prelude::*;
+
     use super::*;
+
+    const UPLOAD: &str = "--b\r\nContent-Disposition: form-data; name=\"rows\"\r\n\r\n1\r\n\
+        --b\r\nContent-Disposition: form-data; name=\"file\"; filename=\"a.csv\"\r\n\r\nid\r\npo_1\r\n--b--\r\n";
+
+    /// Reads a body that arrives in pieces of these lengths, and then whole. A length of 0 is a pause.
+    fn upload(body: impl Into<Bytes>, lengths: &[usize]) -> Result<Form, Refusal> {
+        let (mut rest, mut lengths) = (body.into(), VecDeque::from(lengths.to_vec()));
+        let pieces = futures_util::stream::poll_fn(move |context| match lengths.pop_front().unwrap_or(usize::MAX) {
+            0 => {
+                context.waker().wake_by_ref();
+                Poll::Pending
+            }
+            _ if rest.is_empty() => Poll::Ready(None),
+            length => Poll::Ready(Some(Ok::<_, Infallible>(rest.split_to(length.min(rest.len()))))),
+        });
+        let request = Request::builder().header(header::CONTENT_TYPE, "multipart/form-data; boundary=b");
+        let request = request.body(axum::body::Body::from_stream(pieces)).unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+        runtime.block_on(Form::read_with_file(request))
+    }
+
+    proptest! {
+        #[test]
+        fn an_upload_is_read_however_it_arrives(lengths in prop::collection::vec(prop_oneof![Just(0), 1..40usize], 0..8)) {
+            let form = upload(UPLOAD, &lengths).unwrap();
+            prop_assert_eq!(form.text("rows"), "1");
+            prop_assert_eq!(form.file(), Some(&("a.csv".to_owned(), Bytes::from("id\r\npo_1"))));
+        }
+    }
+
+    #[test]
+    fn an_upload_that_is_cut_short_is_refused() {
+        for length in 0..UPLOAD.len() - "\r\n".len() {
+            assert_eq!(upload(&UPLOAD[..length], &[]).unwrap_err().code, Code::RequestTooLarge, "{length}");
+        }
+    }
+
+    #[test]
+    fn an_uploaded_file_has_a_size_limit() {
+        let with_file = |bytes: usize| upload(UPLOAD.replace("id\r\npo_1", &"x".repeat(bytes)), &[]);
+        assert_eq!(with_file(FILE_BYTES_MAX).unwrap().file().unwrap().1.len(), FILE_BYTES_MAX);
+        for excess in [1, limits::CONSOLE_FORM_BYTES_MAX] {
+            assert_eq!(with_file(FILE_BYTES_MAX + excess).err().map(|error| error.code), Some(Code::RequestTooLarge));
+        }
+    }
 
     #[test]
     fn of_two_fields_with_one_name_neither_counts() {
