@@ -96,7 +96,9 @@ def test_drill_for_losing_a_region(box):
     assert "a majority of the voters is not responding" in eu.get("/readyz").text
     regions.wait_for_leader(us)
     until(lambda: "warning losing zone ap now would stop the cluster" in doctor(us, "zones"))
-    assert int(us.status()["members"][0]["lag"]) < int(us.status()["last_log"])
+    # Only a leader knows the lag, and a slow machine can have another election at any time.
+    status = until(lambda: status if (status := us.status())["role"] == "leader" else None, "us to lead")
+    assert int(status["members"][0]["lag"]) < int(status["last_log"])
 
     regions.lost = set()
     regions.wait_for_leader(eu)

@@ -154,6 +154,8 @@ def test_the_new_leader_does_not_overwrite_the_lost_writes(cluster, pause, compa
             b.claim(f"meanwhile-{batch}-{key}")
         for node in (b, c) if compact else ():
             node.run("snapshot")
+    if compact:
+        until(lambda: all(int(node.status()["purged"]) > 0 for node in (b, c)), "the purge")
     if pause:
         a.process.send_signal(signal.SIGCONT)
     else:
