@@ -92,7 +92,7 @@ impl Writes {
                 }
                 attempt.case.note_promise(&answer);
                 if ending == Some(CallEnding::Hold) || self.has_conflict.get() {
-                    self.look_for_hold().await;
+                    self.look_for_hold(ending).await;
                 }
             }
             (Subject::Call, _) => {
@@ -122,10 +122,12 @@ impl Writes {
     }
 
     /// Books it if the store shows a call as finishing by itself although this code can't finish it.
-    async fn look_for_hold(&self) {
+    async fn look_for_hold(&self, ending: Option<CallEnding>) {
         let ask = json!({"record": self.attempt.claim["record"]});
         let record = self.attempt.functions.shop.post("get", ask).await.unwrap_or_default();
-        if record["state"] == "indeterminate" && record["held"].is_null() {
+        // A claim that arrives after its attempt's lease changes nothing, so only the next attempt's conflict holds the call.
+        let is_known = ending == Some(CallEnding::Hold) || record["since"].as_str() < record["lease_deadline"].as_str();
+        if is_known && record["state"] == "indeterminate" && record["held"].is_null() {
             self.attempt.journal().unheld_at = Some(number(&record["index"]));
         }
     }
