@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from .history import History, Typed
-from .model import Block, Version, nodes
+from .model import TYPED, Block, Version, nodes
 from .paths import Path, paths
 from .values import ARGUMENTS, Type, Unreadable, Value, leaves, read
 
@@ -57,8 +57,10 @@ def _changed_arguments(history: History) -> Iterator[str]:
     for at, act in enumerate(history.acts):
         for attempt in history.attempts + history.inner_attempts:
             passed = attempt.passed.get(act.step, {}) if act.is_effect and attempt.acts_before > at else {}
+            # The operator has skipped a step since, so another one may have run in its place, with another result.
+            is_waived = history.continued_at is not None and at < history.continued_at <= attempt.acts_before
             for source, value in act.inputs.items():
-                if passed.get(source, value) != value:
+                if passed.get(source, value) != value and (source.startswith(TYPED + ARGUMENTS) or not is_waived):
                     yield f"{act.step} acted with {source} = {value}, but a later attempt passes {passed[source]}"
 
 

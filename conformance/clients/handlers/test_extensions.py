@@ -42,6 +42,18 @@ def test_a_later_attempt_passes_an_effect_the_same_arguments():
     assert (passing("x", 1), passing("y", 0), passing("y", 1)) == (None, None, "arguments")
 
 
+def test_an_operator_who_skips_steps_can_change_their_results_but_not_the_arguments():
+    def passing(source, acts_before, continued_at):
+        other = attempt("a", passed={"a": {source: "y"}}, acts_before=acts_before)
+        acts = [effect("a", **{source: "x"}), harmless("b", "declined", "no")]
+        return rule(Case(0, (A,)), acts, returned(a="A"), attempts=[other], continued_at=continued_at)
+
+    assert passing("b", acts_before=1, continued_at=1) is None
+    assert passing("b", acts_before=1, continued_at=0) == "arguments"
+    assert passing("b", acts_before=1, continued_at=2) == "arguments"
+    assert passing("$arguments.provider", acts_before=1, continued_at=1) == "arguments"
+
+
 def test_an_undo_follows_every_effect_of_its_block():
     case = Case(0, (Node("on_declined", "", ((together("gather", A, B),), (UNDO,))),))
     refusal, answers = harmless("b", "declined", "no"), returned(t="no", undo="UNDO")
