@@ -208,11 +208,15 @@ class Batch:
 
     async def _look(self, world: World) -> Json:
         history, record = world.history, await self._fixture.record(world.key, world.operation)
-        states = {key: (await self._fixture.record(key))["state"] for key in list(world.inner_keys)}
-        history.open_calls = {key for key, state in states.items() if state not in ("completed", "absent")}
+        inner = {key: await self._fixture.record(key) for key in list(world.inner_keys)}
+        history.open_calls = {key for key, one in inner.items() if one["state"] not in ("completed", "absent")}
         history.state, history.held = record["state"], record.get("held")
-        if history.state == "completed" and history.held == "step":
-            steps = [await self._fixture.api("get", record=one["record"], with_outcome=True) for one in record["steps"]]
+        calls = {world.key: record, **inner}
+        history.held_calls = {
+            key for key, one in calls.items() if one["state"] == "completed" and one.get("held") == "step"
+        }
+        if names := [step["record"] for key in history.held_calls for step in calls[key]["steps"]]:
+            steps = [await self._fixture.api("get", record=name, with_outcome=True) for name in names]
             headers = [(step.get("outcome") or {}).get("headers", {}) for step in steps]
             history.has_dropped_read = any("semel-declined" in one for one in headers)
         if history.case.changes_a_key and history.held == "step" and str(record.get("reason")).startswith("diverged"):

@@ -64,8 +64,11 @@ class History:
     #: The request's `state` and `held` in the store.
     state: str = "absent"
     held: str | None = None
-    #: Its steps that are listed as indeterminate.
+    #: Its steps that are listed as indeterminate, and those of them whose own call is one of `held_calls`.
     queued: set[str] = field(default_factory=set)
+    held_steps: set[str] = field(default_factory=set)
+    #: The keys of the completed calls, its own and inner ones, that are held for a step.
+    held_calls: set[str] = field(default_factory=set)
     #: How many acts preceded an operator's last `continue`.
     continued_at: int | None = None
     #: The last attempt before the first `continue`. The operator has fixed the code, so its ids no longer change.

@@ -162,6 +162,6 @@ def _why_unfinished(history: History, fitting: list[Path], is_answered: bool) ->
     excused = history.queued - history.attempts[-1].reached if _may_diverge(history) else set()
     # R64 lists an optional step that was open at a refusal for a person, because the function may have undone it.
     is_refused = "declined" in [act.result for act in history.acts] + [answer.result for answer in history.answers]
-    excused |= history.queued if (is_refused or history.has_dropped_read) and history.held == "step" else set()
+    excused |= history.held_steps if is_refused or history.has_dropped_read else set()
     left = min((path.left - excused for path in fitting), key=len)
     return f"the optional steps {sorted(left)} never ran" if left and history.case.is_durable else None

@@ -27,6 +27,8 @@ async def settle_held_steps(fixture: Fixture, worlds: Mapping[str, World]) -> No
         keys = {key, *world.inner_keys}
         steps = {_step(world, one["record"]): one for one in records if one.get("step_of", {}).get("key") in keys}
         world.history.queued = set(steps)
+        held_calls = world.history.held_calls
+        world.history.held_steps = {step for step, one in steps.items() if one["step_of"]["key"] in held_calls}
         checked = {node.name for node in nodes(world.history.case.code) if node.is_checked}
         for step, record in steps.items():
             is_held = record["on_failure"] == "hold" and record.get("next") == "resolve"

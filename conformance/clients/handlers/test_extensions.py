@@ -95,6 +95,14 @@ def test_an_inner_call_belongs_to_the_outer_one():
     assert rule(case, [], state="absent", open_calls={"pay"}) == "ends"
 
 
+def test_an_optional_step_may_stay_open_after_a_refusal_only_if_its_own_call_is_held():
+    case = Case(0, (Node("call", "pay", ((replace(A, is_optional=True), B),)),))
+    refused = case, [harmless("b", "declined", "no")], [Answer("declined", "no")]
+    assert rule(*refused, queued={"a"}, held_steps={"a"}) is None
+    assert rule(*refused, queued={"a"}, held="step") == "ends"
+    assert rule(case, [effect("b")], returned(pay=result_of({"b": "B"})), queued={"a"}, held_steps={"a"}) == "ends"
+
+
 def test_an_accepted_call_is_not_freed():
     case = Case(0, (A,), caller_retries=False)
     assert [rule(case, [], state="absent", is_accepted=one) for one in (False, True)] == [None, "ends"]
