@@ -42,11 +42,13 @@ pub(super) struct Snapshotter {
     scrub_due: Instant,
     /// A snapshot that is damaged, or whose log is.
     damaged: Option<SnapshotName>,
+    /// The snapshot up to which retention last deleted the log.
+    pruned: Option<SnapshotName>,
 }
 
 impl Snapshotter {
     pub(super) fn new(shared: Arc<Shared>) -> Self {
-        Self { shared, scrub_due: Instant::now(), damaged: None }
+        Self { shared, scrub_due: Instant::now(), damaged: None, pruned: None }
     }
 
     pub(super) fn run(mut self) {
@@ -108,7 +110,7 @@ impl Snapshotter {
         metrics.backup_damaged.set(0);
         if base.is_some() {
             let cutoff = Time(now.0.saturating_sub(config.retention.as_millis() as u64));
-            prune(&catalog, cutoff, SystemClock::default().wall())?;
+            prune(&catalog, cutoff, SystemClock::default().wall(), &mut self.pruned)?;
         }
         let has_old_rings = std::mem::take(&mut session.state.lock().has_old_rings);
         if let Some(store) = session.keyring.as_ref().filter(|_| has_old_rings) {
@@ -189,14 +191,17 @@ fn withdraw(snapshot: &Store) -> Result<()> {
 }
 
 /// Deletes what no restore to `cutoff` or later needs. The newest snapshot always stays.
-pub(super) fn prune(catalog: &Catalog, cutoff: Time, wall: Time) -> Result<()> {
+pub(super) fn prune(catalog: &Catalog, cutoff: Time, wall: Time, pruned: &mut Option<SnapshotName>) -> Result<()> {
     let kept = catalog.snapshots.iter().rposition(|name| name.taken <= cutoff).unwrap_or(0);
     let Some(oldest) = catalog.snapshots.get(kept) else { return Ok(()) };
     let is_abandoned = |modified: Time| Duration::from_millis(wall.since_ms(modified)) > ABANDONED_AFTER;
     let abandoned = catalog.unfinished.iter().filter(|(_, modified)| is_abandoned(**modified)).map(|(name, _)| name);
     let expired: Vec<_> =
         catalog.snapshots[..kept].iter().chain(abandoned).map(|name| catalog.snapshot(*name)).collect();
-    if expired.is_empty() {
+    // The log before a first snapshot expires although no snapshot does. A listing of the whole log is expensive, so it
+    // is repeated, for segments that arrived late, only if this snapshot is also the newest.
+    let has_expired_log = oldest.taken <= cutoff && (*pruned != Some(*oldest) || kept + 1 == catalog.snapshots.len());
+    if expired.is_empty() && !has_expired_log {
         return Ok(());
     }
     // The parts go last: after an interruption they count as abandoned, which starts this again.
@@ -205,5 +210,6 @@ pub(super) fn prune(catalog: &Catalog, cutoff: Time, wall: Time) -> Result<()> {
     let is_expired = |name: &String| LogName::parse(name).is_some_and(|name| name.last.index <= oldest.last.index);
     log.delete(log.list(None, |object| Some(object.name).filter(is_expired))?)?;
     log.delete_abandoned_files()?;
+    *pruned = Some(*oldest);
     expired.iter().try_for_each(Store::delete_all)
 }

@@ -151,9 +151,41 @@ fn retention_keeps_what_the_cutoff_needs_and_chains_allow_overlaps() {
     }
     assert_eq!((read().reach(1), read().reach(2), read().reach(11), read().end()), (1, 10, 13, 13));
     for (cutoff, wall, left) in [(5, 0, (3, 5, 1)), (8, 0, (2, 3, 1)), (99, u64::MAX, (1, 2, 0))] {
-        prune(&read(), Time(cutoff), Time(wall)).unwrap();
+        prune(&read(), Time(cutoff), Time(wall), &mut None).unwrap();
         let catalog = read();
         assert_eq!((catalog.snapshots.len(), catalog.log.len(), catalog.unfinished.len()), left, "at {cutoff}");
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(24))]
+
+    /// One segment for each entry, and a snapshot at some. An entry's index is also its time.
+    #[test]
+    fn retention_deletes_exactly_the_log_that_an_expired_snapshot_covers(
+        snapshots in prop::collection::btree_set(1..8_u64, 1..3),
+        cutoffs in prop::collection::btree_set(0..9_u64, 1..4),
+    ) {
+        let directory = tempfile::tempdir().unwrap();
+        let root = Store::local(directory.path()).unwrap();
+        let read = || Catalog::read(&root, CLUSTER).unwrap();
+        let log = read().store.child(LOG);
+        let upload = |index| log.put(&LogName::of(&segment(index, index)).to_string(), vec![1]).unwrap();
+        let left = || read().log.iter().map(|name| name.last.index).collect::<Vec<_>>();
+        (1..=8).for_each(upload);
+        for &index in &snapshots {
+            let name = SnapshotName { last: entry(index).id(), time: Time(index), taken: Time(index), nonce: 0 };
+            read().snapshot(name).put("data/manifest.json", vec![1]).unwrap();
+        }
+        let mut pruned = None;
+        for (cutoff, is_after_late_upload) in cutoffs.into_iter().map(|at| (at, false)).chain([(9, false), (9, true)]) {
+            if is_after_late_upload {
+                upload(1);
+            }
+            prune(&read(), Time(cutoff), Time(0), &mut pruned).unwrap();
+            let covered = snapshots.range(..=cutoff).next_back().copied().unwrap_or(0);
+            prop_assert_eq!(left(), (covered + 1..=8).collect::<Vec<_>>(), "at {}", cutoff);
+        }
     }
 }
 

@@ -152,6 +152,27 @@ def test_retention_removes_bodies_and_spares_other_clusters(site):
     assert site.restore(source).answers(["kept", "private"]) == ["completed", "expired"]
 
 
+def test_retention_removes_the_log_before_the_only_snapshot(site):
+    [node] = site.cluster(backup_config("archive"))
+    backed_up(site, "archive")
+    node.complete("kept")
+    backed_up(site, "archive", node.complete("private"))
+    assert "code" not in node.call("forget", "private")
+    node.stop()
+    # As if no snapshot had succeeded until now.
+    shutil.rmtree(next(site.root.glob("archive/*/snapshots")))
+    node.start()
+    until(lambda: snapshots(site) and node.metric("semel_backup_snapshot_age_seconds") >= 2, "an old snapshot")
+    assert b"receipt-private" in plaintext(site.root / "archive")
+    node.config = backup_config("archive", retention_s=1)
+    node.stop().start().wait_ready()
+    until(lambda: b"receipt-private" not in plaintext(site.root / "archive"), "retention")
+    assert len(snapshots(site)) == 1
+    backed_up(site, "archive", node.complete("later"))
+    node.kill()
+    assert site.restore("archive").answers(["kept", "private", "later"]) == ["completed", "expired", "completed"]
+
+
 def test_a_new_snapshot_is_not_reported_as_missing(site):
     [node] = site.cluster(backup_config("archive", snapshot_interval_s=2))
     until(lambda: node.metric("semel_backup_snapshot_age_seconds"), "the first snapshot")
