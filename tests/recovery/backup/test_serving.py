@@ -69,6 +69,8 @@ def test_reverting_all_disks_starts_the_quarantine_before_any_claim(site):
     site.run("keys generate --out seal.keys")
     nodes = site.cluster(SEAL + backup_config(url, keyring_url="rings"), size=3)
     node, token = nodes[0], new_token(nodes[0])
+    # A cancellation needs the feature level to rise. At a new cluster's first level, a quarantine holds all resends.
+    until(lambda: node.call("cancel", "early").get("state") == "cancelled", "the feature level")
     backed_up(site, url, node.complete("private"))
     restart(nodes, save_disk)
     revoke_and_forget(node.wait_ready(), token, "private")

@@ -2,12 +2,12 @@
 
 use std::{borrow::Cow, collections::BTreeSet, sync::Arc};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use semel_core::{
     id::{Position, Time, Uuid},
     records::{
         codec::{self, packed::Command},
-        data::{self, Forget, Reconciler, RecordRef, Resolve, Steering, TokenRevoked, Verdict},
+        data::{self, Feature, Forget, Reconciler, RecordRef, Resolve, Steering, TokenRevoked, Verdict},
         rules::{State, closing, quarantine::Gap},
     },
 };
@@ -87,6 +87,11 @@ fn command_for(shared: &Shared, revocation: Revocation, time: Time) -> Result<Op
         Revocation::Token(id, _) => state.token(id).and_then(|token| token.tenant.clone()),
         Revocation::Outcome(record) | Revocation::Stop(record, _) => Some(record.tenant.clone()),
         Revocation::Key(request, _) | Revocation::Call(request) => {
+            // An error, so that the gate stays closed and this is tried again. The lost history had reached the level.
+            ensure!(
+                Feature::Cancellation.is_on(state.globals()),
+                "a lost cancellation can't be repeated until the feature level rises; start or upgrade every voter"
+            );
             let claim = &request.claim;
             // A tenant that was opened again after the loss hashes its names with another key.
             if state.tenant(&claim.record.tenant).is_none_or(|tenant| tenant.opened >= state.globals().fence_floor) {
