@@ -9,12 +9,12 @@ use anyhow::{Context, Result};
 use bytes::Bytes;
 use semel_core::{
     id::{ClusterId, LineageId, Position},
-    records::rules::State,
+    records::{codec::packed::Command, rules::State},
 };
 use semel_raft::Inactive;
 
 use super::{
-    Store, catalog, clusters,
+    Catalog, Store, catalog, clusters,
     continuous::{Shared, check_not_full_backup},
     lineage::{self, Lineage, Marker},
     predecessors,
@@ -24,6 +24,8 @@ use super::{
 
 /// How long a restored cluster waits for a sign of life from its predecessor.
 const PROBE_WAIT: Duration = Duration::from_secs(5);
+/// How many of a predecessor's newest segments are searched for the end of its writes.
+const END_SEGMENTS_MAX: usize = 20;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Role {
@@ -34,7 +36,6 @@ pub(super) enum Role {
 }
 
 /// What changes while a predecessor runs. Release 0.2.0 answers no probe, so the end of its log counts too.
-#[derive(PartialEq)]
 struct Activity {
     answer: Option<Bytes>,
     log_ends: Vec<Option<EntryId>>,
@@ -59,6 +60,18 @@ pub(super) fn identity(shared: &Shared) -> Result<(LineageId, Marker)> {
     let globals = shared.consensus.records().read().globals().clone();
     let formed = globals.formed.context("the cluster is not initialized")?;
     Ok((formed.lineage_id, Marker { cluster_id: formed.cluster_id, position: globals.fence_floor }))
+}
+
+/// Whether the cluster has just become read-only for a final backup. An unreadable segment doesn't show that.
+fn has_ended_writes(catalog: &Catalog) -> Result<bool> {
+    let newest = catalog.log.iter().rev().take(END_SEGMENTS_MAX);
+    for archived in newest.flat_map(|name| catalog.segment(*name)).flat_map(|segment| segment.entries) {
+        let Some(entry) = archived.decode()? else { continue };
+        if entry.commands.iter().any(|command| matches!(**command, Command::WritesEnded(_))) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 impl Succession {
@@ -123,8 +136,18 @@ impl Succession {
         let log_ends = predecessors.iter().map(|id| catalog::log_end(&root.child(id))).collect::<Result<_>>()?;
         let activity = Activity { answer: lineage.last_answer()?, log_ends };
         match self.probe.as_ref().filter(|probe| probe.predecessors == predecessors) {
-            Some(probe) if probe.before != activity => Ok(Some(true)),
-            Some(probe) => Ok((read_at >= probe.sent + PROBE_WAIT).then_some(false)),
+            Some(probe) if probe.before.answer != activity.answer => Ok(Some(true)),
+            Some(probe) if read_at < probe.sent + PROBE_WAIT => Ok(None),
+            // The log is judged only now, because the uploads that lead to a final backup can arrive one by one.
+            Some(probe) => {
+                let ends = probe.before.log_ends.iter().zip(&activity.log_ends);
+                for (id, (before, now)) in predecessors.iter().zip(ends) {
+                    if before != now && !has_ended_writes(&Catalog::read(root, *id)?)? {
+                        return Ok(Some(true));
+                    }
+                }
+                Ok(Some(false))
+            }
             None => {
                 lineage.probe()?;
                 self.probe = Some(Probe { predecessors, before: activity, sent: Instant::now() });

@@ -81,6 +81,28 @@ def test_a_move_under_traffic_has_no_quarantine(site):
     new.stop().start().complete("refused")
 
 
+@pytest.mark.parametrize("is_final", [True, False])
+def test_a_late_upload_is_a_sign_of_life_unless_it_ends_the_writes(site, is_final):
+    [old] = site.cluster(backup_config("archive"))
+    backed_up(site, "archive", old.complete("kept"))
+    [head] = site.root.glob("archive/*/head")
+    earlier_head, earlier = head.read_bytes(), set(head.parent.glob("log/*"))
+    backed_up(site, "archive", old.complete("late"))
+    old.run("backup --out last" + " --final" * is_final)
+    old.stop()
+    head.write_bytes(earlier_head)
+    late = {path: path.rename(site.root / path.name) for path in sorted(set(head.parent.glob("log/*")) - earlier)}
+
+    new = standby(site, "last" + " --no-gap" * is_final, old.config).start()
+    until(lambda: list(site.root.glob("archive/lineages/*/probe")), "the probe")
+    for path, moved in late.items():
+        moved.rename(path)
+    if is_final:
+        until(new.is_ready, "the successor", wait_s=30)
+    else:
+        refuses(new, "copy of")
+
+
 @pytest.mark.parametrize("config, reason", [(backup_config("archive"), "superseded"), ("", "holds the restored")])
 def test_old_nodes_neither_stop_nor_replace_their_successor(site, config, reason):
     old = site.cluster(config, size=3)
