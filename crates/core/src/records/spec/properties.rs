@@ -632,10 +632,20 @@ fn shares(entry: &[Line], line: &Line) -> bool {
     let command = |line: &Line| is_command(line) && line.is_record_command();
     command(line)
         && line.value("of").is_none()
+        // An investigation's answer is shown with its outlook, which is read from the steps after the whole entry.
+        && !entry.iter().any(|before| before.verb == "investigate")
         && !entry.iter().any(|before| command(before) && ["s", "t", "u"].contains(&before.key()))
         && entry
             .iter()
             .all(|before| command(before) && before.value("at") == line.value("at") && record(before) != record(line))
+}
+
+#[test]
+fn an_investigation_is_compared_before_its_step_completes() {
+    let story = "raise level=7; claim a steps lease=1s at=0ms; claim s of=a lease=1s on_failure=hold at=0ms; tick at=1s; \
+         investigate a by=ana services=* at=1s; complete s fence=own at=1s";
+    let lines: Vec<_> = story.split(';').map(Line::parse).collect();
+    told_in_entries(&lines, &told_in_full(&lines, Sweeps::Eagerly).unwrap()).unwrap();
 }
 
 proptest! {
