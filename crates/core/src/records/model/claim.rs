@@ -103,8 +103,9 @@ impl Model {
             return self.start(claim, options, declared, actual);
         };
         let grant = &record.grant;
-        let is_tombstone =
-            self.level >= 7 && matches!(&record.state, State::Done(done) if self.now >= done.replay_until);
+        // Below level 7, the sweep decides which of the two refusals another request gets.
+        let is_tombstone = (self.level >= 7 || matches!(actual, Said::Expired { .. }))
+            && matches!(&record.state, State::Done(done) if self.now >= done.replay_until);
         match (found, &word) {
             (Found::Enclosing, _) => {
                 let outer = grant.method.map_or(OnFailure::Hold, |method| method.on_failure);

@@ -259,7 +259,8 @@ impl Writer {
 }
 
 /// Lines, and whether their answers depend on the sweep: what is due still counts for a quota, and a reservation that
-/// has not been swept applies again if its record comes back.
+/// has not been swept applies again if its record comes back. Below level 7, the sweep also changes how another request
+/// is refused once a request with steps has completed despite a pending cancellation.
 fn lines() -> impl Strategy<Value = (bool, Vec<Line>)> {
     let seed = (any::<u8>(), any::<u8>(), any::<[u8; 8]>(), any::<u8>());
     let levels = prop::sample::select(vec![(1, 4), (5, 6), (6, 7), (7, 7), (7, 8), (8, 8)]);
@@ -283,7 +284,8 @@ fn lines() -> impl Strategy<Value = (bool, Vec<Line>)> {
                 }
                 writer.line(seed);
             }
-            (quotas || names, writer.lines)
+            let has_cancel = writer.lines.iter().any(|line| line.words.iter().any(|word| word == "cancel"));
+            (quotas || names || (level < 7 && restores && steps && has_cancel), writer.lines)
         },
     )
 }
@@ -646,6 +648,21 @@ fn an_investigation_is_compared_before_its_step_completes() {
          investigate a by=ana services=* at=1s; complete s fence=own at=1s";
     let lines: Vec<_> = story.split(';').map(Line::parse).collect();
     told_in_entries(&lines, &told_in_full(&lines, Sweeps::Eagerly).unwrap()).unwrap();
+}
+
+#[test]
+fn another_request_for_a_barred_key_depends_on_the_sweep_only_below_level_7() {
+    for (level, unswept) in [(6, "conflict"), (7, "expired")] {
+        let story = format!(
+            "raise level={level}; policy replay_s=5s evidence_s=10s; claim a steps fp=b lease=1s at=0s; restored at=0s; \
+             claim a fp=none cancel at=1s; complete a fence=own at=1s; claim a at=7s"
+        );
+        let lines: Vec<_> = story.split(';').map(Line::parse).collect();
+        for (sweeps, wanted) in [(Sweeps::Eagerly, "expired"), (Sweeps::Never, unswept)] {
+            let answers = told_in_full(&lines, sweeps).unwrap();
+            assert!(answers[lines.len() - 1][0].starts_with(wanted), "level {level}, {sweeps:?}: {answers:?}");
+        }
+    }
 }
 
 proptest! {
