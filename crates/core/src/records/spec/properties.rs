@@ -610,13 +610,14 @@ fn told_in_full(lines: &[Line], sweeps: Sweeps) -> Result<Vec<[String; 2]>, Test
 fn told_in_entries(lines: &[Line], wanted: &[[String; 2]]) -> Result<(), TestCaseError> {
     let limits = Line::parse("limits swept_per_entry_max=1");
     let mut world = World::new(Sweeps::AsTold, Some(&limits));
+    let steps: Vec<_> = lines.iter().filter(|line| line.value("of").is_some()).map(Line::key).collect();
     let mut from = 0;
     while from < lines.len() {
         if from > lines.len() / 2 {
             world.restart_from_dump();
         }
         let mut to = from + 1;
-        while to < lines.len() && to - from < 4 && shares(&lines[from..to], &lines[to]) {
+        while to < lines.len() && to - from < 4 && shares(&lines[from..to], &lines[to], &steps) {
             to += 1;
         }
         let got = world.run_entry(&lines[from..to]);
@@ -629,14 +630,15 @@ fn told_in_entries(lines: &[Line], wanted: &[[String; 2]]) -> Result<(), TestCas
     Ok(())
 }
 
-fn shares(entry: &[Line], line: &Line) -> bool {
+fn shares(entry: &[Line], line: &Line, steps: &[&str]) -> bool {
     let record = |line: &Line| (line.tenant().to_owned(), line.operation().to_owned(), line.key().to_owned());
     let command = |line: &Line| is_command(line) && line.is_record_command();
     command(line)
         && line.value("of").is_none()
         // An investigation's answer is shown with its outlook, which is read from the steps after the whole entry.
         && !entry.iter().any(|before| before.verb == "investigate")
-        && !entry.iter().any(|before| command(before) && ["s", "t", "u"].contains(&before.key()))
+        // A step's command changes its request, whose version a later line would have read too early.
+        && !entry.iter().any(|before| command(before) && steps.contains(&before.key()))
         && entry
             .iter()
             .all(|before| command(before) && before.value("at") == line.value("at") && record(before) != record(line))
