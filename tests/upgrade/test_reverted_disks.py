@@ -25,6 +25,7 @@ def test_a_lost_cancellation_waits_for_its_feature_level(box):
         shutil.copytree(node.data, f"{node.data}.old")
         node.start()
     until(lambda: nodes[0].call("cancel", "given-up").get("state") == "cancelled", "the cancellation")
+    assert "code" not in nodes[0].call("forget", "kept")
     wait_for_backup(nodes[0].complete("lost"))
 
     for node in nodes:
@@ -39,6 +40,8 @@ def test_a_lost_cancellation_waits_for_its_feature_level(box):
     for node in nodes[:2]:
         answer = node.post("claim", {"record": {"operation": "pay", "key": "given-up"}, "request": {}, **resend})
         assert answer.status == 503, answer.text
+        # Reads are served meanwhile, so an erasure must not wait behind the cancellation.
+        until(lambda node=node: node.call("get", "kept").get("state") == "expired", "the erasure")
 
     nodes[2].start()
     assert [node.claim("given-up", **resend)["answer"] for node in nodes] == ["indeterminate"] * 3

@@ -24,6 +24,7 @@ const ROLLBACK_ACTOR: &[u8] = b"disk-rollback";
 /// Proposes again what a rolled-back or superseded cluster revoked after log entry `index`.
 pub(crate) fn repeat_lost(shared: &Shared, catalog: &Catalog, index: u64) -> Result<()> {
     let (mut lost_keys, mut lost_calls) = (0, BTreeSet::new());
+    let can_cancel = Feature::Cancellation.is_on(shared.consensus.records().read().globals());
     let is_complete = scan(catalog, index, &mut |revocation, time| {
         match &revocation {
             Revocation::Call(_) => {}
@@ -33,6 +34,12 @@ pub(crate) fn repeat_lost(shared: &Shared, catalog: &Catalog, index: u64) -> Res
         }
         Ok(())
     })?;
+    // The error keeps claims refused until a later try succeeds. It follows the scan, because reads are still served,
+    // so revoked tokens and erasures must not wait for the level.
+    ensure!(
+        can_cancel || (lost_keys == 0 && lost_calls.is_empty()),
+        "a lost cancellation can't be repeated until the feature level rises; start or upgrade every voter"
+    );
     if !lost_calls.is_empty() {
         repeat_calls(shared, &Catalog::read(&catalog.root, catalog.cluster_id)?, &lost_calls)?;
         lost_calls.retain(|call| is_lost(shared, call));
@@ -87,11 +94,6 @@ fn command_for(shared: &Shared, revocation: Revocation, time: Time) -> Result<Op
         Revocation::Token(id, _) => state.token(id).and_then(|token| token.tenant.clone()),
         Revocation::Outcome(record) | Revocation::Stop(record, _) => Some(record.tenant.clone()),
         Revocation::Key(request, _) | Revocation::Call(request) => {
-            // An error, so that the gate stays closed and this is tried again. The lost history had reached the level.
-            ensure!(
-                Feature::Cancellation.is_on(state.globals()),
-                "a lost cancellation can't be repeated until the feature level rises; start or upgrade every voter"
-            );
             let claim = &request.claim;
             // A tenant that was opened again after the loss hashes its names with another key.
             if state.tenant(&claim.record.tenant).is_none_or(|tenant| tenant.opened >= state.globals().fence_floor) {
