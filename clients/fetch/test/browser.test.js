@@ -60,6 +60,15 @@ const useTab = (index) => command('/window', { handle: tabs[index] });
 const setOffline = (offline) =>
   command('/chromium/network_conditions', { network_conditions: { offline, latency: 0, throughput: -1 } });
 
+/** The driver picks a free IPv6 port, and exits if that is taken on IPv4. Returns its port. */
+function startDriver(tries = 10) {
+  const started = servers.run('chromedriver', ['--port=0'], /successfully on port (\d+)/);
+  return started.catch((error) => {
+    if (tries === 1 || !error.message.startsWith('chromedriver exited')) throw error;
+    return startDriver(tries - 1);
+  });
+}
+
 describe('in Chromium', () => {
   before(async () => {
     await servers.start();
@@ -69,7 +78,7 @@ describe('in Chromium', () => {
       response.end(isScript ? read(`..${url}`) : PAGE);
     });
     page = site.replace('127.0.0.1', 'shop.test');
-    const port = await servers.run('chromedriver', ['--port=0'], /successfully on port (\d+)/);
+    const port = await startDriver();
     const options = { args: [...FLAGS, `--user-data-dir=${servers.dir}/chromium`] };
     session = `http://127.0.0.1:${port}/session`;
     const alwaysMatch = { 'goog:chromeOptions': options, timeouts: { script: WAIT_MS } };

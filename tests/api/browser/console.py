@@ -13,6 +13,7 @@ import json
 import os
 import re
 import shutil
+import socket
 import ssl
 import subprocess
 import sys
@@ -282,7 +283,7 @@ def main():
     if not driver or not shutil.which("chromium"):
         print("chromium or chromedriver is not installed: the console was not looked at in a browser")
         return
-    with tempfile.TemporaryDirectory() as directory:
+    with tempfile.TemporaryDirectory() as directory, socket.socket() as holder:
         shots = sys.argv[2] if len(sys.argv) > 2 else os.path.join(directory, "shots")
         os.makedirs(shots, exist_ok=True)
         ports = [x for name in ("listen", "peer-listen", "admin-listen") for x in (f"--{name}", "127.0.0.1:0")]
@@ -298,7 +299,10 @@ def main():
         try:
             read = lambda name: open(f"{directory}/{name}").read()
             addresses = lambda name: re.findall(r"(?:clients|operators) +(https?://[0-9.:]+)", read(f"{name}.log"))
-            start("driver", driver, "--port=0")
+            # With port 0, the driver picks a free IPv6 port, and exits if that is taken on IPv4.
+            holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            holder.bind(("127.0.0.1", 0))
+            start("driver", driver, f"--port={holder.getsockname()[1]}")
             node("open")
             node("secure", "--auth", "--tls")
             port = until("chromedriver", lambda: re.search(r"started successfully on port (\d+)", read("driver")))
