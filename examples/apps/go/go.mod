@@ -11,9 +11,9 @@ replace (
 require (
 	github.com/gin-contrib/gzip v1.2.5
 	github.com/gin-gonic/gin v1.13.0
-	github.com/semel-db/semel/clients/go v0.6.0
-	github.com/semel-db/semel/clients/go/semelgin v0.6.0
-	github.com/semel-db/semel/clients/go/semelgorm v0.6.0
+	github.com/semel-db/semel/clients/go v0.7.0
+	github.com/semel-db/semel/clients/go/semelgin v0.7.0
+	github.com/semel-db/semel/clients/go/semelgorm v0.7.0
 	golang.org/x/crypto v0.60.0
 	gorm.io/driver/postgres v1.6.3
 	gorm.io/gorm v1.31.2

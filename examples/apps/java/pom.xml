@@ -12,7 +12,7 @@
   <version>1</version>
 
   <properties>
-    <semel.version>0.6.0</semel.version>
+    <semel.version>0.7.0</semel.version>
     <argLine>-XX:TieredStopAtLevel=1 -XX:+UseSerialGC</argLine>
   </properties>
 

@@ -12,9 +12,9 @@ replace (
 require (
 	github.com/go-sql-driver/mysql v1.11.0
 	github.com/jackc/pgx/v5 v5.13.0
-	github.com/semel-db/semel/clients/go v0.6.0
-	github.com/semel-db/semel/clients/go/semelgorm v0.6.0
-	github.com/semel-db/semel/clients/go/semelpgx v0.6.0
+	github.com/semel-db/semel/clients/go v0.7.0
+	github.com/semel-db/semel/clients/go/semelgorm v0.7.0
+	github.com/semel-db/semel/clients/go/semelpgx v0.7.0
 	golang.org/x/mod v0.41.0
 	golang.org/x/sync v0.23.0
 	gorm.io/driver/mysql v1.6.0
