@@ -12,7 +12,14 @@ from pathlib import Path
 
 from .sandbox import ROOT, need
 
-COMMITS = {"0.1.0": "bcc8ebc", "0.2.0": "042485f", "0.3.0": "9dd30155", "0.4.0": "ac250e3c", "0.5.0": "0ba3a178"}
+COMMITS = {
+    "0.1.0": "bcc8ebc",
+    "0.2.0": "042485f",
+    "0.3.0": "9dd30155",
+    "0.4.0": "ac250e3c",
+    "0.5.0": "0ba3a178",
+    "0.6.0": "3df070fd",
+}
 PROGRAMS = ("semel", "examples/orders")
 
 
