@@ -14,7 +14,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        parts: [simulation, fuzz, drivers, crash, apps, programs, drill]
+        parts: [simulation, fuzz, drivers, crash, apps, drill]
     runs-on: ubuntu-24.04
     timeout-minutes: 360
     container:
@@ -28,7 +28,6 @@ jobs:
       REQUESTS: 100000
       SEMEL_TEST_CRASH_SEEDS: 7
       DRILL_IN_FLIGHT: 2000
-      REPEATS: 1
     steps:
       - uses: actions/checkout@v5
         with:

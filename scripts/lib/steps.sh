@@ -109,7 +109,6 @@ has() {
     postgresql) scripts/with-postgres --available ;;
     python3) python3 -c 'import sys; sys.exit(sys.version_info < (3, 11))' ;;
     python-packages) has python3 && python_packages ;;
-    japicmp) [[ -f $tools/java/japicmp.jar ]] ;;
     libsqlite3-dev) [[ -f /usr/include/sqlite3.h ]] ;;
     mysql-9) [[ -x $tools/mysql/bin/mysqld ]] ;;
     rabbitmq-4) [[ -x $tools/rabbitmq/bin/rabbitmq-server ]] ;;
