@@ -1,12 +1,13 @@
 #!/usr/bin/env python3
 """Reads scripts/paths.txt, which says what a change to each path can break.
 
-scripts/paths.py since COMMIT   each part that the changes can break, `whole` or `sample`, and a path that asks for it
+scripts/paths.py since COMMIT   each part that the changes can break, its extent, and a path that asks for it
 scripts/paths.py hash PART      a hash of the files that can break the part
 """
 
 from __future__ import annotations
 
+import enum
 import fnmatch
 import hashlib
 import os
@@ -22,11 +23,19 @@ TABLE = ROOT / "scripts/paths.txt"
 ALWAYS = "@always"
 
 
+class Extent(enum.IntEnum):
+    """How much of a part `scripts/test --since` runs. A hash covers a part's files at every extent."""
+
+    NONE = 0
+    #: A sample of the older forms, and all the rest.
+    SAMPLE = 1
+    WHOLE = 2
+
+
 @dataclass(frozen=True)
 class Row:
     patterns: list[str]
-    #: Whether each part runs whole. If not, a sample of its older forms is enough.
-    parts: dict[str, bool]
+    parts: dict[str, Extent]
 
 
 class Table:
@@ -47,19 +56,22 @@ class Table:
         self.parts = {part for row in self.rows for part in row.parts}
         self._matchers = [re.compile("|".join(map(fnmatch.translate, row.patterns))) for row in self.rows]
 
-    def _expand(self, names: list[str]) -> dict[str, bool]:
+    def _expand(self, words: list[str]) -> dict[str, Extent]:
+        names = [word for word in words if not word.startswith("~")]
+        seldom = [word[1:] for word in words if word.startswith("~")]
         groups = [name for name in names if name.startswith("@")]
         if unknown := [name for name in groups if name not in self.groups]:
             raise ValueError(f"define {unknown[0]} above the line that uses it")
-        sampled = {part: False for name in groups for part in self.groups[name]}
-        return sampled | {name: True for name in names if name not in groups}
+        sampled = {part: Extent.SAMPLE for name in groups for part in self.groups[name]}
+        whole = {name: Extent.WHOLE for name in names if name not in groups}
+        return sampled | whole | (dict.fromkeys(self._expand(seldom), Extent.NONE) if seldom else {})
 
     def row(self, path: str) -> Row | None:
         return next((row for row, matcher in zip(self.rows, self._matchers, strict=True) if matcher.match(path)), None)
 
-    def broken_by(self, path: str) -> dict[str, bool]:
+    def broken_by(self, path: str) -> dict[str, Extent]:
         row = self.row(path)
-        return row.parts if row else dict.fromkeys(self.parts, True)
+        return row.parts if row else dict.fromkeys(self.parts, Extent.WHOLE)
 
 
 def git(*arguments: str) -> list[str]:
@@ -78,14 +90,14 @@ def changed_since(commit: str) -> list[str]:
 
 
 def print_parts(table: Table, commit: str) -> None:
-    chosen: dict[str, tuple[bool, str]] = {}
+    chosen: dict[str, tuple[Extent, str]] = {}
     for path in changed_since(commit):
-        for part, is_whole in table.broken_by(path).items():
-            if part not in chosen or is_whole > chosen[part][0]:
-                chosen[part] = is_whole, path
-    for part, (is_whole, path) in sorted(chosen.items()):
+        for part, extent in table.broken_by(path).items():
+            if part not in chosen or extent > chosen[part][0]:
+                chosen[part] = extent, path
+    for part, (extent, path) in sorted(chosen.items()):
         # Quoted, because a name can contain a line break or a terminal's control characters.
-        print(part, "whole" if is_whole else "sample", repr(path))
+        print(part, extent.name.lower(), repr(path))
 
 
 def hash_inputs(table: Table, part: str) -> str:

@@ -123,8 +123,23 @@ def test_a_move_counts_for_both_places(gate):
     assert {"go", "java"} <= set(gate.run("test", "--since=HEAD"))
 
 
-def test_a_change_to_the_core_runs_the_seeds_and_all_that_uses_the_binary(gate):
-    gate.write("crates/core/src/records/rules/claim.rs")
+RULE = "crates/core/src/records/rules/claim.rs"
+
+
+@pytest.mark.parametrize("path", [RULE, "crates/api/src/service/mod.rs", "crates/raft/src/lib.rs"])
+def test_a_change_behind_the_wire_runs_the_seeds_and_one_sdk(gate, path):
+    gate.write(path)
+    others = {"typescript", "go", "java", "fetch", "conformance", "queues"}
+    assert gate.run("test", "--since", "HEAD") == sorted(f"{name} sample" for name in GATE - others)
+    assert re.search("java +is left to the whole of scripts/test", gate.output)
+
+
+@pytest.mark.parametrize(
+    "path", ["proto/semel/v1/records.proto", "crates/api/src/http/read.rs", "crates/api/src/rpc/claim.rs"]
+)
+def test_a_change_to_the_wire_runs_every_sdk_also_beside_a_rule(gate, path):
+    gate.write(path)
+    gate.write(RULE)
     assert gate.run("test", "--since", "HEAD") == sorted(f"{name} sample" for name in GATE)
 
 
@@ -175,6 +190,12 @@ def test_a_pass_counts_until_its_inputs_change(long):
         {"SEMEL_BIN": sys.executable},
     ):
         assert long.run("test-long", "java", **env) == ["java"]
+
+
+def test_a_change_to_a_rule_repeats_the_long_tests_of_every_sdk(long):
+    long.run("test-long", "go", "java")
+    long.write(RULE)
+    assert long.run("test-long", "go", "java") == ["build", "first", "java", "second"]
 
 
 @pytest.mark.parametrize(
