@@ -13,7 +13,7 @@ use std::{
 
 use bytes::Bytes;
 use hdrhistogram::Histogram;
-use semel::{
+use semel_storage::{
     disk::OsDisk,
     store::{
         directory::{self, EngineKind},

@@ -21,9 +21,9 @@ use std::{
 
 use bytes::Bytes;
 use hdrhistogram::Histogram;
-use semel::{
+use semel::id::{ClusterId, DiskId, LineageId};
+use semel_storage::{
     disk::{Call, Disk, DiskError, File, Lock, Mode, OsDisk},
-    id::{ClusterId, DiskId, LineageId},
     wal::{Identity, Options, Purged, Wal, WalEntry},
 };
 

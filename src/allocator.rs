@@ -5,21 +5,10 @@
 use libmimalloc_sys::{mi_option_get, mi_option_set_default, mi_option_t};
 pub use mimalloc::MiMalloc as Allocator;
 use semel_core::limits;
-use tokio::runtime;
 
 /// `mi_option_purge_delay` of mimalloc 3: the bindings have no name for it.
 const PURGE_DELAY: mi_option_t = 15;
 const PURGE_DELAY_DEFAULT_MS: std::ffi::c_long = 1000;
-
-#[doc(hidden)]
-#[deprecated(note = "has no effect")]
-pub fn with_spares(runtime: &mut runtime::Builder) -> &mut runtime::Builder {
-    runtime
-}
-
-#[doc(hidden)]
-#[deprecated(note = "has no effect")]
-pub fn keep_spares() {}
 
 /// Sets the allocator up for a node. To be called before any thread is begun.
 pub fn for_a_node() {

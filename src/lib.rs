@@ -19,15 +19,16 @@ pub use semel_client::{self as client, Client};
 #[doc(inline)]
 pub use semel_core::{fingerprint, id, problems, refusal};
 
-#[doc(inline)]
-pub use self::compat::proto;
-#[cfg(feature = "tower")]
-#[doc(inline)]
-pub use self::compat::proxy;
-#[doc(hidden)]
-pub use self::compat::*;
+/// The protobuf messages and gRPC client stubs.
+pub mod proto {
+    pub use semel_proto::v1;
+}
 
-mod compat;
+/// The `Idempotency-Key` tower middleware. Start at [`IdempotencyLayer`](proxy::IdempotencyLayer).
+#[cfg(feature = "tower")]
+pub mod proxy {
+    pub use semel_proxy::{Door, IdempotencyLayer, Settings, engine, layer, route};
+}
 
 // Public for the binary and the benchmarks.
 #[cfg(feature = "server")]

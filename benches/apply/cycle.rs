@@ -6,25 +6,23 @@ use std::{
 };
 
 use bytes::Bytes;
-use semel::{
-    id::{Fence, KeyedHash, Position, Tenant, Time, Uuid},
-    records::{
-        answer::Applied,
-        apply,
-        codec::Blob,
-        command::{
-            Claim, Command, Entry, Fingerprints, Init, OwnerAction, OwnerCommand, ProposedOutcome, RecordRef, Sealed,
-            TenantOpened, Wrapped,
-        },
-        memory::MemoryState,
-        policy::{Limits, Policy},
-        state::State,
+use semel::id::{Fence, KeyedHash, Position, Tenant, Time, Uuid};
+use semel_core::records::{
+    answer::Applied,
+    apply,
+    codec::Blob,
+    command::{
+        Claim, Command, Entry, Fingerprints, Init, OwnerAction, OwnerCommand, ProposedOutcome, RecordRef, Sealed,
+        TenantOpened, Wrapped,
     },
-    store::{
-        engine::Engine,
-        memory::MemoryEngine,
-        records::{Mark, Records},
-    },
+    memory::MemoryState,
+    policy::{Limits, Policy},
+    state::State,
+};
+use semel_storage::store::{
+    engine::Engine,
+    memory::MemoryEngine,
+    records::{Mark, Records},
 };
 
 /// So many commands are in an entry.
@@ -116,7 +114,7 @@ pub fn init() -> Command {
         cluster_id: Default::default(),
         cluster_name: "bench".into(),
         downstream_secret: wrapped(),
-        feature_level: semel::records::command::FEATURE_LEVEL,
+        feature_level: semel_core::records::command::FEATURE_LEVEL,
         limits: Limits::default(),
         policy: Policy::default(),
         first_token: None,

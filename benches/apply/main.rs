@@ -10,10 +10,8 @@ mod cycle;
 use std::time::{Duration, Instant};
 
 use cycle::{Bench, COMMANDS_PER_ENTRY, Node, Target};
-use semel::{
-    records::memory::MemoryState,
-    store::directory::{self, EngineKind},
-};
+use semel_core::records::memory::MemoryState;
+use semel_storage::store::directory::{self, EngineKind};
 
 /// As the `semel` binary has it.
 #[global_allocator]

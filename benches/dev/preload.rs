@@ -10,20 +10,18 @@ use std::{
 };
 
 use bytes::Bytes;
-use semel::{
-    proto::v1,
-    records::{
-        codec,
-        keys::{DEADLINES, HEADS, META_GLOBALS, StoreKey},
-        state::{Counters, Globals},
-    },
-    store::{
-        directory::{EngineDirectory, EngineKind},
-        engine::{KeyRange, Row},
-        records::OpenEngine,
-    },
-};
+use semel::proto::v1;
 use semel_core::records::rules::search::INDEX;
+use semel_core::records::{
+    codec,
+    keys::{DEADLINES, HEADS, META_GLOBALS, StoreKey},
+    state::{Counters, Globals},
+};
+use semel_storage::store::{
+    directory::{EngineDirectory, EngineKind},
+    engine::{KeyRange, Row},
+    records::OpenEngine,
+};
 
 use super::{
     Asked,

@@ -9,10 +9,8 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::stream;
-use semel::{
-    limits::CLIENT_WAITS_MAX,
-    proto::v1::{self, Answer, records_client::RecordsClient},
-};
+use semel::proto::v1::{self, Answer, records_client::RecordsClient};
+use semel_core::limits::CLIENT_WAITS_MAX;
 use tokio::task::JoinSet;
 use tonic::transport::{Channel, Endpoint};
 

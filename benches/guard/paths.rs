@@ -4,29 +4,31 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use semel::{
-    auth::Caller,
-    disk::OsDisk,
     fingerprint::Fingerprint,
     id::{Fence, Key, Operation, Principal, Tenant, Time, Uuid},
-    records::{
-        answer::Applied,
-        codec,
-        command::{Command, Entry},
-        memory::MemoryState,
-        state::State,
-    },
     refusal::Refusal,
+};
+use semel_api::auth::Caller;
+use semel_api::service::{
+    Calls, Log, Service,
+    answer::Found,
+    request::{ClaimRequest, Headers, Labels, Outcome, OwnerAction, OwnerRequest, Payload, RecordName},
+};
+use semel_core::records::{
+    answer::Applied,
+    codec,
+    command::{Command, Entry},
+    memory::MemoryState,
+    state::State,
+};
+use semel_storage::{
+    disk::OsDisk,
     seal::Keychain,
     store::{
         memory::MemoryEngine,
         records::{Mark, Records},
     },
     wal::{Identity, Options, Wal, WalEntry},
-};
-use semel_api::service::{
-    Calls, Log, Service,
-    answer::Found,
-    request::{ClaimRequest, Headers, Labels, Outcome, OwnerAction, OwnerRequest, Payload, RecordName},
 };
 
 use crate::cycle::{Bench, COMMANDS_PER_ENTRY, Node, Target};

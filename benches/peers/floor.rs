@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use semel::limits::DISK_PIECE_BYTES;
+use semel_core::limits::DISK_PIECE_BYTES;
 
 /// About that of a claim or a completion.
 const ENTRY_BYTES: usize = 512;

@@ -4,10 +4,8 @@ mod plans;
 
 use std::{collections::HashMap, env, io::stdin, time::Duration};
 
-use semel::{
-    client::{Builder, Client, Done, Error, KeyStatus, Operation, Outcome, Verdict},
-    json::Json,
-};
+use semel::client::{Builder, Client, Done, Error, KeyStatus, Operation, Outcome, Verdict};
+use semel_core::json::Json;
 use tokio::sync::mpsc;
 
 type Failure = Box<dyn std::error::Error>;

@@ -3,10 +3,8 @@
 use std::{sync::Mutex, time::Duration};
 
 use futures_util::future::BoxFuture;
-use semel::{
-    client::{Client, Done, Error, Operation, Outcome, StepError, StepFailure, Steps},
-    json::Json,
-};
+use semel::client::{Client, Done, Error, Operation, Outcome, StepError, StepFailure, Steps};
+use semel_core::json::Json;
 use serde_json::{Value, json};
 
 const RESEND_FOR: Duration = Duration::from_hours(1);

@@ -11,7 +11,7 @@ use std::{
 use axum::{Router, http::Uri};
 use semel::{
     Client,
-    door::{
+    proxy::{
         Door, IdempotencyLayer, Settings, engine,
         route::{KeyRule, Pattern, Route, Routes},
     },

@@ -12,7 +12,7 @@ use std::{
 };
 
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
-use semel::json::Json;
+use semel_core::json::Json;
 use semel_testkit::Port;
 
 /// The ports that three nodes need, and the lowest of them. Drawn anew where something sits among them.

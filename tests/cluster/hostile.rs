@@ -179,7 +179,7 @@ async fn rapid(cluster: &Cluster, to: SocketAddr, honest: &Honest) {
     // Slowly enough for the library under it not to mind.
     let before = refused(cluster, "resets_max").await;
     let mut stream = http2(to, 0).await;
-    for number in 0..=semel::limits::RESETS_MAX {
+    for number in 0..=semel_core::limits::RESETS_MAX {
         let id = 2 * number + 1;
         let both = [frame(HEADERS, END_HEADERS, id, HEAD), reset(id)].concat();
         stream.write_all(&both).await.unwrap();
@@ -189,7 +189,7 @@ async fn rapid(cluster: &Cluster, to: SocketAddr, honest: &Honest) {
     assert_eq!(refused(cluster, "resets_max").await, before + 1);
 
     let mut stream = http2(to, 1).await;
-    let pings = frame(PING, 0, 0, &[7; 8]).repeat(semel::limits::SETTINGS_AND_PINGS_MAX as usize);
+    let pings = frame(PING, 0, 0, &[7; 8]).repeat(semel_core::limits::SETTINGS_AND_PINGS_MAX as usize);
     stream.write_all(&pings).await.unwrap();
     rest(&mut stream).await;
     assert_eq!(refused(cluster, "settings_and_pings_max").await, 1);

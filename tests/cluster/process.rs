@@ -38,7 +38,7 @@ async fn sighup_has_tokens_and_the_log_filter_read_again() {
     assert_eq!((called.status, called.word()), (401, "unauthenticated"));
 
     // Sooner than the file is looked at anyway.
-    let soon = Duration::from_secs(semel::limits::TOKEN_FILE_RELOAD_S / 2);
+    let soon = Duration::from_secs(semel_core::limits::TOKEN_FILE_RELOAD_S / 2);
     let tokens = fs::read_to_string(node.file("tokens.toml")).unwrap();
     let more = format!(
         "{tokens}\n[[token]]\ntoken = \"a-token-that-came-later\"\ntenant = \"{TENANT}\"\noperations = [\"*\"]\n\

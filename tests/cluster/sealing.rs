@@ -8,7 +8,7 @@ use std::{
 };
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use semel::{disk::OsDisk, store::snapshot::read::SnapshotRows};
+use semel_storage::{disk::OsDisk, store::snapshot::read::SnapshotRows};
 use serde_json::{Value, json};
 
 use crate::{

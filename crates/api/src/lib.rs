@@ -5,7 +5,6 @@
 
 pub mod admission;
 pub mod auth;
-pub mod compat;
 pub mod console;
 pub mod http;
 pub mod rpc;

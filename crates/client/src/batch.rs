@@ -7,10 +7,7 @@ use std::sync::{
 };
 
 use semel_core::refusal::Effect;
-use semel_proto::{
-    v1,
-    wire::{self, item::Command, item_answer::Answer},
-};
+use semel_proto::v1::{self, item::Command, item_answer::Answer};
 use semel_runtime::entropy;
 use tonic::{Response, Status};
 
@@ -25,7 +22,7 @@ impl Client {
         self.send_batch(request.into()).await.map(Into::into)
     }
 
-    pub(super) async fn send_batch(&self, mut request: wire::BatchRequest) -> Result<wire::BatchAnswer, Error> {
+    pub(super) async fn send_batch(&self, mut request: v1::BatchRequest) -> Result<v1::BatchAnswer, Error> {
         for command in request.items.iter_mut().filter_map(|item| item.command.as_mut()) {
             self.link.options.name(super::link::record_of(command));
             if let Command::Claim(claim) | Command::ClaimWithOptions(claim) = command {
@@ -58,8 +55,8 @@ impl Tries {
     async fn once(
         &self,
         endpoint: &str,
-        answer: impl Future<Output = Result<Response<wire::BatchAnswer>, Status>>,
-    ) -> Result<Response<wire::BatchAnswer>, Status> {
+        answer: impl Future<Output = Result<Response<v1::BatchAnswer>, Status>>,
+    ) -> Result<Response<v1::BatchAnswer>, Status> {
         // One that is broken off here stays open.
         let was_open = self.is_open.swap(true, Ordering::Relaxed);
         let mut answer = answer.await.inspect_err(|status| {
@@ -74,7 +71,7 @@ impl Tries {
             // A refusal speaks for the last try alone.
             for item in &mut answer.get_mut().items {
                 if let Some(Answer::Refused(refused)) = &mut item.answer {
-                    refused.effect = wire::Effect::Unknown.into();
+                    refused.effect = v1::Effect::Unknown.into();
                 }
             }
         }
@@ -92,17 +89,14 @@ mod tests {
 
     use super::*;
 
-    fn refused() -> Response<wire::BatchAnswer> {
-        let none = wire::Effect::None.into();
-        let answer = Answer::Refused(wire::Refused { code: "unavailable".into(), effect: none, ..Default::default() });
-        Response::new(wire::BatchAnswer {
-            items: vec![wire::ItemAnswer { answer: Some(answer) }],
-            ..Default::default()
-        })
+    fn refused() -> Response<v1::BatchAnswer> {
+        let none = v1::Effect::None.into();
+        let answer = Answer::Refused(v1::Refused { code: "unavailable".into(), effect: none, ..Default::default() });
+        Response::new(v1::BatchAnswer { items: vec![v1::ItemAnswer { answer: Some(answer) }], ..Default::default() })
     }
 
     /// What the caller is told of an item that the last of these tries refused.
-    async fn told(tries: &Tries) -> wire::Effect {
+    async fn told(tries: &Tries) -> v1::Effect {
         let answer = tries.once("http://here", ready(Ok(refused()))).await.unwrap().into_inner();
         match &answer.items[0].answer {
             Some(Answer::Refused(refused)) => refused.effect(),
@@ -113,18 +107,18 @@ mod tests {
     #[tokio::test]
     async fn an_item_that_an_earlier_try_may_have_done_is_not_told_to_have_no_effect() {
         let tries = Tries::default();
-        assert_eq!(told(&tries).await, wire::Effect::None);
+        assert_eq!(told(&tries).await, v1::Effect::None);
         // The whole batch refused before anything was done.
         let tries = Tries::default();
         let refusal = Refusal::new(Code::Unavailable, "no node leads at the moment");
         assert!(tries.once("http://here", ready(Err(status(refusal)))).await.is_err());
-        assert_eq!(told(&tries).await, wire::Effect::None);
+        assert_eq!(told(&tries).await, v1::Effect::None);
         // A connection that ended, and an answer that did not come in time.
         let tries = Tries::default();
         assert!(tries.once("http://here", ready(Err(Status::unavailable("reset")))).await.is_err());
-        assert_eq!(told(&tries).await, wire::Effect::Unknown);
+        assert_eq!(told(&tries).await, v1::Effect::Unknown);
         let tries = Tries::default();
         assert!(tries.once("http://here", pending()).now_or_never().is_none());
-        assert_eq!(told(&tries).await, wire::Effect::Unknown);
+        assert_eq!(told(&tries).await, v1::Effect::Unknown);
     }
 }

@@ -9,7 +9,7 @@ use std::{
 };
 
 use semel_core::{id::ClusterId, limits, refusal::Code};
-use semel_proto::{v1, wire};
+use semel_proto::v1;
 use semel_runtime::{
     clock::{Clock, SystemClock},
     tls::{Pem, Trust},
@@ -123,7 +123,7 @@ impl Options {
     }
 
     /// Fills in the client's tenant, principal and service where a claim has none, and what its former identities inherit.
-    pub(super) fn name_claim(&self, claim: &mut wire::ClaimRequest) {
+    pub(super) fn name_claim(&self, claim: &mut v1::ClaimRequest) {
         self.name(&mut claim.record);
         let record = claim.record.get_or_insert_default();
         for former in &mut claim.formerly {

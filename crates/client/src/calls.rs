@@ -5,10 +5,7 @@
 
 use std::sync::Arc;
 
-use semel_proto::{
-    v1,
-    wire::{self, item::Command, item_answer::Answer},
-};
+use semel_proto::v1::{self, item::Command, item_answer::Answer};
 use semel_runtime::entropy;
 
 use super::{
@@ -74,7 +71,7 @@ impl Client {
         self.read(request).await.map(Into::into)
     }
 
-    pub(super) async fn read(&self, mut request: v1::GetRequest) -> Result<wire::Record, Error> {
+    pub(super) async fn read(&self, mut request: v1::GetRequest) -> Result<v1::Record, Error> {
         self.link.options.name(&mut request.record);
         match self.link.item(Kind::Ordinary, Command::Get(request), self.link.deadline()).await? {
             Answer::Get(record) => Ok(record),
@@ -90,7 +87,7 @@ impl Client {
         self.link.options.name(&mut request.record);
         let investigate = |node: Arc<Node>, request| async move { node.calls().investigate(request).await };
         self.link
-            .call("investigate", Kind::Owner, wire::InvestigateRequest::from(request), investigate)
+            .call("investigate", Kind::Owner, v1::InvestigateRequest::from(request), investigate)
             .await
             .map(Into::into)
     }
@@ -104,7 +101,7 @@ impl Client {
         self.link.options.name(&mut request.record);
         request.request_id.get_or_insert_with(|| entropy::uuid().hyphenated());
         let resolve = |node: Arc<Node>, request| async move { node.calls().resolve(request).await };
-        self.link.call("resolve", Kind::Owner, wire::ResolveRequest::from(request), resolve).await.map(Into::into)
+        self.link.call("resolve", Kind::Owner, v1::ResolveRequest::from(request), resolve).await.map(Into::into)
     }
 
     /// Of up to 1,000 downstream keys, those whose record may be in progress or indeterminate. That is all of them for a
@@ -115,11 +112,7 @@ impl Client {
     pub async fn open_keys(&self, downstream_keys: Vec<String>) -> Result<Vec<String>, Error> {
         let open_keys =
             |node: Arc<Node>, request| async move { node.calls().open_keys(request).await.map_err(explain_old_method) };
-        Ok(self
-            .link
-            .call("open_keys", Kind::Ordinary, wire::OpenKeysRequest { downstream_keys }, open_keys)
-            .await?
-            .open)
+        Ok(self.link.call("open_keys", Kind::Ordinary, v1::OpenKeysRequest { downstream_keys }, open_keys).await?.open)
     }
 
     /// Erases a completed outcome's body early. The evidence stays.

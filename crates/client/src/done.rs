@@ -6,7 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use semel_proto::{v1, wire};
+use semel_proto::v1;
 
 use super::{
     error::Error,
@@ -110,7 +110,7 @@ impl fmt::Debug for Checkpoint {
 }
 
 impl Checkpoint {
-    pub(crate) fn of_message(m: wire::CheckpointData) -> Self {
+    pub(crate) fn of_message(m: v1::CheckpointData) -> Self {
         Self { name: m.name, data: m.data }
     }
 }
@@ -157,11 +157,11 @@ pub(super) struct Grant {
     pub(super) wants_receipt_fence: bool,
     pub(super) follows_path: bool,
     /// Set if the request may have steps.
-    pub(super) earlier_steps: Option<Vec<wire::RecordId>>,
+    pub(super) earlier_steps: Option<Vec<v1::RecordId>>,
 }
 
 impl Said {
-    pub(super) fn of_message(mut m: wire::ClaimAnswer, staged: bool) -> Result<Self, Error> {
+    pub(super) fn of_message(mut m: v1::ClaimAnswer, staged: bool) -> Result<Self, Error> {
         let since = m.since.take().and_then(system_time);
         let retry_after = Duration::from_millis(m.retry_after_ms.unwrap_or_default().into());
         let reason = m.reason.take().unwrap_or_default();
@@ -190,13 +190,13 @@ impl Said {
 }
 
 /// The record that answered, if the claim named another. Its principal is set, so that the client's default can't apply.
-pub(super) fn answering_record(answer: &wire::ClaimAnswer) -> Option<wire::RecordId> {
+pub(super) fn answering_record(answer: &v1::ClaimAnswer) -> Option<v1::RecordId> {
     let mut record = answer.record.clone()?;
     record.principal.get_or_insert_default();
     Some(record)
 }
 
-fn grant(m: wire::ClaimAnswer, staged: bool) -> Result<Grant, Error> {
+fn grant(m: v1::ClaimAnswer, staged: bool) -> Result<Grant, Error> {
     // A phase that isn't told is taken as begun: the side on which nothing runs twice.
     // A recovering attempt is begun for its predecessors' sake. It still calls `begin`, which checks the resend window.
     // A request with steps begins with its first step.

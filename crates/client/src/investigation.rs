@@ -15,7 +15,7 @@ use semel_core::{
     refusal::{Code, Refusal},
     services::selects,
 };
-use semel_proto::wire;
+use semel_proto::v1;
 use semel_runtime::entropy;
 use tokio::time::Instant;
 use tonic::Request;
@@ -56,7 +56,7 @@ impl Investigator {
         Self { actor, lease, services: default_services(None, false), may_resend: false, lookup_only: Arc::default() }
     }
 
-    pub(crate) fn covers(&self, record: &wire::Record) -> bool {
+    pub(crate) fn covers(&self, record: &v1::Record) -> bool {
         selects(&self.services, record.service.as_deref())
     }
 
@@ -64,8 +64,8 @@ impl Investigator {
         self.lookup_only.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn offers_resend(&self, record: &wire::Record) -> bool {
-        self.may_resend && record.on_failure() == wire::OnFailure::Resend && !self.lookup_only().contains(&record.fence)
+    fn offers_resend(&self, record: &v1::Record) -> bool {
+        self.may_resend && record.on_failure() == v1::OnFailure::Resend && !self.lookup_only().contains(&record.fence)
     }
 
     fn stop_resending(&self, fence: u64) {
@@ -81,7 +81,7 @@ impl Investigator {
 pub(crate) struct Investigation<'a> {
     client: &'a Client,
     by: &'a Investigator,
-    request: wire::InvestigateRequest,
+    request: v1::InvestigateRequest,
     question: Unresolved,
     /// Set if the owner could still act when the investigation was opened.
     owner_acts_until: Option<Instant>,
@@ -92,8 +92,8 @@ pub(crate) struct Investigation<'a> {
 
 impl<'a> Investigation<'a> {
     /// Reserves the record, unless it has changed since it was read.
-    pub(crate) async fn open(client: &'a Client, record: &wire::Record, by: &'a Investigator) -> Result<Self, Error> {
-        let mut request = wire::InvestigateRequest {
+    pub(crate) async fn open(client: &'a Client, record: &v1::Record, by: &'a Investigator) -> Result<Self, Error> {
+        let mut request = v1::InvestigateRequest {
             record: record.record.clone(),
             lease_ms: Some(ms(by.lease)),
             actor: Some(by.actor.clone()),
@@ -153,26 +153,25 @@ impl<'a> Investigation<'a> {
 
     /// Records the finding. A `no_effect` that was asked for too early fails with `owner_may_act`.
     pub(crate) async fn conclude(&self, finding: Finding) -> Result<(), Error> {
-        let mut request = wire::ResolveRequest {
+        let mut request = v1::ResolveRequest {
             record: self.request.record.clone(),
             version: self.request.version,
             actor: self.request.actor.clone(),
             evidence: statement(finding.evidence()),
             request_id: Some(entropy::uuid().hyphenated()),
             services: self.request.services.clone(),
-            ..wire::ResolveRequest::default()
+            ..v1::ResolveRequest::default()
         };
         match finding {
             Finding::Completed { outcome, .. } => {
-                request.set_verdict(wire::Verdict::Completed);
+                request.set_verdict(v1::Verdict::Completed);
                 request.outcome = Some(outcome.into_message());
                 request.receipt_fence =
                     self.question.receipt_fence.get().copied().filter(|_| self.question.wants_receipt_fence);
             }
             Finding::NoEffect { .. } => {
                 // Without services the server is old, and treats every verdict as it would an adopted receipt.
-                let is_implied =
-                    |basis: &wire::Basis| request.services.is_empty() && *basis == wire::Basis::AdoptedReceipt;
+                let is_implied = |basis: &v1::Basis| request.services.is_empty() && *basis == v1::Basis::AdoptedReceipt;
                 request.basis = self.question.basis.get().copied().filter(|basis| !is_implied(basis)).map(Into::into);
                 let is_fenced = request.basis.is_some() && self.question.on_failure() == Some(OnFailure::Receipt);
                 if let Some(wait) = self.owner_may_act_for().filter(|_| !is_fenced) {
@@ -183,15 +182,15 @@ impl<'a> Investigation<'a> {
                     let refusal = Refusal::new(Code::OwnerMayAct, detail);
                     return Err(refusal.retry_after_ms(u64::from(ms(wait)) + 1).into());
                 }
-                request.set_verdict(wire::Verdict::NoEffect);
+                request.set_verdict(v1::Verdict::NoEffect);
             }
             Finding::Unknown { check_again_after, .. } => {
                 let pause = check_again_after.max(Duration::from_millis(limits::RETRY_AFTER_MS_MIN.into()));
-                request.set_verdict(wire::Verdict::Unknown);
+                request.set_verdict(v1::Verdict::Unknown);
                 request.check_again_at = Some((self.client.link.options.wall.now() + pause).into());
             }
         }
-        let resolve = |node: Arc<Node>, request: Request<wire::ResolveRequest>| async move {
+        let resolve = |node: Arc<Node>, request: Request<v1::ResolveRequest>| async move {
             if request.get_ref().has_options() {
                 node.calls().resolve_with_options(request).await.map_err(explain_old_method)
             } else {
@@ -203,11 +202,8 @@ impl<'a> Investigation<'a> {
 }
 
 /// Returns the record, and the milliseconds for which its owner may still act.
-async fn investigate(
-    client: &Client,
-    request: &wire::InvestigateRequest,
-) -> Result<(wire::Record, Option<u64>), Error> {
-    let investigate = |node: Arc<Node>, request: Request<wire::InvestigateRequest>| async move {
+async fn investigate(client: &Client, request: &v1::InvestigateRequest) -> Result<(v1::Record, Option<u64>), Error> {
+    let investigate = |node: Arc<Node>, request: Request<v1::InvestigateRequest>| async move {
         let response = if request.get_ref().has_options() {
             node.calls().investigate_with_options(request).await.map_err(explain_old_method)?
         } else {

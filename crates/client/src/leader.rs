@@ -12,7 +12,7 @@ use semel_proto::{
     AnswerCodec,
     frames::{Answers, Commands},
     v1::policies_client::PoliciesClient,
-    wire::records_client::RecordsClient,
+    v1::records_client::RecordsClient,
 };
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{

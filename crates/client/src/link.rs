@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
 use prost::Message;
 use semel_core::{limits, refusal::Effect};
-use semel_proto::wire::{self, item::Command, item_answer::Answer};
+use semel_proto::v1::{self, item::Command, item_answer::Answer};
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep, timeout_at},
@@ -85,7 +85,7 @@ impl Link {
     }
 
     /// A closing client waits for its running handlers, so they may still claim their steps.
-    pub(super) fn open_for(&self, claim: &wire::ClaimRequest) -> Result<(), Error> {
+    pub(super) fn open_for(&self, claim: &v1::ClaimRequest) -> Result<(), Error> {
         if claim.step_of.is_some() { Ok(()) } else { self.open() }
     }
 
@@ -112,7 +112,7 @@ impl Link {
         })
     }
 
-    fn start_call(&self, name: &'static str, record: Option<&wire::RecordId>) -> Measurement {
+    fn start_call(&self, name: &'static str, record: Option<&v1::RecordId>) -> Measurement {
         self.options.telemetry.start(EventKind::Call, name, record.map_or("", |record| &record.operation))
     }
 
@@ -189,11 +189,11 @@ impl Link {
         let name = name_of(&command);
         let is_owner = !matches!(command, Command::Claim(_) | Command::ClaimWithOptions(_) | Command::Get(_));
         let call = self.start_call(name, record_of(&mut command).as_ref());
-        let item = Bytes::from(wire::Item { command: Some(command) }.encode_to_vec());
+        let item = Bytes::from(v1::Item { command: Some(command) }.encode_to_vec());
         async move {
             let attempt = || self.session.call(&item, kind, is_owner, &self.options.telemetry, give_up);
             let answer = self.measured(call, name, kind, give_up, attempt).await?;
-            wire::ItemAnswer::decode(answer)
+            v1::ItemAnswer::decode(answer)
                 .ok()
                 .and_then(|item| item.answer)
                 .ok_or(Error::Protocol { missing: "answer" })
@@ -205,7 +205,7 @@ impl Link {
         &self,
         command: Command,
         give_up: Instant,
-    ) -> impl Future<Output = Result<wire::OwnerAnswer, Error>> {
+    ) -> impl Future<Output = Result<v1::OwnerAnswer, Error>> {
         self.owner_as(Kind::Owner, command, give_up)
     }
 
@@ -214,7 +214,7 @@ impl Link {
         kind: Kind,
         mut command: Command,
         give_up: Instant,
-    ) -> impl Future<Output = Result<wire::OwnerAnswer, Error>> {
+    ) -> impl Future<Output = Result<v1::OwnerAnswer, Error>> {
         self.options.name(record_of(&mut command));
         self.item(kind, command, give_up).map(|answer| match answer? {
             Answer::Begin(answer)
@@ -229,10 +229,7 @@ impl Link {
 
     /// A claim. The attempt id must be in it already. Where the record is in progress and the claim waits, it does so
     /// on a connection of its own, so that waiting claims never keep the owner's own report from getting through.
-    pub(super) fn claim(
-        &self,
-        mut request: wire::ClaimRequest,
-    ) -> impl Future<Output = Result<wire::ClaimAnswer, Error>> {
+    pub(super) fn claim(&self, mut request: v1::ClaimRequest) -> impl Future<Output = Result<v1::ClaimAnswer, Error>> {
         debug_assert!(request.attempt_id.is_some(), "a claim without attempt id can't be repeated");
         self.options.name_claim(&mut request);
         let wait = Duration::from_millis(request.wait_ms.take().unwrap_or_default().into());
@@ -244,10 +241,10 @@ impl Link {
         }
     }
 
-    async fn claim_within(&self, request: wire::ClaimRequest, wait: Duration) -> Result<wire::ClaimAnswer, Error> {
+    async fn claim_within(&self, request: v1::ClaimRequest, wait: Duration) -> Result<v1::ClaimAnswer, Error> {
         let until = Instant::now() + wait;
         let mut answer = self.claim_now(request.clone()).await?;
-        while answer.answer() == wire::Answer::InProgress && Instant::now() < until {
+        while answer.answer() == v1::Answer::InProgress && Instant::now() < until {
             let twins = self.waits.join(&request);
             let Ok(Some(turn)) = timeout_at(until, twins.turn()).await else {
                 answer = match twins.outcome_after(&answer) {
@@ -262,7 +259,7 @@ impl Link {
             let answered = Box::pin(self.claim_waiting(&request, left)).await;
             turn.answered(answered.as_ref().ok());
             answer = answered?;
-            if answer.answer() == wire::Answer::InProgress && asked_at.elapsed() < left / 2 {
+            if answer.answer() == v1::Answer::InProgress && asked_at.elapsed() < left / 2 {
                 // The server's policy waits for less than was asked: it says itself when to ask again.
                 let pause = Duration::from_millis(answer.retry_after_ms().max(limits::RETRY_AFTER_MS_MIN).into());
                 sleep(pause.min(until.saturating_duration_since(Instant::now()))).await;
@@ -274,8 +271,8 @@ impl Link {
     /// A claim that does not wait.
     pub(super) fn claim_now(
         &self,
-        mut request: wire::ClaimRequest,
-    ) -> impl Future<Output = Result<wire::ClaimAnswer, Error>> {
+        mut request: v1::ClaimRequest,
+    ) -> impl Future<Output = Result<v1::ClaimAnswer, Error>> {
         if request.ttl_ms.is_none() {
             // An attempt that nobody waits for any more need not be applied.
             request.ttl_ms = Some(ms(self.options.attempt));
@@ -288,15 +285,15 @@ impl Link {
         })
     }
 
-    async fn claim_waiting(&self, request: &wire::ClaimRequest, wait: Duration) -> Result<wire::ClaimAnswer, Error> {
+    async fn claim_waiting(&self, request: &v1::ClaimRequest, wait: Duration) -> Result<v1::ClaimAnswer, Error> {
         let give_up = self.deadline() + wait;
         let until = Instant::now() + wait;
         self.measured(self.start_call("claim", request.record.as_ref()), "claim", Kind::Claim, give_up, || {
             // A wait that was broken off goes on for what is left of it.
             let left = until.saturating_duration_since(Instant::now());
-            let request = wire::ClaimRequest { wait_ms: Some(ms(left)), ..request.clone() };
+            let request = v1::ClaimRequest { wait_ms: Some(ms(left)), ..request.clone() };
             async move {
-                let waits = |node: Arc<Node>, request: Request<wire::ClaimRequest>| async move {
+                let waits = |node: Arc<Node>, request: Request<v1::ClaimRequest>| async move {
                     if request.get_ref().has_options() {
                         node.waits().claim_with_options(request).await.map_err(explain_old_method)
                     } else {
@@ -429,7 +426,7 @@ fn name_of(command: &Command) -> &'static str {
 }
 
 /// The record that a command names.
-pub(super) fn record_of(command: &mut Command) -> &mut Option<wire::RecordId> {
+pub(super) fn record_of(command: &mut Command) -> &mut Option<v1::RecordId> {
     match command {
         Command::Claim(request) | Command::ClaimWithOptions(request) => &mut request.record,
         Command::Begin(request) => &mut request.record,

@@ -2,7 +2,7 @@
 
 use std::{fmt, future::Future, sync::Arc};
 
-use semel_proto::{v1, wire};
+use semel_proto::v1;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Request, Response, Status, Streaming, metadata::AsciiMetadataValue};
 
@@ -32,13 +32,13 @@ use super::{
 #[derive(Debug)]
 pub struct Listing {
     link: Arc<Link>,
-    request: wire::ListRequest,
-    stream: Option<Stream<wire::ListAnswer>>,
+    request: v1::ListRequest,
+    stream: Option<Stream<v1::ListAnswer>>,
     complete: bool,
 }
 
 impl Listing {
-    pub(super) fn new(link: Arc<Link>, request: wire::ListRequest) -> Self {
+    pub(super) fn new(link: Arc<Link>, request: v1::ListRequest) -> Self {
         Self { link, request, stream: None, complete: false }
     }
 
@@ -50,7 +50,7 @@ impl Listing {
         Ok(self.read_page().await?.map(Into::into))
     }
 
-    pub(super) async fn read_page(&mut self) -> Result<Option<wire::ListAnswer>, Error> {
+    pub(super) async fn read_page(&mut self) -> Result<Option<v1::ListAnswer>, Error> {
         if self.complete {
             return Ok(None);
         }
@@ -60,7 +60,7 @@ impl Listing {
         page
     }
 
-    async fn read_with_retries(&mut self) -> Result<Option<wire::ListAnswer>, Error> {
+    async fn read_with_retries(&mut self) -> Result<Option<v1::ListAnswer>, Error> {
         let give_up = self.link.deadline();
         let mut backoff = Backoff::default();
         while !self.complete {
@@ -84,7 +84,7 @@ impl Listing {
         Ok(None)
     }
 
-    async fn attempt(&mut self) -> Result<Option<wire::ListAnswer>, Error> {
+    async fn attempt(&mut self) -> Result<Option<v1::ListAnswer>, Error> {
         let mut stream = match self.stream.take() {
             Some(stream) => stream,
             None => {
@@ -165,7 +165,7 @@ async fn next<T>(link: &Link, stream: &mut Stream<T>) -> Result<Option<T>, Error
 pub struct Watch {
     link: Arc<Link>,
     request: v1::WatchRequest,
-    stream: Option<Stream<wire::WatchAnswer>>,
+    stream: Option<Stream<v1::WatchAnswer>>,
     backoff: Backoff,
 }
 
@@ -198,7 +198,7 @@ impl Watch {
         }
     }
 
-    async fn attempt(&mut self) -> Result<Option<wire::WatchAnswer>, Error> {
+    async fn attempt(&mut self) -> Result<Option<v1::WatchAnswer>, Error> {
         if self.stream.is_none() {
             let watch = |node: Arc<Node>, request| async move { node.waits().watch_indeterminate(request).await };
             self.stream = Some(open(&self.link, &self.request, watch).await?);

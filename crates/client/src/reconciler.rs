@@ -4,10 +4,7 @@ use std::{collections::HashMap, convert::Infallible, fmt, future::Future, time::
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use semel_core::{limits, refusal::Code};
-use semel_proto::{
-    v1,
-    wire::{self, State},
-};
+use semel_proto::v1::{self, State};
 use tokio::time::{Instant, sleep_until};
 
 use super::{
@@ -62,7 +59,7 @@ pub struct Reconciler {
     older_than: Option<Duration>,
     every: Duration,
     at_once: usize,
-    postponed: HashMap<wire::RecordId, Instant>,
+    postponed: HashMap<v1::RecordId, Instant>,
 }
 
 /// What was found out about an indeterminate record, and how that is known.
@@ -232,7 +229,7 @@ impl Reconciler {
                  give each its own SEMEL_SERVICE"
             );
         }
-        let request = wire::WatchRequest { operation: self.operation.clone(), ..wire::WatchRequest::default() };
+        let request = v1::WatchRequest { operation: self.operation.clone(), ..v1::WatchRequest::default() };
         let mut watch = Some(self.client.watch(request));
         loop {
             let started = Instant::now();
@@ -293,9 +290,9 @@ impl Reconciler {
     /// Settles records side by side, a bounded number at once.
     async fn settle_all<F>(
         &self,
-        due: Vec<wire::Record>,
+        due: Vec<v1::Record>,
         ask: &impl Fn(Unresolved) -> F,
-    ) -> Vec<(wire::RecordId, Result<Settled, Error>)>
+    ) -> Vec<(v1::RecordId, Result<Settled, Error>)>
     where
         F: Future<Output = Finding>,
     {
@@ -314,9 +311,9 @@ impl Reconciler {
 
     async fn settle_named<F>(
         &self,
-        record: wire::Record,
+        record: v1::Record,
         ask: &impl Fn(Unresolved) -> F,
-    ) -> (wire::RecordId, Result<Settled, Error>)
+    ) -> (v1::RecordId, Result<Settled, Error>)
     where
         F: Future<Output = Finding>,
     {
@@ -324,14 +321,14 @@ impl Reconciler {
         (id, self.settle(record, ask).await)
     }
 
-    fn is_due(&self, record: &wire::Record) -> bool {
+    fn is_due(&self, record: &v1::Record) -> bool {
         let later =
             record.check_again_at.and_then(system_time).is_some_and(|at| at > self.client.link.options.wall.now());
         let postponed = record.record.as_ref().is_some_and(|id| self.postponed.contains_key(id));
         !later && !postponed
     }
 
-    fn count(&mut self, pass: &mut Pass, id: wire::RecordId, settled: Result<Settled, Error>) -> Result<(), Error> {
+    fn count(&mut self, pass: &mut Pass, id: v1::RecordId, settled: Result<Settled, Error>) -> Result<(), Error> {
         match settled {
             Ok(Settled::Completed) => pass.completed += 1,
             Ok(Settled::NoEffect) => pass.no_effect += 1,
@@ -354,7 +351,7 @@ impl Reconciler {
         Ok(())
     }
 
-    fn postpone(&mut self, id: wire::RecordId, wait: Duration) {
+    fn postpone(&mut self, id: v1::RecordId, wait: Duration) {
         // Beyond the bound records are only looked at again sooner than they need be.
         if self.postponed.len() < limits::RECONCILER_POSTPONED_MAX {
             self.postponed.insert(id, Instant::now() + wait);
@@ -363,7 +360,7 @@ impl Reconciler {
 
     /// Takes the record up, asks, and settles it as it was when it was asked about. A record that changes meanwhile is
     /// read again, a bounded number of times: each time somebody else has made progress.
-    async fn settle<F>(&self, mut record: wire::Record, ask: &impl Fn(Unresolved) -> F) -> Result<Settled, Error>
+    async fn settle<F>(&self, mut record: v1::Record, ask: &impl Fn(Unresolved) -> F) -> Result<Settled, Error>
     where
         F: Future<Output = Finding>,
     {
@@ -381,7 +378,7 @@ impl Reconciler {
                 }
                 _ => return Err(error),
             }
-            let request = wire::GetRequest { record: record.record.clone(), with_outcome: None };
+            let request = v1::GetRequest { record: record.record.clone(), with_outcome: None };
             record = match self.client.read(request).await {
                 Ok(read) if read.state() == State::Indeterminate => read,
                 Ok(_) => return Ok(Settled::Others),
@@ -392,7 +389,7 @@ impl Reconciler {
         Ok(Settled::Others)
     }
 
-    async fn investigate<F>(&self, record: &wire::Record, ask: &impl Fn(Unresolved) -> F) -> Result<Settled, Error>
+    async fn investigate<F>(&self, record: &v1::Record, ask: &impl Fn(Unresolved) -> F) -> Result<Settled, Error>
     where
         F: Future<Output = Finding>,
     {

@@ -3,7 +3,7 @@
 use std::{fmt, str::FromStr};
 
 use semel_core::{id::Uuid, limits::SERVICE_BYTES_MAX};
-use semel_proto::wire;
+use semel_proto::v1;
 use sha2::{Digest, Sha256};
 
 use crate::Error;
@@ -36,16 +36,16 @@ impl OnFailure {
         }
     }
 
-    pub(crate) fn to_wire(self) -> wire::OnFailure {
+    pub(crate) fn to_wire(self) -> v1::OnFailure {
         match self {
-            Self::Hold => wire::OnFailure::Hold,
-            Self::Resend => wire::OnFailure::Resend,
-            Self::Retry => wire::OnFailure::Retry,
-            Self::Receipt => wire::OnFailure::Receipt,
+            Self::Hold => v1::OnFailure::Hold,
+            Self::Resend => v1::OnFailure::Resend,
+            Self::Retry => v1::OnFailure::Retry,
+            Self::Receipt => v1::OnFailure::Receipt,
         }
     }
 
-    pub(crate) fn from_wire(method: wire::OnFailure) -> Option<Self> {
+    pub(crate) fn from_wire(method: v1::OnFailure) -> Option<Self> {
         Self::ALL.into_iter().find(|known| known.to_wire() == method)
     }
 }
@@ -77,7 +77,7 @@ pub fn check_service(name: &str) -> Result<(), Error> {
 }
 
 /// Rejects the settings that are wrong under every policy.
-pub(crate) fn check_claim(claim: &wire::ClaimRequest) -> Result<(), Error> {
+pub(crate) fn check_claim(claim: &v1::ClaimRequest) -> Result<(), Error> {
     claim.service.as_deref().map_or(Ok(()), check_service)?;
     let (option, problem) = match (OnFailure::from_wire(claim.on_failure()), claim.resend_for_s) {
         (method, window) if claim.steps() && (method.is_some() || window.is_some() || claim.on_lapse.is_some()) => {

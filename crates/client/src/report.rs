@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use prost::Message;
 use semel_core::{id::hex, refusal::Code};
-use semel_proto::wire::{self, Answer, item::Command, item_answer};
+use semel_proto::v1::{self, Answer, item::Command, item_answer};
 use sha2::{Digest, Sha256};
 use tokio::time::{Instant, sleep_until};
 
@@ -24,20 +24,20 @@ pub(super) struct Report {
     command: Command,
     created: Instant,
     /// Replaces an outcome that the server won't store, except for its status.
-    pub(super) fallback: Option<fn() -> wire::Outcome>,
+    pub(super) fallback: Option<fn() -> v1::Outcome>,
     pub(super) proof: Option<Box<Proof>>,
 }
 
 /// Lets an outcome be recorded although a restore has lost its claim.
 pub(super) struct Proof {
-    claim: wire::ClaimRequest,
+    claim: v1::ClaimRequest,
     proof: String,
 }
 
 impl Proof {
-    pub(super) fn new(claim: &wire::ClaimRequest, proof: String) -> Box<Self> {
+    pub(super) fn new(claim: &v1::ClaimRequest, proof: String) -> Box<Self> {
         Box::new(Self {
-            claim: wire::ClaimRequest { kept_request: None, after: None, reads: Vec::new(), ..claim.clone() },
+            claim: v1::ClaimRequest { kept_request: None, after: None, reads: Vec::new(), ..claim.clone() },
             proof,
         })
     }
@@ -56,7 +56,7 @@ impl Report {
         link: &Link,
         kind: Kind,
         mut give_up: Instant,
-    ) -> Result<wire::OwnerAnswer, Error> {
+    ) -> Result<v1::OwnerAnswer, Error> {
         #[cfg(feature = "testing")]
         if let Some(scene) = &link.options.scene {
             Box::pin(scene.before_report(link, &self.command)).await?;
@@ -64,7 +64,7 @@ impl Report {
         if let Command::Claim(request) = &self.command {
             match Box::pin(withdrawal(link, request, self.created, kind, &mut give_up)).await? {
                 Some(release) => self.command = release,
-                None => return Ok(wire::OwnerAnswer::default()),
+                None => return Ok(v1::OwnerAnswer::default()),
             }
         }
         loop {
@@ -89,10 +89,10 @@ impl Report {
 
     fn falls_back(&mut self, error: &Error) -> bool {
         if matches!(error.code(), Some(Code::OutcomeTooLarge | Code::RequestTooLarge | Code::InvalidArgument))
-            && let Command::Complete(wire::CompleteRequest { outcome: Some(outcome), .. }) = &mut self.command
+            && let Command::Complete(v1::CompleteRequest { outcome: Some(outcome), .. }) = &mut self.command
             && let Some(fallback) = self.fallback.take()
         {
-            *outcome = wire::Outcome { status: outcome.status, ..fallback() };
+            *outcome = v1::Outcome { status: outcome.status, ..fallback() };
             return true;
         }
         false
@@ -120,7 +120,7 @@ impl Report {
     pub(super) fn summary(&mut self, link: &Link) -> Summary {
         let (verb, fence, status) = match &self.command {
             Command::Complete(request) => {
-                ("complete", request.fence, request.outcome.as_ref().map(wire::Outcome::status))
+                ("complete", request.fence, request.outcome.as_ref().map(v1::Outcome::status))
             }
             Command::Suspend(request) | Command::SuspendInFlight(request) => ("suspend", request.fence, None),
             Command::Release(request) => ("release", request.fence, None),
@@ -136,7 +136,7 @@ impl Report {
 
 /// What the queue and the log need to know about a report.
 pub(super) struct Summary {
-    pub(super) record: wire::RecordId,
+    pub(super) record: v1::RecordId,
     pub(super) bytes: usize,
     verb: &'static str,
     fence: Option<u64>,
@@ -154,7 +154,7 @@ impl Summary {
 
     /// Logs that the report is not recorded. The key itself may be as good as a credential.
     pub(super) fn log_lost(&self, reason: &str) {
-        let Self { record: wire::RecordId { operation, key, .. }, verb, fence, status, .. } = self;
+        let Self { record: v1::RecordId { operation, key, .. }, verb, fence, status, .. } = self;
         let key_hash = hex(&Sha256::digest(key)[..8]);
         if self.is_outcome() {
             tracing::error!(operation, key_hash, fence, status, reason, "an outcome was not recorded");
@@ -168,16 +168,16 @@ impl Summary {
 ///
 /// An attempt that took over can't speak for the earlier ones, so it gives no evidence. If any attempt had begun, the
 /// server then keeps the record with its fingerprint and checkpoint.
-pub(super) fn release_unstarted(record: Option<wire::RecordId>, fence: u64, attempt: u32, evidence: &str) -> Command {
+pub(super) fn release_unstarted(record: Option<v1::RecordId>, fence: u64, attempt: u32, evidence: &str) -> Command {
     let evidence = (attempt <= 1).then(|| evidence.to_owned());
-    Command::Release(wire::ReleaseRequest { record, fence: Some(fence), evidence, ..Default::default() })
+    Command::Release(v1::ReleaseRequest { record, fence: Some(fence), evidence, ..Default::default() })
 }
 
 /// The release of an unanswered claim's grant. After an outage the read may overtake the claim, so it looks a second
 /// time if it finds no grant. That wait postpones `give_up`.
 async fn withdrawal(
     link: &Link,
-    request: &wire::ClaimRequest,
+    request: &v1::ClaimRequest,
     created: Instant,
     kind: Kind,
     give_up: &mut Instant,
@@ -199,7 +199,7 @@ async fn withdrawal(
 /// Finds the grant of an unanswered claim. It reads first, because a repeat could take over from another attempt.
 async fn release_of_grant(
     link: &Link,
-    request: &wire::ClaimRequest,
+    request: &v1::ClaimRequest,
     may_repeat: bool,
     kind: Kind,
     give_up: Instant,
@@ -208,15 +208,15 @@ async fn release_of_grant(
     let ttl_ms = request.ttl_ms.or(Some(ms(link.options.attempt)));
     // The store stages a request with steps by itself. A step can't be staged, so it is never repeated.
     let (staged, may_repeat) = (Some(!request.steps()), may_repeat && request.step_of.is_none());
-    let mut repeat = wire::ClaimRequest { wait_ms: None, staged, ttl_ms, ..request.clone() };
+    let mut repeat = v1::ClaimRequest { wait_ms: None, staged, ttl_ms, ..request.clone() };
     link.options.name_claim(&mut repeat);
     let named = repeat.record.clone();
-    let get = Command::Get(wire::GetRequest { record: named.clone(), with_outcome: None });
+    let get = Command::Get(v1::GetRequest { record: named.clone(), with_outcome: None });
     match link.item(kind, get, give_up).await {
         Ok(item_answer::Answer::Get(found)) => {
             // Attempt 0 was never granted: it records a claim that a restore left in doubt.
             let is_own = found.attempt_id == request.attempt_id && found.attempt > 0;
-            let is_open = matches!(found.state(), wire::State::InProgress | wire::State::Indeterminate);
+            let is_open = matches!(found.state(), v1::State::InProgress | v1::State::Indeterminate);
             let id = found.record.clone().or(named);
             return Ok((is_own && is_open).then(|| release_unstarted(id, found.fence, found.attempt, evidence)));
         }

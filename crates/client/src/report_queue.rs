@@ -19,7 +19,7 @@ use semel_core::{
     limits,
     refusal::{Code, Refusal},
 };
-use semel_proto::wire;
+use semel_proto::v1;
 use tokio::{
     runtime::Handle,
     sync::Notify,
@@ -145,7 +145,7 @@ impl ReportQueue {
     }
 
     /// Sends the queued reports about a claim's record, and refuses the claim if that fails or the queue is full.
-    pub(super) async fn admit(&self, link: &Link, claim: &wire::ClaimRequest) -> Result<(), Error> {
+    pub(super) async fn admit(&self, link: &Link, claim: &v1::ClaimRequest) -> Result<(), Error> {
         if !self.is_active.load(Ordering::Acquire) {
             return Ok(());
         }
@@ -163,7 +163,7 @@ impl ReportQueue {
         Ok(())
     }
 
-    fn entries_for(&self, link: &Link, claim: &wire::ClaimRequest) -> Vec<Arc<Entry>> {
+    fn entries_for(&self, link: &Link, claim: &v1::ClaimRequest) -> Vec<Arc<Entry>> {
         let mut claim = claim.clone();
         link.options.name_claim(&mut claim);
         let own = claim.record.unwrap_or_default();

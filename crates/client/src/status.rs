@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use semel_proto::wire;
+use semel_proto::v1;
 
 use crate::{Client, Error, Outcome, error::explain_old_method, leader::Node, link::Link, retry::Kind};
 
@@ -23,11 +23,11 @@ pub enum KeyStatus {
 }
 
 impl Client {
-    pub(crate) async fn key_status(&self, request: wire::StatusRequest) -> Result<KeyStatus, Error> {
+    pub(crate) async fn key_status(&self, request: v1::StatusRequest) -> Result<KeyStatus, Error> {
         self.status_answer(request).await.map(of_message)
     }
 
-    pub(crate) async fn status_answer(&self, mut request: wire::StatusRequest) -> Result<wire::StatusAnswer, Error> {
+    pub(crate) async fn status_answer(&self, mut request: v1::StatusRequest) -> Result<v1::StatusAnswer, Error> {
         self.link.options.name(&mut request.record);
         let ask = |node: Arc<Node>, request| async move {
             node.calls().key_status(request).await.map_err(explain_old_method)
@@ -35,7 +35,7 @@ impl Client {
         self.link.call("key_status", Kind::Ordinary, request, ask).await
     }
 
-    pub(crate) async fn cancel(&self, mut request: wire::CancelRequest) -> Result<KeyStatus, Error> {
+    pub(crate) async fn cancel(&self, mut request: v1::CancelRequest) -> Result<KeyStatus, Error> {
         self.link.options.name(&mut request.record);
         let cancel =
             |node: Arc<Node>, request| async move { node.calls().cancel(request).await.map_err(explain_old_method) };
@@ -45,7 +45,7 @@ impl Client {
 
 /// The store refuses the owner of a cancelled key like any earlier owner, so this asks which of the two it is. Returns
 /// [`Error::Cancelled`], or else the refusal.
-pub(crate) async fn explain_loss(link: &Arc<Link>, record: Option<&wire::RecordId>, refusal: Error) -> Error {
+pub(crate) async fn explain_loss(link: &Arc<Link>, record: Option<&v1::RecordId>, refusal: Error) -> Error {
     if !refusal.ends_ownership() {
         return refusal;
     }
@@ -55,18 +55,18 @@ pub(crate) async fn explain_loss(link: &Arc<Link>, record: Option<&wire::RecordI
         record.principal.get_or_insert_default();
     }
     let client = Client { link: Arc::clone(link) };
-    let status = Box::pin(client.key_status(wire::StatusRequest { record, ..Default::default() })).await;
+    let status = Box::pin(client.key_status(v1::StatusRequest { record, ..Default::default() })).await;
     if matches!(status, Ok(KeyStatus::Cancelled)) { Error::Cancelled } else { refusal }
 }
 
-pub(crate) fn of_message(answer: wire::StatusAnswer) -> KeyStatus {
+pub(crate) fn of_message(answer: v1::StatusAnswer) -> KeyStatus {
     match answer.state() {
-        wire::KeyState::NotStarted => KeyStatus::NotStarted,
-        wire::KeyState::InProgress => KeyStatus::InProgress,
-        wire::KeyState::Completed => {
+        v1::KeyState::NotStarted => KeyStatus::NotStarted,
+        v1::KeyState::InProgress => KeyStatus::InProgress,
+        v1::KeyState::Completed => {
             KeyStatus::Completed(answer.record.and_then(|record| record.outcome).map(Outcome::of_message))
         }
-        wire::KeyState::Cancelled => KeyStatus::Cancelled,
-        wire::KeyState::Indeterminate | wire::KeyState::Unspecified => KeyStatus::Indeterminate,
+        v1::KeyState::Cancelled => KeyStatus::Cancelled,
+        v1::KeyState::Indeterminate | v1::KeyState::Unspecified => KeyStatus::Indeterminate,
     }
 }

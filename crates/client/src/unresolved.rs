@@ -8,7 +8,7 @@ use std::{
 };
 
 use semel_core::fingerprint::Fingerprint;
-use semel_proto::wire;
+use semel_proto::v1;
 use tokio::time::Instant;
 
 use crate::{Checkpoint, OnFailure, outcome::system_time, recovery};
@@ -43,14 +43,14 @@ pub struct Unresolved {
     pub checkpoint: Option<Checkpoint>,
     /// The labels of the claim.
     pub labels: BTreeMap<String, String>,
-    step_of: Option<wire::RecordId>,
+    step_of: Option<v1::RecordId>,
     request_labels: BTreeMap<String, String>,
     service: Option<String>,
     on_failure: Option<OnFailure>,
     request: Option<String>,
     pub(crate) resend_until: Option<Instant>,
     /// Travels back from the resolver with the question, because [`Finding`](crate::Finding) can't gain fields.
-    pub(crate) basis: Arc<OnceLock<wire::Basis>>,
+    pub(crate) basis: Arc<OnceLock<v1::Basis>>,
     pub(crate) wants_receipt_fence: bool,
     /// The fence in the receipt that the resolver has found. It travels back like `basis`.
     pub(crate) receipt_fence: Arc<OnceLock<u64>>,
@@ -95,12 +95,12 @@ impl Unresolved {
     /// States that a `no_effect` answer to this question rests on a committed fence row and a missing receipt.
     #[doc(hidden)]
     pub fn cite_missing_receipt(&self, adopt: bool) {
-        self.basis.get_or_init(|| if adopt { wire::Basis::AdoptedReceipt } else { wire::Basis::Receipt });
+        self.basis.get_or_init(|| if adopt { v1::Basis::AdoptedReceipt } else { v1::Basis::Receipt });
     }
 
-    pub(super) fn of_record(record: &wire::Record) -> Self {
+    pub(super) fn of_record(record: &v1::Record) -> Self {
         let id = record.record.clone().unwrap_or_default();
-        let fingerprint = |f: &wire::Fingerprint| Some(Fingerprint::new(f.scheme, f.digest[..].try_into().ok()?));
+        let fingerprint = |f: &v1::Fingerprint| Some(Fingerprint::new(f.scheme, f.digest[..].try_into().ok()?));
         Self {
             tenant: id.tenant.unwrap_or_default(),
             principal: id.principal.unwrap_or_default(),

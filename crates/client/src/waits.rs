@@ -11,14 +11,14 @@ use std::{
 
 use bytes::Bytes;
 use semel_core::limits;
-use semel_proto::wire;
+use semel_proto::v1;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// All of a claim that decides whether it is replayed an outcome.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Intent {
-    record: Option<wire::RecordId>,
-    fingerprints: Vec<wire::Fingerprint>,
+    record: Option<v1::RecordId>,
+    fingerprints: Vec<v1::Fingerprint>,
     request: Option<Bytes>,
     ignore: Vec<String>,
     formerly: Vec<Vec<u8>>,
@@ -36,7 +36,7 @@ pub(super) struct Twins {
     intent: Intent,
     /// Closed once there is nothing left to wait for.
     turn: Semaphore,
-    outcome: OnceLock<wire::ClaimAnswer>,
+    outcome: OnceLock<v1::ClaimAnswer>,
 }
 
 /// The right to wait at the node; passes on when it is dropped.
@@ -51,8 +51,8 @@ impl Waits {
     }
 
     /// Enters a claim among its twins, until what is returned is dropped.
-    pub(crate) fn join(self: &Arc<Self>, claim: &wire::ClaimRequest) -> Arc<Twins> {
-        let wire::ClaimRequest { record, fingerprints, request, ignore, formerly, .. } = claim.clone();
+    pub(crate) fn join(self: &Arc<Self>, claim: &v1::ClaimRequest) -> Arc<Twins> {
+        let v1::ClaimRequest { record, fingerprints, request, ignore, formerly, .. } = claim.clone();
         let formerly = formerly.iter().map(prost::Message::encode_to_vec).collect();
         let intent = Intent { record, fingerprints, request, ignore, formerly };
         let mut all = self.table();
@@ -84,9 +84,9 @@ impl Twins {
     }
 
     /// The outcome for a claim that was last told this. An earlier one may be of an earlier life of the record.
-    pub(crate) fn outcome_after(&self, told: &wire::ClaimAnswer) -> Option<wire::ClaimAnswer> {
+    pub(crate) fn outcome_after(&self, told: &v1::ClaimAnswer) -> Option<v1::ClaimAnswer> {
         let outcome = self.outcome.get().filter(|outcome| outcome.index > told.index)?;
-        Some(wire::ClaimAnswer { attempt_id: told.attempt_id.clone(), ..outcome.clone() })
+        Some(v1::ClaimAnswer { attempt_id: told.attempt_id.clone(), ..outcome.clone() })
     }
 
     /// Whoever comes from now on is not among these.
@@ -106,10 +106,10 @@ impl Drop for Twins {
 
 impl Turn<'_> {
     /// Ends it with what the node has answered; none for an error. The twins go on waiting only where the record has an owner.
-    pub(crate) fn answered(self, answer: Option<&wire::ClaimAnswer>) {
+    pub(crate) fn answered(self, answer: Option<&v1::ClaimAnswer>) {
         match answer.map(|answer| (answer.answer(), answer)) {
-            Some((wire::Answer::New | wire::Answer::InProgress, _)) => return,
-            Some((wire::Answer::Completed, outcome)) => _ = self.twins.outcome.set(outcome.clone()),
+            Some((v1::Answer::New | v1::Answer::InProgress, _)) => return,
+            Some((v1::Answer::Completed, outcome)) => _ = self.twins.outcome.set(outcome.clone()),
             _ => {}
         }
         self.twins.leave_table();
@@ -125,8 +125,8 @@ mod tests {
 
     use super::*;
 
-    fn told(answer: wire::Answer, index: u64, attempt_id: &str) -> wire::ClaimAnswer {
-        wire::ClaimAnswer { answer: answer.into(), index, attempt_id: attempt_id.to_owned(), ..Default::default() }
+    fn told(answer: v1::Answer, index: u64, attempt_id: &str) -> v1::ClaimAnswer {
+        v1::ClaimAnswer { answer: answer.into(), index, attempt_id: attempt_id.to_owned(), ..Default::default() }
     }
 
     fn turn(twins: &Twins) -> Turn<'_> {
@@ -135,14 +135,14 @@ mod tests {
 
     #[test]
     fn twins_have_the_same_record_and_request_and_are_forgotten_with_the_last() {
-        let (waits, claim) = (Waits::new(), wire::ClaimRequest::default);
+        let (waits, claim) = (Waits::new(), v1::ClaimRequest::default);
         let first = waits.join(&claim());
         let is_twin = |other| Arc::ptr_eq(&first, &waits.join(&other));
-        assert!(is_twin(wire::ClaimRequest { attempt_id: Some("other".into()), lease_ms: Some(7), ..claim() }));
-        assert!(!is_twin(wire::ClaimRequest { record: Some(Default::default()), ..claim() }));
-        assert!(!is_twin(wire::ClaimRequest { fingerprints: vec![Default::default()], ..claim() }));
-        assert!(!is_twin(wire::ClaimRequest { request: Some("1".into()), ..claim() }));
-        assert!(!is_twin(wire::ClaimRequest { ignore: vec!["/at".into()], ..claim() }));
+        assert!(is_twin(v1::ClaimRequest { attempt_id: Some("other".into()), lease_ms: Some(7), ..claim() }));
+        assert!(!is_twin(v1::ClaimRequest { record: Some(Default::default()), ..claim() }));
+        assert!(!is_twin(v1::ClaimRequest { fingerprints: vec![Default::default()], ..claim() }));
+        assert!(!is_twin(v1::ClaimRequest { request: Some("1".into()), ..claim() }));
+        assert!(!is_twin(v1::ClaimRequest { ignore: vec!["/at".into()], ..claim() }));
         drop(first);
         assert!(waits.table().is_empty());
     }
@@ -150,14 +150,14 @@ mod tests {
     #[test]
     fn an_outcome_is_for_those_who_saw_an_earlier_position_under_their_own_attempt_id() {
         let twins = Waits::new().join(&Default::default());
-        turn(&twins).answered(Some(&told(wire::Answer::Completed, 9, "first")));
-        let after = |index| twins.outcome_after(&told(wire::Answer::InProgress, index, "second"));
-        assert_eq!([8, 9, 10].map(after), [Some(told(wire::Answer::Completed, 9, "second")), None, None]);
+        turn(&twins).answered(Some(&told(v1::Answer::Completed, 9, "first")));
+        let after = |index| twins.outcome_after(&told(v1::Answer::InProgress, index, "second"));
+        assert_eq!([8, 9, 10].map(after), [Some(told(v1::Answer::Completed, 9, "second")), None, None]);
     }
 
     #[test]
     fn no_other_answer_is_shared_and_only_an_owner_is_waited_for() {
-        use wire::Answer::*;
+        use v1::Answer::*;
         for answer in [Some(New), Some(InProgress), Some(Indeterminate), Some(Conflict), Some(Expired), None] {
             let waits = Waits::new();
             let twins = waits.join(&Default::default());

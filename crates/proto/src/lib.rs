@@ -14,18 +14,10 @@ use semel_core::limits;
 use tonic::codec::{BufferSettings, Codec};
 use tonic_prost::{ProstCodec, ProstDecoder, ProstEncoder};
 
-/// Package `semel.v1` as of release 0.2.0. These types never gain fields.
+/// Package `semel.v1`. Messages gain fields, so build them with `..Default::default()`.
 #[allow(missing_docs, clippy::all, clippy::unwrap_used, rustdoc::all)]
 pub mod v1 {
     tonic::include_proto!("semel.v1");
-}
-
-/// Package `semel.v1` with every current field and method. These types grow, so the `semel` crate does not export them.
-#[allow(missing_docs, clippy::all, clippy::unwrap_used, rustdoc::all)]
-pub mod wire {
-    pub use crate::v1::*;
-    include!(concat!(env!("OUT_DIR"), "/wire/semel.v1.rs"));
-    include!(concat!(env!("OUT_DIR"), "/conversions.rs"));
 }
 
 /// The schema as an encoded `FileDescriptorSet`, with its imports and comments.

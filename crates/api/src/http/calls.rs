@@ -11,7 +11,7 @@ use semel_core::{
     limits,
     refusal::{Code, Refusal},
 };
-use semel_proto::wire;
+use semel_proto::v1;
 use semel_runtime::{kept::Account, traces};
 
 use super::{
@@ -119,23 +119,23 @@ impl<'a> Call<'a> {
         }
         let request: OwnerRequest = match self.method {
             Method::Claim => {
-                let mut request: Box<ClaimRequest> = Box::new(self.read::<wire::ClaimRequest, _>()?);
+                let mut request: Box<ClaimRequest> = Box::new(self.read::<v1::ClaimRequest, _>()?);
                 request.set_traceparent(self.traceparent);
                 return claim(service, caller, request).await;
             }
             Method::Get => {
                 // Boxed to keep the future of every other call small.
-                let record = Box::pin(service.get(caller, self.read::<wire::GetRequest, _>()?)).await?;
-                return Ok(if_small(&wire::Record::from(record)));
+                let record = Box::pin(service.get(caller, self.read::<v1::GetRequest, _>()?)).await?;
+                return Ok(if_small(&v1::Record::from(record)));
             }
-            Method::Begin => self.read::<wire::BeginRequest, _>()?,
-            Method::Renew => self.read::<wire::RenewRequest, _>()?,
-            Method::Checkpoint => self.read::<wire::CheckpointRequest, _>()?,
-            Method::Complete => self.read::<wire::CompleteRequest, _>()?,
-            Method::Release => self.read::<wire::ReleaseRequest, _>()?,
+            Method::Begin => self.read::<v1::BeginRequest, _>()?,
+            Method::Renew => self.read::<v1::RenewRequest, _>()?,
+            Method::Checkpoint => self.read::<v1::CheckpointRequest, _>()?,
+            Method::Complete => self.read::<v1::CompleteRequest, _>()?,
+            Method::Release => self.read::<v1::ReleaseRequest, _>()?,
             _ => self.read::<Suspend, _>()?,
         };
-        Ok(Some(wire::OwnerAnswer::from(service.owner(caller, Box::new(request)).await?).to_json()))
+        Ok(Some(v1::OwnerAnswer::from(service.owner(caller, Box::new(request)).await?).to_json()))
     }
 
     fn read<M: Message, R: TryFrom<M, Error = Refusal>>(&self) -> Result<R, Refusal> {
@@ -148,7 +148,7 @@ async fn claim(service: &impl Calls, caller: &Caller, mut request: Box<ClaimRequ
     let would_wait = std::mem::take(&mut request.wait_ms) > 0;
     match service.claim_in_line(caller, request).await {
         Ok(answer) if would_wait && matches!(answer.found, Found::InProgress { .. }) => Ok(None),
-        Ok(answer) => Ok(if_small(&wire::ClaimAnswer::from(answer))),
+        Ok(answer) => Ok(if_small(&v1::ClaimAnswer::from(answer))),
         Err(refusal) if would_wait && refusal.code == Code::Unavailable && refusal.index.is_none() => Ok(None),
         Err(refusal) => Err(refusal),
     }

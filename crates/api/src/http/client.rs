@@ -15,7 +15,7 @@ use semel_core::{
     limits,
     refusal::{Code, Refusal},
 };
-use semel_proto::wire;
+use semel_proto::v1;
 use semel_runtime::{
     failures::{Cause, Failures},
     kept::Account,
@@ -353,17 +353,17 @@ impl<C: Calls> Clients<C> {
         let body = &*upload.0;
         match method {
             Method::Claim => {
-                let mut request = Box::new(request::<wire::ClaimRequest, ClaimRequest>(body).await?);
+                let mut request = Box::new(request::<v1::ClaimRequest, ClaimRequest>(body).await?);
                 request.set_traceparent(traceparent.as_deref());
                 // The claim may wait for a long time.
                 drop(upload);
-                answer::<wire::ClaimAnswer>(kept, self.door.judged_claim(caller, request).await?).await
+                answer::<v1::ClaimAnswer>(kept, self.door.judged_claim(caller, request).await?).await
             }
-            Method::Begin => self.owner::<wire::BeginRequest>(caller, body, kept).await,
-            Method::Renew => self.owner::<wire::RenewRequest>(caller, body, kept).await,
-            Method::Checkpoint => self.owner::<wire::CheckpointRequest>(caller, body, kept).await,
-            Method::Complete => self.owner::<wire::CompleteRequest>(caller, body, kept).await,
-            Method::Release => self.owner::<wire::ReleaseRequest>(caller, body, kept).await,
+            Method::Begin => self.owner::<v1::BeginRequest>(caller, body, kept).await,
+            Method::Renew => self.owner::<v1::RenewRequest>(caller, body, kept).await,
+            Method::Checkpoint => self.owner::<v1::CheckpointRequest>(caller, body, kept).await,
+            Method::Complete => self.owner::<v1::CompleteRequest>(caller, body, kept).await,
+            Method::Release => self.owner::<v1::ReleaseRequest>(caller, body, kept).await,
             Method::Suspend => self.owner::<Suspend>(caller, body, kept).await,
             // Boxed: their futures would make that of every claim as large.
             _ => Box::pin(self.other_call(method, caller, body, kept)).await,
@@ -380,8 +380,8 @@ impl<C: Calls> Clients<C> {
         let calls = &*self.door.calls;
         match method {
             Method::Get => {
-                let request = request::<wire::GetRequest, GetRequest>(body).await?;
-                answer::<wire::Record>(kept, calls.get(caller, request).await?).await
+                let request = request::<v1::GetRequest, GetRequest>(body).await?;
+                answer::<v1::Record>(kept, calls.get(caller, request).await?).await
             }
             Method::Batch => {
                 let turn = work::parsing(body.len()).await;
@@ -392,45 +392,45 @@ impl<C: Calls> Clients<C> {
                 batch_answer(kept, calls.batch(caller, request).await?.into()).await
             }
             Method::List => {
-                let request = request::<wire::ListRequest, ListRequest>(body).await?;
-                answer::<wire::ListAnswer>(kept, calls.list(caller, request).await?).await
+                let request = request::<v1::ListRequest, ListRequest>(body).await?;
+                answer::<v1::ListAnswer>(kept, calls.list(caller, request).await?).await
             }
             Method::Investigate => {
-                let request = request::<wire::InvestigateRequest, InvestigateRequest>(body).await?;
+                let request = request::<v1::InvestigateRequest, InvestigateRequest>(body).await?;
                 let (record, wait_ms) = calls.investigate_with_wait(caller, request).await?;
                 Ok(investigate_answer(record.into(), wait_ms))
             }
             Method::Resolve => {
-                let request = request::<wire::ResolveRequest, ResolveRequest>(body).await?;
-                answer::<wire::OwnerAnswer>(kept, calls.resolve(caller, request).await?).await
+                let request = request::<v1::ResolveRequest, ResolveRequest>(body).await?;
+                answer::<v1::OwnerAnswer>(kept, calls.resolve(caller, request).await?).await
             }
             Method::Forget => {
-                let request = request::<wire::ForgetRequest, ForgetRequest>(body).await?;
-                answer::<wire::OwnerAnswer>(kept, calls.forget(caller, request).await?).await
+                let request = request::<v1::ForgetRequest, ForgetRequest>(body).await?;
+                answer::<v1::OwnerAnswer>(kept, calls.forget(caller, request).await?).await
             }
             Method::History => {
-                let request = request::<wire::HistoryRequest, HistoryRequest>(body).await?;
-                answer::<wire::HistoryAnswer>(kept, calls.history(caller, request).await?).await
+                let request = request::<v1::HistoryRequest, HistoryRequest>(body).await?;
+                answer::<v1::HistoryAnswer>(kept, calls.history(caller, request).await?).await
             }
             Method::GetPolicy => {
-                let request = request::<wire::GetPolicyRequest, GetPolicyRequest>(body).await?;
-                answer::<wire::PolicyAnswer>(kept, calls.get_policy(caller, request).await?).await
+                let request = request::<v1::GetPolicyRequest, GetPolicyRequest>(body).await?;
+                answer::<v1::PolicyAnswer>(kept, calls.get_policy(caller, request).await?).await
             }
             Method::SetPolicy => {
-                let request = request::<wire::SetPolicyRequest, SetPolicyRequest>(body).await?;
-                answer::<wire::PolicyAnswer>(kept, calls.set_policy(caller, request).await?).await
+                let request = request::<v1::SetPolicyRequest, SetPolicyRequest>(body).await?;
+                answer::<v1::PolicyAnswer>(kept, calls.set_policy(caller, request).await?).await
             }
             Method::CreateToken => {
-                let request = request::<wire::CreateTokenRequest, CreateTokenRequest>(body).await?;
-                answer::<wire::TokenAnswer>(kept, calls.create_token(caller, request).await?).await
+                let request = request::<v1::CreateTokenRequest, CreateTokenRequest>(body).await?;
+                answer::<v1::TokenAnswer>(kept, calls.create_token(caller, request).await?).await
             }
             Method::ListTokens => {
-                let request = request::<wire::ListTokensRequest, ListTokensRequest>(body).await?;
-                answer::<wire::ListTokensAnswer>(kept, calls.list_tokens(caller, request).await?).await
+                let request = request::<v1::ListTokensRequest, ListTokensRequest>(body).await?;
+                answer::<v1::ListTokensAnswer>(kept, calls.list_tokens(caller, request).await?).await
             }
             Method::RevokeToken => {
-                let request = request::<wire::RevokeTokenRequest, RevokeTokenRequest>(body).await?;
-                answer::<wire::TokenAnswer>(kept, calls.revoke_token(caller, request).await?).await
+                let request = request::<v1::RevokeTokenRequest, RevokeTokenRequest>(body).await?;
+                answer::<v1::TokenAnswer>(kept, calls.revoke_token(caller, request).await?).await
             }
             Method::Audit => {
                 let turn = work::parsing(body.len()).await;
@@ -453,40 +453,40 @@ impl<C: Calls> Clients<C> {
         let calls = &*self.door.calls;
         match name {
             "KeyStatus" => {
-                let request = request::<wire::StatusRequest, _>(body).await?;
-                answer::<wire::StatusAnswer>(kept, calls.key_status(caller, request).await?).await
+                let request = request::<v1::StatusRequest, _>(body).await?;
+                answer::<v1::StatusAnswer>(kept, calls.key_status(caller, request).await?).await
             }
             "Cancel" => {
-                let request = request::<wire::CancelRequest, _>(body).await?;
-                answer::<wire::StatusAnswer>(kept, calls.cancel(caller, request).await?).await
+                let request = request::<v1::CancelRequest, _>(body).await?;
+                answer::<v1::StatusAnswer>(kept, calls.cancel(caller, request).await?).await
             }
             "Due" => {
-                let request = request::<wire::DueRequest, _>(body).await?;
-                answer::<wire::DueAnswer>(kept, calls.due(caller, request).await?).await
+                let request = request::<v1::DueRequest, _>(body).await?;
+                answer::<v1::DueAnswer>(kept, calls.due(caller, request).await?).await
             }
             "Continue" => {
-                let request = request::<wire::SteerRequest, _>(body).await?;
-                answer::<wire::OwnerAnswer>(kept, calls.continue_request(caller, request).await?).await
+                let request = request::<v1::SteerRequest, _>(body).await?;
+                answer::<v1::OwnerAnswer>(kept, calls.continue_request(caller, request).await?).await
             }
             "Stop" => {
-                let request = request::<wire::SteerRequest, _>(body).await?;
-                answer::<wire::OwnerAnswer>(kept, calls.stop_request(caller, request).await?).await
+                let request = request::<v1::SteerRequest, _>(body).await?;
+                answer::<v1::OwnerAnswer>(kept, calls.stop_request(caller, request).await?).await
             }
             "Wake" => {
-                let request = request::<wire::WakeRequest, _>(body).await?;
-                answer::<wire::WakeAnswer>(kept, calls.wake(caller, request).await?).await
+                let request = request::<v1::WakeRequest, _>(body).await?;
+                answer::<v1::WakeAnswer>(kept, calls.wake(caller, request).await?).await
             }
             "Result" => {
-                let request = request::<wire::ResultRequest, _>(body).await?;
-                answer::<wire::ClaimAnswer>(kept, calls.result(caller, request).await?).await
+                let request = request::<v1::ResultRequest, _>(body).await?;
+                answer::<v1::ClaimAnswer>(kept, calls.result(caller, request).await?).await
             }
             "Find" => {
-                let request = request::<wire::FindRequest, _>(body).await?;
-                answer::<wire::ListAnswer>(kept, calls.find(caller, request).await?).await
+                let request = request::<v1::FindRequest, _>(body).await?;
+                answer::<v1::ListAnswer>(kept, calls.find(caller, request).await?).await
             }
             _ => {
-                let request = request::<wire::OpenKeysRequest, _>(body).await?;
-                answer::<wire::OpenKeysAnswer>(kept, calls.open_keys(caller, request).await?).await
+                let request = request::<v1::OpenKeysRequest, _>(body).await?;
+                answer::<v1::OpenKeysAnswer>(kept, calls.open_keys(caller, request).await?).await
             }
         }
     }
@@ -497,7 +497,7 @@ impl<C: Calls> Clients<C> {
         OwnerRequest: TryFrom<M, Error = Refusal>,
     {
         let request = Box::new(request::<M, OwnerRequest>(body).await?);
-        answer::<wire::OwnerAnswer>(kept, self.door.calls.owner(caller, request).await?).await
+        answer::<v1::OwnerAnswer>(kept, self.door.calls.owner(caller, request).await?).await
     }
 }
 
@@ -554,9 +554,9 @@ async fn answer<V: ToJson>(kept: &Arc<Account>, answer: impl Into<V>) -> Result<
 }
 
 /// Item by item: hundreds of them take a millisecond.
-async fn batch_answer(kept: &Arc<Account>, batch: wire::BatchAnswer) -> Result<Response<Body>, Refusal> {
+async fn batch_answer(kept: &Arc<Account>, batch: v1::BatchAnswer) -> Result<Response<Body>, Refusal> {
     if batch.outcome_bytes() > limits::WRITTEN_FREELY_BYTES_MAX {
-        return answer::<wire::BatchAnswer>(kept, batch).await;
+        return answer::<v1::BatchAnswer>(kept, batch).await;
     }
     let _held = kept.keep(size_of_val(&*batch.items) + batch.outcome_bytes());
     let items = work::in_steps(batch.items.into_iter().map(|item| Ok(item.to_json().to_text()))).await?;
@@ -564,7 +564,7 @@ async fn batch_answer(kept: &Arc<Account>, batch: wire::BatchAnswer) -> Result<R
 }
 
 /// The record, with the time for which its owner may still act as both a member and a header.
-fn investigate_answer(record: wire::Record, wait_ms: Option<u64>) -> Response<Body> {
+fn investigate_answer(record: v1::Record, wait_ms: Option<u64>) -> Response<Body> {
     let mut json = record.to_json();
     if let (Json::Object(members), Some(wait_ms)) = (&mut json, wait_ms) {
         members.push(("owner_may_act_ms".into(), Json::from(u32::try_from(wait_ms).unwrap_or(u32::MAX))));

@@ -7,7 +7,7 @@ use semel_core::{
     problems,
     refusal::{Code, Leader, Refusal},
 };
-use semel_proto::wire;
+use semel_proto::v1;
 
 use super::write::ToJson;
 use crate::rpc::status::retry_after_ms;
@@ -49,7 +49,7 @@ pub fn problem(refusal: &Refusal) -> Response<Body> {
 }
 
 fn leader(leader: &Leader) -> Json {
-    wire::Leader { id: leader.id, endpoint: leader.endpoint.clone() }.to_json()
+    v1::Leader { id: leader.id, endpoint: leader.endpoint.clone() }.to_json()
 }
 
 /// The response to a method that the path doesn't have.

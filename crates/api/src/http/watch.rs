@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
 use http::{Response, header, request::Parts};
 use semel_core::{id::parse_decimal, json::Json, limits, refusal::Refusal};
-use semel_proto::wire;
+use semel_proto::v1;
 use tokio_stream::wrappers::IntervalStream;
 
 use super::write::ToJson;
@@ -49,8 +49,8 @@ fn until_none<T>(items: impl Stream<Item = Option<T>>) -> impl Stream<Item = T> 
 }
 
 /// The query, or the position that a browser that reconnects names. Names the stream doesn't know are refused.
-fn query(head: &Parts) -> Result<wire::WatchRequest, Refusal> {
-    let mut request = wire::WatchRequest::default();
+fn query(head: &Parts) -> Result<v1::WatchRequest, Refusal> {
+    let mut request = v1::WatchRequest::default();
     let mut from_index = None;
     for pair in head.uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
@@ -93,7 +93,7 @@ fn unescaped(value: &str) -> Option<String> {
 }
 
 /// The events of one position.
-fn text(change: &wire::WatchAnswer) -> String {
+fn text(change: &v1::WatchAnswer) -> String {
     let mut events = Vec::new();
     if change.reset {
         events.push(("reset", Json::object([("index", Json::u64_text(change.index))])));
@@ -113,5 +113,5 @@ fn text(change: &wire::WatchAnswer) -> String {
 
 /// The event with which a stream ends that can't go on.
 fn refused(refusal: &Refusal) -> String {
-    format!("event: refused\ndata: {}\n\n", wire::Refused::from(refusal.clone()).to_json())
+    format!("event: refused\ndata: {}\n\n", v1::Refused::from(refusal.clone()).to_json())
 }

@@ -1,6 +1,6 @@
 //! The words by which JSON carries the schema's enums, each with its value: one table for both directions.
 
-use semel_proto::wire;
+use semel_proto::v1;
 
 /// An enum of the schema as JSON carries it.
 pub(super) trait Words: Copy + PartialEq + 'static {
@@ -16,8 +16,8 @@ pub(super) fn word<W: Words + TryFrom<i32>>(value: i32) -> Option<&'static str> 
 
 macro_rules! words {
     ($($Enum:ident { $($word:literal $Value:ident),* })*) => {$(
-        impl Words for wire::$Enum {
-            const WORDS: &'static [(&'static str, Self)] = &[$(($word, wire::$Enum::$Value)),*];
+        impl Words for v1::$Enum {
+            const WORDS: &'static [(&'static str, Self)] = &[$(($word, v1::$Enum::$Value)),*];
         }
     )*};
 }
@@ -67,25 +67,25 @@ mod tests {
 
     #[test]
     fn every_value_of_the_schema_has_the_rest_of_its_name_as_its_word() {
-        whole("ANSWER", wire::Answer::as_str_name);
-        whole("STATE", wire::State::as_str_name);
-        whole("PHASE", wire::Phase::as_str_name);
-        whole("ON_LAPSE", wire::OnLapse::as_str_name);
-        whole("ON_FAILURE", wire::OnFailure::as_str_name);
-        whole("NEXT", wire::Next::as_str_name);
-        whole("BASIS", wire::Basis::as_str_name);
-        whole("VERDICT", wire::Verdict::as_str_name);
-        whole("EFFECT", wire::Effect::as_str_name);
-        whole("OVERSIZE", wire::Oversize::as_str_name);
-        whole("EXPIRED_CLAIMS", wire::ExpiredClaims::as_str_name);
-        whole("LOW_ENTROPY_KEYS", wire::LowEntropyKeys::as_str_name);
-        whole("HISTORY_KIND", wire::HistoryKind::as_str_name);
+        whole("ANSWER", v1::Answer::as_str_name);
+        whole("STATE", v1::State::as_str_name);
+        whole("PHASE", v1::Phase::as_str_name);
+        whole("ON_LAPSE", v1::OnLapse::as_str_name);
+        whole("ON_FAILURE", v1::OnFailure::as_str_name);
+        whole("NEXT", v1::Next::as_str_name);
+        whole("BASIS", v1::Basis::as_str_name);
+        whole("VERDICT", v1::Verdict::as_str_name);
+        whole("EFFECT", v1::Effect::as_str_name);
+        whole("OVERSIZE", v1::Oversize::as_str_name);
+        whole("EXPIRED_CLAIMS", v1::ExpiredClaims::as_str_name);
+        whole("LOW_ENTROPY_KEYS", v1::LowEntropyKeys::as_str_name);
+        whole("HISTORY_KIND", v1::HistoryKind::as_str_name);
     }
 
     #[test]
     fn the_unspecified_value_and_unknown_ones_have_no_word() {
-        assert_eq!(word::<wire::State>(0), None);
-        assert_eq!(word::<wire::State>(99), None);
-        assert_eq!(word::<wire::State>(2), Some("in_progress"));
+        assert_eq!(word::<v1::State>(0), None);
+        assert_eq!(word::<v1::State>(99), None);
+        assert_eq!(word::<v1::State>(2), Some("in_progress"));
     }
 }

@@ -9,7 +9,7 @@ use semel_core::{
     json::{Json, Number},
     records::data::Wrapped,
 };
-use semel_proto::wire;
+use semel_proto::v1;
 
 use super::{moment, words};
 use crate::service::answer::{AuditAnswer, AuditEvent, AuditHead};
@@ -67,7 +67,7 @@ fn if_set<const N: usize>(members: [(&'static str, Json); N]) -> impl Iterator<I
     members.into_iter().filter(|(_, value)| *value != Json::Null)
 }
 
-impl ToJson for wire::RecordId {
+impl ToJson for v1::RecordId {
     fn to_json(&self) -> Json {
         Json::object([
             ("tenant", text(self.tenant.as_ref())),
@@ -78,19 +78,19 @@ impl ToJson for wire::RecordId {
     }
 }
 
-impl ToJson for wire::Fingerprint {
+impl ToJson for v1::Fingerprint {
     fn to_json(&self) -> Json {
         Json::object([("scheme", self.scheme.into()), ("digest", hex(&self.digest).into())])
     }
 }
 
-impl ToJson for wire::CheckpointData {
+impl ToJson for v1::CheckpointData {
     fn to_json(&self) -> Json {
         Json::object([("name", self.name.as_str().into()), ("data", bytes(&self.data))])
     }
 }
 
-impl ToJson for wire::Outcome {
+impl ToJson for v1::Outcome {
     fn to_json(&self) -> Json {
         Json::object([
             ("status", self.status.into()),
@@ -103,47 +103,47 @@ impl ToJson for wire::Outcome {
     }
 }
 
-fn body_bytes(outcome: Option<&wire::Outcome>) -> usize {
+fn body_bytes(outcome: Option<&v1::Outcome>) -> usize {
     outcome.and_then(|outcome| outcome.body.as_ref()).map_or(0, |body| body.len())
 }
 
-impl ToJson for wire::ClaimAnswer {
+impl ToJson for v1::ClaimAnswer {
     fn outcome_bytes(&self) -> usize {
         body_bytes(self.outcome.as_ref())
     }
 
     /// The fields of what was answered, and those alone.
     fn to_json(&self) -> Json {
-        let mut members = vec![("answer", word::<wire::Answer>(Some(self.answer)))];
+        let mut members = vec![("answer", word::<v1::Answer>(Some(self.answer)))];
         match self.answer() {
-            wire::Answer::New => members.extend(grant(self)),
-            wire::Answer::InProgress => {
+            v1::Answer::New => members.extend(grant(self)),
+            v1::Answer::InProgress => {
                 members.extend([("retry_after_ms", self.retry_after_ms.into()), ("since", time(self.since.as_ref()))])
             }
-            wire::Answer::Completed => members.extend([
+            v1::Answer::Completed => members.extend([
                 ("replayed", self.replayed.into()),
                 ("stale", self.stale.into()),
                 ("not_stored", self.not_stored.into()),
                 ("outcome", opt(self.outcome.as_ref())),
                 ("completed_at", time(self.completed_at.as_ref())),
             ]),
-            wire::Answer::Conflict => {
-                members.extend([("state", word::<wire::State>(self.state)), ("since", time(self.since.as_ref()))]);
+            v1::Answer::Conflict => {
+                members.extend([("state", word::<v1::State>(self.state)), ("since", time(self.since.as_ref()))]);
             }
-            wire::Answer::Indeterminate => members.extend([
+            v1::Answer::Indeterminate => members.extend([
                 ("since", time(self.since.as_ref())),
                 ("reason", text(self.reason.as_ref())),
                 ("retry_after_ms", self.retry_after_ms.into()),
             ]),
-            wire::Answer::Expired => members.extend([
+            v1::Answer::Expired => members.extend([
                 ("reason", text(self.reason.as_ref())),
                 ("completed_at", time(self.completed_at.as_ref())),
                 ("evidence_until", time(self.evidence_until.as_ref())),
             ]),
-            wire::Answer::Unspecified => {}
+            v1::Answer::Unspecified => {}
         }
         members.extend(if_set([
-            ("on_failure", word::<wire::OnFailure>(self.on_failure)),
+            ("on_failure", word::<v1::OnFailure>(self.on_failure)),
             ("recovering", self.recovering.into()),
             ("record", opt(self.record.as_ref())),
             ("nested", self.nested.into()),
@@ -169,11 +169,11 @@ impl ToJson for wire::ClaimAnswer {
     }
 }
 
-fn grant(answer: &wire::ClaimAnswer) -> [(&'static str, Json); 9] {
+fn grant(answer: &v1::ClaimAnswer) -> [(&'static str, Json); 9] {
     [
         ("fence", opt_number(answer.fence)),
         ("attempt", answer.attempt.into()),
-        ("phase", word::<wire::Phase>(answer.phase)),
+        ("phase", word::<v1::Phase>(answer.phase)),
         ("version", opt_number(answer.version)),
         ("repeated", answer.repeated.into()),
         ("lease_ms", answer.lease_ms.into()),
@@ -183,11 +183,11 @@ fn grant(answer: &wire::ClaimAnswer) -> [(&'static str, Json); 9] {
     ]
 }
 
-impl ToJson for wire::OwnerAnswer {
+impl ToJson for v1::OwnerAnswer {
     fn to_json(&self) -> Json {
         let members = [
-            ("state", word::<wire::State>(Some(self.state))),
-            ("phase", word::<wire::Phase>(self.phase)),
+            ("state", word::<v1::State>(Some(self.state))),
+            ("phase", word::<v1::Phase>(self.phase)),
             ("lease_ms", self.lease_ms.into()),
             ("lease_deadline", time(self.lease_deadline.as_ref())),
             ("version", opt_number(self.version)),
@@ -201,13 +201,13 @@ impl ToJson for wire::OwnerAnswer {
     }
 }
 
-impl ToJson for wire::Check {
+impl ToJson for v1::Check {
     fn to_json(&self) -> Json {
         Json::object([("settles_in_ms", number(self.settles_in_ms)), ("may_send", self.may_send.into())])
     }
 }
 
-impl ToJson for wire::Waiting {
+impl ToJson for v1::Waiting {
     fn to_json(&self) -> Json {
         Json::object([
             ("until", time(self.until.as_ref())),
@@ -217,19 +217,19 @@ impl ToJson for wire::Waiting {
     }
 }
 
-impl ToJson for wire::WakeAnswer {
+impl ToJson for v1::WakeAnswer {
     fn to_json(&self) -> Json {
         Json::object([("woken", self.woken.into())])
     }
 }
 
-impl ToJson for wire::Investigation {
+impl ToJson for v1::Investigation {
     fn to_json(&self) -> Json {
         Json::object([("actor", self.actor.as_str().into()), ("deadline", time(self.deadline.as_ref()))])
     }
 }
 
-impl ToJson for wire::Record {
+impl ToJson for v1::Record {
     fn outcome_bytes(&self) -> usize {
         body_bytes(self.outcome.as_ref()) + self.kept_request().len()
     }
@@ -237,11 +237,11 @@ impl ToJson for wire::Record {
     fn to_json(&self) -> Json {
         let members = [
             ("record", opt(self.record.as_ref())),
-            ("state", word::<wire::State>(Some(self.state))),
+            ("state", word::<v1::State>(Some(self.state))),
             ("version", number(self.version)),
             ("fence", number(self.fence)),
             ("attempt", self.attempt.into()),
-            ("phase", word::<wire::Phase>(self.phase)),
+            ("phase", word::<v1::Phase>(self.phase)),
             ("attempt_id", text(self.attempt_id.as_ref())),
             ("fingerprints", list(&self.fingerprints)),
             ("lease_deadline", time(self.lease_deadline.as_ref())),
@@ -256,13 +256,13 @@ impl ToJson for wire::Record {
             ("downstream_key", self.downstream_key.as_str().into()),
             ("investigation", opt(self.investigation.as_ref())),
             ("check_again_at", time(self.check_again_at.as_ref())),
-            ("on_lapse", word::<wire::OnLapse>(self.on_lapse)),
+            ("on_lapse", word::<v1::OnLapse>(self.on_lapse)),
             ("index", number(self.index)),
         ];
         let recovery = [
             ("service", text(self.service.as_ref())),
-            ("on_failure", word::<wire::OnFailure>(self.on_failure)),
-            ("next", word::<wire::Next>(self.next)),
+            ("on_failure", word::<v1::OnFailure>(self.on_failure)),
+            ("next", word::<v1::Next>(self.next)),
             ("next_at", time(self.next_at.as_ref())),
             ("resend_until", time(self.resend_until.as_ref())),
             ("has_kept_request", self.has_kept_request.into()),
@@ -288,14 +288,14 @@ impl ToJson for wire::Record {
     }
 }
 
-impl ToJson for wire::Step {
+impl ToJson for v1::Step {
     fn to_json(&self) -> Json {
         let members = [
             ("record", opt(self.record.as_ref())),
-            ("state", word::<wire::State>(Some(self.state))),
+            ("state", word::<v1::State>(Some(self.state))),
             ("optional", self.optional.into()),
-            ("on_failure", word::<wire::OnFailure>(self.on_failure)),
-            ("next", word::<wire::Next>(self.next)),
+            ("on_failure", word::<v1::OnFailure>(self.on_failure)),
+            ("next", word::<v1::Next>(self.next)),
             ("reason", text(self.reason.as_ref())),
             ("waits_for", text(self.waits_for.as_ref())),
             ("actions", texts(&self.actions)),
@@ -306,7 +306,7 @@ impl ToJson for wire::Step {
     }
 }
 
-impl ToJson for wire::ListAnswer {
+impl ToJson for v1::ListAnswer {
     fn to_json(&self) -> Json {
         let members =
             [("records", list(&self.records)), ("cursor", text(self.cursor.as_ref())), ("index", number(self.index))];
@@ -316,7 +316,7 @@ impl ToJson for wire::ListAnswer {
     }
 }
 
-impl ToJson for wire::DueAnswer {
+impl ToJson for v1::DueAnswer {
     fn outcome_bytes(&self) -> usize {
         self.records.iter().map(ToJson::outcome_bytes).sum()
     }
@@ -330,30 +330,30 @@ impl ToJson for wire::DueAnswer {
     }
 }
 
-impl ToJson for wire::OpenKeysAnswer {
+impl ToJson for v1::OpenKeysAnswer {
     fn to_json(&self) -> Json {
         Json::object([("open", texts(&self.open)), ("index", number(self.index))])
     }
 }
 
-impl ToJson for wire::StatusAnswer {
+impl ToJson for v1::StatusAnswer {
     fn outcome_bytes(&self) -> usize {
         self.record.as_ref().map_or(0, ToJson::outcome_bytes)
     }
 
     fn to_json(&self) -> Json {
-        let state = word::<wire::KeyState>(Some(self.state));
+        let state = word::<v1::KeyState>(Some(self.state));
         let members = [("state", state), ("record", opt(self.record.as_ref())), ("index", number(self.index))];
         Json::object(members.into_iter().chain(if_set([("activity", text(self.activity.as_ref()))])))
     }
 }
 
-impl ToJson for wire::HistoryEvent {
+impl ToJson for v1::HistoryEvent {
     fn to_json(&self) -> Json {
         Json::object([
             ("at", time(self.at.as_ref())),
             ("index", number(self.index)),
-            ("kind", word::<wire::HistoryKind>(Some(self.kind))),
+            ("kind", word::<v1::HistoryKind>(Some(self.kind))),
             ("actor", text(self.actor.as_ref())),
             ("fence", opt_number(self.fence)),
             ("detail", text(self.detail.as_ref())),
@@ -361,7 +361,7 @@ impl ToJson for wire::HistoryEvent {
     }
 }
 
-impl ToJson for wire::HistoryAnswer {
+impl ToJson for v1::HistoryAnswer {
     fn to_json(&self) -> Json {
         Json::object([
             ("events", list(&self.events)),
@@ -371,23 +371,23 @@ impl ToJson for wire::HistoryAnswer {
     }
 }
 
-impl ToJson for wire::WatchGone {
+impl ToJson for v1::WatchGone {
     fn to_json(&self) -> Json {
         Json::object([
             ("record", opt(self.record.as_ref())),
-            ("state", word::<wire::State>(Some(self.state))),
+            ("state", word::<v1::State>(Some(self.state))),
             ("index", number(self.index)),
         ])
     }
 }
 
-impl ToJson for wire::Refused {
+impl ToJson for v1::Refused {
     fn to_json(&self) -> Json {
         Json::object([
             ("code", self.code.as_str().into()),
             ("detail", self.detail.as_str().into()),
             ("retryable", self.retryable.into()),
-            ("effect", word::<wire::Effect>(Some(self.effect))),
+            ("effect", word::<v1::Effect>(Some(self.effect))),
             ("retry_after_ms", self.retry_after_ms.into()),
             ("attempt_id", text(self.attempt_id.as_ref())),
             ("index", opt_number(self.index)),
@@ -396,16 +396,16 @@ impl ToJson for wire::Refused {
     }
 }
 
-impl ToJson for wire::Leader {
+impl ToJson for v1::Leader {
     fn to_json(&self) -> Json {
         let id = semel_core::json::Number::parse(&self.id.to_string()).expect("an integer is a JSON number");
         Json::object([("id", Json::Number(id)), ("endpoint", self.endpoint.as_str().into())])
     }
 }
 
-impl ToJson for wire::ItemAnswer {
+impl ToJson for v1::ItemAnswer {
     fn outcome_bytes(&self) -> usize {
-        use wire::item_answer::Answer as Wire;
+        use v1::item_answer::Answer as Wire;
         match &self.answer {
             Some(Wire::Claim(own)) => own.outcome_bytes(),
             Some(Wire::Get(own)) => own.outcome_bytes(),
@@ -414,7 +414,7 @@ impl ToJson for wire::ItemAnswer {
     }
 
     fn to_json(&self) -> Json {
-        use wire::item_answer::Answer as Wire;
+        use v1::item_answer::Answer as Wire;
         let member = match &self.answer {
             Some(Wire::Claim(own)) => ("claim", own.to_json()),
             Some(Wire::Begin(own)) => ("begin", own.to_json()),
@@ -431,7 +431,7 @@ impl ToJson for wire::ItemAnswer {
     }
 }
 
-impl ToJson for wire::BatchAnswer {
+impl ToJson for v1::BatchAnswer {
     fn outcome_bytes(&self) -> usize {
         self.items.iter().map(ToJson::outcome_bytes).sum()
     }
@@ -441,18 +441,18 @@ impl ToJson for wire::BatchAnswer {
     }
 }
 
-impl ToJson for wire::Policy {
+impl ToJson for v1::Policy {
     fn to_json(&self) -> Json {
         let members = [
             ("lease_ms_default", self.lease_ms_default.into()),
             ("lease_ms_max", self.lease_ms_max.into()),
             ("wait_ms_max", self.wait_ms_max.into()),
-            ("on_lapse", word::<wire::OnLapse>(self.on_lapse)),
+            ("on_lapse", word::<v1::OnLapse>(self.on_lapse)),
             ("replay_s", self.replay_s.into()),
             ("evidence_s", self.evidence_s.into()),
             ("outcome_bytes_max", self.outcome_bytes_max.into()),
-            ("oversize", word::<wire::Oversize>(self.oversize)),
-            ("expired_claims", word::<wire::ExpiredClaims>(self.expired_claims)),
+            ("oversize", word::<v1::Oversize>(self.oversize)),
+            ("expired_claims", word::<v1::ExpiredClaims>(self.expired_claims)),
             ("records_max", opt_number(self.records_max)),
             ("bytes_max", opt_number(self.bytes_max)),
             ("indeterminate_max", opt_number(self.indeterminate_max)),
@@ -462,10 +462,10 @@ impl ToJson for wire::Policy {
             ("evidence_s_max", self.evidence_s_max.into()),
             ("checkpoint_bytes_max", self.checkpoint_bytes_max.into()),
             ("effect_ms_max", self.effect_ms_max.into()),
-            ("low_entropy_keys", word::<wire::LowEntropyKeys>(self.low_entropy_keys)),
+            ("low_entropy_keys", word::<v1::LowEntropyKeys>(self.low_entropy_keys)),
         ];
         let recovery = [
-            ("on_failure", word::<wire::OnFailure>(self.on_failure)),
+            ("on_failure", word::<v1::OnFailure>(self.on_failure)),
             ("resend_for_s", self.resend_for_s.into()),
             ("attempts_max", self.attempts_max.into()),
             ("key_time", self.key_time.into()),
@@ -474,7 +474,7 @@ impl ToJson for wire::Policy {
     }
 }
 
-impl ToJson for wire::PolicyAnswer {
+impl ToJson for v1::PolicyAnswer {
     fn to_json(&self) -> Json {
         Json::object([
             ("policy", opt(self.policy.as_ref())),
@@ -488,7 +488,7 @@ fn texts(items: &[String]) -> Json {
     Json::Array(items.iter().map(|item| Json::from(item.as_str())).collect())
 }
 
-impl ToJson for wire::TokenAnswer {
+impl ToJson for v1::TokenAnswer {
     fn to_json(&self) -> Json {
         Json::object([
             ("token_id", self.token_id.as_str().into()),
@@ -503,7 +503,7 @@ impl ToJson for wire::TokenAnswer {
     }
 }
 
-impl ToJson for wire::TokenInfo {
+impl ToJson for v1::TokenInfo {
     fn to_json(&self) -> Json {
         Json::object([
             ("token_id", self.token_id.as_str().into()),
@@ -572,7 +572,7 @@ impl ToJson for AuditAnswer {
     }
 }
 
-impl ToJson for wire::ListTokensAnswer {
+impl ToJson for v1::ListTokensAnswer {
     fn to_json(&self) -> Json {
         Json::object([
             ("tokens", list(&self.tokens)),

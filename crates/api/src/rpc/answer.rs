@@ -10,7 +10,7 @@ use semel_core::{
     },
     refusal::Refusal,
 };
-use semel_proto::wire;
+use semel_proto::v1;
 
 use crate::{
     auth::Permissions,
@@ -33,50 +33,50 @@ pub(crate) fn time(time: Time) -> Timestamp {
     Timestamp { seconds, nanos }
 }
 
-fn state(word: StateWord) -> wire::State {
+fn state(word: StateWord) -> v1::State {
     match word {
-        StateWord::Absent => wire::State::Absent,
-        StateWord::InProgress => wire::State::InProgress,
-        StateWord::Indeterminate => wire::State::Indeterminate,
-        StateWord::Completed => wire::State::Completed,
-        StateWord::Expired => wire::State::Expired,
+        StateWord::Absent => v1::State::Absent,
+        StateWord::InProgress => v1::State::InProgress,
+        StateWord::Indeterminate => v1::State::Indeterminate,
+        StateWord::Completed => v1::State::Completed,
+        StateWord::Expired => v1::State::Expired,
     }
 }
 
 fn phase(phase: Phase) -> i32 {
     match phase {
-        Phase::Staged => wire::Phase::Staged.into(),
-        Phase::Begun => wire::Phase::Begun.into(),
+        Phase::Staged => v1::Phase::Staged.into(),
+        Phase::Begun => v1::Phase::Begun.into(),
     }
 }
 
 fn on_lapse(rule: LapseRule) -> i32 {
     match rule {
-        LapseRule::Hold => wire::OnLapse::Hold.into(),
-        LapseRule::Retake => wire::OnLapse::Retake.into(),
+        LapseRule::Hold => v1::OnLapse::Hold.into(),
+        LapseRule::Retake => v1::OnLapse::Retake.into(),
     }
 }
 
 fn on_failure(method: OnFailure) -> i32 {
     match method {
-        OnFailure::Hold => wire::OnFailure::Hold.into(),
-        OnFailure::Resend => wire::OnFailure::Resend.into(),
-        OnFailure::Retry => wire::OnFailure::Retry.into(),
-        OnFailure::Receipt => wire::OnFailure::Receipt.into(),
+        OnFailure::Hold => v1::OnFailure::Hold.into(),
+        OnFailure::Resend => v1::OnFailure::Resend.into(),
+        OnFailure::Retry => v1::OnFailure::Retry.into(),
+        OnFailure::Receipt => v1::OnFailure::Receipt.into(),
     }
 }
 
-fn fingerprint(own: Fingerprint) -> wire::Fingerprint {
-    wire::Fingerprint { scheme: own.scheme(), digest: own.digest().to_vec().into() }
+fn fingerprint(own: Fingerprint) -> v1::Fingerprint {
+    v1::Fingerprint { scheme: own.scheme(), digest: own.digest().to_vec().into() }
 }
 
-fn checkpoint(point: Checkpoint) -> wire::CheckpointData {
-    wire::CheckpointData { name: point.name.as_str().to_owned(), data: point.data.0 }
+fn checkpoint(point: Checkpoint) -> v1::CheckpointData {
+    v1::CheckpointData { name: point.name.as_str().to_owned(), data: point.data.0 }
 }
 
-impl From<Outcome> for wire::Outcome {
+impl From<Outcome> for v1::Outcome {
     fn from(outcome: Outcome) -> Self {
-        wire::Outcome {
+        v1::Outcome {
             status: Some(outcome.status),
             headers: outcome.headers.as_map().clone(),
             content_type: outcome.content_type,
@@ -87,9 +87,9 @@ impl From<Outcome> for wire::Outcome {
     }
 }
 
-impl From<ClaimAnswer> for wire::ClaimAnswer {
+impl From<ClaimAnswer> for v1::ClaimAnswer {
     fn from(claim: ClaimAnswer) -> Self {
-        let mut m = wire::ClaimAnswer {
+        let mut m = v1::ClaimAnswer {
             attempt_id: claim.attempt_id.hyphenated(),
             index: claim.index.0,
             on_failure: claim.recovery.on_failure.map(on_failure),
@@ -106,12 +106,9 @@ impl From<ClaimAnswer> for wire::ClaimAnswer {
             follows_path: claim.recovery.follows_path.then_some(true),
             takes_reads: claim.recovery.takes_reads.then_some(true),
             feature_level: claim.recovery.feature_level,
-            check: claim
-                .recovery
-                .check
-                .map(|it| wire::Check { settles_in_ms: it.settles_in_ms, may_send: it.may_send }),
+            check: claim.recovery.check.map(|it| v1::Check { settles_in_ms: it.settles_in_ms, may_send: it.may_send }),
             waiting: claim.recovery.waiting.map(|waiting| Box::new((*waiting).into())),
-            ..wire::ClaimAnswer::default()
+            ..v1::ClaimAnswer::default()
         };
         if let Some(stored) = claim.recovery.stored {
             (m.kept_request, m.context, m.traceparent) = (stored.arguments, stored.context, stored.traceparent);
@@ -120,12 +117,12 @@ impl From<ClaimAnswer> for wire::ClaimAnswer {
         match claim.found {
             Found::New(new) => grant(&mut m, *new),
             Found::InProgress { retry_after_ms, since } => {
-                m.set_answer(wire::Answer::InProgress);
+                m.set_answer(v1::Answer::InProgress);
                 m.retry_after_ms = Some(retry_after_ms);
                 m.since = Some(time(since));
             }
             Found::Completed(replay) => {
-                m.set_answer(wire::Answer::Completed);
+                m.set_answer(v1::Answer::Completed);
                 m.replayed = Some(true);
                 m.stale = Some(replay.stale);
                 m.not_stored = Some(replay.outcome.body.is_none());
@@ -133,18 +130,18 @@ impl From<ClaimAnswer> for wire::ClaimAnswer {
                 m.outcome = Some(replay.outcome.into());
             }
             Found::Conflict { state: found, since } => {
-                m.set_answer(wire::Answer::Conflict);
+                m.set_answer(v1::Answer::Conflict);
                 m.set_state(state(found));
                 m.since = Some(time(since));
             }
             Found::Indeterminate { since, reason, retry_after_ms } => {
-                m.set_answer(wire::Answer::Indeterminate);
+                m.set_answer(v1::Answer::Indeterminate);
                 m.since = Some(time(since));
                 m.reason = Some(reason.0);
                 m.retry_after_ms = Some(retry_after_ms);
             }
             Found::Expired { reason, completed_at, evidence_until } => {
-                m.set_answer(wire::Answer::Expired);
+                m.set_answer(v1::Answer::Expired);
                 m.reason = Some(if claim.recovery.is_cancelled { CANCELLED } else { reason.as_str() }.to_owned());
                 m.completed_at = completed_at.map(time);
                 m.evidence_until = evidence_until.map(time);
@@ -154,8 +151,8 @@ impl From<ClaimAnswer> for wire::ClaimAnswer {
     }
 }
 
-fn grant(m: &mut wire::ClaimAnswer, new: New) {
-    m.set_answer(wire::Answer::New);
+fn grant(m: &mut v1::ClaimAnswer, new: New) {
+    m.set_answer(v1::Answer::New);
     m.fence = Some(new.fence.0);
     m.attempt = Some(new.attempt);
     m.phase = Some(phase(new.phase));
@@ -167,9 +164,9 @@ fn grant(m: &mut wire::ClaimAnswer, new: New) {
     m.checkpoint = new.checkpoint.map(checkpoint);
 }
 
-impl From<OwnerAnswer> for wire::OwnerAnswer {
+impl From<OwnerAnswer> for v1::OwnerAnswer {
     fn from(answer: OwnerAnswer) -> Self {
-        wire::OwnerAnswer {
+        v1::OwnerAnswer {
             state: state(answer.state).into(),
             phase: answer.phase.map(phase),
             lease_ms: answer.lease_ms,
@@ -182,7 +179,7 @@ impl From<OwnerAnswer> for wire::OwnerAnswer {
     }
 }
 
-impl From<Record> for wire::Record {
+impl From<Record> for v1::Record {
     fn from(record: Record) -> Self {
         let RecordRecovery {
             service,
@@ -204,7 +201,7 @@ impl From<Record> for wire::Record {
             triage,
         } = record.recovery;
         let failed = outlook.filter(|_| record.state == StateWord::Indeterminate);
-        wire::Record {
+        v1::Record {
             record: Some(record.id.into()),
             state: state(record.state).into(),
             version: record.version.0,
@@ -225,13 +222,13 @@ impl From<Record> for wire::Record {
             downstream_key: record.downstream_key,
             investigation: record
                 .investigation
-                .map(|own| wire::Investigation { actor: own.actor, deadline: Some(time(own.deadline)) }),
+                .map(|own| v1::Investigation { actor: own.actor, deadline: Some(time(own.deadline)) }),
             check_again_at: record.check_again_at.map(time),
             on_lapse: record.on_lapse.map(on_lapse),
             index: record.index.0,
             service,
             on_failure: outlook.map(|outlook| on_failure(outlook.on_failure)),
-            next: failed.map(|outlook| outlook.runs_at.map_or(wire::Next::Resolve, |_| wire::Next::Retry).into()),
+            next: failed.map(|outlook| outlook.runs_at.map_or(v1::Next::Resolve, |_| v1::Next::Retry).into()),
             next_at: failed.and_then(|outlook| outlook.runs_at).filter(|at| *at < WHILE_OPEN).map(time),
             resend_until: outlook.and_then(|outlook| outlook.resend_until).map(time),
             has_kept_request: has_kept_request.then_some(true),
@@ -256,24 +253,23 @@ impl From<Record> for wire::Record {
     }
 }
 
-impl From<Waiting> for wire::Waiting {
+impl From<Waiting> for v1::Waiting {
     fn from(Waiting { until, steps, data }: Waiting) -> Self {
         let data = data.map(|text| String::from_utf8_lossy(&text.0).into_owned());
         Self { until: Some(time(until)), steps: steps.into_iter().map(Into::into).collect(), data }
     }
 }
 
-impl From<WakeAnswer> for wire::WakeAnswer {
+impl From<WakeAnswer> for v1::WakeAnswer {
     fn from(WakeAnswer(woken): WakeAnswer) -> Self {
         Self { woken }
     }
 }
 
-impl From<Step> for wire::Step {
+impl From<Step> for v1::Step {
     fn from(step: Step) -> Self {
-        let wire::Record {
-            record, state, on_failure, next, reason, waits_for, actions, downstream_key, labels, ..
-        } = step.record.into();
+        let v1::Record { record, state, on_failure, next, reason, waits_for, actions, downstream_key, labels, .. } =
+            step.record.into();
         let (optional, downstream_key) = (step.is_optional, Some(downstream_key));
         Self {
             record,
@@ -291,26 +287,26 @@ impl From<Step> for wire::Step {
     }
 }
 
-impl From<OpenKeysAnswer> for wire::OpenKeysAnswer {
+impl From<OpenKeysAnswer> for v1::OpenKeysAnswer {
     fn from(OpenKeysAnswer { open, index }: OpenKeysAnswer) -> Self {
         Self { open, index: index.0 }
     }
 }
 
-impl From<DueAnswer> for wire::DueAnswer {
+impl From<DueAnswer> for v1::DueAnswer {
     fn from(DueAnswer { records, now, index }: DueAnswer) -> Self {
         Self { records: records.into_iter().map(Into::into).collect(), time: Some(time(now)), index: index.0 }
     }
 }
 
-impl From<StatusAnswer> for wire::StatusAnswer {
+impl From<StatusAnswer> for v1::StatusAnswer {
     fn from(StatusAnswer { state, record, index }: StatusAnswer) -> Self {
         let state = match state {
-            KeyState::NotStarted => wire::KeyState::NotStarted,
-            KeyState::InProgress => wire::KeyState::InProgress,
-            KeyState::Indeterminate => wire::KeyState::Indeterminate,
-            KeyState::Completed => wire::KeyState::Completed,
-            KeyState::Cancelled => wire::KeyState::Cancelled,
+            KeyState::NotStarted => v1::KeyState::NotStarted,
+            KeyState::InProgress => v1::KeyState::InProgress,
+            KeyState::Indeterminate => v1::KeyState::Indeterminate,
+            KeyState::Completed => v1::KeyState::Completed,
+            KeyState::Cancelled => v1::KeyState::Cancelled,
         };
         let open_call = record.as_ref().filter(|it| it.recovery.is_durable && it.completed_at.is_none());
         let activity = open_call.map(|call| match (call.recovery.held, &call.recovery.waiting) {
@@ -328,8 +324,8 @@ impl From<StatusAnswer> for wire::StatusAnswer {
 }
 
 /// The message of one item's answer.
-pub(crate) fn item(answer: Result<ItemAnswer, Refusal>) -> wire::ItemAnswer {
-    use wire::item_answer::Answer as Wire;
+pub(crate) fn item(answer: Result<ItemAnswer, Refusal>) -> v1::ItemAnswer {
+    use v1::item_answer::Answer as Wire;
     let answer = match answer {
         Ok(ItemAnswer::Claim(claim)) => Wire::Claim(claim.into()),
         Ok(ItemAnswer::Get(record)) => Wire::Get((*record).into()),
@@ -343,21 +339,21 @@ pub(crate) fn item(answer: Result<ItemAnswer, Refusal>) -> wire::ItemAnswer {
         },
         Err(refusal) => Wire::Refused(refusal.into()),
     };
-    wire::ItemAnswer { answer: Some(answer) }
+    v1::ItemAnswer { answer: Some(answer) }
 }
 
-impl From<BatchAnswer> for wire::BatchAnswer {
+impl From<BatchAnswer> for v1::BatchAnswer {
     fn from(batch: BatchAnswer) -> Self {
-        wire::BatchAnswer { items: batch.items.into_iter().map(item).collect(), index: batch.index.0 }
+        v1::BatchAnswer { items: batch.items.into_iter().map(item).collect(), index: batch.index.0 }
     }
 }
 
-impl From<ListAnswer> for wire::ListAnswer {
+impl From<ListAnswer> for v1::ListAnswer {
     fn from(page: ListAnswer) -> Self {
         let records = page.records.into_iter().map(Into::into).collect();
         let in_quarantine = page.is_in_quarantine.then_some(true);
         let gap_start = page.gap_start.map(time);
-        wire::ListAnswer {
+        v1::ListAnswer {
             records,
             cursor: page.cursor,
             index: page.index.0,
@@ -368,9 +364,9 @@ impl From<ListAnswer> for wire::ListAnswer {
     }
 }
 
-impl From<HistoryAnswer> for wire::HistoryAnswer {
+impl From<HistoryAnswer> for v1::HistoryAnswer {
     fn from(page: HistoryAnswer) -> Self {
-        let event = |event: HistoryEvent| wire::HistoryEvent {
+        let event = |event: HistoryEvent| v1::HistoryEvent {
             at: Some(time(event.at)),
             index: event.index.0,
             kind: history_kind(event.kind).into(),
@@ -379,25 +375,25 @@ impl From<HistoryAnswer> for wire::HistoryAnswer {
             detail: event.detail,
         };
         let events = page.events.into_iter().map(event).collect();
-        wire::HistoryAnswer { events, cursor: page.cursor, index: page.index.0 }
+        v1::HistoryAnswer { events, cursor: page.cursor, index: page.index.0 }
     }
 }
 
 /// A kind by its word. The schema knows all of [`HISTORY_KINDS`]; a test holds it to that.
-fn history_kind(word: &str) -> wire::HistoryKind {
+fn history_kind(word: &str) -> v1::HistoryKind {
     let name = format!("HISTORY_KIND_{}", word.to_ascii_uppercase());
-    wire::HistoryKind::from_str_name(&name).unwrap_or(wire::HistoryKind::Unspecified)
+    v1::HistoryKind::from_str_name(&name).unwrap_or(v1::HistoryKind::Unspecified)
 }
 
-impl From<WatchAnswer> for wire::WatchAnswer {
+impl From<WatchAnswer> for v1::WatchAnswer {
     fn from(change: WatchAnswer) -> Self {
         let index = change.index.0;
-        let gone = |(id, now): (RecordId, StateWord)| wire::WatchGone {
+        let gone = |(id, now): (RecordId, StateWord)| v1::WatchGone {
             record: Some(id.into()),
             state: state(now).into(),
             index,
         };
-        wire::WatchAnswer {
+        v1::WatchAnswer {
             index,
             reset: change.reset,
             indeterminate: change.indeterminate.into_iter().map(Into::into).collect(),
@@ -409,28 +405,28 @@ impl From<WatchAnswer> for wire::WatchAnswer {
 
 fn oversize(own: Oversize) -> i32 {
     match own {
-        Oversize::Reject => wire::Oversize::Reject.into(),
-        Oversize::DigestOnly => wire::Oversize::DigestOnly.into(),
+        Oversize::Reject => v1::Oversize::Reject.into(),
+        Oversize::DigestOnly => v1::Oversize::DigestOnly.into(),
     }
 }
 
 fn expired_claims(own: ExpiredClaims) -> i32 {
     match own {
-        ExpiredClaims::Reject => wire::ExpiredClaims::Reject.into(),
-        ExpiredClaims::RunAsNew => wire::ExpiredClaims::RunAsNew.into(),
+        ExpiredClaims::Reject => v1::ExpiredClaims::Reject.into(),
+        ExpiredClaims::RunAsNew => v1::ExpiredClaims::RunAsNew.into(),
     }
 }
 
 fn low_entropy_keys(own: LowEntropyKeys) -> i32 {
     match own {
-        LowEntropyKeys::Allow => wire::LowEntropyKeys::Allow.into(),
-        LowEntropyKeys::Warn => wire::LowEntropyKeys::Warn.into(),
-        LowEntropyKeys::Refuse => wire::LowEntropyKeys::Refuse.into(),
+        LowEntropyKeys::Allow => v1::LowEntropyKeys::Allow.into(),
+        LowEntropyKeys::Warn => v1::LowEntropyKeys::Warn.into(),
+        LowEntropyKeys::Refuse => v1::LowEntropyKeys::Refuse.into(),
     }
 }
 
-fn effective(policy: Policy, recovery: RecoveryPolicy) -> wire::Policy {
-    wire::Policy {
+fn effective(policy: Policy, recovery: RecoveryPolicy) -> v1::Policy {
+    v1::Policy {
         lease_ms_default: Some(policy.lease_ms_default),
         lease_ms_max: Some(policy.lease_ms_max),
         wait_ms_max: Some(policy.wait_ms_max),
@@ -457,8 +453,8 @@ fn effective(policy: Policy, recovery: RecoveryPolicy) -> wire::Policy {
     }
 }
 
-fn overrides(own: Overrides, recovery: RecoveryPolicy) -> wire::Policy {
-    wire::Policy {
+fn overrides(own: Overrides, recovery: RecoveryPolicy) -> v1::Policy {
+    v1::Policy {
         lease_ms_default: own.lease_ms_default,
         lease_ms_max: own.lease_ms_max,
         wait_ms_max: own.wait_ms_max,
@@ -485,9 +481,9 @@ fn overrides(own: Overrides, recovery: RecoveryPolicy) -> wire::Policy {
     }
 }
 
-impl From<PolicyAnswer> for wire::PolicyAnswer {
+impl From<PolicyAnswer> for v1::PolicyAnswer {
     fn from(answer: PolicyAnswer) -> Self {
-        wire::PolicyAnswer {
+        v1::PolicyAnswer {
             policy: Some(effective(answer.policy, answer.recovery)),
             overrides: Some(overrides(answer.overrides, answer.recovery_overrides)),
             index: answer.index.0,
@@ -499,9 +495,9 @@ fn words(permissions: Permissions) -> Vec<String> {
     permissions.words().map(str::to_owned).collect()
 }
 
-impl From<TokenAnswer> for wire::TokenAnswer {
+impl From<TokenAnswer> for v1::TokenAnswer {
     fn from(TokenAnswer { info, token, index }: TokenAnswer) -> Self {
-        wire::TokenAnswer {
+        v1::TokenAnswer {
             token_id: info.token_id,
             token: token.map(|token| token.reveal()),
             tenant: info.tenant.map(|tenant| tenant.as_str().to_owned()),
@@ -514,9 +510,9 @@ impl From<TokenAnswer> for wire::TokenAnswer {
     }
 }
 
-impl From<TokenInfo> for wire::TokenInfo {
+impl From<TokenInfo> for v1::TokenInfo {
     fn from(info: TokenInfo) -> Self {
-        wire::TokenInfo {
+        v1::TokenInfo {
             token_id: info.token_id,
             tenant: info.tenant.map(|tenant| tenant.as_str().to_owned()),
             permissions: words(info.permissions),
@@ -531,9 +527,9 @@ impl From<TokenInfo> for wire::TokenInfo {
     }
 }
 
-impl From<ListTokensAnswer> for wire::ListTokensAnswer {
+impl From<ListTokensAnswer> for v1::ListTokensAnswer {
     fn from(answer: ListTokensAnswer) -> Self {
         let tokens = answer.tokens.into_iter().map(Into::into).collect();
-        wire::ListTokensAnswer { tokens, cursor: answer.cursor, index: answer.index.0 }
+        v1::ListTokensAnswer { tokens, cursor: answer.cursor, index: answer.index.0 }
     }
 }

@@ -90,13 +90,13 @@ fn no_message() -> Refusal {
 mod tests {
     use semel_proto::{
         frames::{Command, Commands},
-        wire,
+        v1,
     };
 
     use super::*;
 
     fn of_items(count: usize) -> Vec<u8> {
-        wire::BatchRequest { items: vec![wire::Item::default(); count] }.encode_to_vec()
+        v1::BatchRequest { items: vec![v1::Item::default(); count] }.encode_to_vec()
     }
 
     #[test]
@@ -115,19 +115,19 @@ mod tests {
     fn a_message_of_very_many_items_is_refused_before_they_are_made() {
         let most = limits::MESSAGE_FIELDS_MAX;
         for count in [0, 1, most / 2, most] {
-            let read: wire::BatchRequest = decode(&mut of_items(count).as_slice()).expect("not too many");
+            let read: v1::BatchRequest = decode(&mut of_items(count).as_slice()).expect("not too many");
             assert_eq!(read.items.len(), count);
         }
-        let refused = decode::<wire::BatchRequest>(&mut of_items(most + 1).as_slice()).expect_err("one too many");
+        let refused = decode::<v1::BatchRequest>(&mut of_items(most + 1).as_slice()).expect_err("one too many");
         assert!(refused.detail.contains("more than 8192"), "{refused:?}");
         // As large as a message can be: it is found out without being read.
         let huge = [0x0a, 0].repeat(limits::REQUEST_BYTES_MAX / 2);
-        assert!(decode::<wire::BatchRequest>(&mut huge.as_slice()).is_err());
+        assert!(decode::<v1::BatchRequest>(&mut huge.as_slice()).is_err());
         // Large values are no many fields, and what is no message is none.
-        let large = wire::ClaimRequest { request: Some(vec![b' '; 100_000].into()), ..Default::default() };
-        assert_eq!(decode::<wire::ClaimRequest>(&mut large.encode_to_vec().as_slice()), Ok(large));
+        let large = v1::ClaimRequest { request: Some(vec![b' '; 100_000].into()), ..Default::default() };
+        assert_eq!(decode::<v1::ClaimRequest>(&mut large.encode_to_vec().as_slice()), Ok(large));
         for none in [&[0xff; 50_000][..], &[0x0a; 50_001], &[0x0b; 50_000], &[8; 50_001]] {
-            assert!(decode::<wire::ClaimRequest>(&mut &none[..]).is_err());
+            assert!(decode::<v1::ClaimRequest>(&mut &none[..]).is_err());
         }
     }
 }

@@ -65,17 +65,17 @@ fn has_too_many(name: &str, mut rest: &[u8], left: &mut usize) -> Option<bool> {
 #[cfg(test)]
 mod tests {
     use prost::Name;
-    use semel_proto::wire;
+    use semel_proto::v1;
 
     use super::*;
 
-    fn of_ignore(count: usize) -> wire::ClaimRequest {
-        wire::ClaimRequest { ignore: vec![String::new(); count], ..Default::default() }
+    fn of_ignore(count: usize) -> v1::ClaimRequest {
+        v1::ClaimRequest { ignore: vec![String::new(); count], ..Default::default() }
     }
 
-    fn batch(claims: usize, ignore: usize) -> wire::BatchRequest {
-        let item = wire::Item { command: Some(wire::item::Command::Claim(of_ignore(ignore))) };
-        wire::BatchRequest { items: vec![item; claims] }
+    fn batch(claims: usize, ignore: usize) -> v1::BatchRequest {
+        let item = v1::Item { command: Some(v1::item::Command::Claim(of_ignore(ignore))) };
+        v1::BatchRequest { items: vec![item; claims] }
     }
 
     fn is_refused<M: Message + Name>(message: &M) -> bool {
@@ -90,15 +90,15 @@ mod tests {
         // Each few, and too many together.
         let each = limits::MESSAGE_ALL_FIELDS_MAX / 256 - 2;
         assert!(!is_refused(&batch(256, each)) && is_refused(&batch(257, each)));
-        let item = wire::SessionItem { item: batch(1, most + 1).items.pop(), ..Default::default() };
-        assert!(is_refused(&wire::SessionRequest { items: vec![item] }));
+        let item = v1::SessionItem { item: batch(1, most + 1).items.pop(), ..Default::default() };
+        assert!(is_refused(&v1::SessionRequest { items: vec![item] }));
         // The largest batch that anybody needs.
         assert!(!is_refused(&batch(limits::BATCH_ITEMS_MAX, 100)));
     }
 
     #[test]
     fn a_field_that_nobody_knows_hides_nothing() {
-        let name = wire::BatchRequest::full_name();
+        let name = v1::BatchRequest::full_name();
         let many = [0x0a, 0].repeat(limits::MESSAGE_FIELDS_MAX + 1);
         // A group, and the beginning of one that never ends.
         assert_eq!(are_too_many(&name, &[&[0x93, 0x07, 0x94, 0x07][..], &many].concat()), Some(true));

@@ -21,7 +21,7 @@ use semel_core::{
     limits, planted,
     refusal::{Code, Refusal},
 };
-use semel_proto::{frames, wire};
+use semel_proto::{frames, v1};
 use semel_runtime::{
     kept::{Account, Share},
     net::Retires,
@@ -210,7 +210,7 @@ impl<C: Calls> Session<C> {
         for frames::Command { id, item, traceparent } in frame.items {
             let parent = traces::named(traceparent.as_deref());
             let share = self.account.keep(limits::REQUEST_KEPT_BYTES + item.len());
-            let item: wire::Item = codec::decode_part(item)?;
+            let item: v1::Item = codec::decode_part(item)?;
             let documents = Documents::of_item(&item);
             let _waiting = documents.may_wait().then(|| self.account.keep(documents.around));
             let turn = work::parsing(documents.json).await;

@@ -16,7 +16,7 @@ use std::{
 
 use futures_util::{FutureExt, future::BoxFuture};
 use semel_core::refusal::{Code, Refusal};
-use semel_proto::wire;
+use semel_proto::v1;
 use tokio::{
     runtime::Handle,
     sync::{Notify, oneshot},
@@ -63,8 +63,8 @@ pub(super) enum Runner {
 
 /// A call's claim, and the answer that has granted it.
 pub(super) struct Granted {
-    pub(super) claim: wire::ClaimRequest,
-    pub(super) grant: wire::ClaimAnswer,
+    pub(super) claim: v1::ClaimRequest,
+    pub(super) grant: v1::ClaimAnswer,
     pub(super) sent_at: Instant,
 }
 
@@ -72,7 +72,7 @@ pub(crate) struct Attempt {
     pub(crate) link: Arc<Link>,
     pub(super) runner: Runner,
     /// The call's record, as the grant has located it.
-    pub(super) record: wire::RecordId,
+    pub(super) record: v1::RecordId,
     pub(super) call: Granted,
     pub(super) labels: OutcomeLabels,
     state: Mutex<State>,
@@ -91,7 +91,7 @@ pub(super) struct State {
     pub(super) call: Lane,
     pub(super) sent_labels: BTreeMap<String, String>,
     /// The answer to the call's report.
-    pub(super) answer: wire::OwnerAnswer,
+    pub(super) answer: v1::OwnerAnswer,
     /// A refusal which says that this attempt no longer owns a record.
     pub(super) loss: Option<Error>,
     /// The first step that was dropped without a poll.
@@ -107,8 +107,8 @@ pub(super) struct State {
 #[derive(Default)]
 pub(super) struct Lane {
     /// Set once the function has reached the step.
-    pub(super) claim: Option<wire::ClaimRequest>,
-    pub(super) grant: wire::ClaimAnswer,
+    pub(super) claim: Option<v1::ClaimRequest>,
+    pub(super) grant: v1::ClaimAnswer,
     /// Its lease, and the wall time from which that counts.
     pub(super) lease: Option<(Lease, SystemTime)>,
     pub(super) outcome: Option<Outcome>,
@@ -138,7 +138,7 @@ pub(super) enum Turn {
     Run,
     /// The step is held, and its receipt may settle that. Dropping the sender says that this was tried.
     #[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "only a transaction has a receipt"))]
-    Doubt(wire::RecordId, oneshot::Sender<()>),
+    Doubt(v1::RecordId, oneshot::Sender<()>),
     Give(Given),
     Finish(Finish),
 }
@@ -149,10 +149,10 @@ impl Lane {
     }
 
     pub(super) fn is_read(&self) -> bool {
-        let is_required = |of: &wire::StepOf| !of.optional() && of.link.is_none();
+        let is_required = |of: &v1::StepOf| !of.optional() && of.link.is_none();
         self.claim
             .iter()
-            .any(|it| it.on_failure() == wire::OnFailure::Retry && it.step_of.as_deref().is_some_and(is_required))
+            .any(|it| it.on_failure() == v1::OnFailure::Retry && it.step_of.as_deref().is_some_and(is_required))
     }
 
     pub(super) fn push(&mut self, turn: Turn) {
@@ -167,7 +167,7 @@ impl Lane {
 }
 
 impl State {
-    pub(super) fn id_of(&mut self, record: &wire::RecordId) -> Id {
+    pub(super) fn id_of(&mut self, record: &v1::RecordId) -> Id {
         *self.ids.entry((record.operation.clone(), record.key.clone())).or_insert_with(|| {
             self.lanes.push(Lane::default());
             self.lanes.len() - 1
@@ -225,12 +225,12 @@ impl Attempt {
             ids,
             lanes: grant.order.iter().map(|_| Lane::default()).collect(),
             call: Lane {
-                claim: Some(wire::ClaimRequest { record: Some(record.clone()), ..Default::default() }),
-                grant: wire::ClaimAnswer { fence: grant.fence, lease_ms: grant.lease_ms, ..Default::default() },
+                claim: Some(v1::ClaimRequest { record: Some(record.clone()), ..Default::default() }),
+                grant: v1::ClaimAnswer { fence: grant.fence, lease_ms: grant.lease_ms, ..Default::default() },
                 ..Lane::default()
             },
             sent_labels: BTreeMap::new(),
-            answer: wire::OwnerAnswer::default(),
+            answer: v1::OwnerAnswer::default(),
             loss: None,
             unawaited: None,
             has_refusal: false,

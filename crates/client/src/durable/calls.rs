@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::{FutureExt, future::BoxFuture};
 use semel_core::refusal::Effect;
-use semel_proto::wire;
+use semel_proto::v1;
 use semel_runtime::entropy;
 use tokio::time::Instant;
 use tracing::Instrument;
@@ -32,9 +32,9 @@ pub(super) type Body = Arc<dyn Fn(Arc<Attempt>, &Input, Option<&Input>) -> Resul
 /// Sends the claim of a call or of a step, after the queued reports about its record.
 pub(super) async fn claim(
     link: &Arc<Link>,
-    request: &wire::ClaimRequest,
+    request: &v1::ClaimRequest,
     wait: Duration,
-) -> Result<wire::ClaimAnswer, Error> {
+) -> Result<v1::ClaimAnswer, Error> {
     let _probe = link.outage.admit().await?;
     link.reports.admit(link, request).await?;
     let mut request = request.clone();
@@ -42,11 +42,11 @@ pub(super) async fn claim(
         link.options.name_claim(&mut request);
         return link.claim_now(request).await;
     }
-    link.claim(wire::ClaimRequest { wait_ms: Some(ms(wait)), ..request }).await
+    link.claim(v1::ClaimRequest { wait_ms: Some(ms(wait)), ..request }).await
 }
 
 /// What a claim has found, or `None` for a grant.
-pub(super) fn unless_granted(answer: &wire::ClaimAnswer) -> Result<Option<Done>, Error> {
+pub(super) fn unless_granted(answer: &v1::ClaimAnswer) -> Result<Option<Done>, Error> {
     Ok(Some(match Said::of_message(answer.clone(), false)? {
         Said::New(_) => return Ok(None),
         Said::Completed(outcome) => Done::Replayed(outcome),
@@ -72,22 +72,16 @@ pub(super) fn supports(link: &Link) -> Vec<String> {
 }
 
 /// Adds the members that the claims of callers and workers share.
-pub(super) fn call_claim(link: &Link, claim: wire::ClaimRequest) -> wire::ClaimRequest {
+pub(super) fn call_claim(link: &Link, claim: v1::ClaimRequest) -> v1::ClaimRequest {
     let (attempt_id, supports) = (Some(entropy::uuid().hyphenated()), supports(link));
-    let mut claim = wire::ClaimRequest {
-        attempt_id,
-        supports,
-        staged: Some(false),
-        steps: Some(true),
-        durable: Some(true),
-        ..claim
-    };
+    let mut claim =
+        v1::ClaimRequest { attempt_id, supports, staged: Some(false), steps: Some(true), durable: Some(true), ..claim };
     link.options.name_claim(&mut claim);
     claim
 }
 
 /// The outcome in an answer about a call, or why there is none.
-pub(super) fn outcome_in(name: &str, answer: wire::ClaimAnswer) -> Result<Outcome, CallError> {
+pub(super) fn outcome_in(name: &str, answer: v1::ClaimAnswer) -> Result<Outcome, CallError> {
     let done = unless_granted(&answer).and_then(|done| done.ok_or(Error::Protocol { missing: "a call's state" }));
     match done.map_err(|error| CallError::interrupted(name, error))? {
         Done::Ran(outcome) | Done::Replayed(outcome) => Ok(outcome),
@@ -108,7 +102,7 @@ pub(super) fn outcome_in(name: &str, answer: wire::ClaimAnswer) -> Result<Outcom
 pub(super) async fn claim_and_run(
     link: Arc<Link>,
     body: Body,
-    mut request: wire::ClaimRequest,
+    mut request: v1::ClaimRequest,
     runner: Runner,
 ) -> Result<Outcome, CallError> {
     let name = request.record.as_ref().map(|record| record.operation.clone()).unwrap_or_default();
@@ -126,14 +120,14 @@ pub(super) async fn claim_and_run(
             }
             CallError::interrupted(&name, error)
         })?;
-        is_open = answer.answer() == wire::Answer::InProgress;
+        is_open = answer.answer() == v1::Answer::InProgress;
         if !is_open || keep.is_some() || request.start() || answer.waiting.is_some() {
             break (answer, sent_at);
         }
     };
     let Ok(None) = unless_granted(&answer).inspect(|done| done.iter().for_each(|done| run.end(event_result(done))))
     else {
-        if request.start() && (answer.answer() == wire::Answer::Completed || answer.feature_level.is_some()) {
+        if request.start() && (answer.answer() == v1::Answer::Completed || answer.feature_level.is_some()) {
             link.functions.note_due();
             return Ok(Outcome::json_value("null"));
         }

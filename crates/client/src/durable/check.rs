@@ -2,7 +2,7 @@
 
 use std::{fmt, future::Ready, time::Duration};
 
-use semel_proto::wire;
+use semel_proto::v1;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
@@ -62,7 +62,7 @@ impl Step<'_> {
         &self,
         check: Option<Check<C>>,
         key: String,
-        terms: wire::Check,
+        terms: v1::Check,
     ) -> Option<StepError>
     where
         T: Serialize + DeserializeOwned + PartialEq,

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use semel_core::refusal::Code;
-use semel_proto::wire;
+use semel_proto::v1;
 use serde_json::Value;
 
 use crate::{Declined, Done, Error, StepError, outcome::system_time};
@@ -62,8 +62,8 @@ pub(super) struct Wait {
     pub(super) data: Option<Value>,
 }
 
-impl From<wire::Waiting> for Wait {
-    fn from(waiting: wire::Waiting) -> Self {
+impl From<v1::Waiting> for Wait {
+    fn from(waiting: v1::Waiting) -> Self {
         Self { until: waiting.until.and_then(system_time), data: waiting.data.and_then(|json| json.parse().ok()) }
     }
 }
@@ -110,7 +110,7 @@ impl CallError {
         cause: StepError,
         is_accepted: bool,
         held: Option<String>,
-        waiting: Option<Box<wire::Waiting>>,
+        waiting: Option<Box<v1::Waiting>>,
     ) -> Self {
         let wait = waiting.map(|waiting| Box::new(Wait::from(*waiting)));
         Self::Pending(Pending { cause: Box::new(cause), is_accepted, held, wait })

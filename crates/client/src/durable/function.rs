@@ -4,7 +4,7 @@ use std::{fmt, marker::PhantomData, sync::Arc, time::Duration};
 
 use futures_util::FutureExt;
 use semel_core::refusal::Code;
-use semel_proto::wire;
+use semel_proto::v1;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::{Instant, sleep_until};
 use tracing::Instrument;
@@ -99,7 +99,7 @@ impl<I: Serialize + DeserializeOwned + PartialEq, O: DeserializeOwned> Durable<I
     /// See [`CallError`]. After `Pending`, start it again.
     pub async fn start(&self, key: impl AsRef<[u8]>, principal: impl fmt::Display, input: I) -> Result<(), CallError> {
         let claim = self.claim(key.as_ref(), &principal.to_string(), &input)?;
-        self.send(wire::ClaimRequest { start: Some(true), ..claim }).await.map(drop)
+        self.send(v1::ClaimRequest { start: Some(true), ..claim }).await.map(drop)
     }
 
     /// Returns what [`call`](Self::call) would, without running anything. It waits for an open call for up to `wait`.
@@ -119,7 +119,7 @@ impl<I: Serialize + DeserializeOwned + PartialEq, O: DeserializeOwned> Durable<I
             // The node must answer within the time limit of one try.
             let asked_at = Instant::now();
             let wait = until.saturating_duration_since(asked_at).min(link.options.attempt / 2);
-            let request = wire::ResultRequest {
+            let request = v1::ResultRequest {
                 record: record.clone(),
                 formerly: self.names[1..].to_vec(),
                 wait_ms: Some(ms(wait)),
@@ -132,7 +132,7 @@ impl<I: Serialize + DeserializeOwned + PartialEq, O: DeserializeOwned> Durable<I
                     }
                     _ => CallError::Other(StepError::semel(name, explain_old_server(error))),
                 })?;
-            if answer.answer() != wire::Answer::InProgress || answer.held.is_some() || wait.is_zero() {
+            if answer.answer() != v1::Answer::InProgress || answer.held.is_some() || wait.is_zero() {
                 return self.value_of(&calls::outcome_in(name, answer)?);
             }
             sleep_until(asked_at + wait.min(RESULT_PAUSE)).await;
@@ -146,7 +146,7 @@ impl<I: Serialize + DeserializeOwned + PartialEq, O: DeserializeOwned> Durable<I
     pub async fn status(&self, key: impl AsRef<[u8]>, principal: impl fmt::Display) -> Result<CallStatus, Error> {
         let (record, formerly) = self.naming(key.as_ref(), principal.to_string());
         self.client
-            .status_answer(wire::StatusRequest { record, formerly, stored_principal: None })
+            .status_answer(v1::StatusRequest { record, formerly, stored_principal: None })
             .await
             .map(CallStatus::of_message)
     }
@@ -157,30 +157,30 @@ impl<I: Serialize + DeserializeOwned + PartialEq, O: DeserializeOwned> Durable<I
     /// If the store can't be asked.
     pub async fn wake(&self, key: impl AsRef<[u8]>, principal: impl fmt::Display) -> Result<bool, Error> {
         let (record, formerly) = self.naming(key.as_ref(), principal.to_string());
-        Ok(self.client.send_wake(wire::WakeRequest { record, formerly, ..Default::default() }).await? > 0)
+        Ok(self.client.send_wake(v1::WakeRequest { record, formerly, ..Default::default() }).await? > 0)
     }
 
     /// The server derives the stored spellings, and takes the quotes off a header's value.
-    fn naming(&self, key: &[u8], principal: String) -> (Option<wire::RecordId>, Vec<String>) {
+    fn naming(&self, key: &[u8], principal: String) -> (Option<v1::RecordId>, Vec<String>) {
         let is_quoted = key.starts_with(b"\"") && key.is_ascii();
         let key = if is_quoted { String::from_utf8_lossy(key).into_owned() } else { message_key(key) };
         let mut record =
-            Some(wire::RecordId { tenant: None, operation: self.names[0].clone(), principal: Some(principal), key });
+            Some(v1::RecordId { tenant: None, operation: self.names[0].clone(), principal: Some(principal), key });
         self.client.link.options.name(&mut record);
         (record, self.names[1..].to_vec())
     }
 
-    fn claim(&self, key: &[u8], principal: &str, input: &I) -> Result<wire::ClaimRequest, CallError> {
+    fn claim(&self, key: &[u8], principal: &str, input: &I) -> Result<v1::ClaimRequest, CallError> {
         let (link, name) = (&self.client.link, &self.names[0]);
         let named =
             names::identify(&self.names, key, principal, link.options.principal.as_deref().unwrap_or_default())?;
         let Input { json, fingerprints } = Input::keep(name, input)?;
         let context = link.options.context.as_ref().map_or(Ok(None), |hook| hook.capture());
         let context = context.map_err(|error| CallError::Other(StepError::semel(name, error)))?;
-        Ok(calls::call_claim(link, wire::ClaimRequest { kept_request: Some(json), fingerprints, context, ..named }))
+        Ok(calls::call_claim(link, v1::ClaimRequest { kept_request: Some(json), fingerprints, context, ..named }))
     }
 
-    async fn send(&self, claim: wire::ClaimRequest) -> Result<Outcome, CallError> {
+    async fn send(&self, claim: v1::ClaimRequest) -> Result<Outcome, CallError> {
         let link = &self.client.link;
         let call = |claim, runner| {
             let call = calls::claim_and_run(Arc::clone(link), Arc::clone(&self.body), claim, runner).in_current_span();

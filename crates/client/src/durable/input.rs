@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use semel_core::{fingerprint::Fingerprint, limits::KEPT_REQUEST_BYTES_MAX, refusal::Code};
-use semel_proto::wire;
+use semel_proto::v1;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
@@ -17,7 +17,7 @@ const SCHEME: u32 = 6;
 #[derive(Clone)]
 pub(super) struct Input {
     pub(super) json: String,
-    pub(super) fingerprints: Vec<wire::Fingerprint>,
+    pub(super) fingerprints: Vec<v1::Fingerprint>,
 }
 
 impl Input {
@@ -34,7 +34,7 @@ impl Input {
         let sparse = sparse.as_deref().unwrap_or(&json);
         let digest = Fingerprint::json_text(with_sorted_sets(input, sparse).as_deref().unwrap_or(sparse));
         let digest = Bytes::copy_from_slice(digest.map_err(|error| unfit(&error.to_string()))?.digest());
-        Ok(Self { json, fingerprints: vec![wire::Fingerprint { scheme: SCHEME, digest }] })
+        Ok(Self { json, fingerprints: vec![v1::Fingerprint { scheme: SCHEME, digest }] })
     }
 
     /// During a deploy, older code may ignore a new field only if that is empty.

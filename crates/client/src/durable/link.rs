@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use semel_proto::wire;
+use semel_proto::v1;
 
 use super::{
     CallError,
@@ -31,8 +31,8 @@ pub(crate) fn in_transaction<F: Future>(work: F) -> impl Future<Output = F::Outp
 pub(super) async fn call_as_step<F>(
     link: &Link,
     names: &[String],
-    claim: wire::ClaimRequest,
-    call: impl FnOnce(wire::ClaimRequest, Runner) -> F,
+    claim: v1::ClaimRequest,
+    call: impl FnOnce(v1::ClaimRequest, Runner) -> F,
 ) -> Result<Outcome, CallError>
 where
     F: Future<Output = Result<Outcome, CallError>>,
@@ -90,8 +90,8 @@ impl Attempt {
         enclosing: Option<Id>,
         inner: &Link,
         names: &[String],
-        call: &wire::ClaimRequest,
-    ) -> Option<wire::ClaimRequest> {
+        call: &v1::ClaimRequest,
+    ) -> Option<v1::ClaimRequest> {
         let (state, grant, record) = (self.lock(), &self.call.grant, call.record.as_ref()?);
         let enclosing = enclosing.and_then(|id| state.lanes[id].claim.as_ref());
         // An optional step counts as an effect already, and may fail.
@@ -126,7 +126,7 @@ impl Attempt {
             && record.tenant == self.call.claim.record.as_ref()?.tenant;
         let call = Some(record.clone()).filter(|_| is_near && !call.start());
         let mut claim = self.step_claim(OPERATION, key, OnFailure::Retry);
-        claim.step_of.get_or_insert_default().link = Some(wire::Link { call, inside });
+        claim.step_of.get_or_insert_default().link = Some(v1::Link { call, inside });
         Some(claim)
     }
 }

@@ -1,7 +1,7 @@
 //! The record of a call, and the names under which a route or `run` may have recorded its key. See FORMAT.md.
 
 use semel_core::{id::hex, limits, refusal::Code, routes::canonical_operation};
-use semel_proto::wire;
+use semel_proto::v1;
 use sha2::{Digest, Sha256};
 
 use super::CallError;
@@ -33,12 +33,7 @@ pub(super) fn is_printable(text: &str, bytes_max: usize) -> bool {
 }
 
 /// A claim with only its names. `names` starts with the current one, and records without a user belong to `nobody`.
-pub(super) fn identify(
-    names: &[String],
-    key: &[u8],
-    user: &str,
-    nobody: &str,
-) -> Result<wire::ClaimRequest, CallError> {
+pub(super) fn identify(names: &[String], key: &[u8], user: &str, nobody: &str) -> Result<v1::ClaimRequest, CallError> {
     let invalid = |code, problem| CallError::Invalid { code, problem };
     let sent = message_key(key);
     let bare = match key {
@@ -61,7 +56,7 @@ pub(super) fn identify(
                 let is_shared = owner != hashed;
                 // A readable id that looks hashed may name another user's record.
                 let looks_hashed = owner.len() == 64 && owner.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
-                let former = wire::FormerIdentity {
+                let former = v1::FormerIdentity {
                     operation: operation.clone(),
                     principal: Some(owner.to_owned()),
                     key: key.clone(),
@@ -76,9 +71,9 @@ pub(super) fn identify(
             }
         }
     }
-    let wire::FormerIdentity { operation, principal, key, .. } = formerly.remove(0);
-    let record = Some(wire::RecordId { tenant: None, operation, principal, key });
-    Ok(wire::ClaimRequest { record, formerly, ..Default::default() })
+    let v1::FormerIdentity { operation, principal, key, .. } = formerly.remove(0);
+    let record = Some(v1::RecordId { tenant: None, operation, principal, key });
+    Ok(v1::ClaimRequest { record, formerly, ..Default::default() })
 }
 
 /// Reads what follows the opening quote of an RFC 9651 string.

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use semel_proto::wire;
+use semel_proto::v1;
 use tokio::time::Instant;
 
 pub(super) const SLOTS: usize = 8;
@@ -19,7 +19,7 @@ const APART_FIRST: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug)]
 pub(super) struct Call {
-    pub(super) record: wire::RecordId,
+    pub(super) record: v1::RecordId,
     /// The same for all names of a function.
     pub(super) function: usize,
     pub(super) lapses: u32,
@@ -63,7 +63,7 @@ impl Slots {
         chosen
     }
 
-    pub(super) fn release(&mut self, record: &wire::RecordId) {
+    pub(super) fn release(&mut self, record: &v1::RecordId) {
         self.running.retain(|(call, _)| call.record != *record);
     }
 

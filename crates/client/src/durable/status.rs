@@ -3,7 +3,7 @@
 use std::{fmt, sync::Arc, time::SystemTime};
 
 use semel_core::refusal::Code;
-use semel_proto::wire;
+use semel_proto::v1;
 use serde_json::Value;
 
 use super::{calls::unsupported, error::Wait};
@@ -40,11 +40,11 @@ pub struct CallStatus {
 }
 
 impl CallStatus {
-    pub(super) fn of_message(mut answer: wire::StatusAnswer) -> Self {
+    pub(super) fn of_message(mut answer: v1::StatusAnswer) -> Self {
         let known = [("running", Activity::Running), ("waiting", Activity::Waiting), ("held", Activity::Held)];
         let activity = known.into_iter().find(|(word, _)| *word == answer.activity()).map(|(_, activity)| activity);
         let record = answer.record.get_or_insert_default();
-        let name = |step: &wire::Step| step.record.as_ref().map(|id| id.operation.clone()).unwrap_or_default();
+        let name = |step: &v1::Step| step.record.as_ref().map(|id| id.operation.clone()).unwrap_or_default();
         let steps = record.steps.iter().map(|step| (name(step), step.state())).collect();
         let Wait { until: waits_until, data } = record.waiting.take().unwrap_or_default().into();
         Self { held: record.held.take(), activity, waits_until, data, steps, state: status::of_message(answer) }
@@ -62,13 +62,13 @@ impl Client {
     pub async fn wake(&self, label: impl Into<String>, value: impl fmt::Display) -> Result<u32, Error> {
         let labels = OutcomeLabels::default();
         labels.add(label.into(), value.to_string());
-        let mut request = wire::WakeRequest { labels: labels.all(), ..Default::default() };
+        let mut request = v1::WakeRequest { labels: labels.all(), ..Default::default() };
         self.link.options.name_tenant(&mut request.tenant);
         // No call has an empty label.
         if request.labels.is_empty() { Ok(0) } else { self.send_wake(request).await }
     }
 
-    pub(super) async fn send_wake(&self, request: wire::WakeRequest) -> Result<u32, Error> {
+    pub(super) async fn send_wake(&self, request: v1::WakeRequest) -> Result<u32, Error> {
         let wake = |node: Arc<Node>, request| async move { node.calls().wake(request).await };
         let woken = self.link.call("wake", Kind::Ordinary, request, wake).await.map_err(explain_old_server)?.woken;
         if woken > 0 {

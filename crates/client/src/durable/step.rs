@@ -10,7 +10,7 @@ use std::{
 
 use futures_util::FutureExt;
 use semel_core::limits::LABEL_VALUE_BYTES_MAX;
-use semel_proto::wire;
+use semel_proto::v1;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::Instant;
 use tracing::Instrument;
@@ -68,13 +68,13 @@ pub(super) struct Step<'a> {
 }
 
 impl Attempt {
-    pub(super) fn step_claim(&self, name: &str, key: String, on_failure: OnFailure) -> wire::ClaimRequest {
+    pub(super) fn step_claim(&self, name: &str, key: String, on_failure: OnFailure) -> v1::ClaimRequest {
         // An empty principal keeps the client's default out.
         let (tenant, principal) = (self.record.tenant.clone(), Some(String::new()));
         let step_of =
-            wire::StepOf { record: Some(self.record.clone()), fence: self.call.grant.fence, ..Default::default() };
-        wire::ClaimRequest {
-            record: Some(wire::RecordId { tenant, principal, operation: name.to_owned(), key }),
+            v1::StepOf { record: Some(self.record.clone()), fence: self.call.grant.fence, ..Default::default() };
+        v1::ClaimRequest {
+            record: Some(v1::RecordId { tenant, principal, operation: name.to_owned(), key }),
             fingerprints: self.call.claim.fingerprints.clone(),
             service: self.call.claim.service.clone(),
             staged: Some(false),
@@ -87,7 +87,7 @@ impl Attempt {
     pub(super) fn begin<'a>(
         self: &'a Arc<Self>,
         name: &'a str,
-        claim: wire::ClaimRequest,
+        claim: v1::ClaimRequest,
         kind: Kind,
     ) -> Result<Step<'a>, StepError> {
         let current = CURRENT.try_with(|(attempt, step)| Arc::ptr_eq(attempt, self).then_some(*step)).ok().flatten();

@@ -6,7 +6,7 @@ use semel_core::{
     id::hex,
     refusal::{Code, Refusal},
 };
-use semel_proto::wire;
+use semel_proto::v1;
 use serde_json::{Value, json};
 
 use super::{
@@ -48,7 +48,7 @@ fn error_of(given: &Value) -> CallError {
             CallError::pending(found(Done::Indeterminate(open)))
         }
         "invalid" => CallError::Invalid { code: code.unwrap(), problem: "secret" },
-        "conflict" => CallError::Other(found(Done::Conflict(Conflict { state: wire::State::Completed, since: None }))),
+        "conflict" => CallError::Other(found(Done::Conflict(Conflict { state: v1::State::Completed, since: None }))),
         "expired" => {
             CallError::Other(found(Done::Expired(Expired { reason, completed_at: None, evidence_until: None })))
         }
@@ -121,7 +121,7 @@ fn older_code_reads_an_input_only_if_its_new_fields_are_empty() {
         coupon: Option<u8>,
     }
     let keep = |coupon| Input::keep("f", &New { user: "ann".into(), coupon }).unwrap();
-    let wire::Fingerprint { scheme, digest } = &keep(None).fingerprints[0];
+    let v1::Fingerprint { scheme, digest } = &keep(None).fingerprints[0];
     assert_eq!((*scheme, &*hex(digest)), (6, "ab348d5920b1633b712f9af89747fdab01ce4a06441ea881332b706acbb50d95"));
     assert!(keep(None).restore::<Old>("f").is_ok() && keep(Some(5)).restore::<Old>("f").is_err());
     assert!(Input::keep("f", &Old { user: "ann".into() }).unwrap().restore::<New>("f").is_ok());
@@ -133,7 +133,7 @@ proptest::proptest! {
     fn a_suspect_runs_apart_no_function_fills_the_slots_and_every_call_runs(
         calls in proptest::collection::vec((0..3usize, proptest::sample::select(vec![0, 0, 0, 0, 1, 2, 5])), 1..40),
     ) {
-        let record = |key: usize| wire::RecordId { key: key.to_string(), ..Default::default() };
+        let record = |key: usize| v1::RecordId { key: key.to_string(), ..Default::default() };
         let call = |((function, lapses), key)| Call { record: record(key), function, lapses };
         let mut due: Vec<_> = calls.into_iter().zip(0..).map(call).collect();
         let (mut slots, start) = (Slots::default(), tokio::time::Instant::now());

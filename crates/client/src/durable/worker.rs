@@ -9,7 +9,7 @@ use std::{
 
 use prost_types::Timestamp;
 use semel_core::{limits::OPERATION_BYTES_MAX, refusal::Code};
-use semel_proto::wire;
+use semel_proto::v1;
 use tokio::{
     sync::watch,
     task::JoinHandle,
@@ -96,7 +96,7 @@ impl fmt::Debug for Functions {
 /// A call's slot. A drain waits for it, also while the call's claim is under way.
 struct Slot {
     link: Arc<Link>,
-    record: wire::RecordId,
+    record: v1::RecordId,
     is_used: bool,
 }
 
@@ -217,7 +217,7 @@ impl Client {
         let (operations, service, supports) =
             (bodies.keys().cloned().collect(), link.options.service.clone(), calls::supports(link));
         let limit = u32::try_from(SLOTS).ok();
-        let mut request = wire::DueRequest { tenant: None, operations, service, limit, before: *before, supports };
+        let mut request = v1::DueRequest { tenant: None, operations, service, limit, before: *before, supports };
         link.options.name_tenant(&mut request.tenant);
         let ask = |node: Arc<Node>, request| async move { node.calls().due(request).await };
         let due = match link.call("due", Kind::Ordinary, request, ask).await {
@@ -227,7 +227,7 @@ impl Client {
             due => due?,
         };
         *before = before.or(due.time);
-        let call_of = |due: &wire::Record| {
+        let call_of = |due: &v1::Record| {
             let record = due.record.clone()?;
             Some(Call { function: bodies.get(&record.operation)?.0, lapses: due.lapses(), record })
         };
@@ -249,7 +249,7 @@ impl Client {
 /// Claims a due call, and starts its attempt if that is granted.
 async fn resume(
     mut slot: Slot,
-    due: &wire::Record,
+    due: &v1::Record,
     body: Body,
     runner: Runner,
     finished: watch::Sender<u64>,
@@ -257,10 +257,8 @@ async fn resume(
     let (link, mut record) = (Arc::clone(&slot.link), slot.record.clone());
     record.principal.get_or_insert_default();
     let (record, fingerprints) = (Some(record), due.fingerprints.clone());
-    let claim = calls::call_claim(
-        &link,
-        wire::ClaimRequest { record, fingerprints, resumes: Some(true), ..Default::default() },
-    );
+    let claim =
+        calls::call_claim(&link, v1::ClaimRequest { record, fingerprints, resumes: Some(true), ..Default::default() });
     let (mut run, sent_at) =
         (link.options.telemetry.start(EventKind::Run, "run", &slot.record.operation), Instant::now());
     let answer = calls::claim(&link, &claim, Duration::ZERO).await;

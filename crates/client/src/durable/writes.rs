@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use semel_core::refusal::Effect;
-use semel_proto::wire::{self, item::Command};
+use semel_proto::v1::{self, item::Command};
 use semel_runtime::entropy;
 use tokio::{sync::oneshot, time::Instant};
 
@@ -54,7 +54,7 @@ impl Attempt {
         let (request, lease) = {
             let mut state = self.lock();
             let lane = state.lane(subject);
-            let request = wire::RenewRequest { record: lane.record(), fence: lane.grant.fence, lease_ms: None };
+            let request = v1::RenewRequest { record: lane.record(), fence: lane.grant.fence, lease_ms: None };
             (request, Lease::new(sent_at, lane.grant.lease_ms()))
         };
         let give_up = self.link.deadline();
@@ -88,7 +88,7 @@ impl Attempt {
                 }
             })?;
             let record = answering_record(&answer).or(request.record.clone());
-            let is_in_doubt = answer.answer() == wire::Answer::Indeterminate
+            let is_in_doubt = answer.answer() == v1::Answer::Indeterminate
                 && !matches!(answer.held(), "diverged" | "passed" | "stopped" | "overdue");
             if is_in_doubt && let Some(tried) = { self.lock().lanes[id].ask_receipt(&record) } {
                 drop(tried.await);
@@ -98,7 +98,7 @@ impl Attempt {
             let Some(done) = calls::unless_granted(&answer)? else {
                 state.sent_labels.extend(labels);
                 let (lane, lease_ms) = (&mut state.lanes[id], answer.lease_ms());
-                lane.claim = Some(wire::ClaimRequest { record, after: None, reads: Vec::new(), ..request });
+                lane.claim = Some(v1::ClaimRequest { record, after: None, reads: Vec::new(), ..request });
                 (lane.grant, lane.lease) = (answer, Some((Lease::new(sent_at, lease_ms), wall)));
                 return Ok(Answer::Leased(lease_ms.into()));
             };
@@ -124,7 +124,7 @@ impl Attempt {
             return Ok(Answer::Recorded);
         }
         state.answer = answer;
-        Ok(if state.answer.state() == wire::State::Absent { Answer::Freed } else { Answer::Recorded })
+        Ok(if state.answer.state() == v1::State::Absent { Answer::Freed } else { Answer::Recorded })
     }
 
     pub(super) fn report(&self, state: &State, write: &Write<Id>) -> Report {
@@ -152,7 +152,7 @@ impl Attempt {
         match write.verb {
             Verb::Suspend(ending) => {
                 let mut waits = state.lanes.iter().filter_map(|lane| lane.later.as_ref()?.json());
-                Command::SuspendInFlight(wire::SuspendRequest {
+                Command::SuspendInFlight(v1::SuspendRequest {
                     record,
                     fence,
                     reason,
@@ -168,7 +168,7 @@ impl Attempt {
             Verb::Release | Verb::ReleaseChecked => {
                 let retry_after_ms = delay(lane.no_effect.as_ref().and_then(|it| it.retry_after));
                 let (evidence, fenced) = (reason, lane.is_fenced.then_some(true));
-                Command::Release(wire::ReleaseRequest {
+                Command::Release(v1::ReleaseRequest {
                     record,
                     fence,
                     evidence,
@@ -180,10 +180,10 @@ impl Attempt {
                 .into()
             }
             _ => {
-                let (wire::StepResult { outcome, receipt_fence, .. }, (after, reads)) =
+                let (v1::StepResult { outcome, receipt_fence, .. }, (after, reads)) =
                     (lane.result(), state.carried(write));
                 let labels = if is_call { self.labels.all() } else { BTreeMap::new() };
-                let request = wire::CompleteRequest {
+                let request = v1::CompleteRequest {
                     record,
                     fence,
                     outcome,
@@ -217,11 +217,11 @@ impl Attempt {
 
 impl State {
     /// The members `after` and `reads` of a write.
-    fn carried(&self, write: &Write<Id>) -> (Option<Box<wire::StepResult>>, Vec<wire::StepRead>) {
+    fn carried(&self, write: &Write<Id>) -> (Option<Box<v1::StepResult>>, Vec<v1::StepRead>) {
         let read = |id: &Id| {
-            let wire::StepResult { record, outcome, .. } = self.lanes[*id].result();
+            let v1::StepResult { record, outcome, .. } = self.lanes[*id].result();
             let fingerprints = self.lanes[*id].claim.iter().flat_map(|claim| claim.fingerprints.clone()).collect();
-            wire::StepRead { record, fingerprints, outcome }
+            v1::StepRead { record, fingerprints, outcome }
         };
         (write.after.map(|id| Box::new(self.lanes[id].result())), write.reads.iter().map(read).collect())
     }
@@ -246,17 +246,17 @@ impl State {
 }
 
 impl Lane {
-    fn record(&self) -> Option<wire::RecordId> {
+    fn record(&self) -> Option<v1::RecordId> {
         self.claim.as_ref()?.record.clone()
     }
 
-    fn result(&self) -> wire::StepResult {
+    fn result(&self) -> v1::StepResult {
         let outcome = self.outcome.clone().expect("only a step with an outcome is completed").into_message();
         let receipt_fence = self.receipt_fence.filter(|_| self.grant.wants_receipt_fence());
-        wire::StepResult { record: self.record(), fence: self.grant.fence, outcome: Some(outcome), receipt_fence }
+        v1::StepResult { record: self.record(), fence: self.grant.fence, outcome: Some(outcome), receipt_fence }
     }
 
-    fn ask_receipt(&mut self, record: &Option<wire::RecordId>) -> Option<oneshot::Receiver<()>> {
+    fn ask_receipt(&mut self, record: &Option<v1::RecordId>) -> Option<oneshot::Receiver<()>> {
         std::mem::take(&mut self.reads_receipts).then(|| {
             let (sender, tried) = oneshot::channel();
             self.push(Turn::Doubt(record.clone().unwrap_or_default(), sender));

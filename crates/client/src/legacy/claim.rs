@@ -13,7 +13,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::FutureExt;
 use semel_core::{limits, planted, refusal::Code};
-use semel_proto::wire::{self, item::Command};
+use semel_proto::v1::{self, item::Command};
 use tokio::{
     sync::watch,
     task::JoinHandle,
@@ -100,7 +100,7 @@ enum Starts {
 /// What the guard and its renewal share.
 struct Owner {
     link: Arc<Link>,
-    record: Option<wire::RecordId>,
+    record: Option<v1::RecordId>,
     fence: u64,
     /// An enclosing attempt renews and reports, so this one sends only checkpoints.
     nested: bool,
@@ -129,9 +129,9 @@ impl Owner {
     }
 
     /// One command of the owner. A refusal that ends the ownership is remembered.
-    async fn send(&self, kind: Kind, command: Command, give_up: Instant) -> Result<wire::OwnerAnswer, Error> {
+    async fn send(&self, kind: Kind, command: Command, give_up: Instant) -> Result<v1::OwnerAnswer, Error> {
         if self.nested && !matches!(command, Command::Checkpoint(_)) {
-            return Ok(wire::OwnerAnswer::default());
+            return Ok(v1::OwnerAnswer::default());
         }
         let answer = self.link.owner_as(kind, command, give_up).await;
         if answer.as_ref().is_err_and(Error::ends_ownership) {
@@ -146,7 +146,7 @@ impl Owner {
 
     async fn renew_as(&self, kind: Kind, give_up: Instant) -> Result<(), Error> {
         let sent_at = Instant::now();
-        let request = wire::RenewRequest { record: self.record.clone(), fence: Some(self.fence), lease_ms: None };
+        let request = v1::RenewRequest { record: self.record.clone(), fence: Some(self.fence), lease_ms: None };
         let answer = self.send(kind, Command::Renew(request), give_up).await?;
         self.extend(sent_at, answer.lease_ms);
         Ok(())
@@ -176,8 +176,8 @@ impl Owner {
 impl Claim {
     pub(crate) fn new(
         link: Arc<Link>,
-        record: Option<wire::RecordId>,
-        request: &wire::ClaimRequest,
+        record: Option<v1::RecordId>,
+        request: &v1::ClaimRequest,
         grant: Grant,
         sent_at: Instant,
     ) -> Self {
@@ -274,19 +274,19 @@ impl Claim {
     }
 
     /// The record, which may be under a [former](crate::Operation::formerly) identity.
-    pub fn record(&self) -> wire::RecordId {
+    pub fn record(&self) -> v1::RecordId {
         self.named().unwrap_or_default()
     }
 
     /// The record's fingerprints, if it has had an earlier attempt. It keeps the first one's, which may differ from this
     /// claim's in all schemes but one.
     #[doc(hidden)]
-    pub async fn earlier_fingerprints(&self) -> Result<Vec<wire::Fingerprint>, Error> {
+    pub async fn earlier_fingerprints(&self) -> Result<Vec<v1::Fingerprint>, Error> {
         if self.attempt <= 1 {
             return Ok(Vec::new());
         }
         let client = crate::Client { link: self.owner.link.clone() };
-        let record = client.read(wire::GetRequest { record: self.named(), with_outcome: None }).await?;
+        let record = client.read(v1::GetRequest { record: self.named(), with_outcome: None }).await?;
         // With another fence, the key may by now belong to another request.
         Ok(if record.fence == self.fence() { record.fingerprints } else { Vec::new() })
     }
@@ -378,7 +378,7 @@ impl Claim {
         let sent_at = Instant::now();
         // Where the claim has waited long, most of the lease has passed by our count: one command does both.
         let lease_ms = (sent_at >= lease.renew_at()).then(|| lease.granted_ms());
-        let request = wire::BeginRequest { record: self.named(), fence: Some(self.owner.fence), lease_ms };
+        let request = v1::BeginRequest { record: self.named(), fence: Some(self.owner.fence), lease_ms };
         let begin = self.owner.send(Kind::Owner, Command::Begin(request), self.owner.link.deadline());
         let answer = match begin.instrument(self.run.span()).await {
             Err(error) if may_be_cancelled => return Err(self.explain_loss(error).await),
@@ -450,7 +450,7 @@ impl Claim {
             }
             Verdict::Unknown(reason) if !planted!(TimeoutIsNotDone) => reason,
             Verdict::NoEffect(reason) | Verdict::Unknown(reason) => {
-                let is_free = self.release_attempt(&reason, None).await? != wire::State::Indeterminate;
+                let is_free = self.release_attempt(&reason, None).await? != v1::State::Indeterminate;
                 let note = if is_free { "" } else { " (in this attempt; another one may have taken effect)" };
                 return Err(Error::NoEffect { reason: reason + note });
             }
@@ -482,7 +482,7 @@ impl Claim {
     pub async fn checkpoint(&self, name: impl Into<String>, data: impl Into<Bytes>) -> Result<(), Error> {
         let _order = self.order.lock().await;
         self.owner.begun.store(true, Ordering::Release);
-        let request = wire::CheckpointRequest {
+        let request = v1::CheckpointRequest {
             record: self.named(),
             fence: Some(self.owner.fence),
             name: name.into(),
@@ -503,12 +503,12 @@ impl Claim {
     /// Like [`complete`](Self::complete), but an outcome that is too large or invalid is replaced by `fallback`, also in
     /// the background. Returns whether the outcome itself was recorded.
     #[doc(hidden)]
-    pub async fn complete_or(mut self, outcome: Outcome, fallback: fn() -> wire::Outcome) -> Result<bool, Error> {
+    pub async fn complete_or(mut self, outcome: Outcome, fallback: fn() -> v1::Outcome) -> Result<bool, Error> {
         self.report_outcome(outcome, Some(fallback)).await?;
         Ok(self.report.as_ref().is_none_or(|report| report.fallback.is_some()))
     }
 
-    async fn report_outcome(&mut self, outcome: Outcome, fallback: Option<fn() -> wire::Outcome>) -> Result<(), Error> {
+    async fn report_outcome(&mut self, outcome: Outcome, fallback: Option<fn() -> v1::Outcome>) -> Result<(), Error> {
         if let Some(skipped) = self.progress.as_ref().and_then(|progress| progress.end(outcome.status >= 400)) {
             return Err(Box::pin(self.leave_unfinished(skipped)).await);
         }
@@ -532,7 +532,7 @@ impl Claim {
     }
 
     fn completion(&self, outcome: Outcome) -> Command {
-        Command::Complete(wire::CompleteRequest {
+        Command::Complete(v1::CompleteRequest {
             record: self.named(),
             fence: Some(self.owner.fence),
             outcome: Some(outcome.into_message()),
@@ -547,7 +547,7 @@ impl Claim {
     }
 
     /// Suspends a request with steps whose handler has stopped, even after its outcome was refused.
-    async fn end_attempt(&mut self, reason: &str) -> Result<wire::State, Error> {
+    async fn end_attempt(&mut self, reason: &str) -> Result<v1::State, Error> {
         self.reported = self.owner.nested;
         self.report(self.in_flight(reason, true)).await
     }
@@ -579,9 +579,9 @@ impl Claim {
         self.release_attempt("the transaction was not committed, and is fenced off", Some(true)).await.map(drop)
     }
 
-    async fn release_attempt(mut self, evidence: &str, fenced: Option<bool>) -> Result<wire::State, Error> {
+    async fn release_attempt(mut self, evidence: &str, fenced: Option<bool>) -> Result<v1::State, Error> {
         let evidence = Some(statement(evidence));
-        let request = wire::ReleaseRequest {
+        let request = v1::ReleaseRequest {
             record: self.named(),
             fence: Some(self.owner.fence),
             evidence,
@@ -600,7 +600,7 @@ impl Claim {
     pub async fn suspend(mut self, reason: impl fmt::Display) -> Result<(), Error> {
         let reason = Some(statement(&reason.to_string()));
         let request =
-            wire::SuspendRequest { record: self.named(), fence: Some(self.owner.fence), reason, ..Default::default() };
+            v1::SuspendRequest { record: self.named(), fence: Some(self.owner.fence), reason, ..Default::default() };
         self.report(Command::Suspend(request)).await.map(drop)
     }
 
@@ -640,7 +640,7 @@ impl Claim {
     }
 
     fn in_flight(&self, reason: &str, has_ended: bool) -> Command {
-        Command::SuspendInFlight(wire::SuspendRequest {
+        Command::SuspendInFlight(v1::SuspendRequest {
             record: self.named(),
             fence: Some(self.owner.fence),
             reason: Some(statement(reason)),
@@ -652,12 +652,12 @@ impl Claim {
     }
 
     /// Sends the owner's last command. No other is sent in its place, unless the server has refused it.
-    async fn report(&mut self, report: impl Into<Report>) -> Result<wire::State, Error> {
+    async fn report(&mut self, report: impl Into<Report>) -> Result<v1::State, Error> {
         self.end_steps();
         let report = Box::new(report.into());
         self.run.set_result(report.run_result(self.owner.nested));
         if self.owner.nested {
-            return Ok(wire::State::Unspecified);
+            return Ok(v1::State::Unspecified);
         }
         // Without steps, an outcome follows an effect, whatever has become of the key.
         let may_be_cancelled = self.progress.is_some() || (self.may_be_cancelled() && !report.is_outcome());
@@ -722,7 +722,7 @@ impl Claim {
         Some(command.into())
     }
 
-    fn named(&self) -> Option<wire::RecordId> {
+    fn named(&self) -> Option<v1::RecordId> {
         self.owner.record.clone()
     }
 }

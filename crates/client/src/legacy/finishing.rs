@@ -4,7 +4,7 @@ use std::{collections::HashSet, fmt, time::Duration};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use semel_core::{json::Json, refusal::Code};
-use semel_proto::{v1, wire};
+use semel_proto::v1;
 
 use crate::{
     Claim, Client, Error, Found, Listing, OnFailure, Operation, Outcome, StepFailure, Steps, durable::names, link::ms,
@@ -92,8 +92,8 @@ impl Client {
     {
         let (mut finished, mut tried, mut unkept) = (0, HashSet::new(), 0_u64);
         for spelling in names::spellings(operation) {
-            let mut query = wire::ListRequest {
-                state: Some(wire::State::Indeterminate.into()),
+            let mut query = v1::ListRequest {
+                state: Some(v1::State::Indeterminate.into()),
                 operation: Some(spelling),
                 older_than_ms: Some(ms(age)),
                 services: vec![self.service().unwrap_or_default().to_owned()],
@@ -134,11 +134,11 @@ impl Client {
     }
 
     /// The wait grows with each attempt, so that an outage does not use up the policy's `attempts_max`.
-    fn is_abandoned(&self, record: &wire::Record, age: Duration) -> bool {
+    fn is_abandoned(&self, record: &v1::Record, age: Duration) -> bool {
         let now = self.link.options.wall.now();
         let waited = record.since.and_then(system_time).and_then(|since| now.duration_since(since).ok());
         let is_due = record.attempt <= 1 || waited.unwrap_or_default() >= age.saturating_mul(record.attempt);
-        is_due && record.has_steps() && !record.durable() && record.next() == wire::Next::Retry
+        is_due && record.has_steps() && !record.durable() && record.next() == v1::Next::Retry
     }
 
     async fn take_over(&self, mut id: v1::RecordId) -> Result<Option<(Abandoned, Claim)>, Error> {
@@ -151,7 +151,7 @@ impl Client {
         let Some(request) = record.kept_request.filter(|_| !record.steps.is_empty()) else { return Ok(None) };
         let is_route = record.fingerprints.iter().any(|one| ROUTE_SCHEMES.contains(&one.scheme));
         let claim =
-            wire::ClaimRequest { record: Some(id.clone()), fingerprints: record.fingerprints, ..Default::default() };
+            v1::ClaimRequest { record: Some(id.clone()), fingerprints: record.fingerprints, ..Default::default() };
         let Found::New(claim) = Operation::of_request(self.link.clone(), claim).with_steps().claim().await? else {
             return Ok(None);
         };

@@ -4,16 +4,16 @@ use std::{fmt, time::Duration};
 
 use bytes::Bytes;
 use semel_core::fingerprint::Fingerprint;
-use semel_proto::wire;
+use semel_proto::v1;
 
 /// A former identity, for [`Operation::formerly`](crate::Operation::formerly). Make one from the operation's old name.
 #[derive(Clone)]
 #[must_use]
-pub struct Former(pub(crate) wire::FormerIdentity);
+pub struct Former(pub(crate) v1::FormerIdentity);
 
 impl<T: Into<String>> From<T> for Former {
     fn from(operation: T) -> Self {
-        Self(wire::FormerIdentity { operation: operation.into(), ..Default::default() })
+        Self(v1::FormerIdentity { operation: operation.into(), ..Default::default() })
     }
 }
 
@@ -33,7 +33,7 @@ impl Former {
     /// The request's fingerprint as the old code computed it, if that has changed too.
     pub fn fingerprint(mut self, fingerprint: Fingerprint) -> Self {
         let digest = Bytes::copy_from_slice(fingerprint.digest());
-        self.0.fingerprints.push(wire::Fingerprint { scheme: fingerprint.scheme(), digest });
+        self.0.fingerprints.push(v1::Fingerprint { scheme: fingerprint.scheme(), digest });
         self
     }
 

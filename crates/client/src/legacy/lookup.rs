@@ -4,7 +4,7 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
 use semel_core::refusal::Code;
-use semel_proto::wire;
+use semel_proto::v1;
 use tokio::time::timeout;
 
 use crate::{
@@ -20,7 +20,7 @@ pub(crate) struct Lookup(pub(crate) Arc<dyn Fn(Unresolved) -> BoxFuture<'static,
 
 impl Lookup {
     /// Asks once, and returns whether a new claim may get a different answer.
-    pub(crate) async fn settle(&self, client: &Client, id: wire::RecordId, service: Option<&str>) -> bool {
+    pub(crate) async fn settle(&self, client: &Client, id: v1::RecordId, service: Option<&str>) -> bool {
         self.investigate(client, id, service).await.unwrap_or_else(|error| {
             let has_changed = matches!(error.code(), Some(Code::NotFound | Code::VersionChanged | Code::WrongState));
             if !has_changed {
@@ -30,8 +30,8 @@ impl Lookup {
         })
     }
 
-    async fn investigate(&self, client: &Client, id: wire::RecordId, service: Option<&str>) -> Result<bool, Error> {
-        let record = client.read(wire::GetRequest { record: Some(id), with_outcome: None }).await?;
+    async fn investigate(&self, client: &Client, id: v1::RecordId, service: Option<&str>) -> Result<bool, Error> {
+        let record = client.read(v1::GetRequest { record: Some(id), with_outcome: None }).await?;
         let mut by = Investigator::new("resolver".to_owned(), QUESTION_TIMEOUT);
         by.services = default_services(service.or(client.service()), true);
         let investigation = Investigation::open(client, &record, &by).await?;

@@ -13,7 +13,7 @@ use semel_core::{
     limits::KEPT_REQUEST_BYTES_MAX,
     refusal::{Code, Refusal},
 };
-use semel_proto::wire;
+use semel_proto::v1;
 use semel_runtime::entropy;
 use tokio::time::Instant;
 use tracing::Instrument;
@@ -49,7 +49,7 @@ const YEAR_10000: Duration = Duration::from_secs(253_402_300_800);
 pub struct Operation {
     link: Arc<Link>,
     lookup: Option<Lookup>,
-    request: wire::ClaimRequest,
+    request: v1::ClaimRequest,
     wait: Duration,
     keeps_request: bool,
     /// The JSON of a typed request without its empty fields.
@@ -60,12 +60,12 @@ pub struct Operation {
 
 impl Operation {
     pub(crate) fn new(link: Arc<Link>, operation: String) -> Self {
-        let record = wire::RecordId { operation, ..wire::RecordId::default() };
-        let request = wire::ClaimRequest { record: Some(record), staged: Some(true), ..wire::ClaimRequest::default() };
+        let record = v1::RecordId { operation, ..v1::RecordId::default() };
+        let request = v1::ClaimRequest { record: Some(record), staged: Some(true), ..v1::ClaimRequest::default() };
         Self::of_request(link, request)
     }
 
-    pub(crate) fn of_request(link: Arc<Link>, request: wire::ClaimRequest) -> Self {
+    pub(crate) fn of_request(link: Arc<Link>, request: v1::ClaimRequest) -> Self {
         Self {
             link,
             lookup: None,
@@ -81,7 +81,7 @@ impl Operation {
         self.request.record.as_ref().map_or("", |record| &record.operation)
     }
 
-    fn record(&mut self) -> &mut wire::RecordId {
+    fn record(&mut self) -> &mut v1::RecordId {
         self.request.record.get_or_insert_default()
     }
 
@@ -111,7 +111,7 @@ impl Operation {
 
     fn add_fingerprint(&mut self, fingerprint: Fingerprint) {
         let digest = Bytes::copy_from_slice(fingerprint.digest());
-        self.request.fingerprints.push(wire::Fingerprint { scheme: fingerprint.scheme(), digest });
+        self.request.fingerprints.push(v1::Fingerprint { scheme: fingerprint.scheme(), digest });
     }
 
     /// The request as JSON text; the service computes its digest.
@@ -232,13 +232,13 @@ impl Operation {
     ///
     /// Prefer [`on_failure`](Self::on_failure), which also covers a handler that fails.
     pub fn retake(mut self) -> Self {
-        self.request.on_lapse = Some(wire::OnLapse::Retake.into());
+        self.request.on_lapse = Some(v1::OnLapse::Retake.into());
         self
     }
 
     /// Makes the record indeterminate when a begun attempt's lease lapses, whatever the policy says.
     pub fn hold(mut self) -> Self {
-        self.request.on_lapse = Some(wire::OnLapse::Hold.into());
+        self.request.on_lapse = Some(v1::OnLapse::Hold.into());
         self
     }
 
@@ -317,7 +317,7 @@ impl Operation {
     /// If the call fails, or the operation's keys have principals and this one has none.
     pub async fn status(self) -> Result<KeyStatus, Error> {
         let (client, formerly) = (self.client(), self.former_operations());
-        client.key_status(wire::StatusRequest { record: self.request.record, formerly, stored_principal: None }).await
+        client.key_status(v1::StatusRequest { record: self.request.record, formerly, stored_principal: None }).await
     }
 
     /// Makes sure that no request runs with the key, unless an effect has begun. Only [`KeyStatus::Cancelled`] means
@@ -328,7 +328,7 @@ impl Operation {
     pub async fn cancel(self, reason: impl Into<String>) -> Result<KeyStatus, Error> {
         let (client, formerly) = (self.client(), self.former_operations());
         let (record, reason) = (self.request.record, Some(reason.into()));
-        client.cancel(wire::CancelRequest { record, formerly, reason, stored_principal: None }).await
+        client.cancel(v1::CancelRequest { record, formerly, reason, stored_principal: None }).await
     }
 
     fn former_operations(&self) -> Vec<String> {
@@ -337,7 +337,7 @@ impl Operation {
 
     /// Like [`claim`](Self::claim), and also returns the record that answered.
     #[doc(hidden)]
-    pub async fn claim_located(mut self) -> Result<(wire::RecordId, Found), Error> {
+    pub async fn claim_located(mut self) -> Result<(v1::RecordId, Found), Error> {
         let mut run = self.start_run();
         let located = match self.parent.take() {
             Some(parent) => Box::pin(self.locate_step(parent)).instrument(run.span()).await,
@@ -352,7 +352,7 @@ impl Operation {
     }
 
     /// Claims a step. The claim carries the request's new labels.
-    async fn locate_step(&mut self, parent: Arc<Progress>) -> Result<(Option<wire::RecordId>, Found), Error> {
+    async fn locate_step(&mut self, parent: Arc<Progress>) -> Result<(Option<v1::RecordId>, Found), Error> {
         self.prepare()?;
         parent.report_failures().await?;
         let labels = parent.unsent_labels();
@@ -364,7 +364,7 @@ impl Operation {
         Ok((other, found))
     }
 
-    async fn locate(&mut self) -> Result<(Option<wire::RecordId>, Found), Error> {
+    async fn locate(&mut self) -> Result<(Option<v1::RecordId>, Found), Error> {
         self.prepare()?;
         let (mut other, mut found) = self.claim_once().await?;
         // Only after a conflict, because nodes before 0.3.0 refuse former names.
@@ -388,7 +388,7 @@ impl Operation {
     }
 
     /// Also returns the record that answered, if it is not the claim's own.
-    async fn claim_once(&mut self) -> Result<(Option<wire::RecordId>, Found), Error> {
+    async fn claim_once(&mut self) -> Result<(Option<v1::RecordId>, Found), Error> {
         self.link.open_for(&self.request)?;
         let _probe = self.link.outage.admit().await?;
         self.link.reports.admit(&self.link, &self.request).await?;
@@ -438,7 +438,7 @@ impl Operation {
     }
 
     /// Reads the answer to this operation's claim, and guards a grant.
-    pub(crate) fn found(&self, answer: wire::ClaimAnswer, sent_at: Instant) -> Result<Found, Error> {
+    pub(crate) fn found(&self, answer: v1::ClaimAnswer, sent_at: Instant) -> Result<Found, Error> {
         let other = answering_record(&answer);
         Ok(match Said::of_message(answer, self.request.staged())? {
             Said::New(grant) => {
@@ -543,7 +543,7 @@ impl Operation {
 
     /// Refuses to promise a receipt for a handler that writes none.
     pub(crate) fn without_receipt(self) -> Result<Self, Error> {
-        if self.request.on_failure() == wire::OnFailure::Receipt {
+        if self.request.on_failure() == v1::OnFailure::Receipt {
             return Err(Error::setting("on_failure", "for receipt, pass the operation to receipts::Receipts::run"));
         }
         Ok(self)
@@ -551,8 +551,8 @@ impl Operation {
 
     /// Claims with the promise of a receipt. A cluster before 0.3.0 can't store that, and holds the key instead.
     #[cfg(feature = "postgres")]
-    pub(crate) async fn claim_with_receipt(&self) -> Result<(wire::RecordId, Found), Error> {
-        if !matches!(self.request.on_failure(), wire::OnFailure::Unspecified | wire::OnFailure::Receipt) {
+    pub(crate) async fn claim_with_receipt(&self) -> Result<(v1::RecordId, Found), Error> {
+        if !matches!(self.request.on_failure(), v1::OnFailure::Unspecified | v1::OnFailure::Receipt) {
             return Err(Error::setting("on_failure", "Receipts::run sets it to receipt; remove it"));
         }
         let mut promising = self.clone().on_failure(OnFailure::Receipt);
@@ -594,7 +594,7 @@ impl Operation {
         Ok(())
     }
 
-    pub(crate) fn request(&self) -> &wire::ClaimRequest {
+    pub(crate) fn request(&self) -> &v1::ClaimRequest {
         &self.request
     }
 
@@ -614,13 +614,13 @@ fn seconds(window: Duration) -> u32 {
 /// A claim that may have been granted without anybody knowing.
 struct Unanswered<'a> {
     link: &'a Arc<Link>,
-    request: Option<wire::ClaimRequest>,
+    request: Option<v1::ClaimRequest>,
 }
 
 impl Drop for Unanswered<'_> {
     fn drop(&mut self) {
         if let Some(request) = self.request.take() {
-            self.link.reports.push(self.link, wire::item::Command::Claim(request).into());
+            self.link.reports.push(self.link, v1::item::Command::Claim(request).into());
         }
     }
 }

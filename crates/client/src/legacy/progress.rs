@@ -9,7 +9,7 @@ use std::{
     },
 };
 
-use semel_proto::wire;
+use semel_proto::v1;
 
 use crate::{Error, Operation, done::Grant, labels::OutcomeLabels, link::Link, status};
 #[cfg(feature = "serde")]
@@ -39,14 +39,14 @@ pub(crate) struct Progress {
     follows_path: bool,
     /// The steps that may have taken effect. All earlier attempts count as one.
     effects: AtomicIsize,
-    record: Option<wire::RecordId>,
+    record: Option<v1::RecordId>,
     fence: u64,
-    fingerprints: Vec<wire::Fingerprint>,
+    fingerprints: Vec<v1::Fingerprint>,
     service: Option<String>,
     is_cancelled: AtomicBool,
     /// The request's claim, if a restore may have lost some of its steps.
     #[cfg(feature = "postgres")]
-    claim: Option<Box<wire::ClaimRequest>>,
+    claim: Option<Box<v1::ClaimRequest>>,
     is_new_after_all: AtomicBool,
     state: Mutex<State>,
 }
@@ -74,8 +74,8 @@ impl Progress {
     /// `None` unless the grant is for a request with steps.
     pub(crate) fn of(
         link: &Arc<Link>,
-        record: Option<&wire::RecordId>,
-        request: &wire::ClaimRequest,
+        record: Option<&v1::RecordId>,
+        request: &v1::ClaimRequest,
         grant: &Grant,
     ) -> Option<Arc<Self>> {
         let earlier = grant.earlier_steps.as_ref()?.iter().map(|step| (step.operation.clone(), step.key.clone()));
@@ -96,7 +96,7 @@ impl Progress {
             #[cfg(feature = "postgres")]
             claim: (grant.on_failure == Some(crate::OnFailure::Resend)).then(|| {
                 let attempt_id = Some(grant.attempt_id.clone());
-                Box::new(wire::ClaimRequest { attempt_id, wait_ms: None, ..request.clone() })
+                Box::new(v1::ClaimRequest { attempt_id, wait_ms: None, ..request.clone() })
             }),
             is_new_after_all: AtomicBool::new(false),
             state: Mutex::new(State { unreached: earlier.collect(), ..State::default() }),
@@ -120,11 +120,11 @@ impl Progress {
             return;
         };
         // After the lease, the claim would start another attempt.
-        let renew = wire::RenewRequest { record: self.record.clone(), fence: Some(self.fence), lease_ms: None };
-        if Box::pin(self.link.owner(wire::item::Command::Renew(renew), self.link.deadline())).await.is_ok()
+        let renew = v1::RenewRequest { record: self.record.clone(), fence: Some(self.fence), lease_ms: None };
+        if Box::pin(self.link.owner(v1::item::Command::Renew(renew), self.link.deadline())).await.is_ok()
             && let Ok(answer) = Box::pin(self.link.claim(claim.clone())).await
         {
-            let is_new = answer.fence == Some(self.fence) && answer.on_failure() == wire::OnFailure::Retry;
+            let is_new = answer.fence == Some(self.fence) && answer.on_failure() == v1::OnFailure::Retry;
             self.is_new_after_all.store(is_new, Ordering::Release);
         }
     }
@@ -182,16 +182,16 @@ impl Progress {
             state.failed.keys().chain(&state.skipped).cloned().collect()
         };
         for id in failed {
-            let claim = wire::ClaimRequest { record: Some(self.record_of(id)), ..Default::default() };
+            let claim = v1::ClaimRequest { record: Some(self.record_of(id)), ..Default::default() };
             self.link.reports.admit(&self.link, &claim).await?;
         }
         Ok(())
     }
 
-    fn record_of(&self, (operation, key): Id) -> wire::RecordId {
+    fn record_of(&self, (operation, key): Id) -> v1::RecordId {
         let tenant = self.record.as_ref().and_then(|record| record.tenant.clone());
         // An empty principal keeps the client's default out.
-        wire::RecordId { tenant, principal: Some(String::new()), operation, key }
+        v1::RecordId { tenant, principal: Some(String::new()), operation, key }
     }
 
     /// Checks a step before it has any effect.
@@ -244,14 +244,14 @@ impl Entered<'_> {
     /// The step's claim, without its recovery method.
     pub(super) fn operation(&self, is_optional: bool) -> Operation {
         let request = self.progress;
-        let step_of = wire::StepOf {
+        let step_of = v1::StepOf {
             link: None,
             record: request.record.clone(),
             fence: Some(request.fence),
             optional: Some(is_optional),
             ..Default::default()
         };
-        let claim = wire::ClaimRequest {
+        let claim = v1::ClaimRequest {
             record: Some(request.record_of(self.id.clone())),
             fingerprints: request.fingerprints.clone(),
             service: request.service.clone(),

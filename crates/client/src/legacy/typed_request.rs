@@ -1,7 +1,7 @@
 //! Fingerprints of a typed request that stay equal when a deploy adds a field with an empty default. FORMAT.md defines them.
 
 use semel_core::fingerprint::{Fingerprint, SCHEME};
-use semel_proto::wire;
+use semel_proto::v1;
 
 use crate::Former;
 
@@ -17,13 +17,13 @@ pub(crate) fn further_fingerprints(whole: Fingerprint, sparse: Fingerprint) -> i
 }
 
 /// Lets former fingerprints of scheme 1 match the records of typed requests too.
-pub(crate) fn widen_former_fingerprints(claim: &mut wire::ClaimRequest) {
+pub(crate) fn widen_former_fingerprints(claim: &mut v1::ClaimRequest) {
     if claim.fingerprints.iter().any(|own| ![SCHEME, SPARSE_SCHEME, WHOLE_SCHEME].contains(&own.scheme)) {
         return;
     }
     for former in &mut claim.formerly {
-        if let [wire::Fingerprint { scheme: SCHEME, digest }] = &former.fingerprints.clone()[..] {
-            let under = |scheme| wire::Fingerprint { scheme, digest: digest.clone() };
+        if let [v1::Fingerprint { scheme: SCHEME, digest }] = &former.fingerprints.clone()[..] {
+            let under = |scheme| v1::Fingerprint { scheme, digest: digest.clone() };
             former.fingerprints.extend([SPARSE_SCHEME, WHOLE_SCHEME].map(under));
         }
     }
@@ -31,13 +31,13 @@ pub(crate) fn widen_former_fingerprints(claim: &mut wire::ClaimRequest) {
 
 /// The claim's names with the fingerprint that release 0.3.0 recorded before the empty fields were added. None if the
 /// request has no such fields.
-pub(crate) fn names_before_added_fields(claim: &wire::ClaimRequest) -> Option<Vec<wire::FormerIdentity>> {
-    let [_, wire::Fingerprint { scheme: SPARSE_SCHEME, digest }, _] = &claim.fingerprints[..] else { return None };
+pub(crate) fn names_before_added_fields(claim: &v1::ClaimRequest) -> Option<Vec<v1::FormerIdentity>> {
+    let [_, v1::Fingerprint { scheme: SPARSE_SCHEME, digest }, _] = &claim.fingerprints[..] else { return None };
     let record = claim.record.as_ref().filter(|_| claim.step_of.is_none())?;
     let mut names = claim.formerly.clone();
     names.push(Former::from(&record.operation).optional(true).0);
     for name in names.iter_mut().filter(|name| name.fingerprints.is_empty()) {
-        name.fingerprints.push(wire::Fingerprint { scheme: SCHEME, digest: digest.clone() });
+        name.fingerprints.push(v1::Fingerprint { scheme: SCHEME, digest: digest.clone() });
     }
     Some(names)
 }

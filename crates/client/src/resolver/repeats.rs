@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use semel_proto::wire;
+use semel_proto::v1;
 use tokio::time::Instant;
 
 /// Most records that wait in memory. The others are found again by the next listing.
@@ -14,7 +14,7 @@ pub(super) struct Repeats {
     tokens: f64,
     filled_at: Instant,
     /// By priority and fence.
-    queue: BTreeMap<(u128, u64), wire::Record>,
+    queue: BTreeMap<(u128, u64), v1::Record>,
 }
 
 impl Repeats {
@@ -27,7 +27,7 @@ impl Repeats {
         }
     }
 
-    pub(super) fn push(&mut self, priority: u128, record: wire::Record) {
+    pub(super) fn push(&mut self, priority: u128, record: v1::Record) {
         self.queue.insert((priority, record.fence), record);
         if self.queue.len() > QUEUED_MAX {
             self.queue.pop_first();
@@ -35,7 +35,7 @@ impl Repeats {
     }
 
     /// The record with the highest priority, if the rate allows another question.
-    pub(super) fn pop(&mut self, now: Instant) -> Option<wire::Record> {
+    pub(super) fn pop(&mut self, now: Instant) -> Option<v1::Record> {
         let elapsed = now - std::mem::replace(&mut self.filled_at, now);
         self.tokens = (self.tokens + elapsed.as_secs_f64() * self.per_second).min(self.per_second);
         let record = self.queue.last_entry().filter(|_| self.tokens >= 1.0)?.remove();
@@ -62,7 +62,7 @@ mod tests {
     #[test]
     fn the_most_overdue_records_get_the_tokens() {
         let (mut repeats, start) = (Repeats::new(2), Instant::now());
-        (0..1000).for_each(|fence| repeats.push((1000 - fence).into(), wire::Record { fence, ..Default::default() }));
+        (0..1000).for_each(|fence| repeats.push((1000 - fence).into(), v1::Record { fence, ..Default::default() }));
         assert_eq!(repeats.queue.len(), QUEUED_MAX);
         let served = |repeats: &mut Repeats, ms| -> Vec<u64> {
             std::iter::from_fn(|| repeats.pop(start + Duration::from_millis(ms))).map(|record| record.fence).collect()

@@ -11,10 +11,7 @@ use std::{
 };
 
 use semel_core::refusal::Code;
-use semel_proto::{
-    v1::{self, State},
-    wire,
-};
+use semel_proto::v1::{self, State};
 use semel_runtime::entropy;
 use tokio::{
     sync::{RwLock, Semaphore},
@@ -214,7 +211,7 @@ impl Settler {
         Self { rate: per_second.max(1), ..self }
     }
 
-    pub(super) fn owns(&self, record: &wire::Record) -> bool {
+    pub(super) fn owns(&self, record: &v1::Record) -> bool {
         self.investigator.covers(record) && self.owns.as_ref().is_none_or(|owns| owns(&Unresolved::of_record(record)))
     }
 
@@ -270,7 +267,7 @@ impl Settler {
     }
 
     /// Reads a record, first waiting out another settler's reservation. `None` if the record is no longer open.
-    async fn read_when_free(&self, id: &v1::RecordId, give_up: Instant) -> Result<Option<wire::Record>, Error> {
+    async fn read_when_free(&self, id: &v1::RecordId, give_up: Instant) -> Result<Option<v1::Record>, Error> {
         loop {
             let record = match self.client.read(v1::GetRequest { record: Some(id.clone()), with_outcome: None }).await {
                 Ok(record) if is_open(&record) => record,
@@ -285,7 +282,7 @@ impl Settler {
         }
     }
 
-    pub(super) fn reserved_for(&self, record: &wire::Record) -> Option<Duration> {
+    pub(super) fn reserved_for(&self, record: &v1::Record) -> Option<Duration> {
         self.time_until(record.investigation.as_ref()?.deadline)
     }
 
@@ -295,14 +292,14 @@ impl Settler {
     }
 
     /// How long the record has been open.
-    pub(super) fn age(&self, record: &wire::Record) -> Duration {
+    pub(super) fn age(&self, record: &v1::Record) -> Duration {
         let since = if record.state() == State::InProgress { record.lease_deadline } else { record.since };
         let now = self.client.link.options.wall.now();
         since.and_then(system_time).and_then(|since| now.duration_since(since).ok()).unwrap_or_default()
     }
 
     /// Like [`attempt`](Self::attempt), but outwaits the reservation of a process that was killed.
-    pub(super) async fn attempt_when_free(&self, mut record: wire::Record) -> Report {
+    pub(super) async fn attempt_when_free(&self, mut record: v1::Record) -> Report {
         if self.reserved_for(&record).is_some() && !self.options.dry_run {
             let id = record.record.clone().unwrap_or_default();
             if let Ok(Some(current)) = self.read_when_free(&id, Instant::now() + RESERVATION).await {
@@ -312,7 +309,7 @@ impl Settler {
         self.attempt(record).await
     }
 
-    async fn attempt(&self, record: wire::Record) -> Report {
+    async fn attempt(&self, record: v1::Record) -> Report {
         let _running = self.attempts.read().await;
         let delay = backoff(self.age(&record), self.options.backoff_max);
         let mut report = Report {
@@ -345,7 +342,7 @@ impl Settler {
     }
 
     /// A listing leaves out the kept request. As in a real question, it is included if the token may read it.
-    async fn dry_question(&self, mut record: wire::Record) -> Unresolved {
+    async fn dry_question(&self, mut record: v1::Record) -> Unresolved {
         if record.has_kept_request() {
             let request = v1::GetRequest { record: record.record.clone(), with_outcome: Some(true) };
             record = self.client.read(request).await.unwrap_or(record);
@@ -353,7 +350,7 @@ impl Settler {
         Unresolved::of_record(&record)
     }
 
-    async fn investigate(&self, record: &wire::Record, report: &mut Report) -> Result<Settled, Error> {
+    async fn investigate(&self, record: &v1::Record, report: &mut Report) -> Result<Settled, Error> {
         let mut investigation = Investigation::open(&self.client, record, &self.investigator).await?;
         let question = investigation.question();
         if record.has_kept_request() && question.request().is_none() {
@@ -431,7 +428,7 @@ impl fmt::Debug for Settler {
 }
 
 /// Whether a record is indeterminate, or a `retake` record whose owner is gone.
-pub(super) fn is_open(record: &wire::Record) -> bool {
+pub(super) fn is_open(record: &v1::Record) -> bool {
     record.state() == State::Indeterminate || (record.state() == State::InProgress && record.reason() == "abandoned")
 }
 

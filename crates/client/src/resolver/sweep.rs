@@ -10,10 +10,7 @@ use std::{
 };
 
 use semel_core::refusal::Code;
-use semel_proto::{
-    v1::{self, State},
-    wire,
-};
+use semel_proto::v1::{self, State};
 use tokio::{
     task::{JoinError, JoinSet},
     time::{Instant, sleep_until},
@@ -185,7 +182,7 @@ impl<'a> Sweep<'a> {
     }
 
     /// Counts a listed record, and returns whether it is one to settle.
-    fn select(&self, record: &wire::Record, listed: &mut Listed) -> bool {
+    fn select(&self, record: &v1::Record, listed: &mut Listed) -> bool {
         if !self.passes_filters(record) {
             return false;
         }
@@ -199,7 +196,7 @@ impl<'a> Sweep<'a> {
         is_own
     }
 
-    fn passes_filters(&self, record: &wire::Record) -> bool {
+    fn passes_filters(&self, record: &v1::Record) -> bool {
         let options = &self.settler.options;
         let is_named = record.record.as_ref().is_some_and(|id| options.operations.contains(&id.operation));
         is_open(record)
@@ -208,7 +205,7 @@ impl<'a> Sweep<'a> {
             && self.settler.age(record) >= options.older_than
     }
 
-    fn turn(&mut self, record: &wire::Record) -> Turn {
+    fn turn(&mut self, record: &v1::Record) -> Turn {
         let (settler, now) = (self.settler, Instant::now());
         let (until, counts_from) = self.deferred.get_mut(&record.fence).map_or((None, None), |deferred| {
             deferred.is_listed = true;
@@ -233,7 +230,7 @@ impl<'a> Sweep<'a> {
         }
     }
 
-    fn start(&mut self, record: wire::Record, is_repeat: bool) {
+    fn start(&mut self, record: v1::Record, is_repeat: bool) {
         let (settler, fence) = (self.settler.clone(), record.fence);
         let abandoned = record.state() == State::InProgress;
         self.running.insert(fence);

@@ -8,7 +8,7 @@ pub(crate) mod members;
 use std::time::Duration;
 
 use semel_core::limits::OUTCOME_BYTES_MAX_DEFAULT;
-use semel_proto::wire;
+use semel_proto::v1;
 use serde::de::DeserializeOwned;
 
 pub use self::{
@@ -55,7 +55,7 @@ pub(crate) fn outcome_of(json: Option<String>) -> Outcome {
 }
 
 /// What replaces this outcome if the server won't store it.
-pub(crate) fn fallback(outcome: &Outcome) -> fn() -> wire::Outcome {
+pub(crate) fn fallback(outcome: &Outcome) -> fn() -> v1::Outcome {
     if outcome.is_declined() {
         || Outcome::new(422).header(NOT_STORED, "true").header(DECLINED, "true").into_message()
     } else {

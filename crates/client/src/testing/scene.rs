@@ -9,7 +9,7 @@ use semel_core::{
     id::{Tenant, hex},
     refusal::{Code, Refusal},
 };
-use semel_proto::wire::{self, item::Command};
+use semel_proto::v1::{self, item::Command};
 use semel_runtime::entropy;
 use sha2::{Digest, Sha256};
 
@@ -76,7 +76,7 @@ impl Scene {
             return Ok(());
         }
         let reason = Some("lease_lapsed".to_owned());
-        let lapse = wire::SuspendRequest { record: record.clone(), fence, reason, ..Default::default() };
+        let lapse = v1::SuspendRequest { record: record.clone(), fence, reason, ..Default::default() };
         link.owner(Command::SuspendInFlight(lapse), link.deadline()).await?;
         // A final refusal, so that the report is not queued.
         Err(Refusal::new(Code::StaleFence, "crash_after_effect()").into())

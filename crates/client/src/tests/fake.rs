@@ -2,6 +2,7 @@
 #![expect(clippy::unwrap_used, reason = "the lint knows test functions alone, and this is what they share")]
 
 use std::{
+    convert::Infallible,
     net::SocketAddr,
     pin::Pin,
     sync::{Arc, Mutex},
@@ -9,10 +10,9 @@ use std::{
 };
 
 use prost::Message;
-use semel_api::compat::generated::records_server::{Records, RecordsServer};
 use semel_core::refusal::Code;
 use semel_proto::{
-    frames,
+    AnswerCodec, frames,
     v1::{self, item::Command, item_answer::Answer},
 };
 use tokio::{
@@ -25,8 +25,9 @@ use tokio_stream::{
     Stream, StreamExt,
     wrappers::{ReceiverStream, TcpListenerStream},
 };
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Request, Response, Status, Streaming, body::Body, server::Grpc};
 use tonic_types::{ErrorDetails, StatusExt};
+use tower::service_fn;
 
 use crate::{Client, cluster::CLUSTER_ID_METADATA};
 
@@ -173,6 +174,7 @@ pub(crate) fn name(call: &Call) -> &'static str {
         Call::Item(Command::Release(_)) => "release",
         Call::Item(Command::Suspend(_) | Command::SuspendInFlight(_)) => "suspend",
         Call::Item(Command::Get(_)) => "get",
+        Call::Item(other) => panic!("the stand-in does not know {other:?}"),
         Call::Claim(_) => "waiting claim",
         Call::Investigate(_) => "investigate",
         Call::Resolve(_) => "resolve",
@@ -206,10 +208,11 @@ pub(crate) async fn serve_on(
     let address = listener.local_addr().unwrap();
     let listener = listener.into_std().unwrap();
     let runtime = runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-    let service = RecordsServer::new(fake.clone());
+    let served = fake.clone();
+    let service = service_fn(move |request| served.clone().route(request));
     runtime.spawn(async move {
         let incoming = TcpListenerStream::new(TcpListener::from_std(listener).unwrap());
-        let _ = tonic::transport::Server::builder().add_service(service).serve_with_incoming(incoming).await;
+        let _ = tonic::transport::Server::builder().serve_with_incoming(service, incoming).await;
     });
     Running { fake, address, runtime: Some(runtime) }
 }
@@ -269,16 +272,33 @@ fn note_timeout<T>(fake: &Fake, request: &Request<T>) {
 
 type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-#[tonic::async_trait]
-impl Records for Fake {
-    type SessionStream = Answers<frames::Answers>;
-    type ListStream = Answers<v1::ListAnswer>;
-    type WatchIndeterminateStream = Answers<v1::WatchAnswer>;
+impl Fake {
+    async fn route(self, request: http::Request<Body>) -> Result<http::Response<Body>, Infallible> {
+        macro_rules! serve {
+            ($kind:ident, $method:ident) => {{
+                let fake = self.clone();
+                let method = service_fn(move |request| {
+                    let fake = fake.clone();
+                    async move { fake.$method(request).await }
+                });
+                Grpc::new(AnswerCodec::default()).$kind(method, request).await
+            }};
+        }
+        Ok(match request.uri().path().trim_start_matches("/semel.v1.Records/") {
+            "Session" => serve!(streaming, session),
+            "Claim" => serve!(unary, claim),
+            "Investigate" => serve!(unary, investigate),
+            "Resolve" => serve!(unary, resolve),
+            "List" => serve!(server_streaming, list),
+            "WatchIndeterminate" => serve!(server_streaming, watch_indeterminate),
+            _ => Status::unimplemented("").into_http(),
+        })
+    }
 
     async fn session(
         &self,
         request: Request<Streaming<frames::Commands>>,
-    ) -> Result<Response<Self::SessionStream>, Status> {
+    ) -> Result<Response<Answers<frames::Answers>>, Status> {
         let at_leader = request.metadata().get("semel-no-forward").is_some_and(|value| value == "1");
         if at_leader && let Some((status, _)) = self.not_leading() {
             return Err(status);
@@ -349,12 +369,12 @@ impl Records for Fake {
         self.call(Call::Resolve(request.into_inner()), take).await
     }
 
-    async fn list(&self, request: Request<v1::ListRequest>) -> Result<Response<Self::ListStream>, Status> {
+    async fn list(&self, request: Request<v1::ListRequest>) -> Result<Response<Answers<v1::ListAnswer>>, Status> {
         self.authenticate(&request)?;
         let take = |reply| {
             let Reply::Pages(pages, broken) = reply else { return None };
             let end = broken.then(|| Err(Status::unavailable("cut by the script")));
-            Some(Box::pin(tokio_stream::iter(pages.into_iter().map(Ok).chain(end))) as Self::ListStream)
+            Some(Box::pin(tokio_stream::iter(pages.into_iter().map(Ok).chain(end))) as Answers<v1::ListAnswer>)
         };
         self.call(Call::List(request.into_inner()), take).await
     }
@@ -362,61 +382,17 @@ impl Records for Fake {
     async fn watch_indeterminate(
         &self,
         request: Request<v1::WatchRequest>,
-    ) -> Result<Response<Self::WatchIndeterminateStream>, Status> {
+    ) -> Result<Response<Answers<v1::WatchAnswer>>, Status> {
         if let Err(status) = self.authenticate(&request) {
             // As if the token had ended after the stream was opened.
-            return Ok(self.respond(Box::pin(tokio_stream::once(Err(status))) as Self::WatchIndeterminateStream));
+            return Ok(self.respond(Box::pin(tokio_stream::once(Err(status))) as Answers<v1::WatchAnswer>));
         }
         let take = |reply| {
             let Reply::Changes(changes) = reply else { return None };
-            Some(Box::pin(tokio_stream::iter(changes.into_iter().map(Ok))) as Self::WatchIndeterminateStream)
+            Some(Box::pin(tokio_stream::iter(changes.into_iter().map(Ok))) as Answers<v1::WatchAnswer>)
         };
         self.call(Call::Watch(request.into_inner()), take).await
     }
-
-    async fn begin(&self, _: Request<v1::BeginRequest>) -> Result<Response<v1::OwnerAnswer>, Status> {
-        Err(by_session())
-    }
-
-    async fn renew(&self, _: Request<v1::RenewRequest>) -> Result<Response<v1::OwnerAnswer>, Status> {
-        Err(by_session())
-    }
-
-    async fn checkpoint(&self, _: Request<v1::CheckpointRequest>) -> Result<Response<v1::OwnerAnswer>, Status> {
-        Err(by_session())
-    }
-
-    async fn complete(&self, _: Request<v1::CompleteRequest>) -> Result<Response<v1::OwnerAnswer>, Status> {
-        Err(by_session())
-    }
-
-    async fn release(&self, _: Request<v1::ReleaseRequest>) -> Result<Response<v1::OwnerAnswer>, Status> {
-        Err(by_session())
-    }
-
-    async fn suspend(&self, _: Request<v1::SuspendRequest>) -> Result<Response<v1::OwnerAnswer>, Status> {
-        Err(by_session())
-    }
-
-    async fn get(&self, _: Request<v1::GetRequest>) -> Result<Response<v1::Record>, Status> {
-        Err(by_session())
-    }
-
-    async fn batch(&self, _: Request<v1::BatchRequest>) -> Result<Response<v1::BatchAnswer>, Status> {
-        Err(by_session())
-    }
-
-    async fn forget(&self, _: Request<v1::ForgetRequest>) -> Result<Response<v1::OwnerAnswer>, Status> {
-        Err(by_session())
-    }
-
-    async fn history(&self, _: Request<v1::HistoryRequest>) -> Result<Response<v1::HistoryAnswer>, Status> {
-        Err(by_session())
-    }
-}
-
-fn by_session() -> Status {
-    Status::unimplemented("the client sends this by its session")
 }
 
 /// What a server that has nothing special to say answers to an item: every claim is granted for 30 s.

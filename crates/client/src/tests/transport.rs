@@ -466,7 +466,7 @@ async fn unanswered_claims_and_gets_leave_room_for_an_owner() {
         (0..=limits::CLIENT_IN_FLIGHT_MAX).map(|n| tokio::task::unconstrained(client.get(get(n.to_string()))).boxed());
     let mut gets: Vec<_> = gets.collect();
     assert!(gets.iter_mut().all(|call| call.now_or_never().is_none()));
-    let renew = semel_proto::wire::RenewRequest { fence: Some(1), ..Default::default() };
-    client.link.owner(semel_proto::wire::item::Command::Renew(renew), client.link.deadline()).await.unwrap();
+    let renew = semel_proto::v1::RenewRequest { fence: Some(1), ..Default::default() };
+    client.link.owner(semel_proto::v1::item::Command::Renew(renew), client.link.deadline()).await.unwrap();
     assert_eq!(server.sessions(), 1, "the session was not given up for its silence");
 }

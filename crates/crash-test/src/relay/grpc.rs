@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use prost::{Message, encoding};
 use semel_proto::{
     frames::{Answers, Commands},
-    wire,
+    v1,
 };
 
 use super::{Answer, Details, MESSAGE_BYTES_MAX, Pending, Record, Shared, is_noted};
@@ -34,7 +34,7 @@ type Split<T> = fn(&[u8]) -> Option<Vec<(Bytes, T)>>;
 #[derive(Message)]
 struct AboutRecord {
     #[prost(message, optional, tag = "1")]
-    record: Option<wire::RecordId>,
+    record: Option<v1::RecordId>,
 }
 
 pub(super) async fn relay(shared: Arc<Shared>, head: Parts, body: Body) -> Result<Response<Body>> {
@@ -64,9 +64,9 @@ pub(super) async fn relay(shared: Arc<Shared>, head: Parts, body: Body) -> Resul
     }
     let mut frames: Vec<_> = messages(body).try_collect().await?;
     let message = frames.first().and_then(Frame::data_ref).and_then(|message| payload(message));
-    let claim = message.filter(|_| name == "claim").and_then(|message| wire::ClaimAnswer::decode(message).ok());
+    let claim = message.filter(|_| name == "claim").and_then(|message| v1::ClaimAnswer::decode(message).ok());
     if let Some(claim) = claim.as_ref().filter(|claim| claim.takes_reads()) {
-        frames[0] = Frame::data(framed(&wire::ClaimAnswer { takes_reads: Some(false), ..claim.clone() }));
+        frames[0] = Frame::data(framed(&v1::ClaimAnswer { takes_reads: Some(false), ..claim.clone() }));
     }
     let answer = claim.clone().map_or_else(|| word("ok"), claim_answer);
     if let Some((ms, claim)) = shared.after(pending, answer).await?.zip(claim) {
@@ -113,8 +113,8 @@ async fn session(shared: Arc<Shared>, head: Parts, body: Body) -> Result<Respons
             let Some(mut answer) = answer else { return Ok(frame) };
             let pending = state.1.lock().remove(&answer.id).unwrap_or_default();
             let Some(ms) = state.0.after(pending, answer_in(&answer.answer)).await? else { return Ok(frame) };
-            let mut item = wire::ItemAnswer::decode(&answer.answer[..])?;
-            if let Some(wire::item_answer::Answer::Claim(claim)) = &mut item.answer {
+            let mut item = v1::ItemAnswer::decode(&answer.answer[..])?;
+            if let Some(v1::item_answer::Answer::Claim(claim)) = &mut item.answer {
                 *claim = with_early_check(claim.clone(), ms);
             }
             answer.answer = item.encode_to_vec().into();
@@ -167,7 +167,7 @@ fn framed(message: &impl Message) -> Bytes {
     [&[0][..], &length.to_be_bytes(), &message.encode_to_vec()].concat().into()
 }
 
-fn record_of(id: wire::RecordId) -> Record {
+fn record_of(id: v1::RecordId) -> Record {
     Record::new(id.tenant(), id.principal(), &id.operation, &id.key)
 }
 
@@ -177,10 +177,10 @@ fn record_in(request: &[u8]) -> Option<Record> {
 
 fn details_in(name: &str, request: &[u8]) -> Details {
     let mut details = Details::default();
-    let is_refusal = |outcome: &Option<wire::Outcome>| outcome.iter().any(|own| own.headers.contains_key(DECLINED));
+    let is_refusal = |outcome: &Option<v1::Outcome>| outcome.iter().any(|own| own.headers.contains_key(DECLINED));
     match name {
         "claim" => {
-            let claim = wire::ClaimRequest::decode(request).unwrap_or_default();
+            let claim = v1::ClaimRequest::decode(request).unwrap_or_default();
             details.is_optional = claim.step_of.as_ref().is_some_and(|step| step.optional());
             (details.is_durable, details.settles_after_ms) = (claim.durable(), claim.settles_after_ms.map(u64::from));
             details.carries_refusal = claim.after.as_ref().is_some_and(|step| is_refusal(&step.outcome));
@@ -188,19 +188,19 @@ fn details_in(name: &str, request: &[u8]) -> Details {
             details.after = claim.after.and_then(|step| step.record).map(record_of);
         }
         "complete" => {
-            let complete = wire::CompleteRequest::decode(request).unwrap_or_default();
+            let complete = v1::CompleteRequest::decode(request).unwrap_or_default();
             details.is_refusal = is_refusal(&complete.outcome);
             details.carries_refusal = complete.after.as_ref().is_some_and(|step| is_refusal(&step.outcome));
             details.after = complete.after.and_then(|step| step.record).map(record_of);
         }
         "release" => {
-            let release = wire::ReleaseRequest::decode(request).unwrap_or_default();
+            let release = v1::ReleaseRequest::decode(request).unwrap_or_default();
             [details.later_ms, details.retry_after_ms] =
                 [release.later_ms, release.retry_after_ms].map(|ms| ms.map(u64::from));
             details.reason = release.evidence;
         }
         "suspend" => {
-            let suspend = wire::SuspendRequest::decode(request).unwrap_or_default();
+            let suspend = v1::SuspendRequest::decode(request).unwrap_or_default();
             [details.later_ms, details.retry_after_ms] =
                 [suspend.later_ms, suspend.retry_after_ms].map(|ms| ms.map(u64::from));
             (details.reason, details.data) = (suspend.reason, suspend.data);
@@ -219,25 +219,25 @@ fn command_in(mut item: &[u8]) -> (&'static str, Option<Record>, Details) {
 
 /// Makes the SDK claim its `retry` steps, so that the test can tell what happens in them.
 fn without_reads(item: &[u8]) -> Option<Bytes> {
-    let mut item = wire::ItemAnswer::decode(item).ok()?;
-    let Some(wire::item_answer::Answer::Claim(claim)) = &mut item.answer else { return None };
+    let mut item = v1::ItemAnswer::decode(item).ok()?;
+    let Some(v1::item_answer::Answer::Claim(claim)) = &mut item.answer else { return None };
     claim.takes_reads.take().map(|_| item.encode_to_vec().into())
 }
 
 /// Tells a check that its "not found" doesn't count for so long, and that nothing may be sent.
-fn with_early_check(claim: wire::ClaimAnswer, settles_in_ms: u64) -> wire::ClaimAnswer {
-    wire::ClaimAnswer { check: Some(wire::Check { settles_in_ms, may_send: false }), ..claim }
+fn with_early_check(claim: v1::ClaimAnswer, settles_in_ms: u64) -> v1::ClaimAnswer {
+    v1::ClaimAnswer { check: Some(v1::Check { settles_in_ms, may_send: false }), ..claim }
 }
 
 fn answer_in(item: &[u8]) -> Answer {
-    match wire::ItemAnswer::decode(item).ok().and_then(|item| item.answer) {
-        Some(wire::item_answer::Answer::Claim(claim)) => claim_answer(claim),
-        Some(wire::item_answer::Answer::Refused(refused)) => word(&refused.code),
+    match v1::ItemAnswer::decode(item).ok().and_then(|item| item.answer) {
+        Some(v1::item_answer::Answer::Claim(claim)) => claim_answer(claim),
+        Some(v1::item_answer::Answer::Refused(refused)) => word(&refused.code),
         _ => word("ok"),
     }
 }
 
-fn claim_answer(claim: wire::ClaimAnswer) -> Answer {
+fn claim_answer(claim: v1::ClaimAnswer) -> Answer {
     let plain = |name: &str, prefix| name.trim_start_matches(prefix).to_ascii_lowercase();
     Answer {
         word: plain(claim.answer().as_str_name(), "ANSWER_"),

@@ -1,6 +1,6 @@
 //! A call that is delayed on purpose doesn't hold up an owner's command that travels with it.
 
-use semel_proto::wire::{self, item::Command};
+use semel_proto::v1::{self, item::Command};
 use serde_json::{Value, json};
 
 use super::node::Running;
@@ -51,20 +51,19 @@ async fn in_a_session_an_owner_passes_a_throttled_retry_of_its_request() {
     let node = throttling().await;
     let fence = own(&node).await["fence"].as_str().and_then(|fence| fence.parse().ok());
     let id = |tenant: &str, key: &str| {
-        Some(wire::RecordId { tenant: Some(tenant.into()), principal: None, operation: "pay".into(), key: key.into() })
+        Some(v1::RecordId { tenant: Some(tenant.into()), principal: None, operation: "pay".into(), key: key.into() })
     };
-    let get = |record| Command::Get(wire::GetRequest { record, with_outcome: None });
-    let retry = wire::ClaimRequest { record: id("loud", "owned"), request: Some("1".into()), ..Default::default() };
-    let renew = wire::RenewRequest { record: id("loud", "owned"), fence, lease_ms: None };
+    let get = |record| Command::Get(v1::GetRequest { record, with_outcome: None });
+    let retry = v1::ClaimRequest { record: id("loud", "owned"), request: Some("1".into()), ..Default::default() };
+    let renew = v1::RenewRequest { record: id("loud", "owned"), fence, lease_ms: None };
     let flood = (0..20).map(|n| get(id("loud", &n.to_string())));
     let owned = [Command::Claim(retry), get(id("loud", "owned")), Command::Renew(renew)];
     let commands = [get(id("quiet", "absent"))].into_iter().chain(flood).chain(owned);
     let item =
-        |(id, command)| wire::SessionItem { id, item: Some(wire::Item { command: Some(command) }), traceparent: None };
-    let frame = wire::SessionRequest { items: (0..).zip(commands).map(item).collect() };
+        |(id, command)| v1::SessionItem { id, item: Some(v1::Item { command: Some(command) }), traceparent: None };
+    let frame = v1::SessionRequest { items: (0..).zip(commands).map(item).collect() };
 
-    let mut grpc =
-        wire::records_client::RecordsClient::connect(format!("http://{}", node.node.listen())).await.unwrap();
+    let mut grpc = v1::records_client::RecordsClient::connect(format!("http://{}", node.node.listen())).await.unwrap();
     let mut session = grpc.session(tokio_stream::once(frame)).await.unwrap().into_inner();
     let mut answered = Vec::new();
     while let Some(frame) = session.message().await.unwrap() {

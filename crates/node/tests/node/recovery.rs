@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use semel_proto::wire::{
+use semel_proto::v1::{
     self, item::Command, item_answer::Answer, policies_client::PoliciesClient, records_client::RecordsClient,
 };
 use serde_json::{Value, json};
@@ -166,19 +166,18 @@ async fn grpc_takes_options_only_where_an_older_server_rejects_them() {
     let node = Running::start().await;
     let url = format!("http://{}", node.node.listen());
     let mut grpc = RecordsClient::connect(url.clone()).await.unwrap();
-    let id = |key: &str| Some(wire::RecordId { operation: "pay".into(), key: key.into(), ..Default::default() });
-    let on_failure = Some(wire::OnFailure::Retry.into());
-    let claim =
-        |key| wire::ClaimRequest { record: id(key), request: Some("1".into()), on_failure, ..Default::default() };
+    let id = |key: &str| Some(v1::RecordId { operation: "pay".into(), key: key.into(), ..Default::default() });
+    let on_failure = Some(v1::OnFailure::Retry.into());
+    let claim = |key| v1::ClaimRequest { record: id(key), request: Some("1".into()), on_failure, ..Default::default() };
     let assert_needs = |status: tonic::Status, method| assert!(status.message().contains(method), "{status}");
     assert_needs(grpc.claim(claim("k")).await.unwrap_err(), "ClaimWithOptions");
     let new = grpc.claim_with_options(claim("k")).await.unwrap().into_inner();
     assert_eq!(new.on_failure, on_failure);
 
-    let items = |key| [Command::Claim(claim(key)), claim(key).into()].map(|one| wire::Item { command: Some(one) });
-    let mut answers = grpc.batch(wire::BatchRequest { items: items("batch").into() }).await.unwrap().into_inner().items;
+    let items = |key| [Command::Claim(claim(key)), claim(key).into()].map(|one| v1::Item { command: Some(one) });
+    let mut answers = grpc.batch(v1::BatchRequest { items: items("batch").into() }).await.unwrap().into_inner().items;
     for item in items("session") {
-        let frame = wire::SessionRequest { items: vec![wire::SessionItem { item: Some(item), ..Default::default() }] };
+        let frame = v1::SessionRequest { items: vec![v1::SessionItem { item: Some(item), ..Default::default() }] };
         let mut session = grpc.session(tokio_stream::once(frame)).await.unwrap().into_inner();
         answers.extend(session.message().await.unwrap().unwrap().items.remove(0).answer);
     }
@@ -189,7 +188,7 @@ async fn grpc_takes_options_only_where_an_older_server_rejects_them() {
         assert!(matches!(&answers[at + 1].answer, Some(Answer::Claim(new)) if new.on_failure == on_failure));
     }
 
-    grpc.suspend_in_flight(wire::SuspendRequest {
+    grpc.suspend_in_flight(v1::SuspendRequest {
         record: id("k"),
         fence: new.fence,
         ended: Some(true),
@@ -198,17 +197,17 @@ async fn grpc_takes_options_only_where_an_older_server_rejects_them() {
     .await
     .unwrap();
     let services = vec![String::new()];
-    let ask = wire::InvestigateRequest { record: id("k"), services: services.clone(), ..Default::default() };
+    let ask = v1::InvestigateRequest { record: id("k"), services: services.clone(), ..Default::default() };
     assert_needs(grpc.investigate(ask.clone()).await.unwrap_err(), "InvestigateWithOptions");
     let found = grpc.investigate_with_options(ask).await.unwrap().into_inner();
-    assert_eq!((found.next(), found.next_at), (wire::Next::Retry, found.since));
-    let keys = wire::OpenKeysRequest { downstream_keys: vec![found.downstream_key] };
+    assert_eq!((found.next(), found.next_at), (v1::Next::Retry, found.since));
+    let keys = v1::OpenKeysRequest { downstream_keys: vec![found.downstream_key] };
     assert_eq!(grpc.open_keys(keys.clone()).await.unwrap().into_inner().open, keys.downstream_keys);
-    let verdict = wire::ResolveRequest {
+    let verdict = v1::ResolveRequest {
         record: id("k"),
         version: Some(found.version),
-        verdict: wire::Verdict::Completed.into(),
-        outcome: Some(wire::Outcome { status: Some(200), ..Default::default() }),
+        verdict: v1::Verdict::Completed.into(),
+        outcome: Some(v1::Outcome { status: Some(200), ..Default::default() }),
         evidence: "e".into(),
         services,
         ..Default::default()
@@ -218,10 +217,8 @@ async fn grpc_takes_options_only_where_an_older_server_rejects_them() {
     assert!(grpc.open_keys(keys).await.unwrap().into_inner().open.is_empty());
 
     let mut policies = PoliciesClient::connect(url).await.unwrap();
-    let set = wire::SetPolicyRequest {
-        policy: Some(wire::Policy { on_failure, ..Default::default() }),
-        ..Default::default()
-    };
+    let set =
+        v1::SetPolicyRequest { policy: Some(v1::Policy { on_failure, ..Default::default() }), ..Default::default() };
     assert_needs(policies.set(set.clone()).await.unwrap_err(), "SetWithOptions");
     assert_eq!(policies.set_with_options(set.clone()).await.unwrap().into_inner().overrides, set.policy);
     node.node.stop().await;
@@ -250,7 +247,7 @@ async fn kept_requests_and_open_keys_need_their_permissions() {
             let answer = post("/v1/open-keys", token, keys.clone()).await;
             assert_eq!(answer.member("open").unwrap().to_text(), json!(open).to_string());
             let mut request =
-                tonic::Request::new(wire::OpenKeysRequest { downstream_keys: vec!["unknown".into(), key.into()] });
+                tonic::Request::new(v1::OpenKeysRequest { downstream_keys: vec!["unknown".into(), key.into()] });
             request.metadata_mut().insert("authorization", format!("Bearer {token}").parse().unwrap());
             assert_eq!(grpc.open_keys(request).await.unwrap().into_inner().open, open);
         }

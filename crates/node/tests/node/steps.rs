@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use semel_proto::wire::{self, item::Command, item_answer::Answer, records_client::RecordsClient};
+use semel_proto::v1::{self, item::Command, item_answer::Answer, records_client::RecordsClient};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
@@ -88,14 +88,14 @@ async fn a_durable_function_is_stopped_and_continued_over_grpc() {
     let node = Running::start().await;
     let mut grpc = RecordsClient::connect(format!("http://{}", node.node.listen())).await.unwrap();
     let id =
-        |name: &str, key: &str| Some(wire::RecordId { operation: name.into(), key: key.into(), ..Default::default() });
-    let claim = wire::ClaimRequest {
+        |name: &str, key: &str| Some(v1::RecordId { operation: name.into(), key: key.into(), ..Default::default() });
+    let claim = v1::ClaimRequest {
         record: id("checkout", "k"),
         request: Some("1".into()),
         lease_ms: Some(600_000),
         ..Default::default()
     };
-    let call = wire::ClaimRequest {
+    let call = v1::ClaimRequest {
         steps: Some(true),
         durable: Some(true),
         kept_request: Some("[7]".into()),
@@ -107,36 +107,33 @@ async fn a_durable_function_is_stopped_and_continued_over_grpc() {
     traced.metadata_mut().insert("traceparent", trace.parse().unwrap());
     let grant = grpc.claim_with_options(traced).await.unwrap().into_inner();
     let (record, fence) = (claim.record.clone(), grant.fence);
-    let step = |name, after| wire::ClaimRequest {
+    let step = |name, after| v1::ClaimRequest {
         record: id(name, grant.downstream_key()),
-        on_failure: Some(wire::OnFailure::Hold.into()),
-        step_of: Some(Box::new(wire::StepOf { record: record.clone(), fence, ..Default::default() })),
+        on_failure: Some(v1::OnFailure::Hold.into()),
+        step_of: Some(Box::new(v1::StepOf { record: record.clone(), fence, ..Default::default() })),
         after,
         ..claim.clone()
     };
-    let charged = wire::StepResult {
+    let charged = v1::StepResult {
         record: id("charge", grant.downstream_key()),
         fence: grpc.claim_with_options(step("charge", None)).await.unwrap().into_inner().fence,
-        outcome: Some(wire::Outcome { status: Some(200), ..Default::default() }),
+        outcome: Some(v1::Outcome { status: Some(200), ..Default::default() }),
         receipt_fence: None,
     };
-    let decision = wire::SteerRequest { record: record.clone(), reason: "test".into(), ..Default::default() };
+    let decision = v1::SteerRequest { record: record.clone(), reason: "test".into(), ..Default::default() };
     grpc.stop(decision.clone()).await.unwrap();
 
-    let item = Some(wire::Item { command: Some(Command::from(step("mail", Some(Box::new(charged))))) });
-    let frame = wire::SessionRequest { items: vec![wire::SessionItem { item, ..Default::default() }] };
+    let item = Some(v1::Item { command: Some(Command::from(step("mail", Some(Box::new(charged))))) });
+    let frame = v1::SessionRequest { items: vec![v1::SessionItem { item, ..Default::default() }] };
     let mut answers = grpc.session(futures_util::stream::iter([frame])).await.unwrap().into_inner();
     let answer = answers.message().await.unwrap().unwrap().items.remove(0).answer.unwrap().answer;
     assert!(matches!(&answer, Some(Answer::Claim(claim)) if claim.held() == "stopped"), "{answer:?}");
 
-    let suspend = wire::SuspendRequest { record, fence, ending: Some("keep".into()), ..Default::default() };
+    let suspend = v1::SuspendRequest { record, fence, ending: Some("keep".into()), ..Default::default() };
     assert_eq!(grpc.suspend_in_flight(suspend).await.unwrap().into_inner().held(), "stopped");
     grpc.r#continue(decision).await.unwrap();
-    let question = wire::DueRequest {
-        operations: vec!["checkout".into()],
-        supports: vec!["context".into()],
-        ..Default::default()
-    };
+    let question =
+        v1::DueRequest { operations: vec!["checkout".into()], supports: vec!["context".into()], ..Default::default() };
     let due = timeout(Duration::from_secs(30), async {
         loop {
             match grpc.due(question.clone()).await.unwrap().into_inner().records.pop() {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use prost_types::Timestamp;
 use semel_core::{json::Json, refusal::Code};
-use semel_proto::wire;
+use semel_proto::v1;
 use tonic::{Response, Status};
 use tonic_types::StatusExt;
 
@@ -13,8 +13,8 @@ use crate::http::write::ToJson;
 
 const DIGEST: &str = "abababababababababababababababababababababababababababababababab";
 
-fn id(key: &str) -> Option<wire::RecordId> {
-    Some(wire::RecordId {
+fn id(key: &str) -> Option<v1::RecordId> {
+    Some(v1::RecordId {
         tenant: Some("acme".into()),
         principal: None,
         operation: "POST /v1/charges".into(),
@@ -103,8 +103,8 @@ macro_rules! alike {
 // Behind the macro, which it uses.
 mod bounds;
 
-fn claim(key: &str) -> wire::ClaimRequest {
-    wire::ClaimRequest { record: id(key), request: Some("{}".into()), ..Default::default() }
+fn claim(key: &str) -> v1::ClaimRequest {
+    v1::ClaimRequest { record: id(key), request: Some("{}".into()), ..Default::default() }
 }
 
 #[tokio::test]
@@ -147,8 +147,8 @@ async fn every_field_of_a_claim() {
         )
         .replace(r#","request":null"#, ""),
     );
-    let digest = |scheme| wire::Fingerprint { scheme, digest: vec![0xab; 32].into() };
-    let message = wire::ClaimRequest {
+    let digest = |scheme| v1::Fingerprint { scheme, digest: vec![0xab; 32].into() };
+    let message = v1::ClaimRequest {
         record: id("k"),
         fingerprints: vec![digest(1), digest(2)],
         request: None,
@@ -157,7 +157,7 @@ async fn every_field_of_a_claim() {
         lease_ms: Some(1),
         wait_ms: Some(2),
         staged: Some(true),
-        on_lapse: Some(wire::OnLapse::Retake.into()),
+        on_lapse: Some(v1::OnLapse::Retake.into()),
         labels: BTreeMap::from([("a".into(), "€".into()), ("b".into(), "2".into())]),
         first_sent_at: Some(Timestamp { seconds: 1_769_851_800, nanos: 999_000_000 }),
         replay_s: Some(3),
@@ -175,17 +175,14 @@ async fn every_field_of_a_claim() {
 async fn a_request_is_hashed_alike_however_it_is_written() {
     let server = Server::start().await;
     let json = with("k", r#""request": {"b" : 1.0, "a":"\u0041", "t": 9 }, "ignore":["/t"]"#);
-    let message = wire::ClaimRequest {
-        request: Some(r#"{"a":"A","t":0,"b":1}"#.into()),
-        ignore: vec!["/t".into()],
-        ..claim("k")
-    };
+    let message =
+        v1::ClaimRequest { request: Some(r#"{"a":"A","t":0,"b":1}"#.into()), ignore: vec!["/t".into()], ..claim("k") };
     alike!(server, "/v1/claim", json, records.claim(message));
-    let null = wire::ClaimRequest { request: Some("null".into()), ..claim("k") };
+    let null = v1::ClaimRequest { request: Some("null".into()), ..claim("k") };
     alike!(server, "/v1/claim", with("k", r#""request":null"#), records.claim(null));
     // 64 levels are the caller's own, whatever is around them.
     let deep = format!("{}1{}", "[".repeat(64), "]".repeat(64));
-    let message = wire::ClaimRequest { request: Some(deep.clone().into()), ..claim("k") };
+    let message = v1::ClaimRequest { request: Some(deep.clone().into()), ..claim("k") };
     let (asked, _) = alike!(server, "/v1/claim", with("k", &format!(r#""request":{deep}"#)), records.claim(message));
     assert_eq!(asked.len(), 1);
 }
@@ -197,14 +194,14 @@ async fn every_command_of_an_owner() {
     let f = r#""fence":"18446744073709551615""#;
     let lease = format!(r#"{f},"lease_ms":7"#);
     let none = format!(r#"{f},"lease_ms":0"#);
-    let begin = |lease_ms| wire::BeginRequest { record: id("k"), fence, lease_ms };
+    let begin = |lease_ms| v1::BeginRequest { record: id("k"), fence, lease_ms };
     alike!(server, "/v1/begin", with("k", f), records.begin(begin(None)));
     alike!(server, "/v1/begin", with("k", &lease), records.begin(begin(Some(7))));
     alike!(server, "/v1/begin", with("k", &none), records.begin(begin(None)));
-    let renew = |lease_ms| wire::RenewRequest { record: id("k"), fence, lease_ms };
+    let renew = |lease_ms| v1::RenewRequest { record: id("k"), fence, lease_ms };
     alike!(server, "/v1/renew", with("k", f), records.renew(renew(None)));
     alike!(server, "/v1/renew", with("k", &lease), records.renew(renew(Some(7))));
-    let checkpoint = |data: Option<&'static [u8]>| wire::CheckpointRequest {
+    let checkpoint = |data: Option<&'static [u8]>| v1::CheckpointRequest {
         record: id("k"),
         fence,
         name: "step".into(),
@@ -214,7 +211,7 @@ async fn every_command_of_an_owner() {
     alike!(server, "/v1/checkpoint", json, records.checkpoint(checkpoint(Some(b"\0\xff"))));
     let json = with("k", &format!(r#"{f},"name":"step","data":null"#));
     alike!(server, "/v1/checkpoint", json, records.checkpoint(checkpoint(None)));
-    let release = |evidence: Option<&str>| wire::ReleaseRequest {
+    let release = |evidence: Option<&str>| v1::ReleaseRequest {
         record: id("k"),
         fence,
         evidence: evidence.map(Into::into),
@@ -223,7 +220,7 @@ async fn every_command_of_an_owner() {
     alike!(server, "/v1/release", with("k", f), records.release(release(None)));
     let json = with("k", &format!(r#"{f},"evidence":"nothing was sent""#));
     alike!(server, "/v1/release", json, records.release(release(Some("nothing was sent"))));
-    let suspend = |reason: Option<&str>| wire::SuspendRequest {
+    let suspend = |reason: Option<&str>| v1::SuspendRequest {
         record: id("k"),
         fence,
         reason: reason.map(Into::into),
@@ -237,7 +234,7 @@ async fn every_command_of_an_owner() {
 #[tokio::test]
 async fn every_form_of_an_outcome() {
     let server = Server::start().await;
-    let outcome = |body: Option<&'static [u8]>| wire::Outcome {
+    let outcome = |body: Option<&'static [u8]>| v1::Outcome {
         status: Some(-7),
         headers: BTreeMap::from([("LOCATION".into(), "/x".into())]),
         content_type: Some("application/json".into()),
@@ -245,7 +242,7 @@ async fn every_form_of_an_outcome() {
         valid_until: Some(Timestamp { seconds: 1, nanos: 500_000_000 }),
         not_stored: false,
     };
-    let complete = |body| wire::CompleteRequest {
+    let complete = |body| v1::CompleteRequest {
         record: id("k"),
         fence: Some(0),
         outcome: Some(outcome(body)),
@@ -274,11 +271,11 @@ async fn reads_and_verdicts() {
     let server = Server::start().await;
     for with_outcome in [false, true] {
         let json = with("k", &format!(r#""with_outcome":{with_outcome}"#));
-        let message = wire::GetRequest { record: id("k"), with_outcome: Some(with_outcome) };
+        let message = v1::GetRequest { record: id("k"), with_outcome: Some(with_outcome) };
         alike!(server, "/v1/get", json, records.get(message));
     }
     let json = with("k", r#""lease_ms":60000,"actor":"ops@example","version":"8""#);
-    let message = wire::InvestigateRequest {
+    let message = v1::InvestigateRequest {
         record: id("k"),
         lease_ms: Some(60_000),
         actor: Some("ops@example".into()),
@@ -287,7 +284,7 @@ async fn reads_and_verdicts() {
     };
     alike!(server, "/v1/investigate", json, records.investigate(message));
 
-    let resolve = |verdict: wire::Verdict| wire::ResolveRequest {
+    let resolve = |verdict: v1::Verdict| v1::ResolveRequest {
         record: id("k"),
         version: Some(9),
         verdict: verdict.into(),
@@ -297,36 +294,36 @@ async fn reads_and_verdicts() {
     };
     let rest = r#""version":"9","evidence":"ledger line 7","request_id":"00112233-4455-6677-8899-aabbccddeeff""#;
     let json = with("k", &format!(r#"{rest},"verdict":"no_effect""#));
-    alike!(server, "/v1/resolve", json, records.resolve(resolve(wire::Verdict::NoEffect)));
+    alike!(server, "/v1/resolve", json, records.resolve(resolve(v1::Verdict::NoEffect)));
     let json = with("k", &format!(r#"{rest},"verdict":"unknown","check_again_at":"1970-01-01T00:00:02Z""#));
     let check_again_at = Some(Timestamp { seconds: 2, nanos: 0 });
-    let message = wire::ResolveRequest { check_again_at, ..resolve(wire::Verdict::Unknown) };
+    let message = v1::ResolveRequest { check_again_at, ..resolve(v1::Verdict::Unknown) };
     alike!(server, "/v1/resolve", json, records.resolve(message));
     let json = with("k", &format!(r#"{rest},"verdict":"completed","outcome":{{"status":200}},"receipt_fence":"4""#));
-    let outcome = Some(wire::Outcome { status: Some(200), ..Default::default() });
-    let message = wire::ResolveRequest { outcome, receipt_fence: Some(4), ..resolve(wire::Verdict::Completed) };
+    let outcome = Some(v1::Outcome { status: Some(200), ..Default::default() });
+    let message = v1::ResolveRequest { outcome, receipt_fence: Some(4), ..resolve(v1::Verdict::Completed) };
     alike!(server, "/v1/resolve", json, records.resolve(message));
 
-    let message = wire::ForgetRequest { record: id("k"), reason: Some("erasure".into()) };
+    let message = v1::ForgetRequest { record: id("k"), reason: Some("erasure".into()) };
     alike!(server, "/v1/forget", with("k", r#""reason":"erasure""#), records.forget(message));
-    let message = wire::HistoryRequest { record: id("k"), page_size: Some(5), cursor: Some("c".into()) };
+    let message = v1::HistoryRequest { record: id("k"), page_size: Some(5), cursor: Some("c".into()) };
     alike!(server, "/v1/history", with("k", r#""page_size":5,"cursor":"c""#), records.history(message));
 }
 
 #[tokio::test]
 async fn policies() {
     let server = Server::start().await;
-    let message = wire::GetPolicyRequest { tenant: Some("acme".into()), operation: None };
+    let message = v1::GetPolicyRequest { tenant: Some("acme".into()), operation: None };
     alike!(server, "/v1/policy/get", r#"{"tenant":"acme"}"#, policies.get(message));
     let json = r#"{"tenant":"acme","operation":"op","policy":{"lease_ms_default":1000,"oversize":"digest_only",
         "records_max":"0","replay_s":null,"claims_per_s":null}}"#;
-    let policy = wire::Policy {
+    let policy = v1::Policy {
         lease_ms_default: Some(1000),
-        oversize: Some(wire::Oversize::DigestOnly.into()),
+        oversize: Some(v1::Oversize::DigestOnly.into()),
         records_max: Some(0),
         ..Default::default()
     };
-    let message = wire::SetPolicyRequest {
+    let message = v1::SetPolicyRequest {
         tenant: Some("acme".into()),
         operation: Some("op".into()),
         policy: Some(policy),
@@ -341,16 +338,16 @@ async fn policies() {
 #[tokio::test]
 async fn a_batch_answers_item_by_item() {
     let server = Server::start().await;
-    let item = |command| wire::Item { command: Some(command) };
-    let get = wire::GetRequest { record: id("not_found"), with_outcome: None };
-    let nameless = wire::GetRequest { record: None, with_outcome: None };
-    let begin = wire::BeginRequest { record: id("k"), fence: Some(1), lease_ms: None };
-    let message = wire::BatchRequest {
+    let item = |command| v1::Item { command: Some(command) };
+    let get = v1::GetRequest { record: id("not_found"), with_outcome: None };
+    let nameless = v1::GetRequest { record: None, with_outcome: None };
+    let begin = v1::BeginRequest { record: id("k"), fence: Some(1), lease_ms: None };
+    let message = v1::BatchRequest {
         items: vec![
-            item(wire::item::Command::Claim(claim("completed"))),
-            item(wire::item::Command::Get(get)),
-            item(wire::item::Command::Get(nameless)),
-            item(wire::item::Command::Begin(begin)),
+            item(v1::item::Command::Claim(claim("completed"))),
+            item(v1::item::Command::Get(get)),
+            item(v1::item::Command::Get(nameless)),
+            item(v1::item::Command::Begin(begin)),
         ],
     };
     let json = format!(
@@ -364,8 +361,8 @@ async fn a_batch_answers_item_by_item() {
     let Some(Json::Array(items)) = answer.member("items") else { panic!("{answer}") };
     let code = |at: usize| items[at].member("refused").and_then(|own| own.member("code")).and_then(Json::as_str);
     assert_eq!((code(0), code(1), code(2), code(3)), (None, Some("not_found"), Some("invalid_argument"), None));
-    alike!(server, "/v1/batch", r#"{"items":[]}"#, records.batch(wire::BatchRequest::default()));
-    alike!(server, "/v1/batch", "{}", records.batch(wire::BatchRequest::default()));
+    alike!(server, "/v1/batch", r#"{"items":[]}"#, records.batch(v1::BatchRequest::default()));
+    alike!(server, "/v1/batch", "{}", records.batch(v1::BatchRequest::default()));
 
     // An item whose types are wrong is refused alone, too.
     let json = format!(r#"{{"items":[{{"get":5}},{{"get":{}}}]}}"#, with("k", r#""with_outcome":"yes""#));
@@ -379,13 +376,13 @@ async fn a_batch_answers_item_by_item() {
         let said = by_http(&server, "/v1/batch", &json).await;
         assert!(matches!(&said, Said::Refused { code, .. } if code == "invalid_argument"), "{json}: {said:?}");
     }
-    let unknown = wire::BatchRequest { items: vec![wire::Item { command: None }] };
+    let unknown = v1::BatchRequest { items: vec![v1::Item { command: None }] };
     let said = by_grpc(server.records.clone().batch(unknown).await);
     assert!(matches!(&said, Said::Refused { code, .. } if code == "invalid_argument"), "{said:?}");
     server.calls.asked();
-    let many = vec![item(wire::item::Command::Get(wire::GetRequest::default())); 257];
+    let many = vec![item(v1::item::Command::Get(v1::GetRequest::default())); 257];
     let json = format!(r#"{{"items":[{}]}}"#, vec![r#"{"get":{"record":null}}"#; 257].join(","));
-    alike!(server, "/v1/batch", json, records.batch(wire::BatchRequest { items: many }));
+    alike!(server, "/v1/batch", json, records.batch(v1::BatchRequest { items: many }));
 }
 
 #[tokio::test]
@@ -396,10 +393,10 @@ async fn lists_by_page() {
     let second = r#"{"tenant":"acme","state":"indeterminate","older_than_ms":7,"page_size":1000,"cursor":"second"}"#;
     let Said::Answer(second) = by_http(&server, "/v1/list", second).await else { panic!("refused") };
     let asked_by_http = server.calls.asked();
-    let message = wire::ListRequest {
+    let message = v1::ListRequest {
         tenant: Some("acme".into()),
         principal: Some(String::new()),
-        state: Some(wire::State::Indeterminate.into()),
+        state: Some(v1::State::Indeterminate.into()),
         operation: None,
         older_than_ms: Some(7),
         page_size: Some(5000),
@@ -414,7 +411,7 @@ async fn lists_by_page() {
     }
     assert_eq!(seen, [first, second]);
     assert_eq!(server.calls.asked(), asked_by_http);
-    let foreign = wire::ListRequest { cursor: Some("é".into()), ..Default::default() };
+    let foreign = v1::ListRequest { cursor: Some("é".into()), ..Default::default() };
     let refused = server.records.clone().list(foreign).await.unwrap_err();
     assert_eq!(refused.get_error_details().error_info().unwrap().reason, "invalid_argument");
     assert!(matches!(by_http(&server, "/v1/list", r#"{"cursor":"é"}"#).await, Said::Refused { .. }));
@@ -428,7 +425,7 @@ async fn watches() {
     let asked_by_http = server.calls.asked();
     let text = String::from_utf8(reply.body.to_vec()).unwrap().replace(": \n\n", "");
     let message =
-        wire::WatchRequest { tenant: Some("acme".into()), operation: Some("POST /v1 x".into()), from_index: Some(3) };
+        v1::WatchRequest { tenant: Some("acme".into()), operation: Some("POST /v1 x".into()), from_index: Some(3) };
     let mut changes = server.records.clone().watch_indeterminate(message).await.unwrap().into_inner();
     let (set, next) = (changes.message().await.unwrap().unwrap(), changes.message().await.unwrap().unwrap());
     assert_eq!(server.calls.asked(), asked_by_http);
@@ -471,28 +468,25 @@ async fn every_refusal_of_the_table() {
 async fn what_is_wrong_in_shape() {
     let server = Server::start().await;
     let long = |n: usize| "k".repeat(n);
-    let digest = |scheme, n| wire::Fingerprint { scheme, digest: vec![0xab; n].into() };
+    let digest = |scheme, n| v1::Fingerprint { scheme, digest: vec![0xab; n].into() };
     let json_digest = |scheme: u32| format!(r#"{{"scheme":{scheme},"digest":"{DIGEST}"}}"#);
     let fingerprints =
-        |list: Vec<wire::Fingerprint>| wire::ClaimRequest { request: None, fingerprints: list, ..claim("k") };
-    let labels = |map: Vec<(String, String)>| wire::ClaimRequest { labels: map.into_iter().collect(), ..claim("k") };
-    let cases: Vec<(String, wire::ClaimRequest)> = vec![
-        (r#"{"request":{}}"#.into(), wire::ClaimRequest { record: None, ..claim("k") }),
+        |list: Vec<v1::Fingerprint>| v1::ClaimRequest { request: None, fingerprints: list, ..claim("k") };
+    let labels = |map: Vec<(String, String)>| v1::ClaimRequest { labels: map.into_iter().collect(), ..claim("k") };
+    let cases: Vec<(String, v1::ClaimRequest)> = vec![
+        (r#"{"request":{}}"#.into(), v1::ClaimRequest { record: None, ..claim("k") }),
         (with("", r#""request":{}"#), claim("")),
         (with(&long(256), r#""request":{}"#), claim(&long(256))),
         (with("é", r#""request":{}"#), claim("é")),
-        (with("k", ""), wire::ClaimRequest { request: None, ..claim("k") }),
+        (with("k", ""), v1::ClaimRequest { request: None, ..claim("k") }),
         (
             with("k", r#""request":{},"attempt_id":"x""#),
-            wire::ClaimRequest { attempt_id: Some("x".into()), ..claim("k") },
+            v1::ClaimRequest { attempt_id: Some("x".into()), ..claim("k") },
         ),
-        (
-            with("k", r#""request":{},"attempt_id":"""#),
-            wire::ClaimRequest { attempt_id: Some("".into()), ..claim("k") },
-        ),
+        (with("k", r#""request":{},"attempt_id":"""#), v1::ClaimRequest { attempt_id: Some("".into()), ..claim("k") }),
         (
             with("k", r#""request":{},"replay_s":2,"evidence_s":1"#),
-            wire::ClaimRequest { replay_s: Some(2), evidence_s: Some(1), ..claim("k") },
+            v1::ClaimRequest { replay_s: Some(2), evidence_s: Some(1), ..claim("k") },
         ),
         (with("k", &format!(r#""fingerprints":[{}]"#, json_digest(0))), fingerprints(vec![digest(0, 32)])),
         (
@@ -505,13 +499,13 @@ async fn what_is_wrong_in_shape() {
         ),
         (
             with("k", &format!(r#""request":{{}},"fingerprints":[{}]"#, json_digest(1))),
-            wire::ClaimRequest { fingerprints: vec![digest(1, 32)], ..claim("k") },
+            v1::ClaimRequest { fingerprints: vec![digest(1, 32)], ..claim("k") },
         ),
         (
             with("k", &format!(r#""ignore":["/a"],"fingerprints":[{}]"#, json_digest(1))),
-            wire::ClaimRequest { ignore: vec!["/a".into()], ..fingerprints(vec![digest(1, 32)]) },
+            v1::ClaimRequest { ignore: vec!["/a".into()], ..fingerprints(vec![digest(1, 32)]) },
         ),
-        (with("k", r#""request":{},"ignore":["a"]"#), wire::ClaimRequest { ignore: vec!["a".into()], ..claim("k") }),
+        (with("k", r#""request":{},"ignore":["a"]"#), v1::ClaimRequest { ignore: vec!["a".into()], ..claim("k") }),
         (with("k", r#""request":{},"labels":{"":"x"}"#), labels(vec![("".into(), "x".into())])),
         (with("k", r#""request":{},"labels":{"x":""}"#), labels(vec![("x".into(), "".into())])),
         (
@@ -520,12 +514,12 @@ async fn what_is_wrong_in_shape() {
         ),
         (
             with("k", r#""request":{},"first_sent_at":"1969-12-31T23:59:59Z""#),
-            wire::ClaimRequest { first_sent_at: Some(Timestamp { seconds: -1, nanos: 0 }), ..claim("k") },
+            v1::ClaimRequest { first_sent_at: Some(Timestamp { seconds: -1, nanos: 0 }), ..claim("k") },
         ),
         (
             r#"{"record":{"tenant":"A","operation":"o","key":"k"},"request":{}}"#.into(),
-            wire::ClaimRequest {
-                record: Some(wire::RecordId {
+            v1::ClaimRequest {
+                record: Some(v1::RecordId {
                     tenant: Some("A".into()),
                     principal: None,
                     operation: "o".into(),
@@ -549,21 +543,21 @@ async fn what_is_wrong_in_shape() {
 #[tokio::test]
 async fn what_is_wrong_with_an_outcome_or_a_verdict() {
     let server = Server::start().await;
-    let complete = |outcome| wire::CompleteRequest { record: id("k"), fence: Some(1), outcome, ..Default::default() };
+    let complete = |outcome| v1::CompleteRequest { record: id("k"), fence: Some(1), outcome, ..Default::default() };
     let headers = |list: &[(&str, &str)]| {
         let headers = list.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-        Some(wire::Outcome { status: Some(1), headers, ..Default::default() })
+        Some(v1::Outcome { status: Some(1), headers, ..Default::default() })
     };
     let cases = [
         ("", None),
-        (r#","outcome":{}"#, Some(wire::Outcome::default())),
+        (r#","outcome":{}"#, Some(v1::Outcome::default())),
         (r#","outcome":{"status":1,"headers":{"Content-Type":"x"}}"#, headers(&[("Content-Type", "x")])),
         (r#","outcome":{"status":1,"headers":{"A":"x","a":"x"}}"#, headers(&[("A", "x"), ("a", "x")])),
         (r#","outcome":{"status":1,"headers":{"a b":"x"}}"#, headers(&[("a b", "x")])),
         (r#","outcome":{"status":1,"headers":{"a":"x\r\ny"}}"#, headers(&[("a", "x\r\ny")])),
         (
             r#","outcome":{"status":1,"content_type":""}"#,
-            Some(wire::Outcome { status: Some(1), content_type: Some(String::new()), ..Default::default() }),
+            Some(v1::Outcome { status: Some(1), content_type: Some(String::new()), ..Default::default() }),
         ),
     ];
     for (member, outcome) in cases {
@@ -571,29 +565,28 @@ async fn what_is_wrong_with_an_outcome_or_a_verdict() {
         let (_, said) = alike!(server, "/v1/complete", json.clone(), records.complete(complete(outcome)));
         assert!(matches!(&said, Said::Refused { code, .. } if code == "invalid_argument"), "{json}: {said:?}");
     }
-    let resolve =
-        wire::ResolveRequest { record: id("k"), version: Some(1), evidence: "e".into(), ..Default::default() };
+    let resolve = v1::ResolveRequest { record: id("k"), version: Some(1), evidence: "e".into(), ..Default::default() };
     let rest = r#""version":"1","evidence":"e""#;
     alike!(server, "/v1/resolve", with("k", rest), records.resolve(resolve.clone()));
-    let no_effect = wire::ResolveRequest { verdict: wire::Verdict::NoEffect.into(), ..resolve.clone() };
-    let with_outcome = wire::ResolveRequest { outcome: headers(&[]), ..no_effect.clone() };
+    let no_effect = v1::ResolveRequest { verdict: v1::Verdict::NoEffect.into(), ..resolve.clone() };
+    let with_outcome = v1::ResolveRequest { outcome: headers(&[]), ..no_effect.clone() };
     let json = with("k", &format!(r#"{rest},"verdict":"no_effect","outcome":{{"status":1}}"#));
     alike!(server, "/v1/resolve", json, records.resolve(with_outcome));
     let json = with("k", &format!(r#"{rest},"verdict":"no_effect","receipt_fence":"4""#));
-    let message = wire::ResolveRequest { receipt_fence: Some(4), ..no_effect.clone() };
+    let message = v1::ResolveRequest { receipt_fence: Some(4), ..no_effect.clone() };
     let (asked, _) = alike!(server, "/v1/resolve", json, records.resolve(message));
     assert!(asked.is_empty());
     let check_again_at = Some(Timestamp::default());
     let json = with("k", &format!(r#"{rest},"verdict":"no_effect","check_again_at":"1970-01-01T00:00:00Z""#));
-    let message = wire::ResolveRequest { check_again_at, ..no_effect.clone() };
+    let message = v1::ResolveRequest { check_again_at, ..no_effect.clone() };
     alike!(server, "/v1/resolve", json, records.resolve(message));
     let json = with("k", r#""version":"1","verdict":"no_effect""#);
-    let message = wire::ResolveRequest { evidence: String::new(), ..no_effect.clone() };
+    let message = v1::ResolveRequest { evidence: String::new(), ..no_effect.clone() };
     alike!(server, "/v1/resolve", json, records.resolve(message));
     let json = with("k", r#""evidence":"e","verdict":"no_effect""#);
-    let message = wire::ResolveRequest { version: None, ..no_effect };
+    let message = v1::ResolveRequest { version: None, ..no_effect };
     alike!(server, "/v1/resolve", json, records.resolve(message));
-    let begin = wire::BeginRequest { record: id("k"), fence: None, lease_ms: None };
+    let begin = v1::BeginRequest { record: id("k"), fence: None, lease_ms: None };
     let (asked, _) = alike!(server, "/v1/begin", with("k", ""), records.begin(begin));
     assert!(asked.is_empty());
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use semel_core::limits;
-use semel_proto::wire::{self, RecordId};
+use semel_proto::v1::{self, RecordId};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -98,7 +98,7 @@ async fn bodies_of_many_values_are_answered_at_both_doors() {
     let zeros = |bytes: usize| format!("[{}0]", "0,".repeat(bytes / 2 - 2));
     let room = limits::PARSED_AT_ONCE_BYTES_MAX / 8;
     let body = format!(r#"{{"record":{{"operation":"o","key":"k"}},"request":{}}}"#, zeros(room));
-    let message = wire::ClaimRequest {
+    let message = v1::ClaimRequest {
         record: Some(RecordId { tenant: None, principal: None, operation: "o".into(), key: "k".into() }),
         request: Some(zeros(room).into()),
         ..Default::default()

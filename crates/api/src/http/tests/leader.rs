@@ -1,7 +1,7 @@
 //! The headers that restrict which node may answer: `semel-no-forward` and `semel-expect-cluster`.
 
 use semel_core::{json::Json, refusal::Leader};
-use semel_proto::wire::{self, item::Command, item_answer::Answer};
+use semel_proto::v1::{self, item::Command, item_answer::Answer};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status};
@@ -22,9 +22,9 @@ fn marked<T>(message: T) -> Request<T> {
     request
 }
 
-fn get() -> wire::GetRequest {
-    let record = wire::RecordId { operation: "o".into(), key: "k".into(), ..wire::RecordId::default() };
-    wire::GetRequest { record: Some(record), with_outcome: None }
+fn get() -> v1::GetRequest {
+    let record = v1::RecordId { operation: "o".into(), key: "k".into(), ..v1::RecordId::default() };
+    v1::GetRequest { record: Some(record), with_outcome: None }
 }
 
 fn named(status: &Status) -> (Option<String>, Option<String>) {
@@ -77,8 +77,8 @@ async fn a_session_is_told_when_its_leader_leads_no_more() {
     let opened = server.records.clone().session(marked(ReceiverStream::new(frames))).await;
     let mut answers = opened.unwrap().into_inner();
     let frame = |id| {
-        let item = wire::Item { command: Some(Command::Get(get())) };
-        wire::SessionRequest { items: vec![wire::SessionItem { id, item: Some(item), traceparent: None }] }
+        let item = v1::Item { command: Some(Command::Get(get())) };
+        v1::SessionRequest { items: vec![v1::SessionItem { id, item: Some(item), traceparent: None }] }
     };
     send.send(frame(1)).await.unwrap();
     let first = answers.message().await.unwrap().unwrap().items.remove(0);
@@ -108,8 +108,8 @@ async fn no_call_for_another_cluster_reaches_the_service() {
     }
     let mut records = server.records.clone();
     for status in [
-        records.claim(pinned(wire::ClaimRequest::default())).await.unwrap_err(),
-        records.batch(pinned(wire::BatchRequest::default())).await.unwrap_err(),
+        records.claim(pinned(v1::ClaimRequest::default())).await.unwrap_err(),
+        records.batch(pinned(v1::BatchRequest::default())).await.unwrap_err(),
         records.session(pinned(tokio_stream::empty())).await.unwrap_err(),
     ] {
         assert_eq!(named(&status), (None, None));

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use semel_core::limits;
-use semel_proto::wire;
+use semel_proto::v1;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -142,7 +142,7 @@ async fn bodies_over_the_limit_are_refused_before_they_are_read() {
     assert_eq!(server.post("/v1/claim", whole).await.status, 200);
 
     server.calls.asked();
-    let large = wire::ClaimRequest { request: Some(over.into()), ..Default::default() };
+    let large = v1::ClaimRequest { request: Some(over.into()), ..Default::default() };
     let status = server.records.clone().claim(large).await.unwrap_err();
     assert_eq!(status.code(), Code::InvalidArgument);
     assert_eq!(status.get_error_details().error_info().unwrap().reason, "request_too_large");
@@ -175,13 +175,13 @@ async fn grpc_that_is_none() {
     let status = told(&server.send("POST", "/semel.v1.Records/Get", &coded, frame(b"")).await);
     assert_eq!(status.code(), Code::Unimplemented);
     assert_eq!(status.get_error_details().error_info().unwrap().reason, "invalid_argument");
-    let enums = wire::ClaimRequest {
-        record: Some(wire::RecordId { tenant: None, principal: None, operation: "o".into(), key: "k".into() }),
+    let enums = v1::ClaimRequest {
+        record: Some(v1::RecordId { tenant: None, principal: None, operation: "o".into(), key: "k".into() }),
         request: Some("1".into()),
         on_lapse: Some(77),
         ..Default::default()
     };
-    let good = frame(&prost::Message::encode_to_vec(&wire::ClaimRequest { on_lapse: None, ..enums.clone() }));
+    let good = frame(&prost::Message::encode_to_vec(&v1::ClaimRequest { on_lapse: None, ..enums.clone() }));
     let status = server.records.clone().claim(enums).await.unwrap_err();
     assert_eq!(status.get_error_details().error_info().unwrap().reason, "invalid_argument");
     for path in ["/semel.v1.Records/Complete", "/semel.v1.Records/Get"] {
@@ -235,7 +235,7 @@ async fn without_a_credential_nothing_is_read() {
         answer.starts_with("HTTP/1.1 401 ") && answer.to_ascii_lowercase().contains("connection: close"),
         "{answer}"
     );
-    let status = server.records.clone().get(wire::GetRequest::default()).await.unwrap_err();
+    let status = server.records.clone().get(v1::GetRequest::default()).await.unwrap_err();
     assert_eq!(status.code(), Code::Unauthenticated);
     assert_eq!(status.get_error_details().error_info().unwrap().reason, "unauthenticated");
 
@@ -247,7 +247,7 @@ async fn without_a_credential_nothing_is_read() {
     assert_eq!(server.send("GET", "/v1/watch", &fields, "").await.code(), "forbidden");
     assert!(server.calls.asked().is_empty());
     assert_eq!(server.send("POST", "/v1/claim", &fields, body).await.status, 200);
-    let mut request = tonic::Request::new(wire::ForgetRequest::default());
+    let mut request = tonic::Request::new(v1::ForgetRequest::default());
     request.metadata_mut().insert("authorization", bearer.parse().unwrap());
     let status = server.records.clone().forget(request).await.unwrap_err();
     assert_eq!(status.code(), Code::PermissionDenied);
@@ -258,8 +258,8 @@ async fn a_node_that_stops_answers_what_runs_and_ends_its_streams() {
     let server = Server::start().await;
     let (calls, mut records) = (server.calls.clone(), server.records.clone());
     let running = tokio::spawn(async move {
-        let record = Some(wire::RecordId { tenant: None, principal: None, operation: "o".into(), key: "slow".into() });
-        records.begin(wire::BeginRequest { record, fence: Some(1), lease_ms: None }).await
+        let record = Some(v1::RecordId { tenant: None, principal: None, operation: "o".into(), key: "slow".into() });
+        records.begin(v1::BeginRequest { record, fence: Some(1), lease_ms: None }).await
     });
     while calls.asked().is_empty() {
         tokio::task::yield_now().await;

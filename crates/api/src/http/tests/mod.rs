@@ -17,7 +17,7 @@ use http_body_util::{BodyExt, Full};
 use hyper_util::{client::legacy, rt::TokioExecutor};
 use scripted::Scripted;
 use semel_core::json::Json;
-use semel_proto::wire::{policies_client::PoliciesClient, records_client::RecordsClient};
+use semel_proto::v1::{policies_client::PoliciesClient, records_client::RecordsClient};
 use tokio::{net::TcpListener, sync::watch, task::JoinHandle};
 use tonic::transport::Channel;
 

@@ -5,7 +5,7 @@ use semel_core::{
     records::data::{CallEnding, Runner, Supports},
     refusal::Refusal,
 };
-use semel_proto::wire;
+use semel_proto::v1;
 
 use super::{Checked, later, missing, outcome, positive, record, recovery, tenant, time, uuid};
 use crate::service::{
@@ -18,7 +18,7 @@ use crate::service::{
 };
 
 /// Who runs the attempt, if the claim is for a durable function.
-pub(super) fn runner(m: &mut wire::ClaimRequest) -> Checked<Option<Runner>> {
+pub(super) fn runner(m: &mut v1::ClaimRequest) -> Checked<Option<Runner>> {
     match (m.durable(), m.resumes()) {
         (false, false) => Ok(None),
         (false, true) => Err(Refusal::invalid("resumes needs durable and steps; set both")),
@@ -36,7 +36,7 @@ pub(super) fn runner(m: &mut wire::ClaimRequest) -> Checked<Option<Runner>> {
 }
 
 /// What the claim of a call adds from feature level 8 on.
-pub(super) fn call(m: &mut wire::ClaimRequest, is_step: bool) -> Checked<CallRequest> {
+pub(super) fn call(m: &mut v1::ClaimRequest, is_step: bool) -> Checked<CallRequest> {
     let settles_after_ms = later::settles_after_ms(m, is_step)?;
     if m.start() && (!m.durable() || m.resumes() || m.within.is_some() || m.wait_ms() > 0) {
         return Err(Refusal::invalid("start needs durable, and cannot be combined with resumes, within or wait_ms"));
@@ -77,13 +77,8 @@ pub(super) fn ending(word: &str) -> Checked<CallEnding> {
     CallEnding::parse(word).ok_or_else(|| Refusal::invalid("ending must be keep, hand_over, hold or wait"))
 }
 
-pub(super) fn link(
-    m: wire::Link,
-    step: &RecordName,
-    method: wire::OnFailure,
-    is_optional: bool,
-) -> Checked<LinkRequest> {
-    if !links::is_link(&step.operation) || method != wire::OnFailure::Retry || is_optional {
+pub(super) fn link(m: v1::Link, step: &RecordName, method: v1::OnFailure, is_optional: bool) -> Checked<LinkRequest> {
+    if !links::is_link(&step.operation) || method != v1::OnFailure::Retry || is_optional {
         return Err(Refusal::invalid(
             "step_of.link needs a required step with the operation semel.call and on_failure=retry",
         ));
@@ -96,18 +91,17 @@ pub(super) fn link(
 }
 
 /// The completion of a step that travels with another call.
-pub(super) fn after(result: Option<Box<wire::StepResult>>) -> Checked<Option<Box<OwnerRequest>>> {
+pub(super) fn after(result: Option<Box<v1::StepResult>>) -> Checked<Option<Box<OwnerRequest>>> {
     let Some(result) = result else { return Ok(None) };
-    let wire::StepResult { record, fence, outcome, receipt_fence } = *result;
-    match OwnerRequest::try_from(wire::CompleteRequest { record, fence, outcome, receipt_fence, ..Default::default() })
-    {
+    let v1::StepResult { record, fence, outcome, receipt_fence } = *result;
+    match OwnerRequest::try_from(v1::CompleteRequest { record, fence, outcome, receipt_fence, ..Default::default() }) {
         Ok(completion) => Ok(Some(Box::new(completion))),
         Err(refusal) => Err(Refusal::invalid(format!("after: {}", refusal.detail))),
     }
 }
 
 /// The `retry` steps that travel with another call.
-pub(super) fn reads(given: Vec<wire::StepRead>) -> Checked<Vec<StepRead>> {
+pub(super) fn reads(given: Vec<v1::StepRead>) -> Checked<Vec<StepRead>> {
     if given.len() > READS_MAX {
         let count = given.len();
         return Err(Refusal::invalid(format!(
@@ -117,13 +111,13 @@ pub(super) fn reads(given: Vec<wire::StepRead>) -> Checked<Vec<StepRead>> {
     if (1..given.len()).any(|at| given[..at].iter().any(|earlier| earlier.record == given[at].record)) {
         return Err(Refusal::invalid("reads names a step twice; in a loop, give each item an id"));
     }
-    let read = |m: wire::StepRead| {
+    let read = |m: v1::StepRead| {
         if m.fingerprints.is_empty() {
             return Err(missing("fingerprints"));
         }
-        let on_failure = Some(wire::OnFailure::Retry.into());
+        let on_failure = Some(v1::OnFailure::Retry.into());
         let claim =
-            wire::ClaimRequest { record: m.record, fingerprints: m.fingerprints, on_failure, ..Default::default() };
+            v1::ClaimRequest { record: m.record, fingerprints: m.fingerprints, on_failure, ..Default::default() };
         Ok(StepRead { claim: claim.try_into()?, outcome: outcome(m.outcome.ok_or_else(|| missing("outcome"))?)? })
     };
     let all: Checked<_> = given.into_iter().map(read).collect();
@@ -131,9 +125,9 @@ pub(super) fn reads(given: Vec<wire::StepRead>) -> Checked<Vec<StepRead>> {
 }
 
 /// The claim in a `complete`. It starts no attempt, so what only an attempt needs is dropped.
-pub(super) fn reported_claim(mut claim: wire::ClaimRequest) -> Checked<ClaimRequest> {
+pub(super) fn reported_claim(mut claim: v1::ClaimRequest) -> Checked<ClaimRequest> {
     claim.step_of.iter_mut().for_each(|of| of.labels.clear());
-    wire::ClaimRequest {
+    v1::ClaimRequest {
         durable: None,
         resumes: None,
         context: None,
@@ -147,10 +141,10 @@ pub(super) fn reported_claim(mut claim: wire::ClaimRequest) -> Checked<ClaimRequ
     .try_into()
 }
 
-impl TryFrom<wire::DueRequest> for DueRequest {
+impl TryFrom<v1::DueRequest> for DueRequest {
     type Error = Refusal;
 
-    fn try_from(m: wire::DueRequest) -> Checked<Self> {
+    fn try_from(m: v1::DueRequest) -> Checked<Self> {
         let count = m.operations.len();
         if !(1..=OPERATIONS_MAX).contains(&count) {
             return Err(Refusal::invalid(format!(
@@ -169,10 +163,10 @@ impl TryFrom<wire::DueRequest> for DueRequest {
     }
 }
 
-impl TryFrom<wire::SteerRequest> for SteerRequest {
+impl TryFrom<v1::SteerRequest> for SteerRequest {
     type Error = Refusal;
 
-    fn try_from(m: wire::SteerRequest) -> Checked<Self> {
+    fn try_from(m: v1::SteerRequest) -> Checked<Self> {
         Ok(Self {
             record: record(m.record)?,
             reason: Statement::parse("reason", if m.reason.trim().is_empty() { String::new() } else { m.reason })?,

@@ -1,7 +1,7 @@
 //! Validates the calls that find a request, tell what became of a key, or cancel it.
 
 use semel_core::{id::Key, refusal::Refusal};
-use semel_proto::wire;
+use semel_proto::v1;
 
 use super::{Checked, bad_id, cursor, filled, missing, reason, tenant};
 use crate::service::{
@@ -27,7 +27,7 @@ pub(super) fn check_formerly(formerly: &[String]) -> Checked<()> {
     Ok(())
 }
 
-pub(super) fn key_request(record: Option<wire::RecordId>, formerly: Vec<String>) -> Checked<KeyRequest> {
+pub(super) fn key_request(record: Option<v1::RecordId>, formerly: Vec<String>) -> Checked<KeyRequest> {
     let record = record.ok_or_else(|| missing("record"))?;
     check_formerly(&formerly)?;
     let operations: Vec<_> = std::iter::once(record.operation).chain(formerly).collect();
@@ -38,27 +38,27 @@ pub(super) fn key_request(record: Option<wire::RecordId>, formerly: Vec<String>)
     Ok(KeyRequest { tenant, principal, is_stored_principal: true, operations, key, reason: None })
 }
 
-impl TryFrom<wire::StatusRequest> for KeyRequest {
+impl TryFrom<v1::StatusRequest> for KeyRequest {
     type Error = Refusal;
 
-    fn try_from(m: wire::StatusRequest) -> Checked<Self> {
+    fn try_from(m: v1::StatusRequest) -> Checked<Self> {
         Ok(Self { is_stored_principal: m.stored_principal(), ..key_request(m.record, m.formerly)? })
     }
 }
 
-impl TryFrom<wire::CancelRequest> for KeyRequest {
+impl TryFrom<v1::CancelRequest> for KeyRequest {
     type Error = Refusal;
 
-    fn try_from(m: wire::CancelRequest) -> Checked<Self> {
+    fn try_from(m: v1::CancelRequest) -> Checked<Self> {
         let is_stored_principal = m.stored_principal();
         Ok(Self { is_stored_principal, reason: reason(m.reason)?, ..key_request(m.record, m.formerly)? })
     }
 }
 
-impl TryFrom<wire::FindRequest> for FindRequest {
+impl TryFrom<v1::FindRequest> for FindRequest {
     type Error = Refusal;
 
-    fn try_from(m: wire::FindRequest) -> Checked<Self> {
+    fn try_from(m: v1::FindRequest) -> Checked<Self> {
         if m.text.is_empty() {
             return Err(Refusal::invalid("text is required; give a label's value, a key or a downstream key"));
         }

@@ -5,7 +5,7 @@ use semel_core::{
     records::data::{CallEnding, Delay, WAIT_MS_MAX},
     refusal::Refusal,
 };
-use semel_proto::wire;
+use semel_proto::v1;
 
 use super::{Checked, keys, record, recovery, tenant};
 use crate::service::{
@@ -23,9 +23,9 @@ fn within_limit(field: &str, ms: u32) -> Checked<u32> {
     Ok(ms)
 }
 
-pub(super) fn settles_after_ms(m: &wire::ClaimRequest, is_step: bool) -> Checked<Option<u32>> {
+pub(super) fn settles_after_ms(m: &v1::ClaimRequest, is_step: bool) -> Checked<Option<u32>> {
     let Some(ms) = m.settles_after_ms else { return Ok(None) };
-    if !is_step || !matches!(m.on_failure(), wire::OnFailure::Hold | wire::OnFailure::Resend) {
+    if !is_step || !matches!(m.on_failure(), v1::OnFailure::Hold | v1::OnFailure::Resend) {
         return Err(Refusal::invalid("settles_after_ms needs step_of, and on_failure set to hold or resend"));
     }
     if ms == 0 {
@@ -61,10 +61,10 @@ pub(super) fn data(text: Option<String>, ending: Option<CallEnding>) -> Checked<
     text.map(|text| recovery::json_text("data", text, DATA_BYTES_MAX)).transpose()
 }
 
-impl TryFrom<wire::WakeRequest> for WakeRequest {
+impl TryFrom<v1::WakeRequest> for WakeRequest {
     type Error = Refusal;
 
-    fn try_from(m: wire::WakeRequest) -> Checked<Self> {
+    fn try_from(m: v1::WakeRequest) -> Checked<Self> {
         let labels = Labels::parse(m.labels)?;
         let mut all = labels.as_map().iter();
         match (&m.record, all.next(), all.next()) {
@@ -80,10 +80,10 @@ impl TryFrom<wire::WakeRequest> for WakeRequest {
     }
 }
 
-impl TryFrom<wire::ResultRequest> for ResultRequest {
+impl TryFrom<v1::ResultRequest> for ResultRequest {
     type Error = Refusal;
 
-    fn try_from(m: wire::ResultRequest) -> Checked<Self> {
+    fn try_from(m: v1::ResultRequest) -> Checked<Self> {
         keys::check_formerly(&m.formerly)?;
         let formerly: Result<_, _> = m.formerly.iter().map(|name| Operation::parse(name)).collect();
         Ok(Self {

@@ -5,7 +5,7 @@ use semel_core::{
     records::data::{ExpiredClaims, LapseRule, LowEntropyKeys, Oversize, Patch, PolicyPatch, RecoveryPatch},
     refusal::Refusal,
 };
-use semel_proto::wire;
+use semel_proto::v1;
 
 type Checked<T> = Result<T, Refusal>;
 
@@ -30,36 +30,36 @@ where
     }
 }
 
-fn on_lapse(word: wire::OnLapse) -> Option<LapseRule> {
+fn on_lapse(word: v1::OnLapse) -> Option<LapseRule> {
     match word {
-        wire::OnLapse::Unspecified => None,
-        wire::OnLapse::Hold => Some(LapseRule::Hold),
-        wire::OnLapse::Retake => Some(LapseRule::Retake),
+        v1::OnLapse::Unspecified => None,
+        v1::OnLapse::Hold => Some(LapseRule::Hold),
+        v1::OnLapse::Retake => Some(LapseRule::Retake),
     }
 }
 
-fn oversize(word: wire::Oversize) -> Option<Oversize> {
+fn oversize(word: v1::Oversize) -> Option<Oversize> {
     match word {
-        wire::Oversize::Unspecified => None,
-        wire::Oversize::Reject => Some(Oversize::Reject),
-        wire::Oversize::DigestOnly => Some(Oversize::DigestOnly),
+        v1::Oversize::Unspecified => None,
+        v1::Oversize::Reject => Some(Oversize::Reject),
+        v1::Oversize::DigestOnly => Some(Oversize::DigestOnly),
     }
 }
 
-fn expired_claims(word: wire::ExpiredClaims) -> Option<ExpiredClaims> {
+fn expired_claims(word: v1::ExpiredClaims) -> Option<ExpiredClaims> {
     match word {
-        wire::ExpiredClaims::Unspecified => None,
-        wire::ExpiredClaims::Reject => Some(ExpiredClaims::Reject),
-        wire::ExpiredClaims::RunAsNew => Some(ExpiredClaims::RunAsNew),
+        v1::ExpiredClaims::Unspecified => None,
+        v1::ExpiredClaims::Reject => Some(ExpiredClaims::Reject),
+        v1::ExpiredClaims::RunAsNew => Some(ExpiredClaims::RunAsNew),
     }
 }
 
-fn low_entropy_keys(word: wire::LowEntropyKeys) -> Option<LowEntropyKeys> {
+fn low_entropy_keys(word: v1::LowEntropyKeys) -> Option<LowEntropyKeys> {
     match word {
-        wire::LowEntropyKeys::Unspecified => None,
-        wire::LowEntropyKeys::Allow => Some(LowEntropyKeys::Allow),
-        wire::LowEntropyKeys::Warn => Some(LowEntropyKeys::Warn),
-        wire::LowEntropyKeys::Refuse => Some(LowEntropyKeys::Refuse),
+        v1::LowEntropyKeys::Unspecified => None,
+        v1::LowEntropyKeys::Allow => Some(LowEntropyKeys::Allow),
+        v1::LowEntropyKeys::Warn => Some(LowEntropyKeys::Warn),
+        v1::LowEntropyKeys::Refuse => Some(LowEntropyKeys::Refuse),
     }
 }
 
@@ -81,7 +81,7 @@ macro_rules! fields {
         pub(crate) const FIELDS: &[&str] = &[$($(stringify!($field),)*)*];
 
         /// The changes that these fields and removals make.
-        pub(super) fn patch($m: wire::Policy, removed: &[String]) -> Checked<($($Patch),*)> {
+        pub(super) fn patch($m: v1::Policy, removed: &[String]) -> Checked<($($Patch),*)> {
             $(let mut $patch = $Patch { $($field: $read.map_or(Patch::Keep, Patch::Set),)* };)*
             for name in removed {
                 match name.as_str() {

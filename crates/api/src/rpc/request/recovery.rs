@@ -5,7 +5,7 @@ use semel_core::{
     records::data::{Basis, KEPT_REQUEST_BYTES_MAX, OnFailure, SERVICE_BYTES_MAX, SERVICES_MAX},
     refusal::{Code, Refusal},
 };
-use semel_proto::wire;
+use semel_proto::v1;
 
 use crate::service::{
     recovery::{OPEN_KEYS_MAX, OpenKeysRequest},
@@ -14,20 +14,20 @@ use crate::service::{
 
 pub(super) fn on_failure(value: Option<i32>) -> Result<Option<OnFailure>, Refusal> {
     match value.unwrap_or_default().try_into() {
-        Ok(wire::OnFailure::Unspecified) => Ok(None),
-        Ok(wire::OnFailure::Hold) => Ok(Some(OnFailure::Hold)),
-        Ok(wire::OnFailure::Resend) => Ok(Some(OnFailure::Resend)),
-        Ok(wire::OnFailure::Retry) => Ok(Some(OnFailure::Retry)),
-        Ok(wire::OnFailure::Receipt) => Ok(Some(OnFailure::Receipt)),
+        Ok(v1::OnFailure::Unspecified) => Ok(None),
+        Ok(v1::OnFailure::Hold) => Ok(Some(OnFailure::Hold)),
+        Ok(v1::OnFailure::Resend) => Ok(Some(OnFailure::Resend)),
+        Ok(v1::OnFailure::Retry) => Ok(Some(OnFailure::Retry)),
+        Ok(v1::OnFailure::Receipt) => Ok(Some(OnFailure::Receipt)),
         Err(_) => Err(Refusal::invalid("on_failure must be hold, resend, retry or receipt")),
     }
 }
 
 pub(super) fn basis(value: Option<i32>) -> Result<Option<Basis>, Refusal> {
     match value.unwrap_or_default().try_into() {
-        Ok(wire::Basis::Unspecified) => Ok(None),
-        Ok(wire::Basis::Receipt) => Ok(Some(Basis::Receipt)),
-        Ok(wire::Basis::AdoptedReceipt) => Ok(Some(Basis::AdoptedReceipt)),
+        Ok(v1::Basis::Unspecified) => Ok(None),
+        Ok(v1::Basis::Receipt) => Ok(Some(Basis::Receipt)),
+        Ok(v1::Basis::AdoptedReceipt) => Ok(Some(Basis::AdoptedReceipt)),
         Err(_) => Err(Refusal::invalid("basis must be receipt or adopted_receipt")),
     }
 }
@@ -70,10 +70,10 @@ pub(super) fn json_text(field: &str, text: String, bytes_max: usize) -> Result<P
     Ok(Payload(text.into()))
 }
 
-impl TryFrom<wire::OpenKeysRequest> for OpenKeysRequest {
+impl TryFrom<v1::OpenKeysRequest> for OpenKeysRequest {
     type Error = Refusal;
 
-    fn try_from(m: wire::OpenKeysRequest) -> Result<Self, Refusal> {
+    fn try_from(m: v1::OpenKeysRequest) -> Result<Self, Refusal> {
         let count = m.downstream_keys.len();
         if count > OPEN_KEYS_MAX {
             let detail = format!("downstream_keys has {count} entries; at most {OPEN_KEYS_MAX} are allowed");

@@ -10,12 +10,12 @@ use semel_proto::frames;
 use super::*;
 use crate::rpc::codec::{decode, decode_part};
 
-fn record_id() -> Option<wire::RecordId> {
-    Some(wire::RecordId { tenant: Some("acme".into()), principal: None, operation: "o".into(), key: "k".into() })
+fn record_id() -> Option<v1::RecordId> {
+    Some(v1::RecordId { tenant: Some("acme".into()), principal: None, operation: "o".into(), key: "k".into() })
 }
 
-fn claim() -> wire::ClaimRequest {
-    wire::ClaimRequest {
+fn claim() -> v1::ClaimRequest {
+    v1::ClaimRequest {
         record: record_id(),
         request: Some(br#"{"a":[1,"x"]}"#.as_slice().into()),
         ignore: vec!["/a/0".into()],
@@ -29,8 +29,8 @@ fn claim() -> wire::ClaimRequest {
     }
 }
 
-fn complete() -> wire::CompleteRequest {
-    let outcome = wire::Outcome {
+fn complete() -> v1::CompleteRequest {
+    let outcome = v1::Outcome {
         status: Some(200),
         headers: BTreeMap::from([("etag".into(), "x".into())]),
         content_type: Some("text/plain".into()),
@@ -38,18 +38,18 @@ fn complete() -> wire::CompleteRequest {
         valid_until: None,
         not_stored: false,
     };
-    wire::CompleteRequest { record: record_id(), fence: Some(7), outcome: Some(outcome), ..Default::default() }
+    v1::CompleteRequest { record: record_id(), fence: Some(7), outcome: Some(outcome), ..Default::default() }
 }
 
-fn items() -> Vec<wire::Item> {
-    let commands = [wire::item::Command::Claim(claim()), wire::item::Command::Complete(complete())];
-    commands.map(|command| wire::Item { command: Some(command) }).to_vec()
+fn items() -> Vec<v1::Item> {
+    let commands = [v1::item::Command::Claim(claim()), v1::item::Command::Complete(complete())];
+    commands.map(|command| v1::Item { command: Some(command) }).to_vec()
 }
 
-fn policy() -> wire::SetPolicyRequest {
-    let policy = wire::Policy { replay_s: Some(60), on_lapse: Some(2), ..Default::default() };
+fn policy() -> v1::SetPolicyRequest {
+    let policy = v1::Policy { replay_s: Some(60), on_lapse: Some(2), ..Default::default() };
     let (tenant, operation) = (Some("acme".into()), Some("o".into()));
-    wire::SetPolicyRequest { tenant, operation, policy: Some(policy), remove: vec!["evidence_s".into()] }
+    v1::SetPolicyRequest { tenant, operation, policy: Some(policy), remove: vec!["evidence_s".into()] }
 }
 
 /// Whether the bytes are a message, and a request that may be asked.
@@ -60,8 +60,8 @@ fn is_asked<M: Message + Name + Default, R: TryFrom<M, Error = Refusal>>(bytes: 
 /// Every unary call's message, over gRPC.
 #[test]
 fn fuzz_grpc_messages() {
-    let fenced = wire::BeginRequest { record: record_id(), fence: Some(7), lease_ms: Some(5) };
-    let token = wire::CreateTokenRequest {
+    let fenced = v1::BeginRequest { record: record_id(), fence: Some(7), lease_ms: Some(5) };
+    let token = v1::CreateTokenRequest {
         operations: vec!["POST *".into()],
         permissions: vec!["claim".into()],
         ttl_s: Some(60),
@@ -74,33 +74,33 @@ fn fuzz_grpc_messages() {
         fenced.encode_to_vec(),
         policy().encode_to_vec(),
         token.encode_to_vec(),
-        wire::BatchRequest { items: items() }.encode_to_vec(),
+        v1::BatchRequest { items: items() }.encode_to_vec(),
     ];
     let words = &["acme", "POST *", "/a", "claim", "evidence_s", "{\"a\":1}"];
     Target { name: "grpc-messages", good, words, cases: 4000 }.run(
         |_| {},
         |bytes| {
             let all = [
-                is_asked::<wire::ClaimRequest, ClaimRequest>(bytes),
-                is_asked::<wire::BeginRequest, OwnerRequest>(bytes),
-                is_asked::<wire::RenewRequest, OwnerRequest>(bytes),
-                is_asked::<wire::CheckpointRequest, OwnerRequest>(bytes),
-                is_asked::<wire::CompleteRequest, OwnerRequest>(bytes),
-                is_asked::<wire::ReleaseRequest, OwnerRequest>(bytes),
-                is_asked::<wire::SuspendRequest, OwnerRequest>(bytes),
-                is_asked::<wire::GetRequest, GetRequest>(bytes),
+                is_asked::<v1::ClaimRequest, ClaimRequest>(bytes),
+                is_asked::<v1::BeginRequest, OwnerRequest>(bytes),
+                is_asked::<v1::RenewRequest, OwnerRequest>(bytes),
+                is_asked::<v1::CheckpointRequest, OwnerRequest>(bytes),
+                is_asked::<v1::CompleteRequest, OwnerRequest>(bytes),
+                is_asked::<v1::ReleaseRequest, OwnerRequest>(bytes),
+                is_asked::<v1::SuspendRequest, OwnerRequest>(bytes),
+                is_asked::<v1::GetRequest, GetRequest>(bytes),
                 semel_fuzz::finished(async { whole_batch(crate::rpc::codec::decode(&mut &bytes[..])?).await }).is_ok(),
-                is_asked::<wire::ListRequest, ListRequest>(bytes),
-                is_asked::<wire::InvestigateRequest, InvestigateRequest>(bytes),
-                is_asked::<wire::ResolveRequest, ResolveRequest>(bytes),
-                is_asked::<wire::ForgetRequest, ForgetRequest>(bytes),
-                is_asked::<wire::HistoryRequest, HistoryRequest>(bytes),
-                is_asked::<wire::WatchRequest, WatchRequest>(bytes),
-                is_asked::<wire::GetPolicyRequest, GetPolicyRequest>(bytes),
-                is_asked::<wire::SetPolicyRequest, SetPolicyRequest>(bytes),
-                is_asked::<wire::CreateTokenRequest, CreateTokenRequest>(bytes),
-                is_asked::<wire::ListTokensRequest, ListTokensRequest>(bytes),
-                is_asked::<wire::RevokeTokenRequest, RevokeTokenRequest>(bytes),
+                is_asked::<v1::ListRequest, ListRequest>(bytes),
+                is_asked::<v1::InvestigateRequest, InvestigateRequest>(bytes),
+                is_asked::<v1::ResolveRequest, ResolveRequest>(bytes),
+                is_asked::<v1::ForgetRequest, ForgetRequest>(bytes),
+                is_asked::<v1::HistoryRequest, HistoryRequest>(bytes),
+                is_asked::<v1::WatchRequest, WatchRequest>(bytes),
+                is_asked::<v1::GetPolicyRequest, GetPolicyRequest>(bytes),
+                is_asked::<v1::SetPolicyRequest, SetPolicyRequest>(bytes),
+                is_asked::<v1::CreateTokenRequest, CreateTokenRequest>(bytes),
+                is_asked::<v1::ListTokensRequest, ListTokensRequest>(bytes),
+                is_asked::<v1::RevokeTokenRequest, RevokeTokenRequest>(bytes),
             ];
             all.contains(&true)
         },
@@ -111,13 +111,13 @@ fn fuzz_grpc_messages() {
 #[test]
 fn fuzz_session_frames() {
     let items =
-        items().into_iter().zip(1..).map(|(item, id)| wire::SessionItem { id, item: Some(item), traceparent: None });
-    let good = vec![wire::SessionRequest { items: items.collect() }.encode_to_vec()];
+        items().into_iter().zip(1..).map(|(item, id)| v1::SessionItem { id, item: Some(item), traceparent: None });
+    let good = vec![v1::SessionRequest { items: items.collect() }.encode_to_vec()];
     Target { name: "session-frames", good, words: &["acme", "{\"a\":1}"], cases: 3000 }.run(
         |_| {},
         |bytes| {
             let Ok(frame) = decode::<frames::Commands>(&mut &*bytes) else { return false };
-            let commands = frame.items.into_iter().map(|sent| Command::try_from(decode_part::<wire::Item>(sent.item)?));
+            let commands = frame.items.into_iter().map(|sent| Command::try_from(decode_part::<v1::Item>(sent.item)?));
             commands.filter(Result::is_ok).count() > 0
         },
     );
@@ -126,17 +126,17 @@ fn fuzz_session_frames() {
 /// What a panic, a log line or an assertion could show of a request: nothing that its caller has said.
 #[test]
 fn what_a_caller_says_is_shown_by_no_request() {
-    let planted = |message: wire::ClaimRequest| {
-        let record = wire::RecordId {
+    let planted = |message: v1::ClaimRequest| {
+        let record = v1::RecordId {
             tenant: Some("acme".into()),
             principal: Some("planted-principal".into()),
             operation: "o".into(),
             key: "planted-key".into(),
         };
         let labels = BTreeMap::from([("planted-label".into(), "planted-label".into())]);
-        wire::ClaimRequest { record: Some(record), labels, ..message }
+        v1::ClaimRequest { record: Some(record), labels, ..message }
     };
-    let outcome = wire::Outcome {
+    let outcome = v1::Outcome {
         headers: BTreeMap::from([("planted-header".into(), "planted-header".into())]),
         content_type: Some("planted/type".into()),
         body: Some(b"planted-body".as_slice().into()),
@@ -144,45 +144,45 @@ fn what_a_caller_says_is_shown_by_no_request() {
     };
     let record = planted(claim()).record;
     let statement = |text: &str| Some(text.to_owned());
-    let resolve = wire::ResolveRequest {
+    let resolve = v1::ResolveRequest {
         record: record.clone(),
         version: Some(7),
-        verdict: wire::Verdict::Completed.into(),
+        verdict: v1::Verdict::Completed.into(),
         outcome: Some(outcome.clone()),
         evidence: "planted-evidence".into(),
         actor: statement("planted-actor"),
         ..Default::default()
     };
-    let checkpoint = wire::CheckpointRequest {
+    let checkpoint = v1::CheckpointRequest {
         record: record.clone(),
         fence: Some(7),
         name: "planted-name".into(),
         data: Some(b"planted-data".as_slice().into()),
     };
-    let suspend = wire::SuspendRequest {
+    let suspend = v1::SuspendRequest {
         record: record.clone(),
         fence: Some(7),
         reason: statement("planted-reason"),
         ..Default::default()
     };
-    let token = wire::CreateTokenRequest {
+    let token = v1::CreateTokenRequest {
         operations: vec!["POST *".into()],
         permissions: vec!["claim".into()],
         note: statement("planted-note"),
         token: Some(crate::auth::TokenText::draw().reveal()),
         ..Default::default()
     };
-    let nothing = wire::CreateTokenRequest { operations: Vec::new(), ..token.clone() };
+    let nothing = v1::CreateTokenRequest { operations: Vec::new(), ..token.clone() };
     let refused = CreateTokenRequest::try_from(nothing).expect_err("whoever names nothing gives nothing");
     assert!(refused.code == Code::InvalidArgument && refused.detail.contains("[\"*\"]"), "{refused}");
-    let cluster = wire::CreateTokenRequest { permissions: vec!["cluster".into()], ..Default::default() };
+    let cluster = v1::CreateTokenRequest { permissions: vec!["cluster".into()], ..Default::default() };
     assert!(CreateTokenRequest::try_from(cluster).is_ok());
     let secret = token.token.clone().expect("it has one");
     let shown = [
         format!("{:?}", ClaimRequest::try_from(planted(claim())).expect("a claim")),
         format!(
             "{:?}",
-            OwnerRequest::try_from(wire::CompleteRequest {
+            OwnerRequest::try_from(v1::CompleteRequest {
                 record,
                 fence: Some(7),
                 outcome: Some(outcome),

@@ -1,7 +1,7 @@
 //! What is asked about tokens.
 
 use semel_core::{limits, refusal::Refusal};
-use semel_proto::wire;
+use semel_proto::v1;
 
 use super::{Checked, cursor, filled, missing, page_size, tenant, time};
 use crate::{
@@ -18,10 +18,10 @@ fn permissions(words: &[String]) -> Checked<Permissions> {
     Permissions::parse(words).ok_or_else(rule)
 }
 
-impl TryFrom<wire::CreateTokenRequest> for CreateTokenRequest {
+impl TryFrom<v1::CreateTokenRequest> for CreateTokenRequest {
     type Error = Refusal;
 
-    fn try_from(message: wire::CreateTokenRequest) -> Checked<Self> {
+    fn try_from(message: v1::CreateTokenRequest) -> Checked<Self> {
         let permissions = permissions(&message.permissions)?;
         let operations = match &message.operations[..] {
             // The cluster's own has no records, and so no operations either.
@@ -58,19 +58,19 @@ impl TryFrom<wire::CreateTokenRequest> for CreateTokenRequest {
     }
 }
 
-impl TryFrom<wire::ListTokensRequest> for ListTokensRequest {
+impl TryFrom<v1::ListTokensRequest> for ListTokensRequest {
     type Error = Refusal;
 
-    fn try_from(message: wire::ListTokensRequest) -> Checked<Self> {
+    fn try_from(message: v1::ListTokensRequest) -> Checked<Self> {
         let (page_size, cursor) = (page_size(message.page_size), cursor(message.cursor)?);
         Ok(Self { tenant: tenant(message.tenant)?, page_size, cursor })
     }
 }
 
-impl TryFrom<wire::RevokeTokenRequest> for RevokeTokenRequest {
+impl TryFrom<v1::RevokeTokenRequest> for RevokeTokenRequest {
     type Error = Refusal;
 
-    fn try_from(message: wire::RevokeTokenRequest) -> Checked<Self> {
+    fn try_from(message: v1::RevokeTokenRequest) -> Checked<Self> {
         if message.token_id.is_empty() {
             return Err(missing("token_id"));
         }

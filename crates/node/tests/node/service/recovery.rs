@@ -16,7 +16,7 @@ use semel_core::{
     records::data::{Basis, Feature, OnFailure, Patch, RecoveryPatch, ResolverOptions},
     refusal::Code,
 };
-use semel_proto::wire;
+use semel_proto::v1;
 
 use super::{Running, evidence, name, request};
 
@@ -111,8 +111,8 @@ async fn a_takeover_at_any_step_of_the_scan_leaves_the_key_open() {
 async fn before_the_upgrade_a_context_is_refused_and_a_call_without_one_runs() {
     let running = Running::at_level(Feature::CallProgress.level() - 1).await;
     let claim = async |context: Option<&str>| {
-        let message = wire::ClaimRequest {
-            record: Some(wire::RecordId { operation: "checkout".into(), key: "order".into(), ..Default::default() }),
+        let message = v1::ClaimRequest {
+            record: Some(v1::RecordId { operation: "checkout".into(), key: "order".into(), ..Default::default() }),
             request: Some("1".into()),
             steps: Some(true),
             durable: Some(true),
@@ -123,10 +123,10 @@ async fn before_the_upgrade_a_context_is_refused_and_a_call_without_one_runs() {
             context: context.map(str::to_owned),
             ..Default::default()
         };
-        running.service.claim(&Caller::open(), Box::new(message.try_into().unwrap())).await.map(wire::ClaimAnswer::from)
+        running.service.claim(&Caller::open(), Box::new(message.try_into().unwrap())).await.map(v1::ClaimAnswer::from)
     };
     assert!(claim(Some("{}")).await.unwrap_err().detail.contains("upgrade every node"));
-    for expected in [wire::Answer::New, wire::Answer::InProgress] {
+    for expected in [v1::Answer::New, v1::Answer::InProgress] {
         let answer = claim(None).await.unwrap();
         assert_eq!((answer.answer(), answer.feature_level), (expected, None));
     }

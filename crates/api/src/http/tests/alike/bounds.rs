@@ -5,8 +5,8 @@ use semel_core::limits::*;
 
 use super::*;
 
-fn record(tenant: &str, principal: &str, operation: &str, key: &str) -> Option<wire::RecordId> {
-    Some(wire::RecordId {
+fn record(tenant: &str, principal: &str, operation: &str, key: &str) -> Option<v1::RecordId> {
+    Some(v1::RecordId {
         tenant: Some(tenant.into()),
         principal: Some(principal.into()),
         operation: operation.into(),
@@ -21,7 +21,7 @@ async fn is_taken(server: &Server, parts: [&str; 4]) -> bool {
         r#"{{"record":{{"tenant":{tenant},"principal":{principal},"operation":{operation},"key":{key}}},"request":{{}}}}"#
     );
     let [tenant, principal, operation, key] = parts;
-    let message = wire::ClaimRequest { record: record(tenant, principal, operation, key), ..claim("k") };
+    let message = v1::ClaimRequest { record: record(tenant, principal, operation, key), ..claim("k") };
     let (asked, said) = alike!(server, "/v1/claim", json.clone(), records.claim(message));
     match said {
         Said::Answer(_) => assert_eq!(asked.len(), 1),
@@ -65,7 +65,7 @@ async fn leases_of_any_length_are_taken_and_clamped_later() {
     let server = Server::start().await;
     for lease_ms in [0, 1, 99, u32::MAX] {
         let json = with("new", &format!(r#""request":{{}},"lease_ms":{lease_ms},"wait_ms":{lease_ms}"#));
-        let message = wire::ClaimRequest { lease_ms: Some(lease_ms), wait_ms: Some(lease_ms), ..claim("new") };
+        let message = v1::ClaimRequest { lease_ms: Some(lease_ms), wait_ms: Some(lease_ms), ..claim("new") };
         let (asked, _) = alike!(server, "/v1/claim", json, records.claim(message));
         assert_eq!(asked.len(), 1, "{lease_ms}");
     }
@@ -75,7 +75,7 @@ async fn leases_of_any_length_are_taken_and_clamped_later() {
 async fn checkpoints_and_statements() {
     let server = Server::start().await;
     let long = |n: usize| "s".repeat(n);
-    let point = |name: &str, bytes: usize| wire::CheckpointRequest {
+    let point = |name: &str, bytes: usize| v1::CheckpointRequest {
         record: id("k"),
         fence: Some(1),
         name: name.into(),
@@ -104,31 +104,27 @@ async fn checkpoints_and_statements() {
         [(long(STATEMENT_BYTES_MAX), true), (long(STATEMENT_BYTES_MAX + 1), false), ("ü".repeat(600), false)]
     {
         let suspend =
-            wire::SuspendRequest { record: id("k"), fence: Some(1), reason: Some(text.clone()), ..Default::default() };
+            v1::SuspendRequest { record: id("k"), fence: Some(1), reason: Some(text.clone()), ..Default::default() };
         let json = with("k", &format!(r#""fence":"1","reason":"{text}""#));
         let (asked, _) = alike!(server, "/v1/suspend", json, records.suspend(suspend));
         assert_eq!(!asked.is_empty(), taken, "{} bytes", text.len());
-        let release = wire::ReleaseRequest {
-            record: id("k"),
-            fence: Some(1),
-            evidence: Some(text.clone()),
-            ..Default::default()
-        };
+        let release =
+            v1::ReleaseRequest { record: id("k"), fence: Some(1), evidence: Some(text.clone()), ..Default::default() };
         let json = with("k", &format!(r#""fence":"1","evidence":"{text}""#));
         let (asked, _) = alike!(server, "/v1/release", json, records.release(release));
         assert_eq!(!asked.is_empty(), taken, "{} bytes", text.len());
-        let forget = wire::ForgetRequest { record: id("k"), reason: Some(text.clone()) };
+        let forget = v1::ForgetRequest { record: id("k"), reason: Some(text.clone()) };
         let json = with("k", &format!(r#""reason":"{text}""#));
         let (asked, _) = alike!(server, "/v1/forget", json, records.forget(forget));
         assert_eq!(!asked.is_empty(), taken, "{} bytes", text.len());
     }
     // Blanks say nothing of how it is known; as a reason they are as good as any.
     let release =
-        wire::ReleaseRequest { record: id("k"), fence: Some(1), evidence: Some("  ".into()), ..Default::default() };
+        v1::ReleaseRequest { record: id("k"), fence: Some(1), evidence: Some("  ".into()), ..Default::default() };
     let json = with("k", r#""fence":"1","evidence":"  ""#);
     assert!(alike!(server, "/v1/release", json, records.release(release)).0.is_empty());
     for (actor, taken) in [("a".repeat(ACTOR_BYTES_MAX), true), ("a".repeat(ACTOR_BYTES_MAX + 1), false)] {
-        let message = wire::InvestigateRequest { record: id("k"), actor: Some(actor.clone()), ..Default::default() };
+        let message = v1::InvestigateRequest { record: id("k"), actor: Some(actor.clone()), ..Default::default() };
         let json = with("k", &format!(r#""actor":"{actor}""#));
         let (asked, _) = alike!(server, "/v1/investigate", json, records.investigate(message));
         assert_eq!(!asked.is_empty(), taken, "{} bytes", actor.len());
@@ -145,14 +141,14 @@ async fn times_before_all_time_and_after_it() {
     ] {
         let json = with("new", &format!(r#""request":{{}},"first_sent_at":"{text}""#));
         let first_sent_at = Some(Timestamp { seconds, nanos: if seconds < 0 { 999_000_000 } else { 0 } });
-        let message = wire::ClaimRequest { first_sent_at, ..claim("new") };
+        let message = v1::ClaimRequest { first_sent_at, ..claim("new") };
         let (asked, _) = alike!(server, "/v1/claim", json, records.claim(message));
         assert_eq!(!asked.is_empty(), taken, "{text}");
     }
     // What the other spelling alone can say: beyond the year 9999, fractions that are none, a moment of any date.
     for (seconds, nanos) in [(253_402_300_800, 0), (i64::MAX, 0), (i64::MIN, 0), (1, -1), (1, 1_000_000_000)] {
         let first_sent_at = Some(Timestamp { seconds, nanos });
-        let said = by_grpc(server.records.clone().claim(wire::ClaimRequest { first_sent_at, ..claim("new") }).await);
+        let said = by_grpc(server.records.clone().claim(v1::ClaimRequest { first_sent_at, ..claim("new") }).await);
         assert!(
             matches!(&said, Said::Refused { code, .. } if code == "invalid_argument"),
             "{seconds} {nanos}: {said:?}"

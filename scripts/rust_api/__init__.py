@@ -1,1 +1,0 @@
-"""Generates the compile-time checks of a release's Rust API."""
