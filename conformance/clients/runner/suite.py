@@ -29,7 +29,6 @@ class Suite:
         self._cluster = cluster
         self._strict = strict
         self._drivers: list[Driver] = []
-        self._has_in_flight = True
         self._node: kit.Node | None = None
 
     async def prepare(self, policies: Json) -> None:
@@ -37,8 +36,6 @@ class Suite:
             answer = await self._cluster.call("policy/set", {"operation": operation, "policy": policy})
             if "code" in answer:
                 raise Failure(f"could not set the policy of {operation}: {answer}")
-        probe = {"record": {"operation": "probe", "key": "probe"}, "fence": "1", "in_flight": True}
-        self._has_in_flight = (await self._cluster.call("suspend", probe))["code"] != "invalid_argument"
 
     async def add(self, driver: Driver, required: bool) -> None:
         try:
@@ -50,10 +47,7 @@ class Suite:
 
     async def run(self, scenario: Json) -> None:
         name, needs = scenario["name"], scenario.get("needs", [])
-        if "in_flight" in needs and not self._has_in_flight:
-            self._report("failed" if self._strict else "skipped", name, self._drivers, "the server lacks in_flight")
-            return
-        drivers = [driver for driver in self._drivers if driver.capabilities >= set(needs) - {"in_flight"}]
+        drivers = [driver for driver in self._drivers if driver.capabilities >= set(needs)]
         self._report("skipped", name, [driver for driver in self._drivers if driver not in drivers])
         for slowdown in (1, SLOWDOWN):
             if not drivers:
