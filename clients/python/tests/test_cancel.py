@@ -267,12 +267,10 @@ def test_a_staged_claim_and_a_transaction_step_learn_of_their_cancel(semel_store
     assert client.cancel("pay", "begun").state == "indeterminate"
 
 
-def test_other_servers(semel_store):
-    client, missing = semel_store.client, semel.Refused({"code": "not_found", "effect": "none"})
-    with mock.patch.object(client.transport, "post", side_effect=[{"state": "paused"}, missing]):
+def test_a_state_of_a_later_release_counts_as_indeterminate(semel_store):
+    client = semel_store.client
+    with mock.patch.object(client.transport, "post", return_value={"state": "paused"}):
         assert client.cancel("pay", "k").state == "indeterminate"
-        with pytest.raises(semel.ConfigurationError, match="upgrade every node"):
-            client.status("pay", "k")
 
 
 def labels_of(client, key):
@@ -309,20 +307,6 @@ def test_an_attempt_after_a_failure_sends_its_labels_and_can_prove_its_claim(sem
     with mock.patch.object(client.transport, "post", post):
         claim.complete(201)
     assert (claim.recovering, labels_of(client, "k")) == (True, {"order": "7"})
-
-
-@pytest.mark.parametrize("gives_proof", [False, True])
-def test_a_node_that_does_not_know_labels_still_gets_the_outcome(semel_store, gives_proof):
-    def post(path, body, until):
-        if "labels" in body:
-            refusals.append(path)
-            raise semel.Refused({"code": "invalid_argument", "detail": "labels: unknown field", "effect": "none"})
-        return {name: value for name, value in real(path, body, until).items() if gives_proof or name != "proof"}
-
-    client, real, refusals = semel_store.client, semel_store.client.transport.post, []
-    with mock.patch.object(client.transport, "post", post):
-        client.run("pay", "k", lambda claim: claim.label("order", 1) or "paid", request=1)
-    assert (client.status("pay", "k").outcome.value(), len(refusals)) == ("paid", gives_proof)
 
 
 @settings(deadline=None, database=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow])

@@ -13,7 +13,6 @@ import semel
 from semel import ConfigurationError, Declined, Found, Later, NoEffect, NotFound, Pending, Refused
 from semel._durable.writes import Writes
 from semel._transport.bridge import resolved
-from semel.records import Commands
 
 from .effects import Effects
 from .node import until
@@ -329,48 +328,6 @@ def test_later_without_a_way_to_go_on_names_its_fix_and_sends_nothing_twice(form
 def test_later_in_a_transaction_names_its_fix(client, receipts):
     order = client.durable("order")(lambda steps: steps.transaction("a", receipts, raising(Later(1))))
     assert "wait in a `retry` step" in str(fails(ConfigurationError, order))
-
-
-@pytest.fixture
-def old_node(monkeypatch):
-    """Makes the node refuse the members that 0.5.0 doesn't know, and name no feature level."""
-    claim, send = Commands._claim, Commands._call
-
-    def refuse_new(body):
-        for name in {*body} & {"supports", "keep", "start", "settles_after_ms", "later_ms", "ending", "data"}:
-            raise Refused({"code": "invalid_argument", "detail": f"{name}: unknown field", "effect": "none"})
-
-    async def old_claim(self, body, *more):
-        refuse_new(body)
-        answer = await claim(self, body, *more)
-        answer.pop("feature_level", None)
-        return answer
-
-    def old_call(self, path, body, *more, **named):
-        refuse_new(body)
-        return send(self, path, body, *more, **named)
-
-    monkeypatch.setattr(Commands, "_claim", old_claim)
-    monkeypatch.setattr(Commands, "_call", old_call)
-
-
-def test_an_old_node_retries_a_wait_holds_a_step_with_a_check_and_starts_nothing(form, old_node):
-    effects, paid, sent = Effects(), [], []
-
-    @form.durable("checkout")
-    async def checkout(steps):
-        await resolved(steps.once("charge", effects("charge")))
-        return await resolved(steps.retry("paid", waiting_for(paid)))
-
-    assert "upgrade every node" in str(fails(ConfigurationError, checkout.start))
-    assert (form.status("checkout", **ANN).state, effects) == ("not_started", [])
-    assert fails(Pending, checkout).waits_until is None
-    paid.append("yes")
-    finish(form, "checkout")
-    assert (checkout(**ANN), effects) == ("yes", ["charge"])
-    order = with_check(form, "once", failing_once(sent), must_not_run, 0.001)
-    fails(Pending, order)
-    assert (fails(Pending, order).held, len(sent)) == ("step", 1)
 
 
 @pytest.mark.parametrize("how", ["map", *["group"] * hasattr(asyncio, "TaskGroup")])

@@ -31,7 +31,6 @@ from werkzeug.wrappers import Response
 from .node import LONG_S, ROOT, port, until
 from .support import PACKAGE, ClientTest, must_not_run, raising
 from .test_freeing_keys import lambda_context
-from .test_transport import Fake, problem
 
 KEEP = {"keep_request": True, "keep_anonymous": True}
 RETRY = {"on_failure": "retry"}
@@ -330,13 +329,6 @@ class Claims(RecoveryTest):
         found = [len(list(records.list(operation=self.operation, services=name))) for name in ("pay*", "shop")]
         self.assertEqual(found, [1, 0])
         self.assertRaises(semel.Refused, records.investigate, self.record(), actor="test", services=["shop"])
-
-    def test_an_old_server_asks_for_an_upgrade(self):
-        old = Fake(lambda *_: problem("invalid_argument", 400, False, detail="service: unknown field; remove it"))
-        self.addCleanup(old.stop)
-        with semel.Client(old.endpoint, service="shop") as client:
-            with self.assertRaisesRegex(semel.ConfigurationError, "upgrade every node to 0.3.0 first"):
-                consume(client, "op", "k", must_not_run, request=1)
 
 
 class Middleware(RecoveryTest):

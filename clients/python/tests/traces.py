@@ -10,7 +10,7 @@ from semel._durable.protocol import CALL, Protocol
 class Trace:
     def __init__(self, grant):
         words = dict(word.partition("=")[::2] for word in grant.split())
-        self.order = None if "level7" in words else [one for one in words.get("order", "").split(",") if one]
+        self.order = [one for one in words.get("order", "").split(",") if one]
         flags = {name: name in words for name in ("is_first", "has_result", "settles")}
         self.protocol, self.lines = Protocol(self.order, patience_ms=15_000, **flags), [grant]
 
@@ -46,7 +46,7 @@ class Walk(Trace):
         self.random = draw = random.Random(seed)
         self.todo = list("abcdefg"[: draw.randint(1, 7)])
         order = "order=" + ",".join(draw.sample(self.todo, draw.randint(1, len(self.todo))))
-        kind = draw.choice(["is_first", "is_first", order, order, f"has_result {order}", "level7"])
+        kind = draw.choice(["is_first", "is_first", order, order, f"has_result {order}", "order="])
         super().__init__(f"grant {kind}{draw.choice(['', ' settles'])}")
         self.is_parallel, self.trouble = draw.random() < 0.7, draw.choice([0, 0.03, 0.15])
         self.can_wait = draw.random() < 0.4
@@ -99,7 +99,7 @@ class Walk(Trace):
         if self.is_unlucky():
             more = ["in_progress 100", "in_progress 99000", "held", "result", "ok 3000"] * is_claim
             return self.random.choice(["lost", "refused", *more])
-        if is_claim and write.step in (self.order or ()):
+        if is_claim and write.step in self.order:
             return self.random.choice(["result", "result", "refusal"])
         return "ok 600000" if write.what in ("claim", "renew") else "ok"
 

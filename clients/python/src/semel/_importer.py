@@ -118,7 +118,7 @@ class Item:
 
     def in_doubt(self, reason: str, *, ended: bool = False) -> None:
         self.status, self.report = "indeterminate", ("suspend", {"reason": statement(reason), "in_flight": True})
-        if ended and self.grant.get("on_failure"):
+        if ended:
             self.report[1]["ended"] = True
 
     def command(self, verb: str, fields: dict[str, Any]) -> Answer:

@@ -16,12 +16,11 @@ from ._values.former import former_names
 from ._values.labels import Labels
 from ._values.message_keys import MessageId, message_key
 from ._values.users import id_of
-from .errors import ConfigurationError, Refused, SemelError
+from .errors import ConfigurationError, SemelError
 from .outcome import Outcome
 from .records import Answer, Commands, given, record_id, statement
 
 _ROUTE = re.compile(r"[A-Za-z]+ /")
-_OTHER_PRINCIPAL = "this key belongs to another principal"
 
 
 async def ask(
@@ -35,15 +34,11 @@ async def ask(
     reason: str | None = None,
 ) -> KeyStatus:
     body = given(
-        **_naming(records, operation, key, principal, tenant, formerly), reason=statement(reason or "") or None
+        **_naming(records, operation, key, principal, tenant, formerly),
+        reason=statement(reason or "") or None,
+        stored_principal=_is_sent_hashed(principal) or None,
     )
-    try:
-        answer = await _send(records, verb, body, "0.4.0")
-    except Refused as error:
-        if _OTHER_PRINCIPAL not in error.detail or not _is_sent_hashed(principal):
-            raise
-        # Older nodes don't know this member, so it is sent only after that refusal.
-        answer = await _send(records, verb, {**body, "stored_principal": True}, "0.6.0")
+    answer = await resolved(records.call(f"/v1/{verb}", body, owner=verb == "cancel"))
     status = _status_of(answer)
     if activity := answer.get("activity"):
         record = answer.get("record") or {}
@@ -72,7 +67,7 @@ async def wake(
         body = given(tenant=records._client.tenant, labels=stored.copy())
     else:
         raise ConfigurationError('give one label, as in wake(order=7), or a key: wake("checkout", key, principal=user)')
-    return int((await _send(records, "wake", body, "0.6.0")).get("woken", 0))
+    return int((await resolved(records.call("/v1/wake", body))).get("woken", 0))
 
 
 def _naming(
@@ -83,16 +78,6 @@ def _naming(
     text = key if isinstance(key, str) and key.startswith('"') and key.isascii() else message_key(key)
     record = record_id(name, text, _principal(principal, records), _tenant(tenant))
     return given(record=records._client.named(record), formerly=[*others, *former_names(formerly)] or None)
-
-
-async def _send(records: Commands[Any], verb: str, body: Answer, release: str) -> Answer:
-    try:
-        return dict(await resolved(records.call(f"/v1/{verb}", body, owner=verb == "cancel")))
-    except SemelError as error:
-        if error.code != "not_found":
-            raise
-        text = f"the server does not support {verb}; upgrade every node to {release} first"
-        raise ConfigurationError(text) from error
 
 
 async def is_cancelled(records: Commands[Any], record: Answer) -> bool:

@@ -11,7 +11,7 @@ import ssl
 import time
 import uuid
 import warnings
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, Callable, Dict, Iterable, Iterator, Mapping, Optional, Sequence, Tuple, TypeVar, Union
 
@@ -298,10 +298,9 @@ class Client:
         try:
             answer = await resolved(records.claim(record, **options))
             if answer.get("answer") == "conflict" and not options.get("_step_of") and (former := before_added_fields(fingerprints)):
-                # Only now, because nodes before 0.3.0 refuse `formerly`.
+                # Only now, so that other claims don't pay for the lookup.
                 options["formerly"] = [*identities, *with_former_request(record, renamed, prints(former))]
-                with suppress(ConfigurationError):
-                    answer = await resolved(records.claim(record, **options))
+                answer = await resolved(records.claim(record, **options))
             if answer.get("recovering") and not begun:
                 # The record is begun, but this attempt is not: its `begin` checks the resend window.
                 answer["phase"] = "staged"

@@ -448,20 +448,23 @@ class NotStored(NotOwned):
 
 
 _OWNERSHIP = frozenset(("stale_fence", "lease_lapsed", "wrong_state", "outcome_immutable"))
-_UNKNOWN_OPTION = re.compile(
-    r"\b(on_failure|resend_for_s|attempts_max|services?|kept_request|resend|basis|ended|formerly|within|never_retake|created_at|steps|step_of|durable): unknown field"
-)
-_REFUSED_OPTION = re.compile(r"\b(on_failure|resend_for_s|steps|upgrade every node)\b")
+_REFUSED_OPTION = re.compile(r"\b(on_failure|resend_for_s|steps)\b")
+_REFUSED_LEVEL = re.compile(r"(items\[\d+\]\.claim\.)?needs_level\b")
+
+
+def clarified(problem: Mapping[str, Any]) -> Mapping[str, Any]:
+    """A node that rejects a claim's `needs_level` can't serve this SDK. That is no fault of the request."""
+    if problem.get("code") != "invalid_argument" or not _REFUSED_LEVEL.match(str(problem.get("detail"))):
+        return problem
+    detail = "this node is older than the SDK; upgrade the nodes before the SDKs"
+    return {"code": "unavailable", "detail": detail, "retryable": True, "effect": NONE}
 
 
 def refused(problem: Mapping[str, Any]) -> Refused:
     """The refusal that a problem, or a batch's `refused`, tells."""
-    code, detail = problem.get("code"), str(problem.get("detail"))
-    if code == "invalid_argument" and (unknown := _UNKNOWN_OPTION.search(detail)):
-        release = "0.5.0" if unknown[1] == "durable" else "0.4.0" if unknown[1].startswith("step") else "0.3.0"
-        detail = f"the server does not support {unknown[1]}; upgrade every node to {release} first"
-    if code == "invalid_argument" and _REFUSED_OPTION.search(detail):
-        return _SettingRefused({**problem, "detail": detail})
+    problem = clarified(problem)
+    if problem.get("code") == "invalid_argument" and _REFUSED_OPTION.search(str(problem.get("detail"))):
+        return _SettingRefused(problem)
     return OwnershipLost(problem) if problem.get("code") in _OWNERSHIP else Refused(problem)
 
 

@@ -23,7 +23,7 @@ from ._transport.session import Session
 from ._transport.withdrawal import Tries, Withdrawal
 from ._values.recovery import MISSING
 from ._values.recovery import creation_time, resend_seconds
-from .errors import ConfigurationError, Refused, SemelError
+from .errors import Refused, SemelError, clarified
 from .errors import refused as refusal_of
 from .fingerprint import Fingerprint
 from .outcome import Outcome
@@ -289,7 +289,7 @@ class Commands(Generic[R]):
                 own["claim"].setdefault("service", self._client.service)
             named.append(own)
         answers = (await resolved(self.call("/v1/batch", {"items": named}, owner=True)))["items"]
-        return list(answers)
+        return [{"refused": clarified(one["refused"])} if "refused" in one else one for one in answers]
 
     def investigate(
         self,
@@ -341,15 +341,7 @@ class Commands(Generic[R]):
 
     def open_keys(self, downstream_keys: Iterable[str]) -> R:
         """Answers in `open` which of up to 1,000 downstream keys may be in progress or indeterminate."""
-        return self._run(self._open_keys(list(downstream_keys)))
-
-    async def _open_keys(self, downstream_keys: List[str]) -> Answer:
-        try:
-            return await resolved(self.call("/v1/open-keys", {"downstream_keys": downstream_keys}))
-        except Refused as error:
-            if error.code != "not_found":
-                raise
-            raise ConfigurationError("the server cannot list open keys; upgrade every node to 0.3.0 first") from error
+        return self.call("/v1/open-keys", {"downstream_keys": list(downstream_keys)})
 
     def forget(self, record: Mapping[str, Any], reason: Optional[str] = None) -> R:
         """Erases a completed outcome's body early; the evidence that it was done stays."""

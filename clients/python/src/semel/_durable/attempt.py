@@ -88,16 +88,15 @@ class Attempt:
         self.is_worker: bool = "resumes" in claim or bool(outer and outer[0].is_worker and not outer[1])
         self.call = call = Lane(host, CALL, located(claim["record"], grant))
         call.claim, call.grant, call.since = claim, grant, sent_at
-        self.is_level_8 = grant.get("feature_level", 0) >= 8
         self.protocol = Protocol(
-            [step_id(one) for one in grant.get("order", ())] if self.is_level_8 else None,
+            [step_id(one) for one in grant.get("order", ())],
             is_first=grant.get("takes_reads") is True,
             has_result=grant.get("nested") is True,
             settles=bool(host.runner),
             patience_ms=host.blocking.deadline_s * 1000,
         )
         self._lanes, self._lock = {CALL: call}, threading.Lock()
-        self.writes = Writes(self._lanes, self.is_level_8)
+        self.writes = Writes(self._lanes)
         self._wall_offset_s = time.time() - time.monotonic()
         host.attempts.add(self)
 

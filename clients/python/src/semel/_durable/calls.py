@@ -3,24 +3,19 @@
 from __future__ import annotations
 
 import json
-import re
 import time
 import uuid
-from collections.abc import Awaitable, Callable
 
 from .._contract.failures import note_result_error
 from .._results import NOT_STORED
 from .._telemetry import code_of
 from .._transport.bridge import resolved
-from ..errors import ConfigurationError, Pending, Refused
+from ..errors import Pending, Refused
 from ..records import Answer
 from .host import Host
 
-#: For how long the members that a node of 0.5.0 has refused are left out.
-OLD_NODE_S = 10.0
 #: The least time between two questions for a result, if the node does not wait.
 RESULT_PAUSE_S = 0.2
-_UNKNOWN_MEMBER = re.compile(r"\b(supports|keep|context|start): unknown field")
 
 
 def new_claim(host: Host, record: Answer, fingerprints: list[Answer]) -> Answer:
@@ -35,8 +30,9 @@ def new_claim(host: Host, record: Answer, fingerprints: list[Answer]) -> Answer:
 async def claim(host: Host, body: Answer, wait_ms: int = 0, *, keep: bool = False) -> Answer:
     """With `keep`, no failure of the running attempt frees the key."""
     emit, operation, since = host.blocking._telemetry.emit, body["record"]["operation"], time.monotonic()
+    whole = {**body, "supports": _supports(host), **({"keep": True} if keep else {})}
     try:
-        answer = await _declaring(host, body, keep, lambda whole: host.records._claim(whole, wait_ms, True))
+        answer = await host.records._claim(whole, wait_ms, True)
     except BaseException as error:
         emit("run", "run", operation, code_of(error), since)
         raise
@@ -46,7 +42,8 @@ async def claim(host: Host, body: Answer, wait_ms: int = 0, *, keep: bool = Fals
 
 
 async def due(host: Host, query: Answer) -> Answer:
-    return await _declaring(host, query, False, lambda whole: resolved(host.records.call("/v1/due", whole)))
+    answer: Answer = await resolved(host.records.call("/v1/due", {**query, "supports": _supports(host)}))
+    return answer
 
 
 async def result(host: Host, query: Answer, wait_ms: int) -> Answer:
@@ -83,17 +80,5 @@ def event_result(answer: Answer) -> str:
     return "not_stored" if answer.get("not_stored") or NOT_STORED in headers else "replayed"
 
 
-async def _declaring(host: Host, body: Answer, keep: bool, send: Callable[[Answer], Awaitable[Answer]]) -> Answer:
-    """Says what this client supports, unless the node is too old to be told."""
-    needed = "context" if "context" in body else "start" if "start" in body else None
-    if needed or time.monotonic() >= host.has_old_node_until:
-        supports = ["calls", "later", "context"] if host.blocking._context else ["calls", "later"]
-        try:
-            return await send({**body, "supports": supports, **({"keep": True} if keep else {})})
-        except Refused as error:
-            if error.code != "invalid_argument" or not _UNKNOWN_MEMBER.search(error.detail):
-                raise
-            if needed:
-                raise ConfigurationError(f"the server has no {needed}; upgrade every node to 0.6.0") from error
-            host.has_old_node_until = time.monotonic() + OLD_NODE_S
-    return await send(body)
+def _supports(host: Host) -> list[str]:
+    return ["calls", "later", "context"] if host.blocking._context else ["calls", "later"]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import functools
 import inspect
 import logging
@@ -15,7 +14,6 @@ from .._ambient import open_connections
 from .._answers import outcome_of_refusal, outcome_without_body, replayed_outcome
 from .._contract.failures import answerable
 from .._transport.bridge import resolved, run_blocking
-from .._values.former import located
 from .._values.message_keys import MessageId
 from .._values.signatures import refuse_generator
 from .._values.unusable import Unusable, UnusableResult
@@ -166,12 +164,7 @@ class Function:
                 raise
             raise Pending("the store has not answered, and may not have the call") from error
         if answer["answer"] == "new":
-            if answer.get("durable"):
-                return await self._run(Attempt(host, claim, answer, sent_at), fingerprint, copies)
-            with contextlib.suppress(SemelError):
-                record = located(claim["record"], answer)
-                await resolved(host.records.release(record, answer["fence"], "the function was never started"))
-            raise ConfigurationError("the server does not support durable functions; upgrade every node to 0.5.0 first")
+            return await self._run(Attempt(host, claim, answer, sent_at), fingerprint, copies)
         if "start" in claim and (answer["answer"] == "completed" or "feature_level" in answer):
             host.starts += 1
             return Outcome(200, b"null", "application/json")

@@ -35,8 +35,6 @@ class Host:
         self.attempts: set[Running] = set()
         #: Counts the calls that this client has started or woken, so that its worker looks at once.
         self.starts = 0
-        #: Until when claims leave out the members that a node of 0.5.0 has refused.
-        self.has_old_node_until = 0.0
 
     async def sleep(self, seconds: float) -> None:
         if self.runner:

@@ -46,7 +46,7 @@ async def call_as_step(
 
 def _takes_link(outer: Attempt, host: Host) -> bool:
     protocol, enclosing = outer.protocol, outer.enclosing()
-    if not outer.is_level_8 or outer.pid != os.getpid():
+    if outer.pid != os.getpid():
         return False
     if outer.blocks_loop(host) and len(protocol.steps) > bool(enclosing):
         return False  # The link would wait for steps that can't go on.

@@ -124,14 +124,14 @@ class Protocol:
     _has_left_steps = _has_new_result = _has_skipped = _is_stalled = _is_handing_over = False
 
     def __init__(
-        self, order: Sequence[str] | None, *, is_first: bool, has_result: bool, settles: bool, patience_ms: float
+        self, order: Sequence[str], *, is_first: bool, has_result: bool, settles: bool, patience_ms: float
     ) -> None:
-        """`order` is the grant's, or None below feature level 8. `is_first` is its `takes_reads`.
+        """`order` is the grant's, and `is_first` is its `takes_reads`.
 
         With `has_result`, only optional steps are left. `settles` says that the steps share an event loop.
         `patience_ms` bounds the wait of a step's claim.
         """
-        self._is_level_8, self._order, self._recorded = order is not None, list(order or ()), set(order or ())
+        self._order, self._recorded = list(order), set(order)
         self._is_first, self._has_result = is_first, has_result
         self._settles, self._patience_ms = settles, patience_ms
         self.call = Step(CALL, "retry")
@@ -331,7 +331,7 @@ class Protocol:
             self._renew_late(step)
         elif answer in ("result", "refusal"):
             # Somebody else has recorded it during this attempt, so only the next one knows its place.
-            is_unplaced = self._is_level_8 and not (step.id in self._recorded or step.is_enclosed or self._has_result)
+            is_unplaced = not (step.id in self._recorded or step.is_enclosed or self._has_result)
             if is_unplaced and self.is_parallel and self._has_new_result:
                 return self._fail("order", step.id)
             step.ending = "result" if answer == "result" else "refusal"
@@ -361,7 +361,7 @@ class Protocol:
             self._fail("lease", CALL)
             self._finish("unknown")  # A worker takes over when the lease ends.
         elif write.what == "suspend":
-            if answer == "lost" and self._is_level_8:  # The caller gets `Pending`, so this must not free the key.
+            if answer == "lost":  # The caller gets `Pending`, so this must not free the key.
                 self._actions.append(Action("queue", CALL, "suspend", ending="keep"))
             self._finish({"ok": "pending", "freed": "freed"}.get(answer, "unknown"))
         elif answer == "ok":
@@ -497,7 +497,7 @@ class Protocol:
         else:
             endings = {"hand_over": "hand_over", "stalled": "keep", "order": "keep", "later": "wait"}
             ending = endings.get(self.failure[0], "hold" if self._end == "code" else None)
-            self._send(Action("send", CALL, "suspend", ending=ending if self._is_level_8 else None))
+            self._send(Action("send", CALL, "suspend", ending=ending))
         return True
 
     def _finish(self, what: str) -> None:
@@ -506,13 +506,10 @@ class Protocol:
 
     def _has_lost_race(self, step: Step) -> bool:
         """Whether the call got its result without this read. The store would refuse its claim."""
-        return self._has_result and self._is_level_8 and step.is_read and step.id not in self._recorded
+        return self._has_result and step.is_read and step.id not in self._recorded
 
     def _must_wait(self) -> bool:
-        if self._is_level_8 or self._is_first:
-            return self.is_settling or bool(self._writes)
-        # An older node answers the claim of a new step only once the earlier steps have been reached.
-        return self.is_settling or any(write.what != "claim" for write, _ in self._writes.values())
+        return self.is_settling or bool(self._writes)
 
     def _send(self, write: Action) -> None:
         self._writes[write.step] = write, self._now

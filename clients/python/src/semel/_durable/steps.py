@@ -119,8 +119,7 @@ class _Durable(_Steps):
                 asker = Check(name, check, settles_after, self._is_async)
                 encode = functools.partial(outcome_of, name, function=function)
                 lane.check = functools.partial(asker.ask, functools.partial(self._awaited, name), encode)
-                if self._attempt.is_level_8:
-                    lane.claim["settles_after_ms"] = asker.settles_after_ms
+                lane.claim["settles_after_ms"] = asker.settles_after_ms
             if outcome := await self._attempt.step(lane, _KINDS[on_failure], is_optional):
                 return self._value(name, outcome, function)
         except Exception as error:

@@ -216,12 +216,7 @@ class Worker:
         if not (operations := [name for name, function in functions.items() if function in with_room]):
             return {}
         query = given(tenant=client.tenant, service=client.service, limit=SLOTS, before=before, operations=operations)
-        try:
-            return await calls.due(self._host, query)
-        except SemelError as error:
-            if error.code != "not_found":
-                raise
-            raise ConfigurationError("the server has no durable functions; upgrade every node to 0.5.0") from error
+        return await calls.due(self._host, query)
 
     async def _take(self, due: Answer, may_take: Callable[[], bool], on_finished: Callable[[], None]) -> bool:
         """Starts the calls that get a slot and a grant, and says whether there were any."""

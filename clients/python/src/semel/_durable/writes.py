@@ -35,8 +35,7 @@ class Writes:
     #: Whether the store has refused the report of a failure because the attempt no longer owns the record.
     is_lost = False
 
-    def __init__(self, lanes: Mapping[str, Lane], is_level_8: bool) -> None:
-        self._is_level_8 = is_level_8
+    def __init__(self, lanes: Mapping[str, Lane]) -> None:
         #: The answer to the call's report.
         self.answer: Answer = {}
         self._lanes, self._client = lanes, lanes[CALL].host.blocking
@@ -89,9 +88,9 @@ class Writes:
             body.update(reason=statement(why), in_flight=True, ended=not error or has_ended(error) or None)
         if write.step == CALL:
             body.update(reason=statement(self.reason), ending=write.ending, labels=self.labels.unsent() or None)
-        elif self._is_level_8 and lane.later:
+        elif lane.later:
             body["later_ms"] = lane.later.retry_after_ms
-        elif self._is_level_8 and isinstance(error, NoEffect):
+        elif isinstance(error, NoEffect):
             body["retry_after_ms"] = error.retry_after_ms
         if write.ending == "wait":
             waits = [one.later for one in list(self._lanes.values()) if one.later]

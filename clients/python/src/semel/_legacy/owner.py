@@ -99,7 +99,6 @@ class Owner:
         self._proof = proof_of(grant)
         self._sent_claim: Mapping[str, Any] = getattr(grant, "claim", {})
         self._labels = Labels()
-        self._sends_labels_early = grant.get("follows_path") is True
         self._is_cancelled = False
         self._progress = Progress(grant) if grant.get("steps") else None
         self._is_step = "step_of" in self._proof.get("claim", ())
@@ -394,10 +393,7 @@ class Owner:
             log.warning("could not release a key: %s", error)
 
     async def _suspend(self, reason: str, *, ended: bool = False) -> None:
-        """Ends an attempt whose request may still take effect.
-
-        Server 0.1.0 refuses `in_flight`. The lease then expires, which delays `no_effect` in the same way.
-        """
+        """Ends an attempt whose request may still take effect."""
         try:
             await self._report_failure(reason, True, ended)
         except SemelError as error:
@@ -405,13 +401,11 @@ class Owner:
                 log.warning("could not mark a key indeterminate: %s", error)
 
     async def _report_failure(self, reason: str, in_flight: bool, ended: bool) -> Answer:
-        # Older servers refuse `ended`, and never answer with `on_failure`.
-        ended = ended and in_flight and self.on_failure is not None
         return await self._report("suspend", reason=reason, in_flight=in_flight, ended=ended, **self._early_labels())
 
     def _early_labels(self) -> dict[str, Any]:
         """The member that adds new labels to a step's claim or to a suspend."""
-        return {"labels": labels} if self._sends_labels_early and (labels := self._labels.unsent()) else {}
+        return {"labels": labels} if self._progress and (labels := self._labels.unsent()) else {}
 
     async def _report(self, verb: str, result: str | None = None, /, **fields: Any) -> Answer:
         self._status = fields["outcome"].status if verb == "complete" else verb
@@ -470,6 +464,8 @@ class Owner:
         def send(more: Mapping[str, Any]) -> Any:
             if verb == "complete" and self._receipt_fence:
                 more = {**more, "receipt_fence": self._receipt_fence}
+            if verb == "complete" and (labels := self._labels.copy()):
+                more = {**more, "labels": labels}
             if not more:
                 return getattr(records, verb)(self.record, self.fence, **fields)
             members = {"outcome": fields["outcome"].to_wire(), **more}
@@ -478,9 +474,7 @@ class Owner:
 
         try:
             with continuing(self._trace):
-                answer: Answer = await send_proving(
-                    send, self._proof if verb == "complete" else {}, self._labels.copy()
-                )
+                answer: Answer = await send_proving(send, self._proof if verb == "complete" else {})
             return answer
         except SemelError as error:
             if ends_ownership(error):

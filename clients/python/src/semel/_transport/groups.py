@@ -76,7 +76,7 @@ class Group:
                 raise Lost(self.node.endpoint, "the response to a shared request is malformed") from None
         elif (status == 401 and node_answered) or status in (408, 429) or status >= 500:
             replies = [(status, headers, data)] * len(self._sent)
-        else:  # An older node behind a load balancer, or a gateway that does not know the route.
+        else:  # A gateway that does not know the route.
             self.node.sharing.pause()
             replies = [None] * len(self._sent)
         for call, reply in zip(self._sent, replies):

@@ -21,21 +21,12 @@ class Granted(dict[str, Any]):
 
 
 def proof_of(grant: Mapping[str, Any]) -> dict[str, Any]:
-    """The members that prove a grant in `complete`. Empty if the server gave no proof."""
+    """The members that prove a grant in `complete`. Empty for a nested grant, which has no proof."""
     return {"claim": grant.claim, "proof": grant["proof"]} if isinstance(grant, Granted) and "proof" in grant else {}
 
 
-async def send_proving(
-    send: Callable[[Mapping[str, Any]], Any], proof: Mapping[str, Any], labels: Mapping[str, str]
-) -> Any:
+async def send_proving(send: Callable[[Mapping[str, Any]], Any], proof: Mapping[str, Any]) -> Any:
     """Sends a `complete`, and again with the members in `proof` if the store does not know its fence."""
-    if proof and labels:
-        try:
-            return await send_proving(lambda more: send({**more, "labels": labels}), proof, {})
-        except SemelError as error:
-            # During an upgrade, this may be an older node than the one that gave the proof. The outcome matters more.
-            if error.code not in ("invalid_argument", "request_too_large"):
-                raise
     try:
         return await resolved(send({}))
     except SemelError as error:

@@ -101,7 +101,8 @@ class Report:
 
     async def _post(self, call: Call, body: Mapping[str, Any]) -> None:
         proof = self.proof if self.verb == "complete" else {}
-        await send_proving(lambda more: call(f"/v1/{self.verb}", {**body, **more}), proof, self.labels)
+        labels = {"labels": self.labels} if self.labels and self.verb == "complete" else {}
+        await send_proving(lambda more: call(f"/v1/{self.verb}", {**body, **labels, **more}), proof)
 
 
 class ReportQueue:

@@ -392,7 +392,7 @@ def _failure(error: SemelError) -> problems.Answer:
         return problems.Answer("expired", reason=error.reason)
     kind, detail = (error.code, error.detail) if isinstance(error, Refused) else ("unavailable", "")
     if isinstance(error, Refused) and isinstance(error, ConfigurationError):
-        kind = "store_too_old" if "upgrade every node" in detail else "setting_refused"
+        kind = "setting_refused"
     if kind not in problems.CALLER_ERRORS:
         log.error("refused a request because its key could not be claimed: %s", error)
     return problems.Answer(kind, reason=detail, retry_after_ms=error.retry_after_ms)
