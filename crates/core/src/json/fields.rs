@@ -49,8 +49,7 @@ pub enum FieldError {
 /// The fields of one object that weren't taken yet. A field that is `null` counts as absent everywhere.
 ///
 /// ```
-/// # use semel_core as semel;
-/// use semel::json::{Fields, Json};
+/// use semel_core::json::{Fields, Json};
 ///
 /// let body = Json::parse(br#"{"record":{"key":"k-1"},"lease_ms":30000}"#)?;
 /// let mut fields = Fields::new(body)?;

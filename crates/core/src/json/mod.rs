@@ -9,13 +9,12 @@
 //! card numbers, and an error goes to logs.
 //!
 //! ```
-//! # use semel_core as semel;
-//! use semel::json::Json;
+//! use semel_core::json::Json;
 //!
 //! let json = Json::parse(br#" {"amount": 1.50, "currency": "eur"} "#)?;
 //! assert_eq!(json.to_text(), r#"{"amount":1.50,"currency":"eur"}"#);
 //! assert!(Json::parse(br#"{"a":1,"a":2}"#).is_err());
-//! # Ok::<(), semel::json::Error>(())
+//! # Ok::<(), semel_core::json::Error>(())
 //! ```
 
 mod error;

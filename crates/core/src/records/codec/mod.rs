@@ -28,7 +28,7 @@ pub use obstacle::{is_moved, unpack_obstacle};
 pub(crate) use slot::split;
 pub use value::{CodecError, FORMAT_VERSION, decode, encode, encode_globals, encode_onto};
 
-/// Commands, heads and answers as Raft and the store carry them. These types are released, so they can't change.
+/// Commands, heads and answers as Raft and the store carry them. Their encodings are stored, so they can't change.
 pub mod packed {
     pub use super::{
         answer::{Answer, Applied, ClaimAnswer, New},

@@ -62,7 +62,6 @@ impl Grant {
     }
 
     /// Whether this is the grant of a compact completed record, which keeps no lease terms.
-    #[doc(hidden)]
     pub fn is_compact(&self) -> bool {
         self.lease_ms == 0 && self.deadline == Time(0)
     }

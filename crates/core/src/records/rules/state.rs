@@ -26,33 +26,17 @@ pub trait State {
     /// Writes it, or removes it: what is restored begins anew.
     fn put_ended(&mut self, ended: Option<Ended>);
     /// The time of the last write that the last restore has certainly not lost, if that is known.
-    ///
-    /// A state at feature level 5 must implement this. The default only keeps older implementations compiling.
-    fn gap_start(&self) -> Option<Time> {
-        None
-    }
+    fn gap_start(&self) -> Option<Time>;
     /// Writes or removes it.
-    fn put_gap_start(&mut self, _start: Option<Time>) {}
+    fn put_gap_start(&mut self, start: Option<Time>);
     /// The last restore that may have lost writes.
-    ///
-    /// A state at feature level 7 must implement this. The default only keeps older implementations compiling.
-    #[doc(hidden)]
-    fn last_loss(&self) -> Option<Loss> {
-        None
-    }
+    fn last_loss(&self) -> Option<Loss>;
     /// Writes it.
-    #[doc(hidden)]
-    fn put_last_loss(&mut self, _loss: Loss) {}
+    fn put_last_loss(&mut self, loss: Loss);
     /// What the members' clocks have shown, oldest first.
-    ///
-    /// A state at feature level 6 must implement this. The default only keeps older implementations compiling.
-    #[doc(hidden)]
-    fn clock_readings(&self) -> &[Reading] {
-        &[]
-    }
+    fn clock_readings(&self) -> &[Reading];
     /// Writes them.
-    #[doc(hidden)]
-    fn put_clock_readings(&mut self, _readings: Vec<Reading>) {}
+    fn put_clock_readings(&mut self, readings: Vec<Reading>);
     /// A tenant.
     fn tenant(&self, tenant: &Tenant) -> Option<Arc<TenantState>>;
     /// Writes a tenant.
@@ -62,20 +46,14 @@ pub trait State {
     /// Writes or removes a policy level.
     fn put_policy(&mut self, tenant: &Tenant, operation: Option<KeyedHash>, level: Option<PolicyLevel>);
     /// The recovery settings that a policy level overrides.
-    ///
-    /// A state at feature level 5 must implement this. The default only keeps older implementations compiling.
-    fn recovery_policy(&self, _tenant: &Tenant, _operation: Option<KeyedHash>) -> RecoveryPolicy {
-        RecoveryPolicy::default()
-    }
+    fn recovery_policy(&self, tenant: &Tenant, operation: Option<KeyedHash>) -> RecoveryPolicy;
     /// Writes them. Empty settings remove the row.
-    fn put_recovery_policy(&mut self, _tenant: &Tenant, _operation: Option<KeyedHash>, _policy: RecoveryPolicy) {}
+    fn put_recovery_policy(&mut self, tenant: &Tenant, operation: Option<KeyedHash>, policy: RecoveryPolicy);
     /// A record's head. A state that keeps decoded heads overrides this and [`Self::save`], to avoid the conversions.
-    #[doc(hidden)]
     fn load(&self, record: &RecordRef) -> Option<Arc<Head>> {
         self.head(record).map(|head| codec::unpack_head(&head).into())
     }
     /// Writes or removes a record's head.
-    #[doc(hidden)]
     fn save(&mut self, record: &RecordRef, head: Option<Arc<Head>>) {
         self.put_head(record, head.map(|head| codec::pack_head(&head).into()));
     }
@@ -87,17 +65,9 @@ pub trait State {
     /// all that are answered.
     fn records_of(&mut self, tenant: &Tenant, max: usize) -> Vec<(RecordRef, Arc<packed::Head>)>;
     /// The first `max` heads after `cursor` in key order, over all tenants.
-    ///
-    /// A state at feature level 4 must implement this. The default only keeps older implementations compiling.
-    fn heads_after(&self, _cursor: Option<&RecordRef>, _max: usize) -> Vec<(RecordRef, Arc<packed::Head>)> {
-        Vec::new()
-    }
+    fn heads_after(&self, cursor: Option<&RecordRef>, max: usize) -> Vec<(RecordRef, Arc<packed::Head>)>;
     /// The first `max` records of the in-progress lists that were granted at or before `until`, in key order.
-    ///
-    /// A state at feature level 4 must implement this. The default only keeps older implementations compiling.
-    fn in_progress_until(&self, _until: Time, _max: usize) -> Vec<RecordRef> {
-        Vec::new()
-    }
+    fn in_progress_until(&self, until: Time, max: usize) -> Vec<RecordRef>;
     /// Up to `max` policy levels of a tenant, its own first.
     fn policies_of(&self, tenant: &Tenant, max: usize) -> Vec<Option<KeyedHash>>;
     /// A body under its own key.
@@ -113,10 +83,7 @@ pub trait State {
     /// Adds `more` to the counters of a record's tenant and of its operation, and takes `less` away; all zero removes them.
     fn count(&mut self, record: &RecordRef, more: Counters, less: Counters);
     /// The same for one level alone.
-    ///
-    /// A state at feature level 8 must implement this. The default only keeps older implementations compiling.
-    #[doc(hidden)]
-    fn count_level(&mut self, _tenant: &Tenant, _operation: Option<KeyedHash>, _more: Counters, _less: Counters) {}
+    fn count_level(&mut self, tenant: &Tenant, operation: Option<KeyedHash>, more: Counters, less: Counters);
     /// Whether the deadline index has an entry for this record at this time.
     fn has_deadline(&self, at: Time, record: &RecordRef) -> bool;
     /// Writes or removes an entry of the deadline index. `is_new`: no entry stood at this place, so that one that is
