@@ -89,6 +89,11 @@ def cli(*argv, cwd=HERE):
     return Sandbox(cwd).run(*argv).stdout
 
 
+def store_position(root):
+    """The last entry that the store in root/data has applied."""
+    return int(cli("inspect", "store", "data", "--dump", "--index", cwd=root).split(maxsplit=2)[1])
+
+
 def is_free(port):
     with socket.socket() as one:
         one.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
