@@ -52,8 +52,6 @@ export interface ReceiptsOptions extends Timeouts {
 export interface CleanUpParams {
   /** At least the longest evidence window of the operations that use the table. */
   olderThanSeconds: number;
-  /** @deprecated Has no effect: the open keys of every tenant are kept. */
-  tenants?: readonly string[];
 }
 
 /** An attempt that writes a receipt. */

@@ -133,11 +133,11 @@ class Receipts(_Receipts[Tx]):
             rows, lambda batch: apply_batch(self, handler, batch), lambda row: settle_row(self, row, importer.service)
         )
 
-    def clean_up(self, older_than_s: float, *, tenants: list[str] | None = None) -> int:
+    def clean_up(self, older_than_s: float) -> int:
         """Deletes receipts untouched for `older_than_s`, except those of open records, and returns their number.
 
-        Pass at least the longest evidence window. Needs the `reconcile` permission. `tenants` is ignored: the open
-        records of every tenant count.
+        Pass at least the longest evidence window. Needs the `reconcile` permission. The open records of every tenant
+        count.
         """
         return run_blocking(self._clean_up(older_than_s))
 
@@ -163,6 +163,6 @@ class AsyncReceipts(_Receipts[Tx]):
         """See `Receipts.resolve`."""
         return await self._verdict(question)
 
-    async def clean_up(self, older_than_s: float, *, tenants: list[str] | None = None) -> int:
+    async def clean_up(self, older_than_s: float) -> int:
         """See `Receipts.clean_up`."""
         return await self._clean_up(older_than_s)

@@ -154,9 +154,9 @@ public final class JdbcReceipts implements Resolver {
 
     /**
      * Deletes receipts older than the evidence window, except those of keys that are open in any tenant, and returns
-     * how many. Needs the {@code reconcile} permission. {@code tenants} is ignored.
+     * how many. Needs the {@code reconcile} permission.
      */
-    public long cleanUp(Duration evidenceWindow, String... tenants) throws SQLException {
+    public long cleanUp(Duration evidenceWindow) throws SQLException {
         if (evidenceWindow.toMillis() <= 0) {
             throw new IllegalArgumentException("evidenceWindow must be positive");
         }
@@ -182,12 +182,7 @@ public final class JdbcReceipts implements Resolver {
     private Set<String> closedAmong(List<String> downstreamKeys) {
         ObjectNode query = Wire.object();
         downstreamKeys.forEach(query.putArray("downstream_keys")::add);
-        JsonNode open;
-        try {
-            open = client.api().call("open-keys", query).path("open");
-        } catch (SemelException e) {
-            throw e.code().equals("not_found") ? Wire.unsupported("cleanUp") : e;
-        }
+        JsonNode open = client.api().call("open-keys", query).path("open");
         if (!open.isArray()) {
             throw Wire.malformed("open");
         }
