@@ -328,9 +328,7 @@ export class SemelModule {
   beforeApplicationShutdown(): Promise<void> {
     const { worker, transport } = this.semel;
     const drain = () => transport.reports.flushForShutdown();
-    if (worker?.shutDown) return worker.shutDown(drain);
-    worker?.stop(); // The client is from a copy of an earlier release.
-    return drain();
+    return worker ? worker.shutDown(drain) : drain();
   }
 
   onApplicationShutdown(): Promise<void> {

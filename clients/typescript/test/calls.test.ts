@@ -334,16 +334,6 @@ it("ends at the deadline if the store tells a step's claim to wait for days", as
   await assert.rejects(call(), { retryable: true });
 });
 
-it('leaves out what a node of 0.5.0 refuses, and refuses what needs more', async () => {
-  const fetch = intercept(async (_, send, body) => {
-    const refusal = { code: 'invalid_argument', effect: 'none', detail: 'supports: unknown field `supports`' };
-    return body.includes('"supports"') ? Response.json(refusal, { status: 400 }) : send();
-  });
-  const order = node.client({ fetch }).durable('old', (steps) => steps.once('mail', () => 1));
-  assert.equal(await order(null, ann()), 1);
-  await assert.rejects(order.start(null, ann()), /upgrade every node to 0.6.0/);
-});
-
 it('keeps a large refusal a refusal over gRPC', () => {
   for (const data of ['x'.repeat(8000), 'é'.repeat(2000)]) {
     assert.deepEqual(grpcStatus(new DeclinedError(data)), { code: 9, message: 'declined: null' });

@@ -21,9 +21,9 @@ const CANCELLED = { name: 'ExpiredError', reason: 'cancelled', effect: 'none', m
 const stateOf = async (params: StatusParams) => (await semel.status(params)).state;
 
 /** A client that lets `change` edit the answers to one call. */
-function rewriting(call: string, change: (answer: Record<string, unknown>) => object, status = 200) {
+function rewriting(call: string, change: (answer: Record<string, unknown>) => object) {
   const fetch = intercept(async (method, send) =>
-    method === call ? Response.json(change(Object(await (await send()).json())), { status }) : send(),
+    method === call ? Response.json(change(Object(await (await send()).json()))) : send(),
   );
   return node.client({ fetch });
 }
@@ -67,12 +67,9 @@ describe('status and cancel', () => {
     await assert.rejects(semel.run(params, mustNotRun), CANCELLED);
   });
 
-  it('reads an unknown state as indeterminate, and asks for an upgrade of an older server', async () => {
+  it('reads an unknown state as indeterminate', async () => {
     const newer = rewriting('cancel', (answer) => ({ ...answer, state: 'paused' }));
     assert.equal((await newer.cancel(fresh())).state, 'indeterminate');
-    const missing = () => ({ code: 'not_found', effect: 'none' });
-    await assert.rejects(rewriting('cancel', missing, 404).cancel(fresh()), /upgrade every node to 0\.4\.0/);
-    await assert.rejects(rewriting('key-status', missing, 404).status(fresh()), /upgrade every node to 0\.4\.0/);
   });
 
   it('refuses a user object, and a principal that is left out where keys have one', async () => {
@@ -263,13 +260,5 @@ describe('labels', () => {
     const client = node.client({ fetch, logger: { warn: (text) => warnings.push(text) } });
     await client.run(fresh(), (claim) => claim.label('order', 7));
     assert.match(warnings.join(), /without a label.*Location header/);
-  });
-
-  it('are not sent to a server that gives no proof', async () => {
-    const params = fresh();
-    await rewriting('claim', (grant) => ({ ...grant, proof: undefined })).run(params, (claim) =>
-      claim.label('order', 7),
-    );
-    assert.deepEqual(await labelsOf(params), {});
   });
 });

@@ -4,9 +4,9 @@ import { createRequire } from 'node:module';
 import { describe, it } from 'node:test';
 import { Hono } from 'hono';
 import * as esm from 'semel';
-import { ConflictError, Fingerprint, importRows } from 'semel';
+import { ConflictError, Fingerprint } from 'semel';
 import { idempotency } from 'semel/hono';
-import { fresh, intercept, mustNotRun, RESEND, timeOut } from './faults.js';
+import { fresh, mustNotRun, RESEND, timeOut } from './faults.js';
 import { caller, result } from './http.js';
 import { startKit } from './server.js';
 
@@ -94,18 +94,6 @@ describe('a field with an empty default', { concurrency: true }, () => {
       Fingerprint.jsonText('{"cents":500,"note":null,"tags":[],"tip":0,"urgent":false}').toJSON(),
       { scheme: 4, digest: Fingerprint.jsonText('{"cents":500}').digest },
     ]);
-  });
-
-  it('runs on a server of release 0.2.0, which has no former names', async () => {
-    const refusal = { code: 'invalid_argument', effect: 'none', detail: 'formerly: unknown field' };
-    const fetch = intercept(async (_, send, body) =>
-      body.includes('formerly') ? Response.json(refusal, { status: 400 }) : send(),
-    );
-    const [client, params] = [kit.connect({ fetch }), { ...fresh(), request: new WithFields() }];
-    await assert.rejects(client.run({ ...params, formerly: ['old'] }, mustNotRun), /upgrade every node/);
-    assert.equal((await client.run(params, () => 7)).value, 7);
-    const job = { operation: 'import', rows: [new WithFields()], key: () => params.key };
-    assert.equal((await importRows(client, job, () => {})).imported, 1);
   });
 });
 

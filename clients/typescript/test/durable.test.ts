@@ -62,11 +62,6 @@ it('refuses bad definitions and calls before any claim', async () => {
   assert.throws(() => client.durable('new', mustNotRun, { formerly: ['POST /carts/:id'] }), /fixed operation/);
 });
 
-it('does not run if the server does not grant it', async () => {
-  const fetch = intercept(async (_, send) => Response.json({ ...Object(await (await send()).json()), durable: false }));
-  await assert.rejects(define(mustNotRun, node.client({ fetch }))(), /upgrade every node to 0.5.0/);
-});
-
 it('gives the caller the error itself if nothing has acted', async () => {
   const call = define((steps) =>
     steps.retry('read', () => 1).then(() => steps.once('mail', () => Promise.reject(new NoEffectError()))),

@@ -87,14 +87,6 @@ describe('background reports', () => {
 });
 
 describe('the time of creation', () => {
-  it('leaves the time out for a server of release 0.2.0', async () => {
-    const refusal = { code: 'invalid_argument', effect: 'none', detail: 'created_at: unknown field' };
-    const fetch = intercept(async (_, send, body) =>
-      body.includes('created_at') ? Response.json(refusal, { status: 400 }) : send(),
-    );
-    assert.equal((await kit.connect({ fetch }).run({ ...fresh(), createdAt: 1 }, () => 7)).value, 7);
-  });
-
   it("sends the sender's time, and never one of its own", async () => {
     const sent: unknown[] = [];
     const fetch = intercept(async (method, _send, body) => {

@@ -22,7 +22,7 @@ function argumentsOf(name: string, words: (string | number)[]): unknown[] {
 
 function replay([title, grant = '', ...lines]: string[]): void {
   const has = (word: string) => grant.split(' ').includes(word);
-  const order = has('level7') ? undefined : (/order=(\S+)/.exec(grant)?.[1]?.split(',') ?? []);
+  const order = /order=(\S+)/.exec(grant)?.[1]?.split(',') ?? [];
   const terms = { isFirst: has('is_first'), hasResult: has('has_result'), settles: has('settles') };
   const protocol = new Protocol({ order, patienceMs: 15_000, ...terms });
   let last = 0;

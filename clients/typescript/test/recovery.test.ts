@@ -155,19 +155,10 @@ describe('recovery options', () => {
   });
 
   it('that the server rejects make no dead letter or failed row', async () => {
-    const refusal = { code: 'invalid_argument', detail: 'on_failure: unknown field `on_failure`', effect: 'none' };
-    const old = node.client({ fetch: async () => Response.json(refusal, { status: 400 }) });
-    for (const [client, message] of [
-      [semel, /resend_for_s/],
-      [old, /upgrade every node/],
-    ] as const) {
-      const options = { ...RESEND, resendForSeconds: 1 };
-      await assert.rejects(consume(client, { ...fresh(), ...options }, mustNotRun), { code: 'configuration', message });
-      await assert.rejects(importRows(client, { ...job('a'), ...options }, mustNotRun), {
-        code: 'configuration',
-        message,
-      });
-    }
+    const options = { ...RESEND, resendForSeconds: 1 };
+    const rejected = { code: 'configuration', message: /resend_for_s/ };
+    await assert.rejects(consume(semel, { ...fresh(), ...options }, mustNotRun), rejected);
+    await assert.rejects(importRows(semel, { ...job('a'), ...options }, mustNotRun), rejected);
   });
 
   it('give the request only to a resolver of its service', async () => {

@@ -350,14 +350,6 @@ it('refuses bad arguments before any effect', async () => {
   });
 });
 
-it('releases the key if the server does not grant steps', async () => {
-  const old = intercept(async (_, send) => Response.json({ ...Object(await (await send()).json()), steps: undefined }));
-  const [client, params] = [kit.connect({ fetch: old, drainTimeoutMs: 60_000 }), request()];
-  await assert.rejects(client.run(params, mustNotRun), /upgrade every node to 0.4.0/);
-  await client.flush();
-  assert.equal(await semel.records.get(params), undefined);
-});
-
 it('refuses a result that cannot be stored by its type, and in the test kit', async () => {
   const handlers: ((steps: Steps) => Promise<unknown>)[] = [
     // @ts-expect-error A response cannot be stored.

@@ -52,7 +52,6 @@ export class Attempt {
   readonly call: Lane;
   readonly protocol: Protocol;
   readonly writes: Writes;
-  readonly isLevel8: boolean;
   readonly stop: AbortSignal | undefined;
   /** What JSON has done to the results of its steps, which may explain an error in the code that uses them. */
   readonly changes = new Set<string>();
@@ -83,11 +82,10 @@ export class Attempt {
     this.#sentAt = sentAt;
     this.#owner = { record: this.call.record, fence: grant.fence, unattended: true };
     this.stop = stop;
-    this.isLevel8 = (grant.feature_level ?? 0) >= 8;
     const trace: TraceContext | undefined = claim.resumes ? { traceparent: grant.traceparent } : undefined;
-    this.writes = new Writes(host, this.#lanes, this.isLevel8, trace);
+    this.writes = new Writes(host, this.#lanes, trace);
     this.protocol = new Protocol({
-      order: this.isLevel8 ? (grant.order ?? []).map(stepId) : undefined,
+      order: (grant.order ?? []).map(stepId),
       isFirst: grant.takes_reads === true,
       hasResult: grant.nested === true,
       settles: true,

@@ -16,7 +16,6 @@ import {
   NotStoredError,
   PendingError,
   SemelError,
-  unsupported,
 } from '../values/errors.js';
 import { mayHideFields, refuseHiddenFields } from '../values/hidden-fields.js';
 import { checkRange } from '../values/limits.js';
@@ -144,10 +143,7 @@ export class Definition {
     if (!transport.reports.isEmpty) await transport.reports.beforeClaim(recordsOf(claim), call);
     const untrack = transport.reports.track({ record: claim.record });
     try {
-      const answer = await this.host.declaring<ClaimAnswer>('claim', claim, call, keep);
-      if (answer.answer !== 'new' || answer.durable) return answer;
-      withdraw(transport, claim, answer, undefined);
-      throw unsupported('durable functions', undefined);
+      return await this.host.declaring<ClaimAnswer>('claim', claim, call, keep);
     } catch (error) {
       // A caller's claim stays, so that a worker takes over when its lease ends.
       if (claim.resumes && isInDoubt(error)) withdraw(transport, claim, undefined, undefined);

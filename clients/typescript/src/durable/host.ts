@@ -2,13 +2,10 @@
 import type { ContextHook, SemelOptions } from '../transport/options.js';
 import type { Records } from '../transport/records.js';
 import type { Call, Transport } from '../transport/transport.js';
-import { ConfigurationError, messageOf, unsupported } from '../values/errors.js';
+import { ConfigurationError } from '../values/errors.js';
 import { merge } from '../values/merge.js';
 
 const CONTEXT_BYTES_MAX = 8 << 10;
-/** For how long the members that a node of 0.5.0 has refused are left out. */
-const OLD_NODE_MS = 10_000;
-const UNKNOWN_MEMBER = /\b(supports|keep|context|start): unknown field/;
 
 export class Host {
   readonly context: ContextHook | undefined;
@@ -19,7 +16,6 @@ export class Host {
   /** Tells the worker that this client has started or woken a call. */
   onDue = (): void => {};
   readonly #supports: string[];
-  #hasOldNodeUntil = 0;
 
   constructor(
     readonly transport: Transport,
@@ -48,18 +44,8 @@ export class Host {
     throw new ConfigurationError(`The context takes more than ${CONTEXT_BYTES_MAX} bytes as JSON. Capture only ids.`);
   }
 
-  /** Adds `supports` and `keep` to a claim or to `due`, unless the node is too old to be told. */
-  async declaring<T>(method: string, body: Record<string, unknown>, call: Call, keep?: true): Promise<T> {
-    const needed = body.context ? 'context' : body.start ? 'start' : undefined;
-    if (needed || performance.now() >= this.#hasOldNodeUntil) {
-      try {
-        return await this.transport.call<T>(method, merge(body, { supports: this.#supports, keep }), call);
-      } catch (cause) {
-        if (!UNKNOWN_MEMBER.test(messageOf(cause))) throw cause;
-        if (needed) throw unsupported(needed, cause);
-        this.#hasOldNodeUntil = performance.now() + OLD_NODE_MS;
-      }
-    }
-    return this.transport.call<T>(method, body, call);
+  /** Adds `supports` and `keep` to a claim or to `due`. */
+  declaring<T>(method: string, body: Record<string, unknown>, call: Call, keep?: true): Promise<T> {
+    return this.transport.call<T>(method, merge(body, { supports: this.#supports, keep }), call);
   }
 }

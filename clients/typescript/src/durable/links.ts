@@ -38,7 +38,7 @@ function newLink(outer: Attempt, { host, names, claim }: Inner): Lane | undefine
   const { enclosing, protocol } = outer;
   const { grant } = outer.call;
   // An optional step counts as an effect already, and may fail.
-  if (!outer.isLevel8 || enclosing?.claim.step_of?.optional) return undefined;
+  if (enclosing?.claim.step_of?.optional) return undefined;
   const { record, start } = claim;
   const place = [
     record.tenant ?? '',

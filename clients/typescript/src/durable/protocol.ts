@@ -67,8 +67,8 @@ export interface Action {
 }
 
 export interface Terms {
-  /** The grant's `order`, or undefined below feature level 8. */
-  order: readonly string[] | undefined;
+  /** The grant's `order`. */
+  order: readonly string[];
   /** The grant's `takes_reads`. */
   isFirst: boolean;
   /** Only optional steps are left. */
@@ -135,7 +135,6 @@ export class Protocol {
   readonly begun = new Set<string>();
 
   readonly #terms: Terms;
-  readonly #isLevel8: boolean;
   readonly #call = new Step(CALL, 'retry');
   readonly #order: string[];
   readonly #recorded: Set<string>;
@@ -165,8 +164,7 @@ export class Protocol {
 
   constructor(terms: Terms) {
     this.#terms = terms;
-    this.#isLevel8 = terms.order !== undefined;
-    this.#order = [...(terms.order ?? [])];
+    this.#order = [...terms.order];
     this.#recorded = new Set(terms.order);
   }
 
@@ -371,7 +369,7 @@ export class Protocol {
       this.#renewLate(step);
     } else if (answer === 'result' || answer === 'refusal') {
       // If somebody else has recorded it during this attempt, only the next one knows its place.
-      const isPlaced = !this.#isLevel8 || this.#recorded.has(step.id) || step.isEnclosed || this.#terms.hasResult;
+      const isPlaced = this.#recorded.has(step.id) || step.isEnclosed || this.#terms.hasResult;
       if (!isPlaced && this.#isParallel && this.#hasNewResult) {
         this.#fail('order', step.id);
       } else {
@@ -408,8 +406,7 @@ export class Protocol {
       this.#finish('unknown'); // A worker takes over when the lease ends.
     } else if (write.what === 'suspend') {
       // The caller gets `PendingError`, so a suspend that arrives later must not free the key.
-      if (answer === 'lost' && this.#isLevel8)
-        this.#actions.push({ do: 'queue', step: CALL, what: 'suspend', ending: 'keep' });
+      if (answer === 'lost') this.#actions.push({ do: 'queue', step: CALL, what: 'suspend', ending: 'keep' });
       this.#finish(answer === 'ok' ? 'pending' : answer === 'freed' ? 'freed' : 'unknown');
     } else if (answer === 'ok') {
       this.#finish('result');
@@ -553,7 +550,7 @@ export class Protocol {
       this.#mustFlush = true;
     } else {
       const ending = ENDINGS[this.failure.cause] ?? (this.#end === 'code' ? 'hold' : undefined);
-      this.#send({ do: 'send', step: CALL, what: 'suspend', ending: this.#isLevel8 ? ending : undefined });
+      this.#send({ do: 'send', step: CALL, what: 'suspend', ending });
     }
     return true;
   }
@@ -567,13 +564,11 @@ export class Protocol {
 
   /** Whether the call got its result without this read. The store would refuse its claim. */
   #hasLostRace(step: Step): boolean {
-    return this.#terms.hasResult && this.#isLevel8 && step.isRead && !this.#recorded.has(step.id);
+    return this.#terms.hasResult && step.isRead && !this.#recorded.has(step.id);
   }
 
   #mustWait(): boolean {
-    if (this.#isLevel8 || this.#terms.isFirst) return this.#isSettling || this.#writes.size > 0;
-    // An older node answers the claim of a new step only once the earlier steps have been reached.
-    return this.#isSettling || [...this.#writes.values()].some(({ write }) => write.what !== 'claim');
+    return this.#isSettling || this.#writes.size > 0;
   }
 
   #nextRenewal(): Step {

@@ -103,7 +103,7 @@ export class DurableSteps extends Steps {
     if (check) {
       const asker = new Check(name, check);
       lane.check = () => asker.ask(lane, (result) => this.#encode(name, result), attempt.host.transport.logger);
-      if (attempt.isLevel8) lane.claim.settles_after_ms = asker.settlesAfterMs;
+      lane.claim.settles_after_ms = asker.settlesAfterMs;
     }
     lane.work = async () => {
       try {

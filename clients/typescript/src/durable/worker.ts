@@ -1,6 +1,6 @@
 // Knows a client's durable functions, and finishes the calls that the store says are due.
 import { AsyncResource } from 'node:async_hooks';
-import { ConfigurationError, hasCode, messageOf, SemelError, unsupported } from '../values/errors.js';
+import { ConfigurationError, hasCode, messageOf, SemelError } from '../values/errors.js';
 import type { StoredRecord } from '../values/wire.js';
 import type { Definition } from './function.js';
 import type { Host } from './host.js';
@@ -156,9 +156,9 @@ export class Worker {
     if (open.length === 0) return { due: 0, taken: 0, time: undefined };
     const operations = open.map(([name]) => name);
     const query = { tenant: host.records.tenant, service: host.service, operations, limit: SLOTS, before };
-    const { records, time } = await host
-      .declaring<{ records: StoredRecord[]; time: string }>('due', query, { signal: stop })
-      .catch((error) => Promise.reject(hasCode(error, 'not_found') ? unsupported('durable functions', error) : error));
+    const { records, time } = await host.declaring<{ records: StoredRecord[]; time: string }>('due', query, {
+      signal: stop,
+    });
     const due = records.map((stored) => {
       const durable = this.#functions.get(stored.record.operation) as Definition;
       return { id: JSON.stringify(stored.record), function: durable, lapses: stored.lapses ?? 0, stored };

@@ -30,7 +30,6 @@ export class Writes {
   constructor(
     private readonly host: Host,
     private readonly lanes: ReadonlyMap<string, Lane>,
-    private readonly isLevel8: boolean,
     private readonly trace: TraceContext | undefined,
   ) {}
 
@@ -105,8 +104,8 @@ export class Writes {
       Object.assign(body, { reason: toNote(step === CALL ? this.reason : why), in_flight: true, ended: true });
     }
     if (step === CALL) Object.assign(body, { ending, labels: this.#unsentLabels() });
-    else if (this.isLevel8 && lane.later) body.later_ms = lane.later.retryAfterMs;
-    else if (this.isLevel8 && error instanceof NoEffectError) body.retry_after_ms = error.retryAfterMs;
+    else if (lane.later) body.later_ms = lane.later.retryAfterMs;
+    else if (error instanceof NoEffectError) body.retry_after_ms = error.retryAfterMs;
     if (ending === 'wait') body.data = [...this.lanes.values()].find(({ later }) => later?.json)?.later?.json;
     return body;
   }

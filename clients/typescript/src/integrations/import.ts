@@ -10,19 +10,12 @@ import type { Report } from '../transport/reports.js';
 import { backoffMs, sleep } from '../transport/retry.js';
 import type { Call } from '../transport/transport.js';
 import { NOT_STARTED, recordsOf } from '../transport/withdrawal.js';
-import {
-  ExpiredError,
-  hasCode,
-  needsServerUpgrade,
-  provesNoEffect,
-  SemelError,
-  UnrecordedError,
-} from '../values/errors.js';
+import { ExpiredError, hasCode, provesNoEffect, SemelError, UnrecordedError } from '../values/errors.js';
 import { BATCH_ITEMS_MAX, checkRange } from '../values/limits.js';
 import { type MessageId, messageKey } from '../values/message-key.js';
 import { fromValue } from '../values/outcome.js';
 import { checkRecovery, downstreamUuid, type RecoveryOptions } from '../values/recovery.js';
-import { checkRename, forOlderServer, type RenameOptions } from '../values/rename.js';
+import { checkRename, type RenameOptions } from '../values/rename.js';
 import type { ClaimAnswer, ClaimCommand, Grant, RecordId } from '../values/wire.js';
 
 const CONCURRENCY_MAX = 64;
@@ -185,7 +178,10 @@ class Import<Row> {
         pending.flatMap((entry) => recordsOf(entry.command)),
         { signal },
       );
-      const answers = await this.#claim(pending.map((entry) => entry.command));
+      const answers = await this.semel.transport.batch<ClaimAnswer>(
+        'claim',
+        pending.map((entry) => entry.command),
+      );
       const owned: Owned<Row>[] = [];
       const busy: Entry<Row>[] = [];
       let fatal: SemelError | undefined;
@@ -212,17 +208,6 @@ class Import<Row> {
       if (fatal) throw fatal;
       pending = busy;
     }
-  }
-
-  async #claim(commands: ClaimCommand[]): Promise<(ClaimAnswer | SemelError)[]> {
-    const { transport } = this.semel;
-    try {
-      const answers = await transport.batch<ClaimAnswer>('claim', commands);
-      if (!answers.some(needsServerUpgrade)) return answers;
-    } catch (error) {
-      if (!needsServerUpgrade(error)) throw error;
-    }
-    return transport.batch('claim', commands.map(forOlderServer));
   }
 
   /** Begins the rows that have not been cancelled since their claim. Without any, there is no lease. */
@@ -276,7 +261,7 @@ class Import<Row> {
       if (provesNoEffect(error)) await this.#release(owned, error.evidence);
       else if (this.params.onLapse !== 'retake') {
         const reason = failureReason(this.semel.transport, error);
-        await this.#end('suspend', owned, (grant) => failureReport(grant, reason, ended));
+        await this.#end('suspend', owned, () => failureReport(reason, ended));
       }
       throw error;
     }

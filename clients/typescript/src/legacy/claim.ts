@@ -180,7 +180,7 @@ export class Claim {
   get earlyLabels(): Record<string, string> | undefined {
     if (!this.#labels) return undefined;
     const unsent = [...this.#labels].filter(([name, value]) => this.#sentLabels?.[name] !== value);
-    return this.#grant.follows_path && unsent.length > 0 ? Object.fromEntries(unsent) : undefined;
+    return this.#grant.steps && unsent.length > 0 ? Object.fromEntries(unsent) : undefined;
   }
 
   /** @internal */
@@ -331,8 +331,7 @@ export class Claim {
     } catch (error) {
       stored = omitResult(error);
     }
-    // A server that gives no proof refuses the member.
-    const labels = this.#grant.proof && this.#labels?.size ? Object.fromEntries(this.#labels) : undefined;
+    const labels = this.#labels?.size ? Object.fromEntries(this.#labels) : undefined;
     const command = () => ({
       record: this.record,
       fence: this.fence,
@@ -403,11 +402,11 @@ export class Claim {
   async suspend(reason: string, { ended = false }: { ended?: boolean } = {}): Promise<void> {
     this.#gaveUp = 'suspended';
     this.#lease.revoke();
-    const params = { ...failureReport(this.#grant, reason, ended), labels: this.earlyLabels };
+    const params = { ...failureReport(reason, ended), labels: this.earlyLabels };
     const send = (call: Call) => this.#call('suspend', params, call);
     const timeoutMs = Math.min(this.#transport.timeoutMs, this.#transport.reportTimeoutMs);
     await this.#report({ method: 'suspend', send }, timeoutMs).catch(() => {
-      // A refusal is logged, and the lease lapses. Server 0.1.0 refuses in_flight, without which the key could be freed early.
+      // A refusal is logged, and the lease lapses.
     });
   }
 

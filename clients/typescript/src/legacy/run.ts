@@ -8,23 +8,16 @@ import { withClaim } from '../transport/completion.js';
 import { lostToCancel } from '../transport/key-status.js';
 import type { CallOptions } from '../transport/options.js';
 import type { Entered } from '../transport/telemetry.js';
-import type { Call, Transport } from '../transport/transport.js';
+import type { Call } from '../transport/transport.js';
 import { isInDoubt, recordsOf, withdraw } from '../transport/withdrawal.js';
-import {
-  ConfigurationError,
-  DeclinedError,
-  ExpiredError,
-  needsServerUpgrade,
-  SemelError,
-  unsupported,
-} from '../values/errors.js';
+import { ConfigurationError, DeclinedError, ExpiredError } from '../values/errors.js';
 import { Fingerprint } from '../values/fingerprint.js';
 import { keptJson } from '../values/kept-request.js';
 import { checkRange } from '../values/limits.js';
 import { merge } from '../values/merge.js';
 import { checkStored, fromValue, isDeclined, type Jsonified, notStored, type Outcome } from '../values/outcome.js';
 import { checkRecovery, type RecoveryOptions } from '../values/recovery.js';
-import { formerIdentities, forOlderServer, type RenameOptions } from '../values/rename.js';
+import { formerIdentities, type RenameOptions } from '../values/rename.js';
 import { throwIfDeclined } from '../values/step-results.js';
 import type {
   ClaimAnswer,
@@ -39,8 +32,6 @@ import { Claim } from './claim.js';
 import type { Completions } from './completions.js';
 import { now } from './lease.js';
 import { RequestSteps } from './steps.js';
-
-const PROXY_IN_FRONT = 'A route with steps must not be handled by the proxy as well. Exempt it there.';
 
 /** Settings that default to the operation's policy on the server. */
 export interface Windows {
@@ -228,14 +219,17 @@ export async function acquire(
   const sentAt = now();
   let answer: ClaimAnswer | undefined;
   try {
-    answer = await sendClaim(semel.transport, command, { signal, timeoutMs, waitMs, trace, forClaim: true });
+    answer = await semel.transport.call<ClaimAnswer>('claim', command, {
+      signal,
+      timeoutMs,
+      waitMs,
+      trace,
+      forClaim: true,
+    });
     if (answer.answer !== 'new') return answer;
     answer = withClaim(answer, command);
     const record = answer.record ?? command.record;
     if (command.steps) {
-      if (answer.nested)
-        throw new ConfigurationError(PROXY_IN_FRONT, { cause: new SemelError('nested', 'The proxy owns this key.') });
-      if (!answer.steps) throw unsupported('steps', undefined);
       // Its first step begins it.
       const claim = await Claim.start(semel.transport, record, answer, sentAt, { signal, trace });
       claim.attach(new RequestSteps(semel, claim, command, answer, { signal, timeoutMs, trace }));
@@ -254,11 +248,4 @@ export async function acquire(
   } finally {
     untrack();
   }
-}
-
-function sendClaim(transport: Transport, command: ClaimCommand, call: Call): Promise<ClaimAnswer> {
-  return transport.call<ClaimAnswer>('claim', command, call).catch((error) => {
-    if (!needsServerUpgrade(error) || !(command.created_at || command.formerly)) throw error;
-    return transport.call<ClaimAnswer>('claim', forOlderServer(command), call);
-  });
 }

@@ -8,9 +8,9 @@ import type { Call, Transport } from './transport.js';
 
 type Attempt = Pick<Grant, 'fence' | 'attempt' | 'on_failure'>;
 
-/** The parameters of `suspend` for a failure. Older servers reject `ended`, and never grant with `on_failure`. */
-export function failureReport(grant: Grant, reason: string, ended: boolean): object {
-  return { reason: toNote(reason), in_flight: true, ended: ended && grant.on_failure ? true : undefined };
+/** The parameters of `suspend` for a failure. */
+export function failureReport(reason: string, ended: boolean): object {
+  return { reason: toNote(reason), in_flight: true, ended: ended || undefined };
 }
 
 /**

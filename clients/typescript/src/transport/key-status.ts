@@ -1,6 +1,6 @@
 // Asks what has become of a key, and cancels it. The server derives a route's folded path and hashed principal.
 import { explicitOperation, nameText } from '../contract/identity.js';
-import { ConfigurationError, hasCode, SemelError, unsupported } from '../values/errors.js';
+import { ConfigurationError, hasCode, SemelError } from '../values/errors.js';
 import { addLabel } from '../values/labels.js';
 import { toNote } from '../values/limits.js';
 import { type MessageId, messageKey } from '../values/message-key.js';
@@ -87,11 +87,11 @@ export async function askKey(
   { signal, timeoutMs, trace }: CallOptions,
 ): Promise<KeyStatus> {
   const call: Call = { signal, timeoutMs, trace, owner: method === 'cancel' };
-  const answer = await transport
-    .call<{ state: string; activity?: KeyStatus['activity']; record?: StoredRecord & CallState }>(method, command, call)
-    .catch((error) => {
-      throw hasCode(error, 'not_found') ? unsupported(method, error) : error;
-    });
+  const answer = await transport.call<{
+    state: string;
+    activity?: KeyStatus['activity'];
+    record?: StoredRecord & CallState;
+  }>(method, command, call);
   const state = STATES.find((known) => known === answer.state) ?? 'indeterminate';
   if (answer.activity && answer.record) {
     const { activity, record } = answer;
@@ -113,11 +113,7 @@ export async function wake(transport: Transport, params: WakeParams, tenant: str
   }
   const command = 'labels' in params ? { tenant, labels: Object.fromEntries(labels) } : keyCommand(params, tenant);
   const { signal, timeoutMs, trace } = params;
-  const answer = await transport
-    .call<{ woken?: number }>('wake', command, { signal, timeoutMs, trace })
-    .catch((error) => {
-      throw hasCode(error, 'not_found') ? unsupported('wake', error) : error;
-    });
+  const answer = await transport.call<{ woken?: number }>('wake', command, { signal, timeoutMs, trace });
   return answer.woken ?? 0;
 }
 

@@ -1,5 +1,5 @@
 import { randomUUID } from 'node:crypto';
-import { ConfigurationError, hasCode, InvalidInputError, SemelError, unsupported } from '../values/errors.js';
+import { ConfigurationError, hasCode, InvalidInputError, SemelError } from '../values/errors.js';
 import { isName, KEY_BYTES_MAX, NAME_BYTES_MAX, toNote } from '../values/limits.js';
 import { fromValue } from '../values/outcome.js';
 import type { RecordId, State, StoredRecord } from '../values/wire.js';
@@ -143,13 +143,9 @@ export class Records {
 
   /** Which of up to 1,000 downstream keys may be in progress or indeterminate. */
   async openKeys(downstreamKeys: readonly string[], options?: CallOptions): Promise<string[]> {
-    try {
-      const params = { downstream_keys: downstreamKeys };
-      const { open } = await this.#transport.call<{ open?: string[] }>('open-keys', params, options);
-      if (!Array.isArray(open)) throw new SemelError('protocol', 'The answer lacks the list of open keys.');
-      return open;
-    } catch (error) {
-      throw hasCode(error, 'not_found') ? unsupported('open-keys', error) : error;
-    }
+    const params = { downstream_keys: downstreamKeys };
+    const { open } = await this.#transport.call<{ open?: string[] }>('open-keys', params, options);
+    if (!Array.isArray(open)) throw new SemelError('protocol', 'The answer lacks the list of open keys.');
+    return open;
   }
 }

@@ -208,7 +208,7 @@ export class Sharing {
     if (replies) return replies;
     this.#state(endpoint).pausedUntil = performance.now() + PAUSE_MS;
     if (status === 200) throw new Error('the response to a shared request is malformed');
-    // An older node behind a load balancer, or a gateway that does not know the route.
+    // A gateway that does not know the route.
     return Array(count).fill('alone');
   }
 

@@ -304,35 +304,26 @@ shareClasses({ SemelError, ConfigurationError, InvalidInputError, ApiError, Unav
 shareClasses({ ConflictError, InProgressError, IndeterminateError, ExpiredError, NotStoredError, LeaseLostError });
 shareClasses({ UnrecordedError, NoEffectError, DeclinedError, PendingError, UnusableResultError, LaterError });
 
-const UNKNOWN_OPTION =
-  /\b(on_failure|resend_for_s|services?|kept_request|resend|basis|formerly|within|never_retake|created_at|steps|step_of|durable): unknown field/;
-const REJECTED_OPTION = /\b(on_failure|resend_for_s|steps|upgrade every node)\b/;
+const REJECTED_OPTION = /\b(on_failure|resend_for_s|steps)\b/;
+const REJECTED_LEVEL = /^(items\[\d+\]\.claim\.)?needs_level\b/;
 
-const RELEASES = [
-  [/^(wake|start|context)$/, '0.6.0'],
-  [/^durable/, '0.5.0'],
-  [/^(step|cancel|key-status)/, '0.4.0'],
-] as const;
+/** What a node's rejection of a claim's `needs_level` counts as. It is no fault of the request. */
+export const OLDER_NODE: Refusal = {
+  code: 'unavailable',
+  detail: 'this node is older than the SDK; upgrade the nodes before the SDKs',
+  retryable: true,
+  effect: 'none',
+};
 
-export function unsupported(feature: string, cause: unknown): ConfigurationError {
-  const release = RELEASES.find(([pattern]) => pattern.test(feature))?.[1] ?? '0.3.0';
-  return new ConfigurationError(`The server does not support ${feature}: upgrade every node to ${release} first.`, {
-    cause,
-  });
-}
-
-export function needsServerUpgrade(error: unknown): boolean {
-  return error instanceof ConfigurationError && error.message.includes('upgrade every node');
+export function rejectsLevel(refusal: Partial<Refusal> | undefined): boolean {
+  return refusal?.code === 'invalid_argument' && REJECTED_LEVEL.test(refusal.detail ?? '');
 }
 
 export function fromRefusal(refusal: Refusal): SemelError {
   const error = new ApiError(refusal);
   // A rejected setting is no fault of the request, so it must not make a dead letter, a failed row or a 400.
-  if (refusal.code === 'invalid_argument' && refusal.detail) {
-    const option = UNKNOWN_OPTION.exec(refusal.detail)?.[1];
-    if (option) return unsupported(option, error);
-    if (REJECTED_OPTION.test(refusal.detail)) return new ConfigurationError(refusal.detail, { cause: error });
-  }
+  if (refusal.code === 'invalid_argument' && refusal.detail && REJECTED_OPTION.test(refusal.detail))
+    return new ConfigurationError(refusal.detail, { cause: error });
   return hasCode(error, 'unavailable', 'result_unknown') ? new UnavailableError(error.message, error) : error;
 }
 

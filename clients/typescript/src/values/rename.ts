@@ -2,7 +2,7 @@
 import { ConfigurationError } from './errors.js';
 import { SCHEME_WITHOUT_DEFAULTS } from './fingerprint.js';
 import { isName, NAME_BYTES_MAX } from './limits.js';
-import type { ClaimCommand, FormerIdentity, RecordId, WireFingerprint } from './wire.js';
+import type { FormerIdentity, RecordId, WireFingerprint } from './wire.js';
 
 const FORMER_NAMES_MAX = 16;
 
@@ -23,7 +23,7 @@ export function checkRename({ formerly = [], reserveFormer = true }: RenameOptio
   if (typeof reserveFormer !== 'boolean') throw new ConfigurationError('reserveFormer must be true or false.');
 }
 
-/** Undefined if there are none, because older servers refuse the member. */
+/** Undefined if there are none. */
 export function formerIdentities(
   { operation, principal, key }: RecordId,
   current: readonly WireFingerprint[],
@@ -37,12 +37,4 @@ export function formerIdentities(
   const operations = fingerprints ? [operation, ...formerly] : formerly;
   const names = operations.map((name) => ({ operation: name, principal, key, reserve, fingerprints }));
   return names.length > 0 ? names : undefined;
-}
-
-/** The claim without what servers before 0.3.0 refuse and it can do without: it may then be held or conflict. */
-export function forOlderServer(command: ClaimCommand): ClaimCommand {
-  const { record, formerly } = command;
-  const isOwn = ({ operation, principal, key }: FormerIdentity): boolean =>
-    operation === record.operation && principal === record.principal && key === record.key;
-  return { ...command, created_at: undefined, formerly: formerly?.every(isOwn) ? undefined : formerly };
 }

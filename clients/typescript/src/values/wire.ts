@@ -144,15 +144,10 @@ export interface Grant {
   earlier_steps?: RecordId[];
   /** The completion should have the fence in the step's receipt. */
   wants_receipt_fence?: boolean;
-  durable?: boolean;
-  /** Labels may be sent with a step's claim and with `suspend`. */
-  follows_path?: boolean;
   /** A `retry` step may run without a claim, and leave its result to the next write. */
   takes_reads?: boolean;
   /** The test kit's relay adds it. */
   test_kit?: boolean;
-  /** For a call, from 8 on. */
-  feature_level?: number;
   /** If the call existed before this claim: what its first claim brought, and its steps in the order in which they ended. */
   kept_request?: string;
   context?: string;

@@ -15,14 +15,7 @@ import { nextKey, redirectTarget, relation } from '../../contract/redirects.js';
 import * as rules from '../../contract/rules.js';
 import { errorCode } from '../../transport/telemetry.js';
 import type { Call } from '../../transport/transport.js';
-import {
-  ConfigurationError,
-  ExpiredError,
-  hasCode,
-  InvalidInputError,
-  needsServerUpgrade,
-  SemelError,
-} from '../../values/errors.js';
+import { ConfigurationError, ExpiredError, hasCode, InvalidInputError, SemelError } from '../../values/errors.js';
 import { VALUE_HEADER } from '../../values/outcome.js';
 import type { ClaimCommand, FormerIdentity, NoGrant, RecordId, StoredRecord } from '../../values/wire.js';
 import { Claim } from '../claim.js';
@@ -271,7 +264,6 @@ function toAnswer(found: NoGrant): Answer {
 }
 
 function errorKind(error: SemelError): string {
-  if (needsServerUpgrade(error)) return 'store_too_old';
   return error instanceof ConfigurationError && error.cause instanceof SemelError ? 'setting_refused' : error.code;
 }
 
