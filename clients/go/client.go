@@ -3,7 +3,6 @@ package semel
 import (
 	"context"
 	"log/slog"
-	"strings"
 	"time"
 
 	"github.com/semel-db/semel/clients/go/internal/call"
@@ -102,12 +101,7 @@ func (c *Client) claim(ctx context.Context, request *claimRequest, wait time.Dur
 			left := max(0, poll-time.Since(askedAt))
 			timeout := min(left+attemptTimeout, time.Until(deadline))
 			request.WaitMS, request.TTLMS = inUnits(left, time.Millisecond), inUnits(timeout, time.Millisecond)
-			err := c.postClaim(ctx, timeout, request, &answer)
-			if err != nil && err.Code == CodeMisconfigured && strings.Contains(err.Message, "created_at") {
-				request.CreatedAt = time.Time{} // A server before 0.3.0 has no use for it.
-				return c.postClaim(ctx, timeout, request, &answer)
-			}
-			return err
+			return c.postClaim(ctx, timeout, request, &answer)
 		})
 		if err != nil || Code(answer.Answer) != CodeInProgress || !time.Now().Before(waitUntil) {
 			return &answer, err

@@ -35,7 +35,7 @@ type Caller struct {
 	Principal string
 }
 
-// NewDurable registers a durable function at start-up. It needs every node at 0.5.0 or later.
+// NewDurable registers a durable function at start-up.
 //
 // Every attempt runs the body from the top, so put each effect, and each read that a later step uses, in a step: [Retry],
 // [Resend], [Once], or the Transaction of semelsql, semelpgx or semelgorm. Any error of a step but [Declined] ends the
@@ -85,14 +85,14 @@ func (d *Durable[In, Out]) Call(ctx context.Context, caller Caller, input In) (O
 }
 
 // Start records a call for a worker, and returns without running it, as for a 202 response. After a nil error the call
-// finishes or is held, or it has finished already. It needs every node at 0.6.0 or later.
+// finishes or is held, or it has finished already.
 func (d *Durable[In, Out]) Start(ctx context.Context, caller Caller, input In) error {
 	_, err := d.invoke(ctx, caller, input, true)
 	return answerable(err)
 }
 
 // Result returns what [Durable.Call] would, and runs nothing. It waits for an open call for up to wait, and then returns
-// [CodePending]. A key that this principal has not used is [CodeNotFound]. It needs every node at 0.6.0 or later.
+// [CodePending]. A key that this principal has not used is [CodeNotFound].
 func (d *Durable[In, Out]) Result(ctx context.Context, caller Caller, wait time.Duration) (Out, error) {
 	return valueOf[Out](d.function.result(ctx, caller, time.Now().Add(wait)))
 }
@@ -155,13 +155,9 @@ func (f *function) claimRequest(id RecordID, fingerprints []fingerprint.Fingerpr
 	}
 }
 
-func (f *function) claim(ctx context.Context, request *claimRequest, wait time.Duration) (answer *claimAnswer, err error) {
-	err = f.client.declaring(request.Start || request.Context != "", func(supports []string) error {
-		request.Supports, request.Keep = supports, request.Keep && supports != nil
-		answer, err = f.client.claim(ctx, request, wait)
-		return err
-	})
-	return answer, err
+func (f *function) claim(ctx context.Context, request *claimRequest, wait time.Duration) (*claimAnswer, error) {
+	request.Supports = f.client.supports()
+	return f.client.claim(ctx, request, wait)
 }
 
 // await makes a call on a goroutine of its own, so that a caller whose context ends only stops waiting.

@@ -73,16 +73,12 @@ func (f *function) attempt(
 	ctx, stop context.Context, claiming *owner, request claimRequest, grant *claimAnswer, sentAt time.Time,
 ) (Outcome, error) {
 	client, own := f.client, newOwner(ctx, f.client, request, grant)
-	if !grant.Durable {
-		client.reports.add(own.releaseReport(neverStarted))
-		return Outcome{}, misconfigured(noDurableFunctions)
-	}
 	client.reports.track(own)
 	client.reports.untrack(claiming)
 	defer client.reports.untrack(own)
 
 	terms := protocol.Grant{
-		IsLevel8: grant.isLevel8(), IsFirst: grant.TakesReads, HasResult: grant.Nested, Patience: client.timeout.Milliseconds(),
+		IsFirst: grant.TakesReads, HasResult: grant.Nested, Patience: client.timeout.Milliseconds(),
 	}
 	for _, step := range grant.Order {
 		terms.Order = append(terms.Order, stepID(step))

@@ -126,7 +126,7 @@ func inputOf[In any](l *lane) (input In, err error) {
 // Restore adds them to the context of each attempt.
 //
 // The first caller's values count. They are encrypted like the input, and are no part of its fingerprint. Only a client
-// with this option continues such a call. It needs every node at 0.6.0 or later.
+// with this option continues such a call.
 func WithCallContext[T any](capture func(context.Context) T, restore func(context.Context, T) (context.Context, error)) Option {
 	hook := &contextHook{}
 	if capture == nil || restore == nil || jsonvalue.CheckStepResult(reflect.TypeFor[T]()) != nil {

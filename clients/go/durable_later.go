@@ -22,7 +22,7 @@ const (
 )
 
 // Later returns an error with which a step of a durable function ends the attempt without a failure. The step runs again
-// after the delay, which may be up to 28 days, or after [Client.Wake]. It needs every node at 0.6.0 or later.
+// after the delay, which may be up to 28 days, or after [Client.Wake].
 //
 // Return it from the function of [Retry] or [Resend], or from a [Check]. In [Once] it means "sent, outcome unknown", and
 // needs a check. The caller gets [CodePending] with the data, which may be nil or up to 16 KiB of JSON; see [PendingData].
@@ -75,9 +75,6 @@ func (c *Client) WakeByLabel(ctx context.Context, name, value string) (woken int
 func (c *Client) wake(ctx context.Context, request any) (int, error) {
 	var answer struct{ Woken int }
 	err := c.call(ctx, "wake", request, &answer)
-	if ErrorCode(err) == CodeNotFound {
-		return 0, misconfigured("the server does not support wake; " + laterUpgradeAdvice)
-	}
 	if answer.Woken > 0 {
 		c.worker.notify()
 	}
@@ -98,7 +95,7 @@ func NotFound[T any]() Finding[T] { return Finding[T]{verdict: protocol.NotFound
 
 // Check lets a durable function ask the provider about a step of [Once] or [Resend] that may have acted, in place of a
 // person. The next attempt calls find with the step's key. Besides a [Finding], it may return [Declined] or [Later]. Any
-// other error settles nothing. It needs every node at 0.6.0 or later.
+// other error settles nothing.
 //
 // [Found] counts at once. [NotFound], after which the step runs again, and [Declined] count only settlesAfter after the
 // failed attempt last may have acted. That time must cover the delay until the provider's look-up shows a request, plus

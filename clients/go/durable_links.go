@@ -26,7 +26,7 @@ func (a *attempt) newLink(from place, f *function, request claimRequest) *lane {
 	defer a.mu.Unlock()
 	grant, inner := a.call.grant, request.Record
 	// An optional step counts as an effect already, and may fail.
-	if a.protocol.IsClosed || !grant.isLevel8() || from.step != nil && (from.step.cancel == nil || from.step.isOptional) {
+	if a.protocol.IsClosed || from.step != nil && (from.step.cancel == nil || from.step.isOptional) {
 		return nil
 	}
 	ids := []string{"", inner.Tenant, inner.Principal, inner.Key, ""}

@@ -146,7 +146,7 @@ func (a *attempt) newStep(ctx context.Context, s step) (*lane, error) {
 	if id := cut(strings.Join(settings.ids, ", "), contract.LimitLabelBytes); id != "" && (l.kind == protocol.Once || l.kind == protocol.Resend) {
 		l.claim.Labels = map[string]string{"id": id} // The key has only a digest, which tells a person nothing.
 	}
-	if l.check != nil && a.call.grant.isLevel8() {
+	if l.check != nil {
 		l.claim.SettlesAfterMS = delayMillis(l.check.settlesAfter)
 	}
 	return l, nil

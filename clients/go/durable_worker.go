@@ -6,7 +6,6 @@ import (
 	"cmp"
 	"context"
 	"maps"
-	"regexp"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -22,16 +21,12 @@ const (
 	workerRest = 750 * time.Millisecond
 	// maxFruitlessAnswers ends a pass that can claim nothing of what is due.
 	maxFruitlessAnswers = 3
-	// oldNodeTime is for how long the members that a node of 0.5.0 has refused are left out.
-	oldNodeTime       = 10 * time.Second
-	maxReceiptTables  = 64
-	firstCleanUpDelay = time.Minute
-	cleanUpInterval   = time.Hour
+	maxReceiptTables    = 64
+	firstCleanUpDelay   = time.Minute
+	cleanUpInterval     = time.Hour
 	// minReceiptAge allows for operations whose evidence window is longer than their tenant's.
 	minReceiptAge = 30 * 24 * time.Hour
 )
-
-var unknownToOldNode = regexp.MustCompile(`\b(supports|keep|context|start): unknown field`)
 
 // A receiptCleaner deletes the old receipts of one table.
 type receiptCleaner = func(ctx context.Context, client *Client, age time.Duration) error
@@ -48,7 +43,6 @@ type worker struct {
 	slots     slots.Slots
 	changed   chan struct{}          // closed when a slot is free or a call is due
 	tables    map[any]receiptCleaner // by pool
-	oldNodeAt time.Time
 	// callers ends near the end of a drain, and is replaced after it.
 	callers     context.Context
 	stopCallers context.CancelFunc
@@ -218,13 +212,8 @@ func (c *Client) takeDue(ctx context.Context, p *pass) (r round, err error) {
 	records := map[any]recordAnswer{}
 	for _, query := range queries {
 		var answer dueAnswer
-		failure := c.declaring(false, func(supports []string) error {
-			query.Supports, query.Before = supports, p.before
-			return c.call(ctx, "due", query, &answer)
-		})
-		if ErrorCode(failure) == CodeNotFound {
-			failure = misconfigured(noDurableFunctions)
-		}
+		query.Supports, query.Before = c.supports(), p.before
+		failure := c.call(ctx, "due", query, &answer)
 		err, p.before = cmp.Or(err, failure), cmp.Or(p.before, answer.Time)
 		for _, record := range answer.Records {
 			if f := functions[record.ID.Operation]; f != nil {
@@ -290,27 +279,12 @@ func (w *worker) release(name any) {
 	w.slots.Release(name)
 }
 
-// declaring sends a request with what this client supports, unless the node is too old to be told and that is not needed.
-func (c *Client) declaring(isNeeded bool, send func(supports []string) error) error {
-	w := c.worker
-	w.mu.Lock()
-	hasOldNode := time.Since(w.oldNodeAt) < oldNodeTime
-	w.mu.Unlock()
-	if isNeeded || !hasOldNode {
-		supports := []string{"calls", "later"}
-		if c.settings.callContext != nil {
-			supports = append(supports, "context")
-		}
-		if err := send(supports); !unknownToOldNode.MatchString(details(err).Message) {
-			return err
-		} else if isNeeded {
-			return misconfigured("the server supports neither Start nor WithCallContext; " + laterUpgradeAdvice)
-		}
-		w.mu.Lock()
-		w.oldNodeAt = time.Now()
-		w.mu.Unlock()
+// supports lists what this client can do for a call, so that the store gives it none that needs more.
+func (c *Client) supports() []string {
+	if c.settings.callContext != nil {
+		return []string{"calls", "later", "context"}
 	}
-	return send(nil)
+	return []string{"calls", "later"}
 }
 
 func (w *worker) noteTable(pool any, cleanUp receiptCleaner) {

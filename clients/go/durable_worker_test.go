@@ -104,15 +104,6 @@ func TestDurableStepWaitsNoLongerThanTheTimeout(t *testing.T) {
 	test.Mentions(t, err, "has to wait")
 }
 
-func TestDurableCallRunsOnANodeThatKnowsNoSupports(t *testing.T) {
-	config := withAnswer(`"supports"`, 400, `{"code": "invalid_argument", "effect": "none", "detail": "supports: unknown field"}`)
-	f := test.Must(semel.NewDurable(test.Client(t, config), "checkout", func(ctx context.Context, _ int) (int64, error) {
-		return semel.Once(ctx, "charge", new(tally).act)
-	}))
-	test.Equal(t, test.Must(f.Call(t.Context(), ann, 0)), 1)
-	test.Mentions(t, f.Start(t.Context(), semel.Caller{Key: "other", Principal: "ann"}, 0), "0.6.0")
-}
-
 func TestDurableStepThatLosesItsLeaseIsCanceled(t *testing.T) {
 	t.Parallel()
 	test.Store(t).SetPolicy("charge", test.Object{"lease_ms_default": 1000})

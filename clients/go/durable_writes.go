@@ -20,8 +20,6 @@ const (
 	maxSettleTries = 6
 )
 
-func (a *claimAnswer) isLevel8() bool { return a.FeatureLevel >= 8 }
-
 // stored is [claimAnswer.result], except that a completed record without a value is no error.
 func (a *claimAnswer) stored(request claimRequest) (Outcome, error) {
 	result, err := a.result(request)
@@ -123,7 +121,7 @@ func (a *attempt) report(l *lane, write protocol.Action) *report {
 	case l == a.call:
 		request.Reason, request.InFlight, request.Ended = statement(a.reason()), true, true
 		request.Ending, request.Labels = write.Ending, a.labels.unsent()
-		if write.Ending == "" && a.hasBareCall && l.grant.isLevel8() {
+		if write.Ending == "" && a.hasBareCall {
 			request.Ending = "keep"
 		} else if write.Ending == "wait" {
 			request.WaitData = a.waitData()
@@ -135,7 +133,7 @@ func (a *attempt) report(l *lane, write protocol.Action) *report {
 	default:
 		request.Reason, request.InFlight, request.Ended = statement(why), true, !l.mayStillRun
 	}
-	if hint := (noEffect{}); l == a.call || !a.call.grant.isLevel8() {
+	if hint := (noEffect{}); l == a.call {
 	} else if l.later != nil {
 		delay := delayMillis(l.later.RetryAfter)
 		request.LaterMS = &delay

@@ -40,7 +40,6 @@ func (s *labelSet) add(o *owner, name, value string) {
 	defer s.mu.Unlock()
 	var why string
 	switch name, value = cut(name, maxLabelNameBytes), cut(value, contract.LimitLabelBytes); {
-	case o.proof == nil: // The server would refuse the outcome.
 	case name == "" || value == "":
 		why = "its name or value is empty"
 	case slices.Contains(reservedLabels, name):

@@ -1,12 +1,8 @@
 package semel_test
 
 import (
-	"bytes"
 	"context"
-	"encoding/json"
 	"fmt"
-	"io"
-	"net/http"
 	"strings"
 	"testing"
 	"time"
@@ -66,29 +62,4 @@ func TestQueuedOutcomeKeepsItsLabels(t *testing.T) {
 	test.HasCode(t, err, semel.CodeUnrecorded)
 	up()
 	test.Eventually(t, func() bool { return test.Must(client.Get(t.Context(), params.ID())).Labels["order"] == "A-1007" })
-}
-
-func TestOlderServerStillGetsTheOutcome(t *testing.T) {
-	for _, givesProof := range []bool{false, true} {
-		refused, params := 0, test.Params()
-		client := test.Client(t, semel.Config{WrapTransport: func(next http.RoundTripper) http.RoundTripper {
-			return test.RoundTripper(func(r *http.Request) (*http.Response, error) {
-				body := test.Must(io.ReadAll(r.Body))
-				if r.URL.Path == "/v1/complete" && bytes.Contains(body, []byte(`"labels"`)) {
-					refused, body = refused+1, bytes.Replace(body, []byte(`"labels"`), []byte(`"unknown"`), 1)
-				}
-				response := test.Must(next.RoundTrip(test.Must(http.NewRequest("POST", r.URL.String(), bytes.NewReader(body)))))
-				defer response.Body.Close()
-				var answer test.Object
-				if test.NoError(t, json.NewDecoder(response.Body).Decode(&answer)); !givesProof {
-					delete(answer, "proof")
-				}
-				response.Body = io.NopCloser(bytes.NewReader(test.Must(json.Marshal(answer))))
-				return response, nil
-			})
-		}})
-		test.Must(semel.Run(t.Context(), client, params, labelOrder))
-		test.Equal(t, test.Must(semel.Run(t.Context(), client, params, mustNotRun)).Value, "paid")
-		test.Equal(t, refused > 0, givesProof)
-	}
 }

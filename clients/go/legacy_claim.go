@@ -41,8 +41,6 @@ type Claim struct {
 	nested  bool // a proxy in front owns the key, renews its lease and reports the outcome
 	keyless bool // the store has no record; see doKeyless
 
-	takesEarlyLabels bool
-
 	mu            sync.Mutex
 	lease         time.Duration
 	usableUntil   time.Time
@@ -64,8 +62,6 @@ func newClaim(ctx context.Context, client *Client, request claimRequest, answer 
 		nested:        answer.Nested,
 		owner:         newOwner(ctx, client, request, answer),
 		lease:         millis(answer.LeaseMS),
-
-		takesEarlyLabels: answer.FollowsPath,
 	}
 }
 
@@ -298,13 +294,12 @@ func (c *Claim) abandon() {
 	}
 }
 
-// suspend makes the key indeterminate. If the server predates in_flight, the lease runs out to the same effect. A
-// suspend without the flag would let a resolver free the key while a request is still on its way.
+// suspend makes the key indeterminate. Without in_flight, a resolver could free the key while a request is still on its way.
 func (c *Claim) suspend(reason string, handlerEnded bool) {
 	c.end(nil)
 	request := c.grant
 	request.Reason, request.InFlight = statement(reason), true
-	request.Ended = handlerEnded && c.OnFailure != "" // A server before 0.3.0 would refuse it.
+	request.Ended = handlerEnded
 	request.Labels = c.earlyLabels()
 	send := func(call caller) error {
 		var answer ownerAnswer
@@ -319,7 +314,7 @@ func (c *Claim) suspend(reason string, handlerEnded bool) {
 //
 // An effect may have happened by now, so it never fails. A name is cut to 64 bytes and a value to 256. A label is logged
 // and left out if it is empty, if there are 16 already, if its name is method, path, request_id or alias_of, or if semel
-// proxy records the outcome. A nil claim and a server before 0.4.0 ignore labels.
+// proxy records the outcome. A nil claim ignores labels.
 func (c *Claim) Label(name, value string) {
 	switch {
 	case c == nil || c.owner == nil:
@@ -331,9 +326,9 @@ func (c *Claim) Label(name, value string) {
 	}
 }
 
-// earlyLabels returns the labels that the store does not have yet, if it takes them before the outcome.
+// earlyLabels returns the labels that the store does not have yet. Only a request with steps sends them before its outcome.
 func (c *Claim) earlyLabels() map[string]string {
-	if !c.takesEarlyLabels {
+	if !c.hasSteps {
 		return nil
 	}
 	return c.labels.unsent()

@@ -187,7 +187,7 @@ func (b *importBatch[T]) completeAnd(ctx context.Context, others ...batchCall) [
 	results := b.client.transport.batch(ctx, b.client.recordTimeout, append(calls, others...))
 	for i, row := range rows {
 		row.claim.end(nil)
-		if err := results[i].err; row.claim.needsProof(err) || requests[i].mayBeRefusedForLabels(err) {
+		if err := results[i].err; row.claim.needsProof(err) {
 			b.finish(row, false, row.claim.complete(nullOutcome, false))
 		} else {
 			b.client.reports.followUp(row.claim.completeReport(nullOutcome), err)

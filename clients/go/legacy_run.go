@@ -95,11 +95,9 @@ func (c *Client) do(
 	}
 	claimedAt, wasStaged := time.Now(), request.Staged
 	answer, err := c.claim(ctx, &request, params.Wait)
-	// This comes second, because a server before 0.3.0 refuses former identities.
+	// This comes second, so that other claims don't pay for the lookup.
 	if err == nil && Code(answer.Answer) == CodeConflict && request.addFormerRequest() {
-		if again, againErr := c.claim(ctx, &request, params.Wait); ErrorCode(againErr) != CodeMisconfigured {
-			answer, err = again, againErr
-		}
+		answer, err = c.claim(ctx, &request, params.Wait)
 	}
 	if err != nil {
 		if failure := details(err); failure.MayHaveApplied && failure.Code != CodeClusterChanged {
@@ -118,12 +116,6 @@ func (c *Client) do(
 	c.reports.track(claim.owner)
 	defer c.reports.untrack(claim.owner)
 	defer claim.end(nil)
-	if request.Steps && (claim.nested || !answer.Steps) {
-		if claim.abandon(); claim.nested {
-			return result, misconfigured("a route with steps must not be handled by semel proxy or other middleware as well")
-		}
-		return result, misconfigured("the server does not support steps; " + stepsUpgradeAdvice)
-	}
 	if claim.nested && options.HTTP != nil {
 		options.HTTP.Nested = true
 		result.Value, err = handler(claim.labelling(ctx), claim)

@@ -17,7 +17,7 @@ import (
 
 // RunSteps is like [Run] for a handler that has each of its effects in a step: [Once], [Resend], [Retry], or the Transaction of
 // semelsql, semelpgx or semelgorm. A retry runs the handler from the top, and a step that has finished returns its stored
-// result. Code outside steps may run again. It needs every node at 0.4.0 or later.
+// result. Code outside steps may run again.
 //
 // Steps take the handler's context. They may run side by side, but not inside each other or after the handler has
 // returned. The handler's value is recorded only if every required step has a result, so return a step's error.

@@ -99,8 +99,6 @@ func (c *Client) OpenKeys(ctx context.Context, downstreamKeys []string) (open []
 			Open []string `json:"open"`
 		}
 		switch err := c.call(ctx, "open-keys", map[string]any{"downstream_keys": keys}, &answer); {
-		case ErrorCode(err) == CodeNotFound:
-			return nil, misconfigured("the server cannot list open keys; " + upgradeAdvice)
 		case err != nil:
 			return nil, err
 		case answer.Open == nil:

@@ -68,10 +68,6 @@ func (o *owner) completion(outcome Outcome, whole ownerRequest) *report {
 		dropped, err := storeOutcome(outcome, func(outcome *Outcome) error {
 			request := o.withOutcome(whole, outcome)
 			err := call("complete", request, nil)
-			if request.mayBeRefusedForLabels(err) {
-				request.Labels = nil
-				err = call("complete", request, nil)
-			}
 			if !o.needsProof(err) {
 				return err
 			}

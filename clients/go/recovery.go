@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// Recovery holds the settings of [Client.WithRecovery]. They need every node at 0.3.0 or later.
+// Recovery holds the settings of [Client.WithRecovery].
 type Recovery struct {
 	_ struct{} // Rules out unkeyed literals, so that fields can be added.
 

@@ -7,7 +7,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"net/http"
 	"net/http/httptest"
 	"os"
 	"path/filepath"
@@ -58,18 +57,13 @@ func TestWrongRecoveryFailsAtStartUp(t *testing.T) {
 }
 
 func TestRefusedSettingIsNotTheMessagesFault(t *testing.T) {
-	old := test.Client(t, semel.Config{WrapTransport: test.Intercept("claim",
-		func(*http.Request, http.RoundTripper) (*http.Response, error) {
-			return respond(400, `{"code":"invalid_argument","effect":"none","detail":"on_failure: unknown field"}`)
-		})})
 	shortWindow := test.RecoveringClient(t, semel.Recovery{OnFailure: semel.OnFailureResend, ResendFor: time.Second})
 	both := test.Params()
 	both.OnLapse = semel.OnLapseHold
 	for hint, err := range map[string]error{
-		"upgrade every node": errOf(run(test.Must(old.WithRecovery(retry)), test.Params(), 1, nil)),
-		"effect_ms_max":      errOf(run(shortWindow, test.Params(), 1, nil)),
-		"resend_for_s":       errOf(semel.Import(t.Context(), shortWindow, firstRows(3), newImport(t, succeed))),
-		"remove OnLapse":     errOf(run(test.RecoveringClient(t, retry), both, 1, nil)),
+		"effect_ms_max":  errOf(run(shortWindow, test.Params(), 1, nil)),
+		"resend_for_s":   errOf(semel.Import(t.Context(), shortWindow, firstRows(3), newImport(t, succeed))),
+		"remove OnLapse": errOf(run(test.RecoveringClient(t, retry), both, 1, nil)),
 	} {
 		test.HasCode(t, err, semel.CodeMisconfigured)
 		test.Mentions(t, err, hint)

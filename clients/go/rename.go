@@ -6,7 +6,7 @@ import (
 	"github.com/semel-db/semel/clients/go/internal/contract"
 )
 
-// Rename holds the settings of [Client.WithRename]. They need every node at 0.3.0 or later.
+// Rename holds the settings of [Client.WithRename].
 type Rename struct {
 	_ struct{} // Rules out unkeyed literals, so that fields can be added.
 

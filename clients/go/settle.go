@@ -34,8 +34,7 @@ type resolveRequest struct {
 // of another [Recovery.Service] is refused with the code "wrong_state". The resolver must not resend the request.
 //
 // [VerdictNoEffect] counts only if the last attempt could no longer act when the resolver was asked. Otherwise the error
-// has the code "owner_may_act" and says when to try again. A 0.1.0 server checks this only when the verdict arrives, so
-// there the resolver must itself rule out a late effect, as receipts do.
+// has the code "owner_may_act" and says when to try again.
 func (c *Client) Settle(ctx context.Context, id RecordID, resolver Resolver) (Verdict, error) {
 	id.Tenant = cmp.Or(id.Tenant, c.tenant)
 	ctx, options := call.Take(ctx)
@@ -43,7 +42,7 @@ func (c *Client) Settle(ctx context.Context, id RecordID, resolver Resolver) (Ve
 	if err != nil {
 		return VerdictUnknown, err
 	}
-	by := reconcileRequest{Record: id, Version: record.Version, Actor: actor, Services: c.services(record, options)}
+	by := reconcileRequest{Record: id, Version: record.Version, Actor: actor, Services: c.services(options)}
 	if err := c.investigate(ctx, by, record); err != nil {
 		return VerdictUnknown, err
 	}
@@ -89,14 +88,12 @@ func (c *Client) investigate(ctx context.Context, request reconcileRequest, reco
 }
 
 // services returns the services whose records this client may settle. The store enforces the list.
-func (c *Client) services(record *recordAnswer, options call.Options) []string {
+func (c *Client) services(options call.Options) []string {
 	switch own := c.recovery.Service; {
 	case own != "" && (c.recovery.Adopt || options.Receipt):
 		return []string{own, ""}
 	case own != "":
 		return []string{own}
-	case record.Service == "" && record.OnFailure == "":
-		return nil // The list would match, and a server before 0.3.0 would refuse it.
 	default:
 		return []string{"", "proxy:*"}
 	}

@@ -276,7 +276,7 @@ func splitReply(whole reply, count int) (replies []*reply, supported bool) {
 	switch status := whole.status; {
 	case whole.err != nil, status == http.StatusUnauthorized && whole.isRefusal(), isTemporaryStatus(status):
 		return slices.Repeat([]*reply{&whole}, count), true
-	case status != http.StatusOK: // An older node behind a load balancer, or a gateway that does not know the route.
+	case status != http.StatusOK: // A gateway that does not know the route.
 		return make([]*reply, count), false
 	}
 	if replies = parseReplies(whole, count); replies == nil {

@@ -8,7 +8,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 	"unicode/utf8"
 
@@ -74,7 +73,7 @@ const (
 	ActivityHeld Activity = "held"
 )
 
-// CallStatus describes an open call of a durable function. It needs every node at 0.6.0 or later.
+// CallStatus describes an open call of a durable function.
 type CallStatus struct {
 	_ struct{} // Rules out unkeyed literals, so that fields can be added.
 
@@ -102,9 +101,6 @@ type keyRequest struct {
 	Reason   string   `json:"reason,omitempty"`
 	IsHashed bool     `json:"stored_principal,omitempty"`
 }
-
-// otherPrincipal starts the server's refusal of a hashed id.
-const otherPrincipal = "this key belongs to another principal"
 
 // A keyName is a RecordID whose principal can be empty as well as absent.
 type keyName struct {
@@ -137,13 +133,13 @@ func (a *keyAnswer) call() *CallStatus {
 	return status
 }
 
-// Status tells what has become of a key, without running it. It needs every node at 0.4.0 or later.
+// Status tells what has become of a key, without running it.
 func (c *Client) Status(ctx context.Context, key KeyParams) (KeyStatus, error) {
 	return c.callWithKey(ctx, "key-status", key, "")
 }
 
 // Cancel makes sure that no request runs with a key for one evidence window, unless an effect has begun. The reason may
-// be empty, and goes into the key's history. It needs every node at 0.4.0 or later.
+// be empty, and goes into the key's history.
 //
 // The error is nil only if the key is cancelled. With [CodeTooLate], the status tells what has happened instead. After
 // any other error, also [CodeCanceled], the key may or may not be cancelled, and it is safe to call again.
@@ -160,16 +156,9 @@ func (c *Client) callWithKey(ctx context.Context, verb string, key KeyParams, re
 	if err != nil {
 		return none, err
 	}
-	request.Reason = reason
+	request.Reason, request.IsHashed = reason, !utf8.ValidString(key.Principal)
 	var answer keyAnswer
-	err = c.call(ctx, verb, request, &answer)
-	if err != nil && !utf8.ValidString(key.Principal) && strings.Contains(err.Error(), otherPrincipal) {
-		request.IsHashed = true // Older nodes don't know this member, so it is sent only after that refusal.
-		err = c.call(ctx, verb, request, &answer)
-	}
-	switch {
-	case ErrorCode(err) == CodeNotFound:
-		return none, misconfigured("the server does not support %s; %s", verb, stepsUpgradeAdvice)
+	switch err := c.call(ctx, verb, request, &answer); {
 	case err != nil:
 		return none, err
 	case !slices.Contains([]KeyState{KeyNotStarted, KeyInProgress, KeyCompleted, KeyCancelled}, answer.State):

@@ -68,12 +68,6 @@ func TestLostCancelIsAnErrorAndTellsWhatHappened(t *testing.T) {
 	test.Equal(t, status.State, semel.KeyIndeterminate)
 }
 
-func TestCancelNeedsAServerThatHasIt(t *testing.T) {
-	client := test.Client(t, answering("cancel", 404, `{"code": "not_found", "effect": "none"}`))
-	_, err := client.Cancel(t.Context(), keyOf(test.Params()), "")
-	test.Mentions(t, err, "upgrade every node to 0.4.0")
-}
-
 func TestCancelRefusesAnAmbiguousName(t *testing.T) {
 	client, params, ctx := test.Store(t).Client, test.Params(), t.Context()
 	params.Principal = "user-1"

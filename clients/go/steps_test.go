@@ -1,9 +1,7 @@
 package semel_test
 
 import (
-	"bytes"
 	"context"
-	"encoding/json"
 	"fmt"
 	"io"
 	"net/http"
@@ -14,22 +12,6 @@ import (
 	"github.com/semel-db/semel/clients/go/internal/test"
 	"github.com/semel-db/semel/clients/go/semeltest"
 )
-
-func TestStepsNeedAServerThatHasThem(t *testing.T) {
-	client, params := test.Client(t, semel.Config{WrapTransport: test.Intercept("claim",
-		func(r *http.Request, next http.RoundTripper) (*http.Response, error) {
-			var claim test.Object
-			test.NoError(t, json.NewDecoder(r.Body).Decode(&claim))
-			delete(claim, "steps")
-			return next.RoundTrip(test.Must(http.NewRequest("POST", r.URL.String(), bytes.NewReader(test.Must(json.Marshal(claim))))))
-		})}), test.Params()
-	_, err := semel.RunSteps(t.Context(), client, params, func(context.Context) (any, error) { panic("it ran") })
-	test.Mentions(t, err, "upgrade every node to 0.4.0")
-	test.Eventually(t, func() bool {
-		_, err := client.Get(t.Context(), params.ID())
-		return semel.ErrorCode(err) == semel.CodeNotFound
-	})
-}
 
 func TestLateGrantDoesNotBeginARequestWithSteps(t *testing.T) {
 	params := test.Params()

@@ -20,12 +20,8 @@ import (
 )
 
 const (
-	maxStatementBytes  = 1024
-	notStoredMessage   = "the operation has completed, but its value was not stored"
-	upgradeAdvice      = call.UpgradeAdvice + " to 0.3.0 first"
-	stepsUpgradeAdvice = call.UpgradeAdvice + " to 0.4.0 first"
-	laterUpgradeAdvice = call.UpgradeAdvice + " to 0.6.0 first"
-	noDurableFunctions = "the server does not support durable functions; " + call.UpgradeAdvice + " to 0.5.0 first"
+	maxStatementBytes = 1024
+	notStoredMessage  = "the operation has completed, but its value was not stored"
 )
 
 type claimRequest struct {
@@ -137,8 +133,6 @@ type claimAnswer struct {
 	Steps         bool        `json:"steps"`
 	EarlierSteps  []RecordID  `json:"earlier_steps"`
 	Step          RecordID    `json:"step"`
-	Durable       bool        `json:"durable"`
-	FollowsPath   bool        `json:"follows_path"`
 	TakesReads    bool        `json:"takes_reads"`
 
 	FeatureLevel int         `json:"feature_level"`
@@ -152,7 +146,7 @@ type claimAnswer struct {
 	WantsReceiptFence bool `json:"wants_receipt_fence"`
 }
 
-// proof returns nil if the server gave none.
+// proof returns nil for a nested grant, which has none.
 func (a *claimAnswer) proof(request claimRequest) *grantProof {
 	if a.Proof == "" {
 		return nil
@@ -231,12 +225,6 @@ type ownerRequest struct {
 	RetryAfterMS int64  `json:"retry_after_ms,omitempty"`
 	WaitData     string `json:"data,omitempty"`
 	Ending       string `json:"ending,omitempty"`
-}
-
-// mayBeRefusedForLabels reports whether a complete that failed like this may succeed without its labels, as on a node
-// that is older than the one that granted the claim. A label must never cost an outcome.
-func (r ownerRequest) mayBeRefusedForLabels(err error) bool {
-	return len(r.Labels) > 0 && ErrorCode(err) == CodeInvalidArgument
 }
 
 // grantProof lets an outcome be recorded although a restore has lost its claim.
@@ -318,14 +306,22 @@ type problem struct {
 	} `json:"leader"`
 }
 
-// The server calls a wrong setting an invalid argument too, but it is no fault of the request at hand.
+// The server calls these invalid arguments too, but they are no fault of the request at hand.
 var (
-	unknownSetting = regexp.MustCompile(
-		`\b(on_failure|resend_for_s|services?|kept_request|basis|formerly|within|never_retake|created_at|steps|step_of): unknown field`)
-	refusedSetting = regexp.MustCompile(`\b(on_failure|resend_for_s|steps|upgrade every node)\b`)
+	refusedSetting = regexp.MustCompile(`\b(on_failure|resend_for_s|steps)\b`)
+	refusedLevel   = regexp.MustCompile(`^(items\[\d+\]\.claim\.)?needs_level\b`)
 )
 
+// olderNode is what a node's rejection of a claim's needs_level counts as.
+var olderNode = problem{
+	Code: CodeUnavailable, Retryable: true, Effect: "none",
+	Detail: "this node is older than the SDK; upgrade the nodes before the SDKs",
+}
+
 func (p *problem) toError() *Error {
+	if p.Code == CodeInvalidArgument && refusedLevel.MatchString(p.Detail) {
+		p = &olderNode
+	}
 	err := &Error{
 		Code:           p.Code,
 		Message:        fmt.Sprintf("%s (%s)", p.Detail, p.Code),
@@ -338,15 +334,7 @@ func (p *problem) toError() *Error {
 	case CodeUnavailable, "result_unknown":
 		err.Code, err.Message = CodeUnavailable, "the store is unavailable: "+p.Detail
 	case CodeInvalidArgument:
-		if strings.Contains(p.Detail, "durable: unknown field") {
-			err.Code, err.Message = CodeMisconfigured, noDurableFunctions
-		} else if match := unknownSetting.FindStringSubmatch(p.Detail); match != nil {
-			advice := upgradeAdvice
-			if strings.HasPrefix(match[1], "step") {
-				advice = stepsUpgradeAdvice
-			}
-			err.Code, err.Message = CodeMisconfigured, "the server does not support "+match[1]+"; "+advice
-		} else if refusedSetting.MatchString(p.Detail) {
+		if refusedSetting.MatchString(p.Detail) {
 			err.Code, err.Message = CodeMisconfigured, p.Detail
 		}
 	}

@@ -15,7 +15,7 @@ import (
 )
 
 // New returns middleware that runs a handler at most once for each key and replays its response to retries. The client's
-// [semel.Recovery] says what a retry does after a failure. It needs every node at 0.3.0 or later.
+// [semel.Recovery] says what a retry does after a failure.
 //
 // Put it inside authentication and CORS middleware, because a replay does not reach the handlers that it wraps. A client
 // that disconnects does not cancel the handler, so its retry gets the response.

@@ -232,21 +232,18 @@ func TestConsumedBodyIsRefused(t *testing.T) {
 func TestClaimHasTheRequestsTimeAndTrace(t *testing.T) {
 	const parent = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
 	var times []any
-	oldServer := test.Intercept("claim", func(r *http.Request, next http.RoundTripper) (*http.Response, error) {
+	wrap := test.Intercept("claim", func(r *http.Request, next http.RoundTripper) (*http.Response, error) {
 		test.Equal(t, r.Header.Get("Traceparent"), parent)
 		var claim test.Object
 		json.NewDecoder(test.Must(r.GetBody())).Decode(&claim)
-		if times = append(times, claim["created_at"]); len(times) > 1 {
-			return next.RoundTrip(r)
-		}
-		const refusal = `{"code":"invalid_argument","effect":"none","detail":"created_at: unknown field"}`
-		return &http.Response{StatusCode: 400, Body: io.NopCloser(strings.NewReader(refusal))}, nil
+		times = append(times, claim["created_at"])
+		return next.RoundTrip(r)
 	})
 	hidesPath := semel.WithOnEvent(func(_ context.Context, event semel.Event) { test.Equal(t, event.Operation, "POST") })
-	s := serveWith(t, test.Client(t, semel.Config{WrapTransport: oldServer}, hidesPath), Options{}, unique)
+	s := serveWith(t, test.Client(t, semel.Config{WrapTransport: wrap}, hidesPath), Options{}, unique)
 	headers := "Idempotency-First-Sent: Wed, 04 Mar 2026 05:06:07 GMT\nTraceparent: " + parent
 	test.Equal(t, s.post(request{path: "/users/7", headers: headers}).summary, "200")
-	test.Equal(t, times, []any{"2026-03-04T05:06:07Z", nil})
+	test.Equal(t, times, []any{"2026-03-04T05:06:07Z"})
 }
 
 func TestParsedUploadIsReplayed(t *testing.T) {

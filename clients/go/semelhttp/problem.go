@@ -4,11 +4,9 @@ import (
 	"context"
 	"errors"
 	"net/http"
-	"strings"
 	"time"
 
 	semel "github.com/semel-db/semel/clients/go"
-	"github.com/semel-db/semel/clients/go/internal/call"
 	"github.com/semel-db/semel/clients/go/internal/contract"
 )
 
@@ -48,9 +46,7 @@ func (x *exchange) storeAnswer(result semel.Result[semel.Outcome], err error) *c
 	case semel.CodeNotStored:
 		answer.Outcome = &contract.Outcome{NotStored: true}
 	case semel.CodeMisconfigured:
-		if answer.Kind = "setting_refused"; strings.Contains(failure.Message, call.UpgradeAdvice) {
-			answer.Kind = "store_too_old"
-		}
+		answer.Kind = "setting_refused"
 	}
 	if x.r.Context().Err() != context.Canceled && x.settings.Respond(x.head, x.scope, answer).Status >= http.StatusInternalServerError {
 		x.logger.Error("semel: rejected a request because its key could not be claimed", "error", err)

@@ -11,7 +11,7 @@ import (
 const everyRoute = "/"
 
 // WithSteps names the routes whose handlers have each effect in a step, by patterns of [http.ServeMux] such as
-// "POST /checkout". Code outside steps may run again there; see [semel.RunSteps]. It needs every node at 0.4.0 or later.
+// "POST /checkout". Code outside steps may run again there; see [semel.RunSteps].
 //
 // Such a route requires a key, and [Options.Principal] unless it is shared, has a preset or is [WithAnonymous]. Its
 // default for [WithUpgrade] is "done". The gin and echo adapters have a WithSteps that needs no pattern.

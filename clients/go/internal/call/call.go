@@ -21,9 +21,6 @@ const FilledScheme = 4
 const Conflict = "the key was already used with a different request, which may have taken effect; to retry that, send it " +
 	"unchanged, and use another key only for a request that should take effect as well"
 
-// UpgradeAdvice is in every error about a server that is too old.
-const UpgradeAdvice = "upgrade every node"
-
 // ErrMayStillRun marks the failure of a handler that was abandoned, as by a timeout, and is not known to have stopped.
 var ErrMayStillRun = errors.New("the handler may still be running")
 

@@ -112,9 +112,8 @@ type Action struct {
 
 // A Grant is what an attempt needs to know of the answer to its claim.
 type Grant struct {
-	// Order lists the recorded steps. It is known only from feature level 8 on.
-	Order    []string
-	IsLevel8 bool
+	// Order lists the recorded steps.
+	Order []string
 	// IsFirst is the grant's takes_reads. With HasResult, only optional steps are left.
 	IsFirst, HasResult bool
 	// Settles says that the steps share an event loop. Goroutines don't, but the traces cover it.

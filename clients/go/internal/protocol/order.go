@@ -135,5 +135,5 @@ func (a *Attempt) remove(s *step) {
 
 // hasLostRace reports whether the call got its result without this read. The store would refuse its claim.
 func (a *Attempt) hasLostRace(s *step) bool {
-	return a.grant.HasResult && a.grant.IsLevel8 && s.isRead && !a.recorded[s.id]
+	return a.grant.HasResult && s.isRead && !a.recorded[s.id]
 }

@@ -28,7 +28,7 @@ func TestSharedTracesAreReplayed(t *testing.T) {
 
 func replay(t *testing.T, words, lines []string) {
 	has := func(word string) bool { return slices.Contains(words, word) }
-	grant := Grant{IsLevel8: !has("level7"), IsFirst: has("is_first"), HasResult: has("has_result"), Settles: has("settles"), Patience: 15_000}
+	grant := Grant{IsFirst: has("is_first"), HasResult: has("has_result"), Settles: has("settles"), Patience: 15_000}
 	for _, word := range words {
 		if order, ok := strings.CutPrefix(word, "order="); ok && order != "" {
 			grant.Order = strings.Split(order, ",")

@@ -61,8 +61,6 @@ func (a *Attempt) close() bool {
 		a.send(Action{Step: Call, What: "complete", After: a.held, Reads: a.reads})
 	case a.held != "":
 		a.mustFlush = true
-	case !a.grant.IsLevel8:
-		a.send(Action{Step: Call, What: "suspend"})
 	case callEndings[a.Failure] == "" && a.end == Code:
 		a.send(Action{Step: Call, What: "suspend", Ending: "hold"})
 	default:
@@ -76,15 +74,7 @@ func (a *Attempt) finish(what Ending) {
 	a.act(Action{Do: Give, Step: Call, What: string(what)})
 }
 
-func (a *Attempt) mustWait() bool {
-	for _, write := range a.writes {
-		// An older node answers the claim of a new step only once the earlier steps have been reached.
-		if a.grant.IsLevel8 || a.grant.IsFirst || write.What != "claim" {
-			return true
-		}
-	}
-	return a.isSettling
-}
+func (a *Attempt) mustWait() bool { return a.isSettling || len(a.writes) > 0 }
 
 func (a *Attempt) send(write Action) {
 	write.Do = Send
@@ -135,7 +125,7 @@ func (a *Attempt) claimAnswered(s *step, write Action, answer Answer, duration M
 		a.renewLate(s)
 	case answer == StoredResult, answer == StoredRefusal:
 		// Somebody else has recorded it during this attempt, so only the next one knows its place.
-		isUnplaced := a.grant.IsLevel8 && !a.recorded[s.id] && !s.isEnclosed && !a.grant.HasResult
+		isUnplaced := !a.recorded[s.id] && !s.isEnclosed && !a.grant.HasResult
 		if isUnplaced && a.isParallel && a.hasNewResult {
 			a.fail(CauseOrder, s.id)
 			return
@@ -181,7 +171,7 @@ func (a *Attempt) callAnswered(write Action, answer Answer) {
 	case write.What == "suspend" && answer == KeyFreed:
 		a.finish(Freed)
 	case write.What == "suspend":
-		if answer == Lost && a.grant.IsLevel8 { // The caller is told that it is pending, so this must not free the key.
+		if answer == Lost { // The caller is told that it is pending, so this must not free the key.
 			a.queue(Action{Step: Call, What: "suspend", Ending: "keep"})
 		}
 		a.finish(Unknown)
