@@ -372,8 +372,7 @@ public final class Claim extends Grant implements ClaimResult, AutoCloseable {
     ObjectNode suspendCommand(String reason, boolean ended) {
         String cause = progress == null ? reason : progress.lostResult().orElse(reason);
         ObjectNode command = labels.addNewTo(command()).put("reason", Wire.statement(cause)).put("in_flight", true);
-        // Older servers reject "ended", and never answer with a recovery method.
-        return ended && onFailure().isPresent() ? command.put("ended", true) : command;
+        return ended ? command.put("ended", true) : command;
     }
 
     Lease lease() {

@@ -91,11 +91,10 @@ final class DurableAttempt {
         call.grant = new Grant(granted.run(), granted.claim(), grant);
         List<String> order = new ArrayList<>();
         grant.path("order").forEach(record -> order.add(DurableLane.idOf(record)));
-        this.terms = new DurableTerms(grant.path("feature_level").asInt() >= 8, order,
-                grant.path("takes_reads").asBoolean(), grant.path("nested").asBoolean(), false,
-                call.api.callNanos() / NANOS_PER_MILLI);
+        this.terms = new DurableTerms(order, grant.path("takes_reads").asBoolean(), grant.path("nested").asBoolean(),
+                false, call.api.callNanos() / NANOS_PER_MILLI);
         this.protocol = new DurableProtocol(terms);
-        this.writes = new DurableWrites(client, lanes, terms.isLevel8());
+        this.writes = new DurableWrites(client, lanes);
         add(call);
     }
 

@@ -9,17 +9,12 @@ import java.time.Instant;
 import java.util.Map;
 import java.util.UUID;
 import java.util.concurrent.atomic.AtomicBoolean;
-import java.util.function.Function;
-import java.util.regex.Pattern;
 
 /** The requests that start an attempt or a step, and the questions for due calls and for a result. */
 record DurableCalls(SemelClient client) {
-    /** For how long the members that a node of 0.5.0 has refused are left out. */
-    private static final long OLD_NODE_NANOS = 10_000_000_000L;
     /** The least time between two questions, if the node does not wait. */
     private static final long PAUSE_NANOS = 200_000_000;
     private static final Duration RETRY_DELAY = Duration.ofSeconds(1);
-    private static final Pattern UNKNOWN_MEMBER = Pattern.compile("\\b(supports|keep|context|start): unknown field");
 
     /** Says what the store's answer says: that the call is held, or waits. */
     static PendingException pending(String reason, JsonNode answer, boolean isAccepted, Throwable cause) {
@@ -68,8 +63,8 @@ record DurableCalls(SemelClient client) {
         try {
             while (true) {
                 long sentAt = System.nanoTime();
-                Answered answered = declaring(claim, keeps,
-                        whole -> new Answered(run, whole, claim(run, whole, waitUntil), sentAt));
+                ObjectNode whole = keeps ? withSupports(claim).put("keep", true) : withSupports(claim);
+                Answered answered = new Answered(run, whole, claim(run, whole, waitUntil), sentAt);
                 long left = waitUntil - System.nanoTime();
                 if (!is(answered.answer(), "in_progress") || left <= 0) {
                     if (!is(answered.answer(), "new")) {
@@ -104,11 +99,7 @@ record DurableCalls(SemelClient client) {
     }
 
     JsonNode due(ObjectNode query) {
-        try {
-            return declaring(query, false, whole -> client.api().callFailingFast("due", whole));
-        } catch (SemelException e) {
-            throw e.code().equals("not_found") ? Wire.unsupported("durable functions") : e;
-        }
+        return client.api().callFailingFast("due", withSupports(query));
     }
 
     /** Asks again and again, because the node must answer within the time limit of one try. */
@@ -125,27 +116,13 @@ record DurableCalls(SemelClient client) {
         }
     }
 
-    /** Says what this client supports, unless the node is too old to be told. */
-    private <R> R declaring(ObjectNode body, boolean keeps, Function<ObjectNode, R> send) {
-        String needed = body.has("context") ? "context" : body.has("start") ? "start" : null;
-        if (needed != null || System.nanoTime() - client.hasOldNodeUntil >= 0) {
-            ObjectNode whole = Wire.object().setAll(body);
-            whole.putArray("supports").add("calls").add("later");
-            if (client.context != null) {
-                whole.withArray("supports").add("context");
-            }
-            try {
-                return send.apply(keeps ? whole.put("keep", true) : whole);
-            } catch (SemelException e) {
-                if (!UNKNOWN_MEMBER.matcher(e.getMessage()).find()) {
-                    throw e;
-                }
-                if (needed != null) {
-                    throw Wire.unsupported(needed);
-                }
-                client.hasOldNodeUntil = System.nanoTime() + OLD_NODE_NANOS;
-            }
+    /** A copy that says what this client supports. */
+    private ObjectNode withSupports(ObjectNode body) {
+        ObjectNode whole = Wire.object().setAll(body);
+        whole.putArray("supports").add("calls").add("later");
+        if (client.context != null) {
+            whole.withArray("supports").add("context");
         }
-        return send.apply(body);
+        return whole;
     }
 }

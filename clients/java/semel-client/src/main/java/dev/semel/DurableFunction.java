@@ -178,7 +178,6 @@ public final class DurableFunction<I, O> {
         }
         JsonNode answer = claimed.answer();
         if (DurableCalls.is(answer, "new")) {
-            requireDurable(claimed);
             return await(attempt(claimed, Wire.text(claim, "kept_request"), mustHandOver));
         }
         if (claim.has("start") && (DurableCalls.is(answer, "completed") || answer.has("feature_level"))) {
@@ -191,18 +190,6 @@ public final class DurableFunction<I, O> {
     private static boolean isWorthWaiting(DurableCalls.Answered claimed) {
         return DurableCalls.is(claimed.answer(), "in_progress") && !claimed.claim().has("start")
                 && !claimed.answer().has("waiting");
-    }
-
-    private void requireDurable(DurableCalls.Answered granted) {
-        if (granted.answer().path("durable").asBoolean()) {
-            return;
-        }
-        if (granted.answer().path("nested").asBoolean()) {
-            throw new ConfigurationException("The proxy must not handle a route with steps. Exclude it.");
-        }
-        Grant grant = new Grant(granted.run(), granted.claim(), granted.answer());
-        Background.bestEffort(() -> client.reports().send(grant.releaseUnlessRetaken(Grant.NOT_STARTED)));
-        throw Wire.unsupported("durable functions");
     }
 
     /** {@code kept} counts only if the grant has no input from an earlier attempt. */

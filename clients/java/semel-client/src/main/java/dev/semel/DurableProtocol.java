@@ -324,7 +324,7 @@ final class DurableProtocol {
             renewLate(step);
         } else if (answer == Answer.RESULT || answer == Answer.REFUSAL) {
             // Somebody else has recorded it during this attempt, so only the next one knows its place.
-            boolean isPlaced = !terms.isLevel8() || terms.isRecorded(step) || step.isEnclosed || terms.hasResult();
+            boolean isPlaced = terms.isRecorded(step) || step.isEnclosed || terms.hasResult();
             if (!isPlaced && isParallel && hasNewResult) {
                 fail(Cause.ORDER, step.id);
             } else {
@@ -362,7 +362,7 @@ final class DurableProtocol {
             fail(Cause.LEASE, CALL); // A worker takes over when the lease ends.
             finish("unknown");
         } else if (write.is("suspend")) {
-            if (answer == Answer.LOST && terms.isLevel8()) {
+            if (answer == Answer.LOST) {
                 // The caller is told that the call is pending, so this must not free the key.
                 actions.add(DurableAction.send(CALL, "suspend", "keep").queued());
             }
@@ -527,7 +527,7 @@ final class DurableProtocol {
         } else if (held != null) {
             mustFlush = true;
         } else {
-            send(DurableAction.send(CALL, "suspend", terms.isLevel8() ? failure.ending(end) : null));
+            send(DurableAction.send(CALL, "suspend", failure.ending(end)));
         }
         return true;
     }
@@ -546,10 +546,8 @@ final class DurableProtocol {
         return steps.values().stream().reduce(call, (first, one) -> one.renewAt < first.renewAt ? one : first);
     }
 
-    /** An older node answers the claim of a new step only once the earlier steps have been reached. */
     private boolean mustWait() {
-        return isSettling || (terms.isLevel8() || terms.isFirst()
-                ? !writes.isEmpty() : writes.values().stream().anyMatch(write -> !write.action().is("claim")));
+        return isSettling || !writes.isEmpty();
     }
 
     private boolean send(DurableAction write) {

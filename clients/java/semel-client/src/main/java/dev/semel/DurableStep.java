@@ -98,7 +98,7 @@ final class DurableStep<T> extends StepBase<T> {
                 // The key has only a digest, which tells a person nothing.
                 lane.claim.putObject("labels").put("id", item);
             }
-            if (check != null && attempt.terms.isLevel8()) {
+            if (check != null) {
                 lane.claim.put("settles_after_ms", check.settlesAfter.toMillis());
             }
             lane.work = () -> call(kind, function);

@@ -73,7 +73,7 @@ record DurableSteps(DurableAttempt attempt, DurableWorker worker) implements Ste
     /** Makes an inner call, which has this client, these names and this claim, as a step of the outer one. */
     static Outcome link(DurableAttempt outer, SemelClient client, List<String> names, ObjectNode claim,
             Supplier<Outcome> call) {
-        DurableLane link = outer.terms.isLevel8() ? newLink(outer, client, names, claim) : null;
+        DurableLane link = newLink(outer, client, names, claim);
         if (link == null) {
             return call.get();
         }

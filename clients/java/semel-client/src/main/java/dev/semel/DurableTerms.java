@@ -9,14 +9,13 @@ import java.util.List;
  * @param settles the steps share an event loop. Only the shared traces have one.
  * @param patience how many milliseconds a step's claim may wait
  */
-record DurableTerms(
-        boolean isLevel8, List<String> order, boolean isFirst, boolean hasResult, boolean settles, double patience) {
+record DurableTerms(List<String> order, boolean isFirst, boolean hasResult, boolean settles, double patience) {
     boolean isRecorded(DurableState step) {
         return order.contains(step.id);
     }
 
     /** Whether the call got its result without this read. The store would refuse its claim. */
     boolean hasLostRace(DurableState step) {
-        return hasResult && isLevel8 && step.isRead && !isRecorded(step);
+        return hasResult && step.isRead && !isRecorded(step);
     }
 }

@@ -31,12 +31,10 @@ final class DurableWrites {
 
     private final SemelClient client;
     private final Map<String, DurableLane> lanes;
-    private final boolean isLevel8;
 
-    DurableWrites(SemelClient client, Map<String, DurableLane> lanes, boolean isLevel8) {
+    DurableWrites(SemelClient client, Map<String, DurableLane> lanes) {
         this.client = client;
         this.lanes = lanes;
-        this.isLevel8 = isLevel8;
     }
 
     /** {@code millis} is the length of a lease, or how long the store says to wait. */
@@ -131,17 +129,15 @@ final class DurableWrites {
         }
         if (!grant.isStep) {
             grant.labels.addNewTo(command).put("ending", write.ending());
-        } else if (isLevel8 && lane.later != null) {
+        } else if (lane.later != null) {
             command.put("later_ms", millis(lane.later));
-        } else if (isLevel8 && error instanceof NoEffectException evidence && millis(evidence) > 0) {
+        } else if (error instanceof NoEffectException evidence && millis(evidence) > 0) {
             command.put("retry_after_ms", millis(evidence));
         }
         if ("wait".equals(write.ending())) {
             List.copyOf(lanes.values()).stream().flatMap(one -> Stream.ofNullable(one.later))
                     .flatMap(later -> later.json().stream()).findFirst().ifPresent(data -> command.put("data", data));
         }
-        // Older nodes refuse the members that they do not know, even if those are null.
-        command.properties().removeIf(member -> member.getValue().isNull());
         return new Report(grant, write.what(), null, sender -> {
             JsonNode answer = sender.send(write.what(), command);
             suspended = grant.isStep ? suspended : answer;

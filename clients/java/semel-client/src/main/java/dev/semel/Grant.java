@@ -80,10 +80,7 @@ class Grant {
 
     /** Sends an outcome, and again with the grant's proof if a restore may have lost the claim. */
     void sendCompletion(Api.Sender sender, ObjectNode command) {
-        // A server that gives no proof refuses labels.
-        if (proven != null) {
-            labels.addTo(command);
-        }
+        labels.addTo(command);
         try {
             sender.send("complete", command);
         } catch (SemelException e) {

@@ -20,7 +20,7 @@ final class OutcomeLabels {
     /** Behind a proxy, the record has only the proxy's labels, so those of the claim are left out too. */
     OutcomeLabels(JsonNode grant, JsonNode ofClaim) {
         this.isBehindProxy = grant.path("nested").asBoolean();
-        this.sendsEarly = grant.path("follows_path").asBoolean();
+        this.sendsEarly = grant.path("steps").asBoolean();
         if (isBehindProxy) {
             ofClaim.properties().stream().map(Map.Entry::getKey).filter(name -> !PROXY_LABELS.contains(name))
                     .forEach(OutcomeLabels::warnBehindProxy);
@@ -55,7 +55,7 @@ final class OutcomeLabels {
         }
     }
 
-    /** Adds those that the store lacks to a step's {@code step_of} or to a suspend, if the store takes them there. */
+    /** Adds those that the store lacks to a step's {@code step_of} or to a suspend, if the request has steps. */
     synchronized ObjectNode addNewTo(ObjectNode command) {
         labels.properties().stream().filter(label -> sendsEarly && !label.getValue().equals(stored.get(label.getKey())))
                 .forEach(label -> command.withObject("/labels").set(label.getKey(), label.getValue()));

@@ -33,7 +33,6 @@ record RecoveryOptions(OnFailure onFailure, Duration resendFor, String service) 
         }
     }
 
-    /** Leaves out what is unset, because older servers reject members that they do not know. */
     void addTo(ObjectNode claim, String defaultService) {
         if (onFailure != null) {
             claim.put("on_failure", onFailure.name().toLowerCase(Locale.ROOT));

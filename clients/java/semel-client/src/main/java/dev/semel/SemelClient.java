@@ -7,7 +7,6 @@ import com.fasterxml.jackson.databind.JavaType;
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.MissingNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
-import dev.semel.exception.ConfigurationException;
 import dev.semel.exception.ExpiredException;
 import dev.semel.exception.NoEffectException;
 import dev.semel.exception.SemelException;
@@ -53,8 +52,6 @@ public final class SemelClient implements AutoCloseable {
     volatile boolean hasUnjoinedDataSources;
     /** Null without a context hook. */
     volatile CallContext<?> context;
-    /** Until this time, durable calls leave out the members that a node of 0.5.0 has refused. */
-    volatile long hasOldNodeUntil = System.nanoTime();
     private volatile boolean closed;
     private volatile BiFunction<String, Object, Outcome> routeResponses = (operation, value) -> null;
     private volatile Supplier<List<?>> transactionManagers = List::of;
@@ -150,7 +147,7 @@ public final class SemelClient implements AutoCloseable {
         ObjectNode body = Wire.object().put("tenant", tenant);
         stored.addTo(body);
         // No call has an empty label.
-        return body.has("labels") ? woken(send("wake", body)) : 0;
+        return body.has("labels") ? woken(api.call("wake", body)) : 0;
     }
 
     /** Like {@link #wake(String, Object)}, for one call, which is named as for {@link #status}. */
@@ -168,16 +165,7 @@ public final class SemelClient implements AutoCloseable {
         key.accept(request);
         ObjectNode body = request.toJson(tenant, userIds, verb.equals("cancel"));
         operationCheck.accept(request.operations());
-        return send(verb, body);
-    }
-
-    private JsonNode send(String verb, JsonNode body) {
-        try {
-            return api.call(verb, body);
-        } catch (SemelException e) {
-            // An unknown key is an answer, so it is the route that was not found.
-            throw e.code().equals("not_found") ? Wire.unsupported(verb) : e;
-        }
+        return api.call(verb, body);
     }
 
     ClaimAnswer ask(ObjectNode body, Duration maxWait) {
@@ -203,13 +191,8 @@ public final class SemelClient implements AutoCloseable {
 
     /** A conflict may be with a record from before the payload's class gained a field. */
     static <T> Optional<T> askAgain(ObjectNode body, JsonNode answer, Supplier<T> claim) {
-        try {
-            boolean mayMatch = answer.path("answer").asText().equals("conflict") && EmptyFields.listAsFormer(body);
-            return mayMatch ? Optional.of(claim.get()) : Optional.empty();
-        } catch (ConfigurationException e) {
-            // Nodes before 0.3.0 refuse former identities, which is why the first claim has none.
-            return Optional.empty();
-        }
+        boolean mayMatch = answer.path("answer").asText().equals("conflict") && EmptyFields.listAsFormer(body);
+        return mayMatch ? Optional.of(claim.get()) : Optional.empty();
     }
 
     private ClaimAnswer awaitAnswer(Api run, ObjectNode body, Duration maxWait) {
@@ -221,10 +204,6 @@ public final class SemelClient implements AutoCloseable {
             try {
                 answer = run.claim(body, waitUntil, inDoubt);
             } catch (SemelException e) {
-                // An older server has no use for this proof, and doing without it is safe.
-                if (e instanceof ConfigurationException && body.remove("created_at") != null) {
-                    continue;
-                }
                 if (inDoubt.get()) {
                     reports.add(new Withdrawal(this, body).report(run));
                 }
@@ -233,12 +212,6 @@ public final class SemelClient implements AutoCloseable {
             String kind = Wire.text(answer, "answer");
             if (kind.equals("new")) {
                 Claim claim = granted(run, body, answer, sentAt).startRenewing();
-                if (body.has("steps") && claim.progress() == null) {
-                    claim.close();
-                    throw claim.isNested()
-                            ? new ConfigurationException("The proxy must not handle a route with steps. Exclude it.")
-                            : Wire.unsupported("steps");
-                }
                 return new ClaimAnswer(answer, claim.id(), claim);
             }
             long left = waitUntil - System.nanoTime();

@@ -24,7 +24,6 @@ import java.util.Collections;
 import java.util.Map;
 import java.util.Optional;
 import java.util.TreeMap;
-import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 import java.util.stream.Stream;
 
@@ -37,10 +36,8 @@ final class Wire {
             .disable(JsonNodeFeature.STRIP_TRAILING_BIGDECIMAL_ZEROES)
             .build();
     private static final int MAX_STATEMENT_BYTES = 1024;
-    private static final Pattern UNKNOWN_SETTING = Pattern.compile("\\b(on_failure|resend_for_s|services?"
-            + "|created_at|kept_request|basis|formerly|within|never_retake|steps|step_of|durable): unknown field");
-    private static final Pattern REFUSED_SETTING =
-            Pattern.compile("\\b(on_failure|resend_for_s|steps|upgrade every node)\\b");
+    private static final Pattern REFUSED_SETTING = Pattern.compile("\\b(on_failure|resend_for_s|steps)\\b");
+    private static final Pattern REFUSED_LEVEL = Pattern.compile("(items\\[\\d+]\\.claim\\.)?needs_level\\b");
 
     private Wire() {
     }
@@ -123,9 +120,9 @@ final class Wire {
             return new UnavailableException(detail, effect, retryAfter(problem), null);
         }
         if (code.equals("invalid_argument")) {
-            Matcher unknown = UNKNOWN_SETTING.matcher(detail);
-            if (unknown.find()) {
-                return unsupported(unknown.group(1));
+            if (REFUSED_LEVEL.matcher(detail).lookingAt()) {
+                return new UnavailableException("this node is older than the SDK; upgrade the nodes before the SDKs",
+                        Effect.NONE, Duration.ZERO, null);
             }
             if (REFUSED_SETTING.matcher(detail).find()) {
                 return new ConfigurationException(detail);
@@ -133,13 +130,6 @@ final class Wire {
         }
         Duration retryAfter = problem.path("retryable").asBoolean() ? retryAfter(problem) : null;
         return new SemelException(code, code + ": " + detail, effect, retryAfter, null);
-    }
-
-    static ConfigurationException unsupported(String feature) {
-        String release = feature.matches("wake|start|context") ? "0.6.0" : feature.startsWith("durable") ? "0.5.0"
-                : feature.matches("step.*|cancel|key-status") ? "0.4.0" : "0.3.0";
-        return new ConfigurationException(
-                "The server does not support " + feature + "; upgrade every node to " + release + " first.");
     }
 
     static SemelException malformed(String name) {

@@ -8,7 +8,6 @@ import static org.junit.jupiter.api.Assertions.fail;
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
 import dev.semel.KeyStatus.State;
-import dev.semel.exception.ConfigurationException;
 import dev.semel.exception.Effect;
 import dev.semel.exception.ExpiredException;
 import dev.semel.exception.UnrecordedException;
@@ -115,15 +114,9 @@ class CancelTest {
     }
 
     @Test
-    void anOlderServerAsksForAnUpgradeAndANewerStateIsIndeterminate() throws Exception {
-        try (FakeServer old = new FakeServer(exchange -> FakeServer.reply(exchange, 404,
-                        "{\"code\":\"not_found\",\"effect\":\"none\",\"detail\":\"there is no such path\"}"));
-                FakeServer newer = new FakeServer(exchange -> FakeServer.reply(exchange, 200, "{\"state\":\"odd\"}"));
-                SemelClient toOld = Fixtures.builder(old.address()).build();
+    void aStateOfALaterReleaseIsIndeterminate() throws Exception {
+        try (FakeServer newer = new FakeServer(exchange -> FakeServer.reply(exchange, 200, "{\"state\":\"odd\"}"));
                 SemelClient toNewer = Fixtures.builder(newer.address()).build()) {
-            for (Executable call : List.<Executable>of(() -> toOld.cancel(key("k")), () -> toOld.status(key("k")))) {
-                assertThat(assertThrows(ConfigurationException.class, call)).hasMessageContaining("node to 0.4.0");
-            }
             assertThat(toNewer.cancel(key("k")).state()).isEqualTo(State.INDETERMINATE);
         }
     }
@@ -165,16 +158,5 @@ class CancelTest {
         }
         assertThat(warnings).filteredOn(text -> text.contains("Location header"))
                 .map(text -> text.split(" ")[2]).containsExactly("cart", "order");
-    }
-
-    @Test
-    void aServerThatGivesNoProofGetsNoLabels() {
-        ObjectNode body = client.prepare(request("k").build());
-        JsonNode grant = client.api().call("claim", body).<ObjectNode>deepCopy().without("proof");
-        try (Claim claim = client.granted(body, grant, System.nanoTime())) {
-            claim.label("order", 7);
-            claim.complete(Outcome.of(200, null, "ok"));
-        }
-        assertThat(Fixtures.get("pay", "k").path("labels")).isEmpty();
     }
 }

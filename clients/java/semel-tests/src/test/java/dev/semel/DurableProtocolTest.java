@@ -35,7 +35,7 @@ class DurableProtocolTest {
         List<String> grant = List.of(lines.get(1).split(" "));
         List<String> order = grant.stream().filter(word -> word.matches("order=.+"))
                 .flatMap(word -> Stream.of(word.substring("order=".length()).split(","))).toList();
-        DurableProtocol protocol = new DurableProtocol(new DurableTerms(!grant.contains("level7"), order,
+        DurableProtocol protocol = new DurableProtocol(new DurableTerms(order,
                 grant.contains("is_first"), grant.contains("has_result"), grant.contains("settles"), 15_000));
         double before = 0;
         for (String line : lines.subList(2, lines.size())) {

@@ -14,7 +14,6 @@ import dev.semel.junit.SemelExtension;
 import java.io.IOException;
 import java.nio.file.Files;
 import java.time.Duration;
-import java.time.Instant;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
@@ -146,31 +145,6 @@ class RecoveryTest {
             assertThrows(ConfigurationException.class, () -> importer(mistake).run(List.of("a"), effects::add));
         }
         assertThat(effects).isEmpty();
-    }
-
-    @Test
-    void anOldServerGetsNothingNewUnlessAskedAndThenNeedsAnUpgrade() throws IOException {
-        assertThat(client.prepare(request.build()).fieldNames()).toIterable()
-                .containsOnly("record", "fingerprints", "attempt_id", "staged");
-        assertThat(Fixtures.abandon(request.build()).suspendCommand("failed", true).has("ended")).isFalse();
-        try (FakeServer old = new FakeServer(exchange -> FakeServer.reply(exchange, 400, """
-                {"code": "invalid_argument", "effect": "none", "detail": "service: unknown field"}"""))) {
-            SemelClient named = Fixtures.builder(old.address()).service("shop").build();
-            assertThat(assertThrows(ConfigurationException.class, () -> named.claim(request.build())))
-                    .hasMessageContaining("upgrade every node to 0.3.0 first");
-        }
-    }
-
-    @Test
-    void anOldServerGetsTheClaimWithoutItsCreationTime() throws IOException {
-        try (FakeServer old = new FakeServer(exchange -> {
-            boolean hasTime = Wire.parse(exchange.getRequestBody().readAllBytes()).has("created_at");
-            FakeServer.reply(exchange, hasTime ? 400 : 200, !hasTime ? "{\"answer\": \"conflict\"}" : """
-                    {"code": "invalid_argument", "effect": "none", "detail": "created_at: unknown field"}""");
-        })) {
-            RunRequest dated = request.createdAt(Instant.now()).build();
-            assertThrows(ConflictException.class, () -> Fixtures.builder(old.address()).build().claim(dated));
-        }
     }
 
     @Test

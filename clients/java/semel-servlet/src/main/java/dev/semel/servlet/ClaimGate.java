@@ -167,7 +167,7 @@ public final class ClaimGate {
         String message = error.getMessage();
         String detail = message.startsWith(kind + ": ") ? Bytes.after(message, ": ") : message;
         if (error instanceof ConfigurationException) {
-            kind = detail.contains("upgrade every node") ? StoreAnswer.TOO_OLD : StoreAnswer.SETTING_REFUSED;
+            kind = StoreAnswer.SETTING_REFUSED;
         }
         return new StoreAnswer(kind, detail, error.retryAfter().orElse(Duration.ZERO).toMillis(), 0, null);
     }
