@@ -23,7 +23,7 @@ func HeldStepText(name string) string { return strings.ReplaceAll(HeldStep, "{va
 
 // An Answer says why a claim was not granted.
 type Answer struct {
-	// Kind is the store's answer or error code, "store_too_old" or "setting_refused". Any other is an outage.
+	// Kind is the store's answer or error code, or "setting_refused". Any other is an outage.
 	Kind    string
 	Outcome *Outcome
 	// Reason is the "reason" of an expired key, the "held" of an indeterminate one, or an error's detail.
@@ -92,8 +92,6 @@ func (a Answer) problem(bindsCredentials bool) *Problem {
 		return ProblemNotStored.New()
 	case "expired":
 		return cmp.Or(expiredTexts[a.Reason], ProblemExpired).New()
-	case "store_too_old":
-		return ProblemStoreTooOld.New()
 	case "setting_refused":
 		return ProblemSettingRefused.With(a.Reason)
 	}

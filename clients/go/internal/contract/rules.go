@@ -450,10 +450,6 @@ var ProblemStoreDown = ProblemText{
 	"store_unavailable", 503, "none",
 	"the idempotency store is unavailable, so the request was not forwarded; retry it",
 }
-var ProblemStoreTooOld = ProblemText{
-	"store_unavailable", 503, "none",
-	"the request was not forwarded: the idempotency store is older than 0.3.0; upgrade the servers first",
-}
 var ProblemSettingRefused = ProblemText{
 	"store_unavailable", 503, "none", "the request was not forwarded: {value}",
 }

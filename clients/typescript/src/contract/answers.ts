@@ -9,7 +9,7 @@ import * as rules from './rules.js';
 import type { Settings } from './settings.js';
 
 export interface Answer {
-  /** The store's answer or error code, `store_too_old` or `setting_refused`. Any other is an outage. */
+  /** The store's answer or error code, or `setting_refused`. Any other is an outage. */
   kind: string;
   outcome?: StoredOutcome;
   /** The `reason` of `expired`, the `held` of `indeterminate`, or an error's detail. */
@@ -77,8 +77,6 @@ export function toProblem({ kind, reason = '', retryAfterMs, ageMs = 0, step }: 
       if (reason === 'cancelled') return new Problem(rules.PROBLEM_CANCELLED);
       if (reason === 'too_old') return new Problem(rules.PROBLEM_TOO_OLD);
       return new Problem(reason === 'forgotten' ? rules.PROBLEM_FORGOTTEN : rules.PROBLEM_EXPIRED);
-    case 'store_too_old':
-      return new Problem(rules.PROBLEM_STORE_TOO_OLD);
     case 'setting_refused':
       return new Problem(rules.PROBLEM_SETTING_REFUSED, reason);
     default:

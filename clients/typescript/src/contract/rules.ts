@@ -432,10 +432,6 @@ export const PROBLEM_STORE_DOWN: ProblemText = {
   code: "store_unavailable", status: 503, effect: "none",
   detail: "the idempotency store is unavailable, so the request was not forwarded; retry it",
 };
-export const PROBLEM_STORE_TOO_OLD: ProblemText = {
-  code: "store_unavailable", status: 503, effect: "none",
-  detail: "the request was not forwarded: the idempotency store is older than 0.3.0; upgrade the servers first",
-};
 export const PROBLEM_SETTING_REFUSED: ProblemText = {
   code: "store_unavailable", status: 503, effect: "none",
   detail: "the request was not forwarded: {value}",

@@ -456,7 +456,6 @@ async fn answer() {
             "conflict" => Err(intent.conflict()),
             "in_progress" => Err(answer::in_progress(age, after)),
             "indeterminate" => Err(answer::indeterminate(&run.rules, Some(reason), given["step"].as_str(), age, after)),
-            "store_too_old" => Err(Problem::of(rules::PROBLEM_STORE_TOO_OLD)),
             "setting_refused" => Err(Problem::with(rules::PROBLEM_SETTING_REFUSED, reason)),
             code => {
                 let mut refusal = Refusal::new(Code::parse(code).unwrap(), reason.to_owned());

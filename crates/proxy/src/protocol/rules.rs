@@ -498,11 +498,6 @@ pub(crate) const PROBLEM_STORE_DOWN: ProblemText = ProblemText {
     detail: "the idempotency store is unavailable, so the request was not forwarded; retry it",
 };
 #[rustfmt::skip]
-pub(crate) const PROBLEM_STORE_TOO_OLD: ProblemText = ProblemText {
-    code: "store_unavailable", status: 503, effect: "none",
-    detail: "the request was not forwarded: the idempotency store is older than 0.3.0; upgrade the servers first",
-};
-#[rustfmt::skip]
 pub(crate) const PROBLEM_SETTING_REFUSED: ProblemText = ProblemText {
     code: "store_unavailable", status: 503, effect: "none",
     detail: "the request was not forwarded: {value}",

@@ -23,7 +23,7 @@ _EXPIRED = {
 
 
 class Answer(NamedTuple):
-    #: The store's answer or error code, or one of `store_too_old` and `setting_refused`. Any other is an outage.
+    #: The store's answer or error code, or `setting_refused`. Any other is an outage.
     kind: str
     outcome: Outcome | None = None
     #: The `reason` of `expired`, the `held` of `indeterminate`, or an error's `detail`.
@@ -101,7 +101,6 @@ def problem_of(answer: Answer, binds: bool) -> Problem:
     texts = {
         "completed": rules.PROBLEM_NOT_STORED,
         "expired": _EXPIRED.get(reason, rules.PROBLEM_EXPIRED),
-        "store_too_old": rules.PROBLEM_STORE_TOO_OLD,
         "setting_refused": rules.PROBLEM_SETTING_REFUSED,
     }
     return Problem(texts.get(kind, rules.PROBLEM_STORE_DOWN), reason)

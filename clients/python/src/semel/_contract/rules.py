@@ -419,10 +419,6 @@ PROBLEM_STORE_DOWN: Final[ProblemText] = ProblemText(
     "store_unavailable", 503, "none",
     "the idempotency store is unavailable, so the request was not forwarded; retry it",
 )
-PROBLEM_STORE_TOO_OLD: Final[ProblemText] = ProblemText(
-    "store_unavailable", 503, "none",
-    "the request was not forwarded: the idempotency store is older than 0.3.0; upgrade the servers first",
-)
 PROBLEM_SETTING_REFUSED: Final[ProblemText] = ProblemText(
     "store_unavailable", 503, "none", "the request was not forwarded: {value}",
 )

@@ -372,10 +372,6 @@ final class Rules {
         "store_unavailable", 503, "none",
         "the idempotency store is unavailable, so the request was not "
             + "forwarded; retry it");
-    static final ProblemText PROBLEM_STORE_TOO_OLD = new ProblemText(
-        "store_unavailable", 503, "none",
-        "the request was not forwarded: the idempotency store is older than "
-            + "0.3.0; upgrade the servers first");
     static final ProblemText PROBLEM_SETTING_REFUSED = new ProblemText(
         "store_unavailable", 503, "none", "the request was not forwarded: {value}");
     static final ProblemText PROBLEM_BODY_TOO_LARGE = new ProblemText(

@@ -8,14 +8,13 @@ import java.util.Set;
 /**
  * Why a claim was not granted, and the response that says so.
  *
- * @param kind the store's answer or error code, {@link #TOO_OLD} or {@link #SETTING_REFUSED}. Any other is an outage.
+ * @param kind the store's answer or error code, or {@link #SETTING_REFUSED}. Any other is an outage.
  * @param reason the answer's {@code reason} or {@code held}, or the error's detail
  * @param step the name of the step that holds the request, or empty
  * @param completed null unless the kind is "completed"
  */
 record StoreAnswer(String kind, String reason, String step, long retryAfterMillis, long ageMillis,
         Completed completed) {
-    static final String TOO_OLD = "store_too_old";
     static final String SETTING_REFUSED = "setting_refused";
     private static final String CANCELLED = "cancelled";
     private static final Map<String, Rules.ProblemText> EXPIRED = Map.of(
@@ -87,7 +86,6 @@ record StoreAnswer(String kind, String reason, String step, long retryAfterMilli
             case "request_too_large" -> new Problem(Rules.PROBLEM_KEPT_TOO_LARGE, Rules.LIMIT_KEPT_REQUEST_BYTES);
             case "completed" -> new Problem(completed == null ? Rules.PROBLEM_NOT_STORED : Rules.PROBLEM_STALE);
             case "expired" -> new Problem(EXPIRED.getOrDefault(reason, Rules.PROBLEM_EXPIRED));
-            case TOO_OLD -> new Problem(Rules.PROBLEM_STORE_TOO_OLD);
             case SETTING_REFUSED -> new Problem(Rules.PROBLEM_SETTING_REFUSED, reason);
             default -> new Problem(Rules.PROBLEM_STORE_DOWN);
         };
