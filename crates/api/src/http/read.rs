@@ -9,7 +9,7 @@ use semel_core::{
     json::{FieldError, Fields, Json},
     refusal::Refusal,
 };
-use semel_proto::wire;
+use semel_proto::v1;
 
 use super::{envelope::Envelope, moment, syntax, words::Words};
 use crate::{
@@ -47,13 +47,13 @@ fn fields(envelope: &Envelope<'_>) -> Result<Fields, Refusal> {
     Ok(Fields::new(json)?)
 }
 
-fn record(fields: &mut Fields) -> Read<Option<wire::RecordId>> {
+fn record(fields: &mut Fields) -> Read<Option<v1::RecordId>> {
     record_in(fields, "record")
 }
 
-fn record_in(fields: &mut Fields, name: &'static str) -> Read<Option<wire::RecordId>> {
+fn record_in(fields: &mut Fields, name: &'static str) -> Read<Option<v1::RecordId>> {
     let Some(mut own) = fields.opt_object(name)? else { return Ok(None) };
-    let id = wire::RecordId {
+    let id = v1::RecordId {
         tenant: own.opt_string_or_empty("tenant")?,
         principal: own.opt_string_or_empty("principal")?,
         operation: own.opt_string_or_empty("operation")?.unwrap_or_default(),
@@ -90,7 +90,7 @@ fn strings(fields: &mut Fields, name: &'static str) -> Read<Vec<String>> {
     items.into_iter().map(string).collect()
 }
 
-fn fingerprints(fields: &mut Fields) -> Read<Vec<wire::Fingerprint>> {
+fn fingerprints(fields: &mut Fields) -> Read<Vec<v1::Fingerprint>> {
     let mut read = Vec::new();
     for mut own in fields.opt_objects("fingerprints")?.unwrap_or_default() {
         let scheme = own.u32("scheme")?;
@@ -100,7 +100,7 @@ fn fingerprints(fields: &mut Fields) -> Read<Vec<wire::Fingerprint>> {
             Err(_) => return Err(own.unfit("digest", "a string of 64 lower-case hexadecimal digits", "that string")),
         };
         own.finish()?;
-        read.push(wire::Fingerprint { scheme, digest });
+        read.push(v1::Fingerprint { scheme, digest });
     }
     Ok(read)
 }
@@ -117,9 +117,9 @@ fn repeated<M: Message>(fields: &mut Fields, name: &'static str) -> Read<Vec<M>>
     fields.opt_objects(name)?.unwrap_or_default().into_iter().map(M::read).collect()
 }
 
-fn outcome(fields: &mut Fields) -> Read<Option<wire::Outcome>> {
+fn outcome(fields: &mut Fields) -> Read<Option<v1::Outcome>> {
     let Some(mut own) = fields.opt_object("outcome")? else { return Ok(None) };
-    let outcome = wire::Outcome {
+    let outcome = v1::Outcome {
         status: own.opt_i32("status")?,
         headers: own.opt_strings("headers")?.unwrap_or_default().into_iter().collect(),
         content_type: own.opt_string_or_empty("content_type")?,
@@ -148,13 +148,13 @@ impl Message for Suspend {
     }
 }
 
-impl Message for wire::ClaimRequest {
+impl Message for v1::ClaimRequest {
     fn restore(&mut self, envelope: &Envelope<'_>) {
         envelope.restore(None, &mut self.request);
     }
 
     fn read(mut fields: Fields) -> Read<Self> {
-        let message = wire::ClaimRequest {
+        let message = v1::ClaimRequest {
             record: record(&mut fields)?,
             fingerprints: fingerprints(&mut fields)?,
             // Null too is a request. It goes on as text, so that both doors hash it by one path.
@@ -164,13 +164,13 @@ impl Message for wire::ClaimRequest {
             lease_ms: fields.opt_u32("lease_ms")?,
             wait_ms: fields.opt_u32("wait_ms")?,
             staged: fields.opt_bool("staged")?,
-            on_lapse: word::<wire::OnLapse>(&mut fields, "on_lapse")?,
+            on_lapse: word::<v1::OnLapse>(&mut fields, "on_lapse")?,
             labels: labels(&mut fields)?,
             first_sent_at: time(&mut fields, "first_sent_at")?,
             replay_s: fields.opt_u32("replay_s")?,
             evidence_s: fields.opt_u32("evidence_s")?,
             ttl_ms: fields.opt_u32("ttl_ms")?,
-            on_failure: word::<wire::OnFailure>(&mut fields, "on_failure")?,
+            on_failure: word::<v1::OnFailure>(&mut fields, "on_failure")?,
             resend_for_s: fields.opt_u32("resend_for_s")?,
             service: fields.opt_string_or_empty("service")?,
             kept_request: fields.opt_string_or_empty("kept_request")?,
@@ -189,6 +189,7 @@ impl Message for wire::ClaimRequest {
             keep: fields.opt_bool("keep")?,
             start: fields.opt_bool("start")?,
             settles_after_ms: fields.opt_u32("settles_after_ms")?,
+            needs_level: fields.opt_u32("needs_level")?,
         };
         fields.finish()?;
         Ok(message)
@@ -198,10 +199,10 @@ impl Message for wire::ClaimRequest {
 /// Declares how a message is read: its fields in order, each by what reads it.
 macro_rules! messages {
     ($($Message:ident { $($field:ident: $read:expr),* $(,)? })*) => {$(
-        impl Message for wire::$Message {
+        impl Message for v1::$Message {
             fn read(mut fields: Fields) -> Read<Self> {
                 let f = &mut fields;
-                let message = wire::$Message { $($field: { let read: fn(&mut Fields) -> Read<_> = $read; read(f)? }),* };
+                let message = v1::$Message { $($field: { let read: fn(&mut Fields) -> Read<_> = $read; read(f)? }),* };
                 fields.finish()?;
                 Ok(message)
             }
@@ -269,7 +270,7 @@ messages! {
     ListRequest {
         tenant: |f| f.opt_string_or_empty("tenant"),
         principal: |f| f.opt_string_or_empty("principal"),
-        state: |f| word::<wire::State>(f, "state"),
+        state: |f| word::<v1::State>(f, "state"),
         operation: |f| f.opt_string_or_empty("operation"),
         older_than_ms: |f| f.opt_u32("older_than_ms"),
         page_size: |f| f.opt_u32("page_size"),
@@ -288,14 +289,14 @@ messages! {
     ResolveRequest {
         record: record,
         version: |f| f.opt_u64_text("version"),
-        verdict: |f| Ok(word::<wire::Verdict>(f, "verdict")?.unwrap_or_default()),
+        verdict: |f| Ok(word::<v1::Verdict>(f, "verdict")?.unwrap_or_default()),
         outcome: outcome,
         check_again_at: |f| time(f, "check_again_at"),
         actor: |f| f.opt_string_or_empty("actor"),
         evidence: |f| text(f, "evidence"),
         request_id: |f| f.opt_string_or_empty("request_id"),
         services: |f| strings(f, "services"),
-        basis: |f| word::<wire::Basis>(f, "basis"),
+        basis: |f| word::<v1::Basis>(f, "basis"),
         receipt_fence: |f| f.opt_u64_text("receipt_fence"),
     }
     FormerIdentity {
@@ -362,12 +363,12 @@ messages! {
         lease_ms_default: |f| f.opt_u32("lease_ms_default"),
         lease_ms_max: |f| f.opt_u32("lease_ms_max"),
         wait_ms_max: |f| f.opt_u32("wait_ms_max"),
-        on_lapse: |f| word::<wire::OnLapse>(f, "on_lapse"),
+        on_lapse: |f| word::<v1::OnLapse>(f, "on_lapse"),
         replay_s: |f| f.opt_u32("replay_s"),
         evidence_s: |f| f.opt_u32("evidence_s"),
         outcome_bytes_max: |f| f.opt_u32("outcome_bytes_max"),
-        oversize: |f| word::<wire::Oversize>(f, "oversize"),
-        expired_claims: |f| word::<wire::ExpiredClaims>(f, "expired_claims"),
+        oversize: |f| word::<v1::Oversize>(f, "oversize"),
+        expired_claims: |f| word::<v1::ExpiredClaims>(f, "expired_claims"),
         records_max: |f| f.opt_u64_text("records_max"),
         bytes_max: |f| f.opt_u64_text("bytes_max"),
         indeterminate_max: |f| f.opt_u64_text("indeterminate_max"),
@@ -377,8 +378,8 @@ messages! {
         evidence_s_max: |f| f.opt_u32("evidence_s_max"),
         checkpoint_bytes_max: |f| f.opt_u32("checkpoint_bytes_max"),
         effect_ms_max: |f| f.opt_u32("effect_ms_max"),
-        low_entropy_keys: |f| word::<wire::LowEntropyKeys>(f, "low_entropy_keys"),
-        on_failure: |f| word::<wire::OnFailure>(f, "on_failure"),
+        low_entropy_keys: |f| word::<v1::LowEntropyKeys>(f, "low_entropy_keys"),
+        on_failure: |f| word::<v1::OnFailure>(f, "on_failure"),
         resend_for_s: |f| f.opt_u32("resend_for_s"),
         attempts_max: |f| f.opt_u32("attempts_max"),
         key_time: |f| f.opt_bool("key_time"),
@@ -389,9 +390,9 @@ fn text(fields: &mut Fields, name: &'static str) -> Read<String> {
     Ok(fields.opt_string_or_empty(name)?.unwrap_or_default())
 }
 
-impl Message for wire::CreateTokenRequest {
+impl Message for v1::CreateTokenRequest {
     fn read(mut fields: Fields) -> Read<Self> {
-        let message = wire::CreateTokenRequest {
+        let message = v1::CreateTokenRequest {
             tenant: fields.opt_string_or_empty("tenant")?,
             operations: strings(&mut fields, "operations")?,
             permissions: strings(&mut fields, "permissions")?,
@@ -405,9 +406,9 @@ impl Message for wire::CreateTokenRequest {
     }
 }
 
-impl Message for wire::ListTokensRequest {
+impl Message for v1::ListTokensRequest {
     fn read(mut fields: Fields) -> Read<Self> {
-        let message = wire::ListTokensRequest {
+        let message = v1::ListTokensRequest {
             tenant: fields.opt_string_or_empty("tenant")?,
             page_size: fields.opt_u32("page_size")?,
             cursor: fields.opt_string_or_empty("cursor")?,
@@ -417,9 +418,9 @@ impl Message for wire::ListTokensRequest {
     }
 }
 
-impl Message for wire::RevokeTokenRequest {
+impl Message for v1::RevokeTokenRequest {
     fn read(mut fields: Fields) -> Read<Self> {
-        let message = wire::RevokeTokenRequest {
+        let message = v1::RevokeTokenRequest {
             token_id: fields.opt_string_or_empty("token_id")?.unwrap_or_default(),
             reason: fields.opt_string_or_empty("reason")?.unwrap_or_default(),
         };
@@ -428,9 +429,9 @@ impl Message for wire::RevokeTokenRequest {
     }
 }
 
-impl Message for wire::SetPolicyRequest {
+impl Message for v1::SetPolicyRequest {
     fn read(mut fields: Fields) -> Read<Self> {
-        let mut message = wire::SetPolicyRequest {
+        let mut message = v1::SetPolicyRequest {
             tenant: fields.opt_string_or_empty("tenant")?,
             operation: fields.opt_string_or_empty("operation")?,
             remove: strings(&mut fields, "remove")?,
@@ -446,7 +447,7 @@ impl Message for wire::SetPolicyRequest {
                     known.is_none()
                 });
                 let own = Fields::at(fields.path_of("policy"), Json::Object(members))?;
-                message.policy = Some(wire::Policy::read(own)?);
+                message.policy = Some(v1::Policy::read(own)?);
             }
             Some(other) => return Err(fields.unfit("policy", "an object", other.kind_name())),
         }
@@ -468,12 +469,12 @@ pub(super) fn audit(body: &[u8]) -> Result<AuditRequest, Refusal> {
     Ok(AuditRequest { tenant, from_seq, page_size })
 }
 
-type Command = wire::item::Command;
+type Command = v1::item::Command;
 type ReadCommand = fn(Fields) -> Read<Command>;
 
 /// How the body of each kind of item is read.
 const KINDS: &[(&str, ReadCommand)] = &[
-    ("claim", |f| wire::ClaimRequest::read(f).map(Command::from)),
+    ("claim", |f| v1::ClaimRequest::read(f).map(Command::from)),
     ("begin", |f| Message::read(f).map(Command::Begin)),
     ("renew", |f| Message::read(f).map(Command::Renew)),
     ("checkpoint", |f| Message::read(f).map(Command::Checkpoint)),
@@ -490,7 +491,7 @@ const KINDS: &[(&str, ReadCommand)] = &[
 ///
 /// # Errors
 /// `invalid_argument` for the whole batch, where an item isn't exactly one known kind.
-pub(super) async fn batch(body: &[u8]) -> Result<Vec<Result<wire::Item, Refusal>>, Refusal> {
+pub(super) async fn batch(body: &[u8]) -> Result<Vec<Result<v1::Item, Refusal>>, Refusal> {
     let envelope = Envelope::split(body)?;
     let mut fields = fields(&envelope)?;
     let items = fields.opt_objects("items")?.unwrap_or_default();
@@ -499,7 +500,7 @@ pub(super) async fn batch(body: &[u8]) -> Result<Vec<Result<wire::Item, Refusal>
     in_steps(items.into_iter().enumerate().map(|(index, fields)| item(index, fields, &envelope))).await
 }
 
-fn item(index: usize, mut fields: Fields, envelope: &Envelope<'_>) -> Result<Result<wire::Item, Refusal>, Refusal> {
+fn item(index: usize, mut fields: Fields, envelope: &Envelope<'_>) -> Result<Result<v1::Item, Refusal>, Refusal> {
     let mut found = None;
     for (name, read) in KINDS {
         match fields.opt_value(name) {
@@ -514,7 +515,7 @@ fn item(index: usize, mut fields: Fields, envelope: &Envelope<'_>) -> Result<Res
     if let Ok(Command::Claim(claim) | Command::ClaimWithOptions(claim)) = &mut command {
         envelope.restore(Some(index), &mut claim.request);
     }
-    Ok(command.map(|command| wire::Item { command: Some(command) }).map_err(Into::into))
+    Ok(command.map(|command| v1::Item { command: Some(command) }).map_err(Into::into))
 }
 
 #[cfg(test)]

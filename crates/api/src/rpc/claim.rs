@@ -6,7 +6,7 @@ use std::{future::ready, sync::Arc};
 
 use http::{HeaderMap, Response, header};
 use semel_core::limits;
-use semel_proto::wire;
+use semel_proto::v1;
 use semel_runtime::kept::Account;
 use tonic::{
     Status, Streaming,
@@ -27,7 +27,7 @@ use crate::{
     service::{Calls, progress::is_traceparent, request::ClaimRequest},
 };
 
-type ClaimCodec = RequestCodec<wire::ClaimAnswer, wire::ClaimRequest>;
+type ClaimCodec = RequestCodec<v1::ClaimAnswer, v1::ClaimRequest>;
 
 /// Whether a call's messages are not compressed. Others are for the generated server to refuse.
 pub(crate) fn is_plain(head: &HeaderMap) -> bool {
@@ -40,7 +40,7 @@ pub(crate) fn traceparent(head: &HeaderMap) -> Option<Box<str>> {
 }
 
 impl<C: Calls> Door<C> {
-    /// Answers `Claim` or `ClaimWithOptions` with this body, which [`is_plain`].
+    /// Answers any of the three methods that claim with this body, which [`is_plain`].
     pub(crate) async fn claim_call(
         self,
         caller: Arc<Caller>,
@@ -62,25 +62,25 @@ impl<C: Calls> Door<C> {
 
 /// The request that a message makes, once it is its turn.
 pub(super) fn judged(
-    message: wire::ClaimRequest,
+    message: v1::ClaimRequest,
     account: &Arc<Account>,
 ) -> impl Future<Output = Result<Box<ClaimRequest>, Status>> {
     in_turn(Documents::of_claim(&message), account, || ready(message.try_into().map(Box::new)))
 }
 
-async fn only_message(body: Body, with_options: bool) -> Result<wire::ClaimRequest, Status> {
+async fn only_message(body: Body, with_options: bool) -> Result<v1::ClaimRequest, Status> {
     let decoder = ClaimCodec::default().decoder();
     let mut messages = Streaming::new_request(decoder, body, None, Some(limits::REQUEST_BYTES_MAX));
     let message = messages.message().await?;
     // Nothing is claimed for a call that breaks off.
     messages.trailers().await?;
-    if !with_options && message.as_ref().is_some_and(wire::ClaimRequest::has_options) {
+    if !with_options && message.as_ref().is_some_and(v1::ClaimRequest::has_options) {
         return Err(status(needs_method("ClaimWithOptions")));
     }
     message.ok_or_else(super::no_message)
 }
 
-fn response(answer: wire::ClaimAnswer) -> Response<Body> {
+fn response(answer: v1::ClaimAnswer) -> Response<Body> {
     let (encoder, messages) = (ClaimCodec::default().encoder(), tokio_stream::once(Ok(answer)));
     let body = Body::new(EncodeBody::new_server(encoder, messages, None, Default::default(), None));
     Response::builder().header(header::CONTENT_TYPE, GRPC_CONTENT_TYPE).body(body).expect("one constant field is valid")

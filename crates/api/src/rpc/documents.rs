@@ -6,7 +6,7 @@ use semel_core::{
     limits::{PARSED_FREELY_BYTES_MAX, REQUEST_KEPT_BYTES},
     refusal::Refusal,
 };
-use semel_proto::wire::{self, item::Command};
+use semel_proto::v1::{self, item::Command};
 use semel_runtime::kept::Account;
 use tonic::Status;
 
@@ -28,21 +28,23 @@ const fn pairs(count: usize) -> usize {
 }
 
 impl Documents {
-    pub(crate) fn of_claim(claim: &wire::ClaimRequest) -> Self {
+    pub(crate) fn of_claim(claim: &v1::ClaimRequest) -> Self {
         let lists = size_of_val(&*claim.fingerprints) + size_of_val(&*claim.ignore);
         let json = claim.request.as_ref().map_or(0, |request| request.len())
             + claim.kept_request().len()
             + claim.context().len();
-        Self { json, around: size_of::<wire::Item>() + lists + pairs(claim.labels.len()) }
+        Self { json, around: size_of::<v1::Item>() + lists + pairs(claim.labels.len()) }
     }
 
-    pub(crate) fn of_item(item: &wire::Item) -> Self {
+    pub(crate) fn of_item(item: &v1::Item) -> Self {
         let headers = match &item.command {
-            Some(Command::Claim(claim) | Command::ClaimWithOptions(claim)) => return Self::of_claim(claim),
+            Some(Command::Claim(claim) | Command::ClaimWithOptions(claim) | Command::ClaimAtLevel(claim)) => {
+                return Self::of_claim(claim);
+            }
             Some(Command::Complete(complete)) => complete.outcome.as_ref().map_or(0, |outcome| outcome.headers.len()),
             _ => 0,
         };
-        Self { json: 0, around: size_of::<wire::Item>() + pairs(headers) }
+        Self { json: 0, around: size_of::<v1::Item>() + pairs(headers) }
     }
 
     /// Whether they may have to wait for their turn: then they count as kept meanwhile.
@@ -81,9 +83,9 @@ mod tests {
     #[test]
     fn what_stands_around_a_document_is_counted_as_the_memory_that_it_takes() {
         let claim =
-            wire::ClaimRequest { ignore: vec![String::new(); 1000], request: Some("[1]".into()), ..Default::default() };
-        let item = wire::Item { command: Some(Command::Claim(claim)) };
-        let all: Documents = [&item, &wire::Item::default()].into_iter().map(Documents::of_item).sum();
-        assert_eq!((all.json, all.around), (3, 2 * size_of::<wire::Item>() + 1000 * size_of::<String>()));
+            v1::ClaimRequest { ignore: vec![String::new(); 1000], request: Some("[1]".into()), ..Default::default() };
+        let item = v1::Item { command: Some(Command::Claim(claim)) };
+        let all: Documents = [&item, &v1::Item::default()].into_iter().map(Documents::of_item).sum();
+        assert_eq!((all.json, all.around), (3, 2 * size_of::<v1::Item>() + 1000 * size_of::<String>()));
     }
 }

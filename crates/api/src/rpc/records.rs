@@ -4,7 +4,7 @@ use std::{pin::Pin, sync::Arc};
 
 use futures_util::{Stream, StreamExt, stream};
 use semel_core::refusal::Refusal;
-use semel_proto::{frames, wire};
+use semel_proto::{frames, v1};
 use semel_runtime::{kept::Account, net::Retires};
 use tonic::{Request, Response, Status, Streaming};
 
@@ -52,10 +52,10 @@ pub(super) fn parts<M>(request: Request<M>) -> Result<(Arc<Caller>, M), Status> 
 #[tonic::async_trait]
 impl<C: Calls> Records for Door<C> {
     type SessionStream = Messages<frames::Answers>;
-    type ListStream = Messages<wire::ListAnswer>;
-    type WatchIndeterminateStream = Messages<wire::WatchAnswer>;
+    type ListStream = Messages<v1::ListAnswer>;
+    type WatchIndeterminateStream = Messages<v1::WatchAnswer>;
 
-    async fn claim(&self, request: Request<wire::ClaimRequest>) -> Result<Response<wire::ClaimAnswer>, Status> {
+    async fn claim(&self, request: Request<v1::ClaimRequest>) -> Result<Response<v1::ClaimAnswer>, Status> {
         if request.get_ref().has_options() {
             return Err(status(needs_method("ClaimWithOptions")));
         }
@@ -64,52 +64,53 @@ impl<C: Calls> Records for Door<C> {
 
     async fn claim_with_options(
         &self,
-        request: Request<wire::ClaimRequest>,
-    ) -> Result<Response<wire::ClaimAnswer>, Status> {
+        request: Request<v1::ClaimRequest>,
+    ) -> Result<Response<v1::ClaimAnswer>, Status> {
         let (account, (caller, message)) = (account(&request), parts(request)?);
         let request = claim::judged(message, &account).await?;
         Ok(Response::new(self.judged_claim(&caller, request).await.map_err(status)?.into()))
     }
 
-    async fn begin(&self, request: Request<wire::BeginRequest>) -> Result<Response<wire::OwnerAnswer>, Status> {
+    async fn claim_at_level(&self, request: Request<v1::ClaimRequest>) -> Result<Response<v1::ClaimAnswer>, Status> {
+        self.claim_with_options(request).await
+    }
+
+    async fn begin(&self, request: Request<v1::BeginRequest>) -> Result<Response<v1::OwnerAnswer>, Status> {
         answer!(self, request, OwnerRequest, owner)
     }
 
-    async fn renew(&self, request: Request<wire::RenewRequest>) -> Result<Response<wire::OwnerAnswer>, Status> {
+    async fn renew(&self, request: Request<v1::RenewRequest>) -> Result<Response<v1::OwnerAnswer>, Status> {
         answer!(self, request, OwnerRequest, owner)
     }
 
-    async fn checkpoint(
-        &self,
-        request: Request<wire::CheckpointRequest>,
-    ) -> Result<Response<wire::OwnerAnswer>, Status> {
+    async fn checkpoint(&self, request: Request<v1::CheckpointRequest>) -> Result<Response<v1::OwnerAnswer>, Status> {
         answer!(self, request, OwnerRequest, owner)
     }
 
-    async fn complete(&self, request: Request<wire::CompleteRequest>) -> Result<Response<wire::OwnerAnswer>, Status> {
+    async fn complete(&self, request: Request<v1::CompleteRequest>) -> Result<Response<v1::OwnerAnswer>, Status> {
         answer!(self, request, OwnerRequest, owner)
     }
 
-    async fn release(&self, request: Request<wire::ReleaseRequest>) -> Result<Response<wire::OwnerAnswer>, Status> {
+    async fn release(&self, request: Request<v1::ReleaseRequest>) -> Result<Response<v1::OwnerAnswer>, Status> {
         answer!(self, request, OwnerRequest, owner)
     }
 
-    async fn suspend(&self, request: Request<wire::SuspendRequest>) -> Result<Response<wire::OwnerAnswer>, Status> {
+    async fn suspend(&self, request: Request<v1::SuspendRequest>) -> Result<Response<v1::OwnerAnswer>, Status> {
         answer!(self, request, OwnerRequest, owner)
     }
 
     async fn suspend_in_flight(
         &self,
-        request: Request<wire::SuspendRequest>,
-    ) -> Result<Response<wire::OwnerAnswer>, Status> {
+        request: Request<v1::SuspendRequest>,
+    ) -> Result<Response<v1::OwnerAnswer>, Status> {
         answer!(self, request.map(|message| Suspend { message, in_flight: true }), OwnerRequest, owner)
     }
 
-    async fn get(&self, request: Request<wire::GetRequest>) -> Result<Response<wire::Record>, Status> {
+    async fn get(&self, request: Request<v1::GetRequest>) -> Result<Response<v1::Record>, Status> {
         answer!(self, request, GetRequest, get)
     }
 
-    async fn batch(&self, request: Request<wire::BatchRequest>) -> Result<Response<wire::BatchAnswer>, Status> {
+    async fn batch(&self, request: Request<v1::BatchRequest>) -> Result<Response<v1::BatchAnswer>, Status> {
         let (account, (caller, batch)) = (account(&request), parts(request)?);
         let documents = batch.items.iter().map(Documents::of_item).sum();
         let request = in_turn(documents, &account, || whole_batch(batch)).await?;
@@ -127,7 +128,7 @@ impl<C: Calls> Records for Door<C> {
         session::open(self.clone(), caller, forwards, (retires, account), frames).map(Response::new).map_err(status)
     }
 
-    async fn list(&self, request: Request<wire::ListRequest>) -> Result<Response<Self::ListStream>, Status> {
+    async fn list(&self, request: Request<v1::ListRequest>) -> Result<Response<Self::ListStream>, Status> {
         let (caller, message) = parts(request)?;
         let request = ListRequest::try_from(message).map_err(status)?;
         // The first page before the stream: a list that is refused is refused as any other call.
@@ -137,7 +138,7 @@ impl<C: Calls> Records for Door<C> {
         Ok(Response::new(Box::pin(pages.map(|page| page.map(Into::into).map_err(status)))))
     }
 
-    async fn investigate(&self, request: Request<wire::InvestigateRequest>) -> Result<Response<wire::Record>, Status> {
+    async fn investigate(&self, request: Request<v1::InvestigateRequest>) -> Result<Response<v1::Record>, Status> {
         if request.get_ref().has_options() {
             return Err(status(needs_method("InvestigateWithOptions")));
         }
@@ -146,8 +147,8 @@ impl<C: Calls> Records for Door<C> {
 
     async fn investigate_with_options(
         &self,
-        request: Request<wire::InvestigateRequest>,
-    ) -> Result<Response<wire::Record>, Status> {
+        request: Request<v1::InvestigateRequest>,
+    ) -> Result<Response<v1::Record>, Status> {
         let (caller, message) = parts(request)?;
         let request = InvestigateRequest::try_from(message).map_err(status)?;
         let (record, wait_ms) = self.calls.investigate_with_wait(&caller, request).await.map_err(status)?;
@@ -158,7 +159,7 @@ impl<C: Calls> Records for Door<C> {
         Ok(response)
     }
 
-    async fn resolve(&self, request: Request<wire::ResolveRequest>) -> Result<Response<wire::OwnerAnswer>, Status> {
+    async fn resolve(&self, request: Request<v1::ResolveRequest>) -> Result<Response<v1::OwnerAnswer>, Status> {
         if request.get_ref().has_options() {
             return Err(status(needs_method("ResolveWithOptions")));
         }
@@ -167,61 +168,58 @@ impl<C: Calls> Records for Door<C> {
 
     async fn resolve_with_options(
         &self,
-        request: Request<wire::ResolveRequest>,
-    ) -> Result<Response<wire::OwnerAnswer>, Status> {
+        request: Request<v1::ResolveRequest>,
+    ) -> Result<Response<v1::OwnerAnswer>, Status> {
         answer!(self, request, ResolveRequest, resolve)
     }
 
-    async fn open_keys(
-        &self,
-        request: Request<wire::OpenKeysRequest>,
-    ) -> Result<Response<wire::OpenKeysAnswer>, Status> {
+    async fn open_keys(&self, request: Request<v1::OpenKeysRequest>) -> Result<Response<v1::OpenKeysAnswer>, Status> {
         answer!(self, request, OpenKeysRequest, open_keys)
     }
 
-    async fn key_status(&self, request: Request<wire::StatusRequest>) -> Result<Response<wire::StatusAnswer>, Status> {
+    async fn key_status(&self, request: Request<v1::StatusRequest>) -> Result<Response<v1::StatusAnswer>, Status> {
         answer!(self, request, KeyRequest, key_status)
     }
 
-    async fn cancel(&self, request: Request<wire::CancelRequest>) -> Result<Response<wire::StatusAnswer>, Status> {
+    async fn cancel(&self, request: Request<v1::CancelRequest>) -> Result<Response<v1::StatusAnswer>, Status> {
         answer!(self, request, KeyRequest, cancel)
     }
 
-    async fn find(&self, request: Request<wire::FindRequest>) -> Result<Response<wire::ListAnswer>, Status> {
+    async fn find(&self, request: Request<v1::FindRequest>) -> Result<Response<v1::ListAnswer>, Status> {
         answer!(self, request, FindRequest, find)
     }
 
-    async fn due(&self, request: Request<wire::DueRequest>) -> Result<Response<wire::DueAnswer>, Status> {
+    async fn due(&self, request: Request<v1::DueRequest>) -> Result<Response<v1::DueAnswer>, Status> {
         answer!(self, request, DueRequest, due)
     }
 
-    async fn r#continue(&self, request: Request<wire::SteerRequest>) -> Result<Response<wire::OwnerAnswer>, Status> {
+    async fn r#continue(&self, request: Request<v1::SteerRequest>) -> Result<Response<v1::OwnerAnswer>, Status> {
         answer!(self, request, SteerRequest, continue_request)
     }
 
-    async fn stop(&self, request: Request<wire::SteerRequest>) -> Result<Response<wire::OwnerAnswer>, Status> {
+    async fn stop(&self, request: Request<v1::SteerRequest>) -> Result<Response<v1::OwnerAnswer>, Status> {
         answer!(self, request, SteerRequest, stop_request)
     }
 
-    async fn wake(&self, request: Request<wire::WakeRequest>) -> Result<Response<wire::WakeAnswer>, Status> {
+    async fn wake(&self, request: Request<v1::WakeRequest>) -> Result<Response<v1::WakeAnswer>, Status> {
         answer!(self, request, WakeRequest, wake)
     }
 
-    async fn result(&self, request: Request<wire::ResultRequest>) -> Result<Response<wire::ClaimAnswer>, Status> {
+    async fn result(&self, request: Request<v1::ResultRequest>) -> Result<Response<v1::ClaimAnswer>, Status> {
         answer!(self, request, ResultRequest, result)
     }
 
-    async fn forget(&self, request: Request<wire::ForgetRequest>) -> Result<Response<wire::OwnerAnswer>, Status> {
+    async fn forget(&self, request: Request<v1::ForgetRequest>) -> Result<Response<v1::OwnerAnswer>, Status> {
         answer!(self, request, ForgetRequest, forget)
     }
 
-    async fn history(&self, request: Request<wire::HistoryRequest>) -> Result<Response<wire::HistoryAnswer>, Status> {
+    async fn history(&self, request: Request<v1::HistoryRequest>) -> Result<Response<v1::HistoryAnswer>, Status> {
         answer!(self, request, HistoryRequest, history)
     }
 
     async fn watch_indeterminate(
         &self,
-        request: Request<wire::WatchRequest>,
+        request: Request<v1::WatchRequest>,
     ) -> Result<Response<Self::WatchIndeterminateStream>, Status> {
         let (caller, message) = parts(request)?;
         let request = WatchRequest::try_from(message).map_err(status)?;

@@ -11,7 +11,7 @@ use semel_core::{
     records::data::{LapseRule, ResolverOptions, StateWord},
     refusal::Refusal,
 };
-use semel_proto::wire;
+use semel_proto::v1;
 
 use crate::{
     admission::work::in_steps,
@@ -46,7 +46,7 @@ fn filled(text: Option<String>) -> Option<String> {
     text.filter(|text| !text.is_empty())
 }
 
-fn record(name: Option<wire::RecordId>) -> Checked<RecordName> {
+fn record(name: Option<v1::RecordId>) -> Checked<RecordName> {
     let name = name.ok_or_else(|| missing("record"))?;
     Ok(RecordName {
         tenant: tenant(name.tenant)?,
@@ -94,15 +94,15 @@ fn positive(ms: Option<u32>) -> Option<u32> {
 }
 
 fn lapse_rule(rule: Option<i32>) -> Checked<Option<LapseRule>> {
-    match rule.map(wire::OnLapse::try_from) {
-        None | Some(Ok(wire::OnLapse::Unspecified)) => Ok(None),
-        Some(Ok(wire::OnLapse::Hold)) => Ok(Some(LapseRule::Hold)),
-        Some(Ok(wire::OnLapse::Retake)) => Ok(Some(LapseRule::Retake)),
+    match rule.map(v1::OnLapse::try_from) {
+        None | Some(Ok(v1::OnLapse::Unspecified)) => Ok(None),
+        Some(Ok(v1::OnLapse::Hold)) => Ok(Some(LapseRule::Hold)),
+        Some(Ok(v1::OnLapse::Retake)) => Ok(Some(LapseRule::Retake)),
         Some(Err(_)) => Err(Refusal::invalid("on_lapse must be hold or retake")),
     }
 }
 
-fn outcome(outcome: wire::Outcome) -> Checked<Outcome> {
+fn outcome(outcome: v1::Outcome) -> Checked<Outcome> {
     let content_type = outcome.content_type.map(content_type).transpose()?;
     Ok(Outcome {
         status: outcome.status.ok_or_else(|| missing("outcome.status"))?,
@@ -124,7 +124,7 @@ fn content_type(text: String) -> Checked<String> {
 }
 
 /// Exactly one of `request` and `fingerprints` says what the request is.
-fn fingerprints(given: Vec<wire::Fingerprint>, text: Option<Bytes>, ignore: &[String]) -> Checked<Vec<Fingerprint>> {
+fn fingerprints(given: Vec<v1::Fingerprint>, text: Option<Bytes>, ignore: &[String]) -> Checked<Vec<Fingerprint>> {
     match (given.is_empty(), text) {
         (true, Some(text)) => computed(&text, ignore).map(|own| vec![own]),
         (false, None) if !ignore.is_empty() => {
@@ -145,7 +145,7 @@ fn computed(text: &[u8], ignore: &[String]) -> Checked<Fingerprint> {
     })
 }
 
-fn checked(given: Vec<wire::Fingerprint>) -> Checked<Vec<Fingerprint>> {
+fn checked(given: Vec<v1::Fingerprint>) -> Checked<Vec<Fingerprint>> {
     if given.len() > limits::FINGERPRINTS_MAX {
         let max = limits::FINGERPRINTS_MAX;
         return Err(Refusal::invalid(format!("fingerprints has {} entries; at most {max} are allowed", given.len())));
@@ -167,13 +167,13 @@ fn checked(given: Vec<wire::Fingerprint>) -> Checked<Vec<Fingerprint>> {
     Ok(own)
 }
 
-fn formerly(own: &RecordName, given: Vec<wire::FormerIdentity>) -> Checked<Vec<Former>> {
+fn formerly(own: &RecordName, given: Vec<v1::FormerIdentity>) -> Checked<Vec<Former>> {
     if given.len() > limits::FORMER_IDENTITIES_MAX {
         let max = limits::FORMER_IDENTITIES_MAX;
         return Err(Refusal::invalid(format!("formerly has {} entries; at most {max} are allowed", given.len())));
     }
-    let former = |m: wire::FormerIdentity| {
-        let name = wire::RecordId { tenant: None, principal: m.principal, operation: m.operation, key: m.key };
+    let former = |m: v1::FormerIdentity| {
+        let name = v1::RecordId { tenant: None, principal: m.principal, operation: m.operation, key: m.key };
         Ok(Former {
             record: RecordName { tenant: own.tenant.clone(), ..record(Some(name))? },
             fingerprints: checked(m.fingerprints)?,
@@ -189,9 +189,9 @@ fn formerly(own: &RecordName, given: Vec<wire::FormerIdentity>) -> Checked<Vec<F
 }
 
 /// Whether a claim has steps, and the request that it is a step of.
-fn steps(own: &RecordName, m: &mut wire::ClaimRequest) -> Checked<(bool, Option<Box<RequestOfStep>>)> {
-    let has_method = m.on_failure() != wire::OnFailure::Unspecified;
-    if m.steps() && (has_method || m.on_lapse() != wire::OnLapse::Unspecified || m.staged() || m.step_of.is_some()) {
+fn steps(own: &RecordName, m: &mut v1::ClaimRequest) -> Checked<(bool, Option<Box<RequestOfStep>>)> {
+    let has_method = m.on_failure() != v1::OnFailure::Unspecified;
+    if m.steps() && (has_method || m.on_lapse() != v1::OnLapse::Unspecified || m.staged() || m.step_of.is_some()) {
         return Err(Refusal::invalid(
             "steps cannot be combined with on_failure, on_lapse, staged or step_of; remove them",
         ));
@@ -215,10 +215,23 @@ fn steps(own: &RecordName, m: &mut wire::ClaimRequest) -> Checked<(bool, Option<
     Ok((false, Some(Box::new(RequestOfStep { record, fence, is_optional, labels, after, reads, link }))))
 }
 
-impl TryFrom<wire::ClaimRequest> for ClaimRequest {
+/// Refuses a claim that relies on the rules of a later release.
+fn check_level(needed: u32) -> Checked<()> {
+    use semel_core::records::data::{FEATURE_LEVEL, SERVED_LEVEL};
+    const { assert!(SERVED_LEVEL == FEATURE_LEVEL, "a claim that needs a level between the two must wait for it") };
+    if needed <= SERVED_LEVEL {
+        return Ok(());
+    }
+    Err(Refusal::invalid(format!(
+        "needs_level is {needed}, but this node supports feature level {FEATURE_LEVEL}; upgrade the nodes before the SDKs"
+    )))
+}
+
+impl TryFrom<v1::ClaimRequest> for ClaimRequest {
     type Error = Refusal;
 
-    fn try_from(mut m: wire::ClaimRequest) -> Checked<Self> {
+    fn try_from(mut m: v1::ClaimRequest) -> Checked<Self> {
+        check_level(m.needs_level())?;
         let record = record(m.record.take())?;
         if let (Some(replay_s), Some(evidence_s)) = (m.replay_s, m.evidence_s)
             && evidence_s < replay_s
@@ -260,28 +273,28 @@ impl TryFrom<wire::ClaimRequest> for ClaimRequest {
     }
 }
 
-impl TryFrom<wire::BeginRequest> for OwnerRequest {
+impl TryFrom<v1::BeginRequest> for OwnerRequest {
     type Error = Refusal;
 
-    fn try_from(m: wire::BeginRequest) -> Checked<Self> {
+    fn try_from(m: v1::BeginRequest) -> Checked<Self> {
         let action = OwnerAction::Begin { lease_ms: positive(m.lease_ms) };
         Ok(OwnerRequest::new(record(m.record)?, fence(m.fence)?, action))
     }
 }
 
-impl TryFrom<wire::RenewRequest> for OwnerRequest {
+impl TryFrom<v1::RenewRequest> for OwnerRequest {
     type Error = Refusal;
 
-    fn try_from(m: wire::RenewRequest) -> Checked<Self> {
+    fn try_from(m: v1::RenewRequest) -> Checked<Self> {
         let action = OwnerAction::Renew { lease_ms: positive(m.lease_ms) };
         Ok(OwnerRequest::new(record(m.record)?, fence(m.fence)?, action))
     }
 }
 
-impl TryFrom<wire::CheckpointRequest> for OwnerRequest {
+impl TryFrom<v1::CheckpointRequest> for OwnerRequest {
     type Error = Refusal;
 
-    fn try_from(m: wire::CheckpointRequest) -> Checked<Self> {
+    fn try_from(m: v1::CheckpointRequest) -> Checked<Self> {
         let (record, fence) = (record(m.record)?, fence(m.fence)?);
         let name = CheckpointName::parse("name", m.name)?;
         let action = OwnerAction::Checkpoint(Checkpoint { name, data: Payload(m.data.unwrap_or_default()) });
@@ -289,10 +302,10 @@ impl TryFrom<wire::CheckpointRequest> for OwnerRequest {
     }
 }
 
-impl TryFrom<wire::CompleteRequest> for OwnerRequest {
+impl TryFrom<v1::CompleteRequest> for OwnerRequest {
     type Error = Refusal;
 
-    fn try_from(m: wire::CompleteRequest) -> Checked<Self> {
+    fn try_from(m: v1::CompleteRequest) -> Checked<Self> {
         let (record, fence) = (record(m.record)?, fence(m.fence)?);
         let action = OwnerAction::Complete(outcome(m.outcome.ok_or_else(|| missing("outcome"))?)?);
         let claim = match (m.claim, m.proof) {
@@ -320,10 +333,10 @@ impl TryFrom<wire::CompleteRequest> for OwnerRequest {
     }
 }
 
-impl TryFrom<wire::ReleaseRequest> for OwnerRequest {
+impl TryFrom<v1::ReleaseRequest> for OwnerRequest {
     type Error = Refusal;
 
-    fn try_from(m: wire::ReleaseRequest) -> Checked<Self> {
+    fn try_from(m: v1::ReleaseRequest) -> Checked<Self> {
         let (record, fence) = (record(m.record)?, fence(m.fence)?);
         let evidence = m.evidence.map(evidence).transpose()?;
         let ended = m.fenced.unwrap_or(false);
@@ -338,10 +351,10 @@ impl TryFrom<wire::ReleaseRequest> for OwnerRequest {
     }
 }
 
-impl TryFrom<wire::SuspendRequest> for OwnerRequest {
+impl TryFrom<v1::SuspendRequest> for OwnerRequest {
     type Error = Refusal;
 
-    fn try_from(m: wire::SuspendRequest) -> Checked<Self> {
+    fn try_from(m: v1::SuspendRequest) -> Checked<Self> {
         if m.ending.is_some() {
             return Suspend { message: m, in_flight: true }.try_into();
         }
@@ -357,7 +370,7 @@ impl TryFrom<wire::SuspendRequest> for OwnerRequest {
 
 /// A suspend of either kind. gRPC selects the kind by method, JSON by the member `in_flight`.
 pub(crate) struct Suspend {
-    pub(crate) message: wire::SuspendRequest,
+    pub(crate) message: v1::SuspendRequest,
     pub(crate) in_flight: bool,
 }
 
@@ -392,23 +405,23 @@ fn actor(text: Option<String>) -> Checked<Option<Actor>> {
     text.map(|text| Actor::parse("actor", text)).transpose()
 }
 
-impl TryFrom<wire::GetRequest> for GetRequest {
+impl TryFrom<v1::GetRequest> for GetRequest {
     type Error = Refusal;
 
-    fn try_from(m: wire::GetRequest) -> Checked<Self> {
+    fn try_from(m: v1::GetRequest) -> Checked<Self> {
         Ok(GetRequest { record: record(m.record)?, with_outcome: m.with_outcome.unwrap_or(false) })
     }
 }
 
-impl TryFrom<wire::Item> for Command {
+impl TryFrom<v1::Item> for Command {
     type Error = Refusal;
 
-    fn try_from(m: wire::Item) -> Checked<Self> {
-        use wire::item::Command as Wire;
+    fn try_from(m: v1::Item) -> Checked<Self> {
+        use v1::item::Command as Wire;
         let owner = |request: Checked<OwnerRequest>| request.map(Box::new).map(Command::Owner);
         match m.command {
             Some(Wire::Claim(m)) if m.has_options() => Err(needs_method("claim_with_options")),
-            Some(Wire::Claim(m) | Wire::ClaimWithOptions(m)) => {
+            Some(Wire::Claim(m) | Wire::ClaimWithOptions(m) | Wire::ClaimAtLevel(m)) => {
                 ClaimRequest::try_from(m).map(Box::new).map(Command::Claim)
             }
             Some(Wire::Begin(m)) => owner(m.try_into()),
@@ -439,7 +452,7 @@ pub(crate) fn no_command() -> Refusal {
 ///
 /// # Errors
 /// `invalid_argument` where there are too many.
-pub(crate) async fn batch(items: Vec<Checked<wire::Item>>) -> Checked<BatchRequest> {
+pub(crate) async fn batch(items: Vec<Checked<v1::Item>>) -> Checked<BatchRequest> {
     check_batch_size(items.len())?;
     Ok(BatchRequest { items: in_steps(items.into_iter().map(|item| Ok(item.and_then(Command::try_from)))).await? })
 }
@@ -453,7 +466,7 @@ pub(crate) fn check_batch_size(items: usize) -> Checked<()> {
 }
 
 /// A batch that came as one message.
-pub(super) async fn whole_batch(m: wire::BatchRequest) -> Checked<BatchRequest> {
+pub(super) async fn whole_batch(m: v1::BatchRequest) -> Checked<BatchRequest> {
     if m.items.iter().any(|item| item.command.is_none()) {
         return Err(no_command());
     }
@@ -473,22 +486,22 @@ fn cursor(text: Option<String>) -> Checked<Option<String>> {
 }
 
 fn state(state: Option<i32>) -> Checked<Option<StateWord>> {
-    match state.map(wire::State::try_from) {
-        None | Some(Ok(wire::State::Unspecified)) => Ok(None),
-        Some(Ok(wire::State::InProgress)) => Ok(Some(StateWord::InProgress)),
-        Some(Ok(wire::State::Indeterminate)) => Ok(Some(StateWord::Indeterminate)),
-        Some(Ok(wire::State::Completed)) => Ok(Some(StateWord::Completed)),
-        Some(Ok(wire::State::Expired)) => Ok(Some(StateWord::Expired)),
-        Some(Ok(wire::State::Absent) | Err(_)) => {
+    match state.map(v1::State::try_from) {
+        None | Some(Ok(v1::State::Unspecified)) => Ok(None),
+        Some(Ok(v1::State::InProgress)) => Ok(Some(StateWord::InProgress)),
+        Some(Ok(v1::State::Indeterminate)) => Ok(Some(StateWord::Indeterminate)),
+        Some(Ok(v1::State::Completed)) => Ok(Some(StateWord::Completed)),
+        Some(Ok(v1::State::Expired)) => Ok(Some(StateWord::Expired)),
+        Some(Ok(v1::State::Absent) | Err(_)) => {
             Err(Refusal::invalid("state must be in_progress, indeterminate, completed or expired"))
         }
     }
 }
 
-impl TryFrom<wire::ListRequest> for ListRequest {
+impl TryFrom<v1::ListRequest> for ListRequest {
     type Error = Refusal;
 
-    fn try_from(m: wire::ListRequest) -> Checked<Self> {
+    fn try_from(m: v1::ListRequest) -> Checked<Self> {
         Ok(ListRequest {
             tenant: tenant(m.tenant)?,
             principal: filled(m.principal).map(|text| Principal::parse(&text).map_err(bad_id)).transpose()?,
@@ -503,10 +516,10 @@ impl TryFrom<wire::ListRequest> for ListRequest {
     }
 }
 
-impl TryFrom<wire::InvestigateRequest> for InvestigateRequest {
+impl TryFrom<v1::InvestigateRequest> for InvestigateRequest {
     type Error = Refusal;
 
-    fn try_from(m: wire::InvestigateRequest) -> Checked<Self> {
+    fn try_from(m: v1::InvestigateRequest) -> Checked<Self> {
         Ok(InvestigateRequest {
             record: record(m.record)?,
             lease_ms: positive(m.lease_ms),
@@ -521,32 +534,32 @@ impl TryFrom<wire::InvestigateRequest> for InvestigateRequest {
     }
 }
 
-fn verdict(word: i32, outcome_given: Option<wire::Outcome>, check_again_at: Option<Timestamp>) -> Checked<Verdict> {
-    let word = wire::Verdict::try_from(word).unwrap_or(wire::Verdict::Unspecified);
-    if outcome_given.is_some() != (word == wire::Verdict::Completed) && word != wire::Verdict::Unspecified {
+fn verdict(word: i32, outcome_given: Option<v1::Outcome>, check_again_at: Option<Timestamp>) -> Checked<Verdict> {
+    let word = v1::Verdict::try_from(word).unwrap_or(v1::Verdict::Unspecified);
+    if outcome_given.is_some() != (word == v1::Verdict::Completed) && word != v1::Verdict::Unspecified {
         return Err(Refusal::invalid(
             "outcome is required with the verdict completed, and not allowed with other verdicts",
         ));
     }
     let check_again_at = time("check_again_at", check_again_at)?;
-    if check_again_at.is_some() != (word == wire::Verdict::Unknown) && word != wire::Verdict::Unspecified {
+    if check_again_at.is_some() != (word == v1::Verdict::Unknown) && word != v1::Verdict::Unspecified {
         return Err(Refusal::invalid(
             "check_again_at is required with the verdict unknown, and not allowed with other verdicts",
         ));
     }
     match (word, outcome_given, check_again_at) {
-        (wire::Verdict::Completed, Some(given), None) => outcome(given).map(Verdict::Completed),
-        (wire::Verdict::NoEffect, None, None) => Ok(Verdict::NoEffect),
-        (wire::Verdict::Unknown, None, Some(check_again_at)) => Ok(Verdict::Unknown { check_again_at }),
+        (v1::Verdict::Completed, Some(given), None) => outcome(given).map(Verdict::Completed),
+        (v1::Verdict::NoEffect, None, None) => Ok(Verdict::NoEffect),
+        (v1::Verdict::Unknown, None, Some(check_again_at)) => Ok(Verdict::Unknown { check_again_at }),
         _ => Err(Refusal::invalid("verdict must be completed, no_effect or unknown")),
     }
 }
 
-impl TryFrom<wire::ResolveRequest> for ResolveRequest {
+impl TryFrom<v1::ResolveRequest> for ResolveRequest {
     type Error = Refusal;
 
-    fn try_from(m: wire::ResolveRequest) -> Checked<Self> {
-        if m.receipt_fence.is_some() && m.verdict() != wire::Verdict::Completed {
+    fn try_from(m: v1::ResolveRequest) -> Checked<Self> {
+        if m.receipt_fence.is_some() && m.verdict() != v1::Verdict::Completed {
             return Err(Refusal::invalid("receipt_fence is allowed only with the verdict completed"));
         }
         Ok(ResolveRequest {
@@ -566,26 +579,26 @@ impl TryFrom<wire::ResolveRequest> for ResolveRequest {
     }
 }
 
-impl TryFrom<wire::ForgetRequest> for ForgetRequest {
+impl TryFrom<v1::ForgetRequest> for ForgetRequest {
     type Error = Refusal;
 
-    fn try_from(m: wire::ForgetRequest) -> Checked<Self> {
+    fn try_from(m: v1::ForgetRequest) -> Checked<Self> {
         Ok(ForgetRequest { record: record(m.record)?, reason: reason(m.reason)? })
     }
 }
 
-impl TryFrom<wire::HistoryRequest> for HistoryRequest {
+impl TryFrom<v1::HistoryRequest> for HistoryRequest {
     type Error = Refusal;
 
-    fn try_from(m: wire::HistoryRequest) -> Checked<Self> {
+    fn try_from(m: v1::HistoryRequest) -> Checked<Self> {
         Ok(HistoryRequest { record: record(m.record)?, page_size: page_size(m.page_size), cursor: cursor(m.cursor)? })
     }
 }
 
-impl TryFrom<wire::WatchRequest> for WatchRequest {
+impl TryFrom<v1::WatchRequest> for WatchRequest {
     type Error = Refusal;
 
-    fn try_from(m: wire::WatchRequest) -> Checked<Self> {
+    fn try_from(m: v1::WatchRequest) -> Checked<Self> {
         Ok(WatchRequest {
             tenant: tenant(m.tenant)?,
             operation: operation(m.operation)?,
@@ -594,18 +607,18 @@ impl TryFrom<wire::WatchRequest> for WatchRequest {
     }
 }
 
-impl TryFrom<wire::GetPolicyRequest> for GetPolicyRequest {
+impl TryFrom<v1::GetPolicyRequest> for GetPolicyRequest {
     type Error = Refusal;
 
-    fn try_from(m: wire::GetPolicyRequest) -> Checked<Self> {
+    fn try_from(m: v1::GetPolicyRequest) -> Checked<Self> {
         Ok(GetPolicyRequest { tenant: tenant(m.tenant)?, operation: operation(m.operation)? })
     }
 }
 
-impl TryFrom<wire::SetPolicyRequest> for SetPolicyRequest {
+impl TryFrom<v1::SetPolicyRequest> for SetPolicyRequest {
     type Error = Refusal;
 
-    fn try_from(m: wire::SetPolicyRequest) -> Checked<Self> {
+    fn try_from(m: v1::SetPolicyRequest) -> Checked<Self> {
         let (tenant, operation) = (tenant(m.tenant)?, operation(m.operation)?);
         let (patch, recovery) = policy::patch(m.policy.unwrap_or_default(), &m.remove)?;
         Ok(SetPolicyRequest { tenant, operation, patch, recovery })

@@ -77,6 +77,7 @@ pub(crate) fn field(message: &str, name: &str) -> Value {
         (_, "context") => text(1, 8 << 10),
         (_, "supports") => json!({"maxItems": 16}),
         (_, "ending") => json!({"enum": ["keep", "hand_over", "hold", "wait", null]}),
+        (_, "needs_level") => range(0, semel_core::records::data::FEATURE_LEVEL),
         (_, "settles_after_ms") => range(1, WAIT_MS_MAX),
         (_, "later_ms" | "retry_after_ms") => range(0, WAIT_MS_MAX),
         ("SuspendRequest", "data") => text(1, 16 << 10),
@@ -116,7 +117,7 @@ pub(crate) fn field(message: &str, name: &str) -> Value {
         }
         (_, "operations") => json!({"maxItems": OPERATION_PATTERNS_MAX, "items": ascii(1, OPERATION_BYTES_MAX)}),
         (_, "permissions") => {
-            let words = [&Permission::ALL.map(Permission::as_str)[..], &["finish"]].concat();
+            let words = Permission::ALL.map(Permission::as_str);
             json!({"minItems": 1, "items": {"enum": words}})
         }
         (_, "ttl_s") => range(1, TOKEN_TTL_S_MAX),

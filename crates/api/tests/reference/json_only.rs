@@ -27,14 +27,14 @@ pub(crate) fn members(schema: &str) -> Value {
         "SuspendRequest" => json!({"in_flight": {
             "type": "boolean",
             "description": "Set it if the request may still take effect, as after a timeout. `no_effect` then fails \
-                with `owner_may_act` for the next `effect_ms_max`. If an older cluster rejects it, let the lease expire.",
+                with `owner_may_act` for the next `effect_ms_max`.",
         }}),
         "Record" => json!({"owner_may_act_ms": {
             "type": "integer",
             "minimum": 0,
             "description": "Only from `investigate`: how long until `no_effect` is accepted. 0 means now.",
         }}),
-        "Item" => json!({"suspend_in_flight": null, "claim_with_options": null}),
+        "Item" => json!({"suspend_in_flight": null, "claim_with_options": null, "claim_at_level": null}),
         _ => json!({}),
     };
     json!({"properties": members})

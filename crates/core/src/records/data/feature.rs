@@ -8,6 +8,9 @@ use super::globals::Globals;
 /// The highest feature level that this release understands.
 pub const FEATURE_LEVEL: u32 = 8;
 
+/// The lowest feature level at which a node serves calls: that of the last release. Lower levels are only replayed.
+pub const SERVED_LEVEL: u32 = 8;
+
 macro_rules! features {
     ($($level:literal $Feature:ident $doc:literal)*) => {
         /// A command or a rule that applies only from some feature level on.
