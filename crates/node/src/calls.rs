@@ -162,6 +162,18 @@ impl NodeCalls {
 
     async fn admit(&self, caller: &Caller) -> Result<(), Refusal> {
         self.service.check_request_rate(caller, self.rates)?;
+        self.check_serving().await
+    }
+
+    /// Refuses a call that reads or changes records or policies, if this cluster must not answer it yet.
+    async fn check_serving(&self) -> Result<(), Refusal> {
+        self.consensus.check_followable().await?;
+        self.consensus.require_level().await
+    }
+
+    /// Tokens and the audit log are served at every feature level.
+    async fn admit_at_any_level(&self, caller: &Caller) -> Result<(), Refusal> {
+        self.service.check_request_rate(caller, self.rates)?;
         self.consensus.check_followable().await
     }
 
@@ -227,10 +239,10 @@ fn item_fence(item: &Result<Item, Refusal>) -> Option<Fence> {
 
 /// Calls that differ in their types alone: asked of the service, and counted.
 macro_rules! counted {
-    ($($call:ident($Request:ty) -> $Answer:ty, $label:expr;)*) => {
+    ($admit:ident: $($call:ident($Request:ty) -> $Answer:ty, $label:expr;)*) => {
         $(async fn $call(&self, caller: &Caller, request: $Request) -> Result<$Answer, Refusal> {
             let began = Instant::now();
-            let answer = match self.admit(caller).await {
+            let answer = match self.$admit(caller).await {
                 // Boxed: a door's future is as large as that of its largest call.
                 Ok(()) => Box::pin(self.service.$call(caller, request)).await,
                 Err(refusal) => Err(refusal),
@@ -274,7 +286,7 @@ impl Calls for NodeCalls {
         // Counted but never rejected, because the owner's lease would lapse.
         let _ = self.service.check_request_rate(caller, self.rates);
         let (fence, is_failure) = (request.fence, self.service.fails_a_caller(caller, &request));
-        let mut answer = match self.consensus.check_followable().await {
+        let mut answer = match self.check_serving().await {
             Ok(()) => self.service.owner(caller, request).await,
             Err(refusal) => Err(refusal),
         };
@@ -306,7 +318,7 @@ impl Calls for NodeCalls {
         }
         let claims = methods.iter().filter(|(method, ..)| *method == Method::Claim).count();
         let pending = self.results.pending(claims, 0);
-        let mut answer = match self.consensus.check_followable().await {
+        let mut answer = match self.check_serving().await {
             Ok(()) => Box::pin(self.service.batch(caller, request)).await,
             Err(refusal) => Err(refusal),
         };
@@ -339,6 +351,7 @@ impl Calls for NodeCalls {
     }
 
     counted! {
+        admit:
         get(GetRequest) -> Record, Method::Get;
         list(ListRequest) -> ListAnswer, Method::List;
         find_key(KeyQuery) -> Vec<RecordId>, Method::List;
@@ -359,6 +372,10 @@ impl Calls for NodeCalls {
         watch(WatchRequest) -> Changes, Method::WatchIndeterminate;
         get_policy(GetPolicyRequest) -> PolicyAnswer, Method::GetPolicy;
         set_policy(SetPolicyRequest) -> PolicyAnswer, Method::SetPolicy;
+    }
+
+    counted! {
+        admit_at_any_level:
         create_token(CreateTokenRequest) -> TokenAnswer, Method::CreateToken;
         list_tokens(ListTokensRequest) -> ListTokensAnswer, Method::ListTokens;
         revoke_token(RevokeTokenRequest) -> TokenAnswer, Method::RevokeToken;
@@ -404,12 +421,18 @@ impl NodeCalls {
                 None => refusal,
             }
         })?;
+        self.check_cluster()
+    }
+
+    /// The level comes first, because a quarantine may be waiting for it.
+    fn check_cluster(&self) -> Result<(), Refusal> {
+        self.consensus.check_level()?;
         self.consensus.check_gate()
     }
 
     /// Whether calls can succeed on this node, as far as it knows without asking another.
     pub(super) fn can_serve(&self) -> bool {
-        self.check_local().is_ok() && self.consensus.hears_quorum() && self.consensus.check_gate().is_ok()
+        self.check_local().is_ok() && self.consensus.hears_quorum() && self.check_cluster().is_ok()
     }
 
     /// Why calls fail on this node, as far as it knows without asking another.
@@ -418,7 +441,7 @@ impl NodeCalls {
         reason(self.check_local())
             .or_else(|| topology.quorum_problem.clone())
             .or_else(|| topology.read_failure.clone())
-            .or_else(|| reason(self.consensus.check_gate()))
+            .or_else(|| reason(self.check_cluster()))
     }
 
     fn check_local(&self) -> Result<(), Refusal> {

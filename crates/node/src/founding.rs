@@ -6,7 +6,7 @@ use semel_api::auth::{Permission, Permissions, TokenText, scope::TokenScope, tok
 use semel_core::{
     id::{ClusterId, LineageId, NodeId, Position, Time},
     limits,
-    records::data::{Blob, FEATURE_LEVEL, Init, Limits, Policy, Token, Wrapped},
+    records::data::{Blob, Init, Limits, Policy, Token, Wrapped},
 };
 use semel_raft::{Addresses, Consensus, FormError};
 use semel_runtime::entropy;
@@ -53,8 +53,7 @@ pub(crate) async fn form(
         cluster_id: ids.1,
         cluster_name: founding.cluster_name.clone(),
         downstream_secret: Wrapped { wrapping_id: 0, bytes: Blob(secret.reveal().to_vec().into()) },
-        // All voters of a cluster of one; of several each has to tell what it understands.
-        feature_level: if members.len() == 1 { FEATURE_LEVEL } else { 1 },
+        feature_level: consensus.understood_level(),
         limits: Limits::default(),
         policy: Policy::default(),
         first_token: founding.first_token.as_ref().map(|token| cluster_token(token, secret.reveal())),

@@ -1,32 +1,28 @@
 //! Ends a quarantine, and tells the operator what stays held.
 
-use std::{borrow::Cow, sync::Arc, time::Duration};
+use std::{borrow::Cow, sync::Arc};
 
 use semel_core::{
     id::Time,
     json::Json,
-    limits,
     records::{
         codec::pack,
-        data::{Command, Deed, DoubtEnded, Feature, Noted},
+        data::{Command, Deed, DoubtEnded, Noted},
         rules::{
             State,
             quarantine::{Gap, loss},
         },
     },
-    refusal::{Code, Refusal},
+    refusal::Refusal,
 };
 use semel_raft::Consensus;
 use semel_storage::seal::{Field, Subject};
-use tokio::time::{Instant, sleep};
-
-/// How long it waits for a restored cluster to raise its feature level, which takes a few hellos.
-const LEVEL_WAIT: Duration = Duration::from_millis(5 * limits::HELLO_MS);
-const LEVEL_POLL: Duration = Duration::from_millis(50);
 
 /// With `is_all_recorded`, it also stores the statement of R65. A repeat changes nothing.
 pub(super) async fn end(consensus: &Consensus, actor: &str, is_all_recorded: bool) -> Result<Json, Refusal> {
-    wait_for_feature_level(consensus, is_all_recorded).await?;
+    // A member that has diverged also keeps the level from rising, and upgrading it would not help.
+    consensus.check_no_member_diverged()?;
+    consensus.require_level().await?;
     let records = consensus.records();
     let cipher = consensus.keys().cipher(&*records.read(), None)?;
     let actor = cipher.seal(Field::AuditActor, Subject::Audit, actor.as_bytes().to_vec());
@@ -77,28 +73,4 @@ pub(super) fn still_held(state: &impl State, now: Time) -> Option<String> {
         "An unknown request that has a duplicate window is held until that window has passed since {since}. One {renamed} \
          is held until {until}."
     ))
-}
-
-/// A restored cluster starts at its backup's feature level, and stays there while a voter runs an older release. Below
-/// level 8, R66 and perhaps R21 would end with the quarantine, so that must last until they would be over.
-async fn wait_for_feature_level(consensus: &Consensus, needs_level: bool) -> Result<(), Refusal> {
-    let (records, started) = (consensus.records(), Instant::now());
-    let lacks_level = || !Feature::SafeRestores.is_on(records.read().globals());
-    let held_until = || Gap::of(&*records.read()).map(Gap::retried_until).filter(|until| consensus.now() < *until);
-    while lacks_level() && (needs_level || held_until().is_some()) {
-        // Such a node keeps the level from rising, and upgrading it would not help.
-        consensus.check_no_member_diverged()?;
-        if started.elapsed() > LEVEL_WAIT {
-            let or_wait =
-                held_until().filter(|_| !needs_level).map(|until| format!(", or wait until {}", until.text()));
-            let detail = format!(
-                "not every node has reported release 0.6.0 or later, and an older one would let a lost request run again \
-                 after the quarantine; start and upgrade every node{}",
-                or_wait.unwrap_or_default()
-            );
-            return Err(Refusal::new(Code::Unavailable, detail));
-        }
-        sleep(LEVEL_POLL).await;
-    }
-    Ok(())
 }

@@ -4,11 +4,8 @@ use std::sync::Arc;
 
 use semel_core::{
     json::Json,
-    records::{
-        data::Feature,
-        rules::{State, quarantine::loss},
-    },
-    refusal::{Code, Refusal},
+    records::rules::{State, quarantine::loss},
+    refusal::Refusal,
 };
 use semel_raft::{
     Consensus,
@@ -18,14 +15,11 @@ use semel_storage::seal::{Field, Subject};
 
 /// Records the statement, and answers with its text.
 pub(super) async fn trust(consensus: &Consensus, actor: &str) -> Result<Json, Refusal> {
+    consensus.require_level().await?;
     consensus.read_barrier().await?;
     let records = consensus.records();
     let (cipher, gap_start) = {
         let state = records.read();
-        // Retryable, because a cluster that was restored from an older backup is about to raise its level.
-        if !Feature::ReceiptEvidence.is_on(state.globals()) {
-            return Err(Refusal::new(Code::Unavailable, "waiting for every node to report release 0.5.0 or later"));
-        }
         (consensus.keys().cipher(&*state, None)?, loss(&*state).start.or(state.gap_start()))
     };
     let actor = cipher.seal(Field::AuditActor, Subject::Audit, actor.as_bytes().to_vec());

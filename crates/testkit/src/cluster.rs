@@ -16,9 +16,18 @@ pub struct TestCluster {
 impl TestCluster {
     /// Forms the cluster, and waits until every node is ready.
     pub async fn start() -> Self {
+        let cluster = Self::of_level(None).await;
+        for node in &cluster.nodes {
+            node.wait_until_ready().await;
+        }
+        cluster
+    }
+
+    /// Forms the cluster with nodes that may play an older release, and doesn't wait for them to be ready.
+    pub async fn of_level(older_level: Option<u32>) -> Self {
         let (mut nodes, mut members) = (Vec::new(), json!({}));
         for id in 1..=3 {
-            let node = TestNode::with(|config| {
+            let node = TestNode::of_level(older_level, |config| {
                 (config.node_id, config.forming) = (id, Forming::OnInit);
                 // Small files and slow elections, because other tests use the same disk and processors.
                 let ms = Duration::from_millis;
@@ -32,9 +41,6 @@ impl TestCluster {
         let init = json!({"nodes": members}).to_string();
         let (status, formed) = request("POST", nodes[0].admin_listen(), "/v1/admin/init", init).await;
         assert_eq!(status, 200, "{formed}");
-        for node in &nodes {
-            node.wait_until_ready().await;
-        }
         Self { nodes }
     }
 

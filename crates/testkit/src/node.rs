@@ -7,7 +7,7 @@ use http_body_util::{BodyExt, Full};
 use hyper_util::{client::legacy, rt::TokioExecutor};
 use semel_client::{Client, testing::TestStore};
 use semel_node::{
-    Node,
+    Node, World,
     config::{Config, Exposure, Forming, Overrides, Purpose, Source},
 };
 use tempfile::TempDir;
@@ -19,6 +19,8 @@ use crate::{PATIENCE, Port, until_within};
 pub struct TestNode {
     node: Option<Node>,
     config: Config,
+    /// The feature level of the older release that the next start plays, if any.
+    pub older_level: Option<u32>,
     _ports: [Port; 3],
     // Removed last.
     dir: Arc<TempDir>,
@@ -34,11 +36,16 @@ impl TestNode {
     ///
     /// It doesn't wait for readiness if the node has yet to join a cluster, or if its admin port uses TLS.
     pub async fn with(change: impl FnOnce(&mut Config)) -> Self {
+        Self::of_level(None, change).await
+    }
+
+    /// The same with an [`older_level`](Self::older_level).
+    pub async fn of_level(older_level: Option<u32>, change: impl FnOnce(&mut Config)) -> Self {
         let (dir, ports) = (tempfile::tempdir().unwrap(), [Port::local(), Port::local(), Port::local()]);
         let [listen, peer_listen, admin_listen] = ports.each_ref().map(Port::address);
         let mut config = Config { listen, peer_listen, admin_listen, ..dev_config(&dir.path().join("data")) };
         change(&mut config);
-        let mut node = Self { node: None, config, _ports: ports, dir: Arc::new(dir) };
+        let mut node = Self { node: None, config, older_level, _ports: ports, dir: Arc::new(dir) };
         node.start_again().await;
         // Only the first start gets it, so a later one must find it in the log.
         node.config.first_token = None;
@@ -61,7 +68,9 @@ impl TestNode {
     }
 
     pub async fn start_again(&mut self) {
-        self.node = Some(Node::start(self.config.clone()).await.unwrap());
+        let mut world = World::real(&self.config);
+        world.feature_level = self.older_level.unwrap_or(world.feature_level);
+        self.node = Some(Node::start_in(self.config.clone(), world).await.unwrap());
         if self.config.forming == Forming::ByItself && self.config.tls.admin.is_none() {
             self.wait_until_ready().await;
         }

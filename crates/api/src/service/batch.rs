@@ -19,7 +19,7 @@ use super::{
     Log,
     answer::{BatchAnswer, ItemAnswer},
     claim::{Address, Claims, Decided, Look},
-    owner::{changed, no_record, owner_command, require_support},
+    owner::{changed, no_record, owner_command},
     read,
     replica::{Passed, Target, at},
     request::{BatchRequest, ClaimRequest, Command, OwnerKind},
@@ -178,7 +178,6 @@ impl<'a, L: Log> Batch<'a, L> {
         let Some(target) = self.claims.replica.known_target(id).await? else {
             return Err(at(self.claims.replica.position(), no_record()));
         };
-        require_support(&self.claims.replica, &request.action, request.ended).await?;
         let command = owner_command(&self.claims.replica, self.caller, &target, *request).await?;
         Ok(Step::Propose(Item::Owner(kind, target), command))
     }

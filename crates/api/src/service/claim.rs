@@ -193,24 +193,12 @@ impl<L: Log> Claims<L> {
         };
         let (target, identities) =
             self.replica.identities(caller, request).await.map_err(|refusal| naming_step(request, refusal))?;
-        if request.recovery.runner.is_some() {
-            self.replica.require_functions("durable functions").await?;
-        }
-        self.replica.learn_of_index(request).await?;
-        let created_at = self.replica.created_at(&target.record, request).await?;
+        let created_at = self.replica.created_at(&target.record, request);
         let mut claim = Draft::of(&target, identities, request, not_after, created_at);
-        claim.step_of(self.replica.step_of(caller, request, &target).await?);
-        let link = self.replica.link(caller, request, &target)?;
-        if self.replica.takes_call_options(&request.recovery.call, link).await? {
-            claim.add_call_options(link);
-        }
+        claim.step_of(self.replica.step_of(caller, request, &target)?);
+        claim.add_call_options(self.replica.link(caller, request, &target)?);
         if to == Address::Holder {
             return Box::pin(self.address_to_holder(caller, target, claim)).await;
-        }
-        if request.recovery.needs_level() {
-            self.replica
-                .require_recovery("on_failure, resend_for_s, service, kept_request, formerly, within and never_retake")
-                .await?;
         }
         let policy = self.replica.policy(&target.record.tenant, Some(target.record.operation));
         if !request.recovery.resumes()
@@ -295,8 +283,7 @@ impl<L: Log> Claims<L> {
 
     /// A claim as it is proposed.
     pub(super) fn command(&self, caller: &Caller, target: &Target, claim: Draft<'_>) -> Command {
-        let (claim, may_bundle) = (claim.searchable(&self.replica, target, None), self.replica.may_bundle(target));
-        codec::pack(data::Command::Claim(claim.sealed(caller, target, may_bundle)))
+        codec::pack(data::Command::Claim(claim.searchable(target, None).sealed(caller, target)))
     }
 
     /// Decides a claim from the linearizable state, at applied time.
@@ -536,7 +523,7 @@ impl<L: Log> Claims<L> {
                     recovery.has_steps = request.recovery.has_steps;
                     if recovery.has_steps {
                         recovery.is_durable = request.recovery.runner.is_some();
-                        recovery.follows_path = Feature::Functions.is_on(self.replica.records.read().globals());
+                        recovery.follows_path = true;
                         recovery.takes_reads = recovery.is_durable && !recovery.nested && reads::are_taken(head);
                         self.replica.add_earlier_steps(caller, target, head, &mut recovery);
                     }
@@ -548,8 +535,7 @@ impl<L: Log> Claims<L> {
                     }
                     if request.recovery.step_of.is_some() {
                         recovery.check = Check::of(&*self.replica.records.read(), head);
-                        recovery.wants_receipt_fence =
-                            wants_receipt_fence(self.replica.records.read().globals(), &head.terms);
+                        recovery.wants_receipt_fence = wants_receipt_fence(&head.terms);
                     }
                     recovery.recovering = grant.begun_before;
                     recovery.proof = (!recovery.nested).then(|| target.names.proof(request, grant.fence()));

@@ -2,11 +2,7 @@
 
 use semel_core::{
     id::{Time, Uuid},
-    records::{
-        data::{Feature, RecordRef},
-        rules::{State, policy::effective_recovery},
-    },
-    refusal::Refusal,
+    records::{data::RecordRef, rules::policy::effective_recovery},
 };
 
 use super::{Log, replica::Replica, request::ClaimRequest};
@@ -17,24 +13,11 @@ const ULID_LENGTH: usize = 26;
 const BITS_AFTER_TIME: u32 = 80;
 
 impl<L: Log> Replica<L> {
-    /// The earlier of the claim's `created_at` and, by policy, the time in its key. None below feature level 5.
-    pub(super) async fn created_at(&self, record: &RecordRef, request: &ClaimRequest) -> Result<Option<Time>, Refusal> {
-        let time = {
-            let state = self.records.read();
-            let policy = effective_recovery(&*state, &record.tenant, Some(record.operation));
-            let of_key = if policy.key_time == Some(true) { key_time(request.record.key.as_str()) } else { None };
-            let time = request.recovery.created_at.into_iter().chain(of_key).min();
-            let globals = state.globals();
-            if time.is_none() || Feature::LostAttempts.is_on(globals) {
-                return Ok(time);
-            }
-            if globals.doubt.is_none() {
-                return Ok(None);
-            }
-            time
-        };
-        // A cluster that was restored from an older backup is about to raise its level.
-        Ok(if Box::pin(self.supports(Feature::LostAttempts)).await? { time } else { None })
+    /// The earlier of the claim's `created_at` and, by policy, the time in its key.
+    pub(super) fn created_at(&self, record: &RecordRef, request: &ClaimRequest) -> Option<Time> {
+        let policy = effective_recovery(&*self.records.read(), &record.tenant, Some(record.operation));
+        let of_key = if policy.key_time == Some(true) { key_time(request.record.key.as_str()) } else { None };
+        request.recovery.created_at.into_iter().chain(of_key).min()
     }
 }
 

@@ -43,7 +43,6 @@ fn no_call() -> Refusal {
 impl<L: Log> Claims<L> {
     /// Claims a call and hands it over. If this node dies in between, the lease lapses and a worker takes the call.
     pub(super) async fn start(&self, caller: &Caller, request: &ClaimRequest) -> Result<ClaimAnswer, Refusal> {
-        self.replica.require_progress("start").await?;
         let answer = self.run_claim(caller, request).await?;
         let Found::New(grant) = &answer.found else { return Ok(answer) };
         let record = answer.recovery.record.clone();

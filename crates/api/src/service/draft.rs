@@ -22,9 +22,9 @@ use semel_runtime::entropy;
 use semel_storage::seal::{Field, Subject, bundle};
 
 use super::{
-    Log,
-    replica::{Replica, Target},
+    replica::Target,
     request::{ClaimRequest, Outcome},
+    search::claim_terms,
     users::User,
 };
 use crate::auth::Caller;
@@ -104,13 +104,8 @@ impl<'a> Draft<'a> {
     }
 
     /// Adds the terms that find the addressed record. A claim that changes nothing is spared them.
-    pub(super) fn searchable(
-        mut self,
-        replica: &Replica<impl Log>,
-        target: &Target,
-        outcome: Option<&Outcome>,
-    ) -> Self {
-        self.unsealed.options.search = replica.claim_terms(target, self.request, outcome);
+    pub(super) fn searchable(mut self, target: &Target, outcome: Option<&Outcome>) -> Self {
+        self.unsealed.options.search = claim_terms(target, self.request, outcome);
         self
     }
 
@@ -119,7 +114,7 @@ impl<'a> Draft<'a> {
         self.unsealed.options.step_of = request;
     }
 
-    /// Adds the options of feature level 8.
+    /// Adds the options of a call or of one of its steps.
     pub(super) fn add_call_options(&mut self, link: Option<Link>) {
         let call = &self.request.recovery.call;
         self.unsealed.options.call = CallOptions {
@@ -204,7 +199,12 @@ impl<'a> Draft<'a> {
     }
 
     /// The claim as it is proposed: under the data key of now, however long it has waited.
-    pub(crate) fn sealed(self, caller: &Caller, target: &Target, may_bundle: bool) -> Request<'static> {
+    pub(crate) fn sealed(self, caller: &Caller, target: &Target) -> Request<'static> {
+        self.sealed_as(caller, target, target.names.cipher().current() != 0)
+    }
+
+    /// The same, with the identity, the fingerprints and the actor in one ciphertext only if `may_bundle`.
+    pub(crate) fn sealed_as(self, caller: &Caller, target: &Target, may_bundle: bool) -> Request<'static> {
         let (Self { mut unsealed, request, is_late_report, has_call_options }, Target { names, record, joined, id }) =
             (self, target);
         let claim = unsealed.claim.to_mut();

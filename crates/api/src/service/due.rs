@@ -139,7 +139,6 @@ pub(super) async fn due(
 ) -> Result<DueAnswer, Refusal> {
     caller.permit_finish()?;
     let tenant = caller.tenant(request.tenant.as_ref())?;
-    replica.require_functions("durable functions").await?;
     let now = replica.log.barrier().await?.max(replica.applied_time());
     replica.judge(caller, Some(&tenant))?;
     let mut answer = DueAnswer { records: Vec::new(), now, index: replica.position() };

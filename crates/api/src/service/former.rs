@@ -5,7 +5,7 @@ use semel_core::{
     fingerprint::Fingerprint,
     id::RecordId,
     records::{
-        data::{Feature, Identity, OnFailure},
+        data::{Identity, OnFailure},
         rules::State,
     },
     refusal::Refusal,
@@ -80,9 +80,9 @@ impl<L: Log> Replica<L> {
                 .on_failure
                 .is_some_and(|method| method != OnFailure::Hold)
         };
-        let (user, own, has_level) = (User::of(request), first.record.clone(), self.knows_name_owners().await?);
+        let (user, own) = (User::of(request), first.record.clone());
         let identity = |of: &Target| Identity {
-            owner: if has_level { user.owner(&of.names, of.id.principal.as_str()) } else { Default::default() },
+            owner: user.owner(&of.names, of.id.principal.as_str()),
             ..Identity::current(&of.record)
         };
         let mut all = vec![identity(&first)];
@@ -94,7 +94,7 @@ impl<L: Log> Replica<L> {
             let target = if id == first.id { first.clone() } else { Target::under(first.names.clone(), id) };
             let Former { reserve, shared, window_s, .. } = *former;
             let fingerprints = former.fingerprints.iter().map(|one| target.names.fingerprint(one)).collect();
-            let is_renamed = has_level && !former.optional && window_s.is_none() && target.record != own;
+            let is_renamed = !former.optional && window_s.is_none() && target.record != own;
             let listed = Identity { fingerprints, reserve, shared, window_s, is_renamed, ..identity(&target) };
             let place = merge(&mut all, listed);
             if target.id.operation != first.id.operation
@@ -112,16 +112,6 @@ impl<L: Log> Replica<L> {
             webhooks::list_event(&*self.records.read(), &Target::under(first.names.clone(), id).record, &mut all);
         }
         Ok((first, all))
-    }
-
-    /// Whether a claim may say whose its names are. A cluster that was restored from an older backup is about to allow
-    /// that, and its quarantine depends on it.
-    async fn knows_name_owners(&self) -> Result<bool, Refusal> {
-        if self.has(Feature::NameOwners).await? {
-            return Ok(true);
-        }
-        let is_restored = self.records.read().globals().doubt.is_some();
-        Ok(is_restored && Box::pin(self.supports(Feature::NameOwners)).await?)
     }
 }
 

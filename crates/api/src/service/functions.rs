@@ -6,7 +6,7 @@ use semel_core::{
     id::{Position, Time, Uuid},
     records::{
         codec,
-        data::{Command, Feature, Head, Obstacle, Resolve, Role, Runner, Standing, Started, Steering, Verdict},
+        data::{Command, Head, Obstacle, Resolve, Role, Runner, Standing, Started, Steering, Verdict},
         rules::{State, call_schedule, path::skipped_effects},
     },
     refusal::{Code, Refusal},
@@ -132,14 +132,6 @@ impl<L: Log> Replica<L> {
         );
         Refusal { detail: detail.into(), ..refusal }
     }
-
-    /// Rejects the named feature until every node supports it.
-    pub(super) async fn require_functions(&self, feature: &str) -> Result<(), Refusal> {
-        if self.supports(Feature::Functions).await? {
-            return Ok(());
-        }
-        Err(Refusal::invalid(format!("this cluster does not support {feature} yet; upgrade every node to 0.5.0 first")))
-    }
 }
 
 pub(super) async fn continue_request(
@@ -166,7 +158,6 @@ async fn steer(
     steering: Steering,
 ) -> Result<OwnerAnswer, Refusal> {
     let id = replica.authorize(caller, Method::Resolve, request.record)?;
-    replica.require_functions("continue and stop").await?;
     let target = known(replica, caller, id).await?;
     let request_id = request.request_id.unwrap_or_else(entropy::uuid);
     let stops = steering == Steering::Stop;

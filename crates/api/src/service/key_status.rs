@@ -9,7 +9,7 @@ use semel_core::{
     planted,
     records::{
         codec,
-        data::{Cancellation, Command, Feature, Identity, Policy, RecordRef, Standing, StateWord},
+        data::{Cancellation, Command, Identity, Policy, RecordRef, Standing, StateWord},
         rules::{State, cancel::Fate, policy::effective},
     },
     refusal::{Code, Refusal},
@@ -251,7 +251,7 @@ impl<'a, L: Log> Named<'a, L> {
 
     async fn draft<'c>(&self, names: &[Target], claim: &'c ClaimRequest) -> Result<Draft<'c>, Refusal> {
         let all = names.iter().map(|target| Identity::current(&target.record)).collect();
-        let created_at = self.replica.created_at(&names[0].record, claim).await?;
+        let created_at = self.replica.created_at(&names[0].record, claim);
         Ok(Draft::of(&names[0], all, claim, None, created_at))
     }
 
@@ -263,7 +263,7 @@ impl<'a, L: Log> Named<'a, L> {
         let unseen_s = if self.sample.is_empty() { Policy::default().evidence_s } else { 0 };
         let longest_s = own.chain([similar.longest_window_s, unseen_s]).max()?;
         let is_longer = |name: &Target| longest_s > effective(&*state, &name.record).windows_s(None, None).1;
-        (Feature::CancelWindows.is_on(state.globals()) && names.iter().all(is_longer)).then_some(longest_s)
+        names.iter().all(is_longer).then_some(longest_s)
     }
 
     /// Reads the key, and whether a cancellation would change anything. None if its record changed meanwhile.
@@ -332,7 +332,7 @@ impl<'a, L: Log> Named<'a, L> {
             actor: own.names.text(Field::Actor, &own.record, caller.actor(None)),
             evidence: own.names.text(Field::Evidence, &own.record, &evidence),
         });
-        let command = Command::Cancel(draft.sealed(caller, own, false), by);
+        let command = Command::Cancel(draft.sealed_as(caller, own, false), by);
         self.replica.propose_by(caller, codec::pack(command)).await?.answer.map(drop)
     }
 }
@@ -394,9 +394,6 @@ pub(super) async fn cancel(
 ) -> Result<StatusAnswer, Refusal> {
     let method = if caller.permit(Method::Claim).is_ok() { Method::Claim } else { Method::Resolve };
     let named = Named::of(replica, caller, &request, (method, true)).await?.ok_or_else(unsteady)?;
-    if !replica.supports(Feature::Cancellation).await? {
-        return Err(Refusal::invalid("this cluster does not support cancel yet; upgrade every node to 0.4.0 first"));
-    }
     for _ in 0..TRIES_MAX {
         let found = named.read().await?;
         if found.as_ref().is_some_and(|(answer, may_change)| *may_change || answer.state == KeyState::Cancelled) {

@@ -7,7 +7,7 @@ use semel_core::{
     id::Fence,
     records::{
         codec::{self, is_moved},
-        data::{Claim, Command, Feature, LostReport},
+        data::{Claim, Command, LostReport},
         rules::State,
     },
     refusal::Refusal,
@@ -66,16 +66,13 @@ impl<L: Log> Claims<L> {
         request: &ClaimRequest,
         outcome: &Outcome,
     ) -> Result<OwnerAnswer, Refusal> {
-        owner::require_late_reports(&self.replica).await?;
-        // This waits for the level of a cluster that has just been restored from an older backup.
-        let has_level = self.replica.supports(Feature::LateEvidence).await?;
         let mut moves = 0;
         loop {
             let (named, identities) = self.replica.identities(caller, request).await?;
             let mut claim = Draft::of(&named, identities, request, None, None).for_late_report();
             let mut lost = None;
-            if let Some(of) = request.recovery.step_of.as_ref().filter(|_| has_level) {
-                claim.step_of(self.replica.step_of(caller, request, &named).await?);
+            if let Some(of) = &request.recovery.step_of {
+                claim.step_of(self.replica.step_of(caller, request, &named)?);
                 let id = self.replica.authorize(caller, Method::Claim, of.record.clone())?;
                 lost = Some(claim_of_request(caller, &Target::under(named.names.clone(), id), request));
             }
@@ -84,14 +81,10 @@ impl<L: Log> Claims<L> {
             let report = Box::new(LostReport {
                 fence,
                 outcome: target.names.outcome(&target.record, fence, outcome),
-                is_refusal: self.replica.is_refusal(outcome),
+                is_refusal: outcome.is_refusal(),
                 request: lost,
             });
-            let claim = claim.searchable(&self.replica, &target, Some(outcome)).sealed(
-                caller,
-                &target,
-                self.replica.may_bundle(&target),
-            );
+            let claim = claim.searchable(&target, Some(outcome)).sealed(caller, &target);
             let command = codec::pack(Command::LateReport(claim, report));
             match changed(self.replica.propose_by(caller, command).await?) {
                 Err(refusal) if is_moved(&refusal) && moves < MOVES_MAX => moves += 1,
@@ -105,5 +98,5 @@ impl<L: Log> Claims<L> {
 fn claim_of_request(caller: &Caller, request: &Target, step: &ClaimRequest) -> Claim {
     let (labels, recovery) = Default::default();
     let claim = ClaimRequest { labels, recovery, lease_ms: None, replay_s: None, evidence_s: None, ..step.clone() };
-    Draft::of(request, Vec::new(), &claim, None, None).sealed(caller, request, false).claim.into_owned()
+    Draft::of(request, Vec::new(), &claim, None, None).sealed_as(caller, request, false).claim.into_owned()
 }

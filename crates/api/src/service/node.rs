@@ -45,7 +45,8 @@ use crate::{
 /// How much work on the list of held requests one measurement does.
 const MEASURE_STEPS_MAX: usize = 256;
 
-/// The calls of one node.
+/// The calls of one node. Its owner must send none below [`SERVED_LEVEL`](semel_core::records::data::SERVED_LEVEL), except
+/// those for tokens and the audit log.
 pub struct Service<L> {
     replica: Arc<Replica<L>>,
     claims: Claims<L>,
@@ -77,7 +78,7 @@ impl<L: Log> Service<L> {
             limiter: Arc::clone(&limiter),
         };
         records.listen(Arc::new(hearing));
-        let replica = Arc::new(Replica { log, records, tenants, attention, first_below_level: Default::default() });
+        let replica = Arc::new(Replica { log, records, tenants, attention });
         let throttle = Throttle { replica: Arc::clone(&replica), limiter: Arc::clone(&limiter) };
         let claims = Claims { replica: Arc::clone(&replica), waiters, seen: Arc::clone(&seen), limiter };
         Self {

@@ -1,13 +1,6 @@
 //! What the state machine is told of an outcome, which it can't read.
 
-use semel_core::{
-    id::Fence,
-    records::{
-        data::{Feature, OutcomeDetails},
-        rules::State,
-    },
-    refusal::Refusal,
-};
+use semel_core::{id::Fence, records::data::OutcomeDetails, refusal::Refusal};
 
 use super::{
     Log,
@@ -18,12 +11,15 @@ use super::{
 /// The header of an outcome that the SDKs raise as `Declined`.
 pub(crate) const DECLINED: &str = "semel-declined";
 
-fn has_error_status(outcome: &Outcome) -> bool {
-    (400..600).contains(&outcome.status)
+impl Outcome {
+    /// R41: whether it has an HTTP error status.
+    pub(super) fn is_refusal(&self) -> bool {
+        (400..600).contains(&self.status)
+    }
 }
 
 impl<L: Log> Replica<L> {
-    /// The details that the cluster's feature level allows, if there are any. `fence` is the reporter's, and 0 for a verdict.
+    /// An outcome's details, if it has any. `fence` is the reporter's, and 0 for a verdict.
     pub(super) async fn outcome_details(
         &self,
         target: &Target,
@@ -33,18 +29,11 @@ impl<L: Log> Replica<L> {
         receipt: Option<Fence>,
     ) -> Result<Option<OutcomeDetails>, Refusal> {
         let mut details = self.outcome_labels(target, outcome, labels, fence).await?;
-        if receipt.is_some() && Box::pin(self.supports(Feature::ReceiptEvidence)).await? {
-            details.receipt = receipt;
-        }
+        details.receipt = receipt;
         details.is_refusal = match fence {
-            0 => outcome.headers.as_map().contains_key(DECLINED) && Box::pin(self.supports(Feature::Functions)).await?,
-            _ => has_error_status(outcome) && self.has(Feature::LateEvidence).await?,
+            0 => outcome.headers.as_map().contains_key(DECLINED),
+            _ => outcome.is_refusal(),
         };
         Ok((details != OutcomeDetails::default()).then_some(details))
-    }
-
-    /// R41: whether an outcome has an HTTP error status. False until the cluster can be told.
-    pub(super) fn is_refusal(&self, outcome: &Outcome) -> bool {
-        has_error_status(outcome) && Feature::LateEvidence.is_on(self.records.read().globals())
     }
 }

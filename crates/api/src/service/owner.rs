@@ -9,8 +9,7 @@ use semel_core::{
             self,
             packed::{Answer, Applied, Command},
         },
-        data::{self, Changed, Feature, OwnerCommand, OwnerOption},
-        rules::State,
+        data::{self, Changed, OwnerCommand, OwnerOption},
     },
     refusal::{Code, Refusal},
 };
@@ -64,7 +63,6 @@ pub(super) async fn owner(
             return Err(at(replica.position(), no_record()));
         }
     }
-    require_support(replica, &request.action, request.ended).await?;
     let applied = if request.has_piggyback() {
         // Boxed to keep the future of every other command small.
         Box::pin(async {
@@ -80,31 +78,6 @@ pub(super) async fn owner(
     Ok(replica.with_held(caller, &target, answer).await)
 }
 
-/// Rejects an in-flight suspend until every voter supports it. The code is the one that a 0.1.0 node gives, so
-/// clients handle both cases alike. Storing a plain suspend instead would allow an immediate `no_effect`.
-pub(super) async fn require_support(
-    replica: &Replica<impl Log>,
-    action: &OwnerAction,
-    ended: bool,
-) -> Result<(), Refusal> {
-    if ended {
-        return replica.require_recovery("ended").await;
-    }
-    if !matches!(action, OwnerAction::SuspendInFlight { .. }) || replica.supports(Feature::InFlightSuspend).await? {
-        return Ok(());
-    }
-    Err(Refusal::invalid("in_flight is not supported until every node is upgraded; let the lease expire instead"))
-}
-
-/// A cluster that was restored from an older backup would refuse an old owner's outcome for good until its level has risen.
-pub(super) async fn require_late_reports(replica: &Replica<impl Log>) -> Result<(), Refusal> {
-    if replica.supports(Feature::LateReports).await? {
-        return Ok(());
-    }
-    let detail = "the restored cluster can't record this outcome until every node runs 0.4.0 or later; retry";
-    Err(Refusal::new(Code::Unavailable, detail))
-}
-
 /// The command of an owner as it is proposed.
 pub(super) async fn owner_command(
     replica: &Replica<impl Log>,
@@ -115,33 +88,15 @@ pub(super) async fn owner_command(
     let Target { names, record, .. } = target;
     let actor = names.text(Field::Actor, record, caller.actor(None));
     let option = match &action {
+        OwnerAction::Complete(outcome) if is_checked => Some(OwnerOption::Checked(outcome.is_refusal())),
         OwnerAction::Complete(outcome) => {
-            if fence.0 < replica.records.read().globals().fence_floor.0 {
-                Box::pin(require_late_reports(replica)).await?;
-            }
-            if is_checked {
-                Box::pin(replica.require_progress("checked")).await?;
-                Some(OwnerOption::Checked(replica.is_refusal(outcome)))
-            } else {
-                replica
-                    .outcome_details(target, outcome, &labels, fence.0, receipt_fence)
-                    .await?
-                    .map(OwnerOption::Details)
-            }
+            replica.outcome_details(target, outcome, &labels, fence.0, receipt_fence).await?.map(OwnerOption::Details)
         }
-        _ if is_checked => {
-            Box::pin(replica.require_progress("checked")).await?;
-            Some(OwnerOption::Checked(false))
-        }
+        _ if is_checked => Some(OwnerOption::Checked(false)),
         _ if let Some(ending) = ending => {
-            Box::pin(replica.require_progress("ending")).await?;
             Some(OwnerOption::CallEnded(ending, data.map(|data| waiting::sealed_data(target, data))))
         }
-        _ if let Some(delay) = delay
-            && Box::pin(replica.supports(Feature::LaterOutcomes)).await? =>
-        {
-            Some(OwnerOption::Delayed(delay, ended))
-        }
+        _ if let Some(delay) = delay => Some(OwnerOption::Delayed(delay, ended)),
         _ => ended.then_some(OwnerOption::Ended),
     };
     let action = match action {

@@ -12,7 +12,7 @@ use semel_core::{
             self,
             packed::{Applied, Command},
         },
-        data::{self, Feature, Name, OwnerCommand, OwnerOption, StepOf, Stored},
+        data::{self, Name, OwnerCommand, OwnerOption, StepOf, Stored},
         rules::State,
     },
     refusal::{Code, Refusal},
@@ -95,7 +95,6 @@ impl Piggyback {
         after: Option<&OwnerRequest>,
         labels: Option<&Labels>,
     ) -> Result<Self, Refusal> {
-        replica.require_functions("after, step_of.labels or the labels of a suspend").await?;
         let mut piggyback = Self::default();
         if let Some(labels) = labels.filter(|labels| !labels.is_empty())
             && let Some(details) = replica.early_labels(request, labels, fence.0).await?
@@ -142,10 +141,9 @@ impl Piggyback {
         let mut draft = Draft::of(&step, Vec::new(), &read.claim, None, None);
         draft.step_of(Some(StepOf { request: Name::of(&request.record), fence, is_optional: false }));
         draft.after(self.last.replace((Name::of(&step.record), fence)));
-        let mut claim = draft.sealed(caller, &step, replica.may_bundle(&step));
+        let mut claim = draft.sealed(caller, &step);
         claim.options.result = Some(step.names.outcome(&step.record, fence, &read.outcome).into());
-        claim.options.call.is_refusal =
-            replica.is_refusal(&read.outcome) && Feature::OptionalSteps.is_on(replica.records.read().globals());
+        claim.options.call.is_refusal = read.outcome.is_refusal();
         claim.options.service =
             replica.records.read().load(&request.record).and_then(|head| head.terms.service.clone());
         self.results.push(codec::pack(data::Command::Claim(claim)));

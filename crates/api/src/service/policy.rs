@@ -6,7 +6,7 @@ use semel_core::{
     id::{KeyedHash, Position, Tenant},
     records::{
         codec::{self, packed::Answer},
-        data::{Command, Effective, Overrides, Patch, PolicySet, RecoveryPatch},
+        data::{Command, Effective, Overrides, Patch, PolicySet},
         rules::{State, policy::effective_recovery},
     },
     refusal::{Code, Refusal},
@@ -45,9 +45,6 @@ pub(super) async fn set_policy(
     let tenant = caller.authorize_policy(Method::SetPolicy, request.tenant.as_ref(), request.operation.as_ref())?;
     let names = replica.names_or_open(&tenant).await?;
     let operation = request.operation.as_ref().map(|operation| names.operation(operation));
-    if request.recovery != RecoveryPatch::default() {
-        replica.require_recovery("on_failure, resend_for_s, attempts_max and key_time").await?;
-    }
     let changes = changes(&request);
     let detail = match &request.operation {
         Some(operation) => format!("{operation}: {changes}"),

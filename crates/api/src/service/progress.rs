@@ -1,10 +1,10 @@
-//! What feature level 8 adds to the claims of durable functions and to their answers (R52 to R60).
+//! The contexts, promises, checks and stored arguments of calls, in claims and their answers (R52 to R60).
 
 use semel_core::{
     id::{Position, RecordId},
     records::{
         codec,
-        data::{Blob, Feature, Head, Link, ORIGIN_FENCE, Origin, Runner, StateWord, Stored, Supports, Turn},
+        data::{Blob, Head, ORIGIN_FENCE, Origin, Runner, StateWord, Stored, Supports, Turn},
         rules::{State, held, in_flight, order},
     },
     refusal::{Code, Refusal},
@@ -101,26 +101,6 @@ pub(super) fn is_resumed(head: &Head) -> bool {
 }
 
 impl<L: Log> Replica<L> {
-    /// Rejects the named feature until every node supports it.
-    pub(super) async fn require_progress(&self, feature: &str) -> Result<(), Refusal> {
-        if self.supports(Feature::CallProgress).await? {
-            return Ok(());
-        }
-        Err(Refusal::invalid(format!("this cluster does not support {feature} yet; upgrade every node to 0.6.0 first")))
-    }
-
-    /// Whether a claim goes into the log with its options of level 8. Below it, those that can't be ignored are refused.
-    pub(super) async fn takes_call_options(&self, call: &CallRequest, link: Option<Link>) -> Result<bool, Refusal> {
-        if call.context.is_some() || link.is_some() {
-            self.require_progress(if link.is_some() { "step_of.link" } else { "a context" }).await?;
-            return Ok(true);
-        }
-        if call.promises || call.settles_after_ms.is_some() || call.supports != Supports::default() {
-            return self.supports(Feature::CallProgress).await;
-        }
-        Ok(call.traceparent.is_some() && Feature::CallProgress.is_on(self.records.read().globals()))
-    }
-
     /// Waits until this node has applied a command. A follower that is far behind gets the answer before that.
     pub(super) async fn catch_up(&self, index: Position) -> Result<(), Refusal> {
         if self.position() >= index || Box::pin(self.log.barrier()).await.is_ok() {

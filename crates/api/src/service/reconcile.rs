@@ -6,11 +6,10 @@ use semel_core::{
     id::{Fence, Position, Time},
     records::{
         codec::{self, packed::Answer},
-        data::{self, Basis, Command, Feature, Forget, Investigate, Resolve, ResolverOptions},
+        data::{self, Command, Forget, Investigate, Resolve, ResolverOptions},
         rules::{State, in_flight::owner_may_act_ms},
     },
-    refusal::{Code, Refusal},
-    services::selects,
+    refusal::Refusal,
 };
 use semel_runtime::entropy;
 use semel_storage::seal::Field;
@@ -31,26 +30,6 @@ pub(super) fn reconciler(target: &Target, actor: &str) -> data::Reconciler {
         actor: target.names.text(Field::Actor, &target.record, actor),
         digest: target.names.actor(actor),
     }
-}
-
-/// The options to propose. Until the cluster supports them, no record has a service or a recovery method. So they are
-/// evaluated here, and resolvers keep working during an upgrade.
-async fn supported(replica: &Replica<impl Log>, options: &ResolverOptions) -> Result<ResolverOptions, Refusal> {
-    if *options == ResolverOptions::default() || replica.supports(Feature::Recovery).await? {
-        return Ok(options.clone());
-    }
-    check_service(options, None)?;
-    if options.basis == Some(Basis::Receipt) {
-        let detail = "the attempt did not declare on_failure=receipt, so a missing receipt does not show that it had no \
-             effect; upgrade every node to 0.3.0 first, and check this record's effect itself";
-        return Err(Refusal::new(Code::WrongState, detail));
-    }
-    Ok(ResolverOptions::default())
-}
-
-fn check_service(options: &ResolverOptions, service: Option<&str>) -> Result<(), Refusal> {
-    let detail = "the record's service is not in services; add \"\" to include records without a service";
-    selects(&options.services, service).then_some(()).ok_or_else(|| Refusal::new(Code::WrongState, detail))
 }
 
 /// For how long a resolver may resend: within the window, and only while the store accounts for it (`sent_until`).
@@ -80,8 +59,7 @@ pub(super) async fn investigate(
     let id = replica.authorize_record(caller, Method::Investigate, request.record).await?;
     let target = known(replica, caller, id).await?;
     let actor = caller.actor(request.actor.as_ref().map(|actor| actor.as_str()));
-    let options = supported(replica, &request.resolver).await?;
-    let (may_resend, is_checked_by_store) = (options.resend, options == request.resolver);
+    let (may_resend, options) = (request.resolver.resend, request.resolver);
     replica.wait_for_late_report(&target.record).await?;
     let investigate = Investigate {
         record: target.record.clone(),
@@ -99,17 +77,13 @@ pub(super) async fn investigate(
     let state = replica.records.read();
     let (globals, wait_ms) = (state.globals().clone(), owner_may_act_ms(&*state, &target.record, &head, now));
     let sent_until = head.terms.recovery.and_then(|recovery| recovery.sent_until).filter(|_| may_resend);
-    let wants_fence = wants_receipt_fence(&globals, &head.terms);
+    let wants_fence = wants_receipt_fence(&head.terms);
     let step_of = head.terms.step_of;
     let loaded = view::Loaded::new(&*state, &target.record, head, now);
     drop(state);
     let may_read = caller.permit(Method::GetOutcome).is_ok();
     let record = view::record(&globals, (&target.names, &target.record), &loaded, now, index, may_read, None)?;
     let mut record = record.ok_or_else(|| not_found(index))?;
-    if !is_checked_by_store {
-        // The feature level may have risen since `supported` looked.
-        check_service(&request.resolver, record.recovery.service.as_deref())?;
-    }
     record.recovery.resend_ms_left = resend_ms_left(&record, sent_until, now);
     record.recovery.wants_receipt_fence = wants_fence;
     if let Some(request) = step_of {
@@ -141,7 +115,7 @@ pub(super) async fn resolve(
         Verdict::Unknown { check_again_at } => data::Verdict::Unknown(*check_again_at),
     };
     let basis = request.resolver.basis.filter(|_| request.verdict == Verdict::NoEffect);
-    let options = supported(replica, &ResolverOptions { basis, ..request.resolver }).await?;
+    let options = ResolverOptions { basis, ..request.resolver };
     let by = reconciler(&target, caller.actor(named));
     let labels = match &request.verdict {
         Verdict::Completed(outcome) => {

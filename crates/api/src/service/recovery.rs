@@ -3,7 +3,7 @@
 use semel_core::{
     id::{Position, RecordId, Time, Uuid},
     records::{
-        data::{ClaimOptions, Feature, Globals, OnFailure, Runner, Terms},
+        data::{ClaimOptions, OnFailure, Runner, Terms},
         rules::repeat::Outlook,
     },
 };
@@ -43,7 +43,7 @@ pub struct ClaimRecovery {
     pub step_of: Option<Box<RequestOfStep>>,
     /// For a durable function: who runs the attempt.
     pub runner: Option<Runner>,
-    /// For a durable function: what feature level 8 adds.
+    /// For a durable function: its context, and what its attempt supports.
     pub call: CallRequest,
 }
 
@@ -61,11 +61,6 @@ impl ClaimRecovery {
             service: self.service.clone(),
             ..Default::default()
         }
-    }
-
-    /// Whether it has an option that a cluster below feature level 5 must not ignore.
-    pub(super) fn needs_level(&self) -> bool {
-        *self != Self { created_at: self.created_at, ..Self::default() }
     }
 
     /// Whether it is a worker's claim.
@@ -166,11 +161,9 @@ pub struct RecordRecovery {
     pub(crate) triage: Triage,
 }
 
-/// Whether a record is a transaction step whose outcome should come with `receipt_fence`. Older nodes refuse that field.
-pub(super) fn wants_receipt_fence(globals: &Globals, terms: &Terms) -> bool {
-    terms.is_step()
-        && terms.recovery.is_some_and(|recovery| recovery.on_failure == OnFailure::Receipt)
-        && Feature::ReceiptEvidence.is_on(globals)
+/// Whether a record is a transaction step, whose outcome should come with `receipt_fence`.
+pub(super) fn wants_receipt_fence(terms: &Terms) -> bool {
+    terms.is_step() && terms.recovery.is_some_and(|recovery| recovery.on_failure == OnFailure::Receipt)
 }
 
 /// Most downstream keys in one request.

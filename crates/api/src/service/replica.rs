@@ -1,35 +1,27 @@
 //! This node's copy of the replicated state, with the log that changes it and the keys that decrypt it.
 
-use std::{
-    sync::{Arc, OnceLock},
-    time::Duration,
-};
+use std::sync::Arc;
 
 use semel_core::{
     id::{ClusterId, KeyedHash, Position, RecordId, Tenant, Time},
     limits, planted,
     records::{
         codec::packed::{Answer, Applied, Command},
-        data::{Effective, Feature, RecordRef},
+        data::{Effective, RecordRef},
         rules::{State, closing::is_closed, policy::effective_of, read, repeat},
     },
     refusal::{Code, Refusal},
 };
 use semel_storage::store::records::Records;
-use tokio::time::Instant;
 
 use super::{Log, attention::Attention, names::Names, request::RecordName, tenants::Tenants};
 use crate::{
-    admission::{delay, work},
+    admission::work,
     auth::{
         Caller, Method,
         caller::{forbidden, unauthenticated},
     },
 };
-
-/// How often, and how many times, a call checks whether a new cluster has raised its feature level.
-const LEVEL_POLL: Duration = Duration::from_millis(100);
-const LEVEL_POLLS_MAX: u32 = 30;
 
 /// A record that a call names, found under its tenant's keys.
 #[derive(Clone)]
@@ -56,8 +48,6 @@ pub(super) struct Replica<L> {
     pub records: Arc<Records>,
     pub tenants: Arc<Tenants>,
     pub attention: Arc<Attention>,
-    /// When a call first needed a higher feature level than the cluster had.
-    pub first_below_level: OnceLock<Instant>,
 }
 
 impl<L: Log> Replica<L> {
@@ -180,45 +170,6 @@ impl<L: Log> Replica<L> {
         let state = self.records.read();
         let applied = state.globals().time;
         repeat::next_change(&*state, record, read::head(&*state, record, applied).as_deref(), applied)
-    }
-
-    /// Like [`Self::supports`], but it does not wait for the feature level to rise.
-    pub(super) async fn has(&self, feature: Feature) -> Result<bool, Refusal> {
-        let is_on = || feature.is_on(self.records.read().globals());
-        if !is_on() {
-            Box::pin(self.log.barrier()).await?;
-        }
-        Ok(is_on())
-    }
-
-    /// Whether the cluster has a feature. `false` is linearizable.
-    pub(super) async fn supports(&self, feature: Feature) -> Result<bool, Refusal> {
-        if self.has(feature).await? {
-            return Ok(true);
-        }
-        let wanted = feature.level();
-        let level = || self.records.read().globals().formed.as_ref().map_or(0, |formed| formed.feature_level);
-        // A new cluster stays at level 1 until its first status poll, and one that was just upgraded or restored at its
-        // old level. In a cluster with an old voter, only the first calls wait in vain.
-        let grace_end = *self.first_below_level.get_or_init(Instant::now) + LEVEL_POLL * LEVEL_POLLS_MAX;
-        for _ in (0..LEVEL_POLLS_MAX).take_while(|_| level() == 1 || (level() < wanted && Instant::now() < grace_end)) {
-            delay::announce(LEVEL_POLL * LEVEL_POLLS_MAX)?;
-            Box::pin(tokio::time::sleep(LEVEL_POLL)).await;
-        }
-        Ok(level() >= wanted)
-    }
-
-    /// Whether a claim on this record is encrypted as a bundle. A stale `false` only costs space.
-    pub(super) fn may_bundle(&self, target: &Target) -> bool {
-        target.names.cipher().current() != 0 && Feature::Bundles.is_on(self.records.read().globals())
-    }
-
-    /// Rejects the named recovery options until every node supports them.
-    pub(super) async fn require_recovery(&self, options: &str) -> Result<(), Refusal> {
-        if self.supports(Feature::Recovery).await? {
-            return Ok(());
-        }
-        Err(Refusal::invalid(format!("this cluster does not support {options} yet; upgrade every node to 0.3.0 first")))
     }
 
     /// The policies that hold for an operation.

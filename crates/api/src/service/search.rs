@@ -7,7 +7,7 @@ use semel_core::{
     id::{Key, Principal, RecordId, Tenant, Uuid},
     limits,
     records::{
-        data::{Feature, Head, OnFailure, OutcomeDetails, RecordRef, SearchTerm, StateWord},
+        data::{Head, OnFailure, OutcomeDetails, RecordRef, SearchTerm, StateWord},
         rules::{
             State,
             search::{self, INDEX},
@@ -146,35 +146,19 @@ fn terms(target: &Target, labels: &Labels, outcome: Option<&Outcome>, sends_key:
     terms
 }
 
+/// The terms of a claim on this record. `outcome` is that of a lost report.
+pub(super) fn claim_terms(target: &Target, claim: &ClaimRequest, outcome: Option<&Outcome>) -> Vec<SearchTerm> {
+    let sends_key = match claim.recovery.on_failure {
+        Some(OnFailure::Resend) => true,
+        method => claim.recovery.step_of.is_some() && method != Some(OnFailure::Receipt),
+    };
+    // The id of a loop's item recurs in many requests, and would crowd out their own labels.
+    let is_wanted = |(name, _): &(String, String)| claim.recovery.step_of.is_none() || name != STEP_ID_LABEL;
+    let labels = Labels::stored(claim.labels.as_map().clone().into_iter().filter(is_wanted).collect());
+    terms(target, &labels, outcome, sends_key)
+}
+
 impl<L: Log> Replica<L> {
-    /// Makes sure that a follower knows of the index, if the claim belongs in it. `cancel` relies on the index to tell a
-    /// label from a key.
-    pub(super) async fn learn_of_index(&self, claim: &ClaimRequest) -> Result<(), Refusal> {
-        let has_labels = claim.labels.as_map().keys().any(|name| !AUTOMATIC_LABELS.contains(&name.as_str()));
-        if has_labels || claim.recovery.on_failure == Some(OnFailure::Resend) {
-            self.has(Feature::Search).await?;
-        }
-        Ok(())
-    }
-
-    /// The terms of a claim on this record. `outcome` is that of a lost report.
-    pub(super) fn claim_terms(
-        &self,
-        target: &Target,
-        claim: &ClaimRequest,
-        outcome: Option<&Outcome>,
-    ) -> Vec<SearchTerm> {
-        let sends_key = match claim.recovery.on_failure {
-            Some(OnFailure::Resend) => true,
-            method => claim.recovery.step_of.is_some() && method != Some(OnFailure::Receipt),
-        };
-        // The id of a loop's item recurs in many requests, and would crowd out their own labels.
-        let is_wanted = |(name, _): &(String, String)| claim.recovery.step_of.is_none() || name != STEP_ID_LABEL;
-        let labels = Labels::stored(claim.labels.as_map().clone().into_iter().filter(is_wanted).collect());
-        let terms = terms(target, &labels, outcome, sends_key);
-        if terms.is_empty() || Feature::Search.is_on(self.records.read().globals()) { terms } else { Vec::new() }
-    }
-
     /// The labels and search terms that an outcome adds to its record, if any. `fence` is the reporter's.
     pub(super) async fn outcome_labels(
         &self,
@@ -184,7 +168,7 @@ impl<L: Log> Replica<L> {
         fence: u64,
     ) -> Result<OutcomeDetails, Refusal> {
         let terms = terms(target, labels, Some(outcome), false);
-        if (terms.is_empty() && labels.is_empty()) || !self.has(Feature::Search).await? {
+        if terms.is_empty() && labels.is_empty() {
             return Ok(OutcomeDetails::default());
         }
         let stored = if labels.is_empty() { None } else { Some(Box::pin(self.stored_labels(target, fence)).await?) };

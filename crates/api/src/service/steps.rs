@@ -4,7 +4,7 @@ use semel_core::{
     id::{Fence, RecordId},
     json::Json,
     records::{
-        data::{Feature, Head, Name, OnFailure, RecordRef, StepOf},
+        data::{Head, Name, OnFailure, RecordRef, StepOf},
         rules::{State, links, losses},
     },
     refusal::{Code, Refusal},
@@ -103,15 +103,12 @@ fn may_see(caller: &Caller, request: &Target, step: &RecordId) -> bool {
 
 impl<L: Log> Replica<L> {
     /// Checks what a claim says about steps, and returns the request of a step.
-    pub(super) async fn step_of(
+    pub(super) fn step_of(
         &self,
         caller: &Caller,
         claim: &ClaimRequest,
         target: &Target,
     ) -> Result<Option<StepOf>, Refusal> {
-        if (claim.recovery.has_steps || claim.recovery.step_of.is_some()) && !self.supports(Feature::Steps).await? {
-            return Err(Refusal::invalid("this cluster does not support steps yet; upgrade every node to 0.4.0 first"));
-        }
         let Some(of) = &claim.recovery.step_of else { return Ok(None) };
         let request = self.authorize(caller, Method::Claim, of.record.clone())?;
         if !is_step_name(&target.names, &request, &target.id) {

@@ -53,7 +53,7 @@ fn assert_encrypted(may_bundle: bool) {
     };
     let caller = Caller::open();
     let target = Target::under(Arc::clone(&names), request.record.clone().within(tenant));
-    let sealed = Draft::of(&target, Vec::new(), &request, None, None).sealed(&caller, &target, may_bundle);
+    let sealed = Draft::of(&target, Vec::new(), &request, None, None).sealed_as(&caller, &target, may_bundle);
     let (claim, proposed) = (sealed.claim.clone(), codec::encode(&codec::pack(data::Command::Claim(sealed))));
     assert!(!String::from_utf8_lossy(&proposed).contains("kept-secret"));
     for (field, sealed, clear) in [

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use semel_core::{
     id::Time,
     records::{
-        data::{Feature, Function, Head, Held, Name, RecordRef, Role, Standing, WHILE_OPEN},
+        data::{Function, Head, Held, Name, RecordRef, Role, Standing, WHILE_OPEN},
         rules::{State, attempts, held, in_flight::owner_may_act_ms, links, other_names, read, repeat, steps},
     },
 };
@@ -265,7 +265,7 @@ impl<S: State> Subject<'_, S> {
                 wait_ms => triage.no_effect_at = Some(self.now.plus_ms(wait_ms)),
             }
         }
-        // Any other request may be run by an SDK of release 0.4.0, which doesn't know refusals.
+        // Any other request may be run by code that doesn't know refusals.
         if terms.is_call() || self.request().is_some_and(|(_, request)| request.terms.is_call()) {
             triage.actions.push(Action::Declined);
         }
@@ -273,7 +273,7 @@ impl<S: State> Subject<'_, S> {
 
     fn add_steering(&self, actions: &mut Vec<Action>) {
         let terms = &self.head.terms;
-        if !terms.has_steps() || !Feature::Functions.is_on(self.state.globals()) {
+        if !terms.has_steps() {
             return;
         }
         let (held, is_stopped) = (self.held(), terms.function.as_ref().map(|call| call.is_stopped));

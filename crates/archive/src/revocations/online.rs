@@ -7,7 +7,7 @@ use semel_core::{
     id::{Position, Time, Uuid},
     records::{
         codec::{self, packed::Command},
-        data::{self, Feature, Forget, Reconciler, RecordRef, Resolve, Steering, TokenRevoked, Verdict},
+        data::{self, Forget, Reconciler, RecordRef, Resolve, Steering, TokenRevoked, Verdict},
         rules::{State, closing, quarantine::Gap},
     },
 };
@@ -23,23 +23,21 @@ const ROLLBACK_ACTOR: &[u8] = b"disk-rollback";
 
 /// Proposes again what a rolled-back or superseded cluster revoked after log entry `index`.
 pub(crate) fn repeat_lost(shared: &Shared, catalog: &Catalog, index: u64) -> Result<()> {
-    let (mut lost_keys, mut lost_calls) = (0, BTreeSet::new());
-    let can_cancel = Feature::Cancellation.is_on(shared.consensus.records().read().globals());
+    let (mut lost_keys, mut lost_calls, mut is_waiting) = (0, BTreeSet::new(), false);
+    let can_cancel = shared.consensus.has_served_level();
     let is_complete = scan(catalog, index, &mut |revocation, time| {
         match &revocation {
             Revocation::Call(_) => {}
+            Revocation::Key(..) | Revocation::Stop(..) if !can_cancel => is_waiting = true,
             Revocation::Stop(call, _) if is_lost(shared, call) => drop(lost_calls.insert(call.clone())),
             Revocation::Key(..) => lost_keys += usize::from(!propose(shared, catalog, revocation, time)?),
             _ => drop(propose(shared, catalog, revocation, time)?),
         }
         Ok(())
     })?;
-    // The error keeps claims refused until a later try succeeds. It follows the scan, because reads are still served,
-    // so revoked tokens and erasures must not wait for the level.
-    ensure!(
-        can_cancel || (lost_keys == 0 && lost_calls.is_empty()),
-        "a lost cancellation can't be repeated until the feature level rises; start or upgrade every voter"
-    );
+    // The error keeps claims refused until a later try succeeds. It follows the scan, because tokens and backups work
+    // at every level, so revocations and erasures must not wait.
+    ensure!(!is_waiting, "a lost cancellation or stop is repeated once the feature level has risen");
     if !lost_calls.is_empty() {
         repeat_calls(shared, &Catalog::read(&catalog.root, catalog.cluster_id)?, &lost_calls)?;
         lost_calls.retain(|call| is_lost(shared, call));

@@ -5,6 +5,7 @@ mod claims;
 mod delays;
 mod encrypted;
 mod idle;
+mod levels;
 mod measured;
 mod node;
 mod rates;

@@ -120,10 +120,6 @@ struct Running {
 
 impl Running {
     async fn start() -> Self {
-        Self::at_level(FEATURE_LEVEL).await
-    }
-
-    async fn at_level(feature_level: u32) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let config = semel_testkit::dev_config(dir.path());
         let addresses = Addresses { peer: "127.0.0.1:1".into(), client: "127.0.0.1:2".into() };
@@ -142,7 +138,7 @@ impl Running {
             metrics: Arc::default(),
             keys: Arc::default(),
             observer: None,
-            feature_level,
+            feature_level: FEATURE_LEVEL,
         })
         .await
         .unwrap();
@@ -151,7 +147,7 @@ impl Running {
             cluster_id: ClusterId([2; 16]),
             cluster_name: "test".into(),
             downstream_secret: Wrapped { wrapping_id: 0, bytes: Blob(vec![9; 32].into()) },
-            feature_level: 1,
+            feature_level: FEATURE_LEVEL,
             limits: Limits::default(),
             policy: Policy::default(),
             first_token: None,
@@ -481,50 +477,4 @@ async fn a_large_outcome_is_read_in_its_turn_and_holds_up_nobody() {
     drop(turn);
     assert!(reading.await.unwrap().unwrap().outcome.unwrap().body == Some(outcome.body));
     assert!(matches!(replaying.await.unwrap().unwrap().found, Found::Completed(_)));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_label_or_a_refusal_asks_for_the_feature_level_before_it_is_left_out() {
-    for (level, barriers) in [(5, 1), (FEATURE_LEVEL, 0)] {
-        let running = Running::at_level(level).await;
-        let raised = async {
-            while running.log.consensus.records().read().globals().formed.as_ref().unwrap().feature_level < level {
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
-        };
-        tokio::time::timeout(Duration::from_secs(30), raised).await.unwrap();
-        running.release(running.own().await).await;
-        assert_eq!(running.spent(), (0, 1));
-
-        let labels = Labels::parse([("order".to_owned(), "7".to_owned())].into()).unwrap();
-        let labelled = Box::new(ClaimRequest { labels, ..*request(0) });
-        let Found::New(new) = running.service.claim(&Caller::open(), labelled).await.unwrap().found else { panic!() };
-        assert_eq!(running.spent(), (barriers, 1));
-
-        let (headers, body) = (Headers::default(), Payload(Vec::new().into()));
-        let refusal = Outcome { status: 409, headers, content_type: None, body, valid_until: None };
-        running.service.owner(&Caller::open(), owner(new.fence, OwnerAction::Complete(refusal))).await.unwrap();
-        assert_eq!(running.spent(), (barriers, 0));
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_in_flight_suspend_is_rejected_until_the_cluster_supports_it() {
-    use semel_api::service::request::{BatchRequest, Command::Owner};
-    for (level, expected) in [(2, Err(Code::InvalidArgument)), (FEATURE_LEVEL, Ok(()))] {
-        let running = Running::at_level(level).await;
-        let fence = running.own().await;
-        let actions = [OwnerAction::Renew { lease_ms: None }, OwnerAction::SuspendInFlight { reason: None }];
-        let [renew, suspend] = actions.map(|action| owner(fence, action));
-        let items = vec![Ok(Owner(renew)), Ok(Owner(suspend.clone()))];
-        let batch = running.service.batch(&Caller::open(), BatchRequest { items }).await.unwrap();
-        let codes: Vec<_> = batch.items.into_iter().map(|item| item.map(drop).map_err(|error| error.code)).collect();
-        assert_eq!(codes, [Ok(()), expected]);
-        assert_eq!(
-            running.service.owner(&Caller::open(), suspend).await.map(drop).map_err(|error| error.code),
-            expected
-        );
-        let is_owned = matches!(running.claim(0).await.unwrap().found, Found::InProgress { .. });
-        assert_eq!(is_owned, expected.is_err());
-    }
 }

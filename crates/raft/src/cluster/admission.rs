@@ -1,17 +1,11 @@
 //! The node's access to the claim gate.
 
-use std::time::Duration;
-
-use semel_core::{limits::HELLO_FRESH_MS, records::data::Feature, refusal::Refusal};
-use tokio::time::{Instant, sleep};
+use semel_core::refusal::Refusal;
 
 use crate::{
     base::{codec::message::Asked, gate::Gate},
     cluster::shared::Consensus,
-    pipeline::propose::wrong_state,
 };
-
-const LEVEL_POLL: Duration = Duration::from_millis(100);
 
 #[doc(hidden)]
 impl Consensus {
@@ -41,15 +35,8 @@ impl Consensus {
 
     /// Has the leader refuse claims for a few seconds. Returns once all earlier ones are applied here.
     pub async fn pause_claims(&self) -> Result<(), Refusal> {
+        self.require_level().await?;
         let running = self.running()?;
-        // A cluster that was just formed, restored or upgraded raises its feature level after the next status poll.
-        let until = Instant::now() + Duration::from_millis(HELLO_FRESH_MS);
-        while !self.leads() && running.proposals.feature_level() < Feature::Recovery.level() {
-            if Instant::now() >= until {
-                return Err(wrong_state("only the leader can pause claims until every node is upgraded"));
-            }
-            sleep(LEVEL_POLL).await;
-        }
         let timeout = running.proposals.timeout;
         match running.forward.ask(&Asked::PauseClaims, timeout, true).await? {
             Some((index, _)) => running.forward.applied_here(index, timeout).await,

@@ -24,7 +24,7 @@ use crate::{
         },
         types::{StoredMembership, Vote},
     },
-    cluster::{preference, shared::Shared, vouch::Unvouched},
+    cluster::{level::awaited_voters, preference, shared::Shared, vouch::Unvouched},
     running::Running,
 };
 
@@ -245,12 +245,17 @@ fn is_left_out(identity: &Identity, own: &StoredMembership, vote: Vote, by: Node
 
 /// Asks all members once a second, or when asked to; until the node is gone.
 pub(crate) async fn rounds(shared: Weak<Shared>) {
+    let mut awaited = None;
     loop {
         // Counted from the start, so that waiting for a silent member doesn't make the others look unreachable.
         let next = tokio::time::Instant::now() + Duration::from_millis(limits::HELLO_MS);
         {
             let Some(shared) = shared.upgrade() else { return };
             shared.round().await;
+            let before = std::mem::replace(&mut awaited, shared.running.load().as_deref().and_then(awaited_voters));
+            if let Some(reason) = awaited.as_ref().filter(|_| awaited != before) {
+                tracing::warn!("{reason}");
+            }
         }
         let Some(wanted) = shared.upgrade().map(|shared| Arc::clone(&shared.peers)) else { return };
         // Being asked for it is the other reason to begin.

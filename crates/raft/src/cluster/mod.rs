@@ -10,6 +10,7 @@ pub(crate) mod handover;
 pub(crate) mod hello;
 pub(crate) mod jobs;
 pub(crate) mod keeping;
+mod level;
 pub(crate) mod membership;
 pub(crate) mod moving;
 mod predecessor;

@@ -93,20 +93,25 @@ impl Proposals {
         }
     }
 
+    /// The highest level that a member understands. None unless it was heard lately.
+    pub(crate) fn understood_by(&self, node: NodeId) -> Option<u32> {
+        let peers = &self.forward.peers;
+        match node == self.forward.identity.node_id {
+            true => Some(peers.understands.load(Ordering::Relaxed)),
+            false => peers.roster.wall(node).and(peers.roster.heard(node)).map(|heard| heard.hello.feature_level),
+        }
+    }
+
     /// Raises the feature level once every voter has told that it understands more.
     pub(crate) async fn raise_feature_level(&self) {
         let current = self.feature_level();
         if self.forward.leadership.role().leading.is_none() || !self.is_formed() {
             return;
         }
-        let peers = &self.forward.peers;
-        let understood = |node: NodeId| match node == self.forward.identity.node_id {
-            true => Some(peers.understands.load(Ordering::Relaxed)),
-            false => peers.roster.wall(node).and(peers.roster.heard(node)).map(|heard| heard.hello.feature_level),
-        };
+        let understood = |node| self.understood_by(node).unwrap_or(0);
         let level = match planted!(LevelRaisedEarly) {
-            true => peers.understands.load(Ordering::Relaxed),
-            false => self.members.voters().into_iter().map(|node| understood(node).unwrap_or(0)).min().unwrap_or(0),
+            true => understood(self.forward.identity.node_id),
+            false => self.members.voters().into_iter().map(understood).min().unwrap_or(0),
         };
         if level <= current {
             return;
