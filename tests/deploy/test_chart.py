@@ -125,10 +125,9 @@ def test_a_narrow_network_policy_still_admits_the_charts_own_pods():
     assert ports_open_to("Job") == ports_open_to("Deployment") == {7171, 7173}
 
 
-def test_the_proxy_is_probed_at_a_path_that_its_release_has():
-    for tag, path in (("", "/readyz"), ("0.2.0", "/healthz")):
-        deployments = pods(render(EVERYTHING, f"--set=image.tag={tag}"), "Deployment")
-        assert [pod["containers"][0]["readinessProbe"]["httpGet"]["path"] for pod in deployments] == [path, "/metrics"]
+def test_only_the_proxy_is_probed_for_readiness():
+    probes = [pod["containers"][0]["readinessProbe"] for pod in pods(render(EVERYTHING), "Deployment")]
+    assert [probe["httpGet"]["path"] for probe in probes] == ["/readyz", "/metrics"]
 
 
 def test_job_names_match_the_alert_rules():

@@ -58,10 +58,8 @@ spec:
             httpGet: { path: {{ $path }}, port: metrics }
             timeoutSeconds: 5
             failureThreshold: 6
-          {{- /* The proxy has /readyz from release 0.3.0 on. */}}
-          {{- $hasReadyz := and $isProxy (not (hasPrefix "0.2." ($.Values.image.tag | default ""))) }}
           readinessProbe:
-            httpGet: { path: {{ ternary "/readyz" $path $hasReadyz }}, port: metrics }
+            httpGet: { path: {{ ternary "/readyz" $path $isProxy }}, port: metrics }
             periodSeconds: 2
             timeoutSeconds: 5
           {{- if $isProxy }}
