@@ -46,6 +46,21 @@ def step_claim(key, parent, name):
     return {"record": record, "request": {}, "on_failure": "hold", "step_of": step_of}
 
 
+def call_claim(key):
+    terms = {"steps": True, "durable": True, "kept_request": "{}", "supports": ["calls", "later"]}
+    return {"record": {"operation": "pay", "key": key}, "request": {}, **terms}
+
+
+def first_step(node, key):
+    """Starts an attempt at a call, and returns the answer to its first step. The attempt then ends."""
+    call = node.api("claim", call_claim(key))
+    if call.get("answer") != "new":
+        return call
+    answer = node.api("claim", step_claim(key, call, "charge"))
+    good(node.call("suspend", key, fence=call["fence"], ending="hand_over"))
+    return answer
+
+
 def resolve(node, key, verdict, **fields):
     version = node.call("get", key)["version"]
     return node.call("resolve", key, version=version, verdict=verdict, evidence="the provider says so", **fields)

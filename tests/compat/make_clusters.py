@@ -13,14 +13,16 @@ from clusters import (
     RESEND,
     SEALED_CONTINUOUS,
     SetupNode,
+    call_claim,
     export_audit,
+    first_step,
     fixed_nodes,
     is_waiting_for_voters,
     refusal,
     resolve,
     step_claim,
 )
-from harness import HERE, b64, scratch
+from harness import HERE, b64, scratch, within
 from kit import Node, Sandbox, form, until, write_tokens
 from writing import LEASE_MS, LONGEST, good, pack, stamp
 
@@ -155,6 +157,46 @@ def trusted_receipts(box):
     return {"lost_fence": lost["fence"]}
 
 
+def ended_quarantine(box):
+    """One restore three times: in quarantine, after its end, and after its end with `--all-recorded`.
+
+    The original has renamed an operation, and has run a function with a `once` step. A new call of that waits.
+    """
+    original = start_original(box)
+    original.complete("renamed", formerly=[{"operation": "old pay", "key": "renamed"}])
+    within({"answer": "new"}, first_step(original, "earlier-call"))
+    box.run("backup", "--out=backup", *original.admin_flags())
+    original.kill()
+    node = restore(box, "backup", "quarantined").wait_ready()
+    assert first_step(node, "waiting-call").get("answer") != "new"
+    node.kill()
+    for name, flags in {"ended": [], "all-recorded": ["--all-recorded"]}.items():
+        shutil.copytree(node.data, box.dir / name)
+        copy = Node(box, name=name).start().wait_ready()
+        box.run("cluster", "end-quarantine", *flags, *copy.admin_flags())
+        copy.kill()
+    for name in ("original", "backup"):
+        shutil.rmtree(box.dir / name)
+    return {"made_at": stamp()}
+
+
+def lost_stops(box):
+    """A stop and a cancellation that a rolled-back disk lacks, and that a restore to an earlier time has repeated."""
+    node = start_original(box, CONTINUOUS)
+    call = node.api("claim", call_claim("stopped"))
+    good(node.call("suspend", "stopped", fence=call["fence"], ending="hand_over"))
+    upload(node, node.complete("kept"))
+    before = json.loads(box.run("verify", "continuous").stdout)["cluster_time"]
+    shutil.copytree(node.stop().data, box.dir / "rolled-back")
+    good(node.start().wait_ready().call("stop", "stopped", reason="fraud"))
+    within({"state": "cancelled"}, node.call("cancel", "cancelled", reason="paid by invoice"))
+    upload(node, node.complete("lost"))
+    shutil.rmtree(node.kill().data)
+    box.run("restore", "continuous", f"--to={before}", "--data-dir=restored")
+    within({"held": "stopped"}, Node(box, name="restored").start().wait_ready().call("get", "stopped"))
+    return {"before": before}
+
+
 def cut(box):
     """Node 2 has cut a torn write from its log, and was killed while it waited for the other voters."""
     write_tokens(box, "acme")
@@ -199,6 +241,7 @@ def main():
     if (folder / "clusters.tar.xz").exists():
         sys.exit(f"{folder.name} has its clusters already, and a release's fixtures are never made twice")
     makers = (quarantine, lost_requests, superseded, rolled_back, trusted_receipts, cut, maintained, setup)
+    makers += (ended_quarantine, lost_stops)
     with scratch() as root:
 
         def write(make):
@@ -208,7 +251,7 @@ def main():
                 path.unlink()
             box.file("expected.json", json.dumps(expected))
 
-        with ThreadPoolExecutor(len(makers)) as pool:
+        with ThreadPoolExecutor(2) as pool:
             list(pool.map(write, makers))
         pack(folder, "clusters", root, *(make.__name__ for make in makers))
 

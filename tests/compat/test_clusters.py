@@ -14,7 +14,9 @@ from clusters import (
     SEALED_CONTINUOUS,
     SetupNode,
     archives_with,
+    call_claim,
     export_audit,
+    first_step,
     fixed_nodes,
     is_waiting_for_voters,
     refusal,
@@ -146,6 +148,51 @@ def test_receipts_stay_trusted(unpack):
         receipt = {"receipt_fence": expected["lost_fence"] if key == "lost" else fence, "outcome": {"status": 200}}
         good(node.api("complete", {"record": order["record"], "fence": fence, **receipt}))
         within({"answer": answer}, node.api("claim", step_claim(key, parent, "ship")), key)
+
+
+@pytest.mark.parametrize(
+    ("name", "held"),
+    [
+        ("quarantined", {"plain", "window", "renamed", "old code", "call"}),
+        ("ended", {"window", "renamed", "old code", "call"}),
+        ("all-recorded", {"window", "old code"}),
+    ],
+)
+@having("ended_quarantine")
+def test_holds_outlast_a_quarantine_until_their_time(unpack, name, held):
+    def held_after(age_s):
+        """Each time with new keys, because one that was held stays held."""
+        env = clock(unix_s(expected["made_at"]) + age_s)
+        node = Node(box, name=name, env=env).start().wait_ready()
+        claims = {
+            "plain": {},
+            "window": {"formerly": [{"operation": "pay", "key": f"same-content-{age_s}", "window_s": 3600}]},
+            "renamed": {"formerly": [{"operation": "old pay", "key": f"renamed-{age_s}"}]},
+            "old code": {"record": {"operation": "old pay", "key": f"old-{age_s}"}},
+        }
+        answers = {kind: good(node.claim(f"{kind}-{age_s}", **fields)) for kind, fields in claims.items()}
+        answers |= {"call": first_step(node, "waiting-call")} if age_s < DAY_S else {}
+        node.kill()
+        return {kind for kind, answer in answers.items() if answer.get("answer") != "new"}
+
+    box, expected = unpack("ended_quarantine")
+    assert held_after(600) == held
+    if name != "quarantined":
+        assert held_after(2 * DAY_S) == set()
+
+
+@pytest.mark.parametrize("name", ["rolled-back", "restored", "restored-today"])
+@having("lost_stops")
+def test_a_stop_and_a_cancellation_come_back_from_the_backup(unpack, name):
+    box, expected = unpack("lost_stops")
+    if name == "restored-today":
+        box.run("restore", "continuous", f"--to={expected['before']}", f"--data-dir={name}")
+    node = serve(box, name, CONTINUOUS if name == "rolled-back" else "")
+    within({"answer": "indeterminate", "held": "stopped"}, node.api("claim", call_claim("stopped")))
+    # This method lets a lost request run again, unless it was cancelled.
+    for key, answer in {"lost": "new", "cancelled": "indeterminate"}.items():
+        within({"answer": answer}, node.claim(key, on_failure="receipt"), key)
+    assert_replays(node, "kept")
 
 
 @having("cut")
