@@ -35,6 +35,10 @@ WITH_JSON = [
     f"history {CHARGES} late-resolved",
     "history order=late-call-continued",
     "find late-call-stopped",
+    "list --needs-person --operation late-progress-code",
+    "get payment=late-progress-waiting --with-outcome",
+    "get payment=late-progress-nested-stopped",
+    f"status late-progress-waiting late-progress-waiting --principal {HASHED}",
     # Not a text that is also a decoy's key: the search for keys has a time limit, so a busy machine can miss that one.
     "find charge=ch_late-labelled-completed",
     "find absent",
