@@ -260,13 +260,14 @@ class Page:
             return []
         assert self.shell.stdin and self.shell.stdout
         end = f"--- {os.urandom(8).hex()}"
-        self.shell.stdin.write(f"{self.actual(command)}\necho; echo {end}\n")
+        self.shell.stdin.write(f"{self.actual(command)}\nprintf '\\n%s\\n' \"{end} $?\"\n")
         self.shell.stdin.flush()
         lines = []
         watchdog = threading.Timer(2 * LONG_S, self.shell.kill)
         watchdog.start()
         for line in self.shell.stdout:
-            if line.rstrip("\n") == end:
+            if line.startswith(end):
+                self.status = int(line[len(end) :])
                 break
             lines.append(line)
         watchdog.cancel()
