@@ -20,15 +20,21 @@ USER = "User@Example.com"
 NOTE = "größer €"
 #: The calls that the steps make: a transaction, a resend, a `once` step for each of two items, and an optional one.
 EFFECTS = ["order", "charge", "parcel", "pallet", "mail"]
-#: The operation of each entry point.
-OPERATIONS = {"route": "POST /route", "run": "checkout", "decorator": "buy", "call": "purchase"}
+#: The operation of each entry point. `path` is a route with a path parameter, which is the name of the cart.
+OPERATIONS = {
+    "route": "POST /route",
+    "path": "POST /carts/{name}/checkout",
+    "run": "checkout",
+    "decorator": "buy",
+    "call": "purchase",
+}
 #: Each SDK's entry points, and fingerprint schemes that their records must have.
 SCHEMES = {
-    "python": {"route": {3}, "run": {4}, "decorator": {101, 103}},
-    "typescript": {"route": {3}, "run": {4}},
-    "go": {"route": {3}, "run": {4}},
-    "java": {"route": {3}, "run": {4}},
-    "rust": {"route": {3}, "run": {4, 5}},
+    "python": {"route": {3}, "path": {3}, "run": {4}, "decorator": {101, 103}},
+    "typescript": {"route": {3}, "path": {3}, "run": {4}},
+    "go": {"route": {3}, "path": {3}, "run": {4}},
+    "java": {"route": {3}, "path": {3}, "run": {4}},
+    "rust": {"route": {3}, "path": {3}, "run": {4, 5}},
 }
 
 
@@ -77,7 +83,8 @@ class Checkout:
     def send(self, case: Case, key: str = "") -> Response:
         headers = {"Idempotency-Key": key or case["name"], "X-User": USER, "X-Merchant-Id": "m1"}
         cart = {"name": case["name"], "count": 0} | ({"note": NOTE} if case["entry"] == "call" else {})
-        return request(f"{self.url}/{case['entry']}", cart, headers=headers)
+        path = f"carts/{case['name']}/checkout" if case["entry"] == "path" else case["entry"]
+        return request(f"{self.url}/{path}", cart, headers=headers)
 
     def _provide(self, path: str) -> tuple[int, str]:
         _, cart, point, argument = path.split("/", 3)
@@ -90,7 +97,8 @@ class Checkout:
 
 def about(node: Node, verb: str, case: Case, key: str = "") -> Any:
     """Calls `key-status` or `cancel`, which take a key by the names that the application knows."""
-    record = {"operation": OPERATIONS[case["entry"]], "key": key or case["name"], "principal": USER}
+    operation = OPERATIONS[case["entry"]].format(name=case["name"])
+    record = {"operation": operation, "key": key or case["name"], "principal": USER}
     return node.api(verb, {"record": record})
 
 

@@ -23,7 +23,7 @@ LEASE_MS = 100_000
 def cases_of(sdk: str) -> Iterator[Case]:
     stops = [(ending, point) for ending in ("failed", "crashed") for point in [*EFFECTS, "end"]]
     for entry in SCHEMES[sdk]:
-        abandoned = [] if entry == "decorator" else [("abandoned", "end")]
+        abandoned = [] if entry in ("decorator", "path") else [("abandoned", "end")]
         for ending, point in [("finished", ""), ("cancelled", ""), *stops, *abandoned]:
             yield Case(name=f"{entry}-{ending}-{point}".rstrip("-"), entry=entry, ending=ending, point=point, calls=[])
 

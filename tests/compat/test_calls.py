@@ -10,16 +10,19 @@ from harness import DAY_S, HERE, clock, scratch, unix_s
 from kit import ROOT, Sandbox, request, start_dev, until
 
 # For scripts/test.
-QUICK = ("0ba3a178-python-hour",)
-# The node's clock is set this long after the recording, so today's date doesn't matter. After a year, every open call
-# is overdue and every resend window has ended.
+QUICK = ("3df070fd-python-hour",)
+# The node's clock is set this long after the recording, so today's date doesn't matter. After a year, every resend
+# window has ended.
 AGES_S = {"hour": 3600, "year": 365 * DAY_S}
+# Time alone makes the open calls of this release overdue. From feature level 8, only failures do.
+OVERDUE_BY_TIME = "0ba3a178"
 
 
 def recordings():
     for archive in sorted(HERE.glob("*/calls-*.tar.xz")):
         sdk = archive.name.removeprefix("calls-").removesuffix(".tar.xz")
-        for age in AGES_S:
+        # The store decides what time changes, so one SDK is enough for a later date.
+        for age in AGES_S if sdk == "python" else ["hour"]:
             name = f"{archive.parent.name}-{sdk}-{age}"
             yield pytest.param(archive, sdk, age, marks=[] if name in QUICK else pytest.mark.slow, id=name)
 
@@ -27,7 +30,8 @@ def recordings():
 class Shop:
     """Today's program and server, on a release's store and receipts."""
 
-    def __init__(self, box, sdk, age):
+    def __init__(self, box, release, sdk, age):
+        self.is_overdue = (release, age) == (OVERDUE_BY_TIME, "year")
         made_at = unix_s((box.dir / "keys/made-at").read_text())
         self.node, database = start_dev(box, name="data", env=clock(made_at + AGES_S[age])), Postgres(box)
         database.load(box.dir / "keys/receipts.sql")
@@ -46,7 +50,7 @@ class Shop:
         is_in_doubt = case["point"] in ("parcel", "pallet") or (case["point"] == "charge" and self.is_late)
         reasons = [reason for reason, applies in {"stopped": case["stopped"], "step": is_in_doubt}.items() if applies]
         # Any decision of an operator gives the call another day.
-        return reasons or (["overdue"] if self.is_late else [])
+        return reasons or (["overdue"] if self.is_overdue else [])
 
     def steps_left(self, case):
         point, done = case["point"], {call["point"] for call in case["calls"]}
@@ -139,7 +143,7 @@ def check_fingerprint(shop, case):
 @pytest.mark.parametrize(("archive", "sdk", "age"), list(recordings()))
 def test_calls_finish_with_each_effect_once(archive, sdk, age):
     with scratch(archive) as root, Sandbox(root) as box:
-        shop = Shop(box, sdk, age)
+        shop = Shop(box, archive.parent.name, sdk, age)
         retried, left = ([case for case in shop.cases if case["finisher"] == who] for who in ("retry", "worker"))
         assert retried and left
         for case in filter(has_result, left):

@@ -9,7 +9,7 @@ from harness import EDGE_S, HERE, left_s, scratch
 from kit import ROOT, Sandbox, request, start_dev
 
 # For scripts/test.
-QUICK = ("ac250e3c-python",)
+QUICK = ("3df070fd-python",)
 
 
 def recordings():

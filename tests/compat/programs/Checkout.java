@@ -106,7 +106,7 @@ public class Checkout {
         return place(cart, steps);
     }
 
-    @PostMapping("/route")
+    @PostMapping({"/route", "/carts/{name}/checkout"})
     @Idempotent(steps = true, keepRequest = true)
     String[] route(@RequestBody Cart cart, Steps steps) throws SQLException {
         return place(cart, steps);

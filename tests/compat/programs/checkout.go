@@ -110,10 +110,12 @@ func main() {
 	must(receipts.DB.Exec(semelsql.Schema))
 	user := func(r *http.Request) string { return r.Header.Get("X-User") }
 
-	idempotent := must(semelhttp.New(client, semelhttp.Options{Principal: user}, semelhttp.WithSteps("POST /route", "POST /refuse", "POST /careless")))
-	http.Handle("POST /route", idempotent(serve(func(r *http.Request, cart Cart) (any, error) {
+	idempotent := must(semelhttp.New(client, semelhttp.Options{Principal: user}, semelhttp.WithSteps("POST /route", "POST /carts/{name}/checkout", "POST /refuse", "POST /careless")))
+	route := idempotent(serve(func(r *http.Request, cart Cart) (any, error) {
 		return place(r.Context(), receipts, cart)
-	})))
+	}))
+	http.Handle("POST /route", route)
+	http.Handle("POST /carts/{name}/checkout", route)
 	tryOrder := func(ctx context.Context, cart Cart) {
 		semelsql.Transaction(ctx, receipts, "order", func(context.Context, semelsql.Tx) (string, error) { return cart.call("order", "") })
 	}

@@ -61,7 +61,7 @@ const options = { steps: true, keepRequest: true };
 express()
   .post('/resolve', createResolver({ secret: false }, receipts.resolve).node)
   .use(express.json())
-  .post('/route', idempotency(semel, { principal, ...options }), async (req, res) => {
+  .post(['/route', '/carts/:name/checkout'], idempotency(semel, { principal, ...options }), async (req, res) => {
     res.json(await place(req.body, stepsOf(req)));
   })
   .post('/refuse', idempotency(semel, { principal, ...options }), async (req, res) => {

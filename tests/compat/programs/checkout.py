@@ -75,6 +75,12 @@ def route(cart: Cart, steps: semel.Steps) -> list[str]:
     return place(cart, steps)
 
 
+@app.post("/carts/{name}/checkout")
+@idempotent(principal=Depends(current_user), steps=True, keep_request=True)
+def route_with_parameter(name: str, cart: Cart, steps: semel.Steps) -> list[str]:
+    return place(cart, steps)
+
+
 @app.post("/refuse", status_code=410)
 @idempotent(principal=Depends(current_user), steps=True)
 def refuse(cart: Cart, steps: semel.Steps) -> None:

@@ -137,11 +137,12 @@ async fn main() -> Result<(), Box<dyn Error>> {
     Receipts::default().create_table(&database().await?).await?;
     let idempotent = IdempotencyLayer::connect(Builder::from_env()?)?
         .who(|head| Ok(Who { tenant: None, principal: Some(header(&head.headers, "x-user")) }))
-        .options(Options::default().steps(["POST /route", "POST /refuse"]))?
+        .options(Options::default().steps(["POST /route", "POST /carts/{name}/checkout", "POST /refuse"]))?
         .recovery(Recovery::default().keep_request(true))?;
     let semel = Builder::from_env()?.connect_lazy()?;
     let app = Router::new()
         .route("/refuse", post(refuse).layer(idempotent.clone()))
+        .route("/carts/{name}/checkout", post(route).layer(idempotent.clone()))
         .route("/route", post(route).layer(idempotent))
         .route("/run", post(run))
         .route("/finish", post(finish))
