@@ -6,19 +6,25 @@ import asyncio
 import sys
 import uuid
 from collections import defaultdict
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from dataclasses import asdict, dataclass
 from typing import Any
 
-from kit import ROOT
+from kit import ROOT, SEMEL
 
 sys.path.append(str(ROOT / "conformance/clients"))
 
 from handlers.fixture import PRINCIPAL, Fixture
 from handlers.process import Exited, Lane
+from runner.driver import discover
+from runner.steps import expect
+from runner.waiting import bounded, eventually
 
 Json = dict[str, Any]
 
+PROGRAMS = discover(ROOT, SEMEL, "handlers.json", "handler_driver")
+#: More would let leases lapse on a busy machine.
+CALLS_AT_ONCE = 6
 KINDS = {
     "price": "retry",
     "order": "transaction",
@@ -100,6 +106,26 @@ class Call:
         self.attempts: list[asyncio.Task[None]] = []
         fixture.functions[self.key] = lambda lane: self._start(lane, True)
         fixture.functions[self.inner_key] = lambda lane: self._start(lane, False)
+
+    def save(self) -> Json:
+        """What the function and the providers have seen, for a fixture."""
+        return {
+            "cut": asdict(self.cut),
+            "finisher": self.finisher,
+            "contexts": self.contexts,
+            "effects": self.effects,
+            "given": {step: sorted(values) for step, values in self.given.items()},
+            "provider_keys": {step: sorted(keys) for step, keys in self.provider_keys.items()},
+        }
+
+    @classmethod
+    def load(cls, fixture: Fixture, saved: Json) -> Call:
+        call = cls(fixture, Cut(**saved["cut"] | {"needs": tuple(saved["cut"]["needs"])}), saved["finisher"])
+        call.contexts += saved["contexts"]
+        call.effects |= saved["effects"]
+        call.given |= {step: set(values) for step, values in saved["given"].items()}
+        call.provider_keys |= {step: set(keys) for step, keys in saved["provider_keys"].items()}
+        return call
 
     def path(self) -> list[str]:
         """The steps of the whole call, in their order."""
@@ -187,3 +213,46 @@ class Call:
         self.is_stuck.set()
         await lane.process.exited.wait()
         raise Exited("the first SDK was killed")
+
+
+async def for_each(calls: Iterable[Call], work: Callable[[Call], Awaitable[object]]) -> None:
+    slots = asyncio.Semaphore(CALLS_AT_ONCE)
+
+    async def run(call: Call) -> None:
+        async with slots:
+            try:
+                await work(call)
+            except Exception as error:
+                error.add_note(f"in the call {call.key}")
+                raise
+
+    await asyncio.gather(*map(run, calls))
+
+
+async def leave(fixture: Fixture, calls: list[Call]) -> None:
+    """Brings each call to its cut with the first SDK."""
+
+    async def begin(call: Call) -> object:
+        how, step = call.cut.how, call.cut.step
+        done = fixture.call(call.key, "start" if how == "started" else "durable", **call.context)
+        if how in ("before", "during", "after", "unreported"):
+            return await bounded("the cut", call.is_stuck.wait())
+        result = "pending" if step not in ("", "mail") else "declined" if call.cut.declined else "ok"
+        assert (answer := await bounded("the first answer", done))["result"] == result, answer
+        return answer
+
+    async def have_committed() -> None:
+        for call in unreported:
+            fingerprint = bytes.fromhex(digests[call.key])
+            expect(f"the receipts of {call.key}", fixture.count_receipts(fingerprint), 1)
+
+    # A database ends a transaction that is idle for long, so those that stay open come last.
+    await for_each(sorted(calls, key=lambda call: call.cut.step == "order"), begin)
+    unreported = [call for call in calls if call.cut.how == "unreported"]
+    digests = {call.key: (await fixture.record(call.key))["fingerprints"][0]["digest"] for call in unreported}
+    fixture.relay.drops_requests = True
+    for call in unreported:
+        call.may_commit.set()
+    await eventually(have_committed)
+    await fixture.process.kill()
+    fixture.relay.drops_requests = False

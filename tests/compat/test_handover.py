@@ -1,72 +1,32 @@
-"""Each SDK finishes the open calls of each other SDK, with every effect once. Their drivers must be built."""
+"""Each SDK finishes the open calls of releases and of other SDKs, with every effect once. Build the drivers first."""
 
 import asyncio
-import itertools
 import json
+import os
+import random
 
 import psycopg
 import pytest
 from databases import Postgres
-from handover import KINDS, Call, cuts
-from kit import ROOT, SEMEL
+from handover import KINDS, PROGRAMS, Call, cuts, for_each, leave
+from harness import HERE, clock, scratch, unix_s
+from kit import Sandbox
 
 # isort: split
 # handover.py has put these on the path.
 from handlers.fixture import TABLES, Fixture
-from runner.driver import discover
 from runner.steps import expect
 from runner.waiting import bounded, eventually
 
-PROGRAMS = discover(ROOT, SEMEL, "handlers.json", "handler_driver")
-SDKS = sorted({program.sdk for program in PROGRAMS.values()})
-PAIRS = [*itertools.permutations(SDKS, 2), ("python", "python-async"), ("python-async", "python")]
-#: More would let leases lapse on a busy machine.
-CALLS_AT_ONCE = 6
+DRIVERS = sorted(PROGRAMS)
+#: Each driver leaves calls once and finishes calls once. The seed chooses for whom, so that long runs try every pair.
+SHIFT = random.Random(os.environ.get("SEMEL_TEST_SEED", 0)).randrange(1, len(DRIVERS))
+PAIRS = list(zip(DRIVERS, DRIVERS[SHIFT:] + DRIVERS[:SHIFT], strict=True))
+#: The node's clock is set this long after a recording: its leases have lapsed, and its waits and resend windows go on.
+AGE_S = 300
 POLL_S = 0.5
 
 pytestmark = pytest.mark.slow
-
-
-async def for_each(calls, work):
-    slots = asyncio.Semaphore(CALLS_AT_ONCE)
-
-    async def run(call):
-        async with slots:
-            try:
-                await work(call)
-            except Exception as error:
-                error.add_note(f"in the call {call.key}")
-                raise
-
-    await asyncio.gather(*map(run, calls))
-
-
-async def leave(fixture, calls):
-    """Brings each call to its cut with the first SDK."""
-
-    async def begin(call):
-        how, step = call.cut.how, call.cut.step
-        done = fixture.call(call.key, "start" if how == "started" else "durable", **call.context)
-        if how in ("before", "during", "after", "unreported"):
-            return await bounded("the cut", call.is_stuck.wait())
-        result = "pending" if step not in ("", "mail") else "declined" if call.cut.declined else "ok"
-        assert (answer := await bounded("the first answer", done))["result"] == result, answer
-
-    async def have_committed():
-        for call in unreported:
-            fingerprint = bytes.fromhex(digests[call.key])
-            expect(f"the receipts of {call.key}", fixture.count_receipts(fingerprint), 1)
-
-    # A database ends a transaction that is idle for long, so those that stay open come last.
-    await for_each(sorted(calls, key=lambda call: call.cut.step == "order"), begin)
-    unreported = [call for call in calls if call.cut.how == "unreported"]
-    digests = {call.key: (await fixture.record(call.key))["fingerprints"][0]["digest"] for call in unreported}
-    fixture.relay.drops_requests = True
-    for call in unreported:
-        call.may_commit.set()
-    await eventually(have_committed)
-    await fixture.process.kill()
-    fixture.relay.drops_requests = False
 
 
 async def wake(fixture, call):
@@ -146,6 +106,21 @@ def judge(fixture, call, answer):
     assert set(call.contexts) == {call.context.get("context")}
 
 
+async def finish_and_judge(fixture, calls):
+    async def check(call):
+        await bounded("the attempts to end", asyncio.gather(*call.attempts))
+        judge(fixture, call, answers[call.key])
+
+    for call in calls:
+        call.is_handed_over = True
+    answers = await finish(fixture, calls)
+    await for_each(calls, check)
+
+
+def sdk_of(archive):
+    return archive.name.removeprefix("cuts-").removesuffix(".tar.xz")
+
+
 async def hand_over(box, first, second):
     with psycopg.connect(url := Postgres(box).url) as database:
         database.execute(TABLES)
@@ -158,16 +133,28 @@ async def hand_over(box, first, second):
         chosen = [cut for cut in cuts() if supports.issuperset(cut.needs)]
         calls = [Call(fixture, cut, finisher) for cut in chosen for finisher in ("retry", "worker")]
         await leave(fixture, calls)
-        for call in calls:
-            call.is_handed_over = True
         await fixture.replace(PROGRAMS[second])
-        answers = await finish(fixture, calls)
+        await finish_and_judge(fixture, calls)
 
-        async def check(call):
-            await bounded("the attempts to end", asyncio.gather(*call.attempts))
-            judge(fixture, call, answers[call.key])
 
-        await for_each(calls, check)
+async def take_over(box, sdk):
+    (database := Postgres(box)).load(box.dir / "keys/receipts.sql")
+    with psycopg.connect(database.url) as connection:
+        # A worker deletes old receipts by the database's clock, which is not set back.
+        connection.execute("UPDATE semel_receipts SET touched_at = now()")
+    box.env |= clock(unix_s((box.dir / "keys/made-at").read_text()) + AGE_S)
+    async with Fixture("data", PROGRAMS[sdk], box, database.url) as fixture:
+        await fixture.start()
+        saved = json.loads((box.dir / "keys/cases.json").read_text())
+        await finish_and_judge(fixture, [Call.load(fixture, one) for one in saved])
+
+
+@pytest.mark.parametrize(
+    "archive", sorted(HERE.glob("*/cuts-*.tar.xz")), ids=lambda one: f"{one.parent.name}-{sdk_of(one)}"
+)
+def test_todays_sdk_finishes_the_calls_of_a_release(archive):
+    with scratch(archive) as root, Sandbox(root) as box:
+        asyncio.run(take_over(box, sdk_of(archive)))
 
 
 @pytest.mark.parametrize(("first", "second"), PAIRS)

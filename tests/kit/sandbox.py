@@ -90,7 +90,7 @@ class Sandbox(ExitStack):
             options = {**defaults, **options}
             process = Process(list(map(str, command)), env=self.env | (env or {}), text=True, **options)
         process.log = log
-        if "FAKETIME" in (env or {}):
+        if "FAKETIME" in self.env | (env or {}):
             # libfaketime leaves these behind when its process is killed.
             for prefix in ("faketime_shm", "sem.faketime_sem"):
                 self.callback(Path(f"/dev/shm/{prefix}_{process.pid}").unlink, missing_ok=True)
