@@ -1,4 +1,4 @@
-"""Moving a route or a `run` of release 0.4.0 to a durable function runs none of its keys again."""
+"""Moving a route or a `run` of the last release to a durable function runs none of its keys again."""
 
 import json
 import subprocess
@@ -6,16 +6,14 @@ import sys
 
 from harness import HERE
 from kit import ROOT, start_dev
+from kit.releases import COMMITS, extract_release
 
-RELEASE = "ac250e3c"
+RELEASE = [*COMMITS][-1]
 ENTRIES = ("/Users/", "/nobody", "run", "run without users")
 
 
 def test_no_key_runs_again(box):
-    archive = subprocess.run(
-        ["git", "archive", RELEASE, "clients/python/src"], cwd=ROOT, check=True, capture_output=True
-    )
-    subprocess.run(["tar", "-x"], cwd=box.dir, input=archive.stdout, check=True)
+    extract_release(RELEASE, box.dir, "clients/python/src")
     node = start_dev(box)
 
     def run(root, form, *keys):

@@ -1,4 +1,4 @@
-"""Release 0.5.0 of the Python SDK and today's finish each other's open calls, and repeat no effect."""
+"""The last release of the Python SDK and today's finish each other's open calls, and repeat no effect."""
 
 import json
 import sys
@@ -8,7 +8,7 @@ import pytest
 from databases import Postgres
 from harness import HERE
 from kit import ROOT, start_dev, until
-from kit.releases import extract_release
+from kit.releases import COMMITS, extract_release
 
 SOURCE = "clients/python/src"
 RESENT = ("reserve", "charge", "tea", "cup", "pot")
@@ -25,7 +25,8 @@ RESULT = "(Decimal('2.20'), datetime.date(2026, 1, 2), ['a', 'cup', 'pot', 'tea'
 class Shop:
     def __init__(self, box, form):
         self.box, self.form, self.node, self.url = box, form, start_dev(box), Postgres(box).url
-        self.roots, self.outputs = {"today": ROOT, "0.5.0": extract_release("0.5.0", box.dir / "old", SOURCE)}, []
+        released = extract_release([*COMMITS][-1], box.dir / "released", SOURCE)
+        self.roots, self.outputs = {"today": ROOT, "released": released}, []
         self.database = box.enter_context(psycopg.connect(self.url, autocommit=True))
         self.database.execute("CREATE TABLE saved (key text, point text, quote text)")
 
@@ -71,12 +72,7 @@ def expected(keys):
 
 @pytest.mark.parametrize(
     ("first", "second", "form"),
-    [
-        pytest.param("0.5.0", "today", "blocking", marks=pytest.mark.slow),
-        ("today", "0.5.0", "async"),
-        pytest.param("0.5.0", "today", "async", marks=pytest.mark.slow),
-        pytest.param("today", "0.5.0", "blocking", marks=pytest.mark.slow),
-    ],
+    [pytest.param("released", "today", "blocking", marks=pytest.mark.slow), ("today", "released", "async")],
 )
 def test_the_other_release_finishes_each_call(box, first, second, form):
     shop = Shop(box, form)

@@ -1,4 +1,4 @@
-"""One checkout for every release since 0.5.0, blocking or async. It prints each effect and answer as a line of JSON.
+"""One checkout for the last release and main, blocking or async. Prints each effect and answer as a line of JSON.
 
     rolling.py FORM ACTION KEY...      ACTION is `start`, `retry` or `work`.
 
