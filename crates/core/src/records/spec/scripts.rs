@@ -1,6 +1,17 @@
-//! Runs every scenario in `testscripts/` three times: as written, without a sweep, and with a full sweep before every
-//! line. The answers must be the same, because the sweep only reclaims space. A scenario that tests the sweep itself
-//! has `limits …` as its second line, and runs only as written.
+//! Runs the scenarios in `testscripts/`.
+//!
+//! Each runs at [`FEATURE_LEVEL`] three times: as written, without a sweep, and with a full sweep before every line. The
+//! answers must be the same, because the sweep only reclaims space. Old logs replay by old rules, so each also runs at
+//! every older level: three times at the oldest, and once at the others.
+//!
+//! | Line | Meaning |
+//! | --- | --- |
+//! | `since level=5`, at the start | It needs that level, and runs at no older one. |
+//! | `limits …`, next | It changes the cluster's limits, and so runs only with the sweep as written. |
+//! | `below level=6 → …` | Older levels give this answer to the line before. |
+//! | `raise` | It tests an upgrade: the cluster starts at level 1, and reaches the level of the run here. |
+//! | `raise level=4` | Before that, the cluster reaches this level. |
+//! | `& …` | The command shares the log entry of the line before. |
 
 use std::{fs, panic, path::Path};
 
@@ -8,36 +19,27 @@ use super::{
     line::{Line, answers},
     world::{Sweeps, World},
 };
+use crate::records::{data::FEATURE_LEVEL, rules::State};
 
 /// Files are a contract too: one that is lost is noticed.
-const FILES_MIN: usize = 140;
+const FILES_MIN: usize = 260;
 
-/// Scenarios of older levels that level 6 answers differently.
-const CORRECTED_BY_LEVEL_6: &[&str] = &[
-    // A late success counts (R25).
-    "end-doubt-keeps-what-is-marked.txt",
-    "every-command-on-restored.txt",
-    "fences-increase-over-a-restore.txt",
-    "recovery-resend-within-the-window.txt",
-    "restore-keeps-what-was-done.txt",
-    "restore-puts-owned-records-in-doubt.txt",
-    // A reservation is larger (R28).
-    "former-names-count-toward-bytes-max.txt",
-];
+struct Scenario {
+    name: String,
+    since: u32,
+    limits: Option<Line>,
+    /// The lines of each log entry.
+    entries: Vec<Vec<Step>>,
+}
 
-/// The same for level 7.
-const CORRECTED_BY_LEVEL_7: &[&str] = &[
-    // A success overrules a verdict (R40).
-    "an-abandoned-retake-record-can-be-settled.txt",
-    // The wait for a lost owner outlasts the quarantine (R21).
-    "end-doubt-keeps-the-backups-records-indeterminate.txt",
-];
-
-/// The same for level 8.
-const CORRECTED_BY_LEVEL_8: &[&str] = &[
-    // Time without a worker makes no call overdue (R58).
-    "functions-come-due.txt",
-];
+/// A line with its answers.
+struct Step {
+    number: usize,
+    line: Line,
+    answer: String,
+    /// The answers that hold below some level.
+    older: Vec<(u32, String)>,
+}
 
 #[test]
 fn scenarios_hold() {
@@ -47,83 +49,84 @@ fn scenarios_hold() {
     assert!(files.len() >= FILES_MIN, "{} scenario files", files.len());
     let mut failures = Vec::new();
     for file in files {
-        let text = fs::read_to_string(&file).unwrap();
-        let name = file.file_name().unwrap().to_string_lossy().into_owned();
-        assert!(text.starts_with("# "), "{name}: the first line says what and why");
-        let as_told_only = text.lines().any(|line| line.starts_with("limits "));
-        let modes: &[Sweeps] =
-            if as_told_only { &[Sweeps::AsTold] } else { &[Sweeps::AsTold, Sweeps::Never, Sweeps::Eagerly] };
-        // Apart from restores, level 4 answers like level 3, also where both differ from the file's level 1.
-        if !as_told_only && !text.contains("\nrestored") {
-            let [before, after, newest] = [3, 4, 5].map(|level| run(&name, &text, Sweeps::Eagerly, Some(level)));
-            assert_eq!(before, after, "{name}: tombstones change an answer");
-            assert_eq!(after, newest, "{name}: feature level 5 changes an answer");
-        }
-        // Later levels give the same answers too, except where they correct them.
-        if !as_told_only && !text.contains("level=7") && !text.contains("level=8") {
-            let [five, six, seven] = [5, 6, 7].map(|level| run(&name, &text, Sweeps::Eagerly, Some(level)));
-            if (five != six) != CORRECTED_BY_LEVEL_6.contains(&name.as_str()) && !text.contains("level=6") {
-                failures.push(format!("{name} at feature level 6: {six:#?}"));
-            }
-            if (six != seven) != CORRECTED_BY_LEVEL_7.contains(&name.as_str()) {
-                failures.push(format!("{name} at feature level 7: {seven:#?}"));
-            }
-        }
-        if !as_told_only && text.contains(" steps") && !text.contains("level=8") {
-            let [seven, eight] = [7, 8].map(|level| run(&name, &text, Sweeps::Eagerly, Some(level)));
-            if (seven != eight) != CORRECTED_BY_LEVEL_8.contains(&name.as_str()) {
-                failures.push(format!("{name} at feature level 8: {eight:#?}"));
-            }
-        }
-        for sweeps in modes {
-            failures.extend(run(&name, &text, *sweeps, None));
-        }
+        let scenario =
+            Scenario::parse(&file.file_name().unwrap().to_string_lossy(), &fs::read_to_string(&file).unwrap());
+        failures.extend(scenario.runs().into_iter().flat_map(|(level, sweeps)| scenario.run(level, sweeps)));
     }
     assert!(failures.is_empty(), "{} answers differ:\n{}", failures.len(), failures.join("\n"));
 }
 
-/// Runs one file, and returns what differs.
-fn run(name: &str, text: &str, sweeps: Sweeps, level: Option<u32>) -> Vec<String> {
-    panic::catch_unwind(|| run_lines(name, text, sweeps, level))
-        .unwrap_or_else(|_| vec![format!("{name} ({sweeps:?}, level {level:?}) broke an invariant: see above")])
-}
-
-/// Lines that begin with `&` share the entry of the line before.
-fn run_lines(name: &str, text: &str, sweeps: Sweeps, level: Option<u32>) -> Vec<String> {
-    let lines =
-        text.lines().enumerate().map(|(number, line)| (number + 1, line.split('#').next().unwrap_or("").trim()));
-    let mut lines = lines.filter(|(_, line)| !line.is_empty()).peekable();
-    let limits = lines.next_if(|(_, line)| line.starts_with("limits ")).map(|(_, line)| Line::parse(line));
-    let mut world = World::new(sweeps, limits.as_ref());
-    if let Some(level) = level {
-        world.run(&Line::parse(&format!("raise level={level}")));
-    }
-    let mut failures = Vec::new();
-    while let Some(first) = lines.next() {
-        let mut entry = vec![first];
-        while let Some(next) = lines.next_if(|(_, line)| line.starts_with('&')) {
-            entry.push(next);
-        }
-        let parts: Vec<_> = entry
-            .iter()
-            .map(|(number, line)| {
-                let (command, expected) = line.split_once('→').unwrap_or((line, "ok"));
-                (*number, Line::parse(command.trim_start_matches('&')), expected.trim())
-            })
-            .collect();
-        let commands: Vec<_> = parts.iter().map(|(_, line, _)| line.clone()).collect();
-        for ((number, line, expected), got) in parts.iter().zip(world.run_entry(&commands)) {
-            let whole = ["history", "audit", "list", "events"].contains(&line.verb.as_str());
-            let same = if whole { exact(expected) == got } else { answers(expected, &got) };
-            if !same {
-                failures.push(format!(
-                    "{name}:{number} ({sweeps:?})\n    {line}\n    expected {expected}\n    got      {got}"
-                ));
+impl Scenario {
+    fn parse(name: &str, text: &str) -> Self {
+        let mut scenario = Self { name: name.to_owned(), since: 1, limits: None, entries: Vec::new() };
+        let lines = text.lines().map(|line| line.split('#').next().unwrap_or("").trim());
+        for (number, text) in (1..).zip(lines).filter(|(_, text)| !text.is_empty()) {
+            let (command, answer) = text.split_once('→').unwrap_or((text, "ok"));
+            let (line, answer) = (Line::parse(command.trim_start_matches('&')), answer.trim().to_owned());
+            let level = || line.number("level").and_then(|level| u32::try_from(level).ok()).expect("a level");
+            match (line.verb.as_str(), scenario.entries.last_mut()) {
+                ("since", None) => scenario.since = level(),
+                ("limits", None) => scenario.limits = Some(line),
+                ("below", Some(entry)) => {
+                    let is_run = scenario.since < level() && level() <= FEATURE_LEVEL;
+                    assert!(is_run, "{name}:{number}: both answers must apply at some level");
+                    entry.last_mut().expect("an entry has a line").older.push((level(), answer));
+                }
+                (_, Some(entry)) if text.starts_with('&') => entry.push(Step { number, line, answer, older: vec![] }),
+                _ => scenario.entries.push(vec![Step { number, line, answer, older: vec![] }]),
             }
         }
+        assert!(scenario.since <= FEATURE_LEVEL, "{name} runs at no level");
+        scenario
     }
-    world.end();
-    failures
+
+    fn runs(&self) -> Vec<(u32, Sweeps)> {
+        let modes: &[_] =
+            if self.limits.is_some() { &[Sweeps::AsTold] } else { &[Sweeps::AsTold, Sweeps::Never, Sweeps::Eagerly] };
+        let modes_at =
+            |level| if [self.since, FEATURE_LEVEL].contains(&level) { modes } else { &modes[modes.len() - 1..] };
+        (self.since..=FEATURE_LEVEL)
+            .flat_map(|level| modes_at(level).iter().map(move |sweeps| (level, *sweeps)))
+            .collect()
+    }
+
+    /// Returns the answers that differ.
+    fn run(&self, level: u32, sweeps: Sweeps) -> Vec<String> {
+        let at_level = |line: &Line| {
+            let is_open = line.verb == "raise" && line.value("level").is_none();
+            if is_open { Line::parse(&format!("{line} level={level}")) } else { line.clone() }
+        };
+        let mut world = World::new(sweeps, self.limits.as_ref());
+        if !self.entries.iter().flatten().any(|step| step.line.verb == "raise") {
+            world.raise(level);
+        }
+        let mut failures = Vec::new();
+        for entry in &self.entries {
+            let place = |step: &Step| format!("{}:{} (level {level}, {sweeps:?})", self.name, step.number);
+            let lines: Vec<_> = entry.iter().map(|step| at_level(&step.line)).collect();
+            // The world's assertions don't know which scenario they stop.
+            let got = panic::catch_unwind(panic::AssertUnwindSafe(|| world.run_entry(&lines)))
+                .unwrap_or_else(|_| panic!("{} panicked: see above", place(&entry[0])));
+            for (step, got) in entry.iter().zip(got) {
+                let (line, expected) = (&step.line, step.answer_at(level));
+                let whole = ["history", "audit", "list", "events"].contains(&line.verb.as_str());
+                if !(if whole { exact(expected) == got } else { answers(expected, &got) }) {
+                    failures.push(format!("{}\n    {line}\n    expected {expected}\n    got      {got}", place(step)));
+                }
+            }
+        }
+        world.end();
+        let reached = world.state.globals().formed.as_ref().map(|formed| formed.feature_level);
+        assert_eq!(reached, Some(level), "{}: its last `raise` must name no level", self.name);
+        failures
+    }
+}
+
+impl Step {
+    fn answer_at(&self, level: u32) -> &str {
+        let older = self.older.iter().filter(|(below, _)| level < *below).min_by_key(|(below, _)| *below);
+        older.map_or(&self.answer, |(_, answer)| answer)
+    }
 }
 
 /// Lists in one spelling: times in ms, one space between.

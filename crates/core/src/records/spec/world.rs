@@ -8,7 +8,7 @@ use sha2::{Digest, Sha256};
 
 use super::{answer, compare, line::Line};
 use crate::{
-    id::{Fence, KeyedHash, Position, Tenant, Time, Uuid},
+    id::{ClusterId, Fence, KeyedHash, Position, Tenant, Time, Uuid},
     records::{
         codec::{
             self,
@@ -53,6 +53,8 @@ pub(crate) struct World {
     commands: Vec<Position>,
     /// Positions of the grants of each record.
     own: BTreeMap<RecordRef, Vec<Position>>,
+    /// Each head as it was when its encoding was last checked.
+    checked: BTreeMap<RecordRef, Arc<data::Head>>,
     pub names: Names,
     /// The encoded entries.
     pub log: Vec<bytes::Bytes>,
@@ -79,6 +81,7 @@ impl World {
             sweeps,
             commands: Vec::new(),
             own: BTreeMap::new(),
+            checked: BTreeMap::new(),
             names: Names::default(),
             log: Vec::new(),
             told: 0,
@@ -102,6 +105,11 @@ impl World {
         };
         world.entry(world.time(0), vec![Command::Init(Box::new(init))]);
         world
+    }
+
+    /// Raises the feature level. Unlike a line, this opens no tenant.
+    pub(crate) fn raise(&mut self, level: u32) {
+        self.entry(self.state.globals().time, vec![Command::FeatureRaised(FeatureRaised { level })]);
     }
 
     /// A time of the scenario as cluster time.
@@ -216,12 +224,16 @@ impl World {
     }
 
     /// The whole state passes its check (R8, R12).
-    fn check(&self) {
+    fn check(&mut self) {
         if let Err(error) = check::check(self.state.dump()) {
             panic!("{error}");
         }
         for (record, head) in self.state.heads_after(None, usize::MAX) {
-            assert_eq!(Some(codec::unpack_head(&head).into()), self.state.load(&record), "a head survives packing");
+            let loaded = self.state.load(&record).expect("a listed head");
+            if self.checked.insert(record, loaded.clone()).as_ref() == Some(&loaded) {
+                continue;
+            }
+            assert_eq!(codec::unpack_head(&head), *loaded, "a head survives packing");
             assert_eq!(codec::decode(&codec::encode(&head)).ok(), Some(head), "a head survives its encoding");
         }
     }
@@ -317,7 +329,7 @@ impl World {
                 let gap = self.state.globals().formed.as_ref().expect("formed").limits.restore_position_gap;
                 let least = self.state.globals().position.0 + 2 + gap;
                 let restored = Restored {
-                    cluster_id: Default::default(),
+                    cluster_id: ClusterId([u8::from(line.flag("new_cluster")); 16]),
                     first_position: Position(least - u64::from(line.flag("low"))),
                     gap_end: line.ms("gap_end").map(|ms| self.time(ms)),
                     actor: actor(line),
