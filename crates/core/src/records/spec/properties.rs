@@ -1,8 +1,9 @@
 //! Property tests: random commands are compared with the reference model, by every answer, each record and its history,
 //! and after a full sweep the counters too. The same commands must give the same answers without a sweep, and when
-//! batched into entries that each sweep one record, with a dump and reload halfway.
+//! batched into entries that each sweep one record, with a dump and reload halfway. Most commands run at the current feature
+//! level, and the others at an older one, as in an old log.
 //!
-//! A failure prints its commands as a scenario. Add that to `testscripts/`, with an explanation.
+//! A failure prints its commands as a scenario. Add that to `testscripts/` in the form that `scripts.rs` describes.
 
 use std::panic;
 
@@ -12,6 +13,7 @@ use super::{
     line::Line,
     world::{Sweeps, World, is_command},
 };
+use crate::records::data::FEATURE_LEVEL;
 
 /// Cases in a normal run; `PROPTEST_CASES` asks for more.
 const CASES: u32 = 96;
@@ -21,6 +23,11 @@ type Seed = (u8, u8, [u8; 8], u8);
 
 fn pick<'a>(seed: u8, of: &[&'a str]) -> &'a str {
     of[usize::from(seed) % of.len()]
+}
+
+/// The current feature level in three cases of four, and otherwise one from `oldest` on.
+fn level(oldest: u32) -> impl Strategy<Value = u32> {
+    prop_oneof![3 => Just(FEATURE_LEVEL), 1 => oldest..FEATURE_LEVEL]
 }
 
 /// Steps of time that meet the deadlines of the lengths below exactly, one before and one after.
@@ -263,7 +270,11 @@ impl Writer {
 /// is refused once a request with steps has completed despite a pending cancellation.
 fn lines() -> impl Strategy<Value = (bool, Vec<Line>)> {
     let seed = (any::<u8>(), any::<u8>(), any::<[u8; 8]>(), any::<u8>());
-    let levels = prop::sample::select(vec![(1, 4), (5, 6), (6, 7), (7, 7), (7, 8), (8, 8)]);
+    let levels = prop_oneof![
+        4 => Just((FEATURE_LEVEL, FEATURE_LEVEL)),
+        1 => (1..FEATURE_LEVEL, Just(FEATURE_LEVEL)),
+        1 => prop::sample::select(vec![(1, 4), (5, 6), (6, 7), (7, 7)]),
+    ];
     (any::<[bool; 4]>(), levels, prop::collection::vec(seed, 1..60), 0..40_usize).prop_map(
         |([quotas, restores, names, steps], (level, upgraded), seeds, upgrade)| {
             let names = names && level >= 5;
@@ -292,14 +303,14 @@ fn lines() -> impl Strategy<Value = (bool, Vec<Line>)> {
 
 /// Attempts at one request, whose steps mostly end at once, so that long paths arise.
 fn attempts() -> impl Strategy<Value = (bool, Vec<Line>)> {
-    (any::<[bool; 4]>(), prop::collection::vec(any::<[u8; 6]>(), 1..30)).prop_map(
-        |([is_durable, restores, edits, is_upgraded], seeds)| {
+    (any::<[bool; 3]>(), level(7), prop::collection::vec(any::<[u8; 6]>(), 1..30)).prop_map(
+        |([is_durable, restores, edits], level, seeds)| {
             let runners: &[_] =
                 if is_durable { &["caller", "caller", "worker"] } else { &["", "", "", "", "", "", "caller"] };
             let claim =
                 |seed| format!("claim a steps keep=cart runner={} ", pick(seed, runners)).replace("runner= ", "");
             let mut lines = vec![
-                format!("raise level={}", 7 + u8::from(is_upgraded)),
+                format!("raise level={level}"),
                 "policy replay_s=5s evidence_s=10s effect_ms_max=1s attempts_max=2".to_owned(),
                 claim(0),
             ];
@@ -348,7 +359,7 @@ fn attempts() -> impl Strategy<Value = (bool, Vec<Line>)> {
                         "resolve {step} version=now verdict={}",
                         pick(how, &["no_effect", "completed", "completed refusal"])
                     ),
-                    14 if restores && is_upgraded && rare < 64 => "end-doubt; all-recorded".to_owned(),
+                    14 if restores && level >= 8 && rare < 64 => "end-doubt; all-recorded".to_owned(),
                     14 if restores => {
                         pick(how, &["restored kept=0s", "restored kept=0s", "end-doubt", "trust-receipts"]).to_owned()
                     }
@@ -409,11 +420,12 @@ fn nested_calls() -> impl Strategy<Value = (bool, Vec<Line>)> {
     ];
     (any::<[u8; 4]>(), prop::collection::vec(any::<[u8; 5]>(), 1..40)).prop_map(|(plan, seeds)| {
         let start = [
-            "raise level=8; claim a steps runner=caller supports=calls",
-            "raise level=8; claim a steps runner=caller supports=calls context=x",
-            "raise level=7; claim a steps runner=caller; claim v of=a on_failure=retry optional; raise level=8",
+            "RAISE; claim a steps runner=caller supports=calls",
+            "RAISE; claim a steps runner=caller supports=calls context=x",
+            "raise level=7; claim a steps runner=caller; claim v of=a on_failure=retry optional; RAISE",
         ];
-        let start = format!("policy effect_ms_max=1s; {}", pick(plan[3], &start));
+        let start = pick(plan[3], &start).replace("RAISE", &format!("raise level={FEATURE_LEVEL}"));
+        let start = format!("policy effect_ms_max=1s; {start}");
         let (mut lines, mut now) = (start.split(';').map(Line::parse).collect::<Vec<_>>(), 0);
         for [verb, key, how, more, wait] in seeds {
             let step = pick(plan[usize::from(key % 3)], &STEPS);
@@ -488,7 +500,9 @@ fn later_outcomes() -> impl Strategy<Value = (bool, Vec<Line>)> {
         "restored kept=0s; end-doubt",
     ];
     (any::<[u8; 3]>(), prop::collection::vec(any::<[u8; 5]>(), 1..40)).prop_map(|(plan, seeds)| {
-        let start = "policy effect_ms_max=1s; raise level=8; claim a steps runner=caller supports=calls,later";
+        let start = format!(
+            "policy effect_ms_max=1s; raise level={FEATURE_LEVEL}; claim a steps runner=caller supports=calls,later"
+        );
         let (mut lines, mut now) = (start.split(';').map(Line::parse).collect::<Vec<_>>(), 0);
         for [verb, key, how, more, wait] in seeds {
             let step = pick(plan[usize::from(key % 3)], &STEPS);
@@ -518,8 +532,8 @@ fn later_outcomes() -> impl Strategy<Value = (bool, Vec<Line>)> {
 
 /// A request that is open in a backup, and what is done with it during and after the quarantine.
 fn restores() -> impl Strategy<Value = Vec<Line>> {
-    (any::<[u8; 6]>(), prop::collection::vec(any::<u8>(), 1..12)).prop_map(
-        |([level, names, how, phase, step, end], seeds)| {
+    (level(6), any::<[u8; 5]>(), prop::collection::vec(any::<u8>(), 1..12)).prop_map(
+        |(level, [names, how, phase, step, end], seeds)| {
             let names = pick(names, &["", "names=a,content window=10m", "names=a,old/a renamed"]);
             let method = [
                 "on_failure=resend resend_for=1h",
@@ -531,13 +545,14 @@ fn restores() -> impl Strategy<Value = Vec<Line>> {
                 "steps keep=cart runner=caller",
             ];
             let claim = format!("claim a {names} {} {}", pick(how, &method), pick(phase, &["", "", "staged"]));
+            let raise = format!("raise level={FEATURE_LEVEL}");
             let later = [
                 &claim,
                 &claim,
                 "end-doubt",
                 "end-doubt",
                 "restored kept=0s",
-                "raise level=7",
+                &raise,
                 "suspend a fence=own",
                 "continue a",
                 "claim a fp=none cancel",
@@ -553,10 +568,7 @@ fn restores() -> impl Strategy<Value = Vec<Line>> {
             ];
             let mut lines = vec![
                 // The service refuses a durable function below level 7.
-                format!(
-                    "raise level={}",
-                    if claim.contains("runner") { pick(level, &["7", "8"]) } else { pick(level, &["6", "7", "8"]) }
-                ),
+                format!("raise level={}", if claim.contains("runner") { level.max(7) } else { level }),
                 claim.clone(),
                 format!("claim s of=a on_failure=resend resend_for=1h {}", pick(step, &["", "optional"])),
                 pick(
