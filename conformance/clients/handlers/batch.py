@@ -17,7 +17,7 @@ from .interpreter import serve
 from .judge import Finding, judge, must_roll_back
 from .model import END, Case
 from .process import Exited, Lane
-from .resolver import settle_held_steps
+from .resolver import settle_held_steps, step_name
 from .world import Work, World
 
 #: More would overload a debug build on a busy machine, until every lease lapses.
@@ -210,17 +210,17 @@ class Batch:
         history, record = world.history, await self._fixture.record(world.key, world.operation)
         inner = {key: await self._fixture.record(key) for key in list(world.inner_keys)}
         history.open_calls = {key for key, one in inner.items() if one["state"] not in ("completed", "absent")}
-        history.state, history.held = record["state"], record.get("held")
+        history.state, history.held, history.reason = record["state"], record.get("held"), record.get("reason") or ""
+        open_steps = (step["record"] for step in record.get("steps") or () if step["state"] == "indeterminate")
+        history.open_steps = {step_name(world, name) for name in open_steps}
         calls = {world.key: record, **inner}
         history.held_calls = {
             key for key, one in calls.items() if one["state"] == "completed" and one.get("held") == "step"
         }
-        if names := [step["record"] for key in history.held_calls for step in calls[key]["steps"]]:
-            steps = [await self._fixture.api("get", record=name, with_outcome=True) for name in names]
-            headers = [(step.get("outcome") or {}).get("headers", {}) for step in steps]
-            history.has_dropped_read = any("semel-declined" in one for one in headers)
-        if history.case.changes_a_key and history.held == "step" and str(record.get("reason")).startswith("diverged"):
-            history.held = "diverged"  # The `once` step around the inner call is held too, and is named first.
+        for name in [step["record"] for key in history.held_calls for step in calls[key]["steps"]]:
+            step = await self._fixture.api("get", record=name, with_outcome=True)
+            if "semel-declined" in (step.get("outcome") or {}).get("headers", {}):
+                history.stored_refusals.add(step_name(world, name))
         if history.attempts and history.state == "indeterminate" and not history.case.is_durable:
             last = history.attempts[-1]
             last.was_rejected |= last.has_ended and not last.has_failed and record["reason"] != "lease_lapsed"

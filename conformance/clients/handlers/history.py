@@ -36,6 +36,13 @@ class Attempt:
     acts_before: int = 0
     #: The arguments of each step that it has called.
     passed: dict[str, View] = field(default_factory=dict)
+    #: The steps whose result or refusal it has got, and for each step those that it had got before it called that one.
+    ended: set[str] = field(default_factory=set)
+    ended_before: dict[str, set[str]] = field(default_factory=dict)
+    #: The key of its call. That of an inner call is the outer key, a colon, and its name as a step.
+    key: str = ""
+    #: It has ended with a refusal.
+    is_declined: bool = False
 
 
 @dataclass
@@ -61,9 +68,11 @@ class History:
     acts: list[Act] = field(default_factory=list)
     attempts: list[Attempt] = field(default_factory=list)
     answers: list[Answer] = field(default_factory=list)
-    #: The request's `state` and `held` in the store.
+    #: The request's `state`, `held` and `reason` in the store, and the steps that its record shows as indeterminate.
     state: str = "absent"
     held: str | None = None
+    reason: str = ""
+    open_steps: set[str] = field(default_factory=set)
     #: Its steps that are listed as indeterminate, and those of them whose own call is one of `held_calls`.
     queued: set[str] = field(default_factory=set)
     held_steps: set[str] = field(default_factory=set)
@@ -87,8 +96,8 @@ class History:
     is_rolled_back: bool = False
     #: The steps that were told to wait for their outcome.
     waited: set[str] = field(default_factory=set)
-    #: The store has a waiting read that lost a race. It counts as a refusal, because the winner may lead to an undo.
-    has_dropped_read: bool = False
+    #: The steps of `held_calls` that are stored as refused. So is a waiting read that has lost a race.
+    stored_refusals: set[str] = field(default_factory=set)
     #: A caller was told that the call goes on without it.
     is_accepted: bool = False
 

@@ -42,6 +42,7 @@ class _Interpreter:
         try:
             raised = await self._lane(code, lane, item, view)
             self._attempt.has_ended = True
+            self._attempt.is_declined = raised is not None and raised.result == "declined"
             self._recorder.note(f"ends: {raised.result if raised else 'ok'}")
         except Exited:
             self._recorder.note("is killed")

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import NamedTuple
 
-from .history import History, Typed
-from .model import TYPED, Block, Version, nodes
+from .history import Attempt, History, Typed
+from .model import Block, Version, nodes
 from .paths import Path, paths
 from .values import ARGUMENTS, Type, Unreadable, Value, leaves, read
 
@@ -57,11 +57,17 @@ def _changed_arguments(history: History) -> Iterator[str]:
     for at, act in enumerate(history.acts):
         for attempt in history.attempts + history.inner_attempts:
             passed = attempt.passed.get(act.step, {}) if act.is_effect and attempt.acts_before > at else {}
-            # The operator has skipped a step since, so another one may have run in its place, with another result.
-            is_waived = history.continued_at is not None and at < history.continued_at <= attempt.acts_before
             for source, value in act.inputs.items():
-                if passed.get(source, value) != value and (source.startswith(TYPED + ARGUMENTS) or not is_waived):
+                if passed.get(source, value) != value and value not in _skipped_results(history, attempt, at):
                     yield f"{act.step} acted with {source} = {value}, but a later attempt passes {passed[source]}"
+
+
+def _skipped_results(history: History, attempt: Attempt, at: int) -> set[str]:
+    """The results and refusals from before an act whose steps the operator has since let this attempt skip."""
+    if history.continued_at is None or not at < history.continued_at <= attempt.acts_before:
+        return set()
+    skipped = {step for one in history.attempts for step in one.called} - attempt.called
+    return {act.value for act in history.acts[:at] if act.step in skipped}
 
 
 def _read(written: Typed, reader: Type) -> Value | None:
@@ -128,10 +134,40 @@ def _has_diverged(history: History) -> bool:
     return last.has_ended and any(attempt.called - last.reached for attempt in earlier)
 
 
+def _has_diverged_within_a_held_step(history: History) -> bool:
+    """An inner call whose key has changed also fails the `once` step around it, and the store names that hold first."""
+    around = {node.name for node in nodes(history.case.code) if node.how == "once" and node.is_unstable}
+    is_held = any(step.partition("#")[0] in around for step in history.open_steps)
+    return is_held and history.reason.startswith("diverged") and _has_diverged(history)
+
+
+def _optional_names(history: History) -> set[str]:
+    return {node.name for version in _versions(history) for node in nodes(version.code) if node.is_optional}
+
+
+def _was_open_at_a_refusal(history: History, step: str) -> bool:
+    """R64: whether an optional step was called before its own call got a refusal, which may have led to its undo."""
+    attempts, optional = history.attempts + history.inner_attempts, _optional_names(history)
+    refused = history.stored_refusals | {act.step for act in history.acts if act.result == "declined"}
+    refused = {one for one in refused if one.partition("#")[0] not in optional}
+    refused |= {_as_step(inner.key) for inner in history.inner_attempts if inner.is_declined}
+    for attempt in (one for one in attempts if step in one.called):
+        of_its_call = [one for one in attempts if one.key == attempt.key]
+        later = {_as_step(name) for one in of_its_call for name in one.called} - attempt.ended_before[step] - {step}
+        # The call's own refusal counts only if another step may be the undo.
+        if later & refused or (later and any(one.is_declined for one in of_its_call)):
+            return True
+    return False
+
+
+def _as_step(key: str) -> str:
+    return key.rpartition(":")[2]
+
+
 def _started_after_divergence(history: History) -> str | None:
     if history.continued_at is not None:
         return None
-    optional = {node.name for version in _versions(history) for node in nodes(version.code) if node.is_optional}
+    optional = _optional_names(history)
     effects = [act for act in history.acts if act.is_effect]
     for number, attempt in enumerate(history.attempts):
         required = {act.step for act in effects if act.attempt < number and act.step.partition("#")[0] not in optional}
@@ -155,13 +191,13 @@ def _why_unfinished(history: History, fitting: list[Path], is_answered: bool) ->
     if history.state != "completed":
         if history.held == "diverged":
             return None if _has_diverged(history) else "it is held as diverged, but has not diverged"
+        if history.held == "step" and _has_diverged_within_a_held_step(history):
+            return None
         return f"it stays {history.state}, and `held` is {history.held}"
     if not is_answered:
         return "it is completed, but a retry gets no result"
     # Code that no longer calls an optional step can't run it, but the step must stay listed.
     excused = history.queued - history.attempts[-1].reached if _may_diverge(history) else set()
-    # R64 lists an optional step that was open at a refusal for a person, because the function may have undone it.
-    is_refused = "declined" in [act.result for act in history.acts] + [answer.result for answer in history.answers]
-    excused |= history.held_steps if is_refused or history.has_dropped_read else set()
+    excused |= {step for step in history.held_steps if _was_open_at_a_refusal(history, step)}
     left = min((path.left - excused for path in fitting), key=len)
     return f"the optional steps {sorted(left)} never ran" if left and history.case.is_durable else None

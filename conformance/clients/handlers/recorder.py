@@ -25,7 +25,7 @@ class Recorder:
         self.world, self.key, self._number = world, inner_key or world.key, len(attempts)
         # No deploy changes the code of an inner call.
         self.version = Version((), "", 0) if inner_key else history.version(self._number)
-        self.attempt = Attempt(acts_before=len(history.acts))
+        self.attempt = Attempt(acts_before=len(history.acts), key=self.key)
         attempts.append(self.attempt)
         is_deployed = bool(lane.entry.get("version"))
         self._types = {} if inner_key else history.case.types(is_deployed)
@@ -44,6 +44,7 @@ class Recorder:
     def begin(self, step: str, view: View) -> None:
         self.attempt.called.add(step)
         self.attempt.passed[step] = dict(view)
+        self.attempt.ended_before.setdefault(step, set(self.attempt.ended))
         if not self.attempt.has_failed:
             self.attempt.reached.add(step)
 
@@ -86,6 +87,8 @@ class Recorder:
         result, value = outcome["result"], outcome.get("value") or ""
         self.note(f"gets from {step}: {result} {value}")
         self.attempt.has_failed |= result not in ("ok", "declined", "cancelled")
+        if result in ("ok", "declined"):
+            self.attempt.ended.add(step)
         if result in ("ok", "declined") and not node.is_optional:
             view[step] = value
         if result == "ok":

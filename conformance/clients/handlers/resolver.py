@@ -25,7 +25,7 @@ async def settle_held_steps(fixture: Fixture, worlds: Mapping[str, World]) -> No
         records += page["records"]
     for key, world in worlds.items():
         keys = {key, *world.inner_keys}
-        steps = {_step(world, one["record"]): one for one in records if one.get("step_of", {}).get("key") in keys}
+        steps = {step_name(world, one["record"]): one for one in records if one.get("step_of", {}).get("key") in keys}
         world.history.queued = set(steps)
         held_calls = world.history.held_calls
         world.history.held_steps = {step for step, one in steps.items() if one["step_of"]["key"] in held_calls}
@@ -56,7 +56,7 @@ async def _settle(fixture: Fixture, world: World, step: str, record: Json) -> No
     world.trace.append(f"the operator settles {step} as {verdict['verdict']}: {answer.get('detail', 'accepted')}")
 
 
-def _step(world: World, name: Json) -> str:
+def step_name(world: World, name: Json) -> str:
     """Finds a step by its key, as in tests/vectors/step-keys.json."""
     for step in world.running:
         operation, _, item = step.partition("#")

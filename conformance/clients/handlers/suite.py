@@ -99,7 +99,9 @@ class Suite:
         for history in (world.history for world, _ in results):
             self._counts["attempts"] += len(history.attempts)
             self._counts["effects"] += sum(act.is_effect for act in history.acts)
-            self._counts["diverged"] += history.continued_at is not None or history.held == "diverged"
+            is_diverged = history.held == "diverged" or history.reason.startswith("diverged")
+            self._counts["diverged"] += history.continued_at is not None or is_diverged
+            self._counts["held after a refusal"] += bool(history.held_steps)
             self._counts["held for their types"] += history.is_rolled_back
             self._counts["waits"] += len(history.waited)
             is_abandoned = not history.case.caller_retries and history.answers[0].result in ("pending", "lost")

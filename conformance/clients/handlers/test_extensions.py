@@ -10,10 +10,11 @@ from .generator import smaller
 from .history import Answer, History, Typed
 from .judge import must_roll_back
 from .model import KINDS, WAYS, Case, Declaration, Node, nodes, result_of
-from .test_judge import READ, A, B, attempt, effect, harmless, returned, rule
+from .test_judge import DEPLOYED, READ, A, B, attempt, effect, harmless, returned, rule
 from .values import ARGUMENTS, SCALARS, Field, Type, sample
 
 UNDO, INT, TEXT = Node("resend", "undo"), Type("int"), Type("text")
+MAIL = Node("resend", "mail", is_optional=True)
 CENTS, AMOUNT = Field("cents", INT, 0), Field("amount", INT, 0)
 
 
@@ -42,16 +43,25 @@ def test_a_later_attempt_passes_an_effect_the_same_arguments():
     assert (passing("x", 1), passing("y", 0), passing("y", 1)) == (None, None, "arguments")
 
 
-def test_an_operator_who_skips_steps_can_change_their_results_but_not_the_arguments():
-    def passing(source, acts_before, continued_at):
-        other = attempt("a", passed={"a": {source: "y"}}, acts_before=acts_before)
-        acts = [effect("a", **{source: "x"}), harmless("b", "declined", "no")]
-        return rule(Case(0, (A,)), acts, returned(a="A"), attempts=[other], continued_at=continued_at)
+def undoing_again(source="t", value="no a", called=("a-renamed", "b", "undo"), continued_at=4):
+    """The undo has acted with a's refusal. After a deploy, a's replacement succeeds, so the undo gets b's."""
+    code = READ, Node("on_declined", "", ((together("map", A, B),), (UNDO,)))
+    acts = [harmless("read", "ok", "1"), harmless("a", "declined", "no a"), harmless("b", "declined", "no b")]
+    acts += [effect("undo", **{source: value}), effect("a-renamed", 1)]
+    later = attempt("read", *called, passed={"undo": {source: "no b"}}, acts_before=4)
+    facts = {"attempts": [attempt("read", "a", "b", "undo"), later], "continued_at": continued_at}
+    return rule(Case(0, code, ("rename", "a"), DEPLOYED), acts, returned(read="1", t="no b", undo="UNDO"), **facts)
 
-    assert passing("b", acts_before=1, continued_at=1) is None
-    assert passing("b", acts_before=1, continued_at=0) == "arguments"
-    assert passing("b", acts_before=1, continued_at=2) == "arguments"
-    assert passing("$arguments.provider", acts_before=1, continued_at=1) == "arguments"
+
+def test_an_argument_that_came_from_a_skipped_step_may_change_after_the_operator_continues():
+    assert undoing_again() is None
+    assert [undoing_again(continued_at=at) for at in (None, 3, 5)] == ["arguments"] * 3
+    assert undoing_again(called=("a", "b", "undo")) == "arguments"
+
+
+@pytest.mark.parametrize(("source", "value"), [("read", "1"), ("t#0", "lane 0"), ("$arguments.provider", "x")])
+def test_no_other_argument_may_change_after_the_operator_continues(source, value):
+    assert undoing_again(source, value) == "arguments"
 
 
 def test_an_undo_follows_every_effect_of_its_block():
@@ -95,12 +105,72 @@ def test_an_inner_call_belongs_to_the_outer_one():
     assert rule(case, [], state="absent", open_calls={"pay"}) == "ends"
 
 
-def test_an_optional_step_may_stay_open_after_a_refusal_only_if_its_own_call_is_held():
-    case = Case(0, (Node("call", "pay", ((replace(A, is_optional=True), B),)),))
-    refused = case, [harmless("b", "declined", "no")], [Answer("declined", "no")]
-    assert rule(*refused, queued={"a"}, held_steps={"a"}) is None
-    assert rule(*refused, queued={"a"}, held="step") == "ends"
-    assert rule(case, [effect("b")], returned(pay=result_of({"b": "B"})), queued={"a"}, held_steps={"a"}) == "ends"
+def left_open(code, acts, answers, *called, **facts):
+    """The call has completed, and is held for the optional step `mail`, which never ran."""
+    facts = {"attempts": [attempt(*called)], "queued": {"mail"}, "held_steps": {"mail"}, **facts}
+    return rule(Case(0, code), acts, answers, **facts)
+
+
+def caught(node):
+    return Node("on_declined", "", ((node,), ()))
+
+
+def test_an_optional_step_may_stay_open_only_if_it_was_called_before_a_refusal():
+    refused = [harmless("b", "declined", "no")], returned(b="no")
+    assert left_open((MAIL, caught(B)), *refused, "mail", "b") is None
+    assert left_open((caught(B), MAIL), *refused, "b", "mail") == "ends"
+    assert left_open((MAIL, B), [effect("b")], returned(b="B"), "mail", "b") == "ends"
+    assert left_open((MAIL, caught(B)), *refused, "mail", "b", held_steps=set()) == "ends"
+
+
+def test_a_refusal_in_another_lane_holds_an_optional_step():
+    side_by_side = attempt("b", "mail", ended_before={"b": set(), "mail": set()})
+    code, refusal = (caught(together("map", B, MAIL)),), harmless("b", "declined", "no")
+    assert left_open(code, [refusal], returned(t="no"), attempts=[side_by_side]) is None
+
+
+def test_the_refusal_of_an_optional_step_holds_no_other():
+    code = MAIL, replace(B, is_optional=True)
+    assert left_open(code, [harmless("b", "declined", "no")], returned(), "mail", "b") == "ends"
+
+
+def test_the_refusal_of_a_call_holds_an_optional_step_only_if_another_step_followed():
+    def declining(*steps):
+        own = attempt(*(step.name for step in steps), is_declined=True)
+        answer = Answer("declined", result_of({"b": "B"}))
+        return left_open((*steps, Node("decline")), [effect("b")], [answer], attempts=[own])
+
+    assert (declining(MAIL, B), declining(B, MAIL)) == (None, "ends")
+
+
+def test_a_refusal_holds_only_the_optional_steps_of_its_own_call():
+    def calling(inner, answers, **facts):
+        code, inner_attempts = (MAIL, caught(Node("call", "pay", ((inner,),)))), [attempt("b", key=":pay", **facts)]
+        return left_open(
+            code, [harmless("b", "declined", "no")], answers, "mail", ":pay", inner_attempts=inner_attempts
+        )
+
+    assert calling(B, returned(pay="no"), is_declined=True) is None
+    assert calling(caught(B), returned(pay=result_of({"b": "no"}))) == "ends"
+
+
+def test_a_read_that_has_lost_a_race_holds_an_optional_step():
+    code, called = (MAIL, together("race", READ, Node("retry", "other"))), ("mail", "read", "other")
+    won = code, [harmless("read", "ok", "1")], returned(read="1", **{"t#0": "lane 0"}), *called
+    assert left_open(*won, positions={"t#0": {0}}, stored_refusals={"other"}) is None
+    assert left_open(*won, positions={"t#0": {0}}) == "ends"
+
+
+def test_a_changed_inner_key_may_be_held_for_the_once_step_around_it():
+    def held(how="once", second=":pay#1", **facts):
+        case = Case(0, (B, Node("call", "pay", ((A,),), is_unstable=True, how=how)))
+        facts = {"state": "indeterminate", "held": "step", "reason": "diverged: …", "open_steps": {"pay"}, **facts}
+        attempts = [attempt("b", "pay", ":pay#0"), attempt("b", "pay", second)]
+        return rule(case, [effect("b"), effect("a")], attempts=attempts, **facts)
+
+    assert held() is None
+    assert held(how="resend") == held(how="") == held(open_steps={"b"}) == "ends"
+    assert held(reason="lease_lapsed") == held(held="overdue") == held(second=":pay#0") == "ends"
 
 
 def test_an_accepted_call_is_not_freed():

@@ -22,6 +22,8 @@ def harmless(step, result, value):
 
 
 def attempt(*steps, **facts):
+    """It calls these steps one after the other."""
+    facts = {"ended_before": {step: set(steps[:at]) for at, step in enumerate(steps)}, **facts}
     return Attempt(set(steps), set(steps), has_ended=True, **facts)
 
 
