@@ -17,7 +17,7 @@ from kit import need_tools
 
 SOURCES = HERE / "programs"
 # The module that has Spring Security also has these, which would be configured at start-up.
-UNUSED_JARS = re.compile("kafka|amqp|rabbit|jpa|hibernate-core|spring-orm|actuator")
+UNUSED_JARS = re.compile("jpa|hibernate-core|spring-orm|actuator")
 _own_directory = tempfile.TemporaryDirectory(prefix="semel-builds-")
 #: Holds this run's builds. conftest.py gives all workers of pytest the same one.
 directory = Path(_own_directory.name)
@@ -39,13 +39,13 @@ def build(cwd: Path, *command: str | Path) -> None:
     subprocess.run(command, cwd=cwd, check=True, timeout=900)
 
 
-def build_typescript(sdk: Path, program: str) -> list[str]:
+def build_typescript(sdk: Path, program: str, sources: Path = SOURCES) -> list[str]:
     def package(out: Path) -> list[str]:
         if not (sdk / "node_modules").exists():
             build(sdk, "npm", "ci", "--ignore-scripts", "--prefer-offline", "--loglevel=error")
         compiler = "node_modules/typescript/bin/tsc"
         build(sdk, "node", compiler, "--project", "src", "--noCheck", "--outDir", out / "dist/esm")
-        for path in (sdk / "package.json", *SOURCES.glob("*.mjs")):
+        for path in (sdk / "package.json", *sources.glob("*.mjs")):
             shutil.copy(path, out)
         (out / "node_modules").symlink_to(sdk / "node_modules")
         return [str(out)]
@@ -54,16 +54,16 @@ def build_typescript(sdk: Path, program: str) -> list[str]:
     return ["node", f"{out}/{program}.mjs"]
 
 
-def build_go(sdk: Path, program: str) -> list[str]:
+def build_go(sdk: Path, program: str, sources: Path = SOURCES) -> list[str]:
     def link(out: Path) -> list[str]:
         module = "internal/frameworks" if program == "adapters" else "internal/integration"
-        build(sdk / module, "go", "build", "-o", out / program, SOURCES / f"{program}.go")
+        build(sdk / module, "go", "build", "-o", out / program, sources / f"{program}.go")
         return [str(out / program)]
 
     return once(sdk, program, link)
 
 
-def build_java(sdk: Path, program: str) -> list[str]:
+def build_java(sdk: Path, program: str, sources: Path = SOURCES) -> list[str]:
     profiles = ["--activate-profiles=long"] if program == "adapters" else []
 
     def libraries(out: Path) -> list[str]:
@@ -79,7 +79,7 @@ def build_java(sdk: Path, program: str) -> list[str]:
 
     def classes(out: Path) -> list[str]:
         path = os.pathsep.join([str(out), *jars])
-        build(out, "javac", "-parameters", "-proc:none", "-cp", path, "-d", out, SOURCES / f"{program.title()}.java")
+        build(out, "javac", "-parameters", "-proc:none", "-cp", path, "-d", out, sources / f"{program.title()}.java")
         return ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", path, f"{program}.{program.title()}"]
 
     return once(sdk, program, classes)

@@ -7,7 +7,7 @@ from functools import partial
 
 from builds import build, once
 from harness import WINDOW_S, b64
-from key_cases import MOVED
+from key_cases import MOVED, WEBHOOKS
 from proxies import send_to
 
 USER = {"principal": {"header": "X-User"}}
@@ -28,7 +28,14 @@ PROFILES = {
         "credential_headers": ["X-Badge"],
         "ignore_cookies": ["_ga*"],
     },
+    "tenant": USER | {"tenant": {"header": "X-Shop"}},
+    "fixed": {"principal": {"fixed": "back-office"}},
+    "read": USER | {"upgrade": "read"},
+    "done": USER | {"upgrade": "done"},
+    "other-key": {"key_headers": ["X-Request-Key"], "methods": ["POST", "PUT", "DELETE"]},
+    "form-key": {"key_from": {"form": "ref"}, "fingerprint": "none"},
 }
+PRESET_PROFILES = {name: {"preset": name, "replay_s": WINDOW_S} for name in WEBHOOKS}
 FRAMEWORKS = {
     "rust": ["axum"],
     "python": ["fastapi", "flask", "django", "fastapi-route", "drf"],
@@ -57,7 +64,7 @@ class ContractApp:
         env = {
             "SEMEL_ENDPOINT": endpoint,
             "CONFORMANCE_PORTS": ",".join(f"{name}={port}" for name, port in self.ports.items()),
-            "CONFORMANCE_PROFILES": str(box.file("profiles.json", json.dumps(PROFILES))),
+            "CONFORMANCE_PROFILES": str(box.file("profiles.json", json.dumps(PROFILES | PRESET_PROFILES))),
         }
         self.process = box.spawn(sdk, *manifest["run"], env=env, cwd=directory, start_new_session=True)
         for name, port in self.ports.items():

@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 from harness import scratch
 from kit import ROOT, WAIT_S, Sandbox, need_tools, start_postgres
 
+DROP = "DROP TABLE IF EXISTS semel_receipts"
 _servers, _lock, _cleanup = {}, threading.Lock(), ExitStack()
 atexit.register(_cleanup.close)
 
@@ -48,7 +49,7 @@ class Postgres:
         return re.sub(r"(?m)^(--|\\|SET ).*\n", "", text)
 
     def load(self, path):
-        self.box.run("--set=ON_ERROR_STOP=1", f"--file={path}", self.url, binary="psql")
+        self.box.run("--set=ON_ERROR_STOP=1", f"--command={DROP}", f"--file={path}", self.url, binary="psql")
 
 
 class MySQL:
@@ -64,7 +65,8 @@ class MySQL:
         return self.box.run(*self.flags, "--compact", "--hex-blob", binary="mariadb-dump").stdout
 
     def load(self, path):
-        self.box.run(*self.flags, "--default-character-set=utf8mb4", f"--execute={path.read_text()}", binary="mariadb")
+        statements = f"--execute={DROP}; {path.read_text()}"
+        self.box.run(*self.flags, "--default-character-set=utf8mb4", statements, binary="mariadb")
 
 
 USED_BY = {

@@ -1,4 +1,4 @@
-"""Starts each program that records keys, from a release's sources or today's, and counts its effects."""
+"""Starts each program that records keys, and counts its effects."""
 
 import json
 import re
@@ -10,11 +10,13 @@ from builds import BUILDERS, SOURCES
 from contract_apps import FRAMEWORKS, PROFILES, ContractApp
 from key_cases import UNREPORTED
 from kit import SEMEL, WAIT_S, Relay, need
-from proxies import SETTINGS, Proxy, send_to
+from proxies import SETTINGS, GrpcProxy, Proxy, send_to
+from taps import GrpcTap, HttpTap
 
 CALLS = ["run", "consumer", "import", "receipts"]
-# Files of a program that a fixture keeps, and that it gets again for the retries.
-KEPT_FILES = ("receipts.db", "*.pem")
+# Every SDK has these too, in its `shop` or its `adapters`.
+MORE_CALLS = ["typed", "ignoring", "binary", "durable"]
+ASYNC_CALLS = ["async", "async-decorator", "async-consumer", "async-durable"]
 ADAPTER_CALLS = ["renamed", "mysql-receipts"]
 SPRING_PROFILES = [f"spring/{profile}" for profile in ("header-key", "renamed", "window", "webhook")]
 
@@ -26,30 +28,42 @@ def modes(*frameworks):
 # Each program's entry points that take HTTP requests, and those that take calls.
 PROGRAMS = {
     **{name: (list(settings), []) for name, settings in SETTINGS.items()},
+    "proxy-grpc": ([], ["proxy"]),
     "tower": (["layer"], []),
     "grpc": ([], ["layer"]),
     "rust": ([], ["run"]),
+    "rust-shop": (["layer-user", "layer-shared", "nested"], [*CALLS[:3], *MORE_CALLS, "renamed", "moved"]),
     "rust-receipts": ([], ["receipts"]),
-    "cli": ([], ["run", "identity"]),
-    "python": ([], [*CALLS, "async", "decorator", "powertools", "batches"]),
-    "psycopg": ([], ["receipts", "batches"]),
+    "cli": ([], ["run", "identity", "renamed"]),
+    "claim": ([], ["claim"]),
+    "python": ([], [*CALLS, *MORE_CALLS, *ASYNC_CALLS, "once", "decorator", "powertools", "batches"]),
+    "psycopg": ([], ["receipts", "batches", "async-receipts", "consumer-receipts"]),
     "asgi": (modes("fastapi", "django"), []),
     "wsgi": (modes("flask", "django"), []),
-    "typescript": (modes("express", "parsed", "fastify", "hono"), [*CALLS, "typed", "powertools"]),
-    "go": (modes("http"), [*CALLS, "typed"]),
-    "java": ([*modes("servlet"), "spring", "spring-user"], [*CALLS, "annotation"]),
+    "typescript": (
+        modes("express", "parsed", "fastify", "hono"),
+        [*CALLS, *MORE_CALLS, "moved", "classes", "claim", "powertools"],
+    ),
+    "go": (modes("http"), [*CALLS, *MORE_CALLS, "moved", "pgx-receipts", "joined"]),
+    "java": (
+        [*modes("servlet"), "spring", "spring-user"],
+        [*CALLS, *MORE_CALLS, "moved", "annotation", "claim", "batches"],
+    ),
     "python-adapters": (
         ["fastapi-user", "starlette-user", "drf", "drf-user", "fastapi-receipt", "drf-receipt"],
-        [*ADAPTER_CALLS, "postgres-receipts", "django-receipts"],
+        [*ADAPTER_CALLS, "postgres-receipts", "django-receipts", "moved"],
     ),
-    "typescript-adapters": (["nestjs", "nestjs-user"], [*ADAPTER_CALLS, "postgres-receipts"]),
+    "typescript-adapters": (["nestjs", "nestjs-user"], [*ADAPTER_CALLS, "postgres-receipts", "joined"]),
     "go-adapters": (
         [*(name + mode for name in ("gin", "echo", "echo5") for mode in ("", "-user")), "step"],
         [*ADAPTER_CALLS, "gorm-receipts"],
     ),
-    "java-adapters": (["security", "security-user", "security-receipt", *SPRING_PROFILES], ADAPTER_CALLS),
+    "java-adapters": (
+        ["security", "security-user", "security-receipt", *SPRING_PROFILES],
+        [*ADAPTER_CALLS, "kafka", "rabbit"],
+    ),
     **{
-        f"{sdk}-options": ([f"{name}/{profile}" for name in names for profile in PROFILES], [])
+        f"{sdk}-options": ([f"{name}/{profile}" for name in names for profile in (*PROFILES, "presets")], [])
         for sdk, names in FRAMEWORKS.items()
     },
 }
@@ -85,14 +99,25 @@ class CommandLine:
     def __init__(self, box, endpoint):
         self.box, self.endpoint, self.ledger = box, endpoint, box.file("effects", "")
 
-    def send(self, entry, case):
-        text = json.dumps(case["request"], ensure_ascii=False)
-        flags = [f"--principal={case['principal']}"] if case["principal"] else []
+    def send(self, _, case):
+        entry, text = case["entry"], json.dumps(case["request"], ensure_ascii=False)
+        flags = [f"--endpoint={self.endpoint}", *([f"--principal={case['principal']}"] if case["principal"] else [])]
+        name = [case["operation"], case["key"]]
+        if entry == "claim":
+            return self.claim([*flags, *name], text)
+        if entry == "renamed":
+            name = [f"--formerly={case['operation']}", "order.place", case["key"]]
         flags += [f"--identity={text}"] if entry == "identity" else []
         command = ["sh", "-c", "echo $SEMEL_FENCE | tee -a effects", text]
-        arguments = ["run", f"--endpoint={self.endpoint}", *flags, case["operation"], case["key"], "--", *command]
-        done = self.box.run(*arguments, status=None)
+        done = self.box.run("run", *flags, *name, "--", *command, status=None)
         return {"status": done.returncode, "body": done.stdout}
+
+    def claim(self, arguments, text):
+        done = self.box.run("claim", *arguments, "--json", "--request", self.box.file("request", text), status=None)
+        if not done.returncode and (answer := json.loads(done.stdout))["answer"] == "new":
+            self.ledger.write_text(f"{self.ledger.read_text()}{answer['fence']}\n")
+            self.box.run("complete", *arguments, "--fence", answer["fence"], "--status", 201)
+        return {"status": done.returncode, "body": ""}
 
     def effects(self):
         return len(self.ledger.read_text().split())
@@ -147,27 +172,38 @@ class RustReceipts:
         return self.handled
 
 
-def start(box, name, clients, endpoint, databases=(), binary=SEMEL):
+CALLERS = {"cli": CommandLine, "claim": CommandLine, "rust": RustClient, "grpc": GrpcLayer, "proxy-grpc": GrpcProxy}
+
+
+def start_tap(box, name, port):
+    """The relay for a program's calls to the node at this port."""
+    return (GrpcTap if name.partition("-")[0] in ("proxy", "tower", "grpc", "rust", "cli") else HttpTap)(box, port)
+
+
+def start(box, name, clients, endpoint, databases=(), binary=SEMEL, sources=SOURCES):
     """Returns an object with `send(entry, case)` and `effects()`. `clients` is the directory of the SDKs' sources."""
     sdk, _, kind = name.partition("-")
     env = {"SEMEL_ENDPOINT": endpoint} | {database.variable: database.url for database in databases}
-    if sdk == "proxy":
+    if name in SETTINGS:
         return Proxy(box, name, endpoint, binary)
     if kind == "options":
         return ContractApp(box, sdk, clients, endpoint, binary)
     if name == "rust-receipts":
         return RustReceipts(box, endpoint, env)
-    if caller := {"cli": CommandLine, "rust": RustClient, "grpc": GrpcLayer}.get(name):
+    if caller := CALLERS.get(name):
         return caller(box, endpoint)
     port = box.port()
     if name == "tower":
         command, env["LISTEN"] = [binary.parent / "examples/orders"], f"127.0.0.1:{port}"
+    elif name == "rust-shop":
+        command = [binary.parent / "examples/compat_shop", port]
+        need(command[0].exists(), f"{command[0]}: run cargo build --examples")
     elif builder := BUILDERS.get(sdk):
-        command = [*builder(clients / sdk, kind or "shop"), port]
+        command = [*builder(clients / sdk, kind or "shop", sources), port]
     else:
         env["PYTHONPATH"] = str(clients / "python/src")
-        shop = [SOURCES / "shop.py", name if name in ("asgi", "wsgi") else "calls"]
-        command = [sys.executable, *([SOURCES / "adapters.py"] if kind else shop), port]
+        shop = [sources / "shop.py", name if name in ("asgi", "wsgi") else "calls"]
+        command = [sys.executable, *([sources / "adapters.py"] if kind else shop), port]
     return Server(box, box.serve(port, *command, **env))
 
 

@@ -1,4 +1,7 @@
-"""The requests whose keys a release records. Its fixture keeps a copy, so a change here affects later releases only."""
+"""The requests whose keys a release records. Its fixture keeps a copy, so a change here affects later releases only.
+
+A key has its case's number, so add cases at the end: the vectors show a request once if releases have the same.
+"""
 
 import base64
 import gzip
@@ -6,7 +9,7 @@ import json
 import uuid
 from urllib.parse import quote
 
-from harness import b64
+from harness import b64, sha
 
 PATHS = [
     *"/ /orders /orders/ /Orders //orders /orders;v=1 /orders.json /%6Frders /a/../orders /./orders".split(),
@@ -17,6 +20,8 @@ PATHS = [
     *("/X".ljust(length, "x") for length in (123, 124, 300)),
 ]
 PRINCIPALS = ["user-7", "42", "User@Example.com", "auth0|a b", " padded ", "Üser-日本", "ab" * 32, "p" * 128, "p" * 129]
+# Ids that look like the hash of another user's id.
+HASHED_IDS = [sha(b"user-7"), sha(b"user-7").upper()]
 CREDENTIALS = [
     {"Authorization": "Bearer made-up"},
     {"Cookie": "session=s1; _ga=1"},
@@ -24,6 +29,9 @@ CREDENTIALS = [
     {"X-Merchant-Id": "m1"},
     {"X-Customer-Email": "user@example.com", "X-CSRF-Token": "c1"},
 ]
+FORM = {"Content-Type": "application/x-www-form-urlencoded"}
+TENANT = "shop-1"
+WEBHOOKS = "stripe-webhook github-webhook standard-webhooks shopify-webhook slack-events twilio".split()
 MULTIPART = b'--b\r\nContent-Disposition: form-data; name="f"; filename="a.bin"\r\n\r\nscan\r\n--b--\r\n'
 BODIES = [
     ({}, '{"z": [1.0, 1e21, 9007199254740993, null], "é😀": {}}'.encode()),
@@ -83,6 +91,7 @@ def http_cases(program, entry):
         *({"headers": user_header(name), "path": "/customers/cus_Ab1/pay"} for name in PRINCIPALS if user),
         {"method": "PATCH"},
         {"key": '"{} a,b\\"c"'},
+        *({"headers": user_header(name)} for name in HASHED_IDS if user),
     ]
 
     def build(number, method="POST", path="/orders", headers=None, body=b'{"n": 1}', key="{}"):
@@ -98,6 +107,8 @@ def http_cases(program, entry):
             retries = [{"body": b"a=1&csrf_token=t2"}]
         elif change.get("headers") == CREDENTIALS[0]:
             retries = [{"headers": {"Authorization": "Bearer another"}}, {"headers": {}}]
+        elif change.get("headers") == user_header(HASHED_IDS[0]):
+            retries = [{"headers": user}]
         yield [build(number, **(change | retry)) for retry in [{}, *retries]]
 
 
@@ -111,6 +122,7 @@ def call_cases(program, entry):
     ]
     if entry.endswith("receipts"):
         changes += [{"key": UNREPORTED}, {"key": UNREPORTED, "principal": "User@Example.com"}]
+    changes += [{"principal": name} for name in HASHED_IDS]
     for number, change in enumerate(changes):
         call = {"entry": entry, "operation": "order.create", "principal": None, "request": {"n": 1}, **change}
         call["key"] = f"{entry}.{program}.{number}{change.get('key', '')}"
@@ -123,8 +135,24 @@ def call_cases(program, entry):
             yield [call]
 
 
+def moved_cases(program, route):
+    """A durable function has replaced a `run` and a route. Either of them may get a key first."""
+    for number, user in enumerate([None, "user-7", HASHED_IDS[0]]):
+        for kind in ("run", "route"):
+            for step in (1, -1):
+                key = f"{route}.{program}.moved{number}{kind}{step % 3}"
+                new = {
+                    "entry": "moved",
+                    "operation": "order.submit",
+                    "principal": user,
+                    "request": {"n": 1},
+                    "key": key,
+                }
+                headers = {"Idempotency-Key": key, **(user_header(user) if user else {})}
+                yield [new | {"entry": "run"} if kind == "run" else post("/Carts/", headers, {"n": 1}), new][::step]
+
+
 def preset_cases(key="presets.proxy.Ab1"):
-    form = {"Content-Type": "application/x-www-form-urlencoded"}
     call = {"jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": {"name": "pay", "idempotencyKey": key}}
     for preset, headers, body in [
         ("github-webhook", {"X-GitHub-Delivery": key}, "{}"),
@@ -136,8 +164,8 @@ def preset_cases(key="presets.proxy.Ab1"):
         ("slack-events", {}, json.dumps({"event_id": key})),
         ("slack-events", {}, json.dumps({"event_id": key + "a", "api_app_id": "A1"})),
         ("shopify-webhook", {"X-Shopify-Event-Id": key + "e", "X-Shopify-Webhook-Id": key + "w"}, "{}"),
-        ("twilio", {**form, "I-Twilio-Idempotency-Token": key}, "a=1"),
-        ("twilio", form, f"MessageSid={key}&MessageStatus=sent"),
+        ("twilio", {**FORM, "I-Twilio-Idempotency-Token": key}, "a=1"),
+        ("twilio", FORM, f"MessageSid={key}&MessageStatus=sent"),
         ("json-rpc", {"Mcp-Session-Id": "s1"}, json.dumps(call)),
         # A later round of an MCP call. Release 0.2.0 answers 422 to one that a newer proxy recorded.
         (
@@ -155,6 +183,13 @@ def subscriber_cases(program):
         for [one] in preset_cases(f"subscribers.{program}.{number}"):
             headers = one["headers"] | change.get("headers", {})
             yield [one | {"path": one["path"] + change.get("query", ""), "headers": headers}]
+
+
+def webhook_cases(program, entry):
+    """For middleware, in which each preset is a profile."""
+    for [one] in preset_cases(f"{entry}.{program}.0"):
+        if (preset := one["path"][1:]) in WEBHOOKS:
+            yield [one | {"headers": one["headers"] | {"X-Profile": preset, "Host": "shop.example"}}]
 
 
 def graphql_cases(program):
@@ -225,6 +260,7 @@ def profile_cases(program, entry):
         changes += [[{"headers": user}, {"headers": {}}], [{}, {"headers": user}]]
         if profile == "named":
             changes.append([{"headers": user, "path": MOVED}, {"path": "/orders"}])
+        changes += [[{"headers": user_header(name)}, {"profile": under}] for name in HASHED_IDS]
     elif profile == "header-key":
         changes += [[{"headers": user_header(name)}] for name in PRINCIPALS]
     elif profile.endswith("window"):
@@ -234,21 +270,35 @@ def profile_cases(program, entry):
         changes = [[{"path": f"/orders?line={line}"}] for line in ("1", "a:b%25", "%C3%A9", "7" * 300)]
     elif profile == "webhook":
         changes = [[{"path": "/hook" + one.get("query", ""), "headers": one.get("headers", {})}] for one in SUBSCRIBERS]
+    elif profile == "tenant":
+        changes = [[{"headers": {"X-Shop": TENANT} | user}], [{"headers": {"X-Shop": TENANT}, "path": "/Orders/"}]]
+    elif profile in ("done", "read"):
+        changes += [[{"headers": user_header(name)}] for name in ("user-7", *HASHED_IDS)]
+    elif profile == "other-key":
+        changes = [[{"key_header": "X-Request-Key", "method": method}] for method in ("POST", "PUT", "DELETE")]
     elif profile == "tuned":
         headers = {"X-Currency": "EUR", "X-Badge": "b1", "Cookie": "session=s1; _ga=1"}
         changes = [[{"headers": headers}, {"headers": headers | {"Cookie": "session=s1; _ga=2"}, "sent_at": 2}]]
 
-    def build(reference, path="/orders", headers=None, profile=profile, key="", sent_at=1):
-        keyed = {} if key is None else {"Idempotency-Key": reference + key}
-        return post(path, {"X-Profile": profile, **keyed, **(headers or {})}, {"ref": reference, "sent_at": sent_at})
+    def build(reference, path="/orders", headers=None, profile=profile, key="", sent_at=1, **other):
+        keyed = {} if key is None else {other.get("key_header", "Idempotency-Key"): reference + key}
+        headers, body = {"X-Profile": profile, **keyed, **(headers or {})}, {"ref": reference, "sent_at": sent_at}
+        request = post(path, headers, body) | {"method": other.get("method", "POST")}
+        if profile == "form-key":
+            request |= {"headers": headers | FORM, "body": b64(f"n=1&ref={reference}".encode())}
+        return request
 
     for number, (first, *retries) in enumerate(changes):
         yield [build(f"{entry}.{program}.{number}", **(first | retry)) for retry in [{}, *retries]]
 
 
-def cases_of(program, entry, takes_http):
-    if not takes_http:
+def cases_of(program, entry, http_entries):
+    if entry == "moved":
+        return moved_cases(program, next(one for one in http_entries if one.endswith("-user")))
+    if entry not in http_entries:
         return call_cases(program, entry)
+    if entry.endswith("/presets"):
+        return webhook_cases(program, entry)
     if program == "proxy-principals":
         return principal_cases(program, entry)
     if entry == "presets":

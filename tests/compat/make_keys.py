@@ -5,69 +5,56 @@ import argparse
 import json
 import shutil
 import sys
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import entry_points
 from databases import start_databases
-from entry_points import KEPT_FILES, PROGRAMS, attempt
-from harness import DAY_S, HERE, WINDOW_S, Running, left_s, request, scratch, service
+from entry_points import PROGRAMS, attempt, start_tap
+from harness import DAY_S, HERE, WINDOW_S, Running, left_s, scratch
 from key_cases import UNREPORTED, cases_of
 from kit import Sandbox, until
+from names import TENANTS, Store
 from writing import LONGEST, good, pack, released_clients
 
-PROGRAMS_AT_ONCE = 4
 
+def record(program, tap, entry, cases):
+    """Yields the requests that ran nothing when the release got them as retries, with their claims and answers."""
 
-def losing_reports(node):
-    """A relay that acknowledges the outcomes of some keys without passing them on, as if their owner had crashed."""
-    answers = {}
+    def send_first(request):
+        tap.claims.clear()
+        answer, effects = attempt(program, entry, request)
+        return answer, {"request": request, "effects": effects, "claims": list(tap.claims)}
 
-    def respond(handler, body):
-        headers = {"content-type": "application/json"}
-        if not (handler.path == "/v1/complete" and UNREPORTED.encode() in body):
-            answers[handler.path] = request(node.apis[0], "POST", handler.path, body, headers)
-        status, received, answer = answers[handler.path]
-        # Without Semel-Calls, every report has a request of its own.
-        return status, {name: received[name] for name in received.keys() - {"content-length", "semel-calls"}}, answer
-
-    return service(respond)
-
-
-def record(program, entry, cases):
-    """Yields the requests that ran nothing when the release got them as retries, each with its answer."""
     for first, *retries in cases:
-        original, effects = attempt(program, entry, first)
+        original, case = send_first(first)
         answer, repeats = (original, 0) if UNREPORTED in json.dumps(first) else attempt(program, entry, first)
         assert not repeats, f"the release itself runs this twice: {first}"
-        if not effects and not answer.get("replayed"):
+        if not case["effects"] and not answer.get("replayed"):
             continue  # The release rejects this input.
         assert (answer["status"], answer["body"]) == (original["status"], original["body"]), (first, original, answer)
-        yield {"request": first, "answer": (replay := answer)}
+        yield case | {"answer": (replay := answer)}
         for retry in retries:
-            program.send(entry, retry)  # The release may take it for a new request.
+            _, case = send_first(retry)  # The release may take it for a new request.
             answer, repeats = attempt(program, entry, retry)
             assert not repeats, f"the release itself runs this twice: {retry}"
-            yield {"request": retry, "answer": answer if answer["replayed"] or answer == replay else None}
+            yield case | {"answer": answer if answer.get("replayed") or answer == replay else None}
 
 
 def record_program(box, name, clients, node, out):
     databases, (http_entries, call_entries) = start_databases(box, name), PROGRAMS[name]
-    cases = {entry: list(cases_of(name, entry, entry in http_entries)) for entry in http_entries + call_entries}
-    loses = UNREPORTED in json.dumps(cases) and name != "rust-receipts"
-    port = box.enter_context(losing_reports(node)).server_port if loses else node.apis[0]
-    program = entry_points.start(box, name, clients, f"http://127.0.0.1:{port}", databases)
-    recorded = {}
-    for entry in cases:
-        recorded[entry] = list(record(program, entry, cases[entry]))
-        assert recorded[entry], f"{name} {entry} recorded nothing"
-        print(name, entry, f"{len(recorded[entry])} of {sum(map(len, cases[entry]))}", flush=True)
-    (out / f"{name}.json").write_text(json.dumps(recorded, indent=1))
+    tap = start_tap(box, name, node.apis[0])
+    tap.loses_reports = True
+    program, recorded = entry_points.start(box, name, clients, tap.url, databases), {}
+    for entry in http_entries + call_entries:
+        cases = list(cases_of(name, entry, http_entries))
+        recorded[entry] = list(record(program, tap, entry, cases))
+        assert recorded[entry], f"{name} {entry} recorded nothing: {program.send(entry, cases[0][0])}"
+        print(name, entry, f"{len(recorded[entry])} of {sum(map(len, cases))}", flush=True)
     for database in databases:
         (out / f"{name}.{database.suffix}").write_text(database.dump())
-    for pattern in KEPT_FILES:
-        for path in box.dir.glob(pattern):
-            shutil.copy(path, out)
+    for path in box.dir.glob("receipts.db"):
+        shutil.copy(path, out)
+    return recorded
 
 
 def main():
@@ -84,21 +71,27 @@ def main():
         clients = (arguments.clients or released_clients(folder.name, root)).resolve()
         (root / "keys").mkdir()
         with Running(root, []) as node:
-            good(node.call("policy/set", {"tenant": "default", "policy": LONGEST}))
+            for tenant in TENANTS:
+                good(node.call("policy/set", {"tenant": tenant, "policy": LONGEST}))
             # Go's steps are under `retry`, which would wait this long after the fixture's restore.
             good(
                 node.call("policy/set", {"tenant": "default", "operation": "checkout", "policy": {"effect_ms_max": 0}})
             )
-
-            def record_one(name):
+            recorded = {}
+            for name in programs:
                 with Sandbox(root / name) as box:
-                    record_program(box, name, clients, node, root / "keys")
-
-            with ThreadPoolExecutor(PROGRAMS_AT_ONCE) as pool:
-                list(pool.map(record_one, programs))
+                    recorded[name] = record_program(box, name, clients, node, root / "keys")
             until(lambda: all(left_s(one["lease_deadline"]) < 0 for one in node.records("default", "in_progress")))
-            for one in node.records("default", "completed"):
+            for one in (one for tenant in TENANTS for one in node.records(tenant, "completed")):
                 assert left_s(one["replay_until"]) > WINDOW_S - DAY_S, f"this record would expire early: {one}"
+            stored = Store(node.apis[0])
+            for name, entries in recorded.items():
+                cases = [case for cases in entries.values() for case in cases]
+                for case, records in zip(cases, stored.take_each(cases), strict=True):
+                    assert records or not case["effects"], f"no record was stored for {case}"
+                    case |= {"records": records} if records else {}
+                (root / f"keys/{name}.json").write_text(json.dumps(entries, indent=1))
+            assert not stored.left, f"no request explains these records: {list(stored.left)}"
             # A final backup is far smaller than the directory, and its restore blocks no new key.
             node.operate("backup", "--final", "--out", "backup")
         pack(folder, arguments.name, root, "backup", "keys")

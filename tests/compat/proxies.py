@@ -4,11 +4,13 @@ import base64
 import json
 import ssl
 import uuid
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from http.client import HTTPSConnection
 
+import grpc
 from harness import WINDOW_S
-from key_cases import CERTIFICATES, MOVED
+from key_cases import CERTIFICATES, MOVED, WEBHOOKS
 from kit import WAIT_S, need_tools, request, start_mock, start_proxy
 
 ROUTES = """
@@ -20,7 +22,7 @@ match = "POST /customers/{id}/pay"
 match = "PATCH /orders"
 operation = "order.update"
 """
-PRESETS = "stripe-webhook github-webhook standard-webhooks shopify-webhook slack-events twilio json-rpc".split()
+PRESETS = [*WEBHOOKS, "json-rpc"]
 USER = 'principal = { header = "X-User" }\n'
 AUTH = 'auth_url = "AUTH_URL"\n'
 TLS = '[proxy.tls]\ncert = "dns.pem"\nkey = "key.pem"\nca = "ca.pem"\nclient_certificate = "required"'
@@ -65,6 +67,13 @@ SETTINGS = {
         "proxy/user-window": USER + route(f"duplicate_window = {WINDOW_S}"),
         "proxy/parts": route('key_from = [{ json = "/ref" }, { query = "line" }]'),
         "proxy/webhook": route('preset = "webhook"', 'key_from = { json = "/ref" }', f"replay_s = {WINDOW_S}"),
+        "proxy/tuned": 'credential_headers = ["X-Badge"]\nignore_cookies = ["_ga*"]\n'
+        + route('fingerprint_headers = ["X-Currency"]', 'fingerprint_without = ["/sent_at"]'),
+        "proxy/tenant": USER + 'tenant = { header = "X-Shop" }',
+        "proxy/fixed": 'principal = { fixed = "back-office" }',
+        "proxy/read": USER + 'upgrade = "read"',
+        "proxy/done": USER + 'upgrade = "done"',
+        "proxy/form-key": route('key_from = { form = "ref" }', 'fingerprint = "none"'),
     },
 }
 
@@ -81,7 +90,7 @@ def send_to(url, case):
 
 
 def write_certificates(box):
-    """A fixture keeps these files, since a retry has the first request's certificate."""
+    """Each run has new ones, so a retry comes with a renewed certificate."""
     need_tools("openssl")
 
     def write(name, subject, *flags):
@@ -103,7 +112,7 @@ class Proxy:
                 return 307, "", ("location", "/orders")
             return 200, json.dumps({"id": 1, "result": uuid.uuid4().hex[:8]}), ("content-type", "application/json")
 
-        if name == "proxy-principals" and not (box.dir / "ca.pem").exists():
+        if name == "proxy-principals":
             write_certificates(box)
         (address, self.paths), (auth, _) = start_mock(box, respond), start_mock(box, lambda _: (200, ""))
         self.dir, self.urls = box.dir, {}
@@ -128,3 +137,35 @@ class Proxy:
 
     def effects(self):
         return len(self.paths)
+
+
+class GrpcProxy:
+    """The proxy in front of a gRPC service whose messages are plain bytes."""
+
+    def __init__(self, box, endpoint):
+        self.orders = []
+        handlers = {"Create": grpc.unary_unary_rpc_method_handler(self.create)}
+        server = grpc.server(ThreadPoolExecutor(2), [grpc.method_handlers_generic_handler("shop.Orders", handlers)])
+        upstream = f"http://127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
+        server.start()
+        box.callback(server.stop, None)
+        url = start_proxy(box, endpoint, upstream)
+        channel = grpc.insecure_channel(url.removeprefix("http://"), [("grpc.enable_http_proxy", 0)])
+        self.call = box.enter_context(channel).unary_unary("/shop.Orders/Create")
+
+    def create(self, *_):
+        self.orders.append(uuid.uuid4().hex[:8])
+        return self.orders[-1].encode()
+
+    def send(self, _, case):
+        credentials = [("authorization", f"Bearer {case['principal']}")] if case["principal"] else []
+        metadata = [("idempotency-key", case["key"]), *credentials]
+        if not all(value.isascii() for _, value in metadata):
+            return {"status": 1, "body": "metadata must be ASCII"}
+        try:
+            return {"status": 0, "body": self.call(json.dumps(case["request"]).encode(), WAIT_S, metadata).decode()}
+        except grpc.RpcError as error:
+            return {"status": 1, "body": str(error)}
+
+    def effects(self):
+        return len(self.orders)

@@ -1,65 +1,148 @@
-"""A key that a release recorded is replayed by today's version of the same entry point, and runs nothing."""
+"""Today's entry points replay every key that a release has recorded, and give a new key the last release's names."""
 
+import difflib
+import itertools
 import json
 import shutil
-import tarfile
-from pathlib import Path
+from typing import NamedTuple
 
 import entry_points
 import pytest
+import vectors
 from databases import start_databases
-from entry_points import KEPT_FILES, attempt
-from harness import HERE, cli, scratch
+from entry_points import attempt, start_tap
 from key_cases import UNREPORTED, with_new_key
 from kit import ROOT, Sandbox, start_dev
+from names import Store, claim_lines, derived
+from recordings import LAST, RECORDINGS, Nodes, describe, stored_records
 
-# For scripts/test: the programs that need no build and no database.
+NEW = "new"
+# For scripts/test: programs that need no build and no database, with the releases whose keys they get.
 QUICK = {
-    "042485f": ("proxy", "tower", "rust", "python", "wsgi"),
-    "9dd30155": ("proxy-options", "rust-options"),
-    "ac250e3c": ("proxy-options",),
+    "proxy": ("0.2.0",),
+    "proxy-options": (NEW, "0.3.0"),
+    "python": (NEW, "0.2.0", LAST),
+    "tower": (NEW, "0.2.0", LAST),
 }
+FAILURES_SHOWN = 10
 
 
-def recordings():
-    for archive in sorted(HERE.glob("*/keys*.tar.xz")):
-        with tarfile.open(archive) as tar:
-            names = [Path(member).stem for member in tar.getnames() if Path(member).match("keys/*.json")]
-        for name in names:
-            marks = [] if name in QUICK.get(archive.parent.name, ()) else pytest.mark.slow
-            yield pytest.param(archive, name, marks=marks, id=f"{archive.parent.name}-{name}")
+def parameters():
+    """In the order of the programs. With `--dist loadgroup`, one worker gets all the tests of each."""
+    for name, releases in RECORDINGS.items():
+        for release in (NEW, *releases):
+            marks = [pytest.mark.xdist_group(name), *([] if release in QUICK.get(name, ()) else [pytest.mark.slow])]
+            yield pytest.param(name, release, marks=marks, id=f"{name}-{release}")
+
+
+class Sent(NamedTuple):
+    answer: dict
+    effects: int
+    claims: list
+
+
+class Programs:
+    """Keeps the last program running, and moves it from one release's node to the next."""
+
+    def __init__(self, box):
+        self.box, self.name, self.own = box, None, Sandbox(box.dir)
+        box.callback(lambda: self.own.close())
+
+    def at(self, name, node):
+        # A gRPC session stays with its node, but those programs start quickly.
+        if name != self.name or not hasattr(self.tap, "port"):
+            self.own.close()
+            self.name, self.own = None, Sandbox(self.box.dir / f"{name}-{self.box.port()}")
+            self.tap, self.databases = start_tap(self.own, name, node.ports["client"]), start_databases(self.own, name)
+            self.program = entry_points.start(self.own, name, ROOT / "clients", self.tap.url, self.databases)
+            self.name = name
+        else:
+            self.tap.port = node.ports["client"]
+
+    def load_receipts(self, saved):
+        for database in self.databases:
+            database.load(saved / f"{self.name}.{database.suffix}")
+        if self.name == "python":
+            for path in self.own.dir.glob("receipts.db*"):
+                path.unlink()
+            shutil.copy(saved / "receipts.db", self.own.dir)
+
+    def attempt(self, entry, request):
+        self.tap.claims.clear()
+        return Sent(*attempt(self.program, entry, request), list(self.tap.claims))
 
 
 @pytest.fixture(scope="module")
-def node(archive):
-    with scratch(archive) as root, Sandbox(root) as box:
-        cli("restore", "backup", "--data-dir", "data", "--no-gap", cwd=root)
-        yield start_dev(box, name="data")
+def programs(tmp_path_factory):
+    with Sandbox(tmp_path_factory.mktemp("programs")) as box:
+        yield Programs(box)
 
 
-def failures(program, name, entry, cases):
-    for case in cases:
-        answer, effects = attempt(program, entry, case["request"])
+@pytest.fixture(scope="module")
+def nodes(tmp_path_factory):
+    with Sandbox(tmp_path_factory.mktemp("nodes")) as box:
+        yield Nodes(box)
+
+
+def report(heading, sections):
+    lines = [f"  {name}: {line}" for name, lines in sections.items() for line in lines]
+    return "\n".join([heading, *lines])
+
+
+def new_key_failures(programs, name, node):
+    """The last release's requests go to an empty store, so that their keys are new and their names the same."""
+    programs.at(name, node)
+    cases = RECORDINGS[name][LAST].cases()
+    sent = [programs.attempt(entry, case["request"]) for entry, case in cases]
+    made = Store(node.ports["client"]).take_each([{"effects": one.effects, "claims": one.claims} for one in sent])
+    for (entry, case), (answer, effects, claims), records in zip(cases, sent, made, strict=True):
+        request = f"{name} {entry}: {describe(case['request'])}"
+        if effects != case["effects"]:
+            yield f"{request}\n  had {effects} effects, and in {LAST} {case['effects']}. It got {answer}"
+        elif records or "records" in case:
+            then, now = derived(case.get("records", []), case["claims"]), derived(records, claims)
+            only_then, only_now = ([one for one in a if one not in b] for a, b in ((then, now), (now, then)))
+            if only_then or only_now:
+                yield report(request, {f"only in {LAST}": only_then, "only today": only_now})
+
+
+def retry_failures(programs, name, release, nodes):
+    recording = RECORDINGS[name][release]
+    programs.at(name, node := nodes.of(recording))
+    programs.load_receipts(nodes.files(recording))
+    failed = []
+    for number, (entry, case) in enumerate(cases := recording.cases()):
+        answer, effects, claims = programs.attempt(entry, case["request"])
         if "replayed" in answer and UNREPORTED in json.dumps(case["request"]):
             answer["replayed"] = False  # The fixture has the first response, since no retry was sent.
         # A retry that the release refused may get another refusal, or now be recognized. It must not run.
         if effects or case["answer"] not in (None, answer):
-            yield f"{'RAN AGAIN' if effects else 'not replayed'}: {case}, got {answer}"
-    # Shows that effects are counted, and that the store would have let a forgotten key run.
-    usual = next((case for case in cases if case["request"].get("path") == "/orders"), cases[0])
-    fresh = with_new_key(name, usual["request"])
-    if (counts := [attempt(program, entry, fresh)[1] for _ in range(2)]) != [1, 0]:
+            failed.append((number, "RAN AGAIN" if effects else f"got {answer}, not {case['answer']}", claims))
+    stored = stored_records(recording, Store(node.ports["client"])) if failed else []
+    for number, problem, claims in failed:
+        entry, case = cases[number]
+        lines = {f"stored by {release}": derived(stored[number]), "asked today": claim_lines(claims)}
+        yield report(f"{name} {entry}: {describe(case['request'])}\n  {problem}", lines)
+    # Shows that this store would have let a forgotten key run.
+    entry, case = next((one for one in cases if one[1]["request"].get("path") == "/orders"), cases[0])
+    fresh = with_new_key(name, case["request"])
+    if (counts := [programs.attempt(entry, fresh).effects for _ in range(2)]) != [1, 0]:
         yield f"a new key and its retry had {counts} effects: {fresh}"
 
 
-@pytest.mark.parametrize(("archive", "name"), list(recordings()), scope="module")
-def test_recorded_keys_replay(box, node, name):
-    saved, databases = node.box.dir / "keys", start_databases(box, name)
-    for path in (path for pattern in KEPT_FILES for path in saved.glob(pattern)):
-        shutil.copy(path, box.dir)
-    for database in databases:
-        database.load(saved / f"{name}.{database.suffix}")
-    program = entry_points.start(box, name, ROOT / "clients", node.url, databases)
-    recorded = json.loads((saved / f"{name}.json").read_text())
-    failed = [text for entry, cases in recorded.items() for text in failures(program, name, entry, cases)]
-    assert not failed, f"{len(failed)} failures, starting with:\n" + "\n".join(failed[:20])
+@pytest.mark.parametrize(("name", "release"), list(parameters()))
+def test_keys(box, programs, nodes, name, release):
+    if release == NEW:
+        failed = list(new_key_failures(programs, name, start_dev(box)))
+    else:
+        failed = list(retry_failures(programs, name, release, nodes))
+    if failed:
+        pytest.fail(f"{len(failed)} failures, starting with:\n" + "\n".join(failed[:FAILURES_SHOWN]), pytrace=False)
+
+
+@pytest.mark.slow
+def test_the_vectors_are_what_the_releases_stored(box):
+    """Retries add records, so this has nodes of its own."""
+    for path, text in vectors.texts(Nodes(box)).items():
+        changes = difflib.unified_diff(path.read_text("utf-8").splitlines(), text.splitlines(), lineterm="")
+        assert not (changed := "\n".join(itertools.islice(changes, 60))), f"{path.name} and the fixtures:\n{changed}"

@@ -13,8 +13,12 @@ import java.nio.charset.StandardCharsets;
 import java.util.List;
 import java.util.UUID;
 import javax.sql.DataSource;
+import org.apache.kafka.clients.consumer.ConsumerRecord;
+import org.springframework.amqp.core.Message;
 import org.springframework.boot.SpringApplication;
 import org.springframework.boot.autoconfigure.SpringBootApplication;
+import org.springframework.boot.autoconfigure.amqp.RabbitAutoConfiguration;
+import org.springframework.boot.autoconfigure.kafka.KafkaAutoConfiguration;
 import org.springframework.context.annotation.Bean;
 import org.springframework.jdbc.datasource.DriverManagerDataSource;
 import org.springframework.security.authentication.UsernamePasswordAuthenticationToken;
@@ -22,6 +26,7 @@ import org.springframework.security.config.annotation.web.builders.HttpSecurity;
 import org.springframework.security.core.context.SecurityContextHolder;
 import org.springframework.security.web.SecurityFilterChain;
 import org.springframework.security.web.authentication.AnonymousAuthenticationFilter;
+import org.springframework.stereotype.Component;
 import org.springframework.transaction.annotation.Transactional;
 import org.springframework.web.bind.annotation.PostMapping;
 import org.springframework.web.bind.annotation.RequestBody;
@@ -30,7 +35,7 @@ import org.springframework.web.bind.annotation.RequestMapping;
 import org.springframework.web.bind.annotation.RestController;
 
 /** Spring Security, the annotation's options, renaming and MySQL receipts: {@code adapters.Adapters PORT}. See ../README.md. */
-@SpringBootApplication
+@SpringBootApplication(exclude = {KafkaAutoConfiguration.class, RabbitAutoConfiguration.class})
 public class Adapters {
     static final String WINDOW = "7320d";
 
@@ -66,12 +71,28 @@ public class Adapters {
         return http.csrf(csrf -> csrf.disable()).addFilterBefore(login, AnonymousAuthenticationFilter.class).build();
     }
 
+    /** Gets what a listener would, without a broker. */
+    @Component
+    public static class Listeners {
+        @Idempotent(operation = "order.store", key = "#message.key()")
+        public String kafka(ConsumerRecord<String, Object> message) {
+            return effect();
+        }
+
+        @Idempotent(operation = "order.store", key = "#message.messageProperties.messageId")
+        public String rabbit(Message message) {
+            return effect();
+        }
+    }
+
     @RestController
     public static class Routes {
         private final SemelClient semel;
         private final JdbcReceipts receipts;
+        private final Listeners listeners;
 
-        Routes(SemelClient semel, DataSource dataSource) throws Exception {
+        Routes(SemelClient semel, DataSource dataSource, Listeners listeners) throws Exception {
+            this.listeners = listeners;
             this.semel = semel;
             receipts = JdbcReceipts.create(semel, dataSource);
             receipts.createTable();
@@ -126,6 +147,13 @@ public class Adapters {
                 case "run" -> semel.runOnce(call::describe, String.class, claim -> effect()).value();
                 case "renamed" -> semel.runOnce(r -> call.describe(r).operation("order.place").formerly(call.operation()),
                         String.class, claim -> effect()).value();
+                case "kafka" ->
+                    listeners.kafka(new ConsumerRecord<>("orders", 0, System.nanoTime(), call.key(), call.request()));
+                case "rabbit" -> {
+                    Message message = new Message(String.valueOf(call.request()).getBytes(StandardCharsets.UTF_8));
+                    message.getMessageProperties().setMessageId(call.key());
+                    yield listeners.rabbit(message);
+                }
                 case "mysql-receipts" -> receipts.runOnce(call::describe, String.class, connection -> effect()).value();
                 default -> throw new IllegalArgumentException(call.entry());
             };

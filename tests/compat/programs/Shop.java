@@ -1,8 +1,12 @@
 package shop;
 
+import dev.semel.Claim;
+import dev.semel.DurableFunction;
+import dev.semel.DurableFunctions;
 import dev.semel.Importer;
 import dev.semel.JdbcReceipts;
 import dev.semel.MessageConsumer;
+import dev.semel.Outcome;
 import dev.semel.RunRequest;
 import dev.semel.SemelClient;
 import dev.semel.servlet.IdempotencyFilter;
@@ -15,6 +19,7 @@ import java.net.URI;
 import java.net.URLDecoder;
 import java.nio.charset.StandardCharsets;
 import java.time.Instant;
+import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.UUID;
@@ -39,6 +44,8 @@ public class Shop {
     }
 
     public record Invoice(BigDecimal amount, Instant due, UUID id, byte[] scan) {}
+
+    public record Order(Object request, String note, int count, List<String> tags) {}
 
     static String effect() {
         String order = UUID.randomUUID().toString().substring(0, 8);
@@ -89,8 +96,11 @@ public class Shop {
         private final SemelClient semel;
         private final Invoices invoices;
         private final JdbcReceipts receipts;
+        private final DurableFunctions functions;
+        private final Map<String, DurableFunction<Order, String>> registered = new HashMap<>();
 
-        Routes(SemelClient semel, Invoices invoices) throws Exception {
+        Routes(SemelClient semel, Invoices invoices, DurableFunctions functions) throws Exception {
+            this.functions = functions;
             this.semel = semel;
             this.invoices = invoices;
             URI url = URI.create(System.getenv("DATABASE_URL"));
@@ -111,10 +121,40 @@ public class Shop {
             return effect();
         }
 
+        String durable(String name, Call call, String... formerly) {
+            var function = registered.computeIfAbsent(name, unused -> functions.register(name, Order.class, String.class,
+                    (steps, order) -> steps.once("order", String.class, Shop::effect), formerly));
+            String user = call.principal() == null ? "anonymous" : call.principal();
+            return function.call(new Order(call.request(), null, 0, List.of()), call.key(), user);
+        }
+
+        String run(Call call, Object payload, String... ignore) {
+            return semel.runOnce(r -> r.operation(call.operation()).key(call.key()).principal(call.principal())
+                    .payload(payload, ignore), String.class, claim -> effect()).value();
+        }
+
         @PostMapping("/call")
         public String call(@RequestBody Call call) throws Exception {
             return switch (call.entry()) {
                 case "run" -> semel.runOnce(call::describe, String.class, claim -> effect()).value();
+                case "typed" -> run(call, new Order(call.request(), null, 0, List.of()));
+                case "ignoring" -> run(call, new Order(call.request(), Instant.now().toString(), 1, null), "/note");
+                case "claim" -> {
+                    RunRequest.Builder request = RunRequest.builder();
+                    call.describe(request);
+                    if (semel.claim(request.build()) instanceof Claim claim) {
+                        claim.begin();
+                        claim.complete(Outcome.of(201, "text/plain", effect()));
+                    }
+                    yield "claimed";
+                }
+                case "durable" -> durable(call.operation(), call);
+                case "moved" -> durable("order.moved", call, "order.submit", "POST /Carts/");
+                case "batches" -> String.valueOf(Importer.<Call>builder(semel).request(Call::describe).build()
+                        .runBatches(List.of(call), rows -> effect()).isComplete());
+                case "binary" -> MessageConsumer.create(semel).process(r -> r.operation(call.operation())
+                        .messageId((call.key() + "\u00ff").getBytes(StandardCharsets.ISO_8859_1))
+                        .principal(call.principal()).payload(call.request()), claim -> effect()).action().name();
                 case "receipts" -> receipts.runOnce(call::describe, String.class, connection -> effect()).value();
                 case "consumer" ->
                     MessageConsumer.create(semel).process(call::describe, claim -> effect()).action().name();

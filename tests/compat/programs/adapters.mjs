@@ -11,7 +11,8 @@ import { Receipts } from 'semel/knex';
 import { Idempotent, SemelModule } from 'semel/nestjs';
 
 const semel = new Semel();
-const postgres = new Receipts(semel, knex({ client: 'pg', connection: process.env.DATABASE_URL }));
+const db = knex({ client: 'pg', connection: process.env.DATABASE_URL });
+const postgres = new Receipts(semel, db);
 const mysql = new Receipts(semel, knex({ client: 'mysql2', connection: process.env.MYSQL_URL }));
 await postgres.createTable();
 await mysql.createTable();
@@ -48,6 +49,7 @@ const calls = {
   run: (params) => semel.run(params, effect),
   renamed: (params) => semel.run({ ...params, operation: 'order.place', formerly: [params.operation] }, effect),
   'postgres-receipts': (params) => postgres.run(params, effect),
+  joined: (params) => db.transaction((trx) => postgres.transacting(trx).run(params, effect)),
   'mysql-receipts': (params) => mysql.run(params, effect),
 };
 

@@ -115,8 +115,15 @@ def fastapi_app(**options):
     return app
 
 
+@client.durable("order.moved", formerly=["order.submit", "POST /Carts/"])
+def moved(steps, request) -> str:
+    return steps.once("order", effect)
+
+
 def call(entry, operation, key, principal, request):
     options = {"principal": principal, "request": request}
+    if entry == "moved":
+        return moved(request, key=key, principal=principal or "anonymous")
     if entry == "renamed":
         return client.run("order.place", key, effect, formerly=[operation], **options).value
     return (client if entry == "run" else tables[entry]).run(operation, key, effect, **options).value

@@ -56,9 +56,31 @@ for (const [name, create] of Object.entries(frameworks)) {
 }
 
 const typed = { due: new Date(0), cents: 1990n, scan: Buffer.from([0, 255]) };
+class Order {
+  request;
+  note = '';
+  count = 0;
+  currency = 'EUR';
+}
+
+const functions = {};
+function durable(name, { key, principal = 'anonymous', request }, formerly = []) {
+  functions[name] ??= semel.durable(name, (steps) => steps.once('order', effect), { formerly });
+  return functions[name](request, { key, principal });
+}
+
 const calls = {
   run: async (params) => (await semel.run(params, effect)).value,
   typed: (params) => calls.run({ ...params, request: [params.request, typed] }),
+  classes: (params) => calls.run({ ...params, request: Object.assign(new Order(), { request: params.request }) }),
+  ignoring: (params) => calls.run({ ...params, request: [params.request, Date.now()], ignore: ['/1'] }),
+  claim: async (params) => {
+    const { claim } = await semel.claim(params);
+    await claim?.complete(effect());
+  },
+  durable: (params) => durable(params.operation, params),
+  moved: (params) => durable('order.moved', params, ['order.submit', 'POST /Carts/']),
+  binary: (params) => calls.consumer({ ...params, key: Buffer.concat([Buffer.from(params.key), Buffer.of(255)]) }),
   consumer: async (params) => (await consume(semel, params, effect)).action,
   receipts: async (params) => (await receipts.run(params, effect)).value,
   import: async ({ key, request, ...params }) =>

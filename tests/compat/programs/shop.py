@@ -4,16 +4,20 @@ import asyncio
 import dataclasses
 import datetime
 import decimal
+import functools
 import json
 import os
 import sys
 import uuid
+from typing import NamedTuple, Optional
 from urllib.parse import unquote
 from wsgiref.simple_server import make_server
 
+import attrs
+import pydantic
 import semel
 from semel import asgi, receipts, wsgi
-from semel.consumer import consume
+from semel.consumer import consume, consume_async
 from semel.imports import import_rows
 
 WINDOW_S = 20 * 366 * 86400
@@ -105,6 +109,36 @@ class Invoice:
     tags: frozenset = frozenset([2, 1])
 
 
+class Line(NamedTuple):
+    item: str
+    count: int = 0
+
+
+@attrs.define
+class Address:
+    city: str
+    floor: Optional[int] = None
+
+
+class Order(pydantic.BaseModel):
+    """It has empty fields, a generated one, and a default that is not empty."""
+
+    request: object
+    lines: list[Line] = [Line("tea")]
+    note: str = ""
+    currency: str = "EUR"
+    id: uuid.UUID = pydantic.Field(default_factory=uuid.uuid4)
+
+
+@functools.cache
+def durable(name):
+    @client.durable(name)
+    def function(steps, request, invoice: Invoice, tags: set[str], currency: str = "EUR") -> str:
+        return steps.once("order", effect)
+
+    return function
+
+
 def powertools(operation, key, principal, request):
     from aws_lambda_powertools.utilities.idempotency import IdempotencyConfig, idempotent_function
     from semel.powertools import SemelPersistenceLayer
@@ -124,29 +158,74 @@ def powertools(operation, key, principal, request):
 def call(entry, operation, key, principal, request):
     options = {"principal": principal, "request": request}
     import_options = {"principal": principal, "key": lambda _: key}
+    caller, url = {"key": key, "principal": principal or "anonymous"}, os.environ.get("DATABASE_URL")
 
     @client.idempotent(operation, key=lambda *_, **__: key, principal=principal)
     def decorated(order, invoice, currency="EUR"):
         return effect(), invoice
 
-    async def run_async():
-        async with semel.AsyncClient() as async_client:
-            return (await async_client.run(operation, key, async_effect, **options)).value
+    @client.idempotent(operation, key=lambda *_, **__: key, principal=principal)
+    async def decorated_async(order, /, *lines, coupon=None, **more):
+        return effect()
+
+    @client.idempotent(operation, key=lambda *_, **__: key, principal=principal, ignore=["/kwargs/sent_at"])
+    def ignoring(order, sent_at):
+        return effect()
+
+    def with_async_client(function):
+        async def main():
+            async with semel.AsyncClient() as async_client:
+                return await function(async_client)
+
+        return asyncio.run(main())
+
+    def run_async(runner):
+        return with_async_client(lambda one: runner(one).run(operation, key, async_effect, **options)).value
+
+    def call_async(async_client):
+        @async_client.durable(operation)
+        async def function(steps, request) -> str:
+            return await steps.once("order", async_effect)
+
+        return function(request, **caller)
+
+    def once():
+        with client.once(operation, key, **options) as one:
+            if one.claim:
+                one.claim.complete(semel.Outcome.json(201, effect()))
+        return one.outcome.body
 
     def table():
-        url = os.environ.get("DATABASE_URL")
         created = receipts.Receipts(client, receipts.Psycopg(url) if url else receipts.SQLite("receipts.db"))
         created.create_table()
         return created
 
     return {
         "run": lambda: client.run(operation, key, effect, **options).value,
-        "async": lambda: asyncio.run(run_async()),
+        "async": lambda: run_async(lambda one: one),
+        "once": once,
+        "typed": lambda: (
+            (
+                client.run(
+                    operation, key, effect, principal=principal, request=[Order(request=request), Address("Bern")]
+                )
+            ).value
+        ),
         "decorator": lambda: decorated(request, invoice=Invoice()),
+        "async-decorator": lambda: asyncio.run(decorated_async(Order(request=request), Line("tea"), gift=True)),
+        "ignoring": lambda: ignoring(request, sent_at=datetime.datetime.now().isoformat()),
+        "durable": lambda: durable(operation)(request, Invoice(tags=frozenset()), {"tea", "cup", "é"}, **caller),
+        "async-durable": lambda: with_async_client(call_async),
+        "binary": lambda: consume(client, operation, key.encode() + b"\xff", effect, **options).action.name,
+        "async-consumer": lambda: (
+            with_async_client(lambda one: consume_async(one, operation, key, async_effect, **options)).action.name
+        ),
         "consumer": lambda: consume(client, operation, key, effect, **options).action.name,
         "import": lambda: import_rows(client, operation, [request], effect, **import_options).failed,
         "powertools": lambda: powertools(operation, key, principal, request),
         "receipts": lambda: table().run(operation, key, effect, **options).value,
+        "async-receipts": lambda: run_async(lambda one: receipts.AsyncReceipts(one, receipts.AsyncPsycopg(url))),
+        "consumer-receipts": lambda: consume(table(), operation, key, effect, **options).action.name,
         "batches": lambda: table().import_batches(operation, [request], effect, **import_options).failed,
     }[entry]()
 
