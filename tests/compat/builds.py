@@ -18,6 +18,10 @@ from kit import need_tools
 SOURCES = HERE / "programs"
 # The module that has Spring Security also has these, which would be configured at start-up.
 UNUSED_JARS = re.compile("jpa|hibernate-core|spring-orm|actuator")
+# A program gets the brokers' types of messages, but no connection.
+NO_BROKERS = "-Dspring.autoconfigure.exclude=" + ",".join(
+    f"org.springframework.boot.autoconfigure.{name}AutoConfiguration" for name in ("kafka.Kafka", "amqp.Rabbit")
+)
 _own_directory = tempfile.TemporaryDirectory(prefix="semel-builds-")
 #: Holds this run's builds. conftest.py gives all workers of pytest the same one.
 directory = Path(_own_directory.name)
@@ -80,7 +84,8 @@ def build_java(sdk: Path, program: str, sources: Path = SOURCES) -> list[str]:
     def classes(out: Path) -> list[str]:
         path = os.pathsep.join([str(out), *jars])
         build(out, "javac", "-parameters", "-proc:none", "-cp", path, "-d", out, sources / f"{program.title()}.java")
-        return ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", path, f"{program}.{program.title()}"]
+        flags = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", NO_BROKERS]
+        return ["java", *flags, "-cp", path, f"{program}.{program.title()}"]
 
     return once(sdk, program, classes)
 
