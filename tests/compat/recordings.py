@@ -105,4 +105,4 @@ def describe(request: Json) -> str:
     certificate = [f"certificate {request['certificate']}"] if "certificate" in request else []
     body = ascii(body_of(request))[1:-1]
     lines = [f"{request['method']} {request['path']}", *(f"{name}: {value}" for name, value in sorted(headers))]
-    return " | ".join([*lines, *certificate, body])
+    return " | ".join([*lines, *certificate, body]).rstrip()
