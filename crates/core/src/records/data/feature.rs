@@ -3,6 +3,9 @@
 //! A cluster's level rises once every voter supports it. A log entry must replay as it was first applied, so every new
 //! command and every change to a rule, even to a constant, needs a row here with a level that has not been released.
 
+#[cfg(test)]
+pub(crate) mod test_hook;
+
 use super::globals::Globals;
 
 /// The highest feature level that this release understands.
@@ -25,7 +28,12 @@ macro_rules! features {
 
             /// Whether the cluster has reached that level.
             #[inline]
+            #[cfg_attr(test, track_caller)]
             pub fn is_on(self, globals: &Globals) -> bool {
+                #[cfg(test)]
+                if let Some(forced) = test_hook::ask(self, globals) {
+                    return forced;
+                }
                 globals.formed.as_ref().is_some_and(|formed| formed.feature_level >= self.level())
             }
         }

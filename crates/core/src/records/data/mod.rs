@@ -48,6 +48,8 @@ pub use command::*;
 pub use encoding::*;
 pub use encryption::*;
 pub use event::*;
+#[cfg(test)]
+pub(crate) use feature::test_hook;
 pub use feature::*;
 pub use fields::*;
 pub use function::*;

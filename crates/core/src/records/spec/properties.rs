@@ -585,6 +585,12 @@ fn restores() -> impl Strategy<Value = Vec<Line>> {
     )
 }
 
+/// Lines of any of these kinds.
+pub(super) fn any_lines() -> impl Strategy<Value = Vec<Line>> {
+    let others = prop_oneof![4 => lines(), 2 => attempts(), 1 => nested_calls(), 1 => later_outcomes()];
+    prop_oneof![4 => others.prop_map(|(_, lines)| lines), 1 => restores()]
+}
+
 fn failed(mode: &str, told: &[Line], problem: &str) -> TestCaseError {
     let story: Vec<_> = told.iter().map(Line::to_string).collect();
     TestCaseError::fail(format!("{mode}\n{}\n{problem}", story.join("\n")))

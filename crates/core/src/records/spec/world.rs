@@ -297,7 +297,7 @@ impl World {
         }
     }
 
-    fn command(&mut self, line: &Line, number: usize) -> Command {
+    pub(super) fn command(&mut self, line: &Line, number: usize) -> Command {
         match line.verb.as_str() {
             "claim" => codec::pack(self.claim(line, number)),
             "investigate" => {
