@@ -7,9 +7,6 @@ import pytest
 import semel
 from kit import until
 
-#: The feature level of durable functions.
-DURABLE_LEVEL = 7
-
 
 class DurableCalls:
     def __init__(self, cluster):

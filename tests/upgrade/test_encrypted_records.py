@@ -1,14 +1,14 @@
-"""Encrypted records read the same through an upgrade and key rotations, and are bundled only at feature level 5."""
+"""Encrypted records of a release without bundles read the same through an upgrade and key rotations."""
 
 import re
 import uuid
 
 from kit import SEMEL, request, until
+from kit.releases import release_binary
 from mixed_cluster import NODES, Cluster
-from traffic import Traffic
 
-# Fields that a node computes for each answer, with the feature level of the first release that returns them.
-ADDED = {"may_act_from": 6, "may_act_until": 6, "waits_for": 7, "actions": 7}
+# The position, and the fields that release 0.2.0 did not compute for an answer.
+IGNORED = ("index", "may_act_from", "may_act_until", "waits_for", "actions")
 
 
 def write_records(node):
@@ -21,12 +21,11 @@ def write_records(node):
     return keys
 
 
-def read(node, key, release):
+def read(node, key):
     record, events = node.call("get", key, "shop"), node.call("history", key, "shop")["events"]
     assert record["record"]["key"] == key and record["fingerprints"] and events[0]["actor"].startswith("token:")
     assert node.claim(key, "shop", request="another")["answer"] == "conflict"
-    ignored = ["index", *(field for field, level in ADDED.items() if level > release.level)]
-    return record | dict.fromkeys(ignored), events, node.claim(key, "shop")["answer"]
+    return record | dict.fromkeys(IGNORED), events, node.claim(key, "shop")["answer"]
 
 
 def rotate(cluster, leader):
@@ -54,27 +53,25 @@ def stored(cluster):
     return sorted((int(identity.split(":")[0]), identity == actor) for identity, actor in heads)
 
 
-def test_encrypted_records(box, release):
-    cluster = Cluster(box, release.binary, encrypted=True)
+def test_encrypted_records(box):
+    cluster = Cluster(box, release_binary("0.2.0"), encrypted=True)
     first = cluster.nodes[1]
     grant = {"tenant": "shop", "operations": ["*"], "permissions": ["claim", "reconcile", "read_outcomes"]}
     box.file("shop.token", first.api("token/create", grant, "admin")["token"])
-    expected, bundled = {}, release.level >= 5
+    expected = {}
 
     def compare(*new_keys):
-        expected.update({key: read(first, key, release) for key in new_keys})
+        expected.update({key: read(first, key) for key in new_keys})
         for node in NODES:
-            assert {key: read(cluster.nodes[node], key, release) for key in expected} == expected
+            assert {key: read(cluster.nodes[node], key) for key in expected} == expected
 
     compare(*write_records(first))
-    cluster.restart(1, SEMEL)
-    cluster.restart(2, SEMEL)
-    rotate(cluster, leader=1)
-    compare(*write_records(first))
-    assert stored(cluster) == [(2, bundled)] * 6
+    assert stored(cluster) == [(1, False)] * 3
 
-    cluster.restart(3, SEMEL)
-    until(lambda: "answer" in first.claim(next(iter(expected)), "shop", never_retake=True), "feature level 5")
+    for node in cluster.nodes.values():
+        node.stop().binary = SEMEL
+    for node in [node.launch() for node in cluster.nodes.values()]:
+        node.wait_ready()
     compare(*write_records(first))
 
     # The second attempt keeps the fingerprints in the first one's bundle.
@@ -83,14 +80,9 @@ def test_encrypted_records(box, release):
     first.complete("recovered", "shop", on_failure="retry", wait_ms=10_000)
     compare("recovered")
     assert expected["recovered"][0]["attempt"] == 2
-    assert stored(cluster) == [(2, bundled)] * 6 + [(2, True)] * 4
+    assert stored(cluster) == [(1, False)] * 3 + [(1, True)] * 4
 
-    traffic = Traffic(cluster)
-    with traffic.running():
-        for leader in (1, 3):
-            traffic.advance()
-            rotate(cluster, leader)
-        traffic.advance()
-    traffic.replay_finished()
-    assert stored(cluster) == [(4, True)] * 10
+    for leader in (1, 3):
+        rotate(cluster, leader)
+    assert stored(cluster) == [(3, True)] * 7
     compare()

@@ -1,18 +1,28 @@
-"""Today's binary restores the backup of a release."""
+"""Today's binary restores the backup of each release."""
 
-from kit import start_dev
+import tarfile
+
+import pytest
+from kit import ROOT, start_dev
+from kit.releases import COMMITS
 
 
-def test_ending_the_quarantine_at_once_keeps_the_wait_for_lost_owners(box, release):
-    node = start_dev(box, binary=release.binary)
-    node.call("suspend", "order", fence=node.claim("order")["fence"])
-    box.run("backup", "--out=backup", f"--admin-endpoint=http://{node.admin}", binary=release.binary)
-    node.kill()
+@pytest.mark.parametrize("version", COMMITS)
+def test_the_quarantine_comes_first_and_its_end_keeps_the_wait_for_lost_owners(box, version):
+    with tarfile.open(ROOT / "tests/compat" / COMMITS[version] / "backup.tar.xz") as archive:
+        archive.extractall(box.dir, filter="data")
     box.run("restore", "backup", "--data-dir=restored")
 
     node = start_dev(box, name="restored")
+    unknown = {"record": {"tenant": "acme", "operation": "pay", "key": "unknown"}, "request": {}}
+    assert node.api("claim", unknown)["answer"] == "indeterminate"
     box.run("cluster", "end-quarantine", f"--admin-endpoint=http://{node.admin}")
 
-    version = node.call("get", "order")["version"]
-    answer = node.call("resolve", "order", version=version, verdict="no_effect", evidence="not at the provider")
-    assert answer.get("code") == "owner_may_act", answer
+    # Other operations of the fixtures have a policy with a short wait.
+    held = node.api("list", {"tenant": "acme", "operation": "POST /v1/charges", "state": "indeterminate"})["records"]
+    plain = [one for one in held if not one.get("investigation")]
+    assert len(plain) > 1
+    for one in plain:
+        verdict = {"version": one["version"], "verdict": "no_effect", "evidence": "not at the provider"}
+        answer = node.api("resolve", {"record": one["record"], **verdict})
+        assert answer.get("code") == "owner_may_act", (one, answer)

@@ -3,7 +3,7 @@
 import json
 import shutil
 
-from kit import SEMEL, Node, form, until, write_tokens
+from kit import SEMEL, Node, form, start_dev, until, write_tokens
 from kit.releases import release_binary
 
 
@@ -40,8 +40,15 @@ def test_a_lost_cancellation_waits_for_its_feature_level(box):
     for node in nodes[:2]:
         answer = node.post("claim", {"record": {"operation": "pay", "key": "given-up"}, "request": {}, **resend})
         assert answer.status == 503, answer.text
-        # Reads are served meanwhile, so an erasure must not wait behind the cancellation.
-        until(lambda node=node: node.call("get", "kept").get("state") == "expired", "the erasure")
+    # Backups work meanwhile, so an erasure must not wait behind the cancellation.
+    box.run("backup", "--out=meanwhile", *nodes[0].admin_flags())
+    box.run("restore", "meanwhile", "--data-dir=copy")
+    assert (
+        start_dev(box, name="copy").api("get", {"record": {"tenant": "acme", "operation": "pay", "key": "kept"}})[
+            "state"
+        ]
+        == "expired"
+    )
 
     nodes[2].start()
     assert [node.claim("given-up", **resend)["answer"] for node in nodes] == ["indeterminate"] * 3

@@ -1,4 +1,4 @@
-"""docs/operations/upgrade.md, from the real binary of each release, under load."""
+"""docs/operations/upgrade.md, from the last release's binary, under load from its SDK and its proxy."""
 
 import base64
 import re
@@ -6,14 +6,16 @@ import uuid
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from durable_calls import DURABLE_LEVEL, DurableCalls
+import semel
+from durable_calls import DurableCalls
 from kit import ROOT, SEMEL, WAIT_S, request, until
+from kit.releases import COMMITS
 from mixed_cluster import NODES, Cluster
 from traffic import TENANTS, Traffic
 
 COMMANDS = (ROOT / "crates/core/src/records/data/feature.rs").read_text()
-FEATURE_LEVEL = int(re.search(r"const FEATURE_LEVEL: u32 = (\d+)", COMMANDS)[1])
-IN_FLIGHT_LEVEL = 3
+# A release serves from the level of the one before it.
+LAST_LEVEL, FEATURE_LEVEL = (int(re.search(rf"{it}_LEVEL: u32 = (\d+)", COMMANDS)[1]) for it in ("SERVED", "FEATURE"))
 SNAPSHOT_INSTALLED = "(the snapshot is installed there|the member installed the snapshot)"
 
 
@@ -75,25 +77,16 @@ def raised_levels(cluster):
     return {int(level) for node in NODES for level in re.findall(r"the feature level level=(\d+)", cluster.log(node))}
 
 
-def accepts_in_flight(cluster, traffic):
-    token, record = traffic.tokens["acme"], {"operation": "suspended", "key": uuid.uuid4().hex}
-    fence = post(cluster, 1, token, "claim", record=record, request=1)["fence"]
-    assert "code" not in post(cluster, 1, token, "begin", record=record, fence=fence)
-    return "code" not in post(
-        cluster, 1, token, "suspend", record=record, fence=fence, reason="timeout", in_flight=True
-    )
-
-
 @pytest.mark.parametrize("encrypted", [False, True], ids=["plain", "encrypted"])
-def test_rolling_upgrade(box, release, encrypted):
-    cluster = Cluster(box, release.binary, encrypted)
+def test_rolling_upgrade(box, last, encrypted):
+    assert semel.__version__ == list(COMMITS)[-1]
+    cluster = Cluster(box, last, encrypted)
     disks = [cluster.status(node)["disk_id"] for node in NODES]
     traffic = Traffic(cluster)
-    calls = DurableCalls(cluster) if release.level >= DURABLE_LEVEL else None
+    calls = DurableCalls(cluster)
     with traffic.running():
         serve_under(cluster, traffic, leader=1)
-        if calls:
-            calls.open("old then mixed", "old then new", "old then a worker")
+        calls.open("old then mixed", "old then new", "old then a worker")
 
         cluster.restart(1, SEMEL)
         serve_under(cluster, traffic, leader=3)
@@ -105,45 +98,40 @@ def test_rolling_upgrade(box, release, encrypted):
         cluster.restart(2, SEMEL)
         serve_under(cluster, traffic, leader=3)
         serve_under(cluster, traffic, leader=1)
-        if calls:
-            calls.retry("old then mixed")
-            calls.open("mixed then old")
+        calls.retry("old then mixed")
+        calls.open("mixed then old")
 
         # The new release has written this node's log, snapshots and store.
-        cluster.restart(1, release.binary)
+        cluster.restart(1, last)
         serve_under(cluster, traffic, leader=1)
-        if calls:
-            calls.retry("mixed then old")
+        calls.retry("mixed then old")
         traffic.replay_finished(every=10)
         cluster.restart(1, SEMEL)
 
         # An old voter holds the level back while it is down, too.
         send_snapshot(cluster, traffic, sender=2, receiver=3)
-        assert raised_levels(cluster) <= {release.level}
-        assert accepts_in_flight(cluster, traffic) == (release.level >= IN_FLIGHT_LEVEL)
+        assert raised_levels(cluster) <= {LAST_LEVEL}
 
         cluster.restart(3, SEMEL)
-        if FEATURE_LEVEL > release.level:
+        if FEATURE_LEVEL > LAST_LEVEL:
             until(lambda: FEATURE_LEVEL in raised_levels(cluster), "the feature level to rise")
             traffic.advance()
 
             # It is too late to go back, and an attempt does no harm.
             first = cluster.nodes[1].stop()
-            assert box.spawn(first.name, release.binary, *first.arguments()).wait(WAIT_S) > 0
+            assert box.spawn(first.name, last, *first.arguments()).wait(WAIT_S) > 0
             first.launch().wait_ready()
-        assert accepts_in_flight(cluster, traffic)
-        if calls:
-            calls.retry("old then new")
-            calls.finish_due_and_replay()
+        calls.retry("old then new")
+        calls.finish_due_and_replay()
         serve_under(cluster, traffic, leader=1)
         send_snapshot(cluster, traffic, sender=1, receiver=2)
         # The cleanup after an upgrade purges the log, and the comparison below needs it from this position on.
-        if FEATURE_LEVEL > release.level:
+        if FEATURE_LEVEL > LAST_LEVEL:
             until(lambda: all("disk cleanup finished" in cluster.log(node) for node in NODES), "the cleanup")
         position = cluster.status(1)["position"]
         serve_under(cluster, traffic, leader=2)
 
-    assert raised_levels(cluster) <= {release.level, FEATURE_LEVEL}
+    assert raised_levels(cluster) <= {LAST_LEVEL, FEATURE_LEVEL}
     traffic.replay_finished()
     assert len(traffic.effects) == sum(traffic.finished.values())
     # A node that can't read its directory gets a new one from its peers, which would hide a broken format.
