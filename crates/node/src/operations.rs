@@ -112,7 +112,6 @@ impl Operations {
 
     /// Checks the request for an operator's statement after a restore, and returns its caller.
     async fn statement(&self, request: Request) -> Result<Caller, Refusal> {
-        // It shares this permission, because the released enum cannot gain variants.
         let caller = self.permitted(&request, Method::EndDoubt)?;
         let body = body(request).await?;
         if !body.trim_ascii().is_empty() && !matches!(Json::parse(&body), Ok(Json::Object(fields)) if fields.is_empty())

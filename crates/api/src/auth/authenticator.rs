@@ -131,15 +131,10 @@ impl Authenticator {
         Self { certified, ..self }
     }
 
-    /// The same, which also takes JSON Web Tokens by these rules, if there are any.
+    /// Also takes JSON Web Tokens by these rules and of these providers, whose keys [`Self::keep_fresh`] fetches.
     ///
     /// # Errors
     /// [`KeySetError`] when the file of keys can't be read, or says something that it may not.
-    pub fn with_jwt(self, rules: Option<Rules>) -> Result<Self, KeySetError> {
-        self.with_issuers(rules, &[])
-    }
-
-    /// Like [`Self::with_jwt`], with identity providers too. [`Self::keep_fresh`] fetches their keys.
     #[doc(hidden)]
     pub fn with_issuers(self, rules: Option<Rules>, providers: &[Provider]) -> Result<Self, KeySetError> {
         let is_enabled = rules.is_some() || !providers.is_empty();

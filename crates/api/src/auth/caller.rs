@@ -91,7 +91,7 @@ impl Caller {
             scope: Scope::Open,
             actor: OPEN_ACTOR.into(),
             operations: Operations::any(),
-            permissions: Permissions::ALL.with(Permissions::FINISH),
+            permissions: Permissions::ALL,
             credential: None,
         }
     }
@@ -135,7 +135,11 @@ impl Caller {
         // These two show all that `finish` shows, so an administrator whose token predates that permission can give it.
         let sees_arguments =
             self.permissions.cover(Permissions::of(&[Permission::Reconcile, Permission::ReadOutcomes]));
-        let own = if sees_arguments { self.permissions.with(Permissions::FINISH) } else { self.permissions };
+        let own = if sees_arguments {
+            self.permissions.with(Permissions::of(&[Permission::Finish]))
+        } else {
+            self.permissions
+        };
         match &self.scope {
             Scope::Open | Scope::Cluster => true,
             Scope::Tenant(_) => own.cover(permissions) && self.operations.cover(operations),
@@ -163,17 +167,11 @@ impl Caller {
         allowed.then_some(()).ok_or_else(forbidden)
     }
 
-    /// Refuses a caller that may not ask for open keys. Only a `cluster` credential may ask about every tenant's.
-    pub(crate) fn permit_open_keys(&self) -> Result<(), Refusal> {
-        let is_allowed = self.scope == Scope::Cluster || self.permissions.cover(Permissions::FINISH);
-        if is_allowed { Ok(()) } else { self.permit(Method::OPEN_KEYS) }
-    }
-
     /// Refuses a caller that may not be a worker. The text depends only on the caller's own credential.
     pub(crate) fn permit_finish(&self) -> Result<(), Refusal> {
         let detail = "a worker's credential needs the `finish` permission; ask your administrator for one, as in `semel \
                       token create --permission claim --permission finish`";
-        self.permissions.cover(Permissions::FINISH).then_some(()).ok_or_else(|| Refusal::new(Code::Forbidden, detail))
+        self.permissions.has(Permission::Finish).then_some(()).ok_or_else(|| Refusal::new(Code::Forbidden, detail))
     }
 
     /// The tenant of a request that names this one, or none.

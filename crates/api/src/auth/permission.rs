@@ -15,16 +15,19 @@ pub enum Permission {
     Administer,
     /// The cluster itself, and no tenant's records.
     Cluster,
+    /// Take due calls of durable functions, with their arguments.
+    Finish,
 }
 
 impl Permission {
     /// Every permission, in the order of their bits.
-    pub const ALL: [Permission; 5] = [
+    pub const ALL: [Permission; 6] = [
         Permission::Claim,
         Permission::Reconcile,
         Permission::ReadOutcomes,
         Permission::Administer,
         Permission::Cluster,
+        Permission::Finish,
     ];
 
     /// The word in files and on the wire.
@@ -35,6 +38,7 @@ impl Permission {
             Permission::ReadOutcomes => "read_outcomes",
             Permission::Administer => "administer",
             Permission::Cluster => "cluster",
+            Permission::Finish => "finish",
         }
     }
 
@@ -50,6 +54,7 @@ impl Permission {
             Permission::ReadOutcomes => 1 << 2,
             Permission::Administer => 1 << 3,
             Permission::Cluster => 1 << 4,
+            Permission::Finish => 1 << 5,
         }
     }
 }
@@ -60,8 +65,6 @@ impl fmt::Display for Permission {
     }
 }
 
-const FINISH: &str = "finish";
-
 /// A set of permissions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Permissions(u8);
@@ -69,34 +72,23 @@ pub struct Permissions(u8);
 impl Permissions {
     /// None.
     pub const NONE: Permissions = Permissions(0);
-    /// All five of [`Permission`].
+    /// All of them.
     pub const ALL: Permissions = Permissions::of(&Permission::ALL);
-
-    /// Take due calls of durable functions, with their arguments. It is no [`Permission`], because that enum is released.
-    pub(crate) const FINISH: Permissions = Permissions(1 << 5);
 
     /// The permissions of these words. None if one is unknown, or if there are none.
     pub(crate) fn parse(words: &[String]) -> Option<Self> {
-        let one = |word: &str| match word {
-            FINISH => Some(Self::FINISH),
-            _ => Permission::parse(word).map(|permission| Self::of(&[permission])),
-        };
+        let one = |word: &str| Permission::parse(word).map(|permission| Self::of(&[permission]));
         words.iter().try_fold(Self::NONE, |all, word| Some(all.with(one(word)?))).filter(|all| !all.is_empty())
     }
 
     /// Their words, in the order of their bits.
     pub(crate) fn words(self) -> impl Iterator<Item = &'static str> {
-        self.each().map(Permission::as_str).chain(self.cover(Self::FINISH).then_some(FINISH))
+        self.each().map(Permission::as_str)
     }
 
     /// The union of both.
     pub(crate) fn with(self, other: Self) -> Self {
         Self(self.0 | other.0)
-    }
-
-    /// Those of a token in the log.
-    pub(crate) fn stored(bits: u8) -> Self {
-        Self(bits & Self::ALL.with(Self::FINISH).0)
     }
 
     /// Exactly these.
@@ -125,7 +117,7 @@ impl Permissions {
         other.0 & !self.0 == 0
     }
 
-    /// As bits 0 to 4, and bit 5 for `finish`.
+    /// As the log stores them.
     pub fn bits(self) -> u8 {
         self.0
     }
@@ -159,7 +151,7 @@ pub enum Needs {
     FirstContact,
 }
 
-use Permission::{Administer as A, Claim as C, Cluster as K, ReadOutcomes as O, Reconcile as R};
+use Permission::{Administer as A, Claim as C, Cluster as K, Finish as F, ReadOutcomes as O, Reconcile as R};
 
 const fn any(permissions: &[Permission]) -> Needs {
     Needs::AnyOf(Permissions::of(permissions))
@@ -226,6 +218,15 @@ methods! {
     ListTokens "/semel.v1.Tokens/List" "POST /v1/token/list" any(&[A, K]);
     RevokeToken "/semel.v1.Tokens/Revoke" "POST /v1/token/revoke" any(&[A, K]);
     Audit "" "POST /v1/audit" any(&[A, K]);
+    OpenKeys "/semel.v1.Records/OpenKeys" "POST /v1/open-keys" any(&[R, K, F]);
+    KeyStatus "/semel.v1.Records/KeyStatus" "POST /v1/key-status" any(&[C, R, O, A]);
+    Cancel "/semel.v1.Records/Cancel" "POST /v1/cancel" any(&[C, R]);
+    Find "/semel.v1.Records/Find" "POST /v1/find" any(&[R, A]);
+    Due "/semel.v1.Records/Due" "POST /v1/due" any(&[F]);
+    Continue "/semel.v1.Records/Continue" "POST /v1/continue" any(&[R]);
+    Stop "/semel.v1.Records/Stop" "POST /v1/stop" any(&[R]);
+    Wake "/semel.v1.Records/Wake" "POST /v1/wake" any(&[C, R]);
+    Result "/semel.v1.Records/Result" "POST /v1/result" any(&[C]);
     Init "" "POST /v1/admin/init" Needs::FirstContact;
     AddMember "" "POST /v1/admin/add" any(&[K]);
     PromoteMember "" "POST /v1/admin/promote" any(&[K]);
@@ -258,42 +259,17 @@ methods! {
     ReflectionAlpha "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo" "" Needs::Credential;
 }
 
-/// RPCs that share a row of the table, because the released enum cannot gain variants.
-const RPC_ALIASES: [(&str, Method); 14] = [
+/// RPCs that are another form of a row's call, and share its HTTP route.
+const RPC_ALIASES: [(&str, Method); 6] = [
     ("/semel.v1.Records/SuspendInFlight", Method::Suspend),
     ("/semel.v1.Records/ClaimWithOptions", Method::Claim),
+    ("/semel.v1.Records/ClaimAtLevel", Method::Claim),
     ("/semel.v1.Records/InvestigateWithOptions", Method::Investigate),
     ("/semel.v1.Records/ResolveWithOptions", Method::Resolve),
-    ("/semel.v1.Records/OpenKeys", Method::OPEN_KEYS),
-    ("/semel.v1.Records/KeyStatus", Method::Get),
-    ("/semel.v1.Records/Cancel", Method::Get),
-    ("/semel.v1.Records/Find", Method::List),
-    ("/semel.v1.Records/Due", Method::List),
-    ("/semel.v1.Records/Continue", Method::Resolve),
-    ("/semel.v1.Records/Stop", Method::Resolve),
-    ("/semel.v1.Records/Wake", Method::Get),
-    ("/semel.v1.Records/Result", Method::Get),
     ("/semel.v1.Policies/SetWithOptions", Method::SetPolicy),
 ];
 
-/// The route, name and row of each call that is more than a variant of another. `Cancel`, `Wake` and `Result` check
-/// their own permission too, and `Due` needs `finish` instead of its row's.
-const ADDED_CALLS: [(&str, &str, Method); 9] = [
-    ("POST /v1/open-keys", "OpenKeys", Method::OPEN_KEYS),
-    ("POST /v1/key-status", "KeyStatus", Method::Get),
-    ("POST /v1/cancel", "Cancel", Method::Get),
-    ("POST /v1/find", "Find", Method::List),
-    ("POST /v1/due", "Due", Method::List),
-    ("POST /v1/continue", "Continue", Method::Resolve),
-    ("POST /v1/stop", "Stop", Method::Resolve),
-    ("POST /v1/wake", "Wake", Method::Get),
-    ("POST /v1/result", "Result", Method::Get),
-];
-
 impl Method {
-    /// The row whose permission `OpenKeys` needs from a tenant's credential. `finish` and `cluster` allow it too.
-    pub(crate) const OPEN_KEYS: Self = Self::Investigate;
-
     /// The method of this RPC path. None: not in the table, and so denied.
     pub fn of_grpc(path: &str) -> Option<Self> {
         let mut rpcs = Self::ALL.iter().map(|method| (method.grpc(), *method)).chain(RPC_ALIASES);
@@ -303,20 +279,7 @@ impl Method {
     /// The method of this HTTP method and path. None: not in the table, and so denied.
     pub fn of_route(verb: &str, path: &str) -> Option<Self> {
         let is_this = |route: &str| route.strip_suffix(path).and_then(|before| before.strip_suffix(' ')) == Some(verb);
-        Self::routes().find(|(route, _)| is_this(route)).map(|(_, method)| method)
-    }
-
-    /// Every HTTP route, with its row of the table.
-    pub(crate) fn routes() -> impl Iterator<Item = (&'static str, Self)> {
-        Self::ALL.iter().map(|method| (method.route(), *method)).chain(ADDED_CALLS.map(|(route, _, row)| (route, row)))
-    }
-
-    /// The name of the call at this HTTP or RPC path, if it shares another call's permissions.
-    pub(crate) fn added_call(path: &str) -> Option<&'static str> {
-        let rpc = path.strip_prefix("/semel.v1.Records/");
-        let is_it =
-            |(route, name, _): &(&str, &str, _)| route.strip_prefix("POST ") == Some(path) || rpc == Some(*name);
-        ADDED_CALLS.into_iter().find(is_it).map(|(_, name, _)| name)
+        Self::ALL.iter().copied().find(|method| is_this(method.route()))
     }
 }
 
@@ -332,10 +295,10 @@ mod tests {
 
     use super::*;
 
-    /// Which of c, r, o, a, k alone may call it, as text.
+    /// Which of c, r, o, a, k, f alone may call it, as text.
     fn allowed(method: Method) -> String {
         let Needs::AnyOf(needed) = method.needs() else { return format!("{:?}", method.needs()) };
-        let letters = "croak".chars().zip(Permission::ALL);
+        let letters = "croakf".chars().zip(Permission::ALL);
         letters.filter(|(_, p)| needed.has(*p)).map(|(letter, _)| letter).collect()
     }
 
@@ -370,11 +333,14 @@ mod tests {
     #[test]
     fn every_cell_is_as_decided() {
         let decided = [
-            ("c", "Claim Begin Renew Checkpoint Complete Release Suspend"),
-            ("croa", "Get"),
+            ("c", "Claim Begin Renew Checkpoint Complete Release Suspend Result"),
+            ("croa", "Get KeyStatus"),
+            ("cr", "Cancel Wake"),
+            ("rkf", "OpenKeys"),
+            ("f", "Due"),
             ("o", "GetOutcome"),
-            ("ra", "List History WatchIndeterminate"),
-            ("r", "Investigate Resolve"),
+            ("ra", "List History WatchIndeterminate Find"),
+            ("r", "Investigate Resolve Continue Stop"),
             ("a", "Forget GetPolicy SetPolicy"),
             ("ak", "CreateToken ListTokens RevokeToken Audit"),
             (

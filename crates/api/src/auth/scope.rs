@@ -42,7 +42,7 @@ impl Caller {
         let operations =
             Operations::parse(TokenScope::open(&token.scope, token.id, cipher)?.operations.iter().map(String::as_str))
                 .ok()?;
-        let permissions = Permissions::stored(token.permissions);
+        let permissions = Permissions::of_bits(token.permissions);
         let scope = match &token.tenant {
             Some(tenant) => Scope::Tenant(tenant.clone()),
             // It stands alone, and claims and reads no record.

@@ -34,7 +34,7 @@ use super::{
 };
 use crate::{
     admission::work,
-    auth::{Caller, Scope},
+    auth::{Caller, Method, Scope},
 };
 
 const SCAN_TIME_MAX: Duration = Duration::from_secs(60);
@@ -77,7 +77,7 @@ pub(super) async fn open_keys(
     caller: &Caller,
     OpenKeysRequest(keys): OpenKeysRequest,
 ) -> Result<OpenKeysAnswer, Refusal> {
-    caller.permit_open_keys()?;
+    caller.permit(Method::OpenKeys)?;
     replica.log.barrier().await?;
     replica.judge(caller, if let Scope::Tenant(own) = caller.scope() { Some(own) } else { None })?;
     let (index, tenants) = {

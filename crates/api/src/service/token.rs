@@ -47,7 +47,7 @@ fn info(cipher: &Cipher, token: &Token, now: Time) -> Result<TokenInfo, Refusal>
     Ok(TokenInfo {
         token_id: id_text(&token.id),
         tenant: token.tenant.clone(),
-        permissions: Permissions::stored(token.permissions),
+        permissions: Permissions::of_bits(token.permissions),
         operations,
         note,
         created_by,

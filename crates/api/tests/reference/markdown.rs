@@ -18,7 +18,7 @@ pub(crate) fn http(document: &Value) -> String {
             body["content"]["application/json"].get("schema").map_or("see [Watch](#watch)".to_owned(), type_name)
         });
         let about = description(operation).lines().next().unwrap();
-        text += &format!("| `{verb} {path}` | {request} | {response} | {} | {about} |\n", permissions(method, path));
+        text += &format!("| `{verb} {path}` | {request} | {response} | {} | {about} |\n", permissions(method));
     }
     text += "\n## Types\n\nMembers in bold are required in a request, or always present and not null in a response.\n";
     for (name, schema) in document["components"]["schemas"].as_object().unwrap() {
@@ -44,7 +44,7 @@ pub(crate) fn grpc(proto: &Descriptors) -> String {
     for rpc in proto.rpcs() {
         let request = message(rpc.method.input_type(), rpc.method.client_streaming());
         let response = message(rpc.method.output_type(), rpc.method.server_streaming());
-        let needs = permissions(Method::of_grpc(&rpc.path).unwrap(), &rpc.path);
+        let needs = permissions(Method::of_grpc(&rpc.path).unwrap());
         text += &format!("| `{}` | {request} | {response} | {needs} | {} |\n", short(&rpc.path), rpc.comment);
     }
     text

@@ -16,19 +16,7 @@ use crate::{
     schemas::{Direction, Schemas, reference},
 };
 
-pub(crate) fn permissions(method: Method, path: &str) -> String {
-    if path.ends_with("/open-keys") || path.ends_with("/OpenKeys") {
-        return "`finish`, `reconcile` or `cluster`".to_owned();
-    }
-    if path.ends_with("/due") || path.ends_with("/Due") {
-        return "`finish`".to_owned();
-    }
-    if path.ends_with("/result") || path.ends_with("/Result") {
-        return "`claim`".to_owned();
-    }
-    if ["/cancel", "/Cancel", "/wake", "/Wake"].iter().any(|end| path.ends_with(end)) {
-        return "`claim` or `reconcile`".to_owned();
-    }
+pub(crate) fn permissions(method: Method) -> String {
     let Needs::AnyOf(needed) = method.needs() else { return "that of each command".to_owned() };
     let names = Permission::ALL.into_iter().filter(|one| needed.has(*one)).map(|one| format!("`{}`", one.as_str()));
     names.collect::<Vec<_>>().join(" or ")
@@ -39,7 +27,7 @@ pub(crate) fn document(proto: &Descriptors) -> Value {
     json_only::add_to(&mut schemas);
     let mut paths = json!({});
     for (method, verb, path) in routes() {
-        paths[path][verb.to_lowercase()] = operation(&mut schemas, method, path);
+        paths[path][verb.to_lowercase()] = operation(&mut schemas, method);
     }
     let mut named = json!(schemas.named);
     named.sort_all_objects();
@@ -84,19 +72,8 @@ fn errors() -> BTreeMap<u16, Vec<&'static str>> {
     errors
 }
 
-fn operation(schemas: &mut Schemas<'_>, method: Method, path: &str) -> Value {
-    let (name, grpc) = match path {
-        "/v1/open-keys" => ("OpenKeys", "/semel.v1.Records/OpenKeys"),
-        "/v1/key-status" => ("KeyStatus", "/semel.v1.Records/KeyStatus"),
-        "/v1/cancel" => ("Cancel", "/semel.v1.Records/Cancel"),
-        "/v1/find" => ("Find", "/semel.v1.Records/Find"),
-        "/v1/due" => ("Due", "/semel.v1.Records/Due"),
-        "/v1/continue" => ("Continue", "/semel.v1.Records/Continue"),
-        "/v1/stop" => ("Stop", "/semel.v1.Records/Stop"),
-        "/v1/wake" => ("Wake", "/semel.v1.Records/Wake"),
-        "/v1/result" => ("Result", "/semel.v1.Records/Result"),
-        _ => (method.as_str(), method.grpc()),
-    };
+fn operation(schemas: &mut Schemas<'_>, method: Method) -> Value {
+    let (name, grpc) = (method.as_str(), method.grpc());
     let proto = schemas.proto;
     let (comment, mut operation) = match (method, proto.rpcs().find(|rpc| rpc.path == grpc)) {
         (Method::Audit, _) => {
@@ -111,7 +88,7 @@ fn operation(schemas: &mut Schemas<'_>, method: Method, path: &str) -> Value {
     };
     operation["operationId"] = (name[..1].to_lowercase() + &name[1..]).into();
     operation["summary"] = comment.split('.').next().into();
-    operation["description"] = format!("{comment}\n\nPermission: {}.", permissions(method, path)).into();
+    operation["description"] = format!("{comment}\n\nPermission: {}.", permissions(method)).into();
     for status in errors().keys() {
         operation["responses"][status.to_string()] = json!({"$ref": format!("#/components/responses/Error{status}")});
     }
