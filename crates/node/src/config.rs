@@ -46,7 +46,7 @@ use semel_core::{id::NodeId, limits};
 pub use semel_runtime::settings::{NodeLimits, RaftTimes, Requests};
 use semel_runtime::{duration, text_file};
 use semel_storage::seal::key_file::KeySource;
-use serde::{Deserialize, de::IntoDeserializer};
+use serde::Deserialize;
 use settings::{AuthSettings, LimitSettings, RaftSettings, Settings};
 
 /// What `dev` and `proxy` say by default.
@@ -262,25 +262,13 @@ pub enum ConfigError {
 
 /// The whole configuration as a file, with every key explained.
 pub fn print(source: &Source) -> String {
-    let added = source.added_tables().map(|(name, about, keys)| settings::print_table(name, about, keys));
-    source.settings.print() + &added.concat()
-}
-
-/// Removes a table from a parsed file, and reads it.
-fn take_table<'a, T: Deserialize<'a> + Default>(
-    file: &mut toml::de::DeTable<'a>,
-    name: &str,
-) -> Result<T, toml::de::Error> {
-    file.remove(name).map_or_else(|| Ok(T::default()), |table| T::deserialize(table.into_deserializer()))
+    source.settings.print()
 }
 
 /// Settings, and where they came from.
 #[derive(Clone, Debug, Default)]
 pub struct Source {
     settings: Settings,
-    // `Settings` and `Config` are public and can't gain a field, so newer tables are held beside them.
-    placement: PlacementSettings,
-    receipts: ReceiptSettings,
     file: Option<(PathBuf, String)>,
     /// The keys that environment variables have set.
     from_environment: Vec<String>,
@@ -308,12 +296,10 @@ impl Source {
             reason: text_file::toml_reason(&text, &error)
                 .replace("expected a sequence", "expected a list in square brackets"),
         };
-        let mut tables = toml::de::DeTable::parse(&text).map_err(shape)?;
+        let tables = toml::de::DeTable::parse(&text).map_err(shape)?;
         check_keys(path, &text, tables.get_ref())?;
-        let placement = take_table(tables.get_mut(), placement::TABLE).map_err(shape)?;
-        let receipts = take_table(tables.get_mut(), receipts::TABLE).map_err(shape)?;
         let settings = Settings::deserialize(toml::Deserializer::from(tables)).map_err(shape)?;
-        Ok(Self { settings, placement, receipts, file: Some((path.to_owned(), text)), from_environment: Vec::new() })
+        Ok(Self { settings, file: Some((path.to_owned(), text)), from_environment: Vec::new() })
     }
 
     /// Lays flags and the environment over it.
@@ -337,18 +323,9 @@ impl Source {
         &self.settings
     }
 
-    /// The tables beside [`Settings`], with their documentation and keys.
-    fn added_tables(&self) -> [(&'static str, &'static str, Vec<settings::KeyText>); 2] {
-        [
-            (placement::TABLE, "Zones and the preferred leader.", self.placement.keys()),
-            (receipts::TABLE, "Clean-up of the receipts in applications' databases.", self.receipts.keys()),
-        ]
-    }
-
     /// Every setting by its dotted name.
     fn by_name(&mut self) -> Vec<(String, &mut dyn Setting)> {
-        let added = [self.placement.by_name(placement::TABLE), self.receipts.by_name(receipts::TABLE)];
-        self.settings.by_name("").into_iter().chain(added.into_iter().flatten()).collect()
+        self.settings.by_name("")
     }
 
     /// Checks everything.

@@ -38,7 +38,7 @@ pub(super) fn dotted(table: &str, key: &str) -> String {
 
 /// The values of the settings that have one, except lists of tables.
 pub(super) fn values(source: &Source) -> toml::Table {
-    let tables = source.settings.all_tables().chain(source.added_tables());
+    let tables = source.settings.tables().into_iter();
     let keys = tables.flat_map(|(table, _, keys)| keys.into_iter().map(move |key| (table, key)));
     keys.filter_map(|(table, key)| Some((dotted(table, key.name), key.value?.parse().ok()?))).collect()
 }

@@ -6,8 +6,8 @@ use semel_core::{limits, text_position::line_and_column};
 
 use super::{
     ConfigError,
-    placement::{self, PlacementSettings},
-    receipts::{self, ReceiptSettings},
+    placement::PlacementSettings,
+    receipts::ReceiptSettings,
     settings::{
         AuthSettings, BackupSettings, ConsoleSettings, JwtSettings, LimitSettings, ListenerTlsSettings,
         MetricsSettings, RaftSettings, SealSettings, Settings, TlsSettings,
@@ -28,8 +28,8 @@ pub(super) const TABLES: [(&str, &[&str]); 14] = [
     ("tls.admin", ListenerTlsSettings::KEYS),
     ("seal", SealSettings::KEYS),
     ("backup", BackupSettings::KEYS),
-    (placement::TABLE, PlacementSettings::KEYS),
-    (receipts::TABLE, ReceiptSettings::KEYS),
+    ("placement", PlacementSettings::KEYS),
+    ("receipts", ReceiptSettings::KEYS),
 ];
 
 pub(super) fn check_keys(path: &Path, text: &str, tables: &toml::de::DeTable<'_>) -> Result<(), ConfigError> {

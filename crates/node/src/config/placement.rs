@@ -9,8 +9,6 @@ use super::{
     settings::{KeyText, Toml, table},
 };
 
-pub(super) const TABLE: &str = "placement";
-
 table! {
     /// Where this node runs, and where the leader should.
     PlacementSettings {
@@ -24,7 +22,7 @@ table! {
 /// The checked table.
 pub fn placement(source: &Source) -> Result<Placement, ConfigError> {
     const LEADER_ZONES: &str = "placement.leader_zones";
-    let PlacementSettings { zone, leader_zones } = &source.placement;
+    let PlacementSettings { zone, leader_zones } = &source.settings.placement;
     let parse =
         |key, text: &str| Placement::parse_zone(text).map_err(|why| source.value(key, &format!("is invalid: {why}")));
     // An empty variable, as from a missing Kubernetes label, means no zone.

@@ -11,8 +11,6 @@ use super::{
     settings::{KeyText, Toml, table},
 };
 
-pub(super) const TABLE: &str = "receipts";
-
 table! {
     /// Clean-up of the receipts in applications' databases.
     ReceiptSettings {
@@ -25,5 +23,11 @@ table! {
 /// The checked `receipts.tenants_with_own_table`.
 pub fn tenants_with_own_table(source: &Source) -> Result<BTreeSet<Tenant>, ConfigError> {
     let invalid = |why: IdError| source.value("receipts.tenants_with_own_table", &format!("is invalid: {why}"));
-    source.receipts.tenants_with_own_table.iter().map(|name| Tenant::parse(name.trim()).map_err(invalid)).collect()
+    source
+        .settings
+        .receipts
+        .tenants_with_own_table
+        .iter()
+        .map(|name| Tenant::parse(name.trim()).map_err(invalid))
+        .collect()
 }

@@ -4,6 +4,7 @@ use semel_core::limits;
 use serde::Deserialize;
 
 use super::{
+    PlacementSettings, ReceiptSettings,
     by_name::{Setting, Table, dotted},
     serve_log,
 };
@@ -167,6 +168,10 @@ table! {
     [seal]: SealSettings;
     /// Continuous backup.
     [backup]: BackupSettings;
+    /// Zones and the preferred leader.
+    [placement]: PlacementSettings;
+    /// Clean-up of receipts.
+    [receipts]: ReceiptSettings;
 }
 
 table! {
@@ -410,14 +415,8 @@ table! {
 
 impl Settings {
     /// The tables with their keys and documentation, in the order of the file. The first has no name.
-    pub(super) fn all_tables(&self) -> impl Iterator<Item = (&'static str, &'static str, Vec<KeyText>)> {
-        let backup = super::backup::redacted(&self.backup).keys();
-        self.tables().into_iter().chain([("backup", "Continuous backup, with the same settings on all nodes.", backup)])
-    }
-
-    /// The tables of release 0.1.0. Their number is part of the public type, so others go into `all_tables`.
-    pub fn tables(&self) -> [(&'static str, &'static str, Vec<KeyText>); 12] {
-        [
+    pub(super) fn tables(&self) -> Vec<(&'static str, &'static str, Vec<KeyText>)> {
+        vec![
             ("", "", self.keys()),
             ("raft", "Raft timing. The defaults suit round trips of up to 300 ms between nodes.", self.raft.keys()),
             (
@@ -442,6 +441,13 @@ impl Settings {
                 "Encryption at rest. Set key_file or key_command, with the same keys on all nodes.",
                 self.seal.keys(),
             ),
+            (
+                "backup",
+                "Continuous backup, with the same settings on all nodes.",
+                super::backup::redacted(&self.backup).keys(),
+            ),
+            ("placement", "Zones and the preferred leader.", self.placement.keys()),
+            ("receipts", "Clean-up of the receipts in applications' databases.", self.receipts.keys()),
         ]
     }
 
@@ -451,7 +457,7 @@ impl Settings {
             "# Semel node configuration: semel serve --config FILE\n# Omitted keys keep their \
                  defaults. Flags and SEMEL_* variables override this file.\n",
         );
-        for (name, about, keys) in self.all_tables() {
+        for (name, about, keys) in self.tables() {
             text += &print_table(name, about, keys);
             if name == "auth" {
                 text += CERTIFICATE_EXAMPLE;
@@ -463,7 +469,7 @@ impl Settings {
     }
 }
 
-pub(super) fn print_table(name: &str, about: &str, keys: Vec<KeyText>) -> String {
+fn print_table(name: &str, about: &str, keys: Vec<KeyText>) -> String {
     let mut text = String::new();
     if !name.is_empty() {
         text += &format!("\n# {about}\n[{name}]\n");

@@ -26,7 +26,7 @@ fn the_printed_file_says_the_defaults() {
 fn the_printed_file_has_every_key_with_its_documentation() {
     let printed = Settings::default().print();
     let mut keys = 0;
-    for (name, _, table) in Settings::default().all_tables() {
+    for (name, _, table) in Settings::default().tables() {
         let head = if name.is_empty() { String::new() } else { format!("\n[{name}]\n") };
         let section = printed.split_once(head.as_str()).expect("every table is printed").1;
         let section = section.split("\n[").next().unwrap_or_default();
@@ -38,8 +38,7 @@ fn the_printed_file_has_every_key_with_its_documentation() {
         }
     }
     let all = super::keys::TABLES.iter().map(|(_, keys)| keys.len()).sum::<usize>();
-    let added: usize = Source::default().added_tables().iter().map(|(_, _, keys)| keys.len()).sum();
-    assert_eq!(keys + added, Settings::KEYS.len() + all);
+    assert_eq!(keys, Settings::KEYS.len() + all);
 }
 
 #[test]
