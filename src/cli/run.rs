@@ -161,7 +161,8 @@ impl Run {
             builder = builder.principal(principal);
         }
         let client = connect(builder, &self.connection).await.map_err(failure)?;
-        let found = self.claim(self.operation(&client)?).await.map_err(failure)?;
+        // A policy's `on_failure` applies to jobs, but its `on_lapse=retake` does not.
+        let found = self.operation(&client)?.never_retake().claim().await.map_err(failure)?;
         Ok(match found {
             Found::New(claim) => return self.execute(&client, claim).await,
             Found::Completed(outcome) => {
@@ -234,15 +235,6 @@ impl Run {
             return Err(Failure::Usage("--keep-request needs a command line and a directory in UTF-8".into()));
         };
         Ok(serde_json::json!({ "command": command, "directory": directory }).to_string())
-    }
-
-    /// A policy's `on_failure` applies to jobs, but its `on_lapse=retake` does not.
-    async fn claim(&self, operation: Operation) -> Result<Found, Error> {
-        match operation.clone().never_retake().claim().await {
-            // A cluster before 0.3.0 has no `on_failure` in its policies.
-            Err(error) if error.needs_upgrade() && self.recovery.on_failure.is_none() => operation.hold().claim().await,
-            found => found,
-        }
     }
 
     async fn execute(&self, client: &Client, claim: Claim) -> Result<i32, Failure> {

@@ -6,41 +6,41 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
+use futures_util::TryFutureExt;
 use semel_core::refusal::Effect;
 use semel_proto::v1::{self, item::Command, item_answer::Answer};
 use semel_runtime::entropy;
 use tonic::{Response, Status};
 
-use super::{Client, cluster::OnlyRefusals, error::Error, leader::Node, retry::Kind};
+use super::{Client, cluster::OnlyRefusals, error::Error, leader::Node, level, retry::Kind};
 
 impl Client {
     /// Several commands in order, each answered as it would be alone. Not atomic.
     ///
     /// # Errors
     /// If the batch as a whole was refused, or its result is not known.
-    pub async fn batch(&self, request: v1::BatchRequest) -> Result<v1::BatchAnswer, Error> {
-        self.send_batch(request.into()).await.map(Into::into)
-    }
-
-    pub(super) async fn send_batch(&self, mut request: v1::BatchRequest) -> Result<v1::BatchAnswer, Error> {
+    pub async fn batch(&self, mut request: v1::BatchRequest) -> Result<v1::BatchAnswer, Error> {
         for command in request.items.iter_mut().filter_map(|item| item.command.as_mut()) {
             self.link.options.name(super::link::record_of(command));
-            if let Command::Claim(claim) | Command::ClaimWithOptions(claim) = command {
+            level::require_in(command);
+            if let Command::ClaimAtLevel(claim) = command {
                 self.link.reports.admit(&self.link, claim).await?;
                 claim.attempt_id.get_or_insert_with(|| entropy::uuid().hyphenated());
                 self.link.options.name_claim(claim);
-                *command = std::mem::take(claim).into();
             }
         }
+        // An older node takes `claim_at_level` for an empty item, and refuses the whole batch.
+        let has_empty_item = request.items.iter().any(|item| item.command.is_none());
+        let clarify = move |status| if has_empty_item { status } else { level::clarify_status(status) };
         let tries: Arc<Tries> = Arc::default();
         let batch = |node: Arc<Node>, request| {
             let tries = Arc::clone(&tries);
             async move {
                 let mut calls = node.calls();
-                tries.once(node.endpoint(), calls.batch(request)).await
+                tries.once(node.endpoint(), calls.batch(request).map_err(clarify)).await
             }
         };
-        self.link.call("batch", Kind::Ordinary, request, batch).await.map_err(Error::explain_old_item)
+        self.link.call("batch", Kind::Ordinary, request, batch).await
     }
 }
 
@@ -67,10 +67,11 @@ impl Tries {
         if answer.get_ref().items.iter().all(|item| matches!(item.answer, Some(Answer::Refused(_)))) {
             answer.extensions_mut().insert(OnlyRefusals);
         }
-        if was_open {
-            // A refusal speaks for the last try alone.
-            for item in &mut answer.get_mut().items {
-                if let Some(Answer::Refused(refused)) = &mut item.answer {
+        for item in &mut answer.get_mut().items {
+            if let Some(Answer::Refused(refused)) = &mut item.answer {
+                level::clarify(refused);
+                // A refusal speaks for the last try alone.
+                if was_open {
                     refused.effect = v1::Effect::Unknown.into();
                 }
             }

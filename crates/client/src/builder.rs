@@ -401,6 +401,7 @@ impl Builder {
     }
 
     /// The wall clock. Default: the system's. Leases always use the monotonic clock.
+    #[doc(hidden)]
     pub fn clock(mut self, clock: Arc<dyn Clock>) -> Self {
         self.options.wall = Wall(clock);
         self
@@ -408,6 +409,7 @@ impl Builder {
 
     /// The network that connections are made over. Default: the system's.
     #[cfg(feature = "server")]
+    #[doc(hidden)]
     pub fn net(mut self, net: Arc<dyn semel_runtime::net::Net>) -> Self {
         self.connector.net = Some(net);
         self

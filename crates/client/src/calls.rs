@@ -10,7 +10,7 @@ use semel_runtime::entropy;
 
 use super::{
     Client,
-    error::{Error, explain_old_method},
+    error::Error,
     leader::Node,
     reading::{Listing, Watch},
     retry::Kind,
@@ -27,7 +27,7 @@ macro_rules! owner_calls {
             /// # Errors
             /// An API error, or a network error that leaves the result unknown. See [`Error::effect`].
             pub async fn $name(&self, request: v1::$Request) -> Result<v1::OwnerAnswer, Error> {
-                self.link.owner(Command::$Command(request.into()), self.link.deadline()).await.map(Into::into)
+                self.link.owner(Command::$Command(request), self.link.deadline()).await
             })*
         }
     };
@@ -57,21 +57,16 @@ impl Client {
     /// An API error, or a network error after which the claim may have been granted.
     pub async fn claim(&self, mut request: v1::ClaimRequest) -> Result<v1::ClaimAnswer, Error> {
         request.attempt_id.get_or_insert_with(|| entropy::uuid().hyphenated());
-        let request = request.into();
         let _probe = self.link.outage.admit().await?;
         self.link.reports.admit(&self.link, &request).await?;
-        self.link.claim(request).await.map(Into::into)
+        self.link.claim(request).await
     }
 
     /// Reads a record without claiming it. Linearizable.
     ///
     /// # Errors
     /// `not_found` if there is none.
-    pub async fn get(&self, request: v1::GetRequest) -> Result<v1::Record, Error> {
-        self.read(request).await.map(Into::into)
-    }
-
-    pub(super) async fn read(&self, mut request: v1::GetRequest) -> Result<v1::Record, Error> {
+    pub async fn get(&self, mut request: v1::GetRequest) -> Result<v1::Record, Error> {
         self.link.options.name(&mut request.record);
         match self.link.item(Kind::Ordinary, Command::Get(request), self.link.deadline()).await? {
             Answer::Get(record) => Ok(record),
@@ -85,11 +80,9 @@ impl Client {
     /// `not_found`, `version_changed`, or `wrong_state` while another reconciler has reserved it.
     pub async fn investigate(&self, mut request: v1::InvestigateRequest) -> Result<v1::Record, Error> {
         self.link.options.name(&mut request.record);
-        let investigate = |node: Arc<Node>, request| async move { node.calls().investigate(request).await };
-        self.link
-            .call("investigate", Kind::Owner, v1::InvestigateRequest::from(request), investigate)
-            .await
-            .map(Into::into)
+        let investigate =
+            |node: Arc<Node>, request| async move { node.calls().investigate_with_options(request).await };
+        self.link.call("investigate", Kind::Owner, request, investigate).await
     }
 
     /// Settles an indeterminate record. `owner_may_act` is not retried automatically: after the wait, the evidence is
@@ -100,18 +93,17 @@ impl Client {
     pub async fn resolve(&self, mut request: v1::ResolveRequest) -> Result<v1::OwnerAnswer, Error> {
         self.link.options.name(&mut request.record);
         request.request_id.get_or_insert_with(|| entropy::uuid().hyphenated());
-        let resolve = |node: Arc<Node>, request| async move { node.calls().resolve(request).await };
-        self.link.call("resolve", Kind::Owner, v1::ResolveRequest::from(request), resolve).await.map(Into::into)
+        let resolve = |node: Arc<Node>, request| async move { node.calls().resolve_with_options(request).await };
+        self.link.call("resolve", Kind::Owner, request, resolve).await
     }
 
     /// Of up to 1,000 downstream keys, those whose record may be in progress or indeterminate. That is all of them for a
     /// tenant that may share its receipt table with another.
     ///
     /// # Errors
-    /// `forbidden` without the `reconcile` permission, `invalid_argument` from a server before 0.3.0.
+    /// `forbidden` without the `reconcile` permission.
     pub async fn open_keys(&self, downstream_keys: Vec<String>) -> Result<Vec<String>, Error> {
-        let open_keys =
-            |node: Arc<Node>, request| async move { node.calls().open_keys(request).await.map_err(explain_old_method) };
+        let open_keys = |node: Arc<Node>, request| async move { node.calls().open_keys(request).await };
         Ok(self.link.call("open_keys", Kind::Ordinary, v1::OpenKeysRequest { downstream_keys }, open_keys).await?.open)
     }
 
@@ -122,7 +114,7 @@ impl Client {
     pub async fn forget(&self, mut request: v1::ForgetRequest) -> Result<v1::OwnerAnswer, Error> {
         self.link.options.name(&mut request.record);
         let forget = |node: Arc<Node>, request| async move { node.calls().forget(request).await };
-        self.link.call("forget", Kind::Ordinary, request, forget).await.map(Into::into)
+        self.link.call("forget", Kind::Ordinary, request, forget).await
     }
 
     /// A page of what happened to a record, oldest first.
@@ -138,7 +130,7 @@ impl Client {
     /// Lists records, a page at a time.
     pub fn list(&self, mut request: v1::ListRequest) -> Listing {
         self.link.options.name_tenant(&mut request.tenant);
-        Listing::new(self.link.clone(), request.into())
+        Listing::new(self.link.clone(), request)
     }
 
     /// Streams the indeterminate records, then every change to them.
@@ -164,7 +156,7 @@ impl Client {
     /// `invalid_argument` if the fields contradict each other.
     pub async fn set_policy(&self, mut request: v1::SetPolicyRequest) -> Result<v1::PolicyAnswer, Error> {
         self.link.options.name_tenant(&mut request.tenant);
-        let set = |node: Arc<Node>, request| async move { node.policies().set(request).await };
+        let set = |node: Arc<Node>, request| async move { node.policies().set_with_options(request).await };
         self.link.call("policy/set", Kind::Ordinary, request, set).await
     }
 }

@@ -12,9 +12,9 @@ use super::error::Error;
 
 /// The metadata entry that names the cluster: 32 hex digits.
 pub(super) const CLUSTER_ID_METADATA: &str = "semel-cluster-id";
-/// `LINEAGE/EPOCH`, since 0.3.0.
+/// `LINEAGE/EPOCH`.
 const LINEAGE_METADATA: &str = "semel-lineage";
-/// Names the clusters that may serve a request. Nodes before 0.5.0 ignore it.
+/// Names the clusters that may serve a request.
 const EXPECT_METADATA: &str = "semel-expect-cluster";
 
 /// The cluster that an answer came from.

@@ -155,7 +155,6 @@ pub(super) struct Grant {
     pub(super) proof: Option<String>,
     #[cfg(feature = "postgres")]
     pub(super) wants_receipt_fence: bool,
-    pub(super) follows_path: bool,
     /// Set if the request may have steps.
     pub(super) earlier_steps: Option<Vec<v1::RecordId>>,
 }
@@ -209,7 +208,6 @@ fn grant(m: v1::ClaimAnswer, staged: bool) -> Result<Grant, Error> {
         on_failure: OnFailure::from_wire(m.on_failure()),
         recovering: m.recovering(),
         nested: m.nested(),
-        follows_path: m.follows_path(),
         #[cfg(feature = "postgres")]
         wants_receipt_fence: m.wants_receipt_fence(),
         attempt_id: m.attempt_id,

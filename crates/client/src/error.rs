@@ -217,34 +217,13 @@ impl Error {
         }
     }
 
-    /// Whether the cluster refused the call because it does not support one of its options yet.
-    #[doc(hidden)]
-    pub fn needs_upgrade(&self) -> bool {
-        self.is_invalid_argument(UPGRADE)
-    }
-
     /// Whether a recovery setting was refused. The request itself is not at fault then.
     #[doc(hidden)]
     pub fn is_refused_setting(&self) -> bool {
-        self.needs_upgrade() || self.is_invalid_argument("resend_for_s")
-    }
-
-    fn is_invalid_argument(&self, detail: &str) -> bool {
         match self {
-            Error::Refused(refusal) => refusal.code == Code::InvalidArgument && refusal.detail.contains(detail),
-            Error::RefusedAtLast { refusal, .. } => refusal.is_invalid_argument(detail),
+            Error::Refused(refusal) => refusal.code == Code::InvalidArgument && refusal.detail.contains("resend_for_s"),
+            Error::RefusedAtLast { refusal, .. } => refusal.is_refused_setting(),
             _ => false,
-        }
-    }
-
-    /// Explains the error with which a server before 0.3.0 refuses a claim with options in a session.
-    pub(super) fn explain_old_item(self) -> Self {
-        match self {
-            Error::RefusedAtLast { refusal, earlier } => {
-                Error::RefusedAtLast { refusal: Box::new(refusal.explain_old_item()), earlier }
-            }
-            error if error.is_invalid_argument("an item must hold") => Refusal::invalid(too_old()).into(),
-            error => error,
         }
     }
 
@@ -326,30 +305,8 @@ impl Error {
     }
 }
 
-/// Also part of the server's own error while a cluster is being upgraded.
-const UPGRADE: &str = "upgrade every node to";
-
-/// A server before 0.4.0 ignores `steps`.
-pub(super) fn steps_unsupported() -> Error {
-    Refusal::invalid(format!("this server does not support steps; {UPGRADE} 0.4.0 first")).into()
-}
-
-fn too_old() -> String {
-    format!(
-        "this server does not support on_failure, services, kept requests, former identities or open keys; {UPGRADE} 0.3.0 first"
-    )
-}
-
-/// Explains the status with which a server before 0.3.0 refuses a method of that release.
-pub(super) fn explain_old_method(status: tonic::Status) -> tonic::Status {
-    if status.code() != tonic::Code::Unimplemented {
-        return status;
-    }
-    tonic::Status::with_metadata(tonic::Code::InvalidArgument, too_old(), status.metadata().clone())
-}
-
 /// The `domain` of our own error details.
-const ERROR_DOMAIN: &str = "semel";
+pub(super) const ERROR_DOMAIN: &str = "semel";
 
 fn refused_of_info(mut info: tonic_types::ErrorInfo, status: &tonic::Status) -> v1::Refused {
     let known = Code::parse(&info.reason);

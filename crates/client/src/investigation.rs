@@ -20,10 +20,7 @@ use semel_runtime::entropy;
 use tokio::time::Instant;
 use tonic::Request;
 
-use crate::{
-    Client, Error, Finding, OnFailure, Unresolved, error::explain_old_method, leader::Node, link::ms,
-    outcome::statement, retry::Kind,
-};
+use crate::{Client, Error, Finding, OnFailure, Unresolved, leader::Node, link::ms, outcome::statement, retry::Kind};
 
 /// Response metadata of `Investigate`: milliseconds until the owner can no longer act.
 const OWNER_MAY_ACT_METADATA: &str = "semel-owner-may-act-ms";
@@ -85,9 +82,6 @@ pub(crate) struct Investigation<'a> {
     question: Unresolved,
     /// Set if the owner could still act when the investigation was opened.
     owner_acts_until: Option<Instant>,
-    /// False with a 0.1.0 server, which does not report the above.
-    #[cfg(feature = "resolver")]
-    owner_is_reported: bool,
 }
 
 impl<'a> Investigation<'a> {
@@ -103,14 +97,7 @@ impl<'a> Investigation<'a> {
         };
         client.link.options.name(&mut request.record);
         let sent_at = Instant::now();
-        let (record, wait_ms) = match investigate(client, &request).await {
-            // No record has a service while an old node is in the cluster, and the version pins the one that was read.
-            Err(error) if error.needs_upgrade() && by.covers(record) => {
-                request.services.clear();
-                investigate(client, &request).await?
-            }
-            answer => answer?,
-        };
+        let (record, wait_ms) = investigate(client, &request).await?;
         request.version = Some(record.version);
         let mut question = Unresolved::of_record(&record);
         let resend_ms = record.resend_ms_left.filter(|_| request.resend());
@@ -124,8 +111,6 @@ impl<'a> Investigation<'a> {
             request,
             question,
             owner_acts_until: wait_ms.filter(|ms| *ms > 0).map(|ms| Instant::now() + Duration::from_millis(ms)),
-            #[cfg(feature = "resolver")]
-            owner_is_reported: wait_ms.is_some(),
         })
     }
 
@@ -136,12 +121,6 @@ impl<'a> Investigation<'a> {
     /// How long until a new question can lead to `no_effect`, or `None` if this one can.
     pub(crate) fn owner_may_act_for(&self) -> Option<Duration> {
         self.owner_acts_until.map(|until| until.saturating_duration_since(Instant::now()))
-    }
-
-    /// Whether the server is too old to say if the question came late enough for `no_effect`.
-    #[cfg(feature = "resolver")]
-    pub(crate) fn needs_newer_server(&self) -> bool {
-        !self.owner_is_reported && matches!(self.question.reason.as_str(), "lease_lapsed" | "restored")
     }
 
     /// Extends the reservation. Fails if anything else has changed the record.
@@ -170,9 +149,7 @@ impl<'a> Investigation<'a> {
                     self.question.receipt_fence.get().copied().filter(|_| self.question.wants_receipt_fence);
             }
             Finding::NoEffect { .. } => {
-                // Without services the server is old, and treats every verdict as it would an adopted receipt.
-                let is_implied = |basis: &v1::Basis| request.services.is_empty() && *basis == v1::Basis::AdoptedReceipt;
-                request.basis = self.question.basis.get().copied().filter(|basis| !is_implied(basis)).map(Into::into);
+                request.basis = self.question.basis.get().copied().map(Into::into);
                 let is_fenced = request.basis.is_some() && self.question.on_failure() == Some(OnFailure::Receipt);
                 if let Some(wait) = self.owner_may_act_for().filter(|_| !is_fenced) {
                     if self.request.resend() {
@@ -190,13 +167,7 @@ impl<'a> Investigation<'a> {
                 request.check_again_at = Some((self.client.link.options.wall.now() + pause).into());
             }
         }
-        let resolve = |node: Arc<Node>, request: Request<v1::ResolveRequest>| async move {
-            if request.get_ref().has_options() {
-                node.calls().resolve_with_options(request).await.map_err(explain_old_method)
-            } else {
-                node.calls().resolve(request).await
-            }
-        };
+        let resolve = |node: Arc<Node>, request| async move { node.calls().resolve_with_options(request).await };
         self.client.link.call("resolve", Kind::Owner, request, resolve).await.map(drop)
     }
 }
@@ -204,11 +175,7 @@ impl<'a> Investigation<'a> {
 /// Returns the record, and the milliseconds for which its owner may still act.
 async fn investigate(client: &Client, request: &v1::InvestigateRequest) -> Result<(v1::Record, Option<u64>), Error> {
     let investigate = |node: Arc<Node>, request: Request<v1::InvestigateRequest>| async move {
-        let response = if request.get_ref().has_options() {
-            node.calls().investigate_with_options(request).await.map_err(explain_old_method)?
-        } else {
-            node.calls().investigate(request).await?
-        };
+        let response = node.calls().investigate_with_options(request).await?;
         let wait_ms = response.metadata().get(OWNER_MAY_ACT_METADATA);
         let wait_ms = wait_ms.and_then(|value| value.to_str().ok()?.parse().ok());
         Ok(response.map(|record| (record, wait_ms)))

@@ -76,6 +76,7 @@ mod labels;
 mod leader;
 mod lease;
 mod legacy;
+mod level;
 mod link;
 mod message_key;
 #[cfg(feature = "opentelemetry")]

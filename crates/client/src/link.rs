@@ -26,8 +26,9 @@ use super::{
     builder::Options,
     cluster::{Cluster, OnlyRefusals, Origin},
     credential::authorization_of,
-    error::{Error, explain_old_method},
+    error::Error,
     leader::{Node, Nodes},
+    level,
     outage::Outage,
     report_queue::ReportQueue,
     retry::{Backoff, Budget, Kind},
@@ -186,8 +187,9 @@ impl Link {
         mut command: Command,
         give_up: Instant,
     ) -> impl Future<Output = Result<Answer, Error>> {
+        level::require_in(&mut command);
         let name = name_of(&command);
-        let is_owner = !matches!(command, Command::Claim(_) | Command::ClaimWithOptions(_) | Command::Get(_));
+        let is_owner = !matches!(command, Command::ClaimAtLevel(_) | Command::Get(_));
         let call = self.start_call(name, record_of(&mut command).as_ref());
         let item = Bytes::from(v1::Item { command: Some(command) }.encode_to_vec());
         async move {
@@ -277,11 +279,9 @@ impl Link {
             // An attempt that nobody waits for any more need not be applied.
             request.ttl_ms = Some(ms(self.options.attempt));
         }
-        self.item(Kind::Claim, request.into(), self.deadline()).map(|answer| {
-            match answer.map_err(Error::explain_old_item)? {
-                Answer::Claim(answer) => Ok(answer),
-                _ => Err(Error::Protocol { missing: "a claim's answer" }),
-            }
+        self.item(Kind::Claim, Command::Claim(request), self.deadline()).map(|answer| match answer? {
+            Answer::Claim(answer) => Ok(answer),
+            _ => Err(Error::Protocol { missing: "a claim's answer" }),
         })
     }
 
@@ -291,14 +291,11 @@ impl Link {
         self.measured(self.start_call("claim", request.record.as_ref()), "claim", Kind::Claim, give_up, || {
             // A wait that was broken off goes on for what is left of it.
             let left = until.saturating_duration_since(Instant::now());
-            let request = v1::ClaimRequest { wait_ms: Some(ms(left)), ..request.clone() };
+            let mut request = v1::ClaimRequest { wait_ms: Some(ms(left)), ..request.clone() };
+            level::require(&mut request);
             async move {
-                let waits = |node: Arc<Node>, request: Request<v1::ClaimRequest>| async move {
-                    if request.get_ref().has_options() {
-                        node.waits().claim_with_options(request).await.map_err(explain_old_method)
-                    } else {
-                        node.waits().claim(request).await
-                    }
+                let waits = |node: Arc<Node>, request| async move {
+                    node.waits().claim_at_level(request).await.map_err(level::clarify_status)
                 };
                 self.once(&request, self.options.attempt + left, give_up, waits).await
             }
@@ -414,7 +411,7 @@ pub(super) fn ms(duration: Duration) -> u32 {
 
 fn name_of(command: &Command) -> &'static str {
     match command {
-        Command::Claim(_) | Command::ClaimWithOptions(_) => "claim",
+        Command::Claim(_) | Command::ClaimWithOptions(_) | Command::ClaimAtLevel(_) => "claim",
         Command::Begin(_) => "begin",
         Command::Renew(_) => "renew",
         Command::Checkpoint(_) => "checkpoint",
@@ -428,7 +425,9 @@ fn name_of(command: &Command) -> &'static str {
 /// The record that a command names.
 pub(super) fn record_of(command: &mut Command) -> &mut Option<v1::RecordId> {
     match command {
-        Command::Claim(request) | Command::ClaimWithOptions(request) => &mut request.record,
+        Command::Claim(request) | Command::ClaimWithOptions(request) | Command::ClaimAtLevel(request) => {
+            &mut request.record
+        }
         Command::Begin(request) => &mut request.record,
         Command::Renew(request) => &mut request.record,
         Command::Checkpoint(request) => &mut request.record,

@@ -47,10 +47,6 @@ impl Listing {
     /// # Errors
     /// If the page can't be read. The next call resumes after the last page.
     pub async fn next_page(&mut self) -> Result<Option<v1::ListAnswer>, Error> {
-        Ok(self.read_page().await?.map(Into::into))
-    }
-
-    pub(super) async fn read_page(&mut self) -> Result<Option<v1::ListAnswer>, Error> {
         if self.complete {
             return Ok(None);
         }
@@ -187,7 +183,7 @@ impl Watch {
                     if !answer.more {
                         self.request.from_index = Some(answer.index);
                     }
-                    return Ok(answer.into());
+                    return Ok(answer);
                 }
                 Ok(None) => {}
                 Err(error) if !error.retryable() => return Err(error),

@@ -23,9 +23,9 @@ use super::{
 /// read and asked about again. The evidence of every finding is kept in the record's history.
 ///
 /// [`Finding::NoEffect`] counts only if the question was asked after the owner could no longer act: `effect_ms_max`
-/// after a lapsed lease or an in-flight suspend. An earlier one is discarded, and the question is asked again then. A
-/// 0.1.0 server checks only the time of the answer. Answer it only from an authoritative look-up by the downstream key: an
-/// empty search may lag, and is [`Finding::unknown`].
+/// after a lapsed lease or an in-flight suspend. An earlier one is discarded, and the question is asked again then.
+/// Answer it only from an authoritative look-up by the downstream key: an empty search may lag, and is
+/// [`Finding::unknown`].
 ///
 /// ```no_run
 /// # mod semel { pub use {semel_client::{self as client, Client}, semel_core::fingerprint, semel_proto as proto}; }
@@ -272,7 +272,7 @@ impl Reconciler {
             ..v1::ListRequest::default()
         });
         let (mut pass, mut skipped) = (Pass::default(), 0);
-        while let Some(page) = listing.read_page().await? {
+        while let Some(page) = listing.next_page().await? {
             let (mut due, foreign): (Vec<_>, Vec<_>) =
                 page.records.into_iter().partition(|record| self.investigator.covers(record));
             skipped += foreign.len();
@@ -379,7 +379,7 @@ impl Reconciler {
                 _ => return Err(error),
             }
             let request = v1::GetRequest { record: record.record.clone(), with_outcome: None };
-            record = match self.client.read(request).await {
+            record = match self.client.get(request).await {
                 Ok(read) if read.state() == State::Indeterminate => read,
                 Ok(_) => return Ok(Settled::Others),
                 Err(error) if error.code() == Some(Code::NotFound) => return Ok(Settled::Others),

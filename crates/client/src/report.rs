@@ -224,7 +224,7 @@ async fn release_of_grant(
         _ if !may_repeat => return Ok(None),
         _ => {}
     }
-    match link.item(kind, repeat.into(), give_up).await {
+    match link.item(kind, Command::Claim(repeat), give_up).await {
         Ok(item_answer::Answer::Claim(answer)) if answer.answer() == Answer::New && !answer.nested() => {
             let id = answering_record(&answer).or(named);
             Ok(Some(release_unstarted(id, answer.fence(), answer.attempt(), evidence)))

@@ -42,6 +42,7 @@ use super::{
     credential::authorization_of,
     error::Error,
     leader::{Node, Nodes},
+    level,
     outage::Outage,
     report_queue::PAUSE_MAX,
     retry::{Backoff, Kind},
@@ -487,7 +488,8 @@ impl Driver {
             // An id that nobody waits for: an answer given twice.
             let Some(waiting) = in_flight.remove(&item.id) else { continue };
             let answer = match item.refused() {
-                Some(refused) => {
+                Some(mut refused) => {
+                    level::clarify(&mut refused);
                     let error = Error::of_refused(refused);
                     match error.leader() {
                         Some(leader) => self.nodes.follow(&leader.endpoint),

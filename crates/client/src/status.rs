@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use semel_proto::v1;
 
-use crate::{Client, Error, Outcome, error::explain_old_method, leader::Node, link::Link, retry::Kind};
+use crate::{Client, Error, Outcome, leader::Node, link::Link, retry::Kind};
 
 /// What has become of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,16 +29,13 @@ impl Client {
 
     pub(crate) async fn status_answer(&self, mut request: v1::StatusRequest) -> Result<v1::StatusAnswer, Error> {
         self.link.options.name(&mut request.record);
-        let ask = |node: Arc<Node>, request| async move {
-            node.calls().key_status(request).await.map_err(explain_old_method)
-        };
+        let ask = |node: Arc<Node>, request| async move { node.calls().key_status(request).await };
         self.link.call("key_status", Kind::Ordinary, request, ask).await
     }
 
     pub(crate) async fn cancel(&self, mut request: v1::CancelRequest) -> Result<KeyStatus, Error> {
         self.link.options.name(&mut request.record);
-        let cancel =
-            |node: Arc<Node>, request| async move { node.calls().cancel(request).await.map_err(explain_old_method) };
+        let cancel = |node: Arc<Node>, request| async move { node.calls().cancel(request).await };
         Ok(of_message(self.link.call("cancel", Kind::Owner, request, cancel).await?))
     }
 }

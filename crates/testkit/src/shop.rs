@@ -79,7 +79,12 @@ impl Shop {
     pub async fn commit_unrecorded_as(&self, operation: Operation, key: &str) {
         let handler = async |transaction: &mut Transaction<'_>| {
             let v1::Record { record, fence, .. } = read(&self.client, key).await;
-            let release = v1::ReleaseRequest { record, fence: Some(fence), evidence: Some("by the test".into()) };
+            let release = v1::ReleaseRequest {
+                record,
+                fence: Some(fence),
+                evidence: Some("by the test".into()),
+                ..Default::default()
+            };
             self.client.release(release).await.unwrap();
             insert(transaction).await
         };
@@ -89,7 +94,10 @@ impl Shop {
     /// Takes the record from an owner that is still running, as the lapse of its lease does, and settles it.
     pub async fn settle_under_owner(&self, key: &str) {
         let v1::Record { record, fence, .. } = read(&self.client, key).await;
-        self.client.suspend_in_flight(v1::SuspendRequest { record, fence: Some(fence), reason: None }).await.unwrap();
+        self.client
+            .suspend_in_flight(v1::SuspendRequest { record, fence: Some(fence), reason: None, ..Default::default() })
+            .await
+            .unwrap();
         let ask = async |record| -> Finding {
             Receipts::default().resolve(&mut connect(&self.url).await, &record).await.unwrap()
         };

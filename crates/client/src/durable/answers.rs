@@ -91,7 +91,6 @@ impl CallError {
             Self::Other(StepError::Semel { source, .. }) => match source.code() {
                 _ if matches!(source, Error::NoEffect { .. }) => refused(Code::Unavailable, 503, NO_EFFECT),
                 _ if source.effect() != Effect::None => unfinished,
-                _ if source.needs_upgrade() => internal,
                 Some(code @ (Code::InvalidArgument | Code::QuotaExceeded | Code::RateLimited)) => {
                     refused(code, code.http(), code.title())
                 }

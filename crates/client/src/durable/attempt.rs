@@ -213,7 +213,7 @@ impl Attempt {
         let ids: BTreeMap<_, _> =
             grant.order.iter().map(|it| (it.operation.clone(), it.key.clone())).zip(0..).collect();
         let setup = Setup {
-            order: grant.feature_level.map(|_| (0..grant.order.len()).collect()),
+            order: (0..grant.order.len()).collect(),
             // The test kit's faults apply to claims, and to reports that are sent alone.
             is_first: grant.takes_reads() && !options.is_test_kit(),
             has_result: grant.nested(),
@@ -245,10 +245,6 @@ impl Attempt {
 
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
         lock(&self.state)
-    }
-
-    pub(super) fn is_level_8(&self) -> bool {
-        self.call.grant.feature_level.is_some()
     }
 
     pub(crate) fn downstream_key(&self) -> &str {

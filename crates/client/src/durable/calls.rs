@@ -16,9 +16,8 @@ use super::{
 };
 use crate::{
     Done, Error, Outcome, StepError, StepFailure,
-    done::{Said, answering_record},
+    done::Said,
     link::{Link, ms},
-    report::release_unstarted,
     telemetry::{EventKind, Measurement},
 };
 
@@ -133,21 +132,7 @@ pub(super) async fn claim_and_run(
         }
         return outcome_in(&name, answer);
     };
-    // An older server ignores the fields that it doesn't know.
-    let lacks = if !answer.durable() {
-        unsupported("durable functions", "0.5.0")
-    } else if request.start() || (request.context.is_some() && answer.feature_level.is_none()) {
-        unsupported("start or a context", "0.6.0")
-    } else {
-        return attempt(&link, body, Granted { claim: request, grant: answer, sent_at }, runner, run).await;
-    };
-    let record = answering_record(&answer).or(request.record);
-    let release = release_unstarted(record, answer.fence(), answer.attempt(), "the function was never started");
-    if let Err(error) = link.owner(release, link.deadline()).await {
-        tracing::debug!(%error, "could not release a call that never started");
-    }
-    run.end(lacks.label());
-    Err(CallError::Other(StepError::semel(&name, lacks)))
+    attempt(&link, body, Granted { claim: request, grant: answer, sent_at }, runner, run).await
 }
 
 /// Runs the function on the stored input and context. A caller's own count only if the store has none.
@@ -178,8 +163,4 @@ pub(super) async fn attempt(
         }
     };
     attempt.run(function.boxed(), run).await
-}
-
-pub(super) fn unsupported(what: &str, release: &str) -> Error {
-    Error::setting("durable", format!("the server does not support {what}; upgrade every node to {release} first"))
 }

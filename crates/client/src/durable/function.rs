@@ -15,7 +15,6 @@ use super::{
     input::Input,
     link::call_as_step,
     names,
-    status::explain_old_server,
 };
 use crate::{
     Client, Error, IntoFailure, Outcome, StepError, StepFailure, leader::Node, link::ms, message_key, results,
@@ -130,7 +129,7 @@ impl<I: Serialize + DeserializeOwned + PartialEq, O: DeserializeOwned> Durable<I
                     Some(code @ Code::NotFound) => {
                         CallError::Invalid { code, problem: "no call of this principal has this key" }
                     }
-                    _ => CallError::Other(StepError::semel(name, explain_old_server(error))),
+                    _ => CallError::Other(StepError::semel(name, error)),
                 })?;
             if answer.answer() != v1::Answer::InProgress || answer.held.is_some() || wait.is_zero() {
                 return self.value_of(&calls::outcome_in(name, answer)?);

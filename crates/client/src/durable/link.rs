@@ -95,7 +95,7 @@ impl Attempt {
         let (state, grant, record) = (self.lock(), &self.call.grant, call.record.as_ref()?);
         let enclosing = enclosing.and_then(|id| state.lanes[id].claim.as_ref());
         // An optional step counts as an effect already, and may fail.
-        if !self.is_level_8() || enclosing.is_some_and(|step| step.step_of.as_ref().is_some_and(|of| of.optional())) {
+        if enclosing.is_some_and(|step| step.step_of.as_ref().is_some_and(|of| of.optional())) {
             return None;
         }
         let inside = enclosing.and_then(|step| step.record.clone());

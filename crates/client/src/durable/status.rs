@@ -2,11 +2,10 @@
 
 use std::{fmt, sync::Arc, time::SystemTime};
 
-use semel_core::refusal::Code;
 use semel_proto::v1;
 use serde_json::Value;
 
-use super::{calls::unsupported, error::Wait};
+use super::error::Wait;
 use crate::{Client, Error, KeyStatus, labels::OutcomeLabels, leader::Node, retry::Kind, status};
 
 /// What an open call is doing.
@@ -70,14 +69,10 @@ impl Client {
 
     pub(super) async fn send_wake(&self, request: v1::WakeRequest) -> Result<u32, Error> {
         let wake = |node: Arc<Node>, request| async move { node.calls().wake(request).await };
-        let woken = self.link.call("wake", Kind::Ordinary, request, wake).await.map_err(explain_old_server)?.woken;
+        let woken = self.link.call("wake", Kind::Ordinary, request, wake).await?.woken;
         if woken > 0 {
             self.link.functions.note_due();
         }
         Ok(woken)
     }
-}
-
-pub(super) fn explain_old_server(error: Error) -> Error {
-    if error.code() == Some(Code::MethodNotAllowed) { unsupported("wake and result", "0.6.0") } else { error }
 }

@@ -159,7 +159,7 @@ impl Attempt {
         let settles_after = recovery::check_claim(&claim)
             .and(settles_after)
             .map_err(|error| self.fail(StepError::semel(name, error)))?;
-        claim.settles_after_ms = settles_after.filter(|_| self.is_level_8()).map(ms);
+        claim.settles_after_ms = settles_after.map(ms);
         let (mut step, mut function, mut own_error) = (self.begin(name, claim, kind)?, Some(function), None);
         let given = loop {
             if let Turn::Give(given) = step.next().await {

@@ -8,7 +8,7 @@ use std::{
 };
 
 use prost_types::Timestamp;
-use semel_core::{limits::OPERATION_BYTES_MAX, refusal::Code};
+use semel_core::limits::OPERATION_BYTES_MAX;
 use semel_proto::v1;
 use tokio::{
     sync::watch,
@@ -220,12 +220,7 @@ impl Client {
         let mut request = v1::DueRequest { tenant: None, operations, service, limit, before: *before, supports };
         link.options.name_tenant(&mut request.tenant);
         let ask = |node: Arc<Node>, request| async move { node.calls().due(request).await };
-        let due = match link.call("due", Kind::Ordinary, request, ask).await {
-            Err(error) if error.code() == Some(Code::MethodNotAllowed) => {
-                return Err(calls::unsupported("durable functions", "0.5.0"));
-            }
-            due => due?,
-        };
+        let due = link.call("due", Kind::Ordinary, request, ask).await?;
         *before = before.or(due.time);
         let call_of = |due: &v1::Record| {
             let record = due.record.clone()?;

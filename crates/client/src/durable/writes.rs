@@ -134,8 +134,7 @@ impl Attempt {
         };
         let (record, fence) = (lane.record(), lane.grant.fence);
         let checked = matches!(write.verb, Verb::CompleteChecked | Verb::ReleaseChecked).then_some(true);
-        let delay = |delay: Option<Duration>| delay.filter(|_| self.is_level_8()).map(ms);
-        let later_ms = delay(lane.later.as_ref().map(|later| later.delay)).filter(|_| checked.is_none());
+        let later_ms = lane.later.as_ref().map(|later| ms(later.delay)).filter(|_| checked.is_none());
         let reason = match if is_call { state.failure() } else { lane.error.as_ref().map(StepError::copy) } {
             _ if checked.is_some() => "the step's check has found no effect".to_owned(),
             Some(StepError::Semel { source: Error::NoEffect { reason }, .. })
@@ -166,7 +165,7 @@ impl Attempt {
                 .into()
             }
             Verb::Release | Verb::ReleaseChecked => {
-                let retry_after_ms = delay(lane.no_effect.as_ref().and_then(|it| it.retry_after));
+                let retry_after_ms = lane.no_effect.as_ref().and_then(|it| it.retry_after).map(ms);
                 let (evidence, fenced) = (reason, lane.is_fenced.then_some(true));
                 Command::Release(v1::ReleaseRequest {
                     record,

@@ -286,7 +286,7 @@ impl Claim {
             return Ok(Vec::new());
         }
         let client = crate::Client { link: self.owner.link.clone() };
-        let record = client.read(v1::GetRequest { record: self.named(), with_outcome: None }).await?;
+        let record = client.get(v1::GetRequest { record: self.named(), with_outcome: None }).await?;
         // With another fence, the key may by now belong to another request.
         Ok(if record.fence == self.fence() { record.fingerprints } else { Vec::new() })
     }
@@ -608,8 +608,7 @@ impl Claim {
     /// becomes indeterminate, and `no_effect` is refused until the policy's `effect_ms_max` has passed.
     ///
     /// # Errors
-    /// `stale_fence` once another attempt owns the record. `invalid_argument` from a 0.1.0 server, where the lease lapses
-    /// instead.
+    /// `stale_fence` once another attempt owns the record.
     pub async fn suspend_in_flight(mut self, reason: impl fmt::Display) -> Result<(), Error> {
         let command = self.in_flight(&reason.to_string(), false);
         self.report(command).await.map(drop)
@@ -644,8 +643,7 @@ impl Claim {
             record: self.named(),
             fence: Some(self.owner.fence),
             reason: Some(statement(reason)),
-            // A cluster that granted no method may not support this field yet.
-            ended: (has_ended && self.on_failure.is_some()).then_some(true),
+            ended: has_ended.then_some(true),
             labels: self.progress.as_ref().map(|progress| progress.unsent_labels()).unwrap_or_default(),
             ..Default::default()
         })

@@ -102,7 +102,7 @@ impl Client {
             self.link.options.name_tenant(&mut query.tenant);
             let mut listing = Listing::new(self.link.clone(), query);
             while tried.len() < PASS_REQUESTS_MAX
-                && let Some(mut page) = listing.read_page().await?
+                && let Some(mut page) = listing.next_page().await?
             {
                 page.records.retain(|record| self.is_abandoned(record, age));
                 for record in page.records {
@@ -143,7 +143,7 @@ impl Client {
 
     async fn take_over(&self, mut id: v1::RecordId) -> Result<Option<(Abandoned, Claim)>, Error> {
         id.principal.get_or_insert_default();
-        let record = match self.read(v1::GetRequest { record: Some(id.clone()), with_outcome: Some(true) }).await {
+        let record = match self.get(v1::GetRequest { record: Some(id.clone()), with_outcome: Some(true) }).await {
             Err(error) if error.code() == Some(Code::NotFound) => return Ok(None),
             record => record?,
         };

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use prost::Message;
 use semel_core::limits;
-use semel_proto::v1::{self, item_answer::Answer};
+use semel_proto::v1::{self, item::Command, item_answer::Answer};
 use tokio::time::Instant;
 
 use super::typed_request::names_before_added_fields;
@@ -125,7 +125,7 @@ impl Import {
             for (operation, row) in rows.by_ref().take(limits::BATCH_ITEMS_MAX) {
                 match operation.with_message_key().without_receipt().and_then(Operation::staged_with_digest) {
                     Ok(operation) => {
-                        items.push(v1::Item { command: Some(operation.request().clone().into()) });
+                        items.push(v1::Item { command: Some(Command::Claim(operation.request().clone())) });
                         bytes += operation.request().encoded_len();
                         batch.push((operation, row));
                     }
@@ -163,8 +163,7 @@ impl Import {
     async fn claim(&self, items: Vec<v1::Item>) -> Result<Vec<v1::ItemAnswer>, Error> {
         self.client.link.open()?;
         let count = items.len();
-        let answers =
-            if count == 0 { Vec::new() } else { self.client.send_batch(v1::BatchRequest { items }).await?.items };
+        let answers = if count == 0 { Vec::new() } else { self.client.batch(v1::BatchRequest { items }).await?.items };
         if answers.len() == count { Ok(answers) } else { Err(Error::Protocol { missing: "an answer for every row" }) }
     }
 

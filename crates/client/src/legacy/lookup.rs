@@ -31,7 +31,7 @@ impl Lookup {
     }
 
     async fn investigate(&self, client: &Client, id: v1::RecordId, service: Option<&str>) -> Result<bool, Error> {
-        let record = client.read(v1::GetRequest { record: Some(id), with_outcome: None }).await?;
+        let record = client.get(v1::GetRequest { record: Some(id), with_outcome: None }).await?;
         let mut by = Investigator::new("resolver".to_owned(), QUESTION_TIMEOUT);
         by.services = default_services(service.or(client.service()), true);
         let investigation = Investigation::open(client, &record, &by).await?;

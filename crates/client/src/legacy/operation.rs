@@ -22,7 +22,7 @@ use super::{lookup::Lookup, progress::Progress, typed_request};
 use crate::{
     Claim, Disposition, Finding, Former, Found, KeyStatus, Unresolved,
     done::{Done, Said, answering_record},
-    error::{Error, steps_unsupported},
+    error::Error,
     link::{Link, ms},
     message_key,
     outcome::Verdict,
@@ -367,15 +367,12 @@ impl Operation {
     async fn locate(&mut self) -> Result<(Option<v1::RecordId>, Found), Error> {
         self.prepare()?;
         let (mut other, mut found) = self.claim_once().await?;
-        // Only after a conflict, because nodes before 0.3.0 refuse former names.
+        // Only after a conflict, so that other claims don't pay for the lookup.
         if let Found::Conflict(_) = found
             && let Some(names) = typed_request::names_before_added_fields(&self.request)
         {
             self.request.formerly = names;
-            match Box::pin(self.claim_once()).await {
-                Err(error) if error.needs_upgrade() => {}
-                answer => (other, found) = answer?,
-            }
+            (other, found) = Box::pin(self.claim_once()).await?;
         }
         if let (Found::Indeterminate(_), Some(lookup)) = (&found, &self.lookup) {
             let id = other.clone().or_else(|| self.request.record.clone()).unwrap_or_default();
@@ -406,15 +403,12 @@ impl Operation {
             }
         };
         let other = answering_record(&answer);
+        if self.request.steps() && answer.answer() == v1::Answer::New && !answer.steps() {
+            return Err(Error::Protocol { missing: "steps" });
+        }
         let found = self.found(answer, sent_at)?;
         unanswered.request = None;
-        match found {
-            Found::New(claim) if self.request.steps() && claim.steps().is_none() => {
-                Box::pin(claim.release_unstarted("the server does not support steps")).await;
-                Err(steps_unsupported())
-            }
-            found => Ok((other, found)),
-        }
+        Ok((other, found))
     }
 
     /// Validates the settings, and fills in the request to keep and the fingerprints of a typed request.
@@ -549,7 +543,7 @@ impl Operation {
         Ok(self)
     }
 
-    /// Claims with the promise of a receipt. A cluster before 0.3.0 can't store that, and holds the key instead.
+    /// Claims with the promise of a receipt.
     #[cfg(feature = "postgres")]
     pub(crate) async fn claim_with_receipt(&self) -> Result<(v1::RecordId, Found), Error> {
         if !matches!(self.request.on_failure(), v1::OnFailure::Unspecified | v1::OnFailure::Receipt) {
@@ -557,12 +551,7 @@ impl Operation {
         }
         let mut promising = self.clone().on_failure(OnFailure::Receipt);
         promising.request.on_lapse = None;
-        match promising.claim_located().await {
-            Err(error) if error.needs_upgrade() && self.request.on_failure.is_none() => {
-                self.clone().hold().claim_located().await
-            }
-            found => found,
-        }
+        promising.claim_located().await
     }
 
     /// Like [`with_digest`](Self::with_digest), and makes the claim staged unless it is a step's.

@@ -35,8 +35,8 @@ pub(crate) struct Progress {
     pub(crate) labels: OutcomeLabels,
     /// The name of a required step that is held because a restore may have lost an attempt at it.
     pub(crate) held: OnceLock<String>,
-    /// Whether labels may travel with other writes.
-    follows_path: bool,
+    /// An enclosing attempt reports, so labels wait for the outcome.
+    is_nested: bool,
     /// The steps that may have taken effect. All earlier attempts count as one.
     effects: AtomicIsize,
     record: Option<v1::RecordId>,
@@ -84,7 +84,7 @@ impl Progress {
         Some(Arc::new(Self {
             labels: OutcomeLabels::default(),
             held: OnceLock::new(),
-            follows_path: grant.follows_path && !grant.nested,
+            is_nested: grant.nested,
             effects: AtomicIsize::new(grant.recovering.into()),
             link: Arc::clone(link),
             downstream_key: grant.downstream_key.clone(),
@@ -167,7 +167,7 @@ impl Progress {
     /// The labels for the next write before the outcome.
     pub(crate) fn unsent_labels(&self) -> BTreeMap<String, String> {
         let (mut labels, state) = (self.labels.all(), self.lock());
-        labels.retain(|name, value| self.follows_path && state.sent_labels.get(name) != Some(value));
+        labels.retain(|name, value| !self.is_nested && state.sent_labels.get(name) != Some(value));
         labels
     }
 

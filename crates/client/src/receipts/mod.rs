@@ -273,7 +273,7 @@ impl Receipts {
         id: v1::RecordId,
         db: &mut tokio_postgres::Client,
     ) -> Result<(), ReceiptError> {
-        let record = client.read(v1::GetRequest { record: Some(id), with_outcome: None }).await?;
+        let record = client.get(v1::GetRequest { record: Some(id), with_outcome: None }).await?;
         let is_adopted = self.adopt && record.on_failure.is_none();
         if !is_adopted && !matches!(self.preview(db, &Unresolved::of_record(&record)).await?, Finding::Completed { .. })
         {

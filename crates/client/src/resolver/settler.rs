@@ -269,7 +269,7 @@ impl Settler {
     /// Reads a record, first waiting out another settler's reservation. `None` if the record is no longer open.
     async fn read_when_free(&self, id: &v1::RecordId, give_up: Instant) -> Result<Option<v1::Record>, Error> {
         loop {
-            let record = match self.client.read(v1::GetRequest { record: Some(id.clone()), with_outcome: None }).await {
+            let record = match self.client.get(v1::GetRequest { record: Some(id.clone()), with_outcome: None }).await {
                 Ok(record) if is_open(&record) => record,
                 Err(error) if error.code() != Some(Code::NotFound) => return Err(error),
                 _ => return Ok(None),
@@ -345,7 +345,7 @@ impl Settler {
     async fn dry_question(&self, mut record: v1::Record) -> Unresolved {
         if record.has_kept_request() {
             let request = v1::GetRequest { record: record.record.clone(), with_outcome: Some(true) };
-            record = self.client.read(request).await.unwrap_or(record);
+            record = self.client.get(request).await.unwrap_or(record);
         }
         Unresolved::of_record(&record)
     }
@@ -367,12 +367,7 @@ impl Settler {
                 }
             }
         };
-        if settled == Settled::NoEffect && investigation.needs_newer_server() {
-            settled = Settled::OwnerMayAct;
-            report.detail =
-                "no_effect was not applied: the server does not report when the owner stopped; upgrade it".into();
-            self.warn(&report.detail);
-        } else if let Some(finding) = finding {
+        if let Some(finding) = finding {
             let Err(error) = investigation.conclude(finding).await else { return Ok(settled) };
             (settled, report.detail) = match error.code() {
                 Some(Code::OwnerMayAct) => (

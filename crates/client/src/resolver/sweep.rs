@@ -160,7 +160,7 @@ impl<'a> Sweep<'a> {
                 page_size: Some(PAGE_RECORDS),
                 ..v1::ListRequest::default()
             });
-            while let Some(page) = listing.read_page().await? {
+            while let Some(page) = listing.next_page().await? {
                 for record in page.records {
                     match self
                         .select(&record, &mut listed)
@@ -201,7 +201,7 @@ impl<'a> Sweep<'a> {
         let is_named = record.record.as_ref().is_some_and(|id| options.operations.contains(&id.operation));
         is_open(record)
             && (is_named || options.operations.is_empty())
-            && options.filter.as_ref().is_none_or(|filter| filter(&record.clone().into()))
+            && options.filter.as_ref().is_none_or(|filter| filter(record))
             && self.settler.age(record) >= options.older_than
     }
 

@@ -38,6 +38,7 @@ pub(crate) enum Call {
     Item(Command),
     /// A claim of its own: one that waits.
     Claim(v1::ClaimRequest),
+    Batch(v1::BatchRequest),
     Investigate(v1::InvestigateRequest),
     Resolve(v1::ResolveRequest),
     List(v1::ListRequest),
@@ -166,7 +167,7 @@ impl Drop for Running {
 
 pub(crate) fn name(call: &Call) -> &'static str {
     match call {
-        Call::Item(Command::Claim(_)) => "claim",
+        Call::Item(Command::ClaimAtLevel(_)) => "claim",
         Call::Item(Command::Begin(_)) => "begin",
         Call::Item(Command::Renew(_)) => "renew",
         Call::Item(Command::Checkpoint(_)) => "checkpoint",
@@ -176,6 +177,7 @@ pub(crate) fn name(call: &Call) -> &'static str {
         Call::Item(Command::Get(_)) => "get",
         Call::Item(other) => panic!("the stand-in does not know {other:?}"),
         Call::Claim(_) => "waiting claim",
+        Call::Batch(_) => "batch",
         Call::Investigate(_) => "investigate",
         Call::Resolve(_) => "resolve",
         Call::List(_) => "list",
@@ -286,9 +288,10 @@ impl Fake {
         }
         Ok(match request.uri().path().trim_start_matches("/semel.v1.Records/") {
             "Session" => serve!(streaming, session),
-            "Claim" => serve!(unary, claim),
-            "Investigate" => serve!(unary, investigate),
-            "Resolve" => serve!(unary, resolve),
+            "ClaimAtLevel" => serve!(unary, claim),
+            "InvestigateWithOptions" => serve!(unary, investigate),
+            "ResolveWithOptions" => serve!(unary, resolve),
+            "Batch" => serve!(unary, batch),
             "List" => serve!(server_streaming, list),
             "WatchIndeterminate" => serve!(server_streaming, watch_indeterminate),
             _ => Status::unimplemented("").into_http(),
@@ -357,6 +360,10 @@ impl Fake {
         Ok(self.respond(answer))
     }
 
+    async fn batch(&self, request: Request<v1::BatchRequest>) -> Result<Response<v1::BatchAnswer>, Status> {
+        self.call(Call::Batch(request.into_inner()), |_| None).await
+    }
+
     async fn investigate(&self, request: Request<v1::InvestigateRequest>) -> Result<Response<v1::Record>, Status> {
         note_timeout(self, &request);
         let take = |reply| if let Reply::Record(record) = reply { Some(*record) } else { None };
@@ -398,7 +405,7 @@ impl Fake {
 /// What a server that has nothing special to say answers to an item: every claim is granted for 30 s.
 pub(crate) fn usual(call: &Call) -> Reply {
     Reply::Item(match call {
-        Call::Item(Command::Claim(request)) => Answer::Claim(granted(request, 7, 30_000)),
+        Call::Item(Command::ClaimAtLevel(request)) => Answer::Claim(granted(request, 7, 30_000)),
         Call::Item(Command::Begin(_)) => Answer::Begin(owned(30_000)),
         Call::Item(Command::Renew(_)) => Answer::Renew(owned(30_000)),
         Call::Item(Command::Checkpoint(_)) => Answer::Checkpoint(owned(30_000)),

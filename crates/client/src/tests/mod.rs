@@ -2,6 +2,7 @@
 
 mod environment;
 mod fake;
+mod older_nodes;
 mod owning;
 mod reconciling;
 mod reporting;

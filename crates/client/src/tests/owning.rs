@@ -44,7 +44,7 @@ async fn a_run_claims_staged_begins_and_completes() {
         .unwrap();
     assert_eq!(done, Done::Ran(Outcome::new(201).body("done")));
     assert_eq!(server.names(), ["claim", "begin", "checkpoint", "complete"]);
-    let Call::Item(Command::Claim(claim)) = &server.seen()[0] else { panic!("a claim comes first") };
+    let Call::Item(Command::ClaimAtLevel(claim)) = &server.seen()[0] else { panic!("a claim comes first") };
     assert!(claim.staged() && claim.attempt_id.is_some() && claim.ttl_ms() > 0, "{claim:?}");
     assert_eq!(claim.labels["amount"], "1 EUR");
 }
@@ -52,7 +52,7 @@ async fn a_run_claims_staged_begins_and_completes() {
 #[tokio::test]
 async fn a_lost_claim_reply_is_repeated_with_the_same_attempt_id_and_another_run_has_another() {
     let server = serve(|call, before| match call {
-        Call::Item(Command::Claim(_)) if before == 0 => Reply::Lose,
+        Call::Item(Command::ClaimAtLevel(_)) if before == 0 => Reply::Lose,
         call => usual(call),
     })
     .await;
@@ -63,7 +63,7 @@ async fn a_lost_claim_reply_is_repeated_with_the_same_attempt_id_and_another_run
     let attempts: Vec<_> = server
         .seen()
         .into_iter()
-        .filter_map(|call| if let Call::Item(Command::Claim(claim)) = call { claim.attempt_id } else { None })
+        .filter_map(|call| if let Call::Item(Command::ClaimAtLevel(claim)) = call { claim.attempt_id } else { None })
         .collect();
     assert_eq!(attempts.len(), 3);
     assert_eq!(attempts[0], attempts[1], "the repeat is the same claim");
@@ -95,7 +95,7 @@ async fn a_lost_complete_reply_is_repeated_and_the_handler_is_not() {
 #[tokio::test]
 async fn a_result_that_is_unknown_is_asked_for_again() {
     let server = serve(|call, before| match call {
-        Call::Item(Command::Claim(_)) if before == 0 => Reply::Item(refused(Code::ResultUnknown)),
+        Call::Item(Command::ClaimAtLevel(_)) if before == 0 => Reply::Item(refused(Code::ResultUnknown)),
         Call::Item(Command::Begin(_)) if before == 0 => Reply::Item(refused(Code::ResultUnknown)),
         call => usual(call),
     })
@@ -124,7 +124,7 @@ async fn nothing_starts_when_the_result_of_begin_is_never_learnt() {
 #[tokio::test]
 async fn nothing_starts_after_95_percent_of_the_lease() {
     let server = serve(|call, _| match call {
-        Call::Item(Command::Claim(claim)) => Reply::Item(Answer::Claim(granted(claim, 7, 400))),
+        Call::Item(Command::ClaimAtLevel(claim)) => Reply::Item(Answer::Claim(granted(claim, 7, 400))),
         // By the cluster's clock the lease may well be running still: its own count decides for the owner.
         Call::Item(Command::Begin(_)) => Reply::Late(385, Answer::Begin(owned(400))),
         Call::Item(Command::Renew(_)) => Reply::Silence,
@@ -139,8 +139,8 @@ async fn nothing_starts_after_95_percent_of_the_lease() {
 #[tokio::test]
 async fn a_lease_is_counted_from_before_the_first_send_of_its_claim() {
     let server = serve(|call, before| match call {
-        Call::Item(Command::Claim(_)) if before == 0 => Reply::Silence,
-        Call::Item(Command::Claim(claim)) => Reply::Item(Answer::Claim(granted(claim, 7, 60_000))),
+        Call::Item(Command::ClaimAtLevel(_)) if before == 0 => Reply::Silence,
+        Call::Item(Command::ClaimAtLevel(claim)) => Reply::Item(Answer::Claim(granted(claim, 7, 60_000))),
         call => usual(call),
     })
     .await;
@@ -151,7 +151,7 @@ async fn a_lease_is_counted_from_before_the_first_send_of_its_claim() {
 #[tokio::test]
 async fn the_lease_is_renewed_while_the_handler_runs() {
     let server = serve(|call, _| match call {
-        Call::Item(Command::Claim(claim)) => Reply::Item(Answer::Claim(granted(claim, 7, 1_500))),
+        Call::Item(Command::ClaimAtLevel(claim)) => Reply::Item(Answer::Claim(granted(claim, 7, 1_500))),
         Call::Item(Command::Begin(_)) => Reply::Item(Answer::Begin(owned(1_500))),
         Call::Item(Command::Renew(_)) => Reply::Item(Answer::Renew(owned(1_500))),
         call => usual(call),
@@ -176,7 +176,7 @@ async fn the_lease_is_renewed_while_the_handler_runs() {
 #[tokio::test]
 async fn a_node_that_does_not_answer_a_renewal_is_left_although_the_client_is_patient() {
     let frozen = serve(|call, _| match call {
-        Call::Item(Command::Claim(claim)) => Reply::Item(Answer::Claim(granted(claim, 7, 3_000))),
+        Call::Item(Command::ClaimAtLevel(claim)) => Reply::Item(Answer::Claim(granted(claim, 7, 3_000))),
         Call::Item(Command::Begin(_)) => Reply::Item(Answer::Begin(owned(3_000))),
         _ => Reply::Silence,
     })
@@ -201,7 +201,7 @@ async fn a_node_that_does_not_answer_a_renewal_is_left_although_the_client_is_pa
 #[tokio::test]
 async fn an_owner_that_was_overtaken_learns_it_and_still_reports() {
     let server = serve(|call, _| match call {
-        Call::Item(Command::Claim(claim)) => Reply::Item(Answer::Claim(granted(claim, 7, 1_500))),
+        Call::Item(Command::ClaimAtLevel(claim)) => Reply::Item(Answer::Claim(granted(claim, 7, 1_500))),
         Call::Item(Command::Begin(_)) => Reply::Item(Answer::Begin(owned(1_500))),
         Call::Item(Command::Renew(_) | Command::Complete(_)) => Reply::Item(refused(Code::StaleFence)),
         call => usual(call),
@@ -302,7 +302,7 @@ async fn a_run_that_is_cancelled_suspends_after_the_handler_started_and_gives_ba
 #[tokio::test]
 async fn a_claim_that_is_cancelled_before_its_answer_is_given_back() {
     let server = serve(|call, before| match call {
-        Call::Item(Command::Claim(_)) if before == 0 => Reply::Silence,
+        Call::Item(Command::ClaimAtLevel(_)) if before == 0 => Reply::Silence,
         Call::Item(Command::Get(_)) => Reply::Item(refused(Code::NotFound)),
         call => usual(call),
     })
@@ -314,7 +314,8 @@ async fn a_claim_that_is_cancelled_before_its_answer_is_given_back() {
     task.abort();
     seen(&server, "release").await;
     let seen = server.seen();
-    let (Call::Item(Command::Claim(first)), Call::Item(Command::Claim(second))) = (&seen[0], &seen[2]) else {
+    let (Call::Item(Command::ClaimAtLevel(first)), Call::Item(Command::ClaimAtLevel(second))) = (&seen[0], &seen[2])
+    else {
         panic!("it is claimed again: {:?}", server.names())
     };
     assert_eq!(first.attempt_id, second.attempt_id, "the same attempt, which nothing was started on");
@@ -323,7 +324,7 @@ async fn a_claim_that_is_cancelled_before_its_answer_is_given_back() {
 #[tokio::test]
 async fn an_unanswered_claim_leaves_another_attempts_record_alone() {
     let server = serve(|call, before| match call {
-        Call::Item(Command::Claim(_)) if before == 0 => Reply::Silence,
+        Call::Item(Command::ClaimAtLevel(_)) if before == 0 => Reply::Silence,
         call => usual(call),
     })
     .await;
@@ -385,7 +386,7 @@ async fn the_handler_runs_for_a_new_claim_alone() {
 #[tokio::test]
 async fn a_claim_that_waits_does_so_beside_the_session_and_then_renews_with_begin() {
     let server = serve(|call, _| match call {
-        Call::Item(Command::Claim(_)) => {
+        Call::Item(Command::ClaimAtLevel(_)) => {
             let mut answer = v1::ClaimAnswer { retry_after_ms: Some(1000), ..v1::ClaimAnswer::default() };
             answer.set_answer(v1::Answer::InProgress);
             Reply::Item(Answer::Claim(answer))
@@ -397,7 +398,7 @@ async fn a_claim_that_waits_does_so_beside_the_session_and_then_renews_with_begi
     let operation = charge(&server.client().await).wait(Duration::from_secs(10));
     operation.run(async |claim| Verdict::completed(claim.fence() as i32, "")).await.unwrap();
     let seen = server.seen();
-    let (Call::Item(Command::Claim(first)), Call::Claim(waiting)) = (&seen[0], &seen[1]) else {
+    let (Call::Item(Command::ClaimAtLevel(first)), Call::Claim(waiting)) = (&seen[0], &seen[1]) else {
         panic!("{:?}", server.names())
     };
     assert_eq!(first.attempt_id, waiting.attempt_id);

@@ -82,7 +82,12 @@ async fn large_items_get_frames_of_their_own() {
     let client = server.client().await;
     let complete = |i: u64| {
         let outcome = v1::Outcome { status: Some(200), body: Some(vec![7; 3 << 20].into()), ..v1::Outcome::default() };
-        client.complete(v1::CompleteRequest { record: record("k"), fence: Some(i), outcome: Some(outcome) })
+        client.complete(v1::CompleteRequest {
+            record: record("k"),
+            fence: Some(i),
+            outcome: Some(outcome),
+            ..Default::default()
+        })
     };
     for answer in join_all((0..6).map(complete)).await {
         answer.unwrap();
@@ -95,7 +100,8 @@ async fn a_command_that_no_frame_can_hold_is_refused_and_breaks_nothing() {
     let server = serve(|call, _| usual(call)).await;
     let client = server.client().await;
     let outcome = v1::Outcome { status: Some(200), body: Some(vec![7; 5 << 20].into()), ..v1::Outcome::default() };
-    let request = v1::CompleteRequest { record: record("k"), fence: Some(7), outcome: Some(outcome) };
+    let request =
+        v1::CompleteRequest { record: record("k"), fence: Some(7), outcome: Some(outcome), ..Default::default() };
     let error = client.complete(request).await.unwrap_err();
     assert_eq!((error.code(), error.effect()), (Some(Code::RequestTooLarge), Effect::None));
     client.get(get("k")).await.unwrap();
@@ -253,7 +259,7 @@ async fn a_server_in_trouble_gets_a_bounded_number_of_retries() {
     let retries = server.names().len() - 1000;
     assert_eq!(retries as u32, limits::CLIENT_RETRIES_MAX - limits::CLIENT_RETRIES_RESERVED);
     // An owner's report still has its reserve.
-    let request = v1::SuspendRequest { record: record("k"), fence: Some(7), reason: None };
+    let request = v1::SuspendRequest { record: record("k"), fence: Some(7), reason: None, ..Default::default() };
     client.suspend(request).await.unwrap_err();
     assert!(server.names().iter().filter(|name| **name == "suspend").count() > 1);
 }
@@ -377,7 +383,7 @@ async fn deadlines_go_along() {
     let server = serve(|call, _| match call {
         Call::Claim(claim) => Reply::Claim(0, super::fake::granted(claim, 7, 1000)),
         Call::Investigate(_) => Reply::Record(Box::default()),
-        Call::Item(Command::Claim(_)) => {
+        Call::Item(Command::ClaimAtLevel(_)) => {
             let mut answer = v1::ClaimAnswer::default();
             answer.set_answer(v1::Answer::InProgress);
             Reply::Item(Answer::Claim(answer))
@@ -392,7 +398,8 @@ async fn deadlines_go_along() {
     let timeouts: Vec<u64> = server.timeouts().iter().map(micros).collect();
     assert!((1..=250_000).contains(&timeouts[0]), "an attempt's: {timeouts:?}");
     assert!((250_001..=2_250_000).contains(&timeouts[1]), "with the wait: {timeouts:?}");
-    let Some(Call::Item(Command::Claim(claim))) = server.seen().into_iter().find(|call| name(call) == "claim") else {
+    let Some(Call::Item(Command::ClaimAtLevel(claim))) = server.seen().into_iter().find(|call| name(call) == "claim")
+    else {
         panic!("{:?}", server.names())
     };
     assert_eq!(claim.ttl_ms(), 250, "a claim that nobody waits for any more need not be applied");
@@ -400,8 +407,12 @@ async fn deadlines_go_along() {
 
 #[tokio::test]
 async fn a_listing_goes_on_from_its_last_page() {
-    let page =
-        |cursor: Option<&str>, index| v1::ListAnswer { cursor: cursor.map(str::to_owned), index, records: vec![] };
+    let page = |cursor: Option<&str>, index| v1::ListAnswer {
+        cursor: cursor.map(str::to_owned),
+        index,
+        records: vec![],
+        ..Default::default()
+    };
     let server = serve(move |_, before| match before {
         0 => Reply::Pages(vec![page(Some("a"), 1), page(Some("b"), 2)], true),
         1 => Reply::Pages(vec![page(Some("c"), 3)], false),

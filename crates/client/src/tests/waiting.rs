@@ -25,7 +25,7 @@ fn told(claim: &v1::ClaimRequest, answer: v1::Answer, index: u64) -> v1::ClaimAn
 /// So many claims of the session find an owner, later ones a doubt. Those that wait get what `waited` says.
 async fn owned_for(claims: usize, waited: fn(&v1::ClaimRequest, usize) -> Reply) -> Running {
     serve(move |call, before| match call {
-        Call::Item(Command::Claim(claim)) => {
+        Call::Item(Command::ClaimAtLevel(claim)) => {
             let answer = if before < claims { v1::Answer::InProgress } else { v1::Answer::Indeterminate };
             Reply::Item(Answer::Claim(told(claim, answer, 1)))
         }

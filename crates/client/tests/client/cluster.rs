@@ -38,7 +38,7 @@ fn claim(key: &str, wait_ms: u32) -> v1::ClaimRequest {
 fn complete(key: &str, fence: u64) -> v1::CompleteRequest {
     let record = claim(key, 0).record;
     let outcome = Some(v1::Outcome { status: Some(201), body: Some("done".into()), ..v1::Outcome::default() });
-    v1::CompleteRequest { record, fence: Some(fence), outcome }
+    v1::CompleteRequest { record, fence: Some(fence), outcome, ..Default::default() }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

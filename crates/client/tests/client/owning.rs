@@ -145,7 +145,8 @@ async fn an_owner_that_was_overtaken_changes_nothing() {
     let begin = v1::BeginRequest { record: id(), fence, lease_ms: None };
     let error = client.begin(begin).await.unwrap_err();
     assert_eq!((error.code(), error.effect()), (Some(Code::StaleFence), Effect::None));
-    let release = v1::ReleaseRequest { record: id(), fence, evidence: Some("it is mine".to_owned()) };
+    let release =
+        v1::ReleaseRequest { record: id(), fence, evidence: Some("it is mine".to_owned()), ..Default::default() };
     assert_eq!(client.release(release).await.unwrap_err().code(), Some(Code::StaleFence));
     claim.complete(Outcome::new(200).body("the second's")).await.unwrap();
     let Found::Completed(outcome) = charge(&client, "k").claim().await.unwrap() else { panic!("it is completed") };

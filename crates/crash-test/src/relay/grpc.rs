@@ -24,8 +24,8 @@ use crate::call::{Check, DECLINED};
 /// A message starts with a compression flag and a 32-bit length.
 const PREFIX_BYTES: usize = 5;
 /// The commands of an `Item`, by their tags from 1.
-const ITEMS: [&str; 10] =
-    ["claim", "begin", "renew", "checkpoint", "complete", "release", "suspend", "get", "suspend", "claim"];
+const ITEMS: [&str; 11] =
+    ["claim", "begin", "renew", "checkpoint", "complete", "release", "suspend", "get", "suspend", "claim", "claim"];
 
 /// Decodes a session's message into its items, each with a message of its own.
 type Split<T> = fn(&[u8]) -> Option<Vec<(Bytes, T)>>;
@@ -46,6 +46,7 @@ pub(super) async fn relay(shared: Arc<Shared>, head: Parts, body: Body) -> Resul
         ) => {
             return shared.forward(&head, reqwest::Body::wrap_stream(body.into_data_stream())).await;
         }
+        Some("ClaimAtLevel") => "claim".to_owned(),
         Some(method) => method.trim_end_matches("WithOptions").trim_end_matches("InFlight").to_ascii_lowercase(),
     };
     let request = to_bytes(body, MESSAGE_BYTES_MAX).await?;

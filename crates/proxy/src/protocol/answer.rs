@@ -59,7 +59,6 @@ pub(crate) fn expired(reason: &str) -> ProblemText {
 /// The claim failed, so nothing was sent to the upstream.
 pub(crate) fn unclaimed(error: &Error) -> Problem {
     match error {
-        error if error.needs_upgrade() => Problem::of(rules::PROBLEM_STORE_TOO_OLD),
         error if error.is_refused_setting() => Problem::with(rules::PROBLEM_SETTING_REFUSED, error),
         Error::Refused(refusal) if matches!(refusal.code, Code::QuotaExceeded | Code::RateLimited) => {
             let after = refusal.retry_after_ms.unwrap_or(rules::DEFAULT_RETRY_AFTER_MS);

@@ -16,6 +16,7 @@ mod layer;
 mod mcp;
 mod measured;
 mod multiplexed;
+mod older_node;
 mod passing;
 mod replays;
 mod reported;

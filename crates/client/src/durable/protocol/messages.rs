@@ -6,8 +6,8 @@ pub type Ms = u64;
 /// What an attempt starts from.
 #[derive(Clone, Debug)]
 pub struct Setup<Id> {
-    /// The grant's `order`, or None below feature level 8.
-    pub order: Option<Vec<Id>>,
+    /// The grant's `order`.
+    pub order: Vec<Id>,
     /// The grant's `takes_reads`: no attempt came before this one.
     pub is_first: bool,
     /// The call has its result, and only optional steps are left.

@@ -88,7 +88,7 @@ struct Flags {
 impl<Id: Copy + Ord> Protocol<Id> {
     pub fn new(setup: Setup<Id>) -> Self {
         Self {
-            order: setup.order.iter().flatten().copied().collect(),
+            order: setup.order.iter().copied().collect(),
             setup,
             now: 0,
             moved_at: 0,
@@ -368,7 +368,7 @@ impl<Id: Copy + Ord> Protocol<Id> {
             }
         }
         // If somebody else has recorded it during this attempt, only the next one knows its place.
-        let is_unplaced = self.is_level_8() && !self.is_recorded(id) && !self.setup.has_result;
+        let is_unplaced = !self.is_recorded(id) && !self.setup.has_result;
         let is_out_of_order = is_unplaced && self.flags.is_parallel && self.flags.has_new_result;
         let step = under_way(&mut self.steps, id);
         step.state = State::Queued;
@@ -436,7 +436,7 @@ impl<Id: Copy + Ord> Protocol<Id> {
             (Verb::Suspend(_), Answer::Recorded) => self.finish(Finish::Pending),
             (Verb::Suspend(_), Answer::Freed) => self.finish(Finish::Freed),
             (Verb::Suspend(_), _) => {
-                if answer == Answer::Lost && self.is_level_8() {
+                if answer == Answer::Lost {
                     // The caller gets `Pending`, so this must not free the key.
                     self.actions.push(Action::Queue(Write { verb: Verb::Suspend(Some(CallEnding::Keep)), ..write }));
                 }
@@ -637,7 +637,7 @@ impl<Id: Copy + Ord> Protocol<Id> {
                     Cause::Stalled | Cause::Order => Some(CallEnding::Keep),
                     _ => (end == Return::Code).then_some(CallEnding::Hold),
                 };
-                self.send(Write::alone(Subject::Call, Verb::Suspend(ending.filter(|_| self.is_level_8()))));
+                self.send(Write::alone(Subject::Call, Verb::Suspend(ending)));
             }
         }
         true
@@ -649,9 +649,7 @@ impl<Id: Copy + Ord> Protocol<Id> {
     }
 
     fn must_wait(&self) -> bool {
-        // An older node answers the claim of a new step only once the earlier steps have been reached.
-        let waits_for_claims = self.is_level_8() || self.setup.is_first;
-        self.flags.is_settling || self.writes.values().any(|(write, _)| waits_for_claims || write.verb != Verb::Claim)
+        self.flags.is_settling || !self.writes.is_empty()
     }
 
     fn send_with_results(&mut self, subject: Subject<Id>, verb: Verb) {
@@ -693,12 +691,8 @@ impl<Id: Copy + Ord> Protocol<Id> {
         }
     }
 
-    fn is_level_8(&self) -> bool {
-        self.setup.order.is_some()
-    }
-
     fn is_recorded(&self, id: Id) -> bool {
-        self.setup.order.as_ref().is_some_and(|order| order.contains(&id))
+        self.setup.order.contains(&id)
     }
 
     /// Whether nothing has moved for so long.
@@ -717,7 +711,7 @@ impl<Id: Copy + Ord> Protocol<Id> {
 
 /// Whether the call got its result without this read. The store would refuse its claim.
 fn has_lost_race<Id: Copy + Ord>(setup: &Setup<Id>, step: &Step<Id>) -> bool {
-    setup.has_result && step.is_read() && setup.order.as_ref().is_some_and(|order| !order.contains(&step.id))
+    setup.has_result && step.is_read() && !setup.order.contains(&step.id)
 }
 
 fn find<Id: Eq>(steps: &mut [Step<Id>], id: Id) -> Option<&mut Step<Id>> {

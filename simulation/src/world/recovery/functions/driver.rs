@@ -43,7 +43,7 @@ struct Driver {
 pub async fn run(attempt: &Rc<Attempt>, sent_at: u64) -> Reply {
     let (grant, writes) = (&attempt.grant, Writes::new(Rc::clone(attempt)));
     let protocol = RefCell::new(Protocol::new(Setup {
-        order: (grant["feature_level"].as_u64() >= Some(8)).then(|| writes.order()),
+        order: writes.order(),
         is_first: grant["takes_reads"] == true,
         has_result: attempt.has_result(),
         settles: true,
