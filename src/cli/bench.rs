@@ -174,7 +174,8 @@ async fn cycle(client: &Client, bench: &Bench) -> Result<[u32; 2], Error> {
     };
     let body = Bytes::from(vec![b'x'; usize::from(bench.bytes)]);
     let outcome = v1::Outcome { status: Some(201), body: Some(body), ..v1::Outcome::default() };
-    let complete = v1::CompleteRequest { record: Some(record), fence: Some(fence), outcome: Some(outcome) };
+    let complete =
+        v1::CompleteRequest { record: Some(record), fence: Some(fence), outcome: Some(outcome), ..Default::default() };
     let began = Instant::now();
     client.complete(complete).await?;
     let us = |time: Duration| u32::try_from(time.as_micros()).unwrap_or(u32::MAX);

@@ -105,9 +105,6 @@ pub(super) fn refusal_text(problem: &Json) -> String {
     let text = |name| problem.member(name).and_then(Json::as_str).map(printable);
     let code = text("code").unwrap_or_else(|| "refused".to_owned());
     let detail = text("detail").or_else(|| text("title")).unwrap_or_default();
-    if let Some(field) = unsupported_field(&detail) {
-        return format!("semel: {code}: this node does not support {field}; upgrade every node to 0.3.0 first");
-    }
     let mut said = format!("semel: {code}: {detail}");
     if text("effect").as_deref() == Some("unknown") {
         said += "\n  effect: unknown";
@@ -122,17 +119,6 @@ pub(super) fn refusal_text(problem: &Json) -> String {
         said += &format!("\n  {advice}");
     }
     said
-}
-
-/// The recovery field that an older node has refused. Its own advice, to remove the field, would change the meaning.
-fn unsupported_field(detail: &str) -> Option<&str> {
-    let (field, _) = detail.split_once(": unknown field")?;
-    let is_new = match field.strip_prefix("policy.") {
-        Some(name) => matches!(name, "on_failure" | "resend_for_s" | "attempts_max" | "key_time"),
-        None => ["on_failure", "resend_for_s", "service", "services", "kept_request", "ended", "resend", "basis"]
-            .contains(&field),
-    };
-    is_new.then_some(field)
 }
 
 /// What to do about a token that there is not.
@@ -205,15 +191,6 @@ mod tests {
             |detail: &str| refusal_text(&Json::object([("code", "not_found".into()), ("detail", detail.into())]));
         assert!(said(NO_SUCH_TOKEN).contains("semel token list") && !said(NO_SUCH_TOKEN).contains("record"));
         assert!(said("nothing is recorded under this identity").contains("name the record"));
-    }
-
-    #[test]
-    fn an_old_node_is_told_from_a_wrong_field() {
-        for (field, is_new) in [("on_failure", true), ("policy.attempts_max", true), ("policy.service", false)] {
-            let detail = Json::String(format!("{field}: unknown field; remove it"));
-            let said = refusal_text(&Json::object([("code", "invalid_argument".into()), ("detail", detail)]));
-            assert_eq!(said.contains("upgrade every node"), is_new, "{said}");
-        }
     }
 
     #[test]

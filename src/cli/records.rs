@@ -430,11 +430,7 @@ impl List {
         while self.state() == Some("indeterminate") && !self.needs_person && self.cursor.is_none() {
             let mut query = self.query_for(Some("in_progress"), true);
             query.opt_text("cursor", cursor.as_deref());
-            let mut page = match node.post("/v1/list", &query.json(), 0) {
-                // A node from before release 0.6.0 doesn't know the filter.
-                Err(Failure::Refused { .. }) => break,
-                page => page?,
-            };
+            let mut page = node.post("/v1/list", &query.json(), 0)?;
             narrow(&mut page, selection)?;
             found.extend(records_of(&page.json).iter().filter(|it| it.member("durable").is_some()).cloned());
             cursor = page.json.member("cursor").and_then(Json::as_str).map(str::to_owned);

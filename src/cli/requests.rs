@@ -24,7 +24,7 @@ use super::{
 
 const HEADINGS: [&str; 10] =
     ["STATE", "SINCE", "OPERATION", "KEY", "PRINCIPAL", "LABELS", "STEPS", "SERVICE", "NEXT", "REASON"];
-/// The columns of `list --records`, which are those of release 0.4.0. The last is left out if it is empty.
+/// The columns of `list --records`. The last is left out if it is empty.
 const RECORD_HEADINGS: [&str; 12] = [
     "STATE",
     "SINCE",
@@ -62,8 +62,7 @@ impl Part {
     pub(super) fn of(record: &Json) -> Self {
         match (member(record, "waits_for").as_str(), member(record, "state").as_str()) {
             (who, _) if who != "person" && waits_until(record).is_some() => Self::Waiting,
-            // A server of release 0.4.0 doesn't say.
-            ("person", _) | ("", "indeterminate") => Self::NeedsPerson,
+            ("person", _) => Self::NeedsPerson,
             ("retry", _) => Self::AwaitsRetry,
             ("", "completed" | "expired") => Self::Finished,
             _ => Self::Finishing,

@@ -20,14 +20,14 @@ pub(super) struct Secrets {
 }
 
 impl Secrets {
-    /// From a node's status. Releases up to 0.3.0 don't report them.
-    pub(super) fn of(status: &Json) -> Option<Self> {
-        let tokens = status.member("static_tokens")?;
-        Some(Self {
+    /// From a node's status.
+    pub(super) fn of(status: &Json) -> Self {
+        let tokens = status.member("static_tokens").unwrap_or(&Json::Null);
+        Self {
             keys: items(status, "encryption_keys").iter().filter_map(key_id).collect(),
             tokens_digest: member(tokens, "digest"),
             token_names: items(tokens, "names").iter().filter_map(Json::as_str).map(str::to_owned).collect(),
-        })
+        }
     }
 
     pub(super) fn describe_tokens(&self) -> String {

@@ -1,6 +1,5 @@
 //! Finds the name under which a record is stored. The proxy and the middleware fold a route's path and hash its user's id.
 
-use semel_api::service::key_status::OTHER_PRINCIPAL;
 use semel_core::{id::hex, json::Json, routes};
 use sha2::{Digest, Sha256};
 
@@ -23,17 +22,6 @@ pub(super) fn find_history(connection: &Connection, given: RecordName) -> Result
     }
     let has_events = |answer: &Json| matches!(answer.member("events"), Some(Json::Array(events)) if !events.is_empty());
     Ok(first(connection, &given, "/v1/history", has_events)?.unwrap_or(given))
-}
-
-/// A refused `key-status` or `cancel` as it may succeed: a person may have copied a hashed id from a record. Older nodes
-/// don't know this member, so it is sent only after that refusal.
-pub(super) fn with_stored_principal(request: &Json, problem: &Json) -> Option<Json> {
-    let Json::Object(members) = request else { return None };
-    let principal = request.member("record")?.member("principal")?.as_str()?;
-    let is_hash = principal.len() == 2 * Sha256::output_size() && principal.bytes().all(|one| one.is_ascii_hexdigit());
-    let members = members.iter().map(|(name, value)| (name.as_str(), value.clone()));
-    (is_hash && show::member(problem, "detail") == OTHER_PRINCIPAL)
-        .then(|| Json::object(members.chain([("stored_principal", Json::Bool(true))])))
 }
 
 /// The first spelling for which the call at `path` finds something. A name with one spelling needs no call.

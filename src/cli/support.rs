@@ -13,7 +13,6 @@ use super::{
     records::records_of,
     requests::{self, Part, Table},
     show,
-    stored_name::with_stored_principal,
 };
 
 #[derive(Debug, Args)]
@@ -125,13 +124,9 @@ impl KeyName {
         let mut members = Members::of(&self.record);
         members.texts("formerly", &self.formerly);
         members.opt_text("reason", reason);
-        let (node, request) = (Node::of(&self.connection)?, members.json());
-        let answer = match node.post(path, &request, 0) {
-            Err(Failure::Refused { problem, .. }) if let Some(again) = with_stored_principal(&request, &problem) => {
-                node.post(path, &again, 0)?
-            }
-            answer => answer?,
-        };
+        // A person may have copied a hashed id from a record.
+        members.flag("stored_principal", true);
+        let answer = Node::of(&self.connection)?.post(path, &members.json(), 0)?;
         let state = show::member(&answer.json, "state");
         if self.connection.json {
             println!("{}", show::json(&String::from_utf8_lossy(&answer.text)));

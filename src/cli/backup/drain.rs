@@ -15,13 +15,7 @@ const POLL: Duration = Duration::from_millis(200);
 pub(super) fn drain(node: &Node, timeout: Duration) -> Result<(), Failure> {
     let (began, mut is_announced) = (Instant::now(), false);
     loop {
-        let answer = match node.post(ROUTE, &action("drain").json(), 0) {
-            Err(Failure::Refused { problem, .. }) if is_unsupported(&problem) => {
-                eprintln!("semel: warning: a node runs an older release, so running requests are not waited for");
-                return Ok(());
-            }
-            answer => answer?.json,
-        };
+        let answer = node.post(ROUTE, &action("drain").json(), 0)?.json;
         let owners = answer.member("owners").and_then(Json::as_str).and_then(parse_decimal);
         let owners = owners.context("unexpected response from the node")?;
         if owners == 0 {
@@ -38,8 +32,4 @@ pub(super) fn drain(node: &Node, timeout: Duration) -> Result<(), Failure> {
         }
         std::thread::sleep(POLL);
     }
-}
-
-fn is_unsupported(problem: &Json) -> bool {
-    matches!(problem.member("code").and_then(Json::as_str), Some("invalid_argument" | "wrong_state"))
 }

@@ -57,12 +57,8 @@ impl Init {
         let connection =
             self.connection.connection_for(if self.wait { WAIT_MS_DEFAULT } else { limits::CLUSTER_CHANGE_MS });
         let mut request = node_list(&self.nodes)?;
-        // Release 0.1.0 rejects these fields, so they are sent only when set.
-        for (name, is_set) in [("wait", self.wait), ("ignore_backup", self.ignore_backup)] {
-            if is_set {
-                request.flag(name, true);
-            }
-        }
+        request.flag("wait", self.wait);
+        request.flag("ignore_backup", self.ignore_backup);
         check_founders(&self.nodes, &BTreeSet::new(), &connection)?;
         let new_token_file = self.admin_token_file.as_deref().filter(|path| !path.exists());
         if let Some(path) = &self.admin_token_file {

@@ -59,7 +59,7 @@ impl Joining {
             Some((view, status))
         });
         let Some((view, status)) = found else { return Ok(false) };
-        let Some(secrets) = Secrets::of(&status) else { return Ok(true) };
+        let secrets = Secrets::of(&status);
         let patient = Connection { timeout: self.timeout_ms, ..view.cluster.clone() };
         let missing = required_keys(&patient)?.into_iter().filter(|(key, _)| !secrets.keys.contains(key));
         let missing = missing.map(|((id, _), _)| lacks_key(self.id, id));
@@ -91,7 +91,7 @@ impl Joining {
         let view = self.view()?;
         let mut why = None;
         if let Some((connection, status)) = find(self.id, &view.candidates) {
-            if let Some(problem) = Secrets::of(&status).and_then(|secrets| self.other_tokens(&view, &secrets)) {
+            if let Some(problem) = self.other_tokens(&view, &Secrets::of(&status)) {
                 return Ok(Some((problem, true)));
             }
             let Err(failure) = readiness(connection) else { return Ok(None) };
@@ -146,7 +146,7 @@ impl Joining {
         };
         let mut expected = None;
         for other in std::iter::once(view.status.clone()).chain(fetched).filter(is_other) {
-            let other = Secrets::of(&other)?;
+            let other = Secrets::of(&other);
             if other.tokens_digest == own.tokens_digest {
                 return None;
             }
@@ -231,7 +231,7 @@ fn secrets_of_founders<'a>(nodes: &'a [Member], connection: &Connection) -> Opti
         if member(&status, "role") != "unformed" {
             return None;
         }
-        found.extend(Secrets::of(&status).map(|secrets| (node, secrets)));
+        found.push((node, Secrets::of(&status)));
     }
     Some(found)
 }

@@ -13,7 +13,7 @@ use semel_storage::seal::key_file::KeyFile;
 use super::{
     finding::{
         Finding,
-        Status::{Critical, Skipped, Warning},
+        Status::{Critical, Warning},
         or_ok,
     },
     survey::Survey,
@@ -24,11 +24,10 @@ use crate::cli::{
 };
 
 pub(super) fn check(survey: &Survey) -> Vec<Finding> {
-    let (mut nodes, mut silent, mut old) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut nodes, mut silent) = (Vec::new(), Vec::new());
     for node in &survey.nodes {
         match node.status.as_ref().map(Secrets::of) {
-            Ok(Some(secrets)) => nodes.push((node.name(), secrets)),
-            Ok(None) => old.push(node.name()),
+            Ok(secrets) => nodes.push((node.name(), secrets)),
             Err(_) => silent.push(node.name()),
         }
     }
@@ -54,10 +53,6 @@ pub(super) fn check(survey: &Survey) -> Vec<Finding> {
         found.push(Finding::blocked(&format!("no status from {}", silent.join(", "))));
     } else if survey.members.is_empty() {
         found.push(Finding::blocked("there may be other nodes, because the member list is not available"));
-    }
-    if !old.is_empty() {
-        let summary = format!("an older release reports no keys or tokens: {}", old.join(", "));
-        found.push(Finding { status: Skipped, ..Finding::ok(summary) });
     }
     let holders = if directory.is_some() { "all nodes and the setup directory" } else { "all nodes" };
     or_ok(found, &format!("{holders} have the same keys and static tokens"))

@@ -34,7 +34,6 @@ pub(super) fn missing_metric(node: &str, metric: &str) -> Finding {
     Finding::new(Unknown, format!("not checked: {node} does not report {metric}"), "Upgrade it to this release.")
 }
 
-/// For a flag that release 0.2.0 does not report.
 pub(super) fn is_set(metrics: &Samples, name: &'static str) -> bool {
     metrics.get(name).is_ok_and(|value| value > 0.0)
 }
@@ -260,27 +259,17 @@ pub(super) fn backup(survey: &Survey, max_s: f64) -> Vec<Finding> {
     found
 }
 
-const OLD_NODE_RECORDS_MAX: f64 = 4096.0;
-
 pub(super) fn indeterminate(survey: &Survey, max_s: f64) -> Vec<Finding> {
     let Some(metrics) = survey.current_metrics().next() else {
         return vec![Finding::blocked("it needs the metrics of a ready node")];
     };
-    // An older node has neither durable functions nor this metric.
     let due = metrics.get("semel_oldest_due_age_seconds").ok().filter(|age| *age > max_s.min(DUE_AGE_S_MAX)).map(|age| {
         let advice = "`semel list --state indeterminate` shows the function. Start a worker that knows it, with the same \
                       service and a token that has the `finish` permission. If workers are busy, add more.";
         Finding::new(Warning, format!("a call of a durable function has waited {} for a worker", span(age)), advice)
     });
-    // An older node can't tell which of its indeterminate records need a person.
-    let count = metrics.get("semel_held_requests").or(metrics.get("semel_indeterminate"));
-    let age =
-        metrics.get("semel_oldest_held_request_age_seconds").or(metrics.get("semel_oldest_indeterminate_age_seconds"));
-    // Release 0.5.0 counts only among its oldest records.
-    let is_whole = metrics.get("semel_held_requests_recounting").map_or_else(
-        |_| metrics.get("semel_indeterminate").is_ok_and(|all| all <= OLD_NODE_RECORDS_MAX),
-        |is_recounting| is_recounting == 0.0,
-    );
+    let (count, age) = (metrics.get("semel_held_requests"), metrics.get("semel_oldest_held_request_age_seconds"));
+    let is_whole = !is_set(metrics, "semel_held_requests_recounting");
     let held = match (count, age) {
         (Err(metric), _) | (_, Err(metric)) => missing_metric("a node", metric),
         (Ok(0.0), _) if is_whole => Finding::ok("no request needs a person"),

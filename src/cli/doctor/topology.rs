@@ -25,11 +25,6 @@ pub(super) fn network(survey: &Survey) -> Vec<Finding> {
     if survey.members.len() == 1 {
         return vec![Finding::ok("there is only one member")];
     }
-    // Scripts that wait for a healthy cluster must keep working before an upgrade.
-    let mut statuses = survey.nodes.iter().filter_map(|node| node.status.as_ref().ok());
-    if statuses.all(|status| status.member("quorum_round_trip_ms").is_none()) {
-        return vec![Finding { summary: "these nodes' release measures no round trips".into(), ..Finding::skipped() }];
-    }
     let (mut times, mut problems) = (Vec::new(), Vec::new());
     for node in survey.nodes.iter().filter(|node| node.field("role") != "learner") {
         let [Ok(ms), Ok(max)] =

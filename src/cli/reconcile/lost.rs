@@ -5,7 +5,7 @@ use semel_api::settle::{Lost, Recording, Status};
 use semel_core::json::Json;
 
 use super::plan_file;
-use crate::cli::{args::Members, call::Node, failure::Failure, show, stored_name::with_stored_principal};
+use crate::cli::{args::Members, call::Node, failure::Failure, show};
 
 /// Keys that go through the three calls together. Few enough that each is cancelled right after it was asked about.
 const KEYS_MAX: usize = 256;
@@ -20,18 +20,13 @@ pub(super) fn name(lost: &Lost, tenant: Option<&str>) -> Json {
     members.json()
 }
 
-/// Each call's answer, or the problem of its refusal.
-fn ask(node: &Node, path: &str, requests: &[Json]) -> Result<Vec<Result<Status, Json>>, Failure> {
-    let mut answers = send(node, path, requests)?;
-    let again = |at: usize| Some((at, with_stored_principal(&requests[at], answers[at].as_ref().err()?)?));
-    let (places, again): (Vec<_>, Vec<_>) = (0..answers.len()).filter_map(again).unzip();
-    for (at, answer) in places.into_iter().zip(send(node, path, &again)?) {
-        answers[at] = answer;
-    }
-    Ok(answers)
+/// A person may have copied a hashed id from a record.
+fn naming(record: Json) -> [(&'static str, Json); 2] {
+    [("record", record), ("stored_principal", Json::Bool(true))]
 }
 
-fn send(node: &Node, path: &str, requests: &[Json]) -> Result<Vec<Result<Status, Json>>, Failure> {
+/// Each call's answer, or the problem of its refusal.
+fn ask(node: &Node, path: &str, requests: &[Json]) -> Result<Vec<Result<Status, Json>>, Failure> {
     let mut answers = Vec::new();
     node.post_all(path, requests, |_, answer| {
         answers.push(answer.map(|answer| Status::from_json(&answer.json)).transpose());
@@ -45,7 +40,7 @@ pub(super) fn look_up(
     tenant: Option<&str>,
     keys: &[Lost],
 ) -> Result<Vec<Result<Status, String>>, Failure> {
-    let requests: Vec<Json> = keys.iter().map(|key| Json::object([("record", name(key, tenant))])).collect();
+    let requests: Vec<Json> = keys.iter().map(|key| Json::object(naming(name(key, tenant)))).collect();
     let answers = ask(node, "/v1/key-status", &requests)?.into_iter();
     Ok(answers.map(|answer| answer.map_err(|problem| show::member(&problem, "detail"))).collect())
 }
@@ -63,7 +58,7 @@ pub(super) fn record(
             let due: Vec<usize> = (0..lines.len()).filter(|at| next[*at].as_ref() == Ok(&call)).collect();
             let requests = due.iter().map(|at| {
                 let reason = (call == Recording::Cancel).then(|| ("reason", member(&lines[*at], "evidence")));
-                Json::object([("record", member(&lines[*at], "record"))].into_iter().chain(reason))
+                Json::object(naming(member(&lines[*at], "record")).into_iter().chain(reason))
             });
             for (at, answer) in due.iter().zip(ask(node, path, &requests.collect::<Vec<_>>())?) {
                 next[*at] = answer.map(|status| call.after(status));
