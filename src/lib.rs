@@ -17,7 +17,7 @@
 #[doc(inline)]
 pub use semel_client::{self as client, Client};
 #[doc(inline)]
-pub use semel_core::{fingerprint, id, problems, refusal};
+pub use semel_core::{fingerprint, id, json, problems, refusal};
 
 /// The protobuf messages and gRPC client stubs.
 pub mod proto {
@@ -27,7 +27,12 @@ pub mod proto {
 /// The `Idempotency-Key` tower middleware. Start at [`IdempotencyLayer`](proxy::IdempotencyLayer).
 #[cfg(feature = "tower")]
 pub mod proxy {
-    pub use semel_proxy::{Door, IdempotencyLayer, Settings, engine, layer, route};
+    pub use semel_proxy::{Door, IdempotencyLayer, Settings, body, layer, problem, route};
+
+    /// The caller of a request, and the client's settings for a [`Door`].
+    pub mod engine {
+        pub use semel_proxy::engine::{Who, patience};
+    }
 }
 
 // Public for the binary and the benchmarks.

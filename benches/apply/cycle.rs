@@ -8,16 +8,13 @@ use std::{
 use bytes::Bytes;
 use semel::id::{Fence, KeyedHash, Position, Tenant, Time, Uuid};
 use semel_core::records::{
-    answer::Applied,
-    apply,
-    codec::Blob,
-    command::{
-        Claim, Command, Entry, Fingerprints, Init, OwnerAction, OwnerCommand, ProposedOutcome, RecordRef, Sealed,
-        TenantOpened, Wrapped,
+    codec::packed::{Applied, Command, Entry},
+    data::{
+        Blob, Claim, FEATURE_LEVEL, Fingerprints, Init, Limits, OwnerAction, OwnerCommand, Policy, ProposedOutcome,
+        RecordRef, Sealed, TenantOpened, Wrapped,
     },
-    memory::MemoryState,
-    policy::{Limits, Policy},
-    state::State,
+    driver::{MemoryState, apply},
+    rules::State,
 };
 use semel_storage::store::{
     engine::Engine,
@@ -114,7 +111,7 @@ pub fn init() -> Command {
         cluster_id: Default::default(),
         cluster_name: "bench".into(),
         downstream_secret: wrapped(),
-        feature_level: semel_core::records::command::FEATURE_LEVEL,
+        feature_level: FEATURE_LEVEL,
         limits: Limits::default(),
         policy: Policy::default(),
         first_token: None,

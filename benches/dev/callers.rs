@@ -76,7 +76,7 @@ pub fn claim_of(key: &str) -> v1::ClaimRequest {
 
 pub fn completion_of(key: &str, fence: u64) -> v1::CompleteRequest {
     let outcome = v1::Outcome { status: Some(201), body: Some(body(key)), ..v1::Outcome::default() };
-    v1::CompleteRequest { record: record(key), fence: Some(fence), outcome: Some(outcome) }
+    v1::CompleteRequest { record: record(key), fence: Some(fence), outcome: Some(outcome), ..Default::default() }
 }
 
 /// Claims and completes until the run ends.

@@ -11,11 +11,13 @@ use std::{
 
 use bytes::Bytes;
 use semel::proto::v1;
-use semel_core::records::rules::search::INDEX;
 use semel_core::records::{
-    codec,
-    keys::{DEADLINES, HEADS, META_GLOBALS, StoreKey},
-    state::{Counters, Globals},
+    codec::{
+        self,
+        keys::{DEADLINES, HEADS, META_GLOBALS, StoreKey},
+    },
+    data::{Counters, Globals},
+    rules::search::INDEX,
 };
 use semel_storage::store::{
     directory::{EngineDirectory, EngineKind},

@@ -8,18 +8,21 @@ use semel::{
     id::{Fence, Key, Operation, Principal, Tenant, Time, Uuid},
     refusal::Refusal,
 };
-use semel_api::auth::Caller;
-use semel_api::service::{
-    Calls, Log, Service,
-    answer::Found,
-    request::{ClaimRequest, Headers, Labels, Outcome, OwnerAction, OwnerRequest, Payload, RecordName},
+use semel_api::{
+    auth::Caller,
+    service::{
+        Calls, Log, Service,
+        answer::Found,
+        request::{ClaimRequest, Headers, Labels, Outcome, OwnerAction, OwnerRequest, Payload, RecordName},
+    },
 };
 use semel_core::records::{
-    answer::Applied,
-    codec,
-    command::{Command, Entry},
-    memory::MemoryState,
-    state::State,
+    codec::{
+        self,
+        packed::{Applied, Command, Entry},
+    },
+    driver::MemoryState,
+    rules::State,
 };
 use semel_storage::{
     disk::OsDisk,

@@ -242,6 +242,12 @@ async fn measure(asked: &Asked, dir: &Path) {
                     eprintln!("skipping {name}: this build has no /v1/calls");
                     continue;
                 }
+                if let (Server::Semel(semel), "session") = (server, door)
+                    && !semel.serves_client().await
+                {
+                    eprintln!("skipping {name}: this build is older than the Rust client");
+                    continue;
+                }
                 let seen = server.drive(door, *concurrent, asked).await;
                 let rate = seen.cycles as f64 / seen.seconds;
                 eprintln!("round {round}, {concurrent:>4} callers, {name:<27} {rate:>9.0} cycles/s");

@@ -208,6 +208,12 @@ impl Semel {
         self.connect(self.port().await, 0).await.request(CALLS_ROUTE, "").await.status != 404
     }
 
+    /// Whether this build serves today's Rust client. Releases before 0.7.0 do not.
+    pub async fn serves_client(&self) -> bool {
+        let claim = format!(r#"{{"needs_level":8,"record":{{"operation":"{OPERATION}","key":"probe"}},"request":1}}"#);
+        self.connect(self.port().await, 0).await.request("POST /v1/claim", &claim).await.status == 200
+    }
+
     /// Callers of HTTP/JSON that share requests.
     pub async fn calls(&self, callers: usize) -> Vec<HttpCaller> {
         let port = self.port().await;
@@ -242,7 +248,7 @@ fn claim_of(key: &str) -> v1::ClaimRequest {
 
 fn complete_of(key: &str, fence: u64, outcome: Bytes) -> v1::CompleteRequest {
     let outcome = v1::Outcome { status: Some(201), body: Some(outcome), ..v1::Outcome::default() };
-    v1::CompleteRequest { record: record(key), fence: Some(fence), outcome: Some(outcome) }
+    v1::CompleteRequest { record: record(key), fence: Some(fence), outcome: Some(outcome), ..Default::default() }
 }
 
 fn granted(answer: &v1::ClaimAnswer) -> u64 {

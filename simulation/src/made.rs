@@ -351,6 +351,7 @@ fn changed_answered(applied: &Applied) -> Answered {
         lease_deadline: changed.lease_deadline.map(time),
         version: changed.version.map(|version| version.0),
         index: applied.index.0,
+        ..Default::default()
     })
 }
 
@@ -365,14 +366,19 @@ fn owner_call(name: &Name, fence: u64, action: &OwnerAction) -> Call {
         OwnerAction::Complete(outcome) => {
             let body = Some(outcome.body.bytes.0.clone());
             let outcome = v1::Outcome { status: Some(201), body, ..v1::Outcome::default() };
-            Call::Complete(v1::CompleteRequest { record, fence, outcome: Some(outcome) })
+            Call::Complete(v1::CompleteRequest { record, fence, outcome: Some(outcome), ..Default::default() })
         }
         OwnerAction::Release(evidence) => Call::Release(v1::ReleaseRequest {
             record,
             fence,
             evidence: evidence.as_ref().map(|_| "never sent".to_owned()),
+            ..Default::default()
         }),
-        OwnerAction::SuspendInFlight(_) => Call::SuspendInFlight(v1::SuspendRequest { record, fence, reason: None }),
-        OwnerAction::Suspend(_) => Call::Suspend(v1::SuspendRequest { record, fence, reason: None }),
+        OwnerAction::SuspendInFlight(_) => {
+            Call::SuspendInFlight(v1::SuspendRequest { record, fence, reason: None, ..Default::default() })
+        }
+        OwnerAction::Suspend(_) => {
+            Call::Suspend(v1::SuspendRequest { record, fence, reason: None, ..Default::default() })
+        }
     }
 }

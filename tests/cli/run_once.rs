@@ -99,7 +99,10 @@ async fn a_command_outlives_neither_its_supervisor_nor_its_lease() {
     killed.1.kill().await.unwrap();
     terminate(&terminated.1);
     let v1::Record { record, fence, .. } = read(&client, "lost").await;
-    client.suspend(v1::SuspendRequest { record, fence: Some(fence), reason: None }).await.unwrap();
+    client
+        .suspend(v1::SuspendRequest { record, fence: Some(fence), reason: None, ..Default::default() })
+        .await
+        .unwrap();
     ended(terminated.1).await.expect(143, "signal 15");
     ended(lost.1).await.expect(143, "lease could not be renewed");
     for (key, shell) in [("killed", killed.0), ("terminated", terminated.0), ("lost", lost.0)] {

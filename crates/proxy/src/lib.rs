@@ -22,16 +22,9 @@ mod server;
 
 pub use engine::{Door, Settings};
 pub use layer::IdempotencyLayer;
+pub use protocol::{body, problem};
 #[cfg(feature = "server")]
-pub use protocol::who;
-pub use protocol::{body, identity, key, multipart, prefer, problem, replay};
-#[cfg(feature = "server")]
-pub use server::{authorize, config, connect, inside, metrics, proxy, serving};
-
-/// Request counters.
-pub mod counts {
-    pub use crate::engine::counts::Doings;
-}
+pub use server::{config, connect, inside, serving};
 
 /// Settings by method and path.
 pub mod route {
@@ -39,9 +32,4 @@ pub mod route {
         route::{IDEMPOTENCY_KEY, KeyRule, Pattern, PatternError, Route},
         router::Routes,
     };
-}
-
-/// What runs a request: a server behind the proxy, or a service in the same process.
-pub mod upstream {
-    pub use crate::engine::upstream::{Failure, Upstream, Way};
 }

@@ -123,7 +123,7 @@ impl Caller {
     /// Sends a recorded call, whatever it is; what is remembered is sent again by this.
     pub async fn send(&self, name: &Name, call: Call) -> Answered {
         let client = &self.client;
-        let owner = |answer: &v1::OwnerAnswer| Answered::Owner(*answer);
+        let owner = |answer: &v1::OwnerAnswer| Answered::Owner(answer.clone());
         let record = |record: &v1::Record| Answered::Record(Box::new(record.clone()));
         match call.clone() {
             Call::Claim(request) => {

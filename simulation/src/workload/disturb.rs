@@ -32,7 +32,12 @@ impl Caller {
         if let Some(answer) = self.claim(name, request).await
             && let Some(fence) = answer.fence
         {
-            let request = v1::ReleaseRequest { record: Some(name.to_id()), fence: Some(fence), evidence: None };
+            let request = v1::ReleaseRequest {
+                record: Some(name.to_id()),
+                fence: Some(fence),
+                evidence: None,
+                ..Default::default()
+            };
             self.send_and_repeat(name, Call::Release(request)).await;
         }
     }
@@ -132,13 +137,19 @@ impl Caller {
                 let record = Some(v1::RecordId { key, ..name.to_id() });
                 Call::Claim(Box::new(v1::ClaimRequest { record, ..good }))
             }
-            5 => Call::Complete(v1::CompleteRequest { record, fence, outcome: None }),
+            5 => Call::Complete(v1::CompleteRequest { record, fence, outcome: None, ..Default::default() }),
             6 => Call::Complete(v1::CompleteRequest {
                 record,
                 fence,
                 outcome: Some(draw::outcome(&name, "forged", &mut self.rng)),
+                ..Default::default()
             }),
-            7 => Call::Release(v1::ReleaseRequest { record, fence, evidence: Some("forged".to_owned()) }),
+            7 => Call::Release(v1::ReleaseRequest {
+                record,
+                fence,
+                evidence: Some("forged".to_owned()),
+                ..Default::default()
+            }),
             _ => Call::Resolve(Box::new(v1::ResolveRequest {
                 record,
                 version: fence,

@@ -150,6 +150,7 @@ impl Caller {
             record: Some(name.to_id()),
             fence: Some(grant.fence),
             outcome: Some(outcome),
+            ..Default::default()
         };
         let told = self.send_and_repeat(name, Call::Complete(request(outcome.clone()))).await;
         // A confused owner: what it says second must count for nothing.
@@ -166,13 +167,15 @@ impl Caller {
 
     async fn release(&mut self, name: &Name, grant: &Grant) {
         let evidence = Some("the provider was never asked".to_owned());
-        let request = v1::ReleaseRequest { record: Some(name.to_id()), fence: Some(grant.fence), evidence };
+        let request =
+            v1::ReleaseRequest { record: Some(name.to_id()), fence: Some(grant.fence), evidence, ..Default::default() };
         self.send_and_repeat(name, Call::Release(request)).await;
     }
 
     async fn suspend(&mut self, name: &Name, grant: &Grant, call: fn(v1::SuspendRequest) -> Call) {
         let reason = Some("no answer from the provider".to_owned());
-        let request = v1::SuspendRequest { record: Some(name.to_id()), fence: Some(grant.fence), reason };
+        let request =
+            v1::SuspendRequest { record: Some(name.to_id()), fence: Some(grant.fence), reason, ..Default::default() };
         self.send_and_repeat(name, call(request)).await;
     }
 }

@@ -92,6 +92,7 @@ impl Caller {
             lease_ms: Some(LEASE_MS),
             actor: Some(actor.to_owned()),
             version: Some(listed.version),
+            ..Default::default()
         };
         let Answered::Record(taken) = self.send(&name, Call::Investigate(request)).await else { return };
         // Who walks away keeps others from it until its time is over; who dawdles speaks while it is another's.

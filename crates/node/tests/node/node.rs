@@ -94,7 +94,7 @@ async fn a_records_life_at_both_doors() {
     let conflict =
         grpc.claim(v1::ClaimRequest { request: Some("2".into()), ..other.clone() }).await.unwrap().into_inner();
     let (_, conflict_too) = running.post("/v1/claim", &format!(r#"{{{RECORD},"request":2}}"#)).await;
-    assert_eq!(still(&v1::ClaimAnswer::from(conflict).to_json()).member("since"), still(&conflict_too).member("since"));
+    assert_eq!(still(&conflict.to_json()).member("since"), still(&conflict_too).member("since"));
 
     let stale =
         grpc.begin(v1::BeginRequest { record: id(), fence: Some(fence - 1), lease_ms: None }).await.unwrap_err();
@@ -107,15 +107,22 @@ async fn a_records_life_at_both_doors() {
     let point = format!(r#"{{{RECORD},"fence":"{fence}","name":"sent","data":"AAEC"}}"#);
     assert_eq!(running.post("/v1/checkpoint", &point).await.0, 200);
     let outcome = v1::Outcome { status: Some(201), body: Some(b"\0done".as_slice().into()), ..Default::default() };
-    grpc.complete(v1::CompleteRequest { record: id(), fence: Some(fence), outcome: Some(outcome) }).await.unwrap();
+    grpc.complete(v1::CompleteRequest {
+        record: id(),
+        fence: Some(fence),
+        outcome: Some(outcome),
+        ..Default::default()
+    })
+    .await
+    .unwrap();
     let replay = grpc.claim(other).await.unwrap().into_inner();
     let (_, replay_too) = running.post("/v1/claim", &format!(r#"{{{RECORD},"request":{{"amount":1}}}}"#)).await;
-    assert_eq!(v1::ClaimAnswer::from(replay.clone()).to_json().member("outcome"), replay_too.member("outcome"));
+    assert_eq!(replay.to_json().member("outcome"), replay_too.member("outcome"));
     assert_eq!(replay.outcome.unwrap().body.as_deref(), Some(b"\0done".as_slice()));
 
     let get = grpc.get(v1::GetRequest { record: id(), with_outcome: Some(true) }).await.unwrap().into_inner();
     let (_, get_too) = running.post("/v1/get", &format!(r#"{{{RECORD},"with_outcome":true}}"#)).await;
-    assert_eq!(still(&v1::Record::from(get).to_json()), still(&get_too));
+    assert_eq!(still(&get.to_json()), still(&get_too));
     let history = v1::HistoryRequest { record: id(), page_size: None, cursor: None };
     let history = grpc.history(history).await.unwrap().into_inner();
     let (_, history_too) = running.post("/v1/history", &format!("{{{RECORD}}}")).await;
@@ -127,17 +134,14 @@ async fn a_records_life_at_both_doors() {
     let list = v1::ListRequest { tenant: Some("acme".into()), ..Default::default() };
     let page = grpc.list(list).await.unwrap().into_inner().message().await.unwrap().unwrap();
     let (_, page_too) = running.post("/v1/list", r#"{"tenant":"acme"}"#).await;
-    assert_eq!(
-        still(&v1::ListAnswer::from(page.clone()).to_json()).member("records"),
-        still(&page_too).member("records")
-    );
+    assert_eq!(still(&page.to_json()).member("records"), still(&page_too).member("records"));
     assert_eq!(page.records.len(), 1);
 
     let (_, set) =
         running.post("/v1/policy/set", r#"{"tenant":"acme","policy":{"replay_s":5,"records_max":"9"}}"#).await;
     let scope = v1::GetPolicyRequest { tenant: Some("acme".into()), operation: None };
     let policy = running.policies.clone().get(scope).await.unwrap().into_inner();
-    assert_eq!(still(&set), still(&v1::PolicyAnswer::from(policy).to_json()));
+    assert_eq!(still(&set), still(&policy.to_json()));
     assert_eq!(policy.overrides.unwrap().records_max, Some(9));
     let (_, cleared) = running.post("/v1/policy/set", r#"{"tenant":"acme","policy":{"records_max":null}}"#).await;
     assert_eq!(cleared.member("overrides").and_then(|own| own.member("records_max")), Some(&Json::Null));

@@ -32,8 +32,12 @@ async fn no_effect_waits_after_every_form_of_in_flight_suspend() {
     let node = Running::start().await;
     let mut grpc = node.records.clone();
     let json = async |key, flag| json!({"record": record(key), "fence": claim(&node, key).await, "in_flight": flag});
-    let message =
-        async |key| v1::SuspendRequest { record: id(key), fence: claim(&node, key).await.parse().ok(), reason: None };
+    let message = async |key| v1::SuspendRequest {
+        record: id(key),
+        fence: claim(&node, key).await.parse().ok(),
+        reason: None,
+        ..Default::default()
+    };
     node.call("suspend", json("plain", false).await).await;
     node.call("suspend", json("http", true).await).await;
     node.call("batch", json!({"items": [{"suspend": json("http-batch", true).await}]})).await;

@@ -40,8 +40,9 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-pub use self::intent::Intent;
-pub use crate::protocol::selection::{Keyed, Who, judge};
+pub(crate) use self::intent::Intent;
+pub(crate) use crate::protocol::selection::Keyed;
+pub use crate::protocol::selection::Who;
 use crate::{
     engine::{
         buffer::Budget,
@@ -174,7 +175,7 @@ impl Door {
     }
 
     /// What it has done, and is doing.
-    pub fn doings(&self) -> Doings {
+    pub(crate) fn doings(&self) -> Doings {
         let at_work = limits::DOOR_WORKS_MAX - self.0.works.available_permits();
         let (counted, backlog) = (self.0.counts.doings(), self.0.store.backlog());
         Doings {
@@ -197,7 +198,7 @@ impl Door {
     }
 
     /// The answer that tells a problem.
-    pub fn tell(&self, problem: &Problem) -> Response<Body> {
+    pub(crate) fn tell(&self, problem: &Problem) -> Response<Body> {
         problem.response(&self.0.settings.naming)
     }
 
@@ -244,7 +245,7 @@ impl Door {
     ///
     /// # Errors
     /// `body_too_large`; or that it broke off, or stopped, or that there is no room.
-    pub async fn spool<B>(&self, route: &Route, body: &mut B) -> Result<Spooled, Problem>
+    pub(crate) async fn spool<B>(&self, route: &Route, body: &mut B) -> Result<Spooled, Problem>
     where
         B: HttpBody<Data = Bytes> + Unpin,
     {
@@ -292,7 +293,7 @@ impl Door {
     }
 
     /// Answers a request with a key. Where this future is dropped, what has begun goes on.
-    pub async fn answer<U: Upstream>(&self, intent: Intent<'_>, upstream: U) -> Response<Body> {
+    pub(crate) async fn answer<U: Upstream>(&self, intent: Intent<'_>, upstream: U) -> Response<Body> {
         let wait = intent.preferred_wait();
         let pending = self.0.results.keyed.pending(1, intent.wait());
         let response = self.respond(self.find(intent, upstream).await, wait);

@@ -406,7 +406,7 @@ async fn redirect() {
         let first = text(&case["first"]);
         let relation = redirect::relation(Run::new(case).head.uri.path(), first);
         let outcome = case.get("outcome").map(stored_outcome);
-        let key = crate::key::fit(case["key"].as_str().unwrap_or("k").as_bytes());
+        let key = crate::protocol::key::fit(case["key"].as_str().unwrap_or("k").as_bytes());
         Ok(json!({
             "relation": relation.map(|relation| format!("{relation:?}").to_lowercase()),
             "target": outcome.and_then(|outcome| redirect::target(&outcome, first)),

@@ -22,10 +22,6 @@ pub(crate) fn canonical_operation(method: &Method, path: &str) -> String {
 }
 
 /// The scheme 1 fingerprint of a request on this route, as release 0.1.0 recorded it. It ignores credentials.
-pub fn fingerprint(route: &Route, method: &Method, uri: &Uri, headers: &HeaderMap, body: &[u8]) -> Fingerprint {
-    with_body(route, method, uri, headers, &body_form(headers, &route.fingerprint_without, body))
-}
-
 pub(crate) fn with_body(route: &Route, method: &Method, uri: &Uri, headers: &HeaderMap, body: &Body) -> Fingerprint {
     let mut request = HttpRequest::new(method.as_str(), uri.path());
     if let Some(query) = uri.query() {

@@ -1,6 +1,6 @@
 //! Per-route settings beyond those of [`Route`](crate::route::Route).
 //!
-//! Programs build `Route` with struct literals, so it can't gain fields without breaking them.
+//! `Route` is public, and these are not.
 
 use std::time::Duration;
 

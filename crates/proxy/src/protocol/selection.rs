@@ -113,18 +113,6 @@ impl std::fmt::Debug for Keyed {
     }
 }
 
-/// The key of a request on this route, if the route looks for one and there is one.
-///
-/// # Errors
-/// `key_missing` if the route requires a key, `key_invalid` if the key is malformed.
-pub fn judge(route: &Route, method: &Method, headers: &HeaderMap) -> Result<Option<Keyed>, Problem> {
-    if !route.applies_to(method) {
-        return Ok(None);
-    }
-    let selection = Selection { route, rules: &Arc::default(), method: method.clone(), path: None, legacy: None };
-    selection.keyed(method, headers, header_key(route, headers)?)
-}
-
 /// A key as the request has it. The fields are those of [`Keyed`].
 #[derive(Clone, Default)]
 pub(crate) struct Sent {

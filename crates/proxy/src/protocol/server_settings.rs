@@ -1,5 +1,4 @@
-//! Proxy-wide settings beyond those of [`Config`](crate::config::Config), which can't gain fields without breaking programs that
-//! build it with a struct literal.
+//! Proxy-wide settings beyond those of [`Config`](crate::config::Config).
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 

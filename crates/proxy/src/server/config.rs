@@ -91,16 +91,10 @@ pub enum ConfigError {
 }
 
 impl Config {
-    /// Reads a file.
+    /// Reads the file, if there is one. `flags` override its `[proxy]` table.
     ///
     /// # Errors
     /// [`ConfigError`], with file, line and key.
-    pub fn read(path: &Path) -> Result<Self, ConfigError> {
-        Self::load(Some(path), &Recovery::default())
-    }
-
-    /// Reads the file, if there is one. `flags` override its `[proxy]` table.
-    #[doc(hidden)]
     pub fn load(path: Option<&Path>, flags: &Recovery) -> Result<Self, ConfigError> {
         let Some(path) = path else { return Self::parse_with(Path::new(""), "", flags) };
         let unreadable = |source| ConfigError::Read { path: path.to_owned(), source };

@@ -98,7 +98,7 @@ mod tests {
     use super::*;
     use crate::{
         connect::{Protocol, Server},
-        upstream::{Failure, Way},
+        engine::upstream::{Failure, Way},
     };
 
     #[tokio::test]

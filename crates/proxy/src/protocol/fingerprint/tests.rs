@@ -42,7 +42,8 @@ async fn the_published_vectors_hold() {
         let whole = Fingerprints::of(&head, &route, &rules, None, &credentials, &digests);
         let found = if rules.key_only { Fingerprints::key_only(&credentials) } else { whole };
         assert_eq!(found.current.hex(), vector.digest, "{}", vector.name);
-        let legacy = identity::fingerprint(&route, &head.method, &head.uri, &head.headers, &body);
+        let form = identity::body_form(&head.headers, &route.fingerprint_without, &body);
+        let legacy = identity::with_body(&route, &head.method, &head.uri, &head.headers, &form);
         assert_eq!(whole.legacy, Some(legacy), "{}", vector.name);
     }
 }

@@ -16,7 +16,14 @@ fn of(uri: &str, lines: &[(&str, &str)], body: &[u8]) -> Fingerprint {
 }
 
 fn with(route: &Route, uri: &str, lines: &[(&str, &str)], body: &[u8]) -> Fingerprint {
-    fingerprint(route, &Method::POST, &uri.parse().unwrap(), &fields(lines), body)
+    let headers = fields(lines);
+    with_body(
+        route,
+        &Method::POST,
+        &uri.parse().unwrap(),
+        &headers,
+        &body_form(&headers, &route.fingerprint_without, body),
+    )
 }
 
 const JSON: &[(&str, &str)] = &[("content-type", "application/json; charset=utf-8")];
