@@ -11,7 +11,6 @@ from kit.releases import release_binary
 from . import imports, sharing
 from .cluster import Json
 from .gateway import Gateway, Handler, Request, Response, always, in_turn, refusal
-from .outages import USUAL_DEADLINE_MS
 from .requests_in_steps import attempt, once
 from .session import Scenarios, Session
 from .steps import expect
@@ -47,22 +46,26 @@ def older_node(s: Session) -> Handler:
     return handle
 
 
-def expect_advice(s: Session, event: Json) -> None:
+def expect_advice(event: Json) -> None:
     expect(f"whether {event} has the advice", ADVICE in event["detail"], True)
+
+
+def expect_refusal(s: Session, event: Json) -> None:
+    expect_advice(event)
     if s.has_gateway:
-        expect("the code and the effect", (event["code"], event["effect"]), ("unavailable", "none"))
+        expect("the code and the effect", (event.get("code"), event.get("effect")), ("unavailable", "none"))
 
 
 @scenarios.add(slow=True)
 async def a_node_of_release_0_6_0_grants_nothing(s: Session) -> None:
     binary = await asyncio.to_thread(release_binary, "0.6.0")
     node = await asyncio.to_thread(kit.start_dev, s.box, name=s.operation, binary=binary)
-    await s.connect({"SEMEL_ENDPOINT": node.url}, deadline_ms=USUAL_DEADLINE_MS)
-    expect_advice(s, await s.done(s.send(s.run("k")), "unavailable"))
+    await s.connect({"SEMEL_ENDPOINT": node.url})
+    expect_refusal(s, await s.done(s.send(s.run("k")), "unavailable"))
     if "steps" in s.driver.capabilities:
-        expect_advice(s, await attempt(s, [once("charge")], "unavailable", ""))
+        expect_advice(await attempt(s, [once("charge")], "unavailable", ""))
     if "imports" in s.driver.capabilities:
-        expect_advice(s, await s.done(imports.start(s), "unavailable"))
+        expect_refusal(s, await s.done(imports.start(s), "unavailable"))
     expect("the records", (await asyncio.to_thread(node.api, "list", {}))["records"], [])
     await s.close()
     node.kill()
@@ -70,11 +73,11 @@ async def a_node_of_release_0_6_0_grants_nothing(s: Session) -> None:
 
 @scenarios.add("connect")
 async def a_call_fails_with_advice_and_runs_after_the_upgrade(s: Session) -> None:
-    await s.connect(deadline_ms=USUAL_DEADLINE_MS)
+    await s.connect()
     s.gateway.default = older_node(s)
     for options in ({}, {"staged": False}):
-        expect_advice(s, await s.done(s.send(s.run("k", **options)), "unavailable"))
-    expect("the calls", {request.verb for request in s.gateway.take()}, {"claim"})
+        expect_refusal(s, await s.done(s.send(s.run("k", **options)), "unavailable"))
+    expect("the calls", [request.verb for request in s.gateway.take()], ["claim"] * 2)
     s.gateway.default = s.gateway.forward
     await s.perform_run("k", result="ran")
 
@@ -98,30 +101,31 @@ async def shared_claims_are_refused_too(s: Session) -> None:
     await sharing.connect(s, s.gateway.forward)
     s.gateway.default = older_node(s)
     for event in await s.together(*(s.attempt(key, "claim", request=1) for key in "ab")):
-        expect_advice(s, event)
+        expect_refusal(s, event)
     expect("the requests", sharing.sizes(s), [2])
 
 
 @scenarios.add("connect")
 async def only_a_refusal_of_the_member_itself_counts(s: Session) -> None:
     await s.connect()
-    too_low = "needs_level: this node supports feature level 7"
+    too_low = "needs_level is 8, but this node supports feature level 7"
     for detail, code in [(too_low, "unavailable"), ("labels.needs_level: a string is required", "invalid_argument")]:
         s.gateway.default = always(refusal(400, "invalid_argument", detail=detail))
         await s.done(s.send(s.attempt("k", "claim", request=1)), "failed", code=code, effect="none")
 
 
-@scenarios.add("connect", "imports", timing=True)
+@scenarios.add("connect", "imports")
 async def an_import_stops_and_calls_no_row_invalid(s: Session) -> None:
-    await s.connect(deadline_ms=2000 * s.slowdown)  # A batch may be repeated for that long.
+    await s.connect()
     s.gateway.default = older_node(s)
-    expect_advice(s, await s.done(imports.start(s), "unavailable"))
+    expect_refusal(s, await s.done(imports.start(s), "unavailable"))
+    expect("the calls", [request.verb for request in s.gateway.take()], ["batch"])
     expect("the rows", await s.states(*imports.KEYS), ["absent"] * imports.ROWS)
 
 
 @scenarios.add("connect", "steps")
 async def a_request_whose_later_step_is_refused_stays_open(s: Session) -> None:
-    await s.connect(None, share_requests=False, deadline_ms=USUAL_DEADLINE_MS)
+    await s.connect(None, share_requests=False)
     s.gateway.routes["claim"] = in_turn(s.gateway.forward, s.gateway.forward, older_node(s))
     plan = [once("row"), once("charge")]
     await attempt(s, plan, "unavailable|indeterminate|threw", "row")
