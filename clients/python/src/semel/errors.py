@@ -171,6 +171,10 @@ class _SettingRefused(Refused, ConfigurationError):
     """The server rejected a recovery option. Unlike other invalid arguments, it is no fault of the request at hand."""
 
 
+class _OlderNode(Refused):
+    """The node lacks the feature level that this SDK needs. Another node may have it, but waiting does not help."""
+
+
 class RefusedAtLast(SemelError):
     """The last try was refused for good, and an earlier one, whose result was not learnt, may have been applied."""
 
@@ -462,7 +466,8 @@ def clarified(problem: Mapping[str, Any]) -> Mapping[str, Any]:
 
 def refused(problem: Mapping[str, Any]) -> Refused:
     """The refusal that a problem, or a batch's `refused`, tells."""
-    problem = clarified(problem)
+    if (clear := clarified(problem)) is not problem:
+        return _OlderNode(clear)
     if problem.get("code") == "invalid_argument" and _REFUSED_OPTION.search(str(problem.get("detail"))):
         return _SettingRefused(problem)
     return OwnershipLost(problem) if problem.get("code") in _OWNERSHIP else Refused(problem)

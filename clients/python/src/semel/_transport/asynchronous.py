@@ -85,7 +85,7 @@ class AsyncTransport:
     async def post(self, path: str, body: Mapping[str, Any], until: float, give_up: float) -> dict[str, Any]:
         """`until` ends this attempt and `give_up` the whole call. Time in the local queue counts only for the call."""
         pool = self._pools.get(asyncio.get_running_loop()) or await self._new_pool()
-        node, headers, data = request = self._request(body)
+        node, headers, data = request = self._request(path, body)
         may_share = self._shared.share_requests and is_shareable(path, body) and node.sharing.takes(data)
         pool.shareable += may_share
         try:
@@ -114,8 +114,8 @@ class AsyncTransport:
             pool.shareable -= 1
         return bool(pool.open)
 
-    def _request(self, body: Mapping[str, Any]) -> Request:
-        return self._shared.nodes.current(), *self._shared.encode(body)
+    def _request(self, path: str, body: Mapping[str, Any]) -> Request:
+        return self._shared.nodes.current(), *self._shared.encode(path, body)
 
     async def _post_alone(
         self, pool: _Pool, path: str, body: Mapping[str, Any], request: Request, until: float, give_up: float
@@ -138,7 +138,7 @@ class AsyncTransport:
             await slots.acquire()
         try:
             # The leader, the token and the wait may have changed in the queue.
-            node, _, _ = request = self._request(body) if is_queued else request
+            node, _, _ = request = self._request(path, body) if is_queued else request
             connection = await self._connection(pool, node, until)
             return self._shared.interpret(node, *await self._exchange(pool, connection, path, request, until))
         finally:

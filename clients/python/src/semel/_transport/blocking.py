@@ -33,6 +33,18 @@ CLUSTER_ID = "semel-cluster-id"
 LINEAGE = "semel-lineage"
 
 _to_json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
+#: The feature level whose rules this SDK relies on.
+NEEDS_LEVEL = 8
+
+
+def _with_level(path: str, body: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Makes an older node refuse each claim. The member comes first: a node names only one unknown member."""
+    if path == "/v1/claim":
+        return {"needs_level": NEEDS_LEVEL, **body}
+    if path == "/v1/batch":
+        items = [{verb: _with_level(f"/v1/{verb}", one) for verb, one in item.items()} for item in body["items"]]
+        return {**body, "items": items}
+    return body
 
 
 class Transport:
@@ -63,18 +75,18 @@ class Transport:
             return {**self._headers, **self._trace()}
         return {**self._headers, **self._trace(), "authorization": f"Bearer {self._token.current()}"}
 
-    def encode(self, body: Mapping[str, Any]) -> Tuple[Dict[str, str], bytes]:
+    def encode(self, path: str, body: Mapping[str, Any]) -> Tuple[Dict[str, str], bytes]:
         """The headers and body of a request."""
         headers = self._authorized()
         if self.nodes.asks_for_leader():
             headers["semel-no-forward"] = "1"
         if expectation := self.cluster.expectation:
             headers[EXPECT_CLUSTER] = expectation
-        return headers, _to_json(body).encode("utf-8")
+        return headers, _to_json(_with_level(path, body)).encode("utf-8")
 
     def post(self, path: str, body: Mapping[str, Any], until: float) -> Dict[str, Any]:
         """One try: the answer, or why there is none."""
-        headers, text = self.encode(body)
+        headers, text = self.encode(path, body)
         node = self.nodes.current()
         send = self._sharing.send if self.share_requests and is_shareable(path, body) else self.send_alone
         try:

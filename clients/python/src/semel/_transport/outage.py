@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from ..errors import NONE, Lost, Refused, SemelError, TimedOut, Unreachable
+from ..errors import NONE, Lost, Refused, SemelError, TimedOut, Unreachable, _OlderNode
 from .bridge import resolved
 from .nodes import Nodes
 
@@ -30,7 +30,11 @@ Probe = tuple[float, float]
 
 def is_failure(error: SemelError) -> bool:
     if isinstance(error, Refused):
-        return error.code in ("unavailable", "result_unknown") and error.leader is None
+        return (
+            error.code in ("unavailable", "result_unknown")
+            and error.leader is None
+            and not isinstance(error, _OlderNode)
+        )
     return isinstance(error, (Unreachable, Lost, TimedOut))
 
 

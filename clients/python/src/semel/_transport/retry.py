@@ -11,7 +11,7 @@ import threading
 import time
 from typing import Any, Awaitable, Callable, Literal, Optional, TypeVar, Union
 
-from ..errors import NONE, UNKNOWN, Refused, RefusedAtLast, SemelError, Unreachable
+from ..errors import NONE, UNKNOWN, Refused, RefusedAtLast, SemelError, Unreachable, _OlderNode
 from .bridge import resolved
 from .outage import Outage, is_failure
 
@@ -82,7 +82,7 @@ async def repeat(
     failure ends the call. `failure` is that of a first try that the caller has made."""
     backoff = Backoff()
     doubt: Optional[SemelError] = None
-    redirects = failures = last_tries = 0
+    redirects = failures = last_tries = older_nodes = 0
     while True:
         if failure is None:
             try:
@@ -93,7 +93,10 @@ async def repeat(
                 budget.deposit()
                 return answer
         error, failure = failure, None
-        if not _repeats_by_itself(error):
+        older_nodes += (is_older := isinstance(error, _OlderNode))
+        if is_older and outage is not None and older_nodes < outage.node_count:
+            continue
+        if is_older or not _repeats_by_itself(error):
             # It speaks for the last try alone.
             if doubt is not None and error.effect == NONE:
                 raise RefusedAtLast(error, doubt) from error
