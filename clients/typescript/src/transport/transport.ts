@@ -5,6 +5,8 @@ import {
   ClusterChangedError,
   fromRefusal,
   messageOf,
+  OLDER_NODE,
+  rejectsLevel,
   SemelError,
   UnavailableError,
 } from '../values/errors.js';
@@ -24,6 +26,8 @@ import { errorCode, Telemetry } from './telemetry.js';
 const ATTEMPT_MS_MAX = 5000;
 const ATTEMPT_MS_MIN = 20;
 const IMMEDIATE_RETRIES_MAX = 4;
+/** The feature level whose rules this SDK relies on. */
+const NEEDS_LEVEL = 8;
 
 export interface Call extends CallOptions {
   /** How long the server may hold a claim while another attempt runs. */
@@ -42,7 +46,8 @@ export function withTrace({ signal, timeoutMs, waitMs, owner, onceMs, forClaim }
 }
 
 /** `store` is what a failed attempt shows about the store, if anything. */
-type Attempt<T> = { answer: T } | { error: SemelError; retryNow?: boolean; giveUp?: boolean; store?: 'up' | 'down' };
+type Attempt<T> =
+  { answer: T } | { error: SemelError; retryNow?: boolean; giveUp?: boolean; isOlder?: boolean; store?: 'up' | 'down' };
 
 /** Whether a network error proves that no byte of the request was sent. */
 function neverSent(error: unknown): boolean {
@@ -68,6 +73,19 @@ function createSharing({ fetch: custom, shareRequests }: SemelOptions, tls: Tls 
 /** The operation of a command, or of a batch's first one. */
 function operationOf(params: { record?: RecordId; items?: object[] }): string | undefined {
   return (params.record ?? Object.values(params.items?.[0] ?? {})[0]?.record)?.operation;
+}
+
+/** Makes an older node refuse each claim. The member comes first: a node names only one unknown member. */
+function encode(method: string, params: object): string {
+  if (method === 'claim') return `{"needs_level":${NEEDS_LEVEL},${JSON.stringify(params).slice(1)}`;
+  if (method !== 'batch') return JSON.stringify(params);
+  const items = (params as { items: object[] }).items.flatMap((item) => Object.entries(item));
+  return `{"items":[${items.map(([verb, command]) => `{"${verb}":${encode(verb, command)}}`).join()}]}`;
+}
+
+/** A batch has one kind of command, so a node that is too old for one of its claims has applied nothing. */
+function isFromOlderNode(json: (Partial<Refusal> & { items?: { refused?: Refusal }[] }) | undefined): boolean {
+  return Array.isArray(json?.items) ? json.items.some((item) => rejectsLevel(item?.refused)) : rejectsLevel(json);
 }
 
 /** Sends API calls, with retries and failover. */
@@ -154,7 +172,7 @@ export class Transport {
     if (signal) setMaxListeners(Number.POSITIVE_INFINITY, signal);
     const waitUntil = performance.now() + waitMs;
     const deadline = waitUntil + timeoutMs;
-    const json = JSON.stringify(params);
+    const json = encode(method, params);
     const body = (): string => {
       const waitLeft = waitMs && Math.round(waitUntil - performance.now());
       return waitLeft > 0 ? `${json.slice(0, -1)},"wait_ms":${waitLeft}}` : json;
@@ -186,6 +204,8 @@ export class Transport {
       if (inDoubt) error.effect = 'unknown';
       if (result.retryNow && immediateRetries++ < IMMEDIATE_RETRIES_MAX) continue;
       if (call.onceMs || result.giveUp) throw error;
+      if (result.isOlder && --untriedNodes <= 0) throw error;
+      if (result.isOlder) continue;
       // After owner_may_act the evidence must be gathered again, so that retry is the caller's.
       if (!error.retryable || error.code === 'owner_may_act') throw error;
       if (store === 'down') untriedNodes--;
@@ -272,12 +292,14 @@ export class Transport {
       const message = `${endpoint} belongs to cluster ${clusterId}, not ${this.cluster.id}${advice}`;
       return { error: new UnavailableError(message, {}) };
     }
-    if (succeeded) return { answer: json as T };
-    if (json && 'code' in json && 'effect' in json) {
-      const refusal = json as Refusal;
+    const isOlder = isFromOlderNode(json);
+    if (succeeded && !isOlder) return { answer: json as T };
+    if (isOlder || (json && 'code' in json && 'effect' in json)) {
+      const refusal = isOlder ? OLDER_NODE : (json as Refusal);
       const error = fromRefusal(refusal);
       if (refusal.leader) this.#endpoints.follow(refusal.leader.endpoint, endpoint);
       else if (error instanceof UnavailableError) this.#endpoints.failed(endpoint);
+      if (isOlder) return { error, isOlder };
       // A refusal that must not be repeated, such as the test kit's, keeps nobody waiting.
       const giveUp = refusal.code === 'unavailable' && refusal.retryable === false;
       if (refusal.leader) return { error, retryNow: true, giveUp };
