@@ -191,7 +191,7 @@ func (d *driver) finish(c command, done event, err error) {
 			done["result"] = "cancelled"
 		case c.Op == "try" && !reused:
 			done["result"] = "failed"
-		case c.Op != "run" || semel.ErrorCode(err) == semel.CodeMisconfigured || semel.ErrorCode(err) == "rate_limited":
+		case c.Op != "run" && c.Op != "import" || semel.ErrorCode(err) == semel.CodeMisconfigured || semel.ErrorCode(err) == "rate_limited":
 			done["result"] = "error"
 		}
 	}
@@ -217,7 +217,7 @@ func askAboutKey(ctx context.Context, client *semel.Client, c command) (_ event,
 	return done, err
 }
 
-func runImport(ctx context.Context, client *semel.Client, c command, ending <-chan command) event {
+func runImport(ctx context.Context, client *semel.Client, c command, ending <-chan command) (event, error) {
 	started, done := []int{}, event{"result": "imported"}
 	stats, err := semel.Import(ctx, client, firstRows(c.Rows), semel.ImportParams[int]{
 		Params: func(row int) semel.Params {
@@ -232,10 +232,13 @@ func runImport(ctx context.Context, client *semel.Client, c command, ending <-ch
 			return nil
 		},
 	})
+	if semel.ErrorCode(err) == semel.CodeUnavailable {
+		return done, err
+	}
 	if done["value"] = started; err != nil && stats.Applied+stats.Skipped+stats.Indeterminate+stats.Failed < c.Rows {
 		done["result"], done["detail"] = "error", err.Error()
 	}
-	return done
+	return done, nil
 }
 
 func perform(ctx context.Context, client *semel.Client, c command, ending <-chan command) (event, error) {
@@ -278,7 +281,7 @@ func perform(ctx context.Context, client *semel.Client, c command, ending <-chan
 		Wait:      ms(c.WaitMS),
 	}
 	if c.Op == "import" {
-		return runImport(ctx, client, c, ending), nil
+		return runImport(ctx, client, c, ending)
 	}
 	if c.Op != "run" {
 		return followPlan(ctx, client, c, params), nil

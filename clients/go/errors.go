@@ -89,6 +89,7 @@ type Error struct {
 	retryable    bool
 	redirected   bool
 	skipsBackoff bool
+	isOlderNode  bool // another node may serve this SDK, but waiting does not help
 	isOfStep     bool // outside a durable function, where it says nothing about the effects of the other steps
 	sign         sign
 	record, step RecordID

@@ -63,7 +63,7 @@ func (o *outgoing) isLongPoll() bool {
 func (o *outgoing) updateTTL() (err error) {
 	if claim, ok := o.request.(*claimRequest); ok {
 		claim.TTLMS = max(1, inUnits(time.Until(o.deadline), time.Millisecond))
-		o.body, err = json.Marshal(claim)
+		o.body, err = encodeCall(o.verb, claim)
 	}
 	return err
 }

@@ -66,7 +66,7 @@ func (b *importBatch[T]) send(
 ) []batchResult {
 	calls := make([]batchCall, len(rows))
 	for i, row := range rows {
-		calls[i] = batchCall{verb: request(row)}
+		calls[i] = batchCall{verb, request(row)}
 	}
 	return b.client.transport.batch(context.WithoutCancel(ctx), b.client.timeout, calls)
 }
@@ -156,9 +156,9 @@ func (b *importBatch[T]) begin(ctx context.Context, left []*importRow[T]) error 
 		return nil
 	}
 	size := int(time.Duration(len(b.applied)) * beginAhead / max(elapsed, time.Millisecond))
-	calls := []batchCall{{"begin": left[0].claim.beginRequest()}}
+	calls := []batchCall{{"begin", left[0].claim.beginRequest()}}
 	for len(calls) < min(size, len(left)) && left[0].mayBeginAhead() && left[len(calls)].mayBeginAhead() {
-		calls = append(calls, batchCall{"begin": left[len(calls)].claim.beginRequest()})
+		calls = append(calls, batchCall{"begin", left[len(calls)].claim.beginRequest()})
 	}
 	sentAt := time.Now()
 	results := b.completeAnd(ctx, calls...)
@@ -182,7 +182,7 @@ func (b *importBatch[T]) completeAnd(ctx context.Context, others ...batchCall) [
 	for i, row := range rows {
 		requests[i] = row.claim.grant
 		requests[i].Outcome, requests[i].Labels = &nullOutcome, row.claim.labels.all()
-		calls[i] = batchCall{"complete": requests[i]}
+		calls[i] = batchCall{"complete", requests[i]}
 	}
 	results := b.client.transport.batch(ctx, b.client.recordTimeout, append(calls, others...))
 	for i, row := range rows {

@@ -29,7 +29,7 @@ func retry(ctx context.Context, deadline time.Time, attempt func() *Error) error
 		case ctx.Err() != nil:
 		case err.redirected && redirects < maxRedirects:
 			redirects++
-		case !err.retryable || time.Until(deadline) < err.RetryAfter+2*minBackoff:
+		case !err.retryable || err.isOlderNode || time.Until(deadline) < err.RetryAfter+2*minBackoff:
 			return err
 		case !err.skipsBackoff:
 			sleep(ctx, min(pause, time.Until(deadline)-minBackoff))

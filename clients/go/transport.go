@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"slices"
 	"time"
 )
 
@@ -80,14 +81,34 @@ func (t *transport) call(ctx context.Context, timeout time.Duration, verb string
 	})
 }
 
+// claimStart opens every claim with the feature level whose rules this SDK relies on, so that an older node refuses
+// it. The member comes first: a node names only one unknown member.
+const claimStart = `{"needs_level":8,`
+
+func encodeCall(verb string, request any) ([]byte, error) {
+	body, err := json.Marshal(request)
+	if err != nil || verb != "claim" {
+		return body, err
+	}
+	return slices.Concat([]byte(claimStart), body[1:]), nil
+}
+
 // A batchResult is the answer to one item of a batch.
 type batchResult struct {
 	claim *claimAnswer
 	err   error
 }
 
-// A batchCall maps one verb to its request.
-type batchCall map[string]any
+// A batchCall is one item of a batch.
+type batchCall struct {
+	verb    string
+	request any
+}
+
+func (c batchCall) MarshalJSON() ([]byte, error) {
+	body, err := encodeCall(c.verb, c.request)
+	return fmt.Appendf(nil, `{"%s":%s}`, c.verb, body), err
+}
 
 // batch makes the calls together, and retries those that failed temporarily.
 func (t *transport) batch(ctx context.Context, timeout time.Duration, requests []batchCall) []batchResult {
@@ -135,10 +156,13 @@ func (t *transport) batch(ctx context.Context, timeout time.Duration, requests [
 	return results
 }
 
-// post makes one attempt.
+// post makes one attempt. It moves on from nodes that are older than this SDK.
 func (t *transport) post(ctx context.Context, timeout time.Duration, verb string, request, answer any) *Error {
 	startedAt, result := time.Now(), "ok"
 	err := t.send(ctx, timeout, verb, request, answer)
+	for left := t.outage.nodeCount - 1; left > 0 && err != nil && err.isOlderNode; left-- {
+		err = t.send(ctx, timeout-time.Since(startedAt), verb, request, answer)
+	}
 	if t.outage.observe(startedAt, err); err == nil {
 		t.wake()
 	} else {
@@ -157,7 +181,7 @@ func (t *transport) wake() {
 }
 
 func (t *transport) send(ctx context.Context, timeout time.Duration, verb string, request, answer any) *Error {
-	body, err := json.Marshal(request)
+	body, err := encodeCall(verb, request)
 	if err != nil {
 		return &Error{Code: CodeInvalidArgument, Message: "cannot encode the call", Err: err}
 	}
@@ -220,6 +244,8 @@ func (t *transport) interpret(endpoint string, result reply, answer any) *Error 
 	case p.Leader != nil:
 		t.nodes.follow(endpoint, p.Leader.Endpoint)
 		err.redirected = true
+	case err.isOlderNode:
+		t.nodes.leave(endpoint, false)
 	case err.Code == CodeUnavailable:
 		t.nodes.leave(endpoint, false)
 		err.sign = storeDown

@@ -312,15 +312,10 @@ var (
 	refusedLevel   = regexp.MustCompile(`^(items\[\d+\]\.claim\.)?needs_level\b`)
 )
 
-// olderNode is what a node's rejection of a claim's needs_level counts as.
-var olderNode = problem{
-	Code: CodeUnavailable, Retryable: true, Effect: "none",
-	Detail: "this node is older than the SDK; upgrade the nodes before the SDKs",
-}
-
 func (p *problem) toError() *Error {
 	if p.Code == CodeInvalidArgument && refusedLevel.MatchString(p.Detail) {
-		p = &olderNode
+		const message = "this node is older than the SDK; upgrade the nodes before the SDKs"
+		return &Error{Code: CodeUnavailable, Message: message, retryable: true, isOlderNode: true}
 	}
 	err := &Error{
 		Code:           p.Code,
