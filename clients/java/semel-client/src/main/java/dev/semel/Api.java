@@ -239,6 +239,7 @@ final class Api {
         long pause = 0;
         int errors = 0;
         int failures = 0;
+        int olderNodes = 0;
         try {
             while (true) {
                 try {
@@ -254,6 +255,11 @@ final class Api {
                     }
                 } catch (SemelException e) {
                     inDoubt |= e.effect() == Effect.UNKNOWN;
+                    boolean isOlderNode = e.getCause() instanceof Wire.OlderNode;
+                    if (isOlderNode && ++olderNodes < outage.nodeCount()) {
+                        pause = 0;
+                        continue;
+                    }
                     long bound = MIN_BACKOFF_NANOS << Math.min(errors++, MAX_BACKOFF_DOUBLINGS);
                     failures += Outage.isFailure(e) ? 1 : 0;
                     // A probe's few tries are free, because the outage may have emptied the budget.
@@ -264,7 +270,7 @@ final class Api {
                     boolean isOver = (kind == Kind.CLAIM || kind == Kind.STEP_REPORT) && outage.endsClaim(failures)
                             || isReport && isExitOverdue.getAsBoolean();
                     // A verdict that came too early needs fresh evidence, not a repeat.
-                    if (!e.retryable() || e.code().equals("owner_may_act") || !hasTime || isOver
+                    if (!e.retryable() || e.code().equals("owner_may_act") || !hasTime || isOver || isOlderNode
                             || !(isReport || probesNext || withdraw())) {
                         throw inDoubt ? withUnknownEffect(e) : e;
                     }

@@ -46,7 +46,12 @@ final class Outage {
     }
 
     static boolean isFailure(SemelException error) {
-        return error instanceof UnavailableException && !(error.getCause() instanceof Redirect);
+        return error instanceof UnavailableException && !(error.getCause() instanceof Redirect)
+                && !(error.getCause() instanceof Wire.OlderNode);
+    }
+
+    int nodeCount() {
+        return nodes;
     }
 
     void answered() {

@@ -139,7 +139,7 @@ final class Sharing {
 
     /** Null if the body is too large. Jackson writes no line breaks, and {@link Telemetry} has validated the trace. */
     private static byte[] line(Outgoing call) {
-        byte[] body = Wire.bytes(call.body().get());
+        byte[] body = call.bytes();
         if (body.length > MAX_BODY_BYTES) {
             return null;
         }
@@ -264,7 +264,7 @@ final class Sharing {
             return Collections.nCopies(calls.size(), Optional.of(Reply.of(response)));
         }
         if (status != 200) {
-            // An older node behind a load balancer, or a gateway that does not know the route.
+            // A gateway that does not know the route.
             pausedAt.put(target.node(), System.nanoTime());
             return Collections.nCopies(calls.size(), Optional.empty());
         }

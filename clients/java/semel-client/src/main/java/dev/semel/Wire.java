@@ -42,6 +42,15 @@ final class Wire {
     private Wire() {
     }
 
+    /** The cause of an {@link UnavailableException} that another node may not give, but that waiting does not cure. */
+    static final class OlderNode extends Exception {
+        private static final long serialVersionUID = 1L;
+
+        OlderNode(String detail) {
+            super(detail, null, false, false);
+        }
+    }
+
     static ObjectNode object() {
         return JSON.createObjectNode();
     }
@@ -122,7 +131,7 @@ final class Wire {
         if (code.equals("invalid_argument")) {
             if (REFUSED_LEVEL.matcher(detail).lookingAt()) {
                 return new UnavailableException("this node is older than the SDK; upgrade the nodes before the SDKs",
-                        Effect.NONE, Duration.ZERO, null);
+                        Effect.NONE, Duration.ZERO, new OlderNode(detail));
             }
             if (REFUSED_SETTING.matcher(detail).find()) {
                 return new ConfigurationException(detail);
