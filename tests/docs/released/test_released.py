@@ -40,3 +40,7 @@ def test_a_listed_example_fails_without_its_step(tmp_path, listed):
         except (AssertionError, subprocess.CalledProcessError):
             return
     pytest.fail(f"{listed.example} works as it was written, so take it out of breaks.toml")
+
+
+# pytest would skip a test without cases, and with CI=true a skip is a failure.
+test_a_listed_example_fails_without_its_step.__test__ = bool(BREAKS)
