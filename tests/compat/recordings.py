@@ -6,6 +6,8 @@ import base64
 import functools
 import json
 import tarfile
+import tempfile
+from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -57,12 +59,17 @@ class Nodes:
 
     def of(self, recording: Recording) -> Node:
         if recording.archive not in self._nodes:
-            box = self._box.enter_context(Sandbox(self._box.dir / str(len(self._nodes))))
+            box = self._box.enter_context(Sandbox(Path(tempfile.mkdtemp(dir=self._box.dir))))
             with tarfile.open(recording.archive) as tar:
                 tar.extractall(box.dir, filter="tar")
             cli("restore", "backup", "--data-dir", "data", "--no-gap", cwd=box.dir)
             self._nodes[recording.archive] = start_dev(box, name="data")
         return self._nodes[recording.archive]
+
+    def keep_only(self, recordings: Iterable[Recording]) -> None:
+        """Stops the other nodes, because an idle one takes CPU time too."""
+        for archive in self._nodes.keys() - {one.archive for one in recordings}:
+            self._nodes.pop(archive).box.close()
 
     def files(self, recording: Recording) -> Path:
         return self.of(recording).box.dir / "keys"

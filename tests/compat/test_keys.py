@@ -4,6 +4,7 @@ import difflib
 import itertools
 import json
 import shutil
+import zlib
 from typing import NamedTuple
 
 import entry_points
@@ -14,25 +15,28 @@ from entry_points import attempt, start_tap
 from key_cases import UNREPORTED, with_new_key
 from kit import ROOT, Sandbox, start_dev
 from names import Store, claim_lines, derived
-from recordings import LAST, RECORDINGS, Nodes, describe, stored_records
+from recordings import LAST, RECORDINGS, Nodes, describe, stem_of, stored_records
 
 NEW = "new"
-# For scripts/test: programs that need no build and no database, with the releases whose keys they get.
-QUICK = {
-    "proxy": ("0.2.0",),
-    "proxy-options": (NEW, "0.3.0"),
-    "python": (NEW, "0.2.0", LAST),
-    "tower": (NEW, "0.2.0", LAST),
-}
+# For scripts/test: programs that need no build and no database, the releases whose keys they get, and one in how many.
+SAMPLED = {"proxy": (NEW, "0.2.0", LAST), "python": (NEW, LAST), "wsgi": (NEW, "0.2.0", LAST)}
+SAMPLE_ONE_IN = 7
 FAILURES_SHOWN = 10
 
 
 def parameters():
     """In the order of the programs. With `--dist loadgroup`, one worker gets all the tests of each."""
     for name, releases in RECORDINGS.items():
+        group = pytest.mark.xdist_group(name)
+        for release in SAMPLED.get(name, ()):
+            yield pytest.param(name, release, SAMPLE_ONE_IN, marks=group, id=f"{name}-{release}-sample")
         for release in (NEW, *releases):
-            marks = [pytest.mark.xdist_group(name), *([] if release in QUICK.get(name, ()) else [pytest.mark.slow])]
-            yield pytest.param(name, release, marks=marks, id=f"{name}-{release}")
+            yield pytest.param(name, release, 1, marks=[group, pytest.mark.slow], id=f"{name}-{release}")
+
+
+def is_chosen(case, one_in):
+    """By the start of its key, so that a request stays with its retries."""
+    return zlib.crc32(stem_of(case["request"]).encode()) % one_in == 0
 
 
 class Sent(NamedTuple):
@@ -89,10 +93,10 @@ def report(heading, sections):
     return "\n".join([heading, *lines])
 
 
-def new_key_failures(programs, name, node):
+def new_key_failures(programs, name, node, one_in):
     """The last release's requests go to an empty store, so that their keys are new and their names the same."""
     programs.at(name, node)
-    cases = RECORDINGS[name][LAST].cases()
+    cases = [(entry, case) for entry, case in RECORDINGS[name][LAST].cases() if is_chosen(case, one_in)]
     sent = [programs.attempt(entry, case["request"]) for entry, case in cases]
     made = Store(node.ports["client"]).take_each([{"effects": one.effects, "claims": one.claims} for one in sent])
     for (entry, case), (answer, effects, claims), records in zip(cases, sent, made, strict=True):
@@ -106,12 +110,14 @@ def new_key_failures(programs, name, node):
                 yield report(request, {f"only in {LAST}": only_then, "only today": only_now})
 
 
-def retry_failures(programs, name, release, nodes):
+def retry_failures(programs, name, release, nodes, one_in):
     recording = RECORDINGS[name][release]
     programs.at(name, node := nodes.of(recording))
     programs.load_receipts(nodes.files(recording))
     failed = []
     for number, (entry, case) in enumerate(cases := recording.cases()):
+        if not is_chosen(case, one_in):
+            continue
         answer, effects, claims = programs.attempt(entry, case["request"])
         if "replayed" in answer and UNREPORTED in json.dumps(case["request"]):
             answer["replayed"] = False  # The fixture has the first response, since no retry was sent.
@@ -130,12 +136,13 @@ def retry_failures(programs, name, release, nodes):
         yield f"a new key and its retry had {counts} effects: {fresh}"
 
 
-@pytest.mark.parametrize(("name", "release"), list(parameters()))
-def test_keys(box, programs, nodes, name, release):
+@pytest.mark.parametrize(("name", "release", "one_in"), list(parameters()))
+def test_keys(box, programs, nodes, name, release, one_in):
+    nodes.keep_only(RECORDINGS[name].values())
     if release == NEW:
-        failed = list(new_key_failures(programs, name, start_dev(box)))
+        failed = list(new_key_failures(programs, name, start_dev(box), one_in))
     else:
-        failed = list(retry_failures(programs, name, release, nodes))
+        failed = list(retry_failures(programs, name, release, nodes, one_in))
     if failed:
         pytest.fail(f"{len(failed)} failures, starting with:\n" + "\n".join(failed[:FAILURES_SHOWN]), pytrace=False)
 

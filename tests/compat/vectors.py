@@ -62,6 +62,7 @@ def collect(nodes: Nodes) -> dict[str, dict[str, dict[str, Vector]]]:
     files: dict[str, dict[str, dict[str, Vector]]] = defaultdict(lambda: defaultdict(dict))
     stores: dict[Path, Store] = {}
     for name, releases in RECORDINGS.items():
+        nodes.keep_only([])  # A store is read once.
         for release, recording in releases.items():
             if recording.archive not in stores:
                 stores[recording.archive] = Store(nodes.of(recording).ports["client"])
