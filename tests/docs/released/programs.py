@@ -9,6 +9,7 @@ import subprocess
 import sys
 from functools import cache
 from pathlib import Path
+from typing import Any
 from unittest.mock import patch
 
 import builds
@@ -93,7 +94,7 @@ def run_python(box: Sandbox, page: Page) -> None:
 def use_receipt_table(box: Sandbox, page: Page) -> None:
     node = start_dev(box)
     for example in page:
-        database = (databases.MySQL if "InnoDB" in example.text else databases.Postgres)(box)
+        database: Any = (databases.MySQL if "InnoDB" in example.text else databases.Postgres)(box)
         database.load(box.file("table.sql", example.text))
         assert python(box, node.url, RECEIPTS, database.url, f"order-{example.line}") == "1\n"
 
