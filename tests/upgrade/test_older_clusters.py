@@ -33,7 +33,8 @@ def test_it_waits_for_its_last_voter(box, cure):
     if cure != "remove":
         last.start()
     if cure != "upgrade":
-        box.run("cluster", cure, "3", *first.admin_flags())
+        # Without --force, a replacement waits until the old disk has been silent for 10 s.
+        box.run("cluster", cure, "3", *["--force"] * (cure == "replace"), *first.admin_flags())
 
     for node in upgraded if cure == "remove" else nodes:
         assert node.wait_ready().claim("paid")["answer"] == "completed"
