@@ -31,11 +31,12 @@ class Pair(NamedTuple):
     def requests(self):
         """Each with a new key, and with its entry point."""
         http_entries, call_entries = PROGRAMS[self.name]
+        paths = ["/orders"] if self.name == "tower" else PATHS  # The example has only this route.
         for entry in http_entries:
             cases = preset_cases() if entry == "presets" else http_cases(self.name, entry)
             firsts = {}
             for first, *_ in cases:
-                if entry == "presets" or first["path"] in PATHS:
+                if entry == "presets" or first["path"] in paths:
                     firsts.setdefault((first["path"], "Authorization" in first["headers"]), first)
             yield from ((entry, with_new_key(self.name, one)) for one in firsts.values())
         for entry in (entry for entry in call_entries if entry in CALLS):
