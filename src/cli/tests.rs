@@ -393,7 +393,9 @@ fn every_change_of_a_cluster_says_what_it_wants() {
     ] {
         let (endpoint, posts) = ready_node(r#"{"id":4,"role":"learner"}"#);
         assert_eq!(status(&[&["cluster"], line, &["--admin-endpoint", &endpoint]].concat()), 0, "{line:?}");
-        let requests: Vec<_> = posts.try_iter().collect();
+        // A node that joins is checked for the cluster's keys first.
+        let requests: Vec<_> =
+            posts.try_iter().filter(|post| !post.starts_with("POST /v1/admin/keys/status ")).collect();
         let is_this = requests[0].starts_with(&format!("POST /v1/admin/{path} ")) && requests[0].ends_with(body);
         assert!(is_this, "{line:?}: {}", requests[0]);
     }

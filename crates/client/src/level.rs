@@ -8,7 +8,7 @@ use semel_proto::v1::{self, item::Command};
 use tonic::Status;
 use tonic_types::{ErrorDetails, StatusExt};
 
-use crate::error::ERROR_DOMAIN;
+use crate::error::{ERROR_DOMAIN, Error};
 
 const NEEDED: u32 = 8;
 const ADVICE: &str = "this node is older than the SDK; upgrade the nodes before the SDKs";
@@ -28,7 +28,7 @@ pub(super) fn require_in(command: &mut Command) {
 /// Rewrites the refusal of an item by a node that lacks its command or its level. The request is not at fault, and
 /// another node may take it, so it becomes `unavailable`.
 pub(super) fn clarify(refused: &mut v1::Refused) {
-    if refused.code == Code::InvalidArgument.as_str() && is_from_older_node(&refused.detail) {
+    if refused.code == Code::InvalidArgument.as_str() && is_rejection(&refused.detail) {
         *refused = Refusal::new(Code::Unavailable, ADVICE).into();
     }
 }
@@ -36,13 +36,18 @@ pub(super) fn clarify(refused: &mut v1::Refused) {
 /// The same for the status of `ClaimAtLevel` or `Batch`.
 pub(super) fn clarify_status(status: Status) -> Status {
     let is_invalid = status.code() == tonic::Code::InvalidArgument;
-    if status.code() == tonic::Code::Unimplemented || (is_invalid && is_from_older_node(status.message())) {
+    if status.code() == tonic::Code::Unimplemented || (is_invalid && is_rejection(status.message())) {
         let details = ErrorDetails::with_error_info(Code::Unavailable.as_str(), ERROR_DOMAIN, []);
         return Status::with_error_details(Code::Unavailable.grpc(), ADVICE, details);
     }
     status
 }
 
-fn is_from_older_node(detail: &str) -> bool {
+/// Whether this is such a refusal. Another node may help, but waiting does not.
+pub(super) fn is_older_node(error: &Error) -> bool {
+    matches!(error, Error::Refused(refusal) if refusal.detail == ADVICE)
+}
+
+fn is_rejection(detail: &str) -> bool {
     detail.starts_with("an item must hold exactly one of") || detail.starts_with("needs_level")
 }

@@ -131,7 +131,7 @@ impl Link {
     {
         let mut backoff = Backoff::default();
         let mut doubt = None;
-        let (mut redirects, mut failures) = (0, 0);
+        let (mut redirects, mut failures, mut older_nodes) = (0, 0, 0);
         loop {
             #[cfg(feature = "testing")]
             self.options.scene.iter().try_for_each(|scene| scene.before_call())?;
@@ -147,6 +147,13 @@ impl Link {
                 }
                 Err(error) => error,
             };
+            if level::is_older_node(&error) {
+                older_nodes += 1;
+                if older_nodes < self.nodes.len() {
+                    continue;
+                }
+                return Err(error.after(doubt));
+            }
             failures += usize::from(self.outage.note(&error, started));
             if !error.repeats_by_itself() {
                 return Err(error.after(doubt));

@@ -37,11 +37,13 @@ fn assert_advice(error: &Error) {
 #[tokio::test]
 async fn a_handler_does_not_run() {
     let server = older_node().await;
-    let run = server.hasty().await.operation("charge").key("k").request_json("1");
+    let run = server.client().await.operation("charge").key("k").request_json("1");
     assert_advice(&run.run(async |_| -> Verdict { panic!("the handler ran") }).await.unwrap_err());
-    for call in server.seen() {
-        assert!(matches!(&call, Call::Item(Command::ClaimAtLevel(claim)) if claim.needs_level == Some(8)), "{call:?}");
-    }
+    let seen = server.seen();
+    assert!(
+        matches!(&seen[..], [Call::Item(Command::ClaimAtLevel(claim))] if claim.needs_level == Some(8)),
+        "{seen:?}"
+    );
 }
 
 #[tokio::test]
@@ -55,7 +57,7 @@ async fn a_claim_moves_to_an_upgraded_node() {
 #[tokio::test]
 async fn a_batch_is_refused_and_an_empty_item_stays_the_callers_mistake() {
     let server = older_node().await;
-    let client = server.hasty().await;
+    let client = server.client().await;
     let batch = |command| v1::BatchRequest { items: vec![v1::Item { command }] };
     assert_advice(&client.batch(batch(Some(Command::Claim(claim())))).await.unwrap_err());
     let Call::Batch(sent) = &server.seen()[0] else { panic!("no batch was sent") };
@@ -73,13 +75,13 @@ async fn a_waiting_claim_is_refused() {
     });
     let server = server.await;
     let waiting = v1::ClaimRequest { wait_ms: Some(1000), ..claim() };
-    assert_advice(&server.hasty().await.claim(waiting).await.unwrap_err());
+    assert_advice(&server.client().await.claim(waiting).await.unwrap_err());
 }
 
 #[tokio::test]
 async fn only_a_refusal_of_the_level_itself_counts() {
     let too_low = serve(|_, _| refusing("needs_level is 8, but this node supports feature level 7")).await;
-    assert_advice(&too_low.hasty().await.claim(claim()).await.unwrap_err());
+    assert_advice(&too_low.client().await.claim(claim()).await.unwrap_err());
     let other = serve(|_, _| refusing("labels.needs_level: a string is required")).await;
-    assert_eq!(other.hasty().await.claim(claim()).await.unwrap_err().code(), Some(Code::InvalidArgument));
+    assert_eq!(other.client().await.claim(claim()).await.unwrap_err().code(), Some(Code::InvalidArgument));
 }

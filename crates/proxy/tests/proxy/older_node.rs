@@ -6,7 +6,6 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    time::Duration,
 };
 
 use axum::{Router, body::Body, routing::post};
@@ -44,7 +43,7 @@ async fn a_request_with_a_key_gets_503_and_does_not_run() {
 
     let has_run = Arc::new(AtomicBool::new(false));
     let note = Arc::clone(&has_run);
-    let layer = IdempotencyLayer::connect(Client::builder().endpoint(endpoint).deadline(Duration::from_secs(1)));
+    let layer = IdempotencyLayer::connect(Client::builder().endpoint(endpoint));
     let app = Router::new().route("/orders", post(async move || note.store(true, Ordering::SeqCst)));
     let request = http::Request::post("/orders").header("idempotency-key", "k").body(Body::empty()).unwrap();
     let response = app.layer(layer.unwrap()).oneshot(request).await.unwrap();

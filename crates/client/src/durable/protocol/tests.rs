@@ -40,7 +40,7 @@ fn replay(file: &str, text: &str) -> usize {
 fn setup<'a>(words: &[&'a str]) -> Setup<&'a str> {
     let order = words.iter().filter_map(|word| word.strip_prefix("order=")).flat_map(|ids| ids.split(','));
     Setup {
-        order: order.collect(),
+        order: order.filter(|id| !id.is_empty()).collect(),
         is_first: words.contains(&"is_first"),
         has_result: words.contains(&"has_result"),
         settles: words.contains(&"settles"),
