@@ -11,7 +11,7 @@ from calls import DurableCase, path_of, steer
 from checkouts import EFFECTS, Checkout, record_of
 from databases import Postgres
 from harness import within
-from kit import Node, Sandbox, start_dev, until
+from kit import Node, Sandbox, start_dev
 from make_steps import crash_and_save, main, run_until_blocked
 from writing import LONGEST, good, stamp
 
@@ -84,7 +84,6 @@ def record(root: Path, sdk: str, clients: Path) -> None:
     with ThreadPoolExecutor(len(crashing)) as pool, Sandbox(root) as box:
         node, database = start_dev(box, name="data"), Postgres(box)
         good(node.api("policy/set", {"tenant": "default", "policy": LONGEST | {"lease_ms_default": LEASE_MS}}))
-        until(lambda: "records" in node.api("due", {"operations": ["purchase"]}), "the feature level")
         checkout = Checkout(box, sdk, clients, node, database.url)
         checkout.declining.update((case["name"], case["declined"]) for case in everything)
         for case in (case for case in everything if case not in crashing):

@@ -51,8 +51,6 @@ def test_an_idle_node_deletes_outcomes_and_keeps_small_tombstones(flags, snapsho
     count = int(os.environ.get("SEMEL_TOMBSTONES", 2000)) // BATCH * BATCH
     with scratch() as root:
         with Running(root, flags) as node:
-            # Only feature level 5 accepts this option, and a new node takes a moment to reach it.
-            until(lambda: "code" not in node.call("policy/set", {"tenant": "acme", "policy": {"attempts_max": 5}}))
             claims, reports = claim_all(node, BATCH)
             until(lambda: gauge(node, "records") == BATCH)
             bytes_without_outcome = gauge(node, "record_bytes") / BATCH
