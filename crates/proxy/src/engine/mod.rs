@@ -175,6 +175,7 @@ impl Door {
     }
 
     /// What it has done, and is doing.
+    #[cfg_attr(not(feature = "server"), allow(dead_code, reason = "only the standalone proxy uses it"))]
     pub(crate) fn doings(&self) -> Doings {
         let at_work = limits::DOOR_WORKS_MAX - self.0.works.available_permits();
         let (counted, backlog) = (self.0.counts.doings(), self.0.store.backlog());

@@ -47,6 +47,7 @@ pub enum Failure {
     /// Not one byte was handed to the connection.
     NeverSent(String),
     /// It was, and whoever got it says that nothing was done with it.
+    #[cfg_attr(not(feature = "server"), allow(dead_code, reason = "only the standalone proxy uses it"))]
     Untaken(String),
     /// It was, and what became of it isn't known.
     Lost(String),
