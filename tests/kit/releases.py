@@ -1,6 +1,6 @@
 """The sources and the binary of each release.
 
-`PYTHONPATH=tests python3 -m kit.releases [VERSION…]` builds the binaries ahead of the tests.
+`PYTHONPATH=tests python3 -m kit.releases [VERSION…]` builds binaries ahead of the tests, by default the last release's.
 """
 
 import fcntl
@@ -74,5 +74,5 @@ def _build(source: Path) -> Path:
 
 
 if __name__ == "__main__":
-    for name in sys.argv[1:] or COMMITS:
+    for name in sys.argv[1:] or list(COMMITS)[-1:]:
         print(name, release_binary(name), flush=True)
