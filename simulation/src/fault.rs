@@ -94,7 +94,7 @@ faults! {
     CrashInInstall = "crash_in_install", PerMinute, 2..=8: "A node dies while it takes over the state of a snapshot.";
     DeposedLeader = "deposed_leader", PerMinute, 2..=8: "A leader hears nothing of the others, while clients still reach it; then it dies, and comes back.";
     Restore = "restore", PerMinute, 2..=4: "All nodes and disks are lost, and the cluster is restored from a backup.";
-    Upgrade = "upgrade", PerMinute, 6..=30: "A node of the older release, by which the cluster was formed, comes back as this one.";
+    Upgrade = "upgrade", PerMinute, 20..=90: "A node of the older release, by which the cluster was formed, comes back as this one.";
     CrashInVote = "crash_in_vote", PerMinute, 2..=8: "A node dies as it writes whom it votes for, in an election that was asked for.";
     RottenCrash = "rotten_crash", PerMinute, 2..=4: "A node dies, and a bit of what it logged last is another one when it comes back.";
     RequestInFlight = "request_in_flight", PerMille, 100..=400: "A request reaches the provider seconds after its sender gave up.";

@@ -8,8 +8,12 @@ use std::{
 
 use semel_core::{
     id::Position,
-    records::codec::packed::{Applied, Command, Entry},
+    records::{
+        codec::packed::{Applied, Command, Entry},
+        data::SERVED_LEVEL,
+    },
 };
+use semel_raft::Gate;
 use semel_storage::store::records::Observer;
 
 use crate::{
@@ -150,7 +154,8 @@ impl Log {
     }
 }
 
-/// What is wrong with a command that stands in the log before all voters were found to understand it.
+/// What is wrong with a command that stands in the log before all voters were found to understand it, or before the
+/// cluster may serve it.
 fn too_early(level: &mut u32, command: &Command) -> Option<String> {
     match command {
         Command::Init(init) => *level = init.feature_level.max(*level),
@@ -158,7 +163,7 @@ fn too_early(level: &mut u32, command: &Command) -> Option<String> {
         Command::FeatureRaised(raised) => *level = raised.level.max(*level),
         _ => {}
     }
-    let of = command.feature_level();
+    let of = command.feature_level().max(if Gate::guards(command) { SERVED_LEVEL } else { 0 });
     (of > *level)
         .then(|| format!("a command of feature level {of} stands in the log while {level} was reached: {command:?}"))
 }
@@ -204,6 +209,13 @@ mod tests {
         assert!(too_early(&mut level, &removed).is_some());
         assert_eq!(too_early(&mut level, &raised(2)), None);
         assert_eq!(too_early(&mut level, &removed), None);
+    }
+
+    #[test]
+    fn a_claim_is_found_below_the_level_that_is_served() {
+        let claim = Command::Claim(Box::new(crate::made::claim(&crate::made::name("k"), 1, 1)));
+        assert!(too_early(&mut (SERVED_LEVEL - 1), &claim).is_some());
+        assert_eq!(too_early(&mut { SERVED_LEVEL }, &claim), None);
     }
 
     #[test]

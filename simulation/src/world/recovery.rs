@@ -134,22 +134,19 @@ impl Shop {
     pub async fn run(self: Rc<Self>, shelf: Rc<Shelf>) {
         spawn_local(Rc::clone(&self).maintain_policies(Rc::clone(&shelf)));
         spawn_local(resolver::run(Rc::clone(&self)));
-        let mut operations = vec![PAY, PAY, DEPOSIT, DEPOSIT, REFUND, REFUND, CLICK, CLICK];
-        if self.starts_upgraded() {
-            operations.push(INVITE);
-            spawn_local(users::run(Rc::clone(&self)));
-            if self.setting.options.mistakes {
-                spawn_local(mistakes::run(Rc::clone(&self), Rc::clone(&shelf)));
-                if self.setting.options.lookalikes {
-                    spawn_local(mistakes::run_lookalikes(Rc::clone(&self), Rc::clone(&shelf)));
-                }
-                if self.setting.options.has(FaultKind::Restore) {
-                    spawn_local(shipments::run(Rc::clone(&self), Rc::clone(&shelf)));
-                }
+        let operations = [PAY, PAY, DEPOSIT, DEPOSIT, REFUND, REFUND, CLICK, CLICK, INVITE];
+        spawn_local(users::run(Rc::clone(&self)));
+        if self.setting.options.mistakes {
+            spawn_local(mistakes::run(Rc::clone(&self), Rc::clone(&shelf)));
+            if self.setting.options.lookalikes {
+                spawn_local(mistakes::run_lookalikes(Rc::clone(&self), Rc::clone(&shelf)));
             }
-            if self.setting.options.cancels {
-                spawn_local(cancels::run(Rc::clone(&self), shelf));
+            if self.setting.options.has(FaultKind::Restore) {
+                spawn_local(shipments::run(Rc::clone(&self), Rc::clone(&shelf)));
             }
+        }
+        if self.setting.options.cancels {
+            spawn_local(cancels::run(Rc::clone(&self), shelf));
         }
         let mut export = spawn_local(caller::place_order(Rc::clone(&self), EXPORT));
         while self.goes_on() {
@@ -174,11 +171,11 @@ impl Shop {
             if [DEPOSIT, INVITE].contains(&one) {
                 self.set_policy(Some(&new.operation), policy.clone()).await;
             }
-            if one == INVITE && self.starts_upgraded() {
+            if one == INVITE {
                 policy["on_failure"] = "retry".into();
             }
             self.set_policy(Some(one.name), policy).await;
-            if one.is_renamed && self.starts_upgraded() {
+            if one.is_renamed {
                 let (formerly, fingerprints) =
                     (json!([{"operation": old.operation, "key": old.key}]), fingerprints(0, 1));
                 let claim =
@@ -229,9 +226,9 @@ impl Shop {
 
     /// Like [`Self::ask`], for a call that must not be rejected as invalid.
     async fn ask_validly(&self, method: &str, body: Value) -> Option<Value> {
-        let may_lack_settings = [FaultKind::Upgrade, FaultKind::Restore].map(|kind| self.setting.options.has(kind));
+        let may_lack_settings = self.setting.options.has(FaultKind::Restore);
         let answer = self.ask(method, body.clone()).await?;
-        assert!(answer["code"] != "invalid_argument" || may_lack_settings.contains(&true), "{body} got {answer}");
+        assert!(answer["code"] != "invalid_argument" || may_lack_settings, "{body} got {answer}");
         Some(answer)
     }
 
@@ -257,15 +254,6 @@ impl Shop {
         RefMut::map(self.orders.borrow_mut(), |orders| {
             orders.get_mut(&old_name(name)).expect("every record has an order")
         })
-    }
-
-    fn starts_upgraded(&self) -> bool {
-        !self.setting.options.has(FaultKind::Upgrade)
-    }
-
-    /// Semel assumes that a backup knows of a renaming, which one of the older release can't.
-    fn may_rename(&self) -> bool {
-        self.starts_upgraded() || !self.setting.options.has(FaultKind::Restore)
     }
 
     fn attempt_id(&self) -> String {

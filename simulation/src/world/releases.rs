@@ -1,5 +1,5 @@
-//! Members of two releases: the cluster is formed by the older one, and upgraded node by node. Meanwhile somebody asks for what
-//! only the newer one knows: were it to reach the log too early, an older node would end itself.
+//! Members of two releases: the cluster is formed by the older one, and upgraded node by node. Until the last voter is,
+//! no call may be served, and nothing that only the newer release knows may reach the log, where it would stop an older node.
 
 use rand::seq::IteratorRandom;
 use semel_core::records::data::FEATURE_LEVEL;

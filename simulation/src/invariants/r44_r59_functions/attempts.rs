@@ -2,8 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use semel_core::records::codec::packed::Command;
-
 use super::{Event, Evidence, Judged, Timeline};
 use crate::{
     calls::{Call, Entry, Journal},
@@ -26,7 +24,7 @@ pub(super) fn judge(evidence: &Evidence, call: &Call, timeline: &Timeline) -> Ju
             }
             if !call.has_changed() && !timeline.iter().any(|(at, _)| evidence.is_lost_at(*at, to)) {
                 same_order(journal, later)?;
-                none_after_undo(evidence, journal, later)?;
+                none_after_undo(journal, later)?;
             }
         }
         let starts_anew = |event: &Event| matches!(event, Event::Attempt { .. } | Event::Steered(_) | Event::Resolved);
@@ -67,14 +65,11 @@ fn same_order(earlier: &Journal, later: &Journal) -> Judged {
 }
 
 /// R64: an optional step that the handler had gone past before a refusal doesn't start again once a step has followed that.
-fn none_after_undo(evidence: &Evidence, earlier: &Journal, later: &Journal) -> Judged {
+fn none_after_undo(earlier: &Journal, later: &Journal) -> Judged {
     let entries = &earlier.entries;
-    let has_level = evidence
-        .commands()
-        .any(|(command, applied, _)| applied.index.0 < earlier.granted_at && raises_to_level_8(command));
     let is_refusal = |entry: &Entry| matches!(entry, Entry::Given { step, is_refusal: true, has_failed: false } if !step.is_optional);
     let last_start = entries.iter().rposition(|entry| matches!(entry, Entry::Started(step) if !step.is_read()));
-    let Some(refused_at) = entries[..last_start.filter(|_| has_level).unwrap_or(0)].iter().position(is_refusal) else {
+    let Some(refused_at) = entries[..last_start.unwrap_or(0)].iter().position(is_refusal) else {
         return Ok(());
     };
     // A replayed refusal may be older than the step.
@@ -83,15 +78,6 @@ fn none_after_undo(evidence: &Evidence, earlier: &Journal, later: &Journal) -> J
     match passed.find(|step| step.is_optional && later.entries.contains(&Entry::Started(*step))) {
         Some(step) => Err(("R64", format!("{step:?} ran in the attempt at {}, after its undo", later.granted_at))),
         None => Ok(()),
-    }
-}
-
-fn raises_to_level_8(command: &Command) -> bool {
-    match command {
-        Command::Init(init) => init.feature_level >= 8,
-        Command::SealedInit(sealed) => sealed.init.feature_level >= 8,
-        Command::FeatureRaised(raised) => raised.level >= 8,
-        _ => false,
     }
 }
 

@@ -2,7 +2,10 @@
 
 use std::ops::Range;
 
-use semel_core::records::{codec, data::Command};
+use semel_core::records::{
+    codec,
+    data::{Command, Leads},
+};
 
 use super::{Event, Evidence, Judged, Timeline};
 use crate::{
@@ -22,7 +25,7 @@ pub(super) fn judge(evidence: &Evidence, call: &Call, timeline: &Timeline) -> Ju
         let next = next_grant(timeline, asked).filter(|at| evidence.restores.range(asked.fence..*at).next().is_none());
         if let Some(next) = call.checks.iter().find(|check| Some(check.fence) == next)
             && next.settles_in_ms > asked.settles_in_ms
-            && !clocks_changed(evidence, asked.fence..next.fence)
+            && next.settles_in_ms - asked.settles_in_ms > gained_ms(&readings(evidence), asked.fence..next.fence)
         {
             return Err(("R60", format!("a check that sent nothing has put off the next: {asked:?} and {next:?}")));
         }
@@ -37,10 +40,22 @@ fn is_second_effect(call: &Call, first: &Run, run: &Run) -> bool {
     }
 }
 
-/// R27: whether the log has a new reading of the clocks there, after which less time may count as passed.
-fn clocks_changed(evidence: &Evidence, between: Range<u64>) -> bool {
-    let mut commands = evidence.commands().filter(|(_, applied, _)| between.contains(&applied.index.0));
-    commands.any(|(command, ..)| matches!(codec::unpack(command), Command::ClocksRead(_)))
+/// The readings of the clocks, by their log positions.
+fn readings(evidence: &Evidence) -> Vec<(u64, Leads)> {
+    let reading = |(command, applied, _): (_, &codec::packed::Applied, _)| match codec::unpack(command) {
+        Command::ClocksRead(leads) => Some((applied.index.0, leads)),
+        _ => None,
+    };
+    evidence.commands().filter_map(reading).collect()
+}
+
+/// R27: by how much a new reading between these positions can lengthen a wait, ms. Cluster time may have gained as much on
+/// the real time as the fastest clock has ever led by more than the slowest leads now.
+fn gained_ms(readings: &[(u64, Leads)], between: Range<u64>) -> u64 {
+    let known = &readings[..readings.partition_point(|(at, _)| *at < between.end)];
+    let Some((_, newest)) = known.last().filter(|(at, _)| between.contains(at)) else { return 0 };
+    let most_ms = known.iter().map(|(_, leads)| leads.most_ms).fold(0, i64::max);
+    u64::try_from(most_ms - newest.least_ms).unwrap_or(0)
 }
 
 /// The position of the step's next grant after this check's.
@@ -77,6 +92,16 @@ mod tests {
         assert!(holds(&call(CHARGE, KEY_LIFE_MS - 1), &[]));
         assert!(!holds(&call(CHARGE, KEY_LIFE_MS), &[]));
         assert!(!holds(&call(SHIP, 1), &[]));
+    }
+
+    #[test]
+    fn a_reading_excuses_only_what_cluster_time_may_have_gained() {
+        let read = |at, least_ms, most_ms| (at, Leads { least_ms, most_ms });
+        // Every clock has jumped ahead, so cluster time has lost time.
+        assert_eq!(gained_ms(&[read(5, 3_000, 3_000)], 2..9), 0);
+        assert_eq!(gained_ms(&[read(5, -400, 0)], 2..9), 400);
+        assert_eq!(gained_ms(&[read(1, 0, 3_000), read(5, 1_000, 1_000), read(9, -9_000, 0)], 2..9), 2_000);
+        assert_eq!(gained_ms(&[read(1, 0, 3_000)], 2..9), 0);
     }
 
     #[test]

@@ -27,7 +27,7 @@ pub async fn place_order(shop: Rc<Shop>, operation: Operation) {
     let name = operation.record(format!("order-{}", shop.orders.borrow().len()));
     let service = shop.choose(&SERVICES);
     let resolve_from = shop.now() + shop.choose(&[0, 0, 5_000, 12_000]);
-    let is_renamed = operation.is_renamed && shop.may_rename() && !shop.one_in(4);
+    let is_renamed = operation.is_renamed && !shop.one_in(4);
     let (effect_ms_max, created_at) = (operation.effect_ms_max, shop.one_in(2).then(|| interpose::date_ms(shop.now())));
     let order = Order { service, resolve_from, is_renamed, effect_ms_max, created_at, ..Order::default() };
     shop.orders.borrow_mut().insert(name.clone(), order);
@@ -148,7 +148,7 @@ impl Caller<'_> {
     fn claim(&self, amount: u64) -> Value {
         let Self { shop, operation, name, service, method, .. } = *self;
         let is_new_release = self.is_new_release();
-        // Such a claim uses nothing of feature level 5, so it is granted during an upgrade too.
+        // Such a claim has none of the options for recovery.
         let is_old_client = method.is_none() && service == SERVICES[0] && !is_new_release && operation != CLICK;
         let created_at = shop.order(name).created_at.filter(|_| !is_old_client);
         let window_s = shop.order(name).is_renamed.then_some(EVIDENCE_MS / 1_000);

@@ -24,7 +24,6 @@ mod writes;
 
 use std::{
     cell::{Cell, RefCell},
-    collections::BTreeSet,
     rc::Rc,
 };
 
@@ -85,8 +84,6 @@ struct Case {
     has_context: bool,
     /// Set if it uses checks and waits.
     later: Option<Later>,
-    /// The steps that were claimed below feature level 8, where the store ignores a check.
-    unchecked: RefCell<BTreeSet<Step>>,
     /// The log position at which the store first said that it waits.
     waited_at: Cell<Option<u64>>,
     /// How many callers are sending it.
@@ -125,10 +122,7 @@ impl Functions {
                 self.shop.insist("policy/set", json!({"tenant": tenant, "policy": policy})).await;
             }
         }
-        let mut policy = json!({"effect_ms_max": STEP.effect_ms_max});
-        if self.shop.starts_upgraded() {
-            policy["attempts_max"] = STEP_ATTEMPTS_MAX.into();
-        }
+        let policy = json!({"effect_ms_max": STEP.effect_ms_max, "attempts_max": STEP_ATTEMPTS_MAX});
         self.shop.set_policy(Some(STEP.name), policy).await;
     }
 
@@ -197,7 +191,6 @@ impl Functions {
             variant: self.draw_variant(),
             has_context: !is_careless && shop.one_in(2),
             later: (shop.setting.options.later && !is_careless && shop.one_in(2)).then(|| Later::draw(shop, is_inner)),
-            unchecked: RefCell::default(),
             waited_at: Cell::default(),
             callers: Cell::default(),
             is_neglected: (is_durable && is_careless && catches_errors) || (!is_inner && shop.one_in(8)),

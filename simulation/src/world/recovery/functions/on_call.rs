@@ -148,7 +148,7 @@ fn held_steps(case: &Case, record: &Value, exposure: Exposure) -> Vec<(Name, Ste
         // R64.
         _ if step.is_optional && call.has_refusal() => true,
         // R60: its check settles it, unless the code no longer reaches it.
-        _ if case.has_check(*step) && !case.unchecked.borrow().contains(step) => may_be_skipped,
+        _ if case.has_check(*step) => may_be_skipped,
         Kind::Once => true,
         Kind::Link => false,
         _ => may_have_run || may_be_skipped || !call.is_durable,

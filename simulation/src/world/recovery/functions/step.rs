@@ -70,7 +70,6 @@ impl Reached {
         }
         if attempt.case.has_check(step) {
             claim["settles_after_ms"] = SETTLES_AFTER_MS.into();
-            attempt.case.unchecked.borrow_mut().extend(attempt.grant["feature_level"].is_null().then_some(step));
         }
         if attempt.case.has_short_key_life(step) {
             claim["resend_for_s"] = (KEY_LIFE_MS / 1_000).into();
