@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use semel_core::{fingerprint::Fingerprint, json::Json};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
@@ -18,11 +19,12 @@ pub(super) fn with_sorted_sets<T: Serialize + DeserializeOwned + PartialEq>(valu
     if !json.contains('[') {
         return None;
     }
-    let mut tree: Value = serde_json::from_str(json).ok()?;
+    // Unlike a `Value`, this tree keeps an integer of more than 64 bits.
+    let mut tree = Json::parse(json.as_bytes()).ok()?;
     let (mut all, mut sets) = (BTreeSet::new(), BTreeSet::new());
     visit_arrays(&mut tree, "", &mut |path, items| {
         all.insert(path.to_owned());
-        if !items.iter().map(Value::to_string).is_sorted() {
+        if !items.iter().map(sort_key).is_sorted() {
             sets.insert(path.to_owned());
         }
     });
@@ -33,21 +35,21 @@ pub(super) fn with_sorted_sets<T: Serialize + DeserializeOwned + PartialEq>(valu
         let mut tree = tree.clone();
         visit_arrays(&mut tree, "", &mut |path, items| {
             if is_set(path) {
-                items.sort_by_cached_key(Value::to_string);
+                items.sort_by_cached_key(sort_key);
             }
         });
-        Some(tree.to_string()).filter(|text| serde_json::from_str::<T>(text).is_ok_and(|copy| copy == *value))
+        Some(tree.to_text()).filter(|text| serde_json::from_str::<T>(text).is_ok_and(|copy| copy == *value))
     };
     sets.retain(|set| sorted(&|path| path == set).is_some());
     if sets.is_empty() {
         return None;
     }
     let read = || {
-        let mut copy = serde_json::to_value(serde_json::from_str::<T>(json).ok()?).ok()?;
+        let mut copy = Json::parse(&serde_json::to_vec(&serde_json::from_str::<T>(json).ok()?).ok()?).ok()?;
         let mut orders = BTreeMap::<_, Vec<_>>::new();
         visit_arrays(&mut copy, "", &mut |path, items| {
             if let Some(set) = sets.get(path) {
-                orders.entry(set).or_default().push(items.to_vec());
+                orders.entry(set).or_default().push(items.iter().map(sort_key).collect::<Vec<_>>());
             }
         });
         Some(orders)
@@ -63,10 +65,19 @@ pub(super) fn with_sorted_sets<T: Serialize + DeserializeOwned + PartialEq>(valu
     if random.is_empty() { None } else { sorted(&|path| random.contains(path)) }
 }
 
+/// Stored fingerprints depend on the order of the first part. The second tells apart the large integers that it rounds.
+fn sort_key(item: &Json) -> (String, Option<Fingerprint>) {
+    let text = item.to_text();
+    let rounded = serde_json::from_str(&text).unwrap_or(Value::Null).to_string();
+    // A rounded integer has an exponent. Other items are spared the hash.
+    let exact = rounded.contains('e').then(|| Fingerprint::json_text(&text).ok()).flatten();
+    (rounded, exact)
+}
+
 /// Visits each array that has more than one item, inner ones first.
-fn visit_arrays(tree: &mut Value, path: &str, visit: &mut impl FnMut(&str, &mut [Value])) {
+fn visit_arrays(tree: &mut Json, path: &str, visit: &mut impl FnMut(&str, &mut [Json])) {
     match tree {
-        Value::Array(items) => {
+        Json::Array(items) => {
             let may_be_tuple = items.len() <= TUPLE_ITEMS_MAX;
             for (index, item) in items.iter_mut().enumerate().filter(|(_, item)| is_nested(item)) {
                 visit_arrays(item, &format!("{path}/{}", if may_be_tuple { index } else { 0 }), visit);
@@ -75,7 +86,7 @@ fn visit_arrays(tree: &mut Value, path: &str, visit: &mut impl FnMut(&str, &mut 
                 visit(path, items);
             }
         }
-        Value::Object(members) => {
+        Json::Object(members) => {
             for (name, member) in members.iter_mut().filter(|(_, member)| is_nested(member)) {
                 visit_arrays(member, &format!("{path}/{name:?}"), visit);
             }
@@ -84,13 +95,27 @@ fn visit_arrays(tree: &mut Value, path: &str, visit: &mut impl FnMut(&str, &mut 
     }
 }
 
-fn is_nested(value: &Value) -> bool {
-    value.is_array() || value.is_object()
+fn is_nested(value: &Json) -> bool {
+    matches!(value, Json::Array(_) | Json::Object(_))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::HashSet;
+
     use super::*;
+
+    #[test]
+    fn a_set_is_sorted_whatever_the_size_of_the_integers() {
+        for base in [7, u128::from(u64::MAX) - 2, 1 << 70, u128::MAX - 5] {
+            let digest = || {
+                let input = (base, (base..base + 5).collect::<HashSet<_>>());
+                let json = serde_json::to_string(&input).unwrap();
+                Fingerprint::json_text(&with_sorted_sets(&input, &json).unwrap_or(json)).unwrap()
+            };
+            assert_eq!((0..20).map(|_| digest()).collect::<BTreeSet<_>>().len(), 1, "{base}");
+        }
+    }
 
     #[test]
     fn a_fixed_order_keeps_its_fingerprint() {
