@@ -298,7 +298,7 @@ pub fn place(node: &Node, placement: semel_raft::Placement) {
 
 /// Names the tenants that share their receipt tables with no other tenant.
 pub fn set_tenants_with_own_table(node: &Node, tenants: std::collections::BTreeSet<semel_core::id::Tenant>) {
-    semel_api::service::set_tenants_with_own_table(&node.calls.service, tenants);
+    node.calls.service.set_tenants_with_own_table(tenants);
 }
 
 /// Returns unless the node hangs.

@@ -1,6 +1,6 @@
 //! Keeps a call that is delayed on purpose from holding up the calls that travel with it.
 //!
-//! The tenant throttle, the admission queue, the grace period after an outage and the wait for a feature level can each
+//! The tenant throttle, the admission queue and the grace period after an outage can each
 //! delay a call for seconds, while the lease of another call is running. So they announce a delay before it starts, and
 //! the code that runs several calls together decides what happens:
 //!

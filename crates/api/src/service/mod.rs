@@ -79,7 +79,7 @@ use key_status::{KeyRequest, StatusAnswer};
 pub use log::Log;
 #[doc(hidden)]
 pub use lookup::KeyQuery;
-pub use node::{Service, set_tenants_with_own_table};
+pub use node::Service;
 use recovery::{OpenKeysAnswer, OpenKeysRequest};
 use request::*;
 use search::FindRequest;

@@ -174,11 +174,11 @@ impl<L: Log> Service<L> {
     pub fn applied_position(&self) -> Position {
         self.replica.position()
     }
-}
 
-/// Names the tenants that share their receipt tables with no other tenant. Not a method, because those are public API.
-pub fn set_tenants_with_own_table<L>(service: &Service<L>, tenants: BTreeSet<Tenant>) {
-    *service.receipt_tables.unshared.lock() = tenants;
+    /// Names the tenants that share their receipt tables with no other tenant.
+    pub fn set_tenants_with_own_table(&self, tenants: BTreeSet<Tenant>) {
+        *self.receipt_tables.unshared.lock() = tenants;
+    }
 }
 
 /// Calls that need only the replica.

@@ -33,7 +33,6 @@ use semel_core::{
     records::{
         codec::packed::{Applied, Command},
         data::{Blob, FEATURE_LEVEL, Init, Limits, Patch, Policy, PolicyPatch, Wrapped},
-        rules::State,
     },
     refusal::{Code, Refusal},
 };

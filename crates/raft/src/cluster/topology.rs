@@ -10,7 +10,7 @@ use crate::{
     running::Running,
 };
 
-/// Where the members are. It is apart from `Status` and `Consensus`, whose fields and methods are public API.
+/// Where the members are.
 #[derive(Clone, Debug, Default)]
 pub struct Topology {
     /// This node's settings.
