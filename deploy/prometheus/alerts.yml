@@ -196,9 +196,8 @@ groups:
           summary: "{{ $labels.instance }} returned an internal error"
           runbook: "docs/operations/runbook.md#semelinternalerror: read its log, and treat the results as unknown."
 
-      # Nodes before 0.5.0 report only their indeterminate records. At 0.5.0, a diverged call is not held while a worker tries it.
       - alert: SemelIndeterminateOld
-        expr: (max by (job) (semel_oldest_held_request_age_seconds) or max by (job) (semel_oldest_indeterminate_age_seconds)) > 900
+        expr: max by (job) (semel_oldest_held_request_age_seconds) > 900
         keep_firing_for: 1m
         labels: { severity: warning }
         annotations:
@@ -214,7 +213,7 @@ groups:
           runbook: "docs/operations/runbook.md#semeldueworkwaits: start a worker that knows the function, or add workers."
 
       - alert: SemelIndeterminateGrows
-        expr: (max by (job) (delta(semel_held_requests[30m])) or max by (job) (delta(semel_indeterminate[30m]))) > 20
+        expr: max by (job) (delta(semel_held_requests[30m])) > 20
         for: 5m
         labels: { severity: warning }
         annotations:

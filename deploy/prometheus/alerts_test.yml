@@ -18,8 +18,8 @@ tests:
       - { series: 'semel_requests_total{job="semel", instance="a", method="Claim", answer="new"}', values: "0+10x240" }
       - { series: 'semel_requests_total{job="semel", instance="a", method="Claim", answer="unavailable"}', values: "7x240" }
       - { series: 'semel_requests_total{job="semel", instance="a", method="Complete", answer="stale_fence"}', values: "1x240" }
-      - { series: 'semel_oldest_indeterminate_age_seconds{job="semel", instance="a"}', values: "0+15x59 0x180" }
-      - { series: 'semel_indeterminate{job="semel", instance="a"}', values: "5x240" }
+      - { series: 'semel_oldest_held_request_age_seconds{job="semel", instance="a"}', values: "0+15x59 0x180" }
+      - { series: 'semel_held_requests{job="semel", instance="a"}', values: "5x240" }
       - { series: 'semel_disk_is_full{job="semel", instance="a"}', values: "0x240" }
       - { series: 'semel_disk_free_bytes{job="semel", instance="a"}', values: "9000000000x240" }
       - { series: 'semel_disk_reserve_bytes{job="semel", instance="a"}', values: "268435456x240" }
@@ -239,9 +239,9 @@ tests:
   - name: records and disks
     interval: 1m
     input_series:
-      - { series: 'semel_oldest_indeterminate_age_seconds{job="semel", instance="a"}', values: "0+60x120" }
+      - { series: 'semel_oldest_held_request_age_seconds{job="semel", instance="a"}', values: "0+60x120" }
       - { series: 'semel_oldest_due_age_seconds{job="semel", instance="a"}', values: "0+60x120" }
-      - { series: 'semel_indeterminate{job="semel", instance="a"}', values: "0+1x120" }
+      - { series: 'semel_held_requests{job="semel", instance="a"}', values: "0+1x120" }
       - { series: 'semel_disk_free_bytes{job="semel", instance="a"}', values: "1500000000-10000000x120" }
       - { series: 'semel_disk_reserve_bytes{job="semel", instance="a"}', values: "268435456x120" }
       - { series: 'semel_disk_is_full{job="semel", instance="b"}', values: "1x120" }
