@@ -395,6 +395,10 @@ impl Calls for NodeCalls {
     }
 
     fn leading(&self) -> Result<(), Refusal> {
+        // The leader would refuse too, and the caller's last error should say why.
+        if self.service.cluster_id().is_some() {
+            self.consensus.check_level()?;
+        }
         self.service.leading()
     }
 

@@ -117,7 +117,7 @@ fn quarantine(survey: &Survey) -> Finding {
 
 pub(super) fn clocks(survey: &Survey) -> Vec<Finding> {
     if !survey.has_quorum() {
-        return vec![Finding::blocked("cluster time needs a quorum")];
+        return vec![Finding::blocked("cluster time needs a ready node")];
     }
     let findings =
         on_every_node(survey, &format!("within {CLOCK_OFFSET_S_MAX}s of cluster time"), |node, metrics, found| {

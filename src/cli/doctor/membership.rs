@@ -25,6 +25,8 @@ const START_ALL: &str = "Start every voter; the log names the missing ones. If o
     once with raft.wait_for_all_members = false, and run `semel cluster replace` for it.";
 const CONFIRM_CUT: &str = "Start every voter: a node's last write is damaged, and a stopped voter may have the only \
     copy. If that voter is lost for good, run `semel backup --from-data-dir` on a surviving disk, then `semel restore`.";
+const RAISE_LEVEL: &str = "The cluster waits for every voter to run this release. Start or upgrade those that the next \
+    finding names. For a lost one, run `semel cluster remove`, or start an empty node and run `semel cluster replace`.";
 
 const RENEW: &str = "Renew the certificates: run `semel setup --renew` and the commands that it prints, or `semel certs \
     --renew`. Nodes reload them, and no data is lost. If they should still be valid, check the clocks.";
@@ -41,6 +43,10 @@ fn has_cut_its_log(node: &Probe) -> bool {
 
 fn waits_for_all(node: &Probe) -> bool {
     node.ready.as_ref().is_err_and(|why| why.contains("raft.wait_for_all_members"))
+}
+
+fn waits_for_level(node: &Probe) -> bool {
+    node.ready.as_ref().is_err_and(|why| why.contains("serves from level"))
 }
 
 fn is_inactive(node: &Probe) -> bool {
@@ -89,6 +95,8 @@ pub(super) fn quorum(survey: &Survey) -> Finding {
             CONFIRM_CUT
         } else if survey.nodes.iter().any(waits_for_all) {
             START_ALL
+        } else if survey.nodes.iter().any(waits_for_level) {
+            RAISE_LEVEL
         } else {
             REGAIN_QUORUM
         };

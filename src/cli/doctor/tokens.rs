@@ -28,7 +28,7 @@ const RENEW: &str =
 
 pub(super) fn check(survey: &Survey, endpoint: Option<&str>, now: Time, warning_s: u32) -> Vec<Finding> {
     let Some(node) = survey.nodes.iter().find(|node| node.ready.is_ok()) else {
-        return vec![Finding::blocked("listing tokens needs a quorum")];
+        return vec![Finding::blocked("no node is ready")];
     };
     let mut tokens = match expiring(survey, node, endpoint, now.plus_ms(u64::from(warning_s) * 1000)) {
         Ok(tokens) => tokens,

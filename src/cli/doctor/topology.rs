@@ -15,7 +15,7 @@ use crate::cli::{show::member, standing::leader_zones};
 
 /// The share of the longest tolerated round trip above which jitter makes calls fail.
 const ROUND_TRIP_WARNING: f64 = 0.8;
-const NO_QUORUM: &str = "there is no quorum";
+const NO_QUORUM: &str = "no node is ready";
 const NO_MEMBERS: &str = "no node listed the members";
 
 pub(super) fn network(survey: &Survey) -> Vec<Finding> {

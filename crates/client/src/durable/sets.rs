@@ -111,7 +111,7 @@ mod tests {
             let digest = || {
                 let input = (base, (base..base + 5).collect::<HashSet<_>>());
                 let json = serde_json::to_string(&input).unwrap();
-                Fingerprint::json_text(&with_sorted_sets(&input, &json).unwrap_or(json)).unwrap()
+                Fingerprint::json_text(with_sorted_sets(&input, &json).unwrap_or(json)).unwrap()
             };
             assert_eq!((0..20).map(|_| digest()).collect::<BTreeSet<_>>().len(), 1, "{base}");
         }

@@ -62,7 +62,7 @@ async fn an_older_cluster_names_the_voter_that_it_waits_for_and_serves_without_i
     wait_for_reason(first, "waits for node 3, which does not answer;").await;
     assert!(first.admin("/v1/status").await.1.contains("waits for node 3"));
     until_within("node 3 is removed", PATIENCE, async || {
-        post(first, "admin/remove", &json!({"node_id": 3})).await.as_object().is_some_and(|it| !it.contains_key("code"))
+        post(first, "admin/remove", &json!({"id": 3})).await.as_object().is_some_and(|it| !it.contains_key("code"))
     })
     .await;
     first.wait_until_ready().await;
