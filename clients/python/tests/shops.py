@@ -189,10 +189,10 @@ def main(kind, endpoint, url, operation, point, signal_name):
     client = semel.Client(endpoint)
     encode = client.transport.encode
 
-    def encode_and_watch(body):
+    def encode_and_watch(path, body):
         if "outcome" in body:
             reach("after-commit")
-        return encode(body)
+        return encode(path, body)
 
     client.transport.encode = encode_and_watch
     shop = globals()[kind](client, url, idle_timeout_s=2)

@@ -16,7 +16,7 @@ HTTP2_HEADER_BYTES = 9
 UNKNOWN_FIELD = b"\x7a"
 #: The field numbers of `Item` in records.proto.
 VERBS = dict(enumerate(["claim", "begin", "renew", "checkpoint", "complete", "release", "suspend", "get"], start=1))
-VERBS |= {9: "suspend", 10: "claim"}
+VERBS |= {9: "suspend", 10: "claim", 11: "claim"}
 
 
 class Call(NamedTuple):
