@@ -30,12 +30,12 @@ class Node(kit.Node):
 
 
 class Site:
-    """Starts the original cluster on release 0.2.0. The standby nodes stay down until the restore."""
+    """Starts the original cluster on release 0.6.0. The standby nodes stay down until the restore."""
 
     def __init__(self, box: kit.Sandbox) -> None:
         self.box = box
-        self.old_binary = release_binary("0.2.0")
-        self.old_source = extract_release("0.2.0", box.dir / "release", "clients/python/src")
+        self.old_binary = release_binary("0.6.0")
+        self.old_source = extract_release("0.6.0", box.dir / "release", "clients/python/src")
         self.postgres = kit.start_postgres(box)
         s3_port = kit.start_s3(box.enter_context(kit.Sandbox(box.dir / "s3")))
         box.env |= kit.s3_variables(s3_port)

@@ -141,14 +141,24 @@ def test_replace_waits_beyond_a_minute_while_there_is_progress(box):
 
 @pytest.mark.parametrize("old_sends", [False, True])
 def test_snapshots_pass_to_and_from_release_0_2_0(box, old_sends):
-    old = release_binary("0.2.0")
     write_tokens(box, "acme")
-    # The second voter keeps the feature level down.
-    binaries = [old, old, SEMEL] if old_sends else [SEMEL, old, old]
-    leader, second, behind = [Node(box, n + 1, STEADY, binary=binary).start() for n, binary in enumerate(binaries)]
-    form([second, leader, behind])
+    nodes = [Node(box, number, STEADY, binary=release_binary("0.2.0")).start() for number in (1, 2, 3)]
+    leader, _, behind = form(nodes)
     box.run("cluster", "transfer", 1, *leader.admin_flags())
     behind.stop()
     fill(leader, 15_000)
-    assert_complete(behind.start(), 15_000)
+    if old_sends:
+        behind.binary = SEMEL
+    else:
+        leader.stop().binary = SEMEL
+        leader.start()
+        until(lambda: box.run("cluster", "transfer", 1, *leader.admin_flags(), status=None).returncode == 0, "node 1")
+    behind.start()
     until(lambda: "the member installed the snapshot" in leader.log.read_text(), "the transfer")
+
+    # Today's nodes serve only once every voter is upgraded.
+    for node in nodes:
+        node.stop().binary = SEMEL
+    for node in nodes:
+        node.start()
+    assert_complete(behind.wait_ready(), 15_000)
