@@ -73,7 +73,7 @@ class Fragments {
 
 
 def blocks(language: str) -> list[str]:
-    pages = (HERE / "README.md").read_text() + (HERE.parents[1] / "docs/legacy/java.md").read_text()
+    pages = (HERE / "README.md").read_text() + (HERE.parents[1] / "docs/sdks/java.md").read_text()
     return re.findall(rf"```{language}\n(.*?)```", pages, re.DOTALL)
 
 

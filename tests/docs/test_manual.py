@@ -31,7 +31,7 @@ class Manual(unittest.TestCase):
         self.assertEqual(pages - listed, set(), "add these to docs/README.md")
 
     def test_rust_code_is_an_excerpt_of_a_doc_test(self) -> None:
-        text = "".join((DOCS / folder / "rust.md").read_text("utf-8") for folder in ("reference", "legacy"))
+        text = "".join((DOCS / folder / "rust.md").read_text("utf-8") for folder in ("reference", "sdks"))
         blocks = re.findall(r"^(?:<!-- excerpt: (\S+) -->\n)?```rust\n(.*?)^```$", text, re.M | re.S)
         self.assertTrue(blocks)
         for source, code in blocks:

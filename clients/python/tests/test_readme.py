@@ -13,7 +13,7 @@ from pathlib import Path
 from .node import ROOT, WithNode
 
 README = (Path(__file__).resolve().parents[1] / "README.md").read_text("utf-8")
-PAGES = README + (ROOT / "docs/legacy/python.md").read_text("utf-8")
+PAGES = README + (ROOT / "docs/sdks/python.md").read_text("utf-8")
 
 
 class Readme(WithNode):

@@ -12,7 +12,7 @@ const tarball = process.argv[2] ?? assert.fail('name the tarball');
 const project = dirname(tarball);
 const read = (path: string) => readFileSync(join(ROOT, path), 'utf8');
 const manifest = JSON.parse(read('clients/typescript/package.json'));
-const PAGES = ['clients/typescript/README.md', 'docs/legacy/typescript.md', 'docs/legacy/queues.md'];
+const PAGES = ['clients/typescript/README.md', 'docs/sdks/typescript.md', 'docs/guides/queues.md'];
 const pages = PAGES.map(read).join('');
 const examples = [...pages.matchAll(/```ts\n(.*?)```(?:\n\n```text\n(.*?)```)?/gs)].map(
   ([, code = '', output = '']) => ({ code, output }),

@@ -42,7 +42,7 @@ func TestPackage(t *testing.T) {
 		test.NoError(t, os.MkdirAll(filepath.Dir(path), 0o755))
 		test.NoError(t, os.WriteFile(path, []byte(text), 0o644))
 	}
-	pages := read("README.md") + read("../../docs/legacy/go.md")
+	pages := read("README.md") + read("../../docs/sdks/go.md")
 	blocks := map[string][]string{}
 	for _, match := range regexp.MustCompile("(?s)```(\\w+)\n(.*?)```").FindAllStringSubmatch(pages, -1) {
 		switch {
