@@ -1,9 +1,9 @@
-//! Steps, typed requests and a durable function in Rust: `compat_checkout PORT`. See ../README.md.
+//! A checkout in Rust, as durable functions and without steps: `compat_checkout PORT`. See ../README.md.
 
 use std::{env, error::Error, fmt::Debug, time::Duration};
 
 use axum::{
-    Extension, Router,
+    Router,
     extract::State,
     http::{HeaderMap, StatusCode},
     response::Result as Answer,
@@ -11,17 +11,14 @@ use axum::{
 };
 use semel::{
     Client,
-    client::{Abandoned, Builder, Declined, Durable, Outcome, StepError, StepFailure, Steps, receipts::Receipts},
-    proxy::{
-        IdempotencyLayer,
-        engine::Who,
-        layer::{Options, Recovery},
-    },
+    client::{Builder, Declined, Durable, OnFailure, StepError, StepFailure, Steps, Verdict, receipts::Receipts},
+    proxy::{IdempotencyLayer, engine::Who, layer::Recovery},
 };
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 
 type Failure = (StatusCode, String);
+type Function = Durable<Cart, Vec<String>>;
 
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -84,45 +81,39 @@ async fn purchase(steps: Steps, cart: Cart) -> Result<Vec<String>, StepFailure> 
     Ok([cart.note, price].into_iter().chain(results).collect())
 }
 
-async fn resume(left: Abandoned, steps: Steps) -> Result<Outcome, StepFailure> {
-    let cart = serde_json::from_slice(&left.body().unwrap_or_else(|| left.request().into()))?;
-    call(&cart, "user", left.principal().or_else(|| left.record().principal.clone()).unwrap_or_default()).await?;
-    Ok(Outcome::from_value(&place(&cart, steps).await?))
+async fn checkout(steps: Steps, cart: Cart) -> Result<Vec<String>, StepFailure> {
+    Ok(place(&cart, steps).await?.to_vec())
 }
 
-async fn route(Extension(steps): Extension<Steps>, body: String) -> Result<String, Failure> {
-    let cart = serde_json::from_str(&body).map_err(failure)?;
-    serde_json::to_string(&place(&cart, steps).await.map_err(failure)?).map_err(failure)
+async fn place_without_steps(cart: &Cart) -> Result<Vec<String>, StepFailure> {
+    let mut results = Vec::new();
+    for point in ["order", "charge", "parcel", "pallet", "mail"] {
+        results.push(call(cart, point, String::new()).await?);
+    }
+    Ok(results)
 }
 
-async fn refuse(Extension(steps): Extension<Steps>, body: String) -> Result<StatusCode, Failure> {
-    let cart = serde_json::from_str(&body).map_err(failure)?;
-    let (order, mut db) = (call(&cart, "order", String::new()), database().await.map_err(failure)?);
-    drop(steps.transaction("order", &Receipts::default(), &mut db, async |_| order.await).await);
-    Ok(StatusCode::GONE)
+async fn route(body: String) -> Result<String, Failure> {
+    let cart: Cart = serde_json::from_str(&body).map_err(failure)?;
+    serde_json::to_string(&place_without_steps(&cart).await.map_err(failure)?).map_err(failure)
 }
 
 async fn run(State(semel): State<Client>, headers: HeaderMap, body: String) -> Result<String, Failure> {
     let cart: Cart = serde_json::from_str(&body).map_err(failure)?;
     let (key, user) = (header(&headers, "idempotency-key"), header(&headers, "x-user"));
-    let checkout = semel.operation("checkout").key(key).principal(user).request_value(&cart).map_err(failure)?;
-    let handler = |steps| async { Ok::<_, StepFailure>(place(&cart, steps).await?) };
-    let results = checkout.keep_request(true).run_steps(handler).await.map_err(failure)?;
-    serde_json::to_string(&results).map_err(failure)
+    let operation = semel.operation("checkout").key(key).principal(user).request_value(&cart).map_err(failure)?;
+    // The future of `run_value` with an async closure is not known to be `Send`.
+    let runtime = tokio::runtime::Handle::current();
+    let results = tokio::task::block_in_place(|| {
+        let operation = operation.keep_request(true);
+        runtime.block_on(operation.run_value(async |_| place_without_steps(&cart).await.map_err(Verdict::unknown)))
+    });
+    serde_json::to_string(&results.map_err(failure)?).map_err(failure)
 }
 
-async fn finish(State(semel): State<Client>) -> Result<String, Failure> {
-    let calls = semel.finish("checkout", resume).await.map_err(failure)?;
-    Ok((calls + semel.finish("POST /route", resume).await.map_err(failure)?).to_string())
-}
-
-async fn call_purchase(
-    State(purchase): State<Durable<Cart, Vec<String>>>,
-    headers: HeaderMap,
-    body: String,
-) -> Answer<String> {
+async fn call_function(State(function): State<Function>, headers: HeaderMap, body: String) -> Answer<String> {
     let cart = serde_json::from_str(&body).map_err(failure)?;
-    let results = purchase.call(header(&headers, "idempotency-key"), header(&headers, "x-user"), cart).await?;
+    let results = function.call(header(&headers, "idempotency-key"), header(&headers, "x-user"), cart).await?;
     Ok(serde_json::to_string(&results).map_err(failure)?)
 }
 
@@ -136,19 +127,25 @@ async fn main() -> Result<(), Box<dyn Error>> {
     rustls::crypto::ring::default_provider().install_default().map_err(|_| "a TLS provider is already installed")?;
     Receipts::default().create_table(&database().await?).await?;
     let idempotent = IdempotencyLayer::connect(Builder::from_env()?)?
-        .who(|head| Ok(Who { tenant: None, principal: Some(header(&head.headers, "x-user")) }))
-        .options(Options::default().steps(["POST /route", "POST /carts/{name}/checkout", "POST /refuse"]))?
-        .recovery(Recovery::default().keep_request(true))?;
+        .who(|head| Ok(Who { tenant: None, principal: Some(header(&head.headers, "x-user")) }));
     let semel = Builder::from_env()?.connect_lazy()?;
-    let app = Router::new()
-        .route("/refuse", post(refuse).layer(idempotent.clone()))
-        .route("/carts/{name}/checkout", post(route).layer(idempotent.clone()))
-        .route("/route", post(route).layer(idempotent))
-        .route("/run", post(run))
-        .route("/finish", post(finish))
-        .route("/call", post(call_purchase).with_state(semel.durable("purchase", purchase)?))
+    let placing: Function = semel.durable("place", checkout)?;
+    let app: Router<Client> = Router::new()
+        .route("/place", post(call_function).with_state(placing.clone()))
+        .route("/call", post(call_function).with_state(semel.durable("purchase", purchase)?))
         .route("/finish-due", post(finish_due))
-        .route("/start-worker", post(async |State(semel): State<Client>| semel.start_worker()))
-        .with_state(semel);
-    Ok(axum::serve(TcpListener::bind(format!("127.0.0.1:{port}")).await?, app).await?)
+        .route("/start-worker", post(async |State(semel): State<Client>| semel.start_worker()));
+    let app = if env::var("UPGRADE").is_ok_and(|form| form == "plain") {
+        let idempotent = idempotent.recovery(Recovery::default().keep_request(true))?;
+        app.route("/route", post(route).layer(idempotent.clone()))
+            .route("/carts/{name}/checkout", post(route).layer(idempotent))
+            .route("/run", post(run))
+    } else {
+        let moved: Function = semel.durable("checkout", checkout)?.formerly("checkout")?.formerly("POST /route")?;
+        let in_front = idempotent.recovery(Recovery::default().on_failure(OnFailure::Retry))?;
+        app.route("/route", post(call_function).with_state(moved.clone()))
+            .route("/carts/{name}/checkout", post(call_function).layer(in_front).with_state(placing))
+            .route("/run", post(call_function).with_state(moved))
+    };
+    Ok(axum::serve(TcpListener::bind(format!("127.0.0.1:{port}")).await?, app.with_state(semel)).await?)
 }
