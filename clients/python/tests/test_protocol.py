@@ -1,9 +1,9 @@
-"""The protocol of durable functions, without a server."""
+"""The protocol of an attempt, without a server."""
 
 import pytest
 
 from .support import PACKAGE
-from .traces import Trace, Walk
+from .traces import PlainWalk, Trace, Walk
 
 FILES = sorted((PACKAGE.parents[1] / "conformance/traces").glob("*.txt"))
 TRACES = [text.strip().splitlines() for path in FILES for text in path.read_text().split("## ")[1:]]
@@ -21,3 +21,7 @@ def test_a_shared_trace_is_replayed(lines):
 @pytest.mark.parametrize("count", [2000, pytest.param(50_000, marks=pytest.mark.slow)])
 def test_random_attempts_end_and_keep_the_rules(count):
     assert {Walk(seed).ending for seed in range(count)} == {"result", "pending", "unknown"}
+
+
+def test_random_attempts_without_steps_end_and_keep_the_rules():
+    assert {PlainWalk(seed).ending for seed in range(2000)} == {"result", "freed", "pending", "unknown"}

@@ -4,21 +4,32 @@ import random
 import sys
 from math import inf
 
-from semel._durable.protocol import CALL, Protocol
+from semel._durable.protocol import CALL, Protocol, may_try_again
 
 
 class Trace:
     def __init__(self, grant):
         words = dict(word.partition("=")[::2] for word in grant.split())
         self.order = [one for one in words.get("order", "").split(",") if one]
-        flags = {name: name in words for name in ("is_first", "has_result", "settles")}
-        self.protocol, self.lines = Protocol(self.order, patience_ms=15_000, **flags), [grant]
+        flags = {name: name in words for name in ("is_first", "has_result", "settles", "is_plain", "is_staged")}
+        links = [f"l{number}" for number in range(int(words.get("links", 0)))]
+        self.protocol, self.lines = Protocol(self.order, links, patience_ms=15_000, **flags), [grant]
+
+    def ask(self, now, name, subject, inside=None):
+        if name == "live":
+            return self.protocol.is_live(now, subject)
+        return self.protocol.takes_link(subject, inside) if name == "link" else may_try_again(subject)
 
     def apply(self, event):
         now, name, *details = [int(word) if word.isdigit() else word for word in event.split()]
         wake_at = self.protocol.wake_at
         assert now == max(wake_at, self.now) if name == "tick" else now < wake_at, f"{event}: it wakes at {wake_at}"
-        if name == "begin":
+        if name in ("live", "link", "tried"):
+            self.lines.append(f"{event} -> {'yes' if self.ask(now, name, *details) else 'no'}")
+            return []
+        if name == "enter":
+            details = ["begin" in details]
+        elif name == "begin":
             details = [*details[:2], *(flag in details for flag in ("optional", "beside", "enclosed"))]
         elif name == "ended":
             details = [*details[:2], "large" not in details]
@@ -156,8 +167,74 @@ class Walk(Trace):
                 assert set(self.running) <= {CALL}, "an undo can overtake an effect"
 
 
+class PlainWalk(Trace):
+    """Plays a random owner of a key without steps, against a store that counts the lease by its own clock."""
+
+    def __init__(self, seed):
+        self.random = draw = random.Random(seed)
+        self.is_begun, self.is_nested = draw.random() < 0.4, draw.random() < 0.1
+        super().__init__("grant is_plain" + " is_staged" * (not self.is_begun) + " has_result" * self.is_nested)
+        self.now = self.slept = 0
+        self.write, self.renewals, self.ending, self.has_acted, self.is_reported = None, [], None, False, False
+        self.lease_ends_at = 3000
+        self.tell("start 0 3000", draw.choice([1, 1, 2900]))
+        while not self.ending or self.write or draw.random() < 0.3:
+            assert len(self.lines) < 500, "the attempt never ends"
+            self.move()
+        assert self.protocol.wake_at == inf, "a timer is left"
+
+    def move(self):
+        draw, answers = self.random, ["ok"] * 4 + ["lost", "refused"]
+        events = [f"renewed call {draw.choice(answers)} {sent_at} 3000" for sent_at, _ in self.renewals[:1]]
+        events += [f"slept {draw.choice([500, 2500, 60_000])}"] * (draw.random() < 0.3)
+        if self.write:
+            events += [f"answered call {draw.choice(answers)} 3000"] * 2
+        else:
+            events += [draw.choice(["enter", "enter", "enter", "enter begin", "acted", "live call"])] * 3
+            events += [f"report {draw.choice(['result', 'no_effect', 'unknown', 'error', 'error', 'unstarted'])}"]
+        at = self.now + draw.choice([1, 1, 1, 700, 2900])
+        if at >= self.protocol.wake_at:
+            return self.tell("tick", max(self.now, self.protocol.wake_at))
+        return self.tell(draw.choice(events), at)
+
+    def tell(self, event, at):
+        name, *details = event.split()
+        if name == "slept":
+            self.slept += int(details[0])
+        elif name in ("answered", "renewed"):
+            verb, sent_at = self.write if name == "answered" else ("renew", self.renewals.pop(0)[1])
+            self.write = None if name == "answered" else self.write
+            if details[1] == "ok" and verb == "renew":
+                self.lease_ends_at = max(self.lease_ends_at, sent_at + 3000)
+            self.is_begun |= (details[1], verb) == ("ok", "begin")
+        self.has_acted |= name == "acted"
+        actions, real_time = self.apply(f"{at} {event}"), at + self.slept
+        if self.lines[-1].endswith(("yes", "run call")) and not self.is_nested:
+            assert real_time < self.lease_ends_at, "an effect starts after the lease"
+        if event == "report result":
+            assert actions, "an outcome is not reported"
+        elif name == "report" and self.is_reported and details[0] in ("error", "unstarted"):
+            assert not actions, "the SDK overrules a report"
+        if name == "answered" and details[1] == "lost" and verb not in ("begin", "renew"):
+            assert actions[0].do == "queue", "a report is dropped"
+        self.is_reported |= name == "report"
+        for action in actions:
+            assert not (self.is_nested and action.do in ("send", "queue", "renew")), "the proxy owns the key"
+            if action.do == "send":
+                assert action.what != "release" or event == "report no_effect" or not self.has_acted
+                self.write = action.what, real_time
+            elif action.do == "renew":
+                self.renewals.append((at, real_time))
+            elif action.do == "run":
+                assert (self.is_begun or self.is_nested) and not self.is_reported, "the store expects no effect"
+                self.has_acted = True
+            elif action.do == "give":
+                self.ending = action.what
+
+
 def generated(count=60):
-    traces = ("\n".join([f"## Seed {seed}", *Walk(seed).lines]) for seed in range(count))
+    traces = ["\n".join([f"## Seed {seed}", *Walk(seed).lines]) for seed in range(count)]
+    traces += ["\n".join([f"## Seed {seed} without steps", *PlainWalk(seed).lines]) for seed in range(count // 2)]
     return "\n\n".join(["# Generated by `python3 -m tests.traces` in clients/python.", *traces]) + "\n"
 
 

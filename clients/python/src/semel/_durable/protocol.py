@@ -1,4 +1,4 @@
-"""One attempt at a call, as a state machine without I/O, clocks or threads.
+"""One attempt at a key, with or without steps, as a state machine without I/O, clocks or threads.
 
 A driver reports each event with `handle`, carries out the actions that it gets, and sends `tick` at `wake_at`.
 The traces in conformance/traces specify it, and conformance/durable.md explains them. Times are in milliseconds.
@@ -6,7 +6,7 @@ The traces in conformance/traces specify it, and conformance/durable.md explains
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from math import inf
 from typing import Any, Literal, NamedTuple
 
@@ -24,6 +24,9 @@ PARALLEL_ORDER_WAIT_MS = 10_000
 #: How long a refusal or an error waits for a running step, whose own function may be waiting for it.
 STALL_MS = 30_000
 PAUSE_MS_MIN = 30
+#: Further inner calls run as if nobody had called them from a durable function.
+LINKS_MAX = 256
+RECEIPT_TRIES_MAX = 5
 
 Kind = Literal["retry", "once", "resend", "transaction", "link"]
 #: How a step's function has ended. After `error` or `later`, it may have taken effect. `absent` is a check's verdict.
@@ -31,6 +34,8 @@ Ending = Literal["result", "refusal", "no_effect", "error", "later", "absent"]
 Finding = Literal["found", "not_found", "refused", "later", "undecided"]
 #: What came of a write. `result` and `refusal` are replays, `refused` is final, and `lost` has no answer.
 Answer = Literal["ok", "freed", "result", "refusal", "in_progress", "held", "refused", "lost"]
+#: How an attempt without steps ends. The first three are its owner's own word, and the others are the SDK's.
+PlainEnding = Literal["result", "no_effect", "unknown", "error", "unstarted"]
 #: Why an attempt can start no further step.
 Cause = Literal["error", "store", "lease", "misuse", "cancelled", "stalled", "order", "hand_over", "later"]
 State = Literal[
@@ -53,6 +58,12 @@ _UNSETTLED: dict[Finding, Ending] = {
     "later": "later",
     "undecided": "no_effect",
 }
+_REPORTED = {"complete": "result", "release": "freed", "suspend": "pending"}
+
+
+def may_try_again(tries: int) -> bool:
+    """Bounds a receipt's transactions under one grant, and how often one call settles its key from the table."""
+    return tries < RECEIPT_TRIES_MAX
 
 
 class Action(NamedTuple):
@@ -67,7 +78,24 @@ class Action(NamedTuple):
     ending: str | None = None
 
 
-class Step:
+class Lease:
+    """A lease as its owner counts it. No effect starts in its last twentieth."""
+
+    lease_ms: float = 0
+    last_start_at = -inf
+    renew_at = inf
+
+    def extend(self, sent_at: float, lease_ms: float) -> None:
+        """Counting from before the request was sent makes the lease end earlier here than in the store."""
+        self.lease_ms, self.last_start_at = lease_ms, max(self.last_start_at, sent_at + lease_ms - lease_ms // 20)
+        self.renew_at = sent_at + max(lease_ms // 3, PAUSE_MS_MIN)
+
+    def shorten(self, now: float, slept_ms: float) -> None:
+        self.last_start_at -= slept_ms
+        self.renew_at = min(self.renew_at, max(self.renew_at - slept_ms, now + PAUSE_MS_MIN))
+
+
+class Step(Lease):
     state: State = "queued"
     ending: Ending | None = None
     #: Whether the function has stopped waiting for it.
@@ -76,18 +104,11 @@ class Step:
     is_overtaken = False
     #: Whether its check has ended it, so that nothing was sent.
     is_checked = False
-    lease_ms: float = 0
-    last_start_at = -inf
-    renew_at = retry_at = give_up_at = inf
+    retry_at = give_up_at = inf
 
     def __init__(self, id: str, kind: Kind, is_optional: bool = False, is_enclosed: bool = False) -> None:
         self.id, self.kind, self.is_optional, self.is_enclosed = id, kind, is_optional, is_enclosed
         self.is_read = kind == "retry" and not is_optional
-
-    def extend(self, sent_at: float, lease_ms: float) -> None:
-        """Counting from before the request was sent makes the lease end earlier here than in the store."""
-        self.lease_ms, self.last_start_at = lease_ms, max(self.last_start_at, sent_at + lease_ms - lease_ms // 20)
-        self.renew_at = sent_at + max(lease_ms // 3, PAUSE_MS_MIN)
 
     @property
     def report(self) -> Action:
@@ -110,6 +131,11 @@ class Protocol:
     is_closed = False
 
     _now = _moved_at = 0.0
+    #: When the machine was last found to have slept, and for how long in all.
+    _slept_at = -inf
+    _slept_ms: float = 0
+    #: Without steps: whether the store may count an effect as started, and whether one really may have.
+    may_be_begun = has_acted = False
     #: The step whose result waits for the next write, and when it goes alone.
     _held: str | None = None
     _held_until = inf
@@ -124,13 +150,25 @@ class Protocol:
     _has_left_steps = _has_new_result = _has_skipped = _is_stalled = _is_handing_over = False
 
     def __init__(
-        self, order: Sequence[str], *, is_first: bool, has_result: bool, settles: bool, patience_ms: float
+        self,
+        order: Sequence[str] = (),
+        links: Iterable[str] = (),
+        *,
+        is_first: bool = False,
+        has_result: bool = False,
+        settles: bool = False,
+        patience_ms: float = 0,
+        is_plain: bool = False,
+        is_staged: bool = False,
     ) -> None:
-        """`order` is the grant's, and `is_first` is its `takes_reads`.
+        """`order` is the grant's, `links` are those of earlier attempts, and `is_first` is its `takes_reads`.
 
-        With `has_result`, only optional steps are left. `settles` says that the steps share an event loop.
-        `patience_ms` bounds the wait of a step's claim.
+        With `has_result`, the attempt does not own the key: only optional steps are left, or a proxy reports for it.
+        `settles` says that the steps share an event loop. `patience_ms` bounds the wait of a step's claim.
+        A plain attempt has no steps. If it `is_staged`, it sends `begin` before its first effect.
         """
+        self._links, self._is_plain = set(links), is_plain
+        self._is_staged, self.may_be_begun = is_staged, not is_staged
         self._order, self._recorded = list(order), set(order)
         self._is_first, self._has_result = is_first, has_result
         self._settles, self._patience_ms = settles, patience_ms
@@ -154,12 +192,32 @@ class Protocol:
         self.wake_at = wake_at
         return self._actions
 
+    # Questions, which change nothing
+
+    def is_live(self, now: float, id: str) -> bool:
+        """Whether enough of the lease is left to start or commit an effect."""
+        if id == CALL:
+            return self._has_result or now < self.call.last_start_at
+        return now < self.steps[id].last_start_at
+
+    def takes_link(self, id: str, inside: str | None) -> bool:
+        """Whether an inner call becomes the step `id`. `inside` is the step whose function makes the call."""
+        step = self.steps.get(inside) if inside else None
+        # An optional step counts as an effect already, and may fail.
+        if inside and not (step and step.state == "running" and not step.is_optional):
+            return False
+        if self.is_closed or id in self.begun:
+            return False
+        return id in self._links or not (self._has_result or len(self._links) >= LINKS_MAX)
+
     # Events
 
     def start(self, sent_at: float, lease_ms: float) -> None:
         if not self._has_result:
-            self.call.extend(sent_at, lease_ms)
-        if self._has_result or self._now < self.call.last_start_at:
+            self._extend(self.call, sent_at, lease_ms)
+        if self._is_plain:
+            self.call.state = "running"
+        elif self.is_live(self._now, CALL):
             self._run(self.call)
         else:
             self._renew_late(self.call)
@@ -174,6 +232,8 @@ class Protocol:
         self.is_parallel |= not is_enclosed and (is_beside or bool(self.steps))
         self._has_left_steps |= self._end is not None
         self.begun.add(id)
+        if kind == "link":
+            self._links.add(id)
         self.steps[id] = step = Step(id, kind, is_optional, is_enclosed)
         self._moved_at = self._now
         if self._has_lost_race(step):
@@ -223,7 +283,7 @@ class Protocol:
         if step and step.state == "claiming":
             step.state = "queued"
         if step and answer == "ok" and write.what in ("claim", "renew"):
-            step.extend(sent_at, ms)
+            self._extend(step, sent_at, ms)
         if answer != "in_progress":
             self._moved_at = self._now
         if write.after and answer == "refused":
@@ -236,6 +296,8 @@ class Protocol:
         if id == held or not step:
             if answer != "ok":
                 self._fail("store", id)
+        elif self._is_plain:
+            self._plain_answered(write, answer)
         elif id == CALL:
             self._call_answered(write, answer)
         elif write.what in ("claim", "renew"):
@@ -248,7 +310,7 @@ class Protocol:
         if not step or step.state not in ("running", "waiting", "ended"):
             return
         if answer == "ok":
-            step.extend(sent_at, lease_ms)
+            self._extend(step, sent_at, lease_ms)
         elif answer == "lost":
             step.renew_at = self._now + PAUSE_MS_MIN
         else:
@@ -296,6 +358,12 @@ class Protocol:
     def hand_over(self) -> None:
         self._is_handing_over = True
 
+    def slept(self, ms: float) -> None:
+        """The wall clock has gained this much, so the machine may have been suspended while the store counted on."""
+        self._slept_at, self._slept_ms = self._now, self._slept_ms + ms
+        for step in (self.call, *self.steps.values()):
+            step.shorten(self._now, ms)
+
     def tick(self) -> None:
         if self._held and self._now >= self._held_until and not self._must_wait():
             return self._send(Action("send", self._held, "complete"))
@@ -303,6 +371,55 @@ class Protocol:
         if step.renew_at <= self._now:
             step.renew_at = inf
             self._actions.append(Action("renew", step.id))
+
+    # An attempt without steps
+
+    def enter(self, must_begin: bool) -> None:
+        """The owner wants to start an effect. With `must_begin`, it asks the store even if the claim is begun."""
+        if self.is_closed:
+            self._actions.append(Action("reject", CALL, "closed"))
+        elif (self._is_staged or must_begin) and not self._has_result:
+            self.may_be_begun = True  # A `begin` without an answer may have been applied.
+            self._send(Action("send", CALL, "begin"))
+        else:
+            self._run_or_renew()
+
+    def acted(self) -> None:
+        """The owner may act without `enter`: it sends a checkpoint, or has checked the lease of a begun claim."""
+        self.may_be_begun = self.has_acted = True
+
+    def report(self, ending: PlainEnding) -> None:
+        """The owner's own word is always sent, and the store judges it. The SDK's word never follows another."""
+        if self.is_closed and ending in ("error", "unstarted"):
+            return
+        is_harmless = {"error": not self.may_be_begun, "unstarted": not self.has_acted, "no_effect": True}.get(ending)
+        verb, self.is_closed = "complete" if ending == "result" else "release" if is_harmless else "suspend", True
+        if self._has_result:
+            self._finish(_REPORTED[verb])
+        else:
+            self._send(Action("send", CALL, verb))
+
+    def _run_or_renew(self) -> None:
+        if self.is_live(self._now, CALL):
+            self.acted()
+            self._run(self.call)
+        else:
+            self._send(Action("send", CALL, "renew"))
+
+    def _plain_answered(self, write: Action, answer: Answer) -> None:
+        if write.what in _REPORTED:
+            if answer == "lost":
+                self._actions.append(write._replace(do="queue"))
+            self._finish("unknown" if answer in ("lost", "refused") else _REPORTED[write.what])
+        elif answer != "ok":
+            if answer == "refused":
+                self.call.last_start_at = -inf
+            self._actions.append(Action("reject", CALL, "store"))
+        elif write.what == "begin" or self.is_live(self._now, CALL):
+            self._is_staged = False
+            self._run_or_renew()
+        else:
+            self._actions.append(Action("reject", CALL, "lease"))
 
     # Answers
 
@@ -507,6 +624,13 @@ class Protocol:
     def _has_lost_race(self, step: Step) -> bool:
         """Whether the call got its result without this read. The store would refuse its claim."""
         return self._has_result and step.is_read and step.id not in self._recorded
+
+    def _extend(self, step: Step, sent_at: float, lease_ms: float) -> None:
+        """A request from before a sleep is older than the monotonic clock says."""
+        if sent_at >= self._slept_at:
+            return step.extend(sent_at, lease_ms)
+        step.extend(sent_at - self._slept_ms, lease_ms)
+        step.renew_at = max(step.renew_at, self._now + PAUSE_MS_MIN)
 
     def _must_wait(self) -> bool:
         return self.is_settling or bool(self._writes)
