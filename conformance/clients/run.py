@@ -16,7 +16,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests"))
 
 from kit import ROOT, SEMEL, Sandbox
-from runner import imports, key_status, matrix, older_nodes, outages, requests_in_steps, sharing
+from runner import imports, key_status, matrix, older_nodes, outages, sharing
 from runner.cluster import Cluster, Json
 from runner.driver import Driver, Program, choose, discover
 from runner.suite import Suite
@@ -65,12 +65,7 @@ def main() -> int:
         parser.error(str(error))
     plan = json.loads((HERE / "scenarios.json").read_bytes())
     plan["scenarios"] = [*matrix.scenarios(), *plan["scenarios"], *sharing.scenarios, *outages.scenarios]
-    plan["scenarios"] += [
-        *requests_in_steps.scenarios,
-        *key_status.scenarios,
-        *imports.scenarios,
-        *older_nodes.scenarios,
-    ]
+    plan["scenarios"] += [*key_status.scenarios, *imports.scenarios, *older_nodes.scenarios]
     plan["scenarios"] = [scenario for scenario in plan["scenarios"] if scenario.get("slow", False) == arguments.slow]
     plan["scenarios"] = [scenario for scenario in plan["scenarios"] if arguments.k in scenario["name"]]
     if not plan["scenarios"]:

@@ -9,7 +9,6 @@ import logging
 import signal
 import sys
 import tempfile
-from dataclasses import replace
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests"))
@@ -30,7 +29,7 @@ def cases(name: str, supports: frozenset[str], arguments: argparse.Namespace) ->
     extensions = supported(supports)
     chosen = []
     for seed in arguments.case or range(first, first + arguments.count):
-        chosen += [case := generate(seed), replace(case, is_durable=False, caller_retries=True)]
+        chosen.append(generate(seed))
         chosen += [generate_extended(seed, extension, supports) for extension in extensions]
     if lacking := set(arguments.form or ()) & set(EXTENSIONS) - set(extensions):
         report("skipped", f"{', '.join(sorted(lacking))}: {name}", "its driver does not declare support")
@@ -89,7 +88,7 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=1, help="the first seed of the first driver (default: 1)")
     parser.add_argument("--count", type=int, default=12, help="the number of handlers for each driver (default: 12)")
     parser.add_argument("--case", type=int, action="append", metavar="SEED", help="run this handler; can be repeated")
-    forms = ("durable", "steps", *EXTENSIONS)
+    forms = ("durable", *EXTENSIONS)
     parser.add_argument("--form", choices=forms, action="append", help="run only this form; can be repeated")
     parser.add_argument(
         "--endings",

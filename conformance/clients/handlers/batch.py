@@ -155,8 +155,8 @@ class Batch:
                     f"the record: { ({name: record.get(name) for name in ('state', 'held', 'reason')}) }"
                 )
                 return finding or Finding("ends", "it has diverged, and is not tried again or can't be continued")
-            # First let a rollback finish it, or let a caller try to start more steps.
-            if finding is None and len(history.attempts) >= len(case.settings) + (not case.is_durable):
+            # First let a rollback finish it.
+            if finding is None and len(history.attempts) >= len(case.settings):
                 if case.changes_a_key:  # To continue it would repeat the inner call's effects.
                     await self._fixture.api("stop", record=record["record"], reason="its inner key changes")
                     return None
@@ -221,9 +221,6 @@ class Batch:
             step = await self._fixture.api("get", record=name, with_outcome=True)
             if "semel-declined" in (step.get("outcome") or {}).get("headers", {}):
                 history.stored_refusals.add(step_name(world, name))
-        if history.attempts and history.state == "indeterminate" and not history.case.is_durable:
-            last = history.attempts[-1]
-            last.was_rejected |= last.has_ended and not last.has_failed and record["reason"] != "lease_lapsed"
         return record
 
     async def _continue(self, world: World, record: Json) -> None:

@@ -84,8 +84,8 @@ class Fixture(AsyncExitStack):
         self._keys += 1
         return f"{self.name}-{self._keys}"
 
-    def call(self, key: str, form: str = "durable", /, **members: Any) -> asyncio.Future[Json]:
-        return self.process.command(form, **{"key": key, "principal": PRINCIPAL, "argument": key, **members})
+    def call(self, key: str, op: str = "durable", /, **members: Any) -> asyncio.Future[Json]:
+        return self.process.command(op, **{"key": key, "principal": PRINCIPAL, "argument": key, **members})
 
     async def api(self, verb: str, **body: Any) -> Json:
         """Calls the node, not through the relay."""
@@ -98,14 +98,14 @@ class Fixture(AsyncExitStack):
 
         return await eventually(post)
 
-    async def status(self, key: str, form: str = "durable") -> Json:
-        name = {"operation": form, "key": key, "principal": "" if form == "steps" else PRINCIPAL}
+    async def status(self, key: str, operation: str = "durable") -> Json:
+        name = {"operation": operation, "key": key, "principal": PRINCIPAL}
         status = await self.api("key-status", record=name)
         expect(f"the error in {status}", status.get("code"), None)
         return status
 
-    async def record(self, key: str, form: str = "durable") -> Json:
-        return dict((await self.status(key, form)).get("record") or {"state": "absent"})
+    async def record(self, key: str, operation: str = "durable") -> Json:
+        return dict((await self.status(key, operation)).get("record") or {"state": "absent"})
 
     async def log_index(self) -> float:
         return await asyncio.to_thread(self._node.metric, "semel_last_log_index")

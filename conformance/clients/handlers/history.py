@@ -30,8 +30,6 @@ class Attempt:
     reached: set[str] = field(default_factory=set)
     has_failed: bool = False
     has_ended: bool = False
-    #: It returned without an error, and then reported to the store that its result was not recorded.
-    was_rejected: bool = False
     #: How many acts preceded it.
     acts_before: int = 0
     #: The arguments of each step that it has called.
@@ -82,8 +80,6 @@ class History:
     continued_at: int | None = None
     #: The last attempt before the first `continue`. The operator has fixed the code, so its ids no longer change.
     fixed_at: int | None = None
-    #: It took the fallback of an optional step that may have acted.
-    has_guessed: bool = False
     #: The attempts of the calls that it makes, and the keys of those calls that are open in the store.
     inner_attempts: list[Attempt] = field(default_factory=list)
     open_calls: set[str] = field(default_factory=set)

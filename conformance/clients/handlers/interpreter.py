@@ -129,7 +129,6 @@ class _Interpreter:
         recorder.end(node, step, event, view)
         _raise_failure(lane, event)
         if node.blocks and not event.get("value"):
-            world.history.has_guessed |= not world.history.case.is_durable and step in world.may_have_acted
             await self._block(node.blocks[0], lane, item, view)
 
 

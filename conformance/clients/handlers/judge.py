@@ -25,20 +25,16 @@ def judge(history: History) -> Finding | None:
         return Finding("once", f"{twice[0]} took effect more than once")
     if undone := [act.step for act in effects if act.result != "ok"]:
         return Finding("once", f"{undone[0]} failed or was declined, but its writes were committed")
-    if step := _started_after_divergence(history):
-        return Finding("diverged", f"{step} started although an earlier attempt was seen to diverge")
-    if history.case.is_durable and (text := next(_changed_arguments(history), None)):
+    if text := next(_changed_arguments(history), None):
         return Finding("arguments", text)
     if text := next(_misread_values(history), None):
         return Finding("values", text)
 
     bound = {act.step for act in history.acts[history.continued_at :] if act.is_effect}
-    if not history.case.is_durable and _may_diverge(history):
-        bound = set()
     fitting = [path for version in _versions(history) for path in paths(history, version) if path.effects >= bound]
     if not fitting:
         return Finding("path", f"no path has the effects {sorted(bound)} with the inputs that they used")
-    if history.case.is_durable and (text := next(_effects_after_undo(history), None)):
+    if text := next(_effects_after_undo(history), None):
         return Finding("undo", text)
 
     finals = {(one.result, one.value) for one in history.answers if one.result in ("ok", "declined")}
@@ -47,7 +43,7 @@ def judge(history: History) -> Finding | None:
         return Finding("answer", f"{sorted(finals)} is not the recorded end of a path with these effects")
     for answer in history.answers:
         has_acted = any(act.is_effect for act in history.acts[: answer.acts_before_next])
-        if history.case.is_durable and answer.result == "error" and has_acted:
+        if answer.result == "error" and has_acted:
             return Finding("answer", f"a step has acted, but the caller was told that the call failed: {answer.value}")
     reason = _why_unfinished(history, fitting, bool(finals))
     return Finding("ends", reason) if reason else None
@@ -124,7 +120,7 @@ def _versions(history: History) -> set[Version]:
 
 
 def _may_diverge(history: History) -> bool:
-    return len(_versions(history)) > 1 or history.has_guessed
+    return len(_versions(history)) > 1
 
 
 def _has_diverged(history: History) -> bool:
@@ -164,21 +160,6 @@ def _as_step(key: str) -> str:
     return key.rpartition(":")[2]
 
 
-def _started_after_divergence(history: History) -> str | None:
-    if history.continued_at is not None:
-        return None
-    optional = _optional_names(history)
-    effects = [act for act in history.acts if act.is_effect]
-    for number, attempt in enumerate(history.attempts):
-        required = {act.step for act in effects if act.attempt < number and act.step.partition("#")[0] not in optional}
-        skipped = required - attempt.called if attempt.was_rejected else set()
-        for act in (act for act in effects if skipped and act.attempt > number):
-            is_new = not any(act.step in earlier.called for earlier in history.attempts[: act.attempt])
-            if is_new and skipped - history.attempts[act.attempt].called:
-                return act.step
-    return None
-
-
 def _why_unfinished(history: History, fitting: list[Path], is_answered: bool) -> str | None:
     if history.open_calls:
         return f"the inner calls {sorted(history.open_calls)} stay open"
@@ -200,4 +181,4 @@ def _why_unfinished(history: History, fitting: list[Path], is_answered: bool) ->
     excused = history.queued - history.attempts[-1].reached if _may_diverge(history) else set()
     excused |= {step for step in history.held_steps if _was_open_at_a_refusal(history, step)}
     left = min((path.left - excused for path in fitting), key=len)
-    return f"the optional steps {sorted(left)} never ran" if left and history.case.is_durable else None
+    return f"the optional steps {sorted(left)} never ran" if left else None

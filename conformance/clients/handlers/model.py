@@ -86,7 +86,6 @@ class Case:
     settings: tuple[Setting, ...] = (Setting(),)
     #: Pairs of a step's name and a fault. Each run of a step uses up its first one.
     faults: tuple[tuple[str, str], ...] = ()
-    is_durable: bool = True
     caller_retries: bool = True
     #: What a driver must support to run it: `lanes`, `calls`, `types`, `later`, or nothing.
     extension: str = ""
@@ -96,7 +95,7 @@ class Case:
 
     @property
     def form(self) -> str:
-        return self.extension or ("durable" if self.is_durable else "steps")
+        return self.extension or "durable"
 
     @property
     def changes_a_key(self) -> bool:

@@ -38,7 +38,6 @@ def _abandoning(code: Block, beside: frozenset[str] = frozenset()) -> Iterator[t
 
 
 def paths(history: History, version: Version) -> Iterator[Path]:
-    is_durable = history.case.is_durable
     abandoning = dict(_abandoning(version.code))
 
     def block(code: Block, item: str, path: Path) -> Iterator[Path]:
@@ -68,9 +67,8 @@ def paths(history: History, version: Version) -> Iterator[Path]:
         elif node.op == "fork":
             yield from map(join, product(*(block(lane, item, path) for lane in node.blocks)))
         else:
-            caught = ("declined", "error") if node.op == "on_error" and not is_durable else ("declined",)
             for after in block(node.blocks[0], item, path):
-                if after.result in caught:
+                if after.result == "declined":
                     yield from block(node.blocks[1], item, replace(after, result="ok"))
                 else:
                     yield after
@@ -120,7 +118,7 @@ def paths(history: History, version: Version) -> Iterator[Path]:
                 yield from results(node, item, others, at + 1, after)
 
     def join(lanes: tuple[Path, ...]) -> Path:
-        failed = [lane for lane in lanes if is_durable and lane.result == "error"]
+        failed = [lane for lane in lanes if lane.result == "error"]
         failed += [lane for lane in lanes if lane.result != "ok"]
         return replace(
             (failed or lanes)[0],
@@ -143,11 +141,8 @@ def paths(history: History, version: Version) -> Iterator[Path]:
             path = replace(path, effects=path.effects | {name})
         if node.is_optional:
             path = path if outcomes else replace(path, left=path.left | {name})
-            gives_nothing = is_durable or not effect
-            if not (node.blocks and gives_nothing):
-                yield path
-            if node.blocks and (gives_nothing or history.has_guessed):
-                yield from block(node.blocks[0], item, path)
+            # An optional step gives nothing, so its fallback always runs.
+            yield from block(node.blocks[0], item, path) if node.blocks else [path]
             return
         for result, value in outcomes:
             yield replace(path, view={**path.view, name: value}, result=result, refusal=value)

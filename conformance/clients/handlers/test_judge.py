@@ -2,8 +2,6 @@
 
 from dataclasses import replace
 
-import pytest
-
 from .generator import EDITS, FAULTS, generate, smaller
 from .history import Act, Answer, Attempt, History
 from .judge import judge
@@ -48,19 +46,17 @@ def test_a_declined_transaction_commits_no_writes():
     assert rule(case, [replace(act, is_effect=True)], [Answer("declined", "no")]) == "once"
 
 
-@pytest.mark.parametrize("is_durable", [True, False])
-def test_a_step_and_its_fallback_do_not_both_act(is_durable):
-    case = Case(0, (Node("on_error", "", ((A,), (B,))),), is_durable=is_durable)
+def test_a_step_and_its_fallback_do_not_both_act():
+    case = Case(0, (Node("on_error", "", ((A,), (B,))),))
     assert rule(case, [harmless("a", "declined", "no"), effect("b")], returned(a="no", b="B")) is None
     assert rule(case, [harmless("a", "declined", "no"), effect("b"), effect("a")], returned(a="A")) == "path"
-    assert rule(case, [harmless("a", "error", ""), effect("b")], returned(b="B")) == ("path" if is_durable else None)
+    assert rule(case, [harmless("a", "error", ""), effect("b")], returned(b="B")) == "path"
 
 
-def test_an_optional_step_does_not_run_after_its_fallback():
-    case = Case(0, (replace(A, is_optional=True, blocks=((B,),)),), is_durable=False)
-    assert rule(case, [effect("b")], returned(b="B")) is None
-    assert rule(case, [effect("b"), effect("a")], returned(b="B")) == "path"
-    assert rule(case, [effect("a"), effect("b")], returned(b="B"), has_guessed=True) is None
+def test_the_fallback_of_an_optional_step_always_runs():
+    case = Case(0, (replace(A, is_optional=True, blocks=((B,),)),))
+    assert rule(case, [effect("a"), effect("b")], returned(b="B")) is None
+    assert rule(case, [effect("a")], returned()) == "answer"
 
 
 def test_effects_use_the_same_result_of_a_read():
@@ -124,14 +120,6 @@ def test_diverged_must_be_true():
     assert rule(case, [effect("a")], attempts=attempts, **held) is None
     assert rule(case, [effect("a")], attempts=[*attempts, attempt("a", "b")], **held) == "ends"
     assert rule(replace(case, deploy=None), [effect("a")], attempts=attempts, **held) == "ends"
-
-
-def test_a_request_with_steps_starts_nothing_new_once_it_was_seen_to_diverge():
-    case = Case(0, (A,), ("unstable", "a"), DEPLOYED, is_durable=False)
-    attempts = [attempt("a"), attempt("a#1", was_rejected=True), attempt("a#2")]
-    facts = {"attempts": attempts, "state": "indeterminate", "held": "diverged"}
-    assert rule(case, [effect("a"), effect("a#1", 1)], **facts) is None
-    assert rule(case, [effect("a"), effect("a#1", 1), effect("a#2", 2)], **facts) == "diverged"
 
 
 def test_each_deploy_changes_the_code():

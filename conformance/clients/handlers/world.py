@@ -36,8 +36,7 @@ class World:
         self.history = History(case)
         self.key = key
         self.host = host
-        self._command = "durable" if case.is_durable else "steps"
-        self.operation = f"typed-{key}" if case.declarations else self._command
+        self.operation = f"typed-{key}" if case.declarations else "durable"
         self.inner_keys: set[str] = set()
         self.faults = list(case.faults)
         self.trace: list[str] = []
@@ -45,8 +44,6 @@ class World:
         self.running: Counter[str] = Counter()
         #: Only the database knows which of these are effects.
         self.transactions: list[Act] = []
-        #: The steps whose function has ended in another way than with `NoEffect` or a refusal.
-        self.may_have_acted: set[str] = set()
         self.by_provider_key: dict[str, Act] = {}
         #: The steps that have waited for an outcome which is there by now.
         self.arrived: set[str] = set()
@@ -55,8 +52,8 @@ class World:
         """How the caller makes its next request."""
         case = self.history.case
         if not self.history.answers:
-            return "start" if case.is_started else self._command
-        return "result" if case.extension == "later" and not case.caller_retries else self._command
+            return "start" if case.is_started else "durable"
+        return "result" if case.extension == "later" and not case.caller_retries else "durable"
 
     def take_fault(self, name: str) -> str:
         at = next((at for at, (target, _) in enumerate(self.faults) if target == name), None)
@@ -77,8 +74,6 @@ class World:
         if kind == "transaction":
             act.result = "error" if fault == "throw_after" else act.result
             self.transactions.append(act)
-        if fault not in ("no_effect", "decline"):
-            self.may_have_acted.add(step)
         acts.append(act)
         return act
 

@@ -1,4 +1,4 @@
-"""The calls `status` and `cancel`, and a cancel that wins against a running request."""
+"""The calls `status` and `cancel`."""
 
 from __future__ import annotations
 
@@ -6,9 +6,8 @@ import asyncio
 from typing import Any
 
 from .cluster import Json
-from .gateway import Request, Response, always, in_turn
+from .gateway import Request, always, in_turn
 from .outages import NO_LEADER
-from .requests_in_steps import THROW, attempt, once, resend
 from .session import Scenarios, Session, command
 from .steps import expect
 
@@ -73,17 +72,3 @@ async def a_cancel_whose_answer_is_lost_is_repeated(s: Session) -> None:
     await s.connect(None, share_requests=False)
     s.gateway.routes["cancel"] = in_turn(always(NO_LEADER), lose_answer, s.gateway.forward)
     await ask(s, "cancel_key", "k", "cancelled")
-
-
-@scenarios.add("steps", "connect")
-async def a_cancel_before_the_first_step_ends_the_request_however_its_handler_goes_on(s: Session) -> None:
-    async def grant_and_cancel(request: Request) -> Response:
-        granted = await s.gateway.forward(request)
-        expect("the cancel", (await call_node(s, "cancel", request.keys[0]))["state"], "cancelled")
-        return granted
-
-    await s.connect(None, share_requests=False)
-    plans = [[resend("charge")], [once("mail", optional=True)], [once("row", catch=True)], [THROW], []]
-    for number, plan in enumerate(plans):
-        s.gateway.routes["claim"] = in_turn(grant_and_cancel, s.gateway.forward)
-        await attempt(s, plan, "expired", "", key=str(number))

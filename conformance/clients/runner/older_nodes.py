@@ -10,8 +10,7 @@ from kit.releases import release_binary
 
 from . import imports, sharing
 from .cluster import Json
-from .gateway import Gateway, Handler, Request, Response, always, in_turn, refusal
-from .requests_in_steps import attempt, once
+from .gateway import Gateway, Handler, Request, Response, always, refusal
 from .session import Scenarios, Session
 from .steps import expect
 
@@ -46,12 +45,8 @@ def older_node(s: Session) -> Handler:
     return handle
 
 
-def expect_advice(event: Json) -> None:
-    expect(f"whether {event} has the advice", ADVICE in event["detail"], True)
-
-
 def expect_refusal(s: Session, event: Json) -> None:
-    expect_advice(event)
+    expect(f"whether {event} has the advice", ADVICE in event["detail"], True)
     if s.has_gateway:
         expect("the code and the effect", (event.get("code"), event.get("effect")), ("unavailable", "none"))
 
@@ -62,8 +57,6 @@ async def a_node_of_release_0_6_0_grants_nothing(s: Session) -> None:
     node = await asyncio.to_thread(kit.start_dev, s.box, name=s.operation, binary=binary)
     await s.connect({"SEMEL_ENDPOINT": node.url})
     expect_refusal(s, await s.done(s.send(s.run("k")), "unavailable"))
-    if "steps" in s.driver.capabilities:
-        expect_advice(await attempt(s, [once("charge")], "unavailable", ""))
     if "imports" in s.driver.capabilities:
         expect_refusal(s, await s.done(imports.start(s), "unavailable"))
     expect("the records", (await asyncio.to_thread(node.api, "list", {}))["records"], [])
@@ -121,13 +114,3 @@ async def an_import_stops_and_calls_no_row_invalid(s: Session) -> None:
     expect_refusal(s, await s.done(imports.start(s), "unavailable"))
     expect("the calls", [request.verb for request in s.gateway.take()], ["batch"])
     expect("the rows", await s.states(*imports.KEYS), ["absent"] * imports.ROWS)
-
-
-@scenarios.add("connect", "steps")
-async def a_request_whose_later_step_is_refused_stays_open(s: Session) -> None:
-    await s.connect(None, share_requests=False)
-    s.gateway.routes["claim"] = in_turn(s.gateway.forward, s.gateway.forward, older_node(s))
-    plan = [once("row"), once("charge")]
-    await attempt(s, plan, "unavailable|indeterminate|threw", "row")
-    s.gateway.routes.clear()
-    expect("the results", (await attempt(s, plan, "ran", "charge"))["value"], ["ROW", "CHARGE"])
