@@ -115,12 +115,12 @@ class Run:
         return dict(verdicts.instructions(self.settings, self.request, *self.head(), attempt))
 
     def identify(self, body):
-        legacy = []
-        for old in self.case.get("legacy", ()):
+        stored = []
+        for old in self.case.get("stored", ()):
             name = identity.Name(old["operation"], old.get("principal"), old["key"])
             fingerprints = [Fingerprint(int(text[0]), bytes.fromhex(text[2:])) for text in old["fingerprints"]]
-            legacy.append(identity.Legacy(name, fingerprints, old["covers"]))
-        return identity.identify(self.settings, self.request, body, self.key(), self.resolved, legacy)
+            stored.append(identity.Stored(name, fingerprints))
+        return identity.identify(self.settings, self.request, body, self.key(), self.resolved, stored)
 
     def claim(self):
         found = {
@@ -171,15 +171,18 @@ def run(function, case):
         return {"problem": problem.code.name, "detail": problem.detail}
 
 
-@pytest.mark.parametrize("function", sorted({file.stem for file in VECTORS.glob("*.json")} - {"steps", "durable"}))
+@pytest.mark.parametrize("function", sorted({file.stem for file in VECTORS.glob("*.json")} - {"durable"}))
 def test_vectors(function):
     cases = load(function)
     assert {case["name"]: run(function, case) for case in cases} == {case["name"]: case["expect"] for case in cases}
 
 
-def test_routes_with_steps():
-    for case in load("steps"):
-        assert run(case["function"], case) == case["expect"], case["name"]
+def test_a_removed_option_names_its_replacement():
+    cases = [case for case in load("options") if "says" in case]
+    assert cases
+    for case in cases:
+        with pytest.raises(options.OptionError, match=re.escape(case["says"])):
+            Run(case)
 
 
 def test_scheme_2_is_unchanged():

@@ -21,7 +21,7 @@ from semel._values.declared import from_json
 from semel.errors import _InvalidCall
 
 from .node import ROOT
-from .test_contract import load, run
+from .test_contract import load
 
 
 class Size(enum.Enum):
@@ -168,12 +168,8 @@ def refusal(case):
     return {**{name: getattr(outcome, name) for name in case["expect"]}, "body": outcome.body.decode()}
 
 
-def instruction(case):
-    return run("instruction", case)
-
-
 def test_vectors():
-    runners = {one.__name__: one for one in (failure, call, arguments, refusal, instruction)}
+    runners = {one.__name__: one for one in (failure, call, arguments, refusal)}
     for case in load("durable"):
         assert runners[case["function"]](case) == case["expect"], case["name"]
 

@@ -258,7 +258,7 @@ const DefaultStoreAttemptMs = 2000
 
 var ChoiceKey = []string{"optional", "required", "ignore"}
 var ChoiceFingerprint = []string{"request", "none"}
-var ChoiceUpgrade = []string{"rolling", "read", "done"}
+var ChoiceUpgrade = []string{"read", "done"}
 var ChoiceErrors = []string{"problem", "stripe"}
 var ChoiceOnFailure = []string{"hold", "resend", "retry"}
 

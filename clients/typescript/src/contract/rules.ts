@@ -228,7 +228,7 @@ export const DEFAULT_STORE_ATTEMPT_MS: number = 2000;
 // The values of options, the default first. The policy gives the default of `on_failure`.
 export const CHOICE_KEY: ReadonlyArray<string> = ["optional", "required", "ignore"];
 export const CHOICE_FINGERPRINT: ReadonlyArray<string> = ["request", "none"];
-export const CHOICE_UPGRADE: ReadonlyArray<string> = ["rolling", "read", "done"];
+export const CHOICE_UPGRADE: ReadonlyArray<string> = ["read", "done"];
 export const CHOICE_ERRORS: ReadonlyArray<string> = ["problem", "stripe"];
 export const CHOICE_ON_FAILURE: ReadonlyArray<string> = ["hold", "resend", "retry"];
 

@@ -257,7 +257,7 @@ pub(crate) const DEFAULT_STORE_ATTEMPT_MS: u64 = 2_000;
 // The values of options, the default first. The policy gives the default of `on_failure`.
 pub(crate) const CHOICE_KEY: &[&str] = &["optional", "required", "ignore"];
 pub(crate) const CHOICE_FINGERPRINT: &[&str] = &["request", "none"];
-pub(crate) const CHOICE_UPGRADE: &[&str] = &["rolling", "read", "done"];
+pub(crate) const CHOICE_UPGRADE: &[&str] = &["read", "done"];
 pub(crate) const CHOICE_ERRORS: &[&str] = &["problem", "stripe"];
 pub(crate) const CHOICE_ON_FAILURE: &[&str] = &["hold", "resend", "retry"];
 

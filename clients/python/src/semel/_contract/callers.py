@@ -8,7 +8,6 @@ from .credentials import account_headers, credentials
 from .identity import Former, Identity, Resolved
 from .message import Request
 from .operations import principal_text
-from .problems import Problem
 from .scheme2 import digest, fields, header_fields, values
 from .settings import Settings
 
@@ -18,13 +17,11 @@ _GUEST = values(b"guest")
 
 
 def bind(settings: Settings, request: Request, resolved: Resolved, identity: Identity) -> Identity:
-    """Adds scheme 3 where the principal depends on the request. Raises `Problem`."""
+    """Adds scheme 3 where the principal depends on the request."""
     if not callable(settings.principal):
         return identity
     principal = principal_text(resolved.principal)
     is_placeholder = principal.lower().decode("latin-1") in rules.CALLER_PLACEHOLDERS
-    if settings.steps and (is_placeholder or not principal):
-        raise Problem(rules.PROBLEM_PRINCIPAL_MISSING)
     if not principal:
         caller = _GUEST
     elif is_placeholder:
@@ -35,13 +32,12 @@ def bind(settings: Settings, request: Request, resolved: Resolved, identity: Ide
     # Records and instances of earlier releases know only scheme 2.
     formerly = [Former(name, older, keep_fingerprints=True, optional=True)]
     formerly += [former._replace(fingerprints=former.fingerprints or older) for former in identity.formerly]
-    if not settings.steps:
-        # The caller reserves its own side and looks only at the other, so a user meets a guest but never a user.
-        suffix = digest(b"g", values(name.key.encode(), identity.content.digest)).hex()
-        for prefix in (rules.CALLER_GUEST_KEY_PREFIX, rules.CALLER_USER_KEY_PREFIX):
-            is_own = (prefix == rules.CALLER_USER_KEY_PREFIX) == bool(principal)
-            side = name._replace(principal=None, key=prefix + suffix)
-            formerly.append(Former(side, reserve=is_own, shared=is_own, optional=True))
+    # The caller reserves its own side and looks only at the other, so a user meets a guest but never a user.
+    suffix = digest(b"g", values(name.key.encode(), identity.content.digest)).hex()
+    for prefix in (rules.CALLER_GUEST_KEY_PREFIX, rules.CALLER_USER_KEY_PREFIX):
+        is_own = (prefix == rules.CALLER_USER_KEY_PREFIX) == bool(principal)
+        side = name._replace(principal=None, key=prefix + suffix)
+        formerly.append(Former(side, reserve=is_own, shared=is_own, optional=True))
     return identity._replace(formerly=formerly, bound=_bound(identity.fingerprint, caller))
 
 

@@ -81,8 +81,6 @@ def kept_request(settings: Settings, request: Request, raw_body: bytes, resolved
         "authenticated": authenticated,
         "omitted": [name.decode(errors="replace") for name in omitted],
     }
-    if settings.steps and authenticated:
-        kept["principal"] = principal_text(resolved.principal).decode(errors="replace")
     text = json.dumps(kept, ensure_ascii=False, separators=(",", ":"))
     if len(text.encode()) > rules.LIMIT_KEPT_REQUEST_BYTES:
         raise too_large

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from ..fingerprint import Fingerprint
 from . import keys, rules
 from .credentials import account_headers, credentials
 from .encoding import Body
-from .forms import Field
 from .message import Request, is_printable
 from .operations import default_operation, fit_operation, is_route, is_template, principal_text
 from .options import TENANT
@@ -34,13 +33,11 @@ class Name(NamedTuple):
     key: str
 
 
-class Legacy(NamedTuple):
+class Stored(NamedTuple):
     """What the middleware of release 0.2.0 claimed for this request."""
 
     name: Name
     fingerprints: Sequence[Fingerprint]
-    #: The headers that those fingerprints hash, and `:certificate` or `:user`.
-    covers: Collection[str]
 
 
 class Former(NamedTuple):
@@ -75,15 +72,14 @@ def operation(request: Request, explicit: str | None) -> str:
 
 
 def identify(
-    settings: Settings, request: Request, body: Body, key: str, resolved: Resolved, legacy: Sequence[Legacy] = ()
+    settings: Settings, request: Request, body: Body, key: str, resolved: Resolved, stored: Sequence[Stored] = ()
 ) -> Identity:
-    """`legacy` has at most one entry for the operation and one for each of its former names. Raises `Problem`."""
+    """`stored` has at most one entry for the operation and one for each of its former names. Raises `Problem`."""
     if resolved.tenant and not TENANT.fullmatch(resolved.tenant):
         raise Problem(rules.PROBLEM_TENANT_INVALID)
     binds = binds_credentials(settings, resolved)
-    found = credentials(settings, request) if binds else []
     fingerprint_with = fingerprinter(settings, request, body)
-    fingerprint = fingerprint_with(found)
+    fingerprint = fingerprint_with(credentials(settings, request) if binds else [])
 
     principal = principal_text(resolved.principal)
     name = canonical = Name(
@@ -105,21 +101,18 @@ def identify(
         for each in (name.operation, *settings.formerly):
             formerly.append(Former(content._replace(operation=each), window_s=settings.duplicate_window))
 
-    if settings.was_anonymous and principal:
-        anonymous = fingerprint_with(credentials(settings, request))
-        formerly.append(Former(canonical._replace(principal=None), [anonymous], shared=True, optional=True))
-
     if settings.upgrade != "done":
-        reserve = settings.upgrade == "rolling"
         old_key = keys.former(settings, request, body, key)
         old = fingerprint_with(credentials(settings, request, released=True) if binds else [])
         if old_key and (old_key, old) != (name.key, fingerprint):
-            formerly.append(Former(name._replace(key=old_key), [old], reserve, shared=True, optional=True))
-        needed = _distinguishing(settings, request, found)
-        for one in legacy:
-            keep = reserve and bool(one.fingerprints) and needed <= set(one.covers)
-            formerly.append(Former(one.name, one.fingerprints, reserve, keep, shared=True, optional=True))
+            formerly.append(looked_up(Stored(name._replace(key=old_key), [old])))
+        formerly += map(looked_up, stored)
     return Identity(resolved.tenant or None, name, fingerprint, formerly, fingerprint_with([]), fingerprint_with)
+
+
+def looked_up(stored: Stored) -> Former:
+    """Finds a record of release 0.2.0. The name is never reserved, and its fingerprints are never stored."""
+    return Former(stored.name, stored.fingerprints, reserve=False, shared=True, optional=True)
 
 
 def without_principal(settings: Settings, request: Request, identity: Identity) -> tuple[Name, Fingerprint]:
@@ -144,12 +137,3 @@ def _account_suffix(settings: Settings, request: Request) -> str:
     if not names:
         return ""
     return "@" + digest(b"s", header_fields(request.headers, names)).hex()[: rules.NAME_SUBSCRIBER_DIGEST_DIGITS]
-
-
-def _distinguishing(settings: Settings, request: Request, found: Sequence[Field]) -> set[str]:
-    """What an old fingerprint must cover to be stored. A weaker one would give this response to another caller."""
-    needed = {name for name in (*rules.SCHEME2_SELECTORS, *settings.fingerprint_headers) if name in request.headers}
-    for entry, _ in found:
-        kind, _, name = entry.decode("latin-1").partition(":")
-        needed.add({"header": name, "cookie": "cookie"}.get(kind, f":{kind}"))
-    return needed

@@ -19,6 +19,11 @@ BUFFER_BYTES_MAX = 1 << 40
 TENANT = re.compile(f"[a-z0-9._-]{{1,{rules.LIMIT_TENANT_BYTES}}}")
 _TOKEN = r"[0-9A-Za-z!#$%&'*+.^_`|~-]+"
 _PRESETS = {preset.name: preset for preset in rules.PRESETS}
+#: Options of earlier releases, and what replaces them. Ignoring one could change a key's name.
+REMOVED = {
+    "steps": "it was removed: only durable functions have steps. Write a durable function with `formerly`; "
+    'see "From a route with steps" in the manual\'s page "Migrate and rename"',
+}
 
 
 class OptionError(ConfigurationError):
@@ -81,6 +86,12 @@ def _principal(value: Any) -> Any:
     return _fixed_or_function(_text(f"[ -~]{{1,{rules.NAME_PRINCIPAL_BYTES_MAX}}}", expected))(value)
 
 
+def _upgrade(value: Any) -> Any:
+    if value == "rolling":
+        raise ValueError('"rolling" was removed: stop every instance of 0.2.0, and use "read"')
+    return _choice(rules.CHOICE_UPGRADE)(value)
+
+
 _header = _text(f" *{_TOKEN} *", "a header name", lambda name: name.strip().lower())
 _pointer = _text(r"/([^~]|~[01])*", "a JSON pointer such as /data/id")
 _operation = _text(
@@ -111,7 +122,7 @@ _PARSERS: dict[str, Parser] = {
     "principal": _principal,
     "hash_principal": _flag,
     "formerly": _list(_operation, rules.LIMIT_FORMER_OPERATIONS),
-    "upgrade": _choice(rules.CHOICE_UPGRADE),
+    "upgrade": _upgrade,
     "preset": lambda value: _PRESETS[_choice(list(_PRESETS))(value)],
     "subscriber_headers": _list(_header),
     "key": _choice(rules.CHOICE_KEY),
@@ -136,7 +147,6 @@ _PARSERS: dict[str, Parser] = {
     "wait_ms_max": _number(0, rules.LIMIT_WAIT_MS),
     "on_failure": _choice(rules.CHOICE_ON_FAILURE),
     "resend_for_s": _number(1, RESEND_FOR_S_MAX),
-    "steps": _flag,
     "service": _text(
         f"[!-)+-~]{{1,{rules.LIMIT_SERVICE_BYTES}}}",
         f"1 to {rules.LIMIT_SERVICE_BYTES} printable ASCII characters without spaces or *",
@@ -156,18 +166,20 @@ def parse(options: Mapping[str, Any]) -> Settings:
     """Raises `OptionError`. None stands for an option's default."""
     given: dict[str, Any] = {}
     for option, value in options.items():
+        if option in REMOVED:
+            raise OptionError(option, REMOVED[option])
         if option not in _PARSERS:
             similar = difflib.get_close_matches(option, list(_PARSERS), 1)
             raise OptionError(option, "unknown option; " + (f"did you mean {similar[0]}?" if similar else "remove it"))
         if option == "principal" and value in ("shared", "anonymous"):
-            given[value] = True
+            given["shared"] = value == "shared"
         elif value is not None:
             try:
                 given[option] = _PARSERS[option](value)
             except ValueError as error:
                 raise OptionError(option, str(error)) from None
     settings = Settings(**{**_implied(given), **given})
-    for check in (_key_conflicts, _fingerprint_conflicts, _response_conflicts, _recovery_conflicts, _step_conflicts):
+    for check in (_key_conflicts, _fingerprint_conflicts, _response_conflicts, _recovery_conflicts):
         if conflict := next(check(settings), None):
             raise OptionError(*conflict)
     return settings
@@ -182,9 +194,6 @@ def _implied(given: Mapping[str, Any]) -> dict[str, Any]:
         implied.update(key=preset.key, subscriber_headers=preset.subscriber_headers, fingerprint="none")
         implied["wait_s"] = rules.DEFAULT_WEBHOOK_WAIT_S
         implied["replay_s"] = min(rules.DEFAULT_WEBHOOK_REPLAY_S, given.get("evidence_s", rules.LIMIT_WINDOW_S))
-    if given.get("steps"):
-        implied.update(upgrade="done", was_anonymous=given.get("upgrade") != "done")
-        implied["key"] = "optional" if given.get("duplicate_window") else "required"
     return implied
 
 
@@ -249,15 +258,3 @@ def _recovery_conflicts(settings: Settings) -> Iterator[tuple[str, str]]:
             "keep_request",
             "keeps only the requests of known callers; set a principal function, or keep_anonymous=True",
         )
-
-
-def _step_conflicts(settings: Settings) -> Iterator[tuple[str, str]]:
-    if not settings.steps:
-        return
-    for option in ("on_failure", "resend_for_s"):
-        if getattr(settings, option):
-            yield option, "does not apply with steps, because each step has its own; remove it"
-    if settings.key == "ignore" or (settings.key == "optional" and not settings.duplicate_window):
-        yield "key", "a route with steps needs a key for every request; remove it"
-    if not (settings.principal or settings.anonymous or settings.shared or settings.preset):
-        yield "principal", 'a route with steps needs a function that returns the id of the caller, or "anonymous"'

@@ -233,7 +233,7 @@ DEFAULT_STORE_ATTEMPT_MS: Final[int] = 2000
 # The values of options, the default first. The policy gives the default of `on_failure`.
 CHOICE_KEY: Final[Sequence[str]] = ["optional", "required", "ignore"]
 CHOICE_FINGERPRINT: Final[Sequence[str]] = ["request", "none"]
-CHOICE_UPGRADE: Final[Sequence[str]] = ["rolling", "read", "done"]
+CHOICE_UPGRADE: Final[Sequence[str]] = ["read", "done"]
 CHOICE_ERRORS: Final[Sequence[str]] = ["problem", "stripe"]
 CHOICE_ON_FAILURE: Final[Sequence[str]] = ["hold", "resend", "retry"]
 

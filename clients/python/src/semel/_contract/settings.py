@@ -64,11 +64,6 @@ class Settings:
     wait_ms_max: int = rules.DEFAULT_WAIT_MS_MAX
     on_failure: str | None = None
     resend_for_s: int | None = None
-    steps: bool = False
-    #: With steps: requests need no principal.
-    anonymous: bool = False
-    #: With steps: the route may have run without a principal before.
-    was_anonymous: bool = False
     service: str | None = None
     keep_request: bool = False
     keep_headers: Sequence[str] = ()

@@ -15,7 +15,6 @@ from fastapi.routing import APIRoute
 from .._contract.problems import Problem
 from .._gateway import Message, Receive, Send, asgi_body
 from .._results import Done
-from .._steps import AsyncSteps, Steps
 from .._values.signatures import refuse_generator, signature_of
 from .._values.users import is_id, starlette_id
 from ..errors import ConfigurationError
@@ -54,8 +53,6 @@ def idempotent(**options: Any) -> Callable[[F], F]:
                 del response.headers["content-type"], response.headers["content-length"]
                 scope["semel.response"].headers.update(response.headers)
                 return Done(outcome, True).value
-            if parsed.settings.steps:
-                kwargs["steps"] = (AsyncSteps if is_async else Steps).of(scope)
             return await (function(*args, **kwargs) if is_async else run_in_threadpool(function, *args, **kwargs))
 
         signature = signature_of(function)
@@ -64,8 +61,6 @@ def idempotent(**options: Any) -> Callable[[F], F]:
             for name, default in (("semel_request", Depends(_request)), ("semel_user", user))
         ]
         own = dict(signature.parameters)
-        if parsed.settings.steps and own.pop("steps", None) is None:
-            raise ConfigurationError("with steps=True, the function needs a parameter called `steps`")
         parameters = sorted([*own.values(), *added], key=lambda parameter: parameter.kind)
         vars(endpoint).update(
             __signature__=signature.replace(parameters=parameters), _semel_options=parsed, _semel_blocks=not is_async

@@ -23,18 +23,18 @@ from ..._contract.form_tokens import without_tokens
 from ..._contract.identity import (
     Former,
     Identity,
-    Legacy,
     Name,
     Resolved,
+    Stored,
     binds_credentials,
     identify,
+    looked_up,
     without_principal,
 )
 from ..._contract.operations import principal_text
 from ..._contract.options import OptionError
 from ..._contract.problems import Problem
 from ..._gateway import Response, content_length
-from ..._results import VALUE
 from ..._telemetry import continuing
 from ..._transport.bridge import resolved
 from ...aio import AsyncClaim, AsyncClient
@@ -168,8 +168,6 @@ class Engine:
         except SemelError as error:
             found = _failure(error)
         if isinstance(found, problems.Answer):
-            if settings.steps and found.outcome and VALUE in found.outcome.headers:
-                incoming.unrendered = found.outcome
             return _sendable(answers.respond(settings, request, scope, found))
         if found._is_nested and incoming.enclosing:
             return None
@@ -233,13 +231,10 @@ class Engine:
         if incoming.outer_principal != b"" or not scope.principal or settings.upgrade == "done":
             return identity
         outer, fingerprint = without_principal(settings, request, identity)
-        # A route with steps refuses guests, but the middleware that it replaces did not.
         digests = [fingerprint, callers.bound_to_guest(fingerprint)] if identity.bound else [fingerprint]
         [released] = self._legacy(incoming, body.raw, key, scope._replace(principal=None))
-        added = [
-            Former(name, fingerprints, settings.upgrade == "rolling", shared=True, optional=True)
-            for name, fingerprints in ((outer, digests), (released.name, released.fingerprints))
-        ]
+        # Instances that still claim before authentication must find this record, so their name is reserved.
+        added = [Former(outer, digests, shared=True, optional=True), looked_up(released)]
         return identity._replace(formerly=[*identity.formerly, *added])
 
     async def _ran_as_another_user(self, incoming: Incoming, key: str, scope: Resolved) -> bool:
@@ -264,7 +259,7 @@ class Engine:
             return {}
         return record
 
-    def _legacy(self, incoming: Incoming, body: bytes, key: str, scope: Resolved) -> list[Legacy]:
+    def _legacy(self, incoming: Incoming, body: bytes, key: str, scope: Resolved) -> list[Stored]:
         """What release 0.2.0 claimed. It named every operation by its path."""
         settings, old, principal = self.settings, incoming.decoded, principal_text(scope.principal)
         if settings.upgrade == "done":
@@ -272,11 +267,8 @@ class Engine:
         credentials = old.credential_names() if binds_credentials(settings, scope) else ()
         names = {*settings.fingerprint_headers, *credentials} - set(settings.key_headers)
         fingerprint = old.fingerprint(body, names, settings.fingerprint_without, settings.body_bytes_max)
-        # It hashed REMOTE_USER as a header, which a real header of that name could replace.
-        if "remote-user" in names and "remote-user" not in incoming.sent.headers:
-            names.add(":user")
         name = Name(old.operation, hashlib.sha256(principal).hexdigest() if principal else None, key)
-        return [Legacy(name, [fingerprint], names)]
+        return [Stored(name, [fingerprint])]
 
     async def _claim_or_follow(self, incoming: Incoming, identified: Identified) -> Owner | problems.Answer:
         """Claims the key. After a conflict, looks whether the client has only followed a redirect."""
@@ -342,7 +334,6 @@ class Engine:
             resend_for_s=settings.resend_for_s,
             service=settings.service,
             kept_request=kept,
-            _steps=settings.steps,
         )
         if answer.get("answer") != "new":
             return _from_wire(answer)

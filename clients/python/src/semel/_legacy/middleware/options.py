@@ -25,11 +25,7 @@ _PYTHON_NAMES = {
     "duplicate_window": "duplicate_window_s",
     "wait_ms_max": "wait_s_max",
 }
-_KNOWN = {"key_header", *(_PYTHON_NAMES.get(field.name, field.name) for field in fields(Settings))} - {
-    "shared",
-    "anonymous",
-    "was_anonymous",
-}
+_KNOWN = {"key_header", "steps", *(_PYTHON_NAMES.get(one.name, one.name) for one in fields(Settings))} - {"shared"}
 
 # Release 0.2.0 accepted larger numbers, longer lists and two more `record_headers`. Such programs must still start.
 _CEILINGS = {

@@ -212,7 +212,7 @@ final class Rules {
     // The values of options, the default first. The policy gives the default of `on_failure`.
     static final List<String> CHOICE_KEY = List.of("optional", "required", "ignore");
     static final List<String> CHOICE_FINGERPRINT = List.of("request", "none");
-    static final List<String> CHOICE_UPGRADE = List.of("rolling", "read", "done");
+    static final List<String> CHOICE_UPGRADE = List.of("read", "done");
     static final List<String> CHOICE_ERRORS = List.of("problem", "stripe");
     static final List<String> CHOICE_ON_FAILURE = List.of("hold", "resend", "retry");
 
