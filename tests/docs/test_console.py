@@ -13,8 +13,8 @@ import console  # noqa: E402
 from tests.node import WithNode  # noqa: E402
 
 PAGES_AT_ONCE = 4
-# The tests in start/ run the checkout pages.
-DOCS = [page for page in sorted((console.ROOT / "docs").rglob("*.md")) if "# Protect a checkout" not in page.read_text("utf-8")]
+# The tests in start/ run the pages of docs/start.
+DOCS = [page for page in sorted((console.ROOT / "docs").rglob("*.md")) if page.parent.name != "start"]
 
 
 class Console(WithNode):

@@ -14,7 +14,7 @@ from kit.releases import COMMITS, extract_release
 RELEASE = [*COMMITS][-1]
 VERSION: str = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
 PAGES = ("README.md", "docs/**/*.md", "clients/*/README.md")
-#: The applications without steps, each with its programs (see `entry_points`) and their adapters.
+#: The applications with protected routes, each with its programs (see `entry_points`) and their adapters.
 APPLICATIONS = {
     "tests/compat/programs/shop.py": {"asgi": ["fastapi", "django"], "wsgi": ["flask", "django"]},
     "tests/compat/programs/adapters.py": {"python-adapters": ["fastapi", "starlette", "drf"]},

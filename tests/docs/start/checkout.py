@@ -1,6 +1,7 @@
 """Follows a "Protect a checkout" page of docs/start as a reader would, in one shell.
 
-To add a language, add its page with the headings of `OUTLINE`. These blocks count, in the order of the page:
+The quickstart's sections are followed in the same way. To add a language, add its section there, and its page with the
+headings of `OUTLINE`. These blocks count, in the order of the page:
 
 - A block after a sentence that ends in "as `PATH`:" is saved as that file, relative to the shell's directory.
 - An `sh` block must succeed. A line that ends in `&` starts a server, and the page goes on once the port that is named

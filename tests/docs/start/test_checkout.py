@@ -36,8 +36,7 @@ def test_from_installing_to_a_passing_crash_test(box, page):
         reader.follow(block)
 
 
-def test_the_readme_quotes_the_python_page():
+def test_the_readme_quotes_pages_that_are_run():
     shown = [block.text for block in blocks(ROOT / "README.md") if block.language in ("python", "console")]
-    assert len(shown) == 2
-    for text in shown:
-        assert text in (ROOT / "docs/start/python.md").read_text()
+    for text, page in zip(shown, ["quickstart", "python", "python"], strict=True):
+        assert text in (ROOT / f"docs/start/{page}.md").read_text()
