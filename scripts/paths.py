@@ -27,7 +27,7 @@ class Extent(enum.IntEnum):
     """How much of a part `scripts/test --since` runs. A hash covers a part's files at every extent."""
 
     NONE = 0
-    #: A sample of the older forms, and all the rest.
+    #: A sample of the middleware's tests, and all the rest.
     SAMPLE = 1
     WHOLE = 2
 
