@@ -123,7 +123,7 @@ final class Api {
         return observed(verb, reportNanos, Kind.REPORT, post(verb, body));
     }
 
-    /** A request with steps goes on in its retry, so it need not hold a thread and a connection through an outage. */
+    /** A durable call goes on in its next attempt, so it need not hold a thread and a connection through an outage. */
     JsonNode reportUnlessDown(String verb, JsonNode body) {
         return observed(verb, reportNanos, Kind.STEP_REPORT, post(verb, body));
     }

@@ -7,7 +7,7 @@ import java.time.Duration;
 import java.util.Objects;
 
 /**
- * Asks the provider what became of a step of a durable function that may have taken effect.
+ * Asks the provider what became of a step that may have taken effect.
  *
  * <pre>{@code
  * steps.once("ship", String.class, () -> carrier.book(order), Check.of(Duration.ofMinutes(5),

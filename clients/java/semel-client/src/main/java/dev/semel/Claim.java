@@ -5,7 +5,6 @@ import static java.util.Objects.requireNonNull;
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
 import dev.semel.exception.ExpiredException;
-import dev.semel.exception.IndeterminateException;
 import dev.semel.exception.LeaseLostException;
 import dev.semel.exception.NoEffectException;
 import dev.semel.exception.SemelException;
@@ -24,25 +23,19 @@ public final class Claim extends Grant implements ClaimResult, AutoCloseable {
     private static final Duration MAX_DEFERRAL = Duration.ofMinutes(10);
 
     private final SemelClient client;
-    /** Null unless this is a request with steps. */
-    private final StepProgress progress;
     private final AtomicReference<Lease> lease;
     private final AtomicBoolean open = new AtomicBoolean(true);
     private volatile boolean begun;
     private volatile boolean cancelled;
     private volatile boolean lost;
-    private volatile boolean gaveDownstreamKey;
     private volatile boolean usesReceipt;
-    private volatile boolean isNewAfterAll;
     private volatile boolean renewing;
-    private volatile Outcome recorded;
     private volatile Lease deferral;
     private volatile Future<?> renewal;
 
     Claim(SemelClient client, Api api, JsonNode request, JsonNode grant, long sentAt) {
         super(api, request, grant);
         this.client = client;
-        this.progress = grant.path("steps").asBoolean() ? new StepProgress(request, grant) : null;
         this.lease = new AtomicReference<>(new Lease(sentAt, Wire.number(grant, "lease_ms")));
     }
 
@@ -63,7 +56,6 @@ public final class Claim extends Grant implements ClaimResult, AutoCloseable {
     /** An idempotency key for the provider that you call. It is the same in every attempt. */
     @Override
     public String downstreamKey() {
-        gaveDownstreamKey = true;
         return super.downstreamKey();
     }
 
@@ -88,7 +80,7 @@ public final class Claim extends Grant implements ClaimResult, AutoCloseable {
 
     /** The recovery method that the request or the policy declared. */
     public Optional<OnFailure> onFailure() {
-        return isNewAfterAll ? Optional.of(OnFailure.RETRY) : Wire.onFailure(grant);
+        return Wire.onFailure(grant);
     }
 
     /** Whether an earlier attempt may have had an effect. Known only if a recovery method is declared. */
@@ -131,8 +123,7 @@ public final class Claim extends Grant implements ClaimResult, AutoCloseable {
             ensureLive();
             return;
         }
-        // A step is not staged, and the store begins a request with its first step.
-        start(!isStep && progress == null);
+        start(true);
     }
 
     /** An unstaged claim has begun with its grant, and needs a call only if waiting has used up its lease. */
@@ -151,7 +142,7 @@ public final class Claim extends Grant implements ClaimResult, AutoCloseable {
             open.set(false);
             if (!cancelled) {
                 // The store may be down, so the caller does not wait for the release.
-                client.reports().add(releaseUnlessRetaken(NOT_STARTED));
+                client.reports().add(releasing(NOT_STARTED));
             }
             stopRenewing();
             api.telemetry().endRun(error.code());
@@ -161,7 +152,7 @@ public final class Claim extends Grant implements ClaimResult, AutoCloseable {
 
     /** The refusal, or an {@link ExpiredException} if a cancel has caused it. */
     SemelException explain(SemelException refusal) {
-        boolean mayBeCancelled = proven != null && !isStep && (!begun || progress != null);
+        boolean mayBeCancelled = proven != null && !begun;
         if (!cancelled && mayBeCancelled && (refusal.code().equals("stale_fence") || lost)) {
             cancelled |= askWhetherCancelled();
         }
@@ -185,7 +176,6 @@ public final class Claim extends Grant implements ClaimResult, AutoCloseable {
      * Records the outcome durably. An outcome that Semel cannot store completes the key without a result.
      *
      * @throws UnrecordedException if Semel did not confirm it in time. It is then sent in the background.
-     * @throws IndeterminateException if the request has a step that is skipped or has no result
      * @throws ExpiredException if the key was cancelled before the request began
      */
     public void complete(Outcome outcome) {
@@ -194,44 +184,22 @@ public final class Claim extends Grant implements ClaimResult, AutoCloseable {
             close();
             throw new ExpiredException(CANCELLED);
         }
-        Optional<String> obstacle = progress == null ? Optional.empty() : progress.obstacle(outcome.status());
-        if (obstacle.isPresent()) {
-            suspendEnded(obstacle.get());
-            throw cancelled ? new ExpiredException(CANCELLED) : IndeterminateException.unfinished(obstacle.get());
-        }
-        Optional<String> failed = Optional.ofNullable(progress).flatMap(StepProgress::failedAfterEffect);
-        failed.ifPresent(step -> label("failed_step", step));
         try {
-            finish(failed.isPresent() ? "partial" : "ran", completion(outcome), hasReceipt());
-            failed.ifPresent(step -> Log.error("Recorded a refusal after the step '" + step
-                    + "' failed, although another step may have taken effect: " + describe()));
+            finish("ran", completion(outcome), hasReceipt());
         } catch (SemelException e) {
-            if (progress != null && e.code().equals("wrong_state")) {
-                Background.bestEffort(() -> client.reports().send(suspension(suspendCommand(StepProgress.OPEN, true))));
-                throw IndeterminateException.unfinished(StepProgress.OPEN);
-            }
             // The report is queued. If it is lost too, a retry reads the receipt.
             if (!hasReceipt() || Report.isFinal(e)) {
                 throw new UnrecordedException(outcome, e);
             }
-        }
-        if (cancelled) {
-            throw new ExpiredException(CANCELLED);
-        }
     }
+        }
 
     /**
      * Frees the key. The evidence says how you know that nothing happened and nothing can still happen. If an earlier
      * attempt may have had an effect, the store keeps the record, and only the same request can run again.
      */
     public void release(String evidence) {
-        release(evidence, false);
-    }
-
-    /** With {@code isFenced}, a committed fence row shows that no earlier attempt at this step has an effect either. */
-    void release(String evidence, boolean isFenced) {
-        ObjectNode command = isFenced ? releaseCommand(evidence).put("fenced", true) : releaseCommand(evidence);
-        finish("no_effect", new Report(this, "release", null, sender -> sender.send("release", command)));
+        finish("no_effect", releasing(evidence));
     }
 
     /**
@@ -251,7 +219,7 @@ public final class Claim extends Grant implements ClaimResult, AutoCloseable {
     public void fail(Throwable error) {
         if (Throwables.provesNoEffect(error)) {
             try {
-                finish("no_effect", releaseUnlessRetaken(Throwables.unwrap(error).getMessage()));
+                finish("no_effect", releasing(Throwables.unwrap(error).getMessage()));
             } catch (SemelException e) {
                 e.addSuppressed(error);
                 throw e;
@@ -274,7 +242,7 @@ public final class Claim extends Grant implements ClaimResult, AutoCloseable {
         if (isOpen() && begun) {
             suspend("the claim was closed without an outcome");
         } else if (isOpen()) {
-            Background.bestEffort(() -> finish("no_effect", releaseUnlessRetaken(NOT_STARTED)));
+            Background.bestEffort(() -> finish("no_effect", releasing(NOT_STARTED)));
         }
     }
 
@@ -290,20 +258,17 @@ public final class Claim extends Grant implements ClaimResult, AutoCloseable {
     }
 
     Report completion(Outcome outcome) {
-        return new Report(this, "complete", outcome, sender -> {
-            if (outcome.sendWithFallback(json -> sendCompletion(sender, completeCommand(json))) && isStep) {
-                recorded = outcome;
-            }
-        });
+        return new Report(this, "complete", outcome,
+                sender -> outcome.sendWithFallback(json -> sendCompletion(sender, completeCommand(json))));
     }
 
     Report suspension(JsonNode command) {
         return new Report(this, "suspend", null, sender -> sender.send("suspend", command));
     }
 
-    /** Completes at once, unless a Spring transaction is open on this thread. No rollback undoes a request's steps. */
+    /** Completes at once, unless a Spring transaction is open on this thread. */
     void completeAfterCommit(Outcome outcome) {
-        if (progress == null && OptionalLibraries.SPRING_TX && AmbientTransaction.isOpen()) {
+        if (OptionalLibraries.SPRING_TX && AmbientTransaction.isOpen()) {
             reportAtEnd(AmbientTransaction.watch(), ending -> {
                 if (ending == AmbientTransaction.Ending.COMMITTED || ending == AmbientTransaction.Ending.AFTER_COMMIT) {
                     complete(outcome);
@@ -316,33 +281,14 @@ public final class Claim extends Grant implements ClaimResult, AutoCloseable {
         }
     }
 
-    /**
-     * A retry reads the receipts table, so the caller of a failed attempt waits for only one try of its report. That
-     * does not hold for a step, whose request cannot finish before the store has its result.
-     */
+    /** A retry reads the receipts table, so the caller of a failed attempt waits for only one try of its report. */
     void useReceipt() {
-        usesReceipt = !isStep && onFailure().equals(Optional.of(OnFailure.RECEIPT));
+        usesReceipt = onFailure().equals(Optional.of(OnFailure.RECEIPT));
     }
 
     /** Once the receipt has committed, the same holds for the outcome. */
     private boolean hasReceipt() {
         return usesReceipt && hasCommittedReceipt;
-    }
-
-    /** Repeats the claim of a request that may have lost steps, to learn whether it has turned out to be new. */
-    void refreshMethod() {
-        // After the lease, the claim would start another attempt.
-        if (proven != null && onFailure().equals(Optional.of(OnFailure.RESEND)) && isLive()) {
-            Background.bestEffort(() -> {
-                JsonNode answer = api.onceUnlessDown("claim", proven.<ObjectNode>deepCopy().without("wait_ms"));
-                isNewAfterAll = answer.path("fence").asLong() == fence
-                        && Wire.onFailure(answer).equals(Optional.of(OnFailure.RETRY));
-            });
-        }
-    }
-
-    boolean gaveDownstreamKey() {
-        return gaveDownstreamKey;
     }
 
     /** Leaves the report to a transaction's end: closing no longer gives the claim up, and renewal has a limit. */
@@ -352,26 +298,12 @@ public final class Claim extends Grant implements ClaimResult, AutoCloseable {
         }
     }
 
-    StepProgress progress() {
-        return progress;
-    }
-
-    /** For a step: its outcome, or null unless the store has taken all of it. */
-    Outcome recorded() {
-        return recorded;
-    }
-
-    SemelClient client() {
-        return client;
-    }
-
     ObjectNode extendCommand() {
         return command().put("lease_ms", lease().millis());
     }
 
     ObjectNode suspendCommand(String reason, boolean ended) {
-        String cause = progress == null ? reason : progress.lostResult().orElse(reason);
-        ObjectNode command = labels.addNewTo(command()).put("reason", Wire.statement(cause)).put("in_flight", true);
+        ObjectNode command = command().put("reason", Wire.statement(reason)).put("in_flight", true);
         return ended ? command.put("ended", true) : command;
     }
 
@@ -412,7 +344,7 @@ public final class Claim extends Grant implements ClaimResult, AutoCloseable {
             if (isOpen()) {
                 Log.warn("Could not renew a lease of " + id.operation() + ". " + e.getMessage());
             }
-        }
+    }
         renewal = client.background().scheduleRenewal(next, this::renew);
     }
 
@@ -438,16 +370,11 @@ public final class Claim extends Grant implements ClaimResult, AutoCloseable {
         }
         try {
             if (!isNested() && !cancelled) {
-                Api.Sender usual = isStep || progress != null ? api::reportUnlessDown : api::report;
-                client.reports().send(report, triesOnce ? api::onceUnlessDown : usual);
+                client.reports().send(report, triesOnce ? api::onceUnlessDown : api::report);
             }
             api.telemetry().endRun(cancelled ? "expired" : result);
         } catch (SemelException e) {
-            if (progress != null && explain(e) instanceof ExpiredException) {
-                api.telemetry().endRun("expired");
-                return;
-            }
-            api.telemetry().endRun(result.matches("ran|partial") ? "unrecorded" : result);
+            api.telemetry().endRun(result.equals("ran") ? "unrecorded" : result);
             throw e;
         } finally {
             stopRenewing();

@@ -86,7 +86,7 @@ final class ClaimBatch implements AutoCloseable {
 
     void release(Claim claim, String evidence) {
         JsonNode command = claim.releaseCommand(evidence);
-        reports.put(claim, new Pending(claim.releaseUnlessRetaken(evidence), item("release", command)));
+        reports.put(claim, new Pending(claim.releasing(evidence), item("release", command)));
     }
 
     void suspend(Claim claim, Throwable error) {
@@ -119,13 +119,7 @@ final class ClaimBatch implements AutoCloseable {
         List<Pending> outcomes = new ArrayList<>();
         // Suspends go separately: a server without in_flight would reject the completions along with them.
         List<Pending> suspends = new ArrayList<>();
-        reports.forEach((claim, pending) -> {
-            if (pending.item().has("release") && claim.mayBeRetaken()) {
-                client.reports().add(pending.report());
-            } else {
-                (pending.item().has("suspend") ? suspends : outcomes).add(pending);
-            }
-        });
+        reports.values().forEach(pending -> (pending.item().has("suspend") ? suspends : outcomes).add(pending));
         claims.removeAll(reports.keySet());
         try {
             List<JsonNode> answers = send(outcomes, further);

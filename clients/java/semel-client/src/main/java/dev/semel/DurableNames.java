@@ -13,6 +13,7 @@ import java.util.Set;
 import java.util.function.Predicate;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
+import java.util.stream.Collectors;
 import java.util.stream.Stream;
 
 /** The record of a call, and the names under which a route or a run may have recorded its key. See FORMAT.md. */
@@ -63,6 +64,12 @@ record DurableNames(String name, List<String> formerly) {
                     .put("reserve", !formerly.isEmpty() && !isLookalike);
         });
         return members;
+    }
+
+    /** What follows the call's downstream key in the key of an item's step. See tests/vectors/step-keys.json. */
+    static String stepSuffix(List<String> ids) {
+        String joined = ids.stream().map(id -> id.getBytes(UTF_8).length + ":" + id).collect(Collectors.joining());
+        return ids.isEmpty() ? "" : "/" + Fingerprint.sha256Hex(joined.getBytes(UTF_8));
     }
 
     /** The key without the quotes of a header's value. */

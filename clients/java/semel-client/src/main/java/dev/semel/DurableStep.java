@@ -21,7 +21,7 @@ import java.util.Locale;
 import java.util.Optional;
 
 /** What each kind of step does in a durable function. Any error but a refusal ends the attempt. */
-final class DurableStep<T> extends StepBase<T> {
+final class DurableStep<T> {
     private static final int MAX_LABEL_BYTES = 256;
     private static final long MIN_CHECK_PAUSE_MILLIS = 1000;
     private static final long MAX_CHECK_PAUSE_MILLIS = Duration.ofDays(28).toMillis();
@@ -48,34 +48,35 @@ final class DurableStep<T> extends StepBase<T> {
         this.isOptional = isOptional;
     }
 
-    @Override
-    StepBase<T> checkedBy(Check<T> given) {
+    DurableStep<T> checkedBy(Check<T> given) {
         check = requireNonNull(given, "check");
         return this;
     }
 
-    @Override
     <E extends Exception> T retry(Steps.Call<T, E> function) throws E {
         return run(Kind.RETRY, OnFailure.RETRY, null, requireNonNull(function, "function"));
     }
 
-    @Override
     <E extends Exception> T once(Steps.Call<T, E> function) throws E {
         return run(Kind.ONCE, OnFailure.HOLD, null, requireNonNull(function, "function"));
     }
 
-    @Override
     <E extends Exception> T resend(Duration within, Steps.KeyedCall<T, E> function) throws E {
         requireNonNull(function, "function");
         return run(Kind.RESEND, OnFailure.RESEND, requireNonNull(within, "within"),
                 () -> function.call(lane.grant.downstreamKey()));
     }
 
-    @Override
     T transaction(JdbcReceipts receipts, JdbcReceipts.TransactionHandler<T> function) throws SQLException {
         requireNonNull(function, "function");
         return this.<SQLException>perform(Kind.TRANSACTION, "receipt", () -> {
-            requireOwnTransaction(name, receipts, attempt.client);
+            if (receipts.client() != attempt.client) {
+                throw new ConfigurationException("The step '" + name + "' needs JdbcReceipts of its own SemelClient");
+            }
+            if (receipts.joinable() != null) {
+                throw new ConfigurationException("The step '" + name + "' commits its own transaction. Remove the "
+                        + "@Transactional or other transaction around it, also from a test.");
+            }
             if (attempt.client.hasUnjoinedDataSources) {
                 throw new ConfigurationException("A second connection would not join the step '" + name + "', because "
                         + "the starter has found no bean with steps. Inject DurableFunctions into one of your beans.");
@@ -90,7 +91,8 @@ final class DurableStep<T> extends StepBase<T> {
             throws E {
         return this.<E>perform(kind, method.name().toLowerCase(Locale.ROOT), () -> {
             if (isInTransaction()) {
-                throw insideTransaction(name);
+                throw new ConfigurationException("A rollback would not undo the step '" + name + "'. Remove the "
+                        + "@Transactional or other transaction around it, and put the writes in a transaction step.");
             }
             new RecoveryOptions(method, within, null).addTo(lane.claim, null);
             String item = Wire.truncate(String.join(", ", ids), MAX_LABEL_BYTES);
@@ -128,6 +130,11 @@ final class DurableStep<T> extends StepBase<T> {
         }
     }
 
+    /** Whether this thread is in a Spring transaction that may write. */
+    static boolean isInTransaction() {
+        return OptionalLibraries.SPRING_TX && AmbientTransaction.isOpen() && !AmbientTransaction.isOfTest();
+    }
+
     private T goOn() {
         if (lane.error != null) {
             Log.warn("The request goes on without its optional step '" + name + "': " + attempt.call.grant.describe()
@@ -159,7 +166,7 @@ final class DurableStep<T> extends StepBase<T> {
     }
 
     private Ending call(Kind kind, Steps.Call<T, ?> function) {
-        try (JoinedSteps joined = new JoinedSteps()) {
+        try (JoinedReceipts joined = new JoinedReceipts()) {
             Outcome outcome;
             try {
                 outcome = type.encode(function.call());
@@ -231,9 +238,9 @@ final class DurableStep<T> extends StepBase<T> {
             throw new UnavailableException(
                     "the step '" + name + "' was rolled back after an inner call", Effect.NONE, Duration.ZERO, null);
         }
-        JpaSession.all().forEach(JpaSession::watch);
+        JpaSession.all().forEach(JpaSession::letIdGeneratorsCommit);
         hasWritten = true;
-        return ReceiptScope.join(function, db, true);
+        return ReceiptScope.join(function, db);
     }
 
     private Outcome beforeCommit(T value) {

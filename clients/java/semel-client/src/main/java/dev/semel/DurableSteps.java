@@ -6,7 +6,6 @@ import dev.semel.DurableState.Ending;
 import dev.semel.DurableState.Kind;
 import dev.semel.exception.LaterException;
 import dev.semel.exception.PendingException;
-import java.lang.reflect.Type;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.HashSet;
@@ -18,7 +17,7 @@ import java.util.function.Supplier;
 import java.util.stream.Stream;
 
 /** The steps of one attempt, and its calls of other durable functions, which are steps too. */
-record DurableSteps(DurableAttempt attempt, DurableWorker worker) implements StepBase.Source {
+record DurableSteps(DurableAttempt attempt, DurableWorker worker) {
     /** The step that stands for an inner call. See "A call inside a call" in conformance/durable.md. */
     private static final String LINK = "semel.call";
     /** Further inner calls run as if no durable function had made them. */
@@ -26,20 +25,14 @@ record DurableSteps(DurableAttempt attempt, DurableWorker worker) implements Ste
     /** The store makes a call due when its inner call ends. This is for one in another tenant or cluster. */
     private static final Duration INNER_WAIT = Duration.ofMinutes(1);
 
-    @Override
-    public <T> StepBase<T> step(String name, List<String> ids, Type type, boolean isOptional) {
-        return new DurableStep<>(attempt, worker, name, ids, type, isOptional);
-    }
-
-    @Override
-    public void label(String name, Object value) {
+    void label(String name, Object value) {
         if (!attempt.terms.hasResult()) {
             attempt.call.grant.labels.add(name, value);
         }
     }
 
-    @Override
-    public <R> Callable<R> carry(Callable<R> work) {
+    /** Lets work on another thread belong to the attempt as this thread does. */
+    <R> Callable<R> carry(Callable<R> work) {
         DurableAttempt.Place place = new DurableAttempt.Place(attempt, attempt.enclosing());
         CallContext<?> hook = attempt.client.context;
         DurableLane call = attempt.call;
@@ -47,14 +40,10 @@ record DurableSteps(DurableAttempt attempt, DurableWorker worker) implements Ste
         return () -> hook == null || context == null ? place.run(work) : hook.within(context, () -> place.run(work));
     }
 
-    @Override
-    public void noteRefusal() {
-        attempt.abandonReads();
-    }
-
     static DurableLane newLane(DurableAttempt attempt, String name, List<String> ids, String onFailure) {
         Grant call = attempt.call.grant;
-        RecordId record = new RecordId(call.id.tenant(), null, name, call.downstreamKey() + StepBase.keySuffix(ids));
+        RecordId record =
+                new RecordId(call.id.tenant(), null, name, call.downstreamKey() + DurableNames.stepSuffix(ids));
         ObjectNode claim = new DurableCalls(attempt.client)
                 .newClaim(record.command(), attempt.call.claim.get("fingerprints"))
                 .put("on_failure", onFailure).set("step_of", call.command());

@@ -38,7 +38,7 @@ final class EmptyFields extends BeanSerializerModifier {
     /** Makes a claim that got a conflict match the records of release 0.3.0. False if that could change nothing. */
     static boolean listAsFormer(ObjectNode claim) {
         JsonNode last = claim.at("/fingerprints/1");
-        if (last.path("scheme").asInt() != SCHEME || claim.has("step_of")
+        if (last.path("scheme").asInt() != SCHEME
                 || last.get("digest").equals(claim.at("/fingerprints/0/digest"))) {
             return false;
         }

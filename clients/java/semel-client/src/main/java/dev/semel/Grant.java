@@ -95,26 +95,8 @@ class Grant {
         return proven != null && "stale_fence".equals(error.code());
     }
 
-    Report releaseUnlessRetaken(String evidence) {
-        ObjectNode command = releaseCommand(evidence);
-        return new Report(this, "release", null, sender -> {
-            if (!mustNotRelease(sender)) {
-                sender.send("release", command);
-            }
-        });
-    }
-
-    /**
-     * Whether a release could erase the checkpoint and fingerprint of an earlier attempt under {@code on_lapse=retake}.
-     * Such a claim is left for the next one to take over. With a recovery method, the store keeps them by itself.
-     */
-    private boolean mustNotRelease(Api.Sender sender) {
-        return mayBeRetaken() && (Checkpoint.fromJson(grant.path("checkpoint")).isPresent()
-                || "retake".equals(sender.send("get", id.command()).path("on_lapse").asText()));
-    }
-
-    boolean mayBeRetaken() {
-        return grant.path("attempt").asInt() > 1 && Wire.onFailure(grant).isEmpty();
+    Report releasing(String evidence) {
+        return new Report(this, "release", null, sender -> sender.send("release", releaseCommand(evidence)));
     }
 
     /** The digest that a receipt stores: that of the highest scheme, which a deploy is least likely to change. */

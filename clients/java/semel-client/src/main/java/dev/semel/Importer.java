@@ -4,7 +4,6 @@ import static java.util.Objects.requireNonNull;
 
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
-import dev.semel.exception.ConfigurationException;
 import dev.semel.exception.SemelException;
 import java.time.Duration;
 import java.util.ArrayList;
@@ -128,9 +127,6 @@ public final class Importer<R> {
                 R row = rows.next();
                 try {
                     RunRequest run = RunRequest.ofMessage(r -> request.accept(row, r));
-                    if (run.hasSteps()) {
-                        throw new ConfigurationException("An import has no steps. Use runOnce for each row.");
-                    }
                     ObjectNode claim = client.prepare(run.requireNoReceipt());
                     keptBytes += claim.has("kept_request") ? Wire.bytes(claim.get("kept_request")).length : 0;
                     batch.add(new Pending<>(row, claim));

@@ -12,8 +12,6 @@ import java.util.stream.Stream;
  * Tested with Java 17, Spring 6.2 and 7.1, Spring Security 6.5 and 7.2, and Hibernate 6.6 and 7.4.
  */
 final class Internals {
-    private static final Pattern ID_GENERATOR = Pattern.compile(
-            "^org.(hibernate.id|eclipse.persistence.sequencing|springframework.jdbc.support.incrementer)[.]");
     private static final Pattern CONTAINER = Pattern.compile("ListenerContainer|MessageListenerAdapter");
     private static final String POST_AUTHORIZE =
             "org.springframework.security.authorization.method.AuthorizationManagerAfterMethodInterceptor";
@@ -22,17 +20,10 @@ final class Internals {
     private Internals() {
     }
 
-    /**
-     * An id generator asks for a connection as any caller does, and steps of release 0.4.0 give it its own. One that is
-     * not recognized gets the step's, which refuses its commit. Durable functions use only Hibernate's session events.
-     */
-    static boolean isInIdGenerator() {
-        return isCalledBy(ID_GENERATOR);
-    }
-
     /** Spring's messaging projects share no hook. An unrecognized container gets the exception; its key is kept. */
     static boolean isInListenerContainer() {
-        return isCalledBy(CONTAINER);
+        return StackWalker.getInstance()
+                .walk(all -> all.map(StackWalker.StackFrame::getClassName).anyMatch(CONTAINER.asPredicate()));
     }
 
     /** The JVM does not tell who has called exit. If this misses that thread, the exit takes the drain timeout. */
@@ -89,10 +80,5 @@ final class Internals {
             Log.warn("Values are compared without " + field + ". Open its package to the module dev.semel.");
         }
         return isOpen;
-    }
-
-    private static boolean isCalledBy(Pattern name) {
-        return StackWalker.getInstance().walk(all -> all.map(StackWalker.StackFrame::getClassName)
-                .anyMatch(name.asPredicate()));
     }
 }

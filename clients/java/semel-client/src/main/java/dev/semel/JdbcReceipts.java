@@ -196,33 +196,23 @@ public final class JdbcReceipts implements Resolver {
         if (recovery.resendFor() != null || recovery.onFailure() != null && recovery.onFailure() != OnFailure.RECEIPT) {
             throw new ConfigurationException("JdbcReceipts sets RECEIPT itself. Remove onFailure and resendFor.");
         }
-        if (request.hasSteps()) {
-            throw new ConfigurationException("Run a request with steps through SemelClient, and use Steps.transaction");
-        }
-        return client.prepare(request).put("on_failure", "receipt").without("on_lapse");
-    }
-
-    <T> RunResult<T> run(RunRequest request, JavaType type, Function<Claim, TransactionHandler<T>> handler)
-            throws SQLException {
-        return claimAndRun(request, body -> client.ask(body, request.maxWait()), answer -> {
-            Outcome outcome = Replay.fromAnswer(answer.json()).outcome();
-            JoinedSteps.returned(answer.id());
-            return new RunResult<>(codec().decode(outcome, type), true);
-        }, claim -> new ReceiptRun(this, claim, claim.fingerprint()).run(type, handler.apply(claim)));
+        return client.prepare(request).put("on_failure", "receipt");
     }
 
     /** Claims again after settling a held key from its receipt, and after a commit whose result is unknown. */
-    <R> R claimAndRun(RunRequest request, Function<ObjectNode, ClaimAnswer> ask, Function<ClaimAnswer, R> replay,
-            Handler<R, SQLException> owner) throws SQLException {
+    <T> RunResult<T> run(RunRequest request, JavaType type, Function<Claim, TransactionHandler<T>> handler)
+            throws SQLException {
         ObjectNode template = prepare(request);
         IndeterminateException doubt = null;
         boolean hasEntities = JpaSession.all().stream().anyMatch(JpaSession::hasEntities);
         for (int attempt = 0; attempt < MAX_ATTEMPTS; attempt++) {
             ObjectNode body = template.deepCopy().put("attempt_id", UUID.randomUUID().toString());
-            ClaimAnswer answer = ask.apply(body);
+            ClaimAnswer answer = client.ask(body, request.maxWait());
             try {
                 if (answer.granted() == null) {
-                    return replay.apply(answer);
+                    Outcome outcome = Replay.fromAnswer(answer.json()).outcome();
+                    JoinedReceipts.returned(answer.id());
+                    return new RunResult<>(codec().decode(outcome, type), true);
                 }
             } catch (IndeterminateException e) {
                 if (!maySettle(answer.json())) {
@@ -234,7 +224,7 @@ public final class JdbcReceipts implements Resolver {
             }
             try (Claim claim = answer.granted()) {
                 claim.begin();
-                return owner.handle(claim);
+                return new ReceiptRun(this, claim, claim.fingerprint()).run(type, handler.apply(claim));
             } catch (ReceiptOwner.CommitUnknown e) {
                 doubt = new IndeterminateException(e.getMessage(), Duration.ZERO, false);
                 doubt.addSuppressed(e);
@@ -349,12 +339,6 @@ public final class JdbcReceipts implements Resolver {
 
     int isolation() {
         return isolation;
-    }
-
-    /** The session that a transaction on this data source would flush. */
-    Optional<JpaSession> session() {
-        return JpaSession.all().isEmpty() ? Optional.empty()
-                : JpaSession.of(SpringTransaction.resource(dataSource, client.transactionManagers()));
     }
 
     /** {@link ReceiptTable#insertNew} configures this transaction. */

@@ -2,7 +2,6 @@ package dev.semel;
 
 import static java.util.Objects.requireNonNull;
 
-import dev.semel.exception.DeclinedException;
 import dev.semel.exception.ExpiredException;
 import dev.semel.exception.SemelException;
 import java.time.Duration;
@@ -56,13 +55,7 @@ public final class MessageConsumer {
         try {
             client.runOnce(RunRequest.ofMessage(request), Void.class, claim -> {
                 inHandler.set(true);
-                try {
-                    handler.handle(claim);
-                } catch (DeclinedException e) {
-                    // With steps, this is the message's outcome.
-                    inHandler.set(claim.progress() == null);
-                    throw e;
-                }
+                handler.handle(claim);
                 inHandler.set(false);
                 return null;
             });

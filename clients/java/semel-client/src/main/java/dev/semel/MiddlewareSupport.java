@@ -12,7 +12,6 @@ import java.sql.SQLException;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
-import java.util.function.BiFunction;
 import java.util.function.Consumer;
 import java.util.function.Function;
 import java.util.function.Supplier;
@@ -35,10 +34,9 @@ public final class MiddlewareSupport {
         }
     }
 
-    /** The body of a claim. Middleware cannot vouch for its handler, so it neither promises a receipt nor retakes. */
+    /** The body of a claim that promises no receipt. {@code never_retake} lets the answer name another record. */
     public static ObjectNode prepare(SemelClient client, RunRequest request) {
-        ObjectNode body = client.prepare(request.requireNoReceipt());
-        return body.has("on_lapse") ? body : body.put("never_retake", true);
+        return client.prepare(request.requireNoReceipt()).put("never_retake", true);
     }
 
     /** For a handler that runs inside {@link #openReceipt}. */
@@ -110,16 +108,6 @@ public final class MiddlewareSupport {
         return receipts.run(request, receipts.codec().resultType(type), claim -> connection -> handler.handle(claim));
     }
 
-    /** The steps of a request that may have yet to be claimed. */
-    public static dev.semel.Steps stepsOf(Supplier<Claim> request) {
-        return new dev.semel.Steps(new ClaimSteps(request), List.of());
-    }
-
-    /** For the test kit: from now on, a step's result that cannot be stored is an error in this JVM. */
-    public static void refuseUnstorableSteps() {
-        Step.isTesting = true;
-    }
-
     /** The connection that this data source must hand out now, so that its caller joins a transaction step. */
     public static Optional<Connection> strictConnection(DataSource source) {
         return ReceiptScope.connectionFor(source);
@@ -149,7 +137,7 @@ public final class MiddlewareSupport {
     }
 
     /** The receipts that join transactions on this thread, until this is closed. */
-    public interface Steps extends AutoCloseable {
+    public interface Watch extends AutoCloseable {
         /** Whether one of them returned a result, and then did not commit. */
         boolean anyUndone();
 
@@ -157,18 +145,14 @@ public final class MiddlewareSupport {
         void close();
     }
 
-    public static Steps watchSteps() {
-        final class Watched extends JoinedSteps implements Steps {
+    public static Watch watchReceipts() {
+        final class Watched extends JoinedReceipts implements Watch {
         }
         return new Watched();
     }
 
     public static void completeAfterCommit(Claim claim, Outcome outcome) {
         claim.completeAfterCommit(outcome);
-    }
-
-    public static boolean gaveDownstreamKey(Claim claim) {
-        return claim.gaveDownstreamKey();
     }
 
     /** Whether the outcome is still being sent, rather than refused for good. */
@@ -191,16 +175,6 @@ public final class MiddlewareSupport {
         client.useOperationCheck(check);
     }
 
-    /** Whether the claim has found that a cancel took its key before any effect. */
-    public static boolean isCancelled(Claim claim) {
-        return claim.isCancelled();
-    }
-
-    /** The name of a required step that is held because a restore may have lost an attempt at it. */
-    public static Optional<String> heldStep(Claim claim) {
-        return Optional.ofNullable(claim.progress()).flatMap(StepProgress::held);
-    }
-
     /** Replays only to this caller. Others get a conflict, or with {@code ownKeys} their own record. */
     public static void bindCaller(RunRequest.Builder request, String caller, boolean ownKeys) {
         request.bindCaller(caller, ownKeys);
@@ -209,15 +183,6 @@ public final class MiddlewareSupport {
     /** What a consumer does about an exception that its handler did not throw. */
     public static MessageConsumer.Action actionFor(Exception error) {
         return MessageConsumer.actionFor(error);
-    }
-
-    public static boolean hasSteps(Claim claim) {
-        return claim.progress() != null;
-    }
-
-    /** Whether a step of this attempt or an earlier one may have taken effect. */
-    public static boolean hasActed(Claim claim) {
-        return hasSteps(claim) && claim.progress().hasActed();
     }
 
     /** Whether it is a refusal, or comes from a call of a durable function. */
@@ -230,22 +195,12 @@ public final class MiddlewareSupport {
         return DurableFunction.isUnknownCall(error);
     }
 
-    /** Whether it comes from a step outside a durable function. */
-    public static boolean isOfStep(SemelException error) {
-        return StepErrors.contains(error);
-    }
-
     public static Outcome responseTo(DeclinedException refusal) {
         return Refusals.response(refusal);
     }
 
     public static String foldPath(String bytes) {
         return RouteOperations.fold(bytes);
-    }
-
-    /** The function gets an operation, and a finisher's value or exception. It returns the response, or null. */
-    public static void useRouteResponses(SemelClient client, BiFunction<String, Object, Outcome> responses) {
-        client.useRouteResponses(responses);
     }
 
     public static void stopWorker(SemelClient client) {

@@ -5,7 +5,6 @@ final class OptionalLibraries {
     static final boolean SPRING_TX = has("org.springframework.transaction.support.TransactionSynchronization");
     static final boolean SPRING_JDBC = has("org.springframework.jdbc.datasource.ConnectionHolder");
     static final boolean SPRING_ORM = has("org.springframework.orm.jpa.EntityManagerHolder");
-    static final boolean JPA = has("jakarta.persistence.Entity");
     /** Version 6 or later, under Spring. */
     static final boolean HIBERNATE = SPRING_ORM && has("org.hibernate.event.spi.MergeContext");
 

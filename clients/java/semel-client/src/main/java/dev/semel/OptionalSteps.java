@@ -5,9 +5,8 @@ import java.time.Duration;
 import java.util.Optional;
 
 /**
- * {@link Steps} that a request can do without. If one fails or is held, that is logged and its result is empty. The
- * step then waits in the queue of indeterminate records, and the request goes on. A transaction cannot be optional.
- * In a durable function the result is always empty, and a worker runs a failed step later if that is safe.
+ * {@link Steps} that a call can do without. Their result is always empty. If one fails or is held, that is logged and
+ * the call goes on; a worker runs the step later if that is safe. A transaction cannot be optional.
  */
 public final class OptionalSteps {
     private final Steps steps;
@@ -26,7 +25,7 @@ public final class OptionalSteps {
         return Optional.ofNullable(steps.<T>step(name, type.getType(), true).resend(within, unchecked(function)));
     }
 
-    /** A resend step of a durable function, with a check. */
+    /** A resend step with a check. */
     public <T> void resend(
             String name, Duration within, Class<T> type, Steps.KeyedCall<T, ?> function, Check<T> check) {
         steps.<T>step(name, type, true).checkedBy(check).resend(within, unchecked(function));
@@ -42,14 +41,14 @@ public final class OptionalSteps {
         return Optional.ofNullable(steps.<T>step(name, type.getType(), true).once(unchecked(function)));
     }
 
-    /** A once step of a durable function, with a check. */
+    /** A once step with a check. */
     public <T> void once(String name, Class<T> type, Steps.Call<T, ?> function, Check<T> check) {
         steps.<T>step(name, type, true).checkedBy(check).once(unchecked(function));
     }
 
     /** A once step without a result. */
     public void once(String name, Steps.Action<?> action) {
-        once(name, Void.class, StepBase.withoutResult(action));
+        once(name, Void.class, Steps.withoutResult(action));
     }
 
     /** See {@link Steps#retry(String, Class, Steps.Call)}. */
@@ -59,7 +58,7 @@ public final class OptionalSteps {
 
     /** A retry step without a result. */
     public void retry(String name, Steps.Action<?> action) {
-        retry(name, Void.class, StepBase.withoutResult(action));
+        retry(name, Void.class, Steps.withoutResult(action));
     }
 
     /** An optional step never passes its function's exception on, so callers need not declare it. */

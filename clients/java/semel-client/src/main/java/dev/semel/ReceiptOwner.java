@@ -87,14 +87,8 @@ final class ReceiptOwner {
 
     private <T> Written<T> transact(Function<T, Outcome> encode, JdbcReceipts.TransactionHandler<T> handler)
             throws SQLException {
-        Optional<JpaSession> open = receipts.session();
         try (OpenReceipt receipt = open()) {
             if (receipt.earlier != null) {
-                if (claim.isStep && !Refusals.isRefusal(receipt.earlier) && open.isPresent()) {
-                    // A rollback would detach the entities that later steps change.
-                    open.get().discardChanges();
-                    receipt.transaction.commit();
-                }
                 return new Written<>(receipt.earlier, null, true, null);
             }
             T value = handler.handle(ReceiptScope.guarded(receipt.transaction.connection()));

@@ -24,8 +24,8 @@ final class ReceiptRun {
     }
 
     /** Reports a failure, and leaves the completion to the caller. */
-    <T> ReceiptOwner.Written<T> commitAlone(Function<T, Outcome> encode, JdbcReceipts.TransactionHandler<T> handler)
-            throws SQLException {
+    private <T> ReceiptOwner.Written<T> commitAlone(
+            Function<T, Outcome> encode, JdbcReceipts.TransactionHandler<T> handler) throws SQLException {
         try {
             return owner.commitAlone(encode, handler);
         } catch (ReceiptOwner.CommitUnknown e) {
@@ -33,9 +33,7 @@ final class ReceiptRun {
             throw e;
         } catch (SQLException | RuntimeException e) {
             String evidence = Throwables.provesNoEffect(e) ? Throwables.unwrap(e).getMessage() : e.getClass().getName();
-            // Otherwise the step would stay open, and its request could never record a refusal.
-            boolean isFenced = claim.isStep && claim.isRecovering() && receipts.fenceOffEarlier(claim);
-            Background.bestEffort(() -> claim.release("the transaction rolled back: " + evidence, isFenced));
+            Background.bestEffort(() -> claim.release("the transaction rolled back: " + evidence));
             throw e;
         }
     }
@@ -47,7 +45,7 @@ final class ReceiptRun {
         if (ambient == null) {
             claim.complete(written.outcome());
         }
-        JoinedSteps.returned(claim.id());
+        JoinedReceipts.returned(claim.id());
         if (written.hookError() != null) {
             throw written.hookError();
         }
@@ -91,7 +89,7 @@ final class ReceiptRun {
     private void report(Connection db, AmbientTransaction.Ending ending, boolean wrote) {
         if (wrote && ending != AmbientTransaction.Ending.AFTER_COMMIT) {
             // Until the row shows otherwise.
-            JoinedSteps.undone(claim.id());
+            JoinedReceipts.undone(claim.id());
         }
         if (ending == AmbientTransaction.Ending.ROLLED_BACK) {
             claim.release("the transaction rolled back");
@@ -102,7 +100,7 @@ final class ReceiptRun {
                 // On the same connection: waiting for a second one could exhaust the pool.
                 ReceiptTable.Row row = receipts.table().read(db, claim.downstreamKey());
                 if (row.outcome() != null && owner.isOwn(row)) {
-                    JoinedSteps.returned(claim.id());
+                    JoinedReceipts.returned(claim.id());
                     claim.hasCommittedReceipt = true;
                     claim.complete(row.outcome());
                     return;

@@ -7,7 +7,6 @@ import java.lang.reflect.Proxy;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.util.Optional;
-import java.util.function.BooleanSupplier;
 import javax.sql.DataSource;
 
 /** The transaction that Semel has started for a handler on this thread, as the application's code meets it. */
@@ -17,7 +16,7 @@ final class ReceiptScope {
     private final ReceiptScope outer = CURRENT.get();
     private final DataSource source;
     private final Connection connection;
-    private BooleanSupplier joins = () -> false;
+    private boolean joins;
     private boolean isPaused;
     private int neededIsolation;
 
@@ -29,20 +28,19 @@ final class ReceiptScope {
     }
 
     /** Runs a step's function. A second connection's writes would outlive a rollback, so it gets the step's. */
-    static <T> T join(JdbcReceipts.TransactionHandler<T> function, Connection db, boolean isDurable)
-            throws SQLException {
+    static <T> T join(JdbcReceipts.TransactionHandler<T> function, Connection db) throws SQLException {
         ReceiptScope scope = CURRENT.get();
-        scope.joins = () -> isDurable || !Internals.isInIdGenerator();
+        scope.joins = true;
         try {
             return function.handle(db);
         } finally {
-            scope.joins = () -> false;
+            scope.joins = false;
         }
     }
 
     static Optional<Connection> connectionFor(DataSource asked) {
         return Optional.ofNullable(CURRENT.get())
-                .filter(scope -> scope.source == asked && !scope.isPaused && scope.joins.getAsBoolean())
+                .filter(scope -> scope.source == asked && !scope.isPaused && scope.joins)
                 .map(scope -> guarded(scope.connection));
     }
 
@@ -69,8 +67,7 @@ final class ReceiptScope {
         if (neededIsolation > 0) {
             throw new ConfigurationException("This code needs a higher isolation level than its receipt's transaction "
                     + "has. Declare the level in @Transactional on the RECEIPT method, or on the pool. A step restarts "
-                    + "at that level, unless open-in-view has loaded entities before it, or it has changed an entity "
-                    + "from outside. Load entities inside the step.");
+                    + "at that level, unless it has changed an entity from outside. Load entities inside the step.");
         }
     }
 

@@ -3,7 +3,6 @@ package dev.semel;
 import static java.nio.charset.StandardCharsets.UTF_8;
 import static java.util.Objects.requireNonNull;
 
-import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.ArrayNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
 import dev.semel.exception.ConfigurationException;
@@ -12,7 +11,6 @@ import dev.semel.exception.SemelException;
 import java.time.Duration;
 import java.time.Instant;
 import java.util.List;
-import java.util.Locale;
 import java.util.UUID;
 import java.util.function.Consumer;
 import java.util.function.Function;
@@ -37,7 +35,7 @@ public final class RunRequest {
     private RunRequest(Builder builder) {
         id = new RecordId(builder.tenant, builder.principal, printable("operation", builder.operation, MAX_NAME_LENGTH),
                 printable("key", builder.key, MAX_KEY_LENGTH));
-        if (builder.fingerprint == null && !builder.options.has("fingerprints")) {
+        if (builder.fingerprint == null) {
             throw new IllegalArgumentException("Set payload or fingerprint: it tells a retry from a different request. "
                     + "Use payload(null) if the key alone counts.");
         }
@@ -49,13 +47,6 @@ public final class RunRequest {
                     .put("key", id.key()).put("reserve", builder.reserveFormer);
         }
         recovery = new RecoveryOptions(builder.onFailure, builder.resendFor, builder.service);
-        if (builder.onFailure != null && options.has("on_lapse")) {
-            throw new ConfigurationException("onFailure replaces onLapse. Remove onLapse.");
-        }
-        if (hasSteps() && (builder.onFailure != null || builder.resendFor != null || options.has("on_lapse"))) {
-            throw new ConfigurationException(
-                    "onFailure, resendFor and onLapse do not apply with steps, because each step has its own");
-        }
         Function<ValueCodec, String> json = builder.keptJson == null ? builder.payloadJson : builder.keptJson;
         if (builder.keepRequest && json == null) {
             throw new ConfigurationException("keepRequest needs a payload. With a fingerprint, use keepJson.");
@@ -78,27 +69,12 @@ public final class RunRequest {
         return of(mutation.andThen(builder -> builder.messageId(builder.key)));
     }
 
-    /** Claims a listed request with steps under its own name and fingerprints. */
-    static RunRequest resuming(JsonNode record) {
-        RecordId id = RecordId.fromJson(record.path("record"));
-        return builder().tenant(id.tenant()).principal(id.principal()).operation(id.operation()).key(id.key())
-                .steps(true).withMembers(Wire.object().set("fingerprints", record.get("fingerprints"))).build();
-    }
-
     Duration maxWait() {
         return maxWait;
     }
 
     RecoveryOptions recovery() {
         return recovery;
-    }
-
-    boolean hasSteps() {
-        return options.has("steps");
-    }
-
-    boolean isStep() {
-        return options.has("step_of");
     }
 
     /** For entry points that write no receipt, and so must not promise one. */
@@ -109,23 +85,20 @@ public final class RunRequest {
         return this;
     }
 
-    /** The body of a claim, with a fresh attempt id. It is staged unless it has steps or is one. */
+    /** The body of a staged claim, with a fresh attempt id. */
     ObjectNode toClaim(String defaultTenant, String defaultService, ValueCodec codec) {
         String tenant = id.tenant() == null ? defaultTenant : id.tenant();
         ObjectNode claim = new RecordId(tenant, id.principal(), id.operation(), id.key()).command();
-        if (fingerprint != null) {
-            ArrayNode digests = claim.putArray("fingerprints");
-            for (Fingerprint one : fingerprint.apply(codec)) {
-                int scheme = digests.isEmpty() ? 1 : EmptyFields.SCHEME;
-                digests.addObject().put("scheme", scheme).put("digest", one.hex());
-            }
+        ArrayNode digests = claim.putArray("fingerprints");
+        for (Fingerprint one : fingerprint.apply(codec)) {
+            int scheme = digests.isEmpty() ? 1 : EmptyFields.SCHEME;
+            digests.addObject().put("scheme", scheme).put("digest", one.hex());
         }
         recovery.addTo(claim, defaultService);
         if (kept != null) {
             claim.put("kept_request", checkKeptSize(kept.apply(codec)));
         }
-        return claim.put("attempt_id", UUID.randomUUID().toString()).put("staged", !hasSteps())
-                .setAll(options.deepCopy());
+        return claim.put("attempt_id", UUID.randomUUID().toString()).put("staged", true).setAll(options.deepCopy());
     }
 
     private static String checkKeptSize(String json) {
@@ -268,19 +241,6 @@ public final class RunRequest {
             return this;
         }
 
-        /**
-         * Promises that each of the handler's effects is in one of its {@link Steps}, so that it may run again after
-         * any failure. This takes the place of {@link #onFailure}.
-         */
-        public Builder steps(boolean steps) {
-            if (steps) {
-                options.put("steps", true);
-            } else {
-                options.remove("steps");
-            }
-            return this;
-        }
-
         /** Overrides the client's service. */
         public Builder service(String service) {
             this.service = service;
@@ -298,12 +258,6 @@ public final class RunRequest {
             requireNonNull(json, "json");
             this.keptJson = codec -> json;
             return keepRequest(true);
-        }
-
-        /** What a crash during the effect means. Prefer {@link #onFailure}, which covers exceptions too. */
-        public Builder onLapse(OnLapse onLapse) {
-            options.put("on_lapse", onLapse.name().toLowerCase(Locale.ROOT));
-            return this;
         }
 
         /** Adds a label for resolvers and operators, up to 16. */
@@ -352,12 +306,6 @@ public final class RunRequest {
                 Stream.concat(Stream.of(operation), formerly.stream()).forEach(name -> options.withArray("formerly")
                         .addObject().put("operation", name).put("key", key).put("shared", true).put("optional", true));
             }
-        }
-
-        /** Sets members of the claim in the API's form. They may include its fingerprints. */
-        Builder withMembers(ObjectNode members) {
-            options.setAll(members);
-            return this;
         }
 
         public RunRequest build() {

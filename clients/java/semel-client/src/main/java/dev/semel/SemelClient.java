@@ -7,7 +7,6 @@ import com.fasterxml.jackson.databind.JavaType;
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.MissingNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
-import dev.semel.exception.ExpiredException;
 import dev.semel.exception.NoEffectException;
 import dev.semel.exception.SemelException;
 import dev.semel.exception.UnrecordedException;
@@ -19,7 +18,6 @@ import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicReference;
-import java.util.function.BiFunction;
 import java.util.function.Consumer;
 import java.util.function.Function;
 import java.util.function.Supplier;
@@ -53,7 +51,6 @@ public final class SemelClient implements AutoCloseable {
     /** Null without a context hook. */
     volatile CallContext<?> context;
     private volatile boolean closed;
-    private volatile BiFunction<String, Object, Outcome> routeResponses = (operation, value) -> null;
     private volatile Supplier<List<?>> transactionManagers = List::of;
     private volatile Function<Object, String> userIds = user -> null;
     private volatile Consumer<List<String>> operationCheck = operations -> { };
@@ -239,21 +236,11 @@ public final class SemelClient implements AutoCloseable {
             RunRequest request, Type declared, boolean awaitsCommit, Handler<T, E> handler) throws E {
         requireNonNull(handler, "handler");
         JavaType type = codec.resultType(declared);
-        ClaimAnswer answer = ask(prepare(request.requireNoReceipt()), request.maxWait());
-        if (request.hasSteps() && answer.is("completed")) {
-            Refusals.throwIfRefusal(answer.outcome());
-        }
-        ClaimResult result = answer.result();
+        ClaimResult result = claim(request.requireNoReceipt());
         if (result instanceof Replay replay) {
             return new RunResult<>(codec.decode(replay.outcome(), type), true);
         }
-        return runClaimed((Claim) result, type, awaitsCommit, handler);
-    }
-
-    /** With a null type, the value is stored as it is written, and is not read back. */
-    <T, E extends Throwable> RunResult<T> runClaimed(
-            Claim claim, JavaType type, boolean awaitsCommit, Handler<T, E> handler) throws E {
-        try (claim) {
+        try (Claim claim = (Claim) result) {
             claim.begin();
             T value = invoke(claim, handler);
             if (claim.isOpen() && awaitsCommit) {
@@ -265,27 +252,20 @@ public final class SemelClient implements AutoCloseable {
         }
     }
 
-    static <T, E extends Throwable> T invoke(Claim claim, Handler<T, E> handler) throws E {
-        try (JoinedSteps steps = new JoinedSteps()) {
+    private static <T, E extends Throwable> T invoke(Claim claim, Handler<T, E> handler) throws E {
+        try (JoinedReceipts receipts = new JoinedReceipts()) {
             T value = handler.handle(claim);
-            steps.requireNoneUndone();
+            receipts.requireNoneUndone();
             return value;
         } catch (Throwable e) {
             if (claim.isOpen()) {
-                Throwables.refusal(e).filter(refusal -> claim.progress() != null)
-                        .ifPresentOrElse(claim::complete, () -> claim.fail(e));
-            }
-            boolean isOwnFailure = e instanceof Exception && !(e instanceof ExpiredException) && Throwables.hasEnded(e);
-            if (claim.isCancelled() && isOwnFailure) {
-                ExpiredException expired = new ExpiredException(Claim.CANCELLED);
-                expired.addSuppressed(e);
-                throw expired;
+                claim.fail(e);
             }
             throw e;
         }
     }
 
-    Outcome outcomeOf(Object value, JavaType type) {
+    private Outcome outcomeOf(Object value, JavaType type) {
         try {
             return codec.encode(value, type);
         } catch (IllegalArgumentException e) {
@@ -295,10 +275,7 @@ public final class SemelClient implements AutoCloseable {
     }
 
     ObjectNode prepare(RunRequest request) {
-        // close() waits for running handlers, which need their steps to finish.
-        if (!request.isStep()) {
-            requireOpen();
-        }
+        requireOpen();
         return request.toClaim(tenant, service, codec);
     }
 
@@ -325,15 +302,6 @@ public final class SemelClient implements AutoCloseable {
 
     void useOperationCheck(Consumer<List<String>> check) {
         operationCheck = check;
-    }
-
-    void useRouteResponses(BiFunction<String, Object, Outcome> responses) {
-        routeResponses = responses;
-    }
-
-    /** What the framework would have made of a route's value or exception, if that is known. */
-    Optional<Outcome> routeResponse(String operation, Object value) {
-        return Optional.ofNullable(routeResponses.apply(operation, value));
     }
 
     Worker worker(Supplier<Worker> create) {

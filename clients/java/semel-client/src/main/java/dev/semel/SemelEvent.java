@@ -35,7 +35,7 @@ public final class SemelEvent {
 
     /**
      * An error code, or for a call {@code ok}; for a run {@code ran}, {@code replayed}, {@code no_effect},
-     * {@code failed}, {@code unrecorded} or {@code partial}; for a report {@code queued}, {@code recorded},
+     * {@code failed}, {@code unrecorded} or {@code waiting}; for a report {@code queued}, {@code recorded},
      * {@code refused} or {@code dropped}.
      */
     public String result() {

@@ -18,7 +18,6 @@ import org.springframework.transaction.TransactionException;
 import org.springframework.transaction.TransactionStatus;
 import org.springframework.transaction.UnexpectedRollbackException;
 import org.springframework.transaction.support.DefaultTransactionDefinition;
-import org.springframework.transaction.support.ResourceTransactionManager;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 
@@ -48,12 +47,6 @@ final class SpringTransaction implements Transaction {
         return AmbientTransaction.isOpen()
                 && TransactionSynchronizationManager.getResource(source) instanceof ConnectionHolder holder
                 && !holder.getConnection().getAutoCommit() ? holder.getConnection() : null;
-    }
-
-    /** What this thread has bound for the data source's manager, such as the session of open-in-view. */
-    static Object resource(DataSource source, List<?> managers) {
-        return managerOf(source, managers) instanceof ResourceTransactionManager manager
-                ? TransactionSynchronizationManager.getResource(manager.getResourceFactory()) : null;
     }
 
     static Transaction begin(DataSource source, List<?> managers, int isolation, int timeout) throws SQLException {

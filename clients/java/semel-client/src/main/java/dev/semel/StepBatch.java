@@ -20,14 +20,14 @@ final class StepBatch {
     private static final int MAX_THREADS = 256;
     private static final ThreadLocal<StepBatch> CURRENT = new ThreadLocal<>();
 
-    private final StepBase.Source source;
+    private final DurableSteps source;
     private final StepBatch outer = CURRENT.get();
     private final AtomicReference<DeclinedException> refusal = new AtomicReference<>();
     private final AtomicInteger next = new AtomicInteger();
     /** By the item's index, or -1 for a thread's own error. */
     private final Map<Integer, Throwable> errors = Collections.synchronizedMap(new TreeMap<>());
 
-    StepBatch(StepBase.Source source) {
+    StepBatch(DurableSteps source) {
         this.source = source;
     }
 
@@ -46,7 +46,7 @@ final class StepBatch {
         if (limit < 1) {
             throw new ConfigurationException("Give steps.map a limit of at least 1");
         }
-        if (StepBase.isInTransaction()) {
+        if (DurableStep.isInTransaction()) {
             throw new ConfigurationException("The threads of steps.map cannot join a transaction. Call it outside.");
         }
         JpaSession.all().forEach(JpaSession::releaseConnection);
@@ -98,7 +98,7 @@ final class StepBatch {
         DeclinedException declined = Throwables.unwrap(error) instanceof DeclinedException found ? found : null;
         errors.put(index, declined == null ? error : declined);
         if (declined != null && refusal.compareAndSet(null, declined)) {
-            source.noteRefusal();
+            source.attempt().abandonReads();
         }
     }
 }

@@ -3,8 +3,10 @@ package dev.semel;
 import static java.util.Objects.requireNonNull;
 
 import com.fasterxml.jackson.core.type.TypeReference;
+import dev.semel.exception.ConfigurationException;
 import dev.semel.exception.DeclinedException;
 import java.lang.reflect.Type;
+import java.math.BigInteger;
 import java.sql.SQLException;
 import java.time.Duration;
 import java.util.List;
@@ -12,11 +14,11 @@ import java.util.UUID;
 import java.util.stream.Stream;
 
 /**
- * Runs each effect of a request at most once. Put each effect in a step: code outside steps may run again.
+ * Runs each effect of a {@link DurableFunction} at most once. Put each in a step: code outside steps may run again.
  *
  * <p>A step that has finished is not run again, and a retry gets its stored result. For a definite refusal, such as a
- * declined card, throw {@link DeclinedException}, which is stored too. In a {@link DurableFunction}, any other
- * exception ends the attempt, even if you catch it. To run steps side by side, use {@link #map}.
+ * declined card, throw {@link DeclinedException}, which is stored too. Any other exception ends the attempt, even if
+ * you catch it. To run steps side by side, use {@link #map}.
  *
  * <pre>{@code
  * long order = steps.transaction("order", receipts, long.class, db -> insertOrder(db, cart));
@@ -25,14 +27,14 @@ import java.util.stream.Stream;
  * }</pre>
  */
 public final class Steps {
-    /** For how long a caller's own retries go first. */
-    private static final Duration ABANDONED_AFTER = Duration.ofSeconds(60);
     private static final int DEFAULT_LIMIT = 8;
+    private static final List<Class<?>> ID_TYPES =
+            List.of(String.class, Short.class, Integer.class, Long.class, BigInteger.class, UUID.class);
 
-    private final StepBase.Source source;
+    private final DurableSteps source;
     private final List<String> ids;
 
-    Steps(StepBase.Source source, List<String> ids) {
+    Steps(DurableSteps source, List<String> ids) {
         this.source = source;
         this.ids = ids;
     }
@@ -61,41 +63,9 @@ public final class Steps {
         T call(I item) throws E;
     }
 
-    /** Runs the same steps as a request's handler, and returns what a retry should get. */
-    @FunctionalInterface
-    public interface Finisher {
-        Object finish(AbandonedRequest request, Steps steps) throws Exception;
-    }
-
-    /** The steps of a request that was claimed with {@code steps(true)}. */
-    public static Steps of(Claim claim) {
-        ClaimSteps.requireSteps(claim);
-        return new Steps(new ClaimSteps(() -> claim), List.of());
-    }
-
-    /**
-     * Finishes the requests of this operation that stopped between their steps over a minute ago, and returns how many.
-     * Call it now and then, from any number of processes. A failure of the function is logged. The requests need
-     * {@code keepRequest}, and the token needs the permissions {@code reconcile} and {@code read_outcomes}.
-     *
-     * <p>Give a route with path variables a fixed operation. The result is recorded as JSON with status 200; for
-     * another status, return {@link AbandonedRequest#response}. The starter writes it with Spring's converter, and
-     * stores no body if a {@code JsonView} or {@code ResponseBodyAdvice} could hide a field. An {@link Outcome} is
-     * stored as it is. {@link DeclinedException} is recorded too, and so is a route's {@code ResponseStatusException}.
-     */
-    public static int finish(SemelClient client, String operation, Finisher function) {
-        return finish(client, operation, ABANDONED_AFTER, function);
-    }
-
-    /** Like {@link #finish(SemelClient, String, Finisher)}, for requests that stopped at least this long ago. */
-    public static int finish(SemelClient client, String operation, Duration olderThan, Finisher function) {
-        return new FinishingPass(client, requireNonNull(function, "function"))
-                .run(requireNonNull(operation, "operation"), RunRequest.duration("olderThan", olderThan, 0));
-    }
-
     /** The steps for one item of a loop. Its ids are strings, integers or UUIDs, and the same in every attempt. */
     public Steps forItem(Object... itemIds) {
-        return new Steps(source, Stream.concat(ids.stream(), Stream.of(itemIds).map(StepBase::idText)).toList());
+        return new Steps(source, Stream.concat(ids.stream(), Stream.of(itemIds).map(Steps::idText)).toList());
     }
 
     /** Like {@link #map(Iterable, int, ItemCall)}, with up to 8 items at a time. */
@@ -116,12 +86,12 @@ public final class Steps {
         return new StepBatch(source).run(items, limit, requireNonNull(function, "function"));
     }
 
-    /** Labels the request as {@link Claim#label} does. Call it outside a step, so that a retry adds the label too. */
+    /** Labels the call as {@link Claim#label} does. Call it outside a step, so that a retry adds the label too. */
     public void label(String name, Object value) {
         source.label(name, value);
     }
 
-    /** Steps that the request can do without. */
+    /** Steps that the call can do without. */
     public OptionalSteps optional() {
         return new OptionalSteps(this);
     }
@@ -131,8 +101,7 @@ public final class Steps {
      * exception rolls back, and {@link DeclinedException} is then stored as the step's outcome.
      *
      * <p>With the starter, {@code dataSource.getConnection()} returns the step's connection, on which {@code commit} is
-     * refused. For that it wraps the {@code DataSource} beans in proxies, if any bean has a method with steps. Under
-     * open-in-view, whose entities a rollback detaches, a deadlock fails the step, and the request's retry runs it.
+     * refused. For that it wraps the {@code DataSource} beans in proxies, if any bean uses durable functions.
      *
      * <p>If the function asks for a higher isolation level, with {@code setTransactionIsolation} or through a
      * {@code Transactional} method or a {@code TransactionTemplate} under the starter, it is rolled back and called
@@ -166,7 +135,7 @@ public final class Steps {
         return this.<T>step(name, type.getType(), false).resend(within, function);
     }
 
-    /** A resend step of a durable function, whose check runs first after each attempt that is in doubt. */
+    /** A resend step whose check runs first after each attempt that is in doubt. */
     public <T, E extends Exception> T resend(
             String name, Duration within, Class<T> type, KeyedCall<T, E> function, Check<T> check) throws E {
         return this.<T>step(name, type, false).checkedBy(check).resend(within, function);
@@ -178,7 +147,7 @@ public final class Steps {
         return this.<T>step(name, type.getType(), false).checkedBy(check).resend(within, function);
     }
 
-    /** Calls the function at most once. After a failure, the step holds its request until it is resolved. */
+    /** Calls the function at most once. After a failure, the step holds its call until it is resolved. */
     public <T, E extends Exception> T once(String name, Class<T> type, Call<T, E> function) throws E {
         return this.<T>step(name, type, false).once(function);
     }
@@ -188,7 +157,7 @@ public final class Steps {
         return this.<T>step(name, type.getType(), false).once(function);
     }
 
-    /** A once step of a durable function. If it is in doubt, its check settles it in place of a person. */
+    /** A once step with a check. If it is in doubt, the check settles it in place of a person. */
     public <T, E extends Exception> T once(String name, Class<T> type, Call<T, E> function, Check<T> check) throws E {
         return this.<T>step(name, type, false).checkedBy(check).once(function);
     }
@@ -201,7 +170,7 @@ public final class Steps {
 
     /** A once step without a result. */
     public <E extends Exception> void once(String name, Action<E> action) throws E {
-        once(name, Void.class, StepBase.withoutResult(action));
+        once(name, Void.class, withoutResult(action));
     }
 
     /** For a read, an id, a time or a call that is harmless to repeat. Its first stored result counts. */
@@ -216,7 +185,7 @@ public final class Steps {
 
     /** A retry step without a result. */
     public <E extends Exception> void retry(String name, Action<E> action) throws E {
-        retry(name, Void.class, StepBase.withoutResult(action));
+        retry(name, Void.class, withoutResult(action));
     }
 
     /** A resend step's key as a UUID, for providers that limit a key's length or form. */
@@ -224,7 +193,24 @@ public final class Steps {
         return DownstreamUuid.of(idempotencyKey, "");
     }
 
-    <T> StepBase<T> step(String name, Type type, boolean isOptional) {
-        return source.step(name, ids, type, isOptional);
+    <T> DurableStep<T> step(String name, Type type, boolean isOptional) {
+        return new DurableStep<>(source.attempt(), source.worker(), name, ids, type, isOptional);
+    }
+
+    static <E extends Exception> Call<Void, E> withoutResult(Action<E> action) {
+        requireNonNull(action, "action");
+        return () -> {
+            action.run();
+            return null;
+        };
+    }
+
+    /** Only simple values count: an arbitrary toString may differ between attempts. */
+    private static String idText(Object id) {
+        if (Stream.ofNullable(id).map(Object::getClass).noneMatch(ID_TYPES::contains)) {
+            throw new ConfigurationException("An item's id must be a string, an integer or a UUID, not "
+                    + (id == null ? null : id.getClass().getName()));
+        }
+        return id.toString();
     }
 }

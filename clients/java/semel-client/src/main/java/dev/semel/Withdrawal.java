@@ -35,10 +35,10 @@ final class Withdrawal {
 
     private void send(Api.Sender sender) {
         boolean isRecent = System.nanoTime() - failedAt < IN_FLIGHT.toNanos();
-        // The lease of a staged claim frees its key. The store stages a request with steps by itself.
+        // The lease of a staged claim frees its key. The store stages a call by itself.
         if (isRecent || !claim.path("staged").asBoolean() && !claim.has("steps")) {
             findGrant(sender, isRecent).ifPresent(grant ->
-                    new Grant(client.api(), claim, grant).releaseUnlessRetaken(Grant.NOT_STARTED).send(sender));
+                    new Grant(client.api(), claim, grant).releasing(Grant.NOT_STARTED).send(sender));
         }
     }
 
@@ -58,7 +58,7 @@ final class Withdrawal {
         if (record.isPresent() || !isRecent || claim.has("step_of") || claim.has("durable")) {
             return record.filter(this::isOwn);
         }
-        JsonNode repeat = claim.deepCopy().put("staged", !claim.has("steps"))
+        JsonNode repeat = claim.deepCopy().put("staged", true)
                 .put("lease_ms", REPEAT_LEASE_MILLIS).put("ttl_ms", IN_FLIGHT.toMillis());
         return Optional.of(sender.send("claim", repeat))
                 .filter(answer -> Wire.text(answer, "answer").equals("new") && !answer.path("nested").asBoolean());

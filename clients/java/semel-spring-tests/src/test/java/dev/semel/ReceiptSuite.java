@@ -42,7 +42,7 @@ import org.junit.jupiter.api.function.ThrowingConsumer;
 
 /** Interprets conformance/receipts for one layer and one database. */
 final class ReceiptSuite {
-    private static final List<String> MODES = List.of("bare", "receipt", "step", "durable");
+    private static final List<String> MODES = List.of("bare", "receipt", "durable");
     private static final Map<String, Integer> LEVELS = Map.of("read committed", Connection.TRANSACTION_READ_COMMITTED,
             "repeatable read", Connection.TRANSACTION_REPEATABLE_READ,
             "serializable", Connection.TRANSACTION_SERIALIZABLE);
@@ -198,11 +198,11 @@ final class ReceiptSuite {
 
     private void lateWrite() throws SQLException {
         prepare("reset");
-        assertThrows(Exception.class, () -> call("step", db -> {
+        assertThrows(Exception.class, () -> call("durable", db -> {
             layer.sql(db, "ROLLBACK");
             return insert(db, "late");
         }));
-        call("step", db -> insert(db, "retry"));
+        call("durable", db -> insert(db, "retry"));
         assertThat(rows()).containsExactly("retry");
     }
 
@@ -280,8 +280,6 @@ final class ReceiptSuite {
         return switch (mode) {
             case "bare" -> layer.bare(body);
             case "receipt" -> receipts.runOnce(request().build(), String.class, body).value();
-            case "step" -> layer.client.runOnce(request().steps(true).build(), String.class,
-                    claim -> Steps.of(claim).transaction("write", receipts, String.class, body)).value();
             default -> durable.call(null, key, "ann");
         };
     }

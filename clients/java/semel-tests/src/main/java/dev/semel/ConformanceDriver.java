@@ -74,7 +74,7 @@ public final class ConformanceDriver {
                 .apiCallTimeout(timeout).reportTimeout(timeout).drainTimeout(Duration.ZERO).build());
         BufferedReader in = new BufferedReader(new InputStreamReader(System.in, UTF_8));
         OUT.println(JSON.createObjectNode().put("event", "ready").put("cancel", true).put("connect", true)
-                .put("fails_fast", true).put("steps", true).put("threads", true)
+                .put("fails_fast", true)
                 .put("knows_unsent", true).put("imports", true).put("imports_by_row", true));
         for (String line = in.readLine(); line != null; line = in.readLine()) {
             driver.dispatch(JSON.readTree(line));
@@ -84,7 +84,7 @@ public final class ConformanceDriver {
     private void dispatch(JsonNode command) throws Exception {
         String id = command.get("id").asText();
         switch (command.get("op").asText()) {
-            case "run", "try", "close", "connect", "steps", "finish", "import", "status", "cancel_key" -> {
+            case "run", "try", "close", "connect", "import", "status", "cancel_key" -> {
                 CompletableFuture<JsonNode> instruction = new CompletableFuture<>();
                 runs.put(id, new Run(start(() -> finish(command, instruction)), instruction));
             }
@@ -158,7 +158,6 @@ public final class ConformanceDriver {
                     RunResult<JsonNode> result = run(command, instruction);
                     done.put("result", result.replayed() ? "replayed" : "ran").set("value", result.value());
                 }
-                case "steps", "finish" -> new StepPlan(command, OUT).run(client, done);
                 case "status", "cancel_key" -> askAboutKey(command, done);
                 case "import" -> runImport(command, instruction, done);
                 case "try" -> done.put("result", "answered").set("answer", attempt(command));
@@ -173,9 +172,6 @@ public final class ConformanceDriver {
             }
         } catch (Exception e) {
             done.put("result", RESULTS.getOrDefault(e.getClass(), "error")).put("detail", e.toString());
-            if (e instanceof IndeterminateException held) {
-                held.step().ifPresent(step -> done.put("step", step.operation()));
-            }
             if (e instanceof InterruptedException) {
                 done.put("result", "cancelled");
                 done.put("effect", e instanceof Sharing.NotSentException ? "none" : "unknown");
@@ -288,7 +284,6 @@ public final class ConformanceDriver {
         request.operation(command.get("operation").asText())
                 .service(command.path("service").textValue())
                 .keepRequest(command.path("keep_request").asBoolean())
-                .steps(command.has("plan"))
                 .maxWait(Duration.ofMillis(command.path("wait_ms").asLong()));
         if (command.hasNonNull("lease_ms")) {
             request.lease(millis(command, "lease_ms"));

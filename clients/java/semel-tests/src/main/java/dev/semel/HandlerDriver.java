@@ -155,10 +155,6 @@ public final class HandlerDriver {
                         .map(label -> client.wake(label.getKey(), label.getValue().asText()))
                         .orElseGet(() -> client.wake(named));
             }
-            case "steps" -> {
-                return client.runOnce(r -> r.operation("steps").key(key).payload(argument).steps(true), String.class,
-                        claim -> function(Steps.of(claim), argument)).value();
-            }
             case "hang_up" -> commands.get(command.get("call").asText()).interrupt();
             case "work" -> functions.startWorker();
             case "pass" -> functions.finishDue();

@@ -6,6 +6,7 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import com.fasterxml.jackson.databind.JsonNode;
 import dev.semel.junit.SemelExtension;
 import dev.semel.servlet.IdempotencyFilter;
+import dev.semel.spring.CurrentClaim;
 import dev.semel.spring.Idempotent;
 import jakarta.servlet.http.HttpServletRequest;
 import java.net.http.HttpResponse;
@@ -21,14 +22,11 @@ import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
-import org.junit.jupiter.params.provider.ValueSource;
-import org.springframework.beans.factory.annotation.Autowired;
 import org.springframework.boot.SpringApplication;
 import org.springframework.boot.autoconfigure.EnableAutoConfiguration;
 import org.springframework.boot.web.servlet.ServletContextInitializer;
 import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.context.annotation.Bean;
-import org.springframework.web.bind.annotation.PathVariable;
 import org.springframework.web.bind.annotation.PostMapping;
 import org.springframework.web.bind.annotation.RequestHeader;
 import org.springframework.web.bind.annotation.RestController;
@@ -44,7 +42,7 @@ class CancelRoutesTest {
 
     @BeforeAll
     static void start(@TempDir Path directory) {
-        context = SpringApplication.run(new Class<?>[] {Routes.class, StepRoutesTest.Servlets.class}, new String[] {
+        context = SpringApplication.run(new Class<?>[] {Routes.class, DurableRoutesTest.Servlets.class}, new String[] {
             "--server.address=127.0.0.1", "--server.port=0", "--server.tomcat.basedir=" + directory,
             "--server.shutdown=immediate", "--server.servlet.context-path=/shop", "--spring.autoconfigure.exclude=",
             "--semel.endpoint=" + Fixtures.KIT.endpoint(), "--semel.api-call-timeout=1m"});
@@ -70,8 +68,6 @@ class CancelRoutesTest {
         "/second, ann, POST /shop/second, ann,",
         "/named, ann, order, login,",
         "/shared, ann, POST /shop/shared, ,",
-        "/steps, ann, POST /shop/steps, login,",
-        "/steps, , POST /shop/steps, '',",
         "/keyed, ann, keyed, login,",
         "/keyed-by-number, , numbered, 42,",
         "/filter/default, ann, POST /shop/filter/default, ,",
@@ -101,14 +97,6 @@ class CancelRoutesTest {
     }
 
     @ParameterizedTest
-    @ValueSource(strings = {"step", "catch", "return", "throw"})
-    void aCancelBeforeTheFirstStepIsTheResponse(String next) throws Exception {
-        EFFECTS.set(0);
-        assertRefused(new Caller(port, "k").post("/shop/overtaken/" + next, "", "X-User", "ann"));
-        assertThat(EFFECTS).hasValue(0);
-    }
-
-    @ParameterizedTest
     @CsvSource({
         "POST /shop/named, order", "POST /named, order", "POST /orders/7/Pay?x=1, POST /shop/orders/7/Pay"})
     void aPathThatAHandlersRecordsDoNotHaveIsRefused(String given, String actual) {
@@ -119,7 +107,7 @@ class CancelRoutesTest {
 
     @Test
     void aRouteIsFoundByItsLabel() throws Exception {
-        new Caller(port, "k").post("/shop/steps", "", "X-User", "ann");
+        new Caller(port, "k").post("/shop/labelled", "", "X-User", "ann");
         JsonNode found = client.api().call("find", Wire.object().put("text", "A-1007"));
         assertThat(found.at("/records/0/record/key").asText()).isEqualTo("k");
     }
@@ -137,9 +125,6 @@ class CancelRoutesTest {
     @RestController
     @EnableAutoConfiguration
     static class Routes {
-        @Autowired
-        SemelClient semel;
-
         @Bean
         static ServletContextInitializer filters(SemelClient client) {
             return container -> Map.<String, IdempotencyFilter.Builder>of(
@@ -179,11 +164,10 @@ class CancelRoutesTest {
             return EFFECTS.incrementAndGet();
         }
 
-        @PostMapping("/steps")
-        @Idempotent(steps = true, anonymous = true)
-        int steps(Steps steps) {
-            steps.label("order", "A-1007");
-            return steps.once("count", int.class, EFFECTS::incrementAndGet);
+        @Idempotent
+        @PostMapping("/labelled")
+        void labelled() {
+            CurrentClaim.get().label("order", "A-1007");
         }
 
         @PostMapping("/keyed")
@@ -196,23 +180,6 @@ class CancelRoutesTest {
         @Idempotent(operation = "numbered", key = "#key", principal = "42")
         int numbered(@RequestHeader("Idempotency-Key") String key) {
             return EFFECTS.incrementAndGet();
-        }
-
-        @PostMapping("/overtaken/{next}")
-        @Idempotent(steps = true)
-        int overtaken(@PathVariable String next, Steps steps, Principal user) {
-            semel.cancel(r -> r.operation("POST /shop/overtaken/" + next).key("k").principal(user));
-            if (next.equals("throw")) {
-                throw new IllegalStateException("the cart is gone");
-            }
-            try {
-                return next.equals("return") ? 0 : steps.once("count", int.class, EFFECTS::incrementAndGet);
-            } catch (RuntimeException e) {
-                if (next.equals("catch")) {
-                    return -1;
-                }
-                throw e;
-            }
         }
     }
 }

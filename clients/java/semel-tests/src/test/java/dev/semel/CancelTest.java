@@ -78,21 +78,10 @@ class CancelTest {
     }
 
     @Test
-    void aStagedClaimOrARequestBeforeItsFirstStepLosesToACancel() {
+    void aStagedClaimLosesToACancel() {
         try (Claim staged = (Claim) client.claim(request("staged").build())) {
             assertThat(client.cancel(key("staged")).isCancelled()).isTrue();
             assertCancelled(staged::begin);
-        }
-        for (String next : List.of("step", "optional step", "return")) {
-            assertCancelled(() -> client.runOnce(request(next).steps(true).build(), int.class, claim -> {
-                assertThat(client.cancel(key(next)).isCancelled()).isTrue();
-                if (next.equals("step")) {
-                    Steps.of(claim).once("mail", () -> fail());
-                } else if (next.equals("optional step")) {
-                    Steps.of(claim).optional().once("mail", () -> fail());
-                }
-                return 1;
-            }));
         }
         assertThat(client.reports().size()).isZero();
     }
@@ -124,8 +113,9 @@ class CancelTest {
     @Test
     void labelsAreCutToFitAndOutlastAnOutage() throws Exception {
         try (SemelClient own = Fixtures.KIT.clientBuilder().build();
-                Claim claim = (Claim) own.claim(request("k").putLabel("cart", "c").steps(true).build())) {
-            Steps.of(claim).label("order", 7);
+                Claim claim = (Claim) own.claim(request("k").putLabel("cart", "c").build())) {
+            claim.begin();
+            claim.label("order", 7);
             claim.label("n".repeat(99), "x" + "é".repeat(200));
             claim.label("broken", "\ud800");
             claim.label(null, "x");
@@ -138,7 +128,7 @@ class CancelTest {
             }
             Fixtures.KIT.storeDown(
                     () -> assertThrows(UnrecordedException.class, () -> claim.complete(Outcome.of(200, null, "ok"))));
-            assertThat(own.claim(request("k").steps(true).build())).isInstanceOf(Replay.class);
+            assertThat(own.claim(request("k").build())).isInstanceOf(Replay.class);
         }
         assertThat(Wire.strings(Fixtures.get("pay", "k").path("labels"))).hasSize(17).containsAllEntriesOf(
                 Map.of("cart", "c", "order", "7", "n".repeat(64), "x" + "é".repeat(127), "broken", "?"));

@@ -95,10 +95,6 @@ class DurableLaterTest extends DurableFixture {
         assertThatThrownBy(() -> new LaterException(HOUR, "x".repeat(16 << 10))).hasMessageContaining("an id or a URL");
         assertThatThrownBy(() -> Check.of(Duration.ZERO, key -> Check.notFound())).hasMessageContaining("settlesAfter");
         assertThat(new NoEffectException("429", Duration.ofDays(999)).retryAfter()).contains(Duration.ofDays(28));
-        assertThatThrownBy(() -> Fixtures.client().runOnce(Fixtures.request("route").steps(true).build(), Boolean.class,
-                claim -> Steps.of(claim).once("ship", Boolean.class, () -> effects.add("parcel"),
-                        Check.of(HOUR, key -> Check.notFound())))).hasMessageContaining("only a durable function");
-        assertThat(effects).isEmpty();
     }
 
     @Test

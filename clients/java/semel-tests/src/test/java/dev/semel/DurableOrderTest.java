@@ -45,17 +45,14 @@ class DurableOrderTest extends DurableFixture {
 
     @Test
     void mapReturnsResultsByItemAndPutsAnErrorBeforeARefusal() throws Exception {
-        RunRequest request = Fixtures.request("route").steps(true).build();
-        RunResult<String> result = Fixtures.client().runOnce(request, String.class,
-                claim -> {
-                    Steps steps = Steps.of(claim);
-                    assertThatThrownBy(() -> steps.map(List.of(1), 0, item -> item)).hasMessageContaining("at least 1");
-                    assertThrows(IOException.class, () -> steps.map(List.of(0, 1), item -> {
-                        throw item == 0 ? new DeclinedException(item) : new IOException();
-                    }));
-                    return "" + steps.map(List.of(3, 1, 2), one -> steps.forItem(one).once("a", int.class, () -> one));
-                });
-        assertThat(result.value()).isEqualTo("[3, 1, 2]");
+        var checkout = deploy(Void.class, (steps, none) -> {
+            assertThatThrownBy(() -> steps.map(List.of(1), 0, item -> item)).hasMessageContaining("at least 1");
+            assertThrows(IOException.class, () -> steps.map(List.of(0, 1), item -> {
+                throw item == 0 ? new DeclinedException(item) : new IOException();
+            }));
+            return "" + steps.map(List.of(3, 1, 2), one -> steps.forItem(one).once("a", int.class, () -> one));
+        });
+        assertThat(checkout.call(null, "k", "ann")).isEqualTo("[3, 1, 2]");
     }
 
     @Test

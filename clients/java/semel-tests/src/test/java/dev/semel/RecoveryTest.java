@@ -4,6 +4,7 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 
 import com.fasterxml.jackson.databind.JsonNode;
+import com.fasterxml.jackson.databind.node.ObjectNode;
 import dev.semel.MessageConsumer.Action;
 import dev.semel.exception.ConfigurationException;
 import dev.semel.exception.ConflictException;
@@ -92,27 +93,30 @@ class RecoveryTest {
     }
 
     @Test
-    void noEffectAfterARetakeKeepsTheFingerprint() {
-        Fixtures.abandon(request.onLapse(OnLapse.RETAKE).maxWait(Fixtures.PATIENCE).build());
+    void noEffectAfterAResendKeepsTheFingerprint() {
+        Fixtures.abandon(request.onFailure(OnFailure.RESEND).resendFor(DAY).maxWait(Fixtures.PATIENCE).build());
         failWith(new NoEffectException("rate limited"));
         request.payload(2);
         assertThrows(ConflictException.class, this::run);
     }
 
     @Test
-    void middlewareRetakesOnlyIfTheRequestSaysSo() {
-        Fixtures.setPolicy(operation, "on_lapse", "retake");
-        Fixtures.abandon(request.maxWait(Fixtures.PATIENCE).build());
-        assertThat(claimAsMiddleware(client).json().path("answer").asText()).isEqualTo("indeterminate");
-        Fixtures.abandon(request.key("explicit").onLapse(OnLapse.RETAKE).build());
-        try (Claim claim = claimAsMiddleware(client).claim().orElseThrow()) {
-            assertThat(claim.attempt()).isEqualTo(2);
+    void aRequestWithStepsOfAnEarlierReleaseIsHeldAndNeverRunsAgain() {
+        ObjectNode body = client.prepare(request.build()).put("staged", false).put("steps", true);
+        JsonNode grant = client.api().call("claim", body);
+        ObjectNode owner = body.deepCopy().retain("record").set("fence", grant.get("fence"));
+        ObjectNode step = new RecordId(null, null, "ship", grant.get("downstream_key").asText()).command()
+                .put("attempt_id", UUID.randomUUID().toString()).put("on_failure", "hold");
+        step.<ObjectNode>set("fingerprints", body.get("fingerprints")).set("step_of", owner);
+        JsonNode fence = client.api().call("claim", step).get("fence");
+        for (ObjectNode failed : List.of(step.retain("record").<ObjectNode>set("fence", fence), owner)) {
+            client.api().call("suspend", failed.put("reason", "failed").put("in_flight", true).put("ended", true));
         }
-    }
-
-    private MiddlewareSupport.Answer claimAsMiddleware(SemelClient through) {
-        RunRequest run = request.build();
-        return MiddlewareSupport.claim(through, run, MiddlewareSupport.prepare(through, run), "POST", Map.of());
+        for (OnFailure method : List.of(OnFailure.HOLD, OnFailure.RETRY)) {
+            request.onFailure(method);
+            assertThat(assertThrows(IndeterminateException.class, this::run).isHeld()).isTrue();
+        }
+        assertThat(attempts).isEmpty();
     }
 
     @Test
@@ -131,7 +135,6 @@ class RecoveryTest {
         List<Consumer<RunRequest.Builder>> mistakes = List.of(
                 r -> r.onFailure(OnFailure.RESEND),
                 r -> r.onFailure(OnFailure.RETRY).resendFor(DAY),
-                r -> r.onFailure(OnFailure.RETRY).onLapse(OnLapse.HOLD),
                 r -> r.onFailure(OnFailure.RECEIPT),
                 r -> r.onFailure(OnFailure.RESEND).resendFor(Duration.ZERO),
                 r -> r.service("my shop"),

@@ -135,7 +135,8 @@ class RunOnceTest {
 
     @Test
     void anUnstartedTakeoverKeepsTheEarlierCheckpoint() {
-        request.onLapse(OnLapse.RETAKE).lease(Duration.ofSeconds(3)).maxWait(Duration.ofSeconds(20));
+        request.onFailure(OnFailure.RESEND).resendFor(Duration.ofHours(1)).lease(Duration.ofSeconds(3))
+                .maxWait(Duration.ofSeconds(20));
         Claim first = (Claim) client.claim(request.build());
         first.checkpoint("charged", new byte[] {1});
         first.stopRenewing();

@@ -68,7 +68,7 @@ class SpringBootTest {
                 "--server.tomcat.basedir=" + directory, "--server.shutdown=immediate", "--semel.service=shop",
                 "--semel.endpoint=" + Fixtures.KIT.endpoint(), "--semel.api-call-timeout=1m",
                 "--semel.http.ignore-cookies=theme, _ga*", "--semel.http.max-body-bytes=64KB",
-                "--semel.http.fingerprint-headers=X-Currency", "--semel.http.upgrade=rolling");
+                "--semel.http.fingerprint-headers=X-Currency", "--semel.http.upgrade=read");
     }
 
     @AfterAll
@@ -112,10 +112,11 @@ class SpringBootTest {
         Fixtures.client().runOnce(released.key(caller.key()).build(), Integer.class, claim -> -1);
         assertThat(caller.post("/v1/pay/7", "{}", "X-User", "ann").body()).isEqualTo("-1");
 
+        // That name is only looked up.
         Caller later = new Caller(caller.port());
-        String first = later.post("/v1/pay/7", "{}", "X-User", "ann").body();
-        assertThat(Fixtures.client().runOnce(released.key(later.key()).build(), Integer.class, claim -> -1).value())
-                .hasToString(first);
+        assertThat(later.post("/v1/pay/7", "{}", "X-User", "ann").statusCode()).isEqualTo(201);
+        assertThat(Fixtures.client().status(r -> r.operation("POST /v1/pay/{}").principal("ann").key(later.key()))
+                .state()).isEqualTo(KeyStatus.State.NOT_STARTED);
     }
 
     @Test

@@ -8,17 +8,14 @@ import dev.semel.spring.Idempotent;
 import java.net.http.HttpResponse;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Path;
-import java.sql.SQLException;
 import java.time.Duration;
 import java.util.HexFormat;
 import java.util.UUID;
-import java.util.concurrent.atomic.AtomicInteger;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.io.TempDir;
-import org.springframework.beans.factory.annotation.Autowired;
 import org.springframework.boot.SpringApplication;
 import org.springframework.boot.autoconfigure.EnableAutoConfiguration;
 import org.springframework.context.ConfigurableApplicationContext;
@@ -33,14 +30,13 @@ class SpringCallersTest {
     private static final String[] MERCHANT = {"X-User", "ann", "X-Merchant-Id", "m1"};
     /** The scheme 2 digest that release 0.3.0 gave an empty POST /pay with those headers. */
     private static final String RELEASED = "21b252d9d34d96eb5480299726bfa54a6fb61189397e7ec244694a9b3951062b";
-    private static final AtomicInteger ATTEMPTS = new AtomicInteger();
     private static ConfigurableApplicationContext context;
 
     private final Caller caller = new Caller(context.getEnvironment().getProperty("local.server.port", int.class));
 
     @BeforeAll
     static void start(@TempDir Path directory) {
-        context = SpringApplication.run(new Class<?>[] {Routes.class, StepRoutesTest.Servlets.class}, new String[] {
+        context = SpringApplication.run(new Class<?>[] {Routes.class, DurableRoutesTest.Servlets.class}, new String[] {
             "--server.address=127.0.0.1", "--server.port=0", "--server.tomcat.basedir=" + directory,
             "--server.shutdown=immediate", "--spring.autoconfigure.exclude=", "--semel.receipts.create-table=true",
             "--semel.endpoint=" + Fixtures.KIT.endpoint(), "--semel.api-call-timeout=1m"});
@@ -78,10 +74,10 @@ class SpringCallersTest {
     }
 
     private static ClaimResult claimAsReleased(Caller caller) {
-        ObjectNode members = Wire.object();
-        members.putArray("fingerprints").addObject().put("scheme", 2).put("digest", RELEASED);
-        return Fixtures.client().claim(RunRequest.builder().operation("POST /pay").key(caller.key())
-                .principal(Fingerprint.sha256Hex("ann".getBytes(StandardCharsets.UTF_8))).withMembers(members).build());
+        ObjectNode body = Fixtures.client().prepare(Fixtures.request("POST /pay").key(caller.key())
+                .principal(Fingerprint.sha256Hex("ann".getBytes(StandardCharsets.UTF_8))).build());
+        body.putArray("fingerprints").addObject().put("scheme", 2).put("digest", RELEASED);
+        return Fixtures.client().ask(body, Duration.ZERO).result();
     }
 
     @Test
@@ -91,22 +87,9 @@ class SpringCallersTest {
         Caller.assertReplay(caller.post("/fixed/v2", "", MERCHANT), caller.post("/fixed/v2/", "", MERCHANT));
     }
 
-    @Test
-    void aFinisherReadsTheReceiptOfARoutesStep() throws Exception {
-        Fixtures.KIT.crashAfterEffect();
-        assertThat(caller.post("/steps", "", MERCHANT).statusCode()).isEqualTo(500);
-        Steps.finish(context.getBean(SemelClient.class), "POST /steps", Duration.ZERO,
-                (left, steps) -> context.getBean(Routes.class).book(steps));
-        assertThat(caller.post("/steps", "", MERCHANT).headers().firstValue("Idempotent-Replayed")).isPresent();
-        assertThat(ATTEMPTS).hasValue(1);
-    }
-
     @RestController
     @EnableAutoConfiguration
     static class Routes {
-        @Autowired
-        JdbcReceipts receipts;
-
         @PostMapping("/pay")
         @Idempotent(onFailure = OnFailure.RECEIPT)
         UUID pay() {
@@ -123,12 +106,6 @@ class SpringCallersTest {
         @PostMapping({"/fixed/v2", "/fixed/v2/"})
         UUID order() {
             return UUID.randomUUID();
-        }
-
-        @PostMapping("/steps")
-        @Idempotent(steps = true, keepRequest = true)
-        int book(Steps steps) throws SQLException {
-            return steps.transaction("book", receipts, int.class, db -> ATTEMPTS.incrementAndGet());
         }
     }
 }

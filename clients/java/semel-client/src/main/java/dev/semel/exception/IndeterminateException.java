@@ -7,7 +7,6 @@ import java.util.Optional;
 /** An earlier attempt may or may not have taken effect. */
 public final class IndeterminateException extends SemelException {
     private static final long serialVersionUID = 1L;
-    private static final Duration UNFINISHED_RETRY_DELAY = Duration.ofSeconds(1);
 
     private final String reason;
     private final boolean held;
@@ -40,16 +39,10 @@ public final class IndeterminateException extends SemelException {
         this.step = step;
     }
 
-    /** For a request that waits for this held step. */
+    /** For a key whose record has steps, and waits for this held one. */
     public static IndeterminateException heldAt(RecordId step, String reason, Duration retryAfter) {
         return new IndeterminateException("The request waits for its step `" + step.operation() + "`, which may have "
                 + "taken effect. Once that is resolved, a retry goes on.", reason, retryAfter, true, step);
-    }
-
-    /** For a request whose outcome was not recorded, because it would not cover all of the request's steps. */
-    public static IndeterminateException unfinished(String reason) {
-        return new IndeterminateException("The request has not finished: " + reason + ". Retry with the same key.",
-                reason, UNFINISHED_RETRY_DELAY, false, null);
     }
 
     /** The step that must be resolved before the request can go on. */

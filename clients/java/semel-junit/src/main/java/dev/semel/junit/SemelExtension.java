@@ -1,6 +1,5 @@
 package dev.semel.junit;
 
-import dev.semel.MiddlewareSupport;
 import dev.semel.SemelClient;
 import dev.semel.SemelClientBuilder;
 import java.io.IOException;
@@ -50,7 +49,6 @@ public final class SemelExtension implements BeforeEachCallback, AfterEachCallba
         // For Spring Boot, where these override application.properties and the environment.
         System.setProperty("semel.endpoint", relay.endpoint());
         System.setProperty("semel.drain-timeout", "0s");
-        MiddlewareSupport.refuseUnstorableSteps();
         client = newBuilder().build();
     }
 

@@ -84,9 +84,6 @@ record ClaimDetails(Settings settings, RequestHead request) {
                 .put("url", Bytes.lossyText(pathWithoutSecrets() + (query.isEmpty() ? "" : "?" + query)))
                 .put("body", Bytes.toArray(body.raw()))
                 .put("authenticated", authenticated);
-        if (settings.steps && authenticated) {
-            kept.put("principal", scope.principal());
-        }
         ObjectNode headers = kept.putObject("headers");
         Stream.concat(Rules.HEADER_KEPT.stream(), settings.keepHeaders.stream())
                 .filter(request.headers()::has)

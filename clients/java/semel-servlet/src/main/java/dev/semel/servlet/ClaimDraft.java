@@ -13,7 +13,6 @@ import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
-import java.util.Set;
 import java.util.stream.Stream;
 
 /** Builds the claim for one request from the contract, the application's callbacks and the names of release 0.2.0. */
@@ -91,8 +90,7 @@ final class ClaimDraft {
 
     private RunRequest.Builder newRequest() {
         RunRequest.Builder run = Overrides.placeholders().tenant(scope.tenant()).maxWait(details.waitTime())
-                .onFailure(settings.onFailure).resendFor(settings.resendFor).service(settings.service)
-                .steps(settings.steps);
+                .onFailure(settings.onFailure).resendFor(settings.resendFor).service(settings.service);
         Optional.ofNullable(settings.lease).ifPresent(run::lease);
         Optional.ofNullable(settings.replayWindow).ifPresent(run::replayWindow);
         Optional.ofNullable(settings.evidenceWindow).ifPresent(run::evidenceWindow);
@@ -103,7 +101,6 @@ final class ClaimDraft {
     }
 
     MiddlewareSupport.Answer send(String key) throws IOException, ServletException, Problem {
-        scope.checkPrincipal(settings);
         details.keptRequest(body.read(), scope).ifPresent(builder::keepJson);
         overrides = new Overrides(prepare(builder.build()));
         if (scope.isImplicit() && !overrides.keepsCaller()) {
@@ -215,18 +212,19 @@ final class ClaimDraft {
         return settings.takesPrincipalFromRequest() && overrides.fingerprint().isEmpty();
     }
 
-    private List<Identity.Released> earlierNames(String key, Body counted)
+    private List<Identity.Shared> earlierNames(String key, Body counted)
             throws IOException, ServletException, Problem {
         if (key == null || settings.upgrade == Upgrade.DONE) {
             return List.of();
         }
-        List<Identity.Released> released = new ArrayList<>(released(key));
+        List<Identity.Shared> released = new ArrayList<>(released(key));
         // The name that a proxy or a plain filter gives the request, without its authenticated user.
+        // It is reserved, because instances that still claim before authentication must find this record.
         if (!scope.equals(entryScope) && !enteredAsAnother()) {
             Scope guest = overrides.applyTo(entryScope);
             Identity outer = Identity.of(settings, head, counted, overrides.key(key), guest, List.of());
             List<Identity.Digest> digests = List.of(outer.fingerprint(), Scheme3.digest(settings, head, guest, outer));
-            released.add(1, new Identity.Released(outer.name(), digests, Set.of()));
+            released.add(1, new Identity.Shared(outer.name(), digests, true));
         }
         return released;
     }
@@ -243,7 +241,7 @@ final class ClaimDraft {
         return Stream.of(canonical.withOperation(alias).toJson().put("optional", true));
     }
 
-    private List<Identity.Released> released(String key) throws IOException, ServletException {
+    private List<Identity.Shared> released(String key) throws IOException, ServletException {
         List<Identity.Digest> fingerprints = enteredAsAnother() ? List.of() : List.of(overrides.fingerprint().orElse(
                 new Identity.Digest(Legacy.SCHEME, engine.legacy().fingerprint(request, legacyHeaders, body).hex())));
         String principal = entryScope.principal() == null ? null : Legacy.name(entryScope.principal());
@@ -257,7 +255,7 @@ final class ClaimDraft {
         return Stream.of(names.subList(0, 1), renamed, names)
                 .flatMap(List::stream)
                 .distinct()
-                .map(name -> new Identity.Released(name, fingerprints, legacyHeaders.keySet()))
+                .map(name -> new Identity.Shared(name, fingerprints, false))
                 .toList();
     }
 }

@@ -5,7 +5,6 @@ import dev.semel.Claim;
 import dev.semel.JdbcReceipts;
 import dev.semel.MiddlewareSupport;
 import dev.semel.Outcome;
-import dev.semel.Steps;
 import dev.semel.exception.ConfigurationException;
 import dev.semel.exception.ConflictException;
 import dev.semel.exception.SemelException;
@@ -61,11 +60,6 @@ public final class ClaimGate {
     /** Whether the filter has its response already, so that no handler may run. */
     public boolean isAnswered() {
         return exchange.isAnswered();
-    }
-
-    /** The request's steps. They can be used once it has entered. */
-    public Steps steps() {
-        return MiddlewareSupport.stepsOf(exchange::claim);
     }
 
     /** Notes that the handler has done its work, so that no later denial can free the key. */

@@ -105,7 +105,7 @@ public final class ErrorAnswer {
         if (MiddlewareSupport.isUnknownCall(error)) {
             return new Problem(new Rules.ProblemText("not_found", 404, "none", "no request of this user has this key"));
         }
-        Problem problem = switch (code) {
+        return switch (code) {
             case "pending" -> error.retryable() ? unfinished : unfinished.needingOperator();
             case "key_missing" -> new Problem(Rules.PROBLEM_KEY_MISSING, "this request needs an idempotency key", 0);
             case "key_invalid" ->
@@ -123,7 +123,6 @@ public final class ErrorAnswer {
             default -> error.effect() != Effect.NONE ? unfinished
                     : error.retryable() ? new Problem(Rules.PROBLEM_STORE_DOWN) : internalError();
         };
-        return problem.deniesEffect() && MiddlewareSupport.isOfStep(error) ? unfinished : problem;
     }
 
     private static Problem internalError() {

@@ -4,8 +4,6 @@ import dev.semel.Claim;
 import dev.semel.MiddlewareSupport;
 import dev.semel.OnFailure;
 import dev.semel.Outcome;
-import dev.semel.exception.ExpiredException;
-import dev.semel.exception.IndeterminateException;
 import dev.semel.exception.NoEffectException;
 import dev.semel.exception.SemelException;
 import dev.semel.exception.UnrecordedException;
@@ -24,7 +22,7 @@ import java.util.concurrent.atomic.AtomicBoolean;
 
 /** A request with a key, up to its recorded or replayed response, across asynchronous dispatches. */
 final class Exchange implements AsyncListener {
-    private static final String UNDONE_STEP = "the application answered a success, but a receipt did not commit";
+    private static final String UNDONE_RECEIPT = "the application answered a success, but a receipt did not commit";
     private static final String ABANDONED = "the caller left, and the request did not end in time";
     /** The longest wait for an asynchronous handler whose caller has left. */
     private static final long MAX_LINGER_MILLIS = 60_000;
@@ -41,7 +39,7 @@ final class Exchange implements AsyncListener {
     private volatile Reply answer;
     private volatile boolean hasReadReceipt;
     private volatile Outcome receipt;
-    private volatile boolean hasUndoneStep;
+    private volatile boolean hasUndoneReceipt;
     private volatile boolean async;
     private volatile String interruption;
     private volatile Throwable handledError;
@@ -108,28 +106,19 @@ final class Exchange implements AsyncListener {
     void dispatch(ServletRequest request, ServletResponse wrapped, FilterChain chain)
             throws IOException, ServletException {
         async = false;
-        try (MiddlewareSupport.Steps steps = MiddlewareSupport.watchSteps()) {
+        try (MiddlewareSupport.Watch receipts = MiddlewareSupport.watchReceipts()) {
             try {
                 chain.doFilter(request, wrapped);
             } catch (IOException | ServletException | RuntimeException e) {
-                if ((async || !isCancelled()) && !keepsResponse(e)) {
+                if (!keepsResponse(e)) {
                     throw e;
                 }
             }
-            hasUndoneStep |= steps.anyUndone();
+            hasUndoneReceipt |= receipts.anyUndone();
         } catch (Throwable e) {
             if (!finished.getAndSet(true)) {
                 body.release();
                 fail(e instanceof ServletException && e.getCause() != null ? e.getCause() : e);
-                if (e instanceof Exception && !async && isCancelled()) {
-                    IdempotencyFilter.error("A request failed, and its key is cancelled.", e);
-                    withhold(Rules.PROBLEM_CANCELLED);
-                    return;
-                }
-                if (e instanceof Exception && !async && isHeld()) {
-                    answerHeld();
-                    return;
-                }
             }
             throw e;
         }
@@ -138,24 +127,6 @@ final class Exchange implements AsyncListener {
         } else {
             finish();
         }
-    }
-
-    /** Whether a cancel has stopped the handler at its first step. Whatever it made of that error is not sent. */
-    private boolean isCancelled() {
-        return claim != null && MiddlewareSupport.isCancelled(claim);
-    }
-
-    private boolean isHeld() {
-        return claim != null && MiddlewareSupport.heldStep(claim).isPresent() && !response.getResponse().isCommitted();
-    }
-
-    /** The attempt that finds a step held gets the same response as its retries. */
-    private void answerHeld() throws IOException {
-        String detail = Rules.HELD_STEP.replace("{value}", MiddlewareSupport.heldStep(claim).orElseThrow());
-        Problem problem = new Problem(Rules.PROBLEM_INDETERMINATE, detail, Rules.DEFAULT_INDETERMINATE_RETRY_AFTER_MS);
-        HttpServletResponse original = (HttpServletResponse) response.getResponse();
-        ServletMessages.resetKeepingCors(original);
-        ServletMessages.send(problem.toReply(settings, head), original);
     }
 
     private long lingerMillis() {
@@ -197,8 +168,7 @@ final class Exchange implements AsyncListener {
             markInterrupted();
         }
         // The container's error page keeps these headers, unless it resets the response.
-        if (async || interruption != null || !MiddlewareSupport.isEvidence(error)
-                || MiddlewareSupport.hasActed(claim)) {
+        if (async || interruption != null || !MiddlewareSupport.isEvidence(error)) {
             // A denial becomes a 4xx further out, with which an invitation to retry would free a proxy's key.
             boolean invitesRetry = claim.onFailure().orElse(OnFailure.HOLD) != OnFailure.HOLD && !claim.isNested()
                     && !HandledErrors.isDenial(error)
@@ -256,14 +226,10 @@ final class Exchange implements AsyncListener {
             return;
         }
         try (Claim owned = claim) {
-            if (isCancelled()) {
-                withhold(Rules.PROBLEM_CANCELLED);
-                return;
-            }
             if (owned != null && owned.isOpen()) {
-                if (hasUndoneStep && receipt == null && isSuccess() && completes(response)) {
-                    warnIndeterminate(UNDONE_STEP);
-                    owned.suspendEnded(UNDONE_STEP);
+                if (hasUndoneReceipt && receipt == null && isSuccess() && completes(response)) {
+                    warnIndeterminate(UNDONE_RECEIPT);
+                    owned.suspendEnded(UNDONE_RECEIPT);
                     withhold(Rules.PROBLEM_INTERRUPTED);
                     return;
                 }
@@ -274,23 +240,12 @@ final class Exchange implements AsyncListener {
             IdempotencyFilter.warn(e.getMessage());
             withhold(MiddlewareSupport.isQueued(e) ? Rules.PROBLEM_NOT_RECORDED_YET : Rules.PROBLEM_NOT_RECORDED);
             return;
-        } catch (ExpiredException e) {
-            withhold(Rules.PROBLEM_CANCELLED);
-            return;
-        } catch (IndeterminateException e) {
-            IdempotencyFilter.warn("A response of " + claim.id().operation() + " is not recorded: " + e.reason());
-            withhold(Rules.PROBLEM_UNFINISHED);
-            return;
         } catch (SemelException e) {
             IdempotencyFilter.warn("Semel has not confirmed that a key is free. " + e.getMessage());
         } finally {
             body.release();
         }
-        if (isCancelled()) {
-            withhold(Rules.PROBLEM_CANCELLED);
-        } else if (isHeld() && response.getStatus() >= HttpServletResponse.SC_INTERNAL_SERVER_ERROR) {
-            answerHeld();
-        } else if (answer == null) {
+        if (answer == null) {
             response.deliver();
         } else {
             HttpServletResponse original = (HttpServletResponse) response.getResponse();
@@ -306,9 +261,7 @@ final class Exchange implements AsyncListener {
             throw new IOException("Aborting a response that could not be recorded");
         }
         ServletMessages.resetKeepingCors(original);
-        boolean isAcknowledged = problem == Rules.PROBLEM_CANCELLED && settings.isWebhook();
-        Reply reply = isAcknowledged ? StoreAnswer.acknowledgement() : new Problem(problem).toReply(settings, head);
-        ServletMessages.send(reply, original);
+        ServletMessages.send(new Problem(problem).toReply(settings, head), original);
     }
 
     private boolean isSuccess() {
@@ -367,8 +320,7 @@ final class Exchange implements AsyncListener {
     }
 
     private void addInstructions(StatusRules.Decision decision) {
-        boolean hasActed = MiddlewareSupport.hasActed(claim);
-        ServletMessages.setHeaders(rules.instructions(decision, response.headers(), hasActed), response);
+        ServletMessages.setHeaders(rules.instructions(decision, response.headers()), response);
     }
 
     /** Shows the proxy that the handler had no effect, whatever its status. */
@@ -424,7 +376,7 @@ final class Exchange implements AsyncListener {
         IdempotencyFilter.warn("A key of " + claim.id().operation() + " is indeterminate: " + reason
                 + (held
                         ? ". Find it with `semel list --state indeterminate`."
-                        : ". A retry may run it again, unless `semel list --state indeterminate` shows a held step."));
+                        : ". A retry may run it again."));
     }
 
     @Override

@@ -7,7 +7,6 @@ import dev.semel.MiddlewareSupport;
 import dev.semel.OnFailure;
 import dev.semel.RunRequest;
 import dev.semel.SemelClient;
-import dev.semel.Steps;
 import jakarta.servlet.DispatcherType;
 import jakarta.servlet.Filter;
 import jakarta.servlet.FilterChain;
@@ -74,16 +73,8 @@ public final class IdempotencyFilter implements Filter {
         return new Builder(client);
     }
 
-    /** The steps of a request that has passed a filter with {@link Builder#steps}. */
-    public static Steps steps(ServletRequest request) {
-        return Steps.of((Claim) request.getAttribute(CLAIM_ATTRIBUTE));
-    }
-
     /** Adds this filter after those already declared, with the async support and dispatcher types that it needs. */
     public void register(ServletContext context, String... urlPatterns) {
-        boolean isEverywhere = Stream.of(urlPatterns).anyMatch(List.of("/", "/*")::contains);
-        Options.require("steps", !engine.settings().steps || !isEverywhere,
-                "register this filter only for the paths whose handlers use steps, such as /checkout");
         FilterRegistration.Dynamic filter = context.addFilter("semel " + String.join(" ", urlPatterns), this);
         if (filter == null) {
             throw new IllegalStateException("An IdempotencyFilter is already registered for these patterns");
@@ -238,21 +229,6 @@ public final class IdempotencyFilter implements Filter {
             return this;
         }
 
-        /**
-         * Promises that each effect of the handlers behind this filter is in one of their {@link Steps}, so that they
-         * may run again after any failure. Requests then need a key and a {@link #principal}.
-         */
-        public Builder steps(boolean steps) {
-            settings.steps = steps;
-            return this;
-        }
-
-        /** With {@link #steps}: whether callers need no principal. They are told apart by their credentials. */
-        public Builder anonymous(boolean anonymous) {
-            settings.anonymous = anonymous;
-            return this;
-        }
-
         /** Further headers that identify a caller without a principal. */
         public Builder credentialHeaders(String... names) {
             settings.credentialHeaders = Options.headers("credentialHeaders", names);
@@ -287,7 +263,7 @@ public final class IdempotencyFilter implements Filter {
             return this;
         }
 
-        /** What to do about the record names of release 0.2.0. Default: ROLLING, or DONE with steps. */
+        /** What to do about the record names of release 0.2.0. Default: READ. */
         public Builder upgrade(Upgrade upgrade) {
             settings.upgrade = requireNonNull(upgrade, "upgrade");
             return this;
@@ -334,7 +310,7 @@ public final class IdempotencyFilter implements Filter {
 
         /** Request headers that must be the same in a retry. */
         public Builder fingerprintHeaders(String... names) {
-            settings.fingerprintHeaders = validHeaders("fingerprintHeaders", names);
+            settings.fingerprintHeaders = Options.headers("fingerprintHeaders", names);
             legacyHeaders = Stream.of(names).map(Bytes::lowerCase).toList();
             return this;
         }
@@ -347,7 +323,7 @@ public final class IdempotencyFilter implements Filter {
 
         /** Response headers to replay in addition to the standard ones. */
         public Builder recordHeaders(String... names) {
-            List<String> further = validHeaders("recordHeaders", names);
+            List<String> further = new ArrayList<>(Options.headers("recordHeaders", names));
             further.removeAll(List.of("content-type", Rules.HEADER_REPLAYED));
             for (String name : further) {
                 Options.require("recordHeaders", Names.isRecordable(name), name + " cannot be replayed; remove it");
@@ -493,19 +469,6 @@ public final class IdempotencyFilter implements Filter {
                     new Callbacks(operation, tenant, principal, customizer, patterns, pathVariables, authenticatedUser);
             Legacy legacy = new Legacy(legacyHeaders, settings.ignore);
             return new IdempotencyFilter(new Engine(client, settings.validated(), callbacks, legacy));
-        }
-
-        /** Only warns of a malformed name, because programs for release 0.2.0 start with one. */
-        private static List<String> validHeaders(String option, String... names) {
-            List<String> valid = new ArrayList<>();
-            for (String name : names) {
-                try {
-                    valid.addAll(Options.headers(option, name));
-                } catch (IllegalArgumentException e) {
-                    warn("Ignoring an entry of " + e.getMessage());
-                }
-            }
-            return valid;
         }
     }
 }

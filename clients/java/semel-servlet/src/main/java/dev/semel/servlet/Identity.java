@@ -5,7 +5,6 @@ import com.fasterxml.jackson.databind.node.ObjectNode;
 import java.util.ArrayList;
 import java.util.HexFormat;
 import java.util.List;
-import java.util.Set;
 import java.util.function.Function;
 import java.util.regex.Pattern;
 import java.util.stream.Stream;
@@ -45,11 +44,16 @@ record Identity(Name name, Name canonical, Digest fingerprint, Digest content, L
         }
     }
 
-    /** What release 0.2.0 claimed. {@code covers} has the headers that its fingerprints hash, and {@code :user}. */
-    record Released(Name name, List<Digest> fingerprints, Set<String> covers) {
+    /** A name under which all callers' requests may have run, with what this one's fingerprints were there. */
+    record Shared(Name name, List<Digest> fingerprints, boolean isReserved) {
+        ObjectNode toJson() {
+            ObjectNode former = name.toJson().put("shared", true).put("optional", true);
+            fingerprints.forEach(digest -> former.withArray("fingerprints").add(digest.toJson()));
+            return isReserved ? former : former.put("reserve", false);
+        }
     }
 
-    static Identity of(Settings settings, RequestHead request, Body body, String key, Scope scope, List<Released> old)
+    static Identity of(Settings settings, RequestHead request, Body body, String key, Scope scope, List<Shared> old)
             throws Problem {
         List<Field> credentials = Credentials.of(settings, request, scope);
         Function<List<Field>, Digest> fingerprinter =
@@ -78,12 +82,6 @@ record Identity(Name name, Name canonical, Digest fingerprint, Digest content, L
             Stream.concat(Stream.of(content), settings.formerly.stream().map(content::withOperation))
                     .forEach(each -> formerly.add(each.toJson().put("window_s", settings.duplicateWindow.toSeconds())));
         }
-        if (settings.wasAnonymous && principal != null) {
-            Digest anonymous = fingerprinter.apply(Credentials.of(settings, request, false));
-            ObjectNode former = new Name(canonical.operation(), null, canonical.key()).toJson();
-            former.putArray("fingerprints").add(anonymous.toJson());
-            formerly.add(former.put("shared", true).put("optional", true));
-        }
 
         if (settings.upgrade != Upgrade.DONE) {
             String proxyKey = new Keys(settings, request, body).former(key);
@@ -91,12 +89,9 @@ record Identity(Name name, Name canonical, Digest fingerprint, Digest content, L
                     scope.bindsCredentials() ? fingerprinter.apply(Credentials.of(settings, request, true))
                             : fingerprint;
             if (proxyKey != null && !(proxyKey.equals(name.key()) && proxyFingerprint.equals(fingerprint))) {
-                formerly.add(shared(settings, name.withKey(proxyKey), List.of(proxyFingerprint), false));
+                formerly.add(new Shared(name.withKey(proxyKey), List.of(proxyFingerprint), false).toJson());
             }
-            List<String> needed = distinguishing(settings, request, credentials);
-            for (Released one : old) {
-                formerly.add(shared(settings, one.name(), one.fingerprints(), one.covers().containsAll(needed)));
-            }
+            old.forEach(one -> formerly.add(one.toJson()));
         }
         return new Identity(name, canonical, fingerprint, fingerprinter.apply(List.of()), formerly);
     }
@@ -139,30 +134,5 @@ record Identity(Name name, Name canonical, Digest fingerprint, Digest content, L
         }
         String account = Scheme2.digest('s', Scheme2.headerFields(request.headers(), names));
         return "@" + Bytes.hex(account).substring(0, Rules.NAME_SUBSCRIBER_DIGEST_DIGITS);
-    }
-
-    private static ObjectNode shared(Settings settings, Name name, List<Digest> fingerprints, boolean mayKeep) {
-        ObjectNode former = name.toJson().put("shared", true).put("optional", true);
-        fingerprints.forEach(digest -> former.withArray("fingerprints").add(digest.toJson()));
-        if (settings.upgrade != Upgrade.ROLLING) {
-            return former.put("reserve", false);
-        }
-        return mayKeep && !fingerprints.isEmpty() ? former.put("keep_fingerprints", true) : former;
-    }
-
-    /** What an old fingerprint must cover to be stored. A weaker one would give this response to another caller. */
-    private static List<String> distinguishing(Settings settings, RequestHead request, List<Field> credentials) {
-        Stream<String> selectors = Stream.concat(Rules.SCHEME2_SELECTORS.stream(), settings.fingerprintHeaders.stream())
-                .filter(request.headers()::has);
-        return Stream.concat(selectors, credentials.stream().map(Identity::origin)).toList();
-    }
-
-    private static String origin(Field credential) {
-        String kind = Bytes.before(credential.name(), ":");
-        return switch (kind) {
-            case "header" -> Bytes.after(credential.name(), ":");
-            case "cookie" -> kind;
-            default -> ":" + kind;
-        };
     }
 }

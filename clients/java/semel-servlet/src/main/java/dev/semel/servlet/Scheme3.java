@@ -37,14 +37,12 @@ final class Scheme3 {
         formerly.add(0, identity.name().toJson().put("keep_fingerprints", true).put("optional", true));
         formerly.stream().filter(former -> !former.has("fingerprints"))
                 .forEach(former -> former.putArray("fingerprints").add(identity.fingerprint().toJson()));
-        if (!settings.needsPrincipal()) {
-            // The caller reserves its own side and looks only at the other, so a user meets a guest but never a user.
-            String digest = Scheme2.digest('g', Scheme2.values(identity.name().key(), identity.content().bytes()));
-            for (String prefix : List.of(Rules.CALLER_GUEST_KEY_PREFIX, Rules.CALLER_USER_KEY_PREFIX)) {
-                boolean isOwn = prefix.equals(Rules.CALLER_GUEST_KEY_PREFIX) == (identity.name().principal() == null);
-                Identity.Name side = new Identity.Name(identity.name().operation(), null, prefix + Bytes.hex(digest));
-                formerly.add(side.toJson().put("optional", true).put(isOwn ? "shared" : "reserve", isOwn));
-            }
+        // The caller reserves its own side and looks only at the other, so a user meets a guest but never a user.
+        String digest = Scheme2.digest('g', Scheme2.values(identity.name().key(), identity.content().bytes()));
+        for (String prefix : List.of(Rules.CALLER_GUEST_KEY_PREFIX, Rules.CALLER_USER_KEY_PREFIX)) {
+            boolean isOwn = prefix.equals(Rules.CALLER_GUEST_KEY_PREFIX) == (identity.name().principal() == null);
+            Identity.Name side = new Identity.Name(identity.name().operation(), null, prefix + Bytes.hex(digest));
+            formerly.add(side.toJson().put("optional", true).put(isOwn ? "shared" : "reserve", isOwn));
         }
         return formerly;
     }

@@ -20,12 +20,6 @@ record Scope(String operation, String tenant, String principal, boolean bindsCre
         principal = orNull(principal);
     }
 
-    void checkPrincipal(Settings settings) throws Problem {
-        if ((principal == null || isPlaceholder(settings)) && settings.needsPrincipal()) {
-            throw new Problem(Rules.PROBLEM_PRINCIPAL_MISSING);
-        }
-    }
-
     /** Whether the principal is a word such as "anonymous", which all guests may have got. */
     boolean isPlaceholder(Settings settings) {
         return principal != null && !settings.hasFixedPrincipal && !settings.shared

@@ -16,11 +16,8 @@ final class Settings implements Cloneable {
     /** Whether the framework supplies the authenticated user. */
     boolean hasImplicitPrincipal;
     boolean shared;
-    boolean steps;
-    boolean anonymous;
-    /** With steps: the route may have run without a principal before. */
-    boolean wasAnonymous;
     boolean hashPrincipal = true;
+    Upgrade upgrade = Upgrade.READ;
     List<String> formerly = List.of();
     Rules.Preset preset;
     List<String> methods = Rules.DEFAULT_METHODS;
@@ -49,8 +46,6 @@ final class Settings implements Cloneable {
     int maxBodyBytes = Rules.DEFAULT_BODY_BYTES_MAX;
     int maxResponseBytes = Rules.DEFAULT_OUTCOME_BYTES_MAX;
 
-    // The defaults of these depend on other options.
-    Upgrade upgrade;
     Boolean keyRequired;
     List<String> keyHeaders;
     List<String> subscriberHeaders;
@@ -67,13 +62,11 @@ final class Settings implements Cloneable {
     Settings validated() {
         try {
             Settings copy = (Settings) clone();
-            copy.applySteps();
             copy.applyPreset();
             copy.applyDefaults();
             copy.checkKey();
             copy.checkFingerprint();
             copy.checkResponses();
-            copy.checkSteps();
             copy.checkRecovery();
             return copy;
         } catch (CloneNotSupportedException e) {
@@ -87,11 +80,6 @@ final class Settings implements Cloneable {
 
     boolean isWebhook() {
         return preset != null;
-    }
-
-    /** Whether a caller without a principal is refused. */
-    boolean needsPrincipal() {
-        return steps && !anonymous && !shared && (hasPrincipalFunction || !isWebhook());
     }
 
     boolean takesPrincipalFromRequest() {
@@ -118,14 +106,6 @@ final class Settings implements Cloneable {
                 .toArray(String[]::new);
     }
 
-    private void applySteps() {
-        if (steps) {
-            wasAnonymous = upgrade != Upgrade.DONE;
-            upgrade = requireNonNullElse(upgrade, Upgrade.DONE);
-            keyRequired = requireNonNullElse(keyRequired, duplicateWindow == null);
-        }
-    }
-
     private void applyPreset() {
         if (!isWebhook()) {
             return;
@@ -150,7 +130,6 @@ final class Settings implements Cloneable {
             formerAlternatives = List.of();
         }
         keyHeaders = requireNonNullElse(keyHeaders, alternatives.isEmpty() ? Rules.DEFAULT_KEY_HEADERS : List.of());
-        upgrade = requireNonNullElse(upgrade, Upgrade.ROLLING);
         keyRequired = requireNonNullElse(keyRequired, false);
         subscriberHeaders = requireNonNullElse(subscriberHeaders, List.of());
         fingerprint = requireNonNullElse(fingerprint, FingerprintMode.REQUEST);
@@ -206,20 +185,6 @@ final class Settings implements Cloneable {
                 "must not be shorter than replayWindow");
     }
 
-    private void checkSteps() {
-        if (!steps) {
-            return;
-        }
-        String reason = "does not apply with steps, because each step has its own; remove it";
-        Options.require("onFailure", onFailure == null, reason);
-        Options.require("resendFor", resendFor == null, reason);
-        Options.require("keyRequired", keyRequired || duplicateWindow != null,
-                "a route with steps needs a key for every request; remove it");
-        Options.require("principal",
-                !needsPrincipal() || hasPrincipalFunction || hasFixedPrincipal || hasImplicitPrincipal,
-                "a route with steps needs a function that returns the id of the caller, or anonymous(true)");
-    }
-
     private void checkRecovery() {
         Options.require("onFailure", onFailure != OnFailure.RESEND || resendFor != null,
                 "RESEND needs resendFor, such as 23h if the provider remembers keys for 24 hours");
@@ -233,8 +198,7 @@ final class Settings implements Cloneable {
         String reason = "needs keepRequest; set both, or remove it";
         Options.require("keepHeaders", keepRequest || keepHeaders.isEmpty(), reason);
         Options.require("keepAnonymous", keepRequest || !keepAnonymous, reason);
-        boolean knowsCallers = hasPrincipalFunction || hasImplicitPrincipal && needsPrincipal() && !hasFixedPrincipal;
-        Options.require("keepRequest", !keepRequest || knowsCallers || keepAnonymous,
+        Options.require("keepRequest", !keepRequest || hasPrincipalFunction || keepAnonymous,
                 "keeps only the requests of known callers; set a principal function, or keepAnonymous");
     }
 }

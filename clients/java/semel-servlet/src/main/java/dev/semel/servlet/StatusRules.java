@@ -49,10 +49,10 @@ record StatusRules(Settings settings, RequestHead request) {
                 attempt.onFailure() != OnFailure.HOLD && Rules.HEADER_SHOULD_RETRY.stream().noneMatch(headers::has));
     }
 
-    /** The header lines that tell the caller of a failed handler what to do. A step that has acted keeps the key. */
-    Map<String, String> instructions(Decision decision, Headers headers, boolean hasActed) {
+    /** The header lines that tell the caller of a failed handler what to do. */
+    Map<String, String> instructions(Decision decision, Headers headers) {
         Map<String, String> lines = new HashMap<>();
-        if (decision.meaning() == Meaning.COMPLETED || decision.meaning() == Meaning.RELEASED && !hasActed) {
+        if (decision.meaning() == Meaning.COMPLETED || decision.meaning() == Meaning.RELEASED) {
             return lines;
         }
         if (!headers.has(Rules.HEADER_EFFECT)) {

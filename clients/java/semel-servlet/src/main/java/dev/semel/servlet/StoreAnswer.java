@@ -54,7 +54,7 @@ record StoreAnswer(String kind, String reason, String step, long retryAfterMilli
     }
 
     /** A webhook's sender takes anything but a 2xx for a failed delivery, and may disable the endpoint. */
-    static Reply acknowledgement() {
+    private static Reply acknowledgement() {
         return new Reply(200, Map.of(), "");
     }
 

@@ -1,7 +1,6 @@
 package dev.semel.spring;
 
 import dev.semel.Claim;
-import dev.semel.Steps;
 import org.springframework.util.Assert;
 
 /** Gives an {@link Idempotent} method its claim, and so its fence and downstream key. */
@@ -21,11 +20,6 @@ public final class CurrentClaim {
                 + "Pass the claim to a thread that you start. With MockMvc, "
                 + "use @SpringBootTest and @AutoConfigureMockMvc: @WebMvcTest and standaloneSetup lack semelFilter.");
         return claim;
-    }
-
-    /** The steps of the innermost {@link Idempotent} method on this thread. They can be passed to other threads. */
-    public static Steps steps() {
-        return Steps.of(get());
     }
 
     /** Sets the claim, which may be null, and returns the previous one. */

@@ -30,8 +30,6 @@ final class HandlerAttributes {
     }
 
     static void check(Idempotent annotation, Method method, Class<?> bean) {
-        Assert.isTrue(!annotation.steps() || !HandlerRetries.isRetried(method, bean),
-                "@Retryable would call finished steps a second time; remove it, and let callers retry");
         if (RecoveryAttributes.hasReceipt(annotation)) {
             Assert.isTrue(!HandlerRetries.isRetried(method, bean),
                     "@Retryable would repeat writes in the receipt's transaction; remove it, and let callers retry");
@@ -55,9 +53,6 @@ final class HandlerAttributes {
         }
         if (annotation.shared()) {
             filter.shared(true);
-        }
-        if (annotation.anonymous()) {
-            filter.anonymous(true);
         }
         set(annotation.formerly(), filter::formerly);
         set(annotation.preset(), filter::preset);

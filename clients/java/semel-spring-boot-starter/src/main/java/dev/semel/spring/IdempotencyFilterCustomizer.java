@@ -5,8 +5,8 @@ import dev.semel.servlet.IdempotencyFilter;
 /**
  * A bean that adjusts how all {@link Idempotent} handlers are protected, for example to set a principal.
  *
- * <p>It can set functions for the principal, the tenant and the operation, and any other option except {@code methods},
- * {@code keyRequired} and {@code steps}.
+ * <p>It can set functions for the principal, the tenant and the operation, and any other option except {@code methods}
+ * and {@code keyRequired}.
  */
 @FunctionalInterface
 public interface IdempotencyFilterCustomizer {

@@ -92,16 +92,6 @@ public @interface Idempotent {
     boolean required() default true;
 
     /**
-     * Promises that each of the method's effects is in a step, so that it may run again after any failure. A handler
-     * takes a {@link dev.semel.Steps} parameter, and needs a signed-in user. With {@link #key}, call
-     * {@link CurrentClaim#steps}.
-     */
-    boolean steps() default false;
-
-    /** For a handler with {@link #steps}: whether callers need not be signed in. */
-    boolean anonymous() default false;
-
-    /**
      * What a retry does after a failure: one value. Default: what the policy says. RECEIPT runs the method in a
      * transaction with a receipt, and promises that this transaction is its whole effect.
      *
@@ -110,10 +100,8 @@ public @interface Idempotent {
      * and an enclosing transaction are refused. Without RECEIPT, the result of a method that returns is recorded even
      * if its own transaction rolled back, as after a caught SQL error on PostgreSQL.
      *
-     * <p>If this is not set, {@code @Retryable} repeats a handler after {@code NoEffectException},
-     * {@code ConnectException}, {@code ConcurrencyFailureException} and {@code DataIntegrityViolationException}, and
-     * after any exception once it has read its downstream key. That repeats any earlier effect, so startup logs a
-     * warning, as it does for retry advice that is ordered inside Semel's.
+     * <p>{@code @Retryable} repeats a handler after any exception only with RESEND or RETRY, and otherwise only after
+     * {@code NoEffectException}. Retry advice that is ordered inside Semel's then stops start-up.
      */
     OnFailure[] onFailure() default {};
 

@@ -45,7 +45,7 @@ final class IdempotentValidator implements BeanPostProcessor {
         ReflectionUtils.doWithMethods(AopUtils.getTargetClass(bean), method -> {
             Idempotent annotation = AnnotatedElementUtils.findMergedAnnotation(method, Idempotent.class);
             if (annotation != null) {
-                HandlerRetries.warnIfUnsafe(method, bean, annotation);
+                HandlerRetries.requireGuarded(method, bean, annotation);
             }
         }, method -> bean instanceof Advised && ReflectionUtils.USER_DECLARED_METHODS.matches(method));
         return bean;
@@ -57,9 +57,9 @@ final class IdempotentValidator implements BeanPostProcessor {
                 "formerly has the current operation; list only its earlier names");
         Assert.isTrue(!RecoveryAttributes.hasReceipt(annotation) || hasReceipts.getAsBoolean(),
                 "RECEIPT needs spring-jdbc, and one primary DataSource or a JdbcReceipts bean");
-        boolean takesSteps = List.of(method.getParameterTypes()).contains(Steps.class);
-        Assert.isTrue(!takesSteps || annotation.steps(), "a Steps parameter needs steps = true");
-        Assert.isTrue(!takesSteps || annotation.key().isEmpty(), "with key, use CurrentClaim.steps() as the steps");
+        Assert.isTrue(!List.of(method.getParameterTypes()).contains(Steps.class),
+                "`steps` was removed: only durable functions have steps. Write a durable function with `formerly`; "
+                + "see \"From a route with steps\" in the manual's page \"Migrate and rename\".");
         if (!annotation.key().isEmpty()) {
             new KeyedMethod(method, target, annotation);
             return;

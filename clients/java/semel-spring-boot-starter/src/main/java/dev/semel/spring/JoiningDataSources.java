@@ -21,7 +21,6 @@ import org.springframework.beans.BeansException;
 import org.springframework.beans.factory.BeanFactory;
 import org.springframework.beans.factory.config.BeanPostProcessor;
 import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
-import org.springframework.core.annotation.AnnotatedElementUtils;
 import org.springframework.jdbc.datasource.TransactionAwareDataSourceProxy;
 import org.springframework.transaction.PlatformTransactionManager;
 import org.springframework.util.ClassUtils;
@@ -38,7 +37,7 @@ final class JoiningDataSources implements BeanPostProcessor {
     /** Skipping Spring's own beans shortens start-up. */
     private static final Pattern SPRING = Pattern.compile("org[.]springframework[.](boot|context|security|web)[.]");
 
-    /** Registers it if a bean has a method with {@code steps = true}, or a parameter or field of a step type. */
+    /** Registers it if a bean has a parameter or field of a step type. */
     static void registerIfNeeded(ConfigurableListableBeanFactory beans) {
         if (Stream.of(beans.getBeanDefinitionNames()).anyMatch(name -> usesSteps(beans, name))) {
             beans.registerSingleton(NAME, new JoiningDataSources());
@@ -62,8 +61,7 @@ final class JoiningDataSources implements BeanPostProcessor {
     }
 
     private static boolean usesSteps(Executable method) {
-        Idempotent found = AnnotatedElementUtils.findMergedAnnotation(method, Idempotent.class);
-        return found != null && found.steps() || Stream.of(method.getParameterTypes()).anyMatch(STEP_TYPES::contains);
+        return Stream.of(method.getParameterTypes()).anyMatch(STEP_TYPES::contains);
     }
 
     @Override

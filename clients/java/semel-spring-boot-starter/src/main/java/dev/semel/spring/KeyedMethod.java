@@ -17,7 +17,6 @@ import java.util.regex.Pattern;
 import java.util.stream.IntStream;
 import java.util.stream.Stream;
 import org.springframework.beans.BeanUtils;
-import org.springframework.boot.convert.DurationStyle;
 import org.springframework.context.expression.MethodBasedEvaluationContext;
 import org.springframework.core.DefaultParameterNameDiscoverer;
 import org.springframework.core.GenericTypeResolver;
@@ -41,7 +40,7 @@ final class KeyedMethod {
     private static final ParameterNameDiscoverer NAMES = new DefaultParameterNameDiscoverer();
     private static final List<String> HANDLER_ATTRIBUTES = List.of("keepHeaders", "keepAnonymous", "keyFrom",
             "duplicateWindow", "preset", "subscriberHeaders", "fingerprint", "fingerprintHeaders", "releaseOn",
-            "recordStatuses", "inFlightStatuses", "recordHeaders", "defaultWait", "anonymous");
+            "recordStatuses", "inFlightStatuses", "recordHeaders", "defaultWait");
 
     private final Method method;
     private final String transactionName;
@@ -84,7 +83,7 @@ final class KeyedMethod {
         this.joinsTransaction = !Libraries.TRANSACTIONS || joinsTransaction(method, target);
         Assert.isTrue(joinsTransaction || !hasReceipt(),
                 "RECEIPT joins or starts a transaction itself; remove REQUIRES_NEW or NOT_SUPPORTED");
-        this.maxWait = DurationStyle.detectAndParse(annotation.maxWait().isEmpty() ? "0s" : annotation.maxWait());
+        this.maxWait = Durations.parse("maxWait", annotation.maxWait()).orElse(Duration.ZERO);
         this.returnType = GenericTypeResolver.resolveType(method.getGenericReturnType(), target);
         this.recovery = new RecoveryAttributes(annotation);
         // Rejects a wrong value now rather than on the first call.

@@ -8,7 +8,6 @@ import dev.semel.MiddlewareSupport;
 import dev.semel.RunRequest;
 import dev.semel.RunResult;
 import dev.semel.SemelClient;
-import dev.semel.exception.DeclinedException;
 import dev.semel.exception.ExpiredException;
 import dev.semel.exception.SemelException;
 import java.lang.reflect.Method;
@@ -60,10 +59,6 @@ final class KeyedMethodInterceptor extends StaticMethodMatcherPointcut implement
                     Object value = Delivery.NO_WAITING.during(invocation);
                     inMethod.set(false);
                     return value;
-                } catch (DeclinedException e) {
-                    // With steps, this is the method's outcome.
-                    inMethod.set(!MiddlewareSupport.hasSteps(claim));
-                    throw e;
                 } finally {
                     CurrentClaim.swap(outer);
                 }

@@ -32,19 +32,16 @@ final class RecoveryAttributes {
         return RunRequest.builder()
                 .onFailure(onFailure)
                 .resendFor(resendFor)
-                .steps(annotation.steps())
                 .service(service)
                 .keepRequest(annotation.keepRequest());
     }
 
     /** Overrides what the customizers have set, where the annotation sets something. */
     void applyTo(IdempotencyFilter.Builder filter) {
-        // Steps are a promise about one handler, so no customizer can make it.
-        filter.steps(annotation.steps());
-        if (onFailure != null || annotation.steps()) {
+        if (onFailure != null) {
             filter.onFailure(onFailure);
         }
-        if (onFailure != null || resendFor != null || annotation.steps()) {
+        if (onFailure != null || resendFor != null) {
             filter.resendFor(resendFor);
         }
         if (service != null) {

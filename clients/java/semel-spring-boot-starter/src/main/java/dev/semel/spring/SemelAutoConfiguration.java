@@ -212,13 +212,12 @@ public class SemelAutoConfiguration {
 
         /** Also reaches a client that the application declares itself. */
         @Bean
-        static BeanPostProcessor semelUserIds(ApplicationContext context) {
+        static BeanPostProcessor semelUserIds() {
             return new BeanPostProcessor() {
                 @Override
                 public Object postProcessBeforeInitialization(Object bean, String name) {
                     if (bean instanceof SemelClient client) {
                         MiddlewareSupport.useUserIds(client, Callers::idOf);
-                        MiddlewareSupport.useRouteResponses(client, new FinishedResponses(context));
                     }
                     return bean;
                 }
@@ -268,11 +267,6 @@ public class SemelAutoConfiguration {
         @Bean
         DurableErrors semelDurableErrors(ApplicationContext context) {
             return new DurableErrors(context);
-        }
-
-        @Bean
-        StepsArgument semelStepsArgument() {
-            return new StepsArgument();
         }
 
         @Bean

@@ -15,18 +15,16 @@ import java.util.List;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.atomic.AtomicInteger;
 import org.junit.jupiter.api.Test;
-import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.extension.RegisterExtension;
 import org.springframework.boot.autoconfigure.AutoConfigurations;
 import org.springframework.boot.autoconfigure.aop.AopAutoConfiguration;
 import org.springframework.boot.test.context.runner.WebApplicationContextRunner;
-import org.springframework.boot.test.system.CapturedOutput;
-import org.springframework.boot.test.system.OutputCaptureExtension;
 import org.springframework.boot.web.servlet.FilterRegistrationBean;
 import org.springframework.core.Ordered;
 import org.springframework.dao.OptimisticLockingFailureException;
 import org.springframework.http.ResponseEntity;
 import org.springframework.jdbc.datasource.DriverManagerDataSource;
+import org.springframework.mock.web.MockHttpServletResponse;
 import org.springframework.retry.annotation.Backoff;
 import org.springframework.retry.annotation.EnableRetry;
 import org.springframework.retry.annotation.Retryable;
@@ -53,15 +51,17 @@ class HandlerRetriesTest {
         application.run(context -> {
             MockMvc mvc = MockMvcBuilders.webAppContextSetup(context)
                     .addFilters(context.getBean(FilterRegistrationBean.class).getFilter()).build();
-            for (String path : List.of("/default/none", "/default/lock", "/default/connect", "/default/keyed",
-                    "/hold/none", "/retry/timeout")) {
+            for (String path : List.of("/default/none", "/hold/none", "/retry/timeout")) {
                 assertThat(sendTwice(mvc, path)).as(path).isEqualTo("200 200 after 2");
             }
-            assertThat(sendTwice(mvc, "/default/timeout")).isEqualTo("500 409 after 1");
-            assertThat(sendTwice(mvc, "/hold/lock")).isEqualTo("500 409 after 1");
-            assertThat(sendTwice(mvc, "/default/lock,timeout")).isEqualTo("500 409 after 2");
-            assertThat(sendTwice(mvc, "/default/keyed,none,none")).isEqualTo("500 409 after 3");
-            assertThat(sendTwice(mvc, "/default/keyed,future,future")).isEqualTo("500 409 after 3");
+            for (String path : List.of("/default/timeout", "/default/lock", "/default/connect", "/default/keyed",
+                    "/hold/lock")) {
+                assertThat(sendTwice(mvc, path)).as(path).isEqualTo("500 409 after 1");
+            }
+            // A later try that had no effect says nothing about the first, so the key is not freed.
+            for (String path : List.of("/retry/timeout,none,none", "/retry/timeout,future,future")) {
+                assertThat(send(mvc, path).getContentAsString()).as(path).contains("timed out");
+            }
         });
     }
 
@@ -73,21 +73,21 @@ class HandlerRetriesTest {
     }
 
     @Test
-    @ExtendWith(OutputCaptureExtension.class)
-    void startupNamesEachMethodWhoseRetriesMayRepeatAnEffect(CapturedOutput log) {
+    void retriesInsideTheClaimStopStartup() {
         application.withBean(Keyed.class).run(context -> assertThat(context).hasNotFailed());
-        assertThat(log.getOut().lines().filter(line -> line.contains("HandlerRetries:"))).singleElement().asString()
-                .contains("Routes.run(", "no onFailure");
-        new WebApplicationContextRunner().withUserConfiguration(RetriesInside.class, Keyed.class)
-                .run(context -> assertThat(context).hasNotFailed());
-        assertThat(log.getOut()).containsPattern("Keyed.charge.* run inside its claim");
+        new WebApplicationContextRunner().withUserConfiguration(RetriesInside.class, Keyed.class).run(context ->
+                assertThat(context).getFailure().hasMessageContainingAll("Keyed.charge", "run inside its claim"));
+    }
+
+    private static MockHttpServletResponse send(MockMvc mvc, String path) throws Exception {
+        TRIES.set(0);
+        return mvc.perform(post(path).header("Idempotency-Key", "k")).andReturn().getResponse();
     }
 
     private static String sendTwice(MockMvc mvc, String path) throws Exception {
-        TRIES.set(0);
-        var request = post(path).header("Idempotency-Key", "k");
-        return mvc.perform(request).andReturn().getResponse().getStatus() + " "
-                + mvc.perform(request).andReturn().getResponse().getStatus() + " after " + TRIES;
+        int first = send(mvc, path).getStatus();
+        int tries = TRIES.get();
+        return first + " " + send(mvc, path).getStatus() + " after " + (tries + TRIES.get());
     }
 
     @EnableRetry

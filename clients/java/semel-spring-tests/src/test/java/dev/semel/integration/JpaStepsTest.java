@@ -3,15 +3,12 @@ package dev.semel.integration;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import static org.assertj.core.api.Assertions.catchThrowable;
-import static org.junit.jupiter.api.Assertions.assertThrows;
 
 import dev.semel.DurableFunction;
 import dev.semel.DurableFunctions;
 import dev.semel.JdbcReceipts;
 import dev.semel.Steps;
-import dev.semel.exception.DeclinedException;
 import dev.semel.integration.Bank.Account;
-import dev.semel.integration.Bank.Card;
 import jakarta.persistence.EntityManager;
 import jakarta.persistence.PersistenceContext;
 import java.sql.SQLException;
@@ -23,7 +20,6 @@ import java.util.UUID;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Consumer;
-import java.util.stream.Stream;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.function.ThrowingConsumer;
@@ -37,7 +33,7 @@ import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.transaction.support.TransactionTemplate;
 
-/** Steps with Hibernate, open-in-view and Spring's transaction hooks, on PostgreSQL. */
+/** Steps with Hibernate and Spring's transaction hooks, on PostgreSQL. */
 @Import(Bank.class)
 class JpaStepsTest extends ShopFixture {
     @Autowired
@@ -51,29 +47,13 @@ class JpaStepsTest extends ShopFixture {
     @PersistenceContext
     EntityManager entities;
     private final AtomicInteger calls = new AtomicInteger();
-    private volatile Throwable failure;
 
     record Wrapped(Map<String, List<Account>> accounts) {
     }
 
     @BeforeEach
     void openAccount() {
-        sql.execute("DELETE FROM card; DELETE FROM account");
-        sql.execute("INSERT INTO account (id, balance, city) VALUES (1, 100, 'Oslo')");
-        sql.execute("INSERT INTO card (id, account_id) VALUES (-1, 1)");
-    }
-
-    /** Makes an attempt, and returns the handler's exception or null. */
-    private Throwable attempt(String path, ThrowingConsumer<Steps> handler) throws Exception {
-        failure = null;
-        Bank.handler = steps -> {
-            failure = catchThrowable(() -> handler.accept(steps));
-            if (failure != null) {
-                throw failure;
-            }
-        };
-        assertThat(post(path, "ann").statusCode() == 200).isEqualTo(failure == null);
-        return failure;
+        sql.execute("DELETE FROM account; INSERT INTO account (id, balance) VALUES (1, 100)");
     }
 
     private void write(Steps steps, String name, Runnable work) throws SQLException {
@@ -95,125 +75,16 @@ class JpaStepsTest extends ShopFixture {
         steps.resend("charge", Duration.ofHours(1), int.class, key -> 1 / calls.getAndIncrement());
     }
 
-    @ParameterizedTest
-    @CsvSource({"pin, save, erase pin, 100", "door, save, erase address.door, 100", "pin, cascade, erase pin, 100",
-        "pin, change save, erase pin, 100", "city, change, be lost, 100", "city, save change, be lost, 100",
-        "city, move, be lost, 100", "city, add, be lost, 100", "pin, clone, erase pin, 100",
-        "pin, read, , 100", "pin, reload, , 90", "city, change save, , 90", "pin, change set save, , 90"})
-    void aCopyOfAnEntityErasesAndLosesNothing(String filled, String actions, String refusal, String balance)
-            throws Exception {
-        sql.update("UPDATE account SET " + filled + " = 'kept'");
-        // After a refusal, the second attempt gets its copy from a replay.
-        for (int round = 0; round < 2; round++) {
-            Throwable error = attempt("/bank", steps -> {
-                Account copy = steps.transaction("load", receipts, Wrapped.class,
-                        db -> new Wrapped(Map.of("all", List.of(load())))).accounts().get("all").get(0);
-                Map<String, Runnable> all = Map.of("save", () -> entities.merge(copy), "set", () -> copy.pin = "kept",
-                        "cascade", () -> entities.merge(Card.of(copy)), "change", () -> copy.balance -= 10,
-                        "move", () -> copy.address.city = "Rome", "add", () -> copy.cards.add(Card.of(copy)),
-                        "read", () -> entities.persist(Card.of(copy)), "reload", () -> load().balance -= 10,
-                        "clone", () -> {
-                            copy.id = 2;
-                            entities.persist(copy);
-                        });
-                write(steps, "use", () -> Stream.of(actions.split(" ")).map(all::get).forEach(Runnable::run));
-            });
-            assertThat(List.of(column(filled), column("balance"))).containsExactly("kept", balance);
-            if (refusal == null) {
-                assertThat(error).isNull();
-            } else {
-                assertThat(error).hasMessageContaining(refusal);
-            }
-        }
-    }
-
-    @ParameterizedTest
-    @CsvSource({"transaction, 89", "crash, 89", "once, 89", "later, 89", "declined, 99", "failed, 99"})
-    void aSetterBeforeItsStepCountsOnce(String kind, String balance) throws Exception {
-        ThrowingConsumer<Steps> handler = steps -> {
-            Account account = load();
-            account.balance -= 10;
-            switch (kind) {
-                case "once" -> steps.once("debit", () -> transaction.execute(status -> entities.merge(account)));
-                case "later" -> steps.retry("read", int.class, () -> 1);
-                case "declined", "failed" -> assertThrows(RuntimeException.class, () -> write(steps, "debit", () -> {
-                    throw kind.equals("failed") ? new ArithmeticException() : new DeclinedException("no");
-                }));
-                default -> write(steps, "debit", () -> entities.merge(account));
-            }
-            failOnce(steps);
-            write(steps, "fee", () -> (balance.equals("89") ? account : load()).balance -= 1);
-        };
-        if (kind.equals("crash")) {
-            semel.crashAfterEffect();
-            calls.set(1);
-        }
-        assertThat(attempt("/bank", handler)).isNotNull();
-        assertThat(attempt("/bank", handler)).isNull();
-        assertThat(column("balance")).isEqualTo(balance);
-    }
-
-    @Test
-    void aRowThatIsAddedBeforeItsStepIsNotAddedAgain() throws Exception {
-        for (int round = 0; round < 2; round++) {
-            attempt("/bank", steps -> {
-                load().cards.add(Card.of(load()));
-                write(steps, "add", () -> { });
-                failOnce(steps);
-                write(steps, "fee", () -> { });
-            });
-            assertThat(sql.queryForList("SELECT id FROM card")).hasSize(2);
-        }
-    }
-
     @Test
     void aTransactionAroundAStepIsRefusedBeforeItsEffect() throws Exception {
         List<ThrowingConsumer<Steps>> kinds = List.of(this::failOnce, steps -> steps.once("a", calls::incrementAndGet),
                 steps -> steps.retry("b", calls::incrementAndGet),
                 steps -> steps.optional().once("c", calls::incrementAndGet));
         for (ThrowingConsumer<Steps> kind : kinds) {
-            for (Runnable write : writes()) {
-                assertThat(attempt("/bank/transactional", steps -> {
-                    write.run();
-                    kind.accept(steps);
-                })).hasMessageContaining("Remove the @Transactional");
-            }
             assertThatThrownBy(() -> call((steps, none) -> transaction.execute(
                     status -> "" + catchThrowable(() -> kind.accept(steps))))).hasMessageContaining("@Transactional");
         }
         assertThat(calls).hasValue(0);
-    }
-
-    private List<Runnable> writes() {
-        return List.of(() -> load().balance -= 10, () -> sql.update("UPDATE account SET balance = 0"));
-    }
-
-    @Test
-    void aTransactionThatOnlyReadsMaySurroundAStep() throws Exception {
-        AtomicInteger mails = new AtomicInteger();
-        ThrowingConsumer<Steps> handler = steps -> {
-            load();
-            steps.once("mail", mails::incrementAndGet);
-            failOnce(steps);
-        };
-        assertThat(attempt("/bank/transactional", handler)).isNotNull();
-        assertThat(attempt("/bank/transactional", handler)).isNull();
-        assertThat(mails).hasValue(1);
-    }
-
-    @ParameterizedTest
-    @CsvSource({"0, true", "1, true", "0, false", "1, false"})
-    void itCannotCommitAWriteInOrAfterTheStep(int how, boolean isInside) throws Exception {
-        Runnable write = writes().get(how);
-        Runnable read = this::load;
-        Bank.handler = steps -> {
-            steps.once("mail", (isInside ? write : read)::run);
-            (isInside ? read : write).run();
-        };
-        assertThat(post("/bank/transactional", "ann").statusCode()).isGreaterThanOrEqualTo(500);
-        // A step whose write was rolled back is held, so no retry succeeds without that write.
-        assertThat(post("/bank/transactional", "ann").statusCode()).isGreaterThanOrEqualTo(isInside ? 409 : 500);
-        assertThat(column("balance")).isEqualTo("100");
     }
 
     private String call(DurableFunction.Body<Void, String> body) {
@@ -237,15 +108,10 @@ class JpaStepsTest extends ShopFixture {
                 }
             });
         });
-        assertThat(attempt("/bank", handler)).hasMessageContaining(message);
-        assertThat(column("balance")).isEqualTo(balance);
-        assertThat(attempt("/bank", steps -> write(steps, "debit", () -> load().balance -= 10))).isNull();
-        assertThat(column("balance")).isEqualTo("90");
-        openAccount();
         assertThatThrownBy(() -> call((steps, none) -> "" + catchThrowable(() -> handler.accept(steps))))
                 .hasStackTraceContaining(message);
         assertThat(column("balance")).isEqualTo(balance);
-        assertThat(calls).hasValue(2);
+        assertThat(calls).hasValue(1);
     }
 
     private static void hook(String phase, Runnable work) {
@@ -328,11 +194,6 @@ class JpaStepsTest extends ShopFixture {
             return sql.queryForObject("SHOW transaction_isolation", String.class);
         });
         assertThat(call(body)).isEqualTo("serializable");
-        assertThat(attempt("/bank", steps -> {
-            load();
-            body.run(steps, null);
-        })).hasMessageContaining("higher isolation level");
-        assertThat(attempt("/bank", steps -> assertThat(body.run(steps, null)).isEqualTo("serializable"))).isNull();
-        assertThat(column("balance")).isEqualTo("80");
+        assertThat(column("balance")).isEqualTo("90");
     }
 }

@@ -6,10 +6,9 @@ import static org.junit.jupiter.api.Assertions.assertDoesNotThrow;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 
 import com.zaxxer.hikari.HikariDataSource;
+import dev.semel.DurableFunctions;
 import dev.semel.JdbcReceipts;
 import dev.semel.RunRequest;
-import dev.semel.SemelClient;
-import dev.semel.Steps;
 import dev.semel.integration.AutoConfigured;
 import dev.semel.junit.SemelExtension;
 import jakarta.persistence.Entity;
@@ -23,6 +22,7 @@ import jakarta.persistence.TableGenerator;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.sql.Statement;
+import java.util.UUID;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.RegisterExtension;
@@ -47,8 +47,6 @@ class StrictReceiptsTest {
     private static final String INSERT = "INSERT INTO note VALUES (-1)";
 
     @Autowired
-    SemelClient client;
-    @Autowired
     App app;
     @Autowired
     HikariDataSource pool;
@@ -66,12 +64,12 @@ class StrictReceiptsTest {
         sql.update("DELETE FROM note");
     }
 
-    private void run(Executable work, boolean fails) throws SQLException {
-        client.runOnce(r -> r.operation("steps").key("k").payload(1).steps(true), int.class,
-                claim -> app.write(Steps.of(claim), receipts, db -> {
+    private void run(Executable work, boolean fails) {
+        app.functions.register(UUID.randomUUID().toString(), Void.class, int.class,
+                (steps, none) -> steps.transaction("write", receipts, int.class, db -> {
                     assertDoesNotThrow(work);
                     return Integer.parseInt(fails ? "fails" : "1");
-                }));
+                })).call(null, "k", "ann");
     }
 
     private int rows() {
@@ -118,7 +116,7 @@ class StrictReceiptsTest {
     }
 
     @Test
-    void aReceiptThatIsNotStrictLeavesASecondConnectionAlone() {
+    void aReceiptOutsideAStepLeavesASecondConnectionAlone() {
         assertThrows(NumberFormatException.class, () -> receipts.runOnce(REQUEST, int.class, db -> {
             insertOnASecondConnection();
             return Integer.parseInt("fails");
@@ -138,10 +136,8 @@ class StrictReceiptsTest {
     @AutoConfigurationPackage
     @AutoConfigured("DataSource|JdbcTemplate|HibernateJpa|Transaction")
     static class App {
-        /** Its Steps parameter makes the starter proxy the data source. */
-        int write(Steps steps, JdbcReceipts receipts, JdbcReceipts.TransactionHandler<Integer> work)
-                throws SQLException {
-            return steps.transaction("write", receipts, int.class, work);
-        }
+        /** This field makes the starter proxy the data source. */
+        @Autowired
+        DurableFunctions functions;
     }
 }

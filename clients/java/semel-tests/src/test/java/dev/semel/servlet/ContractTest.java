@@ -26,7 +26,6 @@ import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.Random;
-import java.util.Set;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 import java.util.stream.Stream;
@@ -44,7 +43,7 @@ class ContractTest {
     @TestFactory
     Stream<DynamicTest> vectors() {
         return Stream.of("options", "key", "operation", "fingerprint", "identity", "claim", "verdict", "outcome",
-                "answer", "first_sent", "steps", "caller", "redirect", "instruction")
+                "answer", "first_sent", "caller", "redirect", "instruction")
                 .map(file -> DynamicTest.dynamicTest(file, () -> check(file)));
     }
 
@@ -61,12 +60,6 @@ class ContractTest {
             }
         }
         assertThat(failures).isEmpty();
-    }
-
-    @Test
-    void aResponseAfterAStepHasActedNeverSaysThatTheKeyIsFree() throws Exception {
-        assertThat(load("durable")).filteredOn(vector -> vector.get("function").asText().equals("instruction"))
-                .isNotEmpty().allSatisfy(one -> assertThat(run("instruction", one)).isEqualTo(one.get("expect")));
     }
 
     @Test
@@ -216,8 +209,7 @@ class ContractTest {
                 case "first_sent" -> createdAt();
                 case "verdict" -> verdict(decide(vector.get("response"), vector.path("attempt")));
                 case "instruction" -> new StatusRules(settings, request).instructions(
-                        decide(vector.get("response"), vector.path("attempt")), headersOf(vector.get("response")),
-                        vector.at("/attempt/has_acted").asBoolean());
+                        decide(vector.get("response"), vector.path("attempt")), headersOf(vector.get("response")));
                 case "outcome" -> outcome(vector.get("response"));
                 default -> answer(vector.get("answer"));
             };
@@ -249,8 +241,7 @@ class ContractTest {
         }
 
         ObjectNode identity(boolean withCaller) throws Problem {
-            scope.checkPrincipal(settings);
-            List<Identity.Released> released = vector.path("legacy").valueStream().map(Run::released).toList();
+            List<Identity.Shared> released = vector.path("stored").valueStream().map(Run::released).toList();
             Identity identity = Identity.of(settings, request, body, key(), scope, released);
             boolean isBound = withCaller && settings.takesPrincipalFromRequest();
             List<ObjectNode> formerly =
@@ -284,12 +275,12 @@ class ContractTest {
                     .put("next_key", Redirects.nextKey(vector.path("key").asText("k")));
         }
 
-        static Identity.Released released(JsonNode old) {
+        static Identity.Shared released(JsonNode old) {
             Identity.Name name = new Identity.Name(
                     old.get("operation").asText(), old.path("principal").textValue(), old.get("key").asText());
             List<Identity.Digest> digests = old.get("fingerprints").valueStream().map(text -> text.asText().split(":"))
                     .map(pair -> new Identity.Digest(Integer.parseInt(pair[0]), pair[1])).toList();
-            return new Identity.Released(name, digests, Set.of(JSON.convertValue(old.get("covers"), String[].class)));
+            return new Identity.Shared(name, digests, false);
         }
 
         ObjectNode claim() throws Exception {

@@ -48,7 +48,7 @@ final class Profiles {
             case "operation" -> builder.operation(text);
             case "tenant" -> builder.tenant(text);
             case "principal" -> value.has("fixed") ? builder.fixedPrincipal(text)
-                    : text.equals("anonymous") ? builder.anonymous(true) : builder.shared(true);
+                    : text.equals("anonymous") ? builder : builder.shared(true);
             case "key" -> text.equals("ignore") ? builder.methods() : builder.keyRequired(text.equals("required"));
             case "key_from" -> builder.keyFrom((value.isArray() ? value.valueStream() : Stream.of(value))
                     .flatMap(JsonNode::propertyStream)

@@ -1,6 +1,7 @@
 package dev.semel.spring;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import dev.semel.SemelClientBuilder;
 import java.util.Map;
@@ -19,5 +20,12 @@ class SemelPropertiesTest {
         assertThat(bind(Map.of())).hasFieldOrPropertyWithValue("shareRequests", true);
         assertThat(bind(Map.of("semel.share-requests", ""))).hasFieldOrPropertyWithValue("shareRequests", true);
         assertThat(bind(Map.of("semel.share-requests", "off"))).hasFieldOrPropertyWithValue("shareRequests", false);
+    }
+
+    @Test
+    void aRollingUpgradeStopsStartup() {
+        Binder binder = new Binder(new MapConfigurationPropertySource(Map.of("semel.http.upgrade", "rolling")));
+        assertThatThrownBy(() -> binder.bind("semel.http", HttpProperties.class)).rootCause()
+                .hasMessageContaining("was removed: stop every instance of 0.2.0");
     }
 }

@@ -5,7 +5,6 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import dev.semel.OnFailure;
 import dev.semel.Steps;
-import java.util.Map;
 import org.junit.jupiter.api.Test;
 import org.springframework.beans.factory.support.DefaultListableBeanFactory;
 import org.springframework.beans.factory.support.RootBeanDefinition;
@@ -24,17 +23,15 @@ class StepsStartupTest {
     @Test
     void onlyAnApplicationWithStepsHasItsDataSourcesProxied() {
         assertThat(proxiesDataSources(WithoutSteps.class)).isFalse();
-        assertThat(proxiesDataSources(WithMethod.class)).isTrue();
-        assertThat(proxiesDataSources(WithoutPromise.class)).isTrue();
+        assertThat(proxiesDataSources(WithParameter.class)).isTrue();
         assertThat(proxiesDataSources(Clinic.class)).isTrue();
     }
 
     @Test
-    void aWrongCombinationStopsStartup() {
+    void aHandlerThatTakesStepsStopsStartup() {
         IdempotentValidator validator = new IdempotentValidator(false, () -> true);
-        Map.of(new WithoutPromise(), "needs steps = true", new WithMethod(), "each step has its own",
-                new KeyedWithParameter(), "CurrentClaim.steps()").forEach((bean, advice) -> assertThatThrownBy(
-                        () -> validator.postProcessBeforeInitialization(bean, "bean")).hasMessageContaining(advice));
+        assertThatThrownBy(() -> validator.postProcessBeforeInitialization(new WithParameter(), "bean"))
+                .hasMessageContaining("`steps` was removed: only durable functions have steps");
     }
 
     static class WithoutSteps {
@@ -43,22 +40,10 @@ class StepsStartupTest {
         }
     }
 
-    static class WithMethod {
-        @Idempotent(operation = "order", key = "#id", steps = true, onFailure = OnFailure.RETRY)
-        void order(String id) {
-        }
-    }
-
-    static class WithoutPromise {
+    static class WithParameter {
         @Idempotent
         @PostMapping("/orders")
         void order(Steps steps) {
-        }
-    }
-
-    static class KeyedWithParameter {
-        @Idempotent(operation = "order", key = "#id", steps = true)
-        void order(String id, Steps steps) {
         }
     }
 }

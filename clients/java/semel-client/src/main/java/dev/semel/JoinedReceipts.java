@@ -4,27 +4,27 @@ import java.util.HashSet;
 import java.util.Set;
 
 /** Tells a handler's owner of receipts that returned to the handler, and whose transaction then did not commit. */
-class JoinedSteps implements AutoCloseable {
-    private static final ThreadLocal<JoinedSteps> CURRENT = new ThreadLocal<>();
+class JoinedReceipts implements AutoCloseable {
+    private static final ThreadLocal<JoinedReceipts> CURRENT = new ThreadLocal<>();
 
-    private final JoinedSteps outer = CURRENT.get();
+    private final JoinedReceipts outer = CURRENT.get();
     private final Set<RecordId> undone = new HashSet<>();
 
     /** Watches this thread until it is closed. */
-    JoinedSteps() {
+    JoinedReceipts() {
         CURRENT.set(this);
     }
 
-    static void undone(RecordId step) {
+    static void undone(RecordId run) {
         if (CURRENT.get() != null) {
-            CURRENT.get().undone.add(step);
+            CURRENT.get().undone.add(run);
         }
     }
 
     /** A handler may repeat its transaction. */
-    static void returned(RecordId step) {
+    static void returned(RecordId run) {
         if (CURRENT.get() != null) {
-            CURRENT.get().undone.remove(step);
+            CURRENT.get().undone.remove(run);
         }
     }
 
