@@ -15,7 +15,6 @@ import {
   Semel,
   SemelError,
 } from 'semel';
-import { followPlan, HandlerError, type PlanCommand } from './plans.js';
 
 interface Connect {
   op: 'connect';
@@ -49,7 +48,6 @@ type Command =
   | Try
   | RunCommand
   | ImportCommand
-  | PlanCommand
   | { op: 'return' | 'throw' | 'no_effect' | 'cancel' | 'close'; id: string; value: unknown; evidence: string }
   | { op: 'together'; id: string; commands: Command[] }
   | { op: 'token'; id: string; path: string; text: string }
@@ -90,6 +88,8 @@ interface Run {
   resolve?: (value: unknown) => void;
   reject?: (error: unknown) => void;
 }
+
+class HandlerError extends Error {}
 
 const RESULTS = ['conflict', 'in_progress', 'indeterminate', 'expired', 'no_effect', 'unrecorded', 'unavailable'];
 const timeoutMs = Number(process.env.CONFORMANCE_DEADLINE_MS) || undefined;
@@ -238,7 +238,6 @@ async function together(commands: Command[]): Promise<void> {
 function dispatch(command: Command): void {
   const state = runs.get(command.id);
   if (command.op === 'run') void start(command, (own) => run(command, own));
-  if (command.op === 'steps' || command.op === 'finish') void start(command, () => followPlan(semel, command, emit));
   if (command.op === 'status' || command.op === 'cancel_key') void start(command, () => ask(command));
   if (command.op === 'import') void start(command, (own) => runImport(command, own));
   if (command.op === 'try') void start(command, (own) => attempt(command, own));
@@ -257,7 +256,7 @@ function dispatch(command: Command): void {
   }
 }
 
-const capabilities = ['cancel', 'connect', 'report_bytes_max', 'fails_fast', 'steps', 'imports'];
+const capabilities = ['cancel', 'connect', 'report_bytes_max', 'fails_fast', 'imports'];
 emit({ event: 'ready', ...Object.fromEntries(capabilities.map((name) => [name, true])) });
 for await (const line of createInterface({ input: process.stdin })) {
   const command: Command = JSON.parse(line);

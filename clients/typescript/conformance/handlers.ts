@@ -220,10 +220,6 @@ const commands = {
     calls.set(id, caller);
     return durable({ argument }, { key, principal, signal: caller.signal }).finally(() => calls.delete(id));
   },
-  async steps({ key, argument }: Command): Promise<string> {
-    const params = { operation: 'steps', key, request: argument, steps: true };
-    return (await semel.run(params, ({ steps }) => handler(steps, { argument }))).value;
-  },
   start: ({ key, principal, argument }: Command) => durable.start({ argument }, { key, principal }),
   result: ({ key, principal, wait_ms }: Command) => durable.result({ key, principal, waitMs: wait_ms }),
   status: async ({ key, principal }: Command) =>

@@ -1,9 +1,9 @@
 import { checkNames } from './contract/durable-names.js';
 import { Definition, type DurableFunction } from './durable/function.js';
 import { Host } from './durable/host.js';
+import type { Effect, Steps } from './durable/steps.js';
 import { Worker } from './durable/worker.js';
 import type { Claim } from './legacy/claim.js';
-import { type Finisher, type FinishOptions, finish } from './legacy/finishing.js';
 import {
   acquire,
   type Claimed,
@@ -13,7 +13,6 @@ import {
   type RunResult,
   run,
 } from './legacy/run.js';
-import { checkHandler, type Effect, type Steps } from './steps/steps.js';
 import {
   askKey,
   type CancelParams,
@@ -27,6 +26,7 @@ import {
 import { env, type SemelOptions } from './transport/options.js';
 import { Records } from './transport/records.js';
 import { type Call, Transport } from './transport/transport.js';
+import { checkHandler } from './values/functions.js';
 import { checkService } from './values/recovery.js';
 import type { ClaimCommand, NoGrant } from './values/wire.js';
 
@@ -115,19 +115,6 @@ export class Semel {
    */
   run<T>(params: RunParams, handler: (claim: Claim) => T | PromiseLike<T>): Promise<RunResult<T>> {
     return run(this, params, handler);
-  }
-
-  /**
-   * Finishes the requests of this operation that stopped between their steps and were not retried, and returns how many.
-   * Call it now and then, from any number of processes.
-   *
-   * `handler` runs the same steps as the request's own, and returns what a retry should get. The requests need
-   * `keepRequest`, and the token needs the permissions `reconcile` and `read_outcomes`. A route with path parameters
-   * needs a fixed `operation`. The result is recorded with status 200, unless it is `Outcome.json(value, { status })`.
-   */
-  async finish(operation: string, handler: Finisher, options: FinishOptions = {}): Promise<number> {
-    checkHandler(handler);
-    return finish(this, operation, handler, options);
   }
 
   /** Tells what has become of a key, without running it. */

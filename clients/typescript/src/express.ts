@@ -7,11 +7,10 @@ import { consumedBody, headOf } from './introspection/express-request.js';
 import { peekBody } from './introspection/peek-body.js';
 import type { Claim } from './legacy/claim.js';
 import { BodyBudget } from './legacy/middleware/body-budget.js';
-import { type Guard, mountedTwice } from './legacy/middleware/guard.js';
+import { Guard, mountedTwice } from './legacy/middleware/guard.js';
 import { record, send, whenDone } from './legacy/middleware/node-response.js';
 import type { MiddlewareOptions, StaticOptions } from './legacy/middleware/options.js';
 import { Recorder } from './legacy/middleware/recorder.js';
-import { guardsByPath, refuseForAllRoutes } from './legacy/middleware/step-paths.js';
 import { NOT_STARTED } from './transport/withdrawal.js';
 import { NoEffectError } from './values/errors.js';
 
@@ -44,11 +43,10 @@ export type IdempotencyOptions = StaticOptions<Request>;
  * app.use(idempotency(new Semel(), { principal: (req) => req.user.id }));
  */
 export function idempotency(semel: Semel, options: MiddlewareOptions<Request> = {}): RequestHandler {
-  const guardFor = guardsByPath(semel, options);
+  const guard = new Guard(semel, options);
 
   /** Returns the recorder of a claimed request, or else whether the request goes on. */
-  async function admit(guard: Guard<Request>, req: Request, res: Response): Promise<Recorder | boolean> {
-    if (options.steps === true && !req.route) refuseForAllRoutes();
+  async function admit(req: Request, res: Response): Promise<Recorder | boolean> {
     if (req.semel) {
       await req.semel.release(NOT_STARTED);
       throw mountedTwice();
@@ -76,9 +74,8 @@ export function idempotency(semel: Semel, options: MiddlewareOptions<Request> = 
   }
 
   return (req, res, next) => {
-    const guard = guardFor(() => headOf(req));
     if (!guard.applies(req.method, () => headOf(req))) return next();
-    admit(guard, req, res).then(
+    admit(req, res).then(
       (admitted) => (admitted instanceof Recorder ? admitted.commits.collect(next) : admitted && next()),
       next,
     );

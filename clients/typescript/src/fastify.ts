@@ -2,7 +2,6 @@ import { types } from 'node:util';
 import type { FastifyPluginAsync, FastifyReply, FastifyRequest } from 'fastify';
 import type { Semel } from './client.js';
 import { adapterAnswer, isAnswerable } from './contract/durable-answers.js';
-import { refuse } from './contract/options.js';
 import { HEADER_CLAIM } from './contract/rules.js';
 import { hasLostBody } from './introspection/disconnect.js';
 import { copyHeaders, headOf, recordReply, sendIfEmpty } from './introspection/fastify-reply.js';
@@ -47,7 +46,6 @@ function answer(reply: FastifyReply, error: unknown): FastifyReply {
  * await app.register(idempotency(new Semel(), { principal: (request) => request.user.id }));
  */
 export function idempotency(semel: Semel, options: Options = {}): FastifyPluginAsync {
-  if (options.steps) refuse('steps', 'set it on each route, as config: { idempotency: { steps: true } }.');
   const guards = new WeakMap([[options, new Guard(semel, options)]]);
   const pending = new WeakMap<FastifyRequest, { guard: Guard<FastifyRequest>; body: ReadBody }>();
   const recorders = new WeakMap<FastifyRequest, Recorder>();

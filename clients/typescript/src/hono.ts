@@ -8,11 +8,10 @@ import { HEADER_CLAIM } from './contract/rules.js';
 import type { Claim } from './legacy/claim.js';
 import { BodyBudget } from './legacy/middleware/body-budget.js';
 import { type ConsumedBody, rebuildForm } from './legacy/middleware/consumed-body.js';
-import { mountedTwice } from './legacy/middleware/guard.js';
+import { Guard, mountedTwice } from './legacy/middleware/guard.js';
 import type { MiddlewareOptions, StaticOptions } from './legacy/middleware/options.js';
 import { allowsBody, isCorsHeader, Recorder } from './legacy/middleware/recorder.js';
 import type { Head } from './legacy/middleware/request.js';
-import { guardsByPath, refuseForAllRoutes } from './legacy/middleware/step-paths.js';
 import { record } from './legacy/middleware/web-response.js';
 import { type Limit, readBody } from './transport/body.js';
 import { NOT_STARTED } from './transport/withdrawal.js';
@@ -47,9 +46,9 @@ async function consumedBody(req: HonoRequest): Promise<ConsumedBody> {
   const [readAs] = Object.keys(req.bodyCache);
   if (!readAs) return { content: { parsed: undefined } };
   const bytes = Buffer.from(await req.arrayBuffer());
-  if (readAs === 'json') return { content: { parsed: await req.json() }, legacy: bytes };
+  if (readAs === 'json') return { content: { parsed: await req.json() }, scheme1: bytes };
   if (readAs === 'formData') {
-    return { content: await rebuildForm(new HeaderLines(req.raw.headers), await req.formData()), legacy: bytes };
+    return { content: await rebuildForm(new HeaderLines(req.raw.headers), await req.formData()), scheme1: bytes };
   }
   return { content: bytes, asSent: readAs === 'arrayBuffer' };
 }
@@ -136,12 +135,10 @@ export function idempotency<E extends Env = Env>(
   semel: Semel,
   options: MiddlewareOptions<Context<E>> = {},
 ): MiddlewareHandler<E> {
-  const guardFor = guardsByPath(semel, options);
+  const guard = new Guard(semel, options);
 
   return async function idempotency(c, next) {
-    const guard = guardFor(() => headOf(c));
     if (!guard.applies(c.req.method, () => headOf(c))) return answerErrors(c, next);
-    if (options.steps === true && c.req.routePath.endsWith('*')) refuseForAllRoutes();
     if (c.var.semel) {
       await c.var.semel.release(NOT_STARTED);
       throw mountedTwice();

@@ -1,6 +1,7 @@
 export { Semel } from './client.js';
 export { grpcStatus, type HttpAnswer, httpAnswer } from './contract/durable-answers.js';
 export type { Durable, DurableCall, DurableFunction } from './durable/function.js';
+export type { CheckOptions, CheckVerdict, OnceOptions, ResendOptions, StepOptions, Steps } from './durable/steps.js';
 export { type ConsumeParams, consume, type Disposition } from './integrations/consumer.js';
 export {
   type ImportFailure,
@@ -17,10 +18,7 @@ export {
   type ResolverOptions,
 } from './integrations/resolver.js';
 export type { Checkpoint, Claim } from './legacy/claim.js';
-export type { Abandoned, FinishOptions } from './legacy/finishing.js';
 export type { ClaimParams, Replay, RunParams, RunResult } from './legacy/run.js';
-export { stepsOf } from './legacy/steps.js';
-export type { CheckOptions, CheckVerdict, OnceOptions, ResendOptions, StepOptions, Steps } from './steps/steps.js';
 export type { CancelParams, KeyStatus, StatusParams, WakeParams } from './transport/key-status.js';
 export type { CallOptions, ContextHook, Logger, SemelOptions } from './transport/options.js';
 export type { ListParams, Records, Verdict } from './transport/records.js';

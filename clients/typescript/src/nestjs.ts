@@ -18,7 +18,6 @@ import { tap } from 'rxjs/operators';
 import { Semel } from './client.js';
 import { adapterAnswer, grpcStatus, isAnswerable } from './contract/durable-answers.js';
 import type { HttpResponse } from './contract/message.js';
-import { refuse } from './contract/options.js';
 import { Problem } from './contract/problems.js';
 import { PROBLEM_NOT_STORED } from './contract/rules.js';
 import { hasLeft } from './introspection/awareness.js';
@@ -27,11 +26,11 @@ import { Guard, mountedTwice } from './legacy/middleware/guard.js';
 import { NestExchange } from './legacy/middleware/nest-exchange.js';
 import { type MiddlewareOptions, routeOptions } from './legacy/middleware/options.js';
 import { CUT_OFF, Recorder } from './legacy/middleware/recorder.js';
-import { stepsOf } from './legacy/steps.js';
 import { NOT_STARTED } from './transport/withdrawal.js';
 import { shareClasses, shared } from './values/copies.js';
 import { ConfigurationError, NoEffectError, type SemelError } from './values/errors.js';
 import { transformers } from './values/hidden-fields.js';
+import { refuseRemoved } from './values/removed.js';
 
 /** What the requests of Express and Fastify have in common. */
 export interface NestRequest {
@@ -252,7 +251,7 @@ function interceptorFor(options: Options, inherited: () => Options, prototype: o
       this.#guard = new Guard(
         semel,
         { ...merged, principal: merged.principal ?? authenticatedUser },
-        { addsPrincipal: true, mayLackUser: Boolean(merged.preset) && !merged.principal },
+        { addsPrincipal: true },
       );
       prepareRoutes(prototype, options, this.#guard);
     }
@@ -299,15 +298,10 @@ export const CurrentClaim: () => ParameterDecorator = createParamDecorator(
   (_: unknown, context: ExecutionContext) => context.switchToHttp().getRequest().semel,
 );
 
-/** Injects the `Steps` of a route with `@Idempotent({ steps: true })`. */
-export const CurrentSteps: () => ParameterDecorator = createParamDecorator((_: unknown, context: ExecutionContext) =>
-  stepsOf(context.switchToHttp().getRequest()),
-);
-
 /** Provides the client and the default options of `@Idempotent()`, and drains the client when the application closes. */
 export class SemelModule {
   static forRoot<Request = NestRequest>({ client, ...defaults }: SemelModuleOptions<Request> = {}): DynamicModule {
-    if (defaults.steps) refuse('steps', 'set it on each route, as @Idempotent({ steps: true }).');
+    refuseRemoved(defaults);
     const otherCopies = [...clientClasses].filter((type) => type !== Semel);
     return {
       module: SemelModule,

@@ -49,14 +49,12 @@ class PgDatabase implements Database<PoolClient> {
   }
 
   confine<T>(tx: PoolClient, scope: Scope, handler: (tx: PoolClient) => T | PromiseLike<T>): Promise<T> {
-    const { strict } = scope.options;
-    watchOtherConnections(scope, tx as PgClient, this.pool, strict);
+    watchOtherConnections(scope, tx as PgClient, this.pool);
     const { query } = tx;
     function checked(...args: unknown[]): unknown {
       // The connection is back in the pool, where this statement would commit by itself or with somebody else's.
-      if (scope.state === 'failed' || (strict && scope.state === 'returned'))
-        return rejectQuery(args, handlerHasEnded());
-      if (scope.state === 'running' && beginsOrEnds(statementOf(args), 'postgres')) {
+      if (scope.state !== 'running') return rejectQuery(args, handlerHasEnded());
+      if (beginsOrEnds(statementOf(args), 'postgres')) {
         return rejectQuery(args, scope.fail(endedByHandler()));
       }
       const answer: unknown = Reflect.apply(query, tx, args);
@@ -76,10 +74,9 @@ class PgDatabase implements Database<PoolClient> {
 /**
  * Exactly one effect for operations whose whole effect is one PostgreSQL transaction.
  *
- * `BEGIN`, `COMMIT` and `ROLLBACK` on `tx` are rejected, as is any query after the handler has failed.
- * `tx.release()` does nothing. To replay a business
- * refusal, return it, after rolling back to a savepoint of your own. A write on another connection is refused in a step,
- * and otherwise logged once, if it goes to the same database through the same copy of `pg`. To see it, the SDK wraps
+ * `BEGIN`, `COMMIT` and `ROLLBACK` on `tx` are rejected, as is any query after the handler has ended. `tx.release()`
+ * does nothing. To replay a business refusal, return it, after rolling back to a savepoint of your own. A write on
+ * another connection is refused, if it goes to the same database through the same copy of `pg`. To see it, the SDK wraps
  * `Client.query` and `Pool.connect`.
  */
 export class Receipts extends BaseReceipts<PoolClient> {

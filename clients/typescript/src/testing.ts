@@ -19,9 +19,9 @@ export interface TestKit {
   /** The next such call is applied, but its answer is lost. Defaults to `complete`. */
   loseAnswer(call?: (typeof CALLS)[number]): void;
   /**
-   * The next outcome never reaches the store. Its caller gets an error, and its key is left as after a crash, except that
-   * `onLapse: 'retake'` does not apply. A crash of a step, or of a run whose key contains a route's `downstreamKey`, also
-   * ends its request's attempt. A `retry` step whose result travels with the next write has no separate completion to lose.
+   * The next outcome never reaches the store. Its caller gets an error, and its key is left as after a crash. A crash of a
+   * step, or of a run whose key contains a route's `downstreamKey`, also ends the attempt around it. A `retry` step whose
+   * result travels with the next write has no separate completion to lose.
    */
   crashAfterEffect(): void;
   /**

@@ -13,7 +13,7 @@ import { Receipts as KnexReceipts } from 'semel/knex';
 import { SemelModule } from 'semel/nestjs';
 import { Receipts } from 'semel/pg';
 import { type DueCall, SLOTS, Slots } from '../src/durable/slots.js';
-import { gate, intercept, mustNotRun, timeOut } from './faults.js';
+import { durableCall, gate, intercept, mustNotRun, timeOut } from './faults.js';
 import { createSchema, skipWithoutPostgres } from './postgres.js';
 import { logger, startKit, startNode, until } from './server.js';
 
@@ -26,11 +26,7 @@ const PENDING = { code: 'pending', accepted: true };
 const decline = (): Promise<never> => Promise.reject(new DeclinedError('card'));
 const later = (data?: unknown): Promise<never> => Promise.reject(new LaterError({ retryAfterMs: 3_600_000, data }));
 
-/** Defines a function, and returns calls of it that all have one key. */
-function define(body: (steps: Steps) => unknown, client = semel) {
-  const [durable, call] = [client.durable(randomUUID(), body), ann()];
-  return () => durable(null, call);
-}
+const define = (body: (steps: Steps) => unknown, client = semel) => durableCall(client, body);
 
 /** A step that ends the first attempt, as a crash would. */
 function interruption(): (steps: Steps) => Promise<unknown> {
@@ -121,17 +117,14 @@ it('refunds only after the steps beside a refusal have ended', async () => {
   }
 });
 
-it('maps in the order of the items and within the limit, also outside a durable function', async () => {
+it('maps in the order of the items and within the limit', async () => {
   let [running, most] = [0, 0];
   async function ship(steps: Steps, id: number): Promise<number> {
     most = Math.max(most, ++running);
     return steps.once('ship', () => sleep(20 - 5 * id, id), { id }).finally(() => running--);
   }
   const body = (steps: Steps) => steps.map(new Set([0, 1, 2, 3]), (id) => ship(steps, id), { limit: 2 });
-  const { value } = await semel.run({ ...ann(), operation: 'map', request: null, steps: true }, ({ steps }) =>
-    body(steps),
-  );
-  assert.deepEqual([value, await define(body)(), most], [[0, 1, 2, 3], [0, 1, 2, 3], 2]);
+  assert.deepEqual([await define(body)(), most], [[0, 1, 2, 3], 2]);
 });
 
 it('finishes a call around a payment that times out once, also from another copy of the package', async () => {

@@ -99,9 +99,6 @@ describe('status and cancel', () => {
     const params = { ...fresh(), key: `größe ${randomUUID()}` };
     await semel.cancel(params);
     assert.deepEqual(await consume(semel, params, mustNotRun), ack);
-    const withSteps = { ...fresh(), steps: true };
-    const handler = (claim: Claim) => semel.cancel(withSteps).then(() => claim.steps.once('mail', mustNotRun));
-    assert.deepEqual(await consume(semel, withSteps, handler), ack);
   });
 
   it('fails the cancelled rows of an import, and imports the others', async () => {
@@ -163,7 +160,6 @@ const namings: Record<string, [options: object, name: Partial<StatusParams>, id?
   'a long operation like a route': [{ operation: () => `POST /${LONG}` }, { operation: `POST /${LONG}` }],
   'a path that is folded': [{}, {}, 'Caf%C3%A9.json'],
   'a long path': [{}, {}, LONG],
-  steps: [{ steps: true, principal: () => 'ann' }, { principal: 'ann' }],
 };
 
 async function assertCancelled(response: Response, message?: string): Promise<void> {
@@ -198,32 +194,15 @@ for (const [framework, serve] of Object.entries(frameworks)) {
         assert.equal(runs, 1, naming);
       }
     });
-
-    it('is answered as cancelled if that happens before the first step, whatever the handler then does', async () => {
-      let effects = 0;
-      const step: Handler = ({ steps }) => steps.once('mail', () => ++effects, { optional: true });
-      const swallow: Handler = async (claim) => Promise.resolve(step(claim)).catch(() => 'ok');
-      for (const [name, rest] of Object.entries({ step, swallow, returns: () => 'ok', timeOut })) {
-        const key = randomUUID();
-        const { post, operation } = await start({ steps: true, principal: () => 7 }, async (claim) => {
-          await semel.cancel({ operation, key, principal: 7 });
-          return rest(claim);
-        });
-        await assertCancelled(await post(key), name);
-        assert.deepEqual([await stateOf({ operation, key, principal: 7 }), effects], ['cancelled', 0], name);
-      }
-    });
   });
 }
 
 describe('labels', () => {
   const labelsOf = async (params: ReturnType<typeof fresh>) => (await semel.records.get(params))?.labels;
 
-  it('let the command line find a request with steps', async () => {
+  it('let the command line find a request', async () => {
     const [params, charge] = [fresh(), `ch_${randomUUID()}`];
-    await semel.run({ ...params, steps: true }, async ({ steps }) => {
-      steps.label('charge', await steps.once('charge', () => charge));
-    });
+    await semel.run(params, (claim) => claim.label('charge', charge));
     assert.match(await cli('find', '--endpoint', node.endpoint, charge), new RegExp(params.key));
   });
 

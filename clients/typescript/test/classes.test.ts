@@ -133,8 +133,8 @@ describe('the CommonJS build beside the ES module', { concurrency: true }, () =>
     const { outcome } = await semel.run(params, () => new cjs.Outcome('paid', { status: 201 }));
     assert.deepEqual([outcome.status, outcome.text()], [201, 'paid']);
     assert.equal((await esm.consume(other, { ...params, request: 2 }, mustNotRun)).action, 'dead-letter');
-    const guard = idempotency(other, { steps: true, principal: 'anonymous', storeTimeoutMs: 30_000 });
-    const app = new Hono().post('/orders', guard, async (c) => c.json(await cjs.stepsOf(c).once('mail', () => 1)));
+    const guard = idempotency(other, { storeTimeoutMs: 30_000 });
+    const app = new Hono().post('/orders', guard, (c) => c.json(1));
     const post = caller('', app.request);
     assert.deepEqual([await result(post()), await result(post())], [200, 'replayed']);
   });

@@ -15,7 +15,7 @@ import {
   Outcome,
   UnrecordedError,
 } from 'semel';
-import { dropping, fresh, gate, intercept, mustNotRun, SHORT_LEASE_MS } from './faults.js';
+import { dropping, fresh, gate, intercept, mustNotRun, RESEND, SHORT_LEASE_MS } from './faults.js';
 import { cli, startNode, until } from './server.js';
 
 const node = await startNode();
@@ -134,8 +134,8 @@ describe('run', { concurrency: true }, () => {
     assert.equal((await twin).value, 'done');
   });
 
-  it('aborts the handler when the lease cannot be renewed, and hands its checkpoint to a retake', async () => {
-    const params = { ...fresh(), leaseMs: SHORT_LEASE_MS, onLapse: 'retake', waitMs: 30_000 } as const;
+  it('aborts the handler when the lease cannot be renewed, and hands its checkpoint to a retry', async () => {
+    const params = { ...fresh(), ...RESEND, leaseMs: SHORT_LEASE_MS, waitMs: 30_000 };
     // A slow claim renews before it returns.
     let send = fetch;
     const { claim } = await node.client({ fetch: (url, init) => send(url, init) }).claim(params);

@@ -69,8 +69,8 @@ function functions(vector: Json): Record<string, () => unknown> {
   const key = () => findKey(settings, request, needsBody(settings, request) ? body : undefined);
   function identity(counted = body) {
     const parse = (text: string) => ({ scheme: Number(text[0]), digest: text.slice(2) });
-    const legacy = vector.legacy?.map((old: Json) => ({ ...old, fingerprints: old.fingerprints.map(parse) }));
-    return identify(settings, request, counted, String(key()), resolved, legacy);
+    const stored = vector.stored?.map((old: Json) => ({ ...old, fingerprints: old.fingerprints.map(parse) }));
+    return identify(settings, request, counted, String(key()), resolved, stored);
   }
   return {
     options: () => pick(settings, inCamelCase(vector.expect)),
@@ -90,13 +90,7 @@ function functions(vector: Json): Record<string, () => unknown> {
       target: redirectTarget(vector.outcome, vector.first) ?? null,
       next_key: nextKey(vector.key ?? 'k'),
     }),
-    instruction: () =>
-      instructions(
-        request,
-        head[1],
-        decide(settings, request, ...head, inCamelCase(vector.attempt)),
-        vector.attempt?.has_acted,
-      ),
+    instruction: () => instructions(request, head[1], decide(settings, request, ...head, inCamelCase(vector.attempt))),
     claim() {
       const kept = JSON.parse(keptRequest(settings, request, body.raw, resolved) ?? 'null');
       const found = { labels: labels(request), within: within(request), wait_ms: waitMs(settings, request), kept };
@@ -124,28 +118,24 @@ function run(name: string, vector: Json): Json {
   try {
     return JSON.parse(JSON.stringify(functions(vector)[name]?.()));
   } catch (error) {
-    if (error instanceof ConfigurationError) return { refused: cut(error.message, ':')[0] };
+    if (error instanceof ConfigurationError) {
+      assert.ok(error.message.includes(vector.says ?? ''), error.message);
+      return { refused: /\w+/.exec(error.message)?.[0] };
+    }
     if (error instanceof Problem) return { problem: error.text.code, detail: error.message };
     throw error;
   }
 }
 
-for (const file of [...Object.keys(functions({})), 'steps']) {
-  it(`passes the ${file} vectors`, () => {
-    for (const vector of load(file)) {
-      const name = vector.function ?? file;
+for (const name of Object.keys(functions({}))) {
+  it(`passes the ${name} vectors`, () => {
+    for (const vector of load(name)) {
       const expected = name === 'options' ? inCamelCase(vector.expect) : vector.expect;
       if (expected?.refused) expected.refused = optionName(expected.refused);
       assert.deepEqual([vector.name, run(name, vector)], [vector.name, expected]);
     }
   });
 }
-
-it('passes the instruction vectors of steps that have acted', () => {
-  for (const vector of load('durable').filter((one) => one.function === 'instruction')) {
-    assert.deepEqual(run('instruction', vector), vector.expect, vector.name);
-  }
-});
 
 it('computes the published digests of scheme 2', () => {
   for (const vector of JSON.parse(readFileSync(`${ROOT}tests/vectors/fingerprint-v2.json`, 'utf8')).requests) {

@@ -9,14 +9,16 @@ import { Exclude } from 'class-transformer';
 import express from 'express';
 import Fastify from 'fastify';
 import { Hono } from 'hono';
+import knex from 'knex';
 import type { PoolClient } from 'pg';
-import { DeclinedError, NoEffectError, type Steps, stepsOf } from 'semel';
+import { DeclinedError, NoEffectError, type Steps } from 'semel';
 import { Receipts as AnyReceipts, type Database } from 'semel/database';
 import { answerErrors, idempotency } from 'semel/express';
 import { idempotency as forFastify } from 'semel/fastify';
 import { answerErrors as forHono } from 'semel/hono';
+import { Receipts as KnexReceipts } from 'semel/knex';
 import { Receipts } from 'semel/pg';
-import { gate, intercept, mustNotRun, timeOut } from './faults.js';
+import { durableCall, gate, intercept, mustNotRun, timeOut } from './faults.js';
 import { caller, result } from './http.js';
 import { createSchema, skipWithoutPostgres } from './postgres.js';
 import { listen, startKit, startNode, until } from './server.js';
@@ -28,11 +30,7 @@ const HOUR = { withinSeconds: 3600 };
 const decline = (): Promise<never> => Promise.reject(new DeclinedError({ reason: 'card' }));
 const DECLINED = { code: 'declined', data: { reason: 'card' } };
 
-/** Defines a function, and returns calls of it that all have one key. */
-function define(body: (steps: Steps) => unknown, client = semel) {
-  const [durable, call] = [client.durable(randomUUID(), body), ann()];
-  return () => durable(null, call);
-}
+const define = (body: (steps: Steps) => unknown, client = semel) => durableCall(client, body);
 
 it('replays a typed result to its own user, and refuses another input', async () => {
   const order = semel.durable('typed', (steps, { item }: { item: string }) =>
@@ -60,6 +58,21 @@ it('refuses bad definitions and calls before any claim', async () => {
   await assert.rejects(call(1, { key: 'k', principal: String({}) }), { code: 'principal_missing' });
   assert.throws(() => client.durable('new', mustNotRun, { formerly: ['any'] }), /already has/);
   assert.throws(() => client.durable('new', mustNotRun, { formerly: ['POST /carts/:id'] }), /fixed operation/);
+});
+
+it('refuses bad arguments of a step before any effect, and a result by its type', async () => {
+  await assert.rejects(
+    define((steps) => steps.resend('charge', mustNotRun, undefined as never))(),
+    /needs withinSeconds/,
+  );
+  await assert.rejects(define((steps) => steps.once('mail', Promise.resolve() as never))(), /not a promise/);
+  const bodies: ((steps: Steps) => Promise<unknown>)[] = [
+    // @ts-expect-error A response cannot be stored.
+    (steps) => steps.once('mail', async () => new Response('sent')),
+    // @ts-expect-error Nor can an error, such as that of a declined card.
+    (steps) => steps.once('mail', async (): Promise<number | RangeError> => new RangeError('declined')),
+  ];
+  for (const body of bodies) await assert.rejects(define((steps) => body(steps).then(String))(), /was not stored/);
 });
 
 it('gives the caller the error itself if nothing has acted', async () => {
@@ -250,9 +263,9 @@ it('names the cause when JSON has changed or lost a result', async () => {
 
 it('shares its keys with the route that it replaces', async () => {
   let runs = 0;
-  const protect = idempotency(semel, { steps: true, principal: () => 'ann', storeTimeoutMs: 60_000 });
-  const app = express().post('/placeOrder/', protect, async (req, res) => {
-    await stepsOf(req).once('order', () => ++runs);
+  const protect = idempotency(semel, { principal: () => 'ann', storeTimeoutMs: 60_000 });
+  const app = express().post('/placeOrder/', protect, (req, res) => {
+    runs++;
     res.sendStatus(req.get('idempotency-key') === 'open' ? 500 : 201);
   });
   const post = caller(await listen(createServer(app)));
@@ -293,7 +306,7 @@ it('has its errors answered by the adapters', async () => {
 });
 
 describe('transactions', { skip: skipWithoutPostgres }, async () => {
-  const { pool, drop } = await createSchema();
+  const { url, pool, drop } = await createSchema();
   after(drop);
   const receipts = new Receipts(semel, pool);
   await Promise.all([receipts.createTable(), pool.query('CREATE TABLE orders (id serial)')]);
@@ -328,6 +341,48 @@ describe('transactions', { skip: skipWithoutPostgres }, async () => {
       const { rowCount } = await pool.query('DELETE FROM semel_receipts WHERE outcome IS NOT NULL');
       assert.deepEqual([await takeOrders(), rowCount], [1, 2]);
     }
+  });
+
+  it('are read from their receipt after a crash', async () => {
+    const kit = await startKit();
+    const call = define((steps) => steps.transaction('order', receipts, (tx) => insert(tx).then(() => 7)), kit.client);
+    kit.crashAfterEffect();
+    await assert.rejects(call(), { code: 'pending' });
+    assert.deepEqual([await call(), await takeOrders()], [7, 1]);
+  });
+
+  it('roll back a result whose class hides fields from a serializer', async () => {
+    class User {
+      password = 'secret';
+    }
+    Exclude()(User.prototype, 'password');
+    const attempt = (value: unknown) =>
+      define((steps) => steps.transaction('order', receipts, (tx) => insert(tx).then(() => value)).then(() => 1))();
+    await assert.rejects(attempt({ users: [new User()] }), /returns a User, which would lose its @Exclude/);
+    await attempt({ at: new Date(0), other: new (class Other {})() });
+    assert.equal(await takeOrders(), 1);
+  });
+
+  it('refuse a write that would outlive a rollback, and a transaction that they cannot commit', async (t) => {
+    const db = knex({ client: 'pg', connection: url });
+    t.after(() => db.destroy());
+    const inKnex = new KnexReceipts(semel, db);
+    for (const [body, message] of [
+      [(steps) => steps.transaction('order', receipts, () => insert(pool as never)), /would not commit/],
+      [
+        (steps) => steps.transaction('order', inKnex, async () => void (await db('orders').insert({}))),
+        /would not commit/,
+      ],
+      [
+        (steps) => db.transaction((trx) => steps.transaction('a', inKnex.transacting(trx) as never, mustNotRun)),
+        /by itself/,
+      ],
+      [(steps) => steps.transaction('order', receipts, mustNotRun, { optional: true as never }), /cannot be optional/],
+    ] as [(steps: Steps) => unknown, RegExp][]) {
+      await assert.rejects(define(body)(), { code: 'configuration', message });
+    }
+    const ids = await define((steps) => steps.transaction('order', inKnex, (trx) => trx('orders').insert({}, 'id')))();
+    assert.deepEqual([Object(ids).length, await takeOrders()], [1, 1]);
   });
 
   it('refuse a write through the pool after a refusal, also on the connection that they had', async () => {

@@ -1,5 +1,6 @@
 // Controls the timing and the failures of a client's calls.
 import { randomUUID } from 'node:crypto';
+import type { Semel, Steps } from 'semel';
 
 type Interceptor = (method: string, send: () => Promise<Response>, body: string) => Promise<Response>;
 
@@ -25,6 +26,13 @@ export const SHORT_LEASE_MS = 3000;
 
 export function fresh(operation = 'charge') {
   return { operation, key: randomUUID(), request: { amount: 100 } };
+}
+
+/** Defines a durable function, and returns calls of it that all have one key. */
+export function durableCall<T>(client: Semel, body: (steps: Steps) => T) {
+  const durable = client.durable(randomUUID(), (steps): unknown => body(steps));
+  const call = { key: randomUUID(), principal: 'ann' };
+  return () => durable(null, call);
 }
 
 export function mustNotRun(): never {

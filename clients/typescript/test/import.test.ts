@@ -3,7 +3,7 @@ import { randomUUID } from 'node:crypto';
 import { describe, it } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { InProgressError, importRows, NoEffectError, UnrecordedError } from 'semel';
-import { intercept, mustNotRun, SHORT_LEASE_MS } from './faults.js';
+import { intercept, mustNotRun, RESEND, SHORT_LEASE_MS } from './faults.js';
 import { startKit } from './server.js';
 
 const kit = await startKit();
@@ -96,8 +96,8 @@ describe('importRows and leases', { concurrency: true }, () => {
     assert.equal(new Set([...sent, ...failures.map(({ index }) => index)]).size, 30);
   });
 
-  it('retakes the batch of a crashed run with the same downstream keys', async () => {
-    const params = { ...short(), onLapse: 'retake' } as const;
+  it('resends the batch of a crashed run with the same downstream keys', async () => {
+    const params = { ...short(), ...RESEND };
     const keys: string[] = [];
     const handler = (items: { downstreamKey: string }[]) => keys.push(...items.map((item) => item.downstreamKey));
     const fetch = intercept((_, send) => (keys.length > 0 ? Promise.reject(new Error('crashed')) : send()));

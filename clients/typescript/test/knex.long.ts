@@ -246,8 +246,8 @@ for (const [client, skip, create] of [
       assert.equal(await receipts.cleanUp({ olderThanSeconds: 3600 }), 1);
     });
 
-    it('refuses in strict mode a write that outlives a failed handler', async () => {
-      const [params, failed] = [{ ...order(), strict: true }, gate()];
+    it('refuses a write that outlives a failed handler', async () => {
+      const [params, failed] = [order(), gate()];
       const late: Promise<unknown>[] = [];
       const handler = () => {
         late.push(failed.opened.then(() => insert(params)(db)));

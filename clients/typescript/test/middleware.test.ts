@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict';
 import { randomUUID } from 'node:crypto';
-import { createServer, METHODS } from 'node:http';
+import { createServer } from 'node:http';
 import { createRequire } from 'node:module';
 import { PassThrough, Readable } from 'node:stream';
 import { describe, it } from 'node:test';
@@ -316,18 +316,6 @@ describe('recovery', { concurrency: true }, () => {
     }
   });
 
-  it('does not run again under a policy of on_lapse=retake', async (t) => {
-    await node.policy('retaken', 'on_lapse=retake');
-    const handler = t.mock.fn(() => ({}));
-    const crashing = node.client({ fetch: dropping('complete'), reportTimeoutMs: 50 });
-    const post = start({ operation: 'retaken', leaseMs: SHORT_LEASE_MS }, handler, crashing);
-    assert.equal((await post()).status, 503);
-    await crashing.close();
-    for (const expected of ['outcome_indeterminate', 'outcome_indeterminate'])
-      assert.equal(await result(post(WAIT)), expected);
-    assert.equal(handler.mock.callCount(), 1);
-  });
-
   it('answers 503 if the store rejects a setting', async () => {
     assert.equal(await result(start({ ...RESEND, resendForSeconds: 1 }, () => ({}))()), 'store_unavailable');
   });
@@ -408,6 +396,19 @@ describe('beside other middleware', () => {
     assert.equal(bodies, '<1><1><2><3><4><4>');
     allowed = false;
     assert.equal(await post('/private'), '<no>');
+  });
+
+  it("Fastify: a resolver's value passes through the route's schema", async () => {
+    const [app, operation] = [Fastify(), randomUUID()];
+    await app.register(forFastify(semel, { operation, storeTimeoutMs: 60_000 }));
+    const schema = { response: { 201: { type: 'object', properties: { id: { type: 'number' } } } } };
+    await app.post('/', { schema }, timeOut).ready();
+    const post = () => app.inject({ method: 'POST', url: '/', headers: { 'idempotency-key': 'k' } });
+    assert.equal((await post()).statusCode, 500);
+    const record = await semel.records.investigate({ operation, key: 'k' });
+    await semel.records.resolve(record, { verdict: 'completed', evidence: 'found', result: { id: 1, cost: 'secret' } });
+    const replay = await post();
+    assert.deepEqual([replay.statusCode, replay.json()], [201, { id: 1 }]);
   });
 
   it('Hono: after a validator has read the body', async () => {
@@ -590,11 +591,18 @@ describe('beside other middleware', () => {
     assert.deepEqual([await result(first), await result(caller(url)(large))], [200, 200]);
   });
 
-  it('takes the option values of release 0.2.0, and no unknown option', async () => {
-    const options = { methods: METHODS, release: [202], maxResponseBytes: 10 << 20, header: 'X-Key', required: true };
+  it('takes a header by its name, and no value outside the contract', async () => {
+    const options = { header: 'X-Key', required: true };
     const post = caller('', new Hono().post('/orders', forHono(semel, options), (c) => c.body(null, 202)).request);
-    assert.equal(await result(post()), 'key_missing');
-    for (const _ of [1, 2]) assert.equal(await result(post({ headers: { 'x-key': 'k' } })), 202);
+    assert.deepEqual([await result(post()), await result(post({ headers: { 'x-key': 'k' } }))], ['key_missing', 202]);
+    for (const bad of [
+      { release: [202] },
+      { maxResponseBytes: 10 << 20 },
+      { required: 'false' },
+      { replaySeconds: 0 },
+    ]) {
+      assert.throws(() => forHono(semel, bad as object), new RegExp(`${Object.keys(bad)}: expected`));
+    }
     assert.throws(() => forHono(semel, { relase: [400] } as object), /relase: unknown option/);
   });
 });

@@ -122,46 +122,12 @@ for (const Adapter of [ExpressAdapter, FastifyAdapter]) {
   }
 
   describe(`NestJS with ${Adapter.name}`, () => {
-    for (const upgrade of [undefined, 'rolling'] as const) {
-      it(`goes on after the steps that have finished, with upgrade ${upgrade}`, async () => {
-        let [mails, failures] = [0, 1];
-        const { post } = await start(
-          async ({ steps }) => {
-            await steps.once('mail', () => ++mails);
-            if (failures-- > 0) throw new HttpException('busy', 429);
-          },
-          { options: { steps: true, upgrade } },
-        );
-        const answers = [];
-        for (const token of [undefined, 'ann.1', 'ann.2', 'ann.3']) answers.push(await result(post(as(token))));
-        assert.deepEqual([answers, mails], [['invalid_argument', 429, 201, 'replayed'], 1]);
-      });
-    }
-
-    it("cancels a user's key before the request, or before its first step", async () => {
-      const cancel = (key: string) => node.client().cancel({ operation: 'POST /api/orders', key, principal: 'ann' });
-      const configure = (app: INestApplication) => app.setGlobalPrefix('api');
-      const { post } = await start(
-        async ({ record, steps }) => {
-          assert.equal((await cancel(record.key)).state, 'cancelled');
-          await steps.once('mail', mustNotRun);
-        },
-        { options: { steps: true }, configure },
-      );
-      const plain = await start(mustNotRun, { configure });
+    it("cancels a user's key before the request", async () => {
+      const { post } = await start(mustNotRun, { configure: (app) => app.setGlobalPrefix('api') });
       const key = randomUUID();
-      await cancel(key);
-      const early = await plain.post({ headers: { authorization: 'ann.1', 'idempotency-key': key } }, '/api/orders');
-      for (const response of [early, await post(as('ann.1'), '/api/orders')]) {
-        assert.deepEqual([response.status, Object(await response.json()).effect], [410, 'none']);
-      }
-    });
-
-    it('needs no user for a webhook with steps, and refuses steps for all routes', async () => {
-      const options = { steps: true, preset: 'webhook', keyFrom: { json: '/id' } };
-      const { post } = await start(({ steps }) => steps.once('mail', () => 1), { options });
-      assert.equal(await result(post(as(undefined, JSON.stringify({ id: randomUUID() })))), 201);
-      assert.throws(() => SemelModule.forRoot({ steps: true }), /on each route/);
+      await node.client().cancel({ operation: 'POST /api/orders', key, principal: 'ann' });
+      const response = await post({ headers: { authorization: 'ann.1', 'idempotency-key': key } }, '/api/orders');
+      assert.deepEqual([response.status, Object(await response.json()).effect], [410, 'none']);
     });
 
     it("gives no user a guest's response", async () => {
@@ -351,7 +317,7 @@ for (const Adapter of [ExpressAdapter, FastifyAdapter]) {
     it('answers refusals, and replays no value that a serializer would filter', async (t) => {
       const [client, operation] = [node.client(), randomUUID()];
       const decline = (steps: Steps) => steps.once('charge', () => Promise.reject(new DeclinedError()));
-      const order = (steps: Steps) => steps.once('order', () => ({ cost: 'secret' }));
+      let record!: Claim['record'];
       const pay = client.durable('pay', decline);
       @Controller()
       class Shop {
@@ -360,17 +326,18 @@ for (const Adapter of [ExpressAdapter, FastifyAdapter]) {
           return pay(null, { key: operation, principal: 1 });
         }
 
-        @Post('steps')
-        @Idempotent({ steps: true })
-        steps(@CurrentClaim() { steps }: Claim) {
-          return decline(steps);
+        @Post('refusal')
+        @Idempotent()
+        refusal() {
+          throw new DeclinedError();
         }
 
         @Post('orders')
-        @Idempotent({ steps: true, keepRequest: true, operation })
+        @Idempotent({ operation })
         @SerializeOptions({ excludePrefixes: ['cost'] })
-        orders(@CurrentClaim() { steps }: Claim) {
-          return order(steps).then(timeOut);
+        orders(@CurrentClaim() claim: Claim) {
+          record = claim.record;
+          return timeOut();
         }
       }
       const imports = [SemelModule.forRoot({ client, principal: () => 'ann', storeTimeoutMs: 60_000 })];
@@ -380,9 +347,10 @@ for (const Adapter of [ExpressAdapter, FastifyAdapter]) {
       t.after(() => app.close());
       await app.listen(0, '127.0.0.1');
       const post = caller(await app.getUrl());
-      for (const path of ['/durable', '/steps']) assert.equal(await result(post(as(), path)), 'declined');
+      for (const path of ['/durable', '/refusal']) assert.equal(await result(post(as(), path)), 'declined');
       assert.equal(await result(post(as())), 500);
-      await client.finish(operation, (_, steps) => order(steps), { olderThanSeconds: 0 });
+      const verdict = { verdict: 'completed', evidence: 'found', result: { cost: 'secret' } } as const;
+      await client.records.resolve(await client.records.investigate(record), verdict);
       assert.equal(await result(post(as())), 'outcome_not_stored');
     });
 

@@ -1,5 +1,5 @@
 import assert from 'node:assert/strict';
-import { after, before, describe, it } from 'node:test';
+import { after, before, describe, it, type TestContext } from 'node:test';
 import { Hono } from 'hono';
 import knex from 'knex';
 import pg from 'pg';
@@ -15,7 +15,17 @@ import {
 } from 'semel';
 import { idempotency } from 'semel/hono';
 import { Receipts } from 'semel/pg';
-import { dropping, fresh, gate, intercept, mustNotRun, RESEND, SHORT_LEASE_MS, timeOut } from './faults.js';
+import {
+  dropping,
+  durableCall,
+  fresh,
+  gate,
+  intercept,
+  mustNotRun,
+  RESEND,
+  SHORT_LEASE_MS,
+  timeOut,
+} from './faults.js';
 import { caller, result } from './http.js';
 import { createSchema, skipWithoutPostgres } from './postgres.js';
 import { startNode, until } from './server.js';
@@ -34,6 +44,18 @@ describe('Receipts', { skip: skipWithoutPostgres, concurrency: true }, async () 
   const ids = async ({ key }: RecordId) =>
     (await pool.query('SELECT id FROM orders WHERE key = $1', [key])).rows.map((row) => row.id);
   const crashing = () => new Receipts(node.client({ fetch: dropping('complete'), reportTimeoutMs: 50 }), pool);
+
+  /** A pool whose first `count` commits never reach the database. */
+  function losingCommits(t: TestContext, count: number): pg.Pool {
+    const lossy = new pg.Pool({ connectionString: url }).on('connect', (client) => {
+      const query = client.query.bind(client);
+      const send = (sql: string, values: unknown[]) =>
+        sql === 'COMMIT' && count-- > 0 ? timeOut() : query(sql, values);
+      t.mock.method(client, 'query', send);
+    });
+    t.after(() => lossy.end());
+    return lossy;
+  }
 
   before(async () => {
     await pool.query('CREATE TABLE orders (id serial, key text)');
@@ -195,10 +217,6 @@ describe('Receipts', { skip: skipWithoutPostgres, concurrency: true }, async () 
 
     await rival.query('BEGIN; LOCK TABLE locked IN SHARE MODE');
     await assert.rejects(impatient.run(order(), mustNotRun), /lock timeout/);
-    await assert.rejects(
-      semel.run({ ...order(), steps: true }, ({ steps }) => steps.transaction('write', impatient, mustNotRun)),
-      /lock timeout/,
-    );
   });
 
   it('allows savepoints and keywords in text, and stores a query result', async () => {
@@ -220,10 +238,8 @@ describe('Receipts', { skip: skipWithoutPostgres, concurrency: true }, async () 
   });
 
   it('refuses a step inside its transaction', async () => {
-    const request = semel.run({ ...order(), steps: true }, ({ steps }) =>
-      receipts.run(order(), () => steps.once('charge', mustNotRun)),
-    );
-    await assert.rejects(request, /would not undo the step "charge"/);
+    const request = durableCall(semel, (steps) => receipts.run(order(), () => steps.once('charge', mustNotRun)));
+    await assert.rejects(request(), /would not undo the step "charge"/);
   });
 
   it('refuses a step on a client whose writes it cannot watch', async () => {
@@ -232,53 +248,44 @@ describe('Receipts', { skip: skipWithoutPostgres, concurrency: true }, async () 
         .connect()
         .then((client) => ({ query: client.query.bind(client), release: client.release, on() {}, off() {} }));
     const wrapped = new Receipts(semel, { connect } as unknown as pg.Pool);
-    const request = semel.run({ ...order(), steps: true }, ({ steps }) =>
-      steps.transaction('order', wrapped, mustNotRun),
-    );
-    await assert.rejects(request, /cannot guard/);
+    const request = durableCall(semel, (steps) => steps.transaction('order', wrapped, mustNotRun));
+    await assert.rejects(request(), /cannot guard/);
   });
 
   it('repeats a transaction whose COMMIT never arrived', async (t) => {
     const params = order();
     let calls = 0;
-    const { value } = await receipts.run(params, (tx) => {
-      const query = tx.query.bind(tx);
-      const lossy = (sql: string, values: unknown[]) => (sql === 'COMMIT' ? timeOut() : query(sql, values));
-      if (++calls === 1) t.mock.method(tx, 'query', lossy);
+    const { value } = await new Receipts(semel, losingCommits(t, 1)).run(params, (tx) => {
+      calls++;
       return insert(params)(tx);
     });
     assert.deepEqual([await ids(params), calls], [[value], 2]);
   });
 
-  it('warns once of a write on another connection, and refuses it in strict mode', async (t) => {
+  it('refuses a write on another connection, even if the handler swallows the error', async (t) => {
     const other = new pg.Pool({ connectionString: url });
     t.after(() => other.end());
-    const warnings: string[] = [];
-    const watching = new Receipts(node.client({ logger: { warn: (text) => warnings.push(text) } }), pool);
     const write = 'INSERT INTO orders (key) VALUES ($1)';
     const ways: ((key: string) => Promise<unknown>)[] = [
       (key) => pool.query(write, [key]),
       (key) => other.query({ text: write, values: [key] }),
       (key) => new Promise((resolve) => pool.query('SELECT 1', () => pool.query(write, [key], resolve))),
     ];
-    await watching.run(order(), (tx) => pool.query('SELECT 1').then(() => insert(order())(tx)));
-    assert.equal(warnings.length, 0);
+    await receipts.run(order(), (tx) => pool.query('SELECT 1').then(() => insert(order())(tx)));
     for (const way of ways) {
-      const [params, strict] = [order(), { ...order(), strict: true }];
-      await watching.run(params, () => way(params.key).then(() => 1));
+      const params = order();
       await assert.rejects(
-        watching.run(strict, () => way(strict.key).catch(() => {})),
+        receipts.run(params, () => way(params.key).catch(() => {})),
         /would not commit/,
       );
-      assert.deepEqual([(await ids(params)).length, await ids(strict)], [1, []]);
+      assert.deepEqual(await ids(params), []);
     }
-    assert.match(warnings.join('|'), /^[^|]* order wrote on a connection other than[^|]*$/);
   });
 
   it("does not take another caller's write for the handler's when the pool is full", async (t) => {
     const small = new pg.Pool({ connectionString: url, max: 2 });
     t.after(() => small.end());
-    const [params, isFull, isWaiting] = [{ ...order(), strict: true }, gate(), gate()];
+    const [params, isFull, isWaiting] = [order(), gate(), gate()];
     const write = isFull.opened.then(() =>
       Promise.all([small.query('INSERT INTO orders (key) VALUES ($1)', [params.key]), isWaiting.open()]),
     );
@@ -383,8 +390,8 @@ describe('Receipts', { skip: skipWithoutPostgres, concurrency: true }, async () 
   });
 
   it('holds a key that promised no receipt, unless it is adopted', async () => {
-    await node.policy('legacy', 'effect_ms_max=0');
-    const [undeclared, declared] = [fresh('legacy'), fresh('legacy')];
+    await node.policy('undeclared', 'effect_ms_max=0');
+    const [undeclared, declared] = [fresh('undeclared'), fresh('undeclared')];
     await assert.rejects(semel.run(undeclared, timeOut), /timeout/);
     await assert.rejects(semel.run({ ...declared, onFailure: 'hold' }, timeOut), /timeout/);
     const adopting = new Receipts(semel, pool, { adopt: true });

@@ -103,7 +103,7 @@ describe('under a policy', { concurrency: true }, () => {
     assert.equal(await call('thrown', async () => 'ran'), 'ran');
   });
 
-  for (const [policy, expected] of Object.entries({ 'on_failure=retry': 'ran', 'on_lapse=retake': 'indeterminate' })) {
+  for (const [policy, expected] of Object.entries({ 'on_failure=retry': 'ran', 'on_failure=hold': 'indeterminate' })) {
     test(`${policy} after a crash: ${expected}`, async () => {
       await node.policy(expected, policy, 'effect_ms_max=0');
       await assert.rejects(

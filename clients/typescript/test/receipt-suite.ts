@@ -35,7 +35,7 @@ type Action =
   | ['insert' | 'sql' | 'read' | 'beside' | 'outside' | 'end', string]
   | ['try' | 'savepoint' | 'after_commit', Action[]]
   | ['peek' | 'fail'];
-type Mode = 'bare' | 'receipt' | 'step' | 'durable';
+type Mode = 'bare' | 'receipt' | 'durable';
 type Expected = { rows: string[]; events: string[]; error: string };
 
 interface TransactionCase {
@@ -149,12 +149,10 @@ class Run<Tx> {
     const [semel, layer, params] = [this.semel, this.layer, this.#params];
     let current: Action[];
     const work = (tx: Tx) => this.#perform(tx, current).then(() => 'done');
-    const step = (steps: Claim['steps']) => steps.transaction('work', layer.receipts, work);
-    const durable = semel.durable(params.key, step);
+    const durable = semel.durable(params.key, (steps) => steps.transaction('work', layer.receipts, work));
     const call = {
       bare: () => layer.bare(work),
       receipt: async () => (await layer.receipts.run(params, work)).value,
-      step: async () => (await semel.run({ ...params, steps: true }, ({ steps }) => step(steps))).value,
       durable: () => durable(null, { key: params.key, principal: 1 }),
     }[mode];
     return (actions) => {
@@ -252,7 +250,7 @@ export function receiptSuite<Tx>(
     const lacks = { guard: !usual.hasGuard, after_commit: !usual.afterCommit };
 
     it("adds two statements to a durable step, and also PostgreSQL's settings to other calls", async () => {
-      for (const mode of ['bare', 'receipt', 'step', 'durable'] as const) {
+      for (const mode of ['bare', 'receipt', 'durable'] as const) {
         db.relay.counts = [];
         await new Run(semel, usual, db).caller(mode)([['sql', 'SELECT 1']]);
         const settings = database === 'postgresql' && mode !== 'durable' ? 1 : 0;
@@ -268,7 +266,7 @@ export function receiptSuite<Tx>(
           : usual;
         if (layer !== usual) t.after(layer.close);
         let bare: unknown;
-        for (const mode of one.modes ?? (['bare', 'receipt', 'step', 'durable'] as const)) {
+        for (const mode of one.modes ?? (['bare', 'receipt', 'durable'] as const)) {
           await db.reset();
           const run = new Run(semel, layer, db);
           const call = run.caller(mode);

@@ -13,7 +13,7 @@ import {
 } from 'semel';
 import { idempotency } from 'semel/hono';
 import { SemelPersistenceLayer } from 'semel/powertools';
-import { dropping, fresh, intercept, mustNotRun, RESEND, SHORT_LEASE_MS, timeOut } from './faults.js';
+import { dropping, fresh, intercept, mustNotRun, RESEND, timeOut } from './faults.js';
 import { ROOT, startNode } from './server.js';
 
 const node = await startNode();
@@ -110,23 +110,6 @@ describe('onFailure', { concurrency: true }, () => {
     await client.flush();
     assert.equal((await semel.run(params, (claim) => claim.attempt)).value, 3);
   });
-
-  for (const entry of ['run', 'import']) {
-    it(`${entry}: a retake without effect does not free the key for another request`, async () => {
-      const rows = { ...job('a'), onLapse: 'retake', leaseMs: SHORT_LEASE_MS, waitMs: 30_000 } as const;
-      const params = { ...rows, key: 'a', request: 'a' };
-      const crashing = node.client({ fetch: dropping('complete'), reportTimeoutMs: 50 });
-      await assert.rejects(
-        crashing.run(params, () => 1),
-        { code: 'unrecorded' },
-      );
-      await assert.rejects(
-        entry === 'run' ? semel.run(params, refuse) : importRows(semel, rows, refuse),
-        NoEffectError,
-      );
-      await assert.rejects(semel.run({ ...params, request: 'b' }, mustNotRun), ConflictError);
-    });
-  }
 });
 
 describe('recovery options', () => {
@@ -138,7 +121,6 @@ describe('recovery options', () => {
       { onFailure: 'resend' },
       { ...RESEND, onFailure: 'retry' },
       { ...RESEND, resendForSeconds: '24h' },
-      { ...RESEND, onLapse: 'hold' },
       { service: 'my shop' },
       { keepRequest: 'false' },
       { formerly: 'old' },

@@ -7,8 +7,6 @@ import { ConfigurationError } from '../values/errors.js';
 interface Ambient {
   /** A receipt's transaction. */
   transaction?: { state: string };
-  /** A step outside a durable function, and the `Progress` of its request. */
-  step?: { progress: object; name: string; isRunning: boolean };
   /** An attempt of a durable function, and the step whose function is running. */
   call?: { attempt: object; lane?: object };
   /** The innermost `steps.map`. */
@@ -21,15 +19,15 @@ interface Ambient {
  * There is only one, because Node.js 20 copies each storage to every promise of the process. The copies of this release
  * share it, so that they see each other's calls. A release with other members needs another name.
  */
-const storage = shared('ambient.0.6', () => new AsyncLocalStorage<Ambient>());
+const storage = shared('ambient.0.7', () => new AsyncLocalStorage<Ambient>());
 
 export function ambient(): Ambient {
   return storage.getStore() ?? {};
 }
 
 export function runWith<Name extends keyof Ambient, T>(name: Name, value: Ambient[Name], work: () => T): T {
-  const { transaction, step, call, batch, effect } = ambient();
-  const inner: Ambient = { transaction, step, call, batch, effect };
+  const { transaction, call, batch, effect } = ambient();
+  const inner: Ambient = { transaction, call, batch, effect };
   if (inner[name] === value) return work();
   inner[name] = value;
   return storage.run(inner, work);
@@ -39,19 +37,16 @@ export function runWith<Name extends keyof Ambient, T>(name: Name, value: Ambien
 interface Source {
   /** Whether the current code runs in one, as far as the layer can tell. */
   isInTransaction(): boolean;
-  /** Whether that one is known not to have written anything. */
-  isClean(): boolean;
 }
 
-export const ambientSources = shared('ambientSources.0.6', () => new Set<WeakRef<Source>>());
+export const ambientSources = shared('ambientSources.0.7', () => new Set<WeakRef<Source>>());
 
-/** With `unlessClean`, a transaction of the application's counts only once it has written. */
-export function refuseInTransaction(what: string, { unlessClean = false } = {}): void {
+export function refuseInTransaction(what: string): void {
   let isInside = ambient().transaction?.state === 'running';
   for (const reference of ambientSources) {
     const source = reference.deref();
     if (!source) ambientSources.delete(reference);
-    else isInside ||= source.isInTransaction() && !(unlessClean && source.isClean());
+    else isInside ||= source.isInTransaction();
   }
   if (isInside) throw new ConfigurationError(`A rollback would not undo ${what}. Call it outside the transaction.`);
 }

@@ -46,10 +46,6 @@ export function refusal(settings: Settings, request: HttpRequest, problem: Probl
   return response;
 }
 
-export function heldAt(step: string): Problem {
-  return toProblem({ kind: 'indeterminate', step }, false);
-}
-
 export function toProblem({ kind, reason = '', retryAfterMs, ageMs = 0, step }: Answer, binds: boolean): Problem {
   switch (kind) {
     case 'conflict':

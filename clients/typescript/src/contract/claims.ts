@@ -73,7 +73,6 @@ export function keptRequest(
     body: raw.toString('base64'),
     authenticated,
     omitted: omitted.map(decodeUtf8),
-    principal: settings.steps && authenticated ? resolved.principal : undefined,
   });
   checkKeptSize(Buffer.byteLength(text));
   return text;

@@ -33,8 +33,6 @@ const NO_CALL = {
 
 /** The errors that calls of durable functions have thrown. */
 export const callErrors = shared('callErrors', () => new WeakSet<SemelError>());
-/** The errors of steps outside durable functions. They say nothing about the effects of the other steps. */
-export const stepErrors = shared('stepErrors', () => new WeakSet<Error>());
 /** The `not_found` errors of `result`, which are about the caller's key. Any other is a fault of the setup. */
 export const resultErrors = shared('resultErrors', () => new WeakSet<Error>());
 
@@ -94,12 +92,6 @@ function loggedProblemOf(error: SemelError): Problem {
 }
 
 function problemOf(error: SemelError): Problem {
-  const problem = problemOfCall(error);
-  if (problem.text.effect !== 'none' || !stepErrors.has(error)) return problem;
-  return new Problem(rules.PROBLEM_UNFINISHED, undefined, { afterMs: error.retryAfterMs });
-}
-
-function problemOfCall(error: SemelError): Problem {
   if (!(error instanceof SemelError)) throw new TypeError('Expected a SemelError. Rethrow others.', { cause: error });
   const { code: kind, retryAfterMs, retryable } = error;
   const known = resultErrors.has(error) ? NO_CALL : PROBLEMS.get(kind);

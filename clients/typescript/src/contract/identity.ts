@@ -4,7 +4,6 @@ import { isName } from '../values/limits.js';
 import type { FormerIdentity, RecordId, RecordName, WireFingerprint } from '../values/wire.js';
 import { accountHeaders, credentials } from './credentials.js';
 import type { Body } from './encoding.js';
-import type { Field } from './forms.js';
 import { formerKey } from './keys.js';
 import { type ByteString, cut, encodeUtf8, type HttpRequest, sha256Hex, toBuffer } from './message.js';
 import { TENANT } from './options.js';
@@ -26,10 +25,8 @@ export interface Resolved {
 }
 
 /** What the middleware of release 0.2.0 claimed for this request. */
-export interface Legacy extends RecordName {
+export interface StoredName extends RecordName {
   fingerprints: WireFingerprint[];
-  /** The headers that those fingerprints hash. */
-  covers: readonly string[];
 }
 
 export interface Identity {
@@ -88,21 +85,20 @@ function fitOperation(prefix: string, text: ByteString): string {
   return `${prefix}${shown}~${sha256Hex(text).slice(0, rules.NAME_OPERATION_DIGEST_DIGITS)}`;
 }
 
-/** `legacy` has at most one entry for the operation and one for each of its former names. Throws `Problem`. */
+/** `stored` has at most one entry for the operation and one for each of its former names. Throws `Problem`. */
 export function identify(
   settings: Settings,
   request: HttpRequest,
   body: Body,
   key: string,
   resolved: Resolved,
-  legacy: readonly Legacy[] = [],
+  stored: readonly StoredName[] = [],
 ): Identity {
   const { tenant, principal } = resolved;
   if (tenant && !TENANT.test(tenant)) throw new Problem(rules.PROBLEM_TENANT_INVALID);
   const binds = bindsCredentials(settings, resolved);
-  const found = binds ? credentials(settings, request) : [];
   const fingerprintWith = fingerprinter(settings, request, body);
-  const fingerprint = fingerprintWith(found);
+  const fingerprint = fingerprintWith(binds ? credentials(settings, request) : []);
 
   const canonical: RecordName = {
     operation: operationName(request, resolved.operation),
@@ -125,23 +121,14 @@ export function identify(
     }
   }
 
-  if (settings.wasAnonymous && principal) {
-    const fingerprints = [fingerprintWith(credentials(settings, request))];
-    formerly.push({ ...canonical, principal: undefined, fingerprints, shared: true, optional: true });
-  }
-
   if (settings.upgrade !== 'done') {
-    const flags = { reserve: settings.upgrade === 'rolling', shared: true, optional: true };
+    const flags = { reserve: false, shared: true, optional: true };
     const oldKey = formerKey(settings, request, body, key);
     const old = fingerprintWith(binds ? credentials(settings, request, { released: true }) : []);
     if (oldKey && (oldKey !== name.key || old.digest !== fingerprint.digest)) {
       formerly.push({ ...name, ...flags, key: oldKey, fingerprints: [old] });
     }
-    const needed = distinguishing(settings, request, found);
-    for (const { covers, ...one } of legacy) {
-      const isStrong = one.fingerprints.length > 0 && needed.every((header) => covers.includes(header));
-      formerly.push({ ...one, ...flags, keep_fingerprints: flags.reserve && isStrong });
-    }
+    for (const one of stored) formerly.push({ ...one, ...flags });
   }
   return {
     record: { ...name, tenant: tenant || undefined },
@@ -165,14 +152,4 @@ function accountSuffix(settings: Settings, request: HttpRequest): string {
   if (names.length === 0) return '';
   const account = toBuffer(digest('s', headerFields(request.headers, names)));
   return `@${account.toString('hex').slice(0, rules.NAME_SUBSCRIBER_DIGEST_DIGITS)}`;
-}
-
-/** What an old fingerprint must cover to be stored. A weaker one would give this response to another caller. */
-function distinguishing(settings: Settings, { headers }: HttpRequest, found: readonly Field[]): string[] {
-  const needed = [...rules.SCHEME2_SELECTORS, ...settings.fingerprintHeaders].filter((name) => headers.has(name));
-  for (const [entry] of found) {
-    const [kind, name = ''] = cut(entry, ':');
-    needed.push({ header: name, cookie: kind }[kind] ?? `:${kind}`);
-  }
-  return needed;
 }

@@ -1,14 +1,15 @@
 // Option validation. A bad or unknown option stops start-up.
 import { inspect } from 'node:util';
 import { ConfigurationError } from '../values/errors.js';
-import { NOT_WITH_STEPS, RESEND_FORM, RESEND_SECONDS_MAX } from '../values/recovery.js';
+import { RESEND_FORM, RESEND_SECONDS_MAX } from '../values/recovery.js';
+import { refuseRemoved } from '../values/removed.js';
 import { isCredential, isRecordable } from './names.js';
 import * as rules from './rules.js';
 import { keySources, type Settings, type Source, uncounted, withDefaults } from './settings.js';
 
 /** Returns a value in its normal form, or throws `ConfigurationError`. */
 type Parser<T> = (value: unknown, option: string) => T;
-export type Parsers = { [Option in Exclude<keyof Settings, 'anonymous' | 'wasAnonymous'>]: Parser<Settings[Option]> };
+type Parsers = { [Option in keyof Settings]-?: Parser<Settings[Option]> };
 type Conflict = [option: keyof Settings, reason: string];
 
 export const TENANT = new RegExp(`^[a-z0-9._-]{1,${rules.LIMIT_TENANT_BYTES}}$`);
@@ -35,14 +36,14 @@ function choice(choices: readonly string[]): Parser<string> {
   return expect(`'${choices.join("' or '")}'`, (value) => choices.includes(value as string));
 }
 
-export function integer(min: number, max: number): Parser<number> {
+function integer(min: number, max: number): Parser<number> {
   return expect(
     `an integer from ${min} to ${max}`,
     (value) => Number.isInteger(value) && Number(value) >= min && Number(value) <= max,
   );
 }
 
-export function list<T>(item: Parser<T>, maxLength = rules.LIMIT_NAMES): Parser<T[]> {
+function list<T>(item: Parser<T>, maxLength = rules.LIMIT_NAMES): Parser<T[]> {
   return (value, option) => {
     const items = expect<unknown[]>('an array', Array.isArray)(value, option).map((one) => item(one, option));
     if (items.length > maxLength) refuse(option, `takes at most ${maxLength} entries.`);
@@ -66,7 +67,7 @@ function fixedOrFunction(fixed: Parser<string>): Parsers['operation'] {
 
 export const headerName: Parser<string> = (value, option) =>
   text(` *${TOKEN} *`, 'a header name')(value, option).trim().toLowerCase();
-export const methodName: Parser<string> = (value, option) => text(TOKEN, 'a method')(value, option).toUpperCase();
+const methodName: Parser<string> = (value, option) => text(TOKEN, 'a method')(value, option).toUpperCase();
 const flag = expect<boolean>('true or false', (value) => typeof value === 'boolean');
 const pointer = text('/([^~]|~[01])*', "a JSON pointer such as '/data/id'");
 const operation = printable(rules.NAME_OPERATION_BYTES_MAX);
@@ -132,7 +133,6 @@ const PARSERS: Parsers = {
   maxWaitMs: integer(0, rules.LIMIT_WAIT_MS),
   onFailure: choice(rules.CHOICE_ON_FAILURE),
   resendForSeconds: integer(1, RESEND_SECONDS_MAX),
-  steps: flag,
   service: text(
     `[!-)+-~]{1,${rules.LIMIT_SERVICE_BYTES}}`,
     `1 to ${rules.LIMIT_SERVICE_BYTES} printable ASCII characters without spaces or *`,
@@ -148,30 +148,19 @@ const PARSERS: Parsers = {
 };
 
 /** Throws `ConfigurationError`. Null and undefined stand for an option's default. */
-export function parseOptions(options: object, overrides: Partial<Parsers> = {}): Settings {
-  const parsers = new Map<string, Parser<unknown>>(Object.entries({ ...PARSERS, ...overrides }));
+export function parseOptions(options: object): Settings {
+  refuseRemoved(options);
+  const parsers = new Map<string, Parser<unknown>>(Object.entries(PARSERS));
   const given: Record<string, unknown> = {};
   for (const [option, value] of Object.entries(options)) {
     const parse = parsers.get(option) ?? refuse(option, 'unknown option. Correct its spelling, or remove it.');
     if (value != null) given[option] = parse(value, option);
-    if (option === 'principal' && value === 'anonymous') given.anonymous = true;
   }
   const settings = withDefaults(given);
-  for (const conflicts of [stepConflicts, keyConflicts, fingerprintConflicts, responseConflicts, recoveryConflicts]) {
+  for (const conflicts of [keyConflicts, fingerprintConflicts, responseConflicts, recoveryConflicts]) {
     for (const conflict of conflicts(settings)) refuse(...conflict);
   }
   return settings;
-}
-
-function* stepConflicts(settings: Settings): Generator<Conflict> {
-  if (!settings.steps) return;
-  for (const option of ['onFailure', 'resendForSeconds'] as const) if (settings[option]) yield [option, NOT_WITH_STEPS];
-  if (!settings.required && !settings.duplicateWindowSeconds) {
-    yield ['required', 'a route with steps needs a key for every request. Remove it.'];
-  }
-  if (settings.principal === undefined && !settings.anonymous && !settings.preset) {
-    yield ['principal', "a route with steps needs a function that returns the user's id, or 'anonymous'."];
-  }
 }
 
 function* keyConflicts(settings: Settings): Generator<Conflict> {

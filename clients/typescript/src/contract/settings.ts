@@ -46,11 +46,6 @@ export interface Settings {
   maxWaitMs: number;
   onFailure?: string;
   resendForSeconds?: number;
-  steps: boolean;
-  /** With steps: a request needs no principal. */
-  anonymous?: boolean;
-  /** With steps: the route may have run without a principal before. */
-  wasAnonymous?: boolean;
   service?: string;
   keepRequest: boolean;
   keepHeaders: readonly string[];
@@ -64,15 +59,13 @@ export interface Settings {
 
 /** Some defaults depend on other options. */
 export function withDefaults(given: Partial<Settings>): Settings {
-  const { preset, keyFrom, maxBodyBytes = 0, evidenceSeconds, steps = false } = given;
+  const { preset, keyFrom, maxBodyBytes = 0, evidenceSeconds } = given;
   return {
     hashPrincipal: true,
     formerly: [],
-    upgrade: steps ? 'done' : (rules.CHOICE_UPGRADE[0] as string),
-    steps,
-    wasAnonymous: steps && given.upgrade !== 'done',
+    upgrade: rules.CHOICE_UPGRADE[0] as string,
     subscriberHeaders: preset?.subscriberHeaders ?? [],
-    required: steps ? !given.duplicateWindowSeconds : preset?.key === 'required',
+    required: preset?.key === 'required',
     methods: rules.DEFAULT_METHODS,
     keyHeaders: preset || keyFrom ? [] : rules.DEFAULT_KEY_HEADERS,
     keyFrom: [],

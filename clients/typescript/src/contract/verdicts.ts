@@ -56,14 +56,9 @@ export function decide(
   return { verdict, invitesRetry: mayRunAgain && !rules.HEADER_SHOULD_RETRY.some((name) => headers.has(name)) };
 }
 
-/** The headers that tell the caller of a failed handler what to do. After a step has acted, no status frees the key. */
-export function instructions(
-  request: HttpRequest,
-  headers: HeaderLines,
-  decision: Decision,
-  hasActed = false,
-): Record<string, string> {
-  if (decision.verdict === 'completed' || (decision.verdict === 'released' && !hasActed)) return {};
+/** The headers that tell the caller of a failed handler what to do. */
+export function instructions(request: HttpRequest, headers: HeaderLines, decision: Decision): Record<string, string> {
+  if (!isFailure(decision.verdict)) return {};
   return {
     ...(!headers.has(rules.HEADER_EFFECT) && { [rules.HEADER_EFFECT]: 'unknown' }),
     ...(decision.invitesRetry && shouldRetryHeaders(true)),

@@ -3,7 +3,6 @@ import { randomUUID } from 'node:crypto';
 import { refuseInTransaction } from '../context/ambient.js';
 import { callErrors, resultErrors } from '../contract/durable-answers.js';
 import { identifyCall } from '../contract/durable-names.js';
-import type { Steps } from '../steps/steps.js';
 import { claimError, pendingError, replayedOutcome } from '../transport/answers.js';
 import { sleep } from '../transport/retry.js';
 import { errorCode, handlerResult } from '../transport/telemetry.js';
@@ -26,7 +25,8 @@ import type { ClaimAnswer, ClaimCommand, NoGrant, StoredRecord } from '../values
 import { Attempt, type Granted } from './attempt.js';
 import type { Host } from './host.js';
 import { callAsStep } from './links.js';
-import { DurableSteps } from './steps.js';
+import { StepRunner } from './step-runner.js';
+import { Steps } from './steps.js';
 
 /** How long a second click waits for the first one's result. */
 const WAIT_MS = 5000;
@@ -187,7 +187,7 @@ export class Definition {
         // The first caller's input and context count. Its retry may list the same members in another order.
         const input = JSON.parse((grant.kept_request ?? claim.kept_request) as string) as never;
         const context = grant.context ?? (claim.context as string | undefined);
-        const steps = new DurableSteps(attempt);
+        const steps = new Steps(new StepRunner(attempt));
         const value = await (hook && context
           ? restored(hook, JSON.parse(context), () => this.body.call(undefined, steps, input))
           : this.body.call(undefined, steps, input));

@@ -6,7 +6,7 @@ import type { ClaimCommand, StepOf } from '../values/wire.js';
 import type { Attempt } from './attempt.js';
 import type { Host } from './host.js';
 import { type Lane, stepId } from './lane.js';
-import { endingOf, newStep, waitsForCall } from './steps.js';
+import { endingOf, newStep, waitsForCall } from './step-runner.js';
 
 const OPERATION = 'semel.call';
 /** Further inner calls run as if nobody had called them from a durable function. */

@@ -1,227 +1,215 @@
-// What each kind of step does in a durable function.
-import { randomUUID } from 'node:crypto';
-import { types } from 'node:util';
-import { ambient, refuseInTransaction, runAsStep } from '../context/ambient.js';
-import type { Batch } from '../steps/batch.js';
-import { type Request, Steps, type Transactions } from '../steps/steps.js';
-import { outcomeOf } from '../values/durable-values.js';
-import {
-  ConfigurationError,
-  DeclinedError,
-  LaterError,
-  messageOf,
-  NotStoredError,
-  PendingError,
-} from '../values/errors.js';
-import { mayHideFields, objectsIn, refuseHiddenFields } from '../values/hidden-fields.js';
-import { addLabel } from '../values/labels.js';
-import { fromValue, isDeclined, isStored, NO_RESULT_STATUS, notStored, type Outcome } from '../values/outcome.js';
-import { type StepId, stepKey } from '../values/step-names.js';
-import { bodyOf, isHalfDone, throwIfDeclined, unusable } from '../values/step-results.js';
-import type { OnFailure, StepOf } from '../values/wire.js';
-import type { Attempt } from './attempt.js';
-import { Check } from './checks.js';
-import { Lane, stepId } from './lane.js';
-import { StepPromise } from './promises.js';
-import type { Ending } from './protocol.js';
-import { noteTable } from './tables.js';
+// The public methods of steps, and the checks of their arguments.
+import type { Records } from '../transport/records.js';
+import { ConfigurationError } from '../values/errors.js';
+import { isPlainFunction } from '../values/functions.js';
+import { isName, NAME_BYTES_MAX } from '../values/limits.js';
+import type { Jsonified, Outcome } from '../values/outcome.js';
+import { RESEND_SECONDS_MAX } from '../values/recovery.js';
+import type { StepId } from '../values/step-names.js';
+import type { OnFailure, RecordId, WireFingerprint } from '../values/wire.js';
+import { Batch } from './batch.js';
+import type { StepRunner } from './step-runner.js';
 
-/** The store makes a call due when its inner call ends. This is for one in another tenant or cluster. */
-const INNER_WAIT_MS = 60_000;
-const SETTLE_TRIES_MAX = 3;
-
-export function newStep(
-  { call, host }: Attempt,
-  operation: string,
-  id: StepId | undefined,
-  onFailure: OnFailure,
-  { optional = false, link }: Partial<StepOf>,
-): Lane {
-  const record = { tenant: call.record.tenant, operation, key: stepKey(call.grant.downstream_key, id) };
-  return new Lane(stepId(record), {
-    record,
-    fingerprints: call.claim.fingerprints,
-    attempt_id: randomUUID(),
-    service: host.service,
-    on_failure: onFailure,
-    step_of: { record: call.record, fence: call.grant.fence, optional, link },
-  });
+export interface StepOptions {
+  /** In a loop: tells the items apart. It must be the same in every attempt. */
+  id?: StepId;
 }
 
-export function endingOf(outcome: Outcome): Ending {
-  return isDeclined(outcome) ? 'refusal' : 'result';
+export interface OnceOptions<Optional extends boolean = boolean> extends StepOptions {
+  /** The step returns undefined. If it fails, it waits in the queue, and the call goes on. */
+  optional?: Optional;
 }
 
-/** Makes a step wait if its error says that a call inside it does. */
-export function waitsForCall(lane: Lane): boolean {
-  const error = lane.failure?.error;
-  if (error instanceof PendingError && error.waitsUntil)
-    lane.later = new LaterError({ retryAfterMs: INNER_WAIT_MS, data: error.data });
-  return lane.later !== undefined;
+export interface ResendOptions<Optional extends boolean = boolean> extends OnceOptions<Optional> {
+  /** How long the provider remembers a key. For 24 hours, use 23: 82_800. */
+  withinSeconds: number;
 }
 
-export class DurableSteps extends Steps {
-  readonly #attempt: Attempt;
+/** What a check has learned. `result` is what the step would have returned. */
+export type CheckVerdict<T> = { verdict: 'found'; result: T } | { verdict: 'not_found' };
 
-  constructor(attempt: Attempt) {
-    super();
-    this.#attempt = attempt;
+/** Set both or neither. */
+export interface CheckOptions<T> {
+  /**
+   * Asks the provider about an attempt that may have acted, in place of a person. It gets the step's key, and may also
+   * throw `DeclinedError` or `LaterError`. Any other result or error settles nothing.
+   */
+  check?: (key: string) => CheckVerdict<T> | PromiseLike<CheckVerdict<T>>;
+  /**
+   * The time after which the provider's look-up is sure to show a request, plus the longest pause of this process.
+   * Only then does `not_found` or a refusal count. If it is too short, the effect can happen twice.
+   */
+  settlesAfterSeconds?: number;
+}
+
+/** @internal The attempt that runs a transaction. */
+export interface Owner {
+  downstreamKey: string;
+  fence: string;
+  recovering: boolean;
+  /** Throws if the attempt has been taken over. */
+  confirm(): Promise<void>;
+}
+
+/** @internal `fenced`: there is no receipt, and none can commit. `rolled_back` says nothing about earlier attempts. */
+export type Ended =
+  | { verdict: 'committed'; outcome: Outcome; fence: string; hookError?: { error: unknown } }
+  | { verdict: 'fenced' | 'rolled_back' | 'unknown'; error: unknown };
+
+/** `Receipts` for any database library. `Tx` is that library's transaction. */
+export interface Transactions<Tx> {
+  run(params: never, handler: (tx: Tx, claim: unknown) => unknown): Promise<unknown>;
+  createTable(): Promise<void>;
+  /** @internal */
+  isEntity(value: object): boolean;
+  /** @internal */
+  runStep(owner: Owner, prints: WireFingerprint[], work: (tx: Tx) => Promise<Outcome>): Promise<Ended>;
+  /** @internal */
+  settleStep(records: Records, record: RecordId, service: string | undefined): Promise<boolean>;
+  /** @internal */
+  deleteExpired(): Promise<void>;
+}
+
+/** @internal A step whose arguments have been checked. */
+export interface Request {
+  name: string;
+  id: StepId | undefined;
+  onFailure: OnFailure;
+  optional: boolean;
+  withinSeconds?: number;
+  check: CheckOptions<unknown> | undefined;
+}
+
+/** A response, a blob, a stream or a function. */
+type Unstorable =
+  { arrayBuffer(): unknown } | { getReader(): unknown } | { pipe(to: never): unknown } | (() => unknown);
+
+/** Plain data with a name and a message also fits the type `Error`, but has no stack. */
+type Errors<T> = T extends Error ? ('stack' extends keyof T ? T : never) : never;
+
+/** Makes a function with such a result a type error. */
+type Storable<T> = unknown extends T
+  ? unknown
+  : [Extract<T, Unstorable> | Errors<T>] extends [never]
+    ? unknown
+    : 'This result cannot be stored. Return an id or plain data.';
+
+export type Effect<Args extends unknown[], T> = ((...args: Args) => T | PromiseLike<T>) & Storable<T>;
+type Result<T, Optional extends boolean> = Jsonified<T> | (Optional extends true ? undefined : never);
+
+/**
+ * Put each effect of a durable function in a step. Code outside steps may run again.
+ *
+ * A step that has finished does not run again: a retry gets its stored result. For a definite refusal, such as a
+ * declined card, throw `DeclinedError`. To run steps side by side, use `map`.
+ *
+ * Return plain data. A `Response`, `Error`, `Blob` or stream does not compile, and an instance of a class with
+ * `@Exclude()` is refused, because a replay would lose that.
+ */
+export class Steps {
+  readonly #runner: StepRunner;
+
+  /** @internal */
+  constructor(runner: StepRunner) {
+    this.#runner = runner;
   }
 
+  /** Calls `work` in a transaction of its own that also stores its result, and commits it. */
+  transaction<Tx, T>(
+    name: string,
+    receipts: Transactions<Tx>,
+    work: Effect<[tx: Tx], T>,
+    options: StepOptions & { optional?: never } = {},
+  ): Promise<Jsonified<T>> {
+    return this.#step(name, () => {
+      if (typeof receipts?.createTable !== 'function') {
+        throw new ConfigurationError(
+          `The step "${name}" commits by itself. Pass Receipts as its second argument, without transacting().`,
+        );
+      }
+      if (options.optional)
+        throw new ConfigurationError(`The step "${name}" is a transaction, so it cannot be optional.`);
+      return this.#runner.transaction(requestOf(name, work, 'receipt', options), receipts, work);
+    });
+  }
+
+  /**
+   * Calls `send`, which must give `key` to a provider as its idempotency key. After a failure it gets the same key. If the
+   * provider takes only UUIDs, give it `downstreamUuid(key)`.
+   */
+  resend<T, Optional extends boolean = false>(
+    name: string,
+    send: Effect<[key: string], T>,
+    options: ResendOptions<Optional> & CheckOptions<T>,
+  ): Promise<Result<T, Optional>> {
+    return this.#step(name, () => {
+      const seconds = options?.withinSeconds;
+      if (!Number.isInteger(seconds) || seconds < 1 || seconds > RESEND_SECONDS_MAX) {
+        throw new ConfigurationError(
+          `The step "${name}" needs withinSeconds, a whole number. If the provider remembers keys for 24 hours, use 82_800.`,
+        );
+      }
+      return this.#runner.effect(requestOf(name, send, 'resend', options, seconds), send);
+    });
+  }
+
+  /** Calls `effect` at most once. After a failure the step is held until its `check` or a person settles it. */
+  once<T, Optional extends boolean = false>(
+    name: string,
+    effect: Effect<[], T>,
+    options: OnceOptions<Optional> & CheckOptions<T> = {},
+  ): Promise<Result<T, Optional>> {
+    return this.#step(name, () => this.#runner.effect(requestOf(name, effect, 'hold', options), () => effect()));
+  }
+
+  /** For reads, ids, times and calls that are harmless to repeat. The first result that is stored counts. */
+  retry<T, Optional extends boolean = false>(
+    name: string,
+    read: Effect<[], T>,
+    options: OnceOptions<Optional> = {},
+  ): Promise<Result<T, Optional>> {
+    return this.#step(name, () => this.#runner.effect(requestOf(name, read, 'retry', options), () => read()));
+  }
+
+  /**
+   * Calls `work` for each item, up to `limit` at a time, by default 8. It is no step itself: `work` runs steps. It waits
+   * for all items. Then it returns their results, or throws the first `DeclinedError`, in the order of the items.
+   */
+  map<Item, T>(
+    items: Iterable<Item>,
+    work: (item: Item, index: number) => T | PromiseLike<T>,
+    { limit = 8 }: { limit?: number } = {},
+  ): Promise<T[]> {
+    return this.#runner.watch('map', () => new Batch(this.#runner).map(items, work, limit) as Promise<T[]>, false);
+  }
+
+  /** Labels the call, as `Claim.label` does. Call it after a step and not inside, so that a retry calls it too. */
   label(name: string, value: unknown): void {
-    const { call, writes, protocol } = this.#attempt;
-    if (call.grant.nested || (!protocol.isClosed && addLabel(writes.labels, name, value))) return;
-    this.#warn('goes on without a label: it is empty, one too many, or comes after the outcome');
+    this.#runner.label(name, value);
   }
 
-  /** Any error of a step but a refusal ends the attempt. */
-  protected override watch<T>(name: string, work: () => Promise<T>, isStep: boolean): Promise<T> {
-    const attempt = this.#attempt;
-    return new StepPromise<T>(
-      (resolve, reject) =>
-        super.watch(name, work, isStep).then(resolve, (error) => {
-          if (isStep && !(error instanceof DeclinedError)) attempt.fail(error, name);
-          reject(error);
-        }),
-      (error, promise) => {
-        if (!attempt.protocol.isClosed) attempt.unawaited.push({ step: name, error, promise });
-        else this.#warn(`has ended, and nothing awaits the step "${name}": ${JSON.stringify(messageOf(error))}`);
-      },
-    );
+  /** Its callers must not be `async`, because an attempt has to see whether this very promise is awaited. */
+  #step<T>(name: string, work: () => Promise<unknown>): Promise<T> {
+    return this.#runner.watch(name, work, true) as Promise<T>;
   }
+}
 
-  protected async runEffect(request: Request, effect: (key: string) => unknown): Promise<unknown> {
-    const { name, id, onFailure, optional, withinSeconds, check } = request;
-    const attempt = this.#attempt;
-    if (onFailure !== 'retry') refuseInTransaction(`the step "${name}"`);
-    const lane = this.#newStep(request);
-    lane.claim.resend_for_s = withinSeconds;
-    if (onFailure !== 'retry' && id !== undefined) {
-      const labels = new Map<string, string>(); // The key has only a digest, which tells a person nothing.
-      if (addLabel(labels, 'id', [id].flat().join(', '))) lane.claim.labels = Object.fromEntries(labels);
-    }
-    if (check) {
-      const asker = new Check(name, check);
-      lane.check = () => asker.ask(lane, (result) => this.#encode(name, result), attempt.host.transport.logger);
-      lane.claim.settles_after_ms = asker.settlesAfterMs;
-    }
-    lane.work = async () => {
-      try {
-        lane.outcome = await this.#encode(name, await runAsStep(name, () => effect(lane.grant?.downstream_key)));
-      } catch (error) {
-        if (error instanceof LaterError || error instanceof PendingError) return this.#postpone(lane, request, error);
-        if (!(error instanceof DeclinedError)) throw error;
-        lane.outcome = fromValue(error);
-      }
-      return endingOf(lane.outcome);
-    };
-    const outcome = await attempt.step(
-      lane,
-      onFailure === 'hold' ? 'once' : (onFailure as 'retry' | 'resend'),
-      optional,
-    );
-    if (outcome) return this.#valueOf(name, outcome);
-    if (!lane.failure) return undefined;
-    return this.#warn(`goes on without its optional step "${name}": ${JSON.stringify(messageOf(lane.failure.error))}`);
+function requestOf(
+  name: string,
+  effect: unknown,
+  onFailure: OnFailure,
+  options: OnceOptions & CheckOptions<unknown>,
+  withinSeconds?: number,
+): Request {
+  if (!isName(name, NAME_BYTES_MAX)) {
+    throw new ConfigurationError(`A step's name must be 1 to ${NAME_BYTES_MAX} printable ASCII characters.`);
   }
-
-  protected async runTransaction<Tx>(request: Request, receipts: Transactions<Tx>, work: (tx: Tx) => unknown) {
-    const { name } = request;
-    const attempt = this.#attempt;
-    const { records, service } = attempt.host;
-    refuseInTransaction(`the step "${name}"`);
-    noteTable(attempt.call.record.operation, receipts);
-    const lane = this.#newStep(request);
-    const write = async (tx: Tx): Promise<Outcome> => {
-      const value = await work(tx);
-      if (mayHideFields(value)) await refuseHiddenFields(name, value);
-      if (!objectsIn(value).some((object) => receipts.isEntity(object))) return this.#outcomeOf(name, value);
-      throw new ConfigurationError(`The step "${name}" is rolled back, because it returns an entity. Return its id.`);
-    };
-    let settleTries = 0;
-    lane.settle = async (record) => settleTries++ < SETTLE_TRIES_MAX && receipts.settleStep(records, record, service);
-    lane.work = async () => {
-      const { downstream_key: downstreamKey, fence, recovering = false, wants_receipt_fence } = lane.grant;
-      const owner = { downstreamKey, fence, recovering, confirm: () => attempt.confirm(lane) };
-      const ended = await receipts.runStep(owner, name, lane.claim.fingerprints, write);
-      if (ended.verdict !== 'committed') {
-        const advice = `The transaction "${name}" threw LaterError. Wait in a retry step.`;
-        lane.failure = { error: ended.error instanceof LaterError ? new ConfigurationError(advice) : ended.error };
-        lane.isFenced = recovering && ended.verdict === 'fenced';
-        return ended.verdict === 'unknown' ? 'error' : 'no_effect';
-      }
-      lane.outcome = ended.outcome;
-      if (wants_receipt_fence) lane.receiptFence = ended.fence;
-      if (ended.hookError) {
-        lane.failure = ended.hookError;
-        attempt.fail(ended.hookError.error, name);
-      }
-      return endingOf(ended.outcome);
-    };
-    const outcome = (await attempt.step(lane, 'transaction')) as Outcome;
-    if (!isHalfDone(outcome)) return this.#valueOf(name, outcome);
-    const message = `The step "${name}" has committed before its end, so it may be half done. Check its rows, and remove that commit.`;
-    throw Object.assign(new NotStoredError(), { message });
+  if (!isPlainFunction(effect)) {
+    throw new ConfigurationError(`The step "${name}" needs a plain or async function, not a promise or a generator.`);
   }
-
-  #newStep({ name, id, onFailure, optional }: Request): Lane {
-    const lane = newStep(this.#attempt, name, id, onFailure, { optional });
-    lane.emit = this.#attempt.host.transport.telemetry.start('run', 'run', name);
-    return lane;
+  const check = (options.check ?? options.settlesAfterSeconds) === undefined ? undefined : options;
+  if (check && onFailure !== 'hold' && onFailure !== 'resend') {
+    throw new ConfigurationError(`The step "${name}" is never in doubt, so it takes no check.`);
   }
-
-  #postpone(lane: Lane, { name, onFailure, optional, withinSeconds = 0 }: Request, error: Error): Ending {
-    lane.failure = { error };
-    lane.later = error instanceof LaterError ? error : undefined;
-    if (lane.hasLinks) waitsForCall(lane);
-    if (!lane.later) return 'error';
-    if (onFailure !== 'retry' && !lane.check && (lane.later.retryAfterMs ?? 0) >= withinSeconds * 1000) {
-      lane.later = undefined;
-      throw new ConfigurationError(
-        `The step "${name}" threw LaterError, but can't be sent again by then. Give it a check, or return an id and wait in a retry step.`,
-      );
-    }
-    if (onFailure !== 'retry' || optional) return 'later';
-    for (let batch = ambient().batch as Batch | undefined; batch; batch = batch.outer) {
-      if (batch.steps !== this) continue;
-      if (batch.refusal) {
-        lane.outcome = fromValue(batch.refusal);
-        lane.failure = lane.later = undefined;
-        return 'refusal';
-      }
-      batch.onRefusal.push((refusal) => this.#attempt.abandon(lane, fromValue(refusal)));
-    }
-    return 'later';
-  }
-
-  /** Never throws, because an effect may have happened. */
-  #encode(name: string, value: unknown): Outcome | Promise<Outcome> {
-    if (!mayHideFields(value)) return this.#outcomeOf(name, value);
-    return refuseHiddenFields(name, value).then(
-      () => this.#outcomeOf(name, value),
-      () => notStored(NO_RESULT_STATUS),
-    );
-  }
-
-  #outcomeOf(name: string, value: unknown): Outcome {
-    const note = (what: string) => this.#attempt.changes.add(`The result of "${name}" ${what}.`);
-    return outcomeOf(
-      value,
-      (why) => note(`is not stored (${why})`),
-      (object) => {
-        if (types.isMap(object)) note('has a Map, which JSON turns into a plain object');
-        if (types.isSet(object)) note('has a Set, which JSON turns into an array');
-      },
-    );
-  }
-
-  /** What every attempt gets, the first one too. */
-  #valueOf(name: string, outcome: Outcome): unknown {
-    throwIfDeclined(outcome);
-    return isStored(outcome) ? bodyOf(outcome) : unusable(name, (error) => this.#attempt.fail(error));
-  }
-
-  #warn(what: string): void {
-    this.#attempt.host.transport.logger.warn(`semel: ${this.#attempt.call.record.operation} ${what}`);
-  }
+  return { name, id: options.id, onFailure, optional: Boolean(options.optional), withinSeconds, check };
 }

@@ -1,7 +1,6 @@
-import { Claim } from '../legacy/claim.js';
 import type { RunParams } from '../legacy/run.js';
-import { checkHandler } from '../steps/steps.js';
 import { ConfigurationError, ExpiredError, hasCode, IndeterminateError, SemelError } from '../values/errors.js';
+import { checkHandler } from '../values/functions.js';
 import { type MessageId, messageKey } from '../values/message-key.js';
 
 const RETRY_DELAY_MS = 1000;
@@ -36,23 +35,20 @@ export async function consume<Args extends unknown[]>(
 ): Promise<Disposition> {
   checkHandler(handler);
   let started = false;
-  let claim: Claim | undefined;
   try {
     const { replayed } = await runner.run({ ...params, key: messageKey(params.key) }, (...args) => {
       started = true;
-      claim = args.find((one) => one instanceof Claim);
       return handler(...args);
     });
     return { action: 'ack', duplicate: replayed };
   } catch (error) {
-    if (started ? claim?.cancelled : error instanceof ExpiredError && error.reason === 'cancelled') {
-      return { action: 'ack', duplicate: true, cancelled: true };
-    }
-    if (params.steps && hasCode(error, 'declined')) return { action: 'ack', duplicate: !started };
     // A handler's error may be about another key. The next delivery learns the state of this one.
     if (started || !(error instanceof SemelError)) return { action: 'retry', delayMs: RETRY_DELAY_MS, error };
     if (error instanceof ConfigurationError) throw error;
-    if (error.code === 'not_stored' || (error instanceof ExpiredError && error.reason !== 'too_old')) {
+    if (error instanceof ExpiredError && error.reason === 'cancelled') {
+      return { action: 'ack', duplicate: true, cancelled: true };
+    }
+    if (hasCode(error, 'not_stored', 'declined') || (error instanceof ExpiredError && error.reason !== 'too_old')) {
       return { action: 'ack', duplicate: true };
     }
     const mayRunAgain = error instanceof IndeterminateError && error.mayRunAgain;

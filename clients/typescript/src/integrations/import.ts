@@ -1,7 +1,6 @@
 import type { Semel } from '../client.js';
 import { Lease, now } from '../legacy/lease.js';
 import { claimCommand, type RunParams, type Windows } from '../legacy/run.js';
-import { checkHandler } from '../steps/steps.js';
 import { claimError } from '../transport/answers.js';
 import { needsProof, sendComplete, withClaim } from '../transport/completion.js';
 import { failureReason, failureReport, releaseReport } from '../transport/failures.js';
@@ -11,6 +10,7 @@ import { backoffMs, sleep } from '../transport/retry.js';
 import type { Call } from '../transport/transport.js';
 import { NOT_STARTED, recordsOf } from '../transport/withdrawal.js';
 import { ExpiredError, hasCode, provesNoEffect, SemelError, UnrecordedError } from '../values/errors.js';
+import { checkHandler } from '../values/functions.js';
 import { BATCH_ITEMS_MAX, checkRange } from '../values/limits.js';
 import { type MessageId, messageKey } from '../values/message-key.js';
 import { fromValue } from '../values/outcome.js';
@@ -28,7 +28,7 @@ export interface ImportParams<Row>
   extends Windows,
     RenameOptions,
     Omit<RecoveryOptions, 'onFailure'>,
-    Pick<RunParams, 'operation' | 'principal' | 'tenant' | 'onLapse' | 'ignore' | 'signal' | 'createdAt'> {
+    Pick<RunParams, 'operation' | 'principal' | 'tenant' | 'ignore' | 'signal' | 'createdAt'> {
   rows: Iterable<Row> | AsyncIterable<Row>;
   /** A row's own identifier. Its position is a poor key: it changes when the file is edited. */
   key: (row: Row) => MessageId;
@@ -259,7 +259,7 @@ class Import<Row> {
       const ended = !lease.signal.aborted;
       lease.revoke(error);
       if (provesNoEffect(error)) await this.#release(owned, error.evidence);
-      else if (this.params.onLapse !== 'retake') {
+      else {
         const reason = failureReason(this.semel.transport, error);
         await this.#end('suspend', owned, () => failureReport(reason, ended));
       }
@@ -275,7 +275,7 @@ class Import<Row> {
 
   async #release(owned: Owned<Row>[], evidence: string): Promise<void> {
     const { transport } = this.semel;
-    const reports = owned.map(({ record, grant }) => releaseReport(transport, record, grant, evidence));
+    const reports = owned.map(({ record, grant }) => releaseReport(transport, record, grant.fence, evidence));
     // This is on the way out of an error, which a second error must not hide.
     await Promise.allSettled(
       reports.map((report) => transport.reports.submit(report, { timeoutMs: transport.timeoutMs })),

@@ -26,7 +26,7 @@ function checkStatement({ __knexUid, sql, method }: Statement): void {
   if (!current) return;
   const { scope, connection, dialect } = current;
   if (scope.state === 'failed') {
-    if (scope.options.strict && writes(sql, dialect)) throw scope.refuseWrite();
+    if (writes(sql, dialect)) throw scope.refuseWrite();
     return;
   }
   if (__knexUid !== connection) {
@@ -141,7 +141,7 @@ export class KnexDatabase implements Database<Knex.Transaction> {
     if (!connection.__knexUid) throw unknownInternals('Knex');
     transactions.set(scope, { scope, connection: connection.__knexUid, dialect: this.dialect });
     if (this.dialect === 'postgres') {
-      watchOtherConnections(scope, connection, trx.client.driver.Pool?.prototype ?? {}, scope.options.strict);
+      watchOtherConnections(scope, connection, trx.client.driver.Pool?.prototype ?? {});
     }
     const { commit, rollback } = trx;
     trx.commit = trx.rollback = () => {

@@ -10,16 +10,13 @@ export interface PgClient {
   database?: string;
 }
 
-const transactions = new WeakMap<Scope, { scope: Scope; client: PgClient; refuses: boolean }>();
+const transactions = new WeakMap<Scope, { scope: Scope; client: PgClient }>();
 const wrapped = new WeakSet<object>();
 
-/** Reports the scope's writes to the database of `client` on any other connection, or refuses them. */
-export function watchOtherConnections(scope: Scope, client: PgClient, pool: object, refuses: boolean): void {
-  transactions.set(scope, { scope, client, refuses });
-  if (!wrap(client, 'query', checkingWrites)) {
-    if (refuses) throw unknownInternals('pg');
-    scope.options.warn('has a client that is not from pg, so its writes on other connections are not seen.');
-  }
+/** Refuses the scope's writes to the database of `client` on any other connection. */
+export function watchOtherConnections(scope: Scope, client: PgClient, pool: object): void {
+  transactions.set(scope, { scope, client });
+  if (!wrap(client, 'query', checkingWrites)) throw unknownInternals('pg');
   wrap(pool, 'connect', keepingScope);
 }
 
@@ -54,13 +51,7 @@ function checkingWrites(query: Method): Method {
     // After a failure the pool may lend the transaction's own connection again.
     const isOwn = this === found?.client && found.scope.state === 'running';
     const isBeside = found && !isOwn && this.database === found.client.database;
-    if (isBeside && writes(statementOf(args), 'postgres')) {
-      if (found.refuses) return rejectQuery(args, found.scope.refuseWrite());
-      found.scope.options.warn(
-        "wrote on a connection other than its receipt's, so a retry may repeat that write. Use the transaction that " +
-          "the handler was given, or Receipts from 'semel/typeorm', 'semel/prisma' or 'semel/knex'.",
-      );
-    }
+    if (isBeside && writes(statementOf(args), 'postgres')) return rejectQuery(args, found.scope.refuseWrite());
     return query.apply(this, withBoundCallback(args));
   };
 }

@@ -58,7 +58,7 @@ export class PrismaRouter {
     query: (sql: string) => Promise<unknown>,
     handler: () => T | PromiseLike<T>,
   ): Promise<T> {
-    const guard = this.#dialect === 'mysql' ? new RollbackGuard(scope.options.hasReceipt) : undefined;
+    const guard = this.#dialect === 'mysql' ? new RollbackGuard(scope.hasReceipt) : undefined;
     const open: Open = { scope, transaction: undefined, guard, queriesRunning: 0 };
     const marker = `SELECT '${randomUUID()}'`;
     this.#markers.set(marker, open);

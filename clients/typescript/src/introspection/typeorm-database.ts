@@ -30,7 +30,6 @@ interface Hook {
   createRunner(mode?: string): QueryRunner;
   transactions: WeakMap<Scope, SharedTransaction>;
   isInTransaction(): boolean;
-  isClean(): boolean;
 }
 
 const hooks = new WeakMap<DataSource, Hook>();
@@ -39,9 +38,7 @@ const hooks = new WeakMap<DataSource, Hook>();
 function install(dataSource: DataSource, dialect: Dialect): Hook {
   const create = dataSource.createQueryRunner.bind(dataSource);
   const transactions = new WeakMap<Scope, SharedTransaction>();
-  /** The runners whose transaction has not written yet. */
-  const clean = new WeakSet<QueryRunner>();
-  const guard = binaryGuard(() => Boolean(runningStep() || Scope.find(transactions)?.scope.options.strict));
+  const guard = binaryGuard(() => Boolean(runningStep() || Scope.find(transactions)));
   function createRunner(mode?: string): QueryRunner {
     // `initialize` replaces the list.
     if (!dataSource.subscribers.includes(guard)) dataSource.subscribers.push(guard);
@@ -50,19 +47,13 @@ function install(dataSource: DataSource, dialect: Dialect): Hook {
     const start = runner.startTransaction.bind(runner);
     let startedIn: RunningStep | undefined;
     runner.startTransaction = (isolationLevel) => {
-      if (!runner.isTransactionActive) {
-        startedIn = runningStep();
-        clean.add(runner);
-      }
+      if (!runner.isTransactionActive) startedIn = runningStep();
       return start(isolationLevel);
     };
     runner.query = async (sql, ...rest) => {
       const current = Scope.find(transactions);
       if (current && writes(sql, dialect)) throw current.scope.refuseWrite();
-      if (runner.isTransactionActive && (clean.has(runner) || runningStep()) && writes(sql, dialect)) {
-        refuseOuterWrite(startedIn);
-        clean.delete(runner);
-      }
+      if (runner.isTransactionActive && runningStep() && writes(sql, dialect)) refuseOuterWrite(startedIn);
       return query(sql, ...rest);
     };
     return runner;
@@ -72,8 +63,7 @@ function install(dataSource: DataSource, dialect: Dialect): Hook {
     return current?.scope.state === 'running' ? current.join(create('master')) : createRunner(mode);
   };
   const isInTransaction = (): boolean => dataSource.manager.queryRunner?.isTransactionActive === true;
-  const isClean = (): boolean => clean.has(dataSource.manager.queryRunner as QueryRunner);
-  const hook = { createRunner, transactions, isInTransaction, isClean };
+  const hook = { createRunner, transactions, isInTransaction };
   ambientSources.add(new WeakRef(hook));
   watchSteps();
   hooks.set(dataSource, hook);
@@ -148,7 +138,7 @@ export class TypeOrmDatabase<Manager> implements Database<Manager> {
     const transaction = new SharedTransaction(scope, root, this.dialect, options.isolationLevel, onSavepoint);
     this.#hook.transactions.set(scope, transaction);
     const connection = (await root.connect()) as PgClient;
-    if (this.dialect === 'postgres') watchOtherConnections(scope, connection, driver.master, true);
+    if (this.dialect === 'postgres') watchOtherConnections(scope, connection, driver.master);
     return keeping(connection, () =>
       scope.run(async () => {
         const runner = this.#dataSource.createQueryRunner();

@@ -1,30 +1,17 @@
-import * as rules from '../contract/rules.js';
-import type { Steps } from '../steps/steps.js';
 import { sendComplete } from '../transport/completion.js';
 import { failureReason, failureReport, releaseReport } from '../transport/failures.js';
-import { lostToCancel } from '../transport/key-status.js';
 import type { CallOptions } from '../transport/options.js';
 import { isTemporary, type Owner, type Report } from '../transport/reports.js';
 import { type Call, type Transport, withTrace } from '../transport/transport.js';
 import { shareClasses } from '../values/copies.js';
-import {
-  ConfigurationError,
-  ExpiredError,
-  hasCode,
-  IndeterminateError,
-  messageOf,
-  provesNoEffect,
-  UnrecordedError,
-} from '../values/errors.js';
+import { hasCode, messageOf, provesNoEffect, UnrecordedError } from '../values/errors.js';
 import { addLabel, BEHIND_PROXY } from '../values/labels.js';
 import { OUTCOME_BYTES_MAX, toNote } from '../values/limits.js';
 import { merge } from '../values/merge.js';
-import { fromValue, NO_RESULT_STATUS, notStored, Outcome, UNSTORABLE } from '../values/outcome.js';
+import { fromValue, notStored, type Outcome, UNSTORABLE } from '../values/outcome.js';
 import { downstreamUuid } from '../values/recovery.js';
 import type { Grant, OnFailure, RecordId, WireCheckpoint } from '../values/wire.js';
-import type { Completions } from './completions.js';
 import { type Instant, Lease, now } from './lease.js';
-import type { RequestSteps } from './steps.js';
 
 /** The time limit of the one try that a caller waits for, if its database already has the answer. */
 const SINGLE_TRY_MS = 2000;
@@ -53,10 +40,6 @@ export class Claim {
   readonly downstreamKey: string;
   /** The last checkpoint of an earlier attempt. */
   readonly lastCheckpoint: Checkpoint | undefined;
-  /** @internal The name of a required step that is held because a restore may have lost an attempt at it. */
-  heldStep: string | undefined;
-  /** @internal Whether a refusal was recorded although one step has failed and another may have acted. */
-  isPartial = false;
   readonly #transport: Transport;
   readonly #grant: Grant;
   readonly #lease: Lease;
@@ -68,14 +51,7 @@ export class Claim {
   #queue: Promise<unknown> | undefined;
   #labels: Map<string, string> | undefined;
   #decided = false;
-  #cancelled = false;
   #hasReceipt = false;
-  #receiptFence: string | undefined;
-  #omittedResult: Outcome | undefined;
-  #sentLabels: Record<string, string> | undefined;
-  #steps: RequestSteps | undefined;
-  /** Set for a step that need not wait for its own completion. */
-  #completions: Completions | undefined;
   #gaveUp: 'released' | 'suspended' | undefined;
   #recorded: Outcome | undefined;
 
@@ -141,72 +117,9 @@ export class Claim {
     return this.#signal;
   }
 
-  /** The steps of a request that was claimed with `steps: true`. Throws for any other. */
-  get steps(): Steps {
-    if (this.#steps) return this.#steps;
-    throw new ConfigurationError('This request has no steps. Set steps: true on its call or route.');
-  }
-
-  /** @internal */
-  attach(steps: RequestSteps): void {
-    this.#steps = steps;
-  }
-
-  /** @internal Holds a required step back until the earlier ones are recorded, and releases it if they are not. */
-  async follow(completions: Completions): Promise<void> {
-    try {
-      await completions.recorded();
-      this.#cancel?.throwIfAborted();
-      this.check();
-    } catch (error) {
-      // If the release fails, it is repeated in the background.
-      await this.release('the step was never started').catch(() => {});
-      throw error;
-    }
-    if (this.onFailure === 'receipt' || this.onFailure === 'resend') this.#completions = completions;
-  }
-
-  /** @internal What `complete` has recorded in place of a result that it could not store. */
-  get omittedResult(): Outcome | undefined {
-    return this.#omittedResult;
-  }
-
-  /** @internal Whether a step may have taken effect. */
-  get hasActed(): boolean {
-    return this.#steps?.progress.hasActed === true;
-  }
-
-  /** @internal The labels for a step's claim or a `suspend`: those that the store does not have yet. */
-  get earlyLabels(): Record<string, string> | undefined {
-    if (!this.#labels) return undefined;
-    const unsent = [...this.#labels].filter(([name, value]) => this.#sentLabels?.[name] !== value);
-    return this.#grant.steps && unsent.length > 0 ? Object.fromEntries(unsent) : undefined;
-  }
-
-  /** @internal */
-  noteSentLabels(labels: Record<string, string> | undefined): void {
-    if (labels) this.#sentLabels = { ...this.#sentLabels, ...labels };
-  }
-
   /** @internal Whether `complete` or `release` was called. */
   get decided(): boolean {
     return this.#decided;
-  }
-
-  /** @internal Whether the key is known to have been cancelled before the first step. */
-  get cancelled(): boolean {
-    return this.#cancelled;
-  }
-
-  /** @internal Throws `ExpiredError` if a cancellation is why the store has refused a call with `error`. */
-  async throwIfCancelled(error?: unknown): Promise<void> {
-    if (!this.#steps || this.#steps.progress.hasStarted) return;
-    if (!this.#cancelled && !(await lostToCancel(this.#transport, this.record, error))) return;
-    this.#cancelled = true;
-    this.#untrack?.();
-    const cancelled = new ExpiredError('cancelled');
-    this.#lease.revoke(cancelled);
-    throw cancelled;
   }
 
   /** @internal Whether a proxy in front owns the key. It renews the lease and reports the outcome. */
@@ -236,29 +149,10 @@ export class Claim {
 
   /**
    * @internal A retry could learn the result from a receipt. So `complete` and `release` try once, leave the rest to the
-   * background, and throw only if the store refuses them. This never applies to a request with steps.
+   * background, and throw only if the store refuses them.
    */
   relyOnReceipt(): void {
-    this.#hasReceipt = !this.#steps;
-  }
-
-  /** @internal Takes the fence of the attempt that committed this step's receipt, for `complete` to report. */
-  noteReceiptFence(fence: string | undefined): void {
-    if (!this.#grant.wants_receipt_fence) return;
-    this.#receiptFence = fence;
-    // An earlier attempt's receipt may prove that a restore has lost later steps, so their claims must wait for it.
-    if (fence !== this.fence) this.#completions = undefined;
-  }
-
-  /** @internal Repeats the claim of a request that may have lost steps, to learn whether it has turned out to be new. */
-  async refreshMethod(): Promise<void> {
-    if (this.onFailure !== 'resend') return;
-    await this.#steps?.completions.answered();
-    // The claim would then start another attempt.
-    if (this.#decided || this.#gaveUp || !this.#lease.isLive) return;
-    const call = { signal: this.#cancel, trace: this.#trace, forClaim: true };
-    const answer = await this.#transport.call<Grant>('claim', { ...this.#grant.claim }, call).catch(() => undefined);
-    if (answer?.fence === this.fence) Object.assign(this, { onFailure: answer.on_failure });
+    this.#hasReceipt = true;
   }
 
   /** @internal See `Lease.confirm`. */
@@ -272,7 +166,7 @@ export class Claim {
   }
 
   /**
-   * Adds a label that is stored with the next step or the outcome, so that `semel find VALUE` finds the request. It never throws: the
+   * Adds a label that is stored with the outcome, so that `semel find VALUE` finds the request. It never throws: the
    * value becomes text of at most 256 bytes, and an empty label or a 17th is logged and left out. So is any label
    * behind `semel proxy`, which records the outcome.
    */
@@ -293,37 +187,17 @@ export class Claim {
 
   /**
    * Durably records a JSON value or an `Outcome`, or throws `UnrecordedError`. A result that is too large or not
-   * serializable still completes the key, and replays throw `NotStoredError`. If a required step is open or was skipped,
-   * it records nothing and throws `IndeterminateError`.
+   * serializable still completes the key, and replays throw `NotStoredError`.
    *
    * @returns The serialized result, if it could be serialized.
    */
   async complete(result: unknown): Promise<Outcome | undefined> {
     this.#decided = true;
-    if (this.#steps) {
-      const { progress, completions } = this.#steps;
-      await progress.claimed();
-      await completions.answered();
-      await this.throwIfCancelled();
-      if (completions.failure) return this.#leaveUnfinished(rules.STEP_OPEN);
-      const obstacle = progress.obstacle(result instanceof Outcome ? result.status : 200);
-      if (obstacle) return this.#leaveUnfinished(obstacle);
-    }
-    const failedStep = this.#steps?.progress.failedAfterEffect;
-    if (failedStep) {
-      this.#labels ??= new Map();
-      addLabel(this.#labels, 'failed_step', failedStep);
-    }
     let outcome: Outcome | undefined;
     let stored: Outcome;
     const omitResult = (error: unknown): Outcome => {
       this.#warn('completed, but its result cannot be replayed', error);
-      const isStep = this.#grant.claim && 'step_of' in this.#grant.claim;
-      this.#omittedResult = notStored(
-        isStep && outcome?.status === 200 ? NO_RESULT_STATUS : outcome?.status,
-        outcome?.headers,
-      );
-      return this.#omittedResult;
+      return notStored(outcome?.status, outcome?.headers);
     };
     try {
       outcome = fromValue(result);
@@ -337,7 +211,6 @@ export class Claim {
       fence: this.fence,
       outcome: stored,
       labels,
-      receipt_fence: this.#receiptFence,
     });
     const complete = (call: Call): Promise<unknown> => sendComplete(this.#transport, command(), this.#grant, call);
     const send = (call: Call): Promise<unknown> =>
@@ -350,12 +223,7 @@ export class Claim {
       (outcome?.body.length ?? 0) +
       JSON.stringify(stored.headers).length +
       (labels ? JSON.stringify(labels).length : 0);
-    const record = () => this.#record({ method: 'complete', status: String(stored.status), bytes, send }, outcome);
-    // After a lapse, the store refuses the next claim until it has this result.
-    await (this.#completions && this.#lease.isLive ? this.#completions.start(record) : record());
-    this.isPartial = failedStep !== undefined;
-    if (failedStep)
-      this.#warn('was refused although a step may have taken effect', `its step "${failedStep}" has failed`);
+    await this.#record({ method: 'complete', status: String(stored.status), bytes, send }, outcome);
     return outcome;
   }
 
@@ -364,8 +232,6 @@ export class Claim {
       await this.#report(report);
       this.#recorded = outcome;
     } catch (error) {
-      if (this.#cancelled) throw error;
-      if (this.#steps && hasCode(error, 'wrong_state')) return await this.#leaveUnfinished(rules.STEP_OPEN);
       throw new UnrecordedError(outcome ?? notStored(), error);
     } finally {
       this.#lease.stop();
@@ -377,21 +243,12 @@ export class Claim {
    * `recovering`, the key stays indeterminate, and only the same request can run again.
    */
   async release(evidence: string): Promise<void> {
-    await this.#release(evidence);
-  }
-
-  /** @internal Frees a transaction step even if it is `recovering`: it has no receipt, and a fence row has committed. */
-  releaseFenced(evidence: string): Promise<void> {
-    return this.#release(evidence, true);
-  }
-
-  async #release(evidence: string, fenced?: true): Promise<void> {
     this.#decided = true;
     this.#gaveUp = 'released';
     this.#lease.stop();
     await this.#report({
       method: 'release',
-      send: (call) => this.#call('release', { evidence: toNote(evidence), fenced }, call),
+      send: (call) => this.#call('release', { evidence: toNote(evidence) }, call),
     });
   }
 
@@ -402,7 +259,7 @@ export class Claim {
   async suspend(reason: string, { ended = false }: { ended?: boolean } = {}): Promise<void> {
     this.#gaveUp = 'suspended';
     this.#lease.revoke();
-    const params = { ...failureReport(reason, ended), labels: this.earlyLabels };
+    const params = failureReport(reason, ended);
     const send = (call: Call) => this.#call('suspend', params, call);
     const timeoutMs = Math.min(this.#transport.timeoutMs, this.#transport.reportTimeoutMs);
     await this.#report({ method: 'suspend', send }, timeoutMs).catch(() => {
@@ -417,19 +274,12 @@ export class Claim {
     this.#decided = true;
     this.#gaveUp = 'released';
     this.#lease.stop();
-    await this.#report(releaseReport(this.#transport, this.record, this.#grant, error.evidence));
+    await this.#report(releaseReport(this.#transport, this.record, this.fence, error.evidence));
   }
 
   /** @internal A handler that was told to stop may have ended without waiting for its work. */
   failBecause(reason: string, ended: boolean): Promise<void> {
     return this.suspend(reason, { ended: ended && !this.signal.aborted });
-  }
-
-  /** Ends an attempt whose outcome would not cover all of the request's steps. */
-  async #leaveUnfinished(reason: string): Promise<never> {
-    await this.suspend(reason, { ended: true });
-    await this.throwIfCancelled();
-    throw new IndeterminateError(reason, { mayRunAgain: true, retryAfterMs: rules.DEFAULT_RETRY_AFTER_MS });
   }
 
   async #report(
@@ -443,10 +293,8 @@ export class Claim {
     this.#untrack?.();
     const limit = this.#hasReceipt ? { onceMs: Math.min(SINGLE_TRY_MS, timeoutMs) } : { timeoutMs };
     try {
-      if (this.#steps) await this.#steps.completions.answered();
-      if (!this.nested && !this.#cancelled) await this.#inOrder(() => reports.submit(report, limit));
+      if (!this.nested) await this.#inOrder(() => reports.submit(report, limit));
     } catch (error) {
-      await this.throwIfCancelled(error);
       if (!this.#hasReceipt || !isTemporary(error)) throw error;
     } finally {
       untrack();

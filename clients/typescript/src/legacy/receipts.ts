@@ -12,7 +12,6 @@ import {
   SETTLE_RETRY_MS,
   type Writer,
 } from '../receipts/receipts.js';
-import { checkHandler } from '../steps/steps.js';
 import {
   ConfigurationError,
   IndeterminateError,
@@ -22,6 +21,7 @@ import {
   OFF_PATH,
 } from '../values/errors.js';
 import { SCHEME_WITHOUT_DEFAULTS } from '../values/fingerprint.js';
+import { checkHandler } from '../values/functions.js';
 import { merge } from '../values/merge.js';
 import { checkStored, decodeOutcome, Outcome } from '../values/outcome.js';
 import type { WireFingerprint } from '../values/wire.js';
@@ -32,11 +32,8 @@ import { type ClaimParams, fingerprintsOf, type RunParams, type RunResult, runRe
 const RETRY_SOON = { mayRunAgain: true, retryAfterMs: SETTLE_RETRY_MS };
 
 export type Handler<Tx, T> = (tx: Tx, claim: Claim) => T | PromiseLike<T>;
-interface Params extends Omit<RunParams, 'onLapse' | 'onFailure' | 'resendForSeconds' | 'steps'> {
-  /** @internal See `ScopeOptions`. */
-  strict?: boolean;
-}
-export type Prepared = ClaimParams & { fingerprints: WireFingerprint[]; strict?: boolean };
+type Params = Omit<RunParams, 'onFailure' | 'resendForSeconds'>;
+export type Prepared = ClaimParams & { fingerprints: WireFingerprint[] };
 export type Settlement = { committed: boolean; reported?: Promise<unknown> };
 
 function hasEmptyFields(fingerprints: WireFingerprint[]): boolean {
@@ -66,7 +63,7 @@ export class BaseReceipts<Tx> extends ReceiptProtocol<Tx> {
    * Once MySQL or MariaDB has rolled back by itself, every later statement fails instead of committing alone.
    *
    * After the commit it tries for at most 2 s to record the result, and leaves the rest to the background. So does a route
-   * with `onFailure` whose handler has committed a receipt. A step always waits.
+   * with `onFailure` whose handler has committed a receipt.
    */
   run<T>(params: Params, handler: Handler<Tx, T>): Promise<RunResult<T>> {
     return this.prepare(params, handler, async (prepared, observed) => {
@@ -83,12 +80,11 @@ export class BaseReceipts<Tx> extends ReceiptProtocol<Tx> {
     run: (params: Prepared, handler: Handler<Tx, T>) => Promise<RunResult<T>>,
   ): Promise<RunResult<T>> {
     checkHandler(handler);
-    const { onFailure = 'receipt', steps }: ClaimParams = params;
+    const { onFailure = 'receipt' }: ClaimParams = params;
     if (onFailure !== 'receipt') throw new ConfigurationError('Receipts sets onFailure itself. Remove onFailure.');
-    if (steps) throw new ConfigurationError('Set steps on the client, and pass Receipts to steps.transaction().');
     const fingerprints = fingerprintsOf(params);
     const request = params.keepRequest ? params.request : undefined;
-    const claimParams = merge(params, { fingerprints, onFailure, request, ignore: undefined, onLapse: undefined });
+    const claimParams = merge(params, { fingerprints, onFailure, request, ignore: undefined });
     return this.#semel.transport.telemetry.run(params.operation, (entered) =>
       run(claimParams, (tx, claim) => {
         entered();
@@ -107,8 +103,7 @@ export class BaseReceipts<Tx> extends ReceiptProtocol<Tx> {
         const { records, defaultService } = this.#semel;
         await this.settle(records, error.record ?? params, params.service ?? defaultService, params, error);
       });
-      // A request cannot finish before the store has its steps.
-      if (!params.stepOf) found?.claim?.relyOnReceipt();
+      found?.claim?.relyOnReceipt();
       if (found?.claim?.recovering && hasEmptyFields(params.fingerprints)) await this.#readRecord(found.claim, params);
       if (found) return found.claim ?? found.outcome;
     }
@@ -132,8 +127,6 @@ export class BaseReceipts<Tx> extends ReceiptProtocol<Tx> {
   protected writerOf(claim: Claim, params: Prepared): Writer {
     return {
       owner: claim,
-      operation: params.operation,
-      strict: params.strict === true,
       fingerprints: params.fingerprints,
       recorded: () => this.#recorded.get(claim),
       readRecord: () => this.#readRecord(claim, params),
@@ -148,30 +141,24 @@ export class BaseReceipts<Tx> extends ReceiptProtocol<Tx> {
       const progress: Progress = { hasRow: false };
       let result: Applied;
       try {
-        const kind = params.stepOf ? 'step' : 'run';
-        result = await this.commit(this.writerOf(claim, params), kind, progress, (tx) => handler(tx, claim));
+        result = await this.commit(this.writerOf(claim, params), 'run', progress, (tx) => handler(tx, claim));
       } catch (error) {
         if (error instanceof CommitUnknown) {
           await claim.suspend('the result of COMMIT is unknown', { ended: true });
           if (attempt < ATTEMPTS_MAX) continue;
           throw new IndeterminateError(error.message, { ...RETRY_SOON, cause: error.cause });
         }
-        // An open step would keep its request from recording a refusal.
-        const fenced =
-          progress.hasRow && params.stepOf && claim.recovering && (await this.fenceOff(claim))?.outcome === null;
-        const evidence = 'the transaction was rolled back';
         // If the release fails, it is repeated in the background.
-        await (fenced ? claim.releaseFenced(evidence) : claim.release(evidence)).catch(() => {});
+        await claim.release('the transaction was rolled back').catch(() => {});
         if (progress.hasRow || !claim.recovering) throw error;
         throw new IndeterminateError(`could not read the receipt: ${messageOf(error)}`, {
           ...RETRY_SOON,
           cause: error,
         });
       }
-      claim.noteReceiptFence(result.fence);
       await claim.complete(result.outcome);
       if (progress.hookError) throw progress.hookError.error;
-      return params.stepOf ? runResult(result.outcome, result.replayed) : toResult(result);
+      return toResult(result);
     }
   }
 

@@ -1,8 +1,7 @@
-// `Semel.run` and `Semel.claim`, on which every older form is built.
+// `Semel.run` and `Semel.claim`: one effect under a key.
 import { randomUUID } from 'node:crypto';
 import type { Semel } from '../client.js';
 import { toCreatedAt } from '../contract/first-sent.js';
-import { checkHandler } from '../steps/steps.js';
 import { claimError, replayedOutcome } from '../transport/answers.js';
 import { withClaim } from '../transport/completion.js';
 import { lostToCancel } from '../transport/key-status.js';
@@ -10,28 +9,19 @@ import type { CallOptions } from '../transport/options.js';
 import type { Entered } from '../transport/telemetry.js';
 import type { Call } from '../transport/transport.js';
 import { isInDoubt, recordsOf, withdraw } from '../transport/withdrawal.js';
-import { ConfigurationError, DeclinedError, ExpiredError } from '../values/errors.js';
+import { ConfigurationError, ExpiredError } from '../values/errors.js';
 import { Fingerprint } from '../values/fingerprint.js';
+import { checkHandler } from '../values/functions.js';
 import { keptJson } from '../values/kept-request.js';
 import { checkRange } from '../values/limits.js';
 import { merge } from '../values/merge.js';
-import { checkStored, fromValue, isDeclined, type Jsonified, notStored, type Outcome } from '../values/outcome.js';
+import { checkStored, isDeclined, type Jsonified, notStored, type Outcome } from '../values/outcome.js';
 import { checkRecovery, type RecoveryOptions } from '../values/recovery.js';
 import { formerIdentities, type RenameOptions } from '../values/rename.js';
 import { throwIfDeclined } from '../values/step-results.js';
-import type {
-  ClaimAnswer,
-  ClaimCommand,
-  NoGrant,
-  OnFailure,
-  RecordId,
-  StepOf,
-  WireFingerprint,
-} from '../values/wire.js';
+import type { ClaimAnswer, ClaimCommand, NoGrant, OnFailure, RecordId, WireFingerprint } from '../values/wire.js';
 import { Claim } from './claim.js';
-import type { Completions } from './completions.js';
 import { now } from './lease.js';
-import { RequestSteps } from './steps.js';
 
 /** Settings that default to the operation's policy on the server. */
 export interface Windows {
@@ -58,8 +48,6 @@ export interface RunParams extends RecordId, Windows, RecoveryOptions, RenameOpt
   fingerprint?: Fingerprint;
   /** How long to wait for a concurrent attempt before throwing `InProgressError`. */
   waitMs?: number;
-  /** Prefer `onFailure`. `retake` lets a retry run after a crash, so the effect must be safe to repeat. */
-  onLapse?: 'hold' | 'retake';
   /** Shown to operators and resolvers. `semel find` searches their values. */
   labels?: Record<string, string>;
   /** When the request was first sent. One that is older than the evidence window is rejected as expired. */
@@ -69,13 +57,7 @@ export interface RunParams extends RecordId, Windows, RecoveryOptions, RenameOpt
    * key is new, so it must be the same in every retry. Never pass the time of arrival or a broker's timestamp.
    */
   createdAt?: Date | number | string;
-  /** Promises that each effect of the handler is in one of `claim.steps`, so that a retry goes on after any failure. */
-  steps?: boolean;
-  /** @internal Makes the claim a step. */
-  stepOf?: StepOf;
-  /** @internal Those of a required step's request. */
-  completions?: Completions;
-  /** @internal Those of another claim or a record. They replace that of `request`. */
+  /** @internal They replace those of `request`. */
   fingerprints?: WireFingerprint[];
 }
 
@@ -125,11 +107,10 @@ export function claimCommand(record: RecordId, params: ClaimParams, defaultServi
   return {
     record,
     fingerprints,
-    formerly: params.stepOf ? undefined : formerIdentities(record, fingerprints, params),
+    formerly: formerIdentities(record, fingerprints, params),
     attempt_id: randomUUID(),
     staged: true,
     lease_ms: leaseMs,
-    on_lapse: params.onLapse,
     on_failure: params.onFailure,
     resend_for_s: params.resendForSeconds,
     service: params.service ?? defaultService,
@@ -160,7 +141,8 @@ export async function run<T>(semel: Semel, params: RunParams, handler: Handler<T
   const result = await semel.transport.telemetry.run(params.operation, (entered) =>
     runOnce(semel, params, handler, entered),
   );
-  if (params.steps) throwIfDeclined(result.outcome);
+  // A request with steps of an earlier release may have recorded a refusal.
+  throwIfDeclined(result.outcome);
   return result;
 }
 
@@ -172,18 +154,13 @@ async function runOnce<T>(
 ): Promise<RunResult<T>> {
   const { claim, outcome: replay } = await semel.claim(params);
   if (!claim) return runResult(replay, true);
-  entered(claim);
+  entered();
   let result: T;
   try {
     result = await handler(claim);
   } catch (error) {
-    if (params.steps && error instanceof DeclinedError && !claim.decided) {
-      const refusal = fromValue(error);
-      await claim.complete(refusal);
-      return runResult(refusal, false);
-    }
     await claim.fail(error, { ended: true });
-    throw claim.cancelled ? new ExpiredError('cancelled') : error;
+    throw error;
   }
   const outcome = claim.recorded ?? (await claim.complete(result));
   return outcome ? runResult(outcome, false) : { value: result as Jsonified<T>, outcome: notStored(), replayed: false };
@@ -193,16 +170,11 @@ async function runOnce<T>(
 export async function claimWith(semel: Semel, params: ClaimParams, members: { never_retake?: true }): Promise<Claimed> {
   checkRecovery(params, { allowReceipt: true });
   const command = claimCommand(semel.records.identify(params), params, semel.defaultService);
-  if (params.steps) Object.assign(command, { staged: false, steps: true });
-  if (params.stepOf) Object.assign(command, { staged: false, step_of: params.stepOf });
   const answer = await acquire(semel, merge(command, members) as ClaimCommand, params);
-  if (answer instanceof Claim) {
-    if (params.completions) await answer.follow(params.completions);
-    return { claim: answer };
-  }
+  if (answer instanceof Claim) return { claim: answer };
   if (answer.answer !== 'completed') throw claimError(answer);
   const outcome = replayedOutcome(answer);
-  if (!params.stepOf && !(params.steps && isDeclined(outcome))) checkStored(outcome);
+  if (!isDeclined(outcome)) checkStored(outcome);
   return { outcome, completedAt: new Date(answer.completed_at), stale: answer.stale };
 }
 
@@ -229,18 +201,12 @@ export async function acquire(
     if (answer.answer !== 'new') return answer;
     answer = withClaim(answer, command);
     const record = answer.record ?? command.record;
-    if (command.steps) {
-      // Its first step begins it.
-      const claim = await Claim.start(semel.transport, record, answer, sentAt, { signal, trace });
-      claim.attach(new RequestSteps(semel, claim, command, answer, { signal, timeoutMs, trace }));
-      return claim;
-    }
     return await (command.staged || answer.phase === 'staged'
       ? Claim.begin(semel.transport, record, answer, { signal, timeoutMs, trace })
       : Claim.start(semel.transport, record, answer, sentAt, { signal, trace }));
   } catch (error) {
     const grant = answer?.answer === 'new' ? answer : undefined;
-    if (grant && !command.step_of && (await lostToCancel(semel.transport, grant.record ?? command.record, error))) {
+    if (grant && (await lostToCancel(semel.transport, grant.record ?? command.record, error))) {
       throw new ExpiredError('cancelled');
     }
     if (grant || isInDoubt(error)) withdraw(semel.transport, command, grant, trace);

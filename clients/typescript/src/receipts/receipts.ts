@@ -1,7 +1,7 @@
 // Transactional receipts: an effect and its proof commit together, so the database can settle any crash.
 
+import type { Ended, Owner } from '../durable/steps.js';
 import type { Question } from '../integrations/resolver.js';
-import type { Ended, Owner } from '../steps/steps.js';
 import type { CallOptions } from '../transport/options.js';
 import type { Records, Verdict } from '../transport/records.js';
 import { sleep } from '../transport/retry.js';
@@ -31,7 +31,6 @@ export const SETTLE_RETRY_MS = 1000;
 const SETTLE_PAUSE_MS = 250;
 const INVESTIGATION_MS = 2000;
 const CLEANUP_BATCH_ROWS = 1000;
-const WARNED_OPERATIONS_MAX = 1000;
 /** Operations with a longer evidence window than their tenant's may share the table. */
 const AGE_SECONDS_MIN = 30 * 86_400;
 /** Written before the handler runs, so that an effect never commits without a receipt, whoever commits it. */
@@ -57,9 +56,6 @@ export interface CleanUpParams {
 /** An attempt that writes a receipt. */
 export interface Writer {
   owner: Owner;
-  operation: string;
-  /** See `ScopeOptions`. */
-  strict: boolean;
   fingerprints: WireFingerprint[];
   /** The fingerprints of its record, where they may differ from its own, once `readRecord` has asked for them. */
   recorded?(): WireFingerprint[] | undefined;
@@ -109,7 +105,6 @@ export class ReceiptProtocol<Tx> {
   readonly #table: Table;
   readonly #maxResultBytes: number;
   readonly #adopt: boolean;
-  readonly #warned = new Set<string>();
 
   protected constructor(semel: Client, database: Database<Tx>, options: ReceiptsOptions) {
     const { table = 'semel_receipts', maxResultBytes = OUTCOME_BYTES_DEFAULT, adopt = false } = options;
@@ -133,13 +128,8 @@ export class ReceiptProtocol<Tx> {
   }
 
   /** @internal A transaction step of a durable function. It leaves claims and reports to its caller, and never throws. */
-  async runStep(
-    owner: Owner,
-    operation: string,
-    fingerprints: WireFingerprint[],
-    work: (tx: Tx) => Promise<Outcome>,
-  ): Promise<Ended> {
-    const writer = { owner, operation, strict: true, fingerprints };
+  async runStep(owner: Owner, fingerprints: WireFingerprint[], work: (tx: Tx) => Promise<Outcome>): Promise<Ended> {
+    const writer = { owner, fingerprints };
     for (let attempt = 1; ; attempt++) {
       const progress: Progress = { hasRow: false };
       try {
@@ -170,7 +160,7 @@ export class ReceiptProtocol<Tx> {
   /** @internal Commits `work` with its receipt in a transaction of its own, unless there is one. */
   protected async commit(
     writer: Writer,
-    kind: 'run' | 'step' | 'durable',
+    kind: 'run' | 'durable',
     progress: Progress,
     work: (tx: Tx) => unknown,
   ): Promise<Applied> {
@@ -277,11 +267,7 @@ export class ReceiptProtocol<Tx> {
     await owner.confirm();
     const query = this.#database.query(tx);
     if (receipt !== 'new') await this.#table.write(query, this.#provisional(writer));
-    const scope = new Scope({
-      strict: writer.strict,
-      hasReceipt: () => this.#table.hasReceipt(query, owner.downstreamKey, owner.fence),
-      warn: (message) => this.#warnOnce(writer.operation, message),
-    });
+    const scope = new Scope(() => this.#table.hasReceipt(query, owner.downstreamKey, owner.fence));
     try {
       const outcome = fromValue(await this.#database.confine(tx, scope, work));
       if (outcome.body.length > this.#maxResultBytes) {
@@ -305,12 +291,6 @@ export class ReceiptProtocol<Tx> {
         await this.#table.raiseFence(this.#database.query(tx), owner.downstreamKey, owner.fence);
       return row;
     }).catch(() => undefined);
-  }
-
-  #warnOnce(operation: string, message: string): void {
-    if (this.#warned.has(operation) || this.#warned.size >= WARNED_OPERATIONS_MAX) return;
-    this.#warned.add(operation);
-    this.#semel.transport.logger.warn(`semel: the handler of ${operation} ${message}`);
   }
 
   #adopts({ onFailure }: Attempt): boolean {

@@ -7,14 +7,6 @@ function current(): Scope | undefined {
   return ambient().transaction as Scope | undefined;
 }
 
-export interface ScopeOptions {
-  /** Refuses a write on another connection even where a release allowed it. */
-  strict: boolean;
-  /** Whether the transaction still has its provisional receipt, and so has not been rolled back. */
-  hasReceipt(): Promise<boolean>;
-  warn(message: string): void;
-}
-
 export class Scope {
   /**
    * Work that a handler started keeps its scope. After `returned` that is background work. After `failed` it is the rest
@@ -27,7 +19,8 @@ export class Scope {
   private readonly parent = current();
   #lastError: unknown;
 
-  constructor(readonly options: ScopeOptions) {}
+  /** `hasReceipt` says whether the transaction still has its provisional receipt, and so has not been rolled back. */
+  constructor(readonly hasReceipt: () => Promise<boolean>) {}
 
   /** What `entries` has for the innermost of the caller's scopes that is in it and has not returned. */
   static find<T>(entries: WeakMap<Scope, T>): T | undefined {

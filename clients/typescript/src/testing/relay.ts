@@ -68,7 +68,7 @@ export class Relay {
     if (method === 'claim') {
       const grant = JSON.parse(answer.text);
       const { downstream_key, fence, record = body.record } = grant;
-      // A step's result that cannot be stored is then an error at once, and not only in a retry.
+      // Each step's result then has a completion of its own, at which a test can crash.
       if (grant.steps) answer.text = JSON.stringify({ ...grant, test_kit: true });
       if (downstream_key && fence) this.#grants.set(downstream_key, { record, fence });
     }

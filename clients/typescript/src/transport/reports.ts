@@ -141,11 +141,6 @@ export class Reports {
     return this.#queue.size === 0;
   }
 
-  /** Whether a report of this record waits for the store. */
-  has(record: RecordId): boolean {
-    return [...this.#queue.values()].some((report) => isSameRecord(record, report.record));
-  }
-
   /** Sends the queued reports of these records, which a claim must not overtake. Throws if no claim may be made. */
   async beforeClaim(records: readonly RecordId[], call: Call): Promise<void> {
     const own = [...this.#queue.values()].filter((report) => records.some((one) => isSameRecord(one, report.record)));

@@ -128,17 +128,6 @@ export class Sharing {
     }
   }
 
-  /** Holds even a lone call in this turn of the event loop, so that others can join it. False if none could. */
-  gather(endpoint: string, onEnd: () => void): boolean {
-    if (this.#callsMax(endpoint) < 2 || !this.#isEnabled()) return false;
-    this.#active++;
-    setImmediate(() => {
-      this.#active--;
-      onEnd();
-    });
-    return true;
-  }
-
   #hold(call: Outgoing, cancellation: Cancellation): Promise<Reply | 'alone'> | 'alone' {
     const body = call.body();
     const bodyBytes = Buffer.byteLength(body);

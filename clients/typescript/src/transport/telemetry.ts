@@ -20,7 +20,7 @@ export interface SemelEvent {
   readonly operation: string;
   /**
    * - `call`: `ok` or an error code.
-   * - `run`: `ran`, `replayed`, `partial`, `waiting`, `no_effect`, `failed`, `unrecorded` or an error code.
+   * - `run`: `ran`, `replayed`, `waiting`, `no_effect`, `failed`, `unrecorded` or an error code.
    * - `report`: `queued`, `recorded`, `refused` or `dropped`.
    */
   readonly result: string;
@@ -28,7 +28,7 @@ export interface SemelEvent {
 }
 
 export type Emit = (result: string) => void;
-export type Entered = (claim?: { isPartial: boolean }) => void;
+export type Entered = () => void;
 
 export function errorCode(error: unknown): string {
   if (error instanceof SemelError) return error.code;
@@ -94,12 +94,12 @@ export class Telemetry {
     work: (entered: Entered) => Promise<R>,
   ): Promise<R> {
     const emit = this.start('run', 'run', operation);
-    let entered: { isPartial?: boolean } | undefined;
+    let entered = false;
     try {
-      const result = await work((claim) => {
-        entered = claim ?? {};
+      const result = await work(() => {
+        entered = true;
       });
-      emit(result.replayed ? 'replayed' : entered?.isPartial ? 'partial' : 'ran');
+      emit(result.replayed ? 'replayed' : 'ran');
       return result;
     } catch (error) {
       emit(entered ? handlerResult(error) : errorCode(error));

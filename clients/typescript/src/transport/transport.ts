@@ -136,11 +136,6 @@ export class Transport {
     }
   }
 
-  /** See `Sharing.gather`. */
-  gather(onEnd: () => void): boolean {
-    return this.#sharing.gather(this.#endpoints.current, onEnd);
-  }
-
   #admit<T>(method: string, params: object, call: Call): Promise<T> {
     if (!this.#isDownFor(call)) return this.#retry(method, params, call);
     const waitUntil = performance.now() + (call.waitMs ?? 0);

@@ -36,7 +36,7 @@ export function withdraw(
   async function send(call: Call): Promise<void> {
     const traced = { ...call, trace };
     const grant = known ?? (await findGrant(transport, command, failedAt, traced));
-    if (grant) await releaseReport(transport, grant.record ?? command.record, grant, NOT_STARTED).send(traced);
+    if (grant) await releaseReport(transport, grant.record ?? command.record, grant.fence, NOT_STARTED).send(traced);
   }
   transport.reports.add({
     method: 'release',
@@ -58,7 +58,7 @@ async function findGrant(
 ): Promise<StoredRecord | Granted | undefined> {
   const askedAt = performance.now();
   const isRecent = askedAt - failedAt < IN_FLIGHT_MS;
-  // The lease of a staged claim frees its key. The store stages a request with steps by itself.
+  // The lease of a staged claim frees its key. The store stages a call by itself.
   if ((command.staged || command.steps) && !isRecent) return undefined;
   let found = await read(transport, command, call);
   if (!found && !isRecent) {
@@ -75,7 +75,7 @@ async function findGrant(
   }
   // A step cannot be staged, and a worker creates no record.
   if (!isRecent || command.step_of || command.resumes) return undefined;
-  const repeat = { ...command, staged: !command.steps, lease_ms: REPEAT_LEASE_MS, ttl_ms: IN_FLIGHT_MS };
+  const repeat = { ...command, staged: true, lease_ms: REPEAT_LEASE_MS, ttl_ms: IN_FLIGHT_MS };
   const answer = await transport.call<ClaimAnswer>('claim', repeat, call);
   return answer.answer === 'new' && !answer.nested ? answer : undefined;
 }

@@ -255,7 +255,7 @@ export class LaterError extends SemelError {
 }
 
 /**
- * A definite refusal, such as a declined card. Throw it in a step, or in a function that has steps. It is stored like a
+ * A definite refusal, such as a declined card. Throw it in a step, or in a durable function. It is stored like a
  * result, so every later attempt gets it again. `data` is a JSON value of up to 16 KiB, which `httpAnswer` shows.
  * Only `data` is stored, so a step that throws a subclass is rejected with a plain `DeclinedError`.
  */

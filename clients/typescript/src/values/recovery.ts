@@ -3,6 +3,7 @@
 import { createHash } from 'node:crypto';
 import { ConfigurationError } from './errors.js';
 import { checkRange, isName, NAME_BYTES_MAX } from './limits.js';
+import { refuseRemoved } from './removed.js';
 import type { OnFailure } from './wire.js';
 
 export const RESEND_SECONDS_MAX = 2 ** 32 - 1;
@@ -36,21 +37,16 @@ export function downstreamUuid(downstreamKey: string, step?: string): string {
   return bytes.toString('hex', 0, 16).replace(/^(.{8})(.{4})(.{4})(.{4})/, '$1-$2-$3-$4-');
 }
 
-export const NOT_WITH_STEPS = 'does not apply with steps, because each step has its own. Remove it.';
-
 /** Throws for options that are wrong under any policy. */
 export function checkRecovery(
-  options: Omit<RecoveryOptions, 'onFailure'> & { onFailure?: OnFailure; onLapse?: string; steps?: boolean },
+  options: Omit<RecoveryOptions, 'onFailure'> & { onFailure?: OnFailure },
   { allowReceipt = false } = {},
 ): void {
-  const { onFailure, resendForSeconds, keepRequest = false, steps = false } = options;
+  const { onFailure, resendForSeconds, keepRequest = false } = options;
+  refuseRemoved(options);
   checkRange({ resendForSeconds }, 1, RESEND_SECONDS_MAX);
   checkService(options.service);
   if (typeof keepRequest !== 'boolean') throw new ConfigurationError('keepRequest must be true or false.');
-  if (typeof steps !== 'boolean') throw new ConfigurationError('steps must be true or false.');
-  for (const option of steps ? (['onFailure', 'onLapse', 'resendForSeconds'] as const) : []) {
-    if (options[option] !== undefined) throw new ConfigurationError(`${option} ${NOT_WITH_STEPS}`);
-  }
   if (onFailure === undefined) return;
   if (!['hold', 'resend', 'retry', 'receipt'].includes(onFailure)) {
     throw new ConfigurationError("onFailure must be 'hold', 'resend' or 'retry'.");
@@ -60,7 +56,6 @@ export function checkRecovery(
       "This call writes no receipt. Use Receipts from 'semel/pg', 'semel/knex', 'semel/typeorm' or 'semel/prisma', which sets onFailure.",
     );
   }
-  if (options.onLapse !== undefined) throw new ConfigurationError('onFailure replaces onLapse. Remove onLapse.');
   if ((onFailure === 'resend') !== (resendForSeconds !== undefined)) {
     throw new ConfigurationError(`Set onFailure: 'resend' and resendForSeconds together. ${RESEND_FORM}`);
   }

@@ -1,4 +1,4 @@
-// Reads the stored outcome of a step, or of a request with steps.
+// Reads the stored outcome of a step, or of a call.
 import { DeclinedError, UnusableResultError } from './errors.js';
 import { isDeclined, isStored, NO_RESULT_STATUS, type Outcome } from './outcome.js';
 

@@ -4,7 +4,7 @@ import { it } from 'node:test';
 import { Exclude, Expose, Transform } from 'class-transformer';
 import { ConflictError, Fingerprint } from 'semel';
 import { startTestKit } from 'semel/testing';
-import { fresh, mustNotRun } from '../faults.js';
+import { durableCall, fresh, mustNotRun } from '../faults.js';
 
 const started = startTestKit();
 
@@ -28,13 +28,13 @@ it('refuses a hidden field wherever it is, and calls no transform', async (t) =>
   }
   const { client } = await started;
   const run = (value: unknown) =>
-    client.run({ ...fresh(), steps: true }, ({ steps }) => steps.retry('read', () => value));
+    durableCall(client, (steps) => steps.retry('read', () => value).then((read) => ({ ...Object(read) })))();
   for (const user of [new Excluded(), new Grouped(), new Listed(), new (class extends Excluded {})()]) {
     for (const value of [user, { users: [user] }, new Set([user]), new Map([['a', user]])]) {
-      await assert.rejects(run(value), /would lose its @Exclude/);
+      await assert.rejects(run(value), /was not stored/);
     }
   }
-  assert.deepEqual([(await run(new Visible())).value, transform.mock.callCount()], [{ id: 1, name: 'a' }, 0]);
+  assert.deepEqual([await run(new Visible()), transform.mock.callCount()], [{ id: 1, name: 'a' }, 0]);
 });
 
 it('replays a request whose class has gained a field with an empty default', async () => {

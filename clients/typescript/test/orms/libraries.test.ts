@@ -8,7 +8,7 @@ import { ExpressAdapter } from '@nestjs/platform-express';
 import { ApiHeader, DocumentBuilder, SwaggerModule } from '@nestjs/swagger';
 import { Idempotent, SemelModule } from 'semel/nestjs';
 import Stripe from 'stripe';
-import { fresh, mustNotRun, timeOut } from '../faults.js';
+import { durableCall, fresh, mustNotRun, timeOut } from '../faults.js';
 import { caller, result } from '../http.js';
 import { listen, startKit } from '../server.js';
 
@@ -36,12 +36,12 @@ it("replays Stripe's own objects", async () => {
     assert.deepEqual((await kit.client.run(params, call)).value, expected);
     assert.deepEqual((await kit.client.run({ ...params, request: await call() }, mustNotRun)).value, expected);
   }
-  const { value } = await kit.client.run({ ...fresh(), steps: true }, async ({ steps }) => {
+  const call = durableCall(kit.client, async (steps) => {
     const send = (idempotencyKey: string) => stripe.prices.create({ currency: 'eur' }, { idempotencyKey });
     const stored = await steps.resend('price', send, { withinSeconds: 82_800 });
     return stored.unit_amount_decimal satisfies string | null;
   });
-  assert.equal(value, '19.99');
+  assert.equal(await call(), '19.99');
 });
 
 it("holds the key if NestJS calls a failing handler without the request's context", async () => {
@@ -72,7 +72,7 @@ it("lists the key's header in the OpenAPI document of NestJS", async () => {
   }
   @Controller()
   class Others {
-    @Post('steps') @ApiHeader({ name: 'X-Shop' }) @Idempotent({ steps: true }) steps() {}
+    @Post('shop') @ApiHeader({ name: 'X-Shop' }) @Idempotent() shop() {}
     @Post('unprotected') unprotected() {}
   }
   // TypeScript writes this with emitDecoratorMetadata.
@@ -92,7 +92,7 @@ it("lists the key's header in the OpenAPI document of NestJS", async () => {
     '/webhook',
     '/declared idempotency-key',
     '/taken idempotency-key!',
-    '/steps X-Shop Idempotency-Key!',
+    '/shop X-Shop Idempotency-Key!',
     '/unprotected',
   ]);
 });

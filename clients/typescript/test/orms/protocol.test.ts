@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { after, describe, it } from 'node:test';
 import { ConfigurationError } from 'semel';
 import { Receipts as KnexReceipts } from 'semel/knex';
-import { fresh, gate, mustNotRun, timeOut } from '../faults.js';
+import { durableCall, fresh, gate, mustNotRun, timeOut } from '../faults.js';
 import { startKit } from '../server.js';
 import { createShop, DIALECTS, ORMS } from './layers.js';
 
@@ -31,8 +31,13 @@ for (const [dialect, skip] of DIALECTS) {
       });
 
       it("joins a service's write to a step", async () => {
-        const params = { ...order(), steps: true };
-        const attempt = (work: () => Promise<unknown>) => kit.client.run(params, ({ steps }) => step(steps, work));
+        const params = order();
+        let current: () => Promise<unknown>;
+        const call = durableCall(kit.client, (steps) => step(steps, current));
+        const attempt = (work: typeof current) => {
+          current = work;
+          return call();
+        };
         await assert.rejects(
           attempt(() => insert(params.key).then(timeOut)),
           /timeout/,
@@ -41,9 +46,9 @@ for (const [dialect, skip] of DIALECTS) {
         kit.crashAfterEffect();
         await assert.rejects(
           attempt(() => insert(params.key)),
-          { code: 'unrecorded' },
+          { code: 'pending' },
         );
-        assert.equal(Object((await attempt(mustNotRun)).value).cart, params.key);
+        assert.equal(Object(await attempt(mustNotRun)).cart, params.key);
         assert.equal(await shop.rows(params), 1);
       });
 

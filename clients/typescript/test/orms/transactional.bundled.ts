@@ -6,7 +6,7 @@ import type { Steps } from 'semel';
 import { Receipts } from 'semel/typeorm';
 import { DataSource } from 'typeorm';
 import * as transactional from 'typeorm-transactional';
-import { fresh, gate, mustNotRun, timeOut } from '../faults.js';
+import { durableCall, fresh, gate, mustNotRun, timeOut } from '../faults.js';
 import { createSchema, skipWithoutPostgres } from '../postgres.js';
 import { startKit } from '../server.js';
 
@@ -22,8 +22,7 @@ describe('typeorm-transactional', { skip: skipWithoutPostgres }, async () => {
   await receipts.createTable();
   await pool.query('CREATE TABLE seats (n int UNIQUE DEFERRABLE INITIALLY DEFERRED)');
   const insert = () => source.query('INSERT INTO seats VALUES (1)');
-  const withSteps = (work: (steps: Steps) => unknown) =>
-    client.run({ ...fresh(), steps: true }, ({ steps }) => work(steps));
+  const withSteps = (work: (steps: Steps) => unknown) => durableCall(client, work)();
   const modes: ((work: () => Promise<void>) => Promise<unknown>)[] = [
     runInTransaction,
     (work) => receipts.run(fresh(), work),
@@ -61,23 +60,6 @@ describe('typeorm-transactional', { skip: skipWithoutPostgres }, async () => {
     });
   }
 
-  it('runs the steps of a request in a transaction that has not written, and refuses their writes in it', async () => {
-    const around = (step: (steps: Steps) => Promise<unknown>) =>
-      withSteps((steps) => runInTransaction(() => source.query('SELECT 1').then(() => step(steps))));
-    const write = async () => void (await insert());
-    assert.equal((await around((steps) => steps.once('mail', () => 7))).value, 7);
-    assert.equal((await around((steps) => steps.resend('charge', () => 7, { withinSeconds: 3600 }))).value, 7);
-    await assert.rejects(
-      around((steps) => steps.once('seat', write)),
-      /transaction around it/,
-    );
-    await assert.rejects(
-      around((steps) => steps.transaction('seat', receipts, write)),
-      /would not commit with the receipt/,
-    );
-    assert.equal((await pool.query('TABLE seats')).rowCount, 0);
-  });
-
   it('refuses an effect inside @Transactional(), and allows one after it', async () => {
     const effects: ((steps: Steps) => Promise<unknown>)[] = [
       (steps) => steps.resend('charge', mustNotRun, { withinSeconds: 3600 }),
@@ -91,9 +73,6 @@ describe('typeorm-transactional', { skip: skipWithoutPostgres }, async () => {
         /outside the transaction/,
       );
     }
-    assert.equal(
-      (await withSteps((steps) => runInTransaction(insert).then(() => steps.once('mail', () => 7)))).value,
-      7,
-    );
+    assert.equal(await withSteps((steps) => runInTransaction(insert).then(() => steps.once('mail', () => 7))), 7);
   });
 });

@@ -5,7 +5,7 @@ import { ConfigurationError, DeclinedError, NoEffectError, type Steps } from 'se
 import { Receipts as PgReceipts } from 'semel/pg';
 import { Receipts } from 'semel/typeorm';
 import { DataSource, type EntitySubscriberInterface } from 'typeorm';
-import { fresh, mustNotRun, timeOut } from '../faults.js';
+import { durableCall, fresh, mustNotRun, timeOut } from '../faults.js';
 import { startKit } from '../server.js';
 import { createShop, DIALECTS, type Order, openTypeOrm, TYPEORMS } from './layers.js';
 
@@ -72,9 +72,7 @@ for (const [dialect, skip] of DIALECTS) {
         const load = () => files.findOneByOrFail({ id: 1 });
         const save = (file: object) => files.save(file).then(ignore);
         const run = (work: (steps: Steps, copy: object) => Promise<unknown>) =>
-          kit.client.run({ ...order(), steps: true }, async ({ steps }) =>
-            work(steps, await steps.retry('load', load)),
-          );
+          durableCall(kit.client, async (steps) => work(steps, await steps.retry('load', load)))();
         await save({ id: 1, bytes });
         await assert.rejects(
           run((steps, copy) => steps.transaction('save', own, () => save(copy))),
@@ -82,7 +80,7 @@ for (const [dialect, skip] of DIALECTS) {
         );
         await assert.rejects(
           run((steps, copy) => steps.once('save', () => save(copy))),
-          /"bytes" with base64/,
+          (error: Error) => /"bytes" with base64/.test(String(error.cause)),
         );
         assert.deepEqual((await load()).bytes, bytes);
         await run((steps, copy) => steps.transaction('save', own, () => save({ ...copy, bytes: 'text' })));
@@ -90,7 +88,7 @@ for (const [dialect, skip] of DIALECTS) {
       });
 
       it("refuses a step's write in a transaction around it", async () => {
-        const params = { ...order(), steps: true };
+        const params = order();
         const cart = params.key;
         const around = (steps: Steps) =>
           dataSource.transaction((tx) => steps.once('save', () => tx.save('orders', { cart }).then(ignore)));
@@ -99,8 +97,6 @@ for (const [dialect, skip] of DIALECTS) {
         await assert.rejects(call(around), (error: Error) => /transaction around it/.test(String(error.cause)));
         assert.equal(await shop.rows(params), 0);
         await call(inside);
-        const route = kit.client.run(params, ({ steps }) => around(steps));
-        await assert.rejects(route, /transaction around it/);
         assert.equal(await shop.rows(params), 1);
       });
 
@@ -166,32 +162,31 @@ for (const [dialect, skip] of DIALECTS) {
       });
 
       it('erases no column when a later step saves what an earlier one has returned', async () => {
-        const params = { ...order(), steps: true };
-        await kit.client.run(params, async ({ steps }) => {
+        const params = order();
+        await durableCall(kit.client, async (steps) => {
           const saved = await steps.transaction('first', receipts, async () => {
             const row = await orders.save({ cart: params.key });
             return Object.assign(row, { toJSON: () => ({ id: row.id }) });
           });
           await steps.transaction('second', receipts, () => orders.save(saved));
-        });
+        })();
         assert.equal(await shop.rows(params), 1);
       });
 
       it("reports a subscriber's step or Semel error after the commit as a failure, and keeps the result", async () => {
         const hooks: [(steps: Steps) => Promise<unknown>, RegExp][] = [
-          [(steps) => steps.once('mail', mustNotRun), /after the commit.*inside the step/],
+          [(steps) => steps.once('mail', mustNotRun), /inside the step/],
           [() => Promise.reject(new NoEffectError('refused')), /after the commit: refused/],
           [() => Promise.reject(new DeclinedError()), /after the commit.*declined/],
         ];
         for (const [hook, expected] of hooks) {
-          const params = { ...order(), steps: true };
-          const attempt = () =>
-            kit.client.run(params, ({ steps }) =>
-              subscribed({ afterTransactionCommit: () => hook(steps) }, () =>
-                steps.transaction('order', receipts, () => orders.save({ cart: params.key })),
-              ),
-            );
-          await assert.rejects(attempt(), expected);
+          const params = order();
+          const attempt = durableCall(kit.client, (steps) =>
+            subscribed({ afterTransactionCommit: () => hook(steps) }, () =>
+              steps.transaction('order', receipts, () => orders.save({ cart: params.key })),
+            ),
+          );
+          await assert.rejects(attempt(), (error: Error) => expected.test(String(error.cause)));
           await attempt();
           assert.equal(await shop.rows(params), 1);
         }
@@ -228,16 +223,12 @@ for (const [dialect, skip] of DIALECTS) {
       it('is seen beside a receipt on a plain pool', async (t) => {
         const pool = new pg.Pool({ connectionString: shop.url });
         t.after(() => pool.end());
-        const warnings: string[] = [];
-        const plain = new PgReceipts(kit.connect({ logger: { warn: (text) => warnings.push(text) } }), pool);
-        const [params, strict] = [order(), { ...order(), strict: true }];
-        await plain.run(params, () => orders.save({ cart: params.key }));
-        assert.match(String(warnings), /semel\/typeorm/);
+        const [plain, params] = [new PgReceipts(kit.client, pool), order()];
         await assert.rejects(
-          plain.run(strict, () => orders.save({ cart: strict.key }).catch(ignore)),
+          plain.run(params, () => orders.save({ cart: params.key }).catch(ignore)),
           ConfigurationError,
         );
-        assert.equal(await shop.rows(strict), 0);
+        assert.equal(await shop.rows(params), 0);
       });
     });
   }

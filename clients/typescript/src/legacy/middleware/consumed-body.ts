@@ -19,7 +19,7 @@ export interface ConsumedBody {
   /** Whether these are certainly the bytes that were sent. A parser may decompress or transcode them. */
   asSent?: boolean;
   /** What release 0.2.0 took for the body, if not `content`. */
-  legacy?: Content;
+  scheme1?: Content;
 }
 
 function mountFirst(reason: string): never {

@@ -20,7 +20,7 @@ import { VALUE_HEADER } from '../../values/outcome.js';
 import type { ClaimCommand, FormerIdentity, NoGrant, RecordId, StoredRecord } from '../../values/wire.js';
 import { Claim } from '../claim.js';
 import { type ConsumedBody, rebuildBody } from './consumed-body.js';
-import { legacyIdentities } from './legacy.js';
+import { storedNames } from './legacy.js';
 import { type GuardSettings, type MiddlewareOptions, toSettings } from './options.js';
 import { Recorder } from './recorder.js';
 import { type Head, peerCredentials, toRequest } from './request.js';
@@ -28,7 +28,7 @@ import { type Head, peerCredentials, toRequest } from './request.js';
 /** The bytes as they were sent, what a parser has left of them, or why they were not read. */
 export type ReadBody = Buffer | ConsumedBody | Problem;
 
-/** `isValue`: it replays a value from `finish` or a resolver, which has not been through the route's serializer. */
+/** `isValue`: it replays a value, such as a resolver's, which has not been through the route's serializer. */
 type Reply = HttpResponse & { isValue?: boolean };
 
 /** The second is sent if the first is a conflict. */
@@ -44,17 +44,11 @@ export class Guard<Context> {
   readonly #options: MiddlewareOptions<Context>;
   readonly #addsPrincipal: boolean;
 
-  /**
-   * `addsPrincipal`: the route may have been behind middleware that ran before authentication, and knew no user.
-   * `mayLackUser`: its principal function is the framework's default, and may find nobody although it has steps.
-   */
-  constructor(semel: Semel, options: MiddlewareOptions<Context>, { addsPrincipal = false, mayLackUser = false } = {}) {
+  /** `addsPrincipal`: the route may have been behind middleware that ran before authentication, and knew no user. */
+  constructor(semel: Semel, options: MiddlewareOptions<Context>, { addsPrincipal = false } = {}) {
     if (!semel?.records) throw new ConfigurationError('Pass a client first: idempotency(new Semel(), options).');
     this.settings = toSettings(options);
     this.#addsPrincipal = addsPrincipal && this.settings.upgrade !== 'done' && typeof options.principal === 'function';
-    // `asFormer` lists that name too.
-    if (this.#addsPrincipal) this.settings.wasAnonymous = false;
-    this.settings.anonymous ||= mayLackUser;
     this.#semel = semel;
     this.#options = options;
   }
@@ -79,19 +73,18 @@ export class Guard<Context> {
       const key = keyInHead ?? findKey(settings, request, body);
       if (key === undefined) return undefined;
       const resolved = await this.#resolve(context);
-      const bodies = { raw: body.raw, consumed: Buffer.isBuffer(read) ? undefined : (read.legacy ?? read.content) };
+      const bodies = { raw: body.raw, consumed: Buffer.isBuffer(read) ? undefined : (read.scheme1 ?? read.content) };
       const identifyAs = (caller: Resolved, counted: Body): Identity => {
-        const legacy = settings.upgrade === 'done' ? [] : legacyIdentities(this.#options, head, bodies, key, caller);
-        return identify(settings, request, counted, key, caller, legacy);
+        const stored = settings.upgrade === 'done' ? [] : storedNames(this.#options, head, bodies, key, caller);
+        return identify(settings, request, counted, key, caller, stored);
       };
       const identity = withoutTokens(request.headers, body, (counted) => {
         const own = bind(settings, request, resolved, identifyAs(resolved, counted));
         if (!this.#addsPrincipal || !resolved.principal) return own;
         const guest = { ...resolved, principal: undefined };
         const outer = identifyAs(guest, counted);
-        // A route with steps refuses guests, but the middleware that it replaces did not.
-        const { bound } = bind({ ...settings, anonymous: true }, request, guest, outer);
-        return { ...own, formerly: [...own.formerly, ...asFormer({ ...outer, bound }, settings)] };
+        const { bound } = bind(settings, request, guest, outer);
+        return { ...own, formerly: [...own.formerly, ...asFormer({ ...outer, bound })] };
       });
       const commandAt: CommandAt = (path, otherKey) => {
         const moved = { ...request, path };
@@ -142,7 +135,6 @@ export class Guard<Context> {
       never_retake: true,
       attempt_id: randomUUID(),
       staged: false,
-      steps: settings.steps || undefined,
       labels: labels(request),
       kept_request: keptRequest(settings, request, body.raw, resolved),
       lease_ms: settings.leaseMs,
@@ -226,18 +218,18 @@ export class Guard<Context> {
   }
 }
 
-/** The names of a request without its principal. Several users have them, so only a record with their credentials replays. */
-function asFormer(
-  { record: { operation, key }, fingerprint, bound, formerly }: Identity,
-  { upgrade }: GuardSettings,
-): FormerIdentity[] {
-  const flags = { reserve: upgrade === 'rolling', shared: true, optional: true };
+/**
+ * The names of a request without its principal. Several users have them, so only a record with their credentials replays.
+ * They are reserved, because instances that still claim before authentication must find this record.
+ */
+function asFormer({ record: { operation, key }, fingerprint, bound, formerly }: Identity): FormerIdentity[] {
   const names: FormerIdentity[] = [{ operation, key }, ...formerly];
   return names.map((name) => ({
     fingerprints: bound ? [fingerprint, bound] : [fingerprint],
-    keep_fingerprints: flags.reserve && !name.fingerprints,
+    keep_fingerprints: !name.fingerprints,
     ...name,
-    ...flags,
+    shared: true,
+    optional: true,
   }));
 }
 

@@ -1,7 +1,7 @@
 // The record names and fingerprints of the middleware of release 0.2.0. They are stored data: never change them.
 import { posix } from 'node:path';
 import { unescape as decodePath } from 'node:querystring';
-import type { Legacy, Resolved } from '../../contract/identity.js';
+import type { Resolved, StoredName } from '../../contract/identity.js';
 import { InvalidInputError } from '../../values/errors.js';
 import { Fingerprint, type Part } from '../../values/fingerprint.js';
 import { toName } from '../../values/limits.js';
@@ -11,7 +11,7 @@ type HeaderMap = Record<string, string>;
 type RequestBody = Buffer | { parsed: unknown };
 
 /** A request as the framework presents it. */
-export interface LegacyHead {
+export interface Head {
   method: string;
   url: string;
   headers: readonly (readonly [string, unknown])[];
@@ -74,7 +74,7 @@ function splitTarget(url: string): { path: string; query: string } {
 }
 
 /** Every spelling that a router may treat as one path gets one operation, so that none runs a key again. */
-function defaultOperation({ method, url }: LegacyHead): string {
+function defaultOperation({ method, url }: Head): string {
   const path = decodePath(splitTarget(url).path)
     .toLowerCase()
     .replaceAll('\\', '/')
@@ -141,13 +141,13 @@ function bodyFingerprint(headers: HeaderMap, body: RequestBody, ignore?: readonl
  * One identity for the operation and one for each of its former names. They have no fingerprint if that release refused
  * the body. `consumed` is the body that a parser had already read, which had no size limit.
  */
-export function legacyIdentities(
+export function storedNames(
   options: MiddlewareOptions<never>,
-  head: LegacyHead,
+  head: Head,
   { raw, consumed }: { raw: Buffer; consumed: RequestBody | undefined },
   key: string,
   resolved: Resolved,
-): Legacy[] {
+): StoredName[] {
   const headers = toHeaderMap(head.headers);
   const principal = resolved.principal ? toName(resolved.principal) : undefined;
   const keyHeader = (options.header ?? options.keyHeaders?.[0] ?? 'idempotency-key').toLowerCase();
@@ -172,5 +172,5 @@ export function legacyIdentities(
     if (!(error instanceof InvalidInputError)) throw error;
   }
   const operations = [toName(resolved.operation || defaultOperation(head)), ...(options.formerly ?? [])];
-  return operations.map((operation) => ({ operation, principal, key, fingerprints, covers }));
+  return operations.map((operation) => ({ operation, principal, key, fingerprints }));
 }

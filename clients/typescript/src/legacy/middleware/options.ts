@@ -1,6 +1,6 @@
-import { headerName, integer, list, methodName, type Parsers, parseOptions, refuse } from '../../contract/options.js';
+import { headerName, parseOptions, refuse } from '../../contract/options.js';
 import type { Settings } from '../../contract/settings.js';
-import { checkRange, TIMER_MS_MAX } from '../../values/limits.js';
+import { checkRange } from '../../values/limits.js';
 import type { RecoveryOptions } from '../../values/recovery.js';
 import type { Windows } from '../run.js';
 
@@ -12,14 +12,9 @@ export interface MiddlewareOptions<Context> extends Windows, RecoveryOptions {
   /**
    * Returns the authenticated user, who then has keys of their own. Without one, a response is replayed only to a
    * request with the same credentials. `shared` or a fixed name replays it to anybody who knows the key.
-   * A route with steps needs one, or `anonymous` to do without.
+   * `anonymous` is the same as none.
    */
   principal?: 'shared' | 'anonymous' | { fixed: string } | ((context: Context) => Principal | Promise<Principal>);
-  /**
-   * Promises that each effect of the route's handler is in a step, so that a retry goes on after any failure. Middleware
-   * around several routes of Express or Hono lists their whole paths instead, such as `['/carts/:id/pay']`.
-   */
-  steps?: boolean | readonly string[];
   /** `false` stores the principal readably instead of its SHA-256. */
   hashPrincipal?: boolean;
   /** Defaults to the client's tenant. */
@@ -28,8 +23,8 @@ export interface MiddlewareOptions<Context> extends Windows, RecoveryOptions {
   operation?: string | ((context: Context) => string | undefined);
   /** Earlier names of the operation, whose keys must not run again. */
   formerly?: readonly string[];
-  /** Whether the record names of release 0.2.0 are reserved (the default), only looked up, or ignored. */
-  upgrade?: 'rolling' | 'read' | 'done';
+  /** Whether the record names of release 0.2.0 are looked up (the default) or ignored. */
+  upgrade?: 'read' | 'done';
   /** A webhook sender, such as `stripe-webhook`, or `webhook` with `keyFrom`. */
   preset?: string;
   /** Headers that tell a webhook's subscribers apart. Defaults to the preset's. */
@@ -104,22 +99,6 @@ export interface GuardSettings extends Settings {
 }
 
 const ABANDON_AFTER_MS = 300_000;
-const RELEASED_LIST_MAX = 1000;
-
-/** Release 0.2.0 accepted more for these options than the contract does. */
-const RELEASED_RANGES: Partial<Parsers> = {
-  required: Boolean,
-  methods: list(methodName, RELEASED_LIST_MAX),
-  fingerprintHeaders: list(headerName, RELEASED_LIST_MAX),
-  recordHeaders: list(headerName, RELEASED_LIST_MAX),
-  release: list(integer(100, 999), RELEASED_LIST_MAX),
-  leaseMs: integer(1, TIMER_MS_MAX),
-  waitMs: integer(0, TIMER_MS_MAX),
-  replaySeconds: integer(0, TIMER_MS_MAX),
-  evidenceSeconds: integer(0, TIMER_MS_MAX),
-  maxBodyBytes: integer(0, TIMER_MS_MAX),
-  maxResponseBytes: integer(0, TIMER_MS_MAX),
-};
 
 export function toSettings(options: MiddlewareOptions<never>): GuardSettings {
   const { header, storeTimeoutMs, abandonAfterMs = ABANDON_AFTER_MS, ...shared } = options;
@@ -128,7 +107,7 @@ export function toSettings(options: MiddlewareOptions<never>): GuardSettings {
     if (shared.keyHeaders) refuse('header', 'cannot be set with keyHeaders. List it there.');
     shared.keyHeaders = [headerName(header, 'header')];
   }
-  return { ...parseOptions(shared, RELEASED_RANGES), storeTimeoutMs, abandonAfterMs };
+  return { ...parseOptions(shared), storeTimeoutMs, abandonAfterMs };
 }
 
 /** A route that turns a setting off does not inherit the options that belong to it. */
@@ -138,7 +117,6 @@ export function routeOptions<Context>(
 ): MiddlewareOptions<Context> {
   const inherited = { ...options };
   if (overrides.onFailure && overrides.onFailure !== 'resend') inherited.resendForSeconds = undefined;
-  if (overrides.steps) inherited.onFailure = inherited.resendForSeconds = inherited.required = undefined;
   if (overrides.keepRequest === false) inherited.keepHeaders = inherited.keepAnonymous = undefined;
   if (overrides.header || overrides.keyHeaders) inherited.header = inherited.keyHeaders = undefined;
   if (overrides.principal && overrides.principal !== 'anonymous' && typeof overrides.principal !== 'function') {

@@ -1,5 +1,5 @@
 import { isUtf8 } from 'node:buffer';
-import { heldAt, refusal } from '../../contract/answers.js';
+import { refusal } from '../../contract/answers.js';
 import { proofOfRefusal } from '../../contract/claims.js';
 import { encodeUtf8, HeaderLines, type HttpRequest, type HttpResponse, toBuffer } from '../../contract/message.js';
 import { mergeHeader, toOutcome } from '../../contract/outcomes.js';
@@ -9,7 +9,7 @@ import { type Decision, decide, instructions, isFailure } from '../../contract/v
 import type { Logger } from '../../transport/options.js';
 import { isTemporary } from '../../transport/reports.js';
 import type { Emit } from '../../transport/telemetry.js';
-import { IndeterminateError, messageOf, provesNoEffect, UnrecordedError } from '../../values/errors.js';
+import { messageOf, provesNoEffect, UnrecordedError } from '../../values/errors.js';
 import type { Claim } from '../claim.js';
 import { RequestCommits } from '../request-commits.js';
 import type { GuardSettings } from './options.js';
@@ -146,7 +146,7 @@ export class Recorder {
     const decision = this.#decide(status, headers);
     const added = this.claim.nested
       ? this.#forProxy(status, headers, decision)
-      : instructions(this.request, headers, decision, this.claim.hasActed);
+      : instructions(this.request, headers, decision);
     // Another service's error says nothing about what the handler that relays it did.
     if (headers.has(rules.HEADER_ERROR)) added[rules.HEADER_EFFECT] = 'unknown';
     for (const [name, value] of Object.entries(added))
@@ -166,14 +166,7 @@ export class Recorder {
   async finish(status: number, headers: HeaderLines): Promise<HttpResponse | undefined> {
     const { verdict } = this.#decide(status, headers);
     const reason = `${this.#raised ? 'an uncaught error was answered with' : 'the handler answered'} ${status}`;
-    if (isFailure(verdict)) {
-      const instead = await this.abandon(reason, verdict === 'failed');
-      // The attempt that finds a step held gets the same response as its retries.
-      const { heldStep } = this.claim;
-      return (
-        instead ?? (heldStep && status >= 500 ? refusal(this.settings, this.request, heldAt(heldStep)) : undefined)
-      );
-    }
+    if (isFailure(verdict)) return this.abandon(reason, verdict === 'failed');
     if (verdict === 'released') return this.#end(() => this.claim.release(this.#noEffect?.message ?? reason));
     if (this.#cut) return this.abandon(CUT_OFF);
     if (status < 400 && !this.commits.isEmpty && !(await this.commits.allCommitted())) {
@@ -225,30 +218,14 @@ export class Recorder {
     clearTimeout(this.#abandon);
     const error: unknown = claim.decided ? undefined : await report().catch((error) => error);
     this.#markEnded();
-    if (claim.cancelled) {
-      if (isFirst) this.emit('expired');
-      return this.#problem(rules.PROBLEM_CANCELLED);
-    }
     if (error instanceof UnrecordedError) {
       if (isFirst) this.emit('unrecorded');
       const text = isTemporary(error.cause) ? rules.PROBLEM_NOT_RECORDED_YET : rules.PROBLEM_NOT_RECORDED;
       return this.#problem(text);
     }
-    if (error instanceof IndeterminateError) {
-      if (isFirst) this.emit('failed');
-      this.logger.warn(`semel: the response of ${claim.record.operation} is not recorded: ${error.reason}.`);
-      return this.#problem(rules.PROBLEM_UNFINISHED);
-    }
-    if (isFirst)
-      this.emit(
-        claim.gaveUp
-          ? { released: 'no_effect', suspended: 'failed' }[claim.gaveUp]
-          : claim.isPartial
-            ? 'partial'
-            : 'ran',
-      );
+    if (isFirst) this.emit(claim.gaveUp ? { released: 'no_effect', suspended: 'failed' }[claim.gaveUp] : 'ran');
     if (!claim.decided && !claim.nested) {
-      const retry = 'A retry may run it again, unless `semel list --state indeterminate` shows a held step.';
+      const retry = 'A retry may run it again.';
       const advice = (claim.onFailure ?? 'hold') === 'hold' ? LIST_HINT : retry;
       this.logger.warn(
         `semel: ${claim.record.operation} (fence ${claim.fence}) is indeterminate: ${JSON.stringify(failure)}. ${advice}`,

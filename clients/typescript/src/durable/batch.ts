@@ -10,7 +10,7 @@ export class Batch {
   refusal: DeclinedError | undefined;
   readonly onRefusal: ((refusal: DeclinedError) => void)[] = [];
 
-  constructor(readonly steps: object) {}
+  constructor(readonly runner: object) {}
 
   async map<Item, T>(items: Iterable<Item>, work: (item: Item, index: number) => T, limit: number) {
     if (typeof work !== 'function' || !(Symbol.iterator in Object(items))) {

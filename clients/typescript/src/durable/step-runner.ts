@@ -1,0 +1,235 @@
+// What each kind of step does in a durable function.
+import { randomUUID } from 'node:crypto';
+import { types } from 'node:util';
+import { ambient, refuseInTransaction, runAsStep } from '../context/ambient.js';
+import { outcomeOf } from '../values/durable-values.js';
+import {
+  ConfigurationError,
+  DeclinedError,
+  LaterError,
+  messageOf,
+  NotStoredError,
+  PendingError,
+} from '../values/errors.js';
+import { mayHideFields, objectsIn, refuseHiddenFields } from '../values/hidden-fields.js';
+import { addLabel } from '../values/labels.js';
+import { fromValue, isDeclined, isStored, NO_RESULT_STATUS, notStored, type Outcome } from '../values/outcome.js';
+import { type StepId, stepKey } from '../values/step-names.js';
+import { bodyOf, isHalfDone, throwIfDeclined, unusable } from '../values/step-results.js';
+import type { OnFailure, StepOf } from '../values/wire.js';
+import type { Attempt } from './attempt.js';
+import type { Batch } from './batch.js';
+import { Check } from './checks.js';
+import { Lane, stepId } from './lane.js';
+import { StepPromise } from './promises.js';
+import type { Ending } from './protocol.js';
+import type { Request, Transactions } from './steps.js';
+import { noteTable } from './tables.js';
+
+/** The store makes a call due when its inner call ends. This is for one in another tenant or cluster. */
+const INNER_WAIT_MS = 60_000;
+const SETTLE_TRIES_MAX = 3;
+
+export function newStep(
+  { call, host }: Attempt,
+  operation: string,
+  id: StepId | undefined,
+  onFailure: OnFailure,
+  { optional = false, link }: Partial<StepOf>,
+): Lane {
+  const record = { tenant: call.record.tenant, operation, key: stepKey(call.grant.downstream_key, id) };
+  return new Lane(stepId(record), {
+    record,
+    fingerprints: call.claim.fingerprints,
+    attempt_id: randomUUID(),
+    service: host.service,
+    on_failure: onFailure,
+    step_of: { record: call.record, fence: call.grant.fence, optional, link },
+  });
+}
+
+export function endingOf(outcome: Outcome): Ending {
+  return isDeclined(outcome) ? 'refusal' : 'result';
+}
+
+/** Makes a step wait if its error says that a call inside it does. */
+export function waitsForCall(lane: Lane): boolean {
+  const error = lane.failure?.error;
+  if (error instanceof PendingError && error.waitsUntil)
+    lane.later = new LaterError({ retryAfterMs: INNER_WAIT_MS, data: error.data });
+  return lane.later !== undefined;
+}
+
+export class StepRunner {
+  readonly #attempt: Attempt;
+
+  constructor(attempt: Attempt) {
+    this.#attempt = attempt;
+  }
+
+  label(name: string, value: unknown): void {
+    const { call, writes, protocol } = this.#attempt;
+    if (call.grant.nested || (!protocol.isClosed && addLabel(writes.labels, name, value))) return;
+    this.#warn('goes on without a label: it is empty, one too many, or comes after the outcome');
+  }
+
+  /** Returns the promise that the application gets. Any error of a step but a refusal ends the attempt. */
+  watch<T>(name: string, work: () => Promise<T>, isStep: boolean): Promise<T> {
+    const attempt = this.#attempt;
+    return new StepPromise<T>(
+      (resolve, reject) =>
+        started(work).then(resolve, (error) => {
+          if (isStep && !(error instanceof DeclinedError)) attempt.fail(error, name);
+          reject(error);
+        }),
+      (error, promise) => {
+        if (!attempt.protocol.isClosed) attempt.unawaited.push({ step: name, error, promise });
+        else this.#warn(`has ended, and nothing awaits the step "${name}": ${JSON.stringify(messageOf(error))}`);
+      },
+    );
+  }
+
+  async effect(request: Request, effect: (key: string) => unknown): Promise<unknown> {
+    const { name, id, onFailure, optional, withinSeconds, check } = request;
+    const attempt = this.#attempt;
+    if (onFailure !== 'retry') refuseInTransaction(`the step "${name}"`);
+    const lane = this.#newStep(request);
+    lane.claim.resend_for_s = withinSeconds;
+    if (onFailure !== 'retry' && id !== undefined) {
+      const labels = new Map<string, string>(); // The key has only a digest, which tells a person nothing.
+      if (addLabel(labels, 'id', [id].flat().join(', '))) lane.claim.labels = Object.fromEntries(labels);
+    }
+    if (check) {
+      const asker = new Check(name, check);
+      lane.check = () => asker.ask(lane, (result) => this.#encode(name, result), attempt.host.transport.logger);
+      lane.claim.settles_after_ms = asker.settlesAfterMs;
+    }
+    lane.work = async () => {
+      try {
+        lane.outcome = await this.#encode(name, await runAsStep(name, () => effect(lane.grant?.downstream_key)));
+      } catch (error) {
+        if (error instanceof LaterError || error instanceof PendingError) return this.#postpone(lane, request, error);
+        if (!(error instanceof DeclinedError)) throw error;
+        lane.outcome = fromValue(error);
+      }
+      return endingOf(lane.outcome);
+    };
+    const outcome = await attempt.step(
+      lane,
+      onFailure === 'hold' ? 'once' : (onFailure as 'retry' | 'resend'),
+      optional,
+    );
+    if (outcome) return this.#valueOf(name, outcome);
+    if (!lane.failure) return undefined;
+    return this.#warn(`goes on without its optional step "${name}": ${JSON.stringify(messageOf(lane.failure.error))}`);
+  }
+
+  async transaction<Tx>(request: Request, receipts: Transactions<Tx>, work: (tx: Tx) => unknown) {
+    const { name } = request;
+    const attempt = this.#attempt;
+    const { records, service } = attempt.host;
+    refuseInTransaction(`the step "${name}"`);
+    noteTable(attempt.call.record.operation, receipts);
+    const lane = this.#newStep(request);
+    const write = async (tx: Tx): Promise<Outcome> => {
+      const value = await work(tx);
+      if (mayHideFields(value)) await refuseHiddenFields(name, value);
+      if (!objectsIn(value).some((object) => receipts.isEntity(object))) return this.#outcomeOf(name, value);
+      throw new ConfigurationError(`The step "${name}" is rolled back, because it returns an entity. Return its id.`);
+    };
+    let settleTries = 0;
+    lane.settle = async (record) => settleTries++ < SETTLE_TRIES_MAX && receipts.settleStep(records, record, service);
+    lane.work = async () => {
+      const { downstream_key: downstreamKey, fence, recovering = false, wants_receipt_fence } = lane.grant;
+      const owner = { downstreamKey, fence, recovering, confirm: () => attempt.confirm(lane) };
+      const ended = await receipts.runStep(owner, lane.claim.fingerprints, write);
+      if (ended.verdict !== 'committed') {
+        const advice = `The transaction "${name}" threw LaterError. Wait in a retry step.`;
+        lane.failure = { error: ended.error instanceof LaterError ? new ConfigurationError(advice) : ended.error };
+        lane.isFenced = recovering && ended.verdict === 'fenced';
+        return ended.verdict === 'unknown' ? 'error' : 'no_effect';
+      }
+      lane.outcome = ended.outcome;
+      if (wants_receipt_fence) lane.receiptFence = ended.fence;
+      if (ended.hookError) {
+        lane.failure = ended.hookError;
+        attempt.fail(ended.hookError.error, name);
+      }
+      return endingOf(ended.outcome);
+    };
+    const outcome = (await attempt.step(lane, 'transaction')) as Outcome;
+    if (!isHalfDone(outcome)) return this.#valueOf(name, outcome);
+    const message = `The step "${name}" has committed before its end, so it may be half done. Check its rows, and remove that commit.`;
+    throw Object.assign(new NotStoredError(), { message });
+  }
+
+  #newStep({ name, id, onFailure, optional }: Request): Lane {
+    const lane = newStep(this.#attempt, name, id, onFailure, { optional });
+    lane.emit = this.#attempt.host.transport.telemetry.start('run', 'run', name);
+    return lane;
+  }
+
+  #postpone(lane: Lane, { name, onFailure, optional, withinSeconds = 0 }: Request, error: Error): Ending {
+    lane.failure = { error };
+    lane.later = error instanceof LaterError ? error : undefined;
+    if (lane.hasLinks) waitsForCall(lane);
+    if (!lane.later) return 'error';
+    if (onFailure !== 'retry' && !lane.check && (lane.later.retryAfterMs ?? 0) >= withinSeconds * 1000) {
+      lane.later = undefined;
+      throw new ConfigurationError(
+        `The step "${name}" threw LaterError, but can't be sent again by then. Give it a check, or return an id and wait in a retry step.`,
+      );
+    }
+    if (onFailure !== 'retry' || optional) return 'later';
+    for (let batch = ambient().batch as Batch | undefined; batch; batch = batch.outer) {
+      if (batch.runner !== this) continue;
+      if (batch.refusal) {
+        lane.outcome = fromValue(batch.refusal);
+        lane.failure = lane.later = undefined;
+        return 'refusal';
+      }
+      batch.onRefusal.push((refusal) => this.#attempt.abandon(lane, fromValue(refusal)));
+    }
+    return 'later';
+  }
+
+  /** Never throws, because an effect may have happened. */
+  #encode(name: string, value: unknown): Outcome | Promise<Outcome> {
+    if (!mayHideFields(value)) return this.#outcomeOf(name, value);
+    return refuseHiddenFields(name, value).then(
+      () => this.#outcomeOf(name, value),
+      () => notStored(NO_RESULT_STATUS),
+    );
+  }
+
+  #outcomeOf(name: string, value: unknown): Outcome {
+    const note = (what: string) => this.#attempt.changes.add(`The result of "${name}" ${what}.`);
+    return outcomeOf(
+      value,
+      (why) => note(`is not stored (${why})`),
+      (object) => {
+        if (types.isMap(object)) note('has a Map, which JSON turns into a plain object');
+        if (types.isSet(object)) note('has a Set, which JSON turns into an array');
+      },
+    );
+  }
+
+  /** What every attempt gets, the first one too. */
+  #valueOf(name: string, outcome: Outcome): unknown {
+    throwIfDeclined(outcome);
+    return isStored(outcome) ? bodyOf(outcome) : unusable(name, (error) => this.#attempt.fail(error));
+  }
+
+  #warn(what: string): void {
+    this.#attempt.host.transport.logger.warn(`semel: ${this.#attempt.call.record.operation} ${what}`);
+  }
+}
+
+/** Unlike an `async` function, it adds no turn to the promise of `work`. */
+function started<T>(work: () => Promise<T>): Promise<T> {
+  try {
+    return work();
+  } catch (error) {
+    return Promise.reject(error);
+  }
+}
