@@ -25,7 +25,6 @@ type Client struct {
 	recovery               *Recovery
 	renames                *rename
 	createdAt              time.Time
-	stepOf                 *stepOf // set on the client of one step of a request
 	worker                 *worker
 	settings               *settings
 	reports                *reportQueue
@@ -111,7 +110,7 @@ func (c *Client) claim(ctx context.Context, request *claimRequest, wait time.Dur
 }
 
 // postClaim makes one attempt. An unstaged claim whose grant nobody hears of becomes indeterminate, so it is not
-// canceled on its way, and its repeats are staged unless it is a step. The store stages a request with steps by itself.
+// canceled on its way, and its repeats are staged unless it is a step. The store stages a durable call by itself.
 func (c *Client) postClaim(ctx context.Context, timeout time.Duration, request *claimRequest, answer *claimAnswer) *Error {
 	if request.Staged || request.Steps {
 		return c.transport.post(ctx, timeout, "claim", request, answer)

@@ -12,7 +12,7 @@ import (
 
 const maxDeclinedBytes = 16 << 10
 
-// Declined returns a final refusal, such as a declined card, for a step or its request to return. It is stored like a
+// Declined returns a final refusal, such as a declined card, for a step or its durable function to return. It is stored like a
 // result, so every attempt gets it again, and a transaction undoes its writes. It is the only error of a step after
 // which a durable function can go on.
 //

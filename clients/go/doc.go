@@ -1,9 +1,14 @@
 // Package semel is the Go client of Semel, a replicated idempotency store. It makes retries safe: a request takes
 // effect at most once, and every retry gets the first result.
 //
-// [NewDurable] defines a durable function, which a retry or [Client.StartWorker] finishes after any failure. Put each of
-// its effects in a step: [Resend], [Once], or the Transaction of package semelsql. [Retry] is the step for a read.
-// [Later] and [Check] handle outcomes that arrive later, and package semeltest is the test kit.
+// [Run] protects one effect, as do [Consume] for a message, [Import] for rows, and package semelhttp for a route. They
+// need no worker. [Client.WithRecovery] says what their retry does after a failure.
+//
+// For several effects, [NewDurable] defines a durable function, which a retry or [Client.StartWorker] finishes after any
+// failure. Put each of its effects in a step: [Resend], [Once], or the Transaction of package semelsql. [Retry] is the step
+// for a read. [Later] and [Check] handle outcomes that arrive later.
+//
+// Package semeltest is the test kit.
 //
 // # Values
 //
@@ -26,15 +31,9 @@
 //
 // A claim rides out an election. Once the store has failed for 4 s, claims fail at once with [CodeUnavailable], while
 // one at a time checks whether it is back. An outcome that the store does not take within [Config.RecordTimeout] waits
-// in memory, and the caller of a durable function gets [CodePending]. Over HTTP both are a 503.
-//
-// # Legacy
-//
-// These forms came before durable functions, and no worker finishes them: [Run], [RunSteps], [Consume], [Import] and the
-// middleware of package semelhttp. [Client.WithRecovery] says what their retry does after a failure. While an outcome
-// waits in memory, their caller gets [CodeUnrecorded].
+// in memory. Its caller gets [CodeUnrecorded], or from a durable function [CodePending]. Over HTTP all three are a 503.
 //
 // A committed receipt does not wait: after one try of at most 1 s its outcome is queued, and the caller gets the value
 // without an error. The same goes for a route's status below 400, if the request has such a receipt and its [OnFailure]
-// lets a retry run. Steps and their responses always wait.
+// lets a retry run. A step always waits.
 package semel

@@ -38,9 +38,6 @@ type command struct {
 	Principal *string
 	Reason    string
 
-	Plan       []planItem
-	Afterwards *planItem
-
 	// The members of import.
 	Rows    int
 	PauseAt []int `json:"pause_at"`
@@ -99,7 +96,7 @@ func drive(deadlineMS string) {
 		log.Fatal(err)
 	}
 	emit(event{"event": "ready", "cancel": true, "connect": true, "knows_unsent": true, "report_bytes_max": true, "fails_fast": true,
-		"steps": true, "imports": true, "imports_by_row": true})
+		"imports": true, "imports_by_row": true})
 	for input := json.NewDecoder(os.Stdin); ; {
 		var c command
 		if err := input.Decode(&c); err == io.EOF {
@@ -113,7 +110,7 @@ func drive(deadlineMS string) {
 
 func (d *driver) dispatch(c command) {
 	switch c.Op {
-	case "run", "try", "close", "steps", "finish", "import", "status", "cancel_key":
+	case "run", "try", "close", "import", "status", "cancel_key":
 		ctx, cancel := context.WithCancel(context.Background())
 		s := started{cancel, make(chan command, 1), make(chan struct{})}
 		d.started[c.ID] = s
@@ -282,9 +279,6 @@ func perform(ctx context.Context, client *semel.Client, c command, ending <-chan
 	}
 	if c.Op == "import" {
 		return runImport(ctx, client, c, ending)
-	}
-	if c.Op != "run" {
-		return followPlan(ctx, client, c, params), nil
 	}
 	// The handler watches the caller's context and not its own, so that it outlives a lost lease.
 	result, err := semel.Run(ctx, client, params, func(_ context.Context, claim *semel.Claim) (any, error) {

@@ -83,13 +83,6 @@ func loggedProblemOf(err error) *contract.Problem {
 
 func problemOf(err error) *contract.Problem {
 	e := details(err)
-	if problem := problemOfCall(e); problem.Effect != "none" || !e.isOfStep {
-		return problem
-	}
-	return &contract.Problem{ProblemText: contract.ProblemUnfinished, RetryAfterMs: e.RetryAfter.Milliseconds()}
-}
-
-func problemOfCall(e Error) *contract.Problem {
 	switch after := e.RetryAfter.Milliseconds(); {
 	case e.problem != nil:
 		return e.problem

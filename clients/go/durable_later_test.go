@@ -80,13 +80,11 @@ func TestDurableMistakeInACheckIsRefusedBeforeTheEffect(t *testing.T) {
 		"outside a step": func(context.Context) (int64, error) { return 0, semel.Later(time.Minute, nil) },
 		"16 KiB":         func(context.Context) (int64, error) { return 0, semel.Later(0, strings.Repeat("x", 16<<10)) },
 	}
-	f, client := deploy(t, func(ctx context.Context, mistake string) (int64, error) { return mistakes[mistake](ctx) })
+	f, _ := deploy(t, func(ctx context.Context, mistake string) (int64, error) { return mistakes[mistake](ctx) })
 	for mistake := range mistakes {
 		_, err := f.Call(t.Context(), ann, mistake)
 		test.Mentions(t, err, mistake)
 	}
-	_, err := semel.RunSteps(t.Context(), client, test.Params(), once(semel.Check(find, time.Minute)))
-	test.Mentions(t, err, "only a durable function")
 	test.Equal(t, charges.Load(), 0)
 }
 

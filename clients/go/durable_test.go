@@ -187,15 +187,15 @@ func TestDurableWorkerKeepsReceiptsForTheEvidenceWindow(t *testing.T) {
 	}
 }
 
-// chargingRoute returns a function that posts to a route with steps, which charges and then answers with the status.
+// chargingRoute returns a function that posts to a route, which charges and then answers with the status.
 func chargingRoute(t *testing.T, charges *tally) func(key string, status int) *httptest.ResponseRecorder {
 	options := semelhttp.Options{Principal: func(*http.Request) string { return "ann" }, Logger: test.Quiet}
-	protect := test.Must(semelhttp.New(test.RecoveringClient(t, semel.Recovery{KeepRequest: true}), options, semelhttp.WithSteps("/")))
+	protect := test.Must(semelhttp.New(test.Store(t).Client, options))
 	return func(key string, status int) *httptest.ResponseRecorder {
 		w, r := httptest.NewRecorder(), httptest.NewRequest("POST", "/placeOrder/", nil)
 		r.Header.Set("Idempotency-Key", key)
 		protect(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			test.Must(semel.Once(r.Context(), "charge", charges.act))
+			charges.Add(1)
 			w.WriteHeader(status)
 		})).ServeHTTP(w, r)
 		return w

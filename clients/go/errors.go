@@ -90,7 +90,6 @@ type Error struct {
 	redirected   bool
 	skipsBackoff bool
 	isOlderNode  bool // another node may serve this SDK, but waiting does not help
-	isOfStep     bool // outside a durable function, where it says nothing about the effects of the other steps
 	sign         sign
 	record, step RecordID
 	held         string
@@ -113,7 +112,7 @@ const (
 func (e *Error) Record() RecordID { return e.record }
 
 // Held says why [OnFailure] did not let a retry of an indeterminate key run: "method_changed", "attempts_max",
-// "resend_window", "other_service", "other_name" or "step". With steps it can also be "diverged", "stopped", "overdue",
+// "resend_window", "other_service", "other_name" or "step". For a durable call it can also be "diverged", "stopped", "overdue",
 // "restored", "code" or "contradicted". Otherwise it is empty.
 func (e *Error) Held() string { return e.held }
 

@@ -15,11 +15,6 @@ func (c *Client) Attempt(ctx context.Context, timeout time.Duration, verb string
 	return nil
 }
 
-// FinishNow is Finish for requests of any age.
-func FinishNow[T any](ctx context.Context, c *Client, operation string, f func(context.Context, *Abandoned) (T, error)) (int, error) {
-	return finishOlder(ctx, c, operation, 0, f)
-}
-
 // HoldForever turns off the timer that sends held calls.
 func (c *Client) HoldForever() { c.transport.sharing.hold = time.Hour }
 
@@ -54,11 +49,4 @@ func (c *Client) ReloadToken() { c.transport.token.get(0) }
 func (c *Client) CleanUpNow(ctx context.Context, table receiptCleaner) {
 	c.worker.noteTable("table", table)
 	c.cleanUpReceipts(ctx)
-}
-
-// IsAbandoned reports whether Finish takes a request that has waited for so many minutes after this attempt.
-func IsAbandoned(attempt, minutes int) bool {
-	record := recordAnswer{HasSteps: true}
-	record.Next, record.Attempt, record.Since = NextRetry, attempt, time.Now().Add(-time.Duration(minutes)*time.Minute)
-	return isAbandoned(&record, abandonedAfter)
 }

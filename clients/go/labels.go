@@ -21,8 +21,9 @@ var reservedLabels = []string{"method", "path", "request_id", "alias_of"}
 // labelledKey is the context key of the request that Label adds to.
 type labelledKey struct{}
 
-// Label is like [Claim.Label] for the request that a handler's context belongs to. Outside one, it does nothing. Call it
-// after a step and not inside, because a retry skips the function of a step that has finished. It is stored with the next step.
+// Label is like [Claim.Label] for the request that a handler's context belongs to. Outside one, it does nothing. In a
+// durable function, call it after a step and not inside, because a retry skips the function of a step that has finished.
+// It is stored with the next step.
 func Label(ctx context.Context, name, value string) {
 	if request, ok := call.Value(ctx, labelledKey{}).(interface{ Label(name, value string) }); ok {
 		request.Label(name, value)

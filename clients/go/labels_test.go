@@ -16,16 +16,16 @@ func labelOrder(_ context.Context, claim *semel.Claim) (string, error) {
 	return "paid", nil
 }
 
-func TestLabelFindsARequestWithSteps(t *testing.T) {
-	client, params := test.Store(t).Client, test.Params()
-	test.Must(semel.RunSteps(t.Context(), client, params, func(ctx context.Context) (any, error) {
+func TestLabelFindsADurableCall(t *testing.T) {
+	f, client := deploy(t, func(ctx context.Context, _ int) (any, error) {
 		semel.Label(ctx, "order", "A-1007")
 		return semel.Once(ctx, "charge", func(ctx context.Context) (any, error) { semel.Label(ctx, "charge", "ch_1"); return nil, nil })
-	}))
-	tenant := test.Must(client.Get(t.Context(), params.ID())).ID.Tenant
+	})
+	test.Must(f.Call(t.Context(), ann, 0))
+	tenant := test.Must(client.Get(t.Context(), annsCall)).ID.Tenant
 	for _, text := range []string{"A-1007", "ch_1"} {
 		found := test.Call(t, "find", test.Object{"tenant": tenant, "text": text})["records"].([]any)
-		test.Equal[any](t, found[0].(test.Object)["record"].(test.Object)["key"], params.Key)
+		test.Equal[any](t, found[0].(test.Object)["record"].(test.Object)["key"], ann.Key)
 	}
 }
 

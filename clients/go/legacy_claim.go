@@ -122,19 +122,15 @@ func (c *Claim) beginRequest() ownerRequest {
 	return request
 }
 
-// begin starts the lease. A claim that was not staged needs no call for that, unless its answer came late. A request
-// with steps then only renews, because it begins with its first step.
+// begin starts the lease. A claim that was not staged needs no call for that, unless its answer came late.
 func (c *Claim) begin(ctx context.Context, claimed claimRequest, claimedAt time.Time) error {
 	if !claimed.Staged && ctx.Err() == nil && untilByEitherClock(claimedAt.Add(c.lease/renewalsPerLease)) > 0 {
 		c.extend(claimedAt, c.lease)
 		return nil
 	}
 	var answer ownerAnswer
-	verb, sentAt := "begin", time.Now()
-	if claimed.Steps {
-		verb = "renew"
-	}
-	if err := c.client.call(ctx, verb, c.beginRequest(), &answer); err != nil {
+	sentAt := time.Now()
+	if err := c.client.call(ctx, "begin", c.beginRequest(), &answer); err != nil {
 		return err
 	}
 	c.extend(sentAt, millis(answer.LeaseMS))
@@ -196,7 +192,7 @@ func (c *Claim) end(cause error) {
 
 // invoke calls the handler. If that fails or panics, it releases or suspends the key.
 func (c *Claim) invoke(ctx context.Context, handler func(context.Context) error) error {
-	handlerCtx, cancel := context.WithCancelCause(c.labelling(ctx))
+	handlerCtx, cancel := context.WithCancelCause(context.WithValue(ctx, labelledKey{}, c))
 	defer cancel(nil)
 	c.mu.Lock()
 	if c.cancelHandler = cancel; c.ended {
@@ -235,7 +231,7 @@ func (c *Claim) invoke(ctx context.Context, handler func(context.Context) error)
 		return &failure
 	}
 	if !freed {
-		const message = "the handler failed without effect, but an earlier attempt or step may have had one (retry with the same key)"
+		const message = "the handler failed without effect, but an earlier attempt may have had one (retry with the same key)"
 		return &Error{Code: CodeNoEffect, Message: message, StillOpen: true, Err: err, record: c.grant.Record}
 	}
 	return failedWithoutEffect(err)
@@ -253,21 +249,6 @@ func (c *Claim) completeReport(outcome Outcome) *report {
 	request := c.grant
 	request.Labels = c.labels.all()
 	return c.completion(outcome, request)
-}
-
-// isNewAfterAll repeats the claim of a request that may have lost steps, to learn whether it has turned out to be new.
-func (c *Claim) isNewAfterAll(ctx context.Context) bool {
-	if c.proof == nil || c.Check() != nil { // After the lease, the claim would start another attempt.
-		return false
-	}
-	request := c.proof.Claim
-	answer, err := c.client.claim(ctx, &request, 0)
-	return err == nil && answer.Fence == c.grant.Fence && answer.OnFailure == OnFailureRetry
-}
-
-// mayDecline reports whether a request with steps can end in a refusal. It cannot if a restore may have lost its effects.
-func (c *Claim) mayDecline(ctx context.Context) bool {
-	return c.OnFailure != OnFailureResend || c.isNewAfterAll(ctx)
 }
 
 // release ends an attempt that had no effect, and reports whether that freed the key.
@@ -300,13 +281,7 @@ func (c *Claim) suspend(reason string, handlerEnded bool) {
 	request := c.grant
 	request.Reason, request.InFlight = statement(reason), true
 	request.Ended = handlerEnded
-	request.Labels = c.earlyLabels()
-	send := func(call caller) error {
-		var answer ownerAnswer
-		err := call("suspend", request, &answer)
-		c.freed.Store(err == nil && answer.State == "absent")
-		return err
-	}
+	send := func(call caller) error { return call("suspend", request, nil) }
 	_ = c.client.reports.deliver(&report{owner: c.owner, verb: "suspend", bytes: len(reason), send: send}, c.client.timeout)
 }
 
@@ -324,20 +299,4 @@ func (c *Claim) Label(name, value string) {
 	default:
 		c.labels.add(c.owner, name, value)
 	}
-}
-
-// earlyLabels returns the labels that the store does not have yet. Only a request with steps sends them before its outcome.
-func (c *Claim) earlyLabels() map[string]string {
-	if !c.hasSteps {
-		return nil
-	}
-	return c.labels.unsent()
-}
-
-// labelling returns a handler's context. The labels of a step's function belong to its request.
-func (c *Claim) labelling(ctx context.Context) context.Context {
-	if c.client.stepOf != nil {
-		return ctx
-	}
-	return context.WithValue(ctx, labelledKey{}, c)
 }

@@ -199,11 +199,7 @@ func (b *importBatch[T]) completeAnd(ctx context.Context, others ...batchCall) [
 
 // abandon is the batched form of Claim.abandon.
 func (b *importBatch[T]) abandon(row *importRow[T]) {
-	switch row.claim.end(nil); {
-	case row.claim.releaseErasesCheckpoint:
-	case row.claim.OnFailure == "" && row.claim.Attempt > 1:
-		row.claim.abandon() // Checking for a retake needs a separate call.
-	default:
+	if row.claim.end(nil); !row.claim.releaseErasesCheckpoint {
 		b.unstarted = append(b.unstarted, row)
 	}
 }

@@ -35,9 +35,6 @@ func Run[T any](
 		result.Value = value
 		return outcomeOf(claim, &value), nil
 	})
-	if wasCancelled(err) {
-		return Result[T]{}, err
-	}
 	if err != nil || !raw.Replayed && !raw.Value.isRefusal() {
 		return result, err
 	}
@@ -69,14 +66,8 @@ func (c *Client) Do(
 	ctx = withOperation(ctx, cmp.Or(options.EventOperation, params.Operation))
 	startedAt, ending := time.Now(), "failed" // if the handler panics
 	defer func() { c.transport.telemetry.emit(ctx, EventRun, "run", ending, startedAt) }()
-	if options.Steps {
-		options.Partial = new(bool)
-	}
 	result, err = c.do(ctx, params, options, handler)
 	ending = runResult(result.Replayed || options.Replayed != nil && *options.Replayed, err)
-	if options.Steps && *options.Partial {
-		ending = "partial"
-	}
 	return result, err
 }
 
@@ -89,7 +80,7 @@ func (c *Client) do(
 	}
 	if work := call.WorkFrom(ctx); work != nil {
 		work.NoteCall(params.Operation, params.Key, nil)
-		if step, ok := work.Keyless.Load(RecordID{Operation: params.Operation, Key: params.Key}); ok && !options.Steps {
+		if step, ok := work.Keyless.Load(RecordID{Operation: params.Operation, Key: params.Key}); ok {
 			return c.doKeyless(ctx, request, step.(*call.KeylessStep), handler)
 		}
 	}
@@ -109,46 +100,25 @@ func (c *Client) do(
 		return answer.result(request)
 	}
 	claim := newClaim(ctx, c, request, answer)
-	claim.fenced = options.Fenced
-	if answer.WantsReceiptFence {
-		claim.receiptFence = options.ReceiptFence
-	}
 	c.reports.track(claim.owner)
 	defer c.reports.untrack(claim.owner)
 	defer claim.end(nil)
 	if claim.nested && options.HTTP != nil {
 		options.HTTP.Nested = true
-		result.Value, err = handler(claim.labelling(ctx), claim)
+		result.Value, err = handler(context.WithValue(ctx, labelledKey{}, claim), claim)
 		return result, err
 	}
 	if err := claim.begin(ctx, request, claimedAt); err != nil {
 		return result, claim.giveUp(err, claim.abandon)
 	}
-	defer func() {
-		if claim.cancelled.Load() {
-			result, err = Result[Outcome]{}, claim.cancelledError()
-		}
-	}()
-	invoke := func(ctx context.Context) (err error) {
+	err = claim.invoke(ctx, func(ctx context.Context) (err error) {
 		result.Value, err = handler(ctx, claim)
-		if IsDeclined(err) && (c.stepOf != nil || request.Steps && claim.mayDecline(ctx)) {
-			result.Value, err = refusalOutcome(details(err).data), nil
-		}
 		return err
-	}
-	var steps *stepAttempt
-	if request.Steps {
-		steps = newStepAttempt(claim, answer.EarlierSteps, options.HTTP)
-		invoke = steps.around(invoke)
-	}
-	if err := claim.invoke(ctx, invoke); err != nil {
+	})
+	if err != nil {
 		return Result[Outcome]{}, err
 	}
-	if steps != nil {
-		*options.Partial, err = steps.complete(claim, result.Value)
-	} else {
-		err = claim.complete(result.Value, options.Durable || options.HTTP != nil && options.HTTP.Durable)
-	}
+	err = claim.complete(result.Value, options.Durable || options.HTTP != nil && options.HTTP.Durable)
 	if options.HTTP != nil {
 		options.HTTP.Queued = isTemporary(details(err).Err)
 	}
@@ -168,13 +138,7 @@ func (c *Client) claimRequest(p Params, options call.Options) (claimRequest, err
 		if recovery.OnFailure != "" || recovery.ResendFor != 0 {
 			return claimRequest{}, misconfigured("receipts recover by themselves; use a client without OnFailure and ResendFor")
 		}
-		recovery.OnFailure, p.OnLapse = OnFailureReceipt, ""
-	}
-	if recovery.OnFailure != "" && p.OnLapse != "" {
-		return claimRequest{}, misconfigured("Recovery.OnFailure replaces Params.OnLapse; remove OnLapse")
-	}
-	if options.Steps && (recovery.OnFailure != "" || p.OnLapse != "") {
-		return claimRequest{}, misconfigured("OnFailure and OnLapse do not apply with steps, because each step has its own; remove them")
+		recovery.OnFailure = OnFailureReceipt
 	}
 	p.Tenant = cmp.Or(p.Tenant, c.tenant)
 	fingerprints, kept, err := p.identify(recovery.KeepRequest && options.HTTP == nil)
@@ -183,11 +147,8 @@ func (c *Client) claimRequest(p Params, options call.Options) (claimRequest, err
 		Fingerprints: fingerprints,
 		known:        fingerprints,
 		AttemptID:    newUUID(),
-		Staged:       !options.Steps && c.stepOf == nil,
-		Steps:        options.Steps,
-		StepOf:       c.stepOf,
+		Staged:       true,
 		LeaseMS:      inUnits(p.Lease, time.Millisecond),
-		OnLapse:      p.OnLapse,
 		Labels:       p.Labels,
 		FirstSentAt:  p.FirstSentAt.UTC().Truncate(time.Millisecond),
 		CreatedAt:    c.createdAt,

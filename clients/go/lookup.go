@@ -57,8 +57,7 @@ func (c *Client) ListDetails(ctx context.Context, params ListParams, services ..
 
 type listQuery struct {
 	ListParams
-	Services    []string `json:"services,omitempty"`
-	OlderThanMS int64    `json:"older_than_ms,omitempty"`
+	Services []string `json:"services,omitempty"`
 }
 
 func list[T any](ctx context.Context, c *Client, query listQuery) iter.Seq2[*T, error] {

@@ -20,13 +20,10 @@ type owner struct {
 	downstreamKey string
 	proof         *grantProof
 	hasSteps      bool // it begins only with its first step
-	// mayBeRetake means that this attempt may follow another only because of on_lapse=retake.
-	mayBeRetake bool
 	// releaseErasesCheckpoint means that an earlier attempt's checkpoint would be lost. Under OnFailure it stays.
 	releaseErasesCheckpoint bool
 
-	fenced       *bool   // see call.Options
-	receiptFence *uint64 // see call.Options; nil unless the store wants it
+	receiptFence *uint64 // of the attempt that wrote a step's receipt; nil unless the store wants it
 
 	freed     atomic.Bool
 	cancelled atomic.Bool // the store has said so
@@ -39,7 +36,6 @@ func newOwner(ctx context.Context, client *Client, request claimRequest, answer 
 		grant: ownerRequest{Record: answer.record(request), Fence: answer.Fence}, downstreamKey: answer.DownstreamKey,
 		proof: answer.proof(request), hasSteps: answer.Steps,
 
-		mayBeRetake:             answer.OnFailure == "" && answer.Attempt > 1,
 		releaseErasesCheckpoint: answer.OnFailure == "" && answer.Checkpoint != nil,
 	}
 }
@@ -108,14 +104,8 @@ func (o *owner) orNotStored(outcome Outcome, err error) Outcome {
 
 func (o *owner) releaseReport(evidence string) *report {
 	request := o.grant
-	request.Evidence, request.Fenced = statement(evidence), o.fenced != nil && *o.fenced
+	request.Evidence = statement(evidence)
 	return &report{owner: o, verb: "release", bytes: len(evidence), send: func(call caller) error {
-		if o.mayBeRetake { // Without OnFailure the store would forget the earlier attempt, so the lease of a retake runs out instead.
-			var record recordAnswer
-			if err := call("get", getRequest{Record: o.grant.Record}, &record); err != nil || record.OnLapse == OnLapseRetake {
-				return err
-			}
-		}
 		var answer ownerAnswer
 		err := call("release", request, &answer)
 		o.freed.Store(err == nil && answer.State != StateIndeterminate)

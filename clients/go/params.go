@@ -34,11 +34,9 @@ type Params struct {
 
 	// Wait is how long to wait for another attempt that holds the key, before returning [CodeInProgress].
 	Wait time.Duration
-	// Lease is how long the key stays held after this process dies. It is renewed while the handler runs.
+	// Lease is how long the key stays held after this process dies. It is renewed while the handler runs. It and the
+	// windows default to the server's policy.
 	Lease time.Duration
-	// OnLapse says what happens when the lease runs out. It, Lease and the windows default to the server's policy.
-	// Prefer [Recovery.OnFailure], which covers errors too. Setting OnLapse turns off the policy's on_failure.
-	OnLapse OnLapse
 	// ReplayWindow is how long the value is replayed, and EvidenceWindow how long the key cannot run again.
 	ReplayWindow, EvidenceWindow time.Duration
 	// FirstSentAt is when the request was first made. One older than the evidence window gets [CodeExpired].
@@ -46,16 +44,6 @@ type Params struct {
 	// Labels are shown to resolvers and operators, and "semel find" searches their values. There can be 16.
 	Labels map[string]string
 }
-
-// OnLapse says what happens to a key whose lease runs out after its handler started.
-type OnLapse string
-
-const (
-	// OnLapseHold makes the key indeterminate.
-	OnLapseHold OnLapse = "hold"
-	// OnLapseRetake lets the next attempt run. Use it only for effects that are safe to repeat.
-	OnLapseRetake OnLapse = "retake"
-)
 
 // OnFailure says what a retry does after an attempt has failed or crashed. The store decides, and lets a retry run only
 // if it has the same value as the failed attempt.

@@ -58,12 +58,9 @@ func TestWrongRecoveryFailsAtStartUp(t *testing.T) {
 
 func TestRefusedSettingIsNotTheMessagesFault(t *testing.T) {
 	shortWindow := test.RecoveringClient(t, semel.Recovery{OnFailure: semel.OnFailureResend, ResendFor: time.Second})
-	both := test.Params()
-	both.OnLapse = semel.OnLapseHold
 	for hint, err := range map[string]error{
-		"effect_ms_max":  errOf(run(shortWindow, test.Params(), 1, nil)),
-		"resend_for_s":   errOf(semel.Import(t.Context(), shortWindow, firstRows(3), newImport(t, succeed))),
-		"remove OnLapse": errOf(run(test.RecoveringClient(t, retry), both, 1, nil)),
+		"effect_ms_max": errOf(run(shortWindow, test.Params(), 1, nil)),
+		"resend_for_s":  errOf(semel.Import(t.Context(), shortWindow, firstRows(3), newImport(t, succeed))),
 	} {
 		test.HasCode(t, err, semel.CodeMisconfigured)
 		test.Mentions(t, err, hint)
@@ -98,22 +95,6 @@ func TestFailedMessageRunsAgainAndStaysOpenUntilItSucceeds(t *testing.T) {
 		deliver(other, nil, semel.ActionDeadLetter)
 		deliver(params, nil, semel.ActionAck)
 		test.Equal(t, attempts, []string{"1 false", "1 false", "2 true", "3 true"})
-	}
-}
-
-func TestRetakeWithoutEffectKeepsTheEarlierRequest(t *testing.T) {
-	client, rows := test.Client(t, semel.Config{}), newImport(t, func(int) error { return errProvider })
-	test.Store(t).SetPolicy(rows.Params(0).Operation, test.Object{"on_lapse": "retake"})
-	unstarted, failed := rows.Params(1), rows.Params(2)
-	for _, params := range []semel.Params{unstarted, failed} {
-		test.Call(t, "claim", test.Object{"record": params.ID(), "request": params.Request, "lease_ms": 100})
-	}
-	failed.Wait = time.Minute
-	test.Equal(t, failureOf(run(client, failed, 0, semel.NoEffect(errProvider))).StillOpen, true)
-	test.HasCode(t, errOf(semel.Import(t.Context(), client, firstRows(2), rows)), semel.CodeIndeterminate)
-	for _, params := range []semel.Params{unstarted, failed} {
-		params.Request = "different"
-		test.HasCode(t, errOf(run(client, params, 0, nil)), semel.CodeConflict)
 	}
 }
 

@@ -6,7 +6,6 @@ import (
 	"io"
 	"net/http"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -111,18 +110,17 @@ func TestCancelWinsBeforeTheFirstStep(t *testing.T) {
 		"an ignored error": func(ctx context.Context) (string, error) { step(ctx); return "paid", nil },
 		"no step":          func(context.Context) (string, error) { return "paid", nil },
 		"no effect":        func(context.Context) (string, error) { return "", semel.NoEffect(io.EOF) },
-		"a long wait":      func(ctx context.Context) (string, error) { <-ctx.Done(); return "", ctx.Err() },
 	} {
 		t.Run(name, func(t *testing.T) {
-			client, params := test.Store(t).Client, test.Params()
-			params.Lease = 5 * time.Second
-			result, err := semel.RunSteps(t.Context(), client, params, func(ctx context.Context) (string, error) {
-				test.Must(client.Cancel(t.Context(), keyOf(params), ""))
+			client := test.Store(t).Client
+			f, _ := deploy(t, func(ctx context.Context, _ int) (string, error) {
+				test.Must(client.Cancel(t.Context(), annsKey, ""))
 				return rest(ctx)
 			})
+			value, err := f.Call(t.Context(), ann, 0)
 			isCancelled(t, err)
-			test.Equal(t, result.Value, "")
-			test.Equal(t, test.Must(client.Status(t.Context(), keyOf(params))).State, semel.KeyCancelled)
+			test.Equal(t, value, "")
+			test.Equal(t, test.Must(client.Status(t.Context(), annsKey)).State, semel.KeyCancelled)
 		})
 	}
 }
@@ -148,21 +146,18 @@ func TestImportGoesOnPastCancelledRows(t *testing.T) {
 }
 
 func TestCancelOrRunButNeverBoth(t *testing.T) {
-	client, params := test.Store(t).Client, test.Params()
+	var charges tally
+	f, client := deploy(t, func(ctx context.Context, _ int) (int64, error) { return semel.Once(ctx, "charge", charges.act) })
 	for round := range 20 {
-		params.Key = fmt.Sprint(round)
-		var running sync.WaitGroup
-		ran := false
-		running.Add(1)
+		key, before, ended := annsKey, charges.Load(), make(chan struct{})
+		key.Key = fmt.Sprint(round)
 		go func() {
-			defer running.Done()
-			semel.RunSteps(t.Context(), client, params, func(ctx context.Context) (any, error) {
-				return semel.Once(ctx, "charge", func(context.Context) (any, error) { ran = true; return nil, nil })
-			})
+			defer close(ended)
+			f.Call(t.Context(), semel.Caller{Key: key.Key, Principal: key.Principal}, 0)
 		}()
 		time.Sleep(time.Duration(round) * time.Millisecond)
-		_, err := client.Cancel(t.Context(), keyOf(params), "")
-		running.Wait()
-		test.Equal(t, ran, err != nil)
+		_, err := client.Cancel(t.Context(), key, "")
+		<-ended
+		test.Equal(t, charges.Load() > before, err != nil)
 	}
 }

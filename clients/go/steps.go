@@ -12,9 +12,9 @@ import (
 )
 
 // Once is a step for any effect. It calls the function at most once. After an error other than [NoEffect], or a crash,
-// the step holds its request until it is resolved. So return a definite refusal as [Declined].
+// the step holds its call until it is resolved. So return a definite refusal as [Declined].
 //
-// The name must differ from that of the request's other steps, unless their [StepID] does.
+// The name must differ from that of the function's other steps, unless their [StepID] does.
 func Once[T any](ctx context.Context, name string, effect func(context.Context) (T, error), options ...StepOption) (T, error) {
 	return runStep(ctx, name, options, Recovery{OnFailure: OnFailureHold}, func(ctx context.Context, _ string) (T, error) {
 		return effect(ctx)
@@ -35,7 +35,7 @@ func Resend[T any](
 func KeyUUID(key string) string { return downstreamUUID(key, "") }
 
 // Retry is a step for a read, an id, a time, or a call that is harmless to repeat. It may call the function in any number
-// of attempts, and the first result that is stored counts. A durable function's first attempt stores it with its next write.
+// of attempts, and the first result that is stored counts. A call's first attempt stores it with its next write.
 func Retry[T any](ctx context.Context, name string, read func(context.Context) (T, error), options ...StepOption) (T, error) {
 	return runStep(ctx, name, options, Recovery{OnFailure: OnFailureRetry}, func(ctx context.Context, _ string) (T, error) {
 		value, err := read(ctx)
@@ -58,12 +58,11 @@ func StepID(id string, more ...string) StepOption {
 	return func(s *stepSettings) { s.ids = append(append(s.ids, id), more...) }
 }
 
-// Optional lets the request finish without a step of [Once] or [Resend]. If the step fails, it returns the zero value and
-// no error, and waits to be resolved. In a durable function it always returns the zero value, and a worker runs it again
-// if that is safe.
+// Optional lets the call finish without a step of [Once] or [Resend]. It always returns the zero value and no error.
+// If it fails, a worker runs it again if that is safe, and otherwise it waits to be resolved.
 func Optional() StepOption { return func(s *stepSettings) { s.optional = true } }
 
-// A step is what [Once], [Resend] and [Retry] ask of their request, without the type of the result.
+// A step is what [Once], [Resend] and [Retry] ask of their attempt, without the type of the result.
 type step struct {
 	name    string
 	options []StepOption
@@ -71,11 +70,6 @@ type step struct {
 	result  stepResult
 	// effect calls the step's function, and leaves its value in the result.
 	effect func(ctx context.Context, key string) error
-}
-
-// A stepRunner is the value of [call.StepsKey]: a durable function's attempt, or that of a request with steps.
-type stepRunner interface {
-	runStep(ctx context.Context, s step) (hasValue bool, err error)
 }
 
 // A stepResult is a [typed] of any type.
@@ -103,7 +97,7 @@ func holdsNothing(pointer any) bool { return reflect.TypeOf(pointer).Elem().Size
 func runStep[T any](
 	ctx context.Context, name string, options []StepOption, method Recovery, effect func(context.Context, string) (T, error),
 ) (none T, err error) {
-	steps, ok := call.Value(ctx, call.StepsKey{}).(stepRunner)
+	steps, ok := call.Value(ctx, call.StepsKey{}).(*attempt)
 	if !ok {
 		return none, call.Refuse(ctx, name, misconfigured(call.NoSteps, name))
 	}

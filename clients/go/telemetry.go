@@ -15,7 +15,7 @@ type EventKind string
 const (
 	// EventCall is one attempt of a call to the store: "ok" or an error code.
 	EventCall EventKind = "call"
-	// EventRun is one run, request, message or row: "ran", "replayed", "partial", "no_effect", "failed", "unrecorded" or
+	// EventRun is one run, request, message or row: "ran", "replayed", "no_effect", "failed", "unrecorded" or
 	// an error code.
 	EventRun EventKind = "run"
 	// EventReport is an outcome in the background queue: "queued", and then "recorded", "refused" or "dropped".

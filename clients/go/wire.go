@@ -32,7 +32,6 @@ type claimRequest struct {
 	LeaseMS      uint32                    `json:"lease_ms,omitempty"`
 	WaitMS       uint32                    `json:"wait_ms,omitempty"`
 	TTLMS        uint32                    `json:"ttl_ms,omitempty"`
-	OnLapse      OnLapse                   `json:"on_lapse,omitempty"`
 	Labels       map[string]string         `json:"labels,omitempty"`
 	FirstSentAt  time.Time                 `json:"first_sent_at,omitzero"`
 	CreatedAt    time.Time                 `json:"created_at,omitzero"`
@@ -248,15 +247,11 @@ type getRequest struct {
 // A recordAnswer is the answer to get or investigate.
 type recordAnswer struct {
 	RecordDetails
-	AttemptID     string     `json:"attempt_id"`
-	OnLapse       OnLapse    `json:"on_lapse"`
-	KeptRequest   string     `json:"kept_request"`
-	Investigation *struct{}  `json:"investigation"`
-	OwnerMayActMS uint32     `json:"owner_may_act_ms"`
-	HasSteps      bool       `json:"has_steps"`
-	Durable       bool       `json:"durable"`
-	Steps         []struct{} `json:"steps"`
-	Lapses        int        `json:"lapses"`
+	AttemptID     string    `json:"attempt_id"`
+	KeptRequest   string    `json:"kept_request"`
+	Investigation *struct{} `json:"investigation"`
+	OwnerMayActMS uint32    `json:"owner_may_act_ms"`
+	Lapses        int       `json:"lapses"`
 
 	WantsReceiptFence bool `json:"wants_receipt_fence"`
 }

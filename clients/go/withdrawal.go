@@ -59,7 +59,7 @@ func findGrant(call caller, request claimRequest, isRecent bool) (*claimAnswer, 
 		return nil, nil
 	}
 	var answer claimAnswer
-	request.Staged, request.LeaseMS = !request.Steps, repeatLeaseMS
+	request.Staged, request.LeaseMS = true, repeatLeaseMS
 	request.WaitMS, request.TTLMS = 0, inUnits(inFlightWindow, time.Millisecond)
 	if err := call("claim", request, &answer); err != nil || answer.Answer != "new" || answer.Nested {
 		return nil, err

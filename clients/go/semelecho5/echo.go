@@ -36,9 +36,6 @@ func New(
 	}, nil
 }
 
-// WithSteps promises that every handler given to this wrapper has each effect in a step. See [semelhttp.WithSteps].
-func WithSteps() semelhttp.Option { return semelhttp.WithSteps("/") }
-
 func serve(c *echo.Context, wrap adapter.Middleware, handler echo.HandlerFunc) (err error) {
 	x, ok := c.Get(adapter.Key).(*adapter.Exchange)
 	if !ok {

@@ -39,9 +39,6 @@ func New(
 	}, nil
 }
 
-// WithSteps promises that every handler given to this wrapper has each effect in a step. See [semelhttp.WithSteps].
-func WithSteps() semelhttp.Option { return semelhttp.WithSteps("/") }
-
 func serve(c *gin.Context, wrap adapter.Middleware, handler gin.HandlerFunc) {
 	w, ok := c.Value(adapter.Key).(*writer)
 	if !ok {

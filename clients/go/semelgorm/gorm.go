@@ -23,8 +23,8 @@ const (
 
 var errOutside = errors.New("semelgorm: this write is outside the receipt's transaction; use the handler's *gorm.DB")
 
-// New returns the receipts of a database. Call it at start-up: it registers callbacks that refuse a write which has a
-// running handler's context, or that of its HTTP request, but not its transaction.
+// New returns the receipts of a database. Call it at start-up: it registers callbacks that refuse a write which belongs
+// to a running handler, but is outside its transaction.
 func New(client *semel.Client, db *gorm.DB) (*semelsql.Receipts, error) {
 	pool, err := db.DB()
 	if on := db.Callback(); err == nil && on.Create().Get(callbackName) == nil {
@@ -47,8 +47,8 @@ func New(client *semel.Client, db *gorm.DB) (*semelsql.Receipts, error) {
 }
 
 // Run is [semelsql.Join] if db is in a transaction, and otherwise [semelsql.Run]. The handler must write through the
-// *gorm.DB that it gets, on which Transaction makes a savepoint. A write outside that transaction is refused if it has
-// the context of the handler or of its protected request, and is unprotected otherwise.
+// *gorm.DB that it gets, on which Transaction makes a savepoint. A write outside that transaction is refused if it comes
+// from the handler's goroutine, or has the context of the handler or of its protected request. Any other is unprotected.
 func Run[T any](
 	ctx context.Context, receipts *semelsql.Receipts, db *gorm.DB, params semel.Params,
 	handler func(context.Context, *gorm.DB) (T, error),
@@ -66,7 +66,7 @@ func Run[T any](
 	}
 }
 
-// Transaction is [semelsql.Transaction], a step of the request in ctx. It commits by itself, so db must not be in a
+// Transaction is [semelsql.Transaction], a step of the durable function in ctx. It commits by itself, so db must not be in a
 // transaction. The handler must write through the *gorm.DB that it gets: a write through another one fails the step.
 func Transaction[T any](
 	ctx context.Context, receipts *semelsql.Receipts, db *gorm.DB, name string,
@@ -74,7 +74,7 @@ func Transaction[T any](
 ) (none T, err error) {
 	if _, isOpen := db.Statement.ConnPool.(gorm.TxCommitter); isOpen {
 		err = receipt.InsideTransaction(name)
-	} else if unprepared(db.Statement.ConnPool) != receipts.DB && call.FunctionFrom(ctx) != nil {
+	} else if unprepared(db.Statement.ConnPool) != receipts.DB {
 		err = &semel.Error{Code: semel.CodeMisconfigured, Message: bypassed}
 	}
 	if err = cmp.Or(checkDatabase(receipts, db), err); err != nil {
@@ -157,19 +157,19 @@ func writes(db *gorm.DB) bool {
 
 func refuseWritingQuery(db *gorm.DB) {
 	if db.Statement.SQL.Len() > 0 {
-		refuseStrictly(db)
+		refuseBeside(db)
 	}
 }
 
 func refuseOutside(db *gorm.DB) {
-	if refuseStrictly(db); db.Error == nil && isOutside(db.Statement.Context, unprepared(db.Statement.ConnPool)) && writes(db) {
+	if refuseBeside(db); db.Error == nil && isOutside(db.Statement.Context, unprepared(db.Statement.ConnPool)) && writes(db) {
 		_ = db.AddError(errOutside)
 	}
 }
 
-// refuseStrictly refuses a write beside a strict handler's transaction, and fails the attempt. It also notes a durable
+// refuseBeside refuses a write beside a handler's transaction, and fails the attempt. It also notes a durable
 // function's own transaction, so that no step runs inside that.
-func refuseStrictly(db *gorm.DB) {
+func refuseBeside(db *gorm.DB) {
 	ctx, tx := db.Statement.Context, unprepared(db.Statement.ConnPool)
 	if _, inside := tx.(*transaction); inside || db.DryRun {
 		return
@@ -178,7 +178,7 @@ func refuseStrictly(db *gorm.DB) {
 		call.FunctionFrom(ctx).Transactions.Store(receipt.SQLTx{Tx: own}, nil)
 	}
 	pool, _ := db.DB()
-	if guard := receipt.Running(ctx, pool); guard != nil && guard.IsStrict() && guard.Tx().Native() != tx && writes(db) {
+	if guard := receipt.Running(ctx, pool); guard != nil && guard.Tx().Native() != tx && writes(db) {
 		_ = db.AddError(guard.Refuse(errOutside))
 	}
 }
@@ -191,8 +191,7 @@ func isOutside(ctx context.Context, pool gorm.ConnPool) (outside bool) {
 	if own, ok := ctx.Value(transactionKey{}).(*transaction); ok && !own.ended.Load() {
 		return pool != own.joined
 	}
-	// A step that runs beside a transaction has writes of its own.
-	if request := call.WorkFrom(ctx); request != nil && !call.InStep(ctx) {
+	if request := call.WorkFrom(ctx); request != nil {
 		for own := range request.Entered {
 			if outside = pool != own.(*transaction).joined; !outside {
 				break

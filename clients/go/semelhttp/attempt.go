@@ -2,7 +2,6 @@ package semelhttp
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net/http"
 	"slices"
@@ -57,7 +56,7 @@ func (a *attempt) run(ctx context.Context) (none semel.Outcome, err error) {
 			return none, err
 		}
 		// If the response is lost, a retry runs the route again, and gets its result from the receipt.
-		a.extras.Durable = !a.settings.Steps && a.claim.OnFailure.MayRunAgain() && a.work.HasReceipt()
+		a.extras.Durable = a.claim.OnFailure.MayRunAgain() && a.work.HasReceipt()
 	}
 	switch failure := call.Reason(fmt.Sprint("it answered HTTP ", a.out.status)); a.verdict {
 	case contract.Completed:
@@ -129,11 +128,7 @@ func (a *attempt) decide() {
 	}
 	found := a.out.observer.Findings()
 	state := contract.Attempt{OnFailure: string(a.claim.OnFailure), Recovering: a.claim.Recovering, Raised: found.Raised}
-	state.HasActed = a.extras.HasActed.Load()
 	state.IsGuest = a.settings.IdentifiesCallers && a.scope.Principal == ""
-	if a.extras.IsNew.Load() {
-		state.OnFailure = string(semel.OnFailureRetry)
-	}
 	var invitesRetry bool
 	a.verdict, invitesRetry = a.settings.Decide(a.head, a.out.status, lowerCase(a.out.sent), state)
 	if found.Running {
@@ -148,7 +143,7 @@ func (a *attempt) decide() {
 			a.markUnknown(a.out.sent)
 		}
 	default:
-		setHeaders(a.out.sent, a.head.Instructions(lowerCase(a.out.sent), state.Shown(a.verdict), invitesRetry))
+		setHeaders(a.out.sent, a.head.Instructions(lowerCase(a.out.sent), a.verdict, invitesRetry))
 	}
 }
 
@@ -158,17 +153,14 @@ func (a *attempt) markUnknown(header http.Header) {
 		header.Set(contract.HeaderError, contract.ProblemInterrupted.Code)
 		header.Set(contract.HeaderEffect, contract.ProblemInterrupted.Effect)
 	} else {
-		mayRunAgain := (a.claim.OnFailure.MayRunAgain() || a.extras.IsNew.Load()) && a.extras.HeldStep.Load() == nil
 		hasAdvice := slices.ContainsFunc(contract.HeaderShouldRetry, func(name string) bool { return header.Get(name) != "" })
-		setHeaders(header, a.head.Instructions(nil, contract.Failed, mayRunAgain && !hasAdvice))
+		setHeaders(header, a.head.Instructions(nil, contract.Failed, a.claim.OnFailure.MayRunAgain() && !hasAdvice))
 	}
 }
 
 // markNoEffect has the proxy in front, if there is one, free the key.
 func (a *attempt) markNoEffect(header http.Header) {
-	if a.extras.HasActed.Load() {
-		a.markUnknown(header)
-	} else if a.extras.Nested {
+	if a.extras.Nested {
 		header.Set(contract.HeaderError, string(semel.CodeUnavailable))
 		header.Set(contract.HeaderRefused, a.head.ProofOfRefusal())
 		header.Del(contract.HeaderEffect)
@@ -177,34 +169,21 @@ func (a *attempt) markNoEffect(header http.Header) {
 
 // finish ends the response. A client gets a whole response that is still to be recorded only if a receipt backs it.
 func (a *attempt) finish(err error) {
-	// Only the store's word that the key was cancelled before the first step ends an attempt like this.
-	isCancelled := semel.ErrorCode(err) == semel.CodeExpired
-	if err != nil && semel.ErrorCode(err) != semel.CodeNoEffect && !isCancelled && !a.extras.Nested && !a.extras.Queued {
+	if err != nil && semel.ErrorCode(err) != semel.CodeNoEffect && !a.extras.Nested && !a.extras.Queued {
 		logger := a.logger.With("operation", a.claim.ID.Operation, "downstream_key", a.claim.DownstreamKey, "error", err)
-		switch {
-		case a.settings.Steps:
-			logger.Warn("semel: a request failed, and its retry goes on unless a step is held; see semel list --state indeterminate")
-		case a.claim.OnFailure.MayRunAgain():
+		if a.claim.OnFailure.MayRunAgain() {
 			logger.Warn("semel: a request failed, and its retry may run again")
-		default:
+		} else {
 			logger.Error("semel: a key is blocked until semel reconcile or semel resolve settles it")
 		}
 	}
-	held := a.extras.HeldStep.Load()
-	switch isUnfinished := errors.Is(err, call.ErrUnfinished); {
+	switch {
 	case a.out.detached:
-	case held != nil && a.out.status >= http.StatusInternalServerError && !a.out.streaming:
-		// The attempt that finds a step held gets the same response as its retries.
-		writeResponse(a.w, a.settings.Respond(a.head, a.scope, contract.Answer{Kind: string(semel.CodeIndeterminate), Step: *held}))
-	case semel.ErrorCode(err) != semel.CodeUnrecorded && !a.cut && !isUnfinished && !isCancelled, a.extras.Durable && a.extras.Queued:
+	case semel.ErrorCode(err) != semel.CodeUnrecorded && !a.cut, a.extras.Durable && a.extras.Queued:
 		a.out.finish()
 	case a.out.streaming:
 		a.out.breakOff()
 		panic(http.ErrAbortHandler)
-	case isCancelled:
-		writeResponse(a.w, a.settings.Respond(a.head, a.scope, *a.storeAnswer(semel.Result[semel.Outcome]{}, err)))
-	case isUnfinished:
-		a.refuse(contract.ProblemUnfinished.New())
 	case a.cut:
 		a.writeLost(contract.ProblemInterrupted)
 	case a.extras.Queued:

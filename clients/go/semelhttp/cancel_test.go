@@ -1,7 +1,6 @@
 package semelhttp
 
 import (
-	"context"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -35,8 +34,6 @@ func TestCancelReachesEveryNameOfARoute(t *testing.T) {
 		"placeholder":           {options: Options{Principal: always("anonymous")}, key: key{Principal: "anonymous"}},
 		"guest":                 {options: Options{Principal: always("")}, key: key{Guest: true}},
 		"upgrade done":          {options: user, more: []Option{WithUpgrade("done")}, key: key{Principal: "7"}},
-		"steps":                 {options: user, more: []Option{WithSteps("/")}, key: key{Principal: "7"}},
-		"anonymous steps":       {more: []Option{WithSteps("/"), WithAnonymous()}},
 		"tenant":                {more: []Option{WithTenant(always("acme"))}, key: key{Tenant: "acme"}},
 		"folded path":           {path: "/api/Orders/007/caf%C3%A9/?x=1"},
 		"long path":             {path: "/api/" + long},
@@ -74,24 +71,5 @@ func TestCancelReachesEveryNameOfARoute(t *testing.T) {
 			test.Equal(t, late.summary, "410 key_expired")
 			test.Equal(t, strings.Contains(late.body, "was cancelled"), true)
 		})
-	}
-}
-
-func TestCancelBeforeARoutesFirstStep(t *testing.T) {
-	for _, status := range []int{200, 402, 429, 500} {
-		client, s := semeltest.New(t).Client, &service{key: "k"}
-		protect := test.Must(New(client, Options{Principal: always("7"), Logger: test.Quiet}, WithSteps("/")))
-		s.Server = httptest.NewServer(protect(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			test.Must(client.Cancel(r.Context(), semel.KeyParams{Operation: "POST /pay", Key: "k", Principal: "7"}, ""))
-			semel.Once(r.Context(), "charge", func(context.Context) (int64, error) { return s.effects.Add(1), nil })
-			w.Header().Set("Location", "/orders/1")
-			w.WriteHeader(status)
-		})))
-		defer s.Close()
-		first := s.post(request{path: "/pay"})
-		test.Equal(t, first.summary, "410 key_expired")
-		test.Equal(t, first.Get("Location")+first.Get("Semel-Effect"), "")
-		test.Equal(t, first.body, s.post(request{path: "/pay"}).body)
-		test.Equal(t, s.effects.Load(), 0)
 	}
 }

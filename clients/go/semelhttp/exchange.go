@@ -52,7 +52,7 @@ func (x *exchange) serve() *problem {
 	}
 	ctx := x.r.Context()
 	if !isInner {
-		ctx = call.WithWork(ctx, &call.Work{AllowsOutside: x.lenientWithoutKey})
+		ctx = call.WithWork(ctx, new(call.Work))
 	}
 	switch {
 	case x.buffered:
@@ -123,7 +123,7 @@ func (x *exchange) identify(
 	// Release 0.2.0 followed no redirects.
 	isAsSent := head == x.head && key == x.key
 	under := func(settings *contract.Settings, scope contract.Scope) (contract.Identity, *problem) {
-		return settings.Identify(head, body, key, scope, func() []contract.Legacy {
+		return settings.Identify(head, body, key, scope, func() []contract.Former {
 			if !isAsSent {
 				return nil
 			}
@@ -132,21 +132,21 @@ func (x *exchange) identify(
 	}
 	id, p := under(settings, x.scope)
 	if p == nil {
-		id, p = settings.Bind(head, x.scope, id)
+		id = settings.Bind(head, x.scope, id)
 	}
 	if p != nil || x.scope.Principal == "" || settings.Upgrade == "done" || x.r.Context().Value(call.FrameworkKey{}) == nil {
 		return id, p
 	}
 	// Before it had an adapter, the route may have been behind middleware that did not know the user.
-	before, guest := *settings, contract.Scope{Operation: x.scope.Operation, Tenant: x.scope.Tenant}
-	before.Steps = false
-	old, p := under(&before, guest)
-	bound, _ := before.Bind(head, guest, old) // Only a route with steps refuses guests.
-	for _, former := range append([]contract.Former{{Name: old.Name}}, old.Formerly...) {
+	guest := contract.Scope{Operation: x.scope.Operation, Tenant: x.scope.Tenant}
+	old, p := under(settings, guest)
+	bound := settings.Bind(head, guest, old)
+	// Instances that still claim before authentication must find this record, so their name is reserved.
+	for _, former := range append([]contract.Former{{Name: old.Name, Reserve: true}}, old.Formerly...) {
 		if former.Fingerprints == nil {
 			former.Fingerprints = append([]fingerprint.Fingerprint{old.Fingerprint}, bound.Bound...)
 		}
-		former.Reserve, former.Shared, former.Optional = settings.Upgrade == "rolling", true, true
+		former.Shared, former.Optional = true, true
 		if former.WindowS == 0 {
 			id.Formerly = append(id.Formerly, former)
 		}
@@ -163,7 +163,7 @@ func (x *exchange) serveOnce() *problem {
 		Tenant:    x.ask(x.tenant),
 		Principal: x.ask(x.options.Principal),
 	}
-	options := call.Options{HTTP: &x.extras, Steps: x.settings.Steps}
+	options := call.Options{HTTP: &x.extras}
 	if x.scope.Operation == "" {
 		options.EventOperation = x.r.Method
 	}

@@ -33,7 +33,7 @@ func TestCertificatesWithEqualNamesAreDifferentCallers(t *testing.T) {
 	test.Equal(t, direct(h, httptest.NewRequest("POST", "/orders", nil), key), "422")
 }
 
-func TestRenamedRouteFindsALegacyRecord(t *testing.T) {
+func TestRenamedRouteFindsARecordOfRelease020(t *testing.T) {
 	client, key := test.Client(t, semel.Config{}), rand.Text()
 	old := fingerprint.HTTP("POST", "/", nil, nil, fingerprint.Raw(nil))
 	params := semel.Params{Operation: "old", Principal: "42", Key: key, Fingerprints: []fingerprint.Fingerprint{old}}

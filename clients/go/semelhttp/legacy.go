@@ -44,7 +44,7 @@ var (
 // legacyClaims returns what release 0.2.0 claimed for a request, under its operation and each former one.
 func (o Options) legacyClaims(
 	r *http.Request, body []byte, key string, scope contract.Scope, formerly []string,
-) (claims []contract.Legacy) {
+) (claims []contract.Former) {
 	keyHeader := cmp.Or(o.KeyHeader, "Idempotency-Key")
 	if lines := r.Header.Values(keyHeader); len(lines) > 0 {
 		if sent, err := parseKey(lines); err == nil {
@@ -55,17 +55,11 @@ func (o Options) legacyClaims(
 	if scope.Principal == "" && !o.Shared {
 		headers = append(headers, credentials(r, keyHeader)...)
 	}
-	covers := []string{":certificate"}
-	for _, header := range headers {
-		if header.Value != nil {
-			covers = append(covers, strings.ToLower(header.Name))
-		}
-	}
 	target := originalURL(r)
 	fingerprints := []fingerprint.Fingerprint{requestFingerprint(r, target, headers, body, o.Ignore)}
 	for _, each := range append([]string{cmp.Or(fit(scope.Operation), operation(r.Method, target.Path))}, formerly...) {
 		name := contract.Name{Operation: each, Principal: fit(scope.Principal), Key: key}
-		claims = append(claims, contract.Legacy{Name: name, Fingerprints: fingerprints, Covers: covers})
+		claims = append(claims, contract.Former{Name: name, Fingerprints: fingerprints})
 	}
 	return claims
 }

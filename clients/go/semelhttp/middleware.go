@@ -27,15 +27,13 @@ func New(client *semel.Client, options Options, more ...Option) (func(http.Handl
 	return e.wrap, nil
 }
 
-// Middleware is like [New], but lowers values above their limits, and panics if the options are invalid.
+// Middleware is like [New], but panics if the options are invalid.
 func Middleware(client *semel.Client, options Options) func(http.Handler) http.Handler {
-	e, err := newEngine(client, options.withDefaults(), nil)
+	protect, err := New(client, options)
 	if err != nil {
-		panic("semelhttp: " + err.Error())
+		panic(err.Error())
 	}
-	e.lenientWithoutKey = true
-	e.options.FingerprintHeaders = options.FingerprintHeaders // Release 0.2.0 also hashed malformed names.
-	return e.wrap
+	return protect
 }
 
 type protectionKey struct{}
@@ -69,9 +67,6 @@ type engine struct {
 	settings          *contract.Settings
 	operation, tenant func(*http.Request) string
 	hasMoreOptions    bool
-	lenientWithoutKey bool // for Middleware, behind which release 0.3.0 refused no write of such a request
-	stepPatterns      []string
-	stepRoutes        *http.ServeMux // nil unless some routes have steps and others do not
 	bodies            *bodyBudget
 	logger            *slog.Logger
 }
@@ -87,11 +82,11 @@ func newEngine(client *semel.Client, options Options, more []Option) (*engine, e
 		option(e)
 	}
 	e.bodies, e.logger = &bodyBudget{}, cmp.Or(options.Logger, slog.Default())
-	if err := cmp.Or(introspect.CheckHTTP(), options.check(), e.setUpSteps(), validate(e.settings)); err != nil {
+	if err := cmp.Or(introspect.CheckHTTP(), options.check(), validate(e.settings)); err != nil {
 		return nil, err
 	}
 	e.bodies.perRequest, e.bodies.total = e.settings.BodyBytesMax, e.settings.BufferBytesMax
-	if e.settings.Preset != nil && recovery.OnFailure == "" && len(e.stepPatterns) == 0 {
+	if e.settings.Preset != nil && recovery.OnFailure == "" {
 		e.logger.Warn("semel: a failed webhook delivery gets 409 until it is resolved, " +
 			"unless Recovery.OnFailure or the policy's on_failure is set")
 	}
@@ -100,7 +95,6 @@ func newEngine(client *semel.Client, options Options, more []Option) (*engine, e
 
 func (e *engine) wrap(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		e := e.at(r)
 		if !e.settings.Protects(r.Method) {
 			next.ServeHTTP(w, r)
 			return

@@ -8,7 +8,6 @@ import (
 	"math"
 	"net/http"
 	"regexp"
-	"slices"
 	"strings"
 	"time"
 
@@ -57,28 +56,6 @@ type Options struct {
 
 	// Logger receives store failures and indeterminate keys (default [slog.Default]).
 	Logger *slog.Logger
-}
-
-// withDefaults brings what release 0.2.0 accepted within the contract's limits, so that [Middleware] still starts.
-func (o Options) withDefaults() Options {
-	const maxWait, maxWindow = contract.LimitWaitMs * time.Millisecond, contract.LimitWindowS * time.Second
-	o.Logger = cmp.Or(o.Logger, slog.Default())
-	o.Wait, o.MaxWait = min(o.Wait, maxWait), min(o.MaxWait, maxWait)
-	o.Lease = min(o.Lease, contract.LimitLeaseS*time.Second)
-	if o.ReplayWindow = min(o.ReplayWindow, maxWindow); o.EvidenceWindow > 0 {
-		o.EvidenceWindow = min(max(o.EvidenceWindow, o.ReplayWindow), maxWindow)
-	}
-	o.MaxBodyBytes = min(o.MaxBodyBytes, contract.LimitBodyBytes)
-	o.MaxResponseBytes = min(o.MaxResponseBytes, contract.LimitOutcomeBytes)
-	for _, names := range []*[]string{&o.Methods, &o.FingerprintHeaders, &o.RecordHeaders} {
-		*names = slices.DeleteFunc(slices.Clone(*names), func(name string) bool {
-			if !contract.IsToken(name) {
-				o.Logger.Warn("semel: ignoring an option's entry that is not a method or header name", "entry", name)
-			}
-			return !contract.IsToken(name)
-		})
-	}
-	return o
 }
 
 // check finds the mistakes that need neither the client nor an [Option] to be known.

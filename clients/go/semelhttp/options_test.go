@@ -1,12 +1,12 @@
 package semelhttp
 
 import (
+	"fmt"
 	"math"
 	"net/http"
 	"testing"
 	"time"
 
-	semel "github.com/semel-db/semel/clients/go"
 	"github.com/semel-db/semel/clients/go/internal/test"
 )
 
@@ -18,6 +18,7 @@ func TestErrorsNameTheOption(t *testing.T) {
 		"WithKeyFrom: a source needs a name":            WithKeyFrom(KeySource{}),
 		`"stripe-webhook"`:                              WithPreset(""),
 		"WithSubscriberHeaders: needs WithPreset":       WithSubscriberHeaders("a"),
+		`WithUpgrade: "rolling" was removed`:            WithUpgrade("rolling"),
 		"an Option is nil":                              nil,
 	} {
 		_, err := New(nil, Options{}, option)
@@ -32,7 +33,7 @@ func TestErrorsNameTheOption(t *testing.T) {
 	}
 }
 
-func TestReleasedOptionsStillStart(t *testing.T) {
+func TestOptionsBeyondTheirLimitsStopStartUp(t *testing.T) {
 	for name, options := range map[string]Options{
 		"MaxResponseBytes":   {MaxResponseBytes: math.MaxInt},
 		"MaxBodyBytes":       {MaxBodyBytes: math.MaxInt64},
@@ -41,7 +42,9 @@ func TestReleasedOptionsStillStart(t *testing.T) {
 	} {
 		_, err := New(nil, options)
 		test.Mentions(t, err, name)
-		s := serve(t, semel.Config{}, options, unique)
-		test.Equal(t, s.post(request{}).summary+", "+s.post(request{}).summary, "200, 200 replay")
+		func() {
+			defer func() { test.Mentions(t, fmt.Errorf("%v", recover()), name) }()
+			Middleware(nil, options)
+		}()
 	}
 }

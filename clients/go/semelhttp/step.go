@@ -25,10 +25,6 @@ const stepWait = 10 * time.Second
 // a day, and the receipts the plain client. If the receipt is in your own transaction, a status below 400 counts only once
 // that has committed, and otherwise becomes a 502. To undo the writes and still succeed, return semelsql.ErrDeclined.
 // If all its steps have rolled back, a failed request frees its key, unless the handler has called [ClaimFromContext].
-//
-// New routes should use [WithSteps], whose steps find the records that were made with the same name and ids. To move a
-// route, replace Run with Transaction, and remove OnFailure from its client. A request that had failed before stays held,
-// so let retries finish those first.
 func Step(ctx context.Context, operation string, ids ...string) semel.Params {
 	work := call.WorkFrom(ctx)
 	if work == nil {
@@ -53,7 +49,7 @@ func Step(ctx context.Context, operation string, ids ...string) semel.Params {
 // from [Step] or [ClaimFromContext], so the work knows them all. The caller is still told to retry with the same key.
 func (a *attempt) afterRollback(ctx context.Context, err error) error {
 	hasStopped := err != nil && ctx.Err() == nil && !errors.Is(err, call.ErrMayStillRun)
-	if hasStopped && a.claim.OnFailure == semel.OnFailureResend && !a.claim.Recovering && !a.settings.Steps && a.work.RolledBack() {
+	if hasStopped && a.claim.OnFailure == semel.OnFailureResend && !a.claim.Recovering && a.work.RolledBack() {
 		return semel.NoEffect(err)
 	}
 	return err

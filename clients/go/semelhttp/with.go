@@ -30,9 +30,8 @@ func WithFormerly(operations ...string) Option {
 	return func(e *engine) { extend(&e.settings.Formerly, operations) }
 }
 
-// WithUpgrade says how the names of release 0.2.0 are treated: "rolling" (the default) while it may still run, "read"
-// while its records last, and then "done". With steps the default is "done", and setting it to that also stops the search
-// for keys that ran without a principal.
+// WithUpgrade says whether the names of release 0.2.0 are looked up: "read" (the default) while its records last, and then
+// "done". That also stops an adapter's search for keys that ran behind middleware without a principal.
 func WithUpgrade(stage string) Option { return func(e *engine) { e.settings.Upgrade = choice(stage) } }
 
 // WithKeyHeaders lists the headers that can carry the key, besides [Options.KeyHeader] if that is set.

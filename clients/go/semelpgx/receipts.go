@@ -49,8 +49,8 @@ func Run[T any](
 	return receipt.Run(ctx, protocol, params, guarded(handler))
 }
 
-// Transaction is a step of the request in ctx; see [semel.RunSteps]. It works like [Run] under the request's client, and
-// has committed when it returns. An error from the handler rolls back, and the step may then run again.
+// Transaction is a step of the durable function in ctx; see [semel.NewDurable]. It works like [Run] under the function's
+// client, and has committed when it returns. An error from the handler rolls back, and the step may then run again.
 func Transaction[T any](
 	ctx context.Context, receipts *Receipts, name string, handler func(context.Context, pgx.Tx) (T, error), options ...semel.StepOption,
 ) (none T, err error) {

@@ -37,8 +37,8 @@ func Run[T any](
 	return receipt.Run(ctx, receipts.protocol(), params, guarded(handler))
 }
 
-// Transaction is a step of the request in ctx; see [semel.RunSteps]. It works like [Run] under the request's client, and
-// has committed when it returns. An error from the handler rolls back, and the step may then run again.
+// Transaction is a step of the durable function in ctx; see [semel.NewDurable]. It works like [Run] under the function's
+// client, and has committed when it returns. An error from the handler rolls back, and the step may then run again.
 func Transaction[T any](
 	ctx context.Context, receipts *Receipts, name string, handler func(context.Context, Tx) (T, error), options ...semel.StepOption,
 ) (none T, err error) {
@@ -56,8 +56,8 @@ func Transaction[T any](
 // The handler is called at most once. Its error undoes its own writes, or else rolls back the whole transaction.
 //
 // The transaction may last 10 minutes, and the key is settled through another connection of the pool. If MySQL rolls the
-// transaction back, the handler's later statements are refused. Prepared statements bypass that check, so return their
-// errors: after an ignored deadlock, they commit without a receipt.
+// transaction back, the handler's later statements are refused. So in MySQL it cannot prepare statements, which
+// would bypass that check.
 func Join[T any](
 	ctx context.Context, receipts *Receipts, tx Tx, params semel.Params, handler func(context.Context, Tx) (T, error),
 ) (none semel.Result[T], err error) {

@@ -10,7 +10,6 @@ import (
 	"io"
 	"maps"
 	"net/http"
-	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -21,8 +20,6 @@ const (
 	maxCallBytes   = 32 << 20
 	ownCallTimeout = time.Minute
 )
-
-var sinceYear = regexp.MustCompile(`"since":"\d{4}`)
 
 type object = map[string]any
 
@@ -56,7 +53,7 @@ func (r *relay) ServeHTTP(w http.ResponseWriter, request *http.Request) {
 		return
 	}
 	verb := strings.TrimPrefix(request.URL.Path, "/v1/")
-	calls, asksForAge := split(verb, body), body["older_than_ms"] != nil
+	calls := split(verb, body)
 	for _, c := range calls {
 		r.setTenant(c)
 		r.watchSteps(c)
@@ -75,9 +72,6 @@ func (r *relay) ServeHTTP(w http.ResponseWriter, request *http.Request) {
 	answer, err := io.ReadAll(response.Body)
 	if verb == "claim" {
 		r.noteOwner(body["record"], answer)
-	}
-	if asksForAge { // Finish need not wait between attempts either.
-		answer = sinceYear.ReplaceAll(answer, []byte(`"since":"2000`))
 	}
 	if lose || err != nil {
 		panic(http.ErrAbortHandler)
@@ -110,8 +104,6 @@ func (r *relay) watchSteps(c storeCall) {
 	outcome, _ := c.body["outcome"].(object)
 	headers, _ := outcome["headers"].(object)
 	switch name := ownerName(object{"record": record}); {
-	case c.verb == "list":
-		delete(c.body, "older_than_ms") // Finish need not wait for a minute.
 	case c.body["step_of"] != nil:
 		r.steps[name] = true
 	case c.verb == "complete" && r.steps[name] && headers["semel-not-stored"] != nil:

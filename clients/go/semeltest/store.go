@@ -28,7 +28,7 @@ type Store struct {
 
 // New returns an empty store. The options are those of its Client. Tests that have their own can run in parallel.
 //
-// A step whose result cannot be stored fails the test, and [semel.Finish] takes requests of any age.
+// A step whose result cannot be stored fails the test.
 func New(t testing.TB, options ...semel.Option) *Store {
 	t.Helper()
 	node, err := devnode.Shared()
@@ -61,7 +61,7 @@ func (s *Store) LoseAnswer(calls ...string) {
 }
 
 // CrashAfterEffect lets the next handler run, keeps its outcome from the store for good, and leaves its key
-// indeterminate. Its caller gets [semel.CodeUnrecorded], unless it has a receipt. A request crashes with its step.
+// indeterminate. Its caller gets [semel.CodeUnrecorded], unless it has a receipt. A durable call crashes with its step.
 func (s *Store) CrashAfterEffect() { s.relay.change(func() { s.relay.crashing = true }) }
 
 // Down makes every call fail at once as unavailable, until up is called or the test ends.

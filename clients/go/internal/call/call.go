@@ -24,9 +24,6 @@ const Conflict = "the key was already used with a different request, which may h
 // ErrMayStillRun marks the failure of a handler that was abandoned, as by a timeout, and is not known to have stopped.
 var ErrMayStillRun = errors.New("the handler may still be running")
 
-// ErrUnfinished marks an outcome that was not recorded because a step of its request was skipped or is open.
-var ErrUnfinished = errors.New("the outcome is not recorded")
-
 // A Reason is an error whose text holds no user data, so it can be stored.
 type Reason string
 
@@ -52,25 +49,17 @@ func TraceFrom(ctx context.Context) Trace {
 type Options struct {
 	// Receipt promises that the effect commits together with a receipt.
 	Receipt bool
-	// Steps promises that each of the handler's effects is in a step.
-	Steps bool
 	// Durable says that a retry can get the outcome without the store, so the caller does not wait out an outage.
 	Durable bool
 	// Replayed is set by the handler if it found a receipt and did not run.
 	Replayed *bool
-	// Fenced is set by the handler of a step if it found no receipt, and has committed a fence row.
-	Fenced *bool
-	// ReceiptFence is set by the handler of a step to the fence of the attempt that committed its receipt.
-	ReceiptFence *uint64
-	// Partial is set if a request's outcome was recorded although one step has failed and another may have acted.
-	Partial *bool
 	// EventOperation replaces the operation in events, which must not show a path.
 	EventOperation string
 	// HTTP is set by the middleware.
 	HTTP *HTTP
 }
 
-// HTTP is what the middleware adds to a claim. Such a claim is never a retake, and begins at once unless it has to wait.
+// HTTP is what the middleware adds to a claim. Such a claim begins at once unless it has to wait.
 type HTTP struct {
 	Formerly            []contract.Former
 	Within, KeptRequest string
@@ -80,12 +69,6 @@ type HTTP struct {
 	Nested bool
 	// Durable is like that of Options, and is set by the handler.
 	Durable bool
-	// IsNew is set by a step, once a request that may have lost steps in a restore has turned out to be new.
-	IsNew atomic.Bool
-	// HasActed is set once a step of this attempt or an earlier one may have taken effect.
-	HasActed atomic.Bool
-	// HeldStep is set to the name of a required step that is held because a restore may have lost an attempt at it.
-	HeldStep atomic.Pointer[string]
 	// Queued is set afterwards, if the outcome waits in the background queue.
 	Queued bool
 }

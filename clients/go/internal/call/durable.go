@@ -2,7 +2,6 @@ package call
 
 import (
 	"context"
-	"reflect"
 	"sync"
 
 	"github.com/semel-db/semel/clients/go/fingerprint"
@@ -38,9 +37,6 @@ func InTransaction(ctx context.Context) bool {
 	return ok && transaction.IsOpen()
 }
 
-// HoldsNothing reports whether T is a type such as struct{}, which needs no stored result.
-func HoldsNothing[T any]() bool { return reflect.TypeFor[T]().Size() == 0 }
-
 // A Grant is what a transaction with a receipt needs of its claim, and what it has to tell the store.
 type Grant struct {
 	Operation, DownstreamKey string
@@ -50,8 +46,9 @@ type Grant struct {
 	// Check returns an error if it is too late to start an effect, and MayRepeat if a step's function must not be called again.
 	Check, MayRepeat func() error
 
-	// These are set by the transaction of a durable function, as those of [Options] are.
-	Fenced       bool
+	// Fenced is set by a step that found no receipt, and has committed a fence row.
+	Fenced bool
+	// ReceiptFence is set to the fence of the attempt that committed the step's receipt.
 	ReceiptFence uint64
 }
 

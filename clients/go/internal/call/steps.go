@@ -8,17 +8,17 @@ import (
 )
 
 // NoSteps is the format of the error for a step whose context has no [StepsKey].
-const NoSteps = "the step %q is outside a request with steps or a durable function; give it the context of that handler or function, " +
-	"and use NewDurable, RunSteps, ConsumeSteps, or a route with WithSteps and a method in Options.Methods"
+const NoSteps = "the step %q is outside a durable function; only durable functions have steps, so use NewDurable, and give the step " +
+	"that function's context"
 
 type (
-	// StepsKey is the context key of the request whose steps a handler runs.
+	// StepsKey is the context key of a durable function's attempt.
 	StepsKey struct{}
 	// InStepKey is the context key of the step whose function is running.
 	InStepKey struct{}
 )
 
-// StepSuffix follows the request's downstream key in a step's key. It is stored, so it must never change.
+// StepSuffix follows the downstream key of a call or a request in a step's key. It is stored, so it must never change.
 func StepSuffix(ids []string) string {
 	if len(ids) == 0 {
 		return ""
@@ -33,7 +33,7 @@ func StepSuffix(ids []string) string {
 // InStep reports whether the context is that of a step's function.
 func InStep(ctx context.Context) bool { return ctx.Value(InStepKey{}) != nil }
 
-// Refuse fails a step that cannot start, which ends a durable function's attempt. Without a request it logs the error.
+// Refuse fails a step that cannot start, which ends a durable function's attempt. Outside one it logs the error.
 func Refuse(ctx context.Context, step string, err error) error {
 	if steps, ok := Value(ctx, StepsKey{}).(interface{ Refuse(string, error) error }); ok {
 		return steps.Refuse(step, err)

@@ -22,8 +22,6 @@ func Value(ctx context.Context, key any) any {
 
 // Work tracks the steps and transactions in one attempt of an HTTP request.
 type Work struct {
-	// AllowsOutside keeps Enter from noting anything, so that no write is refused for having the request's context.
-	AllowsOutside bool
 	// Keyless has a *KeylessStep for the semel.RecordID of each step, if the request has no key.
 	Keyless sync.Map
 
@@ -103,9 +101,7 @@ func (w *Work) ConfirmCommits() error {
 
 // Enter notes a transaction whose handler runs until leave is called.
 func (w *Work) Enter(transaction any) (leave func()) {
-	if !w.AllowsOutside {
-		w.open.Store(transaction, nil)
-	}
+	w.open.Store(transaction, nil)
 	return func() { w.open.Delete(transaction) }
 }
 

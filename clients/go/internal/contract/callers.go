@@ -12,15 +12,13 @@ const callerScheme = 3
 
 // Bind adds scheme 3 where the principal depends on the request. That keeps a user's accounts apart, and keeps a request
 // from running again after its login has expired.
-func (s *Settings) Bind(r *Request, scope Scope, id Identity) (Identity, *Problem) {
+func (s *Settings) Bind(r *Request, scope Scope, id Identity) Identity {
 	if !s.IdentifiesCallers {
-		return id, nil
+		return id
 	}
 	isPlaceholder := slices.Contains(CallerPlaceholders, lower(scope.Principal))
 	bound := preimage{}.digest(id.Fingerprint.Digest)
 	switch {
-	case s.Steps && (isPlaceholder || scope.Principal == ""):
-		return Identity{}, ProblemPrincipalMissing.New()
 	case scope.Principal == "":
 		bound = bound.value("guest")
 	case isPlaceholder:
@@ -36,14 +34,12 @@ func (s *Settings) Bind(r *Request, scope Scope, id Identity) (Identity, *Proble
 			id.Formerly[i].Fingerprints = []fingerprint.Fingerprint{id.Fingerprint}
 		}
 	}
-	if !s.Steps {
-		// The caller reserves its own side and looks only at the other, so a user meets a guest but never a user.
-		suffix := preimage{}.value(id.Key).digest(id.content).sum('g').String()
-		for _, prefix := range []string{CallerGuestKeyPrefix, CallerUserKeyPrefix} {
-			isOwn := (prefix == CallerGuestKeyPrefix) == (scope.Principal == "")
-			side := Name{Operation: id.Operation, Key: prefix + suffix}
-			id.Formerly = append(id.Formerly, Former{Name: side, Reserve: isOwn, Shared: isOwn, Optional: true})
-		}
+	// The caller reserves its own side and looks only at the other, so a user meets a guest but never a user.
+	suffix := preimage{}.value(id.Key).digest(id.content).sum('g').String()
+	for _, prefix := range []string{CallerGuestKeyPrefix, CallerUserKeyPrefix} {
+		isOwn := (prefix == CallerGuestKeyPrefix) == (scope.Principal == "")
+		side := Name{Operation: id.Operation, Key: prefix + suffix}
+		id.Formerly = append(id.Formerly, Former{Name: side, Reserve: isOwn, Shared: isOwn, Optional: true})
 	}
-	return id, nil
+	return id
 }

@@ -107,9 +107,6 @@ func (s *Settings) KeptRequest(r *Request, rawBody []byte, scope Scope) (string,
 		"method": r.Method, "url": target, "omitted": distinct(omitted), "headers": headers,
 		"body": base64.StdEncoding.EncodeToString(rawBody), "authenticated": authenticated,
 	}
-	if s.Steps && authenticated {
-		kept["principal"] = scope.Principal
-	}
 	text := marshal(kept)
 	if len(text) > LimitKeptRequestBytes {
 		return "", tooLarge

@@ -3,7 +3,6 @@ package contract
 import (
 	"crypto/sha256"
 	"regexp"
-	"slices"
 	"strings"
 
 	"github.com/semel-db/semel/clients/go/fingerprint"
@@ -33,14 +32,6 @@ type Former struct {
 	Shared           bool                      `json:"shared,omitempty"`
 	Optional         bool                      `json:"optional,omitempty"`
 	WindowS          int64                     `json:"window_s,omitempty"`
-}
-
-// A Legacy is what the middleware of release 0.2.0 claimed for a request.
-type Legacy struct {
-	Name
-	Fingerprints []fingerprint.Fingerprint
-	// Covers has the lower-case names of the headers that the fingerprints hash, and ":certificate" or ":user".
-	Covers []string
 }
 
 // An Identity is what a request claims.
@@ -84,8 +75,8 @@ func fitOperation(prefix, text string) string {
 	return prefix + string(shown) + "~" + hexDigest(text)[:NameOperationDigestDigits]
 }
 
-// Identify names and fingerprints a request. It calls legacy only until the upgrade is done.
-func (s *Settings) Identify(r *Request, body Body, key string, scope Scope, legacy func() []Legacy) (Identity, *Problem) {
+// Identify names and fingerprints a request. It asks for the names of release 0.2.0 only until the upgrade is done.
+func (s *Settings) Identify(r *Request, body Body, key string, scope Scope, stored func() []Former) (Identity, *Problem) {
 	if scope.Tenant != "" && !tenantName.MatchString(scope.Tenant) {
 		return Identity{}, ProblemTenantInvalid.New()
 	}
@@ -93,28 +84,19 @@ func (s *Settings) Identify(r *Request, body Body, key string, scope Scope, lega
 	if problem != nil {
 		return Identity{}, problem
 	}
-	credentials := s.credentials(r, scope, false)
-	id := s.currentIdentity(r, key, scope, digestWith(credentials))
+	id := s.currentIdentity(r, key, scope, digestWith(s.credentials(r, scope, false)))
 	id.content = digestWith(nil)
-	if s.wasAnonymous && scope.Principal != "" {
-		anonymous := fingerprint.Fingerprint{Scheme: scheme, Digest: digestWith(s.credentials(r, Scope{}, false))}
-		id.Formerly = append(id.Formerly, Former{
-			Name: Name{Operation: id.Operation, Key: id.Key}, Fingerprints: []fingerprint.Fingerprint{anonymous},
-			Reserve: true, Shared: true, Optional: true,
-		})
-	}
 	if s.Upgrade == "done" {
 		return id, nil
 	}
-	old := Former{Name: id.Name, Reserve: s.Upgrade == "rolling", Shared: true, Optional: true}
+	old := Former{Name: id.Name, Shared: true, Optional: true}
 	old.Key = s.formerKey(r, body, key)
 	old.Fingerprints = []fingerprint.Fingerprint{{Scheme: scheme, Digest: digestWith(s.credentials(r, scope, true))}}
 	if old.Key != "" && (old.Key != id.Key || old.Fingerprints[0] != id.Fingerprint) {
 		id.Formerly = append(id.Formerly, old)
 	}
-	for _, l := range legacy() {
+	for _, l := range stored() {
 		old.Name, old.Fingerprints = l.Name, l.Fingerprints
-		old.KeepFingerprints = old.Reserve && len(l.Fingerprints) > 0 && s.isCovered(r, credentials, l.Covers)
 		id.Formerly = append(id.Formerly, old)
 	}
 	return id, nil
@@ -175,28 +157,4 @@ func (s *Settings) accountSuffix(r *Request, scope Scope) string {
 		return ""
 	}
 	return "@" + preimage{}.headers(r.Headers, names).sum('s').String()[:NameSubscriberDigestDigits]
-}
-
-// isCovered reports whether an old fingerprint may be stored. A weaker one would give the response to another caller.
-func (s *Settings) isCovered(r *Request, credentials []field, covers []string) bool {
-	needed := map[string]bool{}
-	for _, name := range slices.Concat(Scheme2Selectors, s.FingerprintHeaders) {
-		if r.Headers.has(name) {
-			needed[name] = true
-		}
-	}
-	for _, entry := range credentials {
-		switch kind, name, _ := strings.Cut(entry.name, ":"); kind {
-		case "header":
-			needed[name] = true
-		case "cookie":
-			needed[kind] = true
-		default:
-			needed[":"+kind] = true
-		}
-	}
-	for _, name := range covers {
-		delete(needed, name)
-	}
-	return len(needed) == 0
 }

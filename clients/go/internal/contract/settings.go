@@ -5,18 +5,12 @@ import (
 	"slices"
 )
 
-// upgradeNotGiven is no choice that a user could make, not even by mistake.
-const upgradeNotGiven = "\x00"
-
 // Settings are the options, under the names of the proxy's configuration. Start from [Defaults], and call
 // [Settings.Validate] before any other method.
 type Settings struct {
 	// Scope has the fixed values. IdentifiesCallers reports that a function gives each request its principal instead.
 	Scope
 	IdentifiesCallers, Shared, HashPrincipal bool
-
-	// Steps promises that each effect is in a step. Such a route needs a principal unless it is Anonymous.
-	Steps, Anonymous bool
 
 	Formerly []string
 	Upgrade  string
@@ -47,16 +41,15 @@ type Settings struct {
 	BodyBytesMax, BufferBytesMax int64
 	OutcomeBytesMax              int
 
-	wasAnonymous bool // a route with steps may have run without a principal before
-	preset       Preset
-	sources      []Source // every place besides the key headers that may hold the key
+	preset  Preset
+	sources []Source // every place besides the key headers that may hold the key
 }
 
 // Defaults returns the defaults that depend on no other option.
 func Defaults() Settings {
 	return Settings{
 		HashPrincipal:   true,
-		Upgrade:         upgradeNotGiven,
+		Upgrade:         ChoiceUpgrade[0],
 		WaitMsMax:       DefaultWaitMsMax,
 		Errors:          ChoiceErrors[0],
 		ProblemBase:     DefaultProblemBase,
@@ -68,18 +61,6 @@ func Defaults() Settings {
 
 // applyImplied fills in the other defaults.
 func (s *Settings) applyImplied() {
-	if s.Steps {
-		s.wasAnonymous = s.Upgrade != "done"
-		if s.Upgrade == upgradeNotGiven {
-			s.Upgrade = "done"
-		}
-		if s.DuplicateWindow == nil {
-			s.Key = cmp.Or(s.Key, "required")
-		}
-	}
-	if s.Upgrade == upgradeNotGiven {
-		s.Upgrade = ChoiceUpgrade[0]
-	}
 	var waitS float64
 	if s.isWebhook() {
 		s.Key, s.Fingerprint, waitS = cmp.Or(s.Key, s.preset.Key), cmp.Or(s.Fingerprint, "none"), DefaultWebhookWaitS

@@ -2,7 +2,6 @@ package contract
 
 import (
 	"fmt"
-	"math"
 	"regexp"
 	"slices"
 	"strings"
@@ -15,9 +14,6 @@ var (
 	batchPointer  = regexp.MustCompile(`^/[0-9]+(/|$)`)
 	cookiePattern = regexp.MustCompile(`^[^[:^graph:]*;=,]+\*?$`)
 )
-
-// IsToken reports whether text is a method or a header name, apart from outer spaces.
-func IsToken(text string) bool { return token.MatchString(text) }
 
 // An OptionError says which option is wrong. Its Reason names other options in braces, for the caller to respell.
 type OptionError struct{ Option, Reason string }
@@ -39,7 +35,6 @@ func (s *Settings) Validate() *OptionError {
 	v.checkFingerprint()
 	v.checkResponses()
 	v.checkKept()
-	v.checkSteps()
 	return v.err
 }
 
@@ -62,7 +57,7 @@ func (v *validator) list(option string, items []string, most int, isValid func(s
 }
 
 func (v *validator) tokens(option string, items []string, most int, toCase func(string) string) []string {
-	items = v.list(option, items, most, IsToken, "one name in each entry")
+	items = v.list(option, items, most, token.MatchString, "one name in each entry")
 	for i, item := range items {
 		items[i] = toCase(strings.TrimSpace(item))
 	}
@@ -117,10 +112,10 @@ func (v *validator) checkNames() {
 	v.SubscriberHeaders = v.tokens("subscriber_headers", v.SubscriberHeaders, LimitNames, lower)
 	v.CredentialHeaders = v.tokens("credential_headers", v.CredentialHeaders, LimitNames, lower)
 	v.KeepHeaders = v.tokens("keep_headers", v.KeepHeaders, LimitNames, lower)
-	// Release 0.2.0 took any number of these three.
-	v.Methods = v.tokens("methods", v.Methods, math.MaxInt, strings.ToUpper)
-	v.FingerprintHeaders = v.tokens("fingerprint_headers", v.FingerprintHeaders, math.MaxInt, lower)
-	v.RecordHeaders = v.tokens("record_headers", v.RecordHeaders, math.MaxInt, lower)
+	v.Methods = v.tokens("methods", v.Methods, LimitNames, strings.ToUpper)
+	v.FingerprintHeaders = v.tokens("fingerprint_headers", v.FingerprintHeaders, LimitNames, lower)
+	v.RecordHeaders = v.tokens("record_headers", v.RecordHeaders, LimitNames, lower)
+	v.refuse(v.Upgrade == "rolling", "upgrade", `"rolling" was removed: stop every instance of 0.2.0, and use "read"`)
 	v.choice("upgrade", v.Upgrade, ChoiceUpgrade)
 	v.choice("key", v.Key, ChoiceKey)
 	v.choice("fingerprint", v.Fingerprint, ChoiceFingerprint)
@@ -180,17 +175,6 @@ func (v *validator) checkResponses() {
 	v.InFlightStatuses = statuses("in_flight_statuses", v.InFlightStatuses)
 	for _, name := range v.RecordHeaders {
 		v.refuse(!isRecordable(name), "record_headers", "%s cannot be listed; remove it", name)
-	}
-}
-
-func (v *validator) checkSteps() {
-	hasPrincipal := v.IdentifiesCallers || v.Principal != ""
-	v.refuse(v.Anonymous && (hasPrincipal || v.Shared), "anonymous", "is for a route without users; remove it, or {principal} and Shared")
-	if v.Steps {
-		v.refuse(v.Key == "ignore" || v.Key == "optional" && v.DuplicateWindow == nil, "key",
-			"a route with steps needs a key for every request; remove it")
-		v.refuse(!hasPrincipal && !v.Anonymous && !v.Shared && !v.isWebhook(), "principal",
-			"a route with steps needs a function that returns the id of the caller, or {anonymous}")
 	}
 }
 

@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
-	"net/http"
 	"os"
 	"regexp"
 	"slices"
@@ -20,7 +19,6 @@ import (
 	"github.com/semel-db/semel/clients/go/fingerprint"
 	"github.com/semel-db/semel/clients/go/internal/contract"
 	"github.com/semel-db/semel/clients/go/internal/test"
-	"github.com/semel-db/semel/clients/go/semelhttp"
 )
 
 // Runs the shared vectors, which conformance/http/vectors/README.md describes.
@@ -51,14 +49,14 @@ func (m message) headers() contract.Headers {
 }
 
 type vector struct {
-	Name, Function, First, Key string
-	Outcome                    *contract.Outcome
-	Untyped                    bool
-	Options, Attempt, Answer   object
-	Request, Response          message
-	Legacy                     []struct {
+	Name, Says, First, Key   string
+	Outcome                  *contract.Outcome
+	Untyped                  bool
+	Options, Attempt, Answer object
+	Request, Response        message
+	Stored                   []struct {
 		contract.Name
-		Fingerprints, Covers []string
+		Fingerprints []string
 	}
 	Expect any
 }
@@ -104,12 +102,6 @@ func vectors(name string) []vector {
 	return load[[]vector]("/conformance/http/vectors/" + name + ".json")
 }
 
-// durableInstructions leaves the other vectors of that file, which have other members, to the client's tests.
-func durableInstructions() []vector {
-	all := load[[]object]("/conformance/http/vectors/durable.json")
-	return convert[[]vector](slices.DeleteFunc(all, func(v object) bool { return v["function"] != "instruction" }))
-}
-
 // A run is one vector with its inputs parsed.
 type run struct {
 	vector
@@ -141,9 +133,7 @@ func (r *run) configure() string {
 		case isTable:
 			given[name], scope[name] = table["fixed"], table["fixed"]
 		case name == "principal":
-			if given[name], r.settings.Shared = "", value == "shared"; value == "anonymous" {
-				r.settings.Anonymous = true
-			} else if value != "shared" {
+			if given[name], r.settings.Shared = "", value == "shared"; value != "shared" && value != "anonymous" {
 				return name // Options.Principal is a function.
 			}
 		case name == "on_failure", name == "resend_for_s", name == "service":
@@ -162,7 +152,9 @@ func (r *run) configure() string {
 			panic(err)
 		}
 	}
-	if err := r.settings.Validate(); err != nil {
+	if err := r.settings.Validate(); err != nil && !strings.Contains(err.Reason, r.Says) {
+		return err.Reason
+	} else if err != nil {
 		return err.Option
 	}
 	return r.configureClient()
@@ -172,10 +164,7 @@ func (r *run) configure() string {
 func (r *run) configureClient() string {
 	recovery := convert[semel.Recovery](asFields(r.Options))
 	recovery.ResendFor = convert[time.Duration](r.Options["resend_for_s"]) * time.Second
-	client, err := new(semel.Client).WithRecovery(recovery)
-	if err == nil && r.settings.Steps {
-		_, err = semelhttp.New(client, semelhttp.Options{Principal: (*http.Request).UserAgent}, semelhttp.WithSteps("/"))
-	}
+	_, err := new(semel.Client).WithRecovery(recovery)
 	if err != nil {
 		first := regexp.MustCompile(`OnFailure|ResendFor|Service`).FindString(err.Error())
 		return cmp.Or(map[string]string{"OnFailure": "on_failure", "ResendFor": "resend_for_s", "Service": "service"}[first], "?")
@@ -254,9 +243,9 @@ func (r *run) key() (any, *contract.Problem) {
 	return orNull(key), problem
 }
 
-func (r *run) legacy() (all []contract.Legacy) {
-	for _, old := range r.Legacy {
-		one := contract.Legacy{Name: old.Name, Covers: old.Covers}
+func (r *run) stored() (all []contract.Former) {
+	for _, old := range r.Stored {
+		one := contract.Former{Name: old.Name}
 		for _, text := range old.Fingerprints {
 			wire := object{"scheme": text[0] - '0', "digest": text[2:]}
 			one.Fingerprints = append(one.Fingerprints, convert[fingerprint.Fingerprint](wire))
@@ -267,13 +256,13 @@ func (r *run) legacy() (all []contract.Legacy) {
 }
 
 func (r *run) digest() (any, *contract.Problem) {
-	id, problem := r.settings.Identify(r.request, r.body, "k", r.scope, r.legacy)
+	id, problem := r.settings.Identify(r.request, r.body, "k", r.scope, r.stored)
 	return id.Fingerprint.Digest, problem
 }
 
 func (r *run) identify() (contract.Identity, *contract.Problem) {
 	key, keyProblem := r.settings.FindKey(r.request, r.body)
-	id, problem := r.settings.Identify(r.request, r.body, key, r.scope, r.legacy)
+	id, problem := r.settings.Identify(r.request, r.body, key, r.scope, r.stored)
 	return id, cmp.Or(keyProblem, problem)
 }
 
@@ -286,8 +275,7 @@ func (r *run) caller() (any, *contract.Problem) {
 	ids, problem := contract.WithoutTokens(r.request.Headers, r.body, func(body contract.Body) (contract.Identity, *contract.Problem) {
 		r.body = body
 		id, problem := r.identify()
-		id, bindProblem := r.settings.Bind(r.request, r.scope, id)
-		return id, cmp.Or(problem, bindProblem)
+		return r.settings.Bind(r.request, r.scope, id), problem
 	})
 	id := ids[0]
 	result := r.describe(id)
@@ -307,7 +295,7 @@ func (r *run) redirect() (any, *contract.Problem) {
 func (r *run) instruction() (any, *contract.Problem) {
 	attempt := convert[contract.Attempt](asFields(r.Attempt))
 	verdict, invites := r.settings.Decide(r.request, r.Response.Status, r.Response.headers(), attempt)
-	return r.request.Instructions(r.Response.headers(), attempt.Shown(verdict), invites), nil
+	return r.request.Instructions(r.Response.headers(), verdict, invites), nil
 }
 
 func (r *run) describe(id contract.Identity) object {
@@ -371,7 +359,6 @@ func TestVectors(t *testing.T) {
 	} {
 		all := vectors(name)
 		test.Equal(t, len(all) > 0, true)
-		all = append(all, slices.DeleteFunc(append(vectors("steps"), durableInstructions()...), func(v vector) bool { return v.Function != name })...)
 		for _, v := range all {
 			t.Run(name+"/"+v.Name, func(t *testing.T) { test.Equal(t, v.result(f), v.Expect) })
 		}

@@ -23,18 +23,8 @@ type Attempt struct {
 	Recovering bool
 	// Raised reports that the response was made from a panic.
 	Raised bool
-	// HasActed reports that a step of this attempt or an earlier one may have taken effect.
-	HasActed bool
 	// IsGuest reports that the principal depends on the request, and this one has none.
 	IsGuest bool
-}
-
-// Shown returns the verdict to tell the caller. After an effect a release frees nothing, so it must not take a new key.
-func (a Attempt) Shown(verdict Verdict) Verdict {
-	if verdict == Released && a.HasActed {
-		return Failed
-	}
-	return verdict
 }
 
 // Decide returns a response's verdict, and whether to add both Should-Retry headers, set to true.

@@ -1,7 +1,6 @@
 package frameworks
 
 import (
-	"context"
 	"net/http"
 	"strings"
 	"testing"
@@ -24,7 +23,6 @@ func TestCancelReachesAnAdaptersRoute(t *testing.T) {
 			"user":      {semelhttp.WithHashPrincipal(true), semel.KeyParams{Operation: "POST /api/", Principal: "a"}},
 			"guest":     {semelhttp.WithHashPrincipal(true), semel.KeyParams{Operation: "POST /api/", Guest: true}},
 			"readable":  {semelhttp.WithHashPrincipal(false), semel.KeyParams{Operation: "POST /api/", Principal: "a"}},
-			"steps":     {semelhttp.WithSteps("/"), semel.KeyParams{Operation: "POST /api/", Principal: "a"}},
 			"tenant":    {semelhttp.WithTenant(text("acme")), semel.KeyParams{Operation: "POST /api/", Principal: "a", Tenant: "acme"}},
 			"operation": {semelhttp.WithOperation(text("pay")), semel.KeyParams{Operation: "pay", Principal: "a"}},
 		} {
@@ -42,22 +40,6 @@ func TestCancelReachesAnAdaptersRoute(t *testing.T) {
 				c.key.Key = "late"
 				test.Must(client.Cancel(t.Context(), c.key, ""))
 				test.Equal(t, strings.Contains(s.expect("410", login, "Idempotency-Key: late"), "was cancelled"), true)
-			})
-		}
-	}
-}
-
-func TestCancelBeforeTheFirstStepOfAnAdaptersRoute(t *testing.T) {
-	for framework, app := range apps {
-		for _, order := range []string{"recover record", "recover gzip record", "recover record gzip"} {
-			t.Run(framework+" "+order, func(t *testing.T) {
-				client := semeltest.New(t).Client
-				s := serve(t, app(client, strings.Fields(order), func(_ http.ResponseWriter, r *http.Request) error {
-					test.Must(client.Cancel(r.Context(), semel.KeyParams{Operation: "POST /", Key: "k", Principal: "a"}, ""))
-					_, err := semel.Once(r.Context(), "charge", func(context.Context) (any, error) { t.Error("it ran"); return nil, nil })
-					return err
-				}, semelhttp.WithSteps("/")))
-				test.Equal(t, s.expect("410"), s.expect("410"))
 			})
 		}
 	}

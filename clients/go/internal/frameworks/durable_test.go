@@ -14,7 +14,6 @@ import (
 	"github.com/semel-db/semel/clients/go/semelecho"
 	"github.com/semel-db/semel/clients/go/semelecho5"
 	"github.com/semel-db/semel/clients/go/semelgin"
-	"github.com/semel-db/semel/clients/go/semelhttp"
 	"github.com/semel-db/semel/clients/go/semeltest"
 )
 
@@ -41,14 +40,14 @@ func TestRecordAnswersTheErrorsOfADurableFunction(t *testing.T) {
 	}
 }
 
-func TestRecordStoresTheRefusalOfARouteWithSteps(t *testing.T) {
-	refusal, steps, g := semel.Declined("card"), semelhttp.WithSteps("/"), gin.New()
-	once := test.Must(semelgin.New(semeltest.New(t).Client, nil, quiet, steps, semelhttp.WithAnonymous()))
+func TestRecordStoresTheRefusalOfARoute(t *testing.T) {
+	refusal, g := semel.Declined("card"), gin.New()
+	once := test.Must(semelgin.New(semeltest.New(t).Client, nil, quiet))
 	g.POST("/", semelgin.Record, once(func(c *gin.Context) { c.Error(refusal) }))
 	for _, app := range []http.Handler{
 		g,
-		echoApp(semeltest.New(t).Client, []string{"record"}, failing(refusal), steps),
-		echo5App(semeltest.New(t).Client, []string{"record"}, failing(refusal), steps),
+		echoApp(semeltest.New(t).Client, []string{"record"}, failing(refusal)),
+		echo5App(semeltest.New(t).Client, []string{"record"}, failing(refusal)),
 	} {
 		s := serve(t, app)
 		test.Equal(t, s.expect("422"), s.expect("422 replay"))

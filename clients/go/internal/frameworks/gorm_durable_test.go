@@ -64,7 +64,6 @@ func checkHiddenColumn[Model any](t *testing.T, s shop) {
 			return s.step(ctx, s.db, func(tx *gorm.DB) error { return tx.Table("orders").Save(&model).Error })
 		}
 		test.Equal(t, callOnce(t, s, 0, body) != nil, true)
-		semel.ConsumeSteps(t.Context(), s.Client, test.Params(), body)
 		var item string
 		test.NoError(t, s.db.Raw("SELECT item FROM orders").Row().Scan(&item))
 		test.Equal(t, item, "tea")
@@ -156,5 +155,24 @@ func TestGORMPreparedSessionStaysInTheTransaction(t *testing.T) {
 			})
 		}
 		test.Equal(t, count(s.db), 1)
+	})
+}
+
+func TestGORMStepMayWriteWhileATransactionRunsBesideIt(t *testing.T) {
+	inEachShop(t, func(t *testing.T, s shop) {
+		test.NoError(t, callOnce(t, s, 0, func(ctx context.Context) error {
+			began, wrote := make(chan struct{}), make(chan struct{})
+			_, err := semel.Map(ctx, []bool{true, false}, 2, func(ctx context.Context, isAudit bool) (int, error) {
+				if isAudit {
+					return semel.Once(ctx, "audit", func(ctx context.Context) (int, error) {
+						defer close(wrote)
+						<-began
+						return 0, s.db.WithContext(ctx).Exec("DELETE FROM orders WHERE id = 0").Error
+					})
+				}
+				return 0, s.step(ctx, s.db, func(tx *gorm.DB) error { close(began); <-wrote; return tx.Create(&Order{}).Error })
+			})
+			return err
+		}))
 	})
 }

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	semel "github.com/semel-db/semel/clients/go"
-	"github.com/semel-db/semel/clients/go/internal/receipt"
 	"github.com/semel-db/semel/clients/go/internal/test"
 	"github.com/semel-db/semel/clients/go/semelgorm"
 	"github.com/semel-db/semel/clients/go/semelsql"
@@ -91,10 +90,9 @@ func TestGORMWritesShareTheReceiptsFate(t *testing.T) {
 	})
 }
 
-func TestStrictHandlerCannotWriteBesideItsTransaction(t *testing.T) {
+func TestGORMHandlerCannotWriteBesideItsTransaction(t *testing.T) {
 	inEachShop(t, func(t *testing.T, s shop) {
 		const insert = "/* raw */ INSERT INTO orders (item) VALUES ('beside') RETURNING id"
-		strict := receipt.WithStrict(t.Context())
 		for _, write := range []func(){
 			func() { s.db.Create(&Order{}) },
 			func() { s.db.Exec(insert) },
@@ -102,21 +100,18 @@ func TestStrictHandlerCannotWriteBesideItsTransaction(t *testing.T) {
 			func() { s.db.Raw(insert).Find(new([]Order)) },
 			func() { s.db.Transaction(func(tx *gorm.DB) error { return tx.Create(&Order{}).Error }) },
 		} {
-			_, err := semelgorm.Run(strict, s.receipts, s.db, params, func(context.Context, *gorm.DB) (int, error) { write(); return 0, nil })
+			_, err := semelgorm.Run(t.Context(), s.receipts, s.db, params, func(context.Context, *gorm.DB) (int, error) { write(); return 0, nil })
 			test.HasCode(t, err, semel.CodeNoEffect)
 			test.Mentions(t, err, "outside")
 		}
-		// Reads, the joined transaction and other goroutines stay allowed, and so does everything without the switch.
+		// Reads, the joined transaction and other goroutines stay allowed.
 		test.NoError(t, s.db.Transaction(func(joined *gorm.DB) error {
-			_, err := semelgorm.Run(strict, s.receipts, joined, params, func(context.Context, *gorm.DB) (int, error) {
+			_, err := semelgorm.Run(t.Context(), s.receipts, joined, params, func(context.Context, *gorm.DB) (int, error) {
 				other := make(chan error)
 				go func() { other <- s.db.Exec("DELETE FROM orders").Error }()
 				return 0, errors.Join(<-other, s.db.Raw("SELECT count(*) FROM orders").Scan(new(int)).Error, joined.Create(&Order{}).Error)
 			})
 			return err
-		}))
-		test.Must(semelgorm.Run(t.Context(), s.receipts, s.db, test.Params(), func(context.Context, *gorm.DB) (int, error) {
-			return 0, s.db.Exec("UPDATE orders SET item = 'beside'").Error
 		}))
 	})
 }

@@ -68,7 +68,7 @@ func TestDurableTransactionOfAnyLibrarySurvivesACrash(t *testing.T) {
 	test.Mentions(t, err, "outside the transaction")
 }
 
-// A tableSpy is a request that only takes what a transaction step gives the worker.
+// A tableSpy is an attempt that only takes what a transaction step gives the worker.
 type tableSpy struct {
 	cleanUp func(context.Context, *semel.Client, time.Duration) error
 }
@@ -77,7 +77,10 @@ func (s *tableSpy) NoteTable(_ any, cleanUp func(context.Context, *semel.Client,
 	s.cleanUp = cleanUp
 }
 func (*tableSpy) Refuse(_ string, err error) error { return err }
-func (*tableSpy) Transaction(context.Context, string, []semel.StepOption, func(context.Context, *semel.Client, semel.Params) (bool, error)) error {
+func (*tableSpy) Client() *semel.Client            { return nil }
+func (*tableSpy) Commit(
+	context.Context, string, []semel.StepOption, func(context.Context, *call.Grant) (semel.Outcome, error), func(context.Context, semel.RecordID) error, any,
+) error {
 	return nil
 }
 

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"io"
 	"net/http"
+	"net/http/httptest"
+	"strings"
 	"testing"
 	"time"
 
@@ -74,4 +76,44 @@ func TestHTTPStepThatRollsBackFreesARequestWithNoOtherEffect(t *testing.T) {
 		}), "/"+name)
 		test.Equal(t, []any{name, w.Code, w.Header().Get("Semel-Effect"), len(s.openKeys()) - before}, []any{name, 500, "unknown", c.open})
 	}
+}
+
+func userOf(r *http.Request) string { return r.Header.Get("Authorization") }
+
+// post sends the same request each time, apart from the headers.
+func post(h http.Handler, path string, headers ...string) *httptest.ResponseRecorder {
+	w, r := httptest.NewRecorder(), httptest.NewRequest("POST", path, strings.NewReader(`{"Cents": 100}`))
+	r.Header = http.Header{"Idempotency-Key": {"k"}, "Authorization": {"a"}, "Prefer": {"wait=30"}}
+	for _, line := range headers {
+		name, value, _ := strings.Cut(line, ": ")
+		if r.Header.Del(name); value != "" {
+			r.Header.Set(name, value)
+		}
+	}
+	h.ServeHTTP(w, r)
+	return w
+}
+
+func expect(t *testing.T, w *httptest.ResponseRecorder, status int, text string) {
+	t.Helper()
+	if w.Code != status || !strings.Contains(w.Body.String(), text) {
+		t.Errorf("got %d %s, want %d with %q", w.Code, w.Body, status, text)
+	}
+}
+
+// route protects a handler that answers 500 with its error, unless it has written a status.
+func (s *shop) route(handler func(context.Context, http.ResponseWriter) error, more ...semelhttp.Option) http.Handler {
+	protect := test.Must(semelhttp.New(s.Client, semelhttp.Options{Principal: userOf, Logger: test.Quiet}, more...))
+	return protect(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if err := handler(r.Context(), w); err != nil {
+			http.Error(w, err.Error(), 500)
+		}
+	}))
+}
+
+func (s *shop) openKeys() (operations []string) {
+	for record, err := range s.Client.List(s.t.Context(), semel.ListParams{State: semel.StateIndeterminate}) {
+		operations = append(operations, test.Must(record, err).ID.Operation)
+	}
+	return operations
 }

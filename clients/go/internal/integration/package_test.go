@@ -50,8 +50,6 @@ func TestPackage(t *testing.T) {
 			match[1] = "program"
 		case strings.Contains(match[2], "semelgin.New"):
 			match[1] = "optional"
-		case strings.Contains(match[2], "*Checkout"): // It is compiled and run in this package.
-			continue
 		}
 		blocks[match[1]] = append(blocks[match[1]], match[2])
 	}

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	semel "github.com/semel-db/semel/clients/go"
-	"github.com/semel-db/semel/clients/go/internal/receipt"
 	"github.com/semel-db/semel/clients/go/internal/test"
 	"github.com/semel-db/semel/clients/go/semelsql"
 )
@@ -80,7 +79,7 @@ func checkRollback(t *testing.T, begin conflict) {
 			test.Equal(t, []int{result.Value, s.count("orders")}, []int{2, 1})
 		})
 		if name == "prepared" {
-			continue // See TestMySQLStrictJoinRefusesPreparedStatements.
+			continue // See TestMySQLJoinRefusesPreparedStatements.
 		}
 		t.Run(name+" joined", func(t *testing.T) {
 			s := newStockShop(t)
@@ -125,13 +124,13 @@ func TestMySQLIgnoredLockTimeoutWritesOnce(t *testing.T) {
 	test.NoError(t, again.Run())
 }
 
-func TestMySQLStrictJoinRefusesPreparedStatements(t *testing.T) {
+func TestMySQLJoinRefusesPreparedStatements(t *testing.T) {
 	s := newMySQLShop(t)
 	prepare := func(tx semelsql.Tx) error { return errOf(tx.PrepareContext(t.Context(), insertOrder)) }
 	tx := s.begin()
-	_, err := semelsql.Join(receipt.WithStrict(t.Context()), s.Receipts, tx, s.params, placeOrder([]func(semelsql.Tx) error{prepare}))
+	_, err := semelsql.Join(t.Context(), s.Receipts, tx, s.params, placeOrder([]func(semelsql.Tx) error{prepare}))
 	test.Mentions(t, err, "run them directly")
-	test.Must(s.join(tx, prepare))
+	test.Must(s.join(tx))
 	test.NoError(t, tx.Commit())
 	test.Equal(t, s.count("orders"), 1)
 }

@@ -146,8 +146,7 @@ func (l layer) caller(t *testing.T, mode string) func(body) (string, error) {
 func (l layer) callerOf(t *testing.T, client *semel.Client, mode string) func(body) (string, error) {
 	var current body
 	ctx, params := t.Context(), test.Params()
-	step := func(ctx context.Context) (string, error) { return l.step(ctx, current) }
-	durable := test.Must(semel.NewDurable(client, params.Operation, func(ctx context.Context, _ int) (string, error) { return step(ctx) }))
+	durable := test.Must(semel.NewDurable(client, params.Operation, func(ctx context.Context, _ int) (string, error) { return l.step(ctx, current) }))
 	return func(do body) (_ string, err error) {
 		var result semel.Result[string]
 		switch current = do; mode {
@@ -155,8 +154,6 @@ func (l layer) callerOf(t *testing.T, client *semel.Client, mode string) func(bo
 			err = l.bare(ctx, func(tx handle) (_ string, err error) { result.Value, err = do(tx); return "", err })
 		case "receipt":
 			result, err = l.run(ctx, params, do)
-		case "step":
-			result, err = semel.RunSteps(ctx, client, params, step)
 		case "durable":
 			return durable.Call(ctx, semel.Caller{Key: "k", Principal: "ann"}, 1)
 		}
@@ -166,7 +163,7 @@ func (l layer) callerOf(t *testing.T, client *semel.Client, mode string) func(bo
 
 func (c suiteCase) compareModes(t *testing.T, d *emptyDatabase, l layer) {
 	var bareErr error
-	for _, mode := range []string{"bare", "receipt", "step", "durable"} {
+	for _, mode := range []string{"bare", "receipt", "durable"} {
 		if !c.Modes.allows(mode) || mode == "receipt" && l.run == nil {
 			continue
 		}

@@ -31,13 +31,12 @@ type Handler[T any] func(context.Context, *Guard) (T, error)
 
 // An attempt is one claim of a key, and the transactions under it.
 type attempt[T any] struct {
-	receipts  *Receipts
-	joined    Tx         // the caller's transaction, or nil
-	outer     *Guard     // of the handler whose transaction that is, or nil
-	request   *call.Work // the HTTP request that depends on this receipt, or nil
-	handler   Handler[T]
-	isStep    bool // the store must have its result before the request can finish
-	isDurable bool // it is a step of a durable function
+	receipts *Receipts
+	joined   Tx         // the caller's transaction, or nil
+	outer    *Guard     // of the handler whose transaction that is, or nil
+	request  *call.Work // the HTTP request that depends on this receipt, or nil
+	handler  Handler[T]
+	isStep   bool // it is a step of a durable function
 
 	accepted []fingerprint.Fingerprint   // those that this request's receipt may have
 	digest   []byte                      // the one that this attempt writes
@@ -92,7 +91,7 @@ func (a *attempt[T]) transact(ctx context.Context, claim *call.Grant) (semel.Out
 	}
 	defer rollBack(ctx, tx)
 	// The insert sets the limits only once it has the table's lock. A durable step accepts that to save a round trip.
-	if t.dialect == Postgres && !a.isDurable {
+	if t.dialect == Postgres && !a.isStep {
 		if err := t.exec(ctx, limitsOnPostgres); err != nil {
 			return semel.Outcome{}, semel.NoEffect(err)
 		}
@@ -154,7 +153,7 @@ func (a *attempt[T]) mutate(ctx context.Context, tx Tx, t table, claim *call.Gra
 			return none, err
 		}
 	}
-	guard := &Guard{tx: tx, table: t, pool: a.receipts.Database.Pool(), strict: ctx.Value(strictKey{}) != nil || call.FunctionFrom(ctx) != nil}
+	guard := &Guard{tx: tx, table: t, pool: a.receipts.Database.Pool()}
 	guard.autocommits = t.dialect == SQLite || t.dialect.IsMySQL() && a.joined != nil && (a.outer == nil || a.outer.autocommits)
 	switch {
 	case a.declined:
@@ -189,14 +188,14 @@ func (a *attempt[T]) encode(claim *call.Grant) (semel.Outcome, error) {
 		return outcome, fmt.Errorf("the value has %d bytes, but MaxValueBytes is %d", len(outcome.Body), limit)
 	}
 	if err := jsonvalue.CheckStored(&a.value, outcome.Body, outcome.Headers, a.isStep); err != nil {
-		if a.isDurable { // The function could never go on.
+		if a.isStep { // The function could never go on.
 			return outcome, fmt.Errorf("the result cannot be stored; return an id or plain data: %w", err)
 		}
 		const message = "semel: the value does not survive JSON, so retries will not get it"
 		slog.Warn(message, "operation", claim.Operation, "error", err)
 		return semel.NotStored(), nil
 	}
-	if a.isDurable {
+	if a.isStep {
 		jsonvalue.Describe(&a.value, outcome.Body, outcome.Headers)
 	}
 	return outcome, nil

@@ -6,14 +6,19 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"reflect"
+	"time"
 
 	semel "github.com/semel-db/semel/clients/go"
 	"github.com/semel-db/semel/clients/go/internal/call"
+	"github.com/semel-db/semel/clients/go/internal/jsonvalue"
 )
 
 // A durableFunction is one attempt of a durable function.
 type durableFunction interface {
 	Client() *semel.Client
+	// NoteTable has the worker delete the old receipts of a pool.
+	NoteTable(pool any, cleanUp func(context.Context, *semel.Client, time.Duration) error)
 	// Commit runs a step, and decodes its outcome into the result, which is a pointer.
 	Commit(
 		ctx context.Context, name string, options []semel.StepOption,
@@ -22,10 +27,21 @@ type durableFunction interface {
 	) error
 }
 
-func durableStep[T any](
-	ctx context.Context, function durableFunction, receipts Receipts, name string, options []semel.StepOption, handler Handler[T],
-) (value T, err error) {
+// Step runs a transaction as a step of the durable function in ctx.
+func Step[T any](ctx context.Context, given *Receipts, name string, options []semel.StepOption, handler Handler[T]) (value T, err error) {
+	function, ok := call.Value(ctx, call.StepsKey{}).(durableFunction)
+	if !ok {
+		return value, call.Refuse(ctx, name, &semel.Error{Code: semel.CodeMisconfigured, Message: fmt.Sprintf(call.NoSteps, name)})
+	}
+	if err := jsonvalue.CheckStepResult(reflect.TypeFor[T]()); err != nil {
+		return value, call.Refuse(ctx, name, &semel.Error{Code: semel.CodeInvalidArgument, Message: fmt.Sprintf(call.Unstorable, name, err)})
+	}
+	receipts := *given
 	receipts.Client = function.Client()
+	function.NoteTable(receipts.Database.Pool(), func(ctx context.Context, client *semel.Client, age time.Duration) error {
+		_, err := (&Receipts{Client: client, Database: receipts.Database}).CleanUp(ctx, age)
+		return err
+	})
 	guarded := func(ctx context.Context, guard *Guard) (T, error) {
 		own, transactions := onGoroutine{guard}, &call.FunctionFrom(ctx).Transactions
 		transactions.Store(own, ctx)
@@ -33,7 +49,7 @@ func durableStep[T any](
 		return handler(ctx, guard)
 	}
 	commit := func(ctx context.Context, grant *call.Grant) (semel.Outcome, error) {
-		template := attempt[T]{receipts: &receipts, isStep: true, isDurable: true}
+		template := attempt[T]{receipts: &receipts, isStep: true}
 		template.accepted, template.digest = grant.Fingerprints, storedDigest(grant.Fingerprints)
 		template.handler = func(ctx context.Context, guard *Guard) (none T, err error) {
 			if err := grant.MayRepeat(); err != nil {

@@ -23,26 +23,21 @@ var (
 // A Guard watches one call of a handler, and refuses statements that would run outside its transaction. The driver's
 // adapter calls Check before each statement, and Note after it.
 type Guard struct {
-	tx     Tx
-	table  table
-	pool   any
-	strict bool
+	tx    Tx
+	table table
+	pool  any
 	// autocommits is set in SQLite, and in a MySQL transaction that the caller began. Once the database has rolled that
 	// back, each further statement commits by itself.
 	autocommits bool
 
-	mu       sync.Mutex
-	broken   error
-	lastErr  error // of the last statement that failed for a reason of its own
-	unsure   bool  // the server may have rolled back since the last check
-	prepared bool  // the handler has statements that bypass the guard
+	mu      sync.Mutex
+	broken  error
+	lastErr error // of the last statement that failed for a reason of its own
+	unsure  bool  // the server may have rolled back since the last check
 }
 
 // Tx returns the transaction without the guard.
 func (g *Guard) Tx() Tx { return g.tx }
-
-// IsStrict reports whether the handler runs under [WithStrict] or in a durable function.
-func (g *Guard) IsStrict() bool { return g.strict }
 
 // Refuse makes the attempt fail, even if the handler ignores the error that it returns.
 func (g *Guard) Refuse(err error) error {
@@ -67,7 +62,7 @@ func (g *Guard) Check(ctx context.Context, query string) error {
 		if g.unsure = !sqliteSays(err, "within a transaction"); g.unsure {
 			g.broken = cmp.Or(err, errServerRollback)
 		}
-	case g.autocommits && (g.unsure || g.prepared):
+	case g.autocommits && g.unsure:
 		// Outside a transaction, a savepoint does not outlive its statement. Unlike a query, it leaves FOUND_ROWS() alone.
 		savepoint, err := g.table.savepoint(ctx)
 		if err == nil {
@@ -83,14 +78,10 @@ func (g *Guard) Check(ctx context.Context, query string) error {
 
 // CheckPrepare is Check for a statement that will run where the guard cannot see it.
 func (g *Guard) CheckPrepare(ctx context.Context, query string) error {
-	if g.autocommits && g.strict || g.table.dialect == SQLite {
+	if g.autocommits {
 		return g.Refuse(errPrepared)
 	}
-	err := g.Check(ctx, query)
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.prepared = true
-	return err
+	return g.Check(ctx, query)
 }
 
 // Note takes a statement's error, if any, and returns it.
@@ -119,7 +110,7 @@ func (g *Guard) NoteQuery(err error) error {
 func (g *Guard) missedNothing() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return !g.autocommits || g.unsure && !g.prepared
+	return !g.autocommits || g.unsure
 }
 
 // withCause adds the error that ended the transaction, which the handler may have ignored.

@@ -66,27 +66,21 @@ func (a *attempt[T]) run(ctx context.Context, params semel.Params) (none semel.R
 		failure.Message = "an earlier attempt may have committed, and its receipt could not be read"
 		failure.Code, failure.MayRunAgain, failure.StillOpen, failure.Err = semel.CodeIndeterminate, true, false, err
 		return none, &failure
-	case err != nil && (a.isStep || semel.ErrorCode(err) != semel.CodeUnrecorded):
+	case err != nil && semel.ErrorCode(err) != semel.CodeUnrecorded:
 		return none, err
 	}
 	// From here on the receipt is written. If Semel missed the outcome, the next retry settles it from the table.
 	if a.request != nil {
 		a.request.NoteReceipt()
 	}
-	if a.isStep {
-		raw.Value.Body = jsonvalue.Lenient(raw.Value.Body)
-	}
-	// The first run of a step returns what a replay would, unless its value was not stored and so has no content type.
-	if raw.Replayed = raw.Replayed || a.replayed; raw.Replayed || a.isStep && raw.Value.ContentType != "" {
+	if raw.Replayed = raw.Replayed || a.replayed; raw.Replayed {
 		return semel.Decode[T](raw)
 	}
 	return semel.Result[T]{Value: a.value}, nil
 }
 
 func (a *attempt[T]) claim(ctx context.Context, params semel.Params) (semel.Result[semel.Outcome], error) {
-	ctx = call.With(ctx, call.Options{
-		Receipt: true, Durable: !a.isStep, Replayed: &a.replayed, Fenced: &a.fenced, ReceiptFence: &a.receiptFence,
-	})
+	ctx = call.With(ctx, call.Options{Receipt: true, Durable: true, Replayed: &a.replayed})
 	if a.joined != nil {
 		return a.join(ctx, params)
 	}
@@ -122,31 +116,4 @@ func (a *attempt[T]) chooseDigests(ctx context.Context, claim *semel.Claim) erro
 	}
 	a.accepted, a.digest = slices.Concat(own, record.Fingerprints), storedDigest(record.Fingerprints)
 	return nil
-}
-
-// A requestWithSteps checks a step, and gives it the client and parameters of its claim.
-type requestWithSteps interface {
-	Transaction(context.Context, string, []semel.StepOption, func(context.Context, *semel.Client, semel.Params) (bool, error)) error
-}
-
-func requestStep[T any](
-	ctx context.Context, steps requestWithSteps, receipts *Receipts, name string, options []semel.StepOption, handler Handler[T],
-) (value T, err error) {
-	err = steps.Transaction(ctx, name, options, func(ctx context.Context, client *semel.Client, params semel.Params) (started bool, _ error) {
-		if Running(ctx, receipts.Database.Pool()) != nil {
-			return false, InsideTransaction(name)
-		}
-		own := *receipts
-		own.Client = client
-		start := func(ctx context.Context, guard *Guard) (T, error) {
-			started = true
-			return handler(ctx, guard)
-		}
-		result, err := run(WithStrict(ctx), params, attempt[T]{receipts: &own, handler: start, isStep: true})
-		if value = result.Value; semel.ErrorCode(err) == semel.CodeNotStored && call.HoldsNothing[T]() {
-			err = nil
-		}
-		return started, err
-	})
-	return value, err
 }

@@ -11,16 +11,7 @@ import (
 	"github.com/semel-db/semel/clients/go/internal/introspect"
 )
 
-type (
-	strictKey struct{}
-	scopeKey  = call.TransactionKey
-)
-
-// WithStrict turns on the refusals that could break a program written for release 0.3.0: a GORM write beside the
-// transaction that has no context or is a raw query, and a prepared statement in the caller's MySQL transaction.
-func WithStrict(ctx context.Context) context.Context {
-	return context.WithValue(ctx, strictKey{}, true)
-}
+type scopeKey = call.TransactionKey
 
 // A scope lasts for one call of a handler.
 type scope struct {

@@ -125,10 +125,6 @@ func (d *driver) command(ctx context.Context, m message) (value string, err erro
 		}
 		woken, err := d.client.Wake(ctx, key)
 		return strconv.Itoa(woken), err
-	case "steps":
-		result, err := semel.RunSteps(ctx, d.client, semel.Params{Operation: "steps", Key: m.Key, Request: m.Argument},
-			func(ctx context.Context) (string, error) { return d.function(ctx, input{m.Argument}) })
-		return result.Value, err
 	case "hang_up":
 		if cancel, ok := d.calls.Load(m.Call); ok {
 			cancel.(context.CancelFunc)()
