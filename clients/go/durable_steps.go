@@ -81,7 +81,7 @@ func (a *attempt) Commit(
 func (a *attempt) checkLease(l *lane) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if !a.protocol.MayStart(l.id, a.now()) {
+	if !a.protocol.IsLive(l.id, a.now()) {
 		return leaseLapsed(nil)
 	}
 	return nil

@@ -231,7 +231,7 @@ func (a *attempt) keepLease(l *lane, own *owner, grant *claimAnswer, sentAt prot
 		if l.owner != own { // The step has been claimed anew.
 			return
 		}
-		if a.protocol.Renewed(l.id, result, sentAt, lease); l.cancel != nil && !a.protocol.MayStart(l.id, a.now()) {
+		if a.protocol.Renewed(l.id, result, sentAt, lease); l.cancel != nil && !a.protocol.IsLive(l.id, a.now()) {
 			l.cancel(leaseLapsed(err))
 		}
 	})

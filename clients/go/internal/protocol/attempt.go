@@ -2,8 +2,12 @@ package protocol
 
 import "slices"
 
-// maxReads bounds the results that travel with one write.
-const maxReads = 16
+const (
+	// maxReads bounds the results that travel with one write.
+	maxReads = 16
+	// maxLinks is where further inner calls run as if nobody had called them from a durable function.
+	maxLinks = 256
+)
 
 const (
 	// holdTime is how long a step's result waits for a write that can carry it.
@@ -26,14 +30,15 @@ type Attempt struct {
 	// IsClosed means that it is too late for a further step.
 	IsClosed bool
 
-	grant           Grant
-	now, movedAt    Millis
-	call            *step
-	steps           []*step // those that have begun, until they are given to the function
-	order           []string
-	begun, recorded map[string]bool
-	writes          map[string]sentWrite // Only claims go side by side.
-	actions         []Action
+	grant                  Grant
+	now, movedAt           Millis
+	sleptAt, slept         Millis // when the machine was last found to have slept, and for how long in all
+	call                   *step
+	steps                  []*step // those that have begun, until they are given to the function
+	order                  []string
+	begun, recorded, links map[string]bool
+	writes                 map[string]sentWrite // Only claims go side by side.
+	actions                []Action
 
 	held      string // the step whose result waits for the next write
 	heldUntil Millis
@@ -47,6 +52,9 @@ type Attempt struct {
 
 	isParallel, isSettling, isStalled, isHandingOver bool
 	hasLeftSteps, hasNewResult, hasSkipped           bool
+
+	// Without steps: the store may count an effect as started, and one really may have.
+	mayBeBegun, hasActed bool
 }
 
 type sentWrite struct {
@@ -58,10 +66,14 @@ type sentWrite struct {
 func New(grant Grant) *Attempt {
 	a := &Attempt{
 		WakeAt: Never, grant: grant, call: newStep(Call, Retry, false, false), order: slices.Clone(grant.Order), heldUntil: Never,
-		begun: map[string]bool{}, recorded: map[string]bool{}, writes: map[string]sentWrite{},
+		begun: map[string]bool{}, recorded: map[string]bool{}, links: map[string]bool{}, writes: map[string]sentWrite{},
+		mayBeBegun: !grant.IsStaged,
 	}
 	for _, id := range grant.Order {
 		a.recorded[id] = true
+	}
+	for _, id := range grant.Links {
+		a.links[id] = true
 	}
 	return a
 }
@@ -82,21 +94,30 @@ func (a *Attempt) Handle(now Millis, event func()) []Action {
 	return a.actions
 }
 
-// MayStart reports whether a running step's lease still allows an effect. It is no event.
-func (a *Attempt) MayStart(id string, now Millis) bool {
-	s := a.find(id)
-	return s != nil && now < s.lastStartAt
-}
-
 // IsGiven reports whether the function already has a step's result. It is no event.
 func (a *Attempt) IsGiven(id string) bool { return a.find(id) == nil }
+
+// HasLink reports whether this attempt or an earlier one has begun a link. It is no event.
+func (a *Attempt) HasLink(id string) bool { return a.links[id] }
+
+// TakesLink reports whether an inner call becomes the step id. Inside is the step whose function makes the call, or "". It
+// is no event.
+func (a *Attempt) TakesLink(id, inside string) bool {
+	// An optional step counts as an effect already, and may fail.
+	if s := a.find(inside); inside != "" && (s == nil || s.state != running || s.isOptional) {
+		return false
+	}
+	return !a.IsClosed && !a.begun[id] && (a.links[id] || !a.grant.HasResult && len(a.links) < maxLinks)
+}
 
 // Start reports the call's grant.
 func (a *Attempt) Start(sentAt, lease Millis) {
 	if !a.grant.HasResult {
-		a.call.extend(sentAt, lease)
+		a.extend(a.call, sentAt, lease)
 	}
-	if a.grant.HasResult || a.now < a.call.lastStartAt {
+	if a.grant.IsPlain {
+		a.call.state = running
+	} else if a.IsLive(Call, a.now) {
 		a.run(a.call)
 	} else {
 		a.renewLate(a.call)
@@ -120,6 +141,9 @@ func (a *Attempt) Begin(id string, kind Kind, isOptional bool, from Place) {
 	a.hasLeftSteps = a.hasLeftSteps || a.end != ""
 	s := newStep(id, kind, isOptional, from.IsEnclosed)
 	a.begun[id], a.steps, a.movedAt = true, append(a.steps, s), a.now
+	if kind == Link {
+		a.links[id] = true
+	}
 	if a.hasLostRace(s) {
 		s.state, s.retryAt = blocked, a.now+parallelOrderWait
 	} else if s.isRead && a.grant.IsFirst && len(a.reads) < maxReads {
@@ -133,7 +157,7 @@ func (a *Attempt) Begin(id string, kind Kind, isOptional bool, from Place) {
 // proves nothing about a restore.
 func (a *Attempt) Ended(id string, ending Ending, canWait bool) {
 	s := a.find(id)
-	if s.ending, s.state, a.movedAt = ending, queued, a.now; s.lease > 0 {
+	if s.ending, s.state, a.movedAt = ending, queued, a.now; s.length > 0 {
 		s.state = ended
 	}
 	switch {
@@ -144,7 +168,7 @@ func (a *Attempt) Ended(id string, ending Ending, canWait bool) {
 	case ending == Later:
 		a.postpone(s)
 	case !canWait || !a.grant.IsFirst || len(a.steps) > 1 || a.Failure != "":
-	case s.lease == 0 && len(a.reads) < maxReads:
+	case s.length == 0 && len(a.reads) < maxReads:
 		a.reads = append(slices.Clip(a.reads), id)
 		a.makeReady(s)
 	case a.now < s.lastStartAt:
@@ -195,7 +219,7 @@ func (a *Attempt) Answered(id string, answer Answer, duration Millis) {
 		s.state = queued
 	}
 	if s != nil && answer == OK && isClaim {
-		s.extend(write.at, duration)
+		a.extend(s, write.at, duration)
 	}
 	if answer != InProgress {
 		a.movedAt = a.now
@@ -216,25 +240,14 @@ func (a *Attempt) Answered(id string, answer Answer, duration Millis) {
 		if answer != OK {
 			a.fail(CauseStore, id)
 		}
+	case a.grant.IsPlain:
+		a.plainAnswered(write.Action, answer)
 	case id == Call:
 		a.callAnswered(write.Action, answer)
 	case isClaim:
 		a.claimAnswered(s, write.Action, answer, duration)
 	default:
 		a.reportAnswered(s, write.Action, answer)
-	}
-}
-
-// Renewed reports the end of a [Renew].
-func (a *Attempt) Renewed(id string, answer Answer, sentAt, lease Millis) {
-	switch s := a.find(id); {
-	case s == nil || s.state != running && s.state != waiting && s.state != ended:
-	case answer == OK:
-		s.extend(sentAt, lease)
-	case answer == Lost:
-		s.renewAt = a.now + minPause
-	default:
-		s.lastStartAt = -Never
 	}
 }
 
@@ -249,7 +262,7 @@ func (a *Attempt) Cancelled(id string) {
 	reacts := !s.isAbandoned && a.given != ""
 	switch s.isAbandoned = true; {
 	case reacts && s.isRead:
-		if s.state == running && s.lease > 0 {
+		if s.state == running && s.length > 0 {
 			a.run(s) // The store wants a result for each step that it has granted.
 		} else if a.grant.IsFirst && (s.state == running || s.state == queued) || s.state == blocked && a.hasLostRace(s) {
 			a.drop(s, Nothing)

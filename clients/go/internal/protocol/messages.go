@@ -1,4 +1,4 @@
-// Package protocol is one attempt at a call of a durable function, as a state machine without I/O, clocks or goroutines.
+// Package protocol is one attempt at a key, with or without steps, as a state machine without I/O, clocks or goroutines.
 //
 // A driver reports each event through [Attempt.Handle], carries out the actions that it gets, and sends [Attempt.Tick] at
 // [Attempt.WakeAt]. The traces in conformance/traces specify it, and conformance/durable.md explains them.
@@ -37,6 +37,7 @@ const (
 
 	Code        Ending = "code" // The function has an error that this code will always have.
 	Interrupted Ending = "interrupted"
+	Unstarted   Ending = "unstarted" // The handler of an attempt without steps was never called.
 
 	Nothing Ending = "nothing" // what an optional step gives
 	Freed   Ending = "freed"   // The caller gets the function's own error.
@@ -112,10 +113,14 @@ type Action struct {
 
 // A Grant is what an attempt needs to know of the answer to its claim.
 type Grant struct {
-	// Order lists the recorded steps.
-	Order []string
-	// IsFirst is the grant's takes_reads. With HasResult, only optional steps are left.
-	IsFirst, HasResult bool
+	// Order lists the recorded steps, and Links those of earlier attempts that stand for inner calls.
+	Order, Links []string
+	// IsFirst is the grant's takes_reads.
+	IsFirst bool
+	// HasResult means that the attempt does not own the key: only optional steps are left, or a proxy reports for it.
+	HasResult bool
+	// IsPlain means that it has no steps. If it IsStaged, it sends begin before its first effect.
+	IsPlain, IsStaged bool
 	// Settles says that the steps share an event loop. Goroutines don't, but the traces cover it.
 	Settles bool
 	// Patience bounds the wait of a step's claim.

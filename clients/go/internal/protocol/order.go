@@ -96,7 +96,7 @@ func (a *Attempt) postpone(s *step) {
 		a.fail(CauseLater, s.id) // The enclosing step can't end before it has this error.
 	case s.isAbandoned:
 		a.Abandoned(s.id)
-	case s.lease > 0 && !s.isOptional:
+	case s.length > 0 && !s.isOptional:
 		s.state = waiting
 	}
 }

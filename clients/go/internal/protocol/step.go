@@ -29,20 +29,15 @@ type step struct {
 	// isChecked means that its check has ended it, so that nothing was sent.
 	isChecked bool
 
-	lease, lastStartAt, renewAt, retryAt, giveUpAt Millis
+	lease
+	retryAt, giveUpAt Millis
 }
 
 func newStep(id string, kind Kind, isOptional, isEnclosed bool) *step {
 	return &step{
 		id: id, kind: kind, isOptional: isOptional, isEnclosed: isEnclosed, isRead: kind == Retry && !isOptional,
-		lastStartAt: -Never, renewAt: Never, retryAt: Never, giveUpAt: Never,
+		lease: lease{lastStartAt: -Never, renewAt: Never}, retryAt: Never, giveUpAt: Never,
 	}
-}
-
-// extend counts from before the request was sent, so that the lease ends earlier here than in the store.
-func (s *step) extend(sentAt, lease Millis) {
-	s.lease, s.lastStartAt = lease, max(s.lastStartAt, sentAt+lease-lease/20)
-	s.renewAt = sentAt + max(lease/3, minPause)
 }
 
 func (s *step) report() Action {

@@ -29,9 +29,14 @@ func TestSharedTracesAreReplayed(t *testing.T) {
 func replay(t *testing.T, words, lines []string) {
 	has := func(word string) bool { return slices.Contains(words, word) }
 	grant := Grant{IsFirst: has("is_first"), HasResult: has("has_result"), Settles: has("settles"), Patience: 15_000}
+	grant.IsPlain, grant.IsStaged = has("is_plain"), has("is_staged")
 	for _, word := range words {
 		if order, ok := strings.CutPrefix(word, "order="); ok && order != "" {
 			grant.Order = strings.Split(order, ",")
+		}
+		links, _ := strconv.Atoi(strings.TrimPrefix(word, "links="))
+		for i := range links {
+			grant.Links = append(grant.Links, "l"+strconv.Itoa(i))
 		}
 	}
 	a := New(grant)
@@ -42,6 +47,14 @@ func replay(t *testing.T, words, lines []string) {
 		now, id, how := number(0), words[2], words[3]
 		if isTick := words[1] == "tick"; isTick && now != max(a.WakeAt, a.now) || !isTick && now >= a.WakeAt {
 			t.Fatalf("%s: it wakes at %d", event, a.WakeAt)
+		}
+		if answer, isQuestion := map[string]bool{
+			"live": a.IsLive(id, now), "link": a.TakesLink(id, how), "tried": MayTryAgain(int(number(2))),
+		}[words[1]]; isQuestion {
+			if want != map[bool]string{true: "yes", false: "no"}[answer] {
+				t.Fatalf("%s: want %s", event, want)
+			}
+			continue
 		}
 		var got []string
 		for _, action := range a.Handle(now, map[string]func(){
@@ -54,7 +67,10 @@ func replay(t *testing.T, words, lines []string) {
 			"abandoned": func() { a.Abandoned(id) },
 			"cancelled": func() { a.Cancelled(id) },
 			"returned":  func() { a.Returned(Ending(id)) },
-			"failed":    a.Failed, "settled": a.Settled, "hand_over": a.HandOver, "tick": a.Tick,
+			"slept":     func() { a.Slept(number(2)) },
+			"enter":     func() { a.Enter(id == "begin") },
+			"report":    func() { a.Report(Ending(id)) },
+			"acted":     a.Acted, "failed": a.Failed, "settled": a.Settled, "hand_over": a.HandOver, "tick": a.Tick,
 		}[words[1]]) {
 			got = append(got, textOf(action))
 		}

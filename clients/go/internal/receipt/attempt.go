@@ -17,7 +17,7 @@ import (
 
 const (
 	// maxTries bounds both the repeats of a transaction and the claims of one call.
-	maxTries  = 6
+	maxTries  = 5
 	basePause = 10 * time.Millisecond
 	// minSettleWait is how long to wait for someone else to settle the key, unless Params.Wait is longer.
 	minSettleWait = 2 * time.Second
