@@ -54,8 +54,25 @@ def _changed_arguments(history: History) -> Iterator[str]:
         for attempt in history.attempts + history.inner_attempts:
             passed = attempt.passed.get(act.step, {}) if act.is_effect and attempt.acts_before > at else {}
             for source, value in act.inputs.items():
-                if passed.get(source, value) != value and value not in _skipped_results(history, attempt, at):
+                if passed.get(source, value) == value:
+                    continue
+                if value not in _skipped_results(history, attempt, at) | _removed_results(history, attempt, at):
                     yield f"{act.step} acted with {source} = {value}, but a later attempt passes {passed[source]}"
+
+
+def _removed_results(history: History, attempt: Attempt, at: int) -> set[str]:
+    """What a step gave before an act, if a deploy has removed that step, and this attempt only replays the act.
+
+    Such code can't pass it: `map`, for one, raises the next refusal in place of a removed one. It learns only at its
+    end that it has diverged, and the rule `answer` keeps it from finishing before an operator continues it.
+    """
+    how, name = history.case.deploy or ("", "")
+    number = next((number for number, one in enumerate(history.attempts) if one is attempt), None)
+    if how != "remove" or number is None or history.version(number).code == history.case.code:
+        return set()
+    if any(act.step == history.acts[at].step and act.attempt == number for act in history.acts):
+        return set()
+    return {act.value for act in history.acts[:at] if act.step.partition("#")[0] == name}
 
 
 def _skipped_results(history: History, attempt: Attempt, at: int) -> set[str]:

@@ -64,6 +64,18 @@ def test_no_other_argument_may_change_after_the_operator_continues(source, value
     assert undoing_again(source, value) == "arguments"
 
 
+def test_code_without_a_refused_step_may_replay_the_undo_with_the_next_refusal_but_not_send_it_or_finish():
+    case = Case(0, (Node("on_declined", "", ((together("map", A, B),), (UNDO,))),), ("remove", "a"), DEPLOYED)
+    acts = [harmless("a", "declined", "no a"), harmless("b", "declined", "no b"), effect("undo", t="no a")]
+    attempts = [attempt("a", "b", "undo"), attempt("b", "undo", passed={"undo": {"t": "no b"}}, acts_before=3)]
+    held = {"attempts": attempts, "state": "indeterminate", "held": "diverged"}
+    assert rule(case, acts, **held) is None
+    assert rule(case, [*acts, replace(effect("undo", 1, t="no b"), is_effect=False)], **held) == "arguments"
+    assert rule(replace(case, deploy=("remove", "b")), acts, **held) == "arguments"
+    assert rule(replace(case, deploy=None), acts, **held) == "arguments"
+    assert rule(case, acts, returned(t="no b", undo="UNDO"), attempts=attempts) == "answer"
+
+
 def test_an_undo_follows_every_effect_of_its_block():
     case = Case(0, (Node("on_declined", "", ((together("gather", A, B),), (UNDO,))),))
     refusal, answers = harmless("b", "declined", "no"), returned(t="no", undo="UNDO")
