@@ -17,7 +17,8 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests"))
 
 from differential import planted
 from differential.entries import Application, discover, start_reference
-from differential.suite import PARTS, Suite
+from differential.last_release import LastRelease
+from differential.suite import PAIRED_PARTS, PARTS, Suite
 from kit import SEMEL, Sandbox, start_dev
 
 
@@ -35,7 +36,7 @@ def run(arguments: argparse.Namespace, applications: list[Application], box: San
             return bool(caught) and all(caught)
     if "proxy" in arguments.entries:
         entries.insert(0, proxy)
-    suite = Suite(node, proxy, entries)
+    suite = Suite(node, proxy, entries, last=LastRelease(node, proxy) if arguments.last_release else None)
     for part in ["random"] if arguments.case else arguments.only or PARTS:
         started = time.monotonic()
         if part != "random":
@@ -70,11 +71,16 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=1, help="the number of the first random case")
     parser.add_argument("--case", type=int, action="append", help="run only this random case; can be repeated")
     parser.add_argument("--planted", action="store_true", help="plant a divergence in each SDK, and expect failures")
+    parser.add_argument("--last-release", action="store_true", help="pair each entry point with the last release's")
     parser.add_argument("--no-build", action="store_true", help="use the test applications as they were last built")
     parser.add_argument("--logs", type=Path, metavar="DIR", help="keep the logs and the store in this directory")
     arguments = parser.parse_args()
     if not SEMEL.is_file():
         parser.error(f"{SEMEL} does not exist: run `cargo build --bins --examples` or set SEMEL_BIN")
+    if arguments.last_release:
+        arguments.only = arguments.only or PAIRED_PARTS
+        if arguments.planted or arguments.case or not set(arguments.only) <= set(PAIRED_PARTS):
+            parser.error(f"--last-release has only the parts {', '.join(PAIRED_PARTS)}")
     found = discover()
     known = sorted({"proxy", *(name for one in found for name in (one.language, *one.entries))})
     wanted = arguments.entries = set(arguments.entries or ["proxy", *(one.language for one in found)])

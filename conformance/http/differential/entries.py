@@ -47,6 +47,8 @@ class Effects:
 
 
 class Entry:
+    is_proxy = False
+
     def __init__(self, name: str, url: str, effects: Effects, profiles: list[str]) -> None:
         self.name, self.url, self.effects, self.profiles = name, url, effects, profiles
         self._idle: defaultdict[str, list[tuple[HTTPConnection, float]]] = defaultdict(list)
@@ -110,16 +112,19 @@ def proxy_settings(profile: str) -> str:
 class Proxy(Entry):
     """`semel proxy` in front of another entry. A profile's process starts with its first request."""
 
-    def __init__(self, name: str, node: Node, upstream: Entry) -> None:
+    is_proxy = True
+
+    def __init__(self, name: str, node: Node, upstream: Entry, binary: Path = SEMEL) -> None:
         super().__init__(name, upstream.url, upstream.effects, upstream.profiles)
-        self._node, self._lock = node, threading.Lock()
+        self._node, self._binary, self._lock = node, binary, threading.Lock()
         self._urls: dict[str, str] = {}
 
     def url_for(self, profile: str) -> str:
         if profile not in self._urls:
             with self._lock:
                 if profile not in self._urls:
-                    self._urls[profile] = start_proxy(self._node.box, self._node.url, self.url, proxy_settings(profile))
+                    node, settings = self._node, proxy_settings(profile)
+                    self._urls[profile] = start_proxy(node.box, node.url, self.url, settings, binary=self._binary)
         return self._urls[profile]
 
 

@@ -368,8 +368,8 @@ def one_user_with_two_accounts(t: Trial, a: Entry, b: Entry) -> None:
 def a_login_expires_before_the_retry(t: Trial, a: Entry, b: Entry) -> None:
     user = ORDER.header("X-User", "42")
     # The proxy refuses every request without a principal.
-    if "proxy" in (a.name, b.name):
-        t.expect(a if a.name == "proxy" else b, ORDER, "invalid_argument")
+    if a.is_proxy or b.is_proxy:
+        t.expect(a if a.is_proxy else b, ORDER, "invalid_argument")
         return
     for t.profile in ("user", "readable"):
         t.first(a, user)
@@ -463,7 +463,7 @@ def a_reloaded_form_goes_on(t: Trial, a: Entry, b: Entry) -> None:
 
 @scenario("user")
 def a_guest_signs_in_and_sends_the_key_again(t: Trial, a: Entry, b: Entry) -> None:
-    if a.name == "proxy":  # With this profile it refuses guests.
+    if a.is_proxy:  # With this profile it refuses guests.
         return
     for location, retry in [("/login?next=/orders", "ran"), ("/login?next=/orders/7", "key_reused")]:
         for guest, user in [(ORDER, ORDER), (rendered("a"), rendered("b"))]:

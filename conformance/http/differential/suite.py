@@ -15,11 +15,14 @@ from kit import Node
 from .comparison import Comparison
 from .entries import Entry, Proxy
 from .generator import Generator
+from .last_release import LastRelease
 from .scenarios import SCENARIOS, Scenario
 from .trial import Trial
 
 T = TypeVar("T")
 PARTS = ("calls", "cases", "pairs", "mixed", "behind", "random")
+#: The parts that pair two entry points.
+PAIRED_PARTS = ("pairs", "mixed", "behind")
 THREADS = 8
 #: An entry point gets no more random cases after this many divergences.
 DIVERGENCES_MAX = 8
@@ -33,10 +36,18 @@ def in_parallel(work: Callable[[T], None], items: Iterable[T], threads: int = TH
         pool.shutdown(cancel_futures=True)
 
 
+def _through(fronts: list[tuple[Proxy, Entry]]) -> list[tuple[Entry, Entry]]:
+    """For each proxy and the middleware behind it, the requests of which at least one passes both."""
+    return [pair for front, entry in fronts for pair in [(front, front), (front, entry), (entry, front)]]
+
+
 class Suite:
-    def __init__(self, node: Node, proxy: Entry, entries: list[Entry], quiet: bool = False) -> None:
+    def __init__(
+        self, node: Node, proxy: Entry, entries: list[Entry], quiet: bool = False, last: LastRelease | None = None
+    ) -> None:
         self._node, self._proxy, self._entries, self._quiet = node, proxy, entries, quiet
         self._adapters = [entry for entry in entries if entry is not proxy]
+        self._last = last
         self._lock = threading.Lock()
         self._divergences: Counter[str] = Counter()
         self.failures: list[str] = []
@@ -53,14 +64,25 @@ class Suite:
             self.failures.append(f"{title}\n{report}")
 
     def _pairs(self, part: str) -> list[tuple[Entry, Entry]]:
+        if self._last:
+            return self._pairs_across_releases(part, self._last)
         if part == "pairs":
             return [(a, b) for a in (self._proxy, *self._adapters) for b in (self._proxy, *self._adapters)]
         if part == "mixed":
             return [pair for entry in self._adapters for pair in [(self._proxy, entry), (entry, self._proxy)]]
         if part == "behind":
             fronts = [(Proxy(f"proxy+{entry.name}", self._node, entry), entry) for entry in self._adapters]
-            return [pair for front, entry in fronts for pair in [(front, front), (front, entry), (entry, front)]]
+            return _through(fronts)
         return [(entry, entry) for entry in self._entries]
+
+    def _pairs_across_releases(self, part: str, last: LastRelease) -> list[tuple[Entry, Entry]]:
+        if part != "behind":
+            pairs = itertools.product((last.proxy, *last.adapters), (self._proxy, *self._adapters))
+            return [pair for old, new in pairs for pair in [(old, new), (new, old)]]
+        fronts = [(last.proxy_before(entry), entry) for entry in self._adapters]
+        fronts += [(Proxy(f"proxy+{entry.name}", self._node, entry), entry) for entry in last.adapters]
+        # While both are upgraded, a retry may take a path on which each has changed its release.
+        return _through(fronts) + list(itertools.permutations([fronts[0][0], fronts[-1][0]]))
 
     def run_scenarios(self, part: str, text: str = "") -> None:
         def run(job: tuple[Scenario, tuple[Entry, Entry]]) -> None:
@@ -70,7 +92,8 @@ class Suite:
                 try:
                     scenario.steps(trial, a, b)
                 except AssertionError as error:
-                    self._fail(f"--only {part} -k {scenario.steps.__name__}: {a.name}, then {b.name}", str(error))
+                    arguments = "--last-release " * bool(self._last) + f"--only {part} -k {scenario.steps.__name__}"
+                    self._fail(f"{arguments}: {a.name}, then {b.name}", str(error))
                 with self._lock:
                     self.requests[part] += trial.sent
 
