@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
-from contextlib import AsyncExitStack
+from collections.abc import AsyncIterator, Callable
+from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any
 
 import kit
 import psycopg
 from runner.cluster import Json
 from runner.driver import Program
+from runner.gateway import Gateway
 from runner.steps import expect
 from runner.waiting import Failure, bounded, eventually
 
@@ -79,6 +80,16 @@ class Fixture(AsyncExitStack):
             self.functions[argument](lane)
         else:
             lane.end("throw", "this request's test is over")
+
+    @asynccontextmanager
+    async def gateway(self) -> AsyncIterator[Gateway]:
+        """Puts a gateway between the relay and the node."""
+        async with Gateway(port := self._node.ports["client"]) as gateway:
+            self.relay.redirect(int(gateway.url.rpartition(":")[2]))
+            try:
+                yield gateway
+            finally:
+                self.relay.redirect(port)
 
     def new_key(self) -> str:
         self._keys += 1

@@ -14,6 +14,7 @@ class Relay:
         self.node_port = 0
         self.loss = 0.0
         self.drops_requests = False
+        self.has_seen_grpc = False
         self.requests = self.passed = self.lost = 0
         self._random = Random(0)
         self._connections: set[asyncio.Task[None]] = set()
@@ -24,6 +25,14 @@ class Relay:
 
     def close(self) -> None:
         self._server.close()
+        self._cut()
+
+    def redirect(self, port: int) -> None:
+        """Closes every connection, so that the next request goes to this port."""
+        self.node_port = port
+        self._cut()
+
+    def _cut(self) -> None:
         for connection in self._connections:
             connection.cancel()
 
@@ -42,6 +51,7 @@ class Relay:
                 if self.drops_requests:
                     return
                 self.requests += len(requests)
+                self.has_seen_grpc |= any(request.verb is None for request in requests)
                 writer.write(data)
                 await writer.drain()
 

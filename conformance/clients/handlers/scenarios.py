@@ -1,4 +1,4 @@
-"""Fixed scenarios for durable functions. They run in order on an empty node, and only the last two have a worker."""
+"""Fixed scenarios for durable functions. They run in order on an empty node."""
 
 from __future__ import annotations
 
@@ -260,7 +260,7 @@ async def a_started_call_waits_until_it_is_woken(f: Fixture) -> None:
     expect("the result", await ends(result, "ok"), "paid")
 
 
-SCENARIOS = (
+WITHOUT_A_WORKER = (
     mistakes_are_refused_before_the_function_runs,
     an_error_before_any_effect_frees_the_key,
     a_checkout_takes_five_round_trips_and_writes,
@@ -270,6 +270,6 @@ SCENARIOS = (
     a_caller_that_hangs_up_does_not_stop_the_function,
     a_held_request_has_its_labels,
     one_pass_tries_each_request_once,
-    an_idle_worker_writes_nothing,
-    a_started_call_waits_until_it_is_woken,
 )
+#: The first starts the worker.
+WITH_A_WORKER = (an_idle_worker_writes_nothing, a_started_call_waits_until_it_is_woken)

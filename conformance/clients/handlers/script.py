@@ -19,6 +19,8 @@ from .scenarios import enter
 
 #: One byte more than a result may take.
 LARGE = "x" * ((1 << 20) + 1)
+#: One byte more than an operation may take.
+LONG_NAME = "x" * 129
 #: Within a `resend` step's window, and beyond the end of any test.
 LATER_MS = 1_800_000
 #: How long a call must stay without an answer while its step runs. A busy machine can only make that pass.
@@ -70,7 +72,7 @@ class Script:
 
     async def _perform(self, statement: Statement) -> None:
         verb, *rest = statement.words
-        if verb in KINDS:
+        if verb in KINDS and "inside" not in statement.options:
             for item in range(int(statement.options.get("times", 1))):
                 await self._step(self._lane, statement, str(item or ""))
         elif verb == "beside":
@@ -82,8 +84,8 @@ class Script:
         elif verb == "forget":
             self._acting, self._beside_kind = self._process.event(self._beside.id), rest[0]
             await self._order(self._lane, "forget", lane=self._beside.id, **self._describe(rest[0], statement))
-        elif verb in ("map", "call"):
-            order = self._map(rest) if verb == "map" else self._inner_call(*rest)
+        elif verb in ("map", "call", *KINDS):
+            order = self._block_order(verb, rest, statement)
             if kind := statement.options.get("inside"):
                 step = {"do": "step", **self._describe(kind, statement), "inside": [order]}
                 order = self._in_block(step, self._answer("return", statement, kind))
@@ -126,7 +128,7 @@ class Script:
 
     def _describe(self, kind: str, statement: Statement, item: str = "") -> Json:
         self._count += 1
-        name = statement.options.get("as", f"step-{self._count}")
+        name = LONG_NAME if "misnamed" in statement.words else statement.options.get("as", f"step-{self._count}")
         step: Json = {"kind": kind, "name": name, "item": item, "optional": "optional" in statement.words}
         if "checked" in statement.words:
             step["settles_after_ms"] = LATER_MS
@@ -182,6 +184,12 @@ class Script:
 
         self._process.listeners[name := uuid.uuid4().hex] = listen
         return {"id": name, **order}
+
+    def _block_order(self, verb: str, rest: list[str], statement: Statement) -> Json:
+        if verb in KINDS:
+            step = {"do": "step", **self._describe(verb, statement)}
+            return self._in_block(step, self._answer("return", statement, verb))
+        return self._map(rest) if verb == "map" else self._inner_call(*rest)
 
     def _map(self, endings: list[str]) -> Json:
         plain = Statement([], {}, "")

@@ -28,7 +28,7 @@ def has_level(claim: Json) -> bool:
     return next(iter(claim.items())) == ("needs_level", 8)
 
 
-def older_node(s: Session) -> Handler:
+def older_node(gateway: Gateway) -> Handler:
     """A request with a claim that lacks the member reaches the real node, which grants it."""
 
     async def handle(request: Request) -> Response:
@@ -40,7 +40,7 @@ def older_node(s: Session) -> Handler:
         if items and all("claim" in item and has_level(item["claim"]) for item in items):
             refused = [{"refused": json.loads(rejection(f"items[{at}].claim.").body)} for at in range(len(items))]
             return Response(200, json.dumps({"items": refused, "index": "1"}).encode())
-        return await s.gateway.forward(request)
+        return await gateway.forward(request)
 
     return handle
 
@@ -67,7 +67,7 @@ async def a_node_of_release_0_6_0_grants_nothing(s: Session) -> None:
 @scenarios.add("connect")
 async def a_call_fails_with_advice_and_runs_after_the_upgrade(s: Session) -> None:
     await s.connect()
-    s.gateway.default = older_node(s)
+    s.gateway.default = older_node(s.gateway)
     for options in ({}, {"staged": False}):
         expect_refusal(s, await s.done(s.send(s.run("k", **options)), "unavailable"))
     expect("the calls", [request.verb for request in s.gateway.take()], ["claim"] * 2)
@@ -81,7 +81,7 @@ async def a_claim_moves_to_an_upgraded_node(s: Session) -> None:
         await s.connect({"SEMEL_ENDPOINT": f"{s.gateway.url},{spare.url}"})
 
         def upgrade_only(older: Gateway, upgraded: Gateway) -> None:
-            older.routes["claim"], upgraded.routes["claim"] = older_node(s), upgraded.forward
+            older.routes["claim"], upgraded.routes["claim"] = older_node(s.gateway), upgraded.forward
 
         for key, nodes in enumerate([(s.gateway, spare), (spare, s.gateway)]):
             upgrade_only(*nodes)
@@ -92,7 +92,7 @@ async def a_claim_moves_to_an_upgraded_node(s: Session) -> None:
 @scenarios.add("connect")
 async def shared_claims_are_refused_too(s: Session) -> None:
     await sharing.connect(s, s.gateway.forward)
-    s.gateway.default = older_node(s)
+    s.gateway.default = older_node(s.gateway)
     for event in await s.together(*(s.attempt(key, "claim", request=1) for key in "ab")):
         expect_refusal(s, event)
     expect("the requests", sharing.sizes(s), [2])
@@ -110,7 +110,7 @@ async def only_a_refusal_of_the_member_itself_counts(s: Session) -> None:
 @scenarios.add("connect", "imports")
 async def an_import_stops_and_calls_no_row_invalid(s: Session) -> None:
     await s.connect()
-    s.gateway.default = older_node(s)
+    s.gateway.default = older_node(s.gateway)
     expect_refusal(s, await s.done(imports.start(s), "unavailable"))
     expect("the calls", [request.verb for request in s.gateway.take()], ["batch"])
     expect("the rows", await s.states(*imports.KEYS), ["absent"] * imports.ROWS)
