@@ -82,7 +82,8 @@ class Suite:
         fronts = [(last.proxy_before(entry), entry) for entry in self._adapters]
         fronts += [(Proxy(f"proxy+{entry.name}", self._node, entry), entry) for entry in last.adapters]
         # While both are upgraded, a retry may take a path on which each has changed its release.
-        return _through(fronts) + list(itertools.permutations([fronts[0][0], fronts[-1][0]]))
+        (old_front, _), (new_front, _) = fronts[0], fronts[-1]
+        return [*_through(fronts), (old_front, new_front), (new_front, old_front)]
 
     def run_scenarios(self, part: str, text: str = "") -> None:
         def run(job: tuple[Scenario, tuple[Entry, Entry]]) -> None:
