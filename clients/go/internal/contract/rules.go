@@ -271,7 +271,7 @@ const SourceJSON = "the JSON member {name}"
 
 // Why `on_failure` did not let a retry run. It follows the detail, after a semicolon.
 
-const HeldMethodChanged = "its first attempt had another on_failure setting"
+const HeldMethodChanged = "its first attempt had another on_failure setting, or had steps, which only durable functions have now"
 const HeldAttemptsMax = "it has failed as often as the policy's attempts_max allows"
 const HeldResendWindow = "its resend_for window has closed"
 const HeldOtherService = "it belongs to another service"

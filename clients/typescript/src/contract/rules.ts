@@ -239,7 +239,7 @@ export const SOURCE_FORM: string = "the form field {name}";
 export const SOURCE_JSON: string = "the JSON member {name}";
 
 // Why `on_failure` did not let a retry run. It follows the detail, after a semicolon.
-export const HELD_METHOD_CHANGED: string = "its first attempt had another on_failure setting";
+export const HELD_METHOD_CHANGED: string = "its first attempt had another on_failure setting, or had steps, which only durable functions have now";
 export const HELD_ATTEMPTS_MAX: string = "it has failed as often as the policy's attempts_max allows";
 export const HELD_RESEND_WINDOW: string = "its resend_for window has closed";
 export const HELD_OTHER_SERVICE: string = "it belongs to another service";

@@ -268,7 +268,8 @@ pub(crate) const SOURCE_FORM: &str = "the form field {name}";
 pub(crate) const SOURCE_JSON: &str = "the JSON member {name}";
 
 // Why `on_failure` did not let a retry run. It follows the detail, after a semicolon.
-pub(crate) const HELD_METHOD_CHANGED: &str = "its first attempt had another on_failure setting";
+#[rustfmt::skip]
+pub(crate) const HELD_METHOD_CHANGED: &str = "its first attempt had another on_failure setting, or had steps, which only durable functions have now";
 #[rustfmt::skip]
 pub(crate) const HELD_ATTEMPTS_MAX: &str = "it has failed as often as the policy's attempts_max allows";
 pub(crate) const HELD_RESEND_WINDOW: &str = "its resend_for window has closed";

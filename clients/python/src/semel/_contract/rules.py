@@ -244,7 +244,7 @@ SOURCE_FORM: Final[str] = "the form field {name}"
 SOURCE_JSON: Final[str] = "the JSON member {name}"
 
 # Why `on_failure` did not let a retry run. It follows the detail, after a semicolon.
-HELD_METHOD_CHANGED: Final[str] = "its first attempt had another on_failure setting"
+HELD_METHOD_CHANGED: Final[str] = "its first attempt had another on_failure setting, or had steps, which only durable functions have now"
 HELD_ATTEMPTS_MAX: Final[str] = "it has failed as often as the policy's attempts_max allows"
 HELD_RESEND_WINDOW: Final[str] = "its resend_for window has closed"
 HELD_OTHER_SERVICE: Final[str] = "it belongs to another service"

@@ -223,7 +223,8 @@ final class Rules {
     static final String SOURCE_JSON = "the JSON member {name}";
 
     // Why `on_failure` did not let a retry run. It follows the detail, after a semicolon.
-    static final String HELD_METHOD_CHANGED = "its first attempt had another on_failure setting";
+    static final String HELD_METHOD_CHANGED = "its first attempt had another on_failure setting, or had steps, which "
+        + "only durable functions have now";
     static final String HELD_ATTEMPTS_MAX = "it has failed as often as the policy's attempts_max allows";
     static final String HELD_RESEND_WINDOW = "its resend_for window has closed";
     static final String HELD_OTHER_SERVICE = "it belongs to another service";
