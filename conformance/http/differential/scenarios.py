@@ -103,15 +103,14 @@ def paths_name_one_record(t: Trial, a: Entry, b: Entry) -> None:
         t.expect(b, Request(path), "replayed")
 
 
-@scenario("resend", "mixed behind")
-def a_policy_on_the_path_as_written(t: Trial, a: Entry, b: Entry) -> None:
-    """For such a path, middleware up to release 0.6.0 gives a new record the name that 0.2.0 used."""
-    request = Request("/Refunds")
-    answer = t.node.api("policy/set", {"operation": "POST /Refunds", "policy": {"replay_s": 7200}})
+@scenario("named", "mixed behind")
+def a_policy_on_the_path_of_a_named_route(t: Trial, a: Entry, b: Entry) -> None:
+    """Middleware of release 0.6.0 then records the key under the path, which is the name that 0.2.0 used."""
+    request = Request("/refunds")
+    answer = t.node.api("policy/set", {"operation": "POST /refunds", "policy": {"replay_s": 7200}})
     t.check("the policy's error", answer.get("detail"), None)
-    [first] = t.first(a, request.responds(500)).effects
-    [second] = t.expect(b, request, "ran").effects
-    t.check("the retry", (second.attempt, second.downstream_key), ("2", first.downstream_key))
+    with t.running(a, request):
+        t.expect(b, request, "in_progress")
     for entry in (a, b):
         t.expect(entry, request, "replayed")
 
