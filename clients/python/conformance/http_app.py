@@ -17,7 +17,7 @@ from typing import Any
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "src"))
 
 from semel import asgi, wsgi
-from semel._gateway import asgi_headers, joined, to_asgi_lines, wsgi_headers
+from semel._http.gateway import asgi_headers, joined, to_asgi_lines, wsgi_headers
 
 METHODS = ["GET", "POST", "PUT", "PATCH", "DELETE"]
 PORTS = {name: int(port) for name, port in (one.split("=") for one in os.environ["CONFORMANCE_PORTS"].split(","))}

@@ -66,7 +66,7 @@ from rest_framework.authtoken.models import Token
 from rest_framework.decorators import action, api_view
 from rest_framework.request import Request
 from rest_framework.response import Response
-from semel._legacy.middleware import legacy
+from semel._stored import requests as legacy
 from semel.drf import idempotent
 
 receipts, faults = Receipts(None, Django()), []

@@ -10,12 +10,11 @@ from pathlib import Path
 import pytest
 import semel
 from semel import Fingerprint, Outcome
-from semel._contract import (
+from semel._http.contract import (
     answers,
     callers,
     claims,
     encoding,
-    first_sent,
     identity,
     keys,
     options,
@@ -23,9 +22,10 @@ from semel._contract import (
     redirects,
     verdicts,
 )
-from semel._contract.form_tokens import without_tokens
-from semel._contract.message import Headers, Request
-from semel._contract.problems import Problem
+from semel._http.contract.form_tokens import without_tokens
+from semel._http.contract.message import Headers, Request
+from semel._http.contract.problems import Problem
+from semel._values import times as first_sent
 
 ROOT = Path(__file__).resolve().parents[3]
 VECTORS = ROOT / "conformance/http/vectors"

@@ -22,7 +22,8 @@ import semel
 from fastapi import FastAPI
 from fastapi.testclient import TestClient
 from semel import ConfigurationError, Declined, NoEffect, Pending, asgi, wsgi
-from semel._durable import protocol, worker
+from semel._attempt import protocol
+from semel._durable import worker
 from semel.fastapi import install
 from semel.receipts import AsyncReceipts, AsyncSQLAlchemy, Database, Receipts
 from sqlalchemy import text

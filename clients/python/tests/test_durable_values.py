@@ -14,7 +14,7 @@ import pydantic
 import pytest
 import semel
 from semel import ConfigurationError
-from semel._answers import outcome_of_refusal, replayed_outcome
+from semel._attempt.answers import outcome_of_refusal, replayed_outcome
 from semel._durable import names
 from semel._durable.arguments import Arguments
 from semel._values.declared import from_json

@@ -73,7 +73,7 @@ class Assumptions(ClientTest):
             "with a: pass",
         ]:
             assert self.pause_after(effect) == "indeterminate", effect
-        with mock.patch("semel._legacy.introspection.bytecode.VERSION_MAX", (3, 0)):
+        with mock.patch("semel._introspection.bytecode.VERSION_MAX", (3, 0)):
             assert self.pause_after("pass") == "indeterminate"
 
     def test_no_status_frees_a_key_if_handled_errors_cannot_be_seen(self):
@@ -86,6 +86,6 @@ class Assumptions(ClientTest):
 
         assert twice() == [429, 429]
         with mock.patch.multiple(
-            "semel._legacy.introspection.error_handlers", _pending=[("flask.app", "Flask", "gone")], _missing=[]
+            "semel._introspection.error_handlers", _pending=[("flask.app", "Flask", "gone")], _missing=[]
         ):
             assert twice() == [429, 409]

@@ -38,7 +38,7 @@ def post(key, card, path="/checkout"):
 calls = [("1", "visa"), ("1", "visa"), ("1", "other"), ("2", "declined"), ("3", "fails"), ("", "visa")]
 assert [post(*call).status_code for call in calls] == [200, 200, 422, 422, 503, 400]
 assert not (loaded := [name for name in sys.modules if name.startswith("semel._legacy")]), loaded
-assert not {"semel._contract.answers", "semel._contract.options"} & {*sys.modules}, "these are for middleware"
+assert not {"semel._http.contract.answers", "semel._http.contract.options"} & {*sys.modules}, "these are for middleware"
 after = functions()
 assert not (patched := [name for name in before if after.get(name) is not before[name]]), patched
 

@@ -12,9 +12,9 @@ import pytest
 import semel
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from semel._contract import encoding, json_values
-from semel._legacy.middleware.legacy import Request
-from semel._legacy.middleware.options import Options, path_pattern
+from semel._http.contract import encoding, json_values
+from semel._http.options import Options, path_pattern
+from semel._stored.requests import Request
 from semel.wsgi import IdempotencyMiddleware
 from werkzeug.test import Client as WsgiClient
 
@@ -123,7 +123,7 @@ class Engine(ClientTest):
             return encoding.read_body(*args)
 
         self.serve()
-        with mock.patch("semel._legacy.middleware.engine.read_body", read_body), ThreadPoolExecutor(3) as pool:
+        with mock.patch("semel._http.engine.read_body", read_body), ThreadPoolExecutor(3) as pool:
             list(pool.map(self.post, [bytes(20_000)] * 3))
         self.assertEqual(events, ["start", "end"] * 3)
 

@@ -13,9 +13,9 @@ import psycopg
 import pymysql
 import pytest
 import semel
+from semel._attempt.orm_writes import is_write
+from semel._stored.fingerprints import fingerprints_of
 from semel._transport.bridge import resolved
-from semel._values.arguments import fingerprints_of
-from semel._writes import is_write
 from semel.receipts import Psycopg, Receipts
 from semel.receipts._conflicts import is_conflict
 from semel.resolver import Question

@@ -244,7 +244,7 @@ class SQLite(Cases, ClientTest):
             self.order()
             self.clean_up_everything()
             now = getattr(time, clock)
-            moved = later.enter_context(mock.patch("semel._transport.lease.time", wraps=time))
+            moved = later.enter_context(mock.patch("semel._attempt.timers.time", wraps=time))
             setattr(moved, clock, lambda: now() + 3600)
         return sqlite3.connect(self.url)
 
@@ -333,7 +333,7 @@ class TypedRequests(WithShop, ClientTest):
             return steps.transaction("order", self.shop.receipts, lambda tx: self.shop.insert(tx, self.operation))
 
         options = {"request": Order(), "principal": "alice", "steps": True, "wait_s": 30}
-        with mock.patch("semel._legacy.receipts.Claimed._complete", side_effect=KeyError):
+        with mock.patch("semel.receipts._claimed.Claimed._complete", side_effect=KeyError):
             self.assertRaises(KeyError, self.client.run, self.operation, "k", checkout, **options)
         with mock.patch.object(self.client.records, "get", wraps=self.client.records.get) as get:
             self.client.run(self.operation, "k", checkout, **options)
@@ -347,7 +347,7 @@ class TypedRequests(WithShop, ClientTest):
         for (first, retry), is_old in itertools.product(itertools.permutations(calls, 2), [False, True]):
             self.operation += "x"
             call = self.client.idempotent(self.operation, key=lambda *_, **__: "k", steps=True, wait_s=30)(checkout)
-            with mock.patch("semel._legacy.receipts.Claimed._complete", side_effect=KeyError):
+            with mock.patch("semel.receipts._claimed.Claimed._complete", side_effect=KeyError):
                 self.assertRaises(KeyError, call, *first[0], **first[1])
             if is_old:  # As release 0.4.0 wrote it.
                 digest = semel.Fingerprint.json({"args": first[0], "kwargs": first[1]}).hex

@@ -21,7 +21,7 @@ import pytest
 import semel
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from semel._transport import reports as _reports
+from semel._attempt import reports as _reports
 from semel._transport import sharing as _sharing
 from semel._transport import thread_sharing as _thread_sharing
 from semel._transport.nodes import Nodes

@@ -13,7 +13,7 @@ import semel
 from semel import Client, Outcome, record_id
 from semel._transport.retry import RETRIES_MAX, RETRIES_RESERVED, Backoff, Budget
 from semel._transport.blocking import _is_quiet
-from semel._transport.proof import Granted, proof_of
+from semel._attempt.proof import Granted, proof_of
 
 from .node import port, until
 

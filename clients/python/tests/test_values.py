@@ -26,8 +26,8 @@ import semel
 from flask import request
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
+from semel._stored.fingerprints import fingerprint_of, fingerprints_of
 from semel._typed_results import result_of
-from semel._values.arguments import fingerprint_of, fingerprints_of
 from semel._values.codec import decode, register
 from semel.imports import import_rows
 from semel.receipts import Receipts, Rollback, SQLite
@@ -479,7 +479,9 @@ class AddedFields(ClientTest):
         receipts = Receipts(self.client, SQLite(self.directory() / "db"))
         receipts.create_table()
         old, new = make_model("Pay", {"coupon": None}), make_model("Pay", {"coupon": None, "note": None})
-        with mock.patch("semel._legacy.receipts.Claimed._complete", lambda _, claim, outcome: claim._suspend("killed")):
+        with mock.patch(
+            "semel.receipts._claimed.Claimed._complete", lambda _, claim, outcome: claim._suspend("killed")
+        ):
             receipts.run(self.operation, "k", lambda *_: "first", request=old())
         self.assertEqual(receipts.run(self.operation, "k", must_not_run, request=new()).value, "first")
 

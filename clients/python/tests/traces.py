@@ -4,7 +4,7 @@ import random
 import sys
 from math import inf
 
-from semel._durable.protocol import CALL, Protocol, may_try_again
+from semel._attempt.protocol import CALL, Protocol, may_try_again
 
 
 class Trace:

@@ -6,7 +6,7 @@ from typing import Any
 
 from .model import NOTICE, RECORDS, Section, enclose
 
-PATH = "clients/python/src/semel/_contract/rules.py"
+PATH = "clients/python/src/semel/_values/rules.py"
 TYPES = {"status": "int"}
 
 

@@ -21,9 +21,9 @@ from importlib import import_module as _import_module
 from pkgutil import extend_path as _extend_path
 
 from ._claims.finishing import Abandoned
-from ._steps import AsyncSteps, Steps
-from ._contract.failures import grpc_status, http_answer
-from ._telemetry import Event
+from ._durable.steps import AsyncSteps, Steps
+from ._http.contract.failures import grpc_status, http_answer
+from ._transport.telemetry import Event
 from ._values.recovery import downstream_uuid
 from .aio import AsyncClient
 from .client import Client, Done

@@ -8,7 +8,7 @@ import json
 import zlib
 from typing import Any
 
-from ._results import BODY_BYTES_MAX, TYPES, TYPES_BYTES_MAX, TYPES_HEADER_BYTES_MAX, VALUE, Done
+from ._stored.results import BODY_BYTES_MAX, TYPES, TYPES_BYTES_MAX, TYPES_HEADER_BYTES_MAX, VALUE, Done
 from ._values.codec import decode, encode, encode_without_relationships, is_same
 from ._values.models import is_named_tuple
 from ._values.plain import contains, has_repeated_keys

@@ -7,23 +7,23 @@ import time
 from collections.abc import Callable, Coroutine, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from ._async_keys import AsyncKeys
+from ._attempt.async_keys import AsyncKeys
+from ._attempt.runner import AsyncRecords
 from ._durable.function import Durable
 from ._durable.host import Host
 from ._durable.worker import POLL_S, Worker
-from ._runner import AsyncRecords
-from ._values.message_keys import MessageId
+from ._stored.message_keys import MessageId
 from .client import Client
 from .errors import ConfigurationError
 
 if TYPE_CHECKING:
-    from ._legacy.asynchronous import AsyncClaim, AsyncOnce
+    from ._attempt.asynchronous import AsyncClaim, AsyncOnce
 else:
 
     def __getattr__(name):
         if name not in __all__:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        from ._legacy import asynchronous
+        from ._attempt import asynchronous
 
         return getattr(asynchronous, name)
 
@@ -83,7 +83,7 @@ class AsyncClient(AsyncKeys):
         **label: object,
     ) -> int:
         """Makes waiting calls due now. See `Client.wake`."""
-        from ._status import wake
+        from ._http.key_status import wake
 
         return self._worker.note_due(await wake(self.records, operation, key, principal, formerly, label))
 

@@ -6,19 +6,19 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from ._answering import call_asgi, draining
-from ._contract import rules
-from ._contract.problems import Problem
-from ._gateway import Message, Receive, Response, Send, asgi_body
-from ._legacy.introspection.error_handlers import observed
-from ._legacy.introspection.frames import is_created_by_starlette, precedes_route
-from ._legacy.middleware.channel import Channel, starting_with
-from ._legacy.middleware.engine import Engine
-from ._legacy.middleware.incoming import FromScope
-from ._legacy.middleware.openapi import describe_application
-from ._legacy.middleware.options import Options
-from ._legacy.middleware.recorder import Recorder
-from ._legacy.middleware.starlette_errors import instruct_error_page
+from ._http.adapters import call_asgi, draining
+from ._http.channel import Channel, starting_with
+from ._http.contract.problems import Problem
+from ._http.engine import Engine
+from ._http.gateway import Message, Receive, Response, Send, asgi_body
+from ._http.incoming import FromScope
+from ._http.openapi import describe_application
+from ._http.options import Options
+from ._http.recorder import Recorder
+from ._http.starlette_errors import instruct_error_page
+from ._introspection.error_handlers import observed
+from ._introspection.frames import is_created_by_starlette, precedes_route
+from ._values import rules
 from .aio import AsyncClient
 from .client import Client
 from .errors import ConfigurationError

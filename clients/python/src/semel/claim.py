@@ -5,9 +5,9 @@ from __future__ import annotations
 from types import TracebackType
 from typing import Any, Dict, Mapping, Optional, Type, Union
 
-from ._answers import replayed_outcome
-from ._legacy.owner import Owner
-from ._runner import ClaimSession
+from ._attempt.answers import replayed_outcome
+from ._attempt.owner import Owner
+from ._attempt.runner import ClaimSession
 from ._legacy.steps import RequestSteps
 from ._transport.bridge import ThreadLock, run_blocking
 from .outcome import Outcome

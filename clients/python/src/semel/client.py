@@ -15,27 +15,27 @@ from contextlib import contextmanager
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, Callable, Dict, Iterable, Iterator, Mapping, Optional, Sequence, Tuple, TypeVar, Union
 
-from ._async_keys import AsyncKeys
+from ._attempt.async_keys import AsyncKeys
 from ._claims.finishing import OLDER_THAN_S, Abandoned
 from ._values.signatures import refuse_generator
-from ._transport.lease import Renewals
-from ._steps import Steps
+from ._attempt.timers import Renewals
+from ._durable.steps import Steps
 from ._durable.context import ContextHook, checked
 from ._durable.function import Durable
 from ._durable.host import Host
 from ._durable.worker import Worker
-from ._results import NOT_STORED, Done
-from ._telemetry import Event, Telemetry, code_of
+from ._stored.results import NOT_STORED, Done
+from ._transport.telemetry import Event, Telemetry, code_of
 from ._transport.blocking import Transport
 from ._transport.bridge import resolved, run_blocking, running_loop
 from ._transport.cluster import Cluster
 from ._transport.nodes import Nodes
 from ._transport.outage import Outage
-from ._transport.reports import ReportQueue, name_of
+from ._attempt.reports import ReportQueue, name_of
 from ._transport.retry import Budget
 from ._transport.settings import endpoints_and_tls, flag
 from ._values.former import former_identities, with_former_request
-from ._values.message_keys import MessageId
+from ._stored.message_keys import MessageId
 from ._values.recovery import check_recovery, check_service
 from .errors import ConfigurationError
 from .fingerprint import Fingerprint
@@ -231,8 +231,8 @@ class Client:
 
         Raises `Conflict`, `InProgress`, `Indeterminate` or `Expired` where the key isn't free.
         """
-        from ._legacy.ambient import uncommitted
-        from ._values.kept import identify
+        from ._attempt.after_commit import uncommitted
+        from ._stored.kept import identify
         from .claim import Claim, Once, found
 
         if wait_s > 0 and running_loop() is not None:
@@ -285,7 +285,7 @@ class Client:
         **options: Any,
     ) -> Tuple[Dict[str, Any], Answer, float]:
         """Sends a claim for either client. Returns the record's full id, the answer and the time of sending."""
-        from ._values.arguments import before_added_fields
+        from ._stored.fingerprints import before_added_fields
 
         check_recovery(options, allow_receipt=True)
         record = self.named(record)
@@ -378,7 +378,7 @@ class Client:
 
         In a Celery task, `self.retry()` counts as a failure, and `self.retry(exc=NoEffect(...))` frees the key.
         """
-        from ._legacy.decorator import decorator
+        from ._attempt.decorator import decorator
 
         return decorator(AsyncKeys(self), operation, key, request, options)
 
@@ -440,7 +440,7 @@ class Client:
 
         It carries no message, so a repeated or forged wake costs only a look at the provider. It releases no held call.
         """
-        from ._status import wake
+        from ._http.key_status import wake
 
         return self._worker.note_due(run_blocking(wake(self.records, operation, key, principal, formerly, label)))
 
@@ -456,7 +456,7 @@ class Client:
         `principal` and `tenant` are what the route's options return. `principal` may be the user object if the route
         has the default principal of `semel.drf` or `semel.fastapi`. It is "" for a guest and for a route without users.
         """
-        from ._status import ask
+        from ._http.key_status import ask
 
         return run_blocking(ask(self.records, "key-status", operation, key, principal, tenant, formerly))
 
@@ -475,7 +475,7 @@ class Client:
         It has succeeded only if the answer's `state` is `cancelled`. Name the key as for `status`. `reason` goes into
         the record's history.
         """
-        from ._status import ask
+        from ._http.key_status import ask
 
         return run_blocking(ask(self.records, "cancel", operation, key, principal, tenant, formerly, reason))
 

@@ -9,9 +9,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from ._results import Done
+from ._stored.message_keys import MessageId, message_key
+from ._stored.results import Done
 from ._transport.bridge import resolved
-from ._values.message_keys import MessageId, message_key
 from ._values.signatures import refuse_generator
 from .aio import AsyncClient
 from .client import Client, _check_plain

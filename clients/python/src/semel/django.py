@@ -14,24 +14,24 @@ from django.conf import settings
 from django.http import HttpResponse
 from django.utils.module_loading import import_string
 
-from . import _writes as writes
-from ._answering import async_client, response_to
-from ._contract import rules
-from ._contract.identity import Resolved
-from ._contract.problems import Problem
-from ._gateway import Response, wsgi_headers
-from ._introspection import private
-from ._legacy.introspection import error_handlers
-from ._legacy.introspection.bytecode import runs_checks
-from ._legacy.middleware import legacy, rest
-from ._legacy.middleware.django_body import read_body
-from ._legacy.middleware.django_session import Handover
-from ._legacy.middleware.engine import Engine
-from ._legacy.middleware.incoming import FromEnviron
-from ._legacy.middleware.options import Options
-from ._legacy.middleware.recorder import Recorder
-from ._legacy.middleware.relay import DRAIN_S_MAX, AsyncRelay, Relay
+from ._attempt import orm_writes as writes
+from ._http import rest
+from ._http.adapters import async_client, response_to
+from ._http.contract.identity import Resolved
+from ._http.contract.problems import Problem
+from ._http.django_body import read_body
+from ._http.django_session import Handover
+from ._http.engine import Engine
+from ._http.gateway import Response, wsgi_headers
+from ._http.incoming import FromEnviron
+from ._http.options import Options
+from ._http.recorder import Recorder
+from ._http.relay import DRAIN_S_MAX, AsyncRelay, Relay
+from ._introspection import error_handlers, private
+from ._introspection.bytecode import runs_checks
+from ._stored import requests as legacy
 from ._transport.bridge import resolved, run_blocking
+from ._values import rules
 from .errors import ConfigurationError
 
 __all__ = ["IdempotencyMiddleware"]

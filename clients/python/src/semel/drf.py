@@ -12,10 +12,10 @@ from django.conf import settings
 from django.utils.module_loading import import_string
 
 from . import django
-from ._legacy.introspection import patches
-from ._legacy.middleware import rest
-from ._legacy.middleware.openapi import add_key_header
-from ._legacy.middleware.options import WRITE_METHODS, Options
+from ._http import rest
+from ._http.openapi import add_key_header
+from ._http.options import WRITE_METHODS, Options
+from ._introspection import patches
 from ._values.signatures import signature_of
 from .errors import ConfigurationError
 

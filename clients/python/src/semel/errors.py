@@ -14,7 +14,7 @@ import sys
 from datetime import timedelta
 from typing import Any, Mapping, Optional
 
-from ._contract import rules
+from ._values import rules
 from ._introspection.private import is_called_by_celery
 from .outcome import Outcome
 

@@ -26,9 +26,9 @@ from typing import Any, TypeVar
 from fastapi import FastAPI, Request, Response
 from fastapi.concurrency import run_in_threadpool
 
-from ._answering import async_client, call_asgi, draining
-from ._contract.failures import http_answer
-from ._gateway import Message, Receive, Send
+from ._http.adapters import async_client, call_asgi, draining
+from ._http.contract.failures import http_answer
+from ._http.gateway import Message, Receive, Send
 from .aio import AsyncClient
 from .client import Client
 from .errors import Declined
@@ -47,7 +47,7 @@ def install(app: FastAPI, client: AsyncClient | Client | None = None) -> None:
 
     @functools.cache
     def engine_for(options: Any) -> object:
-        from ._legacy.middleware.engine import Engine
+        from ._http.engine import Engine
 
         return Engine(shared, options, is_async=True, in_thread=run_in_threadpool)
 
@@ -72,6 +72,6 @@ def idempotent(**options: Any) -> Callable[[F], F]:
     `principal` can also be `Depends(...)`, whose value is the user's id or has it as `id`. With `steps=True`, the
     function's parameter `steps` gets a `Steps`, or an `AsyncSteps` if the function is async.
     """
-    from ._legacy.fastapi import idempotent
+    from ._http.fastapi_route import idempotent
 
     return idempotent(**options)

@@ -10,9 +10,9 @@ import time
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from ._ambient import open_connections
-from ._answers import describe, proves_no_effect
-from ._importer import Batch, Importer, ImportReport, Row, RowProblem
+from ._attempt.ambient import open_connections
+from ._attempt.answers import describe, proves_no_effect
+from ._attempt.importer import Batch, Importer, ImportReport, Row, RowProblem
 from .client import Client, _check_plain
 from .errors import ConfigurationError
 

@@ -11,7 +11,7 @@ from opentelemetry import metrics, trace
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
 from . import __version__
-from ._telemetry import Event
+from ._transport.telemetry import Event
 from .aio import AsyncClient
 from .client import Client
 

@@ -39,12 +39,12 @@ from aws_lambda_powertools.utilities.idempotency.exceptions import (
 from aws_lambda_powertools.utilities.idempotency.persistence.base import BasePersistenceLayer
 from aws_lambda_powertools.utilities.idempotency.persistence.datarecord import STATUS_CONSTANTS, DataRecord
 
-from ._answers import proves_no_effect
-from ._legacy.introspection.frames import powertools_catcher
-from ._results import NOT_STORED, not_stored
+from ._attempt.answers import proves_no_effect
+from ._introspection.frames import powertools_catcher
+from ._stored.results import NOT_STORED, not_stored
 from ._transport.bridge import run_blocking
 from ._transport.retry import Backoff
-from ._values.kept import without_credentials
+from ._stored.kept import without_credentials
 from ._values.recovery import check_recovery, check_time_function
 from .claim import Claim, Once
 from .client import Client

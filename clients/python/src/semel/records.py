@@ -16,11 +16,11 @@ from typing import Tuple, TypeVar, Union
 from urllib.parse import urlencode
 
 from ._transport.bridge import resolved, run_blocking, sleep
-from ._transport.reports import name_of
-from ._transport.proof import Granted
+from ._attempt.reports import name_of
+from ._attempt.proof import Granted
 from ._transport.retry import Repeats, Backoff, repeat
 from ._transport.session import Session
-from ._transport.withdrawal import Tries, Withdrawal
+from ._attempt.withdrawal import Tries, Withdrawal
 from ._values.recovery import MISSING
 from ._values.recovery import creation_time, resend_seconds
 from .errors import Refused, SemelError, clarified

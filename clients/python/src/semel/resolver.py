@@ -15,7 +15,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from . import _gateway as gateway
+from ._http import gateway
 from ._transport.bridge import resolved, run_blocking
 from ._transport.settings import read_secret
 from ._typed_results import result_of

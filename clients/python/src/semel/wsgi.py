@@ -40,16 +40,16 @@ import io
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from ._answering import call_wsgi, register_with_flask
-from ._contract.problems import Problem
-from ._gateway import Headers, Response, wsgi_body, wsgi_headers
-from ._legacy.introspection.error_handlers import observed
-from ._legacy.middleware import legacy
-from ._legacy.middleware.engine import Engine
-from ._legacy.middleware.incoming import FromEnviron
-from ._legacy.middleware.options import Options
-from ._legacy.middleware.recorder import Recorder
-from ._legacy.middleware.relay import Relay
+from ._http.adapters import call_wsgi, register_with_flask
+from ._http.contract.problems import Problem
+from ._http.engine import Engine
+from ._http.gateway import Headers, Response, wsgi_body, wsgi_headers
+from ._http.incoming import FromEnviron
+from ._http.options import Options
+from ._http.recorder import Recorder
+from ._http.relay import Relay
+from ._introspection.error_handlers import observed
+from ._stored import requests as legacy
 from ._transport.bridge import run_blocking
 from .client import Client
 

@@ -9,7 +9,7 @@ import logging
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from .._contract import rules
+from .._values import rules
 from .._values.declared import Misfit, from_json
 from .._values.exports import converter_of
 from .._values.layouts import UNIONS, layout_of, parts_of, types_in
@@ -156,7 +156,7 @@ class Arguments:
         given = {name: _without_defaults(one) for name, one in values.items() if not _is_default(one, known[name])}
         if is_json(given):
             return Fingerprint(SCHEME, Fingerprint.json(given).digest)
-        from .._values.arguments import fingerprint_of
+        from .._stored.fingerprints import fingerprint_of
 
         return Fingerprint(SCHEME, fingerprint_of(given).digest)
 

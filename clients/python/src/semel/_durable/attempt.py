@@ -12,10 +12,11 @@ from contextvars import ContextVar
 from math import inf
 from typing import Any, NoReturn
 
-from .._answers import describe, has_ended, proves_no_effect
-from .._telemetry import code_of, continuing
+from .._attempt.answers import describe, has_ended, proves_no_effect
+from .._attempt.protocol import CALL, Action, Kind, Protocol
+from .._attempt.reports import is_final, log_fields
 from .._transport.bridge import run_blocking, running_loop
-from .._transport.reports import is_final, log_fields
+from .._transport.telemetry import code_of, continuing
 from .._values.former import located
 from ..errors import (
     ConfigurationError,
@@ -36,7 +37,6 @@ from ..records import Answer, Commands
 from .calls import pending
 from .host import Host
 from .lane import Lane
-from .protocol import CALL, Action, Kind, Protocol
 from .writes import Writes
 
 log = logging.getLogger("semel")
@@ -382,7 +382,7 @@ class Attempt:
         call, error = self.call, self._first_error()[0]
         proves_no_effect(error, call.since)  # Used up here, so that it cannot free an outer key.
         if self.writes.is_lost or (ending == "unknown" and isinstance(error, SemelError) and ends_ownership(error)):
-            from .._status import is_cancelled
+            from .._http.key_status import is_cancelled
 
             if await is_cancelled(self.host.records, call.record):
                 call.count("expired")

@@ -6,10 +6,10 @@ import json
 import time
 import uuid
 
-from .._contract.failures import note_result_error
-from .._results import NOT_STORED
-from .._telemetry import code_of
+from .._http.contract.failures import note_result_error
+from .._stored.results import NOT_STORED
 from .._transport.bridge import resolved
+from .._transport.telemetry import code_of
 from ..errors import Pending, Refused
 from ..records import Answer
 from .host import Host

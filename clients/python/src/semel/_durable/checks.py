@@ -9,11 +9,11 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
 
-from .._answers import outcome_of_refusal
+from .._attempt.answers import outcome_of_refusal
+from .._attempt.protocol import Finding
 from ..errors import WAIT_S_MAX, ConfigurationError, Declined, Later, delay_ms
 from ..outcome import Outcome
 from .lane import Lane
-from .protocol import Finding
 
 log = logging.getLogger("semel")
 

@@ -10,11 +10,11 @@ import time
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any, Protocol, TypeVar
 
-from .._ambient import open_connections
-from .._answers import outcome_of_refusal, outcome_without_body, replayed_outcome
-from .._contract.failures import answerable
+from .._attempt.ambient import open_connections
+from .._attempt.answers import outcome_of_refusal, outcome_without_body, replayed_outcome
+from .._http.contract.failures import answerable
+from .._stored.message_keys import MessageId
 from .._transport.bridge import resolved, run_blocking
-from .._values.message_keys import MessageId
 from .._values.signatures import refuse_generator
 from .._values.unusable import Unusable, UnusableResult
 from ..errors import (
@@ -35,8 +35,8 @@ from . import calls, context, names
 from .arguments import Arguments
 from .attempt import Attempt, current
 from .host import Host
+from .kinds import AsyncDurableSteps, DurableSteps
 from .results import outcome_of, value_of
-from .steps import AsyncDurableSteps, DurableSteps
 
 log = logging.getLogger("semel")
 

@@ -9,10 +9,10 @@ from collections.abc import Coroutine
 from contextvars import Context
 from typing import Any, Protocol
 
-from .._ambient import django_connections
-from .._runner import AsyncRunner, ClaimSession
-from .._telemetry import start_detached
+from .._attempt.ambient import django_connections
+from .._attempt.runner import AsyncRunner, ClaimSession
 from .._transport.bridge import run_blocking, sleep
+from .._transport.telemetry import start_detached
 from ..records import Commands
 
 

@@ -9,12 +9,12 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from .._ambient import is_own_thread, return_to_pool
+from .._attempt.ambient import is_own_thread, return_to_pool
+from .._attempt.protocol import Action, Ending, Finding
 from ..errors import Later
 from ..outcome import Outcome
 from ..records import Answer
 from .host import Host
-from .protocol import Action, Ending, Finding
 
 
 class Lane:

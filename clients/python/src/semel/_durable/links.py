@@ -5,16 +5,16 @@ from __future__ import annotations
 import os
 from collections.abc import Awaitable, Callable, Sequence
 
-from .._runner import AsyncRunner
-from .._values.step_names import step_key
+from .._attempt.protocol import Ending
+from .._attempt.runner import AsyncRunner
+from .._stored.step_keys import step_key
 from ..errors import Pending
 from ..outcome import Outcome
 from ..records import Answer
 from .attempt import Attempt, step_id
 from .host import Host
+from .kinds import ending_of, new_step, waits_for_call
 from .lane import Lane
-from .protocol import Ending
-from .steps import ending_of, new_step, waits_for_call
 
 OPERATION = "semel.call"
 #: Further inner calls run as if nobody had called them from a durable function.

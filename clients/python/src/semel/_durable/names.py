@@ -7,12 +7,12 @@ import re
 from collections.abc import Sequence
 from typing import Any
 
-from .._contract import rules
-from .._contract.message import is_printable
-from .._contract.operations import is_route, is_template, principal_text, spellings
+from .._http.contract.message import is_printable
+from .._http.contract.operations import is_route, is_template, principal_text, spellings
+from .._stored.message_keys import message_key
+from .._stored.users import id_of
+from .._values import rules
 from .._values.former import former_names
-from .._values.message_keys import message_key
-from .._values.users import id_of
 from ..errors import ConfigurationError, Refused, _InvalidCall
 from ..records import Answer, given
 
@@ -65,8 +65,8 @@ def _keys(key: Any) -> tuple[str, str]:
 
 
 def _unquoted(key: str) -> str:
-    from .._contract.keys import parse_header
-    from .._contract.problems import Problem
+    from .._http.contract.keys import parse_header
+    from .._http.contract.problems import Problem
 
     try:
         return parse_header(key.encode())

@@ -8,9 +8,9 @@ import logging
 from types import GenericAlias
 from typing import Any
 
-from .._answers import body_of, raise_if_declined
-from .._contract import rules
-from .._results import NO_RESULT_STATUS, NOT_STORED, not_stored
+from .._attempt.answers import body_of, raise_if_declined
+from .._stored.results import NO_RESULT_STATUS, NOT_STORED, not_stored
+from .._values import rules
 from .._values.declared import Misfit, from_json, from_note
 from .._values.layouts import UNIONS, layout_of, types_in
 from .._values.members import Members

@@ -1,83 +1,70 @@
-"""What each kind of step does in a durable function."""
+"""The public methods of steps. A durable function and a request each run them in their own way."""
 
 from __future__ import annotations
 
-import asyncio
-import functools
-import inspect
-import json
-import logging
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import AbstractContextManager, nullcontext
 from datetime import timedelta
-from typing import Any, TypeVar
+from typing import Any, Optional, Protocol, TypeVar, overload
 
-from .._ambient import open_connections
-from .._answers import outcome_of_refusal
-from .._results import DECLINED
-from .._steps import AsyncSteps, Steps, _Steps
-from .._transport.bridge import resolved
-from .._values.labels import VALUE_BYTES_MAX, label_text
-from .._values.plain import EntityError
-from .._values.step_names import StepId, step_key, texts_of
-from .._values.unusable import Unusable
-from ..errors import ConfigurationError, Declined, Later, Pending
-from ..fingerprint import Fingerprint
-from ..outcome import Outcome
-from .attempt import POLL_S, TURNS, Attempt, step_id
-from .calls import new_claim
-from .host import Host
-from .lane import Lane
-from .protocol import Ending, Kind
-from .results import outcome_of, value_of
-
-log = logging.getLogger("semel")
+from .._stored.step_keys import StepId
+from .._transport.bridge import run_blocking
+from .._values.recovery import resend_seconds
+from ..errors import ConfigurationError
 
 T = TypeVar("T")
-
-#: How many receipt tables a worker cleans up.
-TABLES_MAX = 64
-
-#: The store makes a call due when its inner call ends. This is for one in another tenant or cluster.
-INNER_WAIT_S = 60
-
-_KINDS: dict[str, Kind] = {"retry": "retry", "hold": "once", "resend": "resend"}
+Item = TypeVar("Item")
+Check = Optional[Callable[..., Any]]
+S = TypeVar("S", bound="_Steps")
 
 
-def new_step(attempt: Attempt, host: Host, name: str, item: StepId, on_failure: str, **step_of: Any) -> Lane:
-    """`host` is the client through which the step's thread or task reaches the store."""
-    call = attempt.call
-    record = {**call.record, "principal": "", "operation": name, "key": step_key(call.grant["downstream_key"], item)}
-    lane = Lane(host, step_id(record), record)
-    lane.claim = new_claim(host, record, call.claim["fingerprints"])
-    lane.claim.update(on_failure=on_failure, step_of={"record": call.record, "fence": call.grant["fence"], **step_of})
-    return lane
+class Transactions(Protocol):
+    """A `Receipts` or an `AsyncReceipts`."""
+
+    def _new_step(self, session: Any) -> Any: ...
+    def _claimed(self, client: Any) -> Any: ...
 
 
-def ending_of(outcome: Outcome) -> Ending:
-    return "refusal" if DECLINED in outcome.headers else "result"
+class _Steps:
+    """Passes each step on to a request's claim. The steps of a durable function override that."""
 
+    _is_async: bool
 
-def waits_for_call(lane: Lane) -> bool:
-    """Makes a step wait if its error says that a call inside it does."""
-    if isinstance(lane.error, Pending) and lane.error.waits_until:
-        lane.later = Later(INNER_WAIT_S, lane.error.data)
-    return bool(lane.later)
+    def __init__(self, claim: Any) -> None:
+        self._claim = claim
+        self._of_request = claim._steps(self._is_async)
 
-
-class _Durable(_Steps):
-    def __init__(self, attempt: Attempt, fingerprint: Fingerprint) -> None:
-        self._attempt, self._fingerprint = attempt, fingerprint
+    @classmethod
+    def of(cls: type[S], request: Any) -> S:
+        """The steps of a Django, Flask or Starlette request, a WSGI environ or an ASGI scope."""
+        found = (getattr(request, name, None) for name in ("META", "environ", "scope"))
+        context = next((one for one in found if one is not None), request)
+        claim = context.get("semel.claim") if isinstance(context, Mapping) else None
+        if claim is None or claim._progress is None:
+            raise ConfigurationError(
+                "this request has no steps; set steps=True on its route, or list its path in steps"
+            )
+        return cls(claim)
 
     def label(self, name: str, value: object) -> None:
-        if not self._attempt.call.grant.get("nested"):
-            self._attempt.writes.labels.add(name, value)
+        """Adds a label, such as an order number, by whose value `semel find` finds the request. See `Claim.label`."""
+        self._claim.label(name, value)
 
     def _in_context(self) -> AbstractContextManager[object]:
-        """The call's context, which a new thread needs too."""
-        hook, call = self._attempt.host.blocking._context, self._attempt.call
-        text = call.grant.get("context") or call.claim.get("context")
-        return hook.restore(json.loads(text)) if hook and text else nullcontext()
+        return nullcontext()
+
+    async def _resend(
+        self,
+        name: str,
+        item: StepId,
+        function: Callable[[str], Any],
+        is_optional: bool,
+        within: float | timedelta,
+        **check: Any,
+    ) -> Any:
+        return await self._run(
+            name, item, function, is_optional, on_failure="resend", resend_for_s=resend_seconds(within), **check
+        )
 
     async def _run(
         self,
@@ -88,195 +75,199 @@ class _Durable(_Steps):
         *,
         on_failure: str,
         resend_for_s: int | None = None,
-        check: Callable[..., Any] | None = None,
+        check: Check = None,
         settles_after: float | timedelta | None = None,
     ) -> Any:
-        async def work(lane: Lane) -> Ending:
-            try:
-                value = function(lane.grant["downstream_key"]) if on_failure == "resend" else function()
-                lane.outcome = outcome_of(name, await self._awaited(name, value), (), function)
-            except Declined as refusal:
-                lane.outcome = outcome_of_refusal(refusal)
-            except (Later, Pending) as error:
-                lane.error, lane.later = error, error if isinstance(error, Later) else None
-                return self._postpone(lane) if lane.later or (lane.has_links and waits_for_call(lane)) else "error"
-            return ending_of(lane.outcome)
-
-        try:
-            if on_failure != "retry" and open_connections():
-                raise ConfigurationError(
-                    f"a rollback would not undo the step {name!r}; call it outside any transaction"
-                )
-            lane = self._new_step(name, item, function, on_failure, is_optional)
-            lane.work = work
-            if on_failure != "retry" and (text := label_text(", ".join(texts_of(item)), VALUE_BYTES_MAX)):
-                lane.claim["labels"] = {"id": text}  # The key has only a digest, which tells a person nothing.
-            if resend_for_s is not None:
-                lane.claim["resend_for_s"] = resend_for_s
-            if check is not None or settles_after is not None:
-                from .checks import Check
-
-                asker = Check(name, check, settles_after, self._is_async)
-                encode = functools.partial(outcome_of, name, function=function)
-                lane.check = functools.partial(asker.ask, functools.partial(self._awaited, name), encode)
-                lane.claim["settles_after_ms"] = asker.settles_after_ms
-            if outcome := await self._attempt.step(lane, _KINDS[on_failure], is_optional):
-                return self._value(name, outcome, function)
-        except Exception as error:
-            self._note(error, name)
-            raise
-        if lane.error:
-            log.warning("the request goes on without its optional step %r: %r", name, lane.error)
-        return None
+        if check is not None or settles_after is not None:
+            raise ConfigurationError(f"the step {name!r} has a check, which works only in a durable function")
+        return await self._of_request._run(
+            name, item, function, is_optional, on_failure=on_failure, resend_for_s=resend_for_s
+        )
 
     async def _transaction(
-        self, name: str, item: StepId, receipts: Any, function: Callable[[Any], Any], session: Any
+        self, name: str, item: StepId, receipts: Transactions, function: Callable[[Any], Any], session: Any
     ) -> Any:
-        attempt, has_run = self._attempt, False
-
-        async def write(connection: Any) -> Outcome:
-            if lane.has_links:  # Only in a new attempt does the store check that the inner key is the same.
-                raise InterruptedError(f"the step {name!r} was rolled back after it had called a durable function")
-            value = await self._awaited(name, function(connection))
-            try:
-                return outcome_of(name, value, (EntityError,), function)
-            except EntityError as error:
-                raise ConfigurationError(f"the step {name!r} is rolled back, because its result {error}") from None
-
-        async def work(lane: Lane) -> Ending:
-            nonlocal has_run
-            has_run, key, fence = True, lane.grant["downstream_key"], int(lane.grant["fence"])
-            ended = await lane.transaction.run(
-                key, fence, [self._fingerprint], write, lambda: attempt.check_lease(lane)
-            )
-            lane.outcome, lane.error, lane.is_fenced = ended.outcome, ended.error, ended.verdict == "fenced"
-            if isinstance(ended.error, Later):
-                lane.error = ConfigurationError(f"the transaction {name!r} raised Later; wait in a `retry` step")
-            if ended.verdict != "committed":
-                if lane.has_links and waits_for_call(lane):
-                    return "later"
-                return "error" if ended.verdict == "unknown" else "no_effect"
-            if lane.grant.get("wants_receipt_fence"):
-                lane.receipt_fence = str(ended.receipt_fence)
-            if ended.error:
-                attempt.fail(ended.error, name)
-            return ending_of(ended.outcome)
-
-        try:
-            if getattr(receipts, "_is_async", None) is not self._is_async:
-                kind = "AsyncReceipts" if self._is_async else "Receipts"
-                raise ConfigurationError(f"the step {name!r} needs a semel.receipts.{kind} as its second argument")
-            if len(known := attempt.host.receipts) < TABLES_MAX:
-                known[receipts._database._source, receipts._table.name] = receipts
-            lane = self._new_step(name, item, function, "receipt", False)
-            lane.work, lane.transaction = work, None if attempt.enclosing() else receipts._new_step(session)
-            try:
-                outcome = await attempt.step(lane, "transaction")
-            finally:
-                if lane.transaction and not has_run:
-                    await lane.transaction.skip()
-            assert outcome, "a transaction is never optional"
-            if half_done := lane.transaction.error_of(outcome):
-                raise half_done
-            return self._value(name, outcome, function)
-        except Exception as error:
-            self._note(error, name)
-            raise
-
-    def _postpone(self, lane: Lane) -> Ending:
-        name, method, later = lane.record["operation"], lane.claim["on_failure"], lane.later
-        assert later
-        window_ms = lane.claim.get("resend_for_s", 0) * 1000
-        if method != "retry" and not lane.check and (later.retry_after_ms or 0) >= window_ms:
-            lane.later = None
-            raise ConfigurationError(
-                f"the step {name!r} raised Later, but can't be sent again by then; give it a check, or return an id "
-                "and wait in a `retry` step"
-            )
-        if method == "retry" and not lane.claim["step_of"]["optional"]:
-            from .._side_by_side import batches
-
-            lane.outcome = outcome_of_refusal(Declined("abandoned"))
-            for batch in (one for one in batches.get() if one.steps is self):
-                if batch.refusal:
-                    lane.outcome, lane.error, lane.later = outcome_of_refusal(batch.refusal), None, None
-                    return "refusal"
-                batch.on_refusal.append(lambda refusal: self._attempt.abandon(lane, outcome_of_refusal(refusal)))
-        return "later"
-
-    def _new_step(self, name: str, item: StepId, function: object, on_failure: str, is_optional: bool) -> Lane:
-        if not self._is_async and inspect.iscoroutinefunction(function):
-            raise ConfigurationError(f"the step {name!r} is async; make the handler `async def`, and await the step")
-        return new_step(self._attempt, self._attempt.host, name, item, on_failure, optional=is_optional)
-
-    async def _awaited(self, name: str, value: Any) -> Any:
-        if self._is_async:
-            value = await resolved(value)
-            while inspect.iscoroutine(value):  # The function has left out an `await`, so its effect is still to come.
-                value = await value
-            return value
-        if inspect.iscoroutine(value):
-            value.close()
-            raise ConfigurationError(f"the step {name!r} returned a coroutine; make the handler `async def`")
-        return value
-
-    def _value(self, name: str, outcome: Outcome, function: object) -> Any:
-        value = value_of(name, outcome, function, is_step=True)
-        if isinstance(value, Unusable):
-            value._on_use = lambda error: self._attempt.fail(error, name)
-        return value
-
-    def _note(self, error: Exception, name: str) -> None:
-        """Any error but a refusal ends the attempt."""
-        if isinstance(error, Declined):
-            self._has_declined = True
-        elif self._attempt.protocol.is_closed and not self._attempt.protocol.failure:
-            log.error("a step has not run: %s", error)  # Nobody may be left to catch it.
-        else:
-            self._attempt.fail(error, name)
+        return await self._of_request._transaction(name, item, receipts, function, session)
 
 
-class DurableSteps(_Durable, Steps):
-    pass
+class Steps(_Steps):
+    """Put each effect of a request in a step. Code outside steps may run again.
+
+    A step that has finished is not run again: a retry gets its stored result. For a definite refusal, such as a
+    declined card, raise `Declined`. In a loop, `id` tells the items apart, and must be the same in every attempt.
+
+    If an `optional` step fails, it returns None and waits in the queue, and the request goes on. In a durable
+    function it always returns None.
+    """
+
+    _is_async = False
+
+    def transaction(
+        self, name: str, receipts: Transactions, function: Callable[[Any], T], *, id: StepId = None, session: Any = None
+    ) -> T:
+        """Calls `function(connection)` in a transaction that also stores its result, and commits it.
+
+        Given a SQLAlchemy `session`, it uses and commits that one. The session's earlier changes are part of the
+        step, so a replay discards them. An error of an after-commit hook propagates, and a retry skips the hooks.
+        """
+        result: T = run_blocking(self._transaction(name, id, receipts, function, session))
+        return result
+
+    @overload
+    def resend(
+        self,
+        name: str,
+        function: Callable[[str], T],
+        *,
+        within: float | timedelta,
+        id: StepId = None,
+        check: Check = None,
+        settles_after: float | timedelta | None = None,
+    ) -> T: ...
+    @overload
+    def resend(
+        self,
+        name: str,
+        function: Callable[[str], T],
+        *,
+        within: float | timedelta,
+        id: StepId = None,
+        optional: bool,
+        check: Check = None,
+        settles_after: float | timedelta | None = None,
+    ) -> T | None: ...
+    def resend(
+        self,
+        name: str,
+        function: Callable[[str], T],
+        *,
+        within: float | timedelta,
+        id: StepId = None,
+        optional: bool = False,
+        check: Check = None,
+        settles_after: float | timedelta | None = None,
+    ) -> Any:
+        """Calls `function(key)`, which must send `key` as its idempotency key to a provider.
+
+        After a failure it is called again with the same key, `within` the time for which the provider remembers keys.
+        A `check`, as for `once`, runs before each repeat. Its `NotFound` counts only once that time is over.
+        """
+        return run_blocking(
+            self._resend(name, id, function, optional, within, check=check, settles_after=settles_after)
+        )
+
+    @overload
+    def once(
+        self,
+        name: str,
+        function: Callable[[], T],
+        *,
+        id: StepId = None,
+        check: Check = None,
+        settles_after: float | timedelta | None = None,
+    ) -> T: ...
+    @overload
+    def once(
+        self,
+        name: str,
+        function: Callable[[], T],
+        *,
+        id: StepId = None,
+        optional: bool,
+        check: Check = None,
+        settles_after: float | timedelta | None = None,
+    ) -> T | None: ...
+    def once(
+        self,
+        name: str,
+        function: Callable[[], T],
+        *,
+        id: StepId = None,
+        optional: bool = False,
+        check: Check = None,
+        settles_after: float | timedelta | None = None,
+    ) -> Any:
+        """Calls `function()` at most once. After a failure the step is held until it is resolved.
+
+        In a durable function, `check()` or `check(key)` can resolve it by asking the provider. It returns
+        `Found(result)` or `NotFound()`, or raises `Declined` or `Later`. `NotFound` and `Declined` count only
+        `settles_after` the failed attempt, which must cover the provider's lag and a pause of this process.
+        """
+        return run_blocking(
+            self._run(name, id, function, optional, on_failure="hold", check=check, settles_after=settles_after)
+        )
+
+    @overload
+    def retry(self, name: str, function: Callable[[], T], *, id: StepId = None) -> T: ...
+    @overload
+    def retry(self, name: str, function: Callable[[], T], *, id: StepId = None, optional: bool) -> T | None: ...
+    def retry(self, name: str, function: Callable[[], T], *, id: StepId = None, optional: bool = False) -> Any:
+        """For reads, ids, times and calls that are harmless to repeat. The first result that is stored counts."""
+        return run_blocking(self._run(name, id, function, optional, on_failure="retry"))
+
+    def map(self, function: Callable[[Item], T], items: Iterable[Item], *, limit: int = 8) -> list[T]:
+        """Calls `function(item)` for each item, in up to `limit` threads. It is no step itself: `function` runs steps.
+
+        It waits for all items. Then it returns their results, or raises the first `Declined`, in the items' order.
+        """
+        from .side_by_side import Batch
+
+        return Batch(self, function, items, limit).in_threads(self._in_context)
 
 
-class AsyncDurableSteps(_Durable, AsyncSteps):
-    """Its methods note their coroutines, because one that is never awaited runs no code at all."""
+class AsyncSteps(_Steps):
+    """`Steps` for an async handler."""
 
-    _has_declined = False
+    _is_async = True
 
-    def __init__(self, attempt: Attempt, fingerprint: Fingerprint) -> None:
-        super().__init__(attempt, fingerprint)
-        self._asked: list[tuple[str, Coroutine[Any, Any, Any]]] = []
+    async def transaction(
+        self,
+        name: str,
+        receipts: Transactions,
+        function: Callable[[Any], Awaitable[T]],
+        *,
+        id: StepId = None,
+        session: Any = None,
+    ) -> T:
+        """See `Steps.transaction`."""
+        result: T = await self._transaction(name, id, receipts, function, session)
+        return result
 
-    def transaction(self, name: str, *args: Any, **options: Any) -> Coroutine[Any, Any, Any]:
-        return self._ask(name, super().transaction(name, *args, **options))
+    async def resend(
+        self,
+        name: str,
+        function: Callable[[str], Any],
+        *,
+        within: float | timedelta,
+        id: StepId = None,
+        optional: bool = False,
+        check: Check = None,
+        settles_after: float | timedelta | None = None,
+    ) -> Any:
+        """See `Steps.resend`."""
+        return await self._resend(name, id, function, optional, within, check=check, settles_after=settles_after)
 
-    def resend(self, name: str, *args: Any, **options: Any) -> Coroutine[Any, Any, Any]:
-        return self._ask(name, super().resend(name, *args, **options))
+    async def once(
+        self,
+        name: str,
+        function: Callable[[], Any],
+        *,
+        id: StepId = None,
+        optional: bool = False,
+        check: Check = None,
+        settles_after: float | timedelta | None = None,
+    ) -> Any:
+        """See `Steps.once`."""
+        return await self._run(
+            name, id, function, optional, on_failure="hold", check=check, settles_after=settles_after
+        )
 
-    def once(self, name: str, *args: Any, **options: Any) -> Coroutine[Any, Any, Any]:
-        return self._ask(name, super().once(name, *args, **options))
+    async def retry(self, name: str, function: Callable[[], Any], *, id: StepId = None, optional: bool = False) -> Any:
+        """See `Steps.retry`."""
+        return await self._run(name, id, function, optional, on_failure="retry")
 
-    def retry(self, name: str, *args: Any, **options: Any) -> Coroutine[Any, Any, Any]:
-        return self._ask(name, super().retry(name, *args, **options))
+    async def map(self, function: Callable[[Item], Awaitable[T]], items: Iterable[Item], *, limit: int = 8) -> list[T]:
+        """See `Steps.map`. It uses tasks in place of threads."""
+        from .side_by_side import Batch
 
-    def map(self, *args: Any, **options: Any) -> Coroutine[Any, Any, Any]:
-        return self._ask("map", super().map(*args, **options))
-
-    def _ask(self, name: str, step: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
-        self._asked.append((name, step))
-        return step
-
-    async def _check_awaited(self) -> None:
-        """Raises if the function has returned without a step that it has asked for. A refusal is a reason for that."""
-        for name, step in () if self._has_declined else self._asked:
-            turns = 0
-            while inspect.getcoroutinestate(step) == inspect.CORO_CREATED:
-                if self._attempt.protocol.steps:  # A task may come to it after one of these.
-                    turns = 0
-                    await asyncio.sleep(POLL_S)
-                elif (turns := turns + 1) <= TURNS:
-                    await asyncio.sleep(0)
-                else:
-                    raise ConfigurationError(f"the step {name!r} was never awaited; put `await` before it")
+        return await Batch(self, function, items, limit).in_tasks()

@@ -14,9 +14,9 @@ from collections.abc import Callable, Coroutine, Sequence
 from contextvars import Context
 from typing import Any
 
-from .._telemetry import start_detached
+from .._attempt.reports import name_of
 from .._transport.bridge import resolved, run_blocking, running_loop
-from .._transport.reports import name_of
+from .._transport.telemetry import start_detached
 from ..errors import ConfigurationError, Pending, SemelError
 from ..records import Answer, given
 from . import calls, names, process

@@ -7,20 +7,20 @@ import uuid
 from collections.abc import Mapping
 from typing import Any
 
-from .._answers import describe, has_ended, outcome_without_body, replayed_outcome
-from .._results import DECLINED
+from .._attempt import protocol
+from .._attempt.answers import describe, has_ended, outcome_without_body, replayed_outcome
+from .._attempt.proof import proof_of
+from .._attempt.protocol import CALL, Action
+from .._attempt.reports import Report, name_of
+from .._stored.results import DECLINED
 from .._transport.bridge import resolved
-from .._transport.proof import proof_of
-from .._transport.reports import Report, name_of
 from .._values.former import located
 from .._values.labels import Labels
 from ..errors import Indeterminate, InProgress, NoEffect, NotStored
 from ..outcome import Outcome
 from ..records import Answer, Commands, given, statement
-from . import protocol
 from .calls import event_result
 from .lane import Lane
-from .protocol import CALL, Action
 
 Answered = tuple[protocol.Answer, float]
 

@@ -6,12 +6,12 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+from .._attempt.owner import Owner
 from .._transport.asynchronous import AsyncTransport
 from .._transport.bridge import running_loop
 from ..errors import SemelError, Unrecorded
 from ..outcome import Outcome
 from ..records import Commands
-from .owner import Owner
 from .progress import Progress
 
 

@@ -9,18 +9,18 @@ from collections.abc import Callable
 from datetime import datetime
 from typing import Any
 
-from .._answers import outcome_of_refusal
+from .._attempt.answers import outcome_of_refusal
+from .._attempt.owner import Owner
+from .._attempt.reports import Name, name_of
 from .._claims.finishing import Abandoned
-from .._contract import rules
-from .._contract.failures import http_answer
-from .._contract.operations import is_template, spellings
+from .._http.contract.failures import http_answer
+from .._http.contract.operations import is_template, spellings
 from .._transport.bridge import resolved
-from .._transport.reports import Name, name_of
+from .._values import rules
 from ..errors import Declined, NotOwned, SemelError
 from ..fingerprint import Fingerprint
 from ..outcome import Outcome
 from ..records import Answer, given
-from .owner import Owner
 
 log = logging.getLogger("semel")
 

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any
 
-from .._contract import rules
+from .._values import rules
 from ..errors import ConfigurationError
 
 _enclosing: ContextVar[tuple[Progress, str] | None] = ContextVar("semel.step", default=None)

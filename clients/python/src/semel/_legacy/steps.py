@@ -8,16 +8,17 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any
 
-from .._answers import body_of, outcome_of_refusal, outcome_without_body, proves_no_effect, raise_if_declined
-from .._contract.failures import note_step_error
-from .._results import DECLINED, NOT_STORED, Done, not_stored
-from .._steps import AsyncSteps, Steps, Transactions
+from .._attempt.answers import body_of, outcome_of_refusal, outcome_without_body, proves_no_effect, raise_if_declined
+from .._attempt.orm_writes import joining_writes
+from .._attempt.owner import Owner
+from .._durable.steps import AsyncSteps, Steps, Transactions
+from .._http.contract.failures import note_step_error
+from .._stored.results import DECLINED, NOT_STORED, Done, not_stored
+from .._stored.step_keys import StepId, step_key
 from .._transport.bridge import resolved
 from .._typed_results import result_of
 from .._values.codec import register_result_of
-from .._values.step_names import StepId, step_key
 from .._values.unusable import Unusable
-from .._writes import joining_writes
 from ..errors import (
     ConfigurationError,
     Declined,
@@ -32,7 +33,6 @@ from ..errors import (
 from ..fingerprint import Fingerprint
 from ..outcome import Outcome
 from .completions import Completions
-from .owner import Owner
 
 log = logging.getLogger("semel")
 

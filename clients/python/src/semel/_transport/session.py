@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Protocol
 
-from .._telemetry import Telemetry
+from .._attempt.reports import ReportQueue
 from .blocking import Transport
 from .outage import Outage
-from .reports import ReportQueue
 from .retry import Budget
+from .telemetry import Telemetry
 
 
 class Session(Protocol):

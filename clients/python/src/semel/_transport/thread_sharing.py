@@ -14,10 +14,10 @@ from collections.abc import Mapping
 from http.client import HTTPConnection
 from typing import Protocol
 
-from .._telemetry import start_detached
 from .groups import Group, Target, target_of
 from .nodes import Node, Nodes
 from .sharing import PATH, Call, Reply
+from .telemetry import start_detached
 
 #: With fewer concurrent calls, groups are too small to pay for their thread.
 CONCURRENT_MIN = 6

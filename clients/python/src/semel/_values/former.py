@@ -6,8 +6,8 @@ import re
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
-from .._contract.rules import NAME_OPERATION_BYTES_MAX
 from ..errors import ConfigurationError
+from .rules import NAME_OPERATION_BYTES_MAX
 
 FORMER_NAMES_MAX = 16
 

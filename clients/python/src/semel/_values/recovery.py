@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from datetime import datetime, timedelta
 from typing import Any
 
-from .._contract.message import RESEND_FOR_S_MAX
+from .._http.contract.message import RESEND_FOR_S_MAX
 from ..errors import ConfigurationError
 from .former import former_names
 
@@ -72,7 +72,7 @@ def creation_time(value: datetime | float | str | None) -> str | None:
     """`created_at` as the API takes it. It often comes from a message, and leaving it out is always safe."""
     if value is None:
         return None
-    from .._contract import first_sent
+    from . import times as first_sent
 
     if isinstance(value, str):
         value = first_sent.parse(value.strip())

@@ -5,18 +5,18 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
-from .._results import Done
+from .._stored.results import Done
 from .._transport.bridge import run_blocking
 from ._databases import Tx
 from ._protocol import ReceiptProtocol
-from ._step import TransactionStep
+from ._transaction import TransactionStep
 
 if TYPE_CHECKING:
-    from .._importer import ImportReport, Row
-    from .._legacy.receipts import Claimed
+    from .._attempt.importer import ImportReport, Row
     from ..aio import AsyncClaim
     from ..claim import Claim
     from ..resolver import Question, Verdict
+    from ._claimed import Claimed
 
 
 class _Receipts(ReceiptProtocol[Tx]):
@@ -24,7 +24,7 @@ class _Receipts(ReceiptProtocol[Tx]):
         return TransactionStep(self, session)
 
     def _claimed(self, client: Any = None) -> Claimed[Tx]:
-        from .._legacy.receipts import Claimed
+        from ._claimed import Claimed
 
         return Claimed(self, client)
 
@@ -122,8 +122,8 @@ class Receipts(_Receipts[Tx]):
 
         A later run settles the batch that a crash interrupted, so every row is imported exactly once.
         """
-        from .._importer import Importer
-        from .._legacy.receipts import declare_receipt
+        from .._attempt.importer import Importer
+        from ._claimed import declare_receipt
         from ._imports import apply_batch, settle_row
 
         self._claimed()._check_handler(handler)

@@ -21,8 +21,8 @@ from contextlib import (
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-from .. import _writes as writes
-from .._results import Done
+from .._attempt import orm_writes as writes
+from .._stored.results import Done
 from ..errors import ConfigurationError
 from ..outcome import Outcome
 from ._forks import refuse_inherited

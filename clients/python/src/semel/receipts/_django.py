@@ -85,7 +85,7 @@ class _Atomic(Joined[Any]):
             yield self._connection
 
     async def after_end(self, settle: Settle) -> None:
-        from .._legacy import ambient
+        from .._attempt import after_commit as ambient
 
         if self._connection.closed_in_transaction:
             await settle(False)

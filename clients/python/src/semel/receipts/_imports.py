@@ -7,13 +7,13 @@ import logging
 from collections.abc import Callable
 from typing import Any
 
-from .._answers import describe
-from .._importer import IMPORTED, Batch, Item
-from .._legacy.receipts import Claimed
+from .._attempt.answers import describe
+from .._attempt.importer import IMPORTED, Batch, Item
+from .._stored.fingerprints import before_added_fields
 from .._transport.bridge import run_blocking
-from .._values.arguments import before_added_fields
 from ..errors import SemelError, refused
 from ..outcome import Outcome
+from ._claimed import Claimed
 from ._protocol import ReceiptProtocol
 from ._settling import Settler, Settling, explain
 from ._table import Attempt

@@ -7,8 +7,8 @@ import math
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, Generic
 
-from .._results import DECLINED, NO_RESULT_STATUS, NOT_STORED, Done
-from .._runner import AsyncRunner
+from .._attempt.runner import AsyncRunner
+from .._stored.results import DECLINED, NO_RESULT_STATUS, NOT_STORED, Done
 from .._transport.bridge import resolved
 from ..errors import ConfigurationError, Conflict, OwnershipLost
 from ..outcome import Outcome

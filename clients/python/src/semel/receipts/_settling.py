@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from datetime import datetime, timezone
 from typing import Any
 
-from .._results import UNSTORABLE, not_stored
+from .._stored.results import UNSTORABLE, not_stored
 from .._transport.bridge import resolved, sleep
 from ..errors import ConfigurationError, SemelError
 from ..records import Answer

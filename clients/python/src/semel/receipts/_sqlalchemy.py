@@ -10,10 +10,10 @@ from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextma
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from .. import _writes as writes
+from .._attempt import orm_writes as writes
 from .._durable import process
 from .._introspection import private, sessions
-from .._results import TYPES, Done
+from .._stored.results import TYPES, Done
 from .._transport.bridge import resolved, run_blocking
 from ..errors import ConfigurationError
 from ._conflicts import is_lost_savepoint, marking_hook_errors

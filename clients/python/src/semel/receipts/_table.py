@@ -9,8 +9,8 @@ import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Generic, NamedTuple, TypeVar
 
-from .. import _writes as writes
-from .._results import not_stored
+from .._attempt import orm_writes as writes
+from .._stored.results import not_stored
 from ..errors import ConfigurationError, OwnershipLost
 from ..fingerprint import Fingerprint
 from ..outcome import Outcome

@@ -13,9 +13,9 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from unittest import mock
 
+from .._attempt.reports import drain_all
 from .._legacy import steps
 from .._transport.nodes import Node, Nodes
-from .._transport.reports import drain_all
 from ..client import Client
 from ..errors import ConfigurationError
 from ._node import dev_node

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from http.server import BaseHTTPRequestHandler
 from typing import Any
 
-from .._contract.options import TENANT
+from .._http.contract.options import TENANT
 
 UPSTREAM_S_MAX = 660.0
 

@@ -1,0 +1,123 @@
+"""Sees the writes that the current context makes through SQLAlchemy or Django, and its receipts."""
+
+from __future__ import annotations
+
+import functools
+import re
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Any
+
+from .ambient import open_connections, used_connections
+
+#: Gets the SQLAlchemy or Django connection, before the statement runs. It refuses the write by raising.
+Observer = Callable[[Any], None]
+
+CACHED_STATEMENTS_MAX = 256
+CACHED_SQL_CHARS_MAX = 4096
+
+_COMMENT = r"/\*.*?(?:\*/|\Z)"
+_STANDARD = rf"'[^']*'|\"[^\"]*\"|`[^`]*`|--[^\n]*|{_COMMENT}"
+_NOT_CODE = {
+    "postgresql": rf"\be'(?:[^'\\]|\\.|'')*'|(\$(?:[a-z_]\w*)?\$).*?\1|{_STANDARD}",
+    "mysql": rf"'(?:[^'\\]|\\.)*'|\"(?:[^\"\\]|\\.)*\"|`[^`]*`|(?:--(?=\s)|#)[^\n]*|(?!/\*!){_COMMENT}",
+}
+_WRITE = re.compile(
+    r"^[^a-z]*(?!(select|with|values|table|show|explain|describe|desc|analyze|vacuum|pragma|use|set|reset|discard"
+    r"|begin|start|commit|end|rollback|abort|savepoint|release|lock|unlock|declare|fetch|move|close|prepare"
+    r"|deallocate|listen|unlisten|notify)\b)[a-z]|\binto\s+[^@\s]|[()]\s*(update|delete)\s"
+    r"|^\s*(explain|analyze|set\s+statement)\b.*\b(insert|update|delete|execute)\b",
+    re.DOTALL,
+)
+
+_observers: ContextVar[tuple[Observer, ...]] = ContextVar("semel.write_observers", default=())
+#: The `Commits` of each enclosing middleware.
+watchers: ContextVar[tuple[Any, ...]] = ContextVar("semel.commits", default=())
+_lock = threading.Lock()
+
+
+def is_write(sql: str, dialect: str = "postgresql") -> bool:
+    """Whether SQL may change rows by itself. See conformance/receipts/README.md."""
+    return (_parse_once if len(sql) <= CACHED_SQL_CHARS_MAX else _parse)(sql, dialect)
+
+
+def _parse(sql: str, dialect: str) -> bool:
+    not_code = _NOT_CODE.get(dialect.replace("mariadb", "mysql"), _STANDARD)
+    return any(map(_WRITE.search, re.sub(not_code, " ", sql.lower(), flags=re.DOTALL).split(";")))
+
+
+_parse_once = functools.lru_cache(CACHED_STATEMENTS_MAX)(_parse)
+
+
+@contextmanager
+def observing(observer: Observer) -> Iterator[None]:
+    """Has no effect until `hook` has been called."""
+    token = _observers.set((*_observers.get(), observer))
+    try:
+        yield
+    finally:
+        _observers.reset(token)
+
+
+@contextmanager
+def joining_writes() -> Iterator[set[object]]:
+    """Collects the Django connections on which the block writes in a transaction that was open before it."""
+    written: set[object] = set()
+    if not (enclosing := set(open_connections())):
+        yield written
+        return
+    hook()
+    with observing(lambda connection: written.update(enclosing & {connection})):
+        yield written
+
+
+def note_receipt() -> None:
+    for watcher in watchers.get():
+        watcher.uses_receipts = True
+
+
+def expect_commit(receipt: str) -> list[Callable[[bool], None]]:
+    """A function for each enclosing middleware. Call it after the transaction, with whether the receipt committed."""
+    return [watcher._opened(receipt) for watcher in watchers.get()]
+
+
+def hook() -> None:
+    """Hooks the ORMs that the application has imported. In Django, that covers this thread and later connections."""
+    with _lock:
+        engine, event = (
+            getattr(sys.modules.get("sqlalchemy.engine"), "Engine", None),
+            sys.modules.get("sqlalchemy.event"),
+        )
+        if engine and event and not event.contains(engine, "before_cursor_execute", _before_execute):
+            event.listen(engine, "before_cursor_execute", _before_execute)
+    if "django.db" in sys.modules:
+        from django.db.backends.signals import connection_created
+
+        connection_created.connect(_add_wrapper)
+        for connection in used_connections():
+            _add_wrapper(connection)
+
+
+def _add_wrapper(connection: Any, **_: object) -> None:
+    if _wrap_execute not in connection.execute_wrappers:
+        connection.execute_wrappers.insert(0, _wrap_execute)  # An open `execute_wrapper` block removes the last one.
+
+
+def _wrap_execute(execute: Callable[..., Any], sql: Any, parameters: Any, many: bool, context: Any) -> Any:
+    _notify(context["connection"], context["cursor"].cursor, sql, context["connection"].vendor)
+    return execute(sql, parameters, many, context)
+
+
+def _before_execute(connection: Any, cursor: object, sql: Any, *_: object) -> None:
+    _notify(connection, cursor, sql, connection.dialect.name)
+
+
+def _notify(connection: Any, cursor: object, sql: Any, dialect: str) -> None:
+    if observers := _observers.get():
+        text = sql.as_string(cursor) if hasattr(sql, "as_string") else sql  # Composed with psycopg.
+        if is_write(text.decode("latin-1") if isinstance(text, bytes) else str(text), dialect):
+            for observer in observers:
+                observer(connection)

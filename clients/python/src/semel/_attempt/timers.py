@@ -1,0 +1,118 @@
+"""Tracks a lease's expiry on the client's clock, and schedules its renewals.
+
+The owner trusts no clock but its own monotonic one, and counts from before it sent the request that was granted: so its
+count always ends before the cluster's. It starts no effect after 95 % of it.
+"""
+
+from __future__ import annotations
+
+import heapq
+import math
+import os
+import threading
+import time
+from typing import Callable, Dict, List, Optional, Tuple
+
+from .._transport.telemetry import start_detached
+
+LEASE_PART_MAX = 0.95
+RENEWALS_PER_LEASE = 3
+RENEWAL_PAUSE_S_MIN = 0.1 / 3
+#: While timers are being set, their thread looks at them this often, so that setting one need not wake it.
+TICK_S = 0.02
+
+
+class Lease:
+    """A lease as its owner counts it, in seconds of the monotonic clock."""
+
+    def __init__(self, counted_from: float, granted_ms: int) -> None:
+        self.counted_from = counted_from
+        self.granted_s = granted_ms / 1000
+
+    @property
+    def ends_at(self) -> float:
+        return self.counted_from + self.granted_s
+
+    @property
+    def last_start_at(self) -> float:
+        return self.counted_from + self.granted_s * LEASE_PART_MAX
+
+    @property
+    def renew_at(self) -> float:
+        return self.counted_from + self.granted_s / RENEWALS_PER_LEASE
+
+    @property
+    def granted_ms(self) -> int:
+        return round(self.granted_s * 1000)
+
+    def extended(self, other: Lease) -> Lease:
+        """The later of the two: a renewal that was overtaken takes nothing away."""
+        return other if other.ends_at > self.ends_at else self
+
+
+class SuspendWatch:
+    """Detects a suspend of the machine, during which the wall clock advances and the monotonic one may not.
+
+    Create it before sending the claim.
+    """
+
+    def __init__(self) -> None:
+        self._offset_s = time.time() - time.monotonic()
+
+    def may_have_expired(self, lease: Lease) -> bool:
+        """Whether the lease is too far gone to start an effect, by either clock."""
+        return max(time.monotonic(), time.time() - self._offset_s) >= lease.last_start_at
+
+
+class Renewals:
+    """One thread for all claims of a client that waits for the first renewal that is due. What is due gets a thread of its
+    own, so that one slow answer keeps no other lease from being renewed; a claim that ends before costs none."""
+
+    def __init__(self) -> None:
+        self._count = 0
+        self._reset()
+
+    def _reset(self) -> None:
+        # gevent replaces get_ident, and a condition from before that cannot be used with its threads.
+        self._process = (os.getpid(), threading.get_ident)
+        self._changed = threading.Condition()
+        self._due: List[Tuple[float, int]] = []
+        self._wanted: Dict[int, Callable[[], None]] = {}
+        self._thread: Optional[threading.Thread] = None
+        self._wakes_at = 0.0
+
+    def at(self, when: float, renew: Callable[[], None]) -> int:
+        """Calls `renew` in a new thread at this time. Returns a ticket for `cancel`."""
+        if (os.getpid(), threading.get_ident) != self._process:
+            # Threads don't survive a fork, and the parent's claims are the parent's to renew.
+            self._reset()
+        with self._changed:
+            self._count += 1
+            heapq.heappush(self._due, (when, self._count))
+            self._wanted[self._count] = renew
+            if self._thread is None:
+                self._thread = threading.Thread(target=self._wait, name="semel-renewals", daemon=True)
+                start_detached(self._thread)
+            if when < self._wakes_at:
+                self._wakes_at = when
+                self._changed.notify()
+            return self._count
+
+    def cancel(self, ticket: int) -> None:
+        """Drops a scheduled renewal, so that a finished claim costs no thread."""
+        self._wanted.pop(ticket, None)
+
+    def _wait(self) -> None:
+        seen = 0
+        while True:
+            with self._changed:
+                while self._due and self._due[0][1] not in self._wanted:
+                    heapq.heappop(self._due)
+                now, first = time.monotonic(), self._due[0][0] if self._due else math.inf
+                if first > now:
+                    self._wakes_at, seen = first if seen == self._count else min(first, now + TICK_S), self._count
+                    self._changed.wait(None if self._wakes_at == math.inf else self._wakes_at - now)
+                    continue
+                renew = self._wanted.pop(heapq.heappop(self._due)[1], None)
+            if renew is not None:
+                threading.Thread(target=renew, name="semel-renewal", daemon=True).start()

@@ -1,0 +1,90 @@
+"""`steps.map`: calls a function for each item, a few at a time, and waits for all of them."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import threading
+from collections import deque
+from collections.abc import Callable, Iterable
+from contextlib import AbstractContextManager
+from typing import Any
+
+from .._attempt.ambient import django_connections, is_own_thread, open_connections, return_to_pool
+from .._transport.bridge import resolved, run_blocking
+from ..errors import ConfigurationError, Declined
+
+#: A call has no more steps than this.
+LIMIT_MAX = 256
+
+#: The batches whose items the running code belongs to.
+batches: contextvars.ContextVar[tuple[Batch, ...]] = contextvars.ContextVar("semel.batches", default=())
+
+
+class Batch:
+    """A refusal stops no other item, so every attempt runs the same ones."""
+
+    def __init__(self, steps: object, function: Callable[[Any], Any], items: Iterable[Any], limit: int) -> None:
+        if not callable(function):
+            raise ConfigurationError("pass the function first, as in steps.map(ship, items)")
+        if type(limit) is not int or limit < 1:
+            raise ConfigurationError(f"limit: expected a whole number from 1, not {limit!r}")
+        self._function, self._todo = function, deque(enumerate(items))
+        self.steps = steps
+        #: The first refusal that an item has raised, and who waits to hear of it.
+        self.refusal: Declined | None = None
+        self.on_refusal: list[Callable[[Declined], None]] = []
+        self._width = min(limit, len(self._todo), LIMIT_MAX)
+        self._results: list[Any] = [None] * len(self._todo)
+        self._errors: dict[int, BaseException] = {}
+
+    def in_threads(self, context: Callable[[], AbstractContextManager[object]]) -> list[Any]:
+        def work() -> None:
+            is_own_thread.set(True)
+            try:
+                with context():
+                    run_blocking(self._work())
+            except BaseException as error:
+                self._errors[-1] = error
+            finally:
+                if connections := django_connections():
+                    connections.close_all()
+
+        if open_connections():
+            raise ConfigurationError("the threads of steps.map can't join a transaction; call it outside atomic()")
+        return_to_pool()
+        threads = [
+            threading.Thread(target=contextvars.copy_context().run, args=[work], name="semel-step", daemon=True)
+            for _ in range(self._width)
+        ]
+        for thread in threads:
+            thread.start()
+        for thread in threads:
+            thread.join()
+        return self._outcome()
+
+    async def in_tasks(self) -> list[Any]:
+        await asyncio.gather(*(self._work() for _ in range(self._width)))
+        return self._outcome()
+
+    async def _work(self) -> None:
+        batches.set((*batches.get(), self))
+        while True:
+            try:
+                index, item = self._todo.popleft()
+            except IndexError:
+                return
+            try:
+                self._results[index] = await resolved(self._function(item))
+            except Exception as error:
+                self._errors[index] = error
+                if isinstance(error, Declined) and not self.refusal:
+                    self.refusal = error
+                    for tell in self.on_refusal:
+                        tell(error)
+
+    def _outcome(self) -> list[Any]:
+        """Another error goes before a refusal, so that nothing is undone while an item is half done."""
+        if errors := self._errors:
+            raise errors[min(errors, key=lambda index: (isinstance(errors[index], Declined), index))]
+        return self._results

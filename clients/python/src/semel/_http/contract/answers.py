@@ -1,0 +1,41 @@
+"""The response to a request whose claim was not granted."""
+
+from __future__ import annotations
+
+from ..._values import rules
+from .claims import is_browser_form, preferred_wait_ms, proof_of_refusal
+from .identity import Resolved, binds_credentials
+from .message import Request, Response
+from .outcomes import EXPOSE_HEADERS, replay
+from .problems import Answer, Problem, problem_of
+from .settings import Settings
+
+
+def respond(settings: Settings, request: Request, resolved: Resolved, answer: Answer) -> Response:
+    try:
+        if answer.outcome is None:
+            raise problem_of(answer, binds_credentials(settings, resolved))
+        response = replay(request, answer.outcome)
+    except Problem as problem:
+        if (response := refuse(settings, request, problem)).status not in (200, 409):
+            return response
+    if seconds := (preferred_wait_ms(settings, request) or 0) // 1000:
+        return response._replace(headers={**response.headers, "preference-applied": f"wait={seconds}"})
+    return response
+
+
+def refuse(settings: Settings, request: Request, problem: Problem) -> Response:
+    if settings.preset and problem.code.name in ("key_expired", "outcome_not_stored"):
+        # A webhook sender takes anything but a 2xx for a failed delivery, and may disable the endpoint.
+        is_cancelled = problem.effect == "none"
+        return Response(200, {} if is_cancelled else {rules.HEADER_REPLAYED: "true"}, b"")
+    is_program = any(word.encode() in request.headers.joined("accept") for word in rules.PAGE_UNLESS_ACCEPTED)
+    response = problem.response(settings, as_page=is_browser_form(request) and not is_program)
+    headers = {**response.headers, **dict(proof_of_refusal(request) if problem.effect == "none" else ())}
+    if "origin" in request.headers:
+        headers[EXPOSE_HEADERS] = rules.REPLAY_EXPOSED
+    return response._replace(headers=headers)
+
+
+def held_at(step: str) -> Problem:
+    return problem_of(Answer("indeterminate", step=step), False)

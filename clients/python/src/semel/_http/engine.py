@@ -1,0 +1,391 @@
+"""Decides what happens to a request: pass it on, run it under a claim, replay it or refuse it."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import hashlib
+import inspect
+import io
+import logging
+import threading
+import time
+from collections.abc import AsyncIterator, Callable
+from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime
+from typing import Any, NamedTuple, TypeVar
+
+from .._attempt import orm_writes as writes
+from .._attempt.owner import Owner
+from .._transport.bridge import resolved
+from .._transport.telemetry import continuing
+from .._values import rules
+from .._values import times as first_sent
+from ..aio import AsyncClaim, AsyncClient
+from ..claim import Claim
+from ..client import Client
+from ..errors import ConfigurationError, Expired, Refused, SemelError
+from ..outcome import Outcome
+from ..records import Answer, Commands, given, prints, record_id
+from .adapters import async_client
+from .contract import answers, callers, claims, keys, message, paths, problems, redirects
+from .contract.encoding import Body, codings, read_body
+from .contract.form_tokens import without_tokens
+from .contract.identity import (
+    Former,
+    Identity,
+    Name,
+    Resolved,
+    Stored,
+    binds_credentials,
+    identify,
+    looked_up,
+    without_principal,
+)
+from .contract.operations import principal_text
+from .contract.options import OptionError
+from .contract.problems import Problem
+from .gateway import Response, content_length
+from .incoming import Incoming
+from .options import Options
+from .promise import ReceiptPromise
+from .recorder import Recorder
+
+T = TypeVar("T")
+
+log = logging.getLogger("semel")
+
+#: Larger or compressed bodies are parsed one at a time, which bounds memory, and off the event loop.
+INLINE_BYTES_MAX = 16 << 10
+
+
+class Identified(NamedTuple):
+    """A request whose record is known. Claiming it runs none of the application's code."""
+
+    key: str
+    scope: Resolved
+    identities: list[Identity]
+    kept: str | None
+    body: bytes
+
+
+class Engine:
+    """An adapter calls `at`, `applies`, `buffered` and `admit`, and answers a `Problem` with `refuse`."""
+
+    def __init__(
+        self,
+        client: Client | AsyncClient | None,
+        options: Options,
+        *,
+        is_async: bool,
+        in_thread: Callable[..., Any] | None = None,
+    ) -> None:
+        """`in_thread(function, request)` keeps the plain functions among the options off the event loop."""
+        self._in_thread = in_thread
+        self._options = options
+        self.settings = self._options.settings
+        self.client = async_client(client)
+        self._records: Commands[Any] = self.client.records if is_async else self.client.blocking.records
+        self._is_async = is_async
+        self._parser = ThreadPoolExecutor(1, "semel-fingerprint")
+        self._parsing = threading.Lock()
+        self._lock = threading.Lock()
+        self._buffered = 0
+        self._with_steps = options.with_steps and Engine(
+            self.client, options.with_steps, is_async=is_async, in_thread=in_thread
+        )
+        self._promise = ReceiptPromise() if self.settings.on_failure == "receipt" else None
+
+    def at(self, incoming: Incoming) -> Engine:
+        """The engine for this request, whose path may be listed in `steps`."""
+        is_listed = self._options.has_steps_at(incoming.decoded.path, incoming.decoded.root)
+        return self._with_steps if self._with_steps and is_listed else self
+
+    def applies(self, incoming: Incoming) -> bool:
+        """Whether the request has a key, or may have one in its body. Any other passes untouched."""
+        if incoming.decoded.method not in self.settings.methods:
+            return False
+        return keys.needs_body(self.settings, incoming.sent) or self._key(incoming) is not None
+
+    def refuse(self, request: message.Request, problem: Problem) -> Response:
+        # Otherwise the request had a claim, which has counted it.
+        if problem.effect == "none" and problem.code.name != rules.PROBLEM_CANCELLED.code:
+            operation = self.settings.operation if isinstance(self.settings.operation, str) else None
+            self.client.blocking._telemetry.emit("run", "run", operation, problem.code.name, time.monotonic())
+        return _sendable(answers.refuse(self.settings, request, problem))
+
+    @contextlib.asynccontextmanager
+    async def buffered(self, incoming: Incoming, chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+        """The whole body, which counts against `buffer_bytes_max` until the block ends."""
+        self._check_size(content_length(incoming.decoded.headers) or 0)
+        body = io.BytesIO()
+        try:
+            try:
+                async for chunk in chunks:
+                    self._check_size(body.tell() + len(chunk))
+                    with self._lock:
+                        if self._buffered + len(chunk) > self.settings.buffer_bytes_max:
+                            raise Problem(rules.PROBLEM_BUFFER_FULL)
+                        self._buffered += body.write(chunk)
+            except (EOFError, OSError):
+                raise Problem(rules.PROBLEM_BODY_INCOMPLETE) from None
+            with continuing(incoming.decoded.headers):
+                yield body.getvalue()
+        finally:
+            with self._lock:
+                self._buffered -= body.tell()
+
+    async def before_authentication(self, incoming: Incoming) -> None:
+        """Lets `admit` find the record that the same request made when the key was claimed before authentication."""
+        if self.settings.upgrade != "done" and callable(principal := self.settings.principal):
+            incoming.outer_principal = b""
+            with contextlib.suppress(Exception):  # The function may need what authentication provides.
+                incoming.outer_principal = principal_text(await self._call(principal, incoming))
+
+    async def admit(self, incoming: Incoming, body: bytes) -> Recorder | Response | None:
+        """The response to send, or a recorder for the application's. None if there is nothing to record."""
+        identified = await self.identify(incoming, body)
+        return identified and await self.claim(incoming, identified)
+
+    async def identify(self, incoming: Incoming, body: bytes) -> Identified | None:
+        settings, request = self.settings, incoming.sent
+        if keys.needs_body(settings, request):
+            key = await self._parse(request, body, lambda read: self._key(incoming, read))
+        else:
+            key = self._key(incoming)
+        if key is None:
+            return None
+        if request.peer and "remote-user" in settings.fingerprint_headers:
+            # Since release 0.2.0, this name also stands for REMOTE_USER.
+            request.headers.by_name.setdefault("remote-user", []).append(request.peer[0][1].encode())
+        scope = await self._resolve(incoming)
+        found = await self._identities(request, body, lambda read: self._identify(incoming, read, key, scope))
+        return Identified(key, scope, found, claims.kept_request(settings, request, body, scope), body)
+
+    async def claim(self, incoming: Incoming, identified: Identified) -> Recorder | Response | None:
+        settings, request, key, scope = self.settings, incoming.sent, identified.key, identified.scope
+        try:
+            is_taken = await self._ran_as_another_user(incoming, key, scope)
+            found = problems.Answer("conflict") if is_taken else await self._claim_or_follow(incoming, identified)
+        except SemelError as error:
+            found = _failure(error)
+        if isinstance(found, problems.Answer):
+            return _sendable(answers.respond(settings, request, scope, found))
+        if found._is_nested and incoming.enclosing:
+            return None
+        if self._promise:
+            if found.recovering and self._promise.is_broken:
+                await found._try_free("the handler was never started: its route writes without a receipt")
+                after_ms = rules.DEFAULT_INDETERMINATE_RETRY_AFTER_MS
+                problem = Problem(rules.PROBLEM_RECEIPT_MISSING, retry_after_ms=after_ms, needs_operator=True)
+                return self.refuse(request, problem)
+            writes.hook()
+        incoming.grant(found)
+        is_guest = callable(settings.principal) and not scope.principal
+        return Recorder(found, settings, request, incoming.commits, self._promise, is_guest=is_guest)
+
+    async def _call(self, function: Callable[[Any], Any], incoming: Incoming) -> Any:
+        if self._in_thread is None or inspect.iscoroutinefunction(function):
+            return await resolved(function(incoming.native))
+        return await resolved(await self._in_thread(function, incoming.native))
+
+    def _check_size(self, size: int) -> None:
+        if size > self.settings.body_bytes_max:
+            raise Problem(rules.PROBLEM_BODY_TOO_LARGE, self.settings.body_bytes_max)
+
+    def _key(self, incoming: Incoming, body: Body | None = None) -> str | None:
+        return keys.find(self._options.at(incoming.decoded.path, incoming.decoded.root), incoming.sent, body)
+
+    async def _parse(self, request: message.Request, body: bytes, function: Callable[[Body], T]) -> T:
+        """Calls `function` with the decompressed body, which exists only during that call."""
+
+        def call() -> T:
+            return function(read_body(request.headers, body, self.settings.body_bytes_max))
+
+        if len(body) <= INLINE_BYTES_MAX and not codings(request.headers):
+            return call()
+        if self._is_async:
+            return await asyncio.wrap_future(self._parser.submit(call))
+        with self._parsing:
+            return call()
+
+    async def _identities(
+        self, request: message.Request, body: bytes, of: Callable[[Body], Identity]
+    ) -> list[Identity]:
+        return await self._parse(request, body, lambda read: without_tokens(request.headers, read, of))
+
+    async def _resolve(self, incoming: Incoming) -> Resolved:
+        values = {}
+        for name in Resolved._fields:
+            option = getattr(self.settings, name)
+            value = await self._call(option, incoming) if callable(option) else option
+            try:
+                values[name] = principal_text(value)
+            except OptionError as error:
+                raise OptionError(name, error.reason) from None
+        operation, tenant = (values[name].decode(errors="backslashreplace") for name in ("operation", "tenant"))
+        return Resolved(operation, tenant, values["principal"])
+
+    def _identify(self, incoming: Incoming, body: Body, key: str, scope: Resolved) -> Identity:
+        settings, request = self.settings, incoming.sent
+        identity = identify(settings, request, body, key, scope, self._legacy(incoming, body.raw, key, scope))
+        identity = callers.bind(settings, request, scope, identity)
+        if incoming.outer_principal != b"" or not scope.principal or settings.upgrade == "done":
+            return identity
+        outer, fingerprint = without_principal(settings, request, identity)
+        digests = [fingerprint, callers.bound_to_guest(fingerprint)] if identity.bound else [fingerprint]
+        [released] = self._legacy(incoming, body.raw, key, scope._replace(principal=None))
+        # Instances that still claim before authentication must find this record, so their name is reserved.
+        added = [Former(outer, digests, shared=True, optional=True), looked_up(released)]
+        return identity._replace(formerly=[*identity.formerly, *added])
+
+    async def _ran_as_another_user(self, incoming: Incoming, key: str, scope: Resolved) -> bool:
+        """Whether release 0.2.0 recorded the key under the session's user, who is not the one that the view found.
+
+        That record may be either user's, so it is not listed as a former identity, which would replay it.
+        """
+        if not incoming.outer_principal or incoming.outer_principal == scope.principal:
+            return False
+        principal = hashlib.sha256(incoming.outer_principal).hexdigest()
+        record = await self._get(Name(incoming.decoded.operation, principal, key), scope.tenant or None)
+        return bool(record) and all(one["scheme"] == 1 for one in record.get("fingerprints") or ())
+
+    async def _get(self, name: Name, tenant: str | None) -> Answer:
+        """The record without its outcome, or nothing."""
+        body = {"record": self.client.blocking.named(record_id(name.operation, name.key, name.principal, tenant))}
+        try:
+            record: Answer = await resolved(self._records._call_for_claim("/v1/get", body))
+        except SemelError as error:
+            if error.code != "not_found":
+                raise
+            return {}
+        return record
+
+    def _legacy(self, incoming: Incoming, body: bytes, key: str, scope: Resolved) -> list[Stored]:
+        """What release 0.2.0 claimed. It named every operation by its path."""
+        settings, old, principal = self.settings, incoming.decoded, principal_text(scope.principal)
+        if settings.upgrade == "done":
+            return []
+        credentials = old.credential_names() if binds_credentials(settings, scope) else ()
+        names = {*settings.fingerprint_headers, *credentials} - set(settings.key_headers)
+        fingerprint = old.fingerprint(body, names, settings.fingerprint_without, settings.body_bytes_max)
+        name = Name(old.operation, hashlib.sha256(principal).hexdigest() if principal else None, key)
+        return [Stored(name, [fingerprint])]
+
+    async def _claim_or_follow(self, incoming: Incoming, identified: Identified) -> Owner | problems.Answer:
+        """Claims the key. After a conflict, looks whether the client has only followed a redirect."""
+        settings, request, (key, scope, identities, kept, body) = self.settings, incoming.sent, identified
+
+        async def claim_at(path: bytes) -> Owner | problems.Answer:
+            moved = request._replace(path=path)
+            found = await self._identities(
+                moved,
+                body,
+                lambda read: callers.bind(settings, moved, scope, identify(settings, moved, read, key, scope)),
+            )
+            return await self._claim(incoming, moved, found, kept)
+
+        answer = await self._claim(incoming, request, identities, kept)
+        for _ in range(rules.LIMIT_REDIRECTS):
+            if not _is_conflict(answer):
+                break
+            record = await self._get(identities[0].name._replace(key=key), identities[0].tenant)
+            first = (record.get("labels") or {}).get("path", "").encode()
+            relation = redirects.relation(request, first) if first else None
+            if relation == "slashes":
+                return await claim_at(first)
+            if not (relation and scope.operation and record.get("state") == "completed"):
+                break
+            if not isinstance(earlier := await claim_at(first), problems.Answer):
+                return earlier
+            if (target := redirects.target(earlier.outcome, first)) is None:
+                break
+            key = redirects.next_key(key)
+            if target == paths.fold(request.path):
+                answer = await claim_at(request.path)
+        return answer
+
+    async def _claim(
+        self, incoming: Incoming, request: message.Request, identities: list[Identity], kept: str | None
+    ) -> Owner | problems.Answer:
+        for identity in identities:
+            if not _is_conflict(answer := await self._claim_as(incoming, request, identity, kept)):
+                break
+        return answer
+
+    async def _claim_as(
+        self, incoming: Incoming, request: message.Request, identity: Identity, kept: str | None
+    ) -> Owner | problems.Answer:
+        settings, client, name = self.settings, self.client.blocking, identity.name
+        within = incoming.enclosing._attempt_id if incoming.enclosing else claims.within(request)
+        record, answer, sent_at = await client._claim(
+            self._records,
+            record_id(name.operation, name.key, name.principal, identity.tenant),
+            [identity.bound or identity.fingerprint],
+            [_to_wire(former, client.principal) for former in identity.formerly],
+            begun=True,
+            never_retake=True,
+            within=within,
+            created_at=first_sent.created_at(request),
+            labels=claims.labels(request),
+            wait_s=claims.wait_ms(settings, request) / 1000,
+            lease_s=settings.lease_s,
+            replay_s=settings.replay_s,
+            evidence_s=settings.evidence_s,
+            on_failure=settings.on_failure,
+            resend_for_s=settings.resend_for_s,
+            service=settings.service,
+            kept_request=kept,
+        )
+        if answer.get("answer") != "new":
+            return _from_wire(answer)
+        grant = (record, answer, sent_at)
+        claim = AsyncClaim(self.client, *grant) if self._is_async else Claim(client, *grant)
+        claim._attempt_id = within if claim._is_nested else answer.get("attempt_id")
+        claim._receipt_fingerprint = identity.fingerprint
+        await claim._start()
+        return claim
+
+
+def _is_conflict(answer: Owner | problems.Answer) -> bool:
+    return isinstance(answer, problems.Answer) and answer.kind == "conflict"
+
+
+def _sendable(response: message.Response) -> Response:
+    return Response(response.status, list(response.headers.items()), response.body)
+
+
+def _to_wire(former: Former, default_principal: str | None) -> Answer:
+    return given(
+        operation=former.name.operation,
+        principal=former.name.principal or default_principal,
+        key=former.name.key,
+        fingerprints=prints(former.fingerprints),
+        reserve=former.reserve,
+        keep_fingerprints=former.keep_fingerprints,
+        shared=former.shared,
+        optional=former.optional,
+        window_s=former.window_s,
+    )
+
+
+def _from_wire(answer: Answer) -> problems.Answer:
+    kind, outcome, age_s = str(answer.get("answer")), None, 0.0
+    if kind == "completed" and answer.get("outcome") and not answer.get("not_stored"):
+        outcome = Outcome.of_wire(answer["outcome"], answer.get("stale") is True, answer.get("completed_at"))
+    if since := answer.get("since"):
+        age_s = time.time() - datetime.fromisoformat(since.replace("Z", "+00:00")).timestamp()
+    reason = answer.get("held" if kind == "indeterminate" else "reason") or ""
+    step = (answer.get("step") or {}).get("operation", "")
+    return problems.Answer(kind, outcome, reason, answer.get("retry_after_ms"), int(age_s * 1000), step)
+
+
+def _failure(error: SemelError) -> problems.Answer:
+    if isinstance(error, Expired):
+        return problems.Answer("expired", reason=error.reason)
+    kind, detail = (error.code, error.detail) if isinstance(error, Refused) else ("unavailable", "")
+    if isinstance(error, Refused) and isinstance(error, ConfigurationError):
+        kind = "setting_refused"
+    if kind not in problems.CALLER_ERRORS:
+        log.error("refused a request because its key could not be claimed: %s", error)
+    return problems.Answer(kind, reason=detail, retry_after_ms=error.retry_after_ms)

@@ -1,1 +1,0 @@
-"""The code with which the older forms inspect or patch other code. See ../../_introspection/README.md."""
