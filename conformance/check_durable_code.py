@@ -59,14 +59,12 @@ DURABLE = {
     "python": Sdk(
         [
             "clients/python/src/semel/_durable/*.py",
-            "clients/python/src/semel/_legacy/progress.py",
-            "clients/python/src/semel/_answers.py",
-            "clients/python/src/semel/_side_by_side.py",
-            "clients/python/src/semel/_steps.py",
-            "clients/python/src/semel/receipts/_step.py",
+            "clients/python/src/semel/_attempt/answers.py",
+            "clients/python/src/semel/_attempt/driver.py",
+            "clients/python/src/semel/_attempt/protocol.py",
+            "clients/python/src/semel/_http/contract/failures.py",
+            "clients/python/src/semel/receipts/_transaction.py",
             "clients/python/src/semel/_values/plain.py",
-            "clients/python/src/semel/_legacy/steps.py",
-            "clients/python/src/semel/_contract/failures.py",
             "clients/python/src/semel/_values/declared.py",
         ],
         {
@@ -75,7 +73,7 @@ DURABLE = {
             r"\b(_getframe|currentframe|getsource\w*|inspect\.stack|settrace|setprofile)\b": "sys._getframe(1)",
             r"\b(__code__|__closure__|__traceback__|f_back|f_locals|cr_frame)\b": "function.__code__.co_names",
             r"\bsetattr\(|^\s*([A-Z]\w*|sys\.modules\[.*\])(\.\w+)+ = ": "    APIRoute.handle = handle",
-            r"\b(_legacy|_?introspection|ambient\.after_end)\b|\.middleware\b": "from .middleware import engine",
+            r"\b(_introspection|ambient\.after_end)\b|_http\.(?!contract)": "from .._http.engine import Engine",
         },
     ),
     "typescript": Sdk(
@@ -144,7 +142,7 @@ WHOLE = {
             r"\bsetattr\(|^\s*([A-Z]\w*|sys\.modules\[.*\])(\.[a-z]\w*)+ = ": "    APIRoute.handle = handle",
             r"\.(close|commit|dispatch|execute\w*|handle\w*|initial|rollback|save) = ": "    session.commit = flush",
         },
-        ("clients/python/src/semel/**/*introspection/[a-z]*.py",),
+        ("clients/python/src/semel/_introspection/[a-z]*.py",),
         "clients/python/src/semel/_introspection/README.md",
     ),
     "typescript": Sdk(

@@ -19,7 +19,6 @@ from unittest import mock
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "src"))
 
 import semel
-from plans import Plan
 from semel._transport import thread_sharing
 from semel._transport.bridge import run_blocking
 from semel.imports import import_rows
@@ -155,8 +154,6 @@ def serve(client: semel.Client) -> None:
                 return report_status(run, ask(client, run))
             if run["op"] == "import":
                 return run_import(client, run, inboxes[run["id"]])
-            if "plan" in run:
-                return run_blocking(Plan(run, emit, obey).run(client))
             if run["op"] == "try":
                 return emit("done", id=run["id"], result="answered", answer=client.transport.post(*attempt(run)))
             if run.get("on_failure") != "receipt":
@@ -191,7 +188,7 @@ def serve(client: semel.Client) -> None:
 
     def dispatch(command: Command) -> None:
         nonlocal client
-        if command["op"] in ("run", "try", "close", "steps", "finish", "import", *KEY_CALLS):
+        if command["op"] in ("run", "try", "close", "import", *KEY_CALLS):
             inboxes[command["id"]] = queue.Queue()
             threads[command["id"]] = threading.Thread(target=call, args=(command,), daemon=True)
             threads[command["id"]].start()
@@ -207,7 +204,7 @@ def serve(client: semel.Client) -> None:
         else:
             inboxes[command["id"]].put(command)
 
-    capabilities = ("connect", "report_bytes_max", "fails_fast", "steps", "threads", "imports", "imports_by_row")
+    capabilities = ("connect", "report_bytes_max", "fails_fast", "imports", "imports_by_row")
     emit("ready", **dict.fromkeys(capabilities, True))
     for command in map(json.loads, sys.stdin.buffer):
         dispatch(command)
@@ -228,8 +225,6 @@ async def serve_async(client: semel.AsyncClient) -> None:
                 return emit("done", id=run["id"], result="closed")
             if run["op"] in KEY_CALLS:
                 return report_status(run, await ask(client, run))
-            if "plan" in run:
-                return await Plan(run, emit, obey).run(client)
             if run["op"] == "try":
                 path, body, until = attempt(run)
                 answer = await client._transport.post(path, body, until, until)
@@ -257,7 +252,7 @@ async def serve_async(client: semel.AsyncClient) -> None:
 
     def dispatch(command: Command) -> None:
         nonlocal client
-        if command["op"] in ("run", "try", "close", "steps", "finish", *KEY_CALLS):
+        if command["op"] in ("run", "try", "close", *KEY_CALLS):
             inboxes[command["id"]] = asyncio.Queue()
             tasks[command["id"]] = asyncio.create_task(call(command))
         elif command["op"] == "connect":
@@ -273,7 +268,7 @@ async def serve_async(client: semel.AsyncClient) -> None:
         else:
             inboxes[command["id"]].put_nowait(command)
 
-    emit("ready", cancel=True, connect=True, knows_unsent=True, report_bytes_max=True, fails_fast=True, steps=True)
+    emit("ready", cancel=True, connect=True, knows_unsent=True, report_bytes_max=True, fails_fast=True)
     while line := await asyncio.to_thread(sys.stdin.buffer.readline):
         if (command := json.loads(line))["op"] == "together":
             await together(command["commands"])

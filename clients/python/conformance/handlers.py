@@ -176,9 +176,6 @@ class Driver:
             return str(await resolved(client.wake(**command["labels"])))
         if op == "wake":
             return str(await resolved(client.wake("durable", key, principal=command["principal"])))
-        if op == "steps":
-            call = self._client.run(op, key, lambda s: adapt(self._function(s, argument)), request=argument, steps=True)
-            return (await resolved(call)).value
         if op == "hang_up":
             self._tasks[command["call"]].cancel()
         elif op == "work":

@@ -66,7 +66,7 @@ from rest_framework.authtoken.models import Token
 from rest_framework.decorators import action, api_view
 from rest_framework.request import Request
 from rest_framework.response import Response
-from semel._stored import requests as legacy
+from semel._stored import former_requests
 from semel.drf import idempotent
 
 receipts, faults = Receipts(None, Django()), []
@@ -108,12 +108,6 @@ class Orders(viewsets.GenericViewSet):
     @idempotent(on_failure="receipt")
     def forgetful(self, request):
         return respond(insert())
-
-    @action(["post"], detail=False)
-    @idempotent(steps=True)
-    def stepwise(self, request):
-        faults.pop()()
-        return respond(semel.Steps.of(request).once("insert", insert))
 
     @action(["post"], detail=True, permission_classes=[IsMember])
     def repeat(self, request, pk):
@@ -234,10 +228,6 @@ class Tests(unittest.TestCase):
         found = self.store.client.cancel("POST /own-dispatch", "k", principal=AnonymousUser())
         self.assertEqual((found.state, found.outcome.body), ("completed", guest.content))
 
-    def test_a_cancel_before_the_first_step_answers_410(self):
-        faults.append(lambda: self.store.client.cancel("POST /orders/stepwise", "k", principal=self.a))
-        self.assertEqual(([self.post("/orders/stepwise") for _ in range(2)], Group.objects.count()), ([410, 410], 0))
-
     def test_a_replay_needs_the_object_permission(self):
         self.a.groups.add(insert()["id"])
         self.assertEqual([self.post("/orders/1/repeat") for _ in range(2)], [2, 2])
@@ -253,7 +243,7 @@ class Tests(unittest.TestCase):
 
     def test_keys_of_release_0_2_0_do_not_run_again(self):
         headers = {"authorization": "Token a", "cookie": "", "content-type": "application/json"}
-        old, outcome = legacy.Request("POST", "/orders", "", b"", headers), semel.Outcome.json(201, {"id": 7})
+        old, outcome = former_requests.Request("POST", "/orders", "", b"", headers), semel.Outcome.json(201, {"id": 7})
         session_user = hashlib.sha256(str(self.a.pk).encode()).hexdigest()
         for key, principal, names in [("token", None, ["authorization", "cookie"]), ("session", session_user, [])]:
             fingerprint = old.fingerprint(b"{}", names, [], 100)

@@ -12,12 +12,11 @@ import semel
 from fastapi import Depends, FastAPI, Request
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
-from semel import Steps, asgi, wsgi
+from semel import asgi, wsgi
 from semel._values.labels import Labels
 from semel.consumer import Action, consume
 from semel.fastapi import idempotent, install
 from semel.imports import import_rows
-from semel.receipts import Receipts, SQLite
 from starlette.authentication import SimpleUser, UnauthenticatedUser
 
 from .node import until
@@ -94,12 +93,9 @@ def with_fastapi(client, handler, options):
     def route(request: Request):
         return handler(request) or {}
 
-    def stepwise(request: Request, steps: Steps):
-        return route(request)
-
-    app, has_steps = FastAPI(), "steps" in options
+    app = FastAPI()
     install(app, client)
-    app.post("/{path:path}")(idempotent(**{**options, "steps": has_steps})(stepwise if has_steps else route))
+    app.post("/{path:path}")(idempotent(**options)(route))
     return mounted(app)
 
 
@@ -142,62 +138,23 @@ def test_cancel_names_a_key_as_its_route_does(semel_store, serve):
 
 
 @every_framework
-@pytest.mark.parametrize("then", ["step", "caught", "no step", "error"])
-def test_a_cancel_before_the_first_step_leaves_no_effect(semel_store, serve, then):
-    def handler(request):
-        steps = Steps.of(request)
-        seen.append(semel_store.client.cancel("POST /api/orders", "k", principal=7).state)
-        if then == "caught":
-            with pytest.raises(semel.Expired):
-                steps.once("mail", lambda: seen.append("mail"), optional=True)
-        elif then == "step":
-            steps.resend("charge", seen.append, within=3600)
-        elif then == "error":
-            raise KeyError("the cart is gone")
-
-    seen, post = [], serve(semel_store.client, handler, {"steps": ["/orders"], "principal": lambda _: 7})
-    for response in (post("/api/orders", "k"), post("/api/orders", "k")):
-        assert (response.status_code, response.json()["effect"], seen) == (410, "none", ["cancelled"])
-
-
-@every_framework
-def test_a_webhook_that_loses_to_a_cancel_is_acknowledged_but_not_replayed(semel_store, serve):
-    def handler(request):
-        [record] = client.records.list()
-        assert client.cancel("POST /api/orders", record["record"]["key"]).state == "cancelled"
-        Steps.of(request).once("mail", must_not_run)
-
+def test_a_cancelled_webhook_is_acknowledged_but_not_replayed(semel_store, serve):
     client, webhook = semel_store.client, {"preset": "webhook", "key_from": {"header": "idempotency-key"}}
-    post = serve(client, handler, {"steps": ["/orders"], "principal": "anonymous", **webhook})
-    for response in (post("/api/orders", "k"), post("/api/orders", "k")):
-        assert (response.status_code, response.headers.get("idempotent-replayed")) == (200, None)
-
-
-def test_a_cancel_stops_async_steps_that_run_side_by_side(semel_store):
-    app, client = FastAPI(), semel.AsyncClient(semel_store.client)
-    install(app, client)
-
-    @app.post("/orders")
-    @idempotent(principal="anonymous", steps=True)
-    async def route(steps: semel.AsyncSteps):
-        await client.cancel("POST /orders", "k", principal="")
-        await asyncio.gather(steps.once("mail", must_not_run), steps.resend("charge", must_not_run, within=3600))
-
-    assert post_asgi(app, "/orders", "k").status_code == 410
-    assert [one["reason"] for one in semel_store.client.records.list()] == ["cancelled"]
+    assert serve(client, lambda _: None, webhook)("/api/orders", "first").status_code == 200
+    [record] = client.records.list()
+    assert client.cancel("POST /api/orders", record["record"]["key"].replace("first", "k")).state == "cancelled"
+    response = serve(client, must_not_run, webhook)("/api/orders", "k")
+    assert (response.status_code, response.headers.get("idempotent-replayed")) == (200, None)
 
 
 @every_framework
-def test_a_cancel_after_the_first_step_loses_and_labels_find_the_request(semel_store, serve):
+def test_labels_find_a_request(semel_store, serve):
     def handler(request):
-        steps = Steps.of(request)
-        steps.label("order", steps.once("order", lambda: 1234))
-        seen.append(client.cancel("POST /api/orders", "k", principal=7).state)
+        context = getattr(request, "environ", None) or getattr(request, "scope", request)
+        context["semel.claim"].label("order", 1234)
 
-    client, seen = semel_store.client, []
-    post = serve(client, handler, {"steps": ["/orders"], "principal": lambda _: 7})
-    assert (post("/api/orders", "k").status_code, seen) == (200, ["in_progress"])
-    [record] = client.records.list(operation="POST /api/orders")
+    assert serve(semel_store.client, handler, {"principal": lambda _: 7})("/api/orders", "k").status_code == 200
+    [record] = semel_store.client.records.list(operation="POST /api/orders")
     assert (record["labels"]["order"], record["labels"]["method"]) == ("1234", "POST")
 
 
@@ -247,22 +204,13 @@ def test_a_cancelled_key_never_runs_and_nothing_says_that_it_did(semel_store):
     assert [(one.row, one.status) for one in report.problems] == [("é", "cancelled"), (2, "cancelled")]
 
 
-def test_a_staged_claim_and_a_transaction_step_learn_of_their_cancel(semel_store, tmp_path):
+def test_a_staged_claim_learns_of_its_cancel(semel_store):
     client = semel_store.client
     with client.claim("pay", "staged", request=1).claim as claim:
         assert client.cancel("pay", "staged").state == "cancelled"
         with pytest.raises(semel.Expired, match="cancelled"):
             claim.start()
-    receipts = Receipts(client, SQLite(str(tmp_path / "shop.db")))
-    receipts.create_table()
-
-    def handler(steps):
-        client.cancel("pay", "steps")
-        steps.transaction("order", receipts, must_not_run)
-
-    with pytest.raises(semel.Expired, match="cancelled"):
-        client.run("pay", "steps", handler, request=1, steps=True)
-    assert {client.status("pay", key).state for key in ("staged", "steps")} == {"cancelled"}
+    assert client.status("pay", "staged").state == "cancelled"
     client.claim("pay", "begun", request=1, begun=True).claim.close()
     assert client.cancel("pay", "begun").state == "indeterminate"
 

@@ -173,7 +173,7 @@ class Runs(WithNode):
         self.assertFalse(self.client.run("charge", self.key, self.charge, request=1).replayed)
 
     def test_a_takeover_gets_the_checkpoint_and_the_old_owner_nothing(self) -> None:
-        once = self.client.claim("charge", self.key, request=1, lease_s=2, on_lapse="retake")
+        once = self.client.claim("charge", self.key, request=1, lease_s=2, on_failure="resend", resend_for_s=3600)
         old = once.claim
         assert old is not None
         old.renew_until(0)
@@ -190,7 +190,7 @@ class Runs(WithNode):
 
     def try_claim(self) -> Any:
         try:
-            return self.client.claim("charge", self.key, request=1, on_lapse="retake").claim
+            return self.client.claim("charge", self.key, request=1, on_failure="resend", resend_for_s=3600).claim
         except semel.InProgress:
             return None
 

@@ -25,7 +25,6 @@ from semel._http.contract import (
 from semel._http.contract.form_tokens import without_tokens
 from semel._http.contract.message import Headers, Request
 from semel._http.contract.problems import Problem
-from semel._values import times as first_sent
 
 ROOT = Path(__file__).resolve().parents[3]
 VECTORS = ROOT / "conformance/http/vectors"
@@ -134,7 +133,7 @@ class Run:
         return {name: found[name] for name in self.case["expect"]}
 
     def first_sent(self):
-        return first_sent.created_at(self.request)
+        return claims.created_at(self.request)
 
     def head(self):
         return self.case["response"]["status"], Headers(self.case["response"].get("headers", ()))

@@ -1,4 +1,4 @@
-"""The examples in the README and on the legacy pages run as written, and their routes and tasks work."""
+"""The examples in the README and on the SDK's pages run as written, and their routes and tasks work."""
 
 import os
 import re
@@ -26,8 +26,10 @@ assert handler({"order_id": 1}, None) == handler({"order_id": 1}, None)
 def test_the_examples(tmp_path, request):
     node = Node()
     request.addfinalizer(node.stop)
-    legacy = ROOT / "docs/legacy"
-    for pages, use in [([PACKAGE / "README.md", legacy / "python.md"], USE), ([legacy / "queues.md"], "")]:
+    for pages, use in [
+        ([PACKAGE / "README.md", ROOT / "docs/sdks/python.md"], USE),
+        ([ROOT / "docs/guides/queues.md"], ""),
+    ]:
         text = "".join(page.read_text("utf-8") for page in pages)
         blocks = re.findall(r"^```python\n(.*?)^```", text, re.S | re.M)
         assert blocks, pages

@@ -70,15 +70,16 @@ class Client(ClientTest):
         self.assert_in_flight()
 
     def test_a_takeover_keeps_what_the_earlier_attempt_left(self):
-        self.set_policy(on_lapse="retake")
+        self.set_policy(on_failure="resend", resend_for_s=3600)
         for key in ["closed", "declined"]:
             self.client.records.claim(self.record(key), request=1, lease_ms=100)
         self.claim("closed", wait_s=30).close()
         self.assertRaises(semel.NoEffect, self.run_once, raising(semel.NoEffect("declined")), "declined", wait_s=30)
-        self.assertEqual((self.state("closed"), self.state("declined")), ("in_progress", "in_progress"))
+        self.assertEqual((self.state("closed"), self.state("declined")), ("indeterminate", "indeterminate"))
 
     def test_an_unanswered_takeover_keeps_the_checkpoint(self):
-        first = self.claim(on_lapse="retake")
+        self.set_policy(on_failure="resend", resend_for_s=3600)
+        first = self.claim()
         first.checkpoint("charged", b"ch_1")
         first.renew_until(0)
         with semel.Client(self.node.endpoint) as other:

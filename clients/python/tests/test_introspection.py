@@ -7,7 +7,6 @@ import sys
 from unittest import mock
 
 import flask
-import pytest
 from semel import wsgi
 
 from .support import ClientTest
@@ -27,14 +26,15 @@ class Annotations(ClientTest):
 def price(key: Unknown) -> Decimal: return Decimal("1.50")
 def buy(steps: Unknown, cart: list[Unknown], tip: Decimal, count=1) -> Unknown:
     return [cart, str(tip + steps.resend("price", price, within=3600))]
-def view(self, steps: Unknown): pass
+def quote(cart: list[Unknown], tip: Decimal, claim: Unknown) -> Unknown: return [cart, str(tip + price(claim))]
+def view(self): pass
 """
         self.shop = define(source, Decimal=decimal.Decimal)
 
     def test_a_function_may_name_types_that_are_not_imported(self):
         arguments = {"cart": ["tea"], "tip": decimal.Decimal(1)}
         durable = self.client.durable(self.operation)(self.shop["buy"])
-        plain = self.client.idempotent(self.operation, key=lambda **_: "plain", steps=True)(self.shop["buy"])
+        plain = self.client.idempotent(self.operation, key=lambda **_: "plain")(self.shop["quote"])
         for _ in range(2):
             assert durable(**arguments, key="k", principal="ann") == plain(**arguments) == [["tea"], "2.50"]
 
@@ -43,39 +43,11 @@ def view(self, steps: Unknown): pass
         from semel.fastapi import idempotent
 
         app = FastAPI()
-        app.post("/")(idempotent(steps=True, principal="anonymous")(self.shop["view"]))
+        app.post("/")(idempotent(principal="anonymous")(self.shop["view"]))
         assert [one["name"] for one in app.openapi()["paths"]["/"]["post"]["parameters"]] == ["self", "Idempotency-Key"]
 
 
 class Assumptions(ClientTest):
-    def pause_after(self, statement):
-        """examples/workers has the tests with LangGraph itself."""
-        pause = type("GraphInterrupt", (Exception,), {"__module__": "langgraph.errors"})
-        interrupt = define("def interrupt(): raise Pause", __name__="langgraph.types", Pause=pause)["interrupt"]
-        tool = define(f"def tool(_):\n a = b\n {statement}\n interrupt()", interrupt=interrupt, b=mock.MagicMock())[
-            "tool"
-        ]
-        self.operation += "x"
-        pytest.raises(pause, self.client.run, self.operation, "k", tool, request=1)
-        return self.state()
-
-    def test_a_pause_frees_its_key_only_before_any_effect_and_on_a_known_python(self):
-        assert self.pause_after("a = b.c") == "absent"
-        for effect in [
-            "a()",
-            "a(n=1)",
-            "a(*a)",
-            "a.c = 1",
-            "a[0] = 1",
-            "a[:0] = a",
-            "a += 1",
-            "del a.c",
-            "with a: pass",
-        ]:
-            assert self.pause_after(effect) == "indeterminate", effect
-        with mock.patch("semel._introspection.bytecode.VERSION_MAX", (3, 0)):
-            assert self.pause_after("pass") == "indeterminate"
-
     def test_no_status_frees_a_key_if_handled_errors_cannot_be_seen(self):
         app = flask.Flask(__name__)
         app.post("/")(lambda: ("", 429))

@@ -11,7 +11,7 @@ from decimal import Decimal
 import pytest
 import semel
 from semel import ConfigurationError, Declined, Found, Later, NoEffect, NotFound, Pending, Refused
-from semel._durable.writes import Writes
+from semel._attempt.driver import Driver
 from semel._transport.bridge import resolved
 
 from .effects import Effects
@@ -244,7 +244,7 @@ def test_a_late_success_that_contradicts_a_check_holds_the_call(form, client, mo
         return "first"
 
     client.records.set_policy({"lease_ms_default": 2000})
-    monkeypatch.setattr(Writes, "renew", never_renew)
+    monkeypatch.setattr(Driver, "_send_renewal", never_renew)
     with semel.Client() as other:
 
         @other.durable("order")

@@ -1,6 +1,5 @@
-"""A program with only durable functions loads none of the older forms, and those work in any import order."""
+"""A program with only durable functions loads no middleware, and the modules work in any import order."""
 
-import pickle
 import pkgutil
 import re
 import subprocess
@@ -37,8 +36,7 @@ def post(key, card, path="/checkout"):
 
 calls = [("1", "visa"), ("1", "visa"), ("1", "other"), ("2", "declined"), ("3", "fails"), ("", "visa")]
 assert [post(*call).status_code for call in calls] == [200, 200, 422, 422, 503, 400]
-assert not (loaded := [name for name in sys.modules if name.startswith("semel._legacy")]), loaded
-assert not {"semel._http.contract.answers", "semel._http.contract.options"} & {*sys.modules}, "these are for middleware"
+assert "semel._http.engine" not in sys.modules
 after = functions()
 assert not (patched := [name for name in before if after.get(name) is not before[name]]), patched
 
@@ -57,20 +55,16 @@ def run(program, directory=None):
     subprocess.run([sys.executable, "-c", path + program], cwd=directory, check=True, timeout=120)
 
 
-def test_the_start_page_patches_nothing_and_loads_no_older_form(client, tmp_path):
+def test_the_start_page_patches_nothing_and_loads_no_middleware(client, tmp_path):
     run(BEFORE + re.search(r"```python\n(.*?)```", START_PAGE.read_text(), re.DOTALL)[1] + AFTER, tmp_path)
 
 
-def test_names_that_load_on_first_use_are_listed_and_keep_their_modules():
-    run("import semel; assert {*semel.__all__} <= {*dir(semel)}; semel.claim.Claim; from semel import *")
-    for module, names in {
-        "semel.aio": ["AsyncClaim", "AsyncOnce"],
-        "semel.claim": ["Claim", "Once"],
-        "semel._claims.finishing": ["Abandoned"],
-        "semel._claims.status": ["KeyStatus"],
-    }.items():
-        for name in names:
-            assert pickle.dumps(getattr(semel, name), 0).startswith(f"c{module}\n{name}\n".encode())
+def test_a_new_process_restores_classes_that_load_lazily(client):
+    import stripe
+
+    objects = [kind.construct_from({"id": "x"}, None) for kind in (stripe.PaymentIntent, stripe.checkout.Session)]
+    client.run("order", "k", lambda _: objects, request=1)
+    run("import semel, stripe; assert all(o.id for o in semel.Client().run('order', 'k', print, request=1).value)")
 
 
 @pytest.mark.slow

@@ -13,8 +13,8 @@ import semel
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from semel._http.contract import encoding, json_values
-from semel._http.options import Options, path_pattern
-from semel._stored.requests import Request
+from semel._http.options import path_pattern
+from semel._stored.former_requests import Request
 from semel.wsgi import IdempotencyMiddleware
 from werkzeug.test import Client as WsgiClient
 
@@ -35,7 +35,7 @@ def fingerprint(body, content_type=FORM, **headers):
         st.sampled_from([b"name", b"filename*=", b"idna''", b'"', b";", b"=", b"\r\n", b"--b"]) | st.binary(max_size=3)
     )
 )
-def test_any_body_has_a_legacy_fingerprint(pieces):
+def test_any_body_has_a_former_fingerprint(pieces):
     body = b"--b\r\nContent-Disposition: form-data; %s\r\n\r\nx\r\n--b--" % b"".join(pieces)
     for content_type in [FORM, "application/json", "multipart/form-data; boundary=b"]:
         assert fingerprint(body, content_type) != fingerprint(body.replace(b"\nx", b"\ny"), content_type)
@@ -57,14 +57,6 @@ def test_path_templates_of_every_framework():
         )
 
 
-def test_options_that_release_0_2_0_accepted_still_start():
-    headers = [f"x-{number}" for number in range(40)]
-    sizes = {"body_bytes_max": 2e9, "buffer_bytes_max": float("inf"), "outcome_bytes_max": 8 << 20, "wait_s": 900}
-    lists = {"fingerprint_headers": iter(headers), "record_headers": {"Proxy-Connection"}, "release": range(400, 500)}
-    settings = Options({**sizes, **lists}).settings
-    assert (settings.fingerprint_headers, settings.outcome_bytes_max) == (headers, 3 << 20)
-
-
 def test_bad_options_are_refused_at_start():
     bad = {
         "principal": "x-user",
@@ -75,6 +67,9 @@ def test_bad_options_are_refused_at_start():
         "duplicate_window_s": 0,
         "fingerprint_without": ["/at"],
         "release": [200],
+        "body_bytes_max": 2e9,
+        "wait_s": 900,
+        "key_header": "x-key",
         "record_headers": ["Set-Cookie"],
     }
     for name, value in bad.items():
@@ -181,7 +176,7 @@ class Engine(ClientTest):
 
     def test_a_response_that_is_not_durable_is_not_sent(self):
         self.serve()
-        with mock.patch.object(self.client.records, "complete", side_effect=semel.TimedOut(1)):
+        with mock.patch("semel._attempt.reports.Report.deliver", side_effect=semel.TimedOut(1)):
             problem = self.post().json
         self.assertEqual((problem["code"], problem["effect"]), ("outcome_indeterminate", "unknown"))
         self.assertEqual(self.post().headers["idempotent-replayed"], "true")

@@ -1,4 +1,4 @@
-"""The examples of the README and of the legacy page are run, and print what those say."""
+"""The examples of the README and of the SDK's page are run, and print what those say."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class Readme(WithNode):
         blocks = re.findall(r"^```python\n(.*?)^```\n(?:\nIt prints\n\n```\n(.*?)^```\n)?", PAGES, re.S | re.M)
         # `check-package` runs this without any framework. test_docs.py runs the other examples too.
         blocks = [one for one in blocks if not re.search(r"django|fastapi|flask|celery|powertools", one[0])]
-        self.assertEqual(len(blocks), 8)
+        self.assertEqual(len(blocks), 9)
         directory = tempfile.TemporaryDirectory()
         self.addCleanup(directory.cleanup)
         self.addCleanup(os.chdir, os.getcwd())

@@ -131,9 +131,6 @@ class Suite:
             if mode == "durable":
                 self.durable = self.durable or layer.client.durable(self.operation)(layer.native(in_step))
                 return await resolved(self.durable(key="k", principal="ann"))
-            if mode == "step":
-                done = layer.client.run(self.operation, "k", layer.native(in_step), request=request, steps=True)
-                return (await resolved(done)).value
             async with layer.options() as options:
                 done = layer.receipts.run(self.operation, "k", layer.native(function), request=request, **options)
                 return (await resolved(done)).value
@@ -148,7 +145,7 @@ class Suite:
         layer_with = functools.cache(functools.partial(self.connect, self.url))
         for case in self.cases("transactions"):
             self.layer = layer_with(case.get("isolation"))
-            for mode in case.get("modes", ["bare", "receipt", "step", "durable"]):
+            for mode in case.get("modes", ["bare", "receipt", "durable"]):
                 with self.subTest(case["name"], mode=mode):
                     self.check_transaction(case, mode)
 
@@ -156,7 +153,7 @@ class Suite:
         self.reset()
         changes, value, error = case.get("with_semel", {}), None, None
         # Semel does not repeat a transaction that the application has opened.
-        is_as_bare = mode == "bare" or (self.layer.joins and changes.get("error") == "none")
+        is_as_bare = mode == "bare" or (self.layer.joins and "events" in changes and changes.get("error") != "any")
         expected = {**case["expect"], **({} if is_as_bare else changes)}
         try:
             value = self.call(mode, case["do"], "first")
@@ -283,17 +280,12 @@ class LockTimeout(ClientTest):
         receipts = Receipts(self.client, database, table=table, lock_timeout_s=0.05)
         headers = {"Semel-Fence": "1", "Semel-Downstream-Key": f"sml_{'a' * 40}", "Semel-Fingerprint": "00" * 32}
 
-        def in_step(steps):
-            return steps.transaction("write", receipts, must_not_run)
-
         with psycopg.connect(url) as rival:
             rival.execute(f"LOCK TABLE {table} IN SHARE MODE")
             with pytest.raises(psycopg.errors.LockNotAvailable):
                 receipts.run(self.operation, "receipt", must_not_run, request=1)
             with pytest.raises(psycopg.errors.LockNotAvailable):
                 receipts.commit(headers, must_not_run)
-            with pytest.raises(psycopg.errors.LockNotAvailable):
-                self.client.run(self.operation, "step", in_step, request=1, steps=True)
             rival.execute(f"DROP TABLE {table}")
 
     def test_a_durable_step_has_the_lock_timeout_after_its_first_statement(self):

@@ -19,7 +19,9 @@ import psycopg
 import pytest
 import semel
 from semel import receipts
+from semel._stored.fingerprints import Parameters
 from semel.consumer import consume
+from semel.records import MISSING
 from semel.resolver import Question
 
 from . import shops
@@ -52,7 +54,10 @@ class Cases(WithShop):
 
     def test_a_handler_that_commits_and_then_fails_does_not_run_again(self):
         self.assertRaises(KeyError, self.order, raising(KeyError()), "COMMIT")
-        self.assertRaises(semel.NotStored, self.order)
+        if self.kind is shops.SQLiteShop:  # Its connection ignores that commit, so nothing was written.
+            self.assertEqual((self.orders(), self.order().value), (0, "retry"))
+        else:
+            self.assertRaises(semel.NotStored, self.order)
         self.assertEqual(self.orders(), 1)
 
 
@@ -145,7 +150,7 @@ class Psycopg(PostgresCases, ClientTest):
     def test_recovery_makes_only_the_calls_of_an_owner(self):
         self.abandoned()
         with mock.patch.object(self.client.transport, "post", wraps=self.client.transport.post) as post:
-            self.order(lease_s=60, on_lapse="hold", keep_request=True)
+            self.order(lease_s=60, keep_request=True)
         self.assertEqual([call.args[0] for call in post.mock_calls], ["/v1/claim", "/v1/begin", "/v1/complete"])
 
     def test_the_tombstone_is_the_version(self):
@@ -244,7 +249,7 @@ class SQLite(Cases, ClientTest):
             self.order()
             self.clean_up_everything()
             now = getattr(time, clock)
-            moved = later.enter_context(mock.patch("semel._attempt.timers.time", wraps=time))
+            moved = later.enter_context(mock.patch("semel._attempt.driver.time", wraps=time))
             setattr(moved, clock, lambda: now() + 3600)
         return sqlite3.connect(self.url)
 
@@ -328,26 +333,20 @@ class TypedRequests(WithShop, ClientTest):
                 retry(Order())
                 self.assertEqual(self.orders(), 1)
 
-    def test_a_recovering_step_reads_its_own_record(self):
-        def checkout(steps):
-            return steps.transaction("order", self.shop.receipts, lambda tx: self.shop.insert(tx, self.operation))
-
-        options = {"request": Order(), "principal": "alice", "steps": True, "wait_s": 30}
-        with mock.patch("semel.receipts._claimed.Claimed._complete", side_effect=KeyError):
-            self.assertRaises(KeyError, self.client.run, self.operation, "k", checkout, **options)
-        with mock.patch.object(self.client.records, "get", wraps=self.client.records.get) as get:
-            self.client.run(self.operation, "k", checkout, **options)
-        self.assertEqual(([call.args[0]["operation"] for call in get.mock_calls], self.orders()), (["order"], 1))
-
     def test_a_retry_may_spell_its_arguments_in_another_way(self):
-        def checkout(item, count=2, *, steps):
-            steps.transaction("order", self.shop.receipts, lambda tx: self.shop.insert(tx, self.operation))
+        def checkout(item, count=2):
+            pass
+
+        def call(*args, **kwargs):
+            parameters = Parameters(checkout)
+            self.order(
+                request=MISSING, fingerprint=parameters.fingerprints(args, kwargs, parameters.bind(args, kwargs), ())
+            )
 
         calls = [(["tea"], {}), ([], {"item": "tea"}), (["tea", 2], {})]
         for (first, retry), is_old in itertools.product(itertools.permutations(calls, 2), [False, True]):
             self.operation += "x"
-            call = self.client.idempotent(self.operation, key=lambda *_, **__: "k", steps=True, wait_s=30)(checkout)
-            with mock.patch("semel.receipts._claimed.Claimed._complete", side_effect=KeyError):
+            with mock.patch("semel.receipts._claimed.Claimed._report", side_effect=KeyError):
                 self.assertRaises(KeyError, call, *first[0], **first[1])
             if is_old:  # As release 0.4.0 wrote it.
                 digest = semel.Fingerprint.json({"args": first[0], "kwargs": first[1]}).hex

@@ -247,15 +247,15 @@ class Powertools(EntryPoint, RecoveryTest):
         self.assertIsInstance(caught.exception.__cause__, semel.Indeterminate)
 
 
-class RetakePolicy(RecoveryTest):
+class LapsedLease(RecoveryTest):
     def assert_held_until_resolved(self, call):
-        self.set_policy(on_lapse="retake", effect_ms_max=0)
+        self.set_policy(effect_ms_max=0)
 
         def crash(*_):
             [found] = self.client.records.list(operation=self.operation)
             self.key = found["record"]["key"]
             down.enter_context(mock.patch.object(self.client._reports, "add"))
-            down.enter_context(mock.patch.object(self.client.records, "call", side_effect=semel.TimedOut(1)))
+            down.enter_context(mock.patch.object(self.client.records, "_call", side_effect=semel.TimedOut(1)))
             raise TimeoutError
 
         with contextlib.ExitStack() as down, self.assertRaises((TimeoutError, semel.TimedOut)):
@@ -303,7 +303,6 @@ class Claims(RecoveryTest):
         with self.assertRaises(KeyboardInterrupt), self.claim(begun=True):
             raise KeyboardInterrupt
         self.assertRaises(semel.InProgress, self.claim)
-        self.assertRaises(semel.ConfigurationError, self.claim, on_lapse="hold")
 
     def test_the_error_says_whether_a_retry_runs(self):
         for method, advice in [("retry", "retry with the same key"), ("hold", "blocked")]:

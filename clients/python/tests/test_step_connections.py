@@ -43,7 +43,7 @@ def step(shop, function, key=None, fence=1):
     async def guard():
         pass
 
-    run = shop.receipts._new_step(None).run
+    run = shop.receipts._new_step(None).run_step
     return run_blocking(run(key or uuid.uuid4().hex, fence, [semel.Fingerprint.json(1)], work, guard))
 
 

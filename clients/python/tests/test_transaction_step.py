@@ -1,6 +1,7 @@
 """What a durable function's transaction step learns from the database, in each way that it can end."""
 
 import asyncio
+import collections
 import itertools
 from unittest import mock
 
@@ -14,6 +15,7 @@ from .databases import execute
 from .support import must_not_run, raising
 
 RESULT = semel.Outcome.json(200, 7)
+Ended = collections.namedtuple("Ended", "outcome receipt_fence error verdict")
 INSERT = text("INSERT INTO orders VALUES (1)")
 
 
@@ -35,7 +37,10 @@ class Shop:
             check()
 
         step = self.receipts._new_step(self.session)
-        return asyncio.run(step.run("k", fence or next(self.fences), [semel.Fingerprint.json(request)], work, guard))
+        ended = asyncio.run(
+            step.run_step("k", fence or next(self.fences), [semel.Fingerprint.json(request)], work, guard)
+        )
+        return Ended(ended.outcome, *ended[1:])
 
     def orders(self):
         return len(execute(self.path, "SELECT * FROM orders"))

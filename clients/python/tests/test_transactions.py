@@ -11,7 +11,6 @@ import pytest
 import semel
 from django.db import DatabaseError, connections, transaction
 from semel import receipts
-from semel._transport.bridge import run_blocking
 from semel.consumer import consume
 from semel.imports import import_rows
 from sqlalchemy import text
@@ -80,20 +79,14 @@ class Joining(WithShop):
         self.assertRaisesRegex(semel.ConfigurationError, "writes outside", self.order, self.other_writer())
         self.assert_orders(0, "absent")
 
-    def strictly(self, then, key="k", **options):
-        handler = self.shop.handler(self.operation, then)
-        return run_blocking(
-            self.shop.receipts._run(self.operation, key, handler, {"request": 1, **options}, strict=True)
-        )
-
-    def test_a_strict_run_refuses_a_write_through_another_engine_or_thread(self):
+    def test_a_run_refuses_a_write_through_another_engine_or_thread(self):
         other = self.kind(self.client, self.url)
         self.addCleanup(other.close)
-        self.assertRaisesRegex(semel.ConfigurationError, "writes outside", self.strictly, lambda: self.write_far(other))
+        self.assertRaisesRegex(semel.ConfigurationError, "writes outside", self.order, lambda: self.write_far(other))
         self.assert_orders(0, "absent")
-        self.strictly(int)
+        self.order(int)
         with self.transaction() as join:
-            self.strictly(int, "joined", **join)
+            self.order(int, key="joined", **join)
         self.assert_orders(2, "completed")
 
     def catch_and_insert(self, fail):
@@ -261,10 +254,10 @@ class SQLAlchemy(Joining):
     def flush(self, tx):
         tx.flush()
 
-    def test_a_strict_run_refuses_a_row_that_another_session_would_write_later(self):
+    def test_a_run_refuses_a_row_that_another_session_would_write_later(self):
         with self.transaction():
             self.assertRaises(
-                semel.ConfigurationError, self.strictly, lambda: self.shop.insert(self.session, self.operation)
+                semel.ConfigurationError, self.order, lambda: self.shop.insert(self.session, self.operation)
             )
         self.assert_orders(0, "absent")
 

@@ -23,12 +23,12 @@ import attrs
 import pydantic
 import pytest
 import semel
-from flask import request
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
+from semel._stored.classes import decode
 from semel._stored.fingerprints import fingerprint_of, fingerprints_of
-from semel._typed_results import result_of
-from semel._values.codec import decode, register
+from semel._stored.results import result_of
+from semel._values.codec import register
 from semel.imports import import_rows
 from semel.receipts import Receipts, Rollback, SQLite
 from werkzeug.datastructures import MultiDict
@@ -390,8 +390,7 @@ class Decorator(ClientTest):
             return []
 
         self.assertWarnsRegex(UserWarning, "cannot be stored", self.decorate, opaque)
-        for view in [lambda: 1, lambda order_id: request.json]:
-            self.assertWarnsRegex(UserWarning, "nothing to fingerprint", self.decorate, view)
+        self.assertWarnsRegex(UserWarning, "nothing to fingerprint", self.decorate, lambda: 1)
 
 
 def make_model(name, fields):
@@ -480,7 +479,7 @@ class AddedFields(ClientTest):
         receipts.create_table()
         old, new = make_model("Pay", {"coupon": None}), make_model("Pay", {"coupon": None, "note": None})
         with mock.patch(
-            "semel.receipts._claimed.Claimed._complete", lambda _, claim, outcome: claim._suspend("killed")
+            "semel.receipts._claimed.Claimed._report", lambda _, claim, ended: claim._give_up("unknown", "killed")
         ):
             receipts.run(self.operation, "k", lambda *_: "first", request=old())
         self.assertEqual(receipts.run(self.operation, "k", must_not_run, request=new()).value, "first")

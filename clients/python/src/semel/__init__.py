@@ -4,28 +4,24 @@
 
     client = semel.Client()
 
-    @client.durable("checkout")
-    def checkout(steps: semel.Steps, order: int) -> str:
-        charge = steps.resend("charge", lambda key: pay(order, key), within=23 * 3600)
-        steps.once("mail", lambda: send_mail(order), optional=True)
-        return charge
+    @client.idempotent("mail.welcome", key=lambda user: user)
+    def welcome(user: str) -> None:
+        send_mail(user)
 
-    client.start_worker()  # Finishes interrupted calls.
-    checkout(7, key=idempotency_key, principal=user_id)
-
-`semel.receipts` has the adapters for transaction steps, and `semel.testing` the test kit.
+`semel.fastapi`, `semel.django`, `semel.asgi` and `semel.wsgi` protect HTTP routes. For several effects, see `Client.durable`.
+`semel.receipts` has the adapters for your own database, and `semel.testing` the test kit.
 """
 
-import typing as _typing
-from importlib import import_module as _import_module
 from pkgutil import extend_path as _extend_path
 
-from ._claims.finishing import Abandoned
+from ._durable.checks import Found, NotFound
 from ._durable.steps import AsyncSteps, Steps
 from ._http.contract.failures import grpc_status, http_answer
+from ._http.key_status import KeyStatus
 from ._transport.telemetry import Event
 from ._values.recovery import downstream_uuid
-from .aio import AsyncClient
+from .aio import AsyncClaim, AsyncClient, AsyncOnce
+from .claim import Claim, Once
 from .client import Client, Done
 from .errors import (
     ClusterChanged,
@@ -55,41 +51,12 @@ from .fingerprint import Fingerprint, FingerprintError, Part
 from .outcome import Outcome
 from .records import Records, record_id
 
-if _typing.TYPE_CHECKING:
-    from ._claims.status import KeyStatus
-    from ._durable.checks import Found, NotFound
-    from .aio import AsyncClaim, AsyncOnce
-    from .claim import Claim, Once
-else:
-    # A plain durable function needs none of these, so they load on first use.
-    _MODULES = {
-        "AsyncClaim": ".aio",
-        "AsyncOnce": ".aio",
-        "Claim": ".claim",
-        "Found": "._durable.checks",
-        "KeyStatus": "._claims.status",
-        "NotFound": "._durable.checks",
-        "Once": ".claim",
-        "claim": ".claim",
-    }
-
-    def __getattr__(name):
-        if name not in _MODULES:
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        module = _import_module(_MODULES[name], __name__)
-        return globals().setdefault(name, module if name == "claim" else getattr(module, name))
-
-    def __dir__():
-        return sorted({*globals(), *_MODULES})
-
-
 # gRPC stubs generated from proto/ are the package `semel.v1`, in a directory of the application.
 __path__ = _extend_path(__path__, __name__)
 
 __version__ = "0.7.0"
 
 __all__ = [
-    "Abandoned",
     "AsyncClaim",
     "AsyncClient",
     "AsyncOnce",

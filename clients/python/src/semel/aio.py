@@ -5,31 +5,19 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Coroutine, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from ._attempt.async_keys import AsyncKeys
+from ._attempt.asynchronous import AsyncClaim, AsyncOnce
 from ._attempt.runner import AsyncRecords
 from ._durable.function import Durable
 from ._durable.host import Host
 from ._durable.worker import POLL_S, Worker
+from ._http.key_status import KeyStatus, ask, wake
 from ._stored.message_keys import MessageId
+from ._values import rules
 from .client import Client
 from .errors import ConfigurationError
-
-if TYPE_CHECKING:
-    from ._attempt.asynchronous import AsyncClaim, AsyncOnce
-else:
-
-    def __getattr__(name):
-        if name not in __all__:
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        from ._attempt import asynchronous
-
-        return getattr(asynchronous, name)
-
-    def __dir__():
-        return sorted({*globals(), *__all__})
-
 
 __all__ = ["AsyncClaim", "AsyncClient", "AsyncOnce", "AsyncRecords"]
 
@@ -37,6 +25,8 @@ __all__ = ["AsyncClaim", "AsyncClient", "AsyncOnce", "AsyncRecords"]
 AsyncRecords.__module__ = __name__
 
 CANCEL_S_MAX = 1.0
+#: How long the default client of middleware holds a response that it cannot record. Below web servers' usual time-outs.
+REPORT_S = 10.0
 
 R = TypeVar("R", bound=Coroutine[Any, Any, Any])
 
@@ -83,9 +73,32 @@ class AsyncClient(AsyncKeys):
         **label: object,
     ) -> int:
         """Makes waiting calls due now. See `Client.wake`."""
-        from ._http.key_status import wake
-
         return self._worker.note_due(await wake(self.records, operation, key, principal, formerly, label))
+
+    async def status(
+        self,
+        operation: str,
+        key: MessageId,
+        *,
+        principal: object = None,
+        tenant: object = None,
+        formerly: Sequence[str] = (),
+    ) -> KeyStatus:
+        """Tells what has become of a key, without running it. See `Client.status`."""
+        return await ask(self.records, "key-status", operation, key, principal, tenant, formerly)
+
+    async def cancel(
+        self,
+        operation: str,
+        key: MessageId,
+        *,
+        principal: object = None,
+        tenant: object = None,
+        formerly: Sequence[str] = (),
+        reason: str | None = None,
+    ) -> KeyStatus:
+        """Cancels a key. It has succeeded only if the answer's `state` is `cancelled`. See `Client.cancel`."""
+        return await ask(self.records, "cancel", operation, key, principal, tenant, formerly, reason)
 
     async def aclose(self) -> None:
         """Waits up to `drain_timeout_s` for running handlers and unsent reports, then closes the connections."""
@@ -122,3 +135,12 @@ class AsyncClient(AsyncKeys):
 
     async def __aexit__(self, *_: object) -> None:
         await self.aclose()
+
+
+def _for_middleware(client: Client | AsyncClient | None) -> AsyncClient:
+    client = client or Client(
+        deadline_s=rules.DEFAULT_STORE_TIMEOUT_MS / 1000,
+        attempt_s=rules.DEFAULT_STORE_ATTEMPT_MS / 1000,
+        report_s=REPORT_S,
+    )
+    return client if isinstance(client, AsyncClient) else AsyncClient(client)

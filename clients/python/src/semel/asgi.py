@@ -18,8 +18,7 @@ from ._http.recorder import Recorder
 from ._http.starlette_errors import instruct_error_page
 from ._introspection.error_handlers import observed
 from ._introspection.frames import is_created_by_starlette, precedes_route
-from ._values import rules
-from .aio import AsyncClient
+from .aio import AsyncClient, _for_middleware
 from .client import Client
 from .errors import ConfigurationError
 
@@ -48,7 +47,8 @@ class IdempotencyMiddleware:
         self._has_been_called = False
         try:
             self._options = Options(options)
-            self._engine = Engine(client, self._options, is_async=True, in_thread=asyncio.to_thread)
+            self._client = _for_middleware(client)
+            self._engine = Engine(self._client, self._options, is_async=True, in_thread=asyncio.to_thread)
             describe_application(app, self._options)
         except Exception as error:
             if not is_created_by_starlette():
@@ -66,11 +66,10 @@ class IdempotencyMiddleware:
             self._has_been_called = True
             describe_application(scope.get("app"), self._options)
         if scope["type"] == "lifespan":
-            return await self.app(scope, receive, draining(self._engine.client, send))
+            return await self.app(scope, receive, draining(self._client._drain, send))
         if scope["type"] != "http":
             return await self.app(scope, receive, send)
-        incoming = FromScope(scope)
-        engine = self._engine.at(incoming)
+        incoming, engine = FromScope(scope), self._engine
         try:
             if not engine.applies(incoming):
                 return await call_asgi(self.app, scope, receive, send)
@@ -79,8 +78,6 @@ class IdempotencyMiddleware:
                 if admitted is None:
                     await call_asgi(self.app, scope, starting_with(body, receive), send)
                 elif isinstance(admitted, Response):
-                    if incoming.unrendered and _may_filter(scope.get("app", self.app), scope):
-                        raise Problem(rules.PROBLEM_NOT_STORED)
                     await admitted.to_asgi(send)
                 else:
                     await self._run(scope, admitted, Channel(engine, admitted, scope, receive, send), body)
@@ -99,11 +96,3 @@ class IdempotencyMiddleware:
             instruct_error_page(scope, recorder.instructions)
             raise
         await channel.close()
-
-
-def _may_filter(app: Any, scope: Message) -> bool:
-    """Whether FastAPI might hide fields of what this request's handler returns."""
-    if not hasattr(app, "openapi"):
-        return False
-    route = next((one for one in app.routes if one.matches(dict(scope))[0].name == "FULL"), None)
-    return getattr(route, "response_model", object) not in (None, Any, dict, dict[str, Any])

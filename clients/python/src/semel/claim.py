@@ -6,9 +6,10 @@ from types import TracebackType
 from typing import Any, Dict, Mapping, Optional, Type, Union
 
 from ._attempt.answers import replayed_outcome
+from ._attempt.driver import Clock
 from ._attempt.owner import Owner
+from ._attempt.protocol import CALL
 from ._attempt.runner import ClaimSession
-from ._legacy.steps import RequestSteps
 from ._transport.bridge import ThreadLock, run_blocking
 from .outcome import Outcome
 
@@ -51,16 +52,13 @@ class Claim(Owner):
     when it is begun (something may have happened) and releases it when it is staged (nothing has started).
     """
 
-    def __init__(self, client: ClaimSession, record: Dict[str, Any], grant: Mapping[str, Any], sent_at: float) -> None:
-        super().__init__(client, client.records, ThreadLock(), record, grant, sent_at)
+    def __init__(self, client: ClaimSession, record: Dict[str, Any], grant: Mapping[str, Any], clock: Clock) -> None:
+        super().__init__(client, client.records, ThreadLock(), record, grant, clock)
         self._waits_for_commit = client._wait_for_commit
-
-    def _steps(self, is_async: bool) -> RequestSteps:
-        return RequestSteps(self, is_async)
 
     def begin(self) -> None:
         """Says that an effect is about to start. Repeating it is fine. Where it raises, nothing may be started."""
-        run_blocking(self._begin())
+        run_blocking(self._enter(True))
 
     def start(self) -> None:
         """Begins, or gives the claim back: nothing was started, whatever became of the begin, so the owner can say so."""
@@ -68,7 +66,7 @@ class Claim(Owner):
 
     def renew(self) -> None:
         """Extends the lease at once; it is renewed by itself as well."""
-        run_blocking(self._renew(self._records))
+        run_blocking(self._renew(CALL, self._records))
 
     def checkpoint(self, name: str, data: bytes) -> None:
         """Keeps a recovery point for whoever takes over or investigates. Begins as well."""
@@ -91,12 +89,12 @@ class Claim(Owner):
     def release(self, evidence: str) -> None:
         """States that no effect happened and none can happen any more, and how that is known. If this attempt is
         `recovering`, the record stays, and only the same request can run again."""
-        run_blocking(self._report("release", evidence=evidence))
+        run_blocking(self._report("no_effect", evidence))
 
     def suspend(self, reason: str, *, in_flight: bool = False, ended: bool = False) -> None:
         """Makes the record indeterminate. Pass `in_flight=True` after a timeout: the request may still take effect.
         Add `ended=True` if your own code has stopped, so that `on_failure="retry"` need not wait."""
-        run_blocking(self._report_failure(reason, in_flight, ended))
+        run_blocking(self._report("unknown", reason, in_flight=in_flight, ended=ended))
 
     def __enter__(self) -> Claim:
         return self

@@ -5,7 +5,6 @@ Everything here may be used by many threads at once. After a fork the child open
 
 from __future__ import annotations
 
-import inspect
 import os
 import ssl
 import time
@@ -13,38 +12,37 @@ import uuid
 import warnings
 from contextlib import contextmanager
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any, Callable, Dict, Iterable, Iterator, Mapping, Optional, Sequence, Tuple, TypeVar, Union
+from typing import Any, Callable, Dict, Iterable, Iterator, Mapping, Optional, Sequence, Tuple, TypeVar, Union
 
+from ._attempt.ambient import uncommitted
 from ._attempt.async_keys import AsyncKeys
-from ._claims.finishing import OLDER_THAN_S, Abandoned
-from ._values.signatures import refuse_generator
+from ._attempt.claiming import claim_key
+from ._attempt.decorator import decorator
+from ._http.key_status import KeyStatus, ask, wake
+from ._stored.kept import identify
+from ._values.signatures import check_plain
 from ._attempt.timers import Renewals
-from ._durable.steps import Steps
 from ._durable.context import ContextHook, checked
 from ._durable.function import Durable
 from ._durable.host import Host
 from ._durable.worker import Worker
-from ._stored.results import NOT_STORED, Done
-from ._transport.telemetry import Event, Telemetry, code_of
+from ._stored.results import Done
+from ._transport.telemetry import Event, Telemetry
 from ._transport.blocking import Transport
-from ._transport.bridge import resolved, run_blocking, running_loop
+from ._transport.bridge import run_blocking, running_loop
 from ._transport.cluster import Cluster
 from ._transport.nodes import Nodes
 from ._transport.outage import Outage
 from ._attempt.reports import ReportQueue, name_of
 from ._transport.retry import Budget
 from ._transport.settings import endpoints_and_tls, flag
-from ._values.former import former_identities, with_former_request
 from ._stored.message_keys import MessageId
-from ._values.recovery import check_recovery, check_service
+from ._values.recovery import check_recovery, check_service, refuse_options
+from .claim import Claim, Once, found
 from .errors import ConfigurationError
 from .fingerprint import Fingerprint
 from .outcome import Outcome
-from .records import MISSING, Answer, Commands, Records, prints, record_id
-
-if TYPE_CHECKING:
-    from ._claims.status import KeyStatus
-    from .claim import Once
+from .records import MISSING, Answer, Records, record_id
 
 __all__ = ["Client", "Done"]
 
@@ -194,7 +192,6 @@ class Client:
         lease_s: Optional[float] = None,
         wait_s: float = 0.0,
         begun: bool = False,
-        on_lapse: Optional[str] = None,
         labels: Optional[Mapping[str, str]] = None,
         first_sent_at: Optional[str] = None,
         replay_s: Optional[int] = None,
@@ -205,10 +202,8 @@ class Client:
         service: Optional[str] = None,
         formerly: Sequence[str] = (),
         reserve_former: bool = True,
-        never_retake: bool = False,
         created_at: Union[datetime, float, str, None] = None,
-        _steps: bool = False,
-        _step_of: Optional[Mapping[str, Any]] = None,
+        **internal: Any,
     ) -> Once:
         """Claims a record, to be driven by hand: the guard is staged, and `begin` comes before the first effect. Its lease
         is renewed in the background until it is reported or closed.
@@ -220,8 +215,7 @@ class Client:
         `on_failure` says whether the next claim runs after an exception or a crash; the default is the policy's. `"hold"`:
         not until the key is resolved. `"resend"`: at once, for the `resend_for_s` that the provider remembers the downstream
         key. `"retry"`: once this attempt has ended. `"receipt"`: at once, because you write and check receipts.
-        `keep_request` stores `request` for the resolver while the record is open. `never_retake` ignores a policy's
-        `on_lapse=retake`, but not its `on_failure`.
+        `keep_request` stores `request` for the resolver while the record is open.
 
         `formerly` lists earlier names of the operation: a key that ran under one does not run again. `reserve_former` also
         keeps code that still uses those names from running a key that ran under this one.
@@ -231,90 +225,41 @@ class Client:
 
         Raises `Conflict`, `InProgress`, `Indeterminate` or `Expired` where the key isn't free.
         """
-        from ._attempt.after_commit import uncommitted
-        from ._stored.kept import identify
-        from .claim import Claim, Once, found
-
+        follows_answer = internal.pop("_follows_answer", False)
+        refuse_options(internal)
         if wait_s > 0 and running_loop() is not None:
             warnings.warn("wait_s blocks the running event loop; use semel.AsyncClient", RuntimeWarning, stacklevel=2)
         fingerprints, kept_request = identify(request, fingerprint, ignore, keep_request)
         earlier = uncommitted((self, name_of(self.named(record_id(operation, key, principal, tenant)))))
-        record, answer, sent_at = run_blocking(
-            self._claim(
+        record, answer, clock = run_blocking(
+            claim_key(
+                self,
                 self.records,
                 record_id(operation, key, principal, tenant),
                 fingerprints,
                 lease_s=lease_s,
                 wait_s=0.0 if earlier else wait_s,
                 begun=begun,
-                on_lapse=on_lapse,
                 on_failure=on_failure,
                 resend_for_s=resend_for_s,
                 kept_request=kept_request,
                 service=service,
                 formerly=formerly,
                 reserve_former=reserve_former,
-                never_retake=never_retake,
                 labels=labels,
                 first_sent_at=first_sent_at,
                 created_at=created_at,
                 replay_s=replay_s,
                 evidence_s=evidence_s,
-                _steps=_steps,
-                _step_of=_step_of,
+                _follows_answer=follows_answer,
             )
         )
         if answer.get("answer") == "new":
-            return Once(Claim(self, record, answer, sent_at))
+            return Once(Claim(self, record, answer, clock))
         if earlier and answer.get("answer") == "in_progress":
             # The same request has run in this transaction, so both calls commit or neither does.
             answer = {"answer": "completed", "outcome": earlier.to_wire()}
         return found(answer)
-
-    async def _claim(
-        self,
-        records: Commands[Any],
-        record: Mapping[str, Any],
-        fingerprints: Sequence[Fingerprint],
-        identities: Sequence[Mapping[str, Any]] = (),
-        /,
-        *,
-        lease_s: Optional[float] = None,
-        wait_s: float = 0.0,
-        begun: bool = False,
-        **options: Any,
-    ) -> Tuple[Dict[str, Any], Answer, float]:
-        """Sends a claim for either client. Returns the record's full id, the answer and the time of sending."""
-        from ._stored.fingerprints import before_added_fields
-
-        check_recovery(options, allow_receipt=True)
-        record = self.named(record)
-        if type(record.get("key")) is int or isinstance(record.get("key"), uuid.UUID):
-            record["key"] = str(record["key"])
-        renamed = former_identities(record, options.get("formerly"), options.pop("reserve_former", True))
-        options.update(fingerprints=fingerprints, formerly=[*identities, *renamed], _withdraws=True)
-        options.update(lease_ms=None if lease_s is None else int(lease_s * 1000), wait_ms=int(wait_s * 1000), staged=not begun)
-        sent_at = time.monotonic()
-        try:
-            answer = await resolved(records.claim(record, **options))
-            if answer.get("answer") == "conflict" and not options.get("_step_of") and (former := before_added_fields(fingerprints)):
-                # Only now, so that other claims don't pay for the lookup.
-                options["formerly"] = [*identities, *with_former_request(record, renamed, prints(former))]
-                answer = await resolved(records.claim(record, **options))
-            if answer.get("recovering") and not begun:
-                # The record is begun, but this attempt is not: its `begin` checks the resend window.
-                answer["phase"] = "staged"
-            if answer.get("steps"):
-                answer["phase"] = "begun"  # The store begins it with its first step.
-            if answer.get("answer") != "new":
-                self._telemetry.emit("run", "run", record.get("operation"), _result_of(answer), sent_at)
-            return record, answer, sent_at
-        except (TypeError, ValueError):
-            # Bad arguments: nothing was sent.
-            raise
-        except BaseException as error:
-            self._telemetry.emit("run", "run", record.get("operation"), code_of(error), sent_at)
-            raise
 
     @contextmanager
     def once(self, operation: str, key: str, **options: Any) -> Iterator[Once]:
@@ -336,20 +281,16 @@ class Client:
 
     def run(self, operation: str, key: str, handler: Callable[[Any], Any], **options: Any) -> Done:
         """Calls the handler if, and only if, the key is this attempt's. What it returns, an `Outcome` or a value, is
-        recorded before this returns. Options are those of `claim`. The handler gets the `Claim`, or with `steps=True` the
-        request's `Steps`.
+        recorded before this returns. Options are those of `claim`. The handler gets the `Claim`.
 
         Raises `NoEffect` as the handler did; `Unrecorded` with the outcome, if it happened and could not be recorded; what
         the handler raised, and then the record is indeterminate. Anything else means that the handler did not run.
         """
-        from ._legacy.steps import in_steps, replay
-
-        _check_plain(handler)
-        handler = in_steps(Steps, handler, options)
+        check_plain(handler)
         with self.once(operation, key, **options) as once:
             if once.claim is not None:
                 return run_blocking(once.claim._record(handler(once.claim)))
-            return replay(once.outcome, options)
+            return Done(once.outcome, True)
 
     def idempotent(
         self,
@@ -363,7 +304,7 @@ class Client:
 
         It takes plain and `async def` functions. `key` and `request` are called with the function's arguments and return
         the key and the request to fingerprint; the default request is all arguments except `self`. A function with a
-        parameter `claim` gets the claim. With `steps=True` it has a parameter `steps` instead.
+        parameter `claim` gets the claim.
         The call returns `Done.value`, or the `Outcome` if the function returned one.
 
         It does not matter whether an argument is positional, named or left at its default. Two classes with the same
@@ -378,30 +319,7 @@ class Client:
 
         In a Celery task, `self.retry()` counts as a failure, and `self.retry(exc=NoEffect(...))` frees the key.
         """
-        from ._attempt.decorator import decorator
-
         return decorator(AsyncKeys(self), operation, key, request, options)
-
-    def finish(
-        self, operation: str, function: Callable[[Abandoned, Steps], Any], *, older_than_s: float = OLDER_THAN_S
-    ) -> int:
-        """Finishes the requests of this operation that stopped between their steps and were not retried. Call it now and
-        then, from any number of processes. Returns how many it has finished.
-
-        `function(abandoned, steps)` runs the same steps as the handler, and returns what a retry should get. The requests
-        need `keep_request=True`, and the token needs the permissions `reconcile` and `read_outcomes`.
-
-        A value is recorded as JSON with status 200; for another, return an `Outcome`. Give a route with path parameters
-        a fixed `operation`, so that its requests can be listed. A FastAPI route applies its status and `response_model`
-        to the value when it replays it.
-
-        `Declined`, or on a route a framework's HTTP error with a 4xx, ends the request. After any other error it waits
-        `older_than_s` times the number of its attempts.
-        """
-        from ._legacy.finishing import finish
-
-        _check_plain(function)
-        return run_blocking(finish(self, self, Steps, operation, function, older_than_s))
 
     # Durable functions.
 
@@ -440,8 +358,6 @@ class Client:
 
         It carries no message, so a repeated or forged wake costs only a look at the provider. It releases no held call.
         """
-        from ._http.key_status import wake
-
         return self._worker.note_due(run_blocking(wake(self.records, operation, key, principal, formerly, label)))
 
     # Asking and cancelling.
@@ -456,8 +372,6 @@ class Client:
         `principal` and `tenant` are what the route's options return. `principal` may be the user object if the route
         has the default principal of `semel.drf` or `semel.fastapi`. It is "" for a guest and for a route without users.
         """
-        from ._http.key_status import ask
-
         return run_blocking(ask(self.records, "key-status", operation, key, principal, tenant, formerly))
 
     def cancel(
@@ -475,8 +389,6 @@ class Client:
         It has succeeded only if the answer's `state` is `cancelled`. Name the key as for `status`. `reason` goes into
         the record's history.
         """
-        from ._http.key_status import ask
-
         return run_blocking(ask(self.records, "cancel", operation, key, principal, tenant, formerly, reason))
 
     # Ending.
@@ -508,16 +420,3 @@ class Client:
 
     def __exit__(self, *_: object) -> None:
         self.close()
-
-
-def _result_of(answer: Answer) -> str:
-    if answer.get("answer") != "completed":
-        return str(answer.get("answer"))
-    headers = (answer.get("outcome") or {}).get("headers") or {}
-    return "not_stored" if answer.get("not_stored") or NOT_STORED in headers else "replayed"
-
-
-def _check_plain(function: Callable[..., Any]) -> None:
-    if inspect.iscoroutinefunction(function):
-        raise ConfigurationError("handler: use semel.AsyncClient to run an async function")
-    refuse_generator(function)

@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING, Any
 from ._stored.message_keys import MessageId, message_key
 from ._stored.results import Done
 from ._transport.bridge import resolved
-from ._values.signatures import refuse_generator
+from ._values.signatures import check_plain, refuse_generator
 from .aio import AsyncClient
-from .client import Client, _check_plain
-from .errors import ConfigurationError, Conflict, Declined, Expired, Indeterminate, NotStored, RefusedAtLast, SemelError
+from .client import Client
+from .errors import ConfigurationError, Conflict, Expired, Indeterminate, NotStored, RefusedAtLast, SemelError
 from .fingerprint import FingerprintError
 
 if TYPE_CHECKING:
@@ -66,7 +66,7 @@ def consume(
     too large to keep, or if `first_sent_at` is older than the evidence window. Inside a transaction, act on the
     decision only after the commit.
     """
-    _check_plain(handler)
+    check_plain(handler)
     if inspect.iscoroutinefunction(client.run):
         raise ConfigurationError("use consume_async with an async client")
     entered = False
@@ -79,8 +79,6 @@ def consume(
     try:
         return Decision(Action.ACK, done=client.run(operation, message_key(key), handle, **options))
     except Exception as error:
-        if isinstance(error, Declined) and options.get("steps"):
-            return Decision(Action.ACK, error=error)
         return _decide(error, entered, dead_letter_indeterminate)
 
 
@@ -107,8 +105,6 @@ async def consume_async(
     try:
         return Decision(Action.ACK, done=await client.run(operation, message_key(key), handle, **options))
     except Exception as error:
-        if isinstance(error, Declined) and options.get("steps"):
-            return Decision(Action.ACK, error=error)
         return _decide(error, entered, dead_letter_indeterminate)
 
 

@@ -16,7 +16,7 @@ from django.utils.module_loading import import_string
 
 from ._attempt import orm_writes as writes
 from ._http import rest
-from ._http.adapters import async_client, response_to
+from ._http.adapters import response_to
 from ._http.contract.identity import Resolved
 from ._http.contract.problems import Problem
 from ._http.django_body import read_body
@@ -28,10 +28,10 @@ from ._http.options import Options
 from ._http.recorder import Recorder
 from ._http.relay import DRAIN_S_MAX, AsyncRelay, Relay
 from ._introspection import error_handlers, private
-from ._introspection.bytecode import runs_checks
-from ._stored import requests as legacy
+from ._stored import former_requests
 from ._transport.bridge import resolved, run_blocking
 from ._values import rules
+from .aio import _for_middleware
 from .errors import ConfigurationError
 
 __all__ = ["IdempotencyMiddleware"]
@@ -68,7 +68,7 @@ class IdempotencyMiddleware:
         self._is_async = iscoroutinefunction(get_response)
         if self._is_async:
             markcoroutinefunction(self)
-        self._client = async_client(_configured({})[0])
+        self._client = _for_middleware(_configured({})[0])
         self._engine_for = functools.cache(self._new_engine)
         self._ignored_methods = {"GET", "HEAD", "OPTIONS"}.difference(self._engine_for(None)[0].settings.methods)
         writes.hook()
@@ -103,7 +103,7 @@ class IdempotencyMiddleware:
         if native.method in self._ignored_methods:
             return await resolved(self._get_response(native))
         root, query = native.META.get("SCRIPT_NAME", ""), native.META.get("QUERY_STRING", "").encode()
-        decoded = legacy.Request(native.method, native.path, root, query, wsgi_headers(native.META))
+        decoded = former_requests.Request(native.method, native.path, root, query, wsgi_headers(native.META))
         incoming = FromEnviron(native, native.META, decoded)
         view = rest.view_of(native)
         plan = rest.Plan(view and rest.options_of(view.cls, getattr(view, "actions", None), native.method))
@@ -111,7 +111,6 @@ class IdempotencyMiddleware:
             return await resolved(self._get_response(native))
         native._semel_plan = plan
         engine, has_default_principal = self._engine_for(plan.options)
-        engine = engine.at(incoming)
         incoming.outer_principal = b"" if has_default_principal else None
         if view is None and self._is_for_rest_only:
             plan.is_skipped = True
@@ -121,7 +120,9 @@ class IdempotencyMiddleware:
         try:
             if not engine.applies(incoming):
                 return await resolved(self._get_response(native))
-            work = self._protect(engine, incoming, plan, claims_in_view=view is not None and runs_checks(view.cls))
+            work = self._protect(
+                engine, incoming, plan, claims_in_view=view is not None and private.runs_checks(view.cls)
+            )
             return await (_outlive_disconnect(asyncio.ensure_future(work)) if self._is_async else work)
         except Problem as problem:
             return _to_django(engine.refuse(incoming.sent, problem))
@@ -196,8 +197,6 @@ def _configured(overrides: Mapping[str, Any]) -> tuple[Any, dict[str, Any]]:
         options.pop("resend_for_s", None)
     if overrides.get("on_failure") == "receipt":
         options.pop("required", None)
-    if overrides.get("steps"):
-        options.update(on_failure=None, resend_for_s=None, required=None)
     options.update(overrides)
     if isinstance(principal := options.get("principal"), str) and "." in principal:
         options["principal"] = import_string(principal)

@@ -281,7 +281,7 @@ class NoEffect(SemelError):
 
 
 class Declined(SemelError):
-    """A definite refusal, such as a declined card. Raise it in a step, or in a function that has steps.
+    """A definite refusal, such as a declined card. Raise it in a durable function or one of its steps.
 
     It is stored like a result, so every later attempt gets it again. `data` is a JSON value of up to 16 KiB, which
     `http_answer` shows to the caller."""
@@ -452,7 +452,7 @@ class NotStored(NotOwned):
 
 
 _OWNERSHIP = frozenset(("stale_fence", "lease_lapsed", "wrong_state", "outcome_immutable"))
-_REFUSED_OPTION = re.compile(r"\b(on_failure|resend_for_s|steps)\b")
+_REFUSED_OPTION = re.compile(r"\b(on_failure|resend_for_s)\b")
 _REFUSED_LEVEL = re.compile(r"(items\[\d+\]\.claim\.)?needs_level\b")
 
 

@@ -1,6 +1,6 @@
-"""FastAPI support: `install(app, client)` turns the errors of durable functions into responses.
+"""FastAPI support. `install(app, client)` sets it up, and turns the errors of durable functions into responses.
 
-The legacy decorator `idempotent` protects a route instead, after its dependencies have authenticated the request:
+The decorator `idempotent` protects a route, after its dependencies have authenticated the request:
 
 - Put `@idempotent` directly above the function. Above `@app.post`, or without `install`, the route fails before it
   runs.
@@ -26,10 +26,10 @@ from typing import Any, TypeVar
 from fastapi import FastAPI, Request, Response
 from fastapi.concurrency import run_in_threadpool
 
-from ._http.adapters import async_client, call_asgi, draining
+from ._http.adapters import call_asgi, draining
 from ._http.contract.failures import http_answer
 from ._http.gateway import Message, Receive, Send
-from .aio import AsyncClient
+from .aio import AsyncClient, _for_middleware
 from .client import Client
 from .errors import Declined
 
@@ -43,7 +43,7 @@ def install(app: FastAPI, client: AsyncClient | Client | None = None) -> None:
 
     It also drains the client at shutdown, and gives it to the application's `idempotent` routes.
     """
-    shared = async_client(client)
+    shared = _for_middleware(client)
 
     @functools.cache
     def engine_for(options: Any) -> object:
@@ -54,7 +54,7 @@ def install(app: FastAPI, client: AsyncClient | Client | None = None) -> None:
     def middleware(app: Any) -> Any:
         async def call(scope: Message, receive: Receive, send: Send) -> None:
             scope["semel.engine_for"] = engine_for
-            await call_asgi(app, scope, receive, draining(shared, send) if scope["type"] == "lifespan" else send)
+            await call_asgi(app, scope, receive, draining(shared._drain, send) if scope["type"] == "lifespan" else send)
 
         return call
 
@@ -69,8 +69,7 @@ def install(app: FastAPI, client: AsyncClient | Client | None = None) -> None:
 def idempotent(**options: Any) -> Callable[[F], F]:
     """Runs the function directly below it at most once for each key. Takes the options of the middleware.
 
-    `principal` can also be `Depends(...)`, whose value is the user's id or has it as `id`. With `steps=True`, the
-    function's parameter `steps` gets a `Steps`, or an `AsyncSteps` if the function is async.
+    `principal` can also be `Depends(...)`, whose value is the user's id or has it as `id`.
     """
     from ._http.fastapi_route import idempotent
 

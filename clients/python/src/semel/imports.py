@@ -13,7 +13,8 @@ from typing import Any
 from ._attempt.ambient import open_connections
 from ._attempt.answers import describe, proves_no_effect
 from ._attempt.importer import Batch, Importer, ImportReport, Row, RowProblem
-from .client import Client, _check_plain
+from ._values.signatures import check_plain
+from .client import Client
 from .errors import ConfigurationError
 
 __all__ = ["ImportReport", "RowProblem", "import_rows"]
@@ -41,7 +42,7 @@ def import_rows(
     `principal`, `evidence_s`, `on_failure`, `resend_for_s`, `keep_request`, `service`, `formerly` and
     `reserve_former` are as in `Client.claim`.
     """
-    _check_plain(handler)
+    check_plain(handler)
     if isinstance(client, Client) and client._wait_for_commit and open_connections():
         raise ConfigurationError("a rollback would leave rows marked as imported; call import_rows outside atomic()")
 

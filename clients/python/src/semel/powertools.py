@@ -44,7 +44,7 @@ from ._introspection.frames import powertools_catcher
 from ._stored.results import NOT_STORED, not_stored
 from ._transport.bridge import run_blocking
 from ._transport.retry import Backoff
-from ._stored.kept import without_credentials
+from ._http.contract.names import without_credentials
 from ._values.recovery import check_recovery, check_time_function
 from .claim import Claim, Once
 from .client import Client
@@ -191,7 +191,7 @@ class SemelPersistenceLayer(BasePersistenceLayer):  # type: ignore[misc, unused-
                 request=without_credentials(event) if self._recovery["keep_request"] else MISSING,
                 labels=labels,
                 created_at=None if self._created_at is None else self._created_at(event),
-                never_retake=True,
+                _follows_answer=True,
                 replay_s=self.expires_after_seconds,
                 evidence_s=self.evidence_s,
                 **self._recovery,
@@ -237,22 +237,22 @@ class SemelPersistenceLayer(BasePersistenceLayer):  # type: ignore[misc, unused-
     def _update_record(self, data_record: DataRecord) -> None:
         claim = self._take(data_record.idempotency_key)
         body = (data_record.response_data or "").encode("utf-8")
-        run_blocking(claim._complete_or_omit(Outcome(200, body, "application/json")))
+        run_blocking(claim._complete(Outcome(200, body, "application/json"), may_omit=True))
 
     def _delete_record(self, data_record: DataRecord) -> None:
         claim = self._take(data_record.idempotency_key)
         exception: Optional[Exception] = getattr(self._raised, "exception", None)
         if exception is None:
-            run_blocking(claim._suspend("deleted"))
+            run_blocking(claim._give_up("unknown", "deleted"))
         elif powertools_catcher(exception) in ("_serialize_response", "save_success"):
             # The handler returned, so its effect happened, whatever the type of the exception.
             claim.complete(not_stored())
         elif powertools_catcher(exception) in ("_get_function_response", None) and proves_no_effect(
             exception, claim._claimed_at, self.no_effect
         ):
-            run_blocking(claim._free(claim._describe(exception)))
+            run_blocking(claim._report("no_effect", claim._describe(exception)))
         else:
-            run_blocking(claim._suspend(claim._describe(exception), ended=True))
+            run_blocking(claim._give_up("unknown", claim._describe(exception), ended=True))
 
     def _get_record(self, idempotency_key: str) -> DataRecord:
         operation, key = _identity(idempotency_key)

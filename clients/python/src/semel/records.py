@@ -16,13 +16,11 @@ from typing import Tuple, TypeVar, Union
 from urllib.parse import urlencode
 
 from ._transport.bridge import resolved, run_blocking, sleep
-from ._attempt.reports import name_of
-from ._attempt.proof import Granted
 from ._transport.retry import Repeats, Backoff, repeat
 from ._transport.session import Session
-from ._attempt.withdrawal import Tries, Withdrawal
+from ._transport.tries import Tries
 from ._values.recovery import MISSING
-from ._values.recovery import creation_time, resend_seconds
+from ._values.recovery import creation_time, refuse_options, resend_seconds
 from .errors import Refused, SemelError, clarified
 from .errors import refused as refusal_of
 from .fingerprint import Fingerprint
@@ -126,10 +124,8 @@ class Commands(Generic[R]):
         self._client._reports.wake()
         return answer
 
-    def _owner(self, verb: str, record: Mapping[str, Any], fence: str, fields: Mapping[str, Any], *, _repeats: Repeats = True, **kw: Any) -> R:
+    def _owner(self, verb: str, record: Mapping[str, Any], fence: str, fields: Mapping[str, Any], **kw: Any) -> R:
         body = {"record": self._client.named(record), "fence": str(fence), **fields}
-        if _repeats is not True:
-            return self._call(f"/v1/{verb}", body, True, kw.get("give_up"), for_claim=False, repeats=_repeats)
         return self.call(f"/v1/{verb}", body, owner=True, **kw)
 
     def claim(
@@ -143,7 +139,6 @@ class Commands(Generic[R]):
         lease_ms: Optional[int] = None,
         wait_ms: int = 0,
         staged: Optional[bool] = None,
-        on_lapse: Optional[str] = None,
         labels: Optional[Mapping[str, str]] = None,
         first_sent_at: Optional[str] = None,
         replay_s: Optional[int] = None,
@@ -155,16 +150,15 @@ class Commands(Generic[R]):
         kept_request: Optional[str] = None,
         formerly: Iterable[Mapping[str, Any]] = (),
         within: Optional[str] = None,
-        never_retake: bool = False,
         created_at: Union[datetime, float, str, None] = None,
-        _withdraws: bool = False,
-        _steps: bool = False,
-        _step_of: Optional[Mapping[str, Any]] = None,
-        _more: Optional[Mapping[str, Any]] = None,
+        _follows_answer: bool = False,
+        _send: Optional[Callable[[Answer, int], Coroutine[Any, Any, Answer]]] = None,
+        **unknown: Any,
     ) -> R:
         """May I? The answer's `answer` is `new`, `completed`, `in_progress`, `conflict`, `indeterminate` or `expired`.
         Without an attempt id one is made, so that every try is one and the same claim. If the answer has a `record`,
         later calls must name that one."""
+        refuse_options(unknown)
         client = self._client
         client.check_open()
         body: Dict[str, Any] = given(
@@ -174,16 +168,13 @@ class Commands(Generic[R]):
             attempt_id=attempt_id or str(uuid.uuid4()),
             lease_ms=lease_ms,
             staged=staged,
-            on_lapse=on_lapse,
             on_failure=on_failure,
             resend_for_s=resend_seconds(resend_for_s),
             service=client.service if service is None else service,
             kept_request=kept_request,
             formerly=list(formerly) or None,
             within=within,
-            steps=_steps or None,
-            step_of=_step_of,
-            never_retake=never_retake or None,
+            never_retake=_follows_answer or None,
             labels=None if labels is None else dict(labels),
             first_sent_at=first_sent_at,
             created_at=creation_time(created_at),
@@ -192,26 +183,13 @@ class Commands(Generic[R]):
             # An attempt that nobody waits for any more need not be applied.
             ttl_ms=int(client.attempt_s * 1000) if ttl_ms is None else ttl_ms,
         )
-        body.update(_more or {})
         if request is not MISSING:
             body["request"] = request
-        return self._run(self._claim(body, wait_ms, _withdraws))
+        return self._run(_send(body, wait_ms) if _send else self._claim(body, wait_ms, Tries()))
 
-    async def _claim(self, body: Dict[str, Any], wait_ms: int, withdraws: bool) -> Answer:
-        client, tries = self._client, Tries()
-        await client._reports.before_claim(body["record"], self._call_for_claim, self._sleep)
-        try:
-            answer = await self._await_answer(body, wait_ms, tries)
-            return Granted(answer, body) if "proof" in answer or answer.get("durable") else answer
-        except BaseException:
-            # The caller of a durable function gets `Pending`, so its claim stays for a worker.
-            is_call = body.get("durable") and not body.get("resumes")
-            if withdraws and tries.in_doubt and not is_call:
-                client._reports.add(Withdrawal(name_of(body["record"]), "release", body, client._telemetry.trace()))
-            raise
-
-    async def _await_answer(self, body: Mapping[str, Any], wait_ms: int, tries: Tries) -> Answer:
+    async def _claim(self, body: Mapping[str, Any], wait_ms: int, tries: Tries) -> Answer:
         client = self._client
+        await client._reports.before_claim(body["record"], self._call_for_claim, self._sleep)
         give_up = client.give_up()
 
         def attempt() -> Any:

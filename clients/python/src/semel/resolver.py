@@ -16,9 +16,9 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from ._http import gateway
+from ._stored.results import result_of
 from ._transport.bridge import resolved, run_blocking
 from ._transport.settings import read_secret
-from ._typed_results import result_of
 from ._values.recovery import downstream_uuid
 from .errors import ConfigurationError
 from .fingerprint import Fingerprint

@@ -6,9 +6,9 @@ every route that it wraps, so to set `on_failure` for one path, use the policy o
 
 - A `principal`, `tenant` or `operation` function returns a string, bytes, integer, UUID or None. Except with this
   module it may be async. `principal` can also be "shared", "anonymous" or {"fixed": NAME}.
-- `required` is True, or paths such as "/orders/{id}" and "/payments/*". `steps` takes such paths too.
+- `required` is True, or paths such as "/orders/{id}" and "/payments/*".
 - `key_from` is a dictionary such as {"json": "/id"}, or a list of them.
-- Durations are seconds or a `timedelta`. `wait_s`, `lease_s` and the byte limits are capped at the contract's limits.
+- Durations are seconds or a `timedelta`.
 
 `NoEffect` frees the key whatever the status, unless an earlier attempt failed. Another exception frees it only if your
 error handler answers 401, 403 or a status in `release`, because a 429 may be a provider's. The status alone decides
@@ -49,8 +49,9 @@ from ._http.options import Options
 from ._http.recorder import Recorder
 from ._http.relay import Relay
 from ._introspection.error_handlers import observed
-from ._stored import requests as legacy
+from ._stored import former_requests
 from ._transport.bridge import run_blocking
+from .aio import _for_middleware
 from .client import Client
 
 __all__ = ["IdempotencyMiddleware"]
@@ -65,7 +66,7 @@ class IdempotencyMiddleware:
 
     def __init__(self, app: Callable[..., Iterable[bytes]], client: Client | None = None, **options: Any) -> None:
         self.app = app
-        self._engine = Engine(client, Options(options), is_async=False)
+        self._engine = Engine(_for_middleware(client), Options(options), is_async=False)
         register_with_flask(app)
 
     def __call__(self, environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
@@ -74,9 +75,11 @@ class IdempotencyMiddleware:
             for name in ("SCRIPT_NAME", "PATH_INFO")
         )
         query = environ.get("QUERY_STRING", "").encode("latin-1")
-        decoded = legacy.Request(environ["REQUEST_METHOD"].upper(), root + path, root, query, wsgi_headers(environ))
+        decoded = former_requests.Request(
+            environ["REQUEST_METHOD"].upper(), root + path, root, query, wsgi_headers(environ)
+        )
         incoming = FromEnviron(environ, environ, decoded)
-        engine = self._engine.at(incoming)
+        engine = self._engine
         try:
             if not engine.applies(incoming):
                 return call_wsgi(self.app, environ, start_response)

@@ -8,10 +8,22 @@ from collections.abc import Mapping
 from typing import Any
 
 from .._stored.results import DECLINED, NOT_STORED, not_stored
+from .._transport.bridge import resolved
 from .._values.plain import dumps
 from .._values.unusable import UnusableResult
-from ..errors import Conflict, Declined, Expired, Indeterminate, InProgress, NoEffect, NotStored, ProtocolError
+from ..errors import (
+    Conflict,
+    Declined,
+    Expired,
+    Indeterminate,
+    InProgress,
+    NoEffect,
+    NotStored,
+    ProtocolError,
+    SemelError,
+)
 from ..outcome import Outcome
+from ..records import Answer, Commands
 from .runner import ClaimSession
 
 log = logging.getLogger("semel")
@@ -61,6 +73,15 @@ def body_of(outcome: Outcome) -> object:
 def outcome_without_body(error: NotStored) -> Outcome:
     found = error.answer.get("outcome") or {}
     return not_stored(found.get("status", 200), found.get("headers") or ())
+
+
+async def is_cancelled(records: Commands[Any], record: Answer) -> bool:
+    """For an owner that has lost this record. False if the store does not say."""
+    try:
+        answer = await resolved(records.call("/v1/key-status", {"record": records._client.named(record)}))
+    except SemelError:
+        return False
+    return bool(answer.get("state") == "cancelled")
 
 
 def describe(error: BaseException, client: ClaimSession) -> str:

@@ -1,15 +1,13 @@
-"""The methods of the asyncio client that work with a key. Each loads its implementation on first use."""
+"""The methods of the asyncio client that work with a key."""
 
 from __future__ import annotations
 
 import uuid
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
-from .._claims import finishing
-from .._durable.steps import AsyncSteps
-from .._stored.message_keys import MessageId
+from .._stored.kept import identify
 from .._stored.results import Done
 from .._transport.bridge import resolved
 from .._values.recovery import check_recovery
@@ -17,11 +15,10 @@ from .._values.signatures import refuse_generator
 from ..fingerprint import Fingerprint
 from ..records import MISSING, record_id
 from .answers import replayed_outcome
+from .asynchronous import AsyncClaim, AsyncOnce
+from .claiming import claim_key
+from .decorator import decorator
 from .runner import AsyncRunner
-
-if TYPE_CHECKING:
-    from .._claims.status import KeyStatus
-    from .asynchronous import AsyncOnce
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -43,18 +40,13 @@ class AsyncKeys(AsyncRunner):
         **options: Any,
     ) -> AsyncOnce:
         """Claims a key to drive by hand. See `Client.claim` for the options."""
-        from .._stored.kept import identify
-        from .asynchronous import AsyncClaim, AsyncOnce
-
         fingerprints, kept = identify(request, fingerprint, ignore, keep_request)
-        completions = options.pop("_completions", None)
-        record, answer, sent_at = await self.blocking._claim(
-            self.records, record_id(operation, key, principal, tenant), fingerprints, kept_request=kept, **options
+        name = record_id(operation, key, principal, tenant)
+        record, answer, clock = await claim_key(
+            self.blocking, self.records, name, fingerprints, kept_request=kept, **options
         )
         if answer.get("answer") == "new":
-            claim = AsyncClaim(self, record, answer, sent_at)
-            claim._completions = claim._completions or completions
-            return AsyncOnce(claim)
+            return AsyncOnce(AsyncClaim(self, record, answer, clock))
         return AsyncOnce(outcome=replayed_outcome(answer))
 
     @asynccontextmanager
@@ -71,14 +63,11 @@ class AsyncKeys(AsyncRunner):
 
     async def run(self, operation: str, key: str, handler: Callable[[Any], Any], **options: Any) -> Done:
         """Awaits the handler if the key is new, and records its result. See `Client.run`."""
-        from .._legacy.steps import in_steps, replay
-
         refuse_generator(handler)
-        handler = in_steps(AsyncSteps, handler, options)
         check_recovery(options)
         once = await self.claim(operation, key, **options)
         if once.claim is None:
-            return replay(once.outcome, options)
+            return Done(once.outcome, True)
         await once.claim.start()
         async with once.claim as claim:
             return await claim._record(await resolved(handler(claim)))
@@ -92,47 +81,4 @@ class AsyncKeys(AsyncRunner):
         **options: Any,
     ) -> Callable[[F], F]:
         """A decorator that runs the function at most once for each key. See `Client.idempotent`."""
-        from .decorator import decorator
-
         return decorator(self, operation, key, request, options)
-
-    async def finish(
-        self,
-        operation: str,
-        function: Callable[[finishing.Abandoned, AsyncSteps], Any],
-        *,
-        older_than_s: float = finishing.OLDER_THAN_S,
-    ) -> int:
-        """Finishes the requests with steps that nobody has retried. See `Client.finish`."""
-        from .._legacy.finishing import finish
-
-        return await finish(self, self.blocking, AsyncSteps, operation, function, older_than_s)
-
-    async def status(
-        self,
-        operation: str,
-        key: MessageId,
-        *,
-        principal: object = None,
-        tenant: object = None,
-        formerly: Sequence[str] = (),
-    ) -> KeyStatus:
-        """Tells what has become of a key, without running it. See `Client.status`."""
-        from .._http.key_status import ask
-
-        return await ask(self.records, "key-status", operation, key, principal, tenant, formerly)
-
-    async def cancel(
-        self,
-        operation: str,
-        key: MessageId,
-        *,
-        principal: object = None,
-        tenant: object = None,
-        formerly: Sequence[str] = (),
-        reason: str | None = None,
-    ) -> KeyStatus:
-        """Cancels a key. It has succeeded only if the answer's `state` is `cancelled`. See `Client.cancel`."""
-        from .._http.key_status import ask
-
-        return await ask(self.records, "cancel", operation, key, principal, tenant, formerly, reason)

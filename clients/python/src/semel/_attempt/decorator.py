@@ -5,17 +5,16 @@ from __future__ import annotations
 import contextlib
 import functools
 import inspect
+import sys
 import warnings
 from collections.abc import Callable
 from typing import Any, Protocol, TypeVar, cast
 
-from .._introspection.bytecode import reads_flask_request
 from .._stored.fingerprints import Parameters
 from .._stored.results import Done, unwrap
 from .._values.codec import register_result_of
 from .._values.recovery import check_recovery, check_time_function
 from .._values.signatures import refuse_generator
-from ..errors import ConfigurationError
 from .runner import ClaimSession
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -49,19 +48,16 @@ def decorator(
 
     def decorate(function: F) -> F:
         refuse_generator(function)
-        given_name = "steps" if options.get("steps") else "claim"
-        parameters = Parameters(function, given_name)
-        if given_name == "steps" and not parameters.takes_claim:
-            raise ConfigurationError("with steps=True, the function needs a parameter called `steps`")
+        parameters = Parameters(function)
         name = getattr(function, "__qualname__", operation)
-        if request is None and (parameters.is_empty or reads_flask_request(function)):
+        if request is None and parameters.is_empty:
             warnings.warn(_NO_REQUEST.format(name), stacklevel=2)
         if not register_result_of(function):
             warnings.warn(f"{name} returns a type that cannot be stored: retries will raise NotStored", stacklevel=2)
 
         def prepare(args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:
             def handler(claim: object) -> Any:
-                return function(*args, **kwargs, **({given_name: claim} if parameters.takes_claim else {}))
+                return function(*args, **kwargs, **({"claim": claim} if parameters.takes_claim else {}))
 
             bound = parameters.bind(args, kwargs)
             call = {"key": _apply(key, args, kwargs, bound), "handler": handler}
@@ -69,7 +65,8 @@ def decorator(
                 call["created_at"] = _apply(created_at, args, kwargs, bound)
             if request is not None:
                 return {**call, "request": _apply(request, args, kwargs, bound), "ignore": ignore}
-            if not (args or kwargs or parameters.is_empty or (bound and (bound.args or bound.kwargs))):
+            has_arguments = args or kwargs or (bound and (bound.args or bound.kwargs))
+            if not parameters.is_empty and (not has_arguments or _is_flask_view(function)):
                 warnings.warn(_NO_REQUEST.format(name), stacklevel=3)
             if options.get("keep_request"):
                 call["request"] = parameters.request(args, kwargs, bound)
@@ -88,6 +85,14 @@ def decorator(
         return cast(F, wrapper)
 
     return decorate
+
+
+def _is_flask_view(function: Callable[..., Any]) -> bool:
+    """Its arguments are only the parts of the path."""
+    if not (flask := sys.modules.get("flask")) or not flask.has_request_context():
+        return False
+    view = flask.current_app.view_functions.get(flask.request.endpoint)
+    return view is not None and inspect.unwrap(view) is inspect.unwrap(function)
 
 
 def _apply(

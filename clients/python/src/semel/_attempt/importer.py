@@ -15,20 +15,21 @@ from typing import Any, NamedTuple, TypeVar
 from .._stored.fingerprints import before_added_fields
 from .._stored.kept import identify
 from .._stored.message_keys import message_key
+from .._stored.results import result_of
 from .._transport.bridge import run_blocking
 from .._transport.retry import Backoff
 from .._transport.telemetry import continuing
-from .._typed_results import result_of
 from .._values.former import former_identities, located, with_former_request
 from .._values.recovery import check_recovery, check_time_function, creation_time, resend_seconds
-from ..client import Client
 from ..errors import ConfigurationError, Indeterminate, OwnershipLost, Refused, SemelError, Unrecorded, refused
 from ..fingerprint import Fingerprint, FingerprintError
 from ..outcome import Outcome
 from ..records import Answer, given, prints, record_id, statement
+from .driver import Clock
 from .proof import Granted, proof_of
+from .protocol import PAUSE_MS_MIN, Lease
 from .reports import Report, is_final, log_fields, name_of
-from .timers import RENEWAL_PAUSE_S_MIN, Lease, SuspendWatch
+from .runner import AsyncRunner, ClaimSession
 
 Row = TypeVar("Row")
 
@@ -125,7 +126,7 @@ class Item:
         return {verb: {"record": self.record, "fence": self.fence, **fields}}
 
 
-def _send(client: Client, commands: list[Answer], limit_s: float) -> list[Answer]:
+def _send(client: ClaimSession, commands: list[Answer], limit_s: float) -> list[Answer]:
     """A batch call. Items that fail with a retryable error are sent again, unchanged, for up to `limit_s`."""
     give_up, backoff = time.monotonic() + limit_s, Backoff()
 
@@ -149,10 +150,11 @@ def _send(client: Client, commands: list[Answer], limit_s: float) -> list[Answer
 class Batch:
     """Rows that this process owns. Their leases are renewed together until they are reported."""
 
-    def __init__(self, client: Client, items: list[Item], lease: Lease, watch: SuspendWatch) -> None:
+    def __init__(self, client: ClaimSession, items: list[Item], clock: Clock, lease_ms: int) -> None:
         #: The rows that are not reported yet.
         self.items = items
-        self._client, self._lease, self._watch = client, lease, watch
+        self._client = client
+        self._count_lease(clock, lease_ms)
         self._reported = self._has_failed = False
         #: The rows that the last call began, and when. The wall clock also counts a suspension of the machine.
         self._begun: set[Item] = set()
@@ -164,7 +166,10 @@ class Batch:
     @property
     def is_live(self) -> bool:
         """Whether enough of the lease is left to start an effect."""
-        return time.monotonic() < self._lease.last_start_at
+        clock, lease = self._lease
+        now, slept_ms = clock.read()
+        lease.shorten(now, slept_ms)
+        return now < lease.last_start_at
 
     def begin(self, item: Item) -> bool:
         """Whether the row may start. One call reports the rows before it, and begins it and those that may follow."""
@@ -186,7 +191,7 @@ class Batch:
 
     def confirm(self) -> None:
         """Renews the leases if they may have expired, and raises if that fails."""
-        if self._watch.may_have_expired(self._lease):
+        if not self.is_live:
             self._renew()
 
     def report(self) -> None:
@@ -245,18 +250,23 @@ class Batch:
     def _log_fields(self) -> list[str]:
         return [log_fields(item.record, item.fence, item.status) for item in self.items]
 
+    def _count_lease(self, clock: Clock, lease_ms: int) -> None:
+        lease = Lease()
+        lease.extend(clock.started_at * 1000, lease_ms)
+        self._lease = clock, lease
+
     def _schedule(self) -> None:
-        when = max(self._lease.renew_at, time.monotonic() + RENEWAL_PAUSE_S_MIN)
-        self._ticket = self._client.renewals.at(when, self._keep_alive)
+        at_ms = max(self._lease[1].renew_at, time.monotonic() * 1000 + PAUSE_MS_MIN)
+        self._ticket = self._client.renewals.at(at_ms / 1000, self._keep_alive)
 
     def _renew(self) -> None:
-        sent_at, items = time.monotonic(), self.items
+        clock, items = Clock(), self.items
         answers = _send(self._client, [item.command("renew", {}) for item in items], self._client.deadline_s)
         answers = answers[-len(self.items) :]  # The first ones may have been reported meanwhile.
         for answer in answers:
             if "refused" in answer:
                 raise refused(answer["refused"])
-        self._lease = Lease(sent_at, min(answer["renew"]["lease_ms"] for answer in answers))
+        self._count_lease(clock, min(answer["renew"]["lease_ms"] for answer in answers))
 
     def _keep_alive(self) -> None:
         if self._reported:
@@ -273,7 +283,7 @@ class Batch:
 
 @dataclass
 class Importer:
-    client: Client
+    client: ClaimSession
     operation: str
     key: Callable[[Any], object]
     request: Callable[[Any], Any] | None = None
@@ -294,7 +304,7 @@ class Importer:
     def run(
         self, rows: Iterable[Any], apply: Callable[[Batch], None], settle: Callable[[Item], float] | None = None
     ) -> ImportReport:
-        if not isinstance(self.client, Client):
+        if isinstance(self.client, AsyncRunner):
             raise ConfigurationError("imports are blocking: pass client.blocking, and call from asyncio.to_thread")
         if not 1 <= self.batch_size <= BATCH_ROWS_MAX:
             raise ConfigurationError(f"batch_size must be between 1 and {BATCH_ROWS_MAX}")
@@ -381,7 +391,7 @@ class Importer:
         self.client.check_open()
         for item in items:
             run_blocking(self.client._reports.before_claim(item.claimed, self.client.records.call))
-        watch, sent_at = SuspendWatch(), time.monotonic()
+        clock = Clock()
         sent = [self._claim(item) for item in items]
         answers = _send(self.client, [{"claim": body} for body in sent], self.client.deadline_s)
         owned, leases_ms, failure = [], [], None
@@ -407,7 +417,7 @@ class Importer:
                 if claim.get("held"):
                     item.detail = str(Indeterminate(claim))
         if owned:
-            batch = Batch(self.client, owned, Lease(sent_at, min(leases_ms)), watch)
+            batch = Batch(self.client, owned, clock, min(leases_ms))
             # A kill uses up an attempt of every recovering row that is claimed. So these are released and claimed
             # singly, or a row that always kills the process would get the rows after it held.
             singly = self.on_failure != "receipt" and sum(item.is_repeat for item in owned) > 1

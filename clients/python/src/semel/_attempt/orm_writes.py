@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any
 
-from .ambient import open_connections, used_connections
+from .ambient import used_connections
 
 #: Gets the SQLAlchemy or Django connection, before the statement runs. It refuses the write by raising.
 Observer = Callable[[Any], None]
@@ -60,18 +60,6 @@ def observing(observer: Observer) -> Iterator[None]:
         yield
     finally:
         _observers.reset(token)
-
-
-@contextmanager
-def joining_writes() -> Iterator[set[object]]:
-    """Collects the Django connections on which the block writes in a transaction that was open before it."""
-    written: set[object] = set()
-    if not (enclosing := set(open_connections())):
-        yield written
-        return
-    hook()
-    with observing(lambda connection: written.update(enclosing & {connection})):
-        yield written
 
 
 def note_receipt() -> None:

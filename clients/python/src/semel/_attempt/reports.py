@@ -19,9 +19,10 @@ from typing import Any, Protocol
 
 from .._stored.results import UNSTORABLE, not_stored
 from .._transport.bridge import resolved, run_blocking, sleep
-from .._transport.retry import Backoff
+from .._transport.retry import Backoff, Repeats
 from .._transport.telemetry import Telemetry, continuing, start_detached
 from ..errors import ConfigurationError, Refused, RefusedAtLast, SemelError
+from ..records import Commands
 from .proof import send_proving
 
 log = logging.getLogger("semel")
@@ -72,12 +73,12 @@ class Report:
     verb: str
     body: dict[str, Any]
     trace: Mapping[str, str]
-    #: For a release that must leave a `retake` record alone; see `Owner._free`.
-    unless_retake: bool = False
     #: For a `complete`: what proves its grant to a restored store.
     proof: Mapping[str, Any] = field(default_factory=dict)
     labels: Mapping[str, str] = field(default_factory=dict)
     queued_at: float = field(default_factory=time.monotonic)
+    #: Whether the store has refused the result, so that the body now completes the key without it.
+    is_omitted: bool = False
 
     def __str__(self) -> str:
         status = self.body.get("outcome", {}).get("status", self.verb)
@@ -86,23 +87,29 @@ class Report:
     def identity(self) -> tuple[str, str]:
         return self.verb, self.body["fence"]
 
-    async def send(self, call: Call) -> None:
-        if self.unless_retake:
-            if (await resolved(call("/v1/get", {"record": self.body["record"]}))).get("on_lapse") == "retake":
-                return
+    async def deliver(self, records: Commands[Any], give_up: float, repeats: Repeats, *, may_omit: bool) -> Any:
+        """The owner's own try. Returns the store's answer."""
+
+        def post(path: str, body: Mapping[str, Any]) -> Any:
+            return records._call(path, body, True, give_up, for_claim=False, repeats=repeats)
+
+        return await (self.send(post) if may_omit else self._post(post))
+
+    async def send(self, call: Call) -> Any:
         try:
-            await self._post(call, self.body)
+            return await self._post(call)
         except SemelError as error:
             if self.verb != "complete" or error.code not in UNSTORABLE:
                 raise
             log.warning("completing a key without its result (%s): %s", self, error)
-            outcome = not_stored(self.body["outcome"]["status"], self.body["outcome"].get("headers", ())).to_wire()
-            await self._post(call, {**self.body, "outcome": outcome})
+        outcome = not_stored(self.body["outcome"]["status"], self.body["outcome"].get("headers") or ())
+        self.body, self.is_omitted = {**self.body, "outcome": outcome.to_wire()}, True
+        return await self._post(call)
 
-    async def _post(self, call: Call, body: Mapping[str, Any]) -> None:
+    async def _post(self, call: Call) -> Any:
         proof = self.proof if self.verb == "complete" else {}
         labels = {"labels": self.labels} if self.labels and self.verb == "complete" else {}
-        await send_proving(lambda more: call(f"/v1/{self.verb}", {**body, **labels, **more}), proof)
+        return await send_proving(lambda more: call(f"/v1/{self.verb}", {**self.body, **labels, **more}), proof)
 
 
 class ReportQueue:
@@ -139,6 +146,7 @@ class ReportQueue:
 
     def add(self, report: Report) -> None:
         """Takes the report even if the queue is full: the limits stop new claims."""
+        report.queued_at = time.monotonic()
         size = len(json.dumps([report.body, report.proof, report.labels], default=str))
         with self._lock:
             others = self._by_name.get(report.claimed, ())
@@ -153,9 +161,6 @@ class ReportQueue:
             _drain_before_worker_exit()
             if not _start(self._work):
                 self._has_thread = False
-
-    def has(self, record: Mapping[str, Any]) -> bool:
-        return name_of(record) in self._by_name
 
     def wake(self) -> None:
         """Ends the backoff, because the store has answered."""
@@ -247,7 +252,8 @@ class ReportQueue:
         """Gives a withdrawal its second look. All that are queued when one starts to wait share that wait."""
         asked_at = time.monotonic()
         try:
-            return await report.send(call)
+            await report.send(call)
+            return
         except NoRecordYet:
             if self._no_record_at < report.queued_at:
                 self._no_record_at = time.monotonic()

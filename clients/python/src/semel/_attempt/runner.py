@@ -3,22 +3,24 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping
 from typing import Any, Protocol, TypeVar
 
 from .._stored.results import Done
 from .._transport.asynchronous import AsyncTransport
 from .._transport.session import Session
-from ..fingerprint import Fingerprint
 from ..records import Answer, Commands, Records, _services, given
+from .reports import ReportQueue
 from .timers import Renewals
 
 T = TypeVar("T")
 
 
 class ClaimSession(Session, Protocol):
+    principal: str | None
     records: Records
     renewals: Renewals
+    _reports: ReportQueue
     report_s: float
     deadline_s: float
     _context: Any
@@ -28,15 +30,6 @@ class ClaimSession(Session, Protocol):
     @property
     def cluster_id(self) -> str | None: ...
     def run(self, operation: str, key: str, handler: Callable[[Any], Any], **options: Any) -> Done: ...
-    async def _claim(
-        self,
-        records: Commands[Any],
-        record: Mapping[str, Any],
-        fingerprints: Sequence[Fingerprint],
-        identities: Sequence[Mapping[str, Any]] = (),
-        /,
-        **options: Any,
-    ) -> tuple[dict[str, Any], Answer, float]: ...
 
 
 class AsyncRunner:

@@ -1,8 +1,4 @@
-"""Tracks a lease's expiry on the client's clock, and schedules its renewals.
-
-The owner trusts no clock but its own monotonic one, and counts from before it sent the request that was granted: so its
-count always ends before the cluster's. It starts no effect after 95 % of it.
-"""
+"""Schedules the renewals of a client's leases."""
 
 from __future__ import annotations
 
@@ -15,53 +11,8 @@ from typing import Callable, Dict, List, Optional, Tuple
 
 from .._transport.telemetry import start_detached
 
-LEASE_PART_MAX = 0.95
-RENEWALS_PER_LEASE = 3
-RENEWAL_PAUSE_S_MIN = 0.1 / 3
 #: While timers are being set, their thread looks at them this often, so that setting one need not wake it.
 TICK_S = 0.02
-
-
-class Lease:
-    """A lease as its owner counts it, in seconds of the monotonic clock."""
-
-    def __init__(self, counted_from: float, granted_ms: int) -> None:
-        self.counted_from = counted_from
-        self.granted_s = granted_ms / 1000
-
-    @property
-    def ends_at(self) -> float:
-        return self.counted_from + self.granted_s
-
-    @property
-    def last_start_at(self) -> float:
-        return self.counted_from + self.granted_s * LEASE_PART_MAX
-
-    @property
-    def renew_at(self) -> float:
-        return self.counted_from + self.granted_s / RENEWALS_PER_LEASE
-
-    @property
-    def granted_ms(self) -> int:
-        return round(self.granted_s * 1000)
-
-    def extended(self, other: Lease) -> Lease:
-        """The later of the two: a renewal that was overtaken takes nothing away."""
-        return other if other.ends_at > self.ends_at else self
-
-
-class SuspendWatch:
-    """Detects a suspend of the machine, during which the wall clock advances and the monotonic one may not.
-
-    Create it before sending the claim.
-    """
-
-    def __init__(self) -> None:
-        self._offset_s = time.time() - time.monotonic()
-
-    def may_have_expired(self, lease: Lease) -> bool:
-        """Whether the lease is too far gone to start an effect, by either clock."""
-        return max(time.monotonic(), time.time() - self._offset_s) >= lease.last_start_at
 
 
 class Renewals:

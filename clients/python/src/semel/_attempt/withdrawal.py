@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
 from typing import Any
 
 from .._transport.bridge import resolved
-from .._transport.sharing import NOT_SENT
-from ..errors import NONE, ClusterChanged, SemelError
+from ..errors import SemelError
 from .reports import Call, NoRecordYet, Report, log_fields
 
 #: How long an unanswered claim is assumed to be on its way into the store's log.
@@ -16,23 +14,6 @@ IN_FLIGHT_S = 5
 #: Short, so that a repeated claim frees its key even if the release is lost.
 REPEAT_LEASE_MS = 100
 EVIDENCE = "the caller gave up before the claim was answered; nothing was started"
-
-
-class Tries:
-    """Notes whether a try of a claim may have been granted. A cancellation between tries does not say."""
-
-    in_doubt = False
-
-    async def make(self, post: Callable[..., Any], *args: object) -> Any:
-        try:
-            answer = post(*args)
-            return answer if type(answer) is dict else await resolved(answer)
-        except (TypeError, ValueError, ClusterChanged):  # Not sent, or not to this client's cluster.
-            raise
-        except BaseException as error:
-            was_held = vars(error).pop(NOT_SENT, False)
-            self.in_doubt |= not (was_held or (isinstance(error, SemelError) and error.effect == NONE))
-            raise
 
 
 class Withdrawal(Report):
@@ -46,15 +27,12 @@ class Withdrawal(Report):
 
     async def send(self, call: Call) -> None:
         is_recent = time.monotonic() - self.queued_at < IN_FLIGHT_S
-        if (self.body.get("staged") or self.body.get("steps")) and not is_recent:
+        if (self.body.get("staged") or self.body.get("resumes")) and not is_recent:
             return  # Its lease frees the key.
         grant = await self._find_grant(call, is_recent)
-        if grant is None:
-            return
-        may_be_retake = grant["attempt"] > 1 and not grant.get("on_failure")
-        if not (may_be_retake and grant.get("checkpoint")):
+        if grant is not None:
             body = {"record": grant.get("record") or self.body["record"], "fence": grant["fence"], "evidence": EVIDENCE}
-            await Report(self.claimed, self.verb, body, self.trace, may_be_retake).send(call)
+            await Report(self.claimed, self.verb, body, self.trace).send(call)
 
     async def _find_grant(self, call: Call, is_recent: bool) -> Any:
         """Reads first, because a repeat could take over from another attempt."""
@@ -69,9 +47,9 @@ class Withdrawal(Report):
             return record if is_own and record.get("state") in ("in_progress", "indeterminate") else None
         if not is_recent:
             raise NoRecordYet
-        # A step cannot be staged, and the store stages a request with steps by itself.
+        # Neither a step nor a worker's claim can be staged.
         if self.body.get("step_of") or self.body.get("resumes"):
             return None
-        repeat = {**self.body, "staged": not self.body.get("steps"), "lease_ms": REPEAT_LEASE_MS}
+        repeat = {**self.body, "staged": True, "lease_ms": REPEAT_LEASE_MS}
         answer = await resolved(call("/v1/claim", repeat))
         return answer if answer.get("answer") == "new" and not answer.get("nested") else None

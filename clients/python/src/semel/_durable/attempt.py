@@ -1,4 +1,4 @@
-"""Drives the protocol through one attempt, with threads or with asyncio."""
+"""Drives an attempt with steps, with threads or with asyncio."""
 
 from __future__ import annotations
 
@@ -6,17 +6,17 @@ import asyncio
 import logging
 import os
 import threading
-import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from contextvars import ContextVar
 from math import inf
 from typing import Any, NoReturn
 
-from .._attempt.answers import describe, has_ended, proves_no_effect
+from .._attempt.answers import describe, has_ended, is_cancelled, proves_no_effect
+from .._attempt.driver import Clock, Driver
 from .._attempt.protocol import CALL, Action, Kind, Protocol
 from .._attempt.reports import is_final, log_fields
-from .._transport.bridge import run_blocking, running_loop
-from .._transport.telemetry import code_of, continuing
+from .._transport.bridge import running_loop
+from .._transport.telemetry import code_of
 from .._values.former import located
 from ..errors import (
     ConfigurationError,
@@ -37,7 +37,7 @@ from ..records import Answer, Commands
 from .calls import pending
 from .host import Host
 from .lane import Lane
-from .writes import Writes
+from .writes import Answered, Writes
 
 log = logging.getLogger("semel")
 
@@ -46,6 +46,8 @@ CARRIED_BYTES_MAX = 16 << 10
 #: The turns of the event loop in which the code after a result reaches its next step. Each task between takes two.
 TURNS = 16
 POLL_S = 0.01
+#: The operation of the step that stands for an inner call.
+LINK = "semel.call"
 
 #: The attempt whose code is running, and the step whose function that is.
 current: ContextVar[tuple[Attempt, Lane | None] | None] = ContextVar("semel.attempt", default=None)
@@ -74,30 +76,31 @@ def _is_refusal_group(error: BaseException) -> bool:
     return all(isinstance(one, Declined) or _is_refusal_group(one) for one in members)
 
 
-class Attempt:
-    """Any thread may report an event. Nothing waits for I/O under the lock."""
-
+class Attempt(Driver):
     _loop: asyncio.AbstractEventLoop | None = None
-    _timer, _timer_at, _turns = 0, inf, 0
+    _turns = 0
     #: The first error, and the step that had it.
     _failure: tuple[Exception, str | None] | None = None
 
-    def __init__(self, host: Host, claim: Answer, grant: Answer, sent_at: float) -> None:
+    def __init__(self, host: Host, claim: Answer, grant: Answer, clock: Clock) -> None:
         self.host, self.pid, self.thread, outer = host, os.getpid(), 0, current.get()
         # A call inside a step is part of that step, which a worker finishes before it hands over.
         self.is_worker: bool = "resumes" in claim or bool(outer and outer[0].is_worker and not outer[1])
         self.call = call = Lane(host, CALL, located(claim["record"], grant))
-        call.claim, call.grant, call.since = claim, grant, sent_at
+        call.claim, call.grant, call.since = claim, grant, clock.started_at
+        earlier = (*grant.get("order", ()), *grant.get("earlier_steps", ()))
+        self.earlier_links = {step_id(one) for one in earlier if one["operation"] == LINK}
         self.protocol = Protocol(
             [step_id(one) for one in grant.get("order", ())],
+            self.earlier_links,
             is_first=grant.get("takes_reads") is True,
             has_result=grant.get("nested") is True,
             settles=bool(host.runner),
             patience_ms=host.blocking.deadline_s * 1000,
         )
-        self._lanes, self._lock = {CALL: call}, threading.Lock()
+        super().__init__(host.blocking, self.protocol, clock)
+        self._lanes = {CALL: call}
         self.writes = Writes(self._lanes)
-        self._wall_offset_s = time.time() - time.monotonic()
         host.attempts.add(self)
 
     async def run(self, function: Callable[[], Awaitable[Outcome]]) -> Outcome:
@@ -105,7 +108,7 @@ class Attempt:
         call, client = self.call, self.host.blocking
         self._function, self._loop = function, running_loop() if self.host.runner else None
         self.thread, self._task = threading.get_ident(), self._loop and asyncio.current_task()
-        self.writes.trace = client._telemetry.trace()
+        self._trace = self.writes.trace = client._telemetry.trace()
         client._reports.running[self] = self.thread
         try:
             self._tell(Protocol.start, call.since * 1000, call.grant["lease_ms"])
@@ -156,12 +159,6 @@ class Attempt:
         """No further step starts, and the call is due at once."""
         self.protocol.hand_over()  # It leads to no action and takes no lock, so a signal handler can call it.
 
-    async def check_lease(self, lane: Lane) -> None:
-        """Raises if a running step has been taken over. A suspended machine's monotonic clock may stand still."""
-        now_s = max(time.monotonic(), time.time() - self._wall_offset_s)
-        if now_s * 1000 >= self.protocol.steps[lane.id].last_start_at:
-            await self.writes.renew(lane, lane.host.records)
-
     def blocks_loop(self, host: Host) -> bool:
         """Whether a step through this client would keep the function's other tasks from running."""
         return bool(self._loop and not host.runner and threading.get_ident() == self.thread)
@@ -172,7 +169,7 @@ class Attempt:
         """Reports an event, and passes each action to its lane. Returns those that are for whoever calls this."""
         protocol, own, routed = self.protocol, [], []
         with self._lock:
-            for action in protocol.handle(time.monotonic() * 1000, event, *details):
+            for action in self._handle(event, *details):
                 is_flush = action.do == "send" and action.step != CALL and action.step not in protocol.steps
                 if action.do in ("reject", "renew") or (is_flush and event is Protocol.tick):
                     own.append(action)
@@ -183,8 +180,6 @@ class Attempt:
                     routed.append((action.step, action))
             if protocol.failure and protocol.failure[0] != "misuse":
                 self._first_error()
-            if protocol.wake_at != self._timer_at or event is Protocol.tick:
-                self._set_timer(protocol.wake_at)
         for id, action in routed:
             if action.do == "settle":
                 self._settle(1 if event is Protocol.returned and not protocol.is_parallel else TURNS)
@@ -291,7 +286,10 @@ class Attempt:
         try:
             if lane is self.call and write.what == "suspend":
                 self.writes.reason = self._reason()
-            answer = await self.writes.send(write, records)
+            if write.what == "renew":
+                answer: Answered = "ok", await self._send_renewal(write.step, records)
+            else:
+                answer = await self.writes.send(write, records)
         except BaseException as error:
             is_refused = is_final(error)
             if write.what in ("release", "suspend"):
@@ -330,27 +328,15 @@ class Attempt:
         else:
             self._tell(Protocol.settled)
 
-    def _set_timer(self, at_ms: float) -> None:
-        timers, self._timer_at = self.host.blocking.renewals, at_ms
-        timers.cancel(self._timer)
-        if at_ms < inf:
-            self._timer = timers.at(at_ms / 1000, self._tick)
+    def _grant_of(self, id: str) -> tuple[Answer, Mapping[str, Any]]:
+        return self._lanes[id].record, self._lanes[id].grant
 
     def _tick(self) -> None:
-        """Runs in a thread of its own, so that a busy event loop cannot let a lease lapse."""
-        records, sent_at = self.host.blocking.records, time.monotonic() * 1000
-        if self._loop and self._loop.is_closed():
-            return
-        with continuing(self.writes.trace):
-            for action in self._tell(Protocol.tick):
-                if action.do == "send":
-                    run_blocking(self._send(action, records))
-                    continue
-                try:
-                    answer, lease_ms = "ok", run_blocking(self.writes.renew(self._lanes[action.step], records))
-                except SemelError as error:
-                    answer, lease_ms = "refused" if ends_ownership(error) else "lost", 0
-                self._tell(Protocol.renewed, action.step, answer, sent_at, lease_ms)
+        if not (self._loop and self._loop.is_closed()):
+            super()._tick()
+
+    async def _on_timer(self, action: Action, records: Commands[Any]) -> None:
+        await (self._send(action, records) if action.do == "send" else super()._on_timer(action, records))
 
     # What the caller is told
 
@@ -382,8 +368,6 @@ class Attempt:
         call, error = self.call, self._first_error()[0]
         proves_no_effect(error, call.since)  # Used up here, so that it cannot free an outer key.
         if self.writes.is_lost or (ending == "unknown" and isinstance(error, SemelError) and ends_ownership(error)):
-            from .._http.key_status import is_cancelled
-
             if await is_cancelled(self.host.records, call.record):
                 call.count("expired")
                 raise Expired({"answer": "expired", "reason": "cancelled"})

@@ -6,8 +6,8 @@ import json
 import time
 import uuid
 
+from .._attempt.claiming import event_result, send_claim
 from .._http.contract.failures import note_result_error
-from .._stored.results import NOT_STORED
 from .._transport.bridge import resolved
 from .._transport.telemetry import code_of
 from ..errors import Pending, Refused
@@ -32,7 +32,7 @@ async def claim(host: Host, body: Answer, wait_ms: int = 0, *, keep: bool = Fals
     emit, operation, since = host.blocking._telemetry.emit, body["record"]["operation"], time.monotonic()
     whole = {**body, "supports": _supports(host), **({"keep": True} if keep else {})}
     try:
-        answer = await host.records._claim(whole, wait_ms, True)
+        answer = await send_claim(host.blocking, host.records, whole, wait_ms)
     except BaseException as error:
         emit("run", "run", operation, code_of(error), since)
         raise
@@ -70,14 +70,6 @@ def pending(reason: str, answer: Answer, is_accepted: bool, retry_after_ms: int 
     error = Pending(f"it waits until {waiting['until']}, or for a wake", held, accepted=True)
     error.waits_until, error.data = waiting["until"], json.loads(waiting.get("data") or "null")
     return error
-
-
-def event_result(answer: Answer) -> str:
-    """The result in the `run` event of a claim that was not granted."""
-    if answer["answer"] != "completed":
-        return str(answer["answer"])
-    headers = (answer.get("outcome") or {}).get("headers") or {}
-    return "not_stored" if answer.get("not_stored") or NOT_STORED in headers else "replayed"
 
 
 def _supports(host: Host) -> list[str]:

@@ -6,12 +6,12 @@ import asyncio
 import functools
 import inspect
 import logging
-import time
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any, Protocol, TypeVar
 
 from .._attempt.ambient import open_connections
 from .._attempt.answers import outcome_of_refusal, outcome_without_body, replayed_outcome
+from .._attempt.driver import Clock
 from .._http.contract.failures import answerable
 from .._stored.message_keys import MessageId
 from .._transport.bridge import resolved, run_blocking
@@ -35,8 +35,9 @@ from . import calls, context, names
 from .arguments import Arguments
 from .attempt import Attempt, current
 from .host import Host
-from .kinds import AsyncDurableSteps, DurableSteps
+from .links import call_as_step
 from .results import outcome_of, value_of
+from .steps import Steps, WatchedSteps
 
 log = logging.getLogger("semel")
 
@@ -87,11 +88,11 @@ class Function:
         host, first = self._host, due["fingerprints"][0]
         record = host.blocking.named({**due["record"], "principal": due["record"].get("principal") or ""})
         claim = {**calls.new_claim(host, record, due["fingerprints"]), "steps": True, "durable": True, "resumes": True}
-        sent_at, fingerprint = time.monotonic(), Fingerprint(first["scheme"], bytes.fromhex(first["digest"]))
+        clock, fingerprint = Clock(), Fingerprint(first["scheme"], bytes.fromhex(first["digest"]))
         if (grant := await calls.claim(host, claim))["answer"] != "new":
             return None
         grant.setdefault("kept_request", due["kept_request"])
-        attempt = Attempt(host, claim, grant, sent_at)
+        attempt = Attempt(host, claim, grant, clock)
 
         async def run() -> Outcome:
             with host.blocking._telemetry.resuming(record["operation"], grant.get("traceparent")):
@@ -125,8 +126,6 @@ class Function:
                 return asyncio.shield(task)  # A caller that is cancelled only stops waiting.
 
             if (outer := current.get()) and not outer[0].protocol.is_closed:
-                from .links import call_as_step
-
                 outcome = await call_as_step(outer[0], host, self._operations, claim, start)
             else:
                 client.check_open()
@@ -155,7 +154,7 @@ class Function:
         try:
             # The last claim asks the store to keep the call, because this caller is about to get `Pending`.
             for wait_ms, keep in ((0, False), (WAIT_MS, False), (0, True)):
-                sent_at = time.monotonic()
+                clock = Clock()
                 answer = await calls.claim(host, claim, wait_ms, keep=keep)
                 if not (is_known := answer["answer"] == "in_progress") or "start" in claim or "waiting" in answer:
                     break
@@ -164,7 +163,7 @@ class Function:
                 raise
             raise Pending("the store has not answered, and may not have the call") from error
         if answer["answer"] == "new":
-            return await self._run(Attempt(host, claim, answer, sent_at), fingerprint, copies)
+            return await self._run(Attempt(host, claim, answer, clock), fingerprint, copies)
         if "start" in claim and (answer["answer"] == "completed" or "feature_level" in answer):
             host.starts += 1
             return Outcome(200, b"null", "application/json")
@@ -172,7 +171,7 @@ class Function:
 
     async def _run(self, attempt: Attempt, fingerprint: Fingerprint, copies: dict[str, Any] | None) -> Outcome:
         """`copies` are the caller's arguments, which count only if the store has none from an earlier attempt."""
-        steps = (AsyncDurableSteps if self._host.runner else DurableSteps)(attempt, fingerprint)
+        steps = (WatchedSteps if self._host.runner else Steps)(attempt, fingerprint)
 
         async def body() -> Outcome:
             try:
@@ -180,7 +179,7 @@ class Function:
                     kept = attempt.call.grant.get("kept_request")
                     arguments = self._arguments.restore(kept, fingerprint, copies) if kept else copies or {}
                     value = await resolved(self._body(steps, **arguments))
-                    if isinstance(steps, AsyncDurableSteps):
+                    if isinstance(steps, WatchedSteps):
                         await steps._check_awaited()
                     name = attempt.call.record["operation"]
                     return outcome_of(name, value, (UnusableResult,), self._body, is_call=True)

@@ -1,16 +1,15 @@
-"""What each kind of step does in a durable function."""
+"""What each kind of step does."""
 
 from __future__ import annotations
 
-import asyncio
 import functools
 import inspect
 import json
 import logging
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from datetime import timedelta
-from typing import Any, TypeVar
+from typing import Any
 
 from .._attempt.ambient import open_connections
 from .._attempt.answers import outcome_of_refusal
@@ -20,20 +19,20 @@ from .._stored.step_keys import StepId, step_key, texts_of
 from .._transport.bridge import resolved
 from .._values.labels import VALUE_BYTES_MAX, label_text
 from .._values.plain import EntityError
+from .._values.recovery import resend_seconds
 from .._values.unusable import Unusable
 from ..errors import ConfigurationError, Declined, Later, Pending
 from ..fingerprint import Fingerprint
 from ..outcome import Outcome
-from .attempt import POLL_S, TURNS, Attempt, step_id
+from .attempt import Attempt, step_id
 from .calls import new_claim
+from .checks import Check
 from .host import Host
 from .lane import Lane
 from .results import outcome_of, value_of
-from .steps import AsyncSteps, Steps, _Steps
+from .side_by_side import batches
 
 log = logging.getLogger("semel")
-
-T = TypeVar("T")
 
 #: How many receipt tables a worker cleans up.
 TABLES_MAX = 64
@@ -65,11 +64,15 @@ def waits_for_call(lane: Lane) -> bool:
     return bool(lane.later)
 
 
-class _Durable(_Steps):
+class Kinds:
+    _is_async: bool
+    _has_declined = False
+
     def __init__(self, attempt: Attempt, fingerprint: Fingerprint) -> None:
         self._attempt, self._fingerprint = attempt, fingerprint
 
     def label(self, name: str, value: object) -> None:
+        """Adds a label, such as an order number, by whose value `semel find` finds the call. See `Claim.label`."""
         if not self._attempt.call.grant.get("nested"):
             self._attempt.writes.labels.add(name, value)
 
@@ -78,6 +81,19 @@ class _Durable(_Steps):
         hook, call = self._attempt.host.blocking._context, self._attempt.call
         text = call.grant.get("context") or call.claim.get("context")
         return hook.restore(json.loads(text)) if hook and text else nullcontext()
+
+    async def _resend(
+        self,
+        name: str,
+        item: StepId,
+        function: Callable[[str], Any],
+        is_optional: bool,
+        within: float | timedelta,
+        **check: Any,
+    ) -> Any:
+        return await self._run(
+            name, item, function, is_optional, on_failure="resend", resend_for_s=resend_seconds(within), **check
+        )
 
     async def _run(
         self,
@@ -114,8 +130,6 @@ class _Durable(_Steps):
             if resend_for_s is not None:
                 lane.claim["resend_for_s"] = resend_for_s
             if check is not None or settles_after is not None:
-                from .checks import Check
-
                 asker = Check(name, check, settles_after, self._is_async)
                 encode = functools.partial(outcome_of, name, function=function)
                 lane.check = functools.partial(asker.ask, functools.partial(self._awaited, name), encode)
@@ -126,7 +140,7 @@ class _Durable(_Steps):
             self._note(error, name)
             raise
         if lane.error:
-            log.warning("the request goes on without its optional step %r: %r", name, lane.error)
+            log.warning("the call goes on without its optional step %r: %r", name, lane.error)
         return None
 
     async def _transaction(
@@ -146,8 +160,8 @@ class _Durable(_Steps):
         async def work(lane: Lane) -> Ending:
             nonlocal has_run
             has_run, key, fence = True, lane.grant["downstream_key"], int(lane.grant["fence"])
-            ended = await lane.transaction.run(
-                key, fence, [self._fingerprint], write, lambda: attempt.check_lease(lane)
+            ended = await lane.transaction.run_step(
+                key, fence, [self._fingerprint], write, lambda: attempt._confirm(lane.id, lane.host.records)
             )
             lane.outcome, lane.error, lane.is_fenced = ended.outcome, ended.error, ended.verdict == "fenced"
             if isinstance(ended.error, Later):
@@ -194,8 +208,6 @@ class _Durable(_Steps):
                 "and wait in a `retry` step"
             )
         if method == "retry" and not lane.claim["step_of"]["optional"]:
-            from .side_by_side import batches
-
             lane.outcome = outcome_of_refusal(Declined("abandoned"))
             for batch in (one for one in batches.get() if one.steps is self):
                 if batch.refusal:
@@ -234,49 +246,3 @@ class _Durable(_Steps):
             log.error("a step has not run: %s", error)  # Nobody may be left to catch it.
         else:
             self._attempt.fail(error, name)
-
-
-class DurableSteps(_Durable, Steps):
-    pass
-
-
-class AsyncDurableSteps(_Durable, AsyncSteps):
-    """Its methods note their coroutines, because one that is never awaited runs no code at all."""
-
-    _has_declined = False
-
-    def __init__(self, attempt: Attempt, fingerprint: Fingerprint) -> None:
-        super().__init__(attempt, fingerprint)
-        self._asked: list[tuple[str, Coroutine[Any, Any, Any]]] = []
-
-    def transaction(self, name: str, *args: Any, **options: Any) -> Coroutine[Any, Any, Any]:
-        return self._ask(name, super().transaction(name, *args, **options))
-
-    def resend(self, name: str, *args: Any, **options: Any) -> Coroutine[Any, Any, Any]:
-        return self._ask(name, super().resend(name, *args, **options))
-
-    def once(self, name: str, *args: Any, **options: Any) -> Coroutine[Any, Any, Any]:
-        return self._ask(name, super().once(name, *args, **options))
-
-    def retry(self, name: str, *args: Any, **options: Any) -> Coroutine[Any, Any, Any]:
-        return self._ask(name, super().retry(name, *args, **options))
-
-    def map(self, *args: Any, **options: Any) -> Coroutine[Any, Any, Any]:
-        return self._ask("map", super().map(*args, **options))
-
-    def _ask(self, name: str, step: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
-        self._asked.append((name, step))
-        return step
-
-    async def _check_awaited(self) -> None:
-        """Raises if the function has returned without a step that it has asked for. A refusal is a reason for that."""
-        for name, step in () if self._has_declined else self._asked:
-            turns = 0
-            while inspect.getcoroutinestate(step) == inspect.CORO_CREATED:
-                if self._attempt.protocol.steps:  # A task may come to it after one of these.
-                    turns = 0
-                    await asyncio.sleep(POLL_S)
-                elif (turns := turns + 1) <= TURNS:
-                    await asyncio.sleep(0)
-                else:
-                    raise ConfigurationError(f"the step {name!r} was never awaited; put `await` before it")

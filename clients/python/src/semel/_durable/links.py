@@ -11,14 +11,10 @@ from .._stored.step_keys import step_key
 from ..errors import Pending
 from ..outcome import Outcome
 from ..records import Answer
-from .attempt import Attempt, step_id
+from .attempt import LINK, Attempt
 from .host import Host
 from .kinds import ending_of, new_step, waits_for_call
 from .lane import Lane
-
-OPERATION = "semel.call"
-#: Further inner calls run as if nobody had called them from a durable function.
-LINKS_MAX = 256
 
 
 async def call_as_step(
@@ -36,7 +32,7 @@ async def call_as_step(
             return "error" if isinstance(error, Pending) else "no_effect"
         return ending_of(lane.outcome)
 
-    if not (_takes_link(outer, host) and (link := _new_link(outer, host, names, claim))):
+    if not (_can_wait(outer, host) and (link := _new_link(outer, host, names, claim))):
         return await call()
     link.work, link.is_counted = work, True
     outcome = await outer.step(link, "link")
@@ -44,21 +40,14 @@ async def call_as_step(
     return outcome
 
 
-def _takes_link(outer: Attempt, host: Host) -> bool:
-    protocol, enclosing = outer.protocol, outer.enclosing()
-    if outer.pid != os.getpid():
-        return False
-    if outer.blocks_loop(host) and len(protocol.steps) > bool(enclosing):
-        return False  # The link would wait for steps that can't go on.
-    if not enclosing:
-        return True
-    # An optional step counts as an effect already, and may fail.
-    step = protocol.steps.get(enclosing.id)
-    return bool(step and step.state == "running" and not step.is_optional)
+def _can_wait(outer: Attempt, host: Host) -> bool:
+    """A forked child has lost the outer call, and a blocked event loop would keep the other steps from ending."""
+    is_beside_steps = len(outer.protocol.steps) > bool(outer.enclosing())
+    return outer.pid == os.getpid() and not (outer.blocks_loop(host) and is_beside_steps)
 
 
 def _new_link(outer: Attempt, host: Host, names: Sequence[str], claim: Answer) -> Lane | None:
-    grant, enclosing, begun = outer.call.grant, outer.enclosing(), outer.protocol.begun.copy()
+    grant, enclosing = outer.call.grant, outer.enclosing()
     record, is_start = claim["record"], "start" in claim
     place: tuple[str, ...] = (
         record.get("tenant") or "",
@@ -67,12 +56,10 @@ def _new_link(outer: Attempt, host: Host, names: Sequence[str], claim: Answer) -
         enclosing.id if enclosing else "",
     )
     place += ("start",) * is_start
-    known = {step_id(one) for one in (*grant.get("order", ()), *grant.get("earlier_steps", ()))}
     # A link of an earlier attempt may have one of the inner function's former names.
-    ids = {f"{OPERATION} {step_key(grant['downstream_key'], (name, *place))}": name for name in names}
-    id = next((one for one in ids if one in known), next(iter(ids)))
-    is_full = sum(one.startswith(f"{OPERATION} ") for one in begun | known) >= LINKS_MAX
-    if id in begun or (id not in known and (is_full or grant.get("nested"))):
+    ids = {f"{LINK} {step_key(grant['downstream_key'], (name, *place))}": name for name in names}
+    id = next((one for one in ids if one in outer.earlier_links), next(iter(ids)))
+    if not outer.protocol.takes_link(id, enclosing.id if enclosing else None):
         return None
     link: Answer = {}
     if not is_start and host.blocking.cluster_id in (None, outer.host.blocking.cluster_id):
@@ -80,7 +67,7 @@ def _new_link(outer: Attempt, host: Host, names: Sequence[str], claim: Answer) -
             link["call"] = record
     if enclosing:
         link["inside"], enclosing.has_links = enclosing.record, True
-    return new_step(outer, _way_to_store(outer.host, host), OPERATION, (ids[id], *place), "retry", link=link)
+    return new_step(outer, _way_to_store(outer.host, host), LINK, (ids[id], *place), "retry", link=link)
 
 
 def _way_to_store(outer: Host, inner: Host) -> Host:

@@ -7,12 +7,12 @@ import re
 from collections.abc import Sequence
 from typing import Any
 
-from .._http.contract.message import is_printable
 from .._http.contract.operations import is_route, is_template, principal_text, spellings
 from .._stored.message_keys import message_key
 from .._stored.users import id_of
 from .._values import rules
 from .._values.former import former_names
+from .._values.text import is_printable
 from ..errors import ConfigurationError, Refused, _InvalidCall
 from ..records import Answer, given
 

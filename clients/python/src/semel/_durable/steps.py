@@ -1,103 +1,39 @@
-"""The public methods of steps. A durable function and a request each run them in their own way."""
+"""The public methods of steps."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Mapping
-from contextlib import AbstractContextManager, nullcontext
+import asyncio
+import inspect
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from datetime import timedelta
 from typing import Any, Optional, Protocol, TypeVar, overload
 
 from .._stored.step_keys import StepId
 from .._transport.bridge import run_blocking
-from .._values.recovery import resend_seconds
 from ..errors import ConfigurationError
+from ..fingerprint import Fingerprint
+from .attempt import POLL_S, TURNS, Attempt
+from .kinds import Kinds
+from .side_by_side import Batch
 
 T = TypeVar("T")
 Item = TypeVar("Item")
 Check = Optional[Callable[..., Any]]
-S = TypeVar("S", bound="_Steps")
 
 
 class Transactions(Protocol):
     """A `Receipts` or an `AsyncReceipts`."""
 
     def _new_step(self, session: Any) -> Any: ...
-    def _claimed(self, client: Any) -> Any: ...
 
 
-class _Steps:
-    """Passes each step on to a request's claim. The steps of a durable function override that."""
-
-    _is_async: bool
-
-    def __init__(self, claim: Any) -> None:
-        self._claim = claim
-        self._of_request = claim._steps(self._is_async)
-
-    @classmethod
-    def of(cls: type[S], request: Any) -> S:
-        """The steps of a Django, Flask or Starlette request, a WSGI environ or an ASGI scope."""
-        found = (getattr(request, name, None) for name in ("META", "environ", "scope"))
-        context = next((one for one in found if one is not None), request)
-        claim = context.get("semel.claim") if isinstance(context, Mapping) else None
-        if claim is None or claim._progress is None:
-            raise ConfigurationError(
-                "this request has no steps; set steps=True on its route, or list its path in steps"
-            )
-        return cls(claim)
-
-    def label(self, name: str, value: object) -> None:
-        """Adds a label, such as an order number, by whose value `semel find` finds the request. See `Claim.label`."""
-        self._claim.label(name, value)
-
-    def _in_context(self) -> AbstractContextManager[object]:
-        return nullcontext()
-
-    async def _resend(
-        self,
-        name: str,
-        item: StepId,
-        function: Callable[[str], Any],
-        is_optional: bool,
-        within: float | timedelta,
-        **check: Any,
-    ) -> Any:
-        return await self._run(
-            name, item, function, is_optional, on_failure="resend", resend_for_s=resend_seconds(within), **check
-        )
-
-    async def _run(
-        self,
-        name: str,
-        item: StepId,
-        function: Callable[..., Any],
-        is_optional: bool,
-        *,
-        on_failure: str,
-        resend_for_s: int | None = None,
-        check: Check = None,
-        settles_after: float | timedelta | None = None,
-    ) -> Any:
-        if check is not None or settles_after is not None:
-            raise ConfigurationError(f"the step {name!r} has a check, which works only in a durable function")
-        return await self._of_request._run(
-            name, item, function, is_optional, on_failure=on_failure, resend_for_s=resend_for_s
-        )
-
-    async def _transaction(
-        self, name: str, item: StepId, receipts: Transactions, function: Callable[[Any], Any], session: Any
-    ) -> Any:
-        return await self._of_request._transaction(name, item, receipts, function, session)
-
-
-class Steps(_Steps):
-    """Put each effect of a request in a step. Code outside steps may run again.
+class Steps(Kinds):
+    """Put each effect of a durable function in a step. Code outside steps may run again.
 
     A step that has finished is not run again: a retry gets its stored result. For a definite refusal, such as a
     declined card, raise `Declined`. In a loop, `id` tells the items apart, and must be the same in every attempt.
 
-    If an `optional` step fails, it returns None and waits in the queue, and the request goes on. In a durable
-    function it always returns None.
+    An `optional` step returns None. If it fails, it waits in the queue, and the function goes on.
     """
 
     _is_async = False
@@ -189,7 +125,7 @@ class Steps(_Steps):
     ) -> Any:
         """Calls `function()` at most once. After a failure the step is held until it is resolved.
 
-        In a durable function, `check()` or `check(key)` can resolve it by asking the provider. It returns
+        `check()` or `check(key)` can resolve it by asking the provider. It returns
         `Found(result)` or `NotFound()`, or raises `Declined` or `Later`. `NotFound` and `Declined` count only
         `settles_after` the failed attempt, which must cover the provider's lag and a pause of this process.
         """
@@ -210,13 +146,11 @@ class Steps(_Steps):
 
         It waits for all items. Then it returns their results, or raises the first `Declined`, in the items' order.
         """
-        from .side_by_side import Batch
-
         return Batch(self, function, items, limit).in_threads(self._in_context)
 
 
-class AsyncSteps(_Steps):
-    """`Steps` for an async handler."""
+class AsyncSteps(Kinds):
+    """`Steps` for an async function."""
 
     _is_async = True
 
@@ -268,6 +202,44 @@ class AsyncSteps(_Steps):
 
     async def map(self, function: Callable[[Item], Awaitable[T]], items: Iterable[Item], *, limit: int = 8) -> list[T]:
         """See `Steps.map`. It uses tasks in place of threads."""
-        from .side_by_side import Batch
-
         return await Batch(self, function, items, limit).in_tasks()
+
+
+class WatchedSteps(AsyncSteps):
+    """Its methods note their coroutines, because one that is never awaited runs no code at all."""
+
+    def __init__(self, attempt: Attempt, fingerprint: Fingerprint) -> None:
+        super().__init__(attempt, fingerprint)
+        self._asked: list[tuple[str, Coroutine[Any, Any, Any]]] = []
+
+    def transaction(self, name: str, *args: Any, **options: Any) -> Coroutine[Any, Any, Any]:
+        return self._ask(name, super().transaction(name, *args, **options))
+
+    def resend(self, name: str, *args: Any, **options: Any) -> Coroutine[Any, Any, Any]:
+        return self._ask(name, super().resend(name, *args, **options))
+
+    def once(self, name: str, *args: Any, **options: Any) -> Coroutine[Any, Any, Any]:
+        return self._ask(name, super().once(name, *args, **options))
+
+    def retry(self, name: str, *args: Any, **options: Any) -> Coroutine[Any, Any, Any]:
+        return self._ask(name, super().retry(name, *args, **options))
+
+    def map(self, *args: Any, **options: Any) -> Coroutine[Any, Any, Any]:
+        return self._ask("map", super().map(*args, **options))
+
+    def _ask(self, name: str, step: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
+        self._asked.append((name, step))
+        return step
+
+    async def _check_awaited(self) -> None:
+        """Raises if the function has returned without a step that it has asked for. A refusal is a reason for that."""
+        for name, step in () if self._has_declined else self._asked:
+            turns = 0
+            while inspect.getcoroutinestate(step) == inspect.CORO_CREATED:
+                if self._attempt.protocol.steps:  # A task may come to it after one of these.
+                    turns = 0
+                    await asyncio.sleep(POLL_S)
+                elif (turns := turns + 1) <= TURNS:
+                    await asyncio.sleep(0)
+                else:
+                    raise ConfigurationError(f"the step {name!r} was never awaited; put `await` before it")

@@ -9,22 +9,20 @@ from typing import Any
 
 from .._attempt import protocol
 from .._attempt.answers import describe, has_ended, outcome_without_body, replayed_outcome
+from .._attempt.claiming import event_result, send_claim
 from .._attempt.proof import proof_of
 from .._attempt.protocol import CALL, Action
 from .._attempt.reports import Report, name_of
 from .._stored.results import DECLINED
-from .._transport.bridge import resolved
 from .._values.former import located
 from .._values.labels import Labels
 from ..errors import Indeterminate, InProgress, NoEffect, NotStored
 from ..outcome import Outcome
 from ..records import Answer, Commands, given, statement
-from .calls import event_result
 from .lane import Lane
 
 Answered = tuple[protocol.Answer, float]
 
-RENEWAL_TIMEOUT_S_MIN = 1.0
 #: Why a step may be held although it needs no verdict.
 _OFF_PATH = ("diverged", "passed", "stopped", "overdue")
 
@@ -46,36 +44,22 @@ class Writes:
         lane = self._lanes[write.step]
         if write.what == "claim":
             return await self._claim(lane, write, records)
-        if write.what == "renew":
-            return "ok", await self.renew(lane, records)
         report, give_up = self.report(write), time.monotonic() + self._client.report_s
-        answer: Answer = {}
-
-        async def post(path: str, body: Mapping[str, Any]) -> None:
-            nonlocal answer
-            answer = await resolved(records._call(path, body, True, give_up, for_claim=False, repeats="unless_down"))
-            if body.get("outcome") is not report.body.get("outcome"):
-                lane.outcome = Outcome.of_wire(body["outcome"])  # The store took it only without its body.
-
         # If a write with two results is too large, the protocol sends each alone.
-        await (report._post(post, report.body) if write.after else report.send(post))
+        answer = await report.deliver(records, give_up, "unless_down", may_omit=not write.after)
+        if report.is_omitted:
+            lane.outcome = Outcome.of_wire(report.body["outcome"])
         if write.step != CALL:
             return "ok", 0
         self.answer = answer
         return "freed" if answer.get("state") == "absent" else "ok", 0
-
-    async def renew(self, lane: Lane, records: Commands[Any]) -> int:
-        """A node that does not answer must leave time to try another."""
-        limit_s = min(max(lane.grant["lease_ms"] / 4000, RENEWAL_TIMEOUT_S_MIN), self._client.deadline_s)
-        answer = await resolved(records.renew(lane.record, lane.grant["fence"], give_up=time.monotonic() + limit_s))
-        return int(answer.get("lease_ms") or 0)
 
     def report(self, write: Action) -> Report:
         lane = self._lanes[write.step]
         name, checked = name_of(lane.claim["record"]), {"checked": True} if write.ending == "checked" else {}
         if write.what == "complete":
             body, labels = self._carrying(_result(lane), write), self.labels.copy() if write.step == CALL else {}
-            return Report(name, "complete", {**body, **checked}, self.trace, False, proof_of(lane.grant), labels)
+            return Report(name, "complete", {**body, **checked}, self.trace, proof_of(lane.grant), labels)
         body, error = {"record": lane.record, "fence": lane.grant["fence"], **checked}, lane.error
         why = describe(error, self._client) if error else "the step was never started"
         if checked:
@@ -103,7 +87,7 @@ class Writes:
             body["step_of"] = {**body["step_of"], "labels": labels}
         lane.error = lane.later
         while True:
-            lane.grant = answer = await records._claim(body, 0, True)
+            lane.grant = answer = await send_claim(self._client, records, body, 0)
             if answer["answer"] == "new":
                 lane.record = located(lane.record, answer)
                 self.labels.sent.update(labels)

@@ -1,1 +1,1 @@
-"""What the ASGI, WSGI and Django middleware share."""
+"""The HTTP contract, and the engine that the middleware and the route adapters share."""

@@ -6,32 +6,17 @@ import sys
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any
 
-from .._values import rules
-from ..aio import AsyncClient
-from ..client import Client
 from ..errors import Declined, Pending, SemelError, _InvalidCall
 from .contract.failures import answer_for_adapter, http_answer
 from .gateway import Message, Receive, Response, Send
 
-#: How long the default client holds a response that it cannot record. Below the usual time-outs of web servers.
-REPORT_S = 10.0
 
-
-def async_client(client: Client | AsyncClient | None) -> AsyncClient:
-    client = client or Client(
-        deadline_s=rules.DEFAULT_STORE_TIMEOUT_MS / 1000,
-        attempt_s=rules.DEFAULT_STORE_ATTEMPT_MS / 1000,
-        report_s=REPORT_S,
-    )
-    return client if isinstance(client, AsyncClient) else AsyncClient(client)
-
-
-def draining(client: AsyncClient, send: Send) -> Send:
+def draining(drain: Callable[[], Awaitable[None]], send: Send) -> Send:
     """After a graceful shutdown uvicorn raises SIGTERM again, so `atexit` never runs."""
 
     async def send_when_drained(message: Message) -> None:
         if message["type"].startswith("lifespan.shutdown."):
-            await client._drain()
+            await drain()
         await send(message)
 
     return send_when_drained

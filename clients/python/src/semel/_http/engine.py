@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import hashlib
 import inspect
 import io
 import logging
@@ -16,18 +15,18 @@ from datetime import datetime
 from typing import Any, NamedTuple, TypeVar
 
 from .._attempt import orm_writes as writes
+from .._attempt.asynchronous import AsyncClaim
+from .._attempt.claiming import claim_key
 from .._attempt.owner import Owner
+from .._attempt.runner import AsyncRunner
+from .._stored.former_requests import has_only_scheme1
 from .._transport.bridge import resolved
 from .._transport.telemetry import continuing
 from .._values import rules
-from .._values import times as first_sent
-from ..aio import AsyncClaim, AsyncClient
 from ..claim import Claim
-from ..client import Client
 from ..errors import ConfigurationError, Expired, Refused, SemelError
 from ..outcome import Outcome
 from ..records import Answer, Commands, given, prints, record_id
-from .adapters import async_client
 from .contract import answers, callers, claims, keys, message, paths, problems, redirects
 from .contract.encoding import Body, codings, read_body
 from .contract.form_tokens import without_tokens
@@ -70,11 +69,11 @@ class Identified(NamedTuple):
 
 
 class Engine:
-    """An adapter calls `at`, `applies`, `buffered` and `admit`, and answers a `Problem` with `refuse`."""
+    """An adapter calls `applies`, `buffered` and `admit`, and answers a `Problem` with `refuse`."""
 
     def __init__(
         self,
-        client: Client | AsyncClient | None,
+        client: AsyncRunner,
         options: Options,
         *,
         is_async: bool,
@@ -84,22 +83,14 @@ class Engine:
         self._in_thread = in_thread
         self._options = options
         self.settings = self._options.settings
-        self.client = async_client(client)
+        self.client = client
         self._records: Commands[Any] = self.client.records if is_async else self.client.blocking.records
         self._is_async = is_async
         self._parser = ThreadPoolExecutor(1, "semel-fingerprint")
         self._parsing = threading.Lock()
         self._lock = threading.Lock()
         self._buffered = 0
-        self._with_steps = options.with_steps and Engine(
-            self.client, options.with_steps, is_async=is_async, in_thread=in_thread
-        )
         self._promise = ReceiptPromise() if self.settings.on_failure == "receipt" else None
-
-    def at(self, incoming: Incoming) -> Engine:
-        """The engine for this request, whose path may be listed in `steps`."""
-        is_listed = self._options.has_steps_at(incoming.decoded.path, incoming.decoded.root)
-        return self._with_steps if self._with_steps and is_listed else self
 
     def applies(self, incoming: Incoming) -> bool:
         """Whether the request has a key, or may have one in its body. Any other passes untouched."""
@@ -175,7 +166,7 @@ class Engine:
             return None
         if self._promise:
             if found.recovering and self._promise.is_broken:
-                await found._try_free("the handler was never started: its route writes without a receipt")
+                await found._give_up("no_effect", "the handler was never started: its route writes without a receipt")
                 after_ms = rules.DEFAULT_INDETERMINATE_RETRY_AFTER_MS
                 problem = Problem(rules.PROBLEM_RECEIPT_MISSING, retry_after_ms=after_ms, needs_operator=True)
                 return self.refuse(request, problem)
@@ -228,13 +219,13 @@ class Engine:
 
     def _identify(self, incoming: Incoming, body: Body, key: str, scope: Resolved) -> Identity:
         settings, request = self.settings, incoming.sent
-        identity = identify(settings, request, body, key, scope, self._legacy(incoming, body.raw, key, scope))
+        identity = identify(settings, request, body, key, scope, self._stored(incoming, body.raw, key, scope))
         identity = callers.bind(settings, request, scope, identity)
         if incoming.outer_principal != b"" or not scope.principal or settings.upgrade == "done":
             return identity
         outer, fingerprint = without_principal(settings, request, identity)
         digests = [fingerprint, callers.bound_to_guest(fingerprint)] if identity.bound else [fingerprint]
-        [released] = self._legacy(incoming, body.raw, key, scope._replace(principal=None))
+        [released] = self._stored(incoming, body.raw, key, scope._replace(principal=None))
         # Instances that still claim before authentication must find this record, so their name is reserved.
         added = [Former(outer, digests, shared=True, optional=True), looked_up(released)]
         return identity._replace(formerly=[*identity.formerly, *added])
@@ -246,9 +237,8 @@ class Engine:
         """
         if not incoming.outer_principal or incoming.outer_principal == scope.principal:
             return False
-        principal = hashlib.sha256(incoming.outer_principal).hexdigest()
-        record = await self._get(Name(incoming.decoded.operation, principal, key), scope.tenant or None)
-        return bool(record) and all(one["scheme"] == 1 for one in record.get("fingerprints") or ())
+        name = Name(*incoming.decoded.name(incoming.outer_principal, key))
+        return has_only_scheme1(await self._get(name, scope.tenant or None))
 
     async def _get(self, name: Name, tenant: str | None) -> Answer:
         """The record without its outcome, or nothing."""
@@ -261,16 +251,14 @@ class Engine:
             return {}
         return record
 
-    def _legacy(self, incoming: Incoming, body: bytes, key: str, scope: Resolved) -> list[Stored]:
-        """What release 0.2.0 claimed. It named every operation by its path."""
-        settings, old, principal = self.settings, incoming.decoded, principal_text(scope.principal)
+    def _stored(self, incoming: Incoming, body: bytes, key: str, scope: Resolved) -> list[Stored]:
+        settings, old = self.settings, incoming.decoded
         if settings.upgrade == "done":
             return []
         credentials = old.credential_names() if binds_credentials(settings, scope) else ()
         names = {*settings.fingerprint_headers, *credentials} - set(settings.key_headers)
         fingerprint = old.fingerprint(body, names, settings.fingerprint_without, settings.body_bytes_max)
-        name = Name(old.operation, hashlib.sha256(principal).hexdigest() if principal else None, key)
-        return [Stored(name, [fingerprint])]
+        return [Stored(Name(*old.name(principal_text(scope.principal), key)), [fingerprint])]
 
     async def _claim_or_follow(self, incoming: Incoming, identified: Identified) -> Owner | problems.Answer:
         """Claims the key. After a conflict, looks whether the client has only followed a redirect."""
@@ -318,15 +306,16 @@ class Engine:
     ) -> Owner | problems.Answer:
         settings, client, name = self.settings, self.client.blocking, identity.name
         within = incoming.enclosing._attempt_id if incoming.enclosing else claims.within(request)
-        record, answer, sent_at = await client._claim(
+        record, answer, clock = await claim_key(
+            client,
             self._records,
             record_id(name.operation, name.key, name.principal, identity.tenant),
             [identity.bound or identity.fingerprint],
             [_to_wire(former, client.principal) for former in identity.formerly],
             begun=True,
-            never_retake=True,
+            _follows_answer=True,
             within=within,
-            created_at=first_sent.created_at(request),
+            created_at=claims.created_at(request),
             labels=claims.labels(request),
             wait_s=claims.wait_ms(settings, request) / 1000,
             lease_s=settings.lease_s,
@@ -339,7 +328,7 @@ class Engine:
         )
         if answer.get("answer") != "new":
             return _from_wire(answer)
-        grant = (record, answer, sent_at)
+        grant = (record, answer, clock)
         claim = AsyncClaim(self.client, *grant) if self._is_async else Claim(client, *grant)
         claim._attempt_id = within if claim._is_nested else answer.get("attempt_id")
         claim._receipt_fingerprint = identity.fingerprint

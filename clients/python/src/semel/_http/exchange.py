@@ -15,7 +15,6 @@ from .._introspection.error_handlers import observed
 from .._introspection.frames import is_from_background
 from .._introspection.private import has_exit_code
 from .._values import rules
-from ..outcome import Outcome
 from .channel import Channel, starting_with
 from .contract.problems import Problem
 from .engine import Engine, Identified
@@ -57,16 +56,12 @@ class Exchange:
         #: Whether the whole response is known, and no database was seen to wait for a dependency's commit then.
         self._is_settled = False
 
-    @property
-    def unrendered(self) -> Outcome | None:
-        return self._incoming.unrendered
-
     async def serve(self, route: Route, scope: Message) -> None:
         try:
             await self._enter(route, scope, self._send_unless_pending)
             if self._pending:
                 admitted = await self._pending.answer
-                if isinstance(admitted, Response) and not self.unrendered:
+                if isinstance(admitted, Response):
                     await admitted.to_asgi(self._send)
                 else:
                     await self._enter(route, scope, lambda message: self._send(message))
@@ -170,4 +165,4 @@ async def _abandon(answer: asyncio.Future[Admitted]) -> None:
     if answer.cancel() or answer.cancelled() or answer.exception():
         return
     if isinstance(admitted := answer.result(), Recorder):
-        await admitted.claim._try_free("the handler was never started")
+        await admitted.claim._give_up("no_effect", "the handler was never started")

@@ -13,7 +13,6 @@ from fastapi.concurrency import run_in_threadpool
 from fastapi.routing import APIRoute
 
 from .._introspection import patches
-from .._stored.results import Done
 from .._stored.users import is_id, starlette_id
 from .._values.signatures import refuse_generator, signature_of
 from ..errors import ConfigurationError
@@ -31,8 +30,6 @@ _is_blocking = ContextVar("semel.is_blocking_route", default=False)
 
 def idempotent(**options: Any) -> Callable[[F], F]:
     user = options.pop("principal") if isinstance(options.get("principal"), params.Depends) else Depends(_scope_user)
-    if options.get("steps") and options.get("principal") is None and user.dependency is _scope_user:
-        raise ConfigurationError('principal: a route with steps needs Depends(...) for its user, or "anonymous"')
     if options.get("principal") is None:
         options["principal"] = _user_id
     parsed = Options({"methods": WRITE_METHODS, **options}, is_route=True)
@@ -48,11 +45,7 @@ def idempotent(**options: Any) -> Callable[[F], F]:
                 raise ConfigurationError("@idempotent is for path operations, not for dependencies")
             scope["semel.user"] = semel_user
             if scope["semel.exchange"] and (response := await scope["semel.exchange"].admit(kwargs.values())):
-                if not (outcome := scope["semel.exchange"].unrendered):
-                    return response
-                del response.headers["content-type"], response.headers["content-length"]
-                scope["semel.response"].headers.update(response.headers)
-                return Done(outcome, True).value
+                return response
             return await (function(*args, **kwargs) if is_async else run_in_threadpool(function, *args, **kwargs))
 
         signature = signature_of(function)
@@ -60,8 +53,7 @@ def idempotent(**options: Any) -> Callable[[F], F]:
             inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=default)
             for name, default in (("semel_request", Depends(_request)), ("semel_user", user))
         ]
-        own = dict(signature.parameters)
-        parameters = sorted([*own.values(), *added], key=lambda parameter: parameter.kind)
+        parameters = sorted([*signature.parameters.values(), *added], key=lambda parameter: parameter.kind)
         vars(endpoint).update(
             __signature__=signature.replace(parameters=parameters), _semel_options=parsed, _semel_blocks=not is_async
         )

@@ -10,9 +10,8 @@ from typing import Any
 from urllib.parse import quote, unquote_to_bytes
 
 from .._attempt.owner import Owner
-from .._stored import requests as legacy
+from .._stored import former_requests
 from .._values import rules
-from ..outcome import Outcome
 from .commits import Commits
 from .contract import paths
 from .contract.encoding import accepted
@@ -21,7 +20,7 @@ from .gateway import Message, asgi_headers, asgi_lines, to_asgi_lines, wsgi_head
 
 
 class Incoming(ABC):
-    def __init__(self, native: Any, context: MutableMapping[str, Any], decoded: legacy.Request) -> None:
+    def __init__(self, native: Any, context: MutableMapping[str, Any], decoded: former_requests.Request) -> None:
         #: What the functions among the options get: the ASGI scope, WSGI environ or Django request.
         self.native = native
         #: With a percent-decoded path and joined headers, as release 0.2.0 read it.
@@ -32,8 +31,6 @@ class Incoming(ABC):
         self.enclosing: Owner | None = context.get("semel.claim")
         #: The principal that middleware outside the framework's authentication would have found. Empty for none.
         self.outer_principal: bytes | None = None
-        #: Set if the replay is a value from `finish`, to which the route has not applied its response model.
-        self.unrendered: Outcome | None = None
         self.commits = Commits()
 
     @cached_property
@@ -70,7 +67,7 @@ class Incoming(ABC):
 class FromScope(Incoming):
     def __init__(self, scope: Message) -> None:
         root, query = scope.get("root_path", ""), scope.get("query_string", b"")
-        decoded = legacy.Request(scope["method"].upper(), scope["path"], root, query, asgi_headers(scope))
+        decoded = former_requests.Request(scope["method"].upper(), scope["path"], root, query, asgi_headers(scope))
         super().__init__(scope, scope, decoded)
 
     def _read(self) -> Request:

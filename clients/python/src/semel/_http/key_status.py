@@ -3,24 +3,72 @@
 from __future__ import annotations
 
 import hashlib
+import json
 import re
 from collections.abc import Mapping, Sequence
-from typing import Any, Literal, get_args
+from dataclasses import dataclass
+from typing import Any, Literal, NoReturn, get_args
 
-from .._claims.status import KeyStatus, State
 from .._stored.message_keys import MessageId, message_key
 from .._stored.results import NOT_STORED
 from .._stored.users import id_of
 from .._transport.bridge import resolved
 from .._values.former import former_names
 from .._values.labels import Labels
-from ..errors import ConfigurationError, SemelError
+from ..errors import ConfigurationError
 from ..outcome import Outcome
 from ..records import Answer, Commands, given, record_id, statement
 from .contract.operations import fit_operation, principal_text
 from .contract.options import OptionError
 
 _ROUTE = re.compile(r"[A-Za-z]+ /")
+
+State = Literal["not_started", "in_progress", "indeterminate", "completed", "cancelled"]
+
+
+@dataclass(frozen=True)
+class KeyStatus:
+    """What has become of a key. Only `cancelled` means that nothing has happened and nothing will."""
+
+    __module__ = "semel"  # A stored result names its classes.
+
+    state: State
+    #: For `completed`: the outcome, during its replay window and if the token has `read_outcomes`.
+    outcome: Outcome | None = None
+
+    # These describe an open call of a durable function. They are no fields, so they don't count in comparisons.
+
+    @property
+    def activity(self) -> Literal["running", "waiting", "held"] | None:
+        return self._call.get("activity")
+
+    @property
+    def held(self) -> str | None:
+        """Why the call needs a person."""
+        return self._call.get("held")
+
+    @property
+    def waits_until(self) -> str | None:
+        """When a waiting call is due, in RFC 3339."""
+        return (self._call.get("waiting") or {}).get("until")
+
+    @property
+    def data(self) -> Any:
+        """The data of a waiting call's `Later`."""
+        return json.loads((self._call.get("waiting") or {}).get("data") or "null")
+
+    @property
+    def steps(self) -> list[tuple[str, str]]:
+        """The name and the state of each step that has started."""
+        return [(one["record"]["operation"], one["state"]) for one in self._call.get("steps") or ()]
+
+    @property
+    def _call(self) -> dict[str, Any]:
+        return vars(self).get("_of_call") or {}
+
+    def __bool__(self) -> NoReturn:
+        # `if client.cancel(...)` would take a lost cancel for a won one.
+        raise TypeError('a KeyStatus is neither true nor false; compare its state, as in `.state == "cancelled"`')
 
 
 async def ask(
@@ -78,15 +126,6 @@ def _naming(
     text = key if isinstance(key, str) and key.startswith('"') and key.isascii() else message_key(key)
     record = record_id(name, text, _principal(principal, records), _tenant(tenant))
     return given(record=records._client.named(record), formerly=[*others, *former_names(formerly)] or None)
-
-
-async def is_cancelled(records: Commands[Any], record: Answer) -> bool:
-    """For an owner that has lost this record. False if the store does not say."""
-    try:
-        answer = await resolved(records.call("/v1/key-status", {"record": records._client.named(record)}))
-    except SemelError:
-        return False
-    return bool(answer.get("state") == "cancelled")
 
 
 def _operations(operation: str) -> list[str]:

@@ -12,8 +12,6 @@ _DESCRIPTION = "A unique value, such as a UUID, for each intended action. Send t
 
 def add_key_header(operation: dict[str, Any], options: Options, method: str, path: str) -> None:
     """Leaves a header alone that the application has described itself."""
-    if options.with_steps and options.has_steps_at(path, ""):
-        options = options.with_steps
     settings = options.at(path, "")
     listed = {str(one.get("name")).lower() for one in operation.get("parameters", ()) if one.get("in") == "header"}
     if method.upper() not in settings.methods or listed.intersection(settings.key_headers):

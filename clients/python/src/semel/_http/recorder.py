@@ -9,15 +9,15 @@ import weakref
 from collections.abc import Callable, Iterable
 
 from .._attempt.answers import has_ended, proves_no_effect
+from .._attempt.asynchronous import AsyncClaim
 from .._attempt.owner import Owner
 from .._attempt.reports import is_final
 from .._introspection.error_handlers import is_deliberate, may_miss_errors
 from .._transport.bridge import run_blocking
 from .._values import rules
-from ..aio import AsyncClaim
-from ..errors import Expired, Indeterminate, Unrecorded
+from ..errors import Unrecorded
 from .commits import Commits
-from .contract import answers, claims, outcomes, verdicts
+from .contract import claims, outcomes, verdicts
 from .contract.message import Headers, Request
 from .contract.problems import Problem
 from .contract.settings import Settings
@@ -66,7 +66,7 @@ class Recorder:
     @property
     def _frees_key_behind_proxy(self) -> bool:
         """Whether this attempt frees its own record, and a proxy with another principal or operation has one too."""
-        is_freed = self._had_no_effect and not (self.claim._reported or self.claim._progress)
+        is_freed = self._had_no_effect and not self.claim._reported
         return is_freed and claims.within(self.request) is not None
 
     @property
@@ -92,14 +92,8 @@ class Recorder:
         self._has_started = True
         self.passes_through &= not self._is_false_success
         self.is_event_stream = outcomes.is_stream(status, self._headers)
-        has_acted = bool(self.claim._progress and self.claim._progress.has_acted)
-        attempt = verdicts.Attempt(
-            self.claim.on_failure,
-            self.claim.recovering,
-            self._has_raised or may_miss_errors(),
-            has_acted,
-            self._is_guest,
-        )
+        has_raised = self._has_raised or may_miss_errors()
+        attempt = verdicts.Attempt(self.claim.on_failure, self.claim.recovering, has_raised, self._is_guest)
         self._verdict = verdicts.decide(self._settings, self.request, status, self._headers, attempt).verdict
         if self._had_no_effect:
             self._verdict = "released"
@@ -111,8 +105,6 @@ class Recorder:
             elif seen.verdict != "released" and self._had_no_effect and rules.HEADER_ERROR not in given:
                 lines.append((rules.HEADER_ERROR, "unavailable"))  # A code whose effect is `none`.
                 lines += claims.proof_of_refusal(self.request)
-        elif self._had_no_effect and has_acted:
-            lines += verdicts.instructions(self._settings, self.request, 500, self._headers, attempt)
         elif not (self._had_no_effect or self.claim._reported):
             lines += verdicts.instructions(self._settings, self.request, status, self._headers, attempt)
         return lines
@@ -139,16 +131,7 @@ class Recorder:
             self.claim._await_transaction()
         else:
             await self._report()
-        if self.claim._is_cancelled:
-            raise Problem(rules.PROBLEM_CANCELLED)
-        if self._status >= 500:
-            self._refuse_if_held()
         return bytes(self._held)
-
-    def _refuse_if_held(self) -> None:
-        """The attempt that finds a step held gets the same response as its retries."""
-        if self.claim._progress and self.claim._progress.held:
-            raise answers.held_at(self.claim._progress.held)
 
     def _later(self) -> Callable[[], None]:
         """A function that reports the response from any thread."""
@@ -178,46 +161,40 @@ class Recorder:
         elif self._verdict == "completed":
             await self._complete()
         elif self._verdict == "released":
-            await self.claim._try_free(reason if self._no_effect is None else self.claim._describe(self._no_effect))
+            await self.claim._give_up(
+                "no_effect", reason if self._no_effect is None else self.claim._describe(self._no_effect)
+            )
         else:
             await self.fail(reason, ended=self._verdict == "failed" and not self._may_still_run)
 
     async def raised(self, error: BaseException) -> None:
-        """Reports an exception that reaches the middleware. Raises `Problem` if the request is cancelled or held."""
+        """Reports an exception that reaches the middleware."""
         self.caught(error)
         self._check_promise(succeeded=False)
         # Once the view has answered, NoEffect from its stream or background task says nothing about the view.
         if self._has_started or not self._had_no_effect:
             await self.fail(self.claim._describe(error), ended=not _may_still_run(error))
         elif not (self.claim._reported or self.claim._is_nested):
-            await self.claim._try_free(self.claim._describe(error))
-        if self.claim._is_cancelled and has_ended(error) and not self._has_started:
-            if not isinstance(error, Expired):
-                log.warning("%s failed, and its key is cancelled", self.claim.record["operation"], exc_info=error)
-            raise Problem(rules.PROBLEM_CANCELLED) from error
-        if has_ended(error) and not self._has_started:
-            self._refuse_if_held()
+            await self.claim._give_up("no_effect", self.claim._describe(error))
 
     def instructions(self, status: int, headers: Headers) -> list[tuple[str, str]]:
         """The header lines for a response that is made further out, after `raised`."""
-        has_acted = bool(self.claim._progress and self.claim._progress.has_acted)
-        if self.claim._is_nested or status < 500 or (self._had_no_effect and not has_acted):
+        if self.claim._is_nested or status < 500 or self._had_no_effect:
             return []
-        attempt = verdicts.Attempt(self.claim.on_failure, raised=True, has_acted=True)
-        return verdicts.instructions(self._settings, self.request, status, headers, attempt)
+        return verdicts.instructions(
+            self._settings, self.request, status, headers, verdicts.Attempt(self.claim.on_failure, raised=True)
+        )
 
     async def fail(self, reason: str, *, ended: bool) -> None:
-        if not (self.claim._reported or self.claim._is_nested or self.claim._is_cancelled):
-            listing = "`semel list --state indeterminate`"
-            retry = f"a retry may run it again, unless {listing} shows a held step"
+        if not (self.claim._reported or self.claim._is_nested):
             log.warning(
                 "%s is indeterminate (%r, downstream key %s); %s",
                 self.claim.record["operation"],
                 reason,
                 self.claim.downstream_key,
-                retry if self.claim._may_run_again else f"see {listing}",
+                "a retry may run it again" if self.claim._may_run_again else "see `semel list --state indeterminate`",
             )
-            await self.claim._suspend(reason, ended=ended)
+            await self.claim._give_up("unknown", reason, ended=ended)
         elif self.claim._is_nested:
             self.claim._count("failed")
 
@@ -229,12 +206,7 @@ class Recorder:
         body = None if self._body is None else bytes(self._body)
         outcome = outcomes.record(self._settings, self.request, self._status, self._headers, body)
         try:
-            await self.claim._complete_or_omit(outcome)
-        except Expired:
-            pass  # A cancel has won, which `finish` tells the caller.
-        except Indeterminate as error:
-            log.error("%s answered %d, which is not recorded: %s", self.claim.record["operation"], self._status, error)
-            raise Problem(rules.PROBLEM_UNFINISHED) from error
+            await self.claim._complete(outcome, may_omit=True)
         except Unrecorded as error:
             if self.claim._receipt_decides and not is_final(error.source):
                 return  # The report is queued. If it is lost too, a retry reads the receipt.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import io
 import sys
 from collections.abc import Callable, Mapping
@@ -66,3 +67,13 @@ def has_own_parameter(function: Callable[..., Any], name: str) -> bool:
 
 def is_called_by_celery() -> bool:
     return str(sys._getframe(2).f_globals.get("__name__")).startswith("celery.")
+
+
+def runs_checks(kind: type) -> bool:
+    """False if the view replaces `dispatch` with code that cannot reach `initial`, where the claim would be made."""
+    methods = (inspect.unwrap(vars(base)["dispatch"]) for base in kind.__mro__ if "dispatch" in vars(base))
+    for method in methods:
+        names = getattr(getattr(method, "__code__", None), "co_names", ())
+        if "initial" in names or not any("dispatch" in name for name in names):
+            return "initial" in names
+    return False

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from decimal import Decimal
 from typing import Any
 
-from .._http.contract import names
 from .._values.recovery import MISSING
 from .._values.rules import LIMIT_KEPT_REQUEST_BYTES as KEPT_BYTES_MAX
 from ..errors import ConfigurationError, Refused
@@ -44,19 +43,3 @@ def kept_json(request: Any) -> str:
         detail = f"the request takes {size} bytes as JSON, and keep_request allows {KEPT_BYTES_MAX}; send a smaller one"
         raise Refused({"code": "request_too_large", "detail": detail, "effect": "none"})
     return text
-
-
-def without_credentials(event: Any) -> Any:
-    """A Lambda event. One from API Gateway, a load balancer or a function URL loses the caller's credentials."""
-    if not isinstance(event, Mapping) or not {"requestContext", "headers", "multiValueHeaders"} & event.keys():
-        return event
-    kept = {name: value for name, value in event.items() if name not in ("requestContext", "cookies", "rawQueryString")}
-    for member, is_dropped in (
-        ("headers", names.identifies_caller),
-        ("multiValueHeaders", names.identifies_caller),
-        ("queryStringParameters", names.is_secret),
-        ("multiValueQueryStringParameters", names.is_secret),
-    ):
-        if isinstance(kept.get(member), Mapping):
-            kept[member] = {name: value for name, value in kept[member].items() if not is_dropped(str(name))}
-    return kept

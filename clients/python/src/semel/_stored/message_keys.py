@@ -7,8 +7,8 @@ import hashlib
 import uuid
 from typing import Union
 
-from .._http.contract.message import is_printable
 from .._values import rules
+from .._values.text import is_printable
 from ..errors import Refused
 
 MessageId = Union[str, bytes, bytearray, memoryview, int, uuid.UUID]

@@ -1,1 +1,1 @@
-"""The transport layer: how a call reaches a node, with its retries and the queue of undelivered reports."""
+"""How a call reaches a node, with its retries and its telemetry."""

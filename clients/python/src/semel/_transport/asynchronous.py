@@ -100,20 +100,6 @@ class AsyncTransport:
             pool.shareable -= may_share
         return await self.post(path, body, until, give_up)
 
-    @property
-    def can_share(self) -> bool:
-        return self._shared.share_requests and self._shared.nodes.current().sharing.takes(b"")
-
-    async def gather_calls(self) -> bool:
-        """Lets the tasks that are ready make their calls. Says whether a call that is made now can join them."""
-        pool = self._pools.get(asyncio.get_running_loop()) or await self._new_pool()
-        pool.shareable += 1
-        try:
-            await asyncio.sleep(0)
-        finally:
-            pool.shareable -= 1
-        return bool(pool.open)
-
     def _request(self, path: str, body: Mapping[str, Any]) -> Request:
         return self._shared.nodes.current(), *self._shared.encode(path, body)
 

@@ -1,17 +1,15 @@
-"""Splits a Python value into plain JSON and a description of its types, and joins them again. See FORMAT.md."""
+"""Splits a Python value into plain JSON and a description of its types. See FORMAT.md."""
 
 from __future__ import annotations
 
 import collections
 import contextlib
-import dataclasses
 import datetime
 import enum
 import itertools
 import json
 import math
 import pathlib
-import sys
 import typing
 import weakref
 from collections.abc import Callable, Mapping
@@ -25,10 +23,10 @@ from .models import field_names, fields_of, hidden_state, is_model, is_named_tup
 from .plain import SCALARS, contains, has_repeated_keys
 from .signatures import annotation_of
 
-_COLLECTIONS: dict[str, Any] = {kind.__name__: kind for kind in (list, tuple, set, frozenset, collections.deque)}
+COLLECTIONS: dict[str, Any] = {kind.__name__: kind for kind in (list, tuple, set, frozenset, collections.deque)}
 
 #: Name: (a type that is stored as a more common one, the conversion to that).
-_EXACT: dict[str, tuple[Any, Any]] = {
+EXACT: dict[str, tuple[Any, Any]] = {
     kind.__name__: (kind, common)
     for kind, common in (
         (bytearray, bytes),
@@ -45,7 +43,7 @@ RELATED_DEPTH_MAX = 3
 _parents: ContextVar[tuple[Any, ...] | None] = ContextVar("semel.parent_rows", default=())
 
 # Finds classes that a module lookup cannot, such as those defined inside a function.
-_known: weakref.WeakValueDictionary[str, type] = weakref.WeakValueDictionary()
+known_classes: weakref.WeakValueDictionary[str, type] = weakref.WeakValueDictionary()
 
 
 def json_default(value: Any) -> Any:
@@ -63,8 +61,8 @@ def register(annotation: Any) -> bool:
         return all([register(argument) for argument in typing.get_args(annotation)])
     if not isinstance(annotation, type) or annotation in (object, Any):
         return True
-    _name(annotation)
-    supported: Any = (type(None), str, int, enum.Enum, *_COLLECTIONS.values(), *(row[0] for row in SCALARS.values()))
+    class_name(annotation)
+    supported: Any = (type(None), str, int, enum.Enum, *COLLECTIONS.values(), *(row[0] for row in SCALARS.values()))
     # A metaclass marks a model, a TypedDict or an abstract type, whose values may well be supported.
     if type(annotation) is not type or issubclass(annotation, (dict, *supported)):
         return True
@@ -79,25 +77,10 @@ def register_result_of(function: Callable[..., Any]) -> bool:
         return True
 
 
-def _name(kind: type) -> str:
+def class_name(kind: type) -> str:
     name = f"{kind.__module__}:{kind.__qualname__}"
-    _known[name] = kind
+    known_classes[name] = kind
     return name
-
-
-def _find(name: str) -> Any:
-    """A class that is loaded, or that a loaded package exports lazily. No other module is imported."""
-    module, _, path = name.partition(":")
-    found: Any = sys.modules.get(module)
-    for part in path.split("."):
-        found = getattr(found, "__dict__", {}).get(part)
-    if found is None and name not in _known:
-        exported: Any = sys.modules.get(module.partition(".")[0])
-        for part in (*(one for one in module.split(".")[1:-1] if not one.startswith("_")), *path.split(".")):
-            exported = getattr(exported, part, None)
-        if isinstance(exported, type):
-            _name(exported)
-    return found if isinstance(found, type) else _known[name]
 
 
 def encode(value: Any) -> tuple[Any, Any]:
@@ -106,8 +89,8 @@ def encode(value: Any) -> tuple[Any, Any]:
         return _instance("enum", value, value.value)
     if value is None or isinstance(value, (str, int)) or (isinstance(value, float) and math.isfinite(value)):
         return value, None
-    if type(value).__name__ in _EXACT and type(value) is _EXACT[type(value).__name__][0]:
-        plain, shape = encode(_EXACT[type(value).__name__][1](value))
+    if type(value).__name__ in EXACT and type(value) is EXACT[type(value).__name__][0]:
+        plain, shape = encode(EXACT[type(value).__name__][1](value))
         return plain, ["exact", shape, type(value).__name__]
     if isinstance(value, datetime.datetime) and isinstance(value.tzinfo, ZoneInfo) and value.tzinfo.key:
         return value.isoformat(), ["zoned", value.tzinfo.key, value.fold]
@@ -115,7 +98,7 @@ def encode(value: Any) -> tuple[Any, Any]:
         return _mapping(value)
     if is_named_tuple(type(value)):
         return _instance("namedtuple", value, list(value))
-    for tag, kind in _COLLECTIONS.items():
+    for tag, kind in COLLECTIONS.items():
         if isinstance(value, kind):
             items = [encode(item) for item in value]
             runs = [[len(list(run)), shape] for shape, run in itertools.groupby(shape for _, shape in items)]
@@ -177,7 +160,7 @@ def _object(value: Any) -> tuple[Any, Any]:
 def _instance(tag: str, value: Any, content: Any) -> tuple[Any, Any]:
     plain, shape = encode(content)
     state, unset = (hidden_state(value), unset_fields(value)) if tag in ("object", "model") else ({}, [])
-    return plain, [tag, shape, _name(type(value)), *([encode(state), unset] if state or unset else [])]
+    return plain, [tag, shape, class_name(type(value)), *([encode(state), unset] if state or unset else [])]
 
 
 def saved_rows(value: Any) -> list[Any]:
@@ -219,59 +202,3 @@ def _mapping(value: Mapping[Any, Any]) -> tuple[Any, Any]:
     if textual and not key_shape and not item_shape:
         return plain, None
     return plain, ["dict" if textual else "json-keys", item_shape, key_shape]
-
-
-def decode(plain: Any, shape: Any) -> Any:
-    """The reverse of `encode`. Raises if the shape does not fit, or a class is gone or has other fields."""
-    if shape is None:
-        return plain
-    if isinstance(shape, str):
-        return SCALARS[shape][2](plain)
-    tag, inner = shape[:2]
-    if tag == "exact":
-        return _EXACT[shape[2]][0](decode(plain, inner))
-    if tag == "zoned":
-        return datetime.datetime.fromisoformat(plain).replace(tzinfo=ZoneInfo(inner), fold=shape[2])
-    if tag in _COLLECTIONS:
-        shapes = (item for count, item in inner for _ in range(count))
-        return _COLLECTIONS[tag]([decode(item, next(shapes)) for item in plain])
-    if tag in ("dict", "json-keys"):
-        keys = [key if tag == "dict" else json.loads(key) for key in plain]
-        return dict(zip(decode(keys, shape[2]), decode(list(plain.values()), inner)))
-    kind, content = _find(shape[2]), decode(plain, inner)
-    if tag == "enum" and issubclass(kind, enum.Enum):
-        return kind(content)
-    if tag == "namedtuple" and is_named_tuple(kind):
-        return kind._make(content)
-    if tag == "exported" and (converter := converter_of(kind)):
-        return converter.restore(content)
-    is_json = tag == "model" and is_model(kind)
-    instance = kind.model_validate_json(json.dumps(content)) if is_json else _rebuild(kind, content)
-    if len(shape) > 3:
-        if state := decode(*shape[3]):
-            (instance.__pydantic_private__ if is_model(kind) else vars(instance)).update(state)
-        if shape[4]:
-            instance.__pydantic_fields_set__.difference_update(shape[4])
-    if rows.is_row_class(kind):
-        rows.instrument(instance)
-        if len(shape) > 5:
-            rows.detach(instance, {name: decode(*pair) for name, pair in shape[5].items()}, {*shape[4]} - {*content})
-    return instance
-
-
-def _rebuild(kind: Any, fields: dict[str, Any]) -> Any:
-    """Skips `__post_init__` and validators: the stored fields have been through them once."""
-    if is_model(kind):
-        return (getattr(kind, "model_construct", None) or kind.construct)(**fields)
-    names = field_names(kind)
-    if names is None:
-        raise TypeError(f"{kind.__name__} is not a dataclass or model")
-    for field in dataclasses.fields(kind) if dataclasses.is_dataclass(kind) else ():
-        if field.name not in fields and field.default is not dataclasses.MISSING:
-            fields[field.name] = field.default
-        elif field.name not in fields and field.default_factory is not dataclasses.MISSING:
-            fields[field.name] = field.default_factory()
-    instance = object.__new__(kind)
-    for name in names:
-        object.__setattr__(instance, name, fields[name])
-    return instance

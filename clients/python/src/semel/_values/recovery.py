@@ -6,12 +6,12 @@ import hashlib
 import logging
 import re
 import uuid
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from datetime import datetime, timedelta
 from typing import Any
 
-from .._http.contract.message import RESEND_FOR_S_MAX
 from ..errors import ConfigurationError
+from . import times
 from .former import former_names
 
 log = logging.getLogger("semel")
@@ -20,6 +20,15 @@ log = logging.getLogger("semel")
 MISSING: Any = object()
 
 SERVICE_BYTES_MAX = 128
+RESEND_FOR_S_MAX = 2**32 - 1
+
+#: Ignoring one of these could change what a retry does, so each is refused with its replacement.
+REMOVED = {
+    "steps": "it was removed: only durable functions have steps. Write a durable function with `formerly`; "
+    'see "From a route with steps" in the manual\'s page "Migrate and rename"',
+    "on_lapse": 'it was removed: use on_failure="retry" in place of "retake", and on_failure="hold" in place of "hold"',
+    "never_retake": "it was removed: no key is retaken, so leave it out",
+}
 
 _RESEND_FORM = 'for a provider that remembers keys for 24 hours, pass on_failure="resend", resend_for_s=82800 (23h)'
 
@@ -30,15 +39,22 @@ def downstream_uuid(downstream_key: str, step: str | None = None) -> str:
     return str(uuid.UUID(bytes=hashlib.sha256(name.encode()).digest()[:16], version=4))
 
 
+def refuse_options(names: Iterable[str]) -> None:
+    """Raises for the first of the options that a function does not take."""
+    for name in names:
+        if name in REMOVED:
+            raise ConfigurationError(f"{name}: {REMOVED[name]}")
+        raise TypeError(f"got an unexpected keyword argument {name!r}")
+
+
 def check_recovery(options: Mapping[str, Any], *, allow_receipt: bool = False) -> None:
     """Raises for recovery options that are wrong under any policy."""
+    refuse_options(name for name in REMOVED if name in options)
     on_failure, resend_for_s = options.get("on_failure"), resend_seconds(options.get("resend_for_s"))
     if on_failure not in (None, "hold", "resend", "retry", "receipt"):
         raise ConfigurationError(f'on_failure: expected "hold", "resend" or "retry", not {on_failure!r}')
     if on_failure == "receipt" and not allow_receipt:
         raise ConfigurationError('on_failure: this call writes no receipt; use semel.receipts, which sets "receipt"')
-    if on_failure is not None and options.get("on_lapse") is not None:
-        raise ConfigurationError("on_failure replaces on_lapse; remove on_lapse")
     if on_failure == "resend" and resend_for_s is None:
         raise ConfigurationError(f'on_failure="resend" needs resend_for_s; {_RESEND_FORM}')
     if on_failure not in (None, "resend") and resend_for_s is not None:
@@ -72,17 +88,15 @@ def creation_time(value: datetime | float | str | None) -> str | None:
     """`created_at` as the API takes it. It often comes from a message, and leaving it out is always safe."""
     if value is None:
         return None
-    from . import times as first_sent
-
     if isinstance(value, str):
-        value = first_sent.parse(value.strip())
+        value = times.parse(value.strip())
         if value is None:
             log.warning("ignoring created_at: expected an HTTP date, or an RFC 3339 time with an offset")
     if value is None:
         return None
     if type(value) not in (int, float) and not (isinstance(value, datetime) and value.utcoffset() is not None):
         raise ConfigurationError("created_at: expected a datetime with a time zone, Unix seconds or an RFC 3339 time")
-    return first_sent.to_wire(value)
+    return times.to_wire(value)
 
 
 def check_time_function(created_at: object) -> None:

@@ -53,33 +53,3 @@ def load_through(session: Any, row: Any) -> None:
     for name in loaded_relationships(row):
         del vars(row)[name]
     session.enable_relationship_loading(row)
-
-
-def refresh(session: Any, row: Any) -> None:
-    """Reloads the unchanged columns of a replayed row: once, and whenever the session has another copy."""
-    from sqlalchemy.orm.attributes import set_committed_value
-
-    state = state_of(row)
-    if state.info.get("semel.refreshed") and state.key not in session.identity_map:
-        return
-    if (live := session.get(type(row), state.identity)) is not None:
-        for name in state.unmodified.intersection(state.mapper.column_attrs.keys(), vars(row)):
-            set_committed_value(row, name, getattr(live, name))
-    state.info["semel.refreshed"] = True
-
-
-def commit_changes(session: Any, row: Any, is_first_time: bool) -> None:
-    """The original of a replayed row was in the session, which saved its changes without an `add`."""
-    from sqlalchemy.orm.attributes import set_attribute, set_committed_value
-
-    state = state_of(row)
-    changes = state.modified and {one.key: one.value for one in state.attrs if one.history.has_changes()}
-    if not changes or state.was_deleted or (live := session.identity_map.get(state.key)) is row:
-        return
-    if is_first_time and live is None:
-        session.add(row)
-        return
-    for name, value in changes.items():
-        if is_first_time:
-            set_attribute(live, name, value)
-        set_committed_value(row, name, value)

@@ -12,6 +12,8 @@ import weakref
 from collections.abc import Callable
 from typing import Any
 
+from ..errors import ConfigurationError
+
 if sys.version_info >= (3, 14):
     from annotationlib import Format
 
@@ -51,6 +53,10 @@ def annotation_of(function: Any, name: str) -> Any:
 
 def refuse_generator(function: Callable[..., Any]) -> None:
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
-        from ..errors import ConfigurationError  # That module imports this one, through `outcome`.
-
         raise ConfigurationError("handler: a generator returns before its body has run; return a list instead")
+
+
+def check_plain(function: Callable[..., Any]) -> None:
+    if inspect.iscoroutinefunction(function):
+        raise ConfigurationError("handler: use semel.AsyncClient to run an async function")
+    refuse_generator(function)

@@ -1,21 +1,13 @@
-"""When the client says that it first sent a request. After a restore, this proves that a key is new."""
+"""Reads and writes the time at which a request was first made. After a restore, it proves that a key is new."""
 
 from __future__ import annotations
 
 import re
 from datetime import datetime, timedelta, timezone
 
-from .._http.contract.message import Request
 from . import rules
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
-
-
-def created_at(request: Request) -> str | None:
-    """The claim's `created_at`. The first of the headers that is present decides, even if it is malformed."""
-    name = next((name for name in rules.FIRST_SENT_HEADERS if name in request.headers), "")
-    moment = parse(request.headers.joined(name).decode("latin-1"))
-    return None if moment is None else to_wire(moment)
 
 
 def parse(text: str) -> datetime | None:

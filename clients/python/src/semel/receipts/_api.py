@@ -3,38 +3,25 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from .._attempt.importer import Importer, ImportReport, Row
 from .._stored.results import Done
 from .._transport.bridge import run_blocking
+from ..aio import AsyncClaim
+from ..claim import Claim
+from ..resolver import Question, Verdict
+from ._claimed import Claimed, declare_receipt
 from ._databases import Tx
+from ._imports import apply_batch, settle_row
 from ._protocol import ReceiptProtocol
+from ._settling import Settler
 from ._transaction import TransactionStep
-
-if TYPE_CHECKING:
-    from .._attempt.importer import ImportReport, Row
-    from ..aio import AsyncClaim
-    from ..claim import Claim
-    from ..resolver import Question, Verdict
-    from ._claimed import Claimed
 
 
 class _Receipts(ReceiptProtocol[Tx]):
     def _new_step(self, session: Any) -> TransactionStep[Tx]:
         return TransactionStep(self, session)
-
-    def _claimed(self, client: Any = None) -> Claimed[Tx]:
-        from ._claimed import Claimed
-
-        return Claimed(self, client)
-
-    async def _run(self, *arguments: Any, strict: bool = False) -> Done:
-        return await self._claimed()._run(*arguments, strict=strict)
-
-    async def _verdict(self, question: Question) -> Verdict:
-        from ._settling import Settler
-
-        return await Settler(self).verdict(question)
 
 
 class Receipts(_Receipts[Tx]):
@@ -49,8 +36,8 @@ class Receipts(_Receipts[Tx]):
       is if it catches an error that has ended the transaction, and goes on.
     - It hits a serialization failure, a deadlock or MariaDB's error 1020. Unless it has joined your transaction, it is
       called again, up to five times in all.
-    - It writes through another session of the engine, or another Django database. That statement raises
-      `ConfigurationError`. Other connections can't be seen.
+    - It writes through another SQLAlchemy session or engine, or another Django database. That statement raises
+      `ConfigurationError`, unless `allow_other_writes` is set. Other connections can't be seen.
     - It commits by itself, then fails. The key is completed without a result, so the committed part never runs again.
 
     A handler can return SQLModel rows, which are flushed first. A replay is a detached copy, which `session.add`
@@ -82,7 +69,7 @@ class Receipts(_Receipts[Tx]):
         next retry or a resolver settles the key, and middleware records the response without waiting for that commit.
         The other adapters and methods refuse an open transaction.
         """
-        return run_blocking(self._run(operation, key, handler, options))
+        return run_blocking(Claimed(self)._run(operation, key, handler, options))
 
     def commit(self, headers: Any, handler: Callable[[Tx], Any], *, session: Any = None) -> Done:
         """Commits `handler(connection)` and a receipt for an HTTP request's key. It joins transactions like `run`.
@@ -103,11 +90,11 @@ class Receipts(_Receipts[Tx]):
         and the attempt has failed. To undo the writes and still succeed, raise `Rollback(result)`. Transaction
         middleware further out gets the response first, and must replace it if its commit fails.
         """
-        return run_blocking(self._claimed()._commit_request(headers, handler, session))
+        return run_blocking(Claimed(self)._commit_request(headers, handler, session))
 
     def resolve(self, question: Question) -> Verdict:
         """The function to give to `Resolver`. A missing receipt frees only a record that promised one."""
-        return run_blocking(self._verdict(question))
+        return run_blocking(Settler(self).verdict(question))
 
     def import_batches(
         self,
@@ -122,11 +109,7 @@ class Receipts(_Receipts[Tx]):
 
         A later run settles the batch that a crash interrupted, so every row is imported exactly once.
         """
-        from .._attempt.importer import Importer
-        from ._claimed import declare_receipt
-        from ._imports import apply_batch, settle_row
-
-        self._claimed()._check_handler(handler)
+        Claimed(self)._check_handler(handler)
         declare_receipt(options)
         importer = Importer(self._client, operation, key, **options)
         return importer.run(
@@ -153,15 +136,15 @@ class AsyncReceipts(_Receipts[Tx]):
 
     async def run(self, operation: str, key: str, handler: Callable[[Tx, AsyncClaim], Any], **options: Any) -> Done:
         """See `Receipts.run`."""
-        return await self._run(operation, key, handler, options)
+        return await Claimed(self)._run(operation, key, handler, options)
 
     async def commit(self, headers: Any, handler: Callable[[Tx], Any], *, session: Any = None) -> Done:
         """See `Receipts.commit`."""
-        return await self._claimed()._commit_request(headers, handler, session)
+        return await Claimed(self)._commit_request(headers, handler, session)
 
     async def resolve(self, question: Question) -> Verdict:
         """See `Receipts.resolve`."""
-        return await self._verdict(question)
+        return await Settler(self).verdict(question)
 
     async def clean_up(self, older_than_s: float) -> int:
         """See `Receipts.clean_up`."""

@@ -22,9 +22,8 @@ from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from .._attempt import orm_writes as writes
-from .._stored.results import Done
+from .._stored.results import Done, result_of
 from ..errors import ConfigurationError
-from ..outcome import Outcome
 from ._forks import refuse_inherited
 
 if TYPE_CHECKING:
@@ -49,9 +48,6 @@ _writer: ContextVar[Sequence[object]] = ContextVar("semel.writer", default=())
 class Joined(abc.ABC, Generic[Tx]):
     """A transaction that the application has opened and will end."""
 
-    #: The SQLAlchemy session, if it has one.
-    _session: Any = None
-
     @abc.abstractmethod
     def savepoint(self) -> AbstractAsyncContextManager[Tx]:
         """Rolls back to the start of the block if it raises."""
@@ -60,8 +56,8 @@ class Joined(abc.ABC, Generic[Tx]):
     async def after_end(self, settle: Settle) -> None:
         """Arranges for `settle` to run once the outermost transaction has ended, in whatever way."""
 
-    def committing(self, has_run: Callable[[], bool], replayed: list[Any]) -> AbstractAsyncContextManager[None]:
-        """Ends the application's transaction with a step. `replayed` has the rows that earlier steps have replayed."""
+    def committing(self, has_run: Callable[[], bool]) -> AbstractAsyncContextManager[None]:
+        """Ends the application's transaction with a step."""
         raise ConfigurationError(_CANNOT_COMMIT)
 
     def check_step(self) -> None:
@@ -118,33 +114,17 @@ class Database(abc.ABC, Generic[Tx]):
         return tx
 
     def _lending(self, tx: Tx) -> AbstractContextManager[None]:
-        """Surrounds the function of a durable step, which must not commit by itself."""
+        """Surrounds a handler, which must not commit by itself."""
         return nullcontext()
-
-    def _is_source_of(self, connection: Any) -> bool:
-        return False
-
-    async def _refresh(self, tx: Tx, replayed: list[Any]) -> None:
-        """Brings the rows that earlier steps have replayed up to date, because this step may change them."""
 
     async def _result_of(self, tx: Tx, value: Any) -> Done:
         """Encodes what the handler returned, while its transaction is open."""
-        return encoded(value)
-
-
-def encoded(value: Any) -> Done:
-    if isinstance(value, Outcome):
-        return Done(value, False)
-    from .._typed_results import result_of
-
-    return result_of(value)
+        return result_of(value)
 
 
 @contextmanager
-def only_writer(
-    tx: object, connection: Any, is_refused: Callable[[Any], bool], *, strict: bool = False
-) -> Iterator[None]:
-    """Within the block, a write of an ORM on another connection raises if it `is_refused`, or always if `strict`."""
+def only_writer(tx: object, connection: Any, *, is_guarded: bool) -> Iterator[None]:
+    """If the block `is_guarded`, a write of an ORM on another connection raises."""
 
     def check(other: Any) -> None:
         if not current or _writer.get() is not current:
@@ -154,10 +134,10 @@ def only_writer(
             driver = getattr(other.connection, "dbapi_connection", other.connection)
             if getattr(driver, "in_transaction", None) is False and hasattr(driver, "executescript"):
                 driver.execute("BEGIN IMMEDIATE")
-        elif strict or is_refused(other):
+        elif is_guarded:
             raise other_write()
 
-    previous, current = _writer.get(), [tx, connection, strict]
+    previous, current = _writer.get(), [tx, connection, is_guarded]
     _writer.set(current)
     try:
         with writes.observing(check):
@@ -167,8 +147,8 @@ def only_writer(
         _writer.set(previous)
 
 
-def strict_writer() -> Sequence[object]:
-    """The transaction and connection of the handler that is running, if it is strict."""
+def guarded_writer() -> Sequence[object]:
+    """The transaction and connection of the handler that is running, if it is guarded."""
     allowed = tuple(_writer.get())
     return allowed[:2] if allowed and allowed[2] else ()
 
@@ -328,7 +308,7 @@ class SQLite(Database[sqlite3.Connection]):
 
     @contextmanager
     def _lending(self, tx: sqlite3.Connection) -> Iterator[None]:
-        """`commit()`, `with connection` and `executescript` leave the commit to the step."""
+        """`commit()`, `with connection` and `executescript` leave the commit to Semel."""
 
         def authorize(action: int, word: str | None, *_: object) -> int:
             is_needless = word == "COMMIT" or (word == "BEGIN" and tx.in_transaction)

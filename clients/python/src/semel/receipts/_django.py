@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 from typing import Any, TypeVar
 
+from .._attempt import ambient
 from .._introspection import private
 from .._transport.bridge import run_blocking
 from ._conflicts import marking_hook_errors
@@ -69,9 +70,6 @@ class Django(Database[Any]):
         refuse_nested(private.is_manual(self._connection))
         return _Atomic(self._connection)
 
-    def _is_source_of(self, connection: Any) -> bool:
-        return hasattr(connection, "vendor")
-
 
 class _Atomic(Joined[Any]):
     def __init__(self, connection: Any) -> None:
@@ -85,8 +83,6 @@ class _Atomic(Joined[Any]):
             yield self._connection
 
     async def after_end(self, settle: Settle) -> None:
-        from .._attempt import after_commit as ambient
-
         if self._connection.closed_in_transaction:
             await settle(False)
         else:

@@ -5,21 +5,19 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, Generic
+from typing import Any, Generic
 
 from .._attempt.runner import AsyncRunner
 from .._stored.results import DECLINED, NO_RESULT_STATUS, NOT_STORED, Done
 from .._transport.bridge import resolved
+from ..aio import AsyncClient
+from ..client import Client
 from ..errors import ConfigurationError, Conflict, OwnershipLost
 from ..outcome import Outcome
 from ..records import Answer
 from ._conflicts import is_from_hook
 from ._databases import Database, Joined, Tx
 from ._table import Attempt, Receipt, Table
-
-if TYPE_CHECKING:
-    from ..aio import AsyncClient
-    from ..client import Client
 
 log = logging.getLogger("semel")
 
@@ -91,7 +89,6 @@ class ReceiptProtocol(Generic[Tx]):
         guard: Callable[[], Awaitable[None]],
         joined: Joined[Tx] | None,
         *,
-        strict: bool = False,
         saves_trip: bool = False,
     ) -> tuple[Done, int]:
         """Returns the result, which may be an earlier attempt's, and the fence in its receipt. See `Table.commit`.
@@ -103,13 +100,15 @@ class ReceiptProtocol(Generic[Tx]):
 
         async def work(tx: Tx, _: object) -> Outcome:
             await guard()
-            results.append(await self._database._result_of(tx, await resolved(handler(tx))))
+            with self._database._lending(tx):
+                value = await resolved(handler(tx))
+            results.append(await self._database._result_of(tx, value))
             if len(results[-1].outcome.body or b"") > self._outcome_bytes_max:
                 raise ValueError(f"rolled back: the result is over outcome_bytes_max ({self._outcome_bytes_max} bytes)")
             return results[-1].outcome
 
         try:
-            stopped = await self._table.commit([attempt], work, joined, strict=strict, saves_trip=saves_trip)
+            stopped = await self._table.commit([attempt], work, joined, saves_trip=saves_trip)
         except Rollback as rollback:
             # A second transaction or savepoint, so that an ORM also drops its pending objects and hooks.
             result = rollback.result

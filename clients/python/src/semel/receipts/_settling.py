@@ -22,8 +22,6 @@ from ._table import Attempt
 
 log = logging.getLogger("semel")
 
-
-SETTLE_ATTEMPTS_MAX = 5
 #: How long a process that dies while settling a key keeps others from settling it.
 INVESTIGATION_MS = 5000
 #: The errors that mean that somebody else is settling the key, or has settled it.

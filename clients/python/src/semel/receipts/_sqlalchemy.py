@@ -13,8 +13,10 @@ from typing import TYPE_CHECKING, Any
 from .._attempt import orm_writes as writes
 from .._durable import process
 from .._introspection import private, sessions
-from .._stored.results import TYPES, Done
+from .._stored.results import TYPES, Done, result_of
 from .._transport.bridge import resolved, run_blocking
+from .._values import rows
+from .._values.codec import saved_rows
 from ..errors import ConfigurationError
 from ._conflicts import is_lost_savepoint, marking_hook_errors
 from ._databases import (
@@ -24,10 +26,9 @@ from ._databases import (
     Rows,
     Settle,
     Tx,
-    encoded,
+    guarded_writer,
     numbered,
     other_write,
-    strict_writer,
     sync_journal,
     unsynced_file,
 )
@@ -98,19 +99,10 @@ class _Sessions(Database[Tx]):
     async def _connection_of(self, tx: Any) -> object:
         return await _in_session(tx, lambda session: session.connection())
 
-    def _is_source_of(self, connection: Any) -> bool:
-        return hasattr(connection, "engine") and connection.engine.pool is self._source
-
-    async def _refresh(self, tx: Any, replayed: list[Any]) -> None:
-        from .._values import rows
-
-        for row in replayed:
-            await _in_session(tx, rows.refresh, row)
-
     async def _result_of(self, tx: Any, value: Any) -> Done:
         def flushed(session: Session) -> Done:
             session.flush()  # A row that was only added has no id yet.
-            return encoded(value)
+            return result_of(value)
 
         done: Done = await _in_session(tx, flushed)
         return done
@@ -219,15 +211,17 @@ def _note_write(connection: Connection, _cursor: object, sql: object, *_: object
 
 
 def _check_commit(connection: Connection) -> None:
-    """It would commit half a step. SQLAlchemy does not roll back after an error of this listener."""
-    if (allowed := strict_writer()) and allowed[1] is connection:
+    """It would commit half the work. SQLAlchemy does not roll back after an error of this listener."""
+    if (allowed := guarded_writer()) and allowed[1] is connection:
         connection.connection.rollback()
-        raise ConfigurationError("a transaction step commits when it returns; remove the commit of its connection")
+        raise ConfigurationError(
+            "a transaction with a receipt commits when its function returns; remove the commit of its connection"
+        )
 
 
 def _check_attach(session: Session, row: object) -> None:
-    """A row that a strict handler adds to another session would be written later, where no check sees it."""
-    if allowed := strict_writer():
+    """A row that a handler adds to another session would be written later, where no check sees it."""
+    if allowed := guarded_writer():
         is_own = session is getattr(allowed[0], "sync_session", allowed[0])
         if not is_own and session.get_bind(sys.modules["sqlalchemy"].inspect(row).mapper) is not allowed[1]:
             raise other_write()
@@ -262,16 +256,12 @@ class _JoinedSession(Joined[Any]):
             )
 
     @asynccontextmanager
-    async def committing(self, has_run: Callable[[], bool], replayed: list[Any]) -> AsyncIterator[None]:
+    async def committing(self, has_run: Callable[[], bool]) -> AsyncIterator[None]:
         self.check_step()
         session = self._blocking
         self._is_step, had_changes = True, await _in_session(self._session, _has_changes)
         try:
             yield
-            for row in replayed:
-                from .._values import rows
-
-                await _in_session(self._session, rows.commit_changes, row, has_run())
             if had_changes and not has_run():
                 await _in_session(self._session, _discard_changes)
             elif session.info.get("semel.receipts"):
@@ -281,9 +271,6 @@ class _JoinedSession(Joined[Any]):
                 await _in_session(self._session, _abandon)
 
     def replay(self, done: Done) -> Done:
-        from .._values import rows
-        from .._values.codec import saved_rows
-
         if self._session is not self._blocking or TYPES not in done.outcome.headers:
             return done  # An async session can't load lazily.
         value = done.value

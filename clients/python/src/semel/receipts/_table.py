@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from .._attempt import orm_writes as writes
+from .._attempt.protocol import may_try_again
 from .._stored.results import not_stored
 from ..errors import ConfigurationError, OwnershipLost
 from ..fingerprint import Fingerprint
@@ -22,7 +23,6 @@ from ._forks import note_sockets
 
 T = TypeVar("T")
 
-TRANSACTION_ATTEMPTS_MAX = 5
 CLEAN_UP_ROWS_MAX = 500
 
 #: A time-out of the application's stays, unless `Receipts` was given another than its default.
@@ -116,13 +116,11 @@ class Table(Generic[Tx]):
         work: Callable[[Tx, list[Attempt]], Awaitable[Outcome]],
         joined: Joined[Tx] | None = None,
         *,
-        strict: bool = False,
         saves_trip: bool = False,
     ) -> dict[str, Receipt]:
         """Calls `work` with the attempts that have no receipt and are not fenced off, and commits their receipts.
 
         Returns the rows that stopped the other attempts. With `joined`, the commit is left to the application.
-        `strict` also refuses writes through other engines and threads, and rows that are added to another session.
         `saves_trip` sets the time-outs in the first insert, so they don't bound PostgreSQL's wait for the table's lock.
         """
         is_single = len(attempts) == 1
@@ -134,9 +132,7 @@ class Table(Generic[Tx]):
             if not (allowed := [one for one in attempts if one.id not in stopped]):
                 return stopped
             writes.hook()
-            connection, is_guarded = await self._database._connection_of(tx), not self._allow_other_writes
-            is_refused = self._database._is_source_of if is_guarded else lambda _: False
-            with only_writer(tx, connection, is_refused, strict=strict and is_guarded):
+            with only_writer(tx, await self._database._connection_of(tx), is_guarded=not self._allow_other_writes):
                 outcome = await work(tx, allowed)
             # The provisional receipt is gone after a rollback, such as MySQL's for a deadlock that the handler caught.
             if await self._replace_provisional(tx, [one.id for one in allowed], _serialize(outcome)) != len(allowed):
@@ -270,17 +266,17 @@ class Table(Generic[Tx]):
         }
 
     async def _transact(self, body: Callable[[Tx], Awaitable[T]], *, with_settings: bool = True) -> T:
-        attempts = itertools.count(1)
+        tries = itertools.count(1)
         while True:
             try:
                 async with self._database.transaction() as tx:
                     if self._postgres and with_settings:
                         await self._execute(tx, _SETTINGS, self._timeouts_ms)
-                    with only_writer(None, None, lambda _: False):  # Within another handler, this has its own receipt.
+                    with only_writer(None, None, is_guarded=False):  # Within another handler, this has its own receipt.
                         return await body(tx)
                 raise rolled_back()  # psycopg's transaction block swallows psycopg.Rollback.
             except Exception as error:
-                if next(attempts) == TRANSACTION_ATTEMPTS_MAX or not is_conflict(error):
+                if not (is_conflict(error) and may_try_again(next(tries))):
                     raise
 
 

@@ -14,7 +14,6 @@ from contextlib import ExitStack, contextmanager
 from unittest import mock
 
 from .._attempt.reports import drain_all
-from .._legacy import steps
 from .._transport.nodes import Node, Nodes
 from ..client import Client
 from ..errors import ConfigurationError
@@ -91,7 +90,7 @@ def temporary_store() -> Iterator[Store]:
         raise ConfigurationError("a temporary store is already in use; run parallel tests in separate processes")
     inherited = {name: value for name, value in os.environ.items() if name.startswith("SEMEL_")}
     connection = ("SEMEL_ENDPOINT", "SEMEL_TOKEN", "SEMEL_CA", "SEMEL_CERT", "SEMEL_KEY")
-    with mock.patch.object(Nodes, "current", lambda _: node), mock.patch.object(steps, "is_testing", True):
+    with mock.patch.object(Nodes, "current", lambda _: node):
         relay.scene = Scene()
         for name in connection:
             os.environ.pop(name, None)

@@ -35,7 +35,3 @@ def refuse(settings: Settings, request: Request, problem: Problem) -> Response:
     if "origin" in request.headers:
         headers[EXPOSE_HEADERS] = rules.REPLAY_EXPOSED
     return response._replace(headers=headers)
-
-
-def held_at(step: str) -> Problem:
-    return problem_of(Answer("indeterminate", step=step), False)

@@ -6,10 +6,11 @@ import base64
 import json
 import re
 
-from ..._values import rules
+from ..._values import rules, times
+from ..._values.text import is_printable
 from . import forms, names
 from .identity import Resolved, operation
-from .message import Request, is_ascii_text, is_printable
+from .message import Request, is_ascii_text
 from .operations import principal_text
 from .problems import Problem
 from .settings import Settings
@@ -86,3 +87,10 @@ def kept_request(settings: Settings, request: Request, raw_body: bytes, resolved
     if len(text.encode()) > rules.LIMIT_KEPT_REQUEST_BYTES:
         raise too_large
     return text
+
+
+def created_at(request: Request) -> str | None:
+    """The claim's `created_at`. The first of the headers that is present decides, even if it is malformed."""
+    name = next((name for name in rules.FIRST_SENT_HEADERS if name in request.headers), "")
+    moment = times.parse(request.headers.joined(name).decode("latin-1"))
+    return None if moment is None else times.to_wire(moment)

@@ -44,7 +44,6 @@ _GRPC_CODES = {
 #: A gRPC client may turn over 8 KiB of trailers into RESOURCE_EXHAUSTED, which looks like a reason to retry.
 GRPC_DATA_BYTES_MAX = 7680
 _ANSWERABLE = "_semel_answerable"
-_OF_STEP = "_semel_of_step"
 _OF_RESULT = "_semel_of_result"
 
 
@@ -104,11 +103,6 @@ def answerable() -> Iterator[None]:
         raise
 
 
-def note_step_error(error: SemelError) -> None:
-    """Outside durable functions, a step's error says nothing about the effects of the other steps."""
-    vars(error)[_OF_STEP] = True
-
-
 def note_result_error(error: SemelError) -> None:
     """From `result`, `not_found` is about the caller's key. From any other call it is a fault of the setup."""
     vars(error)[_OF_RESULT] = True
@@ -133,15 +127,6 @@ def _logged_problem(error: SemelError) -> Problem:
 
 
 def _problem(error: SemelError) -> Problem:
-    from .problems import Problem
-
-    problem = _problem_of_call(error)
-    if problem.effect == NONE and vars(error).get(_OF_STEP):
-        return Problem(rules.PROBLEM_UNFINISHED, retry_after_ms=error.retry_after_ms)
-    return problem
-
-
-def _problem_of_call(error: SemelError) -> Problem:
     from .problems import CALLER_ERRORS, CODES, Answer, Problem, problem_of
 
     if not isinstance(error, SemelError):

@@ -7,11 +7,12 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from ..._values import rules
+from ..._values.text import is_printable
 from ...fingerprint import Fingerprint
 from . import keys
 from .credentials import account_headers, credentials
 from .encoding import Body
-from .message import Request, is_printable
+from .message import Request
 from .operations import default_operation, fit_operation, is_route, is_template, principal_text
 from .options import TENANT
 from .problems import Problem

@@ -11,9 +11,10 @@ from itertools import islice
 from typing import Any
 
 from ..._values import rules
+from ..._values.text import is_printable
 from . import forms, json_values, multipart
 from .encoding import Body
-from .message import Request, is_printable
+from .message import Request
 from .problems import Problem
 from .settings import Settings, Source, recipes
 

@@ -11,13 +11,6 @@ BLANKS = b" \t"
 #: Unlike the default of `bytes.strip`, without the vertical tab.
 WHITE_SPACE = b" \t\n\x0c\r"
 
-RESEND_FOR_S_MAX = 2**32 - 1
-
-
-def is_printable(text: bytes, bytes_max: int) -> bool:
-    """Whether it is 1 to `bytes_max` printable ASCII characters."""
-    return len(text) <= bytes_max and re.fullmatch(rb"[ -~]+", text) is not None
-
 
 def is_ascii_text(value: bytes) -> bool:
     return re.fullmatch(rb"[\t -~]*", value) is not None

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
+from typing import Any
 
 from ..._values import rules
 
@@ -61,3 +62,19 @@ def is_volatile(name: str) -> bool:
 
 def is_recordable(name: str) -> bool:
     return name not in rules.REPLAY_NEVER and not name.startswith(rules.HEADER_OWN_PREFIX)
+
+
+def without_credentials(event: Any) -> Any:
+    """A Lambda event. One from API Gateway, a load balancer or a function URL loses the caller's credentials."""
+    if not isinstance(event, Mapping) or not {"requestContext", "headers", "multiValueHeaders"} & event.keys():
+        return event
+    kept = {name: value for name, value in event.items() if name not in ("requestContext", "cookies", "rawQueryString")}
+    for member, is_dropped in (
+        ("headers", identifies_caller),
+        ("multiValueHeaders", identifies_caller),
+        ("queryStringParameters", is_secret),
+        ("multiValueQueryStringParameters", is_secret),
+    ):
+        if isinstance(kept.get(member), Mapping):
+            kept[member] = {name: value for name, value in kept[member].items() if not is_dropped(str(name))}
+    return kept

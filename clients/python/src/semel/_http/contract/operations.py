@@ -7,8 +7,8 @@ import re
 import uuid
 
 from ..._values import rules
+from ..._values.text import is_printable
 from . import paths
-from .message import is_printable
 
 _ROUTE = re.compile(r"[A-Z]+ /")
 _TEMPLATE = re.compile(r"[{<\[*]|/:")

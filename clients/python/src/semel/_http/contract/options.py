@@ -8,9 +8,9 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
 from ..._values import rules
+from ..._values.recovery import REMOVED, RESEND_FOR_S_MAX
 from ...errors import ConfigurationError
 from . import names
-from .message import RESEND_FOR_S_MAX
 from .settings import Settings, Source
 
 #: Returns a value in its normal form, or raises ValueError.
@@ -21,10 +21,6 @@ TENANT = re.compile(f"[a-z0-9._-]{{1,{rules.LIMIT_TENANT_BYTES}}}")
 _TOKEN = r"[0-9A-Za-z!#$%&'*+.^_`|~-]+"
 _PRESETS = {preset.name: preset for preset in rules.PRESETS}
 #: Options of earlier releases, and what replaces them. Ignoring one could change a key's name.
-REMOVED = {
-    "steps": "it was removed: only durable functions have steps. Write a durable function with `formerly`; "
-    'see "From a route with steps" in the manual\'s page "Migrate and rename"',
-}
 
 
 class OptionError(ConfigurationError):

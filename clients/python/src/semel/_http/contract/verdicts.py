@@ -21,8 +21,6 @@ class Attempt(NamedTuple):
     recovering: bool = False
     #: An error handler made the response from an exception other than the framework's deliberate HTTP error.
     raised: bool = False
-    #: A step of this attempt or an earlier one may have taken effect, so a release does not free the key.
-    has_acted: bool = False
     #: The principal depends on the request, and this one has none.
     is_guest: bool = False
 
@@ -54,7 +52,7 @@ def instructions(
 ) -> list[tuple[str, str]]:
     """The header lines that tell the caller of a failed handler what to do."""
     decision = decide(settings, request, status, headers, attempt)
-    if decision.verdict == "completed" or (decision.verdict == "released" and not attempt.has_acted):
+    if decision.verdict in ("completed", "released"):
         return []
     lines = [] if rules.HEADER_EFFECT in headers else [(rules.HEADER_EFFECT, "unknown")]
     if decision.invites_retry:

@@ -7,12 +7,13 @@ import hashlib
 import posixpath
 import re
 import zlib
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from email.message import Message
 from email.parser import HeaderParser
 from email.utils import collapse_rfc2231_value
 from functools import cached_property
+from typing import Any
 from urllib.parse import parse_qsl, quote, urlencode
 
 from ..fingerprint import Fingerprint, FingerprintError, Part
@@ -54,6 +55,10 @@ class Request:
             return name
         return f"{name[: OPERATION_BYTES_MAX - 33]}~{hashlib.sha256(name.encode()).hexdigest()[:32]}"
 
+    def name(self, principal: bytes, key: str) -> tuple[str, str | None, str]:
+        """It named every operation by its path."""
+        return self.operation, hashlib.sha256(principal).hexdigest() if principal else None, key
+
     @property
     def quoted_path(self) -> str:
         return quote(self.path, safe="/:@!$&'()*+,;=", errors="surrogateescape")
@@ -91,6 +96,11 @@ class Request:
             with contextlib.suppress(FingerprintError):
                 return Fingerprint.json_text(body, ignore)
         return Fingerprint.raw(body)
+
+
+def has_only_scheme1(record: Mapping[str, Any]) -> bool:
+    """Whether there is a record, and it is one of that release."""
+    return bool(record) and all(one["scheme"] == 1 for one in record.get("fingerprints") or ())
 
 
 def decompress(data: bytes, limit: int) -> bytes | None:

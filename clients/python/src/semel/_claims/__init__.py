@@ -1,1 +1,0 @@
-"""Public classes whose module is named in pickles and stored results, so they cannot move."""

@@ -1,1 +1,0 @@
-"""The older forms: `claim`, `run`, routes with steps, `finish` and the middleware. They get safety fixes only."""
