@@ -1,18 +1,21 @@
-"""Moving a route or a `run` of the last release to a durable function runs none of its keys again."""
+"""The upgrade from steps, at the entry points that the fixtures of test_steps.py lack, runs no key again."""
 
 import json
 import subprocess
 import sys
 
+import pytest
 from harness import HERE
 from kit import ROOT, start_dev
-from kit.releases import COMMITS, extract_release
+from kit.releases import extract_release
 
-RELEASE = [*COMMITS][-1]
-ENTRIES = ("/Users/", "/nobody", "run", "run without users")
+#: The last release whose routes, runs and consumers had steps.
+RELEASE = "0.6.0"
+ENTRIES = ("/Users/", "/nobody", "/webhook", "run", "run without users", "consume")
 
 
-def test_no_key_runs_again(box):
+@pytest.mark.parametrize("upgraded", ["durable", "plain"])
+def test_no_key_runs_again(box, upgraded):
     extract_release(RELEASE, box.dir, "clients/python/src")
     node = start_dev(box)
 
@@ -27,7 +30,8 @@ def test_no_key_runs_again(box):
         "charged": each("finished", "open"),
         "shipped": each("finished"),
     }
-    assert run(ROOT, "durable", "finished", "open", "new") == {"charged": each("new"), "shipped": each("new")}
+    assert run(ROOT, upgraded, "finished", "open", "new") == {"charged": each("new"), "shipped": each("new")}
     # During a rolling deploy, a retry may reach the old code.
     assert run(box.dir, "released", "new") == {"charged": [], "shipped": []}
-    assert run(ROOT, "finish") == {"charged": [], "shipped": each("open")}
+    assert run(box.dir, "finish") == {"charged": [], "shipped": each("open")}
+    assert run(ROOT, upgraded, "finished", "open", "new") == {"charged": [], "shipped": []}

@@ -24,8 +24,12 @@ PROGRAMS = ("semel", "examples/orders")
 
 
 def extract_release(version: str, directory: Path, *paths: str) -> Path:
-    archive = subprocess.run(["git", "archive", COMMITS[version], *paths], cwd=ROOT, capture_output=True)
-    need(archive.returncode == 0, f"commit {COMMITS[version]}: run git fetch --unshallow")
+    return extract_commit(COMMITS[version], directory, *paths)
+
+
+def extract_commit(commit: str, directory: Path, *paths: str) -> Path:
+    archive = subprocess.run(["git", "archive", commit, *paths], cwd=ROOT, capture_output=True)
+    need(archive.returncode == 0, f"commit {commit}: run git fetch --unshallow")
     directory.mkdir(parents=True, exist_ok=True)
     subprocess.run(["tar", "-x"], cwd=directory, input=archive.stdout, check=True)
     return directory

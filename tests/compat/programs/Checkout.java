@@ -1,9 +1,9 @@
 package checkout;
 
-import dev.semel.AbandonedRequest;
 import dev.semel.DurableFunction;
 import dev.semel.DurableFunctions;
 import dev.semel.JdbcReceipts;
+import dev.semel.OnFailure;
 import dev.semel.ResolverHandler;
 import dev.semel.SemelClient;
 import dev.semel.Steps;
@@ -23,29 +23,31 @@ import java.util.UUID;
 import java.util.stream.Stream;
 import org.springframework.boot.SpringApplication;
 import org.springframework.boot.autoconfigure.SpringBootApplication;
+import org.springframework.boot.autoconfigure.condition.ConditionalOnProperty;
 import org.springframework.context.annotation.Bean;
-import org.springframework.http.ResponseEntity;
 import org.springframework.jdbc.datasource.DriverManagerDataSource;
 import org.springframework.web.bind.annotation.PostMapping;
 import org.springframework.web.bind.annotation.RequestBody;
 import org.springframework.web.bind.annotation.RequestHeader;
 import org.springframework.web.bind.annotation.RestController;
 
-/** Steps, typed requests and a durable function in the Java SDK: {@code checkout.Checkout PORT}. See ../README.md. */
+/** A checkout in Java, as durable functions and without steps: {@code checkout.Checkout PORT}. See ../README.md. */
 @RestController
 @SpringBootApplication(proxyBeanMethods = false)
 public class Checkout {
     public record Cart(String name, String note, int count, List<String> tags) {}
 
-    private final SemelClient semel;
     private final JdbcReceipts receipts;
     private final DurableFunctions functions;
     private final DurableFunction<Cart, String[]> purchase;
+    private final DurableFunction<Cart, String[]> placing;
+    private final DurableFunction<Cart, String> careless;
 
     Checkout(SemelClient semel, DurableFunctions functions) throws SQLException {
-        this.semel = semel;
         this.functions = functions;
         purchase = functions.register("purchase", Cart.class, String[].class, this::buy);
+        placing = functions.register("place", Cart.class, String[].class, this::place);
+        careless = functions.register("careless", Cart.class, String.class, this::ignoreTheOrder);
         URI url = URI.create(System.getenv("DATABASE_URL"));
         String jdbc = "jdbc:postgresql://" + url.getHost() + ":" + url.getPort() + url.getPath();
         receipts = JdbcReceipts.create(semel, new DriverManagerDataSource(jdbc, url.getUserInfo(), ""));
@@ -74,7 +76,7 @@ public class Checkout {
         }
     }
 
-    String[] place(Cart cart, Steps steps) throws SQLException {
+    String[] place(Steps steps, Cart cart) throws SQLException {
         String[] results = {
             steps.transaction("order", receipts, String.class, db -> call(cart, "order", "")),
             steps.resend("charge", Duration.ofDays(90), String.class, key -> call(cart, "charge", key)),
@@ -92,7 +94,7 @@ public class Checkout {
         String price = steps.retry("price", String.class, () -> call(cart, "price", ""));
         String[] results;
         try {
-            results = place(cart, steps);
+            results = place(steps, cart);
         } catch (DeclinedException refusal) {
             steps.transaction("undo", receipts, String.class, db -> call(cart, "undo", ""));
             throw refusal;
@@ -101,37 +103,68 @@ public class Checkout {
         return Stream.concat(Stream.of(cart.note(), price), Stream.of(results)).toArray(String[]::new);
     }
 
-    String[] resume(Cart cart, AbandonedRequest left, Steps steps) throws SQLException {
-        call(cart, "user", left.principal().orElse(left.id().principal()));
-        return place(cart, steps);
-    }
-
-    @PostMapping({"/route", "/carts/{name}/checkout"})
-    @Idempotent(steps = true, keepRequest = true)
-    String[] route(@RequestBody Cart cart, Steps steps) throws SQLException {
-        return place(cart, steps);
-    }
-
-    void tryOrder(Cart cart, Steps steps) {
+    String ignoreTheOrder(Steps steps, Cart cart) {
         try {
             steps.transaction("order", receipts, String.class, db -> call(cart, "order", ""));
         } catch (SQLException | RuntimeException error) {
             System.err.println(error);
         }
-    }
-
-    @PostMapping("/refuse")
-    @Idempotent(steps = true)
-    ResponseEntity<Void> refuse(@RequestBody Cart cart, Steps steps) {
-        tryOrder(cart, steps);
-        return ResponseEntity.status(410).build();
-    }
-
-    @PostMapping("/careless")
-    @Idempotent(steps = true)
-    String careless(@RequestBody Cart cart, Steps steps) {
-        tryOrder(cart, steps);
         return steps.once("ship", String.class, () -> call(cart, "parcel", ""));
+    }
+
+    static String[] placeWithoutSteps(Cart cart) {
+        return Stream.of("order", "charge", "parcel", "pallet", "mail").map(point -> call(cart, point, ""))
+                .toArray(String[]::new);
+    }
+
+    @RestController
+    @ConditionalOnProperty(name = "upgrade", havingValue = "plain")
+    static class WithoutSteps {
+        private final SemelClient semel;
+
+        WithoutSteps(SemelClient semel) {
+            this.semel = semel;
+        }
+
+        @PostMapping({"/route", "/carts/{name}/checkout"})
+        @Idempotent(keepRequest = true)
+        String[] route(@RequestBody Cart cart) {
+            return placeWithoutSteps(cart);
+        }
+
+        @PostMapping("/run")
+        String[] run(@RequestBody Cart cart, @RequestHeader("Idempotency-Key") String key,
+                @RequestHeader("X-User") String user) {
+            return semel.runOnce(
+                    run -> run.operation("checkout").key(key).principal(user).payload(cart).keepRequest(true),
+                    String[].class, claim -> placeWithoutSteps(cart)).value();
+        }
+    }
+
+    @RestController
+    @ConditionalOnProperty(name = "upgrade", havingValue = "durable", matchIfMissing = true)
+    static class Durably {
+        private final DurableFunction<Cart, String[]> moved;
+        private final DurableFunction<Cart, String[]> placing;
+
+        Durably(Checkout shop) {
+            moved = shop.functions.register(
+                    "checkout", Cart.class, String[].class, shop::place, "checkout", "POST /route");
+            placing = shop.placing;
+        }
+
+        @PostMapping({"/route", "/run"})
+        String[] route(@RequestBody Cart cart, @RequestHeader("Idempotency-Key") String key,
+                @RequestHeader("X-User") String user) {
+            return moved.call(cart, key, user);
+        }
+
+        @PostMapping("/carts/{name}/checkout")
+        @Idempotent(onFailure = OnFailure.RETRY)
+        String[] routeWithParameter(@RequestBody Cart cart, @RequestHeader("Idempotency-Key") String key,
+                @RequestHeader("X-User") String user) {
+            return placing.call(cart, key, user);
+        }
     }
 
     @PostMapping("/resolve")
@@ -139,18 +172,16 @@ public class Checkout {
         return ResolverHandler.unsigned(receipts).handle(name -> null, question).body();
     }
 
-    @PostMapping("/run")
-    String[] run(@RequestBody Cart cart, @RequestHeader("Idempotency-Key") String key,
-            @RequestHeader("X-User") String user) throws SQLException {
-        return semel.runOnce(
-                run -> run.operation("checkout").key(key).principal(user).payload(cart).steps(true).keepRequest(true),
-                String[].class, claim -> place(cart, Steps.of(claim))).value();
+    @PostMapping("/place")
+    String[] callPlace(@RequestBody Cart cart, @RequestHeader("Idempotency-Key") String key,
+            @RequestHeader("X-User") String user) {
+        return placing.call(cart, key, user);
     }
 
-    @PostMapping("/finish")
-    int finish() {
-        return Steps.finish(semel, "checkout", (left, steps) -> resume(left.payload(Cart.class), left, steps))
-                + Steps.finish(semel, "POST /route", (left, steps) -> resume(left.body(Cart.class), left, steps));
+    @PostMapping("/careless")
+    String callCareless(@RequestBody Cart cart, @RequestHeader("Idempotency-Key") String key,
+            @RequestHeader("X-User") String user) {
+        return careless.call(cart, key, user);
     }
 
     @PostMapping("/call")

@@ -1,4 +1,4 @@
-// Steps, typed requests and a durable function in the Go SDK: `checkout PORT`. See ../README.md.
+// A checkout in Go, as durable functions and without steps: `checkout PORT`. See ../README.md.
 package main
 
 import (
@@ -104,62 +104,69 @@ func serve(handler func(*http.Request, Cart) (any, error)) http.Handler {
 	})
 }
 
-func main() {
-	client := must(must(semel.New(semel.Config{})).WithRecovery(semel.Recovery{KeepRequest: true}))
-	receipts := &semelsql.Receipts{Client: client, DB: must(sql.Open("pgx", os.Getenv("DATABASE_URL")))}
-	must(receipts.DB.Exec(semelsql.Schema))
-	user := func(r *http.Request) string { return r.Header.Get("X-User") }
-
-	idempotent := must(semelhttp.New(client, semelhttp.Options{Principal: user}, semelhttp.WithSteps("POST /route", "POST /carts/{name}/checkout", "POST /refuse", "POST /careless")))
-	route := idempotent(serve(func(r *http.Request, cart Cart) (any, error) {
-		return place(r.Context(), receipts, cart)
-	}))
-	http.Handle("POST /route", route)
-	http.Handle("POST /carts/{name}/checkout", route)
-	tryOrder := func(ctx context.Context, cart Cart) {
-		semelsql.Transaction(ctx, receipts, "order", func(context.Context, semelsql.Tx) (string, error) { return cart.call("order", "") })
-	}
-	http.Handle("POST /refuse", idempotent(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		tryOrder(r.Context(), must(parse(must(io.ReadAll(r.Body)))))
-		w.WriteHeader(http.StatusGone)
-	})))
-	http.Handle("POST /careless", idempotent(serve(func(r *http.Request, cart Cart) (any, error) {
-		tryOrder(r.Context(), cart)
-		return semel.Once(r.Context(), "ship", func(context.Context) (string, error) { return cart.call("parcel", "") })
-	})))
-	http.Handle("POST /resolve", must(semel.NewResolverHandler(receipts.Resolver("order"), semel.ResolverConfig{InsecureUnsigned: true})))
-	http.Handle("POST /run", serve(func(r *http.Request, cart Cart) (any, error) {
-		params := semel.Params{Operation: "checkout", Key: r.Header.Get("Idempotency-Key"), Principal: user(r), Request: cart}
-		result, err := semel.RunSteps(r.Context(), client, params, func(ctx context.Context) ([5]string, error) {
-			return place(ctx, receipts, cart)
-		})
-		return result.Value, err
-	}))
-	http.Handle("POST /finish", serve(func(r *http.Request, _ Cart) (any, error) {
-		resume := func(ctx context.Context, left *semel.Abandoned) ([5]string, error) {
-			text := left.Body
-			if text == nil {
-				text = left.Request
-			}
-			cart := must(parse(text))
-			must(cart.call("user", left.Principal))
-			return place(ctx, receipts, cart)
+func placeWithoutSteps(cart Cart) (results [5]string, err error) {
+	for i, point := range []string{"order", "charge", "parcel", "pallet", "mail"} {
+		if results[i], err = cart.call(point, ""); err != nil {
+			break
 		}
-		calls := must(semel.Finish(r.Context(), client, "checkout", resume))
-		return calls + must(semel.Finish(r.Context(), client, "POST /route", resume)), nil
-	}))
-	durable := must(semel.NewDurable(client, "purchase", func(ctx context.Context, cart Cart) ([]string, error) {
-		return purchase(ctx, receipts, cart)
-	}))
-	http.HandleFunc("POST /call", func(w http.ResponseWriter, r *http.Request) {
+	}
+	return results, err
+}
+
+func user(r *http.Request) string { return r.Header.Get("X-User") }
+
+func calling[T any](function *semel.Durable[Cart, T]) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		caller := semel.Caller{Key: r.Header.Get("Idempotency-Key"), Principal: user(r)}
-		if value, err := durable.Call(r.Context(), caller, must(parse(must(io.ReadAll(r.Body))))); err != nil {
+		if value, err := function.Call(r.Context(), caller, must(parse(must(io.ReadAll(r.Body))))); err != nil {
 			status, _, body := semel.HTTPAnswer(err)
 			http.Error(w, string(body), status)
 		} else {
 			w.Write(must(json.Marshal(value)))
 		}
 	})
+}
+
+func serveWithoutSteps(client *semel.Client) {
+	idempotent := must(semelhttp.New(client, semelhttp.Options{Principal: user}))
+	route := idempotent(serve(func(_ *http.Request, cart Cart) (any, error) { return placeWithoutSteps(cart) }))
+	http.Handle("POST /route", route)
+	http.Handle("POST /carts/{name}/checkout", route)
+	http.Handle("POST /run", serve(func(r *http.Request, cart Cart) (any, error) {
+		params := semel.Params{Operation: "checkout", Key: r.Header.Get("Idempotency-Key"), Principal: user(r), Request: cart}
+		result, err := semel.Run(r.Context(), client, params, func(context.Context, *semel.Claim) ([5]string, error) {
+			return placeWithoutSteps(cart)
+		})
+		return result.Value, err
+	}))
+}
+
+func main() {
+	client := must(semel.New(semel.Config{}))
+	receipts := &semelsql.Receipts{Client: client, DB: must(sql.Open("pgx", os.Getenv("DATABASE_URL")))}
+	must(receipts.DB.Exec(semelsql.Schema))
+
+	checkout := func(ctx context.Context, cart Cart) ([5]string, error) { return place(ctx, receipts, cart) }
+	placing := calling(must(semel.NewDurable(client, "place", checkout)))
+	http.Handle("POST /place", placing)
+	http.Handle("POST /call", calling(must(semel.NewDurable(client, "purchase", func(ctx context.Context, cart Cart) ([]string, error) {
+		return purchase(ctx, receipts, cart)
+	}))))
+	http.Handle("POST /careless", calling(must(semel.NewDurable(client, "careless", func(ctx context.Context, cart Cart) (string, error) {
+		semelsql.Transaction(ctx, receipts, "order", func(context.Context, semelsql.Tx) (string, error) { return cart.call("order", "") })
+		return semel.Once(ctx, "ship", func(context.Context) (string, error) { return cart.call("parcel", "") })
+	}))))
+	if os.Getenv("UPGRADE") == "plain" {
+		serveWithoutSteps(must(client.WithRecovery(semel.Recovery{KeepRequest: true})))
+	} else {
+		moved := calling(must(semel.NewDurable(client, "checkout", checkout, "checkout", "POST /route")))
+		http.Handle("POST /route", moved)
+		http.Handle("POST /run", moved)
+		retrying := must(client.WithRecovery(semel.Recovery{OnFailure: semel.OnFailureRetry}))
+		inFront := must(semelhttp.New(retrying, semelhttp.Options{Principal: user}))
+		http.Handle("POST /carts/{name}/checkout", inFront(placing))
+	}
+	http.Handle("POST /resolve", must(semel.NewResolverHandler(receipts.Resolver("order"), semel.ResolverConfig{InsecureUnsigned: true})))
 	http.Handle("POST /finish-due", serve(func(r *http.Request, _ Cart) (any, error) { return client.FinishDue(r.Context()) }))
 	http.HandleFunc("POST /start-worker", func(http.ResponseWriter, *http.Request) { client.StartWorker() })
 	log.Fatal(http.ListenAndServe("127.0.0.1:"+os.Args[1], nil))

@@ -1,7 +1,7 @@
-// Steps, typed requests and a durable function in the TypeScript SDK: `node checkout.mjs PORT`. See ../README.md.
+// A checkout in TypeScript, as durable functions and without steps: `node checkout.mjs PORT`. See ../README.md.
 import express from 'express';
 import pg from 'pg';
-import { createResolver, DeclinedError, Semel, stepsOf } from 'semel';
+import { createResolver, DeclinedError, Semel } from 'semel';
 import { answerErrors, idempotency } from 'semel/express';
 import { Receipts } from 'semel/pg';
 
@@ -23,7 +23,7 @@ async function call(cart, point, argument = '') {
   return response.text();
 }
 
-async function place(cart, steps) {
+async function place(steps, cart) {
   const results = [
     await steps.transaction('order', receipts, () => call(cart, 'order')),
     await steps.resend('charge', (key) => call(cart, 'charge', key), { withinSeconds: 90 * 86400 }),
@@ -36,16 +36,11 @@ async function place(cart, steps) {
   return results;
 }
 
-async function resume(cart, left, steps) {
-  await call(cart, 'user', left.principal ?? left.record.principal);
-  return place(cart, steps);
-}
-
 const purchase = semel.durable('purchase', async (steps, cart) => {
   const price = await steps.retry('price', () => call(cart, 'price'));
   let results;
   try {
-    results = await place(cart, steps);
+    results = await place(steps, cart);
   } catch (error) {
     if (error instanceof DeclinedError) await steps.transaction('undo', receipts, () => call(cart, 'undo'));
     throw error;
@@ -54,40 +49,48 @@ const purchase = semel.durable('purchase', async (steps, cart) => {
   return [cart.note, price, ...results];
 });
 
-const tryOrder = (cart, steps) => steps.transaction('order', receipts, () => call(cart, 'order')).catch(() => {});
-const principal = (req) => req.get('x-user');
-const options = { steps: true, keepRequest: true };
+const careless = semel.durable('careless', async (steps, cart) => {
+  await steps.transaction('order', receipts, () => call(cart, 'order')).catch(() => {});
+  return steps.once('ship', () => call(cart, 'parcel'));
+});
 
-express()
+async function placeWithoutSteps(cart) {
+  const results = [];
+  for (const point of ['order', 'charge', 'parcel', 'pallet', 'mail']) results.push(await call(cart, point));
+  return results;
+}
+
+const principal = (req) => req.get('x-user');
+const calling = (durable) => async (req, res) => {
+  res.json(await durable(req.body, { key: req.get('idempotency-key'), principal: principal(req) }));
+};
+const placing = semel.durable('place', place);
+
+const app = express()
   .post('/resolve', createResolver({ secret: false }, receipts.resolve).node)
   .use(express.json())
-  .post(['/route', '/carts/:name/checkout'], idempotency(semel, { principal, ...options }), async (req, res) => {
-    res.json(await place(req.body, stepsOf(req)));
-  })
-  .post('/refuse', idempotency(semel, { principal, ...options }), async (req, res) => {
-    await tryOrder(req.body, stepsOf(req));
-    res.sendStatus(410);
-  })
-  .post('/careless', idempotency(semel, { principal, ...options }), async (req, res) => {
-    await tryOrder(req.body, stepsOf(req));
-    res.json(await stepsOf(req).once('ship', () => call(req.body, 'parcel')));
-  })
-  .post('/run', async (req, res) => {
-    const request = Object.assign(new Cart(), req.body);
-    const params = { operation: 'checkout', key: req.get('idempotency-key'), principal: principal(req), request };
-    res.json((await semel.run({ ...params, ...options }, ({ steps }) => place(request, steps))).value);
-  })
-  .post('/finish', async (_, res) => {
-    const calls = await semel.finish('checkout', (left, steps) => resume(left.request, left, steps));
-    res.json(calls + (await semel.finish('POST /route', (left, steps) => resume(left.json(), left, steps))));
-  })
-  .post('/call', async (req, res) => {
-    res.json(await purchase(req.body, { key: req.get('idempotency-key'), principal: principal(req) }));
-  })
+  .post('/place', calling(placing))
+  .post('/call', calling(purchase))
+  .post('/careless', calling(careless))
   .post('/finish-due', async (_, res) => res.json(await semel.finishDue()))
   .post('/start-worker', (_, res) => {
     semel.startWorker();
     res.end();
-  })
-  .use('/call', answerErrors)
-  .listen(Number(process.argv[2]), '127.0.0.1');
+  });
+
+if (process.env.UPGRADE === 'plain') {
+  const idempotent = idempotency(semel, { principal, keepRequest: true });
+  app.post(['/route', '/carts/:name/checkout'], idempotent, async (req, res) => {
+    res.json(await placeWithoutSteps(req.body));
+  });
+  app.post('/run', async (req, res) => {
+    const request = Object.assign(new Cart(), req.body);
+    const params = { operation: 'checkout', key: req.get('idempotency-key'), principal: principal(req), request };
+    res.json((await semel.run({ ...params, keepRequest: true }, () => placeWithoutSteps(request))).value);
+  });
+} else {
+  const moved = semel.durable('checkout', place, { formerly: ['checkout', 'POST /route'] });
+  app.post(['/route', '/run'], calling(moved));
+  app.post('/carts/:name/checkout', idempotency(semel, { principal, onFailure: 'retry' }), calling(placing));
+}
+app.use(answerErrors).listen(Number(process.argv[2]), '127.0.0.1');

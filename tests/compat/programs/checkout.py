@@ -1,9 +1,10 @@
-"""Steps, typed requests and a durable function in the Python SDK: `checkout.py PORT`. See ../README.md."""
+"""A checkout in Python, as durable functions and without steps: `checkout.py PORT`. See ../README.md."""
 
 import contextlib
 import os
 import sys
 import uuid
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import timedelta
 from urllib.error import HTTPError
@@ -40,7 +41,7 @@ def call(cart: Cart, point: str, argument: object = "") -> str:
         raise
 
 
-def place(cart: Cart, steps: semel.Steps) -> list[str]:
+def place(steps: semel.Steps, cart: Cart) -> list[str]:
     results = [
         steps.transaction("order", receipts, lambda _: call(cart, "order")),
         steps.resend("charge", lambda key: call(cart, "charge", key), within=timedelta(days=90)),
@@ -57,7 +58,7 @@ def place(cart: Cart, steps: semel.Steps) -> list[str]:
 def purchase(steps: semel.Steps, cart: Cart, currency: str = "EUR") -> list[str]:
     price = steps.retry("price", lambda: call(cart, "price"))
     try:
-        results = place(cart, steps)
+        results = place(steps, cart)
     except semel.Declined:
         steps.transaction("undo", receipts, lambda _: call(cart, "undo"))
         raise
@@ -65,74 +66,73 @@ def purchase(steps: semel.Steps, cart: Cart, currency: str = "EUR") -> list[str]
     return [cart.note, price, *results]
 
 
+@client.durable("careless")
+def careless(steps: semel.Steps, cart: Cart) -> str:
+    with contextlib.suppress(Exception):
+        steps.transaction("order", receipts, lambda _: call(cart, "order"))
+    return steps.once("ship", lambda: call(cart, "parcel"))
+
+
+def place_without_steps(cart: Cart) -> list[str]:
+    return [call(cart, point) for point in ("order", "charge", "parcel", "pallet", "mail")]
+
+
 def current_user(x_user: str = Header()) -> str:
     return x_user
 
 
-@app.post("/route")
-@idempotent(principal=Depends(current_user), steps=True, keep_request=True)
-def route(cart: Cart, steps: semel.Steps) -> list[str]:
-    return place(cart, steps)
+def calling(function: Callable[..., object]) -> Callable[..., object]:
+    def handler(cart: Cart, idempotency_key: str = Header(), x_user: str = Header()) -> object:
+        return function(cart, key=idempotency_key, principal=x_user)
+
+    return handler
 
 
-@app.post("/carts/{name}/checkout")
-@idempotent(principal=Depends(current_user), steps=True, keep_request=True)
-def route_with_parameter(name: str, cart: Cart, steps: semel.Steps) -> list[str]:
-    return place(cart, steps)
+def serve_without_steps() -> None:
+    @app.post("/route")
+    @app.post("/carts/{name}/checkout")
+    @idempotent(principal=Depends(current_user), keep_request=True)
+    def route(cart: Cart) -> list[str]:
+        return place_without_steps(cart)
+
+    @app.post("/run")
+    def run(cart: Cart, idempotency_key: str = Header(), x_user: str = Header()) -> object:
+        def handler(_: semel.Claim) -> list[str]:
+            return place_without_steps(cart)
+
+        return client.run("checkout", idempotency_key, handler, principal=x_user, request=cart, keep_request=True).value
+
+    @app.post("/decorator")
+    def decorator(cart: Cart, idempotency_key: str = Header(), x_user: str = Header()) -> object:
+        @client.idempotent("buy", key=lambda *_, **__: idempotency_key, principal=x_user)
+        def buy(cart: Cart, coupon: str = "", currency: str = "EUR") -> list[str]:
+            return place_without_steps(cart)
+
+        return buy(cart)
 
 
-@app.post("/refuse", status_code=410)
-@idempotent(principal=Depends(current_user), steps=True)
-def refuse(cart: Cart, steps: semel.Steps) -> None:
-    with contextlib.suppress(Exception):
-        steps.transaction("order", receipts, lambda _: call(cart, "order"))
+def serve_durably() -> None:
+    moved = client.durable("checkout", formerly=["checkout", "POST /route", "buy"])(place)
+    for path in ("/route", "/run", "/decorator"):
+        app.post(path)(calling(moved))
+    in_front = idempotent(principal=Depends(current_user), on_failure="retry")
+    app.post("/carts/{name}/checkout")(in_front(calling(placing)))
 
 
-@app.post("/careless")
-@idempotent(principal=Depends(current_user), steps=True)
-def careless(cart: Cart, steps: semel.Steps) -> str:
-    with contextlib.suppress(Exception):
-        steps.transaction("order", receipts, lambda _: call(cart, "order"))
-    return steps.once("ship", lambda: call(cart, "parcel"))
+placing = client.durable("place")(place)
+app.post("/place")(calling(placing))
+app.post("/call")(calling(purchase))
+app.post("/careless")(calling(careless))
+if os.environ.get("UPGRADE") == "plain":
+    serve_without_steps()
+else:
+    serve_durably()
 
 
 @app.post("/resolve")
 async def resolve(request: Request) -> Response:
     status, body = await Resolver(receipts.resolve, secret=None).handle_async(await request.body(), request.headers)
     return Response(body, status)
-
-
-@app.post("/run")
-def run(cart: Cart, idempotency_key: str = Header(), x_user: str = Header()) -> object:
-    def handler(steps: semel.Steps) -> list[str]:
-        return place(cart, steps)
-
-    key = idempotency_key
-    return client.run("checkout", key, handler, principal=x_user, request=cart, steps=True, keep_request=True).value
-
-
-@app.post("/decorator")
-def decorator(cart: Cart, idempotency_key: str = Header(), x_user: str = Header()) -> object:
-    @client.idempotent("buy", key=lambda *_, **__: idempotency_key, principal=x_user, steps=True)
-    def buy(cart: Cart, steps: semel.Steps, coupon: str = "", currency: str = "EUR") -> list[str]:
-        return place(cart, steps)
-
-    return buy(cart)
-
-
-@app.post("/finish")
-def finish() -> int:
-    def resume(cart: Cart, left: semel.Abandoned, steps: semel.Steps) -> list[str]:
-        call(cart, "user", left.principal or left.record["principal"])
-        return place(cart, steps)
-
-    calls = client.finish("checkout", lambda left, steps: resume(Cart(**left.request), left, steps))
-    return calls + client.finish("POST /route", lambda left, steps: resume(Cart(**left.json()), left, steps))
-
-
-@app.post("/call")
-def call_purchase(cart: Cart, idempotency_key: str = Header(), x_user: str = Header()) -> object:
-    return purchase(cart, key=idempotency_key, principal=x_user)
 
 
 @app.post("/finish-due")
