@@ -1,4 +1,4 @@
-"""Each SDK's checkout across a restore, in which the application's database keeps its receipts."""
+"""Each SDK's durable checkout across a restore, in which the application's database keeps its receipts."""
 
 from __future__ import annotations
 
@@ -19,12 +19,8 @@ from writing import good
 
 # For scripts/test. The others must be compiled first.
 QUICK = ("python", "rust")
-#: The carts that are bought after the backup, each with its entry point.
-LOST = {
-    **dict.fromkeys(("early", "late", "repeated", "postgres", "url"), "route"),
-    "call": "run",
-    "careless": "careless",
-}
+#: The carts that are bought after the backup, each with its function.
+LOST = dict.fromkeys(("early", "late", "repeated", "postgres", "url"), "place") | {"careless": "careless"}
 ONCE = Counter(EFFECTS)
 
 
@@ -45,9 +41,9 @@ class Shop:
 
         assert self.send("kept").status == 200
         self.admin("backup", "--out=backup")
-        for cart, entry in LOST.items():
-            if self.has_relay or entry != "careless":
-                assert self.send(cart, entry).status == 200
+        for cart, function in LOST.items():
+            if self.has_relay or function != "careless":
+                assert self.send(cart, function).status == 200
         self.checkout.blocking.add(("running", "charge"))
         self.running = ThreadPoolExecutor(1).submit(self.send, "running")
         until(lambda: self.effects("running")["charge"], "the charge")
@@ -62,28 +58,29 @@ class Shop:
     def admin(self, *command: str) -> None:
         self.box.run(*command, *self.node.admin_flags())
 
-    def send(self, cart: str, entry: str = "route") -> Response:
+    def send(self, cart: str, function: str = "place") -> Response:
         headers = {"Idempotency-Key": cart, "X-User": USER}
-        return request(f"{self.checkout.url}/{entry}", {"name": cart, "count": 0}, headers=headers)
+        return request(f"{self.checkout.url}/{function}", {"name": cart, "count": 0}, headers=headers)
 
     def effects(self, cart: str) -> Counter[str]:
         """The provider recognizes a charge that comes with the same key again."""
         calls = [call for call in self.checkout.calls[cart] if call["point"] in EFFECTS]
         return Counter({call["argument"] or call["result"]: call["point"] for call in calls}.values())
 
-    def status(self, cart: str, entry: str = "route") -> Any:
-        return self.node.api("key-status", {"record": {"operation": f"POST /{entry}", "key": cart, "principal": USER}})
+    def status(self, cart: str, function: str = "place") -> Any:
+        return self.node.api("key-status", {"record": {"operation": function, "key": cart, "principal": USER}})
 
     def records(self, cart: str) -> tuple[Any, Any]:
-        """A request and its transaction step."""
-        parent = self.node.api("get", {"record": self.status(cart)["record"]["record"]})
+        """A call and its transaction step."""
+        parent = self.node.api("get", {"record": self.status(cart)["record"]["record"], "with_outcome": True})
         return parent, self.node.api("get", {"record": parent["steps"][0]["record"]})
 
-    def assert_held(self, cart: str) -> None:
+    def assert_held(self, cart: str, reason: str = "step") -> None:
         for _ in range(2):
             response = self.send(cart)
             assert self.effects(cart) == ONCE
-            assert (response.status, "`ship`" in response.text) == (409, True), response
+            assert response.status == 503, response
+        assert self.records(cart)[0].get("held") == reason, cart
 
     def _relay(self, handler: BaseHTTPRequestHandler, body: bytes) -> tuple[int, dict[str, str], bytes]:
         if b"receipt_fence" in body:
@@ -107,10 +104,9 @@ def shop(request: pytest.FixtureRequest) -> Iterator[Shop]:
 
 def test_a_restore_holds_the_lost_orders_and_no_others(shop: Shop) -> None:
     check_new_orders(shop)
-    check_refusals(shop)
     for state in ("indeterminate", "in_progress"):
         assert shop.node.api("list", {"state": state})["records"] == []
-    shop.assert_held("early")
+    shop.assert_held("early", "restored")
     check_late_step(shop)
 
     shop.admin("cluster", "end-doubt")
@@ -120,7 +116,6 @@ def test_a_restore_holds_the_lost_orders_and_no_others(shop: Shop) -> None:
     cancelled = shop.node.api("cancel", {"record": stored | {"principal": USER}})
     assert cancelled.get("state") == "indeterminate", cancelled
     shop.assert_held("late")
-    assert (shop.send("call", "run").status, shop.effects("call")) == (500, ONCE)
     check_reconciler(shop, "postgres", shop.database)
     if shop.has_relay:
         check_reconciler(shop, "url", f"{shop.checkout.url}/resolve")
@@ -128,29 +123,23 @@ def test_a_restore_holds_the_lost_orders_and_no_others(shop: Shop) -> None:
 
 
 def check_new_orders(shop: Shop) -> None:
-    for entry in ("route", "run"):
-        assert (shop.send(f"new-{entry}", entry).status, shop.effects(f"new-{entry}")) == (200, ONCE)
-
-
-def check_refusals(shop: Shop) -> None:
-    """A new order's refusal is recorded, whether its transaction has committed or rolled back."""
-    shop.checkout.failing.add(("sold-out", "order"))
-    for cart in ("declined", "sold-out"):
-        assert shop.send(cart, "refuse").status == 410
-        assert shop.status(cart, "refuse")["state"] == "completed", cart
-        assert (shop.send(cart, "refuse").status, shop.effects(cart)) == (410, {"order": 1})
+    """A refusal is recorded too, whether the transaction has committed or rolled back."""
+    assert (shop.send("new").status, shop.effects("new")) == (200, ONCE)
+    for cart, points in {"sold-out": ["order"], "declined": ["order", "charge"]}.items():
+        shop.checkout.declining.add((cart, points[-1]))
+        for _ in range(2):
+            assert (shop.send(cart).status, shop.effects(cart)) == (422, Counter(points)), cart
+            assert shop.status(cart)["state"] == "completed", cart
 
 
 def check_late_step(shop: Shop) -> None:
-    """A step that was running during the restore reports enough for the store to recreate its request."""
+    """A step that was running during the restore reports enough for the store to recreate its call."""
     shop.checkout.unblocked.set()
     wait([shop.running])
     until(lambda: shop.node.api("get", {"record": shop.lost["running"][0]["record"]}).get("steps"), "the report")
     parent, step = shop.records("running")
     assert (step["record"]["operation"], step["state"]) == ("charge", "completed")
-    # A route claims with scheme 3. Its record keeps scheme 2 as well, for earlier releases.
-    [claimed] = (one for one in shop.lost["running"][0]["fingerprints"] if one["scheme"] == 3)
-    assert claimed in parent["fingerprints"]
+    assert parent["fingerprints"] == shop.lost["running"][0]["fingerprints"]
 
 
 def check_reconciler(shop: Shop, flag: str, source: str) -> None:
@@ -161,7 +150,9 @@ def check_reconciler(shop: Shop, flag: str, source: str) -> None:
         same = {name: record[name] for name in ("record", "fingerprints", "service") if name in record}
         return {"record": record["record"], "fence": good(shop.node.api("claim", same | members))["fence"]}
 
-    owner = claim(parent, steps=True)
+    # Only an open call has its arguments, which each SDK writes in its own way.
+    arguments = shop.lost["running"][0]["kept_request"].replace("running", flag)
+    owner = claim(parent, steps=True, durable=True, kept_request=arguments)
     for attempt in (claim(step, on_failure="receipt", step_of=owner), owner):
         good(shop.node.api("suspend", attempt))
     selection = ["--operation=order", "--service=*", f"--endpoint={shop.node.url}"]
@@ -171,7 +162,7 @@ def check_reconciler(shop: Shop, flag: str, source: str) -> None:
 
 
 def check_failed_reports(shop: Shop) -> None:
-    """No step is claimed until the store has the receipt that was found, even if the handler ignores the error."""
+    """No step is claimed until the store has the receipt that was found, even if the function ignores the error."""
     shop.reports, shop.refusals = [], [(503, "unavailable")]
     shop.assert_held("repeated")
     assert len(shop.reports) >= 2
@@ -179,4 +170,4 @@ def check_failed_reports(shop: Shop) -> None:
 
     shop.refusals = [(409, "wrong_state")]
     response = shop.send("careless", "careless")
-    assert (response.status, shop.effects("careless")) == (500, {"order": 1, "parcel": 1})
+    assert (response.status, shop.effects("careless")) == (503, {"order": 1, "parcel": 1})

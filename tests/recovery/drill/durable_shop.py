@@ -30,6 +30,8 @@ class Providers:
         self._requests: list[tuple[str, ...]] = []
         self._stalls: dict[tuple[str, str], threading.Event] = {}
         self.shipped: list[str] = []
+        #: The orders whose payment stays unconfirmed. Any other is confirmed when it is asked about again.
+        self.unconfirmed: set[str] = set()
         #: The time and the order of each charge and shipment.
         self.effects: list[tuple[float, str]] = []
         address, _ = kit.start_mock(box, self._respond)
@@ -66,7 +68,7 @@ class Providers:
                 return None
         return 200, {
             "charge": "declined" if "declined" in order else "charged",
-            "confirm": "unconfirmed" if is_first else "confirmed",
+            "confirm": "unconfirmed" if is_first or order in self.unconfirmed else "confirmed",
             "ship": "shipped",
             "find": "shipped" if order in self.shipped else "",
         }[step]

@@ -33,8 +33,6 @@ class Cluster:
                 text = text.replace("/var/lib/semel", f"{box.dir}/data/{path.parent.name}")
                 path.write_text(text.replace("/var/backups/semel", f"{box.dir}/backups"))
         self._admin_port = int(ports[":7173"][1:])
-        #: What the operator has typed since the loss.
-        self.commands: list[str] = []
         self.start_empty()
         self.shell("sh semel-cluster/init")
 
@@ -55,10 +53,6 @@ class Cluster:
 
     def shell(self, line: str) -> str:
         return self.box.run("-c", f"source semel-cluster/admin.env; {line}", binary="bash").stdout
-
-    def operate(self, line: str) -> str:
-        self.commands.append(line)
-        return self.shell(line)
 
     def start_application(self, program: str, *arguments: str) -> str:
         """Runs a program of this directory with a copy of `app`, and returns its URL."""
