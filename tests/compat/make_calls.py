@@ -3,17 +3,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import argparse
+import json
+import sys
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from calls import DurableCase, path_of, steer
-from checkouts import EFFECTS, Checkout, record_of
+from checkouts import EFFECTS, SCHEMES, Checkout, record_of
 from databases import Postgres
-from harness import within
-from kit import Node, Sandbox, start_dev
-from make_steps import crash_and_save, main, run_until_blocked
-from writing import LONGEST, good, stamp
+from harness import HERE, scratch, within
+from kit import Node, Sandbox, start_dev, until
+from writing import LONGEST, good, pack, released_clients, stamp
 
 #: No lease lapses during the recording, and all have within the hour after which the test starts.
 LEASE_MS = 900_000
@@ -78,6 +80,28 @@ def check_state(checkout: Checkout, node: Node, case: DurableCase) -> None:
     within(expected, record_of(node, case), case["name"])
 
 
+def run_until_blocked(checkout: Checkout, pool: ThreadPoolExecutor, case: DurableCase) -> None:
+    checkout.blocking.add((case["name"], case["point"]))
+    pool.submit(checkout.send, case)
+    until(lambda: case["point"] in [call["point"] for call in checkout.calls[case["name"]]], case["name"])
+
+
+def crash_and_save(node: Node, checkout: Checkout, database: Postgres, cases: Sequence[DurableCase]) -> None:
+    """The open transactions commit their receipts, but the store never learns of that."""
+
+    def receipts() -> int:
+        """Leaves out fence rows, which have no outcome."""
+        return sum(line.startswith("INSERT INTO") and "NULL, NULL" not in line for line in database.dump().splitlines())
+
+    node.kill()
+    expected = receipts() + sum(point in ("order", "undo") for _, point in checkout.blocking)
+    checkout.unblocked.set()
+    until(lambda: receipts() == expected, "the receipts")
+    (node.box.dir / "keys").mkdir()
+    node.box.file("keys/receipts.sql", database.dump())
+    node.box.file("keys/cases.json", json.dumps([{**one, "calls": checkout.calls[one["name"]]} for one in cases]))
+
+
 def record(root: Path, sdk: str, clients: Path) -> None:
     everything = list(cases())
     crashing = [case for case in everything if case["ending"] == "crashed"]
@@ -99,5 +123,20 @@ def record(root: Path, sdk: str, clients: Path) -> None:
         box.file("keys/made-at", stamp())
 
 
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("commit")
+    parser.add_argument("sdks", nargs="*", metavar="SDK", help=f"default: all of {', '.join(SCHEMES)}")
+    parser.add_argument("--clients", type=Path, help="the release's SDKs, to reuse their builds; default: from Git")
+    arguments = parser.parse_args()
+    folder = HERE / arguments.commit
+    for sdk in arguments.sdks or SCHEMES:
+        if (folder / f"calls-{sdk}.tar.xz").exists():
+            sys.exit(f"{folder.name} has calls-{sdk}.tar.xz already, and a release's fixtures are never made twice")
+        with scratch() as root:
+            record(root, sdk, (arguments.clients or released_clients(folder.name, root)).resolve())
+            pack(folder, f"calls-{sdk}", root, "data", "keys")
+
+
 if __name__ == "__main__":
-    main("calls", record, __doc__)
+    main()
