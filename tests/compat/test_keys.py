@@ -1,5 +1,6 @@
 """Today's entry points replay every key that a release has recorded, and give a new key the last release's names."""
 
+import copy
 import difflib
 import itertools
 import json
@@ -12,9 +13,9 @@ import pytest
 import vectors
 from databases import start_databases
 from entry_points import attempt, start_tap
-from key_cases import UNREPORTED, with_new_key
+from key_cases import HASHED_IDS, UNREPORTED, with_new_key
 from kit import ROOT, Sandbox, start_dev
-from names import Store, claim_lines, derived
+from names import Store, claim_lines, derived, name_of
 from recordings import LAST, RECORDINGS, Nodes, describe, stem_of, stored_records
 
 NEW = "new"
@@ -93,18 +94,59 @@ def report(heading, sections):
     return "\n".join([heading, *lines])
 
 
+def formers_of_0_2_0(claim):
+    """The former names that find a record of 0.2.0: by its fingerprint scheme, or by its presets' keys and credentials.
+
+    The name of middleware without a principal is shared too, but it belongs to every release.
+    """
+    for former in claim.get("formerly") or ():
+        schemes = {one["scheme"] for one in former.get("fingerprints") or ()}
+        has_own_principal = former.get("principal") == claim["record"].get("principal")
+        if former.get("optional") and (1 in schemes or (schemes and former.get("shared") and has_own_principal)):
+            yield former
+
+
+def without_reserving_0_2_0(case):
+    """The release's records and claims, except that 0.2.0's names are only looked up, and its digests not stored."""
+    records, claims = copy.deepcopy((case.get("records", []), case["claims"]))
+    for claim in claims:
+        for former in formers_of_0_2_0(claim):
+            if former.get("keep_fingerprints"):
+                dropped = [one for one in former["fingerprints"] if one not in claim["fingerprints"]]
+                for record in records:
+                    record["fingerprints"] = [one for one in record["fingerprints"] if one not in dropped]
+            former |= {"reserve": False, "keep_fingerprints": False}
+    return records, claims
+
+
+def names_of_lookalikes(cases):
+    """A user whose id is another's hash reserved it as a name of 0.2.0, so the release refused that other user."""
+    ran = [claim for _, case in cases if case["effects"] for claim in case["claims"]]
+    reserved = {
+        name_of(former, name_of(claim["record"])[0])
+        for claim in ran
+        for former in formers_of_0_2_0(claim)
+        if former.get("principal") in HASHED_IDS
+    }
+    return reserved - {name_of(claim["record"]) for claim in ran}
+
+
 def new_key_failures(programs, name, node, one_in):
     """The last release's requests go to an empty store, so that their keys are new and their names the same."""
     programs.at(name, node)
     cases = [(entry, case) for entry, case in RECORDINGS[name][LAST].cases() if is_chosen(case, one_in)]
     sent = [programs.attempt(entry, case["request"]) for entry, case in cases]
     made = Store(node.ports["client"]).take_each([{"effects": one.effects, "claims": one.claims} for one in sent])
+    lookalikes = names_of_lookalikes(cases)
     for (entry, case), (answer, effects, claims), records in zip(cases, sent, made, strict=True):
         request = f"{name} {entry}: {describe(case['request'])}"
-        if effects != case["effects"]:
+        if case["answer"] is None and lookalikes & {name_of(claim["record"]) for claim in case["claims"]}:
+            if effects != 1:
+                yield f"{request}\n  is another user's first request, and had {effects} effects. It got {answer}"
+        elif effects != case["effects"]:
             yield f"{request}\n  had {effects} effects, and in {LAST} {case['effects']}. It got {answer}"
         elif records or "records" in case:
-            then, now = derived(case.get("records", []), case["claims"]), derived(records, claims)
+            then, now = derived(*without_reserving_0_2_0(case)), derived(records, claims)
             only_then, only_now = ([one for one in a if one not in b] for a, b in ((then, now), (now, then)))
             if only_then or only_now:
                 yield report(request, {f"only in {LAST}": only_then, "only today": only_now})
