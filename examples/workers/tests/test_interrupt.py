@@ -31,12 +31,6 @@ async def asks_through_a_function(order: int):
     return "done"
 
 
-def asks_between_steps(order: int, steps):
-    steps.once("refund", lambda: effects.append("refund"))
-    approve(order)
-    return "done"
-
-
 def calls_first(order: int):
     effects.append("refund")
     approve(order)
@@ -68,10 +62,10 @@ def acts_in_an_exception_handler(order: int):
     approve(order)
 
 
-def paused(store, function, **options):
+def paused(store, function):
     """Runs the tool up to its pause. Returns a function that resumes it."""
     effects.clear()
-    protected = store.client.idempotent("order.refund", key=lambda order: order, **options)(function)
+    protected = store.client.idempotent("order.refund", key=lambda order: order)(function)
     graph = StateGraph(MessagesState).add_node("tools", ToolNode([tool("refund", description="Refunds.")(protected)]))
     agent, config = graph.add_edge(START, "tools").compile(InMemorySaver()), {"configurable": {"thread_id": "chat"}}
     call = AIMessage("", tool_calls=[{"name": "refund", "args": {"order": 7}, "id": "call-1"}])
@@ -79,9 +73,9 @@ def paused(store, function, **options):
     return lambda: asyncio.run(agent.ainvoke(Command(resume="yes"), config))["messages"][-1].content
 
 
-@pytest.mark.parametrize("function", [asks_first, asks_through_a_function, asks_between_steps])
+@pytest.mark.parametrize("function", [asks_first, asks_through_a_function])
 def test_a_tool_resumes_and_acts_once(store, function):
-    resume = paused(store, function, steps=function is asks_between_steps)
+    resume = paused(store, function)
     assert (resume(), effects) == ("done", ["refund"])
 
 
@@ -90,5 +84,5 @@ def test_a_tool_resumes_and_acts_once(store, function):
 )
 def test_a_tool_that_acted_before_its_pause_is_held_with_advice(store, function):
     resume = paused(store, function)
-    pytest.raises(semel.Indeterminate, resume).match("put each effect in a step")
+    pytest.raises(semel.Indeterminate, resume).match("call it first or outside the protected function")
     assert effects == ["refund"]
