@@ -95,11 +95,6 @@ DURABLE = {
     "rust": Sdk(
         [
             "crates/client/src/durable/**/*.rs",
-            "crates/client/src/legacy/progress.rs",
-            "crates/client/src/legacy/running.rs",
-            "crates/client/src/legacy/transaction.rs",
-            "crates/client/src/legacy/request.rs",
-            "crates/client/src/legacy/finishing.rs",
             "crates/client/src/receipts/database.rs",
             "crates/client/src/receipts/sqlx.rs",
             "crates/client/src/results/*.rs",

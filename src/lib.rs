@@ -3,7 +3,7 @@
 //! | feature | what it adds |
 //! | --- | --- |
 //! | `client` | the `client` module, without server code |
-//! | `tower` | a durable call's errors as axum responses, and the legacy middleware in the `proxy` module |
+//! | `tower` | the `Idempotency-Key` middleware in the `proxy` module, and a durable call's errors as axum responses |
 //! | `postgres` | transactional receipts in your own PostgreSQL database |
 //! | `server` (default) | all of these, the node and the `semel` command |
 //! | `serde` | durable functions, which a worker finishes after a crash |

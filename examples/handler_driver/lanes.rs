@@ -18,7 +18,7 @@ use tokio::sync::{Semaphore, oneshot};
 
 use crate::{
     CONTEXT,
-    orders::{Failure, Raise, duration, emit, failed, list, obey, outcome, text, wrapped},
+    orders::{Failure, duration, emit, failed, list, obey, outcome, text, wrapped},
     pool::Pool,
     shapes,
 };
@@ -50,9 +50,9 @@ impl Drop for Begun<'_> {
 }
 
 impl Lanes {
-    pub async fn function<E: Raise>(&'static self, steps: Steps<E>, argument: String) -> Result<String, E> {
+    pub async fn function(&'static self, steps: Steps<Failure>, argument: String) -> Result<String, Failure> {
         let entry = json!({ "argument": argument, "context": CONTEXT.try_get().ok().flatten() });
-        self.follow(&steps, &entropy::uuid().hyphenated(), "enter", entry).await.map_err(E::raise)
+        self.follow(&steps, &entropy::uuid().hyphenated(), "enter", entry).await
     }
 
     async fn ask(&self, lane: &str, event: &str, members: Value) -> Value {
@@ -62,9 +62,9 @@ impl Lanes {
         order.await.expect("a lane has one question at a time")
     }
 
-    fn follow<'a, E: Raise>(
+    fn follow<'a>(
         &'static self,
-        steps: &'a Steps<E>,
+        steps: &'a Steps<Failure>,
         lane: &'a str,
         event: &'a str,
         members: Value,
@@ -87,12 +87,7 @@ impl Lanes {
     }
 
     /// An order in a block has no lane.
-    fn perform<'a, E: Raise>(
-        &'static self,
-        steps: &'a Steps<E>,
-        lane: Option<&'a str>,
-        order: &'a Value,
-    ) -> Performed<'a> {
+    fn perform<'a>(&'static self, steps: &'a Steps<Failure>, lane: Option<&'a str>, order: &'a Value) -> Performed<'a> {
         async move {
             match text(order, "do") {
                 "step" => return self.step(steps, lane, order).await,
@@ -125,7 +120,7 @@ impl Lanes {
     }
 
     /// Tells the runner what happens, and waits for it only inside a step's function.
-    async fn block<E: Raise>(&'static self, steps: &Steps<E>, orders: &Value) -> Result<(), Failure> {
+    async fn block(&'static self, steps: &Steps<Failure>, orders: &Value) -> Result<(), Failure> {
         for order in list(orders) {
             let mut begun = Begun(Some(text(order, "id")));
             emit("begin", begun.0, json!({}));
@@ -136,7 +131,7 @@ impl Lanes {
         Ok(())
     }
 
-    async fn together<E: Raise>(&'static self, steps: &Steps<E>, order: &Value) -> Result<(), Failure> {
+    async fn together(&'static self, steps: &Steps<Failure>, order: &Value) -> Result<(), Failure> {
         let lanes = list(&order["lanes"]);
         let limit = order["limit"].as_u64().filter(|limit| *limit > 0).map_or(lanes.len(), |limit| limit as usize);
         let (slots, ended) = (&Semaphore::new(limit), &Mutex::new(Vec::new()));
@@ -150,7 +145,7 @@ impl Lanes {
             .boxed()
         };
         let numbers = match text(order, "how") {
-            "map" => steps.map(0..lanes.len(), limit, |number| lane(number).map(|it| it.map_err(E::raise))).await?,
+            "map" => steps.map(0..lanes.len(), limit, lane).await?,
             "race" => vec![select_all((0..lanes.len()).map(lane)).await.0?],
             _ => {
                 try_join_all((0..lanes.len()).map(lane)).await?;
@@ -164,12 +159,7 @@ impl Lanes {
         Ok(())
     }
 
-    async fn step<E: Raise>(
-        &'static self,
-        steps: &Steps<E>,
-        lane: Option<&str>,
-        order: &Value,
-    ) -> Result<String, Failure> {
+    async fn step(&'static self, steps: &Steps<Failure>, lane: Option<&str>, order: &Value) -> Result<String, Failure> {
         let (name, item, receipts) = (text(order, "name"), text(order, "item"), Receipts::default());
         let (own, optional) = if item.is_empty() {
             (steps.clone(), steps.optional())
@@ -215,36 +205,36 @@ impl Lanes {
         }
     }
 
-    async fn act<E: Raise>(
+    async fn act(
         &'static self,
-        steps: &Steps<E>,
+        steps: &Steps<Failure>,
         lane: Option<&str>,
         order: &Value,
         key: Option<String>,
-    ) -> Result<String, E> {
-        self.block(steps, &order["inside"]).await.map_err(E::raise)?;
-        obey(&self.ask_provider(lane, order, "act", key).await).map_err(E::raise)
+    ) -> Result<String, Failure> {
+        self.block(steps, &order["inside"]).await?;
+        obey(&self.ask_provider(lane, order, "act", key).await)
     }
 
-    async fn check<E: Raise>(&self, lane: Option<&str>, order: &Value, key: String) -> Result<Checked<String>, E> {
+    async fn check(&self, lane: Option<&str>, order: &Value, key: String) -> Result<Checked<String>, Failure> {
         let answer = self.ask_provider(lane, order, "check", Some(key)).await;
         match text(&answer, "do") {
             "found" => Ok(Checked::Found(text(&answer, "value").to_owned())),
             "not_found" => Ok(Checked::NotFound),
-            _ => Err(E::raise(obey(&answer).map_or_else(|failure| failure, |_| failed("that is no verdict")))),
+            _ => Err(obey(&answer).map_or_else(|failure| failure, |_| failed("that is no verdict"))),
         }
     }
 
-    async fn write<E: Raise>(
+    async fn write(
         &'static self,
-        steps: &Steps<E>,
+        steps: &Steps<Failure>,
         lane: Option<&str>,
         order: &Value,
         db: &tokio_postgres::Client,
-    ) -> Result<String, E> {
-        self.block(steps, &order["inside"]).await.map_err(E::raise)?;
+    ) -> Result<String, Failure> {
+        self.block(steps, &order["inside"]).await?;
         let answer = self.ask_provider(lane, order, "act", None).await;
-        db.execute(INSERT, &[&text(&answer, "value")]).await.map_err(|error| E::raise(failed(error)))?;
-        obey(&answer).map_err(E::raise)
+        db.execute(INSERT, &[&text(&answer, "value")]).await.map_err(failed)?;
+        obey(&answer)
     }
 }

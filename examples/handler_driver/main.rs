@@ -24,7 +24,7 @@ const SUPPORTS: [&str; 10] =
 tokio::task_local!(static CONTEXT: Option<String>);
 
 fn register(client: &Client, lanes: &'static Lanes) -> Result<Durable<Input, String>, semel::client::Error> {
-    client.durable_with("durable", move |steps, input: Input| lanes.function::<Failure>(steps, input.argument))
+    client.durable_with("durable", move |steps, input: Input| lanes.function(steps, input.argument))
 }
 
 async fn perform(client: Client, lanes: &'static Lanes, command: Value) -> Result<String, Failure> {
@@ -45,10 +45,6 @@ async fn perform(client: Client, lanes: &'static Lanes, command: Value) -> Resul
                 None => function.wake(key, user).await.map(u32::from),
             };
             return Ok(woken.map_err(failed)?.to_string());
-        }
-        "steps" => {
-            let request = client.operation("steps").key(key).request_json(command["argument"].to_string());
-            return Ok(request.run_steps(|steps| lanes.function(steps, argument)).await?);
         }
         "work" => client.start_worker(),
         "pass" => drop(client.finish_due().await.map_err(failed)?),

@@ -37,23 +37,6 @@ impl From<CallError> for Failure {
     }
 }
 
-/// A durable function fails with `Failure` itself, and a request with steps with `StepFailure`.
-pub trait Raise: IntoFailure + Send + 'static {
-    fn raise(failure: Failure) -> Self;
-}
-
-impl Raise for Failure {
-    fn raise(failure: Failure) -> Self {
-        failure
-    }
-}
-
-impl Raise for StepFailure {
-    fn raise(failure: Failure) -> Self {
-        failure.into_failure()
-    }
-}
-
 /// An error type that has not opted in.
 #[derive(Debug)]
 struct Wrapper(Box<dyn Error + Send + Sync>);

@@ -3,7 +3,7 @@
 use semel::client::{StepError, Steps};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::orders::{Raise, failed};
+use crate::orders::{Failure, failed};
 
 macro_rules! shapes {
     ($($word:literal $Shape:ident { $($member:ident: $Type:ty),* })*) => {
@@ -11,14 +11,14 @@ macro_rules! shapes {
         struct $Shape { id: String, $($member: $Type),* })*
 
         /// Runs a `retry` step whose result has this shape, from JSON and to JSON.
-        pub async fn read<E: Raise>(
-            steps: &Steps<E>,
+        pub async fn read(
+            steps: &Steps<Failure>,
             name: &str,
             shape: &str,
-            json: impl Future<Output = Result<String, E>>,
+            json: impl Future<Output = Result<String, Failure>>,
         ) -> Result<String, StepError> {
             match shape {
-                $($word => read_as::<$Shape, E>(steps, name, json).await,)*
+                $($word => read_as::<$Shape>(steps, name, json).await,)*
                 _ => panic!("unknown shape {shape}"),
             }
         }
@@ -34,11 +34,11 @@ shapes! {
     "retyped" Retyped { cents: Vec<String> }
 }
 
-async fn read_as<T: Serialize + DeserializeOwned + PartialEq, E: Raise>(
-    steps: &Steps<E>,
+async fn read_as<T: Serialize + DeserializeOwned + PartialEq>(
+    steps: &Steps<Failure>,
     name: &str,
-    json: impl Future<Output = Result<String, E>>,
+    json: impl Future<Output = Result<String, Failure>>,
 ) -> Result<String, StepError> {
-    let decode = || async { serde_json::from_str::<T>(&json.await?).map_err(|error| E::raise(failed(error))) };
+    let decode = || async { serde_json::from_str::<T>(&json.await?).map_err(failed) };
     Ok(serde_json::to_string(&steps.retry(name, decode).await?).expect("a shape is JSON"))
 }

@@ -161,8 +161,7 @@ impl Run {
             builder = builder.principal(principal);
         }
         let client = connect(builder, &self.connection).await.map_err(failure)?;
-        // A policy's `on_failure` applies to jobs, but its `on_lapse=retake` does not.
-        let found = self.operation(&client)?.never_retake().claim().await.map_err(failure)?;
+        let (_, found) = self.operation(&client)?.claim_located().await.map_err(failure)?;
         Ok(match found {
             Found::New(claim) => return self.execute(&client, claim).await,
             Found::Completed(outcome) => {

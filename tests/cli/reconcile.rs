@@ -74,7 +74,7 @@ async fn the_loop_takes_over_from_a_killed_one_retries_and_sees_abandoned_record
             break url.rsplit('/').next().unwrap().parse().unwrap();
         }
     };
-    let _running = charge(&client, "running").retake().begun().claim().await.unwrap();
+    let _running = charge(&client, "running").begun().claim().await.unwrap();
     client.claim(doomed_claim("lapsed")).await.unwrap();
     let on_lapse = Some(v1::OnLapse::Retake.into());
     client.claim(v1::ClaimRequest { on_lapse, ..doomed_claim("abandoned") }).await.unwrap();

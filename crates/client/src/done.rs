@@ -82,12 +82,12 @@ impl Indeterminate {
     }
 
     /// Why `on_failure` did not let this claim run: `method_changed`, `other_service`, `other_name`, `attempts_max`,
-    /// `resend_window` or `step`. With steps also `diverged`, `passed`, `stopped`, `overdue` or `restored`.
+    /// `resend_window` or `step`. For a durable call also `diverged`, `passed`, `stopped`, `overdue` or `restored`.
     pub fn held(&self) -> Option<&str> {
         self.held.as_deref()
     }
 
-    /// The name of the step that holds the request. Once that is resolved, a retry goes on.
+    /// The name of the step that holds a durable call, or an earlier release's request with steps.
     pub fn step(&self) -> Option<&str> {
         self.step.as_deref()
     }
@@ -155,8 +155,6 @@ pub(super) struct Grant {
     pub(super) proof: Option<String>,
     #[cfg(feature = "postgres")]
     pub(super) wants_receipt_fence: bool,
-    /// Set if the request may have steps.
-    pub(super) earlier_steps: Option<Vec<v1::RecordId>>,
 }
 
 impl Said {
@@ -198,9 +196,7 @@ pub(super) fn answering_record(answer: &v1::ClaimAnswer) -> Option<v1::RecordId>
 fn grant(m: v1::ClaimAnswer, staged: bool) -> Result<Grant, Error> {
     // A phase that isn't told is taken as begun: the side on which nothing runs twice.
     // A recovering attempt is begun for its predecessors' sake. It still calls `begin`, which checks the resend window.
-    // A request with steps begins with its first step.
-    let has_steps = m.steps();
-    let begun = has_steps || (m.phase() != v1::Phase::Staged && !(staged && m.recovering()));
+    let begun = m.phase() != v1::Phase::Staged && !(staged && m.recovering());
     Ok(Grant {
         fence: m.fence.ok_or(Error::Protocol { missing: "fence" })?,
         attempt: m.attempt.unwrap_or(1),
@@ -215,6 +211,5 @@ fn grant(m: v1::ClaimAnswer, staged: bool) -> Result<Grant, Error> {
         downstream_key: m.downstream_key.ok_or(Error::Protocol { missing: "downstream_key" })?,
         checkpoint: m.checkpoint,
         proof: m.proof,
-        earlier_steps: has_steps.then_some(m.earlier_steps),
     })
 }

@@ -92,12 +92,11 @@ pub enum Error {
         /// Why it could not be recorded.
         source: Box<Error>,
     },
-    /// The handler of a request with steps returned, but a required step has no result or was skipped. No outcome is
-    /// recorded, and a retry with the same key goes on.
+    /// A step of a durable function has no result yet: it waits for its outcome, or its commit was not confirmed.
     #[error("the request has not finished all its steps: {reason}")]
     #[non_exhaustive]
     Unfinished {
-        /// What is wrong with the handler.
+        /// Why.
         reason: String,
     },
     /// The key was [cancelled](crate::Operation::cancel) after its claim was granted, and before any effect.

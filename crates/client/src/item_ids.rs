@@ -1,5 +1,4 @@
 //! The ids that tell apart the steps of one name.
-#![cfg_attr(not(feature = "serde"), allow(dead_code, reason = "a step can't run without a way to store its result"))]
 
 use semel_core::id::hex;
 use sha2::{Digest, Sha256};

@@ -57,7 +57,7 @@
 //!
 //! # Legacy
 //!
-//! [`Operation::run`], `Operation::run_steps`, [`Operation::consume`] and [`Import`] came before durable functions, and no
+//! [`Operation::run`], [`Operation::consume`] and [`Import`] came before durable functions, and no
 //! worker finishes them. [`Operation::on_failure`] says what their retry does after a failure.
 
 mod batch;
@@ -71,6 +71,7 @@ mod done;
 mod durable;
 mod error;
 mod investigation;
+#[cfg(feature = "serde")]
 mod item_ids;
 mod labels;
 mod leader;
@@ -100,6 +101,7 @@ mod results;
 mod retry;
 mod session;
 mod status;
+#[cfg(feature = "serde")]
 mod steps;
 mod telemetry;
 #[cfg(feature = "testing")]
@@ -131,7 +133,6 @@ pub use self::{
     recovery::{OnFailure, check_service},
     report_queue::Backlog,
     status::KeyStatus,
-    steps::{Steps, downstream_uuid},
     telemetry::{Event, EventKind, with_traceparent},
     unresolved::Unresolved,
 };
@@ -139,9 +140,8 @@ use self::{builder::Options, cluster::Cluster, connector::Connector, leader::Nod
 #[cfg(feature = "serde")]
 pub use self::{
     durable::{Activity, CallError, CallStatus, Check, Checked, Durable, Pending},
-    legacy::Abandoned,
     results::{Declined, IntoFailure, Later, NoEffect, StepError, StepFailure},
-    steps::OptionalSteps,
+    steps::{OptionalSteps, Steps, downstream_uuid},
     value::ValueError,
 };
 

@@ -85,11 +85,6 @@ impl Link {
         if self.closed.load(Ordering::Acquire) { Err(Error::Closed) } else { Ok(()) }
     }
 
-    /// A closing client waits for its running handlers, so they may still claim their steps.
-    pub(super) fn open_for(&self, claim: &v1::ClaimRequest) -> Result<(), Error> {
-        if claim.step_of.is_some() { Ok(()) } else { self.open() }
-    }
-
     /// When a call that starts now is given up.
     pub(super) fn deadline(&self) -> Instant {
         Instant::now() + self.options.deadline
@@ -243,7 +238,7 @@ impl Link {
         self.options.name_claim(&mut request);
         let wait = Duration::from_millis(request.wait_ms.take().unwrap_or_default().into());
         // Boxed: waiting must not make the future of every claim large.
-        match self.open_for(&request) {
+        match self.open() {
             Ok(()) if wait.is_zero() => self.claim_now(request).left_future(),
             Ok(()) => self.claim_within(request, wait).boxed().right_future(),
             Err(closed) => std::future::ready(Err(closed)).boxed().right_future(),

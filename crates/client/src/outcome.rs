@@ -10,6 +10,7 @@ use semel_proto::v1;
 #[cfg(any(feature = "serde", feature = "postgres"))]
 pub(crate) const NOT_STORED: &str = "semel-not-stored";
 /// The header that marks an outcome as a refusal.
+#[cfg(feature = "serde")]
 pub(crate) const DECLINED: &str = "semel-declined";
 
 /// The result of an operation, in your own protocol. Retries receive it byte for byte.
@@ -92,6 +93,7 @@ impl Outcome {
         self.body.is_some()
     }
 
+    #[cfg(feature = "serde")]
     pub(super) fn is_declined(&self) -> bool {
         self.headers.contains_key(DECLINED)
     }
@@ -171,8 +173,7 @@ impl<const N: usize> From<&[u8; N]> for Body {
 pub enum Verdict {
     /// The operation finished with this outcome. That includes final failures, such as a declined card.
     Completed(Outcome),
-    /// No effect happened and none can still happen; the text says how that is known. This frees the key. With
-    /// [`retake`](super::Operation::retake), it must be true of earlier attempts too.
+    /// No effect happened and none can still happen; the text says how that is known. This frees the key.
     ///
     /// Never use it after a time-out, or when the provider answers "duplicate" or "conflict", which means that an
     /// earlier request did take effect.

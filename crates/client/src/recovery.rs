@@ -80,12 +80,6 @@ pub fn check_service(name: &str) -> Result<(), Error> {
 pub(crate) fn check_claim(claim: &v1::ClaimRequest) -> Result<(), Error> {
     claim.service.as_deref().map_or(Ok(()), check_service)?;
     let (option, problem) = match (OnFailure::from_wire(claim.on_failure()), claim.resend_for_s) {
-        (method, window) if claim.steps() && (method.is_some() || window.is_some() || claim.on_lapse.is_some()) => {
-            ("on_failure", "does not apply with steps, because each step has its own; remove it")
-        }
-        (Some(_), _) | (_, Some(_)) if claim.on_lapse.is_some() => {
-            ("on_failure", "replaces on_lapse; remove retake() and hold()")
-        }
         (Some(OnFailure::Resend), None) | (Some(OnFailure::Resend) | None, Some(0)) => (
             "resend_for",
             "resend needs the time for which the provider remembers a key, less a margin: 23 hours for a day",

@@ -112,9 +112,9 @@ impl Report {
         matches!(self.command, Command::Complete(_))
     }
 
-    /// Whether nothing is lost without it: a staged grant frees itself, and so does that of a request with steps.
+    /// Whether nothing is lost without it: a staged grant frees itself.
     pub(super) fn is_optional(&self) -> bool {
-        matches!(&self.command, Command::Claim(request) if request.staged() || request.steps())
+        matches!(&self.command, Command::Claim(request) if request.staged())
     }
 
     pub(super) fn summary(&mut self, link: &Link) -> Summary {
@@ -184,7 +184,7 @@ async fn withdrawal(
 ) -> Result<Option<Command>, Error> {
     let (asked_at, is_recent) = (Instant::now(), created.elapsed() < IN_FLIGHT);
     let release = release_of_grant(link, request, is_recent, kind, *give_up).await?;
-    if release.is_some() || is_recent || request.staged() || request.steps() {
+    if release.is_some() || is_recent || request.staged() {
         return Ok(release);
     }
     let due = link.reports.second_look_at(created);
@@ -206,9 +206,9 @@ async fn release_of_grant(
 ) -> Result<Option<Command>, Error> {
     let evidence = "the caller was gone before the claim was answered: nothing was started";
     let ttl_ms = request.ttl_ms.or(Some(ms(link.options.attempt)));
-    // The store stages a request with steps by itself. A step can't be staged, so it is never repeated.
-    let (staged, may_repeat) = (Some(!request.steps()), may_repeat && request.step_of.is_none());
-    let mut repeat = v1::ClaimRequest { wait_ms: None, staged, ttl_ms, ..request.clone() };
+    // A step can't be staged, so it is never repeated.
+    let may_repeat = may_repeat && request.step_of.is_none();
+    let mut repeat = v1::ClaimRequest { wait_ms: None, staged: Some(true), ttl_ms, ..request.clone() };
     link.options.name_claim(&mut repeat);
     let named = repeat.record.clone();
     let get = Command::Get(v1::GetRequest { record: named.clone(), with_outcome: None });

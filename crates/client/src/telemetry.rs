@@ -22,7 +22,7 @@ pub enum EventKind {
     /// A call to the store, with its retries. The result is `ok` or an error code.
     Call,
     /// A claim, with its handler and report. The result is `ran`, `replayed`, `no_effect`, `failed`, `unrecorded`,
-    /// `partial`, `waiting`, `conflict`, `in_progress`, `indeterminate`, `expired` or an error code.
+    /// `waiting`, `conflict`, `in_progress`, `indeterminate`, `expired` or an error code.
     Run,
     /// A change in the background queue. The result is `queued`, `recorded`, `refused` or `dropped`.
     Report,

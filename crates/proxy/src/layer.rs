@@ -20,8 +20,7 @@
 //! Layers inside this one run once for each key. Layers outside it, such as authorization, run for replays too. The handler
 //! gets the headers `Semel-Downstream-Key`, `Semel-Downstream-Uuid`, `Semel-Fence`, `Semel-Attempt`, `Semel-Recovering` and
 //! `Semel-Fingerprint`. It runs in a task of its own, so it continues if the client disconnects. After a 5xx or a panic,
-//! [`IdempotencyLayer::recovery`] decides whether a retry runs. On a route with [`Options::steps`], a retry goes on after
-//! the steps that have finished.
+//! [`IdempotencyLayer::recovery`] decides whether a retry runs.
 //!
 //! A recorded response goes only to a caller with the same credential headers and cookies. Use [`IdempotencyLayer::who`] if
 //! tokens are renewed between retries, or if callers are identified in another way.
@@ -70,7 +69,6 @@ use crate::{
         replay,
         router::Routes,
         selection::{Earlier, HeadKey, Selection},
-        steps::StepRoutes,
     },
 };
 
@@ -84,8 +82,7 @@ pub struct IdempotencyLayer {
     routes: Arc<Routes>,
     who: Option<Arc<Asked>>,
     operation: Option<Arc<Named>>,
-    options: Option<Arc<Options>>,
-    with_steps: Option<Arc<StepRoutes>>,
+    has_options: bool,
     shared: bool,
     hash_principal: bool,
     recovery: Recovery,
@@ -119,8 +116,7 @@ impl IdempotencyLayer {
             routes: Arc::default(),
             who: None,
             operation: None,
-            options: None,
-            with_steps: None,
+            has_options: false,
             shared: false,
             hash_principal: true,
             recovery: Recovery::default(),
@@ -138,7 +134,7 @@ impl IdempotencyLayer {
     /// # Panics
     /// After [`options`](Self::options), which they would discard.
     pub fn routes(self, mut routes: Routes) -> Self {
-        assert!(self.options.is_none(), "call routes() before options()");
+        assert!(!self.has_options, "call routes() before options()");
         routes.inherit(&self.recovery);
         Self { routes: Arc::new(routes), ..self }
     }
@@ -156,26 +152,10 @@ impl IdempotencyLayer {
     /// # Ok(()) }
     /// ```
     ///
-    /// With steps:
-    ///
-    /// ```
-    /// # use axum::{Extension, Router, routing::post};
-    /// # use {semel_client::Steps, semel_proxy::{IdempotencyLayer, engine::Who, layer::Options}};
-    /// # struct User(i64);
-    /// # fn example(store: semel_client::Builder) -> Result<(), semel_client::Error> {
-    /// async fn checkout(Extension(steps): Extension<Steps>, cart: String) { /* as above */ }
-    ///
-    /// let layer = IdempotencyLayer::connect(store)?
-    ///     .who(|head| Ok(Who { tenant: None, principal: head.extensions.get().map(|User(id)| id.to_string()) }))
-    ///     .options(Options::default().steps(["POST /checkout"]))?;
-    /// let app: Router = Router::new().route("/checkout", post(checkout)).layer(layer);
-    /// # Ok(()) }
-    /// ```
-    ///
     /// # Errors
     /// [`Error::Configuration`] if an option is invalid or contradicts another.
     pub fn options(mut self, options: Options) -> Result<Self, Error> {
-        refuse_if(self.options.is_some(), "options", "were set already; pass them all at once").map_err(invalid)?;
+        refuse_if(self.has_options, "options", "were set already; pass them all at once").map_err(invalid)?;
         let reads_calls = matches!(options.preset.as_deref(), Some("json-rpc" | "graphql"));
         refuse_if(reads_calls, "preset", "must name a webhook sender; use `semel proxy` for JSON-RPC and GraphQL")
             .map_err(invalid)?;
@@ -184,7 +164,7 @@ impl IdempotencyLayer {
         }
         Arc::make_mut(&mut self.routes).apply(&options).map_err(invalid)?;
         let hash_principal = options.hash_principal.unwrap_or(true);
-        Self { options: Some(Arc::new(options)), hash_principal, ..self }.checked()
+        Self { has_options: true, hash_principal, ..self }.checked()
     }
 
     /// Chooses the operation of each request. With `None`, the route's applies, or else the method and path.
@@ -228,15 +208,11 @@ impl IdempotencyLayer {
         self.checked()
     }
 
-    fn checked(mut self) -> Result<Self, Error> {
+    fn checked(self) -> Result<Self, Error> {
         self.routes
             .iter()
             .try_for_each(|(_, rules)| rules.recovery.check(&rules.credential_headers))
             .map_err(invalid)?;
-        if let Some(options) = &self.options {
-            let with_steps = StepRoutes::new(options, &self.routes, self.who.is_some() || self.shared);
-            self.with_steps = with_steps.map_err(invalid)?.map(Arc::new);
-        }
         Ok(self)
     }
 
@@ -267,7 +243,7 @@ impl IdempotencyLayer {
         let operation = self.operation.as_ref().and_then(|name| name(head)).filter(|name| !name.is_empty());
         keyed.operation = operation.map(|name| identity::fit_operation("", &name));
         if self.who.is_some() {
-            keyed.classify_caller(&who)?;
+            keyed.classify_caller(&who);
         }
         let mut earlier = Earlier { uri: head.uri.clone(), keyed: keyed.clone(), who: who.clone() };
         earlier.keyed.identify(&mut earlier.who, false)?;
@@ -359,8 +335,7 @@ where
         let traceparent = request.headers().get("traceparent").and_then(|line| line.to_str().ok()).map(str::to_owned);
         Box::pin(with_traceparent(traceparent, async move {
             let (head, body) = request.into_parts();
-            let routes = layer.with_steps.as_ref().and_then(|steps| steps.of(&head)).unwrap_or(&layer.routes);
-            let (selection, mounted) = (routes.select(&head), mounted(&head));
+            let (selection, mounted) = (layer.routes.select(&head), mounted(&head));
             let (response, is_own) = match layer.admit(&selection, &head, mounted.as_ref(), body::boxed(body)).await {
                 Ok(Admitted::Keyed(intent)) => (layer.door.answer(*intent, InProcess(inner)).await, true),
                 Ok(Admitted::Unkeyed(body)) => {

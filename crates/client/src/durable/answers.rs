@@ -158,15 +158,3 @@ impl axum::response::IntoResponse for CallError {
         self.http_response().map(Into::into)
     }
 }
-
-/// For a route with steps: a refusal is its outcome, and any other error is logged and answered with 500.
-#[cfg(feature = "axum")]
-impl axum::response::IntoResponse for StepError {
-    fn into_response(self) -> axum::response::Response {
-        if let Self::Declined(refusal) = self {
-            return refusal.http_response().map(Into::into);
-        }
-        tracing::warn!(error = %self, "a step failed");
-        http::StatusCode::INTERNAL_SERVER_ERROR.into_response()
-    }
-}

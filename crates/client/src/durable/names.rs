@@ -18,12 +18,12 @@ fn route(name: &str) -> Option<(&str, &str)> {
 }
 
 /// Whether this is a route with path parameters.
-pub(crate) fn is_template(name: &str) -> bool {
+pub(super) fn is_template(name: &str) -> bool {
     route(name).is_some_and(|(_, path)| path.contains(['{', '<', '[', '*']) || path.contains("/:"))
 }
 
 /// An operation as it is written and, for a method and a path, as middleware stores it.
-pub(crate) fn spellings(name: &str) -> Vec<String> {
+fn spellings(name: &str) -> Vec<String> {
     let folded = route(name).map(|(method, path)| canonical_operation(method, path)).filter(|folded| folded != name);
     [name.to_owned()].into_iter().chain(folded).collect()
 }

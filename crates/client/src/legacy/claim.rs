@@ -12,7 +12,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use semel_core::{limits, planted, refusal::Code};
+use semel_core::{limits, planted};
 use semel_proto::v1::{self, item::Command};
 use tokio::{
     sync::watch,
@@ -21,7 +21,6 @@ use tokio::{
 };
 use tracing::Instrument;
 
-use super::progress::{Progress, STEP_OPEN};
 use crate::{
     done::{Checkpoint, Done, Grant, Indeterminate},
     error::Error,
@@ -33,7 +32,6 @@ use crate::{
     report::{Proof, Report, release_unstarted},
     retry::Kind,
     status,
-    steps::Steps,
     telemetry::{Measurement, with_traceparent},
 };
 
@@ -80,8 +78,6 @@ pub struct Claim {
     handler_panicked: AtomicBool,
     downstream_key: String,
     last_checkpoint: Option<Checkpoint>,
-    /// Set for a request with steps.
-    progress: Option<Arc<Progress>>,
     labels: OutcomeLabels,
     pub(crate) run: Measurement,
 }
@@ -190,14 +186,13 @@ impl Claim {
             begun: AtomicBool::new(grant.begun),
             ended: watch::Sender::new(false),
         });
-        let progress = Progress::of(&owner.link, owner.record.as_ref(), request, &grant);
         Self {
             renewal: tokio::spawn(with_traceparent(owner.link.options.telemetry.traceparent(), owner.clone().keep())),
             run: Measurement::default(),
             owner,
             order: tokio::sync::Mutex::new(()),
             reported: grant.nested,
-            labels: progress.as_ref().map(|progress| progress.labels.clone()).unwrap_or_default(),
+            labels: OutcomeLabels::default(),
             report: None,
             proof: grant.proof.map(|proof| Proof::new(request, proof)),
             starts: Starts::ByHand,
@@ -212,7 +207,6 @@ impl Claim {
             handler_panicked: AtomicBool::new(false),
             downstream_key: grant.downstream_key,
             last_checkpoint: grant.checkpoint.map(Checkpoint::of_message),
-            progress,
         }
     }
 
@@ -240,33 +234,9 @@ impl Claim {
         self.owner.nested
     }
 
-    /// The steps of a request that was claimed [with steps](crate::Operation::with_steps).
-    #[doc(hidden)]
-    pub fn steps(&self) -> Option<Steps> {
-        self.progress.clone().map(Steps::of_request)
-    }
-
-    /// Whether a step has learned that the key was cancelled. Nothing is left to report then.
-    #[doc(hidden)]
-    pub fn is_cancelled(&self) -> bool {
-        self.progress.as_ref().is_some_and(|progress| progress.is_cancelled())
-    }
-
-    /// The name of a required step that is held because a restore may have lost an attempt at it.
-    #[doc(hidden)]
-    pub fn held_step(&self) -> Option<&str> {
-        self.progress.as_ref()?.held.get().map(String::as_str)
-    }
-
-    /// Whether a step of this attempt or an earlier one may have taken effect.
-    #[doc(hidden)]
-    pub fn has_acted(&self) -> bool {
-        self.progress.as_ref().is_some_and(|progress| progress.has_acted())
-    }
-
-    /// Whether a cancel can still win against this attempt. With steps, only the store knows whether one has started.
+    /// Whether a cancel can still win against this attempt.
     fn may_be_cancelled(&self) -> bool {
-        self.progress.is_some() || !self.owner.begun.load(Ordering::Acquire)
+        !self.owner.begun.load(Ordering::Acquire)
     }
 
     async fn explain_loss(&self, error: Error) -> Error {
@@ -298,8 +268,7 @@ impl Claim {
 
     /// The recovery method that the claim or the policy declared.
     pub fn on_failure(&self) -> Option<OnFailure> {
-        let is_new = self.progress.as_ref().is_some_and(|progress| progress.is_new_after_all());
-        if is_new { Some(OnFailure::Retry) } else { self.on_failure }
+        self.on_failure
     }
 
     /// Takes the fence of the attempt that wrote this step's receipt, for its completion to report.
@@ -337,12 +306,7 @@ impl Claim {
     /// Whether the claim was granted as begun and is still live, so that it needs no [`begin`](Self::begin).
     #[doc(hidden)]
     pub fn may_start(&self) -> bool {
-        self.granted_begun && !self.must_check_window() && self.is_live()
-    }
-
-    /// A recovering attempt calls `begin`, which checks the resend window. Steps have windows of their own.
-    fn must_check_window(&self) -> bool {
-        self.recovering && self.progress.is_none()
+        self.granted_begun && !self.recovering && self.is_live()
     }
 
     /// Checks locally that the claim is still valid. Call it just before each effect.
@@ -393,7 +357,7 @@ impl Claim {
         self.starts = Starts::NotYet;
         self.owner.link.reports.handler_started();
         let ready = match self.check() {
-            _ if staged || self.must_check_window() => self.begin().await,
+            _ if staged || self.recovering => self.begin().await,
             // A claim that waited for another owner may have little of its lease left by the local count.
             Err(_) => match self.renew().await {
                 Err(error) if self.may_be_cancelled() => Err(self.explain_loss(error).await),
@@ -450,7 +414,7 @@ impl Claim {
             }
             Verdict::Unknown(reason) if !planted!(TimeoutIsNotDone) => reason,
             Verdict::NoEffect(reason) | Verdict::Unknown(reason) => {
-                let is_free = self.release_attempt(&reason, None).await? != v1::State::Indeterminate;
+                let is_free = self.release_attempt(&reason).await? != v1::State::Indeterminate;
                 let note = if is_free { "" } else { " (in this attempt; another one may have taken effect)" };
                 return Err(Error::NoEffect { reason: reason + note });
             }
@@ -509,24 +473,11 @@ impl Claim {
     }
 
     async fn report_outcome(&mut self, outcome: Outcome, fallback: Option<fn() -> v1::Outcome>) -> Result<(), Error> {
-        if let Some(skipped) = self.progress.as_ref().and_then(|progress| progress.end(outcome.status >= 400)) {
-            return Err(Box::pin(self.leave_unfinished(skipped)).await);
-        }
-        if self.progress.is_some() && outcome.is_declined() && self.on_failure() == Some(OnFailure::Resend) {
-            let reason = "the handler declined a request of which a restore may have lost steps";
-            return Err(Box::pin(self.leave_unfinished(reason.to_owned())).await);
-        }
-        if let Some(step) = self.failed_step() {
-            self.label("failed_step", step);
-        }
         let mut report = Report::from(self.completion(outcome.clone()));
         (report.fallback, report.proof) = (fallback, self.proof.take());
         let Err(source) = self.report(report).await.map_err(Box::new) else { return Ok(()) };
         if matches!(*source, Error::Cancelled) {
             return Err(Error::Cancelled);
-        }
-        if self.progress.is_some() && source.code() == Some(Code::WrongState) {
-            return Err(Box::pin(self.leave_unfinished(STEP_OPEN.to_owned())).await);
         }
         Err(Error::Unrecorded { outcome: Box::new(outcome), source })
     }
@@ -542,26 +493,6 @@ impl Claim {
         })
     }
 
-    fn failed_step(&self) -> Option<String> {
-        self.progress.as_ref()?.failed_after_effect()
-    }
-
-    /// Suspends a request with steps whose handler has stopped, even after its outcome was refused.
-    async fn end_attempt(&mut self, reason: &str) -> Result<v1::State, Error> {
-        self.reported = self.owner.nested;
-        self.report(self.in_flight(reason, true)).await
-    }
-
-    /// Ends an attempt whose outcome would not cover all of the request's steps.
-    async fn leave_unfinished(&mut self, reason: String) -> Error {
-        match self.end_attempt(&reason).await {
-            Err(Error::Cancelled) => return Error::Cancelled,
-            Err(error) => tracing::warn!(%error, "could not suspend the record"),
-            Ok(_) => {}
-        }
-        Error::Unfinished { reason }
-    }
-
     /// Frees the key. Call it only if no effect happened and none can still happen; `evidence` says how you know.
     ///
     /// After a [`recovering`](Self::recovering) attempt the record stays indeterminate: the same request can run again,
@@ -570,24 +501,13 @@ impl Claim {
     /// # Errors
     /// `stale_fence` once another attempt owns the record.
     pub async fn release(self, evidence: impl fmt::Display) -> Result<(), Error> {
-        self.release_attempt(&evidence.to_string(), None).await.map(drop)
+        self.release_attempt(&evidence.to_string()).await.map(drop)
     }
 
-    /// Frees a recovering transaction step that has a fence row and no receipt, which speaks for its earlier attempts too.
-    #[cfg(feature = "postgres")]
-    pub(crate) async fn release_fenced(self) -> Result<(), Error> {
-        self.release_attempt("the transaction was not committed, and is fenced off", Some(true)).await.map(drop)
-    }
-
-    async fn release_attempt(mut self, evidence: &str, fenced: Option<bool>) -> Result<v1::State, Error> {
+    async fn release_attempt(mut self, evidence: &str) -> Result<v1::State, Error> {
         let evidence = Some(statement(evidence));
-        let request = v1::ReleaseRequest {
-            record: self.named(),
-            fence: Some(self.owner.fence),
-            evidence,
-            fenced,
-            ..Default::default()
-        };
+        let request =
+            v1::ReleaseRequest { record: self.named(), fence: Some(self.owner.fence), evidence, ..Default::default() };
         self.report(Command::Release(request)).await
     }
 
@@ -619,7 +539,6 @@ impl Claim {
     #[doc(hidden)]
     pub async fn suspend_and_keep(&self, reason: &str) -> Result<(), Error> {
         self.renewal.abort();
-        self.end_steps();
         match self.owner.send(Kind::Owner, self.in_flight(reason, false), self.owner.link.deadline()).await {
             Err(error) if self.may_be_cancelled() => return Err(self.explain_loss(error).await),
             answer => answer?,
@@ -644,41 +563,27 @@ impl Claim {
             fence: Some(self.owner.fence),
             reason: Some(statement(reason)),
             ended: has_ended.then_some(true),
-            labels: self.progress.as_ref().map(|progress| progress.unsent_labels()).unwrap_or_default(),
             ..Default::default()
         })
     }
 
     /// Sends the owner's last command. No other is sent in its place, unless the server has refused it.
     async fn report(&mut self, report: impl Into<Report>) -> Result<v1::State, Error> {
-        self.end_steps();
         let report = Box::new(report.into());
         self.run.set_result(report.run_result(self.owner.nested));
         if self.owner.nested {
             return Ok(v1::State::Unspecified);
         }
-        // Without steps, an outcome follows an effect, whatever has become of the key.
-        let may_be_cancelled = self.progress.is_some() || (self.may_be_cancelled() && !report.is_outcome());
-        let (is_cancelled, failed_step) = (self.is_cancelled(), self.failed_step().filter(|_| report.is_outcome()));
+        // An outcome follows an effect, whatever has become of the key.
+        let may_be_cancelled = self.may_be_cancelled() && !report.is_outcome();
         let (link, report) = (&self.owner.link, self.report.insert(report));
-        let mut answer = if is_cancelled {
-            Err(Error::Cancelled)
-        } else {
-            report
-                .send(link, Kind::Owner, Instant::now() + link.options.report)
-                .instrument(self.run.span())
-                .await
-                .map(|answer| answer.state())
-        };
+        let sent = report.send(link, Kind::Owner, Instant::now() + link.options.report);
+        let mut answer = sent.instrument(self.run.span()).await.map(|answer| answer.state());
         if may_be_cancelled && let Err(error) = answer {
             answer = Err(status::explain_loss(link, self.owner.record.as_ref(), error).await);
         }
         self.run.end(match &answer {
             Err(error @ Error::Cancelled) => error.label(),
-            Ok(_) if failed_step.is_some() => {
-                tracing::error!(failed_step, "a refusal was recorded after a step failed; it may be partly done");
-                "partial"
-            }
             _ => report.run_result(answer.is_ok()),
         });
         match &answer {
@@ -691,18 +596,12 @@ impl Claim {
         answer
     }
 
-    fn end_steps(&self) {
-        if let Some(progress) = &self.progress {
-            progress.end(false);
-        }
-    }
-
     /// What remains to be reported when the claim is dropped.
     fn unreported(&mut self) -> Option<Report> {
         match self.report.take() {
             _ if self.reported => return None,
             Some(report) => return Some(*report),
-            None if *self.owner.ended.borrow() || self.is_cancelled() => return None,
+            None if *self.owner.ended.borrow() => return None,
             None => {}
         }
         let begun = self.owner.begun.load(Ordering::Acquire);
@@ -728,7 +627,6 @@ impl Claim {
 impl Drop for Claim {
     fn drop(&mut self) {
         self.renewal.abort();
-        self.end_steps();
         if let Some(report) = self.unreported() {
             self.run.end(report.run_result(false));
             self.owner.link.reports.push(&self.owner.link, report);

@@ -7,7 +7,7 @@ use semel_core::refusal::Code;
 use crate::{Done, Error};
 
 /// The redelivery delay when the server suggests none, and the shortest one.
-pub(crate) const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
 
 /// What to do with a message, from [`Operation::consume`](crate::Operation::consume).
 #[derive(Clone, Debug, PartialEq, Eq)]

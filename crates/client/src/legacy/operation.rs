@@ -18,7 +18,7 @@ use semel_runtime::entropy;
 use tokio::time::Instant;
 use tracing::Instrument;
 
-use super::{lookup::Lookup, progress::Progress, typed_request};
+use super::{lookup::Lookup, typed_request};
 use crate::{
     Claim, Disposition, Finding, Former, Found, KeyStatus, Unresolved,
     done::{Done, Said, answering_record},
@@ -54,30 +54,16 @@ pub struct Operation {
     keeps_request: bool,
     /// The JSON of a typed request without its empty fields.
     pub(crate) sparse_request: Option<Bytes>,
-    /// For a step: the attempt at its request.
-    pub(crate) parent: Option<Arc<Progress>>,
 }
 
 impl Operation {
     pub(crate) fn new(link: Arc<Link>, operation: String) -> Self {
         let record = v1::RecordId { operation, ..v1::RecordId::default() };
         let request = v1::ClaimRequest { record: Some(record), staged: Some(true), ..v1::ClaimRequest::default() };
-        Self::of_request(link, request)
+        Self { link, lookup: None, request, wait: Duration::ZERO, keeps_request: false, sparse_request: None }
     }
 
-    pub(crate) fn of_request(link: Arc<Link>, request: v1::ClaimRequest) -> Self {
-        Self {
-            link,
-            lookup: None,
-            request,
-            wait: Duration::ZERO,
-            keeps_request: false,
-            sparse_request: None,
-            parent: None,
-        }
-    }
-
-    pub(crate) fn name(&self) -> &str {
+    fn name(&self) -> &str {
         self.request.record.as_ref().map_or("", |record| &record.operation)
     }
 
@@ -204,42 +190,12 @@ impl Operation {
         self
     }
 
-    /// Overrides the policy's `on_lapse`, but not its `on_failure`.
-    #[doc(hidden)]
-    pub fn never_retake(mut self) -> Self {
-        self.request.never_retake = Some(true);
-        self
-    }
-
-    /// Promises that all of the request's effects are [steps](Claim::steps). It needs a fingerprint.
-    #[doc(hidden)]
-    pub fn with_steps(mut self) -> Self {
-        self.request.steps = Some(true);
-        self.begun()
-    }
-
     /// Checks the recovery settings without calling the server, for example at start-up. Every claim does so too.
     ///
     /// # Errors
     /// [`Error::Configuration`], with the right form.
     pub fn validate(&self) -> Result<(), Error> {
         recovery::check_claim(&self.request)
-    }
-
-    /// Lets the next claim run the handler again when a begun attempt's lease lapses. Only for effects that are safe to
-    /// repeat, such as a call that the provider deduplicates by downstream key. A fence check in your database is not
-    /// enough: if the owner commits and then dies, the next fence passes it. Use transactional receipts for that.
-    ///
-    /// Prefer [`on_failure`](Self::on_failure), which also covers a handler that fails.
-    pub fn retake(mut self) -> Self {
-        self.request.on_lapse = Some(v1::OnLapse::Retake.into());
-        self
-    }
-
-    /// Makes the record indeterminate when a begun attempt's lease lapses, whatever the policy says.
-    pub fn hold(mut self) -> Self {
-        self.request.on_lapse = Some(v1::OnLapse::Hold.into());
-        self
     }
 
     /// Adds a label for operators and resolvers, such as `("amount", "100 EUR")`.
@@ -305,7 +261,7 @@ impl Operation {
     /// # Errors
     /// If the call fails. Should the claim have been granted anyway, it is released in the background.
     pub async fn claim(self) -> Result<Found, Error> {
-        Ok(self.claim_located().await?.1)
+        Ok(self.claim_measured().await?.1)
     }
 
     /// Tells what has become of the key, without running it. It needs no request.
@@ -338,30 +294,19 @@ impl Operation {
     /// Like [`claim`](Self::claim), and also returns the record that answered.
     #[doc(hidden)]
     pub async fn claim_located(mut self) -> Result<(v1::RecordId, Found), Error> {
+        // In spite of its name, this member tells the store that its answer may name another record.
+        self.request.never_retake = Some(true);
+        self.claim_measured().await
+    }
+
+    async fn claim_measured(mut self) -> Result<(v1::RecordId, Found), Error> {
         let mut run = self.start_run();
-        let located = match self.parent.take() {
-            Some(parent) => Box::pin(self.locate_step(parent)).instrument(run.span()).await,
-            None => self.locate().instrument(run.span()).await,
-        };
-        let (other, found) = located.inspect_err(|error| run.end(error.label()))?;
+        let (other, found) = self.locate().instrument(run.span()).await.inspect_err(|error| run.end(error.label()))?;
         Ok((other.or(self.request.record).unwrap_or_default(), found.measured(run)))
     }
 
     pub(crate) fn start_run(&self) -> Measurement {
         self.link.options.telemetry.start(EventKind::Run, "run", self.name())
-    }
-
-    /// Claims a step. The claim carries the request's new labels.
-    async fn locate_step(&mut self, parent: Arc<Progress>) -> Result<(Option<v1::RecordId>, Found), Error> {
-        self.prepare()?;
-        parent.report_failures().await?;
-        let labels = parent.unsent_labels();
-        self.request.step_of.get_or_insert_default().labels = labels.clone();
-        let (other, found) = self.claim_once().await?;
-        if matches!(found, Found::New(_)) {
-            parent.note_sent(labels);
-        }
-        Ok((other, found))
     }
 
     async fn locate(&mut self) -> Result<(Option<v1::RecordId>, Found), Error> {
@@ -386,7 +331,7 @@ impl Operation {
 
     /// Also returns the record that answered, if it is not the claim's own.
     async fn claim_once(&mut self) -> Result<(Option<v1::RecordId>, Found), Error> {
-        self.link.open_for(&self.request)?;
+        self.link.open()?;
         let _probe = self.link.outage.admit().await?;
         self.link.reports.admit(&self.link, &self.request).await?;
         self.request.attempt_id = Some(entropy::uuid().hyphenated());
@@ -403,9 +348,6 @@ impl Operation {
             }
         };
         let other = answering_record(&answer);
-        if self.request.steps() && answer.answer() == v1::Answer::New && !answer.steps() {
-            return Err(Error::Protocol { missing: "steps" });
-        }
         let found = self.found(answer, sent_at)?;
         unanswered.request = None;
         Ok((other, found))
@@ -549,19 +491,12 @@ impl Operation {
         if !matches!(self.request.on_failure(), v1::OnFailure::Unspecified | v1::OnFailure::Receipt) {
             return Err(Error::setting("on_failure", "Receipts::run sets it to receipt; remove it"));
         }
-        let mut promising = self.clone().on_failure(OnFailure::Receipt);
-        promising.request.on_lapse = None;
-        promising.claim_located().await
+        self.clone().on_failure(OnFailure::Receipt).claim_measured().await
     }
 
-    /// Like [`with_digest`](Self::with_digest), and makes the claim staged unless it is a step's.
+    /// Makes the claim staged, and replaces a JSON request by the digest that the server would compute from it.
     pub(crate) fn staged_with_digest(mut self) -> Result<Self, Error> {
-        self.request.staged = Some(self.request.step_of.is_none());
-        self.with_digest()
-    }
-
-    /// Replaces a JSON request by the digest that the server would compute from it.
-    pub(crate) fn with_digest(mut self) -> Result<Self, Error> {
+        self.request.staged = Some(true);
         self.prepare()?;
         self.digest()?;
         Ok(self)

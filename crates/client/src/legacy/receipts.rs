@@ -10,8 +10,6 @@ use crate::{
     Claim, Conflict, Done, Error, Found, Operation, Outcome, Verdict,
     receipts::{Owner, ReceiptError, Receipts, Transacted, unfinished},
 };
-#[cfg(feature = "serde")]
-use crate::{StepFailure, receipts::Database};
 
 impl Receipts {
     /// Runs the handler in a transaction that commits at most once for the operation's key.
@@ -33,10 +31,7 @@ impl Receipts {
         let operation = operation.staged_with_digest()?;
         let claimed_at = operation.client().link.options.wall.now();
         let (id, mut found) = operation.claim_with_receipt().await?;
-        // A receipt can't settle a step that is held for its request's sake.
-        if let Found::Indeterminate(open) = &found
-            && !matches!(open.held(), Some("diverged" | "passed" | "stopped"))
-        {
+        if let Found::Indeterminate(_) = &found {
             if let Err(error) =
                 self.settle_held(&operation.client(), operation.request().service.as_deref(), id, db).await
             {
@@ -44,36 +39,15 @@ impl Receipts {
             }
             found = operation.claim_with_receipt().await?.1;
         }
-        let is_step = operation.request().step_of.is_some();
-        let claim = match found.started(!is_step).await? {
+        let claim = match found.started(true).await? {
             Ok(claim) => claim,
             Err(done) => return Ok(*done),
         };
-        let (transacted, receipt_fence, is_fenced) = match owner_of(&operation, &claim, claimed_at).await {
-            Ok(mut owner) => (self.transact(&mut owner, db, handler).await, owner.receipt_fence, owner.is_fenced),
-            Err(error) => (Err(error.into()), None, false),
+        let (transacted, receipt_fence) = match owner_of(&operation, &claim, claimed_at).await {
+            Ok(mut owner) => (self.transact(&mut owner, db, handler).await, owner.receipt_fence),
+            Err(error) => (Err(error.into()), None),
         };
-        conclude(claim, transacted, receipt_fence, is_fenced, is_step).await
-    }
-
-    /// Like [`run`](Self::run), for a step. An error of the database is returned as the handler's.
-    #[cfg(feature = "serde")]
-    pub(super) async fn run_step<D: Database>(
-        &self,
-        operation: Operation,
-        db: &D,
-        handler: impl AsyncFnOnce(&mut D::Transaction) -> Result<Outcome, StepFailure>,
-    ) -> Result<Done, ReceiptError<StepFailure>> {
-        let claimed_at = operation.client().link.options.wall.now();
-        let claim = match operation.clone().claim().await?.started(false).await? {
-            Ok(claim) => claim,
-            Err(done) => return Ok(*done),
-        };
-        let (transacted, receipt_fence, is_fenced) = match owner_of(&operation, &claim, claimed_at).await {
-            Ok(mut owner) => (self.transact_in(&mut owner, db, handler).await, owner.receipt_fence, owner.is_fenced),
-            Err(error) => (Err(error.into()), None, false),
-        };
-        conclude(claim, transacted, receipt_fence, is_fenced, true).await
+        conclude(claim, transacted, receipt_fence).await
     }
 }
 
@@ -86,7 +60,7 @@ async fn owner_of<'a>(operation: &Operation, claim: &'a Claim, claimed_at: Syste
         fence: claim.fence(),
         fingerprints: [&earlier[..], own].concat(),
         is_recovering: claim.recovering(),
-        must_fence: claim.recovering() && operation.request().step_of.is_some(),
+        must_fence: false,
         confirm: claim.confirm(claimed_at).boxed(),
         span: claim.run.span(),
         receipt_fence: None,
@@ -99,26 +73,24 @@ async fn conclude<E>(
     mut claim: Claim,
     transacted: Result<Transacted, ReceiptError<E>>,
     receipt_fence: Option<u64>,
-    is_fenced: bool,
-    is_step: bool,
 ) -> Result<Done, ReceiptError<E>> {
     claim.note_receipt_fence(receipt_fence);
     let transacted = match transacted {
         Ok(transacted) => transacted,
         Err(error) => {
-            release_rolled_back(claim, is_fenced).await;
+            release(claim, "the transaction was not committed").await;
             return Err(error);
         }
     };
     match transacted {
-        Transacted::Committed(outcome) => Ok(Done::Ran(complete(claim, outcome, is_step).await?)),
+        Transacted::Committed(outcome) => Ok(Done::Ran(complete(claim, outcome).await)),
         Transacted::Found(outcome) => {
             claim.run.end("replayed");
-            Ok(Done::Replayed(complete(claim, outcome, is_step).await?))
+            Ok(Done::Replayed(complete(claim, outcome).await))
         }
         Transacted::Ended => {
             claim.run.end("failed");
-            complete(claim, unfinished(), is_step).await?;
+            complete(claim, unfinished()).await;
             Err(ReceiptError::TransactionEnded)
         }
         Transacted::Conflict => {
@@ -130,26 +102,12 @@ async fn conclude<E>(
     }
 }
 
-/// Unless it is fenced, a recovering step stays open, and keeps its request from recording a refusal.
-async fn release_rolled_back(claim: Claim, is_fenced: bool) {
-    if !is_fenced {
-        release(claim, "the transaction was not committed").await;
-    } else if let Err(error) = claim.release_fenced().await {
-        tracing::debug!(%error, "could not release a step; a retry will read its receipt");
+/// The outcome is durable in the receipt, so the caller gets it even if Semel can't be told now.
+async fn complete(claim: Claim, outcome: Outcome) -> Outcome {
+    if let Err(error) = claim.complete(outcome.clone()).await {
+        tracing::warn!(%error, "the record will be completed from its receipt by a retry or a reconciler");
     }
-}
-
-/// The outcome is durable in the receipt, so the caller gets it even if Semel can't be told now. But a request can't
-/// finish before the store has its steps.
-async fn complete(claim: Claim, outcome: Outcome, is_step: bool) -> Result<Outcome, Error> {
-    match claim.complete(outcome.clone()).await {
-        Err(error) if is_step => return Err(error),
-        Err(error) => {
-            tracing::warn!(%error, "the record will be completed from its receipt by a retry or a reconciler")
-        }
-        Ok(()) => {}
-    }
-    Ok(outcome)
+    outcome
 }
 
 async fn release(claim: Claim, evidence: &str) {

@@ -33,7 +33,7 @@ pub(crate) fn widen_former_fingerprints(claim: &mut v1::ClaimRequest) {
 /// request has no such fields.
 pub(crate) fn names_before_added_fields(claim: &v1::ClaimRequest) -> Option<Vec<v1::FormerIdentity>> {
     let [_, v1::Fingerprint { scheme: SPARSE_SCHEME, digest }, _] = &claim.fingerprints[..] else { return None };
-    let record = claim.record.as_ref().filter(|_| claim.step_of.is_none())?;
+    let record = claim.record.as_ref()?;
     let mut names = claim.formerly.clone();
     names.push(Former::from(&record.operation).optional(true).0);
     for name in names.iter_mut().filter(|name| name.fingerprints.is_empty()) {

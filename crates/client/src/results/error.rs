@@ -1,12 +1,12 @@
-//! The errors of steps, and of requests with steps.
+//! The errors of steps.
 
 use std::fmt;
 
-use crate::{CallError, Declined, Done, Error, Indeterminate, Later, NoEffect, ValueError, Verdict, done::CANCELLED};
+use crate::{CallError, Declined, Done, Error, Indeterminate, Later, NoEffect, ValueError, done::CANCELLED};
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// The error of your own function in a step, or of a handler with steps. `?` makes one from any error.
+/// The error of your own function in a step, or of a durable function. `?` makes one from any error.
 ///
 /// It says that the effect may have happened, unless it is made from [`Declined`] or [`NoEffect`]. Its text is not stored.
 #[derive(Debug)]
@@ -27,18 +27,6 @@ impl StepFailure {
 
     pub(crate) fn get<E: std::error::Error + 'static>(&self) -> Option<&E> {
         self.0.downcast_ref()
-    }
-
-    /// An error's text may quote the request, so it stays out of the record.
-    pub(crate) fn verdict(&self) -> Verdict {
-        match (self.get(), self.get()) {
-            (Some(own @ StepError::NoValue { .. }), _) => Verdict::unknown(own.reason()),
-            (_, Some(NoEffect { evidence, .. })) if evidence.trim().is_empty() => {
-                Verdict::no_effect("the function reported no effect")
-            }
-            (_, Some(NoEffect { evidence, .. })) => Verdict::no_effect(evidence),
-            _ => Verdict::unknown("the function returned an error"),
-        }
     }
 
     /// The refusal that this is, or else the failure itself.
@@ -134,7 +122,7 @@ impl IntoFailure for anyhow::Error {
     }
 }
 
-/// Why a step, or a request with steps, has no result. `name` is the step's name or the request's operation.
+/// Why a step or a call has no result. `name` is that of the step or the function.
 ///
 /// Other steps may have taken effect. Retrying with the same key is always safe.
 #[derive(Debug, thiserror::Error)]
@@ -167,7 +155,7 @@ pub enum StepError {
         /// Why.
         source: ValueError,
     },
-    /// A call to Semel failed, a step is misplaced, the function had no effect, or the request is
+    /// A call to Semel failed, a step is misplaced, the function had no effect, or the step is
     /// [unfinished](Error::Unfinished).
     #[error("`{name}`: {source}")]
     #[non_exhaustive]

@@ -70,7 +70,7 @@ impl NoEffect {
         Self { evidence: evidence.to_string(), retry_after: None }
     }
 
-    /// In a durable function: the pause that the provider has asked for, such as its `Retry-After`.
+    /// The pause that the provider has asked for, such as its `Retry-After`.
     #[must_use]
     pub fn retry_after(self, pause: Duration) -> Self {
         Self { retry_after: Some(pause.min(WAIT_MAX)), ..self }

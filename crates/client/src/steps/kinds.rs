@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{Of, Steps};
+use super::Steps;
 #[cfg(feature = "postgres")]
 use crate::receipts::{Database, Receipts};
 use crate::{
@@ -68,7 +68,7 @@ impl Client {
         O: Serialize + DeserializeOwned,
         F: Future<Output = Result<O, E>> + Send + 'static,
     {
-        Durable::register(self, name, move |attempt, input| function(Steps::new(Of::Call(attempt)), input))
+        Durable::register(self, name, move |attempt, input| function(Steps::new(attempt), input))
     }
 }
 
@@ -104,7 +104,7 @@ impl<E: IntoFailure> Steps<E> {
         required(self.run(name, Method::Resend(within), false, function, None::<NoCheck<T, E>>))
     }
 
-    /// Calls the function at most once. After a failure the step is held until it is resolved, and so is its request.
+    /// Calls the function at most once. After a failure the step is held until it is resolved, and so is its call.
     ///
     /// # Errors
     /// See [`StepError`].
@@ -116,7 +116,7 @@ impl<E: IntoFailure> Steps<E> {
         required(self.run(name, Method::Once, false, |_| function(), None::<NoCheck<T, E>>))
     }
 
-    /// Like [`once`](Self::once), in a durable function. After a failure, the check asks the provider in place of a person.
+    /// Like [`once`](Self::once). After a failure, the check asks the provider in place of a person.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -147,7 +147,7 @@ impl<E: IntoFailure> Steps<E> {
         required(self.run(name, Method::Once, false, |_| function(), Some(check)))
     }
 
-    /// Like [`resend`](Self::resend), in a durable function. The check runs before each repeat, and after the window.
+    /// Like [`resend`](Self::resend). The check runs before each repeat, and after the window.
     ///
     /// # Errors
     /// See [`StepError`].
@@ -166,7 +166,7 @@ impl<E: IntoFailure> Steps<E> {
         required(self.run(name, Method::Resend(within), false, function, Some(check)))
     }
 
-    /// For a step that the request can do without.
+    /// For a step that the call can do without.
     #[must_use]
     pub fn optional(&self) -> OptionalSteps<E> {
         OptionalSteps(self.clone())
@@ -200,14 +200,14 @@ impl<E: IntoFailure> Steps<E> {
     }
 
     fn awaited(&self, name: &str) -> Awaited {
-        Awaited(if let Of::Call(attempt) = &self.of { Some((attempt.clone(), name.to_owned())) } else { None })
+        Awaited(Some((self.attempt.clone(), name.to_owned())))
     }
 
     fn name<'a>(&'a self, name: &'a str) -> StepName<'a> {
-        StepName { name, key: self.key(), item: self.ids.text() }
+        StepName { name, key: self.ids.key(self.attempt.downstream_key()), item: self.ids.text() }
     }
 
-    /// An optional step has no value if it has failed, or belongs to a durable function.
+    /// An optional step has no value.
     fn run<T, F, C, G>(
         &self,
         name: &str,
@@ -222,26 +222,9 @@ impl<E: IntoFailure> Steps<E> {
         C: FnOnce(String) -> G,
         G: Future<Output = Result<Checked<T>, E>>,
     {
-        self.awaited(name).then(async move {
-            let request = match &self.of {
-                Of::Call(attempt) => {
-                    return Box::pin(attempt.step(self.name(name), method, is_optional, function, check)).await;
-                }
-                Of::Request(_) if check.is_some() => {
-                    return Err(StepError::misuse(name, "only a step of a durable function can have a check"));
-                }
-                Of::Request(request) => request,
-            };
-            let function = |key| async { function(key).await.map_err(E::into_failure) };
-            match Box::pin(request.run(name, self.key(), method, is_optional, function)).await? {
-                Ok(value) => Ok(Some(value)),
-                Err(error) if is_optional => {
-                    tracing::warn!(%error, "the request goes on without an optional step");
-                    Ok(None)
-                }
-                Err(error) => Err(error),
-            }
-        })
+        let step =
+            async move { Box::pin(self.attempt.step(self.name(name), method, is_optional, function, check)).await };
+        self.awaited(name).then(step)
     }
 }
 
@@ -265,10 +248,7 @@ impl<E: IntoFailure> Steps<E> {
         function: impl AsyncFnOnce(&mut tokio_postgres::Transaction<'_>) -> Result<T, E>,
     ) -> impl Future<Output = Result<T, StepError>> {
         self.awaited(name).then(crate::durable::in_transaction(async move {
-            match &self.of {
-                Of::Call(attempt) => Box::pin(attempt.transaction(self.name(name), receipts, db, function)).await,
-                Of::Request(request) => Box::pin(request.transaction(name, self.key(), receipts, db, function)).await,
-            }
+            Box::pin(self.attempt.transaction(self.name(name), receipts, db, function)).await
         }))
     }
 
@@ -285,24 +265,16 @@ impl<E: IntoFailure> Steps<E> {
         function: impl AsyncFnOnce(&mut D::Transaction) -> Result<T, E>,
     ) -> impl Future<Output = Result<T, StepError>> {
         self.awaited(name).then(crate::durable::in_transaction(async move {
-            match &self.of {
-                Of::Call(attempt) => {
-                    attempt.link.functions.tables.add(name, receipts, db);
-                    Box::pin(attempt.transaction_in(self.name(name), receipts, db, function)).await
-                }
-                Of::Request(request) => {
-                    request.link.functions.tables.add(name, receipts, db);
-                    Box::pin(request.transaction_in(name, self.key(), receipts, db, function)).await
-                }
-            }
+            self.attempt.link.functions.tables.add(name, receipts, db);
+            Box::pin(self.attempt.transaction_in(self.name(name), receipts, db, function)).await
         }))
     }
 }
 
-/// Steps that the request can do without, from [`Steps::optional`].
+/// Steps that the call can do without, from [`Steps::optional`].
 ///
-/// One that fails, or is held or in progress, returns `None`. It waits in the queue by itself, and the request goes on.
-/// In a durable function they always return `None`, because a worker may run them after the result.
+/// One that fails waits in the queue by itself, and the call goes on. They always return `None`, because a worker may run
+/// them after the result.
 ///
 /// Each method is like that of [`Steps`], and fails only if the step is misplaced or could not be claimed.
 pub struct OptionalSteps<E = StepFailure>(Steps<E>);

@@ -1,48 +1,28 @@
-//! What a durable function and a request with steps both get. Each step goes to the core or to the older form.
+//! What a durable function gets to run its steps with.
 
-#[cfg(feature = "serde")]
 mod kinds;
 
 use std::{fmt, marker::PhantomData, sync::Arc};
 
-#[cfg(feature = "serde")]
 pub use self::kinds::OptionalSteps;
-use crate::{item_ids::ItemIds, legacy::Progress};
+use crate::{StepFailure, durable::Attempt, item_ids::ItemIds};
 
-#[cfg(feature = "serde")]
-type DefaultError = crate::StepFailure;
-#[cfg(not(feature = "serde"))]
-type DefaultError = std::convert::Infallible;
-
-/// Runs the effects of one request. **Put each effect in a step. Code outside steps may run again.**
+/// Runs the effects of one call of a durable function. **Put each effect in a step. Code outside steps may run again.**
 ///
-/// A retry runs the handler from the top, and a step that has finished returns its stored result. So return a definite
+/// A retry runs the function from the top, and a step that has finished returns its stored result. So return a definite
 /// refusal, such as a declined card, as `Declined`: any other error means that the outcome is unknown.
 ///
 /// `E` is the error that the steps' functions return: `StepFailure`, or your own with `Client::durable_with`.
-/// Clones are cheap. Run steps side by side with `map`. Running a step needs the feature `serde`.
-pub struct Steps<E = DefaultError> {
-    of: Of,
+/// Clones are cheap. Run steps side by side with `map`.
+pub struct Steps<E = StepFailure> {
+    attempt: Arc<Attempt>,
     ids: ItemIds,
     error: PhantomData<fn() -> E>,
 }
 
-#[derive(Clone)]
-enum Of {
-    #[cfg(feature = "serde")]
-    Call(Arc<crate::durable::Attempt>),
-    Request(Arc<Progress>),
-}
-
-impl Steps {
-    pub(crate) fn of_request(progress: Arc<Progress>) -> Self {
-        Self::new(Of::Request(progress))
-    }
-}
-
 impl<E> Steps<E> {
-    fn new(of: Of) -> Self {
-        Self { of, ids: ItemIds::default(), error: PhantomData }
+    fn new(attempt: Arc<Attempt>) -> Self {
+        Self { attempt, ids: ItemIds::default(), error: PhantomData }
     }
 
     /// The steps of one item of a loop. Its id must be the same in every attempt, so it is never the index in a
@@ -50,31 +30,19 @@ impl<E> Steps<E> {
     /// loop, call it again.
     #[must_use]
     pub fn item(&self, id: impl fmt::Display) -> Self {
-        Self { ids: self.ids.clone().and(&id.to_string()), ..Self::new(self.of.clone()) }
+        Self { ids: self.ids.clone().and(&id.to_string()), ..Self::new(Arc::clone(&self.attempt)) }
     }
 
-    /// Adds a label that is recorded with the request's next write, such as its order number. `semel find` finds the request
+    /// Adds a label that is recorded with the call's next write, such as its order number. `semel find` finds the call
     /// by it. Call it outside a step, so that a retry adds it too.
     pub fn label(&self, name: impl Into<String>, value: impl fmt::Display) {
-        match &self.of {
-            #[cfg(feature = "serde")]
-            Of::Call(attempt) => attempt.label(name.into(), value.to_string()),
-            Of::Request(request) => request.labels.add(name.into(), value.to_string()),
-        }
-    }
-
-    #[cfg(feature = "serde")]
-    fn key(&self) -> String {
-        self.ids.key(match &self.of {
-            Of::Call(attempt) => attempt.downstream_key(),
-            Of::Request(request) => &request.downstream_key,
-        })
+        self.attempt.label(name.into(), value.to_string());
     }
 }
 
 impl<E> Clone for Steps<E> {
     fn clone(&self) -> Self {
-        Self { ids: self.ids.clone(), ..Self::new(self.of.clone()) }
+        Self { ids: self.ids.clone(), ..Self::new(Arc::clone(&self.attempt)) }
     }
 }
 

@@ -219,6 +219,84 @@ async fn the_reason_of_a_step_that_has_panicked_says_so() {
     assert_eq!(steps.next_page().await.unwrap().unwrap().records[0].reason(), "the step panicked");
 }
 
+#[tokio::test]
+async fn the_test_kit_keeps_a_step_in_the_tenant_of_its_call() {
+    let node = TestNode::start().await;
+    let (store, rows) = (node.store(), Calls::default());
+    for (tenant, count) in [("default", 2), ("acme", 4)] {
+        let client = store.builder().tenant(tenant).principal("default-user").service("shop").connect_lazy().unwrap();
+        let (calls, attempts) = (rows.clone(), Calls::default());
+        let function = client.durable("f", async move |steps, (): ()| {
+            let (one, two) = (steps.item(1), steps.item(2));
+            tokio::try_join!(one.once("row", || calls.add()), two.once("row", || calls.add()))?;
+            if attempts.add().await? == 1 { Err("after the steps".into()) } else { Ok(7) }
+        });
+        let function = function.unwrap();
+        assert_eq!(
+            [function.call("k", "ann", ()).await.ok(), function.call("k", "ann", ()).await.ok()],
+            [None, Some(7)]
+        );
+        assert_eq!(rows.count(), count);
+    }
+}
+
+#[tokio::test]
+async fn a_crashed_resend_step_is_sent_again_with_the_same_uuid() {
+    let node = TestNode::start().await;
+    let (store, (sender, uuids)) = (node.store(), std::sync::mpsc::channel());
+    let function = store.client().durable("f", async move |steps, (): ()| {
+        let send = async |key: String| Ok(sender.send(semel_client::downstream_uuid(&key))?);
+        Ok(steps.resend("charge", Duration::from_hours(1), send).await?)
+    });
+    let function = function.unwrap();
+    store.crash_after_effect();
+    assert!(matches!(function.call("k", "ann", ()).await, Err(CallError::Pending(_))));
+    function.call("k", "ann", ()).await.unwrap();
+    let [first, second] = &uuids.try_iter().collect::<Vec<_>>()[..] else { panic!("it was not sent twice") };
+    assert!(first == second && semel_core::id::Uuid::parse_hyphenated(first).is_some());
+}
+
+#[tokio::test]
+async fn a_closing_client_lets_its_calls_finish() {
+    let node = TestNode::start().await;
+    let (client, started) = (node.client().await, Arc::new(tokio::sync::Barrier::new(2)));
+    let (barrier, own) = (started.clone(), client.clone());
+    let function = client.durable("f", async move |steps, (): ()| {
+        barrier.wait().await;
+        let probe = || own.operation("probe").key("k").request_json("1").claim();
+        while !matches!(probe().await, Err(semel_client::Error::Closed)) {}
+        Ok(steps.once("mail", async || Ok(7)).await?)
+    });
+    let function = function.unwrap();
+    let close = async {
+        started.wait().await;
+        client.close_within(Duration::from_mins(1)).await
+    };
+    let (result, is_drained) = tokio::join!(function.call("k", "ann", ()), close);
+    assert_eq!((result.unwrap(), is_drained), (7, true));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs scripts/with-postgres"]
+async fn a_transaction_step_that_was_cut_short_is_fenced_off_when_it_fails() {
+    let shop = Shop::open().await;
+    let (url, attempts) = (shop.url.clone(), Calls::default());
+    let function = shop.client.durable("f", async move |steps, (): ()| {
+        let (attempt, receipts, mut db) = (attempts.add().await?, Receipts::default(), connect(&url).await);
+        let order = steps.transaction("order", &receipts, &mut db, async |_| {
+            assert_ne!(attempt, 1, "the panic of this test");
+            if attempt == 2 { Err("sold out".into()) } else { Ok(7) }
+        });
+        Ok(order.await?)
+    });
+    let function = function.unwrap();
+    function.call("k", "ann", ()).await.unwrap_err();
+    let error = function.call("k", "ann", ()).await.unwrap_err();
+    assert!(error.to_string().contains("`order` failed: sold out"), "{error}");
+    assert_eq!(shop.count("semel_receipts WHERE fence > 0 AND outcome IS NULL").await, 1);
+    assert_eq!(function.call("k", "ann", ()).await.unwrap(), 7);
+}
+
 /// Each transaction has a new connection.
 #[derive(Clone)]
 pub(crate) struct Url(pub(crate) String);

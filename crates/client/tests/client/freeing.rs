@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use semel_client::{Finding, Outcome, Reconciler};
+use semel_client::{Finding, OnFailure, Outcome, Reconciler};
 use semel_proto::v1::{self, State};
 use semel_testkit::{
     TestNode,
@@ -43,14 +43,16 @@ async fn a_no_effect_that_was_asked_for_too_early_is_discarded() {
 async fn a_dropped_takeover_does_not_erase_the_attempt_that_had_begun() {
     let single = TestNode::start().await;
     let client = single.client().await;
+    set_effect_ms_max(&client, 0).await;
     for (key, staged) in [("begun", false), ("staged", true)] {
-        let on_lapse = Some(v1::OnLapse::Retake.into());
-        client.claim(v1::ClaimRequest { on_lapse, staged: Some(staged), ..doomed_claim(key) }).await.unwrap();
-        let takeover = charge(&client, key).retake().wait(Duration::from_secs(30)).claim().await.unwrap();
+        let on_failure = Some(v1::OnFailure::Retry.into());
+        client.claim(v1::ClaimRequest { on_failure, staged: Some(staged), ..doomed_claim(key) }).await.unwrap();
+        let retry = charge(&client, key).on_failure(OnFailure::Retry);
+        let takeover = retry.wait(Duration::from_secs(30)).claim().await.unwrap();
         drop(new(takeover));
     }
     client.close().await;
-    assert_eq!((state(&client, "begun").await, state(&client, "staged").await), (State::InProgress, State::Absent));
+    assert_eq!((state(&client, "begun").await, state(&client, "staged").await), (State::Indeterminate, State::Absent));
 }
 
 // On one thread the report is cancelled before the session can send it.

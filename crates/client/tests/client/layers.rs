@@ -31,7 +31,7 @@ fn only_the_front_imports_the_older_forms() {
     let exports = code_of(&root.join("legacy/mod.rs"));
     let mut forbidden: Vec<_> = words(&exports).filter(|word| word.starts_with(char::is_uppercase)).collect();
     forbidden.extend(["legacy", "steps", "Steps", "OptionalSteps"]);
-    assert!(forbidden.contains(&"Claim") && imported(&code_of(&root.join("steps/mod.rs"))).contains(&"legacy"));
+    assert!(forbidden.contains(&"Claim"));
     let list = |directory: &Path| fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
     let mut left: Vec<_> = list(&root).filter(|path| !FRONT.iter().any(|name| path.ends_with(name))).collect();
     while let Some(path) = left.pop() {

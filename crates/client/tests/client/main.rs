@@ -16,5 +16,4 @@ mod receipts;
 mod reconciling;
 mod recovering;
 mod resolvers;
-mod steps;
 mod typed;

@@ -35,7 +35,11 @@ use crate::durable::Url;
 type Failure = Box<dyn Error + Send + Sync>;
 
 /// The function is an `AsyncFnOnce`, so these end as they do without Semel, and the caller retries.
-const NOT_REPEATED: [&str; 2] = ["a deadlock is retried", "a serialization failure of the commit is retried"];
+const NOT_REPEATED: [&str; 3] = [
+    "a deadlock is retried",
+    "a transaction that always deadlocks is tried five times",
+    "a serialization failure of the commit is retried",
+];
 /// No guard sees what the function wrote after its rollback, so the key never runs again.
 const NEVER_RUNS_AGAIN: &str = "a rollback by the function is no success";
 
@@ -180,7 +184,6 @@ impl Suite {
                 Ok(tx.commit().await.map(|()| value)?)
             }
             "receipt" => self.run(&mut connect(&self.url).await, key, 1, &actions, "done").await,
-            "step" => Ok(charge(&self.client, key).run_steps(|steps| self.step(steps, through_trait, actions)).await?),
             _ => {
                 let function =
                     node.client().await.durable("f", move |steps, (): ()| self.step(steps, through_trait, actions))?;
@@ -232,8 +235,7 @@ impl Suite {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/with-postgres"]
 async fn a_transaction_is_the_same_with_and_without_semel() {
-    let modes =
-        [("bare", false), ("receipt", false), ("step", false), ("durable", false), ("step", true), ("durable", true)];
+    let modes = [("bare", false), ("receipt", false), ("durable", false), ("durable", true)];
     Suite::with(async |suite, node| {
         for (number, case) in list(&load("transactions")).iter().enumerate() {
             if !allows(&case["databases"], "postgresql") || !case["needs"].is_null() {

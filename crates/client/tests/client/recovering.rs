@@ -5,10 +5,10 @@ use std::{sync::Mutex, time::Duration};
 use semel_client::{
     Claim, Disposition, Done, Error, Finding, Import, OnFailure, Operation, Reconciler, Unresolved, Verdict,
 };
-use semel_proto::v1::State;
+use semel_proto::v1::{self, State};
 use semel_testkit::{
     TestNode,
-    calls::{charge, new, set_effect_ms_max, state},
+    calls::{charge, doomed_claim, new, set_effect_ms_max, state},
     until,
 };
 
@@ -65,7 +65,6 @@ async fn a_wrong_setting_runs_nothing_and_loses_no_message() {
         (plain().on_failure(OnFailure::Retry).resend_for(DAY), "remove resend_for"),
         (plain().on_failure(OnFailure::Receipt), "Receipts::run"),
         (plain().resend_for(DAY), "needs on_failure=resend"),
-        (resend(plain()).retake(), "replaces on_lapse"),
         (resend(plain()).resend_for(Duration::from_secs(1)), "one attempt may take"),
         (plain().service("a b"), "without spaces"),
     ] {
@@ -115,4 +114,32 @@ async fn a_reconciler_asks_about_its_service_and_stops_resending_after_no_effect
     }
     assert_eq!(offers.lock().unwrap()[..2], [true, false]);
     assert_eq!(state(&client, "bank").await, State::Indeterminate);
+}
+
+/// Release 0.6.0 had requests with steps, and `run` must not do again what such a request has begun.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_open_request_with_steps_is_held_and_does_not_run() {
+    let single = TestNode::start().await;
+    let client = single.client().await;
+    let old = v1::ClaimRequest { steps: Some(true), staged: Some(false), lease_ms: None, ..doomed_claim("k") };
+    let (record, fingerprints) = (old.record.clone(), vec![v1::Fingerprint { scheme: 1, digest: vec![7; 32].into() }]);
+    let grant = client.claim(old).await.unwrap();
+    let step = v1::ClaimRequest {
+        record: Some(v1::RecordId {
+            operation: "pay".into(),
+            key: grant.downstream_key().into(),
+            ..Default::default()
+        }),
+        fingerprints,
+        on_failure: Some(v1::OnFailure::Hold.into()),
+        step_of: Some(Box::new(v1::StepOf { record: record.clone(), fence: grant.fence, ..Default::default() })),
+        ..Default::default()
+    };
+    assert_eq!(client.claim(step).await.unwrap().answer(), v1::Answer::New);
+    let ended = v1::SuspendRequest { record, fence: grant.fence, ended: Some(true), ..Default::default() };
+    client.suspend_in_flight(ended).await.unwrap();
+    for operation in [charge(&client, "k"), resend(charge(&client, "k"))] {
+        let done = operation.run(async |_| panic!("it ran again")).await;
+        assert!(matches!(&done, Ok(Done::Indeterminate(open)) if !open.may_retry()), "{done:?}");
+    }
 }

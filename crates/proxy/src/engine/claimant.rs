@@ -91,17 +91,13 @@ impl Claimant<'_> {
     fn operation(&self) -> Operation {
         let (head, recovery) = (self.intent.head, &self.intent.keyed.rules.recovery);
         let operation = self.intent.operation(self.store, &self.names.own).fingerprint(self.fingerprint);
-        // A policy's `on_lapse = retake` does not apply to HTTP requests: only `on_failure` lets one be sent again.
-        let operation = operation.labels(claim::labels(head)).never_retake();
+        let operation = operation.labels(claim::labels(head));
         let mut operation = self.names.formerly.iter().map(former).fold(operation, Operation::formerly);
         if let Some(at) = first_sent::created_at(&head.headers) {
             operation = operation.created_at(at);
         }
         if let Some(attempt) = self.within {
             operation = operation.within(attempt);
-        }
-        if self.intent.keyed.rules.steps {
-            operation = operation.with_steps();
         }
         if let Some(method) = recovery.on_failure {
             operation = operation.on_failure(method);

@@ -375,12 +375,7 @@ impl Door {
             intent,
             names,
             fingerprint: fingerprints.bound.unwrap_or(fingerprints.current),
-            kept_request: rules.recovery.kept(
-                intent.head,
-                &intent.body.bytes,
-                intent.keyed.is_authenticated,
-                intent.keyed.caller.as_deref(),
-            )?,
+            kept_request: rules.recovery.kept(intent.head, &intent.body.bytes, intent.keyed.is_authenticated)?,
             within: claim::within(&intent.head.headers).filter(|_| upstream.is_in_process()),
             ownership: self.ownership(),
         };
@@ -424,7 +419,7 @@ impl Door {
             let unmounted =
                 if head.uri == intent.head.uri { None } else { Some(self.fingerprints(&old, tokens).await?) };
             let old_names = old.names(&old.key(), &unmounted.unwrap_or(fingerprints));
-            names.add_earlier(old_names, unmounted, intent.keyed.rules.upgrade);
+            names.add_earlier(old_names, unmounted);
         }
         names.bind(&intent.keyed, &fingerprints);
         Ok((names, fingerprints))
@@ -439,9 +434,6 @@ impl Door {
         let Intent { route, keyed, head, body, .. } = intent;
         let credentials = if intent.binds_credentials() {
             Credentials::of(head, &route.key_headers, &keyed.rules)
-        } else if keyed.rules.was_anonymous && !keyed.shared {
-            let anonymous = Some(Credentials::of(head, &route.key_headers, &keyed.rules).current);
-            Credentials { anonymous, ..Credentials::default() }
         } else {
             Credentials::default()
         };

@@ -1,6 +1,6 @@
 //! Records of earlier releases that conflict with a retry of their own request. FORMAT.md describes both kinds.
 
-use semel_client::{Client, Error, Found, Operation, Outcome};
+use semel_client::{Client, Error, Found, OnFailure, Operation, Outcome};
 use semel_core::{fingerprint::Fingerprint, refusal::Code};
 use semel_proto::v1;
 
@@ -74,7 +74,7 @@ fn only_fingerprint(record: &v1::Record) -> Option<Fingerprint> {
 
 /// An open alias can't be relied on: its owner may still release it, which would leave that name unreserved.
 async fn complete_alias(alias: Operation) -> Result<Reread, Error> {
-    match alias.hold().claim().await? {
+    match alias.on_failure(OnFailure::Hold).claim().await? {
         Found::New(claim) if claim.attempt() > 1 => claim.complete(Outcome::new(0)).await?,
         Found::New(claim) => claim.release("the alias was already released").await?,
         Found::InProgress(_) | Found::Indeterminate(_) => return Ok(Reread::Busy),

@@ -13,21 +13,17 @@ use super::*;
 use crate::{
     IdempotencyLayer, body,
     config::{Config, ConfigError},
-    layer::{Options, Recovery},
+    layer::Recovery,
     protocol::{
         redirect,
         route::KeyRule,
         selection::HeadKey,
-        steps,
         verdict::{Attempt, Classifier},
     },
 };
 
 fn load(file: &str) -> Vec<Value> {
-    read(file)
-        .into_iter()
-        .chain(["steps", "durable"].into_iter().flat_map(read).filter(|case| case["function"] == file))
-        .collect()
+    read(file).into_iter().chain(read("durable").into_iter().filter(|case| case["function"] == file)).collect()
 }
 
 fn read(file: &str) -> Vec<Value> {
@@ -93,29 +89,12 @@ fn config(options: &Value) -> Result<Config, ConfigError> {
         match name.as_str() {
             "operation" if value.is_object() => {}
             "principal" if value == "anonymous" => {}
-            "steps" => {}
             "methods" | "problem_base" | "outcome_bytes_max" | "buffer_bytes_max" => top[name] = value.clone(),
             _ => route[name] = value.clone(),
         }
     }
     top["route"] = json!([route]);
     Config::parse(Path::new(""), &format!("proxy = {}", toml::Value::try_from(top).unwrap()))
-}
-
-/// Only the layer has steps, so they are applied to the route of a configuration.
-fn with_steps(given: &Value, config: &Config) -> Result<(Route, Rules), &'static str> {
-    let (route, rules) = config.routes.iter().next().unwrap();
-    let (mut route, mut rules) = (route.clone(), rules.clone());
-    if given["steps"] == true {
-        let options = Options {
-            key: given["key"].is_string().then_some(route.key),
-            upgrade: given["upgrade"].is_string().then_some(rules.upgrade),
-            ..Options::default().anonymous(given["principal"] == "anonymous")
-        };
-        let names_callers = rules.shared || given["principal"].is_object();
-        steps::apply(&options, &mut route, &mut rules, names_callers).map_err(|(option, _)| option)?;
-    }
-    Ok((route, rules))
 }
 
 fn door(settings: Settings) -> Door {
@@ -134,7 +113,7 @@ impl<'a> Run<'a> {
     fn new(case: &'a Value) -> Self {
         let (config, sent) =
             (config(&case["options"]).unwrap_or_else(|error| panic!("{}: {error}", case["name"])), &case["request"]);
-        let (route, rules) = with_steps(&case["options"], &config).unwrap();
+        let (route, rules) = config.routes.iter().next().map(|(route, rules)| (route.clone(), rules.clone())).unwrap();
         let request = Request::builder().method(sent["method"].as_str().unwrap_or("POST"));
         let mut head = request
             .uri(latin1(sent["target"].as_str().unwrap_or("/orders")))
@@ -184,7 +163,7 @@ impl<'a> Run<'a> {
         let mut keyed = self.keyed().await.ok().flatten().unwrap_or_else(any);
         let mut who = Who { tenant: self.resolved("tenant"), principal: self.resolved("principal") };
         if self.case["options"]["principal"]["header"].is_string() {
-            keyed.classify_caller(&who)?;
+            keyed.classify_caller(&who);
         }
         keyed.identify(&mut who, false)?;
         keyed.operation = self.resolved("operation").map(|name| identity::fit_operation("", &name));
@@ -233,13 +212,11 @@ async fn options() {
     check(cases, async |case| {
         let refused = text(&case["expect"]["refused"]);
         match config(&case["options"]) {
+            Err(error) if !error.to_string().contains(text(&case["says"])) => return Ok(error.to_string().into()),
             Err(ConfigError::Value { key: "resend_for", .. }) => return Ok(json!({"refused": "resend_for_s"})),
             Err(ConfigError::Value { key, .. }) => return Ok(json!({"refused": key})),
             // The TOML parser gives a wrong type's position instead of its key.
             Err(_) if case["options"].as_object().unwrap().len() == 1 => return Ok(json!({"refused": refused})),
-            Ok(config) if let Err(option) = with_steps(&case["options"], &config) => {
-                return Ok(json!({"refused": option}));
-            }
             _ => {}
         }
         let Run { route, rules, door, .. } = Run::new(case);
@@ -301,7 +278,7 @@ async fn fingerprint() {
 #[tokio::test]
 async fn identity_and_caller() {
     check(
-        [load("identity"), load("caller")].concat().into_iter().filter(|case| case["legacy"].is_null()),
+        [load("identity"), load("caller")].concat().into_iter().filter(|case| case["stored"].is_null()),
         async |case| {
             let run = Run::new(case);
             let intent = run.intent().await?;
@@ -354,12 +331,7 @@ async fn claim() {
     check(load("claim"), async |case| {
         let run = Run::new(case);
         let intent = run.intent().await?;
-        let kept = run.rules.recovery.kept(
-            &run.head,
-            &intent.body.bytes,
-            intent.keyed.is_authenticated,
-            intent.keyed.caller.as_deref(),
-        )?;
+        let kept = run.rules.recovery.kept(&run.head, &intent.body.bytes, intent.keyed.is_authenticated)?;
         let all = json!({
             "labels": BTreeMap::from_iter(claim::labels(&run.head)),
             "within": claim::within(&run.head.headers),
@@ -389,11 +361,7 @@ async fn instruction() {
         let run = Run::new(case);
         let (classifier, given) = (run.classifier(), run.response());
         let mut headers = given.headers.clone();
-        classifier.instruct(
-            &classifier.classify(&given, None, true),
-            case["attempt"]["has_acted"] == true,
-            &mut headers,
-        );
+        classifier.instruct(&classifier.classify(&given, None, true), &mut headers);
         let added = headers.iter().filter(|(name, value)| given.headers.get(*name) != Some(value));
         Ok(added.map(|(name, value)| (name.as_str(), from_latin1(value))).collect())
     })

@@ -32,7 +32,6 @@ use crate::{
         upstream::{self, Failure, ResponseDue, UNTAKEN, Upstream, Way},
     },
     protocol::{
-        answer,
         body::Body,
         bounds,
         callers::CallerKind,
@@ -74,9 +73,6 @@ pub(crate) fn request(
         if let Ok(value) = HeaderValue::from_str(value) {
             head.headers.insert(name, value);
         }
-    }
-    if let Some(steps) = claim.steps() {
-        head.extensions.insert(steps);
     }
     // Lets middleware in the upstream run inside this attempt. A handler has no use for it.
     if !is_in_process && let Ok(attempt) = HeaderValue::from_str(claim.attempt_id()) {
@@ -261,9 +257,7 @@ impl Work {
     }
 
     async fn suspend(&self, claim: Claim, verdict: Verdict, reason: String, caller: Caller) {
-        if !claim.is_cancelled() {
-            self.note_indeterminate(&claim, verdict, &reason);
-        }
+        self.note_indeterminate(&claim, verdict, &reason);
         if verdict == Verdict::InFlight {
             settle(claim.suspend_in_flight(reason), caller, || self.cancelled()).await;
         } else {
@@ -286,7 +280,6 @@ impl Work {
     }
 
     async fn answered(&mut self, told: Told, claim: Claim, received: Received, is_head: bool) {
-        self.classifier.note_method(claim.on_failure());
         let Received { mut head, body: held, trailers, rest } = received;
         if let Some(rest) = rest {
             return self.stream(told, claim, head, held, rest).await;
@@ -302,14 +295,7 @@ impl Work {
         }
         let decision = self.decide(&head, trailers.as_ref(), !held.is_empty(), &mut outcome).await;
         self.instruct(&claim, &decision, &mut head);
-        let answer = match claim.held_step().filter(|_| head.status.is_server_error()) {
-            // The attempt that finds a step held gets the same response as its retries.
-            Some(step) => {
-                let retry_after = Duration::from_millis(limits::RETRY_AFTER_MS_INDETERMINATE.into());
-                self.door.tell(&answer::indeterminate(&self.rules, None, Some(step), Duration::ZERO, retry_after))
-            }
-            None => Response::from_parts(head, replay::whole(held, trailers)),
-        };
+        let answer = Response::from_parts(head, replay::whole(held, trailers));
         self.conclude(claim, decision, outcome, Caller::waits(told, answer)).await;
     }
 
@@ -363,7 +349,7 @@ impl Work {
     /// Prepares the handler's response for the client, or for a proxy in front.
     fn instruct(&self, claim: &Claim, decision: &Decision, head: &mut response::Parts) {
         head.headers.remove(rules::HEADER_REFUSED);
-        self.classifier.instruct(decision, claim.has_acted(), &mut head.headers);
+        self.classifier.instruct(decision, &mut head.headers);
         // The proxy can't see the marker. A code whose effect is `none` gets the layer's proof.
         if claim.is_nested() && NoEffect::marks(head) {
             head.headers.entry(rules::HEADER_ERROR).or_insert(HeaderValue::from_static(Code::Unavailable.as_str()));
@@ -417,20 +403,13 @@ impl Work {
                 return caller.give().await;
             }
             Ok(Err(Error::Cancelled)) => return caller.refuse(self.cancelled()),
-            Ok(Err(error @ Error::Unfinished { .. })) => {
-                tracing::error!(%error, operation = self.record.operation, "a response was not recorded");
-                self.door.counts().ended(Verdict::Failed);
-                rules::PROBLEM_UNFINISHED
-            }
             Ok(Err(error)) if !error.is_queued() => {
                 self.door.counts().ended(Verdict::Failed);
                 rules::PROBLEM_NOT_RECORDED
             }
             _ => rules::PROBLEM_NOT_RECORDED_YET,
         };
-        let is_handlers_fault = problem.detail == rules::PROBLEM_UNFINISHED.detail;
-        let cause = if is_handlers_fault { Cause::HandlerFailed } else { Cause::Unavailable };
-        caller.refuse(self.door.tell(&Problem::of(problem).because(cause, problem.detail)));
+        caller.refuse(self.door.tell(&Problem::of(problem).because(Cause::Unavailable, problem.detail)));
     }
 }
 
@@ -448,7 +427,7 @@ impl End {
             End::TooLate => upstream::timed_out(),
         };
         match claim.on_failure() {
-            method if rules.steps || matches!(method, Some(OnFailure::Resend | OnFailure::Receipt)) => {
+            Some(OnFailure::Resend | OnFailure::Receipt) => {
                 problem.advising("it is safe to retry with the same key").retry_at_once()
             }
             Some(OnFailure::Retry) => problem.advising("a retry with the same key runs once this one must have ended"),

@@ -51,8 +51,6 @@ pub(crate) struct Credentials {
     pub current: Vec<form::Field>,
     /// Those that release 0.2.0 chose.
     pub released: Vec<form::Field>,
-    /// Those that counted if the route had no principal before.
-    pub anonymous: Option<Vec<form::Field>>,
 }
 
 impl Credentials {

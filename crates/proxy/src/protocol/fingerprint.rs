@@ -33,11 +33,6 @@ pub(crate) struct Fingerprints {
     pub released: Option<Fingerprint>,
     /// What release 0.1.0 computed. `None` if the key alone counts or the upgrade is done.
     pub legacy: Option<Fingerprint>,
-    /// Whether the record may hold `legacy` too, so that 0.1.0 proxies can replay it. False whenever scheme 1 overlooks
-    /// something, such as credentials.
-    pub may_store_legacy: bool,
-    /// What a route with steps computed, if it may have had no principal before.
-    pub anonymous: Option<Fingerprint>,
     /// See [`has_token`].
     pub has_token: bool,
 }
@@ -51,7 +46,6 @@ impl Fingerprints {
             Fingerprint::new(SCHEME, hash.finish())
         };
         let released = (credentials.released != credentials.current).then(|| with(&credentials.released));
-        let anonymous = credentials.anonymous.as_deref().map(with);
         let current = with(&credentials.current);
         Self {
             current,
@@ -60,8 +54,6 @@ impl Fingerprints {
             bound: None,
             released,
             legacy: None,
-            may_store_legacy: false,
-            anonymous,
             has_token: false,
         }
     }
@@ -69,7 +61,7 @@ impl Fingerprints {
     /// Gives a call the fingerprint of its normal form. Earlier releases hashed it as it was sent.
     pub(crate) fn normalized(self, Self { current, comparable, content, .. }: Self) -> Self {
         let released = self.released.or(Some(self.current));
-        Self { current, comparable, content, released, may_store_legacy: false, ..self }
+        Self { current, comparable, content, released, ..self }
     }
 
     pub(crate) fn key_only(credentials: &Credentials) -> Self {
@@ -96,12 +88,7 @@ impl Fingerprints {
         hash.fields(&selectors);
         let legacy =
             |body| identity::with_body(legacy_route.unwrap_or(route), &head.method, &head.uri, &head.headers, body);
-        let is_anonymous = credentials.current.is_empty() && credentials.released.is_empty();
-        Self {
-            legacy: body.legacy.as_ref().map(legacy),
-            may_store_legacy: is_anonymous && selectors.is_empty() && legacy_route.is_none(),
-            ..Self::finish(&hash, credentials, Some(&body.current))
-        }
+        Self { legacy: body.legacy.as_ref().map(legacy), ..Self::finish(&hash, credentials, Some(&body.current)) }
     }
 }
 

@@ -36,7 +36,6 @@ pub(crate) mod rules;
 pub(crate) mod selection;
 #[cfg(feature = "server")]
 pub(crate) mod server_settings;
-pub(crate) mod steps;
 pub(crate) mod subscriber;
 pub(crate) mod verdict;
 #[cfg(feature = "server")]

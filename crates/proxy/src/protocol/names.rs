@@ -138,11 +138,6 @@ impl Names {
         for derived in rules.formerly.iter().filter_map(|former| default_operation_of(former, head)) {
             names.add(Former::optional(canonical.under(&derived)));
         }
-        if let Some(fingerprint) = fingerprints.anonymous {
-            // An empty principal, because none would mean the claim's own.
-            let name = Name { principal: Some(String::new()), ..canonical.clone() };
-            names.add(Former { fingerprints: vec![fingerprint], shared: true, ..Former::optional(name) });
-        }
         if let window @ Some(_) = rules.duplicate_window.filter(|_| !keyed.is_later_round) {
             let ignores_credentials = keyed.shared || who.principal.as_ref().is_some_and(|text| !text.is_empty());
             let accounts = ignores_credentials.then(|| credentials::accounts(head, &route.key_headers, rules));
@@ -191,15 +186,14 @@ impl Names {
     }
 
     /// Adds the names of an [`Earlier`](super::selection::Earlier) view. `unmounted` has its fingerprints if its path differs.
-    pub(crate) fn add_earlier(&mut self, earlier: Self, unmounted: Option<Fingerprints>, upgrade: Upgrade) {
+    pub(crate) fn add_earlier(&mut self, earlier: Self, unmounted: Option<Fingerprints>) {
         let Self { own, mut formerly, .. } = earlier;
         formerly.retain(|former| former.window.is_none() && former.name.principal == own.principal);
         if formerly.iter().all(|former| former.name != own) {
             formerly.push(Former::optional(own));
         }
         for former in formerly {
-            let reserve = former.reserve && upgrade == Upgrade::Rolling;
-            let former = Former { reserve, optional: true, keep_fingerprints: false, ..former };
+            let former = Former { reserve: false, optional: true, ..former };
             let Some(old) = unmounted else {
                 self.add(former);
                 continue;
@@ -249,29 +243,23 @@ impl Names {
 
     /// Adds what releases 0.1.0 and 0.2.0 would have recorded under each name so far.
     fn add_released(&mut self, head: &request::Parts, keyed: &Keyed, fingerprints: &Fingerprints) {
-        let is_rolling = keyed.rules.upgrade == Upgrade::Rolling;
         let shared = keyed.rules.traffic == Traffic::Webhook;
         let old: Vec<_> = fingerprints.released.into_iter().chain(fingerprints.legacy).collect();
-        let former = |name, reserve| Former {
-            fingerprints: old.clone(),
-            reserve: reserve && is_rolling,
-            shared,
-            ..Former::optional(name)
-        };
+        let former = |name| Former { fingerprints: old.clone(), reserve: false, shared, ..Former::optional(name) };
         let mut released = Vec::new();
         if let Some(key) = &keyed.former_key {
             let with_old_key = |name: &Name| Name { key: key.as_str().to_owned(), ..name.clone() };
-            let keep_fingerprints = is_rolling && !shared && fingerprints.may_store_legacy;
-            released.push(Former { keep_fingerprints, ..former(with_old_key(&self.own), true) });
-            released.extend(self.formerly.iter().map(|known| former(with_old_key(&known.name), known.reserve)));
+            let names = [&self.own].into_iter().chain(self.formerly.iter().map(|known| &known.name));
+            released.extend(names.map(|name| former(with_old_key(name))));
         }
         if let Some((route, key)) = keyed.legacy.as_deref() {
             let operation =
                 route.operation.clone().unwrap_or_else(|| identity::operation(&head.method, head.uri.path()));
-            released.push(former(
-                Name { operation, principal: self.own.principal.clone(), key: key.as_str().to_owned() },
-                true,
-            ));
+            released.push(former(Name {
+                operation,
+                principal: self.own.principal.clone(),
+                key: key.as_str().to_owned(),
+            }));
         }
         released.into_iter().for_each(|former| self.add(former));
     }

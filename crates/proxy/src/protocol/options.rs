@@ -50,8 +50,6 @@ options! {
     values {
         /// Records the SHA-256 of the principal instead of its text. Default: true in the layer.
         hash_principal: bool,
-        /// Lets the routes with [`steps`](Self::steps) serve callers without a principal.
-        anonymous: bool,
         /// How the records of earlier releases are treated.
         upgrade: Upgrade,
         /// Whether a request needs a key.
@@ -86,9 +84,6 @@ options! {
         preset,
     }
     lists {
-        /// The routes whose effects are all steps, like `"POST /checkout"`, without the prefix of `Router::nest`. Their
-        /// requests have [`Steps`](semel_client::Steps) in their extensions, and need a key and a principal.
-        steps: impl Into<String> => String,
         /// Earlier names of the operation. A key that ran under one does not run again.
         formerly: impl Into<String> => String,
         /// The methods in which a key counts, where no route names one. Default: POST and PATCH.

@@ -120,7 +120,6 @@ impl Recovery {
         head: &request::Parts,
         body: &[u8],
         is_authenticated: bool,
-        principal: Option<&str>,
     ) -> Result<Option<String>, Problem> {
         if self.keep_request != Some(true) || (self.keeps_only_known_callers() && !is_authenticated) {
             return Ok(None);
@@ -143,7 +142,7 @@ impl Recovery {
                 ("authenticated", is_authenticated.into()),
                 ("omitted", Json::Array(omitted)),
             ];
-            Json::object(members.into_iter().chain(principal.map(|id| ("principal", id.into())))).to_text()
+            Json::object(members).to_text()
         });
         text.filter(|text| text.len() <= KEPT_REQUEST_BYTES_MAX)
             .map(Some)

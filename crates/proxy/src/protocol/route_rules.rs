@@ -56,12 +56,6 @@ pub(crate) struct Rules {
     /// Origins that may read the proxy's own responses. `None`: follow the upstream.
     pub cors_origins: Option<Vec<String>>,
     pub recovery: Recovery,
-    /// Whether all of the handler's effects are steps.
-    pub steps: bool,
-    /// With steps: a request without a principal is refused.
-    pub needs_principal: bool,
-    /// With steps: the route may have run without a principal before.
-    pub was_anonymous: bool,
     /// Index into the configuration's resolvers.
     pub resolver: Option<usize>,
 }
@@ -85,10 +79,8 @@ impl Rules {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Upgrade {
-    /// Old instances may still run, so their names are reserved too.
+    /// Their records are still looked for. No old instance may be running.
     #[default]
-    Rolling,
-    /// No old instance is left, but their records are still looked for.
     Read,
     /// The evidence window of the last old record is over.
     Done,

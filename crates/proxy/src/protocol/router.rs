@@ -66,11 +66,6 @@ impl Routes {
         self.routes.iter().chain([&self.otherwise]).map(|entry| (&entry.route, &*entry.rules))
     }
 
-    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (&mut Route, &mut Rules)> {
-        let entries = self.routes.iter_mut().chain([&mut self.otherwise]);
-        entries.map(|entry| (&mut entry.route, Arc::make_mut(&mut entry.rules)))
-    }
-
     /// The route of a request. A route also covers the other spellings of its path that servers commonly accept, such as
     /// `/Orders` and `/orders/` for `/orders`.
     pub fn find(&self, method: &Method, path: &str) -> &Route {

@@ -58,8 +58,6 @@ pub struct Keyed {
     pub(crate) caller_kind: Option<CallerKind>,
     /// Whether the same request could arrive with and without a principal.
     pub(crate) admits_guests: bool,
-    /// With steps: the principal as it was given, for the kept request.
-    pub(crate) caller: Option<String>,
     pub(crate) call: Option<Call>,
     /// Whether `key` is derived for a round of an MCP call.
     pub(crate) is_later_round: bool,
@@ -75,15 +73,11 @@ pub(crate) struct Earlier {
 
 impl Keyed {
     /// Notes that the application has taken the principal from the request. Call it before [`identify`](Self::identify).
-    pub(crate) fn classify_caller(&mut self, who: &Who) -> Result<(), Problem> {
+    pub(crate) fn classify_caller(&mut self, who: &Who) {
         let kind = CallerKind::of(who.principal.as_deref().unwrap_or_default().as_bytes());
-        self.admits_guests = !self.rules.needs_principal || self.shared;
-        if kind != CallerKind::User && !self.admits_guests {
-            return Err(Problem::of(rules::PROBLEM_PRINCIPAL_MISSING));
-        }
+        self.admits_guests = true;
         // Where callers share their responses, their credentials never count.
         self.caller_kind = Some(if self.shared && kind == CallerKind::Placeholder { CallerKind::User } else { kind });
-        Ok(())
     }
 
     /// Takes on a caller that the application has verified. A principal that the store would refuse is hashed.
@@ -91,11 +85,7 @@ impl Keyed {
         if who.tenant.as_deref().is_some_and(|name| !name.is_empty() && Tenant::parse(name).is_err()) {
             return Err(Problem::of(rules::PROBLEM_TENANT_INVALID));
         }
-        let Some(principal) = who.principal.as_mut().filter(|text| !text.is_empty()) else {
-            let is_missing = self.rules.needs_principal && !self.shared;
-            return if is_missing { Err(Problem::of(rules::PROBLEM_PRINCIPAL_MISSING)) } else { Ok(()) };
-        };
-        self.caller = self.rules.steps.then(|| principal.clone());
+        let Some(principal) = who.principal.as_mut().filter(|text| !text.is_empty()) else { return Ok(()) };
         let is_storable = Principal::parse(principal).is_ok();
         self.is_authenticated = true;
         self.is_hashed = hash || self.rules.hash_principal || !is_storable;
@@ -240,7 +230,6 @@ impl Selection<'_> {
             is_authenticated: false,
             caller_kind: None,
             admits_guests: false,
-            caller: None,
             call: None,
             is_later_round: false,
             earlier: None,

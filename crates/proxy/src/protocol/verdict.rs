@@ -121,19 +121,14 @@ impl Classifier {
         self.forwarded = Some((attempt_id.to_owned(), method.clone(), target.clone()));
     }
 
-    /// Takes the claim's current method, which a transaction step can change after a restore.
-    pub(crate) fn note_method(&mut self, on_failure: Option<OnFailure>) {
-        self.attempt.on_failure = on_failure;
-    }
-
     /// The attempt has been given up, so another one may run beside it.
     pub(crate) fn note_overlap(&mut self) {
         self.attempt.recovering = true;
     }
 
-    /// Adds the headers that tell the caller of a failed handler what to do. `has_acted`: a step may have taken effect.
-    pub(crate) fn instruct(&self, decision: &Decision, has_acted: bool, response: &mut HeaderMap) {
-        if decision.verdict == Verdict::Completed || (decision.verdict == Verdict::Released && !has_acted) {
+    /// Adds the headers that tell the caller of a failed handler what to do.
+    pub(crate) fn instruct(&self, decision: &Decision, response: &mut HeaderMap) {
+        if matches!(decision.verdict, Verdict::Completed | Verdict::Released) {
             return;
         }
         response.entry(rules::HEADER_EFFECT).or_insert(HeaderValue::from_static(Effect::Unknown.as_str()));

@@ -53,13 +53,14 @@ async fn a_nested_layer_sees_the_prefix_and_finds_records_without_it() {
         assert_eq!(ask(&outside, path, "k").await, (200, true), "{path}");
     }
     // Release 0.2.0 saw what a router without the prefix sees.
-    for layer in [plain.clone(), plain.operation(|_| Some("order.create".into()))] {
+    for (layer, status) in [(plain.clone(), 200), (plain.operation(|_| Some("order.create".into())), 422)] {
         let old = orders().layer(layer);
         let new = nest(old.clone());
         assert_eq!(ask(&old, "/orders", "old").await, (200, false));
         assert_eq!(ask(&new, "/shops/a/orders", "old").await, (200, true));
         assert_eq!(ask(&new, "/shops/a/orders", "new").await, (200, false));
-        assert_eq!(ask(&old, "/orders", "new").await, (422, false));
+        // The name without the prefix is not reserved.
+        assert_eq!(ask(&old, "/orders", "new").await, (status, false));
     }
 }
 
@@ -121,4 +122,25 @@ async fn a_stream_is_recorded_whole_or_not_at_all() {
     until("it is indeterminate", async || records(&client, State::Indeterminate).await.len() == 1).await;
     let stored = format!("{:?}", records(&client, State::Indeterminate).await);
     assert!(stored.contains("axum_core") && !stored.contains("secret"), "{stored}");
+}
+
+#[tokio::test]
+async fn a_route_that_moves_to_a_durable_function_runs_no_key_again() {
+    let node = TestNode::start().await;
+    let client = node.store().client();
+    let who = |_: &_| Ok(Who { tenant: None, principal: Some("42".into()) });
+    let guarded = |status: StatusCode, layer| Router::new().route("/checkout", post(async move || status)).layer(layer);
+    let (for_user, for_anybody) = (layer(&client, Options::default()).who(who), layer(&client, Options::default()));
+    let old = guarded(StatusCode::CREATED, for_user.clone());
+    assert_eq!(ask(&old, "/checkout", "done").await, (201, false));
+    assert_eq!(ask(&guarded(StatusCode::BAD_GATEWAY, for_user), "/checkout", "open").await, (502, false));
+    assert_eq!(ask(&guarded(StatusCode::OK, for_anybody), "/checkout", "anybody").await, (200, false));
+
+    let function = client.durable("checkout", async |_, (): ()| Ok(())).unwrap().formerly("POST /Checkout/").unwrap();
+    let route = async move |headers: http::HeaderMap| function.call(&headers["idempotency-key"], 42, ()).await;
+    let new = Router::new().route("/checkout", post(route));
+    for (key, status) in [("open", 422), ("done", 422), ("anybody", 422), ("new", 200)] {
+        assert_eq!(ask(&new, "/checkout", key).await.0, status, "{key}");
+    }
+    assert_eq!(ask(&old, "/checkout", "new").await.0, 422);
 }

@@ -23,7 +23,6 @@ mod reported;
 mod secure;
 mod settling;
 mod spellings;
-mod steps;
 mod upgrade;
 mod webhooks;
 mod writes;

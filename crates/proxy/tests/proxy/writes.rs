@@ -66,7 +66,7 @@ async fn an_unanswered_begun_claim_is_released_after_its_lease_but_not_that_of_a
     let client = Client::builder().endpoint(endpoint).tenant("default").principal("alice").connect().await.unwrap();
     let claim = |key: &str| {
         let operation = client.operation("POST /orders").key(key).fingerprint(Fingerprint::new(1, [7; 32]));
-        operation.lease(Duration::from_secs(1)).hold().begun().claim()
+        operation.lease(Duration::from_secs(1)).begun().claim()
     };
     let state = async |key| setting.record_as("default", "alice", key).await.map(|record| record.state());
     drop(claim("other").await.unwrap());

@@ -1,7 +1,5 @@
 //! The Rust client's driver for the client conformance suite. `conformance/clients/README.md` has the protocol.
 
-mod plans;
-
 use std::{collections::HashMap, env, io::stdin, time::Duration};
 
 use semel::client::{Builder, Client, Done, Error, KeyStatus, Operation, Outcome, Verdict};
@@ -136,7 +134,7 @@ fn main() -> Result<(), Failure> {
     let _context = runtime.enter();
     let deadline = Duration::from_millis(env::var("CONFORMANCE_DEADLINE_MS")?.parse()?);
     let mut client = Builder::from_env()?.deadline(deadline).report_deadline(deadline).connect_lazy()?;
-    emit([("event", "ready".into()), ("cancel", true.into()), ("steps", true.into()), ("fails_fast", true.into())]);
+    emit([("event", "ready".into()), ("cancel", true.into()), ("fails_fast", true.into())]);
     let mut runs = HashMap::<String, Run>::new();
     for line in stdin().lines() {
         let command: Json = line?.parse()?;
@@ -148,8 +146,6 @@ fn main() -> Result<(), Failure> {
                 Ok(operation) => _ = runs.insert(id.clone(), start(id, operation)),
                 Err(error) => emit_done(&id, ("error", None), &error.to_string()),
             },
-            "steps" => _ = tokio::spawn(plans::run(plans::parse(&command)?, operation(&client, &command)?)),
-            "finish" => _ = tokio::spawn(plans::finish(plans::parse(&command)?, client.clone())),
             "status" | "cancel_key" => _ = tokio::spawn(ask_about_key(command.clone(), operation(&client, &command)?)),
             "connect" => {
                 let endpoint = text(command.member("env").ok_or("no env")?, "SEMEL_ENDPOINT");
