@@ -1,16 +1,16 @@
 package dev.semel;
 
-import static dev.semel.DurableProtocol.CALL;
-import static dev.semel.DurableState.NEVER;
+import static dev.semel.Protocol.CALL;
+import static dev.semel.StepState.NEVER;
 
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
-import dev.semel.DurableState.Answer;
-import dev.semel.DurableState.Cause;
-import dev.semel.DurableState.End;
-import dev.semel.DurableState.Ending;
-import dev.semel.DurableState.Kind;
-import dev.semel.DurableState.Phase;
+import dev.semel.StepState.Answer;
+import dev.semel.StepState.Cause;
+import dev.semel.StepState.End;
+import dev.semel.StepState.Ending;
+import dev.semel.StepState.Kind;
+import dev.semel.StepState.Phase;
 import dev.semel.exception.AbortedException;
 import dev.semel.exception.ConfigurationException;
 import dev.semel.exception.Effect;
@@ -35,7 +35,7 @@ import java.util.function.Consumer;
 import java.util.function.Function;
 
 /**
- * Drives {@link DurableProtocol} through one attempt at a call, by its caller or by a worker. Any thread may report an
+ * Drives {@link Protocol} through one attempt at a call, by its caller or by a worker. Any thread may report an
  * event, and nothing waits for I/O under the lock. See conformance/durable.md.
  */
 final class DurableAttempt {
@@ -49,13 +49,13 @@ final class DurableAttempt {
             Cause.STALLED, "a refusal has waited too long for a step beside it");
 
     final SemelClient client;
-    final DurableLane call;
-    final DurableTerms terms;
+    final Lane call;
+    final Terms terms;
     /** Whether no further step may start. */
     final BooleanSupplier mustHandOver;
-    private final DurableProtocol protocol;
-    private final DurableWrites writes;
-    private final Map<String, DurableLane> lanes = Collections.synchronizedMap(new LinkedHashMap<>());
+    private final Protocol protocol;
+    private final Writes writes;
+    private final Map<String, Lane> lanes = Collections.synchronizedMap(new LinkedHashMap<>());
     private final ReentrantLock lock = new ReentrantLock();
     private final long startedAt;
     /** Runs the function. Null once the attempt is over. */
@@ -66,7 +66,7 @@ final class DurableAttempt {
     private double timerAt = NEVER;
 
     /** The attempt whose code is running, and the step whose function that is, or null. */
-    record Place(DurableAttempt attempt, DurableLane step) {
+    record Place(DurableAttempt attempt, Lane step) {
         <R> R run(Callable<R> work) throws Exception {
             Place outer = CURRENT.get();
             CURRENT.set(this);
@@ -79,7 +79,7 @@ final class DurableAttempt {
     }
 
     /** The first error, and the step that had it, or else the call. {@code isWait} if it only says to run later. */
-    private record Failure(Throwable error, DurableLane lane, boolean isWait) {
+    private record Failure(Throwable error, Lane lane, boolean isWait) {
     }
 
     DurableAttempt(SemelClient client, DurableCalls.Answered granted, BooleanSupplier mustHandOver) {
@@ -87,14 +87,14 @@ final class DurableAttempt {
         this.client = client;
         this.mustHandOver = mustHandOver;
         this.startedAt = granted.sentAt();
-        this.call = new DurableLane(CALL, granted.claim(), granted.run());
+        this.call = new Lane(CALL, granted.claim(), granted.run());
         call.grant = new Grant(granted.run(), granted.claim(), grant);
         List<String> order = new ArrayList<>();
-        grant.path("order").forEach(record -> order.add(DurableLane.idOf(record)));
-        this.terms = new DurableTerms(order, grant.path("takes_reads").asBoolean(), grant.path("nested").asBoolean(),
+        grant.path("order").forEach(record -> order.add(Lane.idOf(record)));
+        this.terms = new Terms(order, grant.path("takes_reads").asBoolean(), grant.path("nested").asBoolean(),
                 false, call.api.callNanos() / NANOS_PER_MILLI);
-        this.protocol = new DurableProtocol(terms);
-        this.writes = new DurableWrites(client, lanes);
+        this.protocol = new Protocol(terms);
+        this.writes = new Writes(client, lanes);
         add(call);
     }
 
@@ -104,7 +104,7 @@ final class DurableAttempt {
     }
 
     /** The step of this attempt in whose function the running code is, or null. */
-    DurableLane enclosing() {
+    Lane enclosing() {
         return current() != null && current().attempt() == this ? current().step() : null;
     }
 
@@ -127,10 +127,10 @@ final class DurableAttempt {
     }
 
     /** Replays or runs a step. An optional one has no outcome. */
-    <E extends Exception> Outcome step(DurableLane lane, Kind kind, boolean isOptional) throws E {
-        DurableLane enclosing = enclosing();
+    <E extends Exception> Outcome step(Lane lane, Kind kind, boolean isOptional) throws E {
+        Lane enclosing = enclosing();
         boolean isBeside = Thread.currentThread() != thread;
-        List<DurableAction> rejections = tell(protocol -> {
+        List<Action> rejections = tell(protocol -> {
             if (!protocol.begun.contains(lane.id)) {
                 add(lane);
             }
@@ -164,7 +164,7 @@ final class DurableAttempt {
     }
 
     /** Ends the attempt, even if the function catches the error. */
-    void fail(Throwable error, DurableLane step) {
+    void fail(Throwable error, Lane step) {
         tell(protocol -> {
             if (protocol.isClosed && protocol.failure == null) {
                 // Nobody may be left to catch it.
@@ -182,7 +182,7 @@ final class DurableAttempt {
     }
 
     /** Throws if a running step has been taken over. A suspended machine's monotonic clock may stand still. */
-    void confirmLease(DurableLane lane) {
+    void confirmLease(Lane lane) {
         long suspendedFor = Math.max(0, Lease.clockOffsetMillis() - call.api.clockOffsetMillis());
         try {
             if (read(protocol -> now() + suspendedFor >= protocol.steps.get(lane.id).lastStartAt)) {
@@ -193,7 +193,7 @@ final class DurableAttempt {
         }
     }
 
-    <R> R read(Function<DurableProtocol, R> question) {
+    <R> R read(Function<Protocol, R> question) {
         lock.lock();
         try {
             return question.apply(protocol);
@@ -203,27 +203,27 @@ final class DurableAttempt {
     }
 
     /** Reports an event, and passes each action to its lane. Returns those that are for the calling thread. */
-    private List<DurableAction> tell(Consumer<DurableProtocol> event) {
+    private List<Action> tell(Consumer<Protocol> event) {
         return tell(event, false);
     }
 
-    private List<DurableAction> tell(Consumer<DurableProtocol> event, boolean isTick) {
+    private List<Action> tell(Consumer<Protocol> event, boolean isTick) {
         return read(protocol -> {
             if (mustHandOver.getAsBoolean()) {
                 protocol.handOver();
             }
-            List<DurableAction> own = new ArrayList<>();
-            for (DurableAction action : protocol.handle(now(), event)) {
+            List<Action> own = new ArrayList<>();
+            for (Action action : protocol.handle(now(), event)) {
                 // The result of a step that the function has already got has no thread of its own.
-                boolean isFlush = action.type() == DurableAction.Type.SEND && !action.step().equals(CALL)
+                boolean isFlush = action.type() == Action.Type.SEND && !action.step().equals(CALL)
                         && !protocol.steps.containsKey(action.step());
-                if (action.type() == DurableAction.Type.QUEUE) {
+                if (action.type() == Action.Type.QUEUE) {
                     client.reports().add(writes.report(action));
-                } else if (action.type() == DurableAction.Type.REJECT || action.type() == DurableAction.Type.RENEW
+                } else if (action.type() == Action.Type.REJECT || action.type() == Action.Type.RENEW
                         || isFlush && isTick) {
                     own.add(action);
                 } else {
-                    DurableLane lane = lanes.get(!isFlush ? action.step() : protocol.steps.values().stream()
+                    Lane lane = lanes.get(!isFlush ? action.step() : protocol.steps.values().stream()
                             .filter(one -> !one.is(Phase.RUNNING)).map(one -> one.id).findFirst().orElse(CALL));
                     lane.actions.add(action);
                     lane.hasAction.signal();
@@ -239,15 +239,15 @@ final class DurableAttempt {
         });
     }
 
-    private void add(DurableLane lane) {
+    private void add(Lane lane) {
         lane.hasAction = lock.newCondition();
         lanes.put(lane.id, lane);
     }
 
     /** Carries out a lane's actions, and returns what it is given. */
-    private String follow(DurableLane lane, Runnable run) {
+    private String follow(Lane lane, Runnable run) {
         while (true) {
-            DurableAction action = read(protocol -> awaitAction(lane));
+            Action action = read(protocol -> awaitAction(lane));
             switch (action.type()) {
                 case SEND -> send(action);
                 case RUN -> run.run();
@@ -259,7 +259,7 @@ final class DurableAttempt {
     }
 
     /** An interrupt ends the attempt, but the thread still sends what is left of its step. */
-    private DurableAction awaitAction(DurableLane lane) {
+    private Action awaitAction(Lane lane) {
         boolean isInterrupted = false;
         while (lane.actions.isEmpty()) {
             try {
@@ -301,13 +301,13 @@ final class DurableAttempt {
         });
     }
 
-    private void runStep(DurableLane lane) {
+    private void runStep(Lane lane) {
         JsonNode check = lane.checkTerms;
         lane.checkTerms = null;
         lane.error = null;
         lane.later = null;
         if (check != null) {
-            DurableState.Finding finding = within(lane, () -> lane.check.apply(check), DurableState.Finding.UNDECIDED);
+            StepState.Finding finding = within(lane, () -> lane.check.apply(check), StepState.Finding.UNDECIDED);
             lane.later = lane.error instanceof LaterException later ? later : null;
             boolean isSettled = check.path("settles_in_ms").asLong() == 0;
             tell(protocol -> protocol.checked(lane.id, finding, isSettled, check.path("may_send").asBoolean()));
@@ -330,7 +330,7 @@ final class DurableAttempt {
         });
     }
 
-    private <R> R within(DurableLane lane, Callable<R> work, R otherwise) {
+    private <R> R within(Lane lane, Callable<R> work, R otherwise) {
         try {
             return new Place(this, lane).run(work);
         } catch (Throwable e) {
@@ -339,9 +339,9 @@ final class DurableAttempt {
         }
     }
 
-    private void abandonReads(DurableProtocol protocol) {
-        for (DurableState step : protocol.steps.values()) {
-            DurableLane lane = lanes.get(step.id);
+    private void abandonReads(Protocol protocol) {
+        for (StepState step : protocol.steps.values()) {
+            Lane lane = lanes.get(step.id);
             if (step.isRead && step.ending == Ending.LATER && lane.batch != null && lane.batch.refusal() != null) {
                 lane.outcome = Refusals.outcome(lane.batch.refusal());
                 protocol.abandoned(step.id);
@@ -349,11 +349,11 @@ final class DurableAttempt {
         }
     }
 
-    private void send(DurableAction write) {
+    private void send(Action write) {
         if (write.step().equals(CALL) && write.is("suspend")) {
             writes.reason = reason();
         }
-        DurableWrites.Result result = writes.send(write);
+        Writes.Result result = writes.send(write);
         tell(protocol -> protocol.answered(write.step(), result.answer(), result.millis()));
     }
 
@@ -372,8 +372,8 @@ final class DurableAttempt {
 
     private void tick() {
         double sentAt = now();
-        for (DurableAction action : tell(DurableProtocol::tick, true)) {
-            if (action.type() == DurableAction.Type.SEND) {
+        for (Action action : tell(Protocol::tick, true)) {
+            if (action.type() == Action.Type.SEND) {
                 send(action);
                 continue;
             }
@@ -391,7 +391,7 @@ final class DurableAttempt {
     private Failure firstFailure() {
         Cause cause = Objects.requireNonNullElse(protocol.failure, Cause.ERROR);
         if (failure == null || failure.isWait() && cause != Cause.LATER) {
-            DurableLane lane = lanes.get(Objects.requireNonNullElse(protocol.failedStep, CALL));
+            Lane lane = lanes.get(Objects.requireNonNullElse(protocol.failedStep, CALL));
             Throwable error = INTERRUPTIONS.containsKey(cause)
                     ? new SemelException("unavailable", INTERRUPTIONS.get(cause), Effect.NONE, Duration.ZERO, null)
                     : lane.error;

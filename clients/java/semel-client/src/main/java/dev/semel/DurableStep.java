@@ -3,9 +3,9 @@ package dev.semel;
 import static java.util.Objects.requireNonNull;
 
 import com.fasterxml.jackson.databind.JsonNode;
-import dev.semel.DurableState.Ending;
-import dev.semel.DurableState.Finding;
-import dev.semel.DurableState.Kind;
+import dev.semel.StepState.Ending;
+import dev.semel.StepState.Finding;
+import dev.semel.StepState.Kind;
 import dev.semel.exception.ConfigurationException;
 import dev.semel.exception.DeclinedException;
 import dev.semel.exception.Effect;
@@ -34,7 +34,7 @@ final class DurableStep<T> {
     private final boolean isOptional;
     private Check<T> check;
     private DurableType<T> type;
-    private DurableLane lane;
+    private Lane lane;
     /** Whether a transaction's function has started. */
     private boolean hasWritten;
 
@@ -183,7 +183,7 @@ final class DurableStep<T> {
             }
         }
         long window = lane.claim.path("resend_for_s").asLong() * 1000;
-        if (kind != Kind.RETRY && check == null && DurableWrites.millis(lane.later) >= window) {
+        if (kind != Kind.RETRY && check == null && Writes.millis(lane.later) >= window) {
             lane.later = null;
             throw new ConfigurationException("The step '" + name + "' must wait, but cannot be sent again by then. "
                     + "Give it a check, or return an id and wait in a retry step.");

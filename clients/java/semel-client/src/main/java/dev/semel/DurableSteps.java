@@ -2,8 +2,8 @@ package dev.semel;
 
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
-import dev.semel.DurableState.Ending;
-import dev.semel.DurableState.Kind;
+import dev.semel.StepState.Ending;
+import dev.semel.StepState.Kind;
 import dev.semel.exception.LaterException;
 import dev.semel.exception.PendingException;
 import java.time.Duration;
@@ -35,24 +35,24 @@ record DurableSteps(DurableAttempt attempt, DurableWorker worker) {
     <R> Callable<R> carry(Callable<R> work) {
         DurableAttempt.Place place = new DurableAttempt.Place(attempt, attempt.enclosing());
         CallContext<?> hook = attempt.client.context;
-        DurableLane call = attempt.call;
+        Lane call = attempt.call;
         String context = call.grant.grant.path("context").asText(call.claim.path("context").textValue());
         return () -> hook == null || context == null ? place.run(work) : hook.within(context, () -> place.run(work));
     }
 
-    static DurableLane newLane(DurableAttempt attempt, String name, List<String> ids, String onFailure) {
+    static Lane newLane(DurableAttempt attempt, String name, List<String> ids, String onFailure) {
         Grant call = attempt.call.grant;
         RecordId record =
                 new RecordId(call.id.tenant(), null, name, call.downstreamKey() + DurableNames.stepSuffix(ids));
         ObjectNode claim = new DurableCalls(attempt.client)
                 .newClaim(record.command(), attempt.call.claim.get("fingerprints"))
                 .put("on_failure", onFailure).set("step_of", call.command());
-        return new DurableLane(
-                DurableLane.idOf(claim.get("record")), claim, call.api.forRun(name, call.api.telemetry().headers()));
+        return new Lane(
+                Lane.idOf(claim.get("record")), claim, call.api.forRun(name, call.api.telemetry().headers()));
     }
 
     /** Makes a step wait if its error says that a call inside it does. */
-    static boolean waitsForCall(DurableLane lane) {
+    static boolean waitsForCall(Lane lane) {
         if (Throwables.unwrap(lane.error) instanceof PendingException pending && pending.waitsUntil().isPresent()) {
             lane.later = new LaterException(INNER_WAIT, pending.data(JsonNode.class).orElse(null));
         }
@@ -62,7 +62,7 @@ record DurableSteps(DurableAttempt attempt, DurableWorker worker) {
     /** Makes an inner call, which has this client, these names and this claim, as a step of the outer one. */
     static Outcome link(DurableAttempt outer, SemelClient client, List<String> names, ObjectNode claim,
             Supplier<Outcome> call) {
-        DurableLane link = newLink(outer, client, names, claim);
+        Lane link = newLink(outer, client, names, claim);
         if (link == null) {
             return call.get();
         }
@@ -85,8 +85,8 @@ record DurableSteps(DurableAttempt attempt, DurableWorker worker) {
     }
 
     /** Null if the inner call gets no link. */
-    private static DurableLane newLink(DurableAttempt outer, SemelClient client, List<String> names, ObjectNode claim) {
-        DurableLane enclosing = outer.enclosing();
+    private static Lane newLink(DurableAttempt outer, SemelClient client, List<String> names, ObjectNode claim) {
+        Lane enclosing = outer.enclosing();
         // An optional step counts as an effect already, and may fail.
         if (enclosing != null && outer.read(protocol -> protocol.steps.get(enclosing.id).isOptional)) {
             return null;
@@ -98,11 +98,11 @@ record DurableSteps(DurableAttempt attempt, DurableWorker worker) {
             place.add("start");
         }
         Set<String> known = new HashSet<>(outer.terms.order());
-        outer.call.grant.grant.path("earlier_steps").forEach(step -> known.add(DurableLane.idOf(step)));
+        outer.call.grant.grant.path("earlier_steps").forEach(step -> known.add(Lane.idOf(step)));
         // A link of an earlier attempt may have one of the inner function's former names.
-        List<DurableLane> spellings = names.stream().map(name -> newLane(
+        List<Lane> spellings = names.stream().map(name -> newLane(
                 outer, LINK, Stream.concat(Stream.of(name), place.stream()).toList(), "retry")).toList();
-        DurableLane link =
+        Lane link =
                 spellings.stream().filter(one -> known.contains(one.id)).findFirst().orElse(spellings.get(0));
         Set<String> begun = outer.read(protocol -> Set.copyOf(protocol.begun));
         boolean isFull = Stream.concat(begun.stream(), known.stream()).distinct()

@@ -17,6 +17,13 @@ import org.springframework.web.bind.annotation.RestController;
 class Bank {
     @Autowired
     private JdbcTemplate sql;
+    /** Makes the starter proxy the data source. */
+    @Autowired
+    private DurableFunctions functions;
+
+    public DurableFunctions functions() {
+        return functions;
+    }
 
     @Entity(name = "account")
     static class Account {

@@ -41,8 +41,6 @@ class JpaStepsTest extends ShopFixture {
     @Autowired
     JdbcReceipts receipts;
     @Autowired
-    DurableFunctions functions;
-    @Autowired
     TransactionTemplate transaction;
     @PersistenceContext
     EntityManager entities;
@@ -88,7 +86,8 @@ class JpaStepsTest extends ShopFixture {
     }
 
     private String call(DurableFunction.Body<Void, String> body) {
-        return functions.register(UUID.randomUUID().toString(), Void.class, String.class, body).call(null, "k", "ann");
+        return bank.functions().register(UUID.randomUUID().toString(), Void.class, String.class, body)
+                .call(null, "k", "ann");
     }
 
     @ParameterizedTest

@@ -111,7 +111,7 @@ class StrictReceiptsTest {
         TransactionTemplate second = new TransactionTemplate(new DataSourceTransactionManager(pool));
         second.setPropagationBehavior(TransactionDefinition.PROPAGATION_REQUIRES_NEW);
         assertThatThrownBy(() -> run(() -> second.executeWithoutResult(status -> sql.update(INSERT)), false))
-                .hasCauseInstanceOf(IllegalTransactionStateException.class);
+                .hasRootCauseInstanceOf(IllegalTransactionStateException.class);
         assertThat(rows()).isZero();
     }
 

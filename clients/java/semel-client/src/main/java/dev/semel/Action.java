@@ -3,26 +3,26 @@ package dev.semel;
 import java.util.List;
 
 /**
- * What {@link DurableProtocol} asks its driver to do. Its words are those of conformance/traces.
+ * What {@link Protocol} asks its driver to do. Its words are those of conformance/traces.
  *
  * @param what the verb of a write, what is given, or why a step is rejected
  * @param after the step whose result a write carries, or null. {@code reads} are carried too.
  * @param ending how the call's attempt ends, {@code checked} for a step's verdict, or null
  */
-record DurableAction(Type type, String step, String what, String after, List<String> reads, String ending) {
+record Action(Type type, String step, String what, String after, List<String> reads, String ending) {
     enum Type { SEND, QUEUE, RENEW, RUN, GIVE, REJECT, SETTLE }
 
-    DurableAction(Type type, String step, String what) {
+    Action(Type type, String step, String what) {
         this(type, step, what, null, List.of(), null);
     }
 
-    static DurableAction send(String step, String verb, String ending) {
-        return new DurableAction(Type.SEND, step, verb, null, List.of(), ending);
+    static Action send(String step, String verb, String ending) {
+        return new Action(Type.SEND, step, verb, null, List.of(), ending);
     }
 
     /** The same write, for the background queue. */
-    DurableAction queued() {
-        return new DurableAction(Type.QUEUE, step, what, after, reads, ending);
+    Action queued() {
+        return new Action(Type.QUEUE, step, what, after, reads, ending);
     }
 
     boolean is(String word) {

@@ -2,7 +2,7 @@ package dev.semel;
 
 import static org.assertj.core.api.Assertions.assertThat;
 
-import dev.semel.DurableState.Answer;
+import dev.semel.StepState.Answer;
 import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -15,7 +15,7 @@ import org.junit.jupiter.api.DynamicTest;
 import org.junit.jupiter.api.TestFactory;
 
 /** Replays the shared traces, without a server. conformance/durable.md explains their lines. */
-class DurableProtocolTest {
+class ProtocolTest {
     private static final Path TRACES = Path.of(System.getProperty("traces", "../../../conformance/traces"));
 
     @TestFactory
@@ -35,7 +35,7 @@ class DurableProtocolTest {
         List<String> grant = List.of(lines.get(1).split(" "));
         List<String> order = grant.stream().filter(word -> word.matches("order=.+"))
                 .flatMap(word -> Stream.of(word.substring("order=".length()).split(","))).toList();
-        DurableProtocol protocol = new DurableProtocol(new DurableTerms(order,
+        Protocol protocol = new Protocol(new Terms(order,
                 grant.contains("is_first"), grant.contains("has_result"), grant.contains("settles"), 15_000));
         double before = 0;
         for (String line : lines.subList(2, lines.size())) {
@@ -49,27 +49,27 @@ class DurableProtocolTest {
             }
             before = now;
             String actions = protocol.handle(now, same -> tell(same, words.get(1), words.subList(2, words.size())))
-                    .stream().map(DurableProtocolTest::text).collect(Collectors.joining("; "));
+                    .stream().map(ProtocolTest::text).collect(Collectors.joining("; "));
             assertThat(actions.isEmpty() ? event : event + " -> " + actions).as(lines.get(0)).isEqualTo(line);
         }
     }
 
-    private static void tell(DurableProtocol protocol, String event, List<String> words) {
+    private static void tell(Protocol protocol, String event, List<String> words) {
         String id = words.isEmpty() ? "" : words.get(0);
         String how = words.size() < 2 ? "" : words.get(1).toUpperCase(Locale.ROOT);
         switch (event) {
             case "start" -> protocol.start(number(words, 0), number(words, 1));
-            case "begin" -> protocol.begin(id, DurableState.Kind.valueOf(how),
+            case "begin" -> protocol.begin(id, StepState.Kind.valueOf(how),
                     words.contains("optional"), words.contains("beside"), words.contains("enclosed"));
-            case "ended" -> protocol.ended(id, DurableState.Ending.valueOf(how), !words.contains("large"));
+            case "ended" -> protocol.ended(id, StepState.Ending.valueOf(how), !words.contains("large"));
             case "checked" -> protocol.checked(
-                    id, DurableState.Finding.valueOf(how), words.contains("settled"), words.contains("may_send"));
+                    id, StepState.Finding.valueOf(how), words.contains("settled"), words.contains("may_send"));
             case "answered" -> protocol.answered(id, Answer.valueOf(how), number(words, 2));
             case "renewed" -> protocol.renewed(id, Answer.valueOf(how), number(words, 2), number(words, 3));
             case "cancelled" -> protocol.cancelled(id);
             case "abandoned" -> protocol.abandoned(id);
             case "failed" -> protocol.failed();
-            case "returned" -> protocol.returned(DurableState.End.valueOf(id.toUpperCase(Locale.ROOT)));
+            case "returned" -> protocol.returned(StepState.End.valueOf(id.toUpperCase(Locale.ROOT)));
             case "settled" -> protocol.settled();
             case "hand_over" -> protocol.handOver();
             case "tick" -> protocol.tick();
@@ -81,9 +81,9 @@ class DurableProtocolTest {
         return index < words.size() ? Long.parseLong(words.get(index)) : 0;
     }
 
-    private static String text(DurableAction action) {
+    private static String text(Action action) {
         return Stream.of(action.type().name().toLowerCase(Locale.ROOT),
-                        action.type() == DurableAction.Type.SETTLE ? "" : action.step(), action.what(),
+                        action.type() == Action.Type.SETTLE ? "" : action.step(), action.what(),
                         action.after() == null ? "" : "after=" + action.after(),
                         action.reads().isEmpty() ? "" : "reads=" + String.join(",", action.reads()),
                         action.ending() == null ? "" : "ending=" + action.ending())

@@ -3,7 +3,7 @@ package dev.semel;
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.MissingNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
-import dev.semel.DurableState.Ending;
+import dev.semel.StepState.Ending;
 import dev.semel.exception.LaterException;
 import java.util.ArrayDeque;
 import java.util.Queue;
@@ -12,7 +12,7 @@ import java.util.function.Function;
 import java.util.function.Supplier;
 
 /** What the driver keeps of a step, or of the call itself. The thread that waits for a step also sends its writes. */
-final class DurableLane {
+final class Lane {
     final String id;
     final String name;
     final ObjectNode claim;
@@ -21,13 +21,13 @@ final class DurableLane {
     /** The call of {@link Steps#map} whose item has reached this step, or null. */
     final StepBatch batch = StepBatch.current();
     /** Guarded by the attempt's lock, to which {@link #hasAction} belongs. */
-    final Queue<DurableAction> actions = new ArrayDeque<>();
+    final Queue<Action> actions = new ArrayDeque<>();
     Condition hasAction;
 
     /** Runs the step's function, and sets {@link #outcome} or {@link #error}. */
     Supplier<Ending> work;
     /** Null without a check. It gets the {@code check} member of the grant. */
-    Function<JsonNode, DurableState.Finding> check;
+    Function<JsonNode, StepState.Finding> check;
     /** Null unless it is a transaction. */
     JdbcReceipts receipts;
     /** The latest grant, or null. */
@@ -46,7 +46,7 @@ final class DurableLane {
     boolean isReplayed;
     boolean isCounted;
 
-    DurableLane(String id, ObjectNode claim, Api api) {
+    Lane(String id, ObjectNode claim, Api api) {
         this.id = id;
         this.name = claim.at("/record/operation").asText();
         this.claim = claim;

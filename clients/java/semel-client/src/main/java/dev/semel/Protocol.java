@@ -1,16 +1,16 @@
 package dev.semel;
 
-import static dev.semel.DurableState.MIN_PAUSE;
-import static dev.semel.DurableState.NEVER;
+import static dev.semel.StepState.MIN_PAUSE;
+import static dev.semel.StepState.NEVER;
 
-import dev.semel.DurableAction.Type;
-import dev.semel.DurableState.Answer;
-import dev.semel.DurableState.Cause;
-import dev.semel.DurableState.End;
-import dev.semel.DurableState.Ending;
-import dev.semel.DurableState.Finding;
-import dev.semel.DurableState.Kind;
-import dev.semel.DurableState.Phase;
+import dev.semel.Action.Type;
+import dev.semel.StepState.Answer;
+import dev.semel.StepState.Cause;
+import dev.semel.StepState.End;
+import dev.semel.StepState.Ending;
+import dev.semel.StepState.Finding;
+import dev.semel.StepState.Kind;
+import dev.semel.StepState.Phase;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.HashSet;
@@ -28,7 +28,7 @@ import java.util.function.Consumer;
  *
  * <p>conformance/traces specifies it, and conformance/durable.md explains its events. Times are in milliseconds.
  */
-final class DurableProtocol {
+final class Protocol {
     /** Stands for the call itself where a step's id is expected. */
     static final String CALL = "call";
     /** How long a step's result waits for a write that can carry it. */
@@ -43,7 +43,7 @@ final class DurableProtocol {
     private static final int STALL = 30_000;
 
     /** The steps that have begun, until they are given to the function. */
-    final Map<String, DurableState> steps = new LinkedHashMap<>();
+    final Map<String, StepState> steps = new LinkedHashMap<>();
     final Set<String> begun = new HashSet<>();
     double wakeAt = NEVER;
     /** Why no further step can start, or null, and the step that caused it. */
@@ -52,13 +52,13 @@ final class DurableProtocol {
     /** Whether it is too late for a further step. */
     boolean isClosed;
 
-    private final DurableTerms terms;
-    private final DurableState call = new DurableState(CALL, Kind.RETRY, false, false);
+    private final Terms terms;
+    private final StepState call = new StepState(CALL, Kind.RETRY, false, false);
     private final List<String> order;
     private final List<String> reads = new ArrayList<>();
     /** The writes in flight. Only claims go side by side. */
     private final Map<String, Write> writes = new HashMap<>();
-    private List<DurableAction> actions;
+    private List<Action> actions;
     private double now;
     private double movedAt;
     /** The step whose result waits for the next write, and when it goes alone. */
@@ -78,16 +78,16 @@ final class DurableProtocol {
     private boolean isStalled;
     private boolean isHandingOver;
 
-    private record Write(DurableAction action, double sentAt) {
+    private record Write(Action action, double sentAt) {
     }
 
-    DurableProtocol(DurableTerms terms) {
+    Protocol(Terms terms) {
         this.terms = terms;
         this.order = new ArrayList<>(terms.order());
     }
 
     /** The event calls one of the methods from {@link #start} to {@link #tick}. */
-    List<DurableAction> handle(double time, Consumer<DurableProtocol> event) {
+    List<Action> handle(double time, Consumer<Protocol> event) {
         now = time;
         actions = new ArrayList<>();
         wakeAt = NEVER;
@@ -117,12 +117,12 @@ final class DurableProtocol {
             if (!isClosed) {
                 fail(Cause.MISUSE, id);
             }
-            actions.add(new DurableAction(Type.REJECT, id, isClosed ? "closed" : isInside ? "inside" : "repeated"));
+            actions.add(new Action(Type.REJECT, id, isClosed ? "closed" : isInside ? "inside" : "repeated"));
             return;
         }
         isParallel |= !isEnclosed && (isBeside || !steps.isEmpty());
         hasLeftSteps |= end != null;
-        DurableState step = new DurableState(id, kind, isOptional, isEnclosed);
+        StepState step = new StepState(id, kind, isOptional, isEnclosed);
         steps.put(id, step);
         movedAt = now;
         if (terms.hasLostRace(step)) {
@@ -136,7 +136,7 @@ final class DurableProtocol {
 
     /** A result can wait if it is small enough to travel with the next write, and proves nothing about a restore. */
     void ended(String id, Ending ending, boolean canWait) {
-        DurableState step = steps.get(id);
+        StepState step = steps.get(id);
         movedAt = now;
         step.ending = ending;
         step.phase = step.hasLease ? Phase.ENDED : Phase.QUEUED;
@@ -160,7 +160,7 @@ final class DurableProtocol {
 
     /** A step's check has run in place of its function. The grant says whether a "no" counts by now. */
     void checked(String id, Finding finding, boolean isSettled, boolean maySend) {
-        DurableState step = steps.get(id);
+        StepState step = steps.get(id);
         if (maySend && (finding == Finding.NOT_FOUND || finding == Finding.UNDECIDED) && now < step.lastStartAt) {
             run(step);
             return;
@@ -171,7 +171,7 @@ final class DurableProtocol {
 
     /** A refusal has made a read pointless. If it waits, it is recorded as declined, so no replay resumes it. */
     void abandoned(String id) {
-        DurableState step = steps.get(id);
+        StepState step = steps.get(id);
         if (step != null && step.isRead && step.ending == Ending.LATER && failure == null) {
             step.ending = Ending.REFUSAL;
             step.phase = step.is(Phase.WAITING) ? Phase.ENDED : step.phase;
@@ -182,8 +182,8 @@ final class DurableProtocol {
     /** {@code millis} is the length of a lease, or how long the store says to wait. */
     void answered(String id, Answer answer, long millis) {
         Write sent = writes.remove(id);
-        DurableAction write = sent.action();
-        DurableState step = find(id);
+        Action write = sent.action();
+        StepState step = find(id);
         boolean asksForLease = write.is("claim") || write.is("renew");
         if (step != null && step.is(Phase.CLAIMING)) {
             step.phase = Phase.QUEUED;
@@ -199,7 +199,7 @@ final class DurableProtocol {
         boolean isFlush = id.equals(held);
         if (held != null && (write.after() != null || isFlush)) {
             if (answer == Answer.LOST) {
-                actions.add(new DurableAction(Type.QUEUE, held, "complete"));
+                actions.add(new Action(Type.QUEUE, held, "complete"));
             }
             held = null;
             heldUntil = NEVER;
@@ -219,7 +219,7 @@ final class DurableProtocol {
     }
 
     void renewed(String id, Answer answer, double sentAt, long lease) {
-        DurableState step = find(id);
+        StepState step = find(id);
         if (step != null && step.is(Phase.RUNNING, Phase.WAITING, Phase.ENDED)) {
             switch (answer) {
                 case OK -> step.extend(sentAt, lease);
@@ -231,7 +231,7 @@ final class DurableProtocol {
 
     /** The function has stopped waiting for a step. If that was running, it has been interrupted. */
     void cancelled(String id) {
-        DurableState step = steps.get(id);
+        StepState step = steps.get(id);
         if (step == null) {
             fail(Cause.CANCELLED, id);
             return;
@@ -285,16 +285,16 @@ final class DurableProtocol {
     }
 
     void tick() {
-        DurableState step = nextRenewal();
+        StepState step = nextRenewal();
         if (held != null && now >= heldUntil && !mustWait()) {
-            send(DurableAction.send(held, "complete", null));
+            send(Action.send(held, "complete", null));
         } else if (step.renewAt <= now) {
             step.renewAt = NEVER;
-            actions.add(new DurableAction(Type.RENEW, step.id, ""));
+            actions.add(new Action(Type.RENEW, step.id, ""));
         }
     }
 
-    private void claimAnswered(DurableState step, DurableAction write, Answer answer, long millis) {
+    private void claimAnswered(StepState step, Action write, Answer answer, long millis) {
         if (answer == Answer.IN_PROGRESS) {
             step.giveUpAt = Math.min(step.giveUpAt, now + terms.patience());
             step.phase = step.isOvertaken ? Phase.QUEUED : Phase.BLOCKED;
@@ -304,7 +304,7 @@ final class DurableProtocol {
             }
             return;
         }
-        for (DurableState other : steps.values()) {
+        for (StepState other : steps.values()) {
             other.isOvertaken = true;
             other.phase = other.is(Phase.BLOCKED) && !terms.hasLostRace(other) ? Phase.QUEUED : other.phase;
         }
@@ -338,12 +338,12 @@ final class DurableProtocol {
         }
     }
 
-    private void reportAnswered(DurableState step, DurableAction write, Answer answer) {
+    private void reportAnswered(StepState step, Action write, Answer answer) {
         if (answer == Answer.LOST) {
             actions.add(write.queued());
         }
         if (answer == Answer.OK && step.ending == Ending.ABSENT) {
-            steps.put(step.id, new DurableState(step.id, step.kind, step.isOptional, false));
+            steps.put(step.id, new StepState(step.id, step.kind, step.isOptional, false));
             steps.get(step.id).isAbandoned = step.isAbandoned;
         } else if (write.is("complete") ? answer == Answer.OK : step.isOptional && answer != Answer.LOST) {
             makeReady(step);
@@ -355,7 +355,7 @@ final class DurableProtocol {
         }
     }
 
-    private void callAnswered(DurableAction write, Answer answer) {
+    private void callAnswered(Action write, Answer answer) {
         if (write.is("renew") && now < call.lastStartAt) {
             run(call);
         } else if (write.is("renew")) {
@@ -364,7 +364,7 @@ final class DurableProtocol {
         } else if (write.is("suspend")) {
             if (answer == Answer.LOST) {
                 // The caller is told that the call is pending, so this must not free the key.
-                actions.add(DurableAction.send(CALL, "suspend", "keep").queued());
+                actions.add(Action.send(CALL, "suspend", "keep").queued());
             }
             finish(answer == Answer.OK ? "pending" : answer == Answer.FREED ? "freed" : "unknown");
         } else if (answer == Answer.OK) {
@@ -380,9 +380,9 @@ final class DurableProtocol {
 
     /** Decides what the function gets next. Returns whether anything has changed. */
     private boolean giveNext() {
-        List<DurableState> done = new ArrayList<>();
-        List<DurableState> waiting = new ArrayList<>();
-        for (DurableState step : steps.values()) {
+        List<StepState> done = new ArrayList<>();
+        List<StepState> waiting = new ArrayList<>();
+        for (StepState step : steps.values()) {
             if (failure != null && step.is(Phase.QUEUED, Phase.BLOCKED, Phase.WAITING)) {
                 step.phase = step.is(Phase.WAITING) ? Phase.ENDED : Phase.FAILED;
             }
@@ -404,7 +404,7 @@ final class DurableProtocol {
             order.stream().filter(steps::containsKey).findFirst()
                     .ifPresent(reached -> order.add(0, order.remove(order.indexOf(reached))));
         }
-        DurableState first = order.isEmpty() ? null : steps.get(order.get(0));
+        StepState first = order.isEmpty() ? null : steps.get(order.get(0));
         if (first != null && first.is(Phase.READY)) {
             if (first.ending != Ending.REFUSAL || first.isOptional) {
                 return give(first, false);
@@ -414,7 +414,7 @@ final class DurableProtocol {
             settle();
             return true;
         }
-        DurableState last = done.stream().filter(one -> one.is(Phase.DECLINED)).findFirst()
+        StepState last = done.stream().filter(one -> one.is(Phase.DECLINED)).findFirst()
                 .orElse(failure == null || done.isEmpty() ? null : done.get(0));
         if (last != null || failure != null || !waiting.isEmpty() && (first != null || done.isEmpty())) {
             return giveLast(last, waiting, first);
@@ -427,7 +427,7 @@ final class DurableProtocol {
     }
 
     /** Once no other step can go on, gives a step's refusal or error, or ends the attempt for those that wait. */
-    private boolean giveLast(DurableState step, List<DurableState> waiting, DurableState first) {
+    private boolean giveLast(StepState step, List<StepState> waiting, StepState first) {
         boolean isBusy = first != null && first.is(Phase.BLOCKED) || steps.values().stream().anyMatch(
                 one -> one.is(Phase.CLAIMING, Phase.RUNNING, Phase.ENDED) || one.is(Phase.QUEUED) && !isBarred);
         if (!isStalled && !hasWaited(isBusy ? STALL : isParallel ? GRACE : 0)) {
@@ -445,7 +445,7 @@ final class DurableProtocol {
         return give(step, !step.is(Phase.DECLINED));
     }
 
-    private void postpone(DurableState step) {
+    private void postpone(StepState step) {
         if (step.isEnclosed) {
             fail(Cause.LATER, step.id); // The enclosing step cannot end before it has this error.
         } else if (step.isAbandoned) {
@@ -455,7 +455,7 @@ final class DurableProtocol {
         }
     }
 
-    private void makeReady(DurableState step) {
+    private void makeReady(StepState step) {
         step.rest(Phase.READY);
         if (!step.isEnclosed && !order.contains(step.id)) {
             order.add(step.id);
@@ -463,7 +463,7 @@ final class DurableProtocol {
         }
     }
 
-    private boolean give(DurableState step, boolean isError) {
+    private boolean give(StepState step, boolean isError) {
         String what = isError ? "error" : step.isOptional ? "nothing" : step.ending.name().toLowerCase(Locale.ROOT);
         drop(step, what);
         if (isParallel && terms.settles()) {
@@ -473,20 +473,20 @@ final class DurableProtocol {
         return true;
     }
 
-    private void drop(DurableState step, String what) {
+    private void drop(StepState step, String what) {
         steps.remove(step.id);
         order.remove(step.id);
         movedAt = now;
-        actions.add(new DurableAction(Type.GIVE, step.id, what));
+        actions.add(new Action(Type.GIVE, step.id, what));
     }
 
     /** Reports come first, then replays, and then new steps. Returns whether anything has changed. */
     private boolean writeNext() {
         if (mustFlush && held != null) {
-            return send(DurableAction.send(held, "complete", null));
+            return send(Action.send(held, "complete", null));
         }
-        List<DurableState> queued = new ArrayList<>();
-        for (DurableState step : steps.values()) {
+        List<StepState> queued = new ArrayList<>();
+        for (StepState step : steps.values()) {
             if (step.is(Phase.ENDED)) {
                 return send(step.report());
             }
@@ -502,12 +502,12 @@ final class DurableProtocol {
         if (queued.isEmpty()) {
             return end != null && call.is(Phase.RUNNING) && close();
         }
-        List<DurableState> next = held != null || !reads.isEmpty() ? queued.subList(0, 1) : queued;
-        List<DurableState> replays = next.stream().filter(terms::isRecorded).toList();
-        for (DurableState step : replays.isEmpty() ? next : replays) {
+        List<StepState> next = held != null || !reads.isEmpty() ? queued.subList(0, 1) : queued;
+        List<StepState> replays = next.stream().filter(terms::isRecorded).toList();
+        for (StepState step : replays.isEmpty() ? next : replays) {
             step.phase = Phase.CLAIMING;
             step.isOvertaken = false;
-            send(new DurableAction(Type.SEND, step.id, "claim", held, List.copyOf(reads), null));
+            send(new Action(Type.SEND, step.id, "claim", held, List.copyOf(reads), null));
         }
         return true;
     }
@@ -523,11 +523,11 @@ final class DurableProtocol {
         if (terms.hasResult()) {
             finish(failure == null ? "result" : "pending");
         } else if (failure == null) {
-            send(new DurableAction(Type.SEND, CALL, "complete", held, List.copyOf(reads), null));
+            send(new Action(Type.SEND, CALL, "complete", held, List.copyOf(reads), null));
         } else if (held != null) {
             mustFlush = true;
         } else {
-            send(DurableAction.send(CALL, "suspend", failure.ending(end)));
+            send(Action.send(CALL, "suspend", failure.ending(end)));
         }
         return true;
     }
@@ -535,14 +535,14 @@ final class DurableProtocol {
     private void finish(String what) {
         isClosed = true;
         call.rest(Phase.READY);
-        actions.add(new DurableAction(Type.GIVE, CALL, what));
+        actions.add(new Action(Type.GIVE, CALL, what));
     }
 
-    private DurableState find(String id) {
+    private StepState find(String id) {
         return id.equals(CALL) ? call : steps.get(id);
     }
 
-    private DurableState nextRenewal() {
+    private StepState nextRenewal() {
         return steps.values().stream().reduce(call, (first, one) -> one.renewAt < first.renewAt ? one : first);
     }
 
@@ -550,25 +550,25 @@ final class DurableProtocol {
         return isSettling || !writes.isEmpty();
     }
 
-    private boolean send(DurableAction write) {
+    private boolean send(Action write) {
         writes.put(write.step(), new Write(write, now));
         return actions.add(write);
     }
 
-    private void renewLate(DurableState step) {
+    private void renewLate(StepState step) {
         step.rest(Phase.LATE);
-        send(DurableAction.send(step.id, "renew", null));
+        send(Action.send(step.id, "renew", null));
     }
 
-    private void run(DurableState step) {
+    private void run(StepState step) {
         step.phase = Phase.RUNNING;
-        actions.add(new DurableAction(Type.RUN, step.id, ""));
+        actions.add(new Action(Type.RUN, step.id, ""));
     }
 
     private void settle() {
         if (terms.settles()) {
             isSettling = true;
-            actions.add(new DurableAction(Type.SETTLE, CALL, ""));
+            actions.add(new Action(Type.SETTLE, CALL, ""));
         }
     }
 

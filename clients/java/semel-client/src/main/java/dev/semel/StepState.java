@@ -1,7 +1,7 @@
 package dev.semel;
 
-/** What {@link DurableProtocol} knows of one step, or of the call itself. Times are in milliseconds. */
-final class DurableState {
+/** What {@link Protocol} knows of one step, or of the call itself. Times are in milliseconds. */
+final class StepState {
     static final double NEVER = Double.POSITIVE_INFINITY;
     static final int MIN_PAUSE = 30;
 
@@ -24,7 +24,7 @@ final class DurableState {
     double retryAt = NEVER;
     double giveUpAt = NEVER;
 
-    DurableState(String id, Kind kind, boolean isOptional, boolean isEnclosed) {
+    StepState(String id, Kind kind, boolean isOptional, boolean isEnclosed) {
         this.id = id;
         this.kind = kind;
         this.isOptional = isOptional;
@@ -116,12 +116,12 @@ final class DurableState {
         renewAt = sentAt + Math.max(lease / 3, MIN_PAUSE);
     }
 
-    DurableAction report() {
+    Action report() {
         if (ending == Ending.RESULT || ending == Ending.REFUSAL || ending == Ending.ABSENT) {
             String verb = ending == Ending.ABSENT ? "release" : "complete";
-            return DurableAction.send(id, verb, isChecked ? "checked" : null);
+            return Action.send(id, verb, isChecked ? "checked" : null);
         }
         boolean isHarmless = ending == Ending.NO_EFFECT || kind == Kind.RETRY || isChecked;
-        return DurableAction.send(id, isHarmless ? "release" : "suspend", null);
+        return Action.send(id, isHarmless ? "release" : "suspend", null);
     }
 }

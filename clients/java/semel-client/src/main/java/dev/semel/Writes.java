@@ -1,12 +1,12 @@
 package dev.semel;
 
-import static dev.semel.DurableProtocol.CALL;
+import static dev.semel.Protocol.CALL;
 
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.MissingNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
-import dev.semel.DurableState.Answer;
-import dev.semel.DurableState.Ending;
+import dev.semel.StepState.Answer;
+import dev.semel.StepState.Ending;
 import dev.semel.exception.ConflictException;
 import dev.semel.exception.ExpiredException;
 import dev.semel.exception.InProgressException;
@@ -22,7 +22,7 @@ import java.util.function.Consumer;
 import java.util.stream.Stream;
 
 /** Turns the protocol's writes into requests to the store, and the store's answers into the protocol's. */
-final class DurableWrites {
+final class Writes {
     /** The answer to the call's suspend, and the reason that this has given. */
     volatile JsonNode suspended = MissingNode.getInstance();
     volatile String reason;
@@ -30,9 +30,9 @@ final class DurableWrites {
     volatile boolean isLost;
 
     private final SemelClient client;
-    private final Map<String, DurableLane> lanes;
+    private final Map<String, Lane> lanes;
 
-    DurableWrites(SemelClient client, Map<String, DurableLane> lanes) {
+    Writes(SemelClient client, Map<String, Lane> lanes) {
         this.client = client;
         this.lanes = lanes;
     }
@@ -42,8 +42,8 @@ final class DurableWrites {
     }
 
     /** Never throws. The error of a write that has failed is left in its lane. */
-    Result send(DurableAction write) {
-        DurableLane lane = lanes.get(write.step());
+    Result send(Action write) {
+        Lane lane = lanes.get(write.step());
         Report report = null;
         try {
             if (write.is("claim")) {
@@ -81,14 +81,14 @@ final class DurableWrites {
     }
 
     /** Returns the length of the new lease. */
-    long renew(DurableLane lane) {
+    long renew(Lane lane) {
         Grant grant = lane.grant;
         long lease = Wire.number(grant.grant, "lease_ms");
         return Wire.number(lane.api.renew(grant.command().put("lease_ms", lease), lease), "lease_ms");
     }
 
-    Report report(DurableAction write) {
-        DurableLane lane = lanes.get(write.step());
+    Report report(Action write) {
+        Lane lane = lanes.get(write.step());
         ObjectNode members = carrying(Wire.object(), write);
         if ("checked".equals(write.ending())) {
             members.put("checked", true);
@@ -96,7 +96,7 @@ final class DurableWrites {
         return write.is("complete") ? completion(lane, members) : failure(lane, write, members);
     }
 
-    private static Report completion(DurableLane lane, ObjectNode members) {
+    private static Report completion(Lane lane, ObjectNode members) {
         Grant grant = lane.grant;
         Outcome outcome = lane.outcome;
         return new Report(grant, "complete", outcome, sender -> {
@@ -110,7 +110,7 @@ final class DurableWrites {
         });
     }
 
-    private Report failure(DurableLane lane, DurableAction write, ObjectNode members) {
+    private Report failure(Lane lane, Action write, ObjectNode members) {
         Grant grant = lane.grant;
         ObjectNode command = grant.command().setAll(members);
         Throwable error = lane.error == null ? null : Throwables.unwrap(lane.error);
@@ -156,7 +156,7 @@ final class DurableWrites {
         return error.retryAfter().orElse(Duration.ZERO).plusNanos(999_999).toMillis();
     }
 
-    private Result claim(DurableLane lane, DurableAction write) {
+    private Result claim(Lane lane, Action write) {
         OutcomeLabels labels = lanes.get(CALL).grant.labels;
         ObjectNode body = carrying(lane.claim.deepCopy(), write);
         labels.addNewTo(body.withObject("/step_of"));
@@ -189,7 +189,7 @@ final class DurableWrites {
     }
 
     /** Claims again after settling a held transaction from its receipt. */
-    private JsonNode ask(DurableLane lane, ObjectNode body) {
+    private JsonNode ask(Lane lane, ObjectNode body) {
         for (int tries = 1; ; tries++) {
             JsonNode answer = new DurableCalls(client).claim(lane.api, body, System.nanoTime());
             if (lane.receipts == null || !JdbcReceipts.maySettle(answer) || tries == JdbcReceipts.MAX_ATTEMPTS) {
@@ -205,13 +205,13 @@ final class DurableWrites {
         }
     }
 
-    private ObjectNode carrying(ObjectNode body, DurableAction write) {
+    private ObjectNode carrying(ObjectNode body, Action write) {
         if (write.after() != null) {
-            DurableLane step = lanes.get(write.after());
+            Lane step = lanes.get(write.after());
             body.set("after", step.grant.completeCommand(step.outcome.toJson()));
         }
         for (String id : write.reads()) {
-            DurableLane read = lanes.get(id);
+            Lane read = lanes.get(id);
             body.withArray("reads").add(
                     read.claim.deepCopy().retain("record", "fingerprints").set("outcome", read.outcome.toJson()));
         }
