@@ -28,4 +28,8 @@ record Action(Type type, String step, String what, String after, List<String> re
     boolean is(String word) {
         return what.equals(word);
     }
+
+    boolean asksForLease() {
+        return is("claim") || is("renew");
+    }
 }

@@ -35,7 +35,6 @@ final class Api {
     private final long reportNanos;
     private final AtomicInteger budget;
     private final Telemetry telemetry;
-    private final long clockOffsetMillis = Lease.clockOffsetMillis();
 
     Api(Transport transport, Outage outage, BooleanSupplier isExitOverdue, Telemetry telemetry,
             Duration call, Duration attempt, Duration report) {
@@ -75,11 +74,6 @@ final class Api {
     /** The same run, in the trace with this parent whatever this thread's is. */
     Api continuing(String traceparent) {
         return new Api(this, telemetry.continuing(traceparent));
-    }
-
-    /** From before this run's claim was sent. */
-    long clockOffsetMillis() {
-        return clockOffsetMillis;
     }
 
     long callNanos() {

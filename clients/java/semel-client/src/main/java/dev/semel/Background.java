@@ -14,7 +14,6 @@ import java.util.concurrent.atomic.AtomicBoolean;
 final class Background {
     private static final int MAX_RENEWALS = 32;
     private static final int IDLE_SECONDS = 10;
-    private static final long MIN_RENEWAL_NANOS = 30_000_000;
     private static final ScheduledThreadPoolExecutor TIMER =
             new ScheduledThreadPoolExecutor(1, task -> detached(task, "semel-timer"));
     private static final AtomicBoolean HAS_TICK = new AtomicBoolean();
@@ -33,13 +32,9 @@ final class Background {
         renewals.allowCoreThreadTimeOut(true);
     }
 
-    Future<?> scheduleRenewal(Lease lease, Runnable renew) {
-        return later(renew, Math.max(lease.nanosUntilRenewal(), MIN_RENEWAL_NANOS));
-    }
-
     /** Schedules a claim's next call to the store. */
-    Future<?> later(Runnable call, long delayNanos) {
-        return schedule(() -> renewals.execute(call), delayNanos);
+    Future<?> later(Runnable call, double delayMillis) {
+        return schedule(() -> renewals.execute(call), (long) (delayMillis * 1e6) + 1);
     }
 
     /** The task must not block, because all clients share the timer's thread. */

@@ -1,42 +1,54 @@
 package dev.semel;
 
 import com.fasterxml.jackson.databind.JsonNode;
+import com.fasterxml.jackson.databind.node.ObjectNode;
+import dev.semel.exception.LeaseLostException;
 import dev.semel.exception.SemelException;
 import dev.semel.exception.UnrecordedException;
-import java.util.ArrayList;
+import java.util.HashMap;
 import java.util.Iterator;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.Future;
 import java.util.stream.Stream;
 
-/** Claims that are renewed, begun and reported together through the batch call. */
+/** Grants that are renewed, begun and reported together through the batch call. */
 final class ClaimBatch implements AutoCloseable {
     /** Rows that may run again are begun ahead, as many as run in this time. */
     private static final long BEGIN_AHEAD_MILLIS = 1000;
 
     private final SemelClient client;
     /** Those whose reports have not been sent. */
-    private final List<Claim> claims;
+    private final List<Grant> claims;
     private final Outcome done;
-    private final long renewalMillis;
-    private final Map<Claim, Pending> reports = new LinkedHashMap<>();
-    /** The claims that the last call began, and when. The wall clock also counts a suspension of the machine. */
-    private List<Claim> begun = List.of();
-    private long begunAtMillis;
+    private final long renewalPause;
+    private final Map<Grant, Pending> reports = new LinkedHashMap<>();
+    private final Set<Grant> cancelled = ConcurrentHashMap.newKeySet();
+    // Guarded by this.
+    private final Map<Grant, Lease> leases = new HashMap<>();
+    private final Clock clock;
+    private long slept;
+    /** The claims that the last call began, and when. */
+    private List<Grant> begun = List.of();
+    private double begunAt = -Lease.NEVER;
     private boolean hasFailed;
     private volatile boolean closed;
     private volatile Future<?> renewal;
 
-    ClaimBatch(SemelClient client, List<Claim> claims) {
+    /** The clock counts from before the claims were sent. */
+    ClaimBatch(SemelClient client, List<Grant> claims, Clock clock) {
         this.client = client;
+        this.clock = clock;
         this.claims = new CopyOnWriteArrayList<>(claims);
         this.done = client.codec().encode(null, null);
+        claims.forEach(claim -> extend(claim, 0, claim.leaseMillis()));
         claims.forEach(client.reports()::addOwner);
-        renewalMillis = claims.stream().mapToLong(claim -> claim.lease().millis()).min().orElseThrow();
-        scheduleRenewal();
+        renewalPause = Lease.renewalPause(claims.stream().mapToLong(Grant::leaseMillis).min().orElseThrow());
+        renewal = client.background().later(this::renew, renewalPause);
     }
 
     /** A report, and the same as an item of a batch. */
@@ -51,47 +63,57 @@ final class ClaimBatch implements AutoCloseable {
      * Makes sure that these claims have just begun, unless they are cancelled. Its call also reports the earlier
      * ones, and begins those that may follow without a call.
      */
-    void begin(List<Claim> next) {
-        long elapsedMillis = Math.abs(System.currentTimeMillis() - begunAtMillis);
-        if (elapsedMillis >= BEGIN_AHEAD_MILLIS || !begun.containsAll(next)) {
-            Stream<Claim> ahead = claims.stream()
+    void begin(List<Grant> next) {
+        double elapsed = now() - begunAt;
+        if (elapsed >= BEGIN_AHEAD_MILLIS || !begun.containsAll(next)) {
+            Stream<Grant> ahead = claims.stream()
                     .filter(claim -> !reports.containsKey(claim))
-                    .limit(reports.size() * BEGIN_AHEAD_MILLIS / Math.max(elapsedMillis, 1))
+                    .limit((long) (reports.size() * BEGIN_AHEAD_MILLIS / Math.max(elapsed, 1)))
                     .takeWhile(ClaimBatch::mayBeginAhead);
             begun = Stream.concat(next.stream(), ahead).distinct().toList();
-            long sentAt = System.nanoTime();
+            double sentAt = now();
             hasFailed = true;
             List<JsonNode> answers = sendReports(items("begin", begun));
             hasFailed = false;
-            begunAtMillis = System.currentTimeMillis();
+            begunAt = now();
             extended(begun, sentAt, "begin", answers);
         }
-        List<Claim> starting = next.stream().filter(claim -> !claim.isCancelled()).toList();
-        if (!starting.stream().allMatch(Claim::isLive)) {
+        List<Grant> starting = next.stream().filter(claim -> !isCancelled(claim)).toList();
+        if (!areLive(starting)) {
             renew(starting);
         }
-        starting.forEach(Claim::ensureLive);
+        if (!areLive(starting)) {
+            throw new LeaseLostException();
+        }
+    }
+
+    boolean isCancelled(Grant claim) {
+        return cancelled.contains(claim);
     }
 
     /** Whether a rerun repeats the row. A recovering one waits, because {@code begin} checks its resend window. */
-    private static boolean mayBeginAhead(Claim claim) {
-        OnFailure method = claim.onFailure().orElse(OnFailure.HOLD);
+    private static boolean mayBeginAhead(Grant claim) {
+        OnFailure method = Wire.onFailure(claim.grant).orElse(OnFailure.HOLD);
         return (method == OnFailure.RESEND || method == OnFailure.RETRY) && !claim.isRecovering();
     }
 
-    void complete(Claim claim) {
-        JsonNode command = claim.command().set("outcome", done.toJson());
-        reports.put(claim, new Pending(claim.completion(done), item("complete", command)));
+    void complete(Grant claim) {
+        ObjectNode command = claim.completeCommand(done.toJson());
+        Report report = new Report(claim, "complete", done, sender -> claim.sendCompletion(sender, command.deepCopy()));
+        reports.put(claim, new Pending(report, item("complete", command)));
     }
 
-    void release(Claim claim, String evidence) {
-        JsonNode command = claim.releaseCommand(evidence);
-        reports.put(claim, new Pending(claim.releasing(evidence), item("release", command)));
+    void release(Grant claim, String evidence) {
+        report(claim, "release", claim.releaseCommand(evidence));
     }
 
-    void suspend(Claim claim, Throwable error) {
-        JsonNode command = claim.suspendCommand(client.reasonFor(error), Throwables.hasEnded(error));
-        reports.put(claim, new Pending(claim.suspension(command), item("suspend", command)));
+    void suspend(Grant claim, Throwable error) {
+        report(claim, "suspend", claim.suspendCommand(client.reasonFor(error), Throwables.hasEnded(error)));
+    }
+
+    private void report(Grant claim, String verb, JsonNode command) {
+        Report report = new Report(claim, verb, null, sender -> sender.send(verb, command));
+        reports.put(claim, new Pending(report, item(verb, command)));
     }
 
     /** Sends the reports, and releases every claim that has none. */
@@ -99,7 +121,7 @@ final class ClaimBatch implements AutoCloseable {
     public void close() {
         claims.stream()
                 .filter(claim -> !reports.containsKey(claim))
-                .forEach(claim -> release(claim, Claim.NOT_STARTED));
+                .forEach(claim -> release(claim, Grant.NOT_STARTED));
         try {
             if (hasFailed) {
                 // The caller has waited for the store once already.
@@ -114,27 +136,20 @@ final class ClaimBatch implements AutoCloseable {
         }
     }
 
-    /** Returns the answers to the further commands. */
+    /** Returns the answers to the further commands. Queues the reports that the store did not take. */
     private List<JsonNode> sendReports(List<JsonNode> further) {
-        List<Pending> outcomes = new ArrayList<>();
-        // Suspends go separately: a server without in_flight would reject the completions along with them.
-        List<Pending> suspends = new ArrayList<>();
-        reports.values().forEach(pending -> (pending.item().has("suspend") ? suspends : outcomes).add(pending));
+        List<Pending> batch = List.copyOf(reports.values());
         claims.removeAll(reports.keySet());
         try {
-            List<JsonNode> answers = send(outcomes, further);
-            Background.bestEffort(() -> send(suspends, List.of()));
-            return answers;
+            return send(batch, further);
         } catch (SemelException e) {
-            suspends.forEach(pending -> client.reports().add(pending.report()));
-            throw outcomes.stream().anyMatch(one -> one.item().has("complete")) ? new UnrecordedException(done, e) : e;
+            throw batch.stream().anyMatch(one -> one.item().has("complete")) ? new UnrecordedException(done, e) : e;
         } finally {
             reports.keySet().forEach(client.reports()::removeOwner);
             reports.clear();
         }
     }
 
-    /** Queues the reports that the store did not take, and then throws. */
     private List<JsonNode> send(List<Pending> batch, List<JsonNode> further) {
         List<JsonNode> all;
         try {
@@ -153,7 +168,9 @@ final class ClaimBatch implements AutoCloseable {
                     followUp(pending, Wire.error(refusal));
                 }
             } catch (SemelException e) {
-                error = e;
+                client.reports().failed(pending.report(), e);
+                // After a refused suspend, the lease lapses with the same result.
+                error = pending.item().has("suspend") ? error : e;
             }
         }
         if (error != null) {
@@ -165,14 +182,9 @@ final class ClaimBatch implements AutoCloseable {
     /** Throws unless the report succeeds when it is sent alone with its proof. */
     private void followUp(Pending pending, SemelException refusal) {
         if (!pending.item().has("complete") || !pending.report().claim().needsProof(refusal)) {
-            client.reports().failed(pending.report(), refusal);
             throw refusal;
         }
-        client.reports().send(pending.report());
-    }
-
-    private void scheduleRenewal() {
-        renewal = client.background().scheduleRenewal(new Lease(System.nanoTime(), renewalMillis), this::renew);
+        client.reports().sendNow(pending.report(), client.api()::report);
     }
 
     private void renew() {
@@ -186,33 +198,34 @@ final class ClaimBatch implements AutoCloseable {
                 Log.warn("Could not renew the leases of an import. " + e.getMessage());
             }
         }
-        scheduleRenewal();
+        renewal = client.background().later(this::renew, renewalPause);
     }
 
-    private void renew(List<Claim> some) {
-        long sentAt = System.nanoTime();
+    private void renew(List<Grant> some) {
+        double sentAt = now();
         extended(some, sentAt, "renew", client.api().batch(items("renew", some), false));
     }
 
-    private static List<JsonNode> items(String verb, List<Claim> some) {
+    private static List<JsonNode> items(String verb, List<Grant> some) {
         return some.stream().map(claim -> item(verb, claim.extendCommand())).toList();
     }
 
-    private void extended(List<Claim> some, long sentAt, String verb, List<JsonNode> all) {
+    private void extended(List<Grant> some, double sentAt, String verb, List<JsonNode> all) {
         Iterator<JsonNode> answers = all.iterator();
         SemelException error = null;
-        for (Claim claim : some) {
+        for (Grant claim : some) {
             JsonNode answer = answers.next();
             if (!answer.has("refused")) {
-                claim.extended(sentAt, answer.path(verb));
+                extend(claim, sentAt, Wire.number(answer.path(verb), "lease_ms"));
             } else if (claims.contains(claim)) {
                 // Otherwise its report has overtaken this renewal.
-                SemelException refusal = claim.explain(Wire.error(answer.get("refused")));
-                if (claim.isCancelled()) {
+                SemelException refusal = Wire.error(answer.get("refused"));
+                if (claim.isCancelled(refusal)) {
+                    cancelled.add(claim);
                     claims.remove(claim);
                     client.reports().removeOwner(claim);
                 } else {
-                    claim.failed(refusal);
+                    refused(claim, refusal);
                     error = refusal;
                 }
             }
@@ -220,5 +233,26 @@ final class ClaimBatch implements AutoCloseable {
         if (error != null) {
             throw error;
         }
+    }
+
+    private synchronized void extend(Grant claim, double sentAt, long millis) {
+        leases.computeIfAbsent(claim, absent -> new Lease()).extend(sentAt, millis);
+    }
+
+    private synchronized void refused(Grant claim, SemelException refusal) {
+        if (Grant.endsOwnership(refusal)) {
+            leases.get(claim).end();
+        }
+    }
+
+    private synchronized boolean areLive(List<Grant> some) {
+        double now = now();
+        return some.stream().allMatch(claim -> leases.get(claim).isLive(now));
+    }
+
+    /** It also counts the time for which the machine has slept. */
+    private synchronized double now() {
+        slept += clock.takeSleep();
+        return clock.now() + slept;
     }
 }

@@ -1,11 +1,9 @@
 package dev.semel;
 
 import static dev.semel.Protocol.CALL;
-import static dev.semel.StepState.NEVER;
 
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
-import dev.semel.StepState.Answer;
 import dev.semel.StepState.Cause;
 import dev.semel.StepState.End;
 import dev.semel.StepState.Ending;
@@ -22,48 +20,33 @@ import dev.semel.exception.PendingException;
 import dev.semel.exception.SemelException;
 import java.time.Duration;
 import java.util.ArrayList;
-import java.util.Collections;
-import java.util.LinkedHashMap;
+import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
+import java.util.Set;
 import java.util.concurrent.Callable;
-import java.util.concurrent.Future;
-import java.util.concurrent.locks.ReentrantLock;
 import java.util.function.BooleanSupplier;
 import java.util.function.Consumer;
-import java.util.function.Function;
 
-/**
- * Drives {@link Protocol} through one attempt at a call, by its caller or by a worker. Any thread may report an
- * event, and nothing waits for I/O under the lock. See conformance/durable.md.
- */
-final class DurableAttempt {
+/** An attempt at a call, by its caller or by a worker. The thread that waits for a step carries out its actions. */
+final class DurableAttempt extends Attempt<CallProtocol> {
     /** The largest result that travels with a later write. */
     private static final int MAX_CARRIED_BYTES = 16 << 10;
-    private static final double NANOS_PER_MILLI = 1e6;
+    /** The step that stands for an inner call. See "A call inside a call" in conformance/durable.md. */
+    static final String LINK = "semel.call";
     private static final ThreadLocal<Place> CURRENT = new ThreadLocal<>();
     private static final Map<Cause, String> INTERRUPTIONS = Map.of(
             Cause.HAND_OVER, "this process is shutting down, or its pass has reached its deadline",
             Cause.ORDER, "a step's result arrived from an earlier attempt",
             Cause.STALLED, "a refusal has waited too long for a step beside it");
 
-    final SemelClient client;
-    final Lane call;
-    final Terms terms;
     /** Whether no further step may start. */
     final BooleanSupplier mustHandOver;
-    private final Protocol protocol;
-    private final Writes writes;
-    private final Map<String, Lane> lanes = Collections.synchronizedMap(new LinkedHashMap<>());
-    private final ReentrantLock lock = new ReentrantLock();
-    private final long startedAt;
-    /** Runs the function. Null once the attempt is over. */
+    /** Runs the function. */
     private volatile Thread thread;
     // Guarded by the lock.
     private Failure failure;
-    private Future<?> timer;
-    private double timerAt = NEVER;
 
     /** The attempt whose code is running, and the step whose function that is, or null. */
     record Place(DurableAttempt attempt, Lane step) {
@@ -82,20 +65,21 @@ final class DurableAttempt {
     private record Failure(Throwable error, Lane lane, boolean isWait) {
     }
 
-    DurableAttempt(SemelClient client, DurableCalls.Answered granted, BooleanSupplier mustHandOver) {
-        JsonNode grant = granted.answer();
-        this.client = client;
+    DurableAttempt(SemelClient client, ClaimAnswer granted, BooleanSupplier mustHandOver) {
+        super(client, granted, new CallProtocol(termsOf(granted)));
         this.mustHandOver = mustHandOver;
-        this.startedAt = granted.sentAt();
-        this.call = new Lane(CALL, granted.claim(), granted.run());
-        call.grant = new Grant(granted.run(), granted.claim(), grant);
+        add(call);
+    }
+
+    private static Terms termsOf(ClaimAnswer granted) {
+        JsonNode grant = granted.json();
         List<String> order = new ArrayList<>();
         grant.path("order").forEach(record -> order.add(Lane.idOf(record)));
-        this.terms = new Terms(order, grant.path("takes_reads").asBoolean(), grant.path("nested").asBoolean(),
-                false, call.api.callNanos() / NANOS_PER_MILLI);
-        this.protocol = new Protocol(terms);
-        this.writes = new Writes(client, lanes);
-        add(call);
+        Set<String> links = new HashSet<>(order);
+        grant.path("earlier_steps").forEach(record -> links.add(Lane.idOf(record)));
+        links.removeIf(id -> !id.startsWith(LINK + " "));
+        return new Terms(order, links, grant.path("takes_reads").asBoolean(), grant.path("nested").asBoolean(), false,
+                granted.run().callNanos() / 1e6);
     }
 
     /** Null outside durable functions. */
@@ -113,11 +97,11 @@ final class DurableAttempt {
         thread = Thread.currentThread();
         String ending;
         try {
-            tell(protocol -> protocol.start(0, call.grant.grant.path("lease_ms").asLong()));
+            start();
             ending = follow(call, () -> runFunction(function));
         } finally {
             // After an OutOfMemoryError here, the leases must lapse.
-            thread = null;
+            stop();
         }
         if (!ending.equals("result")) {
             throw errorAfter(ending);
@@ -181,62 +165,30 @@ final class DurableAttempt {
         tell(this::abandonReads);
     }
 
-    /** Throws if a running step has been taken over. A suspended machine's monotonic clock may stand still. */
-    void confirmLease(Lane lane) {
-        long suspendedFor = Math.max(0, Lease.clockOffsetMillis() - call.api.clockOffsetMillis());
-        try {
-            if (read(protocol -> now() + suspendedFor >= protocol.steps.get(lane.id).lastStartAt)) {
-                writes.renew(lane);
-            }
-        } catch (SemelException e) {
-            throw Grant.endsOwnership(e) ? new LeaseLostException() : e;
+    /** Passes each action to its lane, except those that are for the calling thread. */
+    @Override
+    List<Action> handle(Consumer<CallProtocol> event, boolean isTick) {
+        if (mustHandOver.getAsBoolean()) {
+            protocol.handOver();
         }
-    }
-
-    <R> R read(Function<Protocol, R> question) {
-        lock.lock();
-        try {
-            return question.apply(protocol);
-        } finally {
-            lock.unlock();
+        List<Action> own = new ArrayList<>();
+        for (Action action : super.handle(event, isTick)) {
+            // The result of a step that the function has already got has no thread of its own.
+            boolean isFlush = action.type() == Action.Type.SEND && !action.step().equals(CALL)
+                    && !protocol.steps.containsKey(action.step());
+            if (action.type() == Action.Type.REJECT || action.type() == Action.Type.RENEW || isFlush && isTick) {
+                own.add(action);
+            } else {
+                Lane lane = lanes.get(!isFlush ? action.step() : protocol.steps.values().stream()
+                        .filter(one -> !one.is(Phase.RUNNING)).map(one -> one.id).findFirst().orElse(CALL));
+                lane.actions.add(action);
+                lane.hasAction.signal();
+            }
         }
-    }
-
-    /** Reports an event, and passes each action to its lane. Returns those that are for the calling thread. */
-    private List<Action> tell(Consumer<Protocol> event) {
-        return tell(event, false);
-    }
-
-    private List<Action> tell(Consumer<Protocol> event, boolean isTick) {
-        return read(protocol -> {
-            if (mustHandOver.getAsBoolean()) {
-                protocol.handOver();
-            }
-            List<Action> own = new ArrayList<>();
-            for (Action action : protocol.handle(now(), event)) {
-                // The result of a step that the function has already got has no thread of its own.
-                boolean isFlush = action.type() == Action.Type.SEND && !action.step().equals(CALL)
-                        && !protocol.steps.containsKey(action.step());
-                if (action.type() == Action.Type.QUEUE) {
-                    client.reports().add(writes.report(action));
-                } else if (action.type() == Action.Type.REJECT || action.type() == Action.Type.RENEW
-                        || isFlush && isTick) {
-                    own.add(action);
-                } else {
-                    Lane lane = lanes.get(!isFlush ? action.step() : protocol.steps.values().stream()
-                            .filter(one -> !one.is(Phase.RUNNING)).map(one -> one.id).findFirst().orElse(CALL));
-                    lane.actions.add(action);
-                    lane.hasAction.signal();
-                }
-            }
-            if (protocol.failure != null && protocol.failure != Cause.MISUSE) {
-                firstFailure();
-            }
-            if (protocol.wakeAt != timerAt || isTick) {
-                setTimer(protocol.wakeAt);
-            }
-            return own;
-        });
+        if (protocol.failure != null && protocol.failure != Cause.MISUSE) {
+            firstFailure();
+        }
+        return own;
     }
 
     private void add(Lane lane) {
@@ -339,52 +291,22 @@ final class DurableAttempt {
         }
     }
 
-    private void abandonReads(Protocol protocol) {
+    private void abandonReads(CallProtocol protocol) {
         for (StepState step : protocol.steps.values()) {
             Lane lane = lanes.get(step.id);
-            if (step.isRead && step.ending == Ending.LATER && lane.batch != null && lane.batch.refusal() != null) {
-                lane.outcome = Refusals.outcome(lane.batch.refusal());
+            if (step.isRead && step.ending == Ending.LATER && lane.refusalBeside.get() != null) {
+                lane.outcome = Refusals.outcome(lane.refusalBeside.get());
                 protocol.abandoned(step.id);
             }
         }
     }
 
-    private void send(Action write) {
+    @Override
+    List<Action> send(Action write) {
         if (write.step().equals(CALL) && write.is("suspend")) {
-            writes.reason = reason();
+            call.reason = reason();
         }
-        Writes.Result result = writes.send(write);
-        tell(protocol -> protocol.answered(write.step(), result.answer(), result.millis()));
-    }
-
-    private double now() {
-        return (System.nanoTime() - startedAt) / NANOS_PER_MILLI;
-    }
-
-    private void setTimer(double at) {
-        if (timer != null) {
-            timer.cancel(false);
-        }
-        timerAt = at;
-        timer = at == NEVER || thread == null ? null
-                : client.background().later(this::tick, (long) ((at - now()) * NANOS_PER_MILLI) + 1);
-    }
-
-    private void tick() {
-        double sentAt = now();
-        for (Action action : tell(Protocol::tick, true)) {
-            if (action.type() == Action.Type.SEND) {
-                send(action);
-                continue;
-            }
-            try {
-                long lease = writes.renew(lanes.get(action.step()));
-                tell(protocol -> protocol.renewed(action.step(), Answer.OK, sentAt, lease));
-            } catch (SemelException e) {
-                Answer answer = Grant.endsOwnership(e) ? Answer.REFUSED : Answer.LOST;
-                tell(protocol -> protocol.renewed(action.step(), answer, sentAt, 0));
-            }
-        }
+        return super.send(write);
     }
 
     /** Needs the lock. As in the protocol, a step's failure replaces a wait. */
@@ -420,7 +342,7 @@ final class DurableAttempt {
             call.count("expired");
             return new ExpiredException(Grant.CANCELLED);
         }
-        boolean isUnrecorded = isUnknown && call.outcome != null && writes.reason == null;
+        boolean isUnrecorded = isUnknown && call.outcome != null && call.reason == null;
         boolean waits = writes.suspended.hasNonNull("waiting");
         call.count(isUnrecorded ? "unrecorded" : waits ? "waiting" : "failed");
         if (ending.equals("freed")) {

@@ -3,17 +3,12 @@ package dev.semel;
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
 import dev.semel.exception.PendingException;
-import dev.semel.exception.SemelException;
 import java.time.Duration;
 import java.time.Instant;
-import java.util.Map;
 import java.util.UUID;
-import java.util.concurrent.atomic.AtomicBoolean;
 
 /** The requests that start an attempt or a step, and the questions for due calls and for a result. */
 record DurableCalls(SemelClient client) {
-    /** The least time between two questions, if the node does not wait. */
-    private static final long PAUSE_NANOS = 200_000_000;
     private static final Duration RETRY_DELAY = Duration.ofSeconds(1);
 
     /** Says what the store's answer says: that the call is held, or waits. */
@@ -36,13 +31,8 @@ record DurableCalls(SemelClient client) {
         return Replay.outcomeIn(answer);
     }
 
-    static boolean is(JsonNode answer, String kind) {
+    private static boolean is(JsonNode answer, String kind) {
         return Wire.text(answer, "answer").equals(kind);
-    }
-
-    /** The result in the {@code run} event of a claim that was not granted. */
-    static String eventResult(JsonNode answer) {
-        return is(answer, "completed") ? "replayed" : Wire.text(answer, "answer");
     }
 
     /** Adds to a body with a record what the claims of a call and of its steps share. */
@@ -57,45 +47,8 @@ record DurableCalls(SemelClient client) {
     }
 
     /** A call's claim, with the answer. With {@code keeps}, no failure of the running attempt frees the key. */
-    Answered claimCall(ObjectNode claim, Duration wait, boolean keeps) {
-        Api run = client.api().forRun(claim.at("/record/operation").asText(), Map.of());
-        long waitUntil = System.nanoTime() + wait.toNanos();
-        try {
-            while (true) {
-                long sentAt = System.nanoTime();
-                ObjectNode whole = keeps ? withSupports(claim).put("keep", true) : withSupports(claim);
-                Answered answered = new Answered(run, whole, claim(run, whole, waitUntil), sentAt);
-                long left = waitUntil - System.nanoTime();
-                if (!is(answered.answer(), "in_progress") || left <= 0) {
-                    if (!is(answered.answer(), "new")) {
-                        run.telemetry().endRun(eventResult(answered.answer()));
-                    }
-                    return answered;
-                }
-                // The server's policy cut the wait short.
-                Api.sleep(Math.min(left, PAUSE_NANOS));
-            }
-        } catch (SemelException e) {
-            run.telemetry().endRun(e.code());
-            throw e;
-        }
-    }
-
-    record Answered(Api run, ObjectNode claim, JsonNode answer, long sentAt) {
-    }
-
-    JsonNode claim(Api run, ObjectNode body, long waitUntil) {
-        client.reports().admit(RecordId.fromJson(body.get("record")));
-        AtomicBoolean inDoubt = new AtomicBoolean();
-        try {
-            return run.claim(body, waitUntil, inDoubt);
-        } catch (SemelException e) {
-            // A caller is told that its call is pending, so that claim stays for a worker.
-            if (inDoubt.get() && (body.has("step_of") || body.has("resumes"))) {
-                client.reports().add(new Withdrawal(client, body).report(run));
-            }
-            throw e;
-        }
+    ClaimAnswer claimCall(ObjectNode claim, Duration wait, boolean keeps) {
+        return client.ask(keeps ? withSupports(claim).put("keep", true) : withSupports(claim), wait);
     }
 
     JsonNode due(ObjectNode query) {
@@ -112,7 +65,7 @@ record DurableCalls(SemelClient client) {
             if (!is(answer, "in_progress") || answer.hasNonNull("held") || nanos == 0) {
                 return answer;
             }
-            Api.sleep(askedAt + Math.min(nanos, PAUSE_NANOS) - System.nanoTime());
+            Api.sleep(askedAt + Math.min(nanos, ClaimAnswer.PAUSE_NANOS) - System.nanoTime());
         }
     }
 

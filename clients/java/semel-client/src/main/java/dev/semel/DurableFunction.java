@@ -129,13 +129,13 @@ public final class DurableFunction<I, O> {
     Optional<CompletableFuture<Outcome>> resume(JsonNode due, BooleanSupplier mustHandOver) {
         ObjectNode claim = calls.newClaim(RecordId.fromJson(due.path("record")).command(), due.get("fingerprints"))
                 .put("steps", true).put("durable", true).put("resumes", true);
-        DurableCalls.Answered claimed = calls.claimCall(claim, Duration.ZERO, false);
-        if (!DurableCalls.is(claimed.answer(), "new")) {
+        ClaimAnswer claimed = calls.claimCall(claim, Duration.ZERO, false);
+        if (!claimed.is("new")) {
             return Optional.empty();
         }
         // It belongs to the trace of its caller, and not to that of whoever runs the pass.
-        Api run = claimed.run().continuing(claimed.answer().path("traceparent").asText());
-        return Optional.of(attempt(new DurableCalls.Answered(run, claimed.claim(), claimed.answer(), claimed.sentAt()),
+        Api run = claimed.run().continuing(claimed.json().path("traceparent").asText());
+        return Optional.of(attempt(new ClaimAnswer(run, claimed.claim(), claimed.json(), claimed.clock()),
                 Wire.text(due, "kept_request"), mustHandOver));
     }
 
@@ -145,7 +145,7 @@ public final class DurableFunction<I, O> {
         calls.newClaim(claim, claim.arrayNode().add(inputType.fingerprint(input)));
         DurableAttempt.Place outer = DurableAttempt.current();
         if (OptionalLibraries.SPRING_TX && AmbientTransaction.isActive()) {
-            String advice = outer != null && outer.step() != null && outer.step().receipts != null
+            String advice = outer != null && outer.step() != null && outer.step().isTransaction
                     ? "Make the call before or after the transaction step '" + outer.step().name + "'."
                     : "Remove the @Transactional around the call, also from a test.";
             throw new ConfigurationException("A rollback would not undo a durable function, and it could not see "
@@ -167,7 +167,7 @@ public final class DurableFunction<I, O> {
     }
 
     private Outcome claimAndRun(ObjectNode claim, BooleanSupplier mustHandOver) {
-        DurableCalls.Answered claimed = null;
+        ClaimAnswer claimed = null;
         try {
             claimed = calls.claimCall(claim, Duration.ZERO, false);
             claimed = isWorthWaiting(claimed) ? calls.claimCall(claim, WAIT, false) : claimed;
@@ -176,24 +176,24 @@ public final class DurableFunction<I, O> {
         } catch (SemelException e) {
             throw claimed == null && e.effect() == Effect.NONE ? e : new PendingException("Semel has not answered", e);
         }
-        JsonNode answer = claimed.answer();
-        if (DurableCalls.is(answer, "new")) {
+        JsonNode answer = claimed.json();
+        if (claimed.is("new")) {
             return await(attempt(claimed, Wire.text(claim, "kept_request"), mustHandOver));
         }
-        if (claim.has("start") && (DurableCalls.is(answer, "completed") || answer.has("feature_level"))) {
+        if (claim.has("start") && (claimed.is("completed") || answer.has("feature_level"))) {
             worker.wake();
             return Outcome.of(200, "application/json", "null");
         }
         return DurableCalls.outcomeIn(answer);
     }
 
-    private static boolean isWorthWaiting(DurableCalls.Answered claimed) {
-        return DurableCalls.is(claimed.answer(), "in_progress") && !claimed.claim().has("start")
-                && !claimed.answer().has("waiting");
+    private static boolean isWorthWaiting(ClaimAnswer claimed) {
+        return claimed.is("in_progress") && !claimed.claim().has("start")
+                && !claimed.json().has("waiting");
     }
 
     /** {@code kept} counts only if the grant has no input from an earlier attempt. */
-    private CompletableFuture<Outcome> attempt(DurableCalls.Answered granted, String kept, BooleanSupplier handsOver) {
+    private CompletableFuture<Outcome> attempt(ClaimAnswer granted, String kept, BooleanSupplier handsOver) {
         DurableAttempt attempt = new DurableAttempt(client, granted, handsOver);
         DurableSteps source = new DurableSteps(attempt, worker);
         Grant call = attempt.call.grant;

@@ -82,8 +82,9 @@ final class DurableStep<T> {
                         + "the starter has found no bean with steps. Inject DurableFunctions into one of your beans.");
             }
             worker.cleansUp(receipts);
-            lane.receipts = receipts;
-            lane.work = () -> transact(function);
+            lane.isTransaction = true;
+            lane.claiming = ask -> receipts.claim(ask, error -> Log.warn("Could not settle a step's receipt", error));
+            lane.work = () -> transact(receipts, function);
         });
     }
 
@@ -191,45 +192,37 @@ final class DurableStep<T> {
         return Ending.LATER;
     }
 
-    /** After a commit whose result is unknown, the next try finds its receipt, or else runs the function again. */
-    private Ending transact(JdbcReceipts.TransactionHandler<T> function) {
+    private Ending transact(JdbcReceipts receipts, JdbcReceipts.TransactionHandler<T> function) {
         Grant grant = lane.grant;
-        ReceiptOwner owner =
-                new ReceiptOwner(lane.receipts, grant, grant.fingerprint(), () -> attempt.confirmLease(lane));
-        for (int tries = 1; tries <= JdbcReceipts.MAX_ATTEMPTS; tries++) {
-            try {
-                ReceiptOwner.Written<T> written = owner.commitAlone(this::beforeCommit, db -> write(function, db));
-                lane.error = written.hookError();
-                lane.isReplayed = written.earlier();
-                if (lane.error != null) {
-                    attempt.fail(lane.error, lane);
-                }
-                return lane.endWith(written.outcome());
-            } catch (ReceiptOwner.CommitUnknown e) {
-                lane.error = e;
-            } catch (SQLException | RuntimeException e) {
-                // Uses up the evidence, which says nothing about an enclosing handler.
-                Throwables.provesNoEffect(e);
-                lane.error = !(Throwables.unwrap(e) instanceof LaterException) ? e : new ConfigurationException(
-                        "The transaction '" + name + "' has thrown a LaterException. Wait in a retry step.");
-                if (tries > 1) {
-                    break;
-                }
-                Optional<Outcome> halfDone = hasWritten ? lane.receipts.committedBy(grant) : Optional.empty();
-                if (halfDone.isPresent()) {
-                    Log.warn("The step '" + name + "' has sent COMMIT, and then failed. Leave the commit to Semel.", e);
-                    lane.error = null;
-                    return lane.endWith(halfDone.get());
-                }
-                if (lane.hasLinks && DurableSteps.waitsForCall(lane)) {
-                    return Ending.LATER;
-                }
-                // Otherwise the step would stay open, and its call could never record a refusal.
-                lane.isFenced = grant.isRecovering() && lane.receipts.fenceOffEarlier(grant);
-                return Ending.NO_EFFECT;
+        try {
+            var written = new ReceiptOwner(receipts, grant, grant.fingerprint(), () -> attempt.confirmLease(lane))
+                    .commitAlone(this::beforeCommit, db -> write(function, db));
+            lane.error = written.hookError();
+            lane.isReplayed = written.earlier();
+            if (lane.error != null) {
+                attempt.fail(lane.error, lane);
             }
+            return lane.endWith(written.outcome());
+        } catch (ReceiptOwner.CommitUnknown e) {
+            lane.error = e;
+            return Ending.ERROR;
+        } catch (SQLException | RuntimeException e) {
+            // Uses up the evidence, which says nothing about an enclosing handler.
+            Throwables.provesNoEffect(e);
+            Optional<Outcome> halfDone = hasWritten ? receipts.committedBy(grant) : Optional.empty();
+            if (halfDone.isPresent()) {
+                Log.warn("The step '" + name + "' has sent COMMIT, and then failed. Leave the commit to Semel.", e);
+                return lane.endWith(halfDone.get());
+            }
+            lane.error = !(Throwables.unwrap(e) instanceof LaterException) ? e : new ConfigurationException(
+                    "The transaction '" + name + "' has thrown a LaterException. Wait in a retry step.");
         }
-        return Ending.ERROR;
+        if (lane.hasLinks && DurableSteps.waitsForCall(lane)) {
+            return Ending.LATER;
+        }
+        // Otherwise the step would stay open, and its call could never record a refusal.
+        lane.isFenced = grant.isRecovering() && receipts.fenceOffEarlier(grant);
+        return Ending.NO_EFFECT;
     }
 
     private T write(JdbcReceipts.TransactionHandler<T> function, Connection db) throws SQLException {

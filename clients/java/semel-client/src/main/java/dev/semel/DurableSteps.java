@@ -8,25 +8,20 @@ import dev.semel.exception.LaterException;
 import dev.semel.exception.PendingException;
 import java.time.Duration;
 import java.util.ArrayList;
-import java.util.HashSet;
 import java.util.List;
 import java.util.Objects;
-import java.util.Set;
+import java.util.Optional;
 import java.util.concurrent.Callable;
 import java.util.function.Supplier;
 import java.util.stream.Stream;
 
 /** The steps of one attempt, and its calls of other durable functions, which are steps too. */
 record DurableSteps(DurableAttempt attempt, DurableWorker worker) {
-    /** The step that stands for an inner call. See "A call inside a call" in conformance/durable.md. */
-    private static final String LINK = "semel.call";
-    /** Further inner calls run as if no durable function had made them. */
-    private static final int MAX_LINKS = 256;
     /** The store makes a call due when its inner call ends. This is for one in another tenant or cluster. */
     private static final Duration INNER_WAIT = Duration.ofMinutes(1);
 
     void label(String name, Object value) {
-        if (!attempt.terms.hasResult()) {
+        if (!attempt.protocol.terms.hasResult()) {
             attempt.call.grant.labels.add(name, value);
         }
     }
@@ -47,8 +42,10 @@ record DurableSteps(DurableAttempt attempt, DurableWorker worker) {
         ObjectNode claim = new DurableCalls(attempt.client)
                 .newClaim(record.command(), attempt.call.claim.get("fingerprints"))
                 .put("on_failure", onFailure).set("step_of", call.command());
-        return new Lane(
-                Lane.idOf(claim.get("record")), claim, call.api.forRun(name, call.api.telemetry().headers()));
+        Lane lane =
+                new Lane(Lane.idOf(claim.get("record")), claim, call.api.forRun(name, call.api.telemetry().headers()));
+        Optional.ofNullable(StepBatch.current()).ifPresent(batch -> lane.refusalBeside = batch::refusal);
+        return lane;
     }
 
     /** Makes a step wait if its error says that a call inside it does. */
@@ -87,27 +84,18 @@ record DurableSteps(DurableAttempt attempt, DurableWorker worker) {
     /** Null if the inner call gets no link. */
     private static Lane newLink(DurableAttempt outer, SemelClient client, List<String> names, ObjectNode claim) {
         Lane enclosing = outer.enclosing();
-        // An optional step counts as an effect already, and may fail.
-        if (enclosing != null && outer.read(protocol -> protocol.steps.get(enclosing.id).isOptional)) {
-            return null;
-        }
         RecordId inner = RecordId.fromJson(claim.get("record"));
         List<String> place = new ArrayList<>(List.of(Objects.requireNonNullElse(inner.tenant(), ""), inner.principal(),
                 inner.key(), enclosing == null ? "" : enclosing.id));
         if (claim.has("start")) {
             place.add("start");
         }
-        Set<String> known = new HashSet<>(outer.terms.order());
-        outer.call.grant.grant.path("earlier_steps").forEach(step -> known.add(Lane.idOf(step)));
         // A link of an earlier attempt may have one of the inner function's former names.
-        List<Lane> spellings = names.stream().map(name -> newLane(
-                outer, LINK, Stream.concat(Stream.of(name), place.stream()).toList(), "retry")).toList();
-        Lane link =
-                spellings.stream().filter(one -> known.contains(one.id)).findFirst().orElse(spellings.get(0));
-        Set<String> begun = outer.read(protocol -> Set.copyOf(protocol.begun));
-        boolean isFull = Stream.concat(begun.stream(), known.stream()).distinct()
-                .filter(id -> id.startsWith(LINK + " ")).count() >= MAX_LINKS;
-        if (begun.contains(link.id) || !known.contains(link.id) && (isFull || outer.terms.hasResult())) {
+        List<Lane> spellings = names.stream().map(name -> Stream.concat(Stream.of(name), place.stream()).toList())
+                .map(ids -> newLane(outer, DurableAttempt.LINK, ids, "retry")).toList();
+        Lane link = spellings.stream().filter(one -> outer.protocol.terms.links().contains(one.id)).findFirst()
+                .orElse(spellings.get(0));
+        if (!outer.read(protocol -> protocol.takesLink(link.id, enclosing == null ? null : enclosing.id))) {
             return null;
         }
         ObjectNode members = link.claim.withObject("/step_of/link");

@@ -35,10 +35,10 @@ final class EmptyFields extends BeanSerializerModifier {
     private record Shape(Object blank, boolean needsName) {
     }
 
-    /** Makes a claim that got a conflict match the records of release 0.3.0. False if that could change nothing. */
-    static boolean listAsFormer(ObjectNode claim) {
+    /** After a conflict, makes a claim match the records of release 0.3.0. True if it is worth sending again. */
+    static boolean listAsFormer(ObjectNode claim, JsonNode answer) {
         JsonNode last = claim.at("/fingerprints/1");
-        if (last.path("scheme").asInt() != SCHEME
+        if (!answer.path("answer").asText().equals("conflict") || last.path("scheme").asInt() != SCHEME
                 || last.get("digest").equals(claim.at("/fingerprints/0/digest"))) {
             return false;
         }

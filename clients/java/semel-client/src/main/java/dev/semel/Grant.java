@@ -11,7 +11,7 @@ import java.util.Set;
 import java.util.concurrent.atomic.AtomicBoolean;
 
 /** A granted claim: what the store has said about it, and the commands that its owner sends. It renews nothing. */
-class Grant {
+final class Grant {
     static final String NOT_STARTED = "the handler was never started";
     static final String CANCELLED = "cancelled";
     /** The members of a claim that carry data, and are not needed to prove or withdraw it. */
@@ -64,9 +64,17 @@ class Grant {
         return grant.path("recovering").asBoolean();
     }
 
-    /** Whether its owner has yet to report. */
-    boolean isOpen() {
-        return true;
+    boolean isNested() {
+        return grant.path("nested").asBoolean();
+    }
+
+    long leaseMillis() {
+        return Wire.number(grant, "lease_ms");
+    }
+
+    /** Whether a cancel has caused this refusal of {@code begin}. */
+    boolean isCancelled(SemelException refusal) {
+        return proven != null && endsOwnership(refusal) && askWhetherCancelled();
     }
 
     /** The store refuses the owner of a cancelled key like any earlier owner, so this asks which of the two it is. */
@@ -95,10 +103,6 @@ class Grant {
         return proven != null && "stale_fence".equals(error.code());
     }
 
-    Report releasing(String evidence) {
-        return new Report(this, "release", null, sender -> sender.send("release", releaseCommand(evidence)));
-    }
-
     /** The digest that a receipt stores: that of the highest scheme, which a deploy is least likely to change. */
     String fingerprint() {
         return fingerprints.findParents("scheme").stream()
@@ -112,10 +116,6 @@ class Grant {
 
     boolean hasFingerprint(String digest) {
         return fingerprints.findValuesAsText("digest").contains(digest);
-    }
-
-    Api api() {
-        return api;
     }
 
     boolean isFor(RecordId other) {
@@ -138,7 +138,17 @@ class Grant {
         return reportsFence ? command.put("receipt_fence", receiptFence.toString()) : command;
     }
 
+    /** For {@code begin} and {@code renew}. */
+    ObjectNode extendCommand() {
+        return command().put("lease_ms", leaseMillis());
+    }
+
     ObjectNode releaseCommand(String evidence) {
         return command().put("evidence", Wire.statement(evidence));
+    }
+
+    ObjectNode suspendCommand(String reason, boolean hasEnded) {
+        ObjectNode command = command().put("reason", Wire.statement(reason)).put("in_flight", true);
+        return hasEnded ? command.put("ended", true) : command;
     }
 }

@@ -67,9 +67,9 @@ public final class Importer<R> {
     private record Pending<R>(R value, ObjectNode claim) {
     }
 
-    private record Owned<R>(R value, ObjectNode command, Claim claim) {
+    private record Owned<R>(R value, ObjectNode command, Grant claim) {
         boolean isRepeat() {
-            return claim.isRecovering() && claim.attempt() > 1;
+            return claim.isRecovering() && claim.grant.path("attempt").asInt() > 1;
         }
 
         Pending<R> nextAttempt() {
@@ -77,7 +77,7 @@ public final class Importer<R> {
         }
 
         Row<R> row() {
-            return new Row<>(value, claim.downstreamKey(), claim.fence());
+            return new Row<>(value, claim.downstreamKey(), claim.fence);
         }
     }
 
@@ -159,18 +159,18 @@ public final class Importer<R> {
 
         private List<Pending<R>> claimAndWrite(List<Pending<R>> pending) throws E {
             pending.forEach(row -> client.reports().admit(RecordId.fromJson(row.claim().get("record"))));
-            long sentAt = System.nanoTime();
+            Clock clock = client.newClock();
             List<JsonNode> items = pending.stream().map(row -> ClaimBatch.item("claim", row.claim())).toList();
             Iterator<JsonNode> answers = client.api().batch(items, false).iterator();
             List<Pending<R>> busy = new ArrayList<>();
             List<Owned<R>> owned = new ArrayList<>();
             for (Pending<R> row : pending) {
                 JsonNode first = answers.next();
-                JsonNode item = SemelClient.askAgain(row.claim(), first.path("claim"),
-                        () -> ClaimBatch.item("claim", client.api().call("claim", row.claim()))).orElse(first);
+                JsonNode item = !EmptyFields.listAsFormer(row.claim(), first.path("claim")) ? first
+                        : ClaimBatch.item("claim", client.api().call("claim", row.claim()));
                 switch (item.path("claim").path("answer").asText()) {
                     case "new" -> owned.add(new Owned<>(
-                            row.value(), row.claim(), client.granted(row.claim(), item.get("claim"), sentAt)));
+                            row.value(), row.claim(), new Grant(client.api(), row.claim(), item.get("claim"))));
                     case "in_progress" -> busy.add(row);
                     default -> results.add(skipped(row.value(), item));
                 }
@@ -178,12 +178,12 @@ public final class Importer<R> {
             if (rowsPerWrite == 1 && owned.stream().filter(Owned::isRepeat).count() > 1) {
                 // A kill uses up an attempt of every recovering row that is claimed. So these are released and claimed
                 // singly, or a row that always kills the process would get the rows after it held.
-                new ClaimBatch(client, owned.stream().map(Owned::claim).toList()).close();
+                new ClaimBatch(client, owned.stream().map(Owned::claim).toList(), clock).close();
                 for (Owned<R> row : owned) {
                     busy.addAll(claimAndWrite(List.of(row.nextAttempt())));
                 }
             } else if (!owned.isEmpty()) {
-                try (ClaimBatch batch = new ClaimBatch(client, owned.stream().map(Owned::claim).toList())) {
+                try (ClaimBatch batch = new ClaimBatch(client, owned.stream().map(Owned::claim).toList(), clock)) {
                     for (int at = 0; at < owned.size(); at += rowsPerWrite) {
                         write(batch, owned.subList(at, Math.min(owned.size(), at + rowsPerWrite)));
                     }
@@ -196,8 +196,8 @@ public final class Importer<R> {
             batch.begin(claimed.stream().map(Owned::claim).toList());
             List<Owned<R>> group = new ArrayList<>();
             for (Owned<R> row : claimed) {
-                if (row.claim().isCancelled()) {
-                    results.add(new Result<>(row.value(), ImportStatus.INVALID, Claim.CANCELLED));
+                if (batch.isCancelled(row.claim())) {
+                    results.add(new Result<>(row.value(), ImportStatus.INVALID, Grant.CANCELLED));
                 } else {
                     group.add(row);
                 }
@@ -236,7 +236,7 @@ public final class Importer<R> {
             String reason = item.path("claim").path("reason").asText("");
             ImportStatus status = switch (Wire.text(item.path("claim"), "answer")) {
                 case "completed" -> ImportStatus.ALREADY_IMPORTED;
-                case "expired" -> reason.equals("too_old") || reason.equals(Claim.CANCELLED)
+                case "expired" -> reason.equals("too_old") || reason.equals(Grant.CANCELLED)
                         ? ImportStatus.INVALID : ImportStatus.ALREADY_IMPORTED;
                 case "conflict" -> ImportStatus.CONFLICT;
                 case "indeterminate" -> ImportStatus.INDETERMINATE;

@@ -12,6 +12,7 @@ import dev.semel.exception.SemelException;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.time.Duration;
+import java.util.ArrayList;
 import java.util.HashSet;
 import java.util.List;
 import java.util.Optional;
@@ -19,6 +20,7 @@ import java.util.Set;
 import java.util.UUID;
 import java.util.function.Consumer;
 import java.util.function.Function;
+import java.util.function.Supplier;
 import java.util.stream.Stream;
 import javax.sql.DataSource;
 
@@ -43,7 +45,6 @@ import javax.sql.DataSource;
  * transaction ends, and its lease is renewed for about 10 minutes after the handler returns.
  */
 public final class JdbcReceipts implements Resolver {
-    static final int MAX_ATTEMPTS = 5;
     private static final int PAGE_SIZE = 1000;
     private static final String ACTOR = "jdbc-receipts";
     /** The reasons to hold a step that no receipt can settle. */
@@ -199,67 +200,57 @@ public final class JdbcReceipts implements Resolver {
         return client.prepare(request).put("on_failure", "receipt");
     }
 
-    /** Claims again after settling a held key from its receipt, and after a commit whose result is unknown. */
     <T> RunResult<T> run(RunRequest request, JavaType type, Function<Claim, TransactionHandler<T>> handler)
             throws SQLException {
-        ObjectNode template = prepare(request);
-        IndeterminateException doubt = null;
-        boolean hasEntities = JpaSession.all().stream().anyMatch(JpaSession::hasEntities);
-        for (int attempt = 0; attempt < MAX_ATTEMPTS; attempt++) {
-            ObjectNode body = template.deepCopy().put("attempt_id", UUID.randomUUID().toString());
-            ClaimAnswer answer = client.ask(body, request.maxWait());
-            try {
-                if (answer.granted() == null) {
-                    Outcome outcome = Replay.fromAnswer(answer.json()).outcome();
-                    JoinedReceipts.returned(answer.id());
-                    return new RunResult<>(codec().decode(outcome, type), true);
-                }
-            } catch (IndeterminateException e) {
-                if (!maySettle(answer.json())) {
-                    throw e;
-                }
-                doubt = e;
-                settle(answer.id(), body.path("service").asText(), e);
-                continue;
+        List<Exception> errors = new ArrayList<>();
+        ClaimAnswer answer = claim(() -> client.ask(prepare(request), request.maxWait()), errors::add);
+        try {
+            if (!answer.is("new")) {
+                Outcome outcome = Replay.fromAnswer(answer.json()).outcome();
+                JoinedReceipts.returned(answer.id());
+                return new RunResult<>(codec().decode(outcome, type), true);
             }
-            try (Claim claim = answer.granted()) {
-                claim.begin();
-                return new ReceiptRun(this, claim, claim.fingerprint()).run(type, handler.apply(claim));
-            } catch (ReceiptOwner.CommitUnknown e) {
-                doubt = new IndeterminateException(e.getMessage(), Duration.ZERO, false);
-                doubt.addSuppressed(e);
-                if (hasEntities) {
-                    // They are detached now and keep the handler's changes, which a second call would make again.
-                    break;
+        } catch (IndeterminateException e) {
+            errors.forEach(e::addSuppressed);
+            throw e;
+        }
+        try (Claim claim = new Claim(client, answer)) {
+            claim.begin();
+            return new ReceiptRun(this, claim, null).run(type, handler.apply(claim));
+        }
+    }
+
+    /** Claims a key or a step, and again after settling a held one from its receipt. */
+    ClaimAnswer claim(Supplier<ClaimAnswer> ask, Consumer<Exception> onError) {
+        for (int tries = 1; ; tries++) {
+            ClaimAnswer answer = ask.get();
+            try {
+                if (!answer.is("indeterminate") || OFF_PATH.contains(answer.json().path("held").asText())
+                        || !Protocol.mayTryAgain(tries) || !settle(answer)) {
+                    return answer;
                 }
+            } catch (SQLException | SemelException e) {
+                onError.accept(e);
+                return answer;
             }
         }
-        throw doubt;
     }
 
-    /** Whether a claim's answer holds its key for a reason that a receipt can settle. */
-    static boolean maySettle(JsonNode answer) {
-        return answer.path("answer").asText().equals("indeterminate")
-                && !OFF_PATH.contains(answer.path("held").asText());
-    }
-
-    /**
-     * Completes a held key that has a receipt, or frees an adopted one that has none. Returns when the key is worth
-     * claiming again, and throws if it stays held.
-     */
-    void settle(RecordId id, String service, IndeterminateException doubt) {
+    /** Completes a held key that has a receipt, or frees an adopted one without. False if it stays held. */
+    private boolean settle(ClaimAnswer answer) throws SQLException {
         Api api = client.api();
+        RecordId id = answer.id();
         ObjectNode command = id.command().put("actor", ACTOR);
-        Stream.of("", service).distinct().forEach(command.putArray("services")::add);
+        Stream.of("", answer.claim().path("service").asText()).distinct().forEach(command.putArray("services")::add);
         try {
             JsonNode current = api.call("get", id.command());
             if (!current.path("state").asText().equals("indeterminate")) {
-                return;
+                return true;
             }
             // Read first, so that retries of a held key do not get in its resolver's way.
             ResolverRequest held = ResolverRequest.fromJson(current);
             if (!adopts(held) && findReceipt(held, false).isEmpty()) {
-                throw doubt;
+                return false;
             }
             // Concurrent retries share one investigation. A new one would invalidate the others' version.
             // A step has no concurrent retries, and only this answer says whether to report its receipt's fence.
@@ -276,19 +267,14 @@ public final class JdbcReceipts implements Resolver {
             verdict.outcome().ifPresentOrElse(
                     outcome -> outcome.sendWithFallback(json -> api.call("resolve", body.set("outcome", json))),
                     () -> api.call("resolve", body));
-        } catch (IndeterminateException e) {
-            throw e;
         } catch (SemelException e) {
             if (!Set.of("version_changed", "wrong_state", "not_found").contains(e.code())) {
-                doubt.addSuppressed(e);
-                throw doubt;
+                throw e;
             }
             // Another caller is settling the same key.
             Api.sleep(SETTLE_PAUSE.toNanos());
-        } catch (SQLException e) {
-            doubt.addSuppressed(e);
-            throw doubt;
         }
+        return true;
     }
 
     /** Stops earlier attempts from committing. Returns false if the key has a receipt, or if that is unknown. */

@@ -4,6 +4,7 @@ import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.MissingNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
 import dev.semel.StepState.Ending;
+import dev.semel.exception.DeclinedException;
 import dev.semel.exception.LaterException;
 import java.util.ArrayDeque;
 import java.util.Queue;
@@ -11,15 +12,15 @@ import java.util.concurrent.locks.Condition;
 import java.util.function.Function;
 import java.util.function.Supplier;
 
-/** What the driver keeps of a step, or of the call itself. The thread that waits for a step also sends its writes. */
+/** What the driver keeps of a step, or of the key itself. The thread that waits for a step also sends its writes. */
 final class Lane {
     final String id;
     final String name;
     final ObjectNode claim;
     /** Gives its calls to the store their operation and trace. */
     final Api api;
-    /** The call of {@link Steps#map} whose item has reached this step, or null. */
-    final StepBatch batch = StepBatch.current();
+    /** Sends its {@code begin} and its reports. */
+    volatile Api.Sender sender;
     /** Guarded by the attempt's lock, to which {@link #hasAction} belongs. */
     final Queue<Action> actions = new ArrayDeque<>();
     Condition hasAction;
@@ -28,8 +29,10 @@ final class Lane {
     Supplier<Ending> work;
     /** Null without a check. It gets the {@code check} member of the grant. */
     Function<JsonNode, StepState.Finding> check;
-    /** Null unless it is a transaction. */
-    JdbcReceipts receipts;
+    /** Sends its claim. A transaction settles a held key from its receipt in between. */
+    Function<Supplier<ClaimAnswer>, ClaimAnswer> claiming = Supplier::get;
+    /** The refusal of an item beside this step's in a map, or null. */
+    Supplier<DeclinedException> refusalBeside = () -> null;
     /** The latest grant, or null. */
     volatile Grant grant;
     /** What the latest grant says about the check, until that has run. */
@@ -38,10 +41,16 @@ final class Lane {
     volatile JsonNode answer = MissingNode.getInstance();
     volatile Outcome outcome;
     volatile Throwable error;
+    /** The error of its latest write that has failed. */
+    volatile Throwable writeError;
     /** Why it waits. */
     volatile LaterException later;
     /** Whether its function has called a durable function. */
     volatile boolean hasLinks;
+    /** For the key itself: the reason or evidence of its failure, and whether its handler has stopped. */
+    volatile String reason;
+    volatile boolean hasEnded = true;
+    boolean isTransaction;
     boolean isFenced;
     boolean isReplayed;
     boolean isCounted;
@@ -51,6 +60,7 @@ final class Lane {
         this.name = claim.at("/record/operation").asText();
         this.claim = claim;
         this.api = api;
+        this.sender = api::reportUnlessDown;
     }
 
     /** How the protocol names the step with this record. */

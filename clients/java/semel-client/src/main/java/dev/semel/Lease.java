@@ -1,29 +1,36 @@
 package dev.semel;
 
-/** A lease on the monotonic clock. It counts from before the request was sent, so it ends before the cluster's. */
-record Lease(long sentAt, long millis) {
-    /** No effect starts in the last 5% of a lease. */
-    boolean isLive() {
-        return System.nanoTime() - sentAt < millis * 950_000;
+/** A lease as its owner counts it. No effect starts in its last twentieth. Times are in milliseconds. */
+class Lease {
+    static final double NEVER = Double.POSITIVE_INFINITY;
+    static final int MIN_PAUSE = 30;
+
+    boolean hasLease;
+    double lastStartAt = -NEVER;
+    double renewAt = NEVER;
+
+    boolean isLive(double now) {
+        return now < lastStartAt;
     }
 
-    /** The wall clock's lead over the monotonic one. It grows while the machine is suspended. */
-    static long clockOffsetMillis() {
-        return System.currentTimeMillis() - System.nanoTime() / 1_000_000;
+    /** Counting from before the request was sent makes the lease end earlier here than in the store. */
+    void extend(double sentAt, long millis) {
+        hasLease = millis > 0;
+        lastStartAt = Math.max(lastStartAt, sentAt + millis - millis / 20);
+        renewAt = sentAt + renewalPause(millis);
     }
 
-    /** Like {@link #isLive}, by both clocks. The offset is from before the claim was sent. */
-    boolean isLiveByBothClocks(long earlierOffsetMillis) {
-        long suspended = Math.max(0, clockOffsetMillis() - earlierOffsetMillis);
-        return new Lease(sentAt - suspended * 1_000_000, millis).isLive();
+    static long renewalPause(long millis) {
+        return Math.max(millis / 3, MIN_PAUSE);
     }
 
-    /** A lease is renewed after a third of its length. */
-    long nanosUntilRenewal() {
-        return sentAt + millis * 1_000_000 / 3 - System.nanoTime();
+    void shorten(double now, double slept) {
+        lastStartAt -= slept;
+        renewAt = Math.min(renewAt, Math.max(renewAt - slept, now + MIN_PAUSE));
     }
 
-    Lease latest(Lease other) {
-        return other.sentAt - sentAt > 0 ? other : this;
+    /** The store has refused to extend it. */
+    void end() {
+        lastStartAt = -NEVER;
     }
 }

@@ -48,11 +48,12 @@ public final class MiddlewareSupport {
     public static Answer claim(
             SemelClient client, RunRequest request, ObjectNode body, String eventOperation, Map<String, String> trace) {
         Api run = client.api().forRun(eventOperation, trace);
-        ClaimAnswer answer = client.ask(run, body.put("staged", false), request.maxWait());
-        if (answer.granted() != null) {
-            answer.granted().start(false);
+        ClaimAnswer answer = ClaimAnswer.await(client, run, body.put("staged", false), request.maxWait());
+        Claim claim = answer.is("new") ? new Claim(client, answer) : null;
+        if (claim != null) {
+            claim.enter(false);
         }
-        return new Answer(answer.json(), Optional.ofNullable(answer.granted()));
+        return new Answer(answer.json(), Optional.ofNullable(claim));
     }
 
     /** The record without its outcome, or a missing node if the token finds none. */
@@ -76,14 +77,29 @@ public final class MiddlewareSupport {
     }
 
     /** A transaction in which a claim's receipt is locked. Closing it without a commit rolls back. */
-    public interface Receipt extends AutoCloseable {
-        /** The outcome that an earlier attempt committed. If there is one, the handler must not run. */
-        Optional<Outcome> earlier();
+    public static final class Receipt implements AutoCloseable {
+        private final ReceiptOwner.OpenReceipt open;
 
-        void commit(Outcome outcome) throws SQLException;
+        private Receipt(ReceiptOwner.OpenReceipt open) {
+            this.open = open;
+        }
+
+        /** The outcome that an earlier attempt committed. If there is one, the handler must not run. */
+        public Optional<Outcome> earlier() {
+            return Optional.ofNullable(open.earlier);
+        }
+
+        public void commit(Outcome outcome) throws SQLException {
+            RuntimeException hookError = open.commit(outcome);
+            if (hookError != null) {
+                throw hookError;
+            }
+        }
 
         @Override
-        void close();
+        public void close() {
+            open.close();
+        }
     }
 
     /** A null fingerprint is the claim's own. */
@@ -92,7 +108,7 @@ public final class MiddlewareSupport {
             throw new ConfigurationException("A handler with onFailure = RECEIPT starts its own transaction. "
                     + "Remove the one that a filter, interceptor, aspect or test puts around it.");
         }
-        return new ReceiptRun(receipts, claim, fingerprint == null ? claim.fingerprint() : fingerprint).open();
+        return new Receipt(new ReceiptRun(receipts, claim, fingerprint).owner.open());
     }
 
     /** Like {@code runOnce}. Without {@code awaitsCommit}, the handler is known to leave an open transaction alone. */

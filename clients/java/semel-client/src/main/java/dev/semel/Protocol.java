@@ -1,544 +1,151 @@
 package dev.semel;
 
-import static dev.semel.StepState.MIN_PAUSE;
-import static dev.semel.StepState.NEVER;
+import static dev.semel.Lease.MIN_PAUSE;
+import static dev.semel.Lease.NEVER;
 
 import dev.semel.Action.Type;
 import dev.semel.StepState.Answer;
-import dev.semel.StepState.Cause;
-import dev.semel.StepState.End;
-import dev.semel.StepState.Ending;
-import dev.semel.StepState.Finding;
-import dev.semel.StepState.Kind;
 import dev.semel.StepState.Phase;
 import java.util.ArrayList;
 import java.util.HashMap;
-import java.util.HashSet;
 import java.util.LinkedHashMap;
 import java.util.List;
-import java.util.Locale;
 import java.util.Map;
-import java.util.Set;
-import java.util.function.Consumer;
 
 /**
- * One attempt at a call, as a state machine without I/O, clocks or threads. A driver reports each event through
- * {@link #handle}, carries out the actions that it gets, and sends {@link #tick} at {@link #wakeAt}. Results are
- * written one at a time, so the log has them in the order in which the function gets them.
+ * One attempt at a key, as a state machine without I/O, clocks or threads. A driver reports each event through
+ * {@link #handle}, carries out the actions that it gets, and sends {@link #tick} at {@link #wakeAt}. This class has
+ * the leases and the writes in flight, and its subclasses add the events of an attempt with steps and without.
  *
  * <p>conformance/traces specifies it, and conformance/durable.md explains its events. Times are in milliseconds.
  */
-final class Protocol {
-    /** Stands for the call itself where a step's id is expected. */
+abstract sealed class Protocol permits CallProtocol, PlainProtocol {
+    /** Stands for the key itself where a step's id is expected. */
     static final String CALL = "call";
-    /** How long a step's result waits for a write that can carry it. */
-    private static final int HOLD = 20;
-    private static final int MAX_READS = 16;
-    /** How long a thread gets to reach its next step. */
-    private static final int GRACE = 10;
-    /** How long a replay waits for the next recorded step, which changed code may never reach. */
-    private static final int ORDER_WAIT = 2_000;
-    private static final int PARALLEL_ORDER_WAIT = 10_000;
-    /** How long a refusal or an error waits for a running step, whose own function may be waiting for it. */
-    private static final int STALL = 30_000;
+    private static final int MAX_RECEIPT_TRIES = 5;
 
+    final Terms terms;
+    final StepState call = new StepState(CALL, StepState.Kind.RETRY, false, false);
     /** The steps that have begun, until they are given to the function. */
     final Map<String, StepState> steps = new LinkedHashMap<>();
-    final Set<String> begun = new HashSet<>();
     double wakeAt = NEVER;
-    /** Why no further step can start, or null, and the step that caused it. */
-    Cause failure;
-    String failedStep;
-    /** Whether it is too late for a further step. */
+    /** Whether it is too late for a further step or effect. */
     boolean isClosed;
+    List<Action> actions;
+    double now;
 
-    private final Terms terms;
-    private final StepState call = new StepState(CALL, Kind.RETRY, false, false);
-    private final List<String> order;
-    private final List<String> reads = new ArrayList<>();
     /** The writes in flight. Only claims go side by side. */
     private final Map<String, Write> writes = new HashMap<>();
-    private List<Action> actions;
-    private double now;
-    private double movedAt;
-    /** The step whose result waits for the next write, and when it goes alone. */
-    private String held;
-    private double heldUntil = NEVER;
-    private boolean mustFlush;
-    /** What the function has just been given, until its tasks have reacted. */
-    private String given;
-    private End end;
-    /** Whether a refusal was given beside a waiting step. No step starts then, because it may be an undo. */
-    private boolean isBarred;
-    private boolean isParallel;
-    private boolean isSettling;
-    private boolean hasLeftSteps;
-    private boolean hasNewResult;
-    private boolean hasSkipped;
-    private boolean isStalled;
-    private boolean isHandingOver;
+    /** When the machine was last found to have slept, and for how long in all. */
+    private double sleptAt = -NEVER;
+    private double slept;
 
     private record Write(Action action, double sentAt) {
     }
 
     Protocol(Terms terms) {
         this.terms = terms;
-        this.order = new ArrayList<>(terms.order());
     }
 
-    /** The event calls one of the methods from {@link #start} to {@link #tick}. */
-    List<Action> handle(double time, Consumer<Protocol> event) {
+    /** The event calls one of the methods that have a trace's event as their name. */
+    List<Action> handle(double time, Runnable event) {
         now = time;
         actions = new ArrayList<>();
         wakeAt = NEVER;
-        event.accept(this);
-        while (!mustWait() && (!steps.isEmpty() && giveNext() || writeNext())) {
-            wakeAt = NEVER;
-        }
-        wakeAt = Math.min(Math.min(wakeAt, nextRenewal().renewAt), mustWait() ? NEVER : heldUntil);
+        event.run();
+        advance();
+        wakeAt = Math.min(wakeAt, nextRenewal().renewAt);
         return actions;
+    }
+
+    /** Bounds a receipt's transactions under one grant, and how often one call settles its key from the table. */
+    static boolean mayTryAgain(int tries) {
+        return tries < MAX_RECEIPT_TRIES;
+    }
+
+    /** Whether enough of the lease is left to start or commit an effect. */
+    boolean isLive(double time, String id) {
+        return id.equals(CALL) && terms.hasResult() || find(id) != null && find(id).isLive(time);
+    }
+
+    boolean isRunning(String id) {
+        return !isClosed && find(id) != null && find(id).is(Phase.RUNNING);
     }
 
     void start(double sentAt, long lease) {
         if (!terms.hasResult()) {
-            call.extend(sentAt, lease);
+            extend(call, sentAt, lease);
         }
-        if (terms.hasResult() || now < call.lastStartAt) {
-            run(call);
-        } else {
-            renewLate(call);
-        }
-    }
-
-    /** A step is beside if it comes from another thread than the function's, and enclosed if from inside a step. */
-    void begin(String id, Kind kind, boolean isOptional, boolean isBeside, boolean isEnclosed) {
-        boolean isInside = isEnclosed && kind != Kind.LINK;
-        if (isClosed || isInside || !begun.add(id)) {
-            if (!isClosed) {
-                fail(Cause.MISUSE, id);
-            }
-            actions.add(new Action(Type.REJECT, id, isClosed ? "closed" : isInside ? "inside" : "repeated"));
-            return;
-        }
-        isParallel |= !isEnclosed && (isBeside || !steps.isEmpty());
-        hasLeftSteps |= end != null;
-        StepState step = new StepState(id, kind, isOptional, isEnclosed);
-        steps.put(id, step);
-        movedAt = now;
-        if (terms.hasLostRace(step)) {
-            step.phase = Phase.BLOCKED;
-            step.retryAt = now + PARALLEL_ORDER_WAIT;
-        } else if (step.isRead && terms.isFirst() && reads.size() < MAX_READS && now < call.lastStartAt
-                && failure == null && !isHandingOver) {
-            run(step);
-        }
-    }
-
-    /** A result can wait if it is small enough to travel with the next write, and proves nothing about a restore. */
-    void ended(String id, Ending ending, boolean canWait) {
-        StepState step = steps.get(id);
-        movedAt = now;
-        step.ending = ending;
-        step.phase = step.hasLease ? Phase.ENDED : Phase.QUEUED;
-        if (ending == Ending.NO_EFFECT || ending == Ending.ERROR) {
-            if (!step.isOptional) {
-                fail(Cause.ERROR, id);
-            }
-        } else if (ending == Ending.LATER) {
-            postpone(step);
-        } else if (canWait && terms.isFirst() && steps.size() == 1 && failure == null) {
-            if (!step.hasLease && reads.size() < MAX_READS) {
-                reads.add(id);
-                makeReady(step);
-            } else if (now < step.lastStartAt) {
-                held = id;
-                heldUntil = now + HOLD;
-                makeReady(step);
-            }
-        }
-    }
-
-    /** A step's check has run in place of its function. The grant says whether a "no" counts by now. */
-    void checked(String id, Finding finding, boolean isSettled, boolean maySend) {
-        StepState step = steps.get(id);
-        if (maySend && (finding == Finding.NOT_FOUND || finding == Finding.UNDECIDED) && now < step.lastStartAt) {
-            run(step);
-            return;
-        }
-        step.isChecked = true;
-        ended(id, finding.ending(isSettled, maySend), false);
-    }
-
-    /** A refusal has made a read pointless. If it waits, it is recorded as declined, so no replay resumes it. */
-    void abandoned(String id) {
-        StepState step = steps.get(id);
-        if (step != null && step.isRead && step.ending == Ending.LATER && failure == null) {
-            step.ending = Ending.REFUSAL;
-            step.phase = step.is(Phase.WAITING) ? Phase.ENDED : step.phase;
-            movedAt = now;
-        }
+        open();
     }
 
     /** {@code millis} is the length of a lease, or how long the store says to wait. */
     void answered(String id, Answer answer, long millis) {
         Write sent = writes.remove(id);
-        Action write = sent.action();
-        StepState step = find(id);
-        boolean asksForLease = write.is("claim") || write.is("renew");
-        if (step != null && step.is(Phase.CLAIMING)) {
-            step.phase = Phase.QUEUED;
+        if (find(id) != null && answer == Answer.OK && sent.action().asksForLease()) {
+            extend(find(id), sent.sentAt(), millis);
         }
-        if (step != null && answer == Answer.OK && asksForLease) {
-            step.extend(sent.sentAt(), millis);
-        }
-        movedAt = answer == Answer.IN_PROGRESS ? movedAt : now;
-        if (write.after() != null && answer == Answer.REFUSED) {
-            mustFlush = true; // Either part may be at fault, so each goes alone.
-            return;
-        }
-        boolean isFlush = id.equals(held);
-        if (held != null && (write.after() != null || isFlush)) {
-            if (answer == Answer.LOST) {
-                actions.add(new Action(Type.QUEUE, held, "complete"));
-            }
-            held = null;
-            heldUntil = NEVER;
-            mustFlush = false;
-        }
-        if (isFlush || step == null) {
-            if (answer != Answer.OK) {
-                fail(Cause.STORE, id);
-            }
-        } else if (step == call) {
-            callAnswered(write, answer);
-        } else if (asksForLease) {
-            claimAnswered(step, write, answer, millis);
-        } else {
-            reportAnswered(step, write, answer);
-        }
+        take(sent.action(), answer, millis);
     }
 
     void renewed(String id, Answer answer, double sentAt, long lease) {
         StepState step = find(id);
         if (step != null && step.is(Phase.RUNNING, Phase.WAITING, Phase.ENDED)) {
             switch (answer) {
-                case OK -> step.extend(sentAt, lease);
+                case OK -> extend(step, sentAt, lease);
                 case LOST -> step.renewAt = now + MIN_PAUSE;
-                default -> step.lastStartAt = -NEVER;
+                default -> step.end();
             }
         }
     }
 
-    /** The function has stopped waiting for a step. If that was running, it has been interrupted. */
-    void cancelled(String id) {
-        StepState step = steps.get(id);
-        if (step == null) {
-            fail(Cause.CANCELLED, id);
-            return;
-        }
-        // Every attempt reacts to a result in the same way. It may not do so to a timer.
-        String reactsTo = step.isAbandoned ? null : given;
-        step.isAbandoned = true;
-        if (reactsTo != null && step.isRead) {
-            if (step.is(Phase.RUNNING) && step.hasLease) {
-                run(step); // The store wants a result for each step that it has granted.
-            } else if (terms.isFirst() && step.is(Phase.RUNNING, Phase.QUEUED)
-                    || step.is(Phase.BLOCKED) && terms.hasLostRace(step)) {
-                drop(step, "nothing");
-            } else {
-                abandoned(id);
-            }
-        } else if ("refusal".equals(reactsTo) && step.is(Phase.QUEUED, Phase.BLOCKED, Phase.DECLINED)) {
-            drop(step, "nothing");
-        } else {
-            fail(Cause.CANCELLED, id);
-            if (step.is(Phase.RUNNING)) {
-                ended(id, Ending.ERROR, false);
-            }
-        }
-    }
-
-    /** An error that must end the attempt even if the function catches it, such as a result that cannot be read. */
-    void failed() {
-        if (!isClosed) {
-            fail(Cause.ERROR, CALL);
-        }
-    }
-
-    void returned(End how) {
-        end = how;
-        hasLeftSteps = !steps.isEmpty();
-        if (how == End.INTERRUPTED) {
-            fail(Cause.CANCELLED, CALL);
-        } else {
-            settle();
-        }
-    }
-
-    void settled() {
-        isSettling = false;
-        given = null;
-    }
-
-    void handOver() {
-        isHandingOver = true;
+    /** The wall clock has gained this much, so the machine may have been suspended while the store counted on. */
+    void slept(double millis) {
+        sleptAt = now;
+        slept += millis;
+        call.shorten(now, millis);
+        steps.values().forEach(step -> step.shorten(now, millis));
     }
 
     void tick() {
         StepState step = nextRenewal();
-        if (held != null && now >= heldUntil && !mustWait()) {
-            send(Action.send(held, "complete", null));
-        } else if (step.renewAt <= now) {
+        if (step.renewAt <= now) {
             step.renewAt = NEVER;
             actions.add(new Action(Type.RENEW, step.id, ""));
         }
     }
 
-    private void claimAnswered(StepState step, Action write, Answer answer, long millis) {
-        if (answer == Answer.IN_PROGRESS) {
-            step.giveUpAt = Math.min(step.giveUpAt, now + terms.patience());
-            step.phase = step.isOvertaken ? Phase.QUEUED : Phase.BLOCKED;
-            step.retryAt = Math.min(now + Math.max(millis, MIN_PAUSE), step.giveUpAt);
-            if (now >= step.giveUpAt) {
-                fail(Cause.STORE, step.id);
-            }
-            return;
-        }
-        for (StepState other : steps.values()) {
-            other.isOvertaken = true;
-            other.phase = other.is(Phase.BLOCKED) && !terms.hasLostRace(other) ? Phase.QUEUED : other.phase;
-        }
-        boolean isGranted = answer == Answer.OK;
-        if (isGranted) {
-            reads.removeAll(write.reads());
-        }
-        if (isGranted && step.ending != null) {
-            step.phase = step.ending == Ending.LATER ? Phase.WAITING : Phase.ENDED;
-        } else if (isGranted && now < step.lastStartAt) {
-            run(step);
-        } else if (step.is(Phase.LATE)) {
-            step.phase = Phase.ENDED;
-            step.ending = Ending.NO_EFFECT;
-            fail(Cause.LEASE, step.id);
-        } else if (isGranted) {
-            renewLate(step);
-        } else if (answer == Answer.RESULT || answer == Answer.REFUSAL) {
-            // Somebody else has recorded it during this attempt, so only the next one knows its place.
-            boolean isPlaced = terms.isRecorded(step) || step.isEnclosed || terms.hasResult();
-            if (!isPlaced && isParallel && hasNewResult) {
-                fail(Cause.ORDER, step.id);
-            } else {
-                step.ending = answer == Answer.RESULT ? Ending.RESULT : Ending.REFUSAL;
-                makeReady(step);
-            }
-        } else if (answer == Answer.HELD && step.isOptional) {
-            makeReady(step);
-        } else {
-            fail(Cause.STORE, step.id);
-        }
+    /** Follows {@link #start}. */
+    abstract void open();
+
+    /** Follows {@link #answered}. */
+    abstract void take(Action write, Answer answer, long millis);
+
+    /** Follows every event. */
+    void advance() {
     }
 
-    private void reportAnswered(StepState step, Action write, Answer answer) {
-        if (answer == Answer.LOST) {
-            actions.add(write.queued());
-        }
-        if (answer == Answer.OK && step.ending == Ending.ABSENT) {
-            steps.put(step.id, new StepState(step.id, step.kind, step.isOptional, false));
-            steps.get(step.id).isAbandoned = step.isAbandoned;
-        } else if (write.is("complete") ? answer == Answer.OK : step.isOptional && answer != Answer.LOST) {
-            makeReady(step);
-        } else {
-            step.rest(Phase.FAILED);
-            if (answer != Answer.OK) {
-                fail(Cause.STORE, step.id);
-            }
-        }
+    boolean isWriting() {
+        return !writes.isEmpty();
     }
 
-    private void callAnswered(Action write, Answer answer) {
-        if (write.is("renew") && now < call.lastStartAt) {
-            run(call);
-        } else if (write.is("renew")) {
-            fail(Cause.LEASE, CALL); // A worker takes over when the lease ends.
-            finish("unknown");
-        } else if (write.is("suspend")) {
-            if (answer == Answer.LOST) {
-                // The caller is told that the call is pending, so this must not free the key.
-                actions.add(Action.send(CALL, "suspend", "keep").queued());
-            }
-            finish(answer == Answer.OK ? "pending" : answer == Answer.FREED ? "freed" : "unknown");
-        } else if (answer == Answer.OK) {
-            finish("result");
-        } else {
-            fail(Cause.STORE, CALL);
-            if (answer == Answer.LOST) {
-                actions.add(write.queued());
-                finish("unknown");
-            }
-        }
+    boolean send(Action write) {
+        writes.put(write.step(), new Write(write, now));
+        return actions.add(write);
     }
 
-    /** Decides what the function gets next. Returns whether anything has changed. */
-    private boolean giveNext() {
-        List<StepState> done = new ArrayList<>();
-        List<StepState> waiting = new ArrayList<>();
-        for (StepState step : steps.values()) {
-            if (failure != null && step.is(Phase.QUEUED, Phase.BLOCKED, Phase.WAITING)) {
-                step.phase = step.is(Phase.WAITING) ? Phase.ENDED : Phase.FAILED;
-            }
-            if (step.is(Phase.WAITING)) {
-                waiting.add(step);
-            } else if (step.is(Phase.READY, Phase.DECLINED, Phase.FAILED)) {
-                if (step.isEnclosed || failure != null && step.isAbandoned) {
-                    return give(step, step.is(Phase.FAILED));
-                }
-                done.add(step);
-            }
-        }
-        isBarred &= !waiting.isEmpty();
-        if (done.isEmpty() && waiting.isEmpty()) {
-            return false;
-        }
-        if (hasSkipped) {
-            // The others keep their order, and may still be reached.
-            order.stream().filter(steps::containsKey).findFirst()
-                    .ifPresent(reached -> order.add(0, order.remove(order.indexOf(reached))));
-        }
-        StepState first = order.isEmpty() ? null : steps.get(order.get(0));
-        if (first != null && first.is(Phase.READY)) {
-            if (first.ending != Ending.REFUSAL || first.isOptional) {
-                return give(first, false);
-            }
-            first.phase = Phase.DECLINED;
-            steps.put(first.id, steps.remove(order.remove(0))); // Refusals keep their order among themselves.
-            settle();
-            return true;
-        }
-        StepState last = done.stream().filter(one -> one.is(Phase.DECLINED)).findFirst()
-                .orElse(failure == null || done.isEmpty() ? null : done.get(0));
-        if (last != null || failure != null || !waiting.isEmpty() && (first != null || done.isEmpty())) {
-            return giveLast(last, waiting, first);
-        }
-        if (first != null || hasSkipped || !hasWaited(isParallel ? PARALLEL_ORDER_WAIT : ORDER_WAIT)) {
-            return false;
-        }
-        hasSkipped = true; // The store decides whether the call has diverged.
-        return true;
+    void run(StepState step) {
+        step.phase = Phase.RUNNING;
+        actions.add(new Action(Type.RUN, step.id, ""));
     }
 
-    /** Once no other step can go on, gives a step's refusal or error, or ends the attempt for those that wait. */
-    private boolean giveLast(StepState step, List<StepState> waiting, StepState first) {
-        boolean isBusy = first != null && first.is(Phase.BLOCKED) || steps.values().stream().anyMatch(
-                one -> one.is(Phase.CLAIMING, Phase.RUNNING, Phase.ENDED) || one.is(Phase.QUEUED) && !isBarred);
-        if (!isStalled && !hasWaited(isBusy ? STALL : isParallel ? GRACE : 0)) {
-            return false;
-        }
-        isStalled |= isBusy;
-        if (step == null || waiting.stream().anyMatch(one -> isBusy || !one.isRead)) {
-            fail(Cause.LATER, waiting.get(0).id);
-            return true;
-        }
-        if (isBusy) {
-            fail(Cause.STALLED, step.id); // No undo can start now.
-        }
-        isBarred = !waiting.isEmpty();
-        return give(step, !step.is(Phase.DECLINED));
-    }
-
-    private void postpone(StepState step) {
-        if (step.isEnclosed) {
-            fail(Cause.LATER, step.id); // The enclosing step cannot end before it has this error.
-        } else if (step.isAbandoned) {
-            abandoned(step.id);
-        } else if (step.hasLease && !step.isOptional) {
-            step.phase = Phase.WAITING;
-        }
-    }
-
-    private void makeReady(StepState step) {
-        step.rest(Phase.READY);
-        if (!step.isEnclosed && !order.contains(step.id)) {
-            order.add(step.id);
-            hasNewResult |= !terms.isRecorded(step);
-        }
-    }
-
-    private boolean give(StepState step, boolean isError) {
-        String what = isError ? "error" : step.isOptional ? "nothing" : step.ending.name().toLowerCase(Locale.ROOT);
-        drop(step, what);
-        if (isParallel && terms.settles()) {
-            given = what;
-            settle();
-        }
-        return true;
-    }
-
-    private void drop(StepState step, String what) {
-        steps.remove(step.id);
-        order.remove(step.id);
-        movedAt = now;
-        actions.add(new Action(Type.GIVE, step.id, what));
-    }
-
-    /** Reports come first, then replays, and then new steps. Returns whether anything has changed. */
-    private boolean writeNext() {
-        if (mustFlush && held != null) {
-            return send(Action.send(held, "complete", null));
-        }
-        List<StepState> queued = new ArrayList<>();
-        for (StepState step : steps.values()) {
-            if (step.is(Phase.ENDED)) {
-                return send(step.report());
-            }
-            step.phase = step.is(Phase.BLOCKED) && hasCome(step.retryAt) ? Phase.QUEUED : step.phase;
-            if (step.is(Phase.QUEUED) && !isBarred) {
-                if (isHandingOver && !step.isEnclosed && step.ending == null) {
-                    fail(Cause.HAND_OVER, step.id);
-                    return true;
-                }
-                queued.add(step);
-            }
-        }
-        if (queued.isEmpty()) {
-            return end != null && call.is(Phase.RUNNING) && close();
-        }
-        List<StepState> next = held != null || !reads.isEmpty() ? queued.subList(0, 1) : queued;
-        List<StepState> replays = next.stream().filter(terms::isRecorded).toList();
-        for (StepState step : replays.isEmpty() ? next : replays) {
-            step.phase = Phase.CLAIMING;
-            step.isOvertaken = false;
-            send(new Action(Type.SEND, step.id, "claim", held, List.copyOf(reads), null));
-        }
-        return true;
-    }
-
-    private boolean close() {
-        if (end != End.INTERRUPTED && !isClosed && (!steps.isEmpty() || hasLeftSteps && !hasWaited(GRACE))) {
-            return false;
-        }
-        isClosed = true;
-        if (end != End.RESULT) {
-            fail(Cause.ERROR, CALL);
-        }
-        if (terms.hasResult()) {
-            finish(failure == null ? "result" : "pending");
-        } else if (failure == null) {
-            send(new Action(Type.SEND, CALL, "complete", held, List.copyOf(reads), null));
-        } else if (held != null) {
-            mustFlush = true;
-        } else {
-            send(Action.send(CALL, "suspend", failure.ending(end)));
-        }
-        return true;
-    }
-
-    private void finish(String what) {
+    void finish(String what) {
         isClosed = true;
         call.rest(Phase.READY);
         actions.add(new Action(Type.GIVE, CALL, what));
     }
 
-    private StepState find(String id) {
+    StepState find(String id) {
         return id.equals(CALL) ? call : steps.get(id);
     }
 
@@ -546,48 +153,9 @@ final class Protocol {
         return steps.values().stream().reduce(call, (first, one) -> one.renewAt < first.renewAt ? one : first);
     }
 
-    private boolean mustWait() {
-        return isSettling || !writes.isEmpty();
-    }
-
-    private boolean send(Action write) {
-        writes.put(write.step(), new Write(write, now));
-        return actions.add(write);
-    }
-
-    private void renewLate(StepState step) {
-        step.rest(Phase.LATE);
-        send(Action.send(step.id, "renew", null));
-    }
-
-    private void run(StepState step) {
-        step.phase = Phase.RUNNING;
-        actions.add(new Action(Type.RUN, step.id, ""));
-    }
-
-    private void settle() {
-        if (terms.settles()) {
-            isSettling = true;
-            actions.add(new Action(Type.SETTLE, CALL, ""));
-        }
-    }
-
-    /** A step's failure replaces a wait, because the call must then be tried again soon. */
-    private void fail(Cause cause, String id) {
-        boolean isOfStep = (cause == Cause.ERROR || cause == Cause.STORE) && !id.equals(CALL);
-        if (failure == null || failure == Cause.LATER && isOfStep) {
-            failure = cause;
-            failedStep = id;
-        }
-    }
-
-    /** Whether nothing has moved for so long. */
-    private boolean hasWaited(int millis) {
-        return hasCome(movedAt + millis);
-    }
-
-    private boolean hasCome(double time) {
-        wakeAt = now < time ? Math.min(wakeAt, time) : wakeAt;
-        return now >= time;
+    /** A request from before a sleep is older than the monotonic clock says. */
+    private void extend(StepState step, double sentAt, long lease) {
+        step.extend(sentAt >= sleptAt ? sentAt : sentAt - slept, lease);
+        step.renewAt = sentAt >= sleptAt ? step.renewAt : Math.max(step.renewAt, now + MIN_PAUSE);
     }
 }

@@ -9,13 +9,11 @@ import java.sql.Connection;
 import java.sql.SQLException;
 import java.time.Duration;
 import java.util.List;
-import java.util.Optional;
 import java.util.function.BooleanSupplier;
 import java.util.function.Function;
 
-/** Runs the handler of a granted claim between the lock on its receipt and the commit. */
+/** The receipt routine, with or without steps: it runs a handler between the lock on its receipt and the commit. */
 final class ReceiptOwner {
-    private static final int MAX_ATTEMPTS = 5;
     private static final Duration RETRY_DELAY = Duration.ofSeconds(1);
 
     private final JdbcReceipts receipts;
@@ -25,6 +23,8 @@ final class ReceiptOwner {
     /** The digests of the claim's record, if they may differ from its own and have been read. */
     private List<String> recorded = List.of();
     private int isolation;
+    /** A commit without an answer, until the locked row has shown what became of it. */
+    private CommitUnknown doubt;
 
     /** {@code confirmOwnership} throws if the lease may have been taken over. */
     ReceiptOwner(JdbcReceipts receipts, Grant claim, String fingerprint, Runnable confirmOwnership) {
@@ -48,28 +48,34 @@ final class ReceiptOwner {
     record Written<T>(Outcome outcome, T value, boolean earlier, RuntimeException hookError) {
     }
 
-    /** Runs the handler in a separate transaction. The caller reports to the store. */
+    /**
+     * Runs the handler in a transaction of its own, and again after a conflict. After a commit without an answer, the
+     * next try finds its receipt, or else runs the handler again. The caller reports to the store.
+     */
     <T> Written<T> commitAlone(Function<T, Outcome> encode, JdbcReceipts.TransactionHandler<T> handler)
             throws SQLException {
         // A rollback detaches the entities that were loaded earlier, so changes to them would be lost.
         List<JpaSession> sessions = JpaSession.all();
         boolean hasEntities = sessions.stream().anyMatch(JpaSession::hasEntities);
         BooleanSupplier isUnchanged = OptionalLibraries.HIBERNATE ? CapturedEntities.watch(handler) : () -> true;
-        Written<T> written = null;
-        for (int attempt = 1; written == null; attempt++) {
+        for (int tries = 1; ; tries++) {
             int level = isolation;
             try {
-                written = transactOrRefuse(encode, handler);
-            } catch (CommitUnknown e) {
-                throw e;
+                return transactOrRefuse(encode, handler);
             } catch (SQLException | RuntimeException e) {
-                boolean repeats = isolation > level ? !hasEntities : Conflicts.isConflict(e) && sessions.isEmpty();
-                if (attempt == MAX_ATTEMPTS || !repeats || !isUnchanged.getAsBoolean()) {
+                doubt = e instanceof CommitUnknown unknown ? unknown : doubt;
+                boolean repeats =
+                        e == doubt || isolation > level ? !hasEntities : Conflicts.isConflict(e) && sessions.isEmpty();
+                if (repeats && Protocol.mayTryAgain(tries) && isUnchanged.getAsBoolean()) {
+                    continue;
+                }
+                if (doubt == null || doubt == e) {
                     throw e;
                 }
+                doubt.addSuppressed(e);
+                throw doubt;
             }
         }
-        return written;
     }
 
     /** A refusal gets a second transaction, because JPA would still flush the step's entities after a savepoint. */
@@ -88,6 +94,7 @@ final class ReceiptOwner {
     private <T> Written<T> transact(Function<T, Outcome> encode, JdbcReceipts.TransactionHandler<T> handler)
             throws SQLException {
         try (OpenReceipt receipt = open()) {
+            doubt = null;
             if (receipt.earlier != null) {
                 return new Written<>(receipt.earlier, null, true, null);
             }
@@ -95,7 +102,7 @@ final class ReceiptOwner {
             // A flush gives entities their generated values.
             receipt.transaction.flush();
             Outcome outcome = encode.apply(value);
-            return new Written<>(outcome, value, false, receipt.commitAndRunHooks(outcome));
+            return new Written<>(outcome, value, false, receipt.commit(outcome));
         }
     }
 
@@ -178,9 +185,11 @@ final class ReceiptOwner {
         throw doubt;
     }
 
-    final class OpenReceipt implements MiddlewareSupport.Receipt {
+    /** A transaction in which the receipt is locked. Closing it without a commit rolls back. */
+    final class OpenReceipt implements AutoCloseable {
         private final Transaction transaction;
-        private final Outcome earlier;
+        /** The outcome that an earlier transaction has committed, or null. */
+        final Outcome earlier;
         private final Runnable endWatch;
         private final ReceiptScope scope;
         private boolean hasSentCommit;
@@ -195,21 +204,8 @@ final class ReceiptOwner {
             }
         }
 
-        @Override
-        public Optional<Outcome> earlier() {
-            return Optional.ofNullable(earlier);
-        }
-
-        @Override
-        public void commit(Outcome outcome) throws SQLException {
-            RuntimeException hookError = commitAndRunHooks(outcome);
-            if (hookError != null) {
-                throw hookError;
-            }
-        }
-
         /** Returns what a hook has thrown after the commit, or null. */
-        private RuntimeException commitAndRunHooks(Outcome outcome) throws SQLException {
+        RuntimeException commit(Outcome outcome) throws SQLException {
             scope.requireNoRestart();
             scope.end();
             RuntimeException hookError = null;

@@ -1,8 +1,10 @@
 package dev.semel;
 
 import com.fasterxml.jackson.databind.JavaType;
+import dev.semel.exception.IndeterminateException;
 import java.sql.Connection;
 import java.sql.SQLException;
+import java.time.Duration;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Function;
 
@@ -10,17 +12,15 @@ import java.util.function.Function;
 final class ReceiptRun {
     private final JdbcReceipts receipts;
     private final Claim claim;
-    private final ReceiptOwner owner;
+    final ReceiptOwner owner;
 
+    /** A null fingerprint is the claim's own. */
     ReceiptRun(JdbcReceipts receipts, Claim claim, String fingerprint) {
         this.receipts = receipts;
         this.claim = claim;
-        this.owner = new ReceiptOwner(receipts, claim, fingerprint, claim::confirmOwnership);
+        this.owner = new ReceiptOwner(receipts, claim.grant,
+                fingerprint == null ? claim.grant.fingerprint() : fingerprint, claim::confirmLease);
         claim.useReceipt();
-    }
-
-    MiddlewareSupport.Receipt open() throws SQLException {
-        return owner.open();
     }
 
     /** Reports a failure, and leaves the completion to the caller. */
@@ -30,7 +30,9 @@ final class ReceiptRun {
             return owner.commitAlone(encode, handler);
         } catch (ReceiptOwner.CommitUnknown e) {
             claim.suspendEnded(e.getMessage());
-            throw e;
+            IndeterminateException doubt = new IndeterminateException(e.getMessage(), Duration.ZERO, false);
+            doubt.addSuppressed(e);
+            throw doubt;
         } catch (SQLException | RuntimeException e) {
             String evidence = Throwables.provesNoEffect(e) ? Throwables.unwrap(e).getMessage() : e.getClass().getName();
             Background.bestEffort(() -> claim.release("the transaction rolled back: " + evidence));
@@ -71,7 +73,7 @@ final class ReceiptRun {
                 endWatch.run();
             }
             Outcome outcome = receipts.codec().encode(value, type);
-            receipts.table().writeFinal(db, claim, outcome);
+            receipts.table().writeFinal(db, claim.grant, outcome);
             wrote.set(true);
             return new ReceiptOwner.Written<>(outcome, value, false, null);
         } catch (SQLException | RuntimeException | Error e) {
@@ -101,7 +103,7 @@ final class ReceiptRun {
                 ReceiptTable.Row row = receipts.table().read(db, claim.downstreamKey());
                 if (row.outcome() != null && owner.isOwn(row)) {
                     JoinedReceipts.returned(claim.id());
-                    claim.hasCommittedReceipt = true;
+                    claim.grant.hasCommittedReceipt = true;
                     claim.complete(row.outcome());
                     return;
                 }

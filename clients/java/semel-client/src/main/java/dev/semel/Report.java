@@ -43,7 +43,7 @@ final class Report {
     }
 
     void emit(String result) {
-        claim.api().telemetry().emit("report", verb, result, createdAt);
+        claim.api.telemetry().emit("report", verb, result, createdAt);
     }
 
     @Override

@@ -71,7 +71,7 @@ final class ReportQueue {
     /** Precedes a claim: sends that key's queued report, and throws while the queue is full. */
     void admit(RecordId id) {
         for (Report report : find(report -> report.claim().isFor(id), MAX_CONCURRENT)) {
-            SemelException error = attempt(report, report.claim().api()::callFailingFast);
+            SemelException error = attempt(report, report.claim().api::callFailingFast);
             if (error != null) {
                 throw error instanceof AbortedException ? error : new UnavailableException(
                         "this key's last report is not recorded yet", Effect.NONE, Duration.ZERO, error);
@@ -83,18 +83,11 @@ final class ReportQueue {
         }
     }
 
-    /** Sends a report on the caller's thread. If this throws, the report is queued or was refused for good. */
-    void send(Report report) {
-        send(report, report.claim().api()::report);
-    }
-
-    void send(Report report, Api.Sender sender) {
+    /** Sends a report on the caller's thread, so that a shutdown names it meanwhile. */
+    void sendNow(Report report, Api.Sender sender) {
         inForeground.add(report);
         try {
             report.send(sender);
-        } catch (SemelException e) {
-            failed(report, e);
-            throw e;
         } finally {
             inForeground.remove(report);
         }
@@ -124,10 +117,6 @@ final class ReportQueue {
 
     private synchronized boolean contains(Report report) {
         return queued.contains(report);
-    }
-
-    boolean hasReportOf(Grant claim) {
-        return !find(report -> report.claim() == claim, 1).isEmpty();
     }
 
     /** When a withdrawal that found no record looks again. All that are queued when a wait starts share it. */
@@ -186,7 +175,7 @@ final class ReportQueue {
         } catch (InterruptedException e) {
             Thread.currentThread().interrupt();
         }
-        owners.keySet().stream().filter(Grant::isOpen)
+        owners.keySet().stream().filter(claim -> inForeground.stream().noneMatch(one -> one.claim() == claim))
                 .forEach(claim -> log.accept("Semel: a handler is still running at shutdown: " + claim.describe()));
         Stream.concat(inForeground.stream(), all().stream())
                 .forEach(report -> log.accept("Semel: a report is not recorded at shutdown: " + report));
@@ -219,7 +208,7 @@ final class ReportQueue {
     /** Returns whether any report left the queue. */
     private boolean sendAll(List<Report> reports, Executor senders) {
         List<CompletableFuture<Boolean>> results = reports.stream().map(report -> CompletableFuture
-                .supplyAsync(() -> attempt(report, report.claim().api()::once) == null, senders)
+                .supplyAsync(() -> attempt(report, report.claim().api::once) == null, senders)
                 .exceptionally(error -> {
                     Log.warn("Could not send a report: " + report + ". " + error);
                     return false;

@@ -16,10 +16,10 @@ import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.Set;
-import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.Consumer;
 import java.util.function.Function;
+import java.util.function.LongSupplier;
 import java.util.function.Supplier;
 
 /**
@@ -35,8 +35,6 @@ import java.util.function.Supplier;
  * }</pre>
  */
 public final class SemelClient implements AutoCloseable {
-    private static final long POLL_NANOS = 250_000_000;
-
     private final ClusterPin pin;
     private final ReportQueue reports;
     private final boolean failureDetails;
@@ -50,6 +48,8 @@ public final class SemelClient implements AutoCloseable {
     volatile boolean hasUnjoinedDataSources;
     /** Null without a context hook. */
     volatile CallContext<?> context;
+    /** Tests let the machine sleep by replacing this. */
+    volatile LongSupplier wallMillis = System::currentTimeMillis;
     private volatile boolean closed;
     private volatile Supplier<List<?>> transactionManagers = List::of;
     private volatile Function<Object, String> userIds = user -> null;
@@ -116,7 +116,7 @@ public final class SemelClient implements AutoCloseable {
      * always close the claim. Throws as {@code runOnce} does if the key is neither free nor replayable.
      */
     public ClaimResult claim(RunRequest request) {
-        return ask(prepare(request), request.maxWait()).result();
+        return resultOf(ask(prepare(request), request.maxWait()));
     }
 
     /** Tells what has become of a key, without running it. */
@@ -166,58 +166,12 @@ public final class SemelClient implements AutoCloseable {
     }
 
     ClaimAnswer ask(ObjectNode body, Duration maxWait) {
-        return ask(api.forRun(body.at("/record/operation").asText(), Map.of()), body, maxWait);
+        return ClaimAnswer.await(this, api.forRun(body.at("/record/operation").asText(), Map.of()), body, maxWait);
     }
 
-    /** A granted claim emits the run's event when it ends. */
-    ClaimAnswer ask(Api run, ObjectNode body, Duration maxWait) {
-        try {
-            reports.admit(RecordId.fromJson(body.get("record")));
-            ClaimAnswer first = awaitAnswer(run, body, maxWait);
-            ClaimAnswer answer = askAgain(body, first.json(), () -> awaitAnswer(run, body, maxWait)).orElse(first);
-            if (answer.granted() == null) {
-                String kind = Wire.text(answer.json(), "answer");
-                run.telemetry().endRun(kind.equals("completed") ? "replayed" : kind);
-            }
-            return answer;
-        } catch (SemelException e) {
-            run.telemetry().endRun(e.code());
-            throw e;
-        }
-    }
-
-    /** A conflict may be with a record from before the payload's class gained a field. */
-    static <T> Optional<T> askAgain(ObjectNode body, JsonNode answer, Supplier<T> claim) {
-        boolean mayMatch = answer.path("answer").asText().equals("conflict") && EmptyFields.listAsFormer(body);
-        return mayMatch ? Optional.of(claim.get()) : Optional.empty();
-    }
-
-    private ClaimAnswer awaitAnswer(Api run, ObjectNode body, Duration maxWait) {
-        long waitUntil = System.nanoTime() + maxWait.toNanos();
-        AtomicBoolean inDoubt = new AtomicBoolean();
-        while (true) {
-            long sentAt = System.nanoTime();
-            JsonNode answer;
-            try {
-                answer = run.claim(body, waitUntil, inDoubt);
-            } catch (SemelException e) {
-                if (inDoubt.get()) {
-                    reports.add(new Withdrawal(this, body).report(run));
-                }
-                throw e;
-            }
-            String kind = Wire.text(answer, "answer");
-            if (kind.equals("new")) {
-                Claim claim = granted(run, body, answer, sentAt).startRenewing();
-                return new ClaimAnswer(answer, claim.id(), claim);
-            }
-            long left = waitUntil - System.nanoTime();
-            if (!kind.equals("in_progress") || left <= 0) {
-                return new ClaimAnswer(answer, Grant.answering(body, answer), null);
-            }
-            // The server's policy cut the wait short.
-            Api.sleep(Math.min(left, POLL_NANOS));
-        }
+    /** Throws unless the key is free or replayable. */
+    ClaimResult resultOf(ClaimAnswer answer) {
+        return answer.is("new") ? new Claim(this, answer) : Replay.fromAnswer(answer.json());
     }
 
     /** Accepts this cluster after a {@code cluster_changed} error, once you know that it is the intended restore. */
@@ -277,14 +231,6 @@ public final class SemelClient implements AutoCloseable {
     ObjectNode prepare(RunRequest request) {
         requireOpen();
         return request.toClaim(tenant, service, codec);
-    }
-
-    Claim granted(JsonNode body, JsonNode answer, long sentAt) {
-        return granted(api, body, answer, sentAt);
-    }
-
-    private Claim granted(Api run, JsonNode body, JsonNode answer, long sentAt) {
-        return new Claim(this, run, body, answer, sentAt);
     }
 
     /** An exception's message may quote the request. */
@@ -373,6 +319,10 @@ public final class SemelClient implements AutoCloseable {
 
     ValueCodec codec() {
         return codec;
+    }
+
+    Clock newClock() {
+        return new Clock(wallMillis);
     }
 
     Background background() {

@@ -1,10 +1,7 @@
 package dev.semel;
 
 /** What {@link Protocol} knows of one step, or of the call itself. Times are in milliseconds. */
-final class StepState {
-    static final double NEVER = Double.POSITIVE_INFINITY;
-    static final int MIN_PAUSE = 30;
-
+final class StepState extends Lease {
     final String id;
     final Kind kind;
     final boolean isOptional;
@@ -18,9 +15,6 @@ final class StepState {
     boolean isOvertaken;
     /** Whether its check has ended it, so that nothing was sent. */
     boolean isChecked;
-    boolean hasLease;
-    double lastStartAt = -NEVER;
-    double renewAt = NEVER;
     double retryAt = NEVER;
     double giveUpAt = NEVER;
 
@@ -57,6 +51,9 @@ final class StepState {
 
     /** How the function has ended. A refusal is a RESULT here, and CODE is an error that this code will always have. */
     enum End { RESULT, ERROR, CODE, INTERRUPTED }
+
+    /** How an attempt without steps ends. The first three are its owner's own word, and the others are the SDK's. */
+    enum PlainEnd { RESULT, NO_EFFECT, UNKNOWN, ERROR, UNSTARTED }
 
     /** Why an attempt can start no further step. */
     enum Cause {
@@ -107,13 +104,6 @@ final class StepState {
     void rest(Phase next) {
         phase = next;
         renewAt = NEVER;
-    }
-
-    /** Counting from before the request was sent makes the lease end earlier here than in the store. */
-    void extend(double sentAt, long lease) {
-        hasLease = lease > 0;
-        lastStartAt = Math.max(lastStartAt, sentAt + lease - lease / 20);
-        renewAt = sentAt + Math.max(lease / 3, MIN_PAUSE);
     }
 
     Action report() {

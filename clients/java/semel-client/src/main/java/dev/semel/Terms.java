@@ -1,15 +1,23 @@
 package dev.semel;
 
 import java.util.List;
+import java.util.Set;
 
 /**
- * What a call's grant tells {@link Protocol}: its {@code order}, {@code takes_reads} and {@code nested}.
+ * What a grant tells {@link Protocol}.
  *
- * @param hasResult only optional steps are left
+ * @param links the inner calls of earlier attempts
+ * @param isFirst the grant has {@code takes_reads}
+ * @param hasResult the attempt does not own the key: only optional steps are left, or a proxy reports for it
  * @param settles the steps share an event loop. Only the shared traces have one.
  * @param patience how many milliseconds a step's claim may wait
  */
-record Terms(List<String> order, boolean isFirst, boolean hasResult, boolean settles, double patience) {
+record Terms(
+        List<String> order, Set<String> links, boolean isFirst, boolean hasResult, boolean settles, double patience) {
+    static Terms withoutSteps(boolean hasResult) {
+        return new Terms(List.of(), Set.of(), false, hasResult, false, 0);
+    }
+
     boolean isRecorded(StepState step) {
         return order.contains(step.id);
     }

@@ -38,7 +38,7 @@ final class Withdrawal {
         // The lease of a staged claim frees its key. The store stages a call by itself.
         if (isRecent || !claim.path("staged").asBoolean() && !claim.has("steps")) {
             findGrant(sender, isRecent).ifPresent(grant ->
-                    new Grant(client.api(), claim, grant).releasing(Grant.NOT_STARTED).send(sender));
+                    sender.send("release", new Grant(client.api(), claim, grant).releaseCommand(Grant.NOT_STARTED)));
         }
     }
 

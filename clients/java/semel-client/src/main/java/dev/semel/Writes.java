@@ -17,15 +17,15 @@ import dev.semel.exception.UnrecordedException;
 import java.time.Duration;
 import java.util.List;
 import java.util.Map;
+import java.util.Optional;
 import java.util.UUID;
 import java.util.function.Consumer;
 import java.util.stream.Stream;
 
 /** Turns the protocol's writes into requests to the store, and the store's answers into the protocol's. */
 final class Writes {
-    /** The answer to the call's suspend, and the reason that this has given. */
+    /** The answer to the call's suspend. */
     volatile JsonNode suspended = MissingNode.getInstance();
-    volatile String reason;
     /** Whether the store has refused the report of a failure because the attempt no longer owns the record. */
     volatile boolean isLost;
 
@@ -52,8 +52,12 @@ final class Writes {
             if (write.is("renew")) {
                 return new Result(Answer.OK, renew(lane));
             }
+            if (write.is("begin")) {
+                lane.api.call("begin", lane.grant.extendCommand());
+                return new Result(Answer.OK, 0);
+            }
             report = report(write);
-            report.send(lane.api::reportUnlessDown);
+            client.reports().sendNow(report, lane.sender);
             boolean isFreed = write.step().equals(CALL) && suspended.path("state").asText().equals("absent");
             return new Result(isFreed ? Answer.FREED : Answer.OK, 0);
         } catch (RuntimeException | Error e) {
@@ -63,6 +67,7 @@ final class Writes {
                 // The protocol sends each part alone.
                 return new Result(Answer.REFUSED, 0);
             }
+            lane.writeError = e;
             if (isRefused && report != null) {
                 client.reports().failed(report, known);
             }
@@ -82,9 +87,7 @@ final class Writes {
 
     /** Returns the length of the new lease. */
     long renew(Lane lane) {
-        Grant grant = lane.grant;
-        long lease = Wire.number(grant.grant, "lease_ms");
-        return Wire.number(lane.api.renew(grant.command().put("lease_ms", lease), lease), "lease_ms");
+        return Wire.number(lane.api.renew(lane.grant.extendCommand(), lane.grant.leaseMillis()), "lease_ms");
     }
 
     Report report(Action write) {
@@ -112,23 +115,21 @@ final class Writes {
 
     private Report failure(Lane lane, Action write, ObjectNode members) {
         Grant grant = lane.grant;
-        ObjectNode command = grant.command().setAll(members);
         Throwable error = lane.error == null ? null : Throwables.unwrap(lane.error);
-        String why = error == null ? "the step was never started" : describe(error);
+        String why = !grant.isStep ? lane.reason : members.has("checked") ? "the step's check has found no effect"
+                : error == null ? "the step was never started" : describe(error);
+        boolean hasEnded = grant.isStep ? error == null || Throwables.hasEnded(lane.error) : lane.hasEnded;
+        ObjectNode command =
+                (write.is("release") ? grant.releaseCommand(why) : grant.suspendCommand(why, hasEnded)).setAll(members);
         if (members.has("checked")) {
-            command.put("evidence", "the step's check has found no effect");
             // It is claimed anew.
             lane.claim.put("attempt_id", UUID.randomUUID().toString());
-        } else if (write.is("release")) {
-            command.put("evidence", Wire.statement(why)).put("fenced", lane.isFenced ? Boolean.TRUE : null);
-        } else {
-            // The call is suspended only after its function and all of its steps have ended.
-            boolean hasEnded = !grant.isStep || error == null || Throwables.hasEnded(lane.error);
-            command.put("reason", Wire.statement(grant.isStep ? why : reason)).put("in_flight", true)
-                    .put("ended", hasEnded ? Boolean.TRUE : null);
+        } else if (write.is("release") && lane.isFenced) {
+            command.put("fenced", true);
         }
         if (!grant.isStep) {
-            grant.labels.addNewTo(command).put("ending", write.ending());
+            grant.labels.addNewTo(command);
+            Optional.ofNullable(write.ending()).ifPresent(ending -> command.put("ending", ending));
         } else if (lane.later != null) {
             command.put("later_ms", millis(lane.later));
         } else if (error instanceof NoEffectException evidence && millis(evidence) > 0) {
@@ -161,18 +162,19 @@ final class Writes {
         ObjectNode body = carrying(lane.claim.deepCopy(), write);
         labels.addNewTo(body.withObject("/step_of"));
         lane.error = lane.later;
-        JsonNode answer = ask(lane, body);
-        if (DurableCalls.is(answer, "new")) {
-            lane.grant = new Grant(lane.api, body, answer);
+        ClaimAnswer claimed = lane.claiming.apply(() -> ClaimAnswer.ask(client, lane.api, body, Duration.ZERO));
+        JsonNode answer = claimed.json();
+        if (claimed.is("new")) {
+            lane.grant = claimed.grant();
             lane.checkTerms = answer.hasNonNull("check") ? answer.get("check") : null;
             labels.noteStored(body.at("/step_of/labels"));
             return new Result(Answer.OK, Wire.number(answer, "lease_ms"));
         }
-        if (DurableCalls.is(answer, "in_progress")) {
+        if (claimed.is("in_progress")) {
             lane.error = new InProgressException(Wire.retryAfter(answer));
             return new Result(Answer.IN_PROGRESS, Wire.retryAfter(answer).toMillis());
         }
-        lane.count(DurableCalls.eventResult(answer));
+        lane.count(claimed.event());
         lane.answer = answer;
         try {
             lane.isReplayed = true;
@@ -185,23 +187,6 @@ final class Writes {
         } catch (ConflictException | ExpiredException e) {
             lane.error = e;
             return new Result(Answer.REFUSED, 0);
-        }
-    }
-
-    /** Claims again after settling a held transaction from its receipt. */
-    private JsonNode ask(Lane lane, ObjectNode body) {
-        for (int tries = 1; ; tries++) {
-            JsonNode answer = new DurableCalls(client).claim(lane.api, body, System.nanoTime());
-            if (lane.receipts == null || !JdbcReceipts.maySettle(answer) || tries == JdbcReceipts.MAX_ATTEMPTS) {
-                return answer;
-            }
-            try {
-                lane.receipts.settle(Grant.answering(body, answer), body.path("service").asText(),
-                        new IndeterminateException(answer.path("reason").asText(), Duration.ZERO));
-            } catch (IndeterminateException e) {
-                Stream.of(e.getSuppressed()).forEach(cause -> Log.warn("Could not settle a step's receipt", cause));
-                return answer;
-            }
         }
     }
 

@@ -264,7 +264,7 @@ public final class ConformanceDriver {
         RunRequest request = request(command);
         if (!command.path("staged").asBoolean(true)) {
             ObjectNode body = client.prepare(request).put("staged", false);
-            return runWithClaim(client.ask(body, Duration.ZERO).result(), handler);
+            return runWithClaim(client.resultOf(client.ask(body, Duration.ZERO)), handler);
         }
         return command.path("on_failure").asText().equals("receipt")
                 ? runWithClaim(client.claim(request), handler)

@@ -141,7 +141,7 @@ class CancelTest {
         List<String> warnings = new CopyOnWriteArrayList<>();
         Logger log = Logger.getLogger("dev.semel.SemelClient");
         log.setFilter(entry -> warnings.add(entry.getMessage()));
-        try (Claim claim = client.granted(body, grant, System.nanoTime())) {
+        try (Claim claim = new Claim(client, new ClaimAnswer(client.api(), body, grant, client.newClock()))) {
             claim.label("order", 7);
         } finally {
             log.setFilter(null);

@@ -50,13 +50,13 @@ final class Fixtures {
     }
 
     /** Takes a claim that nothing renews, like that of a process that crashed or is paused. */
-    static Claim abandon(RunRequest request) {
+    static Grant abandon(RunRequest request) {
         return abandon(CLIENT, request);
     }
 
-    static Claim abandon(SemelClient client, RunRequest request) {
+    static Grant abandon(SemelClient client, RunRequest request) {
         ObjectNode body = client.prepare(request).put("staged", false).put("lease_ms", 100);
-        return client.granted(body, client.api().call("claim", body), System.nanoTime());
+        return new Grant(client.api(), body, client.api().call("claim", body));
     }
 
     static void require(boolean available, String advice) {

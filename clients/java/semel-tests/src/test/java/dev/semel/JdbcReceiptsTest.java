@@ -232,10 +232,10 @@ class JdbcReceiptsTest {
         request.lease(Duration.ofSeconds(2));
         assertThrows(LeaseLostException.class, () -> order(intercepting("setAutoCommit", call -> {
             actAsOwner("suspend", "reason");
-            Lease paused = new Lease(System.nanoTime(), 2000);
+            Clock paused = client.newClock();
             request.lease(Fixtures.PATIENCE);
             order(receipts, "takeover");
-            Fixtures.await(() -> !paused.isLive());
+            Fixtures.await(() -> paused.now() > 2000);
             sql.execute("UPDATE semel_receipts SET touched_at = now() - interval '31 days'");
             assertThat(receipts.cleanUp(Duration.ofDays(30))).isOne();
             return call.proceed();

@@ -12,7 +12,7 @@ class LayersTest {
             AllArguments CanonicalJson Checkpoint DownstreamUuid EmptyFields Fingerprint HiddenState Lease LibraryTypes
             KeyRequest KeyStatus Log MessageKeys OnFailure Outcome OutcomeLabels PayloadWriter RecordId
             RecoveryOptions RunRequest RunResult StateFields UntypedValues ValueCodec ValueComparison Wire exception.*
-            ContextHook Internals Refusals RouteOperations
+            ContextHook Internals Refusals RouteOperations Protocol CallProtocol PlainProtocol Terms StepState Action
             """;
     private static final String TRANSPORT = """
             Api Background ClusterPin ConnectionPool Connections CredentialFiles Endpoints NodeConnection Outage
@@ -21,7 +21,7 @@ class LayersTest {
     private static final String CLAIMS = """
             AmbientConnections AmbientTransaction Claim ClaimAnswer ClaimBatch ClaimResult Handler JoinedReceipts
             OptionalLibraries Replay Report ReportQueue SemelClient SemelClientBuilder ShutdownHook
-            CallContext Grant Throwables Withdrawal
+            CallContext Grant Throwables Withdrawal Attempt Lane Writes Clock
             """;
 
     private final JavaClasses client = new ClassFileImporter()

@@ -9,7 +9,9 @@ import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Locale;
+import java.util.Set;
 import java.util.stream.Collectors;
+import java.util.stream.IntStream;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.DynamicTest;
 import org.junit.jupiter.api.TestFactory;
@@ -35,8 +37,13 @@ class ProtocolTest {
         List<String> grant = List.of(lines.get(1).split(" "));
         List<String> order = grant.stream().filter(word -> word.matches("order=.+"))
                 .flatMap(word -> Stream.of(word.substring("order=".length()).split(","))).toList();
-        Protocol protocol = new Protocol(new Terms(order,
-                grant.contains("is_first"), grant.contains("has_result"), grant.contains("settles"), 15_000));
+        Set<String> links = grant.stream().filter(word -> word.startsWith("links="))
+                .flatMap(word -> IntStream.range(0, Integer.parseInt(word.substring("links=".length()))).boxed())
+                .map(number -> "l" + number).collect(Collectors.toSet());
+        Protocol protocol = grant.contains("is_plain")
+                ? new PlainProtocol(grant.contains("is_staged"), grant.contains("has_result"))
+                : new CallProtocol(new Terms(order, links, grant.contains("is_first"), grant.contains("has_result"),
+                        grant.contains("settles"), 15_000));
         double before = 0;
         for (String line : lines.subList(2, lines.size())) {
             String event = line.split(" -> ")[0];
@@ -47,11 +54,24 @@ class ProtocolTest {
             } else {
                 assertThat(protocol.wakeAt).as(line).isGreaterThan(now);
             }
+            if (words.get(1).matches("live|link|tried")) {
+                assertThat(event + (ask(protocol, now, words) ? " -> yes" : " -> no")).as(lines.get(0)).isEqualTo(line);
+                continue;
+            }
             before = now;
-            String actions = protocol.handle(now, same -> tell(same, words.get(1), words.subList(2, words.size())))
+            String actions = protocol.handle(now, () -> tell(protocol, words.get(1), words.subList(2, words.size())))
                     .stream().map(ProtocolTest::text).collect(Collectors.joining("; "));
             assertThat(actions.isEmpty() ? event : event + " -> " + actions).as(lines.get(0)).isEqualTo(line);
         }
+    }
+
+    private static boolean ask(Protocol protocol, double now, List<String> words) {
+        return switch (words.get(1)) {
+            case "live" -> protocol.isLive(now, words.get(2));
+            case "link" -> ((CallProtocol) protocol).takesLink(
+                    words.get(2), words.size() > 3 ? words.get(3) : null);
+            default -> Protocol.mayTryAgain(Integer.parseInt(words.get(2)));
+        };
     }
 
     private static void tell(Protocol protocol, String event, List<String> words) {
@@ -59,20 +79,30 @@ class ProtocolTest {
         String how = words.size() < 2 ? "" : words.get(1).toUpperCase(Locale.ROOT);
         switch (event) {
             case "start" -> protocol.start(number(words, 0), number(words, 1));
+            case "answered" -> protocol.answered(id, Answer.valueOf(how), number(words, 2));
+            case "renewed" -> protocol.renewed(id, Answer.valueOf(how), number(words, 2), number(words, 3));
+            case "slept" -> protocol.slept(number(words, 0));
+            case "enter" -> ((PlainProtocol) protocol).enter(words.contains("begin"));
+            case "acted" -> ((PlainProtocol) protocol).acted();
+            case "report" -> ((PlainProtocol) protocol).report(StepState.PlainEnd.valueOf(id.toUpperCase(Locale.ROOT)));
+            case "tick" -> protocol.tick();
+            default -> tellCall((CallProtocol) protocol, event, words, id, how);
+        }
+    }
+
+    private static void tellCall(CallProtocol protocol, String event, List<String> words, String id, String how) {
+        switch (event) {
             case "begin" -> protocol.begin(id, StepState.Kind.valueOf(how),
                     words.contains("optional"), words.contains("beside"), words.contains("enclosed"));
             case "ended" -> protocol.ended(id, StepState.Ending.valueOf(how), !words.contains("large"));
             case "checked" -> protocol.checked(
                     id, StepState.Finding.valueOf(how), words.contains("settled"), words.contains("may_send"));
-            case "answered" -> protocol.answered(id, Answer.valueOf(how), number(words, 2));
-            case "renewed" -> protocol.renewed(id, Answer.valueOf(how), number(words, 2), number(words, 3));
             case "cancelled" -> protocol.cancelled(id);
             case "abandoned" -> protocol.abandoned(id);
             case "failed" -> protocol.failed();
             case "returned" -> protocol.returned(StepState.End.valueOf(id.toUpperCase(Locale.ROOT)));
             case "settled" -> protocol.settled();
             case "hand_over" -> protocol.handOver();
-            case "tick" -> protocol.tick();
             default -> throw new IllegalArgumentException("Unknown event: " + event);
         }
     }

@@ -192,13 +192,6 @@ class RecoveryTest {
     }
 
     @Test
-    void aSuspendedMachineCannotTrustItsLease() {
-        Lease lease = new Lease(System.nanoTime(), Duration.ofHours(1).toMillis());
-        assertThat(lease.isLiveByBothClocks(Lease.clockOffsetMillis())).isTrue();
-        assertThat(lease.isLiveByBothClocks(Lease.clockOffsetMillis() - DAY.toMillis())).isFalse();
-    }
-
-    @Test
     void downstreamUuidsMatchTheSharedVectors() throws IOException {
         JsonNode vectors = Wire.parse(Files.readAllBytes(Fixtures.ROOT.resolve("tests/vectors/downstream-uuid.json")));
         assertThat(vectors).isNotEmpty().allSatisfy(vector ->

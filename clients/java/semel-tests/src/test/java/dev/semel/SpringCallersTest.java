@@ -77,7 +77,7 @@ class SpringCallersTest {
         ObjectNode body = Fixtures.client().prepare(Fixtures.request("POST /pay").key(caller.key())
                 .principal(Fingerprint.sha256Hex("ann".getBytes(StandardCharsets.UTF_8))).build());
         body.putArray("fingerprints").addObject().put("scheme", 2).put("digest", RELEASED);
-        return Fixtures.client().ask(body, Duration.ZERO).result();
+        return Fixtures.client().resultOf(Fixtures.client().ask(body, Duration.ZERO));
     }
 
     @Test

@@ -1,5 +1,6 @@
 package dev.semel.integration;
 
+import dev.semel.DurableFunctions;
 import dev.semel.OnFailure;
 import dev.semel.spring.Idempotent;
 import jakarta.persistence.Entity;

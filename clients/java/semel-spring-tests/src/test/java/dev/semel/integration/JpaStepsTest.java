@@ -5,7 +5,6 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import static org.assertj.core.api.Assertions.catchThrowable;
 
 import dev.semel.DurableFunction;
-import dev.semel.DurableFunctions;
 import dev.semel.JdbcReceipts;
 import dev.semel.Steps;
 import dev.semel.integration.Bank.Account;
