@@ -78,9 +78,9 @@ DURABLE = {
     ),
     "typescript": Sdk(
         [
-            "clients/typescript/src/*/durable-*.ts",
-            "clients/typescript/src/context/*.ts",
+            "clients/typescript/src/attempt/protocol.ts",
             "clients/typescript/src/durable/*.ts",
+            "clients/typescript/src/stored/call-names.ts",
             "clients/typescript/src/database.ts",
             "clients/typescript/src/values/step-results.ts",
         ],
@@ -149,7 +149,7 @@ WHOLE = {
             r"prototype[.\[]\S+ = ": "Layer.prototype.handle = handle;",
             r"[\w)?]\._[a-z]": "request._body",
         },
-        ("clients/typescript/src/introspection/*.ts",),
+        ("clients/typescript/src/introspection/*/*.ts",),
         "clients/typescript/src/introspection/README.md",
     ),
     "rust": Sdk(

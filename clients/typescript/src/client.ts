@@ -1,9 +1,4 @@
-import { checkNames } from './contract/durable-names.js';
-import { Definition, type DurableFunction } from './durable/function.js';
-import { Host } from './durable/host.js';
-import type { Effect, Steps } from './durable/steps.js';
-import { Worker } from './durable/worker.js';
-import type { Claim } from './legacy/claim.js';
+import type { Claim } from './attempt/claim.js';
 import {
   acquire,
   type Claimed,
@@ -12,7 +7,12 @@ import {
   type RunParams,
   type RunResult,
   run,
-} from './legacy/run.js';
+} from './attempt/run.js';
+import { Definition, type DurableFunction } from './durable/function.js';
+import { Host } from './durable/host.js';
+import type { Effect, Steps } from './durable/steps.js';
+import { Worker } from './durable/worker.js';
+import { checkNames } from './stored/call-names.js';
 import {
   askKey,
   type CancelParams,

@@ -1,9 +1,9 @@
 // Transactional receipts for any database library.
 import type { Semel } from './client.js';
-import { BaseReceipts } from './legacy/receipts.js';
 import type { Database as Driver } from './receipts/database.js';
 import { commitError, isConflict, rolledBack } from './receipts/errors.js';
 import type { ReceiptsOptions } from './receipts/receipts.js';
+import { BaseReceipts } from './receipts/run.js';
 import { handlerHasEnded, type Scope } from './receipts/scope.js';
 import type { Dialect, NoteId, Query } from './receipts/table.js';
 import { ConfigurationError } from './values/errors.js';

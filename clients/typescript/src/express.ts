@@ -1,20 +1,20 @@
 import type { Request, RequestHandler, Response } from 'express';
+import type { Claim } from './attempt/claim.js';
+import { NOT_STARTED } from './attempt/withdrawal.js';
 import type { Semel } from './client.js';
-import { HEADER_CLAIM } from './contract/rules.js';
-import { hasLostBody } from './introspection/disconnect.js';
-import { watchErrors } from './introspection/express-errors.js';
-import { consumedBody, headOf } from './introspection/express-request.js';
-import { peekBody } from './introspection/peek-body.js';
-import type { Claim } from './legacy/claim.js';
-import { BodyBudget } from './legacy/middleware/body-budget.js';
-import { Guard, mountedTwice } from './legacy/middleware/guard.js';
-import { record, send, whenDone } from './legacy/middleware/node-response.js';
-import type { MiddlewareOptions, StaticOptions } from './legacy/middleware/options.js';
-import { Recorder } from './legacy/middleware/recorder.js';
-import { NOT_STARTED } from './transport/withdrawal.js';
+import { BodyBudget } from './http/body-budget.js';
+import { Guard, mountedTwice } from './http/guard.js';
+import type { MiddlewareOptions, StaticOptions } from './http/options.js';
+import { Recorder } from './http/recorder.js';
+import { hasLostBody } from './introspection/http/disconnect.js';
+import { watchErrors } from './introspection/http/express-errors.js';
+import { consumedBody, headOf } from './introspection/http/express-request.js';
+import { record, send, whenDone } from './introspection/http/node-response.js';
+import { peekBody } from './introspection/runtime/peek-body.js';
 import { NoEffectError } from './values/errors.js';
+import { HEADER_CLAIM } from './values/rules.js';
 
-export { answerErrors } from './introspection/express-errors.js';
+export { answerErrors } from './introspection/http/express-errors.js';
 
 declare global {
   namespace Express {

@@ -1,19 +1,19 @@
 import { types } from 'node:util';
 import type { FastifyPluginAsync, FastifyReply, FastifyRequest } from 'fastify';
+import type { Claim } from './attempt/claim.js';
+import { NOT_STARTED } from './attempt/withdrawal.js';
 import type { Semel } from './client.js';
-import { adapterAnswer, isAnswerable } from './contract/durable-answers.js';
-import { HEADER_CLAIM } from './contract/rules.js';
-import { hasLostBody } from './introspection/disconnect.js';
-import { copyHeaders, headOf, recordReply, sendIfEmpty } from './introspection/fastify-reply.js';
-import { peekBody } from './introspection/peek-body.js';
-import type { Claim } from './legacy/claim.js';
-import { BodyBudget } from './legacy/middleware/body-budget.js';
-import { Guard, mountedTwice, type ReadBody } from './legacy/middleware/guard.js';
-import { send, whenDone } from './legacy/middleware/node-response.js';
-import { type MiddlewareOptions, routeOptions, type StaticOptions } from './legacy/middleware/options.js';
-import { Recorder } from './legacy/middleware/recorder.js';
-import { NOT_STARTED } from './transport/withdrawal.js';
+import { adapterAnswer, isAnswerable } from './durable/answers.js';
+import { BodyBudget } from './http/body-budget.js';
+import { Guard, mountedTwice, type ReadBody } from './http/guard.js';
+import { type MiddlewareOptions, routeOptions, type StaticOptions } from './http/options.js';
+import { Recorder } from './http/recorder.js';
+import { hasLostBody } from './introspection/http/disconnect.js';
+import { copyHeaders, headOf, recordReply, sendIfEmpty } from './introspection/http/fastify-reply.js';
+import { send, whenDone } from './introspection/http/node-response.js';
+import { peekBody } from './introspection/runtime/peek-body.js';
 import { NoEffectError } from './values/errors.js';
+import { HEADER_CLAIM } from './values/rules.js';
 
 declare module 'fastify' {
   interface FastifyRequest {

@@ -1,20 +1,20 @@
 import type { Context, Env, HonoRequest, MiddlewareHandler, Next } from 'hono';
 import type { StatusCode } from 'hono/utils/http-status';
+import type { Claim } from './attempt/claim.js';
+import { NOT_STARTED } from './attempt/withdrawal.js';
 import type { Semel } from './client.js';
-import { adapterAnswer, isAnswerable } from './contract/durable-answers.js';
-import { HeaderLines, type HttpResponse } from './contract/message.js';
-import { EXPOSE_HEADERS, mergeHeader } from './contract/outcomes.js';
-import { HEADER_CLAIM } from './contract/rules.js';
-import type { Claim } from './legacy/claim.js';
-import { BodyBudget } from './legacy/middleware/body-budget.js';
-import { type ConsumedBody, rebuildForm } from './legacy/middleware/consumed-body.js';
-import { Guard, mountedTwice } from './legacy/middleware/guard.js';
-import type { MiddlewareOptions, StaticOptions } from './legacy/middleware/options.js';
-import { allowsBody, isCorsHeader, Recorder } from './legacy/middleware/recorder.js';
-import type { Head } from './legacy/middleware/request.js';
-import { record } from './legacy/middleware/web-response.js';
+import { adapterAnswer, isAnswerable } from './durable/answers.js';
+import { BodyBudget } from './http/body-budget.js';
+import { type ConsumedBody, rebuildForm } from './http/consumed-body.js';
+import { HeaderLines, type HttpResponse } from './http/contract/message.js';
+import { EXPOSE_HEADERS, mergeHeader } from './http/contract/outcomes.js';
+import { Guard, mountedTwice } from './http/guard.js';
+import type { MiddlewareOptions, StaticOptions } from './http/options.js';
+import { allowsBody, isCorsHeader, Recorder } from './http/recorder.js';
+import type { Head } from './http/request.js';
+import { record } from './http/web-response.js';
 import { type Limit, readBody } from './transport/body.js';
-import { NOT_STARTED } from './transport/withdrawal.js';
+import { HEADER_CLAIM } from './values/rules.js';
 
 declare module 'hono' {
   interface ContextVariableMap {

@@ -1,5 +1,7 @@
+export type { Checkpoint, Claim } from './attempt/claim.js';
+export type { ClaimParams, Replay, RunParams, RunResult } from './attempt/run.js';
 export { Semel } from './client.js';
-export { grpcStatus, type HttpAnswer, httpAnswer } from './contract/durable-answers.js';
+export { grpcStatus, type HttpAnswer, httpAnswer } from './durable/answers.js';
 export type { Durable, DurableCall, DurableFunction } from './durable/function.js';
 export type { CheckOptions, CheckVerdict, OnceOptions, ResendOptions, StepOptions, Steps } from './durable/steps.js';
 export { type ConsumeParams, consume, type Disposition } from './integrations/consumer.js';
@@ -17,8 +19,6 @@ export {
   type ResolverHandler,
   type ResolverOptions,
 } from './integrations/resolver.js';
-export type { Checkpoint, Claim } from './legacy/claim.js';
-export type { ClaimParams, Replay, RunParams, RunResult } from './legacy/run.js';
 export type { CancelParams, KeyStatus, StatusParams, WakeParams } from './transport/key-status.js';
 export type { CallOptions, ContextHook, Logger, SemelOptions } from './transport/options.js';
 export type { ListParams, Records, Verdict } from './transport/records.js';

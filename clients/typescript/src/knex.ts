@@ -1,12 +1,12 @@
 // Transactional receipts for Knex, in a transaction of their own or in the application's.
 import type { Knex } from 'knex';
+import type { Claim } from './attempt/claim.js';
+import { type RunResult, runResult } from './attempt/run.js';
 import type { Semel } from './client.js';
-import { KnexDatabase, rejectSilentRollback } from './introspection/knex-database.js';
-import type { Claim } from './legacy/claim.js';
-import { BaseReceipts, type Handler, type Prepared, type Settlement, toResult } from './legacy/receipts.js';
-import { RequestCommits } from './legacy/request-commits.js';
-import { type RunResult, runResult } from './legacy/run.js';
+import { RequestCommits } from './http/request-commits.js';
+import { KnexDatabase, rejectSilentRollback } from './introspection/databases/knex-database.js';
 import type { ReceiptsOptions as BaseOptions } from './receipts/receipts.js';
+import { BaseReceipts, type Handler, type Prepared, type Settlement, toResult } from './receipts/run.js';
 import { ConfigurationError } from './values/errors.js';
 import { receiptDigest } from './values/fingerprint.js';
 import { checkRange } from './values/limits.js';

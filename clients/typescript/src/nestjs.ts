@@ -15,22 +15,29 @@ import {
 } from '@nestjs/common';
 import { Observable, throwError } from 'rxjs';
 import { tap } from 'rxjs/operators';
+import { NOT_STARTED } from './attempt/withdrawal.js';
 import { Semel } from './client.js';
-import { adapterAnswer, grpcStatus, isAnswerable } from './contract/durable-answers.js';
-import type { HttpResponse } from './contract/message.js';
-import { Problem } from './contract/problems.js';
-import { PROBLEM_NOT_STORED } from './contract/rules.js';
-import { hasLeft } from './introspection/awareness.js';
-import { calling, documentKey, isWatched, routesOf, untrackedCalls, watchCalls } from './introspection/nest-routes.js';
-import { Guard, mountedTwice } from './legacy/middleware/guard.js';
-import { NestExchange } from './legacy/middleware/nest-exchange.js';
-import { type MiddlewareOptions, routeOptions } from './legacy/middleware/options.js';
-import { CUT_OFF, Recorder } from './legacy/middleware/recorder.js';
-import { NOT_STARTED } from './transport/withdrawal.js';
+import { adapterAnswer, grpcStatus, isAnswerable } from './durable/answers.js';
+import type { HttpResponse } from './http/contract/message.js';
+import { Problem } from './http/contract/problems.js';
+import { Guard, mountedTwice } from './http/guard.js';
+import { type MiddlewareOptions, routeOptions } from './http/options.js';
+import { CUT_OFF, Recorder } from './http/recorder.js';
+import { hasLeft } from './introspection/http/awareness.js';
+import { NestExchange } from './introspection/http/nest-exchange.js';
+import {
+  calling,
+  documentKey,
+  isWatched,
+  routesOf,
+  untrackedCalls,
+  watchCalls,
+} from './introspection/http/nest-routes.js';
 import { shareClasses, shared } from './values/copies.js';
 import { ConfigurationError, NoEffectError, type SemelError } from './values/errors.js';
 import { transformers } from './values/hidden-fields.js';
 import { refuseRemoved } from './values/removed.js';
+import { PROBLEM_NOT_STORED } from './values/rules.js';
 
 /** What the requests of Express and Fastify have in common. */
 export interface NestRequest {

@@ -1,11 +1,11 @@
 // Transactional receipts for node-postgres.
 import type { Pool, PoolClient } from 'pg';
 import type { Semel } from './client.js';
-import { type PgClient, rejectQuery, statementOf, watchOtherConnections } from './introspection/pg-watch.js';
-import { BaseReceipts } from './legacy/receipts.js';
+import { type PgClient, rejectQuery, statementOf, watchOtherConnections } from './introspection/databases/pg-watch.js';
 import { type Database, numbered } from './receipts/database.js';
 import { CommitUnknown, commitError, endedByHandler, rolledBack } from './receipts/errors.js';
 import type { ReceiptsOptions } from './receipts/receipts.js';
+import { BaseReceipts } from './receipts/run.js';
 import { handlerHasEnded, type Scope } from './receipts/scope.js';
 import { beginsOrEnds } from './receipts/statements.js';
 import type { Query } from './receipts/table.js';

@@ -8,8 +8,10 @@ import {
   makeIdempotent as makePowertoolsIdempotent,
 } from '@aws-lambda-powertools/idempotency';
 import { BasePersistenceLayer, IdempotencyRecord } from '@aws-lambda-powertools/idempotency/persistence';
+import type { Claim } from './attempt/claim.js';
+import { keptEvent } from './attempt/kept-request.js';
 import { Semel } from './client.js';
-import type { Claim } from './legacy/claim.js';
+import { checkRename, type RenameOptions } from './stored/former-operations.js';
 import {
   ConfigurationError,
   ConflictError,
@@ -19,11 +21,9 @@ import {
   SemelError,
 } from './values/errors.js';
 import { Fingerprint } from './values/fingerprint.js';
-import { keptEvent } from './values/kept-request.js';
 import { toName } from './values/limits.js';
 import { fromWire, Outcome } from './values/outcome.js';
 import { checkRecovery, type RecoveryOptions } from './values/recovery.js';
-import { checkRename, type RenameOptions } from './values/rename.js';
 import type { RecordId } from './values/wire.js';
 
 /** The longest that a Lambda function runs. */

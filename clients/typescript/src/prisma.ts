@@ -1,8 +1,8 @@
 // Transactional receipts for Prisma.
 import type { Semel } from './client.js';
-import { PrismaDatabase } from './introspection/prisma-database.js';
-import { BaseReceipts } from './legacy/receipts.js';
+import { PrismaDatabase } from './introspection/databases/prisma-database.js';
 import type { ReceiptsOptions } from './receipts/receipts.js';
+import { BaseReceipts } from './receipts/run.js';
 
 export type { CleanUpParams, ReceiptsOptions } from './receipts/receipts.js';
 

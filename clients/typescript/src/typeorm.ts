@@ -1,8 +1,8 @@
 // Transactional receipts for TypeORM.
 import type { Semel } from './client.js';
-import { TypeOrmDatabase } from './introspection/typeorm-database.js';
-import { BaseReceipts } from './legacy/receipts.js';
+import { TypeOrmDatabase } from './introspection/databases/typeorm-database.js';
 import type { ReceiptsOptions } from './receipts/receipts.js';
+import { BaseReceipts } from './receipts/run.js';
 
 export type { CleanUpParams, ReceiptsOptions } from './receipts/receipts.js';
 

@@ -2,10 +2,10 @@
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { it } from 'node:test';
-import { grpcStatus, httpAnswer } from '../src/contract/durable-answers.js';
-import { identifyCall } from '../src/contract/durable-names.js';
+import { grpcStatus, httpAnswer } from '../src/durable/answers.js';
+import { keepInput } from '../src/durable/values.js';
+import { identifyCall } from '../src/stored/call-names.js';
 import { claimError } from '../src/transport/answers.js';
-import { keepInput } from '../src/values/durable-values.js';
 import * as errors from '../src/values/errors.js';
 import { fromValue } from '../src/values/outcome.js';
 import { ROOT } from './server.js';

@@ -1,9 +1,8 @@
-// Replays conformance/traces, and checks that the core of durable functions imports none of the older forms.
+// Replays conformance/traces.
 import assert from 'node:assert/strict';
 import { readdirSync, readFileSync } from 'node:fs';
-import { dirname, join, relative } from 'node:path';
 import { it } from 'node:test';
-import { type Action, Protocol } from '../src/durable/protocol.js';
+import { type Action, Protocol } from '../src/attempt/protocol.js';
 import { ROOT } from './server.js';
 
 function textOf({ do: verb, step, what, after, reads, ending }: Action): string {
@@ -50,14 +49,3 @@ for (const file of readdirSync(`${ROOT}conformance/traces`)) {
     for (const trace of traces) replay(trace.split('\n').filter((line) => line && !line.startsWith('#')));
   });
 }
-
-it('reaches no older form from the core, not even for a type', () => {
-  const source = `${ROOT}clients/typescript/src`;
-  const files = new Set(readdirSync(`${source}/durable`).map((name) => `${source}/durable/${name}`));
-  for (const file of files) {
-    assert.doesNotMatch(relative(source, file), /^legacy\//);
-    for (const [, path] of readFileSync(file, 'utf8').matchAll(/'(\.[^']+)\.js'/g))
-      files.add(join(dirname(file), `${path}.ts`));
-  }
-  assert.ok(files.has(`${source}/transport/sharing.ts`));
-});

@@ -6,7 +6,7 @@ from typing import Any
 
 from .model import NOTICE, RECORDS, Section, camel, enclose
 
-PATH = "clients/typescript/src/contract/rules.ts"
+PATH = "clients/typescript/src/values/rules.ts"
 TYPES = {"str": "string", "int": "number", "status": "number", "bool": "boolean"}
 
 

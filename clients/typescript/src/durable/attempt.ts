@@ -1,8 +1,17 @@
 // Drives the protocol through one attempt at a call, by its caller or by a worker.
 import * as timers from 'node:timers';
-import { ambient, runWith } from '../context/ambient.js';
+import { failureReason } from '../attempt/failures.js';
+import {
+  type Action,
+  CALL,
+  type Cause,
+  type End,
+  type Ending,
+  type Kind,
+  NEVER,
+  Protocol,
+} from '../attempt/protocol.js';
 import { pendingError } from '../transport/answers.js';
-import { failureReason } from '../transport/failures.js';
 import { isDisowned, lostToCancel } from '../transport/key-status.js';
 import { isTemporary, type Owner } from '../transport/reports.js';
 import { errorCode, handlerResult, type TraceContext } from '../transport/telemetry.js';
@@ -23,9 +32,9 @@ import {
 } from '../values/errors.js';
 import { isDeclined, type Outcome } from '../values/outcome.js';
 import type { ClaimCommand, Grant, RecordId } from '../values/wire.js';
+import { ambient, runWith } from './ambient.js';
 import type { Host } from './host.js';
 import { Lane, stepId } from './lane.js';
-import { type Action, CALL, type Cause, type End, type Ending, type Kind, NEVER, Protocol } from './protocol.js';
 import { Writes } from './writes.js';
 
 /** The largest result that travels with a later write. */

@@ -1,7 +1,8 @@
 // `steps.map`: calls a function for each item, a few at a time, and waits for all of them.
-import { ambient, runWith } from '../context/ambient.js';
+
 import { ConfigurationError, DeclinedError } from '../values/errors.js';
 import { checkRange } from '../values/limits.js';
+import { ambient, runWith } from './ambient.js';
 
 /** A refusal stops no other item, so every attempt runs the same ones. */
 export class Batch {

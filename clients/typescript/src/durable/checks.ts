@@ -1,10 +1,10 @@
 // A step's check, which asks the provider about an attempt that is in doubt.
 
+import type { Finding } from '../attempt/protocol.js';
 import type { Logger } from '../transport/options.js';
 import { ConfigurationError, DeclinedError, LaterError, messageOf, WAIT_MS_MAX } from '../values/errors.js';
 import { fromValue, type Outcome } from '../values/outcome.js';
 import type { Lane } from './lane.js';
-import type { Finding } from './protocol.js';
 import type { CheckOptions } from './steps.js';
 
 const PAUSE_MS_MIN = 1000;

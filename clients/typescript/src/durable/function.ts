@@ -1,13 +1,10 @@
 // A durable function, and what its caller gets.
 import { randomUUID } from 'node:crypto';
-import { refuseInTransaction } from '../context/ambient.js';
-import { callErrors, resultErrors } from '../contract/durable-answers.js';
-import { identifyCall } from '../contract/durable-names.js';
+import { isInDoubt, recordsOf, withdraw } from '../attempt/withdrawal.js';
+import { identifyCall } from '../stored/call-names.js';
 import { claimError, pendingError, replayedOutcome } from '../transport/answers.js';
 import { sleep } from '../transport/retry.js';
 import { errorCode, handlerResult } from '../transport/telemetry.js';
-import { isInDoubt, recordsOf, withdraw } from '../transport/withdrawal.js';
-import { keepInput, outcomeOf, type Plain } from '../values/durable-values.js';
 import {
   ConfigurationError,
   DeclinedError,
@@ -22,11 +19,14 @@ import type { MessageId } from '../values/message-key.js';
 import { fromValue, isStored, type Jsonified, Outcome } from '../values/outcome.js';
 import { bodyOf, throwIfDeclined } from '../values/step-results.js';
 import type { ClaimAnswer, ClaimCommand, NoGrant, StoredRecord } from '../values/wire.js';
+import { refuseInTransaction } from './ambient.js';
+import { callErrors, resultErrors } from './answers.js';
 import { Attempt, type Granted } from './attempt.js';
 import type { Host } from './host.js';
 import { callAsStep } from './links.js';
 import { StepRunner } from './step-runner.js';
 import { Steps } from './steps.js';
+import { keepInput, outcomeOf, type Plain } from './values.js';
 
 /** How long a second click waits for the first one's result. */
 const WAIT_MS = 5000;

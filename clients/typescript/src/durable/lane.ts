@@ -1,10 +1,10 @@
 // What the driver keeps of a step, or of the call itself.
 import { AsyncResource } from 'node:async_hooks';
+import type { Ending, Finding } from '../attempt/protocol.js';
 import type { Emit } from '../transport/telemetry.js';
 import type { LaterError } from '../values/errors.js';
 import type { Outcome } from '../values/outcome.js';
 import type { ClaimCommand, Grant, RecordId } from '../values/wire.js';
-import type { Ending, Finding } from './protocol.js';
 
 export function stepId({ operation, key }: RecordId): string {
   return `${operation} ${key}`;

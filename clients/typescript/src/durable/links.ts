@@ -1,7 +1,8 @@
 // A call inside a call is a step of the outer one, called a link. See conformance/durable.md.
+
+import { stepKey } from '../stored/step-keys.js';
 import { PendingError } from '../values/errors.js';
 import type { Outcome } from '../values/outcome.js';
-import { stepKey } from '../values/step-names.js';
 import type { ClaimCommand, StepOf } from '../values/wire.js';
 import type { Attempt } from './attempt.js';
 import type { Host } from './host.js';

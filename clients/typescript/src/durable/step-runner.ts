@@ -1,8 +1,8 @@
 // What each kind of step does in a durable function.
 import { randomUUID } from 'node:crypto';
 import { types } from 'node:util';
-import { ambient, refuseInTransaction, runAsStep } from '../context/ambient.js';
-import { outcomeOf } from '../values/durable-values.js';
+import type { Ending } from '../attempt/protocol.js';
+import { type StepId, stepKey } from '../stored/step-keys.js';
 import {
   ConfigurationError,
   DeclinedError,
@@ -14,17 +14,17 @@ import {
 import { mayHideFields, objectsIn, refuseHiddenFields } from '../values/hidden-fields.js';
 import { addLabel } from '../values/labels.js';
 import { fromValue, isDeclined, isStored, NO_RESULT_STATUS, notStored, type Outcome } from '../values/outcome.js';
-import { type StepId, stepKey } from '../values/step-names.js';
 import { bodyOf, isHalfDone, throwIfDeclined, unusable } from '../values/step-results.js';
 import type { OnFailure, StepOf } from '../values/wire.js';
+import { ambient, refuseInTransaction, runAsStep } from './ambient.js';
 import type { Attempt } from './attempt.js';
 import type { Batch } from './batch.js';
 import { Check } from './checks.js';
 import { Lane, stepId } from './lane.js';
 import { StepPromise } from './promises.js';
-import type { Ending } from './protocol.js';
 import type { Request, Transactions } from './steps.js';
 import { noteTable } from './tables.js';
+import { outcomeOf } from './values.js';
 
 /** The store makes a call due when its inner call ends. This is for one in another tenant or cluster. */
 const INNER_WAIT_MS = 60_000;

@@ -1,11 +1,12 @@
 // The public methods of steps, and the checks of their arguments.
+
+import type { StepId } from '../stored/step-keys.js';
 import type { Records } from '../transport/records.js';
 import { ConfigurationError } from '../values/errors.js';
 import { isPlainFunction } from '../values/functions.js';
 import { isName, NAME_BYTES_MAX } from '../values/limits.js';
 import type { Jsonified, Outcome } from '../values/outcome.js';
 import { RESEND_SECONDS_MAX } from '../values/recovery.js';
-import type { StepId } from '../values/step-names.js';
 import type { OnFailure, RecordId, WireFingerprint } from '../values/wire.js';
 import { Batch } from './batch.js';
 import type { StepRunner } from './step-runner.js';

@@ -1,11 +1,12 @@
 // Turns the protocol's writes into requests to the store, and the store's answers into the protocol's.
 import { randomUUID } from 'node:crypto';
+import { failureReason } from '../attempt/failures.js';
+import { type Action, type Answer, CALL } from '../attempt/protocol.js';
+import { isInDoubt, withdraw } from '../attempt/withdrawal.js';
 import { claimError, replayedOutcome } from '../transport/answers.js';
-import { failureReason } from '../transport/failures.js';
 import type { Report } from '../transport/reports.js';
 import type { TraceContext } from '../transport/telemetry.js';
 import { type Call, withTrace } from '../transport/transport.js';
-import { isInDoubt, withdraw } from '../transport/withdrawal.js';
 import { hasCode, messageOf, NoEffectError, OFF_PATH } from '../values/errors.js';
 import { toNote } from '../values/limits.js';
 import { merge } from '../values/merge.js';
@@ -13,7 +14,6 @@ import { isDeclined, isStored, NO_RESULT_STATUS, notStored, type Outcome, UNSTOR
 import type { CallState, ClaimAnswer } from '../values/wire.js';
 import type { Host } from './host.js';
 import type { Lane } from './lane.js';
-import { type Action, type Answer, CALL } from './protocol.js';
 
 const RENEWAL_TIMEOUT_MS_MIN = 2000;
 

@@ -1,4 +1,4 @@
-import type { RunParams } from '../legacy/run.js';
+import type { RunParams } from '../attempt/run.js';
 import { ConfigurationError, ExpiredError, hasCode, IndeterminateError, SemelError } from '../values/errors.js';
 import { checkHandler } from '../values/functions.js';
 import { type MessageId, messageKey } from '../values/message-key.js';

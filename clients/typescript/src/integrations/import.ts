@@ -1,21 +1,21 @@
+import { needsProof, sendComplete, withClaim } from '../attempt/completion.js';
+import { failureReason, failureReport, releaseReport } from '../attempt/failures.js';
+import { Lease, now } from '../attempt/lease.js';
+import { claimCommand, type RunParams, type Windows } from '../attempt/run.js';
+import { NOT_STARTED, recordsOf } from '../attempt/withdrawal.js';
 import type { Semel } from '../client.js';
-import { Lease, now } from '../legacy/lease.js';
-import { claimCommand, type RunParams, type Windows } from '../legacy/run.js';
+import { checkRename, type RenameOptions } from '../stored/former-operations.js';
 import { claimError } from '../transport/answers.js';
-import { needsProof, sendComplete, withClaim } from '../transport/completion.js';
-import { failureReason, failureReport, releaseReport } from '../transport/failures.js';
 import { lostToCancel } from '../transport/key-status.js';
 import type { Report } from '../transport/reports.js';
 import { backoffMs, sleep } from '../transport/retry.js';
 import type { Call } from '../transport/transport.js';
-import { NOT_STARTED, recordsOf } from '../transport/withdrawal.js';
 import { ExpiredError, hasCode, provesNoEffect, SemelError, UnrecordedError } from '../values/errors.js';
 import { checkHandler } from '../values/functions.js';
 import { BATCH_ITEMS_MAX, checkRange } from '../values/limits.js';
 import { type MessageId, messageKey } from '../values/message-key.js';
 import { fromValue } from '../values/outcome.js';
 import { checkRecovery, downstreamUuid, type RecoveryOptions } from '../values/recovery.js';
-import { checkRename, type RenameOptions } from '../values/rename.js';
 import type { ClaimAnswer, ClaimCommand, Grant, RecordId } from '../values/wire.js';
 
 const CONCURRENCY_MAX = 64;

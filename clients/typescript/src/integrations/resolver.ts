@@ -1,8 +1,8 @@
 // The endpoint that `semel reconcile --url` asks whether an indeterminate operation happened.
 import { createHmac, timingSafeEqual } from 'node:crypto';
 import type { IncomingMessage, ServerResponse } from 'node:http';
-import { peekBody } from '../introspection/peek-body.js';
-import { type Checkpoint, decodeCheckpoint } from '../legacy/claim.js';
+import { type Checkpoint, decodeCheckpoint } from '../attempt/claim.js';
+import { peekBody } from '../introspection/runtime/peek-body.js';
 import { readBody } from '../transport/body.js';
 import type { Logger } from '../transport/options.js';
 import { type Verdict, verdictToWire } from '../transport/records.js';

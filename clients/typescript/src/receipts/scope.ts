@@ -1,5 +1,5 @@
 // Tracks one call of a receipt's handler, so that statements anywhere below it can be tied to its transaction.
-import { ambient, runWith } from '../context/ambient.js';
+import { ambient, runWith } from '../durable/ambient.js';
 import { ConfigurationError } from '../values/errors.js';
 import { isAborted, isConflict } from './errors.js';
 

@@ -1,7 +1,7 @@
 // Stands between clients and the test node. It renames tenants and injects faults, and keeps no records of its own.
 import { randomBytes } from 'node:crypto';
 import type { IncomingMessage, ServerResponse } from 'node:http';
-import { peekBody } from '../introspection/peek-body.js';
+import { peekBody } from '../introspection/runtime/peek-body.js';
 import type { RecordId, StepOf } from '../values/wire.js';
 
 const REQUEST_BYTES_MAX = 32 << 20;

@@ -1,5 +1,5 @@
 // Asks what has become of a key, and cancels it. The server derives a route's folded path and hashed principal.
-import { explicitOperation, nameText } from '../contract/identity.js';
+import { explicitOperation, nameText } from '../http/contract/identity.js';
 import { ConfigurationError, hasCode, SemelError } from '../values/errors.js';
 import { addLabel } from '../values/labels.js';
 import { toNote } from '../values/limits.js';

@@ -1,5 +1,5 @@
 import { setMaxListeners } from 'node:events';
-import { defaultDispatcher } from '../introspection/default-dispatcher.js';
+import { defaultDispatcher } from '../introspection/runtime/default-dispatcher.js';
 import {
   ApiError,
   ClusterChangedError,

@@ -1,6 +1,6 @@
 // Canonical JSON of fingerprint scheme 1: RFC 8785, except that integers keep all their digits.
 
-import { className, type Defaults } from '../introspection/class-source.js';
+import { className, type Defaults } from '../introspection/runtime/class-source.js';
 import { ConfigurationError, InvalidInputError } from './errors.js';
 import { DEPTH_MAX, ExactNumber } from './json-parser.js';
 import { isInvalidDate, lostFromRequest } from './lossy.js';

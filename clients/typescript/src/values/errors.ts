@@ -1,6 +1,6 @@
-import * as rules from '../contract/rules.js';
 import { shareClasses, shared } from './copies.js';
 import type { Outcome } from './outcome.js';
+import * as rules from './rules.js';
 import type { RecordId, Refusal } from './wire.js';
 
 /** The longest delay of a call, and the most JSON that it shows meanwhile. */

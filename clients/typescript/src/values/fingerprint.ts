@@ -1,6 +1,6 @@
 import { isUtf8 } from 'node:buffer';
 import { createHash } from 'node:crypto';
-import { declaredDefaults } from '../introspection/class-source.js';
+import { declaredDefaults } from '../introspection/runtime/class-source.js';
 import { canonical } from './canonical.js';
 import { InvalidInputError } from './errors.js';
 import { parseExact } from './json-parser.js';

@@ -1,5 +1,5 @@
 // A step's result is read back from JSON, without its class. NestJS would then send the fields that the class hides.
-import { className } from '../introspection/class-source.js';
+import { className } from '../introspection/runtime/class-source.js';
 import { shared } from './copies.js';
 import { ConfigurationError } from './errors.js';
 

@@ -1,7 +1,7 @@
 // Finds the data that JSON would silently leave out of a value. Each function describes it, or returns undefined.
 import { Stream } from 'node:stream';
 import { types } from 'node:util';
-import { className, privacyOf } from '../introspection/class-source.js';
+import { className, privacyOf } from '../introspection/runtime/class-source.js';
 
 function describe(value: object): string {
   return `an instance of ${className(value)}`;

@@ -1,8 +1,8 @@
 import { types } from 'node:util';
-import { OUTCOME_NOT_STORED as NOT_STORED_HEADER } from '../contract/rules.js';
 import { shareClasses } from './copies.js';
 import { DeclinedError, InvalidInputError, messageOf, NotStoredError, SemelError } from './errors.js';
 import { isInvalidDate, lostFromResult } from './lossy.js';
+import { OUTCOME_NOT_STORED as NOT_STORED_HEADER } from './rules.js';
 import type { WireOutcome } from './wire.js';
 
 /** Marks a handler's return value. The Python decorator returns a value only when it is set. */

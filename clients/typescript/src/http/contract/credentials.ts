@@ -1,0 +1,52 @@
+// What keeps callers apart where a request has no principal.
+
+import * as rules from '../../values/rules.js';
+import { type Field, formFields, sortedByName } from './forms.js';
+import { cut, encodeUtf8, type HttpRequest, trim, WHITE_SPACE } from './message.js';
+import { isCredential, isRotating, isScheme2Credential } from './names.js';
+import { type Settings, uncounted } from './settings.js';
+
+/** The entries that scheme 2 hashes. With `released`, those that the proxy of release 0.2.0 chose. */
+export function credentials(settings: Settings, request: HttpRequest, { released = false } = {}): Field[] {
+  const found = request.peer.map(([name, value]): Field => [name, encodeUtf8(value)]);
+  for (const [name, lines] of request.headers.byName) {
+    if (headerCounts(settings, name, released)) for (const line of lines) found.push([`header:${name}`, line]);
+  }
+  for (const spaced of request.headers.lines('cookie').join(';').split(';')) {
+    const pair = trim(spaced, WHITE_SPACE);
+    const [name, value = ''] = cut(pair, '=');
+    if (pair && (released || cookieCounts(settings, name))) found.push([`cookie:${name}`, value]);
+  }
+  // Otherwise the whole query is in the fingerprint already.
+  if (settings.fingerprint === 'none') {
+    for (const [name, value = ''] of formFields(request.query)) {
+      if (isScheme2Credential(name)) found.push([`query:${name}`, value]);
+    }
+  }
+  return sortedByName(found);
+}
+
+/** The headers that name an account and don't rotate. Equal requests for two accounts are no duplicates. */
+export function accountHeaders(settings: Settings, request: HttpRequest): string[] {
+  return [...request.headers.byName.keys()].filter(
+    (name) =>
+      settings.credentialHeaders.includes(name) ||
+      (isScheme2Credential(name) && !isRotating(name) && headerCounts(settings, name, false)),
+  );
+}
+
+function headerCounts(settings: Settings, name: string, released: boolean): boolean {
+  if (name === 'cookie') return false;
+  if (settings.credentialHeaders.includes(name)) return true;
+  if (settings.keyHeaders.includes(name) || uncounted(settings, 'header').includes(name)) return false;
+  if (released) return isScheme2Credential(name);
+  // What a proxy in front adds, such as Semel-Downstream-Key, identifies nobody.
+  if (name.replaceAll('_', '-').startsWith(rules.HEADER_OWN_PREFIX)) return false;
+  return isCredential(name) && !(settings.preset && isRotating(name));
+}
+
+function cookieCounts({ preset, ignoreCookies }: Settings, name: string): boolean {
+  return (
+    !preset && !ignoreCookies.some((one) => (one.endsWith('*') ? name.startsWith(one.slice(0, -1)) : name === one))
+  );
+}
