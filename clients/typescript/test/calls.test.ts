@@ -153,6 +153,52 @@ it('takes no call for a step that background work makes after its own step has e
   assert.equal(await call(), 'parcel');
 });
 
+it('links an inner call once, and none that an optional step makes', async () => {
+  const links: unknown[] = [];
+  const fetch = intercept((method, send, body) => {
+    const { record, step_of } = JSON.parse(body);
+    if (method === 'claim' && record.operation === 'semel.call') links.push(step_of.link.call.operation);
+    return send();
+  });
+  const inner = (name: string) => semel.durable(name, () => 1).bind(null, null, ann());
+  const [twice, required, optional] = [inner('twice'), inner('required'), inner('optional')];
+  await define(async (steps) => {
+    await twice().then(twice);
+    await steps.once('pay', required);
+    await steps.once('mail', optional, { optional: true });
+  }, node.client({ fetch }))();
+  assert.deepEqual(links, ['twice', 'required']);
+});
+
+it('renews a lease before it starts anything, if the machine has slept since the claim', async (t) => {
+  let [sleptMs, sleepsIn, events] = [0, '', [] as string[]];
+  const { now } = Date;
+  t.mock.method(Date, 'now', () => now() + sleptMs);
+  const fetch = intercept(async (method, send, body) => {
+    const response = await send();
+    const { operation } = JSON.parse(body).record;
+    if (method === 'renew') events.push(`renew ${operation}`);
+    else if (`${method} ${operation}` === sleepsIn) sleptMs += 3_600_000;
+    return response;
+  });
+  const client = node.client({ fetch });
+  const durable = client.durable('sleeper', (steps) => steps.once('ship', () => events.push('effect')));
+  const run = () => client.run({ ...ann(), operation: 'plain', request: null }, () => events.push('effect'));
+  const call = () => durable(null, ann());
+  for (const [request, work] of [
+    ['claim sleeper', call],
+    ['claim ship', call],
+    ['begin plain', run],
+  ] as const) {
+    [sleepsIn, events] = [request, []];
+    await work();
+    assert.ok(
+      events.slice(0, events.indexOf('effect')).includes(request.replace(/\w+/, 'renew')),
+      `${request}: ${events}`,
+    );
+  }
+});
+
 it('ends the attempt if a step that was refused inside another is called again outside it', async () => {
   const call = define(async (steps) => {
     await steps.retry('outer', () => steps.once('inner', mustNotRun)).catch(() => {});

@@ -262,6 +262,25 @@ describe('Receipts', { skip: skipWithoutPostgres, concurrency: true }, async () 
     assert.deepEqual([await ids(params), calls], [[value], 2]);
   });
 
+  it('opens five transactions at most under one grant, whatever has failed', async (t) => {
+    const runs = [
+      (table: Receipts, work: (tx: pg.PoolClient) => unknown) => table.run(order(), work),
+      (table: Receipts, work: (tx: pg.PoolClient) => unknown) =>
+        durableCall(semel, (steps) => steps.transaction('order', table, work))(),
+    ];
+    for (const run of runs) {
+      let calls = 0;
+      const work = async (tx: pg.PoolClient) => {
+        if (++calls % 2 === 0) await tx.query('DO $$ BEGIN RAISE serialization_failure; END $$');
+      };
+      await assert.rejects(run(new Receipts(semel, losingCommits(t, 100)), work), {
+        effect: 'unknown',
+        retryable: true,
+      });
+      assert.equal(calls, 5);
+    }
+  });
+
   it('refuses a write on another connection, even if the handler swallows the error', async (t) => {
     const other = new pg.Pool({ connectionString: url });
     t.after(() => other.end());

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { readdirSync, readFileSync } from 'node:fs';
 import { it } from 'node:test';
-import { type Action, Protocol } from '../src/attempt/protocol.js';
+import { type Action, mayTryAgain, Protocol } from '../src/attempt/protocol.js';
 import { ROOT } from './server.js';
 
 function textOf({ do: verb, step, what, after, reads, ending }: Action): string {
@@ -15,15 +15,25 @@ function textOf({ do: verb, step, what, after, reads, ending }: Action): string 
 function argumentsOf(name: string, words: (string | number)[]): unknown[] {
   const flags = (...names: string[]) => [...words.slice(0, 2), ...names.map((one) => words.includes(one))];
   if (name === 'begin') return flags('optional', 'beside', 'enclosed');
+  if (name === 'enter') return [words.includes('begin')];
   if (name === 'checked') return flags('settled', 'may_send');
   return name === 'ended' ? [...words.slice(0, 2), !words.includes('large')] : words;
+}
+
+/** Undefined for an event. */
+function ask(protocol: Protocol, now: number, name: string, [subject = '', inside]: string[]): boolean | undefined {
+  if (name === 'live') return protocol.isLive(now, subject);
+  if (name === 'link') return protocol.takesLink(subject, inside);
+  return name === 'tried' ? mayTryAgain(Number(subject)) : undefined;
 }
 
 function replay([title, grant = '', ...lines]: string[]): void {
   const has = (word: string) => grant.split(' ').includes(word);
   const order = /order=(\S+)/.exec(grant)?.[1]?.split(',') ?? [];
   const terms = { isFirst: has('is_first'), hasResult: has('has_result'), settles: has('settles') };
-  const protocol = new Protocol({ order, patienceMs: 15_000, ...terms });
+  const links = Array.from({ length: Number(/links=(\d+)/.exec(grant)?.[1] ?? 0) }, (_, number) => `l${number}`);
+  const plain = { isPlain: has('is_plain'), isStaged: has('is_staged') };
+  const protocol = new Protocol({ order, links, patienceMs: 15_000, ...terms, ...plain });
   let last = 0;
   for (const line of lines) {
     const [event = '', expected = ''] = line.split(' -> ');
@@ -31,6 +41,11 @@ function replay([title, grant = '', ...lines]: string[]): void {
     const now = Number(time);
     const isInTime = name === 'tick' ? now === Math.max(protocol.wakeAt, last) : now < protocol.wakeAt;
     assert.ok(isInTime, `${title}: ${line}: it wakes at ${protocol.wakeAt}`);
+    const answer = ask(protocol, now, name, words);
+    if (answer !== undefined) {
+      assert.equal(answer ? 'yes' : 'no', expected, `${title}: ${line}`);
+      continue;
+    }
     const method = Reflect.get(protocol, name === 'hand_over' ? 'handOver' : name);
     const details = argumentsOf(
       name,

@@ -1,17 +1,19 @@
+import { lostToCancel } from '../transport/key-status.js';
 import type { CallOptions } from '../transport/options.js';
 import { isTemporary, type Owner, type Report } from '../transport/reports.js';
 import { type Call, type Transport, withTrace } from '../transport/transport.js';
 import { shareClasses } from '../values/copies.js';
-import { hasCode, messageOf, provesNoEffect, UnrecordedError } from '../values/errors.js';
+import { ExpiredError, hasCode, LeaseLostError, messageOf, provesNoEffect, UnrecordedError } from '../values/errors.js';
 import { addLabel, BEHIND_PROXY } from '../values/labels.js';
 import { OUTCOME_BYTES_MAX, toNote } from '../values/limits.js';
-import { merge } from '../values/merge.js';
 import { fromValue, notStored, type Outcome, UNSTORABLE } from '../values/outcome.js';
 import { downstreamUuid } from '../values/recovery.js';
-import type { Grant, OnFailure, RecordId, WireCheckpoint } from '../values/wire.js';
-import { sendComplete } from './completion.js';
-import { failureReason, failureReport, releaseReport } from './failures.js';
-import { type Instant, Lease, now } from './lease.js';
+import type { OnFailure, RecordId, WireCheckpoint } from '../values/wire.js';
+import type { Clock } from './driver.js';
+import { type Delivery, PlainAttempt } from './plain.js';
+import { CALL, type PlainEnding } from './protocol.js';
+import { failureReason, failureReport, type Held, sendComplete, sendRenewal } from './requests.js';
+import { NOT_STARTED } from './withdrawal.js';
 
 /** The time limit of the one try that a caller waits for, if its database already has the answer. */
 const SINGLE_TRY_MS = 2000;
@@ -41,59 +43,39 @@ export class Claim {
   /** The last checkpoint of an earlier attempt. */
   readonly lastCheckpoint: Checkpoint | undefined;
   readonly #transport: Transport;
-  readonly #grant: Grant;
-  readonly #lease: Lease;
+  readonly #held: Held;
+  readonly #attempt: PlainAttempt;
   readonly #cancel: AbortSignal | undefined;
   readonly #trace: CallOptions['trace'];
   readonly #owner: Owner;
   #untrack: (() => void) | undefined;
   #signal: AbortSignal | undefined;
-  #queue: Promise<unknown> | undefined;
   #labels: Map<string, string> | undefined;
   #decided = false;
   #hasReceipt = false;
   #gaveUp: 'released' | 'suspended' | undefined;
   #recorded: Outcome | undefined;
 
-  /** @internal Takes a staged claim to the point where its effect may start. */
-  static async begin(transport: Transport, record: RecordId, grant: Grant, options: CallOptions): Promise<Claim> {
-    const { signal, timeoutMs, trace } = options;
-    const sentAt = now();
-    // Restart the lease: a claim that waited has used up an unknown part of it.
-    const params = { record, fence: grant.fence, lease_ms: grant.lease_ms };
-    const { lease_ms } = await transport.call<{ lease_ms: number }>('begin', params, {
-      signal,
-      timeoutMs,
-      trace,
-      owner: true,
-    });
-    return Claim.start(transport, record, merge(grant, { lease_ms }), sentAt, options);
-  }
-
-  /** @internal Takes over a claim that has begun. Its lease counts from `sentAt`. */
-  static async start(
-    transport: Transport,
-    record: RecordId,
-    grant: Grant,
-    sentAt: Instant,
-    { signal, trace }: CallOptions,
-  ): Promise<Claim> {
-    const claim = new Claim(transport, record, grant, sentAt, { signal, trace });
-    if (!grant.nested) await claim.#lease.start();
-    if (signal?.aborted) claim.#lease.stop();
-    signal?.throwIfAborted();
+  /** @internal Takes a grant to the point where its effect may start. If that fails, it is released in the background. */
+  static async enter(transport: Transport, held: Held, clock: Clock, options: CallOptions): Promise<Claim> {
+    const claim = new Claim(transport, held, clock, options);
+    try {
+      await claim.#attempt.enter(options.signal);
+    } catch (error) {
+      if (await lostToCancel(transport, held.record, error)) {
+        claim.#attempt.stop();
+        throw new ExpiredError('cancelled');
+      }
+      await claim.#attempt.report('unstarted', { report: claim.#givingUp(NOT_STARTED), limit: undefined });
+      throw error;
+    }
     claim.#untrack = transport.reports.track(claim.#owner);
     return claim;
   }
 
-  private constructor(
-    transport: Transport,
-    record: RecordId,
-    grant: Grant,
-    sentAt: Instant,
-    { signal, trace }: CallOptions,
-  ) {
-    const { fence, checkpoint } = grant;
+  private constructor(transport: Transport, held: Held, clock: Clock, { signal, timeoutMs, trace }: CallOptions) {
+    const { record, grant } = held;
+    const { fence, checkpoint, lease_ms } = grant;
     this.record = record;
     this.fence = fence;
     this.attempt = grant.attempt;
@@ -102,18 +84,22 @@ export class Claim {
     this.downstreamKey = grant.downstream_key;
     this.lastCheckpoint = decodeCheckpoint(checkpoint);
     this.#transport = transport;
-    this.#grant = grant;
+    this.#held = held;
     this.#cancel = signal;
     this.#trace = trace;
     this.#owner = { record, fence };
-    this.#lease = new Lease(sentAt, grant.nested ? Number.POSITIVE_INFINITY : grant.lease_ms, async (call) => {
-      return (await transport.call<{ lease_ms: number }>('renew', { record, fence }, withTrace(call, trace))).lease_ms;
-    });
+    const call = { signal, timeoutMs, trace, owner: true };
+    const begin = async () => (await transport.call<typeof grant>('begin', { record, fence, lease_ms }, call)).lease_ms;
+    const requests = {
+      begin: held.claim.staged || grant.phase === 'staged' ? begin : undefined,
+      renew: (renewal: Call) => sendRenewal(transport, held, withTrace(renewal, trace)),
+    };
+    this.#attempt = new PlainAttempt(transport, clock, lease_ms, requests, grant.nested);
   }
 
   /** Aborts when the lease is lost or the call is cancelled. Pass it to `fetch` and other clients. */
   get signal(): AbortSignal {
-    this.#signal ??= this.#cancel ? AbortSignal.any([this.#cancel, this.#lease.signal]) : this.#lease.signal;
+    this.#signal ??= this.#cancel ? AbortSignal.any([this.#cancel, this.#attempt.signal]) : this.#attempt.signal;
     return this.#signal;
   }
 
@@ -124,7 +110,7 @@ export class Claim {
 
   /** @internal Whether a proxy in front owns the key. It renews the lease and reports the outcome. */
   get nested(): boolean {
-    return this.#grant.nested === true;
+    return this.#held.grant.nested === true;
   }
 
   /** @internal Which of `release` and `suspend` was called last. */
@@ -155,14 +141,15 @@ export class Claim {
     this.#hasReceipt = true;
   }
 
-  /** @internal See `Lease.confirm`. */
-  confirm(): Promise<void> {
-    return this.#lease.confirm();
+  /** @internal See `Driver.confirm`. */
+  async confirm(): Promise<void> {
+    if (this.#attempt.isOver) throw new LeaseLostError();
+    await this.#attempt.confirm(CALL);
   }
 
   /** Throws `LeaseLostError` if it is too late to start an effect. In a long handler, call it before each one. */
   check(): void {
-    this.#lease.check();
+    if (this.#attempt.isOver || !this.#attempt.isLive(CALL)) throw new LeaseLostError();
   }
 
   /**
@@ -182,7 +169,7 @@ export class Claim {
   /** Saves a recovery point for a resolver or a later attempt. */
   async checkpoint(name: string, data: string | Uint8Array = ''): Promise<void> {
     const params = { name, data: Buffer.from(data).toString('base64') };
-    await this.#inOrder(() => this.#call('checkpoint', params, { owner: true, trace: this.#trace }));
+    await this.#attempt.inOrder(() => this.#call('checkpoint', params, { owner: true, trace: this.#trace }));
   }
 
   /**
@@ -206,36 +193,29 @@ export class Claim {
       stored = omitResult(error);
     }
     const labels = this.#labels?.size ? Object.fromEntries(this.#labels) : undefined;
-    const command = () => ({
-      record: this.record,
-      fence: this.fence,
-      outcome: stored,
-      labels,
-    });
-    const complete = (call: Call): Promise<unknown> => sendComplete(this.#transport, command(), this.#grant, call);
+    const { record, fence } = this;
+    const complete = (call: Call): Promise<unknown> =>
+      sendComplete(
+        this.#transport,
+        { record, fence, outcome: stored, labels },
+        this.#held,
+        withTrace(call, this.#trace),
+      );
     const send = (call: Call): Promise<unknown> =>
       complete(call).catch((error) => {
         if (!hasCode(error, ...UNSTORABLE)) throw error;
         stored = omitResult(error);
         return complete(call);
       });
-    const bytes =
-      (outcome?.body.length ?? 0) +
-      JSON.stringify(stored.headers).length +
-      (labels ? JSON.stringify(labels).length : 0);
-    await this.#record({ method: 'complete', status: String(stored.status), bytes, send }, outcome);
-    return outcome;
-  }
-
-  async #record(report: Omit<Report, 'record' | 'fence'>, outcome: Outcome | undefined): Promise<void> {
+    const bytes = (outcome?.body.length ?? 0) + JSON.stringify([stored.headers, labels]).length;
+    const status = String(stored.status);
     try {
-      await this.#report(report);
-      this.#recorded = outcome;
+      await this.#report('result', status, (method) => ({ method, status, record, fence, bytes, send }));
     } catch (error) {
       throw new UnrecordedError(outcome ?? notStored(), error);
-    } finally {
-      this.#lease.stop();
     }
+    this.#recorded = outcome;
+    return outcome;
   }
 
   /**
@@ -245,55 +225,58 @@ export class Claim {
   async release(evidence: string): Promise<void> {
     this.#decided = true;
     this.#gaveUp = 'released';
-    this.#lease.stop();
-    await this.#report({
-      method: 'release',
-      send: (call) => this.#call('release', { evidence: toNote(evidence) }, call),
-    });
+    await this.#report('no_effect', 'release', this.#givingUp(evidence));
   }
 
   /**
    * Makes the key indeterminate. Set `ended` if your own work has stopped, so that `onFailure: 'retry'` need not wait
    * for it. Never throws: if the store is down, the call is repeated in the background.
    */
-  async suspend(reason: string, { ended = false }: { ended?: boolean } = {}): Promise<void> {
-    this.#gaveUp = 'suspended';
-    this.#lease.revoke();
-    const params = failureReport(reason, ended);
-    const send = (call: Call) => this.#call('suspend', params, call);
-    const timeoutMs = Math.min(this.#transport.timeoutMs, this.#transport.reportTimeoutMs);
-    await this.#report({ method: 'suspend', send }, timeoutMs).catch(() => {
-      // A refusal is logged, and the lease lapses.
-    });
+  suspend(reason: string, { ended = false }: { ended?: boolean } = {}): Promise<void> {
+    return this.#suspend('unknown', reason, ended);
   }
 
   /** @internal Reports what a handler threw. */
   async fail(error: unknown, { ended }: { ended: boolean }): Promise<void> {
     if (this.#decided) return;
-    if (!provesNoEffect(error)) return this.failBecause(failureReason(this.#transport, error), ended);
-    this.#decided = true;
-    this.#gaveUp = 'released';
-    this.#lease.stop();
-    await this.#report(releaseReport(this.#transport, this.record, this.fence, error.evidence));
+    if (provesNoEffect(error)) return this.release(error.evidence);
+    return this.#suspend('error', failureReason(this.#transport, error), ended && !this.signal.aborted);
   }
 
   /** @internal A handler that was told to stop may have ended without waiting for its work. */
   failBecause(reason: string, ended: boolean): Promise<void> {
-    return this.suspend(reason, { ended: ended && !this.signal.aborted });
+    return this.#suspend('unknown', reason, ended && !this.signal.aborted);
+  }
+
+  async #suspend(ending: PlainEnding, reason: string, ended: boolean): Promise<void> {
+    this.#gaveUp = 'suspended';
+    this.#attempt.revoke();
+    const timeoutMs = Math.min(this.#transport.timeoutMs, this.#transport.reportTimeoutMs);
+    await this.#report(ending, 'suspend', this.#givingUp(reason, ended), timeoutMs).catch(() => {
+      // A refusal is logged, and the lease lapses.
+    });
+  }
+
+  /** The report of an attempt without a result. The protocol chooses between a release and a suspend. */
+  #givingUp(note: string, ended = false): (method: Report['method']) => Report {
+    return (method) => {
+      const params = method === 'release' ? { evidence: toNote(note) } : failureReport(note, ended);
+      const send = (call: Call) => this.#call(method, params, withTrace(call, this.#trace));
+      return { method, status: method, record: this.record, fence: this.fence, send };
+    };
   }
 
   async #report(
-    { method, status = method, bytes, send }: Omit<Report, 'record' | 'fence'>,
+    ending: PlainEnding,
+    status: string,
+    report: Delivery['report'],
     timeoutMs = this.#transport.reportTimeoutMs,
   ): Promise<void> {
-    const { reports } = this.#transport;
-    const traced = (call: Call): Promise<unknown> => send(withTrace(call, this.#trace));
-    const report = { record: this.record, fence: this.fence, method, status, bytes, send: traced, unattended: true };
-    const untrack = reports.track(report);
+    const untrack = this.#transport.reports.track({ record: this.record, fence: this.fence, status, unattended: true });
     this.#untrack?.();
     const limit = this.#hasReceipt ? { onceMs: Math.min(SINGLE_TRY_MS, timeoutMs) } : { timeoutMs };
     try {
-      if (!this.nested) await this.#inOrder(() => reports.submit(report, limit));
+      await this.#attempt.report(ending, { report, limit });
     } catch (error) {
       if (!this.#hasReceipt || !isTemporary(error)) throw error;
     } finally {
@@ -303,12 +286,6 @@ export class Claim {
 
   #call(method: string, params: object, call: Call): Promise<unknown> {
     return this.#transport.call(method, { record: this.record, fence: this.fence, ...params }, call);
-  }
-
-  /** Sends commands one at a time, so that a retry never overtakes a later command. */
-  #inOrder(send: () => Promise<unknown>): Promise<unknown> {
-    this.#queue = this.#queue?.then(send, send) ?? send();
-    return this.#queue;
   }
 
   #warn(what: string, error: unknown): void {

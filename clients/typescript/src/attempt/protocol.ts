@@ -1,5 +1,5 @@
-// One attempt at a call, as a state machine without I/O or clocks. A driver reports each event through `handle`, carries
-// out the actions that it gets, and sends `tick` at `wakeAt`. Times are in milliseconds.
+// One attempt at a key, with or without steps, as a state machine without I/O or clocks. A driver reports each event
+// through `handle`, carries out the actions that it gets, and sends `tick` at `wakeAt`. Times are in milliseconds.
 // The traces in conformance/traces specify it, and conformance/durable.md explains them.
 
 /** Stands for the call itself where a step's id is expected. */
@@ -16,6 +16,9 @@ const PARALLEL_ORDER_WAIT_MS = 10_000;
 /** How long a refusal or an error waits for a running step, whose own function may be waiting for it. */
 const STALL_MS = 30_000;
 const PAUSE_MS_MIN = 30;
+/** Further inner calls run as if nobody had called them from a durable function. */
+const LINKS_MAX = 256;
+const RECEIPT_TRIES_MAX = 5;
 export const NEVER = Number.POSITIVE_INFINITY;
 
 export type Kind = 'retry' | 'once' | 'resend' | 'transaction' | 'link';
@@ -26,6 +29,8 @@ export type Finding = 'found' | 'not_found' | 'refused' | 'later' | 'undecided';
 export type Answer = 'ok' | 'freed' | 'result' | 'refusal' | 'in_progress' | 'held' | 'refused' | 'lost';
 /** How the function has ended. A refusal is a `result` here, and `code` is an error that this code will always have. */
 export type End = 'result' | 'error' | 'code' | 'interrupted';
+/** How an attempt without steps ends. The first three are its owner's own word, and the others are the SDK's. */
+export type PlainEnding = 'result' | 'no_effect' | 'unknown' | 'error' | 'unstarted';
 /** Why an attempt can start no further step. */
 export type Cause = 'error' | 'store' | 'lease' | 'misuse' | 'cancelled' | 'stalled' | 'order' | 'hand_over' | 'later';
 type State =
@@ -53,6 +58,12 @@ const ENDINGS: Partial<Record<Cause, string>> = {
   order: 'keep',
   later: 'wait',
 };
+const REPORTED: Record<string, string> = { complete: 'result', release: 'freed', suspend: 'pending' };
+
+/** Bounds a receipt's transactions under one grant, and how often one call settles its key from the table. */
+export function mayTryAgain(tries: number): boolean {
+  return tries < RECEIPT_TRIES_MAX;
+}
 
 export interface Action {
   do: 'send' | 'queue' | 'renew' | 'run' | 'give' | 'reject' | 'settle';
@@ -68,18 +79,42 @@ export interface Action {
 
 export interface Terms {
   /** The grant's `order`. */
-  order: readonly string[];
+  order?: readonly string[];
+  /** The links of earlier attempts. */
+  links?: readonly string[];
   /** The grant's `takes_reads`. */
-  isFirst: boolean;
-  /** Only optional steps are left. */
-  hasResult: boolean;
+  isFirst?: boolean;
+  /** The attempt does not own the key: only optional steps are left, or a proxy reports for it. */
+  hasResult?: boolean;
   /** The steps share an event loop. */
-  settles: boolean;
+  settles?: boolean;
   /** Bounds the wait of a step's claim. */
-  patienceMs: number;
+  patienceMs?: number;
+  /** The attempt has no steps. If it `isStaged`, it sends `begin` before its first effect. */
+  isPlain?: boolean;
+  isStaged?: boolean;
 }
 
-class Step {
+/** A lease as its owner counts it. No effect starts in its last twentieth. */
+class Lease {
+  leaseMs = 0;
+  lastStartAt = -NEVER;
+  renewAt = NEVER;
+
+  /** Counting from before the request was sent makes the lease end earlier here than in the store. */
+  extend(sentAt: number, leaseMs: number): void {
+    this.leaseMs = leaseMs;
+    this.lastStartAt = Math.max(this.lastStartAt, sentAt + leaseMs - Math.floor(leaseMs / 20));
+    this.renewAt = sentAt + Math.max(Math.floor(leaseMs / 3), PAUSE_MS_MIN);
+  }
+
+  shorten(now: number, sleptMs: number): void {
+    this.lastStartAt -= sleptMs;
+    this.renewAt = Math.min(this.renewAt, Math.max(this.renewAt - sleptMs, now + PAUSE_MS_MIN));
+  }
+}
+
+class Step extends Lease {
   state: State = 'queued';
   ending: Ending | undefined;
   /** Whether the function has stopped waiting for it. */
@@ -88,9 +123,6 @@ class Step {
   isOvertaken = false;
   /** Whether its check has ended it, so that nothing was sent. */
   isChecked = false;
-  leaseMs = 0;
-  lastStartAt = -NEVER;
-  renewAt = NEVER;
   retryAt = NEVER;
   giveUpAt = NEVER;
   readonly isRead: boolean;
@@ -101,14 +133,8 @@ class Step {
     readonly isOptional = false,
     readonly isEnclosed = false,
   ) {
+    super();
     this.isRead = kind === 'retry' && !isOptional;
-  }
-
-  /** Counting from before the request was sent makes the lease end earlier here than in the store. */
-  extend(sentAt: number, leaseMs: number): void {
-    this.leaseMs = leaseMs;
-    this.lastStartAt = Math.max(this.lastStartAt, sentAt + leaseMs - Math.floor(leaseMs / 20));
-    this.renewAt = sentAt + Math.max(Math.floor(leaseMs / 3), PAUSE_MS_MIN);
   }
 
   get report(): Action {
@@ -133,16 +159,25 @@ export class Protocol {
   /** The steps that have begun, until they are given to the function. */
   readonly steps = new Map<string, Step>();
   readonly begun = new Set<string>();
+  readonly call = new Step(CALL, 'retry');
+  /** Without steps: whether an effect may have started. */
+  hasActed = false;
 
   readonly #terms: Terms;
-  readonly #call = new Step(CALL, 'retry');
   readonly #order: string[];
   readonly #recorded: Set<string>;
+  readonly #links: Set<string>;
   /** The writes in flight. Only claims go side by side. */
   readonly #writes = new Map<string, { write: Action; sentAt: number }>();
   #actions: Action[] = [];
   #now = 0;
   #movedAt = 0;
+  /** When the machine was last found to have slept, and for how long in all. */
+  #sleptAt = -NEVER;
+  #sleptMs = 0;
+  #isStaged: boolean;
+  /** Without steps: whether the store may count an effect as started. */
+  #mayBeBegun: boolean;
   /** The step whose result waits for the next write, and when it goes alone. */
   #held: string | undefined;
   #heldUntil = NEVER;
@@ -164,8 +199,11 @@ export class Protocol {
 
   constructor(terms: Terms) {
     this.#terms = terms;
-    this.#order = [...terms.order];
+    this.#order = [...(terms.order ?? [])];
     this.#recorded = new Set(terms.order);
+    this.#links = new Set(terms.links);
+    this.#isStaged = terms.isStaged === true;
+    this.#mayBeBegun = !terms.isStaged;
   }
 
   /** `event` calls one of the public methods below. */
@@ -181,13 +219,33 @@ export class Protocol {
     return this.#actions;
   }
 
+  // Questions, which change nothing
+
+  /** Whether enough of the lease is left to start or commit an effect. */
+  isLive(now: number, id: string): boolean {
+    return (id === CALL && this.#terms.hasResult) || now < (this.leaseOf(id)?.lastStartAt ?? -NEVER);
+  }
+
+  leaseOf(id: string): Step | undefined {
+    return id === CALL ? this.call : this.steps.get(id);
+  }
+
+  /** Whether an inner call becomes the step `id`. `inside` is the step whose function makes the call. */
+  takesLink(id: string, inside: string | undefined): boolean {
+    const step = inside ? this.steps.get(inside) : undefined;
+    // An optional step counts as an effect already, and may fail.
+    if (inside && (step?.state !== 'running' || step.isOptional)) return false;
+    if (this.isClosed || this.begun.has(id)) return false;
+    return this.#links.has(id) || !(this.#terms.hasResult || this.#links.size >= LINKS_MAX);
+  }
+
   // Events
 
   start(sentAt: number, leaseMs: number): void {
-    const { hasResult } = this.#terms;
-    if (!hasResult) this.#call.extend(sentAt, leaseMs);
-    if (hasResult || this.#now < this.#call.lastStartAt) this.#run(this.#call);
-    else this.#renewLate(this.#call);
+    if (!this.#terms.hasResult) this.#extend(this.call, sentAt, leaseMs);
+    if (this.#terms.isPlain) this.call.state = 'running';
+    else if (this.isLive(this.#now, CALL)) this.#run(this.call);
+    else this.#renewLate(this.call);
   }
 
   /** `isBeside`: known not to come from the function's own code path. `isEnclosed`: from another step's function. */
@@ -202,13 +260,14 @@ export class Protocol {
     this.#hasLeftSteps ||= this.#end !== undefined;
     const step = new Step(id, kind, isOptional, isEnclosed);
     this.begun.add(id);
+    if (kind === 'link') this.#links.add(id);
     this.steps.set(id, step);
     this.#movedAt = this.#now;
     if (this.#hasLostRace(step)) {
       step.state = 'blocked';
       step.retryAt = this.#now + PARALLEL_ORDER_WAIT_MS;
     } else if (step.isRead && this.#terms.isFirst && this.#reads.length < READS_MAX) {
-      if (this.#now < this.#call.lastStartAt && !(this.failure || this.#isHandingOver)) this.#run(step);
+      if (this.#now < this.call.lastStartAt && !(this.failure || this.#isHandingOver)) this.#run(step);
     }
   }
 
@@ -259,10 +318,10 @@ export class Protocol {
   answered(id: string, answer: Answer, ms = 0): void {
     const { write, sentAt } = this.#writes.get(id) as { write: Action; sentAt: number };
     this.#writes.delete(id);
-    const step = id === CALL ? this.#call : this.steps.get(id);
+    const step = this.leaseOf(id);
     const isLease = write.what === 'claim' || write.what === 'renew';
     if (step?.state === 'claiming') step.state = 'queued';
-    if (answer === 'ok' && isLease) step?.extend(sentAt, ms);
+    if (step && answer === 'ok' && isLease) this.#extend(step, sentAt, ms);
     if (answer !== 'in_progress') this.#movedAt = this.#now;
     if (write.after && answer === 'refused') {
       this.#mustFlush = true; // Either part may be at fault, so each goes alone.
@@ -277,15 +336,16 @@ export class Protocol {
     }
     if (id === held || !step) {
       if (answer !== 'ok') this.#fail('store', id);
-    } else if (id === CALL) this.#callAnswered(write, answer);
+    } else if (this.#terms.isPlain) this.#plainAnswered(write, answer);
+    else if (id === CALL) this.#callAnswered(write, answer);
     else if (isLease) this.#claimAnswered(step, write, answer, ms);
     else this.#reportAnswered(step, write, answer);
   }
 
   renewed(id: string, answer: Answer, sentAt: number, leaseMs: number): void {
-    const step = id === CALL ? this.#call : this.steps.get(id);
+    const step = this.leaseOf(id);
     if (!step || !['running', 'waiting', 'ended'].includes(step.state)) return;
-    if (answer === 'ok') step.extend(sentAt, leaseMs);
+    if (answer === 'ok') this.#extend(step, sentAt, leaseMs);
     else if (answer === 'lost') step.renewAt = this.#now + PAUSE_MS_MIN;
     else step.lastStartAt = -NEVER;
   }
@@ -332,6 +392,13 @@ export class Protocol {
     this.#isHandingOver = true;
   }
 
+  /** The wall clock has gained this much, so the machine may have been suspended while the store counted on. */
+  slept(ms: number): void {
+    this.#sleptAt = this.#now;
+    this.#sleptMs += ms;
+    for (const step of [this.call, ...this.steps.values()]) step.shorten(this.#now, ms);
+  }
+
   tick(): void {
     const step = this.#nextRenewal();
     if (this.#held && this.#now >= this.#heldUntil && !this.#mustWait()) {
@@ -342,11 +409,59 @@ export class Protocol {
     }
   }
 
+  // An attempt without steps
+
+  /** The owner wants to start an effect. With `mustBegin`, it asks the store even if the claim is begun. */
+  enter(mustBegin: boolean): void {
+    if (this.isClosed) {
+      this.#actions.push({ do: 'reject', step: CALL, what: 'closed' });
+    } else if ((this.#isStaged || mustBegin) && !this.#terms.hasResult) {
+      this.#mayBeBegun = true; // A `begin` without an answer may have been applied.
+      this.#send({ do: 'send', step: CALL, what: 'begin' });
+    } else this.#runOrRenew();
+  }
+
+  /** The owner may act without `enter`. */
+  acted(): void {
+    this.#mayBeBegun = this.hasActed = true;
+  }
+
+  /** The owner's own word is always sent, and the store judges it. The SDK's word never follows another. */
+  report(ending: PlainEnding): void {
+    if (this.isClosed && (ending === 'error' || ending === 'unstarted')) return;
+    const isHarmless =
+      ending === 'no_effect' || (ending === 'error' && !this.#mayBeBegun) || (ending === 'unstarted' && !this.hasActed);
+    const what = ending === 'result' ? 'complete' : isHarmless ? 'release' : 'suspend';
+    this.isClosed = true;
+    if (this.#terms.hasResult) this.#finish(REPORTED[what] as string);
+    else this.#send({ do: 'send', step: CALL, what });
+  }
+
+  #runOrRenew(): void {
+    if (!this.isLive(this.#now, CALL)) return void this.#send({ do: 'send', step: CALL, what: 'renew' });
+    this.acted();
+    this.#run(this.call);
+  }
+
+  #plainAnswered(write: Action, answer: Answer): void {
+    const reported = REPORTED[write.what as string];
+    if (reported) {
+      if (answer === 'lost') this.#actions.push({ ...write, do: 'queue' });
+      this.#finish(answer === 'lost' || answer === 'refused' ? 'unknown' : reported);
+    } else if (answer !== 'ok') {
+      if (answer === 'refused') this.call.lastStartAt = -NEVER;
+      this.#actions.push({ do: 'reject', step: CALL, what: 'store' });
+    } else if (write.what === 'begin' || this.isLive(this.#now, CALL)) {
+      this.#isStaged = false;
+      this.#runOrRenew();
+    } else this.#actions.push({ do: 'reject', step: CALL, what: 'lease' });
+  }
+
   // Answers
 
   #claimAnswered(step: Step, write: Action, answer: Answer, ms: number): void {
     if (answer === 'in_progress') {
-      step.giveUpAt = Math.min(step.giveUpAt, this.#now + this.#terms.patienceMs);
+      step.giveUpAt = Math.min(step.giveUpAt, this.#now + (this.#terms.patienceMs ?? 0));
       step.state = step.isOvertaken ? 'queued' : 'blocked';
       step.retryAt = Math.min(this.#now + Math.max(ms, PAUSE_MS_MIN), step.giveUpAt);
       if (this.#now >= step.giveUpAt) this.#fail('store', step.id);
@@ -399,8 +514,8 @@ export class Protocol {
   }
 
   #callAnswered(write: Action, answer: Answer): void {
-    if (write.what === 'renew' && this.#now < this.#call.lastStartAt) {
-      this.#run(this.#call);
+    if (write.what === 'renew' && this.#now < this.call.lastStartAt) {
+      this.#run(this.call);
     } else if (write.what === 'renew') {
       this.#fail('lease', CALL);
       this.#finish('unknown'); // A worker takes over when the lease ends.
@@ -525,7 +640,7 @@ export class Protocol {
       }
       queued.push(step);
     }
-    if (queued.length === 0) return this.#end !== undefined && this.#call.state === 'running' && this.#close();
+    if (queued.length === 0) return this.#end !== undefined && this.call.state === 'running' && this.#close();
     if (this.#held || this.#reads.length > 0) queued.length = 1;
     const replays = queued.filter((one) => this.#recorded.has(one.id));
     for (const step of replays.length > 0 ? replays : queued) {
@@ -557,14 +672,21 @@ export class Protocol {
 
   #finish(what: string): void {
     this.isClosed = true;
-    this.#call.state = 'ready';
-    this.#call.renewAt = NEVER;
+    this.call.state = 'ready';
+    this.call.renewAt = NEVER;
     this.#actions.push({ do: 'give', step: CALL, what });
   }
 
   /** Whether the call got its result without this read. The store would refuse its claim. */
   #hasLostRace(step: Step): boolean {
-    return this.#terms.hasResult && step.isRead && !this.#recorded.has(step.id);
+    return this.#terms.hasResult === true && step.isRead && !this.#recorded.has(step.id);
+  }
+
+  /** A request from before a sleep is older than the monotonic clock says. */
+  #extend(lease: Lease, sentAt: number, leaseMs: number): void {
+    const isOld = sentAt < this.#sleptAt;
+    lease.extend(isOld ? sentAt - this.#sleptMs : sentAt, leaseMs);
+    if (isOld) lease.renewAt = Math.max(lease.renewAt, this.#now + PAUSE_MS_MIN);
   }
 
   #mustWait(): boolean {
@@ -572,7 +694,7 @@ export class Protocol {
   }
 
   #nextRenewal(): Step {
-    let next = this.#call;
+    let next = this.call;
     for (const step of this.steps.values()) if (step.renewAt < next.renewAt) next = step;
     return next;
   }

@@ -1,14 +1,13 @@
 // `Semel.run` and `Semel.claim`: one effect under a key.
 import { randomUUID } from 'node:crypto';
-import type { Semel } from '../client.js';
 import { toCreatedAt } from '../http/contract/first-sent.js';
 import { formerIdentities, type RenameOptions } from '../stored/former-operations.js';
 import { claimError, replayedOutcome } from '../transport/answers.js';
-import { lostToCancel } from '../transport/key-status.js';
 import type { CallOptions } from '../transport/options.js';
+import type { Records } from '../transport/records.js';
 import type { Entered } from '../transport/telemetry.js';
-import type { Call } from '../transport/transport.js';
-import { ConfigurationError, ExpiredError } from '../values/errors.js';
+import type { Call, Transport } from '../transport/transport.js';
+import { ConfigurationError } from '../values/errors.js';
 import { Fingerprint } from '../values/fingerprint.js';
 import { checkHandler } from '../values/functions.js';
 import { checkRange } from '../values/limits.js';
@@ -18,10 +17,18 @@ import { checkRecovery, type RecoveryOptions } from '../values/recovery.js';
 import { throwIfDeclined } from '../values/step-results.js';
 import type { ClaimAnswer, ClaimCommand, NoGrant, OnFailure, RecordId, WireFingerprint } from '../values/wire.js';
 import { Claim } from './claim.js';
-import { withClaim } from './completion.js';
+import { Clock } from './driver.js';
 import { keptJson } from './kept-request.js';
-import { now } from './lease.js';
 import { isInDoubt, recordsOf, withdraw } from './withdrawal.js';
+
+/** The part of `Semel` that the lower layers use. It may come from another copy of this package. */
+export interface Client {
+  readonly transport: Transport;
+  readonly records: Records;
+  readonly defaultService: string | undefined;
+  claim(params: ClaimParams): Promise<Claimed>;
+  acquire(command: ClaimCommand, call: Call): Promise<Claim | NoGrant>;
+}
 
 /** Settings that default to the operation's policy on the server. */
 export interface Windows {
@@ -135,7 +142,7 @@ export function runResult<T>(outcome: Outcome, replayed: boolean): RunResult<T> 
   }
 }
 
-export async function run<T>(semel: Semel, params: RunParams, handler: Handler<T>): Promise<RunResult<T>> {
+export async function run<T>(semel: Client, params: RunParams, handler: Handler<T>): Promise<RunResult<T>> {
   checkHandler(handler);
   checkRecovery(params);
   const result = await semel.transport.telemetry.run(params.operation, (entered) =>
@@ -147,7 +154,7 @@ export async function run<T>(semel: Semel, params: RunParams, handler: Handler<T
 }
 
 async function runOnce<T>(
-  semel: Semel,
+  semel: Client,
   params: RunParams,
   handler: Handler<T>,
   entered: Entered,
@@ -167,7 +174,11 @@ async function runOnce<T>(
 }
 
 /** `claim` with further members in its command. */
-export async function claimWith(semel: Semel, params: ClaimParams, members: { never_retake?: true }): Promise<Claimed> {
+export async function claimWith(
+  semel: Client,
+  params: ClaimParams,
+  members: { never_retake?: true },
+): Promise<Claimed> {
   checkRecovery(params, { allowReceipt: true });
   const command = claimCommand(semel.records.identify(params), params, semel.defaultService);
   const answer = await acquire(semel, merge(command, members) as ClaimCommand, params);
@@ -180,37 +191,25 @@ export async function claimWith(semel: Semel, params: ClaimParams, members: { ne
 
 /** Sends a claim. A grant that nobody will use is released in the background. */
 export async function acquire(
-  semel: Semel,
+  semel: Client,
   command: ClaimCommand,
   { signal, timeoutMs, waitMs, trace }: Call,
 ): Promise<Claim | NoGrant> {
   signal?.throwIfAborted();
-  const { reports } = semel.transport;
-  if (!reports.isEmpty) await reports.beforeClaim(recordsOf(command), { signal, timeoutMs, forClaim: true });
-  const untrack = reports.track({ record: command.record });
-  const sentAt = now();
-  let answer: ClaimAnswer | undefined;
+  const { transport } = semel;
+  const call = { signal, timeoutMs, waitMs, trace, forClaim: true };
+  if (!transport.reports.isEmpty)
+    await transport.reports.beforeClaim(recordsOf(command), { signal, timeoutMs, forClaim: true });
+  const untrack = transport.reports.track({ record: command.record });
   try {
-    answer = await semel.transport.call<ClaimAnswer>('claim', command, {
-      signal,
-      timeoutMs,
-      waitMs,
-      trace,
-      forClaim: true,
+    const clock = new Clock();
+    const answer = await transport.call<ClaimAnswer>('claim', command, call).catch((error) => {
+      if (isInDoubt(error)) withdraw(transport, command, trace);
+      throw error;
     });
     if (answer.answer !== 'new') return answer;
-    answer = withClaim(answer, command);
-    const record = answer.record ?? command.record;
-    return await (command.staged || answer.phase === 'staged'
-      ? Claim.begin(semel.transport, record, answer, { signal, timeoutMs, trace })
-      : Claim.start(semel.transport, record, answer, sentAt, { signal, trace }));
-  } catch (error) {
-    const grant = answer?.answer === 'new' ? answer : undefined;
-    if (grant && (await lostToCancel(semel.transport, grant.record ?? command.record, error))) {
-      throw new ExpiredError('cancelled');
-    }
-    if (grant || isInDoubt(error)) withdraw(semel.transport, command, grant, trace);
-    throw error;
+    const held = { claim: command, grant: answer, record: answer.record ?? command.record };
+    return await Claim.enter(transport, held, clock, call);
   } finally {
     untrack();
   }

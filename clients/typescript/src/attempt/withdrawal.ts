@@ -4,7 +4,7 @@ import { sleep } from '../transport/retry.js';
 import type { Call, Transport } from '../transport/transport.js';
 import { hasCode, SemelError } from '../values/errors.js';
 import type { ClaimAnswer, ClaimCommand, RecordId, StoredRecord } from '../values/wire.js';
-import { releaseReport } from './failures.js';
+import { releaseReport } from './requests.js';
 
 /** How long an unanswered claim is assumed to be on its way into the store's log. */
 const IN_FLIGHT_MS = 5000;
@@ -25,25 +25,19 @@ export function isInDoubt(error: unknown): boolean {
   return !(error instanceof SemelError && (error.effect === 'none' || error.code === 'cluster_changed'));
 }
 
-/** Queues the release of a claim's grant, which is looked up unless it is `known`. */
-export function withdraw(
-  transport: Transport,
-  command: ClaimCommand,
-  known: Granted | undefined,
-  trace: Call['trace'],
-): void {
-  if (known?.nested) return;
+/** Queues the release of the grant that a claim without an answer may have got. */
+export function withdraw(transport: Transport, command: ClaimCommand, trace?: Call['trace']): void {
   const failedAt = performance.now();
   async function send(call: Call): Promise<void> {
     const traced = { ...call, trace };
-    const grant = known ?? (await findGrant(transport, command, failedAt, traced));
+    const grant = await findGrant(transport, command, failedAt, traced);
     if (grant) await releaseReport(transport, grant.record ?? command.record, grant.fence, NOT_STARTED).send(traced);
   }
   transport.reports.add({
     method: 'release',
     status: 'release',
-    record: known?.record ?? command.record,
-    fence: known?.fence ?? 'unknown',
+    record: command.record,
+    fence: 'unknown',
     attemptId: command.attempt_id,
     bytes: Buffer.byteLength(command.kept_request ?? ''),
     send,

@@ -1,8 +1,9 @@
 // Drives the protocol through one attempt at a call, by its caller or by a worker.
 import * as timers from 'node:timers';
-import { failureReason } from '../attempt/failures.js';
+import { type Answered, type Clock, Driver, type Event } from '../attempt/driver.js';
 import {
   type Action,
+  type Answer,
   CALL,
   type Cause,
   type End,
@@ -11,10 +12,12 @@ import {
   NEVER,
   Protocol,
 } from '../attempt/protocol.js';
+import { failureReason, sendRenewal } from '../attempt/requests.js';
 import { pendingError } from '../transport/answers.js';
-import { isDisowned, lostToCancel } from '../transport/key-status.js';
-import { isTemporary, type Owner } from '../transport/reports.js';
+import { lostToCancel } from '../transport/key-status.js';
+import type { Owner, Report } from '../transport/reports.js';
 import { errorCode, handlerResult, type TraceContext } from '../transport/telemetry.js';
+import { type Call, withTrace } from '../transport/transport.js';
 import {
   ApiError,
   ConfigurationError,
@@ -34,7 +37,7 @@ import { isDeclined, type Outcome } from '../values/outcome.js';
 import type { ClaimCommand, Grant, RecordId } from '../values/wire.js';
 import { ambient, runWith } from './ambient.js';
 import type { Host } from './host.js';
-import { Lane, stepId } from './lane.js';
+import { Lane, LINK, stepId } from './lane.js';
 import { Writes } from './writes.js';
 
 /** The largest result that travels with a later write. */
@@ -51,55 +54,47 @@ const INTERRUPTED: Partial<Record<Cause, string>> = {
 export interface Granted {
   claim: ClaimCommand;
   grant: Grant & { record?: RecordId };
-  /** When the claim was sent, on the monotonic clock. */
-  sentAt: number;
+  /** From before the claim was sent. */
+  clock: Clock;
   /** For a worker's attempt: makes it hand over. */
   stop?: AbortSignal;
 }
 
-export class Attempt {
+export class Attempt extends Driver {
   readonly call: Lane;
-  readonly protocol: Protocol;
+  readonly earlierLinks: readonly string[];
   readonly writes: Writes;
-  readonly stop: AbortSignal | undefined;
+  readonly handOverOn: AbortSignal | undefined;
   /** What JSON has done to the results of its steps, which may explain an error in the code that uses them. */
   readonly changes = new Set<string>();
   /** The errors of steps whose promises nothing had awaited when they were rejected. */
   readonly unawaited: { step: string; error: unknown; promise: { isAwaited: boolean } }[] = [];
   readonly #lanes = new Map<string, Lane>();
-  readonly #sentAt: number;
-  readonly #wallOffset = Date.now() - performance.now();
   readonly #owner: Owner;
   #function!: () => Promise<Outcome>;
   #hasReturned = false;
   /** The first error, and the step that had it. */
   #failure: { error: unknown; step?: string } | undefined;
-  /** The last error of a write, and the last one that says that this attempt no longer owns a record. */
-  #storeError: unknown;
-  #disowned: unknown;
-  #timer: NodeJS.Timeout | undefined;
-  #timerAt = NEVER;
+  /** Rejects the step that is just beginning. */
+  #reject: ((why?: string) => void) | undefined;
 
   constructor(
     readonly host: Host,
-    { claim, grant, sentAt, stop }: Granted,
+    { claim, grant, clock, stop }: Granted,
   ) {
+    const order = grant.order ?? [];
+    const links = [...order, ...(grant.earlier_steps ?? [])].filter(({ operation }) => operation === LINK).map(stepId);
+    const terms = { isFirst: grant.takes_reads, hasResult: grant.nested, patienceMs: host.transport.timeoutMs };
+    super(host.transport, new Protocol({ order: order.map(stepId), links, settles: true, ...terms }), clock);
+    this.earlierLinks = links;
     this.call = new Lane(CALL, claim);
     this.call.grant = grant;
     this.call.record = grant.record ?? claim.record;
     this.#lanes.set(CALL, this.call);
-    this.#sentAt = sentAt;
     this.#owner = { record: this.call.record, fence: grant.fence, unattended: true };
-    this.stop = stop;
+    this.handOverOn = stop;
     const trace: TraceContext | undefined = claim.resumes ? { traceparent: grant.traceparent } : undefined;
     this.writes = new Writes(host, this.#lanes, trace);
-    this.protocol = new Protocol({
-      order: (grant.order ?? []).map(stepId),
-      isFirst: grant.takes_reads === true,
-      hasResult: grant.nested === true,
-      settles: true,
-      patienceMs: host.transport.timeoutMs,
-    });
   }
 
   /** The attempt that has started the running code, unless that has outlived it or its step. No replay reaches such code. */
@@ -124,12 +119,12 @@ export class Attempt {
       const ending = await new Promise<string>((resolve) => {
         call.give = resolve;
         if (host.isHandingOver) this.handOver();
-        this.#tell((protocol) => protocol.start(this.#sentAt, call.grant.lease_ms));
+        this.tell((protocol) => protocol.start(this.clock.startedAt, call.grant.lease_ms));
       });
       if (ending === 'result') return call.outcome as Outcome;
       throw await this.#errorForCaller(ending);
     } finally {
-      clearTimeout(this.#timer);
+      this.stop();
       host.attempts.delete(this);
       untrack();
     }
@@ -146,14 +141,12 @@ export class Attempt {
         else if (given === 'error' || lane.failure) reject((lane.failure ?? this.#firstFailure()).error);
         else resolve(lane.outcome);
       };
-      this.#tell(
-        (protocol) => protocol.begin(lane.id, kind, isOptional, false, Boolean(enclosing)),
-        (why) => {
-          const error = misuse(why, lane.record.operation, enclosing?.record.operation);
-          if (why !== 'closed') this.#failure ??= { error, step: lane.record.operation };
-          reject(error);
-        },
-      );
+      this.#reject = (why) => {
+        const error = misuse(why, lane.record.operation, enclosing?.record.operation);
+        if (why !== 'closed') this.#failure ??= { error, step: lane.record.operation };
+        reject(error);
+      };
+      this.tell((protocol) => protocol.begin(lane.id, kind, isOptional, false, Boolean(enclosing)));
     });
   }
 
@@ -161,14 +154,14 @@ export class Attempt {
   fail(error: unknown, step?: string): void {
     if (this.protocol.isClosed) return;
     this.#failure ??= { error, step };
-    this.#tell((protocol) => protocol.failed());
+    this.tell((protocol) => protocol.failed());
   }
 
   /** Gives a read that is waiting the refusal of a step beside it. */
   abandon(lane: Lane, refusal: Outcome): void {
     if (!lane.later || this.protocol.steps.get(lane.id)?.ending !== 'later') return;
     lane.outcome = refusal;
-    this.#tell((protocol) => protocol.abandoned(lane.id));
+    this.tell((protocol) => protocol.abandoned(lane.id));
   }
 
   /** No further step starts, and the call is due at once. */
@@ -176,68 +169,37 @@ export class Attempt {
     this.protocol.handOver();
   }
 
-  /** Throws if a running step has been taken over. A suspended machine's monotonic clock may stand still. */
-  async confirm(lane: Lane): Promise<void> {
-    const now = Math.max(performance.now(), Date.now() - this.#wallOffset);
-    if (now < (this.protocol.steps.get(lane.id)?.lastStartAt ?? 0)) return;
-    await this.writes.renew(lane).catch((cause) => Promise.reject(new LeaseLostError({ cause })));
-  }
-
   // Events and actions
 
-  #tell(event: (protocol: Protocol) => void, onReject?: (why?: string) => void): void {
+  protected override handle(event: Event): Action[] {
     const { protocol } = this;
-    if (this.stop?.aborted) protocol.handOver();
-    const actions = protocol.handle(performance.now(), event);
+    if (this.handOverOn?.aborted) protocol.handOver();
+    const actions = super.handle(event);
     if (protocol.failure && protocol.failure.cause !== 'misuse') this.#firstFailure();
-    this.#setTimer();
-    for (const action of actions) {
-      const lane = this.#lanes.get(action.step) as Lane;
-      if (action.do === 'give') lane.give(action.what as string);
-      else if (action.do === 'reject') onReject?.(action.what);
-      else if (action.do === 'settle') setImmediate(() => this.#resume((protocol) => protocol.settled()));
-      else lane.runInAsyncScope(this.#perform, this, action, lane);
-    }
+    return actions;
   }
 
-  #perform(action: Action, lane: Lane): void {
-    if (action.do === 'queue') this.host.transport.reports.failed(this.writes.report(action), this.#storeError);
-    else if (action.do === 'send') void this.#send(action, lane);
-    else if (action.do === 'renew') void this.#renew(lane);
-    else if (lane === this.call) void this.#runFunction();
-    else void (lane.grant?.check ? this.#runCheck(lane) : this.#runStep(lane));
-  }
-
-  /** A timer that is set too early stays, because most are replaced before they fire. */
-  #setTimer(): void {
-    const { wakeAt, needsTick } = this.protocol;
-    if (wakeAt < this.#timerAt) {
-      clearTimeout(this.#timer);
-      this.#timerAt = wakeAt;
-      this.#timer = setTimeout(() => this.#tick(), Math.max(1, Math.ceil(wakeAt - performance.now())));
-    }
-    // Renewals alone don't keep the process alive.
-    if (needsTick) this.#timer?.ref();
-    else this.#timer?.unref();
-  }
-
-  #tick(): void {
-    this.#timerAt = NEVER;
-    if (performance.now() < this.protocol.wakeAt) this.#setTimer();
-    else this.#resume((protocol) => protocol.tick());
+  protected override perform(action: Action): void {
+    const lane = this.#lanes.get(action.step) as Lane;
+    if (action.do === 'give') lane.give(action.what as string);
+    else if (action.do === 'reject') this.#reject?.(action.what);
+    else if (action.do === 'settle') setImmediate(() => this.resume((protocol) => protocol.settled()));
+    else if (action.do !== 'run') lane.runInAsyncScope(super.perform, this, action);
+    else if (lane === this.call) void lane.runInAsyncScope(this.#runFunction, this);
+    else void lane.runInAsyncScope(lane.grant?.check ? this.#runCheck : this.#runStep, this, lane);
   }
 
   /** Reports an event after which the call may be completed. A success must not hide an error that nothing awaits. */
-  #resume(event: (protocol: Protocol) => void): void {
+  protected override resume(event: Event): void {
     const { outcome } = this.call;
     const isEnding = this.#hasReturned && !this.#failure && this.protocol.steps.size === 0 && !this.protocol.isClosed;
     const ignored = isEnding && outcome && !isDeclined(outcome) && this.unawaited.find((one) => !one.promise.isAwaited);
     if (ignored) {
       const message = `The function has ignored a refusal or an error of the step "${ignored.step}". Await that step.`;
       this.#failure = { error: new ConfigurationError(message, { cause: ignored.error }) };
-      this.#tell((protocol) => protocol.returned('code'));
+      this.tell((protocol) => protocol.returned('code'));
     }
-    this.#tell(event);
+    this.tell(event);
   }
 
   async #runFunction(): Promise<void> {
@@ -253,7 +215,7 @@ export class Attempt {
     const isCode = isInCode(first?.error) || isRefusalGroup(first?.error);
     const end: End = first ? (isCode ? 'code' : 'error') : 'result';
     this.#hasReturned = true;
-    this.#tell((protocol) => protocol.returned(end));
+    this.tell((protocol) => protocol.returned(end));
   }
 
   async #runStep(lane: Lane): Promise<void> {
@@ -273,7 +235,7 @@ export class Attempt {
     const isOwn = lane.receiptFence === undefined || lane.receiptFence === lane.grant.fence;
     // The test kit crashes an attempt at a step's own completion.
     const isTested = this.call.grant.test_kit === true && lane.grant !== undefined;
-    this.#tell((protocol) => protocol.ended(lane.id, ending, isSmall && isOwn && !isTested));
+    this.tell((protocol) => protocol.ended(lane.id, ending, isSmall && isOwn && !isTested));
   }
 
   async #runCheck(lane: Lane): Promise<void> {
@@ -285,38 +247,30 @@ export class Attempt {
     lane.isRunning = false;
     lane.grant.check = undefined;
     lane.later = lane.failure?.error instanceof LaterError ? lane.failure.error : undefined;
-    this.#tell((protocol) => protocol.checked(lane.id, finding, !Number(settles_in_ms), may_send === true));
+    this.tell((protocol) => protocol.checked(lane.id, finding, !Number(settles_in_ms), may_send === true));
   }
 
-  async #send(write: Action, lane: Lane): Promise<void> {
-    if (lane === this.call && write.what === 'suspend') this.writes.reason = this.#reason();
-    if (lane === this.call && write.what === 'complete') this.#owner.status = String(lane.outcome?.status);
-    let answered: Awaited<ReturnType<Writes['send']>>;
-    try {
-      answered = await this.writes.send(write);
-    } catch (error) {
-      answered = [isTemporary(error) ? 'lost' : 'refused'];
-      this.#storeError = error;
-      if (isDisowned(error)) this.#disowned = error;
-      const isRepeated = write.after !== undefined && answered[0] === 'refused';
-      const isReport = write.what !== 'claim' && write.what !== 'renew';
-      if (!isRepeated && isReport && answered[0] === 'refused') this.#perform({ ...write, do: 'queue' }, lane); // Logs it.
-      if (!isRepeated && write.what !== 'release' && write.what !== 'suspend') {
-        const isResult = isReport && lane !== this.call;
-        lane.failure = { error: isResult ? new UnrecordedError(lane.outcome as Outcome, error) : error };
-        if (write.what === 'claim') lane.count(errorCode(error));
-      }
-    }
-    this.#tell((protocol) => protocol.answered(write.step, ...answered));
+  protected write(action: Action): Promise<Answered> {
+    if (action.step === CALL && action.what === 'suspend') this.writes.reason = this.#reason();
+    if (action.step === CALL && action.what === 'complete') this.#owner.status = String(this.call.outcome?.status);
+    return this.writes.send(action);
   }
 
-  async #renew(lane: Lane): Promise<void> {
-    const sentAt = performance.now();
-    const [answer, leaseMs] = await this.writes.renew(lane).then(
-      (ms) => ['ok', ms] as const,
-      (error) => [isDisowned(error) ? 'refused' : 'lost', 0] as const,
-    );
-    if (this.host.attempts.has(this)) this.#resume((protocol) => protocol.renewed(lane.id, answer, sentAt, leaseMs));
+  protected override writeFailed({ step, what, after }: Action, answer: Answer, error: unknown): void {
+    const lane = this.#lanes.get(step) as Lane;
+    // A write with two results is repeated in parts.
+    if ((after && answer === 'refused') || what === 'release' || what === 'suspend') return;
+    const isResult = what === 'complete' && step !== CALL;
+    lane.failure = { error: isResult ? new UnrecordedError(lane.outcome as Outcome, error) : error };
+    if (what === 'claim') lane.count(errorCode(error));
+  }
+
+  protected sendRenewal(id: string, call: Call): Promise<number> {
+    return sendRenewal(this.transport, this.#lanes.get(id) as Lane, withTrace(call, this.writes.trace));
+  }
+
+  protected reportOf(action: Action): Report {
+    return this.writes.report(action);
   }
 
   // What the caller is told
@@ -345,11 +299,10 @@ export class Attempt {
   }
 
   async #errorForCaller(ending: string): Promise<unknown> {
-    const { call, writes } = this;
-    const { transport } = this.host;
+    const { call, writes, transport } = this;
     const { error } = this.#firstFailure();
     provesNoEffect(error); // It is used up here, so that it cannot free an outer key.
-    if (await lostToCancel(transport, call.record, this.#disowned)) return new ExpiredError('cancelled');
+    if (await lostToCancel(transport, call.record, this.disowned)) return new ExpiredError('cancelled');
     if (ending === 'freed') return error;
     const isUnrecorded = ending === 'unknown' && call.outcome && !writes.reason;
     const reason = isUnrecorded ? 'its result is not recorded yet' : this.#reason();

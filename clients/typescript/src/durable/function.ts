@@ -1,5 +1,6 @@
 // A durable function, and what its caller gets.
 import { randomUUID } from 'node:crypto';
+import { Clock } from '../attempt/driver.js';
 import { isInDoubt, recordsOf, withdraw } from '../attempt/withdrawal.js';
 import { identifyCall } from '../stored/call-names.js';
 import { claimError, pendingError, replayedOutcome } from '../transport/answers.js';
@@ -74,12 +75,12 @@ export class Definition {
   /** Claims a due call for a worker. Returns a function that runs it, and throws unless that finishes the call. */
   async resume({ record, fingerprints, kept_request }: StoredRecord, stop: AbortSignal) {
     const claim = this.#newClaim({ record, fingerprints, resumes: true });
-    const sentAt = performance.now();
+    const clock = new Clock();
     const grant = await this.#claim(claim);
     if (grant.answer !== 'new') return undefined;
     grant.kept_request ??= kept_request;
     const { telemetry } = this.host.transport;
-    const run = () => this.#run({ claim, grant, sentAt, stop }, telemetry.start('run', 'run', record.operation));
+    const run = () => this.#run({ claim, grant, clock, stop }, telemetry.start('run', 'run', record.operation));
     return () => telemetry.aroundWorker(record.operation, grant.traceparent, run);
   }
 
@@ -100,7 +101,7 @@ export class Definition {
     }
     const outer = Attempt.current();
     // A call inside a step is part of that step, which a worker finishes before it hands over.
-    const stop = outer?.enclosing ? undefined : outer?.stop;
+    const stop = outer?.enclosing ? undefined : outer?.handOverOn;
     const call = () => this.#claimAndRun(claim, stop, emit);
     return outer ? callAsStep(outer, { host, names, claim }, call) : call();
   }
@@ -146,7 +147,7 @@ export class Definition {
       return await this.host.declaring<ClaimAnswer>('claim', claim, call, keep);
     } catch (error) {
       // A caller's claim stays, so that a worker takes over when its lease ends.
-      if (claim.resumes && isInDoubt(error)) withdraw(transport, claim, undefined, undefined);
+      if (claim.resumes && isInDoubt(error)) withdraw(transport, claim);
       throw error;
     } finally {
       untrack();
@@ -155,11 +156,11 @@ export class Definition {
 
   async #claimAndRun(claim: ClaimCommand, stop: AbortSignal | undefined, emit: (result: string) => void) {
     let answer: ClaimAnswer | undefined;
-    let sentAt = 0;
+    let clock!: Clock;
     try {
       // The last claim asks the store to keep the call, because this caller is about to get `PendingError`.
       for (const [waitMs, keep] of [[0], [WAIT_MS], [0, true]] as const) {
-        sentAt = performance.now();
+        clock = new Clock();
         answer = await this.#claim(claim, waitMs, keep);
         if (answer.answer !== 'in_progress' || claim.start || answer.waiting) break;
       }
@@ -169,7 +170,7 @@ export class Definition {
       throw isFree ? cause : new PendingError('the store has not answered, and may not have the call', { cause });
     }
     const found = answer as ClaimAnswer;
-    if (found.answer === 'new') return this.#run({ claim, grant: found, sentAt, stop }, emit);
+    if (found.answer === 'new') return this.#run({ claim, grant: found, clock, stop }, emit);
     const isOpen = found.answer === 'in_progress' || found.answer === 'indeterminate';
     emit(found.answer === 'completed' ? 'replayed' : isOpen ? 'pending' : found.answer);
     if (!claim.start || !(found.answer === 'completed' || (isOpen && found.feature_level))) return outcomeIn(found);

@@ -10,7 +10,7 @@ const CONTEXT_BYTES_MAX = 8 << 10;
 export class Host {
   readonly context: ContextHook | undefined;
   /** The running attempts. */
-  readonly attempts = new Set<{ stop?: AbortSignal; handOver(): void }>();
+  readonly attempts = new Set<{ handOver(): void }>();
   /** Whether a shutdown is so near its end that callers' attempts hand over too. */
   isHandingOver = false;
   /** Tells the worker that this client has started or woken a call. */

@@ -6,6 +6,9 @@ import type { LaterError } from '../values/errors.js';
 import type { Outcome } from '../values/outcome.js';
 import type { ClaimCommand, Grant, RecordId } from '../values/wire.js';
 
+/** The name of the steps that stand for inner calls. */
+export const LINK = 'semel.call';
+
 export function stepId({ operation, key }: RecordId): string {
   return `${operation} ${key}`;
 }

@@ -1,7 +1,7 @@
 // What each kind of step does in a durable function.
 import { randomUUID } from 'node:crypto';
 import { types } from 'node:util';
-import type { Ending } from '../attempt/protocol.js';
+import { type Ending, mayTryAgain } from '../attempt/protocol.js';
 import { type StepId, stepKey } from '../stored/step-keys.js';
 import {
   ConfigurationError,
@@ -28,7 +28,6 @@ import { outcomeOf } from './values.js';
 
 /** The store makes a call due when its inner call ends. This is for one in another tenant or cluster. */
 const INNER_WAIT_MS = 60_000;
-const SETTLE_TRIES_MAX = 3;
 
 export function newStep(
   { call, host }: Attempt,
@@ -138,11 +137,11 @@ export class StepRunner {
       throw new ConfigurationError(`The step "${name}" is rolled back, because it returns an entity. Return its id.`);
     };
     let settleTries = 0;
-    lane.settle = async (record) => settleTries++ < SETTLE_TRIES_MAX && receipts.settleStep(records, record, service);
+    lane.settle = async (record) => mayTryAgain(settleTries++) && receipts.settleStep(records, record, service);
     lane.work = async () => {
       const { downstream_key: downstreamKey, fence, recovering = false, wants_receipt_fence } = lane.grant;
-      const owner = { downstreamKey, fence, recovering, confirm: () => attempt.confirm(lane) };
-      const ended = await receipts.runStep(owner, lane.claim.fingerprints, write);
+      const owner = { downstreamKey, fence, recovering, confirm: () => attempt.confirm(lane.id) };
+      const ended = await receipts.commit({ owner, fingerprints: lane.claim.fingerprints, isStep: true }, write);
       if (ended.verdict !== 'committed') {
         const advice = `The transaction "${name}" threw LaterError. Wait in a retry step.`;
         lane.failure = { error: ended.error instanceof LaterError ? new ConfigurationError(advice) : ended.error };

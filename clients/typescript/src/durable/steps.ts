@@ -52,10 +52,24 @@ export interface Owner {
   confirm(): Promise<void>;
 }
 
-/** @internal `fenced`: there is no receipt, and none can commit. `rolled_back` says nothing about earlier attempts. */
+/** @internal An attempt that writes a receipt. */
+export interface Writer {
+  owner: Owner;
+  fingerprints: WireFingerprint[];
+  /** A step commits a refusal as its receipt. */
+  isStep?: boolean;
+  /** The fingerprints of its record, where they may differ from its own, once `readRecord` has asked for them. */
+  recorded?(): WireFingerprint[] | undefined;
+  readRecord?(): Promise<void>;
+}
+
+/**
+ * @internal `hookError` is what a hook of the application's has thrown after the commit. `fenced`: there is no receipt,
+ * and none can commit. `rolled_back` says nothing about earlier attempts, and `unread` has not even locked the row.
+ */
 export type Ended =
   | { verdict: 'committed'; outcome: Outcome; fence: string; hookError?: { error: unknown } }
-  | { verdict: 'fenced' | 'rolled_back' | 'unknown'; error: unknown };
+  | { verdict: 'fenced' | 'rolled_back' | 'unread' | 'unknown'; error: unknown };
 
 /** `Receipts` for any database library. `Tx` is that library's transaction. */
 export interface Transactions<Tx> {
@@ -64,7 +78,7 @@ export interface Transactions<Tx> {
   /** @internal */
   isEntity(value: object): boolean;
   /** @internal */
-  runStep(owner: Owner, prints: WireFingerprint[], work: (tx: Tx) => Promise<Outcome>): Promise<Ended>;
+  commit(writer: Writer, work: (tx: Tx) => unknown): Promise<Ended>;
   /** @internal */
   settleStep(records: Records, record: RecordId, service: string | undefined): Promise<boolean>;
   /** @internal */

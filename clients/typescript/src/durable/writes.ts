@@ -1,7 +1,8 @@
 // Turns the protocol's writes into requests to the store, and the store's answers into the protocol's.
 import { randomUUID } from 'node:crypto';
-import { failureReason } from '../attempt/failures.js';
-import { type Action, type Answer, CALL } from '../attempt/protocol.js';
+import type { Answered } from '../attempt/driver.js';
+import { type Action, CALL } from '../attempt/protocol.js';
+import { failureReason, sendComplete } from '../attempt/requests.js';
 import { isInDoubt, withdraw } from '../attempt/withdrawal.js';
 import { claimError, replayedOutcome } from '../transport/answers.js';
 import type { Report } from '../transport/reports.js';
@@ -14,8 +15,6 @@ import { isDeclined, isStored, NO_RESULT_STATUS, notStored, type Outcome, UNSTOR
 import type { CallState, ClaimAnswer } from '../values/wire.js';
 import type { Host } from './host.js';
 import type { Lane } from './lane.js';
-
-const RENEWAL_TIMEOUT_MS_MIN = 2000;
 
 type Body = Record<string, unknown>;
 
@@ -30,26 +29,18 @@ export class Writes {
   constructor(
     private readonly host: Host,
     private readonly lanes: ReadonlyMap<string, Lane>,
-    private readonly trace: TraceContext | undefined,
+    readonly trace: TraceContext | undefined,
   ) {}
 
-  async send(write: Action): Promise<[Answer, number?]> {
+  async send(write: Action): Promise<Answered> {
     const lane = this.#lane(write.step);
     if (write.what === 'claim') return this.#claim(lane, write);
-    if (write.what === 'renew') return ['ok', await this.renew(lane)];
     // The caller need not wait out an outage, because a worker goes on after it.
     const { timeoutMs, reportTimeoutMs } = this.host.transport;
     const answer = await this.report(write).send({ owner: true, timeoutMs: Math.min(timeoutMs, reportTimeoutMs) });
     if (write.step !== CALL || write.what !== 'suspend') return ['ok'];
     this.state = answer as CallState;
     return [this.state.state === 'absent' ? 'freed' : 'ok'];
-  }
-
-  /** Returns the new lease's length. */
-  async renew({ record, grant }: Lane): Promise<number> {
-    const call = { owner: true, timeoutMs: Math.max(grant.lease_ms / 2, RENEWAL_TIMEOUT_MS_MIN), trace: this.trace };
-    return (await this.host.transport.call<{ lease_ms: number }>('renew', { record, fence: grant.fence }, call))
-      .lease_ms;
   }
 
   report(write: Action): Report {
@@ -67,25 +58,20 @@ export class Writes {
     return { method, status: String(outcome?.status), record, fence: grant.fence, bytes, send };
   }
 
-  async #complete(lane: Lane, write: Action, call: Call, proof?: Body): Promise<unknown> {
+  async #complete(lane: Lane, write: Action, call: Call): Promise<unknown> {
     const { transport } = this.host;
     const outcome = lane.outcome as Outcome;
-    const body = Object.assign(this.#carrying(resultOf(lane), write), proof);
+    const body = this.#carrying(resultOf(lane), write);
     if (write.ending === 'checked') body.checked = true;
     if (write.step === CALL && this.labels.size > 0) body.labels = Object.fromEntries(this.labels);
     try {
-      return await transport.call('complete', body, call);
+      return await sendComplete(transport, body, lane, call);
     } catch (error) {
-      if (hasCode(error, 'stale_fence') && lane.grant.proof && !proof) {
-        // A restore may have lost the claim.
-        const claim = { ...lane.claim, kept_request: undefined };
-        return this.#complete(lane, write, call, { claim, proof: lane.grant.proof });
-      }
       // If a write with two results is too large, the protocol sends each alone.
       if (write.after || !hasCode(error, ...UNSTORABLE) || !isStored(outcome)) throw error;
       transport.logger.warn(`semel: ${lane.record.operation} has finished without its result: ${messageOf(error)}`);
       lane.outcome = notStored(isDeclined(outcome) ? outcome.status : NO_RESULT_STATUS, outcome.headers);
-      return this.#complete(lane, write, call, proof);
+      return this.#complete(lane, write, call);
     }
   }
 
@@ -110,7 +96,7 @@ export class Writes {
     return body;
   }
 
-  async #claim(lane: Lane, write: Action): Promise<[Answer, number?]> {
+  async #claim(lane: Lane, write: Action): Promise<Answered> {
     const { transport } = this.host;
     const labels = this.#unsentLabels();
     const body = this.#carrying(merge(lane.claim, labels ? { step_of: { ...lane.claim.step_of, labels } } : {}), write);
@@ -122,7 +108,7 @@ export class Writes {
       try {
         answer = await transport.call<ClaimAnswer>('claim', body, call);
       } catch (error) {
-        if (isInDoubt(error)) withdraw(transport, lane.claim, undefined, this.trace);
+        if (isInDoubt(error)) withdraw(transport, lane.claim, this.trace);
         throw error;
       }
       lane.record = answer.record ?? lane.record;

@@ -1,6 +1,6 @@
 import { randomUUID } from 'node:crypto';
 import { Claim } from '../attempt/claim.js';
-import type { Semel } from '../client.js';
+import type { Client } from '../attempt/run.js';
 import { withoutTokens } from '../stored/form-tokens.js';
 import { storedNames } from '../stored/scheme1-requests.js';
 import { errorCode } from '../transport/telemetry.js';
@@ -40,12 +40,12 @@ type Claiming = { request: HttpRequest; resolved: Resolved; key: string; command
 /** Decides whether a request runs, is replayed or is rejected. Each framework's middleware is an adapter around it. */
 export class Guard<Context> {
   readonly settings: GuardSettings;
-  readonly #semel: Semel;
+  readonly #semel: Client;
   readonly #options: MiddlewareOptions<Context>;
   readonly #addsPrincipal: boolean;
 
   /** `addsPrincipal`: the route may have been behind middleware that ran before authentication, and knew no user. */
-  constructor(semel: Semel, options: MiddlewareOptions<Context>, { addsPrincipal = false } = {}) {
+  constructor(semel: Client, options: MiddlewareOptions<Context>, { addsPrincipal = false } = {}) {
     if (!semel?.records) throw new ConfigurationError('Pass a client first: idempotency(new Semel(), options).');
     this.settings = toSettings(options);
     this.#addsPrincipal = addsPrincipal && this.settings.upgrade !== 'done' && typeof options.principal === 'function';

@@ -1,6 +1,13 @@
-import { needsProof, sendComplete, withClaim } from '../attempt/completion.js';
-import { failureReason, failureReport, releaseReport } from '../attempt/failures.js';
-import { Lease, now } from '../attempt/lease.js';
+import { Clock } from '../attempt/driver.js';
+import { PlainAttempt } from '../attempt/plain.js';
+import {
+  failureReason,
+  failureReport,
+  type Held,
+  needsProof,
+  releaseReport,
+  sendComplete,
+} from '../attempt/requests.js';
 import { claimCommand, type RunParams, type Windows } from '../attempt/run.js';
 import { NOT_STARTED, recordsOf } from '../attempt/withdrawal.js';
 import type { Semel } from '../client.js';
@@ -16,7 +23,7 @@ import { BATCH_ITEMS_MAX, checkRange } from '../values/limits.js';
 import { type MessageId, messageKey } from '../values/message-key.js';
 import { fromValue } from '../values/outcome.js';
 import { checkRecovery, downstreamUuid, type RecoveryOptions } from '../values/recovery.js';
-import type { ClaimAnswer, ClaimCommand, Grant, RecordId } from '../values/wire.js';
+import type { ClaimAnswer, ClaimCommand, RecordId } from '../values/wire.js';
 
 const CONCURRENCY_MAX = 64;
 const FAILURES_KEPT_MAX = 1000;
@@ -80,8 +87,8 @@ export interface ImportReport<Row> {
 }
 
 type Handler<Row> = (items: Required<ImportItem<Row>>[], context: { signal: AbortSignal }) => unknown;
-type Entry<Row> = { row: Row; index: number; record: RecordId; command: ClaimCommand };
-type Owned<Row> = Entry<Row> & { grant: Grant };
+type Entry<Row> = { row: Row; index: number; record: RecordId; claim: ClaimCommand };
+type Owned<Row> = Entry<Row> & Held;
 /** The answer to `begin` or `renew`. */
 type Extended = { lease_ms: number } | SemelError;
 
@@ -148,9 +155,9 @@ class Import<Row> {
       try {
         const params = { ...shared, onFailure: recoveryMethod(this.params), key: messageKey(key(row)), request: row };
         const record = this.semel.records.identify(params);
-        const command = claimCommand(record, params, this.semel.defaultService);
-        batch.push({ row, index, record, command });
-        keptBytes += Buffer.byteLength(command.kept_request ?? '');
+        const claim = claimCommand(record, params, this.semel.defaultService);
+        batch.push({ row, index, record, claim });
+        keptBytes += Buffer.byteLength(claim.kept_request ?? '');
       } catch (error) {
         if (!(error instanceof SemelError && hasCode(error, 'invalid_input', 'request_too_large'))) throw error;
         this.#fail({ row, index }, error);
@@ -175,12 +182,12 @@ class Import<Row> {
       // The first round always gets a second: a key that occurs twice in a batch waits for its own first row.
       const mayWait = round === 0 || performance.now() < waitUntil;
       await this.semel.transport.reports.beforeClaim(
-        pending.flatMap((entry) => recordsOf(entry.command)),
+        pending.flatMap((entry) => recordsOf(entry.claim)),
         { signal },
       );
       const answers = await this.semel.transport.batch<ClaimAnswer>(
         'claim',
-        pending.map((entry) => entry.command),
+        pending.map((entry) => entry.claim),
       );
       const owned: Owned<Row>[] = [];
       const busy: Entry<Row>[] = [];
@@ -191,7 +198,7 @@ class Import<Row> {
           if (answer.code === 'invalid_argument') this.#fail(entry, answer);
           else fatal = answer;
         } else if (answer.answer === 'new')
-          owned.push({ ...entry, record: answer.record ?? entry.record, grant: withClaim(answer, entry.command) });
+          owned.push({ ...entry, record: answer.record ?? entry.record, grant: answer });
         else if (answer.answer === 'completed' || (answer.answer === 'expired' && answer.reason !== 'cancelled'))
           this.#report.skipped++;
         else if (answer.answer === 'in_progress' && mayWait) busy.push(entry);
@@ -210,8 +217,8 @@ class Import<Row> {
     }
   }
 
-  /** Begins the rows that have not been cancelled since their claim. Without any, there is no lease. */
-  async #begin(claimed: Owned<Row>[]): Promise<{ owned: Owned<Row>[]; lease?: Lease }> {
+  /** Begins the rows that have not been cancelled since their claim. They share one attempt, with the shortest of their leases. */
+  async #begin(claimed: Owned<Row>[]): Promise<{ owned: Owned<Row>[]; attempt?: PlainAttempt }> {
     const { transport } = this.semel;
     const lease_ms = claimed[0]?.grant.lease_ms;
     let owned = claimed;
@@ -219,8 +226,9 @@ class Import<Row> {
       const commands = owned.map(({ record, grant }) => ({ record, fence: grant.fence, lease_ms }));
       return transport.batch<{ lease_ms: number }>(method, commands, { ...call, owner: true });
     };
+    let attempt: PlainAttempt | undefined;
     try {
-      const sentAt = now();
+      const clock = new Clock();
       const begun: Extended[] = [];
       for (const [position, answer] of (await extend('begin', {})).entries()) {
         const entry = claimed[position] as Owned<Row>;
@@ -231,19 +239,20 @@ class Import<Row> {
         else begun.push(answer);
       }
       if (owned.length === 0) return { owned };
-      const lease = new Lease(sentAt, shortestMs(begun), (call) => extend('renew', call).then(shortestMs));
-      this.params.signal?.throwIfAborted();
-      await lease.start();
-      return { owned, lease };
+      const renew = (call: Call) => extend('renew', call).then(shortestMs);
+      attempt = new PlainAttempt(transport, clock, shortestMs(begun), { renew });
+      await attempt.enter(this.params.signal);
+      return { owned, attempt };
     } catch (error) {
+      attempt?.stop();
       await this.#release(owned, NOT_STARTED);
       throw error;
     }
   }
 
   async #apply(claimed: Owned<Row>[]): Promise<void> {
-    const { owned, lease } = await this.#begin(claimed);
-    if (!lease) return;
+    const { owned, attempt } = await this.#begin(claimed);
+    if (!attempt) return;
     try {
       const items = owned.map(({ row, grant }) => ({
         row,
@@ -254,21 +263,21 @@ class Import<Row> {
         downstreamUuid: (step?: string) => downstreamUuid(grant.downstream_key, step),
       }));
       // Cancellation takes effect between batches, so that it leaves no row in doubt.
-      await this.handler(items, { signal: lease.signal });
+      await this.handler(items, { signal: attempt.signal });
     } catch (error) {
-      const ended = !lease.signal.aborted;
-      lease.revoke(error);
+      const ended = !attempt.signal.aborted;
+      attempt.stop();
+      attempt.revoke(error);
       if (provesNoEffect(error)) await this.#release(owned, error.evidence);
       else {
         const reason = failureReason(this.semel.transport, error);
-        await this.#end('suspend', owned, () => failureReport(reason, ended));
+        await this.#end('suspend', owned, failureReport(reason, ended));
       }
       throw error;
     }
     const outcome = fromValue(null);
-    const report = { outcome: outcome.toJSON() };
-    const error = await this.#end('complete', owned, () => report);
-    lease.stop();
+    const error = await this.#end('complete', owned, { outcome: outcome.toJSON() });
+    attempt.stop();
     if (error) throw new UnrecordedError(outcome, error);
     this.#report.imported += owned.length;
   }
@@ -277,29 +286,35 @@ class Import<Row> {
     const { transport } = this.semel;
     const reports = owned.map(({ record, grant }) => releaseReport(transport, record, grant.fence, evidence));
     // This is on the way out of an error, which a second error must not hide.
-    await Promise.allSettled(
-      reports.map((report) => transport.reports.submit(report, { timeoutMs: transport.timeoutMs })),
-    );
+    await Promise.all(reports.map((report) => this.#send(report, transport.timeoutMs)));
+  }
+
+  /** Returns the error of a report that is left to the background queue, or refused. */
+  #send(report: Report, timeoutMs: number): Promise<unknown> {
+    const { reports } = this.semel.transport;
+    return reports.send(report, { timeoutMs }).catch((error: unknown) => {
+      reports.failed(report, error);
+      return error;
+    });
   }
 
   /** Reports on a batch. Rows that fail go to the background queue, and the first error is returned. */
-  async #end(method: Report['method'], owned: Owned<Row>[], params: (grant: Grant) => object): Promise<unknown> {
+  async #end(method: Report['method'], owned: Owned<Row>[], params: object): Promise<unknown> {
     const { transport } = this.semel;
-    const commands = owned.map(({ record, grant }) => ({ record, fence: grant.fence, ...params(grant) }));
+    const commands = owned.map(({ record, grant }) => ({ record, fence: grant.fence, ...params }));
     const timeoutMs = method === 'complete' ? transport.reportTimeoutMs : transport.timeoutMs;
     const answers = await transport.batch(method, commands, { owner: true, timeoutMs }).catch((error: unknown) => {
       if (error instanceof SemelError) return commands.map(() => error);
       throw error;
     });
-    const errors = owned.map(async ({ record, grant }, position): Promise<unknown> => {
+    const errors = owned.map(async (held, position): Promise<unknown> => {
+      const { record, grant } = held;
       const [answer, command] = [answers[position], commands[position] as object];
       if (!(answer instanceof SemelError)) return undefined;
       const send = (call: Call): Promise<unknown> =>
-        method === 'complete' ? sendComplete(transport, command, grant, call) : transport.call(method, command, call);
+        method === 'complete' ? sendComplete(transport, command, held, call) : transport.call(method, command, call);
       const report = { record, fence: grant.fence, method, status: method, send };
-      if (method === 'complete' && needsProof(answer, grant)) {
-        return transport.reports.submit(report, { timeoutMs }).catch((error: unknown) => error);
-      }
+      if (method === 'complete' && needsProof(answer, grant)) return this.#send(report, timeoutMs);
       transport.reports.failed(report, answer);
       return answer;
     });

@@ -1,11 +1,11 @@
 // Transactional receipts: an effect and its proof commit together, so the database can settle any crash.
 
-import type { Ended, Owner } from '../durable/steps.js';
-import type { Question } from '../integrations/resolver.js';
+import { mayTryAgain } from '../attempt/protocol.js';
+import type { Client } from '../attempt/run.js';
+import type { Ended, Owner, Writer } from '../durable/steps.js';
 import type { CallOptions } from '../transport/options.js';
 import type { Records, Verdict } from '../transport/records.js';
 import { sleep } from '../transport/retry.js';
-import type { Transport } from '../transport/transport.js';
 import {
   ConfigurationError,
   ConflictError,
@@ -20,13 +20,12 @@ import {
 import { receiptDigest } from '../values/fingerprint.js';
 import { checkRange, OUTCOME_BYTES_DEFAULT } from '../values/limits.js';
 import { decodeOutcome, fromValue, notStored, type Outcome, UNSTORABLE } from '../values/outcome.js';
-import type { RecordId, StoredRecord, WireFingerprint } from '../values/wire.js';
+import type { OnFailure, RecordId, StoredRecord, WireFingerprint } from '../values/wire.js';
 import { type Database, postgresSettings, type Timeouts } from './database.js';
 import { CommitUnknown, endedByHandler, HookFailed, isConflict } from './errors.js';
 import { Scope } from './scope.js';
-import { type NoteId, type Provisional, type Receipt, Table, type TransactionInfo } from './table.js';
+import { type Provisional, type Receipt, Table, type TransactionInfo } from './table.js';
 
-export const ATTEMPTS_MAX = 3;
 export const SETTLE_RETRY_MS = 1000;
 const SETTLE_PAUSE_MS = 250;
 const INVESTIGATION_MS = 2000;
@@ -53,33 +52,16 @@ export interface CleanUpParams {
   olderThanSeconds: number;
 }
 
-/** An attempt that writes a receipt. */
-export interface Writer {
-  owner: Owner;
-  fingerprints: WireFingerprint[];
-  /** The fingerprints of its record, where they may differ from its own, once `readRecord` has asked for them. */
-  recorded?(): WireFingerprint[] | undefined;
-  readRecord?(): Promise<void>;
-}
-
-/** How far a transaction has come. */
-export interface Progress {
-  /** Whether it has locked the receipt's row. */
-  hasRow: boolean;
-  /** What a hook of the application's has thrown after the commit. */
-  hookError?: { error: unknown };
-}
-
-interface Client {
-  records: Records;
-  transport: Transport;
-}
-
 /** A locked row. It is `new` if the attempt has just inserted it, with its provisional receipt. */
 type Row = Receipt | 'new';
 export type Applied = { outcome: Outcome; replayed: boolean; fence: string };
 
-type Attempt = Pick<Question, 'downstreamKey' | 'version' | 'fingerprints' | 'onFailure'> & {
+/** The part of a resolver's `Question` that is used. */
+type Attempt = {
+  downstreamKey: string;
+  version: string;
+  fingerprints: WireFingerprint[];
+  onFailure?: OnFailure | null;
   /** @internal */
   wantsReceiptFence?: boolean;
 };
@@ -127,21 +109,40 @@ export class ReceiptProtocol<Tx> {
     return this.#database.isEntity?.(value) === true;
   }
 
-  /** @internal A transaction step of a durable function. It leaves claims and reports to its caller, and never throws. */
-  async runStep(owner: Owner, fingerprints: WireFingerprint[], work: (tx: Tx) => Promise<Outcome>): Promise<Ended> {
-    const writer = { owner, fingerprints };
-    for (let attempt = 1; ; attempt++) {
-      const progress: Progress = { hasRow: false };
+  /**
+   * @internal Commits `work` with its receipt in a transaction of its own, unless there is a receipt. It leaves claims and
+   * reports to its caller, and never throws.
+   */
+  async commit(writer: Writer, handler: (tx: Tx) => unknown): Promise<Ended> {
+    let work = handler;
+    let [hasRow, isInDoubt] = [false, false];
+    for (let tries = 1; ; tries++) {
+      let applied!: Applied;
       try {
-        const { outcome, fence } = await this.commit(writer, 'durable', progress, work);
-        return { verdict: 'committed', outcome, fence, hookError: progress.hookError };
+        await this.#database.transaction(async (tx, noteId) => {
+          const row = await this.insertOrLock(tx, writer, { isJoined: false, isDurableStep: writer.isStep, noteId });
+          hasRow = true;
+          applied = await this.apply(tx, writer, row, work);
+        });
+        return { verdict: 'committed', ...applied };
       } catch (error) {
-        // The next transaction waits for this one's row, and then finds its receipt or runs.
-        if (error instanceof CommitUnknown && attempt < ATTEMPTS_MAX) continue;
+        if (error instanceof HookFailed) {
+          // A caller could take one of Semel's own errors for a refusal, or for proof that nothing has happened.
+          const thrown = error.cause instanceof SemelError ? new Error(error.message, error) : error.cause;
+          return { verdict: 'committed', ...applied, hookError: { error: thrown } };
+        }
+        if (writer.isStep && error instanceof DeclinedError && work === handler) {
+          // The refusal undoes the writes, but commits as the receipt. Otherwise a paused attempt could still commit.
+          work = () => fromValue(error);
+          continue;
+        }
+        isInDoubt ||= error instanceof CommitUnknown;
+        // After a commit without an answer, the next transaction waits for the row, and then finds its receipt or runs.
+        if ((error instanceof CommitUnknown || isConflict(error)) && mayTryAgain(tries)) continue;
         if (error instanceof CommitUnknown) return { verdict: 'unknown', error };
         // Only the table can tell, because the function may have committed where no guard sees it.
-        const row = progress.hasRow && (await this.fenceOff(owner));
-        if (!row) return { verdict: attempt > 1 ? 'unknown' : 'rolled_back', error };
+        const row = hasRow && (await this.#fenceOff(writer.owner));
+        if (!row) return { verdict: isInDoubt ? 'unknown' : hasRow ? 'rolled_back' : 'unread', error };
         if (row.outcome === null) return { verdict: 'fenced', error };
         if (!isOwn(row, writer)) return { verdict: 'rolled_back', error };
         return { verdict: 'committed', outcome: decodeOutcome(JSON.parse(row.outcome)), fence: row.fence };
@@ -155,31 +156,6 @@ export class ReceiptProtocol<Tx> {
       () => true,
       (error) => (error instanceof IndeterminateError ? false : Promise.reject(error)),
     );
-  }
-
-  /** @internal Commits `work` with its receipt in a transaction of its own, unless there is one. */
-  protected async commit(
-    writer: Writer,
-    kind: 'run' | 'durable',
-    progress: Progress,
-    work: (tx: Tx) => unknown,
-  ): Promise<Applied> {
-    let result!: Applied;
-    try {
-      await this.#repeatOnConflict(async (tx, noteId) => {
-        const row = await this.insertOrLock(tx, writer, { isJoined: false, isDurableStep: kind === 'durable', noteId });
-        progress.hasRow = true;
-        result = await this.apply(tx, writer, row, work);
-      });
-    } catch (error) {
-      // A step's refusal undoes its writes, but commits as its receipt. Otherwise a paused attempt could still commit.
-      if (kind !== 'run' && error instanceof DeclinedError)
-        return this.commit(writer, 'run', progress, () => fromValue(error));
-      if (!(error instanceof HookFailed)) throw error;
-      // A caller could take one of Semel's own errors for a refusal, or for proof that nothing has happened.
-      progress.hookError = { error: error.cause instanceof SemelError ? new Error(error.message, error) : error.cause };
-    }
-    return result;
   }
 
   /**
@@ -283,8 +259,8 @@ export class ReceiptProtocol<Tx> {
     }
   }
 
-  /** @internal Keeps the earlier attempts from committing, unless one has. Returns the row, if it can be read. */
-  protected fenceOff(owner: Owner): Promise<Receipt | undefined> {
+  /** Keeps the earlier attempts from committing, unless one has. Returns the row, if it can be read. */
+  #fenceOff(owner: Owner): Promise<Receipt | undefined> {
     return this.#transaction(async (tx) => {
       const row = await this.#lock(tx, owner);
       if (row.outcome === null)
@@ -350,19 +326,15 @@ export class ReceiptProtocol<Tx> {
     }
   }
 
-  #transaction<T>(work: (tx: Tx) => Promise<T>): Promise<T> {
-    return this.#repeatOnConflict(async (tx) => {
-      await this.#table.applySettings(this.#database.query(tx));
-      return work(tx);
-    });
-  }
-
-  async #repeatOnConflict<T>(work: (tx: Tx, noteId?: NoteId) => Promise<T>): Promise<T> {
-    for (let attempt = 1; ; attempt++) {
+  async #transaction<T>(work: (tx: Tx) => Promise<T>): Promise<T> {
+    for (let tries = 1; ; tries++) {
       try {
-        return await this.#database.transaction(work);
+        return await this.#database.transaction(async (tx) => {
+          await this.#table.applySettings(this.#database.query(tx));
+          return work(tx);
+        });
       } catch (error) {
-        if (attempt === ATTEMPTS_MAX || !isConflict(error)) throw error;
+        if (!isConflict(error) || !mayTryAgain(tries)) throw error;
       }
     }
   }

@@ -1,8 +1,10 @@
 // `receipts.run`: a claim whose whole effect is one transaction.
 
 import type { Claim } from '../attempt/claim.js';
+import { mayTryAgain } from '../attempt/protocol.js';
+import type { Client } from '../attempt/run.js';
 import { type ClaimParams, fingerprintsOf, type RunParams, type RunResult, runResult } from '../attempt/run.js';
-import type { Semel } from '../client.js';
+import type { Writer } from '../durable/steps.js';
 import { RequestCommits } from '../http/request-commits.js';
 import {
   ConfigurationError,
@@ -18,17 +20,7 @@ import { merge } from '../values/merge.js';
 import { checkStored, decodeOutcome, Outcome } from '../values/outcome.js';
 import type { WireFingerprint } from '../values/wire.js';
 import type { Database } from './database.js';
-import { CommitUnknown } from './errors.js';
-import {
-  type Applied,
-  ATTEMPTS_MAX,
-  isOwn,
-  type Progress,
-  ReceiptProtocol,
-  type ReceiptsOptions,
-  SETTLE_RETRY_MS,
-  type Writer,
-} from './receipts.js';
+import { type Applied, isOwn, ReceiptProtocol, type ReceiptsOptions, SETTLE_RETRY_MS } from './receipts.js';
 
 const RETRY_SOON = { mayRunAgain: true, retryAfterMs: SETTLE_RETRY_MS };
 
@@ -47,11 +39,11 @@ export function toResult<T>({ outcome, replayed }: Applied): RunResult<T> {
 
 /** `Tx` is a transaction of the database library. */
 export class BaseReceipts<Tx> extends ReceiptProtocol<Tx> {
-  readonly #semel: Semel;
+  readonly #semel: Client;
   /** The fingerprints of a claim's record, where they may differ from its own. */
   readonly #recorded = new WeakMap<Claim, WireFingerprint[]>();
 
-  protected constructor(semel: Semel, database: Database<Tx>, options: ReceiptsOptions) {
+  protected constructor(semel: Client, database: Database<Tx>, options: ReceiptsOptions) {
     super(semel, database, options);
     this.#semel = semel;
     RequestCommits.enable();
@@ -60,7 +52,7 @@ export class BaseReceipts<Tx> extends ReceiptProtocol<Tx> {
   /**
    * Like `Semel.run`, inside a transaction. An error rolls it back, and a retry after an error or a crash replays the
    * receipt or runs. The handler must act only through `tx` and must not end the transaction. It is called again after a
-   * deadlock, a serialization failure or a lost COMMIT that did not commit, up to three times, even if it caught the error.
+   * deadlock, a serialization failure or a lost COMMIT that did not commit, for five tries in all, even if it caught the error.
    * Once MySQL or MariaDB has rolled back by itself, every later statement fails instead of committing alone.
    *
    * After the commit it tries for at most 2 s to record the result, and leaves the rest to the background. So does a route
@@ -96,10 +88,10 @@ export class BaseReceipts<Tx> extends ReceiptProtocol<Tx> {
 
   /** @internal */
   protected async acquire(params: Prepared): Promise<Claim | Outcome> {
-    for (let attempt = 1; ; attempt++) {
+    for (let settled = 0; ; settled++) {
       const found = await this.#semel.claim(params).catch(async (error) => {
         if (!(error instanceof IndeterminateError) || isHeld(error, ...OFF_PATH)) throw error;
-        if (attempt > ATTEMPTS_MAX)
+        if (!mayTryAgain(settled))
           throw new IndeterminateError(error.reason, { retryAfterMs: SETTLE_RETRY_MS, record: error.record });
         const { records, defaultService } = this.#semel;
         await this.settle(records, error.record ?? params, params.service ?? defaultService, params, error);
@@ -135,32 +127,23 @@ export class BaseReceipts<Tx> extends ReceiptProtocol<Tx> {
   }
 
   async #run<T>(params: Prepared, handler: Handler<Tx, T>): Promise<RunResult<T>> {
-    for (let attempt = 1; ; attempt++) {
-      const claim = await this.acquire(params);
-      if (claim instanceof Outcome) return runResult(claim, true);
-
-      const progress: Progress = { hasRow: false };
-      let result: Applied;
-      try {
-        result = await this.commit(this.writerOf(claim, params), 'run', progress, (tx) => handler(tx, claim));
-      } catch (error) {
-        if (error instanceof CommitUnknown) {
-          await claim.suspend('the result of COMMIT is unknown', { ended: true });
-          if (attempt < ATTEMPTS_MAX) continue;
-          throw new IndeterminateError(error.message, { ...RETRY_SOON, cause: error.cause });
-        }
-        // If the release fails, it is repeated in the background.
-        await claim.release('the transaction was rolled back').catch(() => {});
-        if (progress.hasRow || !claim.recovering) throw error;
-        throw new IndeterminateError(`could not read the receipt: ${messageOf(error)}`, {
-          ...RETRY_SOON,
-          cause: error,
-        });
-      }
-      await claim.complete(result.outcome);
-      if (progress.hookError) throw progress.hookError.error;
-      return toResult(result);
+    const claim = await this.acquire(params);
+    if (claim instanceof Outcome) return runResult(claim, true);
+    const ended = await this.commit(this.writerOf(claim, params), (tx) => handler(tx, claim));
+    if (ended.verdict === 'committed') {
+      await claim.complete(ended.outcome);
+      if (ended.hookError) throw ended.hookError.error;
+      return toResult({ ...ended, replayed: ended.fence !== claim.fence });
     }
+    const { verdict, error } = ended;
+    if (verdict === 'unknown') {
+      await claim.suspend('the result of COMMIT is unknown', { ended: true });
+      throw new IndeterminateError(messageOf(error), { ...RETRY_SOON, cause: error });
+    }
+    // If the release fails, it is repeated in the background.
+    await claim.release('the transaction was rolled back').catch(() => {});
+    if (verdict !== 'unread' || !claim.recovering) throw error;
+    throw new IndeterminateError(`could not read the receipt: ${messageOf(error)}`, { ...RETRY_SOON, cause: error });
   }
 
   /**

@@ -74,6 +74,8 @@ export class Reports {
   /** When the latest wait for a second look began. */
   #noRecordAt = Number.NEGATIVE_INFINITY;
   #stop = new AbortController();
+  /** The error of the reports that the last shutdown has logged and dropped. */
+  #closed: Error | undefined;
   #wake: (() => void) | undefined;
 
   constructor(options: SemelOptions, logger: Logger, telemetry: Telemetry) {
@@ -97,24 +99,19 @@ export class Reports {
     };
   }
 
-  /** Sends a report. If that fails, it throws, and has queued the report unless the store refused it. */
-  async submit(report: Report, limit: Pick<Call, 'timeoutMs' | 'onceMs'>): Promise<void> {
+  /** Sends a report. If that fails, pass it to `failed`. */
+  async send(report: Report, limit: Pick<Call, 'timeoutMs' | 'onceMs'>): Promise<void> {
     const earlier = this.#queue.size > 0 ? this.#queue.get(idOf(report)) : undefined;
     if (earlier?.method === 'complete' && report.method !== 'complete') {
       throw new SemelError('wrong_state', 'This attempt has completed, and its result is still being recorded.');
     }
-    const { signal } = this.#stop;
-    try {
-      await report.send({ owner: true, timeoutMs: limit.timeoutMs, onceMs: limit.onceMs, signal });
-      if (earlier && this.#remove(earlier)) earlier.emit('recorded');
-    } catch (error) {
-      if (!signal.aborted) this.failed(report, error);
-      throw error;
-    }
+    await report.send({ owner: true, timeoutMs: limit.timeoutMs, onceMs: limit.onceMs, signal: this.#stop.signal });
+    if (earlier && this.#remove(earlier)) earlier.emit('recorded');
   }
 
   /** Takes over a report that could not be sent. The limits don't apply, since its effect has happened. */
   failed(report: Report, error: unknown): void {
+    if (error === this.#closed) return;
     if (!isTemporary(error)) {
       this.#log(report, `the store refused it (${errorCode(error)})`);
       return;
@@ -199,7 +196,8 @@ export class Reports {
     this.#owners.clear();
     this.#hasWaited = false;
     this.#watchExit();
-    this.#stop.abort(new UnavailableError('the client was closed', {}));
+    this.#closed = new UnavailableError('the client was closed', {});
+    this.#stop.abort(this.#closed);
     this.#stop = new AbortController();
   }
 

@@ -37,7 +37,7 @@ export type ClaimCommand = Record<string, unknown> & {
   step_of?: StepOf;
 };
 
-/** The request that a claim is a step of. */
+/** The call that a claim is a step of. */
 export interface StepOf {
   record: RecordId;
   fence: string;
@@ -136,8 +136,6 @@ export interface Grant {
   nested?: boolean;
   /** Shows a restored store that this fence was granted. */
   proof?: string;
-  /** The claim that `proof` is about. The client adds it. */
-  claim?: object;
   /** The record may have steps. */
   steps?: boolean;
   /** The required steps of earlier attempts. */

@@ -87,7 +87,7 @@ for (const [title, dialect, skip, rollsBack] of [
 
       if (!rollsBack) continue;
 
-      it(`${name} gives up after three time-outs, and frees the key`, () =>
+      it(`${name} gives up after five time-outs, and frees the key`, () =>
         whileLocked(shop, async () => {
           const params = order();
           await assert.rejects(
