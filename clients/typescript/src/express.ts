@@ -1,6 +1,6 @@
 import type { Request, RequestHandler, Response } from 'express';
 import type { Claim } from './attempt/claim.js';
-import { NOT_STARTED } from './attempt/withdrawal.js';
+import { NOT_STARTED } from './attempt/claiming.js';
 import type { Semel } from './client.js';
 import { BodyBudget } from './http/body-budget.js';
 import { Guard, mountedTwice } from './http/guard.js';

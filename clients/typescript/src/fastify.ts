@@ -1,7 +1,7 @@
 import { types } from 'node:util';
 import type { FastifyPluginAsync, FastifyReply, FastifyRequest } from 'fastify';
 import type { Claim } from './attempt/claim.js';
-import { NOT_STARTED } from './attempt/withdrawal.js';
+import { NOT_STARTED } from './attempt/claiming.js';
 import type { Semel } from './client.js';
 import { adapterAnswer, isAnswerable } from './durable/answers.js';
 import { BodyBudget } from './http/body-budget.js';
@@ -9,7 +9,7 @@ import { Guard, mountedTwice, type ReadBody } from './http/guard.js';
 import { type MiddlewareOptions, routeOptions, type StaticOptions } from './http/options.js';
 import { Recorder } from './http/recorder.js';
 import { hasLostBody } from './introspection/http/disconnect.js';
-import { copyHeaders, headOf, recordReply, sendIfEmpty } from './introspection/http/fastify-reply.js';
+import { copyHeaders, headOf, recordError, recordReply, sendIfEmpty } from './introspection/http/fastify-reply.js';
 import { send, whenDone } from './introspection/http/node-response.js';
 import { peekBody } from './introspection/runtime/peek-body.js';
 import { NoEffectError } from './values/errors.js';
@@ -105,15 +105,7 @@ export function idempotency(semel: Semel, options: Options = {}): FastifyPluginA
     });
     app.addHook('onError', (request, reply, error, done) => {
       const recorder = recorders.get(request);
-      if (!recorder) return done();
-      if (error?.code === 'FST_ERR_HANDLER_TIMEOUT') recorder.timedOut();
-      recorder.threw(error);
-      const { send } = reply;
-      reply.send = (payload) => {
-        // The default handler sends the error itself.
-        recorder.errorHandled = payload !== error && !(payload instanceof Error);
-        return send.call(reply, payload);
-      };
+      if (recorder) recordError(reply, recorder, error);
       done();
     });
     // Run last, so that a replay passes the route's own authentication and validation.

@@ -1,19 +1,18 @@
 import type { Context, Env, HonoRequest, MiddlewareHandler, Next } from 'hono';
 import type { StatusCode } from 'hono/utils/http-status';
 import type { Claim } from './attempt/claim.js';
-import { NOT_STARTED } from './attempt/withdrawal.js';
+import { NOT_STARTED } from './attempt/claiming.js';
 import type { Semel } from './client.js';
 import { adapterAnswer, isAnswerable } from './durable/answers.js';
 import { BodyBudget } from './http/body-budget.js';
-import { type ConsumedBody, rebuildForm } from './http/consumed-body.js';
 import { HeaderLines, type HttpResponse } from './http/contract/message.js';
 import { EXPOSE_HEADERS, mergeHeader } from './http/contract/outcomes.js';
 import { Guard, mountedTwice } from './http/guard.js';
 import type { MiddlewareOptions, StaticOptions } from './http/options.js';
 import { allowsBody, isCorsHeader, Recorder } from './http/recorder.js';
-import type { Head } from './http/request.js';
 import { record } from './http/web-response.js';
-import { type Limit, readBody } from './transport/body.js';
+import { consumedBody, headOf, hideDisconnect } from './introspection/http/hono-request.js';
+import { type Limit, readBody } from './values/body.js';
 import { HEADER_CLAIM } from './values/rules.js';
 
 declare module 'hono' {
@@ -25,65 +24,11 @@ declare module 'hono' {
 
 export type IdempotencyOptions<E extends Env = Env> = StaticOptions<Context<E>>;
 
-/** Whether `url` was made from this target. A request that the application sends to itself may share its `env`. */
-function comesFrom(url: URL, target: unknown): boolean {
-  if (typeof target !== 'string' || !target.startsWith('/')) return false;
-  const sent = new URL(`http://host${target}`);
-  return sent.search === url.search && (url.pathname === '/' || sent.pathname.endsWith(url.pathname));
-}
-
-/** A `Request` has a rewritten URL, no mount prefix, and joined headers. @hono/node-server also passes the original. */
-function headOf({ req, env }: Context): Head {
-  const url = new URL(req.url);
-  const headers = [...req.raw.headers];
-  if (!req.raw.headers.has('host')) headers.push(['host', url.host]);
-  const sent = env?.incoming?.originalUrl ?? env?.incoming?.url;
-  const target = comesFrom(url, sent) ? sent : undefined;
-  return { method: req.method, url: req.url, target, headers, incoming: env?.incoming };
-}
-
-async function consumedBody(req: HonoRequest): Promise<ConsumedBody> {
-  const [readAs] = Object.keys(req.bodyCache);
-  if (!readAs) return { content: { parsed: undefined } };
-  const bytes = Buffer.from(await req.arrayBuffer());
-  if (readAs === 'json') return { content: { parsed: await req.json() }, scheme1: bytes };
-  if (readAs === 'formData') {
-    return { content: await rebuildForm(new HeaderLines(req.raw.headers), await req.formData()), scheme1: bytes };
-  }
-  return { content: bytes, asSent: readAs === 'arrayBuffer' };
-}
-
 async function peekBody(req: HonoRequest, limit: Limit): Promise<Buffer | undefined> {
   const { url, method, headers, signal, body: stream } = req.raw;
   const body = await readBody(stream, limit);
   if (stream && body) req.raw = new Request(url, { method, headers, signal, body });
   return body;
-}
-
-/**
- * Delays the request's abort signal until the attempt has ended, so that the handler finishes its response for the retry.
- * Returns a function that says whether the handler may have noticed a disconnect anyway, through the objects of node:http.
- */
-function hideDisconnect(c: Context, recorder: Recorder): () => boolean {
-  const { signal } = c.req.raw;
-  const delayed = new AbortController();
-  function disconnected(): void {
-    recorder.disconnected();
-    void recorder.ended.then(() => delayed.abort(signal.reason));
-  }
-  if (signal.aborted) disconnected();
-  else signal.addEventListener('abort', disconnected);
-  Object.defineProperty(c.req.raw, 'signal', { value: delayed.signal, configurable: true });
-  let usesNode = false;
-  if (c.env?.outgoing) {
-    c.env = new Proxy(c.env, {
-      get(env, name) {
-        usesNode ||= name === 'incoming' || name === 'outgoing';
-        return env[name];
-      },
-    });
-  }
-  return () => delayed.signal.aborted || (usesNode && signal.aborted);
 }
 
 function replaceResponse(c: Context, { status, headers, body }: HttpResponse): void {

@@ -15,7 +15,7 @@ import {
 } from '@nestjs/common';
 import { Observable, throwError } from 'rxjs';
 import { tap } from 'rxjs/operators';
-import { NOT_STARTED } from './attempt/withdrawal.js';
+import { NOT_STARTED } from './attempt/claiming.js';
 import { Semel } from './client.js';
 import { adapterAnswer, grpcStatus, isAnswerable } from './durable/answers.js';
 import type { HttpResponse } from './http/contract/message.js';
@@ -26,8 +26,10 @@ import { CUT_OFF, Recorder } from './http/recorder.js';
 import { hasLeft } from './introspection/http/awareness.js';
 import { NestExchange } from './introspection/http/nest-exchange.js';
 import {
+  addInterceptor,
   calling,
   documentKey,
+  hasSerializer,
   isWatched,
   routesOf,
   untrackedCalls,
@@ -56,10 +58,6 @@ type Options = MiddlewareOptions<never>;
 
 const DEFAULTS = Symbol.for('the options of SemelModule.forRoot()');
 const ROUTE_OPTIONS = Symbol.for('semel.options');
-/** Where `@UseInterceptors` keeps its list. */
-const INTERCEPTORS = '__interceptors__';
-/** Where `@SerializeOptions` keeps its argument. */
-const SERIALIZER = 'class_serializer:options';
 /** Placeholders that several callers share. */
 const NOBODY = /^(|0|-1|anon(ymous(user)?)?|guest|null|undefined|\[object .*)$/i;
 
@@ -144,8 +142,7 @@ async function admit(
   }
   const decision = await guard.admit(request as never, head, await exchange.readBody(guard.settings));
   if (!decision || decision instanceof Recorder) return decision;
-  const mayLeak =
-    decision.isValue && [context.getHandler(), context.getClass()].some((one) => Reflect.hasMetadata(SERIALIZER, one));
+  const mayLeak = decision.isValue && [context.getHandler(), context.getClass()].some(hasSerializer);
   const response = mayLeak ? new Problem(PROBLEM_NOT_STORED).toResponse(guard.settings) : decision;
   exchange.answerWith(response);
   throw new IdempotencyResponse(response);
@@ -239,8 +236,7 @@ function nearestOptions(method: object, controller: object): Options | undefined
 function prepareRoutes(controller: object, options: Options, guard: Guard<never>): void {
   for (const [prototype, name, method] of routesOf(controller)) {
     if (nearestOptions(method, controller.constructor) !== options) continue;
-    const others: unknown[] = Reflect.getMetadata(INTERCEPTORS, method) ?? [];
-    if (!others.includes(innermost)) Reflect.defineMetadata(INTERCEPTORS, [...others, innermost], method);
+    addInterceptor(method, innermost, 'last');
     documentKey(guard.settings, prototype, name, method);
     watchCalls(prototype, name, method);
   }
@@ -294,8 +290,7 @@ export function Idempotent<Request = NestRequest>(
     const inherited = (): Options => (descriptor && Reflect.getMetadata(ROUTE_OPTIONS, target.constructor)) ?? {};
     Reflect.defineMetadata(ROUTE_OPTIONS, own, subject);
     // First in the list, to read an upload before FileInterceptor consumes it.
-    const others = Reflect.getMetadata(INTERCEPTORS, subject) ?? [];
-    Reflect.defineMetadata(INTERCEPTORS, [interceptorFor(own, inherited, prototype), ...others], subject);
+    addInterceptor(subject, interceptorFor(own, inherited, prototype), 'first');
     UseFilters(new IdempotencyFilter(), new AnswerFilter())(subject);
   };
 }

@@ -22,6 +22,7 @@ import { Problem } from '../src/http/contract/problems.js';
 import { nextKey, redirectTarget, relation } from '../src/http/contract/redirects.js';
 import { decide, instructions } from '../src/http/contract/verdicts.js';
 import { withoutTokens } from '../src/stored/form-tokens.js';
+import { identifyWithFormer } from '../src/stored/former-requests.js';
 import { stepKey } from '../src/stored/step-keys.js';
 import { canonical } from '../src/values/canonical.js';
 import { ConfigurationError } from '../src/values/errors.js';
@@ -70,7 +71,7 @@ function functions(vector: Json): Record<string, () => unknown> {
   function identity(counted = body) {
     const parse = (text: string) => ({ scheme: Number(text[0]), digest: text.slice(2) });
     const stored = vector.stored?.map((old: Json) => ({ ...old, fingerprints: old.fingerprints.map(parse) }));
-    return identify(settings, request, counted, String(key()), resolved, stored);
+    return identifyWithFormer(settings, request, counted, String(key()), resolved, () => stored ?? []);
   }
   return {
     options: () => pick(settings, inCamelCase(vector.expect)),

@@ -9,11 +9,11 @@ import { OUTCOME_BYTES_MAX, toNote } from '../values/limits.js';
 import { fromValue, notStored, type Outcome, UNSTORABLE } from '../values/outcome.js';
 import { downstreamUuid } from '../values/recovery.js';
 import type { OnFailure, RecordId, WireCheckpoint } from '../values/wire.js';
+import { NOT_STARTED } from './claiming.js';
 import type { Clock } from './driver.js';
 import { type Delivery, PlainAttempt } from './plain.js';
 import { CALL, type PlainEnding } from './protocol.js';
 import { failureReason, failureReport, type Held, sendComplete, sendRenewal } from './requests.js';
-import { NOT_STARTED } from './withdrawal.js';
 
 /** The time limit of the one try that a caller waits for, if its database already has the answer. */
 const SINGLE_TRY_MS = 2000;

@@ -15,11 +15,11 @@ import { merge } from '../values/merge.js';
 import { checkStored, isDeclined, type Jsonified, notStored, type Outcome } from '../values/outcome.js';
 import { checkRecovery, type RecoveryOptions } from '../values/recovery.js';
 import { throwIfDeclined } from '../values/step-results.js';
-import type { ClaimAnswer, ClaimCommand, NoGrant, OnFailure, RecordId, WireFingerprint } from '../values/wire.js';
+import type { ClaimCommand, NoGrant, OnFailure, RecordId, WireFingerprint } from '../values/wire.js';
 import { Claim } from './claim.js';
+import { sendClaim } from './claiming.js';
 import { Clock } from './driver.js';
 import { keptJson } from './kept-request.js';
-import { isInDoubt, recordsOf, withdraw } from './withdrawal.js';
 
 /** The part of `Semel` that the lower layers use. It may come from another copy of this package. */
 export interface Client {
@@ -190,23 +190,12 @@ export async function claimWith(
 }
 
 /** Sends a claim. A grant that nobody will use is released in the background. */
-export async function acquire(
-  semel: Client,
-  command: ClaimCommand,
-  { signal, timeoutMs, waitMs, trace }: Call,
-): Promise<Claim | NoGrant> {
-  signal?.throwIfAborted();
-  const { transport } = semel;
-  const call = { signal, timeoutMs, waitMs, trace, forClaim: true };
-  if (!transport.reports.isEmpty)
-    await transport.reports.beforeClaim(recordsOf(command), { signal, timeoutMs, forClaim: true });
+export async function acquire({ transport }: Client, command: ClaimCommand, call: Call): Promise<Claim | NoGrant> {
+  call.signal?.throwIfAborted();
   const untrack = transport.reports.track({ record: command.record });
   try {
     const clock = new Clock();
-    const answer = await transport.call<ClaimAnswer>('claim', command, call).catch((error) => {
-      if (isInDoubt(error)) withdraw(transport, command, trace);
-      throw error;
-    });
+    const answer = await sendClaim(transport, command, call);
     if (answer.answer !== 'new') return answer;
     const held = { claim: command, grant: answer, record: answer.record ?? command.record };
     return await Claim.enter(transport, held, clock, call);

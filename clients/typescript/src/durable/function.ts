@@ -1,7 +1,7 @@
 // A durable function, and what its caller gets.
 import { randomUUID } from 'node:crypto';
+import { sendClaim } from '../attempt/claiming.js';
 import { Clock } from '../attempt/driver.js';
-import { isInDoubt, recordsOf, withdraw } from '../attempt/withdrawal.js';
 import { identifyCall } from '../stored/call-names.js';
 import { claimError, pendingError, replayedOutcome } from '../transport/answers.js';
 import { sleep } from '../transport/retry.js';
@@ -140,15 +140,11 @@ export class Definition {
   /** With `keep`, no failure of the running attempt frees the key. */
   async #claim(claim: ClaimCommand, waitMs?: number, keep?: true): Promise<ClaimAnswer> {
     const { transport } = this.host;
-    const call = { forClaim: true, waitMs };
-    if (!transport.reports.isEmpty) await transport.reports.beforeClaim(recordsOf(claim), call);
     const untrack = transport.reports.track({ record: claim.record });
     try {
-      return await this.host.declaring<ClaimAnswer>('claim', claim, call, keep);
-    } catch (error) {
       // A caller's claim stays, so that a worker takes over when its lease ends.
-      if (claim.resumes && isInDoubt(error)) withdraw(transport, claim);
-      throw error;
+      const command = Object.assign({ supports: this.host.supports, keep }, claim);
+      return await sendClaim(transport, command, { waitMs }, !claim.resumes);
     } finally {
       untrack();
     }

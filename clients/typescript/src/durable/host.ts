@@ -1,9 +1,8 @@
-// What the durable functions of one client share, and the requests in which it says what it supports.
+// What the durable functions of one client share.
 import type { ContextHook, SemelOptions } from '../transport/options.js';
 import type { Records } from '../transport/records.js';
-import type { Call, Transport } from '../transport/transport.js';
+import type { Transport } from '../transport/transport.js';
 import { ConfigurationError } from '../values/errors.js';
-import { merge } from '../values/merge.js';
 
 const CONTEXT_BYTES_MAX = 8 << 10;
 
@@ -15,7 +14,8 @@ export class Host {
   isHandingOver = false;
   /** Tells the worker that this client has started or woken a call. */
   onDue = (): void => {};
-  readonly #supports: string[];
+  /** Sent with a claim and with `due`. */
+  readonly supports: string[];
 
   constructor(
     readonly transport: Transport,
@@ -27,7 +27,7 @@ export class Host {
       throw new ConfigurationError('context must be an object with capture() and restore(value, run).');
     }
     this.context = context;
-    this.#supports = context ? ['calls', 'later', 'context'] : ['calls', 'later'];
+    this.supports = context ? ['calls', 'later', 'context'] : ['calls', 'later'];
   }
 
   /** The caller's context as JSON, if there is one. */
@@ -42,10 +42,5 @@ export class Host {
       throw new ConfigurationError('context.capture() must return a JSON value, such as an id as text.', { cause });
     }
     throw new ConfigurationError(`The context takes more than ${CONTEXT_BYTES_MAX} bytes as JSON. Capture only ids.`);
-  }
-
-  /** Adds `supports` and `keep` to a claim or to `due`. */
-  declaring<T>(method: string, body: Record<string, unknown>, call: Call, keep?: true): Promise<T> {
-    return this.transport.call<T>(method, merge(body, { supports: this.#supports, keep }), call);
   }
 }

@@ -43,7 +43,7 @@ export interface CheckOptions<T> {
   settlesAfterSeconds?: number;
 }
 
-/** @internal The attempt that runs a transaction. */
+/** The attempt that runs a transaction. */
 export interface Owner {
   downstreamKey: string;
   fence: string;
@@ -52,7 +52,7 @@ export interface Owner {
   confirm(): Promise<void>;
 }
 
-/** @internal An attempt that writes a receipt. */
+/** An attempt that writes a receipt. */
 export interface Writer {
   owner: Owner;
   fingerprints: WireFingerprint[];
@@ -64,7 +64,7 @@ export interface Writer {
 }
 
 /**
- * @internal `hookError` is what a hook of the application's has thrown after the commit. `fenced`: there is no receipt,
+ * `hookError` is what a hook of the application's has thrown after the commit. `fenced`: there is no receipt,
  * and none can commit. `rolled_back` says nothing about earlier attempts, and `unread` has not even locked the row.
  */
 export type Ended =
@@ -85,7 +85,7 @@ export interface Transactions<Tx> {
   deleteExpired(): Promise<void>;
 }
 
-/** @internal A step whose arguments have been checked. */
+/** A step whose arguments have been checked. */
 export interface Request {
   name: string;
   id: StepId | undefined;

@@ -154,9 +154,9 @@ export class Worker {
     const count = new Set(this.#functions.values()).size;
     const open = [...this.#functions].filter(([, durable]) => this.#slots.isOpenTo(durable, count, performance.now()));
     if (open.length === 0) return { due: 0, taken: 0, time: undefined };
-    const operations = open.map(([name]) => name);
-    const query = { tenant: host.records.tenant, service: host.service, operations, limit: SLOTS, before };
-    const { records, time } = await host.declaring<{ records: StoredRecord[]; time: string }>('due', query, {
+    const [operations, { supports, transport }] = [open.map(([name]) => name), host];
+    const query = { tenant: host.records.tenant, service: host.service, operations, limit: SLOTS, before, supports };
+    const { records, time } = await transport.call<{ records: StoredRecord[]; time: string }>('due', query, {
       signal: stop,
     });
     const due = records.map((stored) => {

@@ -1,9 +1,9 @@
 // Turns the protocol's writes into requests to the store, and the store's answers into the protocol's.
 import { randomUUID } from 'node:crypto';
+import { sendClaim } from '../attempt/claiming.js';
 import type { Answered } from '../attempt/driver.js';
 import { type Action, CALL } from '../attempt/protocol.js';
 import { failureReason, sendComplete } from '../attempt/requests.js';
-import { isInDoubt, withdraw } from '../attempt/withdrawal.js';
 import { claimError, replayedOutcome } from '../transport/answers.js';
 import type { Report } from '../transport/reports.js';
 import type { TraceContext } from '../transport/telemetry.js';
@@ -12,7 +12,7 @@ import { hasCode, messageOf, NoEffectError, OFF_PATH } from '../values/errors.js
 import { toNote } from '../values/limits.js';
 import { merge } from '../values/merge.js';
 import { isDeclined, isStored, NO_RESULT_STATUS, notStored, type Outcome, UNSTORABLE } from '../values/outcome.js';
-import type { CallState, ClaimAnswer } from '../values/wire.js';
+import type { CallState, ClaimAnswer, ClaimCommand } from '../values/wire.js';
 import type { Host } from './host.js';
 import type { Lane } from './lane.js';
 
@@ -100,17 +100,10 @@ export class Writes {
     const { transport } = this.host;
     const labels = this.#unsentLabels();
     const body = this.#carrying(merge(lane.claim, labels ? { step_of: { ...lane.claim.step_of, labels } } : {}), write);
-    const call = { forClaim: true, trace: this.trace };
     lane.failure = lane.later && { error: lane.later };
     let answer: ClaimAnswer;
     do {
-      if (!transport.reports.isEmpty) await transport.reports.beforeClaim([lane.record], call);
-      try {
-        answer = await transport.call<ClaimAnswer>('claim', body, call);
-      } catch (error) {
-        if (isInDoubt(error)) withdraw(transport, lane.claim, this.trace);
-        throw error;
-      }
+      answer = await sendClaim(transport, body as ClaimCommand, { trace: this.trace });
       lane.record = answer.record ?? lane.record;
     } while (
       answer.answer === 'indeterminate' &&

@@ -1,4 +1,4 @@
-import type { Limit } from '../transport/body.js';
+import type { Limit } from '../values/body.js';
 import * as rules from '../values/rules.js';
 import { Problem } from './contract/problems.js';
 import type { Settings } from './contract/settings.js';

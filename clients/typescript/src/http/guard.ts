@@ -2,20 +2,21 @@ import { randomUUID } from 'node:crypto';
 import { Claim } from '../attempt/claim.js';
 import type { Client } from '../attempt/run.js';
 import { withoutTokens } from '../stored/form-tokens.js';
+import { identifyWithFormer, withFormerCaller } from '../stored/former-requests.js';
 import { storedNames } from '../stored/scheme1-requests.js';
 import { errorCode } from '../transport/telemetry.js';
 import type { Call } from '../transport/transport.js';
 import { ConfigurationError, ExpiredError, hasCode, InvalidInputError, SemelError } from '../values/errors.js';
 import { VALUE_HEADER } from '../values/outcome.js';
 import * as rules from '../values/rules.js';
-import type { ClaimCommand, FormerIdentity, NoGrant, RecordId, StoredRecord } from '../values/wire.js';
+import type { ClaimCommand, NoGrant, RecordId, StoredRecord } from '../values/wire.js';
 import { type ConsumedBody, rebuildBody } from './consumed-body.js';
 import { type Answer, refusal, respond } from './contract/answers.js';
 import { bind } from './contract/callers.js';
 import { keptRequest, labels, waitMs, within } from './contract/claims.js';
 import { type Body, decodeBody } from './contract/encoding.js';
 import { firstSent } from './contract/first-sent.js';
-import { type Identity, identify, nameText, type Resolved } from './contract/identity.js';
+import { type Identity, nameText, type Resolved } from './contract/identity.js';
 import { coversMethod, findKey, needsBody } from './contract/keys.js';
 import type { HttpRequest, HttpResponse } from './contract/message.js';
 import { foldPath } from './contract/paths.js';
@@ -74,22 +75,21 @@ export class Guard<Context> {
       if (key === undefined) return undefined;
       const resolved = await this.#resolve(context);
       const bodies = { raw: body.raw, consumed: Buffer.isBuffer(read) ? undefined : (read.scheme1 ?? read.content) };
-      const identifyAs = (caller: Resolved, counted: Body): Identity => {
-        const stored = settings.upgrade === 'done' ? [] : storedNames(this.#options, head, bodies, key, caller);
-        return identify(settings, request, counted, key, caller, stored);
-      };
       const identity = withoutTokens(request.headers, body, (counted) => {
-        const own = bind(settings, request, resolved, identifyAs(resolved, counted));
+        const identifyAs = (caller: Resolved): Identity =>
+          identifyWithFormer(settings, request, counted, key, caller, () =>
+            storedNames(this.#options, head, bodies, key, caller),
+          );
+        const own = bind(settings, request, resolved, identifyAs(resolved));
         if (!this.#addsPrincipal || !resolved.principal) return own;
         const guest = { ...resolved, principal: undefined };
-        const outer = identifyAs(guest, counted);
-        const { bound } = bind(settings, request, guest, outer);
-        return { ...own, formerly: [...own.formerly, ...asFormer({ ...outer, bound })] };
+        const outer = identifyAs(guest);
+        return withFormerCaller(own, { ...outer, bound: bind(settings, request, guest, outer).bound });
       });
       const commandAt: CommandAt = (path, otherKey) => {
         const moved = { ...request, path };
         const found = withoutTokens(moved.headers, body, (counted) =>
-          bind(settings, moved, resolved, identify(settings, moved, counted, otherKey, resolved)),
+          bind(settings, moved, resolved, identifyWithFormer(settings, moved, counted, otherKey, resolved)),
         );
         return this.#commands(moved, resolved, body, found);
       };
@@ -98,11 +98,8 @@ export class Guard<Context> {
         this.#acquireOrFollow({ request, resolved, key, command, commandAt }, call),
       );
     } catch (error) {
-      this.#semel.transport.telemetry.start(
-        'run',
-        'run',
-        request.method,
-      )(error instanceof Problem ? error.text.code : errorCode(error));
+      const emit = this.#semel.transport.telemetry.start('run', 'run', request.method);
+      emit(error instanceof Problem ? error.text.code : errorCode(error));
       if (error instanceof Problem) return refusal(settings, request, error);
       if (!(error instanceof InvalidInputError)) throw error;
       return respond(settings, request, {}, { kind: 'invalid_argument', reason: error.message });
@@ -216,21 +213,6 @@ export class Guard<Context> {
       return response;
     }
   }
-}
-
-/**
- * The names of a request without its principal. Several users have them, so only a record with their credentials replays.
- * They are reserved, because instances that still claim before authentication must find this record.
- */
-function asFormer({ record: { operation, key }, fingerprint, bound, formerly }: Identity): FormerIdentity[] {
-  const names: FormerIdentity[] = [{ operation, key }, ...formerly];
-  return names.map((name) => ({
-    fingerprints: bound ? [fingerprint, bound] : [fingerprint],
-    keep_fingerprints: !name.fingerprints,
-    ...name,
-    shared: true,
-    optional: true,
-  }));
 }
 
 function isConflict(found: Claim | NoGrant): boolean {

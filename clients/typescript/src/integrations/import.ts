@@ -1,3 +1,4 @@
+import { NOT_STARTED, recordsOf } from '../attempt/claiming.js';
 import { Clock } from '../attempt/driver.js';
 import { PlainAttempt } from '../attempt/plain.js';
 import {
@@ -9,7 +10,6 @@ import {
   sendComplete,
 } from '../attempt/requests.js';
 import { claimCommand, type RunParams, type Windows } from '../attempt/run.js';
-import { NOT_STARTED, recordsOf } from '../attempt/withdrawal.js';
 import type { Semel } from '../client.js';
 import { checkRename, type RenameOptions } from '../stored/former-operations.js';
 import { claimError } from '../transport/answers.js';

@@ -3,9 +3,9 @@ import { createHmac, timingSafeEqual } from 'node:crypto';
 import type { IncomingMessage, ServerResponse } from 'node:http';
 import { type Checkpoint, decodeCheckpoint } from '../attempt/claim.js';
 import { peekBody } from '../introspection/runtime/peek-body.js';
-import { readBody } from '../transport/body.js';
 import type { Logger } from '../transport/options.js';
 import { type Verdict, verdictToWire } from '../transport/records.js';
+import { readBody } from '../values/body.js';
 import { ConfigurationError, IndeterminateError, messageOf } from '../values/errors.js';
 import { toNote } from '../values/limits.js';
 import { downstreamUuid } from '../values/recovery.js';
@@ -58,6 +58,8 @@ export interface ResolverHandler {
 }
 
 type Header = (name: string) => string | null | undefined;
+
+const fits = (size: number): boolean => size <= QUESTION_BYTES_MAX;
 
 function signingKey(secret = ''): Buffer {
   const text = secret.trim();
@@ -142,7 +144,7 @@ export function createResolver(
 
   return {
     async fetch(request) {
-      const read = () => readBody(request.body, QUESTION_BYTES_MAX);
+      const read = () => readBody(request.body, fits);
       const [status, json] = await answer(request.method, (name) => request.headers.get(name), read);
       return Response.json(json, { status });
     },
@@ -150,7 +152,7 @@ export function createResolver(
       const read = async () => {
         if ('body' in request && Buffer.isBuffer(request.body)) return request.body;
         if (request.readableEnded) throw new ConfigurationError('Mount the resolver before any body parser.');
-        return peekBody(request, QUESTION_BYTES_MAX);
+        return peekBody(request, fits);
       };
       const [status, json] = await answer(request.method, (name) => request.headers[name]?.toString(), read);
       response.writeHead(status, { 'content-type': 'application/json' }).end(JSON.stringify(json));

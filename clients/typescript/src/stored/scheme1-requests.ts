@@ -1,14 +1,22 @@
 // The record names and fingerprints of the middleware of release 0.2.0. They are stored data: never change them.
 import { posix } from 'node:path';
 import { unescape as decodePath } from 'node:querystring';
-import type { Resolved, StoredName } from '../http/contract/identity.js';
-import type { MiddlewareOptions } from '../http/options.js';
+import type { Resolved } from '../http/contract/identity.js';
+import type { Settings } from '../http/contract/settings.js';
 import { InvalidInputError } from '../values/errors.js';
 import { Fingerprint, type Part } from '../values/fingerprint.js';
 import { toName } from '../values/limits.js';
+import type { FormerIdentity } from '../values/wire.js';
 
 type HeaderMap = Record<string, string>;
 type RequestBody = Buffer | { parsed: unknown };
+
+/** The middleware's options as they were given, because that release had other defaults. */
+interface Options
+  extends Partial<Pick<Settings, 'keyHeaders' | 'fingerprintHeaders' | 'ignore' | 'formerly' | 'maxBodyBytes'>> {
+  header?: string;
+  principal?: unknown;
+}
 
 /** A request as the framework presents it. */
 export interface Head {
@@ -142,12 +150,12 @@ function bodyFingerprint(headers: HeaderMap, body: RequestBody, ignore?: readonl
  * the body. `consumed` is the body that a parser had already read, which had no size limit.
  */
 export function storedNames(
-  options: MiddlewareOptions<never>,
+  options: Options,
   head: Head,
   { raw, consumed }: { raw: Buffer; consumed: RequestBody | undefined },
   key: string,
   resolved: Resolved,
-): StoredName[] {
+): FormerIdentity[] {
   const headers = toHeaderMap(head.headers);
   const principal = resolved.principal ? toName(resolved.principal) : undefined;
   const keyHeader = (options.header ?? options.keyHeaders?.[0] ?? 'idempotency-key').toLowerCase();

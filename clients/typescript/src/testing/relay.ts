@@ -38,7 +38,7 @@ export class Relay {
   constructor(private readonly node: string) {}
 
   async handle(req: IncomingMessage, res: ServerResponse): Promise<void> {
-    const bytes = await peekBody(req, REQUEST_BYTES_MAX);
+    const bytes = await peekBody(req, (size) => size <= REQUEST_BYTES_MAX);
     const method = /^\/v1\/([a-z-]+|policy\/get)$/.exec(req.url ?? '')?.[1];
     if (!bytes || !method) return refuse(res, 400, 'invalid_argument', 'the test kit relays only the calls of an SDK');
     if (this.outages > 0) return refuse(res, 503, 'unavailable', 'storeDown() is in effect');

@@ -1,6 +1,6 @@
 // One HTTP exchange with a node: through fetch, or through the undici dispatcher below it, which takes far less CPU.
 import type { Dispatcher } from 'undici';
-import { readBody } from './body.js';
+import { readBody } from '../values/body.js';
 
 const RESPONSE_BYTES_MAX = 32 << 20;
 
@@ -44,7 +44,7 @@ export async function viaFetch(
   // With `redirect: 'error'`, Node.js 20 may garbage-collect the abort listener while the body is being read.
   const init = { method: 'POST', headers, body, signal: controller.signal, redirect: 'manual' } as const;
   const response = await send(origin + path, init);
-  const bytes = await readBody(response.body, RESPONSE_BYTES_MAX);
+  const bytes = await readBody(response.body, (size) => size <= RESPONSE_BYTES_MAX);
   if (!bytes) controller.abort();
   return { status: response.status, headers: response.headers, body: bytes?.toString() ?? '' };
 }

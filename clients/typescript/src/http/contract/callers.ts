@@ -25,7 +25,7 @@ export function bind(settings: Settings, request: HttpRequest, { principal }: Re
   const names: FormerIdentity[] = [{ ...name, keep_fingerprints: true, optional: true }, ...identity.formerly];
   const formerly = names.map((one) => (one.fingerprints?.length ? one : { ...one, fingerprints: older }));
   // The caller reserves its own side and looks only at the other, so a user meets a guest but never a user.
-  const suffix = toHex(digest('g', values(name.key, fromHex(identity.content().digest))));
+  const suffix = toHex(digest('g', values(name.key, fromHex(identity.fingerprintWith([]).digest))));
   for (const prefix of [rules.CALLER_GUEST_KEY_PREFIX, rules.CALLER_USER_KEY_PREFIX]) {
     const flags = (prefix === rules.CALLER_GUEST_KEY_PREFIX) === !principal ? { shared: true } : { reserve: false };
     formerly.push({ operation: name.operation, key: prefix + suffix, optional: true, ...flags });

@@ -6,16 +6,23 @@ import { cut, encodeUtf8, type HttpRequest, trim, WHITE_SPACE } from './message.
 import { isCredential, isRotating, isScheme2Credential } from './names.js';
 import { type Settings, uncounted } from './settings.js';
 
-/** The entries that scheme 2 hashes. With `released`, those that the proxy of release 0.2.0 chose. */
-export function credentials(settings: Settings, request: HttpRequest, { released = false } = {}): Field[] {
+/** Which headers and cookies count, besides those that the options name. */
+type Choice = Record<'header' | 'cookie', (name: string, settings: Settings) => boolean>;
+
+/** The entries that scheme 2 hashes. */
+export function credentials(
+  settings: Settings,
+  request: HttpRequest,
+  { header, cookie }: Choice = { header: isCallersHeader, cookie: cookieCounts },
+): Field[] {
   const found = request.peer.map(([name, value]): Field => [name, encodeUtf8(value)]);
   for (const [name, lines] of request.headers.byName) {
-    if (headerCounts(settings, name, released)) for (const line of lines) found.push([`header:${name}`, line]);
+    if (headerCounts(settings, name, header)) for (const line of lines) found.push([`header:${name}`, line]);
   }
   for (const spaced of request.headers.lines('cookie').join(';').split(';')) {
     const pair = trim(spaced, WHITE_SPACE);
     const [name, value = ''] = cut(pair, '=');
-    if (pair && (released || cookieCounts(settings, name))) found.push([`cookie:${name}`, value]);
+    if (pair && cookie(name, settings)) found.push([`cookie:${name}`, value]);
   }
   // Otherwise the whole query is in the fingerprint already.
   if (settings.fingerprint === 'none') {
@@ -31,21 +38,24 @@ export function accountHeaders(settings: Settings, request: HttpRequest): string
   return [...request.headers.byName.keys()].filter(
     (name) =>
       settings.credentialHeaders.includes(name) ||
-      (isScheme2Credential(name) && !isRotating(name) && headerCounts(settings, name, false)),
+      (isScheme2Credential(name) && !isRotating(name) && headerCounts(settings, name, isCallersHeader)),
   );
 }
 
-function headerCounts(settings: Settings, name: string, released: boolean): boolean {
+function headerCounts(settings: Settings, name: string, counts: Choice['header']): boolean {
   if (name === 'cookie') return false;
   if (settings.credentialHeaders.includes(name)) return true;
   if (settings.keyHeaders.includes(name) || uncounted(settings, 'header').includes(name)) return false;
-  if (released) return isScheme2Credential(name);
+  return counts(name, settings);
+}
+
+function isCallersHeader(name: string, settings: Settings): boolean {
   // What a proxy in front adds, such as Semel-Downstream-Key, identifies nobody.
   if (name.replaceAll('_', '-').startsWith(rules.HEADER_OWN_PREFIX)) return false;
   return isCredential(name) && !(settings.preset && isRotating(name));
 }
 
-function cookieCounts({ preset, ignoreCookies }: Settings, name: string): boolean {
+function cookieCounts(name: string, { preset, ignoreCookies }: Settings): boolean {
   return (
     !preset && !ignoreCookies.some((one) => (one.endsWith('*') ? name.startsWith(one.slice(0, -1)) : name === one))
   );

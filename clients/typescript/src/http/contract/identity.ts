@@ -5,7 +5,7 @@ import * as rules from '../../values/rules.js';
 import type { FormerIdentity, RecordId, RecordName, WireFingerprint } from '../../values/wire.js';
 import { accountHeaders, credentials } from './credentials.js';
 import type { Body } from './encoding.js';
-import { formerKey } from './keys.js';
+import type { Field } from './forms.js';
 import { type ByteString, cut, encodeUtf8, type HttpRequest, sha256Hex, toBuffer } from './message.js';
 import { TENANT } from './options.js';
 import { foldPath } from './paths.js';
@@ -24,17 +24,12 @@ export interface Resolved {
   principal?: string;
 }
 
-/** What the middleware of release 0.2.0 claimed for this request. */
-export interface StoredName extends RecordName {
-  fingerprints: WireFingerprint[];
-}
-
 export interface Identity {
   record: RecordId;
   fingerprint: WireFingerprint;
   formerly: FormerIdentity[];
-  /** The fingerprint without any credentials. */
-  content(): WireFingerprint;
+  /** The fingerprint with other credentials. */
+  fingerprintWith(credentials: readonly Field[]): WireFingerprint;
   /** What the claim compares in place of `fingerprint`, if anything. */
   bound?: WireFingerprint;
 }
@@ -85,14 +80,13 @@ function fitOperation(prefix: string, text: ByteString): string {
   return `${prefix}${shown}~${sha256Hex(text).slice(0, rules.NAME_OPERATION_DIGEST_DIGITS)}`;
 }
 
-/** `stored` has at most one entry for the operation and one for each of its former names. Throws `Problem`. */
+/** Throws `Problem`. */
 export function identify(
   settings: Settings,
   request: HttpRequest,
   body: Body,
   key: string,
   resolved: Resolved,
-  stored: readonly StoredName[] = [],
 ): Identity {
   const { tenant, principal } = resolved;
   if (tenant && !TENANT.test(tenant)) throw new Problem(rules.PROBLEM_TENANT_INVALID);
@@ -120,27 +114,12 @@ export function identify(
       formerly.push({ ...content, operation, window_s: settings.duplicateWindowSeconds });
     }
   }
-
-  if (settings.upgrade !== 'done') {
-    const flags = { reserve: false, shared: true, optional: true };
-    const oldKey = formerKey(settings, request, body, key);
-    const old = fingerprintWith(binds ? credentials(settings, request, { released: true }) : []);
-    if (oldKey && (oldKey !== name.key || old.digest !== fingerprint.digest)) {
-      formerly.push({ ...name, ...flags, key: oldKey, fingerprints: [old] });
-    }
-    for (const one of stored) formerly.push({ ...one, ...flags });
-  }
-  return {
-    record: { ...name, tenant: tenant || undefined },
-    fingerprint,
-    formerly,
-    content: () => fingerprintWith([]),
-  };
+  return { record: { ...name, tenant: tenant || undefined }, fingerprint, formerly, fingerprintWith };
 }
 
 /** The default operations that former names such as `POST /orders/{id}` stand for, unless already listed. */
 function derivedOperations({ formerly }: Settings, request: HttpRequest, current: string): string[] {
-  const routes = formerly.filter((name) => ROUTE.test(name)).map((route) => cut(route, ' '));
+  const routes = formerly.filter(isRoute).map((route) => cut(route, ' '));
   const derived = routes.map(([method, path = '']) =>
     TEMPLATE.test(path) ? defaultOperation(request.method, request.path) : defaultOperation(method, path),
   );

@@ -7,7 +7,7 @@ import { formFields } from './forms.js';
 import { findMember } from './json.js';
 import { type ByteString, encodeUtf8, type HttpRequest, sha256Hex } from './message.js';
 import { parseMultipart } from './multipart.js';
-import { Problem, unlessProblem } from './problems.js';
+import { Problem } from './problems.js';
 import { keySources, type Recipe, recipes, type Settings, type Source } from './settings.js';
 
 const SOURCE_TEXTS = {
@@ -21,7 +21,7 @@ export function coversMethod(settings: Settings, method: string): boolean {
   return settings.methods.includes(method.toUpperCase());
 }
 
-function keyLines(settings: Settings, request: HttpRequest): ByteString[] {
+export function keyLines(settings: Settings, request: HttpRequest): ByteString[] {
   return settings.keyHeaders.flatMap((name) => request.headers.lines(name));
 }
 
@@ -48,13 +48,6 @@ export function findKey(settings: Settings, request: HttpRequest, body?: Body): 
     throw new Problem(rules.PROBLEM_KEY_MISSING, places.map(describe).join(' or '));
   }
   return key ?? (settings.duplicateWindowSeconds ? randomUUID() : undefined);
-}
-
-/** The key that the preset found in release 0.2.0. Undefined if that release made no record. */
-export function formerKey(settings: Settings, request: HttpRequest, body: Body, key: string): string | undefined {
-  const former = recipes(settings.preset?.formerKeyFrom);
-  if (former.length === 0 || settings.keyFrom.length > 0 || keyLines(settings, request).length > 0) return key;
-  return unlessProblem(() => new KeyReader(settings, request, body).firstOf(former));
 }
 
 /** A composed key as it is if the store accepts it, else its digest. */
@@ -91,7 +84,7 @@ function reject(source: Source, text: rules.ProblemText): never {
   throw new Problem({ ...text, detail: `${describe(source)}: ${text.detail}` });
 }
 
-class KeyReader {
+export class KeyReader {
   readonly #body: Buffer;
 
   constructor(

@@ -1,5 +1,5 @@
 // Sends and records the replies of Fastify, for its plugin and for NestJS.
-import type { FastifyReply, FastifyRequest } from 'fastify';
+import type { FastifyError, FastifyReply, FastifyRequest } from 'fastify';
 import type { Recorder } from '../../http/recorder.js';
 import type { Head } from '../../http/request.js';
 import { hasLeft } from './awareness.js';
@@ -34,6 +34,18 @@ export function recordReply(reply: FastifyReply, recorder: Recorder): void {
     then.call(reply, fulfilled, rejected);
   };
   record(reply.raw, recorder);
+}
+
+/** No hook says whether the application's error handler has answered, or the default one. */
+export function recordError(reply: FastifyReply, recorder: Recorder, error: FastifyError): void {
+  if (error?.code === 'FST_ERR_HANDLER_TIMEOUT') recorder.timedOut();
+  recorder.threw(error);
+  const { send } = reply;
+  reply.send = (payload) => {
+    // The default handler sends the error itself.
+    recorder.errorHandled = payload !== error && !(payload instanceof Error);
+    return send.call(reply, payload);
+  };
 }
 
 /** Fastify sends no empty response to a caller that has left, but a retry needs it. */

@@ -9,6 +9,10 @@ import { KEY_BYTES_MAX } from '../../values/limits.js';
 const WATCHED = Symbol.for('semel.nest.watched');
 const UNTRACKED = Symbol.for('semel.nest.untracked');
 const ROUTE_ARGUMENTS = '__routeArguments__';
+/** Where `@UseInterceptors` keeps its list. */
+const INTERCEPTORS = '__interceptors__';
+/** Where `@SerializeOptions` keeps its argument. */
+const SERIALIZER = 'class_serializer:options';
 const API_PARAMETERS = 'swagger/apiParameters';
 const KEY_DESCRIPTION = 'A unique value for each new request. Send the same value with every retry of that request.';
 
@@ -25,6 +29,21 @@ export function routesOf(prototype: object | null): [object, string, Method][] {
     .filter(([, { value }]) => Reflect.hasMetadata('method', value))
     .map(([name, { value }]): [object, string, Method] => [prototype, name, value]);
   return [...own, ...routesOf(Object.getPrototypeOf(prototype))];
+}
+
+/** `@UseInterceptors` can only append, and would list an interceptor twice. */
+export function addInterceptor(subject: object, interceptor: object, place: 'first' | 'last'): void {
+  const others: unknown[] = Reflect.getMetadata(INTERCEPTORS, subject) ?? [];
+  if (others.includes(interceptor)) return;
+  Reflect.defineMetadata(
+    INTERCEPTORS,
+    place === 'first' ? [interceptor, ...others] : [...others, interceptor],
+    subject,
+  );
+}
+
+export function hasSerializer(subject: object): boolean {
+  return Reflect.hasMetadata(SERIALIZER, subject);
 }
 
 /** Nest runs pipes and the handler as one unit, so only a wrapper can tell whose error it reports. */

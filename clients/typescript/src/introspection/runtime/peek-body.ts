@@ -1,8 +1,7 @@
 import type { Readable } from 'node:stream';
-import { fits, type Limit } from '../../transport/body.js';
 
 /** Reads a Node.js stream and puts the bytes back, so that a body parser can still consume it. Undefined if too large. */
-export function peekBody(stream: Readable, limit: Limit): Promise<Buffer | undefined> {
+export function peekBody(stream: Readable, fits: (size: number) => boolean): Promise<Buffer | undefined> {
   // unshift() must come before the 'end' event, and no public property says that the last byte has arrived.
   const state = (stream as Readable & { _readableState: { ended: boolean } })._readableState;
   return new Promise((resolve, reject) => {
@@ -19,14 +18,14 @@ export function peekBody(stream: Readable, limit: Limit): Promise<Buffer | undef
     }
 
     function drain(): boolean {
-      while (stream.readableLength > 0 && fits(size, limit)) {
+      while (stream.readableLength > 0 && fits(size)) {
         const chunk = Buffer.from(stream.read());
         chunks.push(chunk);
         size += chunk.length;
       }
-      if (fits(size, limit) && !state.ended) return false;
+      if (fits(size) && !state.ended) return false;
       detach();
-      const body = fits(size, limit) ? Buffer.concat(chunks) : undefined;
+      const body = fits(size) ? Buffer.concat(chunks) : undefined;
       if (!body) process.nextTick(() => stream.resume());
       else if (size > 0) stream.unshift(body);
       resolve(body);

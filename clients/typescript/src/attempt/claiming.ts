@@ -1,4 +1,4 @@
-// Releases a grant that nobody will use. See "Unanswered claims" in conformance/clients/README.md.
+// Sends a claim, and releases a grant that nobody will use. See "Unanswered claims" in conformance/clients/README.md.
 
 import { sleep } from '../transport/retry.js';
 import type { Call, Transport } from '../transport/transport.js';
@@ -20,13 +20,30 @@ export function recordsOf({ record, formerly = [] }: ClaimCommand): RecordId[] {
   return [record, ...formerly.map((name) => ({ ...name, tenant: record.tenant }))];
 }
 
-/** Whether a claim that has failed like this may have been granted all the same. */
-export function isInDoubt(error: unknown): boolean {
-  return !(error instanceof SemelError && (error.effect === 'none' || error.code === 'cluster_changed'));
+/**
+ * Sends the queued reports of its records first, which the claim must not overtake. If it may have been granted without an
+ * answer, it is withdrawn, unless it `stays`.
+ */
+export async function sendClaim(
+  transport: Transport,
+  command: ClaimCommand,
+  options: Call,
+  stays = false,
+): Promise<ClaimAnswer> {
+  const { signal, timeoutMs, waitMs, trace } = options;
+  const { reports } = transport;
+  if (!reports.isEmpty) await reports.beforeClaim(recordsOf(command), { signal, timeoutMs, forClaim: true });
+  try {
+    return await transport.call<ClaimAnswer>('claim', command, { signal, timeoutMs, waitMs, trace, forClaim: true });
+  } catch (error) {
+    const isRefused = error instanceof SemelError && (error.effect === 'none' || error.code === 'cluster_changed');
+    if (!isRefused && !stays) withdraw(transport, command, trace);
+    throw error;
+  }
 }
 
-/** Queues the release of the grant that a claim without an answer may have got. */
-export function withdraw(transport: Transport, command: ClaimCommand, trace?: Call['trace']): void {
+/** Queues the release of a claim's grant, which it has to look up. */
+function withdraw(transport: Transport, command: ClaimCommand, trace: Call['trace']): void {
   const failedAt = performance.now();
   async function send(call: Call): Promise<void> {
     const traced = { ...call, trace };
