@@ -46,7 +46,11 @@ DURABLE = {
     "java": Sdk(
         [
             "clients/java/*/src/main/java/dev/semel/**/Durable*.java",
-            "clients/java/semel-client/src/main/java/dev/semel/Refusals.java",
+            "clients/java/semel-client/src/main/java/dev/semel/*Protocol.java",
+            "clients/java/semel-client/src/main/java/dev/semel/Attempt.java",
+            "clients/java/semel-client/src/main/java/dev/semel/Writes.java",
+            "clients/java/semel-client/src/main/java/dev/semel/internal/stored/CallNames.java",
+            "clients/java/semel-client/src/main/java/dev/semel/internal/values/Refusals.java",
             "clients/java/semel-client/src/main/java/dev/semel/Step*.java",
             "clients/java/semel-servlet/src/main/java/dev/semel/servlet/ErrorAnswer.java",
         ],
@@ -126,7 +130,8 @@ WHOLE = {
             r"\b(SerializedLambda|ClassReader|Instrumentation)\b": "new ClassReader(name)",
             r"(set|trySet|make)Accessible|DirectFieldAccess|privateLookupIn": "field.setAccessible(true)",
         },
-        ("clients/java/*/src/main/java/**/*Internals.java",),
+        ("clients/java/semel-client/src/main/java/dev/semel/internal/introspection/*Internals.java",),
+        "clients/java/semel-client/src/main/java/dev/semel/internal/introspection/README.md",
     ),
     "python": Sdk(
         ["clients/python/src/semel/**/*.py"],

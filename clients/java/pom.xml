@@ -152,6 +152,7 @@
             <version>3.11.2</version>
             <configuration>
               <doclint>all,-missing</doclint>
+              <excludePackageNames>dev.semel.internal:dev.semel.internal.*</excludePackageNames>
               <notimestamp>true</notimestamp>
             </configuration>
             <executions>

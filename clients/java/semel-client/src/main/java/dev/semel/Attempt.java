@@ -6,6 +6,7 @@ import static dev.semel.Protocol.CALL;
 import dev.semel.StepState.Answer;
 import dev.semel.exception.LeaseLostException;
 import dev.semel.exception.SemelException;
+import dev.semel.internal.Log;
 import java.util.ArrayList;
 import java.util.Collections;
 import java.util.LinkedHashMap;

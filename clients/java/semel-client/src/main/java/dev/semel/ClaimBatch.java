@@ -5,6 +5,10 @@ import com.fasterxml.jackson.databind.node.ObjectNode;
 import dev.semel.exception.LeaseLostException;
 import dev.semel.exception.SemelException;
 import dev.semel.exception.UnrecordedException;
+import dev.semel.internal.Log;
+import dev.semel.internal.Throwables;
+import dev.semel.internal.Wire;
+import dev.semel.internal.values.Outcomes;
 import java.util.HashMap;
 import java.util.Iterator;
 import java.util.LinkedHashMap;
@@ -98,7 +102,7 @@ final class ClaimBatch implements AutoCloseable {
     }
 
     void complete(Grant claim) {
-        ObjectNode command = claim.completeCommand(done.toJson());
+        ObjectNode command = claim.completeCommand(Outcomes.toJson(done));
         Report report = new Report(claim, "complete", done, sender -> claim.sendCompletion(sender, command.deepCopy()));
         reports.put(claim, new Pending(report, item("complete", command)));
     }

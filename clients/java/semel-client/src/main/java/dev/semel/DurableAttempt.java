@@ -18,6 +18,10 @@ import dev.semel.exception.LaterException;
 import dev.semel.exception.LeaseLostException;
 import dev.semel.exception.PendingException;
 import dev.semel.exception.SemelException;
+import dev.semel.internal.Log;
+import dev.semel.internal.Throwables;
+import dev.semel.internal.Wire;
+import dev.semel.internal.values.Refusals;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.HashSet;
@@ -234,7 +238,7 @@ final class DurableAttempt extends Attempt<CallProtocol> {
         try {
             call.outcome = new Place(this, null).run(function);
         } catch (Throwable e) {
-            call.outcome = Throwables.refusal(e).orElse(null);
+            call.outcome = Refusals.outcomeOf(e).orElse(null);
             if (call.outcome != null && Throwables.unwrap(e) != e) {
                 // It still counts, because functions that have nothing to undo rely on that.
                 Log.warn("A refusal was wrapped in a " + e.getClass().getSimpleName() + ", so a catch of "

@@ -9,6 +9,16 @@ import dev.semel.exception.DeclinedException;
 import dev.semel.exception.Effect;
 import dev.semel.exception.PendingException;
 import dev.semel.exception.SemelException;
+import dev.semel.internal.Background;
+import dev.semel.internal.OptionalLibraries;
+import dev.semel.internal.Throwables;
+import dev.semel.internal.Wire;
+import dev.semel.internal.jdbc.AmbientTransaction;
+import dev.semel.internal.jdbc.JpaSession;
+import dev.semel.internal.stored.CallNames;
+import dev.semel.internal.transport.Api;
+import dev.semel.internal.values.CallContext;
+import dev.semel.internal.values.DurableType;
 import java.time.Duration;
 import java.util.Collections;
 import java.util.List;
@@ -36,13 +46,13 @@ public final class DurableFunction<I, O> {
     private final SemelClient client;
     private final DurableCalls calls;
     private final DurableWorker worker;
-    private final DurableNames names;
+    private final CallNames names;
     private final DurableType<I> inputType;
     private final DurableType<O> resultType;
     private final Body<I, O> body;
     private final ClassLoader loader = Thread.currentThread().getContextClassLoader();
 
-    DurableFunction(SemelClient client, DurableWorker worker, DurableNames names, Class<I> input, Class<O> result,
+    DurableFunction(SemelClient client, DurableWorker worker, CallNames names, Class<I> input, Class<O> result,
             Body<I, O> body) {
         this.client = client;
         this.calls = new DurableCalls(client);
@@ -197,8 +207,8 @@ public final class DurableFunction<I, O> {
         DurableAttempt attempt = new DurableAttempt(client, granted, handsOver);
         DurableSteps source = new DurableSteps(attempt, worker);
         Grant call = attempt.call.grant;
-        Callable<Outcome> function = source.carry(() -> resultType.encode(body.run(
-                new Steps(source, List.of()), inputType.restore(call.grant.path("kept_request").asText(kept), call))));
+        Callable<Outcome> function = source.carry(() -> resultType.encode(body.run(new Steps(source, List.of()),
+                inputType.restore(call.grant.path("kept_request").asText(kept), call::hasFingerprint))));
         CompletableFuture<Outcome> outcome = new CompletableFuture<>();
         Thread thread = Background.detached(() -> {
             try {

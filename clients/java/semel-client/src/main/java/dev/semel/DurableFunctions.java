@@ -1,5 +1,6 @@
 package dev.semel;
 
+import dev.semel.internal.stored.CallNames;
 import java.time.Duration;
 import java.util.List;
 import java.util.Objects;
@@ -37,7 +38,7 @@ public final class DurableFunctions {
      */
     public <I, O> DurableFunction<I, O> register(
             String name, Class<I> input, Class<O> result, DurableFunction.Body<I, O> body, String... formerly) {
-        DurableNames names = new DurableNames(name, List.of(formerly));
+        CallNames names = new CallNames(name, List.of(formerly));
         DurableFunction<I, O> function = new DurableFunction<>(client, worker, names, input, result, body);
         worker.add(names.all(), function);
         return function;

@@ -3,15 +3,27 @@ package dev.semel;
 import static java.util.Objects.requireNonNull;
 
 import com.fasterxml.jackson.databind.JsonNode;
-import dev.semel.StepState.Ending;
-import dev.semel.StepState.Finding;
-import dev.semel.StepState.Kind;
 import dev.semel.exception.ConfigurationException;
 import dev.semel.exception.DeclinedException;
 import dev.semel.exception.Effect;
 import dev.semel.exception.LaterException;
 import dev.semel.exception.NotStoredException;
 import dev.semel.exception.UnavailableException;
+import dev.semel.internal.Log;
+import dev.semel.internal.OptionalLibraries;
+import dev.semel.internal.Throwables;
+import dev.semel.internal.Wire;
+import dev.semel.internal.jdbc.AmbientTransaction;
+import dev.semel.internal.jdbc.JoinedReceipts;
+import dev.semel.internal.jdbc.JpaSession;
+import dev.semel.internal.jdbc.ReceiptScope;
+import dev.semel.StepState.Ending;
+import dev.semel.StepState.Finding;
+import dev.semel.StepState.Kind;
+import dev.semel.internal.stored.CallNames;
+import dev.semel.internal.values.DurableType;
+import dev.semel.internal.values.Outcomes;
+import dev.semel.internal.values.Refusals;
 import java.lang.reflect.Type;
 import java.sql.Connection;
 import java.sql.SQLException;
@@ -110,7 +122,7 @@ final class DurableStep<T> {
 
     private <E extends Exception> T perform(Kind kind, String onFailure, Steps.Action<E> prepare) throws E {
         try {
-            if (name == null || !DurableNames.IS_NAME.test(name)) {
+            if (name == null || !CallNames.IS_NAME.test(name)) {
                 throw new IllegalArgumentException("A step's name must be 1 to 128 printable ASCII characters");
             }
             lane = DurableSteps.newLane(attempt, name, ids, onFailure);
@@ -151,7 +163,7 @@ final class DurableStep<T> {
     private T valueOf(Outcome outcome, Kind kind) {
         Refusals.throwIfRefusal(outcome);
         // A receipt without a result may be the provisional one of a function that committed half of its writes.
-        if (!outcome.isStored() && type.type().hasRawClass(Void.class) && kind != Kind.TRANSACTION) {
+        if (!Outcomes.isStored(outcome) && type.type().hasRawClass(Void.class) && kind != Kind.TRANSACTION) {
             return null;
         }
         try {
@@ -172,7 +184,7 @@ final class DurableStep<T> {
             try {
                 outcome = type.encode(function.call());
             } catch (Exception e) {
-                outcome = Throwables.refusal(e).orElseThrow(() -> e);
+                outcome = Refusals.outcomeOf(e).orElseThrow(() -> e);
             }
             joined.requireNoneUndone();
             return lane.endWith(outcome);
@@ -233,7 +245,12 @@ final class DurableStep<T> {
         }
         JpaSession.all().forEach(JpaSession::letIdGeneratorsCommit);
         hasWritten = true;
-        return ReceiptScope.join(function, db);
+        ReceiptScope.setJoining(true);
+        try {
+            return function.handle(db);
+        } finally {
+            ReceiptScope.setJoining(false);
+        }
     }
 
     private Outcome beforeCommit(T value) {

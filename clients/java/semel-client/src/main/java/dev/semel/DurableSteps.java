@@ -2,10 +2,13 @@ package dev.semel;
 
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
-import dev.semel.StepState.Ending;
-import dev.semel.StepState.Kind;
 import dev.semel.exception.LaterException;
 import dev.semel.exception.PendingException;
+import dev.semel.internal.Throwables;
+import dev.semel.StepState.Ending;
+import dev.semel.StepState.Kind;
+import dev.semel.internal.stored.CallNames;
+import dev.semel.internal.values.CallContext;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
@@ -38,7 +41,7 @@ record DurableSteps(DurableAttempt attempt, DurableWorker worker) {
     static Lane newLane(DurableAttempt attempt, String name, List<String> ids, String onFailure) {
         Grant call = attempt.call.grant;
         RecordId record =
-                new RecordId(call.id.tenant(), null, name, call.downstreamKey() + DurableNames.stepSuffix(ids));
+                new RecordId(call.id.tenant(), null, name, call.downstreamKey() + CallNames.stepSuffix(ids));
         ObjectNode claim = new DurableCalls(attempt.client)
                 .newClaim(record.command(), attempt.call.claim.get("fingerprints"))
                 .put("on_failure", onFailure).set("step_of", call.command());

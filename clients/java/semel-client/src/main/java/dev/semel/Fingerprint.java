@@ -2,9 +2,10 @@ package dev.semel;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
+import dev.semel.internal.stored.CanonicalJson;
+import dev.semel.internal.stored.Digests;
 import java.nio.ByteBuffer;
 import java.security.MessageDigest;
-import java.security.NoSuchAlgorithmException;
 import java.util.Arrays;
 import java.util.HexFormat;
 import java.util.List;
@@ -48,7 +49,7 @@ public final class Fingerprint {
         MessageDigest hash = start('m');
         for (Part part : parts) {
             add(hash, part.name(), part.filename(), part.contentType());
-            hash.update(sha256().digest(part.content()));
+            hash.update(Digests.sha256().digest(part.content()));
         }
         return new Fingerprint('m', hash.digest());
     }
@@ -85,7 +86,7 @@ public final class Fingerprint {
     }
 
     private static MessageDigest start(char form) {
-        MessageDigest hash = sha256();
+        MessageDigest hash = Digests.sha256();
         hash.update(("semel-fp\1" + form).getBytes(UTF_8));
         return hash;
     }
@@ -104,17 +105,5 @@ public final class Fingerprint {
 
     private static void addLength(MessageDigest hash, int length) {
         hash.update(ByteBuffer.allocate(Integer.BYTES).putInt(length).array());
-    }
-
-    static String sha256Hex(byte[] bytes) {
-        return HexFormat.of().formatHex(sha256().digest(bytes));
-    }
-
-    static MessageDigest sha256() {
-        try {
-            return MessageDigest.getInstance("SHA-256");
-        } catch (NoSuchAlgorithmException e) {
-            throw new IllegalStateException("Every Java platform provides SHA-256", e);
-        }
     }
 }

@@ -5,6 +5,11 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
 import dev.semel.exception.SemelException;
+import dev.semel.internal.Background;
+import dev.semel.internal.Wire;
+import dev.semel.internal.stored.Digests;
+import dev.semel.internal.stored.EmptyFields;
+import dev.semel.internal.transport.Api;
 import java.util.Comparator;
 import java.util.Objects;
 import java.util.Set;
@@ -124,7 +129,7 @@ final class Grant {
 
     /** For logs, which must not hold the key. */
     String describe() {
-        String keyHash = Fingerprint.sha256Hex(id.key().getBytes(UTF_8)).substring(0, KEY_HASH_DIGITS);
+        String keyHash = Digests.sha256Hex(id.key().getBytes(UTF_8)).substring(0, KEY_HASH_DIGITS);
         return "operation=" + id.operation() + " key_hash=" + keyHash + " fence=" + fence;
     }
 

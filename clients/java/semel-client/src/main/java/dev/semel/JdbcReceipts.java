@@ -9,6 +9,17 @@ import com.fasterxml.jackson.databind.node.ObjectNode;
 import dev.semel.exception.ConfigurationException;
 import dev.semel.exception.IndeterminateException;
 import dev.semel.exception.SemelException;
+import dev.semel.internal.Log;
+import dev.semel.internal.OptionalLibraries;
+import dev.semel.internal.Wire;
+import dev.semel.internal.jdbc.JdbcTransaction;
+import dev.semel.internal.jdbc.JoinedReceipts;
+import dev.semel.internal.jdbc.ReceiptTable;
+import dev.semel.internal.jdbc.SpringTransaction;
+import dev.semel.internal.jdbc.Transaction;
+import dev.semel.internal.transport.Api;
+import dev.semel.internal.values.Outcomes;
+import dev.semel.internal.values.ValueCodec;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.time.Duration;
@@ -264,8 +275,8 @@ public final class JdbcReceipts implements Resolver {
                     .put("version", Long.toString(question.version()))
                     .put("request_id", UUID.randomUUID().toString())
                     .setAll(verdict.toJson());
-            verdict.outcome().ifPresentOrElse(
-                    outcome -> outcome.sendWithFallback(json -> api.call("resolve", body.set("outcome", json))),
+            verdict.outcome().ifPresentOrElse(outcome ->
+                    Outcomes.sendWithFallback(outcome, json -> api.call("resolve", body.set("outcome", json))),
                     () -> api.call("resolve", body));
         } catch (SemelException e) {
             if (!Set.of("version_changed", "wrong_state", "not_found").contains(e.code())) {

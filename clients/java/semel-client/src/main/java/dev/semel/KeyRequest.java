@@ -1,6 +1,8 @@
 package dev.semel;
 
 import com.fasterxml.jackson.databind.node.ObjectNode;
+import dev.semel.internal.Wire;
+import dev.semel.internal.stored.MessageKeys;
 import java.util.List;
 import java.util.UUID;
 import java.util.function.Function;

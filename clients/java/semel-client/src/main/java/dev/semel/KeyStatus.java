@@ -2,6 +2,8 @@ package dev.semel;
 
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.MissingNode;
+import dev.semel.internal.values.Outcomes;
+import dev.semel.internal.values.ValueCodec;
 import java.time.Instant;
 import java.util.ArrayList;
 import java.util.List;
@@ -49,7 +51,7 @@ public final class KeyStatus {
                 .findFirst().orElse(State.INDETERMINATE);
         JsonNode stored = answer.at("/record/outcome");
         boolean hasOutcome = state == State.COMPLETED && stored.isObject() && !stored.path("not_stored").asBoolean();
-        return new KeyStatus(state, hasOutcome ? Outcome.fromJson(stored) : null, answer);
+        return new KeyStatus(state, hasOutcome ? Outcomes.fromJson(stored) : null, answer);
     }
 
     public State state() {
@@ -63,7 +65,7 @@ public final class KeyStatus {
 
     /** The outcome of a completed key during its replay window, if the token has {@code read_outcomes}. */
     public Optional<Outcome> outcome() {
-        return Optional.ofNullable(outcome).filter(Outcome::isStored);
+        return Optional.ofNullable(outcome).filter(Outcomes::isStored);
     }
 
     /** Empty unless the key is an open call of a durable function, like the four methods after it. */

@@ -6,8 +6,11 @@ import dev.semel.exception.ConfigurationException;
 import dev.semel.exception.DeclinedException;
 import dev.semel.exception.SemelException;
 import dev.semel.exception.UnrecordedException;
+import dev.semel.internal.jdbc.ReceiptScope;
+import dev.semel.internal.stored.CanonicalJson;
+import dev.semel.internal.transport.Api;
+import dev.semel.internal.values.Outcomes;
 import java.lang.reflect.Type;
-import java.sql.Connection;
 import java.sql.SQLException;
 import java.util.List;
 import java.util.Map;
@@ -15,7 +18,6 @@ import java.util.Optional;
 import java.util.function.Consumer;
 import java.util.function.Function;
 import java.util.function.Supplier;
-import javax.sql.DataSource;
 
 /** What the filter and the starter need from the client. Not for applications: it may change in any release. */
 public final class MiddlewareSupport {
@@ -30,7 +32,7 @@ public final class MiddlewareSupport {
 
         /** The outcome of a completed key. */
         public Outcome outcome() {
-            return json.path("not_stored").asBoolean() ? Outcome.notStored(0) : Outcome.fromJson(json.path("outcome"));
+            return json.path("not_stored").asBoolean() ? Outcome.notStored(0) : Outcomes.fromJson(json.path("outcome"));
         }
     }
 
@@ -59,16 +61,6 @@ public final class MiddlewareSupport {
     /** The record without its outcome, or a missing node if the token finds none. */
     public static JsonNode find(SemelClient client, JsonNode record) {
         return client.find(RecordId.fromJson(record));
-    }
-
-    /** Whether {@link Claim#fail} would free a key for this exception. */
-    public static boolean isEvidence(Throwable error) {
-        return Throwables.isEvidence(error);
-    }
-
-    /** The exception that a future, a proxy or reflection has wrapped in this one, or else this one. */
-    public static Throwable unwrap(Throwable error) {
-        return Throwables.unwrap(error);
     }
 
     /** Like {@link Fingerprint#ofJson}, but empty if exponents expand the text beyond the limit. */
@@ -108,7 +100,7 @@ public final class MiddlewareSupport {
             throw new ConfigurationException("A handler with onFailure = RECEIPT starts its own transaction. "
                     + "Remove the one that a filter, interceptor, aspect or test puts around it.");
         }
-        return new Receipt(new ReceiptRun(receipts, claim, fingerprint).owner.open());
+        return new Receipt(new ReceiptRun(receipts, claim, fingerprint).routine.open());
     }
 
     /** Like {@code runOnce}. Without {@code awaitsCommit}, the handler is known to leave an open transaction alone. */
@@ -124,47 +116,14 @@ public final class MiddlewareSupport {
         return receipts.run(request, receipts.codec().resultType(type), claim -> connection -> handler.handle(claim));
     }
 
-    /** The connection that this data source must hand out now, so that its caller joins a transaction step. */
-    public static Optional<Connection> strictConnection(DataSource source) {
-        return ReceiptScope.connectionFor(source);
-    }
-
     /** The same receipts, whose own transactions have this JDBC isolation level and timeout; -1 is the default. */
     public static JdbcReceipts withTransaction(JdbcReceipts receipts, int isolation, int timeoutSeconds) {
         return new JdbcReceipts(receipts, isolation, timeoutSeconds);
     }
 
-    /** Throws if Semel has started this thread's transaction at a lower level, and restarts it if it can. */
-    public static void requireIsolation(int level) throws SQLException {
-        ReceiptScope.requireIsolation(level);
-    }
-
-    /** Says that the data source beans do not ask {@link #strictConnection}, although they could. */
+    /** Says that the data source beans do not ask {@link ReceiptScope#connectionFor}, although they could. */
     public static void noteUnjoinedDataSources(SemelClient client) {
         client.hasUnjoinedDataSources = true;
-    }
-
-    public static boolean deniesResult(Throwable error) {
-        return Internals.deniesResult(error);
-    }
-
-    public static boolean isInListenerContainer() {
-        return Internals.isInListenerContainer();
-    }
-
-    /** The receipts that join transactions on this thread, until this is closed. */
-    public interface Watch extends AutoCloseable {
-        /** Whether one of them returned a result, and then did not commit. */
-        boolean anyUndone();
-
-        @Override
-        void close();
-    }
-
-    public static Watch watchReceipts() {
-        final class Watched extends JoinedReceipts implements Watch {
-        }
-        return new Watched();
     }
 
     public static void completeAfterCommit(Claim claim, Outcome outcome) {
@@ -209,14 +168,6 @@ public final class MiddlewareSupport {
     /** Whether it comes from {@link DurableFunction#result}, and says that the user has no call with the key. */
     public static boolean isUnknownCall(SemelException error) {
         return DurableFunction.isUnknownCall(error);
-    }
-
-    public static Outcome responseTo(DeclinedException refusal) {
-        return Refusals.response(refusal);
-    }
-
-    public static String foldPath(String bytes) {
-        return RouteOperations.fold(bytes);
     }
 
     public static void stopWorker(SemelClient client) {

@@ -2,6 +2,8 @@ package dev.semel;
 
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
+import dev.semel.internal.Log;
+import dev.semel.internal.Wire;
 import java.util.Map;
 import java.util.Set;
 

@@ -5,6 +5,15 @@ import dev.semel.exception.ConflictException;
 import dev.semel.exception.IndeterminateException;
 import dev.semel.exception.LeaseLostException;
 import dev.semel.exception.SemelException;
+import dev.semel.internal.OptionalLibraries;
+import dev.semel.internal.Throwables;
+import dev.semel.internal.jdbc.CapturedEntities;
+import dev.semel.internal.jdbc.Conflicts;
+import dev.semel.internal.jdbc.JpaSession;
+import dev.semel.internal.jdbc.ReceiptScope;
+import dev.semel.internal.jdbc.ReceiptTable;
+import dev.semel.internal.jdbc.Transaction;
+import dev.semel.internal.values.Refusals;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.time.Duration;
@@ -85,7 +94,7 @@ final class ReceiptOwner {
         try {
             return transact(encode, handler);
         } catch (RuntimeException e) {
-            Outcome refusal = Throwables.refusal(e)
+            Outcome refusal = Refusals.outcomeOf(e)
                     .filter(found -> claim.isStep && isolation == level).orElseThrow(() -> e);
             return transact(nothing -> refusal, db -> null);
         }
@@ -130,7 +139,7 @@ final class ReceiptOwner {
         boolean isNew;
         ReceiptTable.Row row;
         try {
-            isNew = receipts.table().insertNew(db, claim, digest, ownsTransaction);
+            isNew = receipts.table().insertNew(db, owner(), digest, ownsTransaction);
             row = isNew ? ReceiptTable.Row.MISSING : receipts.table().lock(db, claim.downstreamKey());
         } catch (SQLException e) {
             throw unreadable(e);
@@ -148,7 +157,7 @@ final class ReceiptOwner {
         // During a long pause before the lock, another attempt may have committed, and cleanUp deleted its receipt.
         confirmOwnership.run();
         if (!isNew) {
-            receipts.table().writeProvisional(db, claim, digest);
+            receipts.table().writeProvisional(db, owner(), digest);
         }
         claim.receiptFence = claim.fence;
         return null;
@@ -168,6 +177,10 @@ final class ReceiptOwner {
             doubt.addSuppressed(e);
             throw doubt;
         }
+    }
+
+    ReceiptTable.Owner owner() {
+        return new ReceiptTable.Owner(claim.downstreamKey(), claim.fence);
     }
 
     boolean isOwn(ReceiptTable.Row row) {
@@ -213,7 +226,7 @@ final class ReceiptOwner {
                 transaction.commit(() -> {
                     transaction.flush();
                     endWatch.run();
-                    receipts.table().writeFinal(transaction.connection(), claim, outcome);
+                    receipts.table().writeFinal(transaction.connection(), owner(), outcome);
                     hasSentCommit = true;
                 });
             } catch (SQLException | RuntimeException e) {

@@ -2,6 +2,13 @@ package dev.semel;
 
 import com.fasterxml.jackson.databind.JavaType;
 import dev.semel.exception.IndeterminateException;
+import dev.semel.internal.Background;
+import dev.semel.internal.Log;
+import dev.semel.internal.Throwables;
+import dev.semel.internal.jdbc.AmbientTransaction;
+import dev.semel.internal.jdbc.JoinedReceipts;
+import dev.semel.internal.jdbc.ReceiptScope;
+import dev.semel.internal.jdbc.ReceiptTable;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.time.Duration;
@@ -12,13 +19,13 @@ import java.util.function.Function;
 final class ReceiptRun {
     private final JdbcReceipts receipts;
     private final Claim claim;
-    final ReceiptOwner owner;
+    final ReceiptOwner routine;
 
     /** A null fingerprint is the claim's own. */
     ReceiptRun(JdbcReceipts receipts, Claim claim, String fingerprint) {
         this.receipts = receipts;
         this.claim = claim;
-        this.owner = new ReceiptOwner(receipts, claim.grant,
+        this.routine = new ReceiptOwner(receipts, claim.grant,
                 fingerprint == null ? claim.grant.fingerprint() : fingerprint, claim::confirmLease);
         claim.useReceipt();
     }
@@ -27,7 +34,7 @@ final class ReceiptRun {
     private <T> ReceiptOwner.Written<T> commitAlone(
             Function<T, Outcome> encode, JdbcReceipts.TransactionHandler<T> handler) throws SQLException {
         try {
-            return owner.commitAlone(encode, handler);
+            return routine.commitAlone(encode, handler);
         } catch (ReceiptOwner.CommitUnknown e) {
             claim.suspendEnded(e.getMessage());
             IndeterminateException doubt = new IndeterminateException(e.getMessage(), Duration.ZERO, false);
@@ -61,7 +68,7 @@ final class ReceiptRun {
         ambient.setExclusive(true);
         AtomicBoolean wrote = new AtomicBoolean();
         try {
-            Outcome earlier = owner.lock(db, false);
+            Outcome earlier = routine.lock(db, false);
             if (earlier != null) {
                 return new ReceiptOwner.Written<>(earlier, null, true, null);
             }
@@ -73,7 +80,7 @@ final class ReceiptRun {
                 endWatch.run();
             }
             Outcome outcome = receipts.codec().encode(value, type);
-            receipts.table().writeFinal(db, claim.grant, outcome);
+            receipts.table().writeFinal(db, routine.owner(), outcome);
             wrote.set(true);
             return new ReceiptOwner.Written<>(outcome, value, false, null);
         } catch (SQLException | RuntimeException | Error e) {
@@ -101,7 +108,7 @@ final class ReceiptRun {
             if (ending == AmbientTransaction.Ending.COMMITTED) {
                 // On the same connection: waiting for a second one could exhaust the pool.
                 ReceiptTable.Row row = receipts.table().read(db, claim.downstreamKey());
-                if (row.outcome() != null && owner.isOwn(row)) {
+                if (row.outcome() != null && routine.isOwn(row)) {
                     JoinedReceipts.returned(claim.id());
                     claim.grant.hasCommittedReceipt = true;
                     claim.complete(row.outcome());

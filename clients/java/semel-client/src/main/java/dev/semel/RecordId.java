@@ -2,6 +2,7 @@ package dev.semel;
 
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
+import dev.semel.internal.Wire;
 
 /** Names a record. A null tenant is the token's own; a null principal means that all callers share the key. */
 public record RecordId(String tenant, String principal, String operation, String key) {

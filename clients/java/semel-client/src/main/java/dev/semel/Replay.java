@@ -6,6 +6,8 @@ import dev.semel.exception.ExpiredException;
 import dev.semel.exception.InProgressException;
 import dev.semel.exception.IndeterminateException;
 import dev.semel.exception.NotStoredException;
+import dev.semel.internal.Wire;
+import dev.semel.internal.values.Outcomes;
 import java.time.Duration;
 import java.time.Instant;
 
@@ -32,8 +34,9 @@ public record Replay(Outcome outcome, Instant completedAt, boolean stale) implem
         if (!answer.path("answer").asText().equals("completed")) {
             return fromAnswer(answer).outcome();
         }
-        Outcome found = answer.hasNonNull("outcome") ? Outcome.fromJson(answer.get("outcome")) : Outcome.notStored(200);
-        return answer.path("not_stored").asBoolean() ? found.withoutBody() : found;
+        Outcome found =
+                answer.hasNonNull("outcome") ? Outcomes.fromJson(answer.get("outcome")) : Outcome.notStored(200);
+        return answer.path("not_stored").asBoolean() ? Outcomes.withoutBody(found) : found;
     }
 
     /** The server's hint is the rest of the lease, but most attempts end much sooner: back off with their age. */
@@ -43,8 +46,8 @@ public record Replay(Outcome outcome, Instant completedAt, boolean stale) implem
     }
 
     private static Replay completed(JsonNode answer) {
-        Outcome outcome = answer.path("not_stored").asBoolean() ? null : Outcome.fromJson(answer.path("outcome"));
-        if (outcome == null || !outcome.isStored()) {
+        Outcome outcome = answer.path("not_stored").asBoolean() ? null : Outcomes.fromJson(answer.path("outcome"));
+        if (outcome == null || !Outcomes.isStored(outcome)) {
             throw new NotStoredException("its result was too large or not serializable, and was not stored", null);
         }
         return new Replay(outcome, Instant.parse(Wire.text(answer, "completed_at")), answer.path("stale").asBoolean());

@@ -1,6 +1,7 @@
 package dev.semel;
 
 import dev.semel.exception.SemelException;
+import dev.semel.internal.transport.Api;
 import java.util.Set;
 import java.util.function.Consumer;
 

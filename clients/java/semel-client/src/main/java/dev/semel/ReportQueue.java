@@ -4,6 +4,9 @@ import dev.semel.exception.AbortedException;
 import dev.semel.exception.Effect;
 import dev.semel.exception.SemelException;
 import dev.semel.exception.UnavailableException;
+import dev.semel.internal.Background;
+import dev.semel.internal.Log;
+import dev.semel.internal.transport.Api;
 import java.time.Duration;
 import java.util.LinkedHashSet;
 import java.util.List;
@@ -162,9 +165,10 @@ final class ReportQueue {
         return drainTimeout.toNanos() - (exitStartedAt == null ? 0 : System.nanoTime() - exitStartedAt);
     }
 
-    /** Waits for the queue and for the owners whose thread is not blocked by this drain, and logs what is left. */
-    void drain(Predicate<Thread> isBlocked, Consumer<String> log) {
+    /** Waits for the queue and for the owners on other threads, and logs what is left. */
+    void drain(Consumer<String> log) {
         long since = System.nanoTime();
+        Predicate<Thread> isBlocked = Thread.currentThread()::equals;
         long limit = Math.max(drainNanosLeft(), Math.min(LAST_DRAIN_NANOS, drainTimeout.toNanos()));
         wake();
         try {
@@ -183,7 +187,7 @@ final class ReportQueue {
 
     void close() {
         drainStartedAt = Objects.requireNonNullElse(drainStartedAt, System.nanoTime());
-        drain(Thread.currentThread()::equals, Log::warn);
+        drain(Log::warn);
         all().stream().filter(this::remove).forEach(report -> report.emit("dropped"));
         if (owners.isEmpty() && size() == 0) {
             ShutdownHook.remove(this);

@@ -4,6 +4,8 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 import static java.util.Objects.requireNonNull;
 
 import dev.semel.exception.SemelException;
+import dev.semel.internal.Log;
+import dev.semel.internal.Wire;
 import java.io.IOException;
 import java.io.InputStream;
 import java.security.GeneralSecurityException;

@@ -2,6 +2,9 @@ package dev.semel;
 
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.MissingNode;
+import dev.semel.internal.Wire;
+import dev.semel.internal.stored.DownstreamUuid;
+import dev.semel.internal.values.ValueCodec;
 import java.time.Duration;
 import java.time.Instant;
 import java.util.AbstractMap;

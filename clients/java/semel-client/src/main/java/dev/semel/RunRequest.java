@@ -8,6 +8,11 @@ import com.fasterxml.jackson.databind.node.ObjectNode;
 import dev.semel.exception.ConfigurationException;
 import dev.semel.exception.Effect;
 import dev.semel.exception.SemelException;
+import dev.semel.internal.Wire;
+import dev.semel.internal.stored.Digests;
+import dev.semel.internal.stored.EmptyFields;
+import dev.semel.internal.stored.MessageKeys;
+import dev.semel.internal.values.ValueCodec;
 import java.time.Duration;
 import java.time.Instant;
 import java.util.List;
@@ -298,7 +303,7 @@ public final class RunRequest {
 
         /** Call this last. A record from before the binding may be another caller's, so it gives a conflict. */
         void bindCaller(String caller, boolean ownKeys) {
-            String digest = Fingerprint.sha256Hex(caller.getBytes(UTF_8));
+            String digest = Digests.sha256Hex(caller.getBytes(UTF_8));
             fingerprint = fingerprint.andThen(contents -> contents.stream()
                     .map(content -> Fingerprint.ofBytes((digest + content.hex()).getBytes(UTF_8))).toList());
             if (ownKeys) {

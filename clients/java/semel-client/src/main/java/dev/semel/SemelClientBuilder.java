@@ -1,6 +1,17 @@
 package dev.semel;
 
 import com.fasterxml.jackson.databind.ObjectMapper;
+import dev.semel.internal.transport.Api;
+import dev.semel.internal.transport.ClusterPin;
+import dev.semel.internal.transport.Connections;
+import dev.semel.internal.transport.Endpoints;
+import dev.semel.internal.transport.Outage;
+import dev.semel.internal.transport.Sharing;
+import dev.semel.internal.transport.Telemetry;
+import dev.semel.internal.transport.Token;
+import dev.semel.internal.transport.Transport;
+import dev.semel.internal.values.CallContext;
+import dev.semel.internal.values.ValueCodec;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.ArrayList;
@@ -38,7 +49,7 @@ public final class SemelClientBuilder {
     private boolean failureDetails;
     private Function<ValueCodec, CallContext<?>> context = codec -> null;
     private Supplier<Map<String, String>> traceContext = Map::of;
-    private final List<Consumer<SemelEvent>> hooks = new ArrayList<>();
+    private final List<Telemetry.Hook> hooks = new ArrayList<>();
 
     SemelClientBuilder(Map<String, String> environment) {
         Function<String, Optional<String>> variable =
@@ -153,7 +164,7 @@ public final class SemelClientBuilder {
      * How long {@code close} and the JVM's exit wait for handlers and queued reports. Default: 30 seconds.
      *
      * <p>After SIGTERM, waiting requests and Spring's {@code close} share one such wait, and take about 2 s more to
-     * end.
+     * end. A handler that calls {@code System.exit} is waited for too.
      */
     public SemelClientBuilder drainTimeout(Duration timeout) {
         this.drainTimeout = RunRequest.duration("drainTimeout", timeout, 0);
@@ -203,7 +214,9 @@ public final class SemelClientBuilder {
 
     /** Adds a hook. It is called on the thread that did the work, and its exceptions are logged and ignored. */
     public SemelClientBuilder onEvent(Consumer<SemelEvent> hook) {
-        hooks.add(Objects.requireNonNull(hook, "hook"));
+        Objects.requireNonNull(hook, "hook");
+        hooks.add((kind, name, operation, result, duration) ->
+                hook.accept(new SemelEvent(kind, name, operation, result, duration)));
         return this;
     }
 

@@ -42,6 +42,6 @@ final class ShutdownHook {
     private static void drain() {
         queues().forEach(ReportQueue::startExit);
         // Logging frameworks stop in hooks of their own.
-        queues().forEach(queue -> queue.drain(Internals::isExiting, System.err::println));
+        queues().forEach(queue -> queue.drain(System.err::println));
     }
 }

@@ -2,6 +2,9 @@ package dev.semel;
 
 import dev.semel.exception.ConfigurationException;
 import dev.semel.exception.DeclinedException;
+import dev.semel.internal.Background;
+import dev.semel.internal.Throwables;
+import dev.semel.internal.jdbc.JpaSession;
 import java.util.ArrayList;
 import java.util.Collections;
 import java.util.List;

@@ -5,6 +5,7 @@ import static java.util.Objects.requireNonNull;
 import com.fasterxml.jackson.core.type.TypeReference;
 import dev.semel.exception.ConfigurationException;
 import dev.semel.exception.DeclinedException;
+import dev.semel.internal.stored.DownstreamUuid;
 import java.lang.reflect.Type;
 import java.math.BigInteger;
 import java.sql.SQLException;

@@ -1,6 +1,9 @@
 package dev.semel;
 
 import com.fasterxml.jackson.databind.node.ObjectNode;
+import dev.semel.internal.Wire;
+import dev.semel.internal.values.Outcomes;
+import dev.semel.internal.values.ValueCodec;
 import java.util.Optional;
 
 /** A resolver's answer. The evidence says how it is known, and is kept in the key's history. */
@@ -74,6 +77,6 @@ public final class Verdict {
         if (receiptFence != null) {
             json.put("receipt_fence", receiptFence.toString());
         }
-        return outcome == null ? json : json.set("outcome", outcome.toJson());
+        return outcome == null ? json : json.set("outcome", Outcomes.toJson(outcome));
     }
 }

@@ -3,6 +3,8 @@ package dev.semel;
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
 import dev.semel.exception.SemelException;
+import dev.semel.internal.Wire;
+import dev.semel.internal.transport.Api;
 import java.time.Duration;
 import java.util.Optional;
 import java.util.Set;

@@ -14,6 +14,9 @@ import dev.semel.exception.IndeterminateException;
 import dev.semel.exception.NoEffectException;
 import dev.semel.exception.SemelException;
 import dev.semel.exception.UnrecordedException;
+import dev.semel.internal.Throwables;
+import dev.semel.internal.Wire;
+import dev.semel.internal.values.Outcomes;
 import java.time.Duration;
 import java.util.List;
 import java.util.Map;
@@ -106,9 +109,9 @@ final class Writes {
             Consumer<ObjectNode> send =
                     json -> grant.sendCompletion(sender, grant.completeCommand(json).setAll(members));
             if (members.has("after")) {
-                send.accept(outcome.toJson());
-            } else if (!outcome.sendWithFallback(send) && grant.isStep) {
-                lane.outcome = outcome.withoutBody();
+                send.accept(Outcomes.toJson(outcome));
+            } else if (!Outcomes.sendWithFallback(outcome, send) && grant.isStep) {
+                lane.outcome = Outcomes.withoutBody(outcome);
             }
         });
     }
@@ -193,12 +196,12 @@ final class Writes {
     private ObjectNode carrying(ObjectNode body, Action write) {
         if (write.after() != null) {
             Lane step = lanes.get(write.after());
-            body.set("after", step.grant.completeCommand(step.outcome.toJson()));
+            body.set("after", step.grant.completeCommand(Outcomes.toJson(step.outcome)));
         }
         for (String id : write.reads()) {
             Lane read = lanes.get(id);
-            body.withArray("reads").add(
-                    read.claim.deepCopy().retain("record", "fingerprints").set("outcome", read.outcome.toJson()));
+            body.withArray("reads").add(read.claim.deepCopy().retain("record", "fingerprints")
+                    .set("outcome", Outcomes.toJson(read.outcome)));
         }
         return body;
     }

@@ -1,5 +1,6 @@
 package dev.semel;
 
+import dev.semel.internal.jdbc.Transaction;
 import dev.semel.junit.SemelExtension;
 import java.sql.Connection;
 import java.sql.ResultSet;

@@ -2,6 +2,7 @@ package dev.semel;
 
 import static org.assertj.core.api.Assertions.assertThat;
 
+import dev.semel.internal.OptionalLibraries;
 import dev.semel.junit.SemelExtension;
 import java.nio.file.Path;
 import java.util.stream.Stream;

@@ -1,6 +1,7 @@
 package dev.semel;
 
 import dev.semel.integration.AutoConfigured;
+import dev.semel.internal.jdbc.Transaction;
 import dev.semel.junit.SemelExtension;
 import jakarta.persistence.Entity;
 import jakarta.persistence.EntityManager;

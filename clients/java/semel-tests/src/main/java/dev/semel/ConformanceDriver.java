@@ -16,6 +16,12 @@ import dev.semel.exception.NoEffectException;
 import dev.semel.exception.SemelException;
 import dev.semel.exception.UnavailableException;
 import dev.semel.exception.UnrecordedException;
+import dev.semel.internal.Background;
+import dev.semel.internal.Wire;
+import dev.semel.internal.transport.Response;
+import dev.semel.internal.transport.Sharing;
+import dev.semel.internal.transport.Token;
+import dev.semel.internal.transport.Transport;
 import java.io.BufferedReader;
 import java.io.IOException;
 import java.io.InputStreamReader;
@@ -117,14 +123,14 @@ public final class ConformanceDriver {
         }
     }
 
-    static Thread start(Callable<?> task) {
+    public static Thread start(Callable<?> task) {
         Thread thread = Background.daemon(new FutureTask<>(task));
         thread.start();
         return thread;
     }
 
     /** Returns once the thread waits for an answer, or has ended. */
-    static Thread untilWaiting(Thread thread) throws InterruptedException {
+    public static Thread untilWaiting(Thread thread) throws InterruptedException {
         while (thread.isAlive() && !isWaiting(thread)) {
             thread.join(1);
         }

@@ -7,6 +7,7 @@ import com.fasterxml.jackson.annotation.JsonInclude;
 import com.fasterxml.jackson.databind.JsonNode;
 import dev.semel.exception.ConflictException;
 import dev.semel.exception.UnrecordedException;
+import dev.semel.internal.Wire;
 import dev.semel.junit.SemelExtension;
 import java.io.IOException;
 import java.time.Duration;

@@ -4,6 +4,7 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import com.fasterxml.jackson.databind.JsonNode;
+import dev.semel.internal.Wire;
 import dev.semel.junit.SemelExtension;
 import dev.semel.servlet.IdempotencyFilter;
 import dev.semel.spring.CurrentClaim;

@@ -11,6 +11,7 @@ import dev.semel.KeyStatus.State;
 import dev.semel.exception.Effect;
 import dev.semel.exception.ExpiredException;
 import dev.semel.exception.UnrecordedException;
+import dev.semel.internal.Wire;
 import dev.semel.junit.SemelExtension;
 import java.util.ArrayList;
 import java.util.List;

@@ -11,6 +11,7 @@ import dev.semel.exception.LaterException;
 import dev.semel.exception.NoEffectException;
 import dev.semel.exception.PendingException;
 import dev.semel.exception.SemelException;
+import dev.semel.internal.Wire;
 import dev.semel.servlet.ErrorAnswer;
 import java.io.IOException;
 import java.time.Duration;

@@ -7,6 +7,7 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 
 import dev.semel.exception.DeclinedException;
 import dev.semel.exception.PendingException;
+import dev.semel.internal.Background;
 import java.io.IOException;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;

@@ -8,6 +8,8 @@ import com.fasterxml.jackson.core.type.TypeReference;
 import com.fasterxml.jackson.databind.JsonNode;
 import dev.semel.exception.ConfigurationException;
 import dev.semel.exception.PendingException;
+import dev.semel.internal.Wire;
+import dev.semel.internal.stored.CallNames;
 import java.io.IOException;
 import java.nio.file.Files;
 import java.util.List;
@@ -28,7 +30,7 @@ class DurableStepsTest extends DurableFixture {
     void keysAreThePublishedOnes() throws IOException {
         JsonNode cases = Wire.parse(Files.readAllBytes(Fixtures.ROOT.resolve("tests/vectors/step-keys.json")));
         assertThat(cases.get("cases")).isNotEmpty().allSatisfy(one -> assertThat(
-                DurableNames.stepSuffix(one.get("ids").valueStream().map(JsonNode::asText).toList()))
+                CallNames.stepSuffix(one.get("ids").valueStream().map(JsonNode::asText).toList()))
                 .isEqualTo(one.get("suffix").asText()));
     }
 

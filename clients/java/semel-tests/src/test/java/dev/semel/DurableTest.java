@@ -10,6 +10,7 @@ import com.fasterxml.jackson.databind.JsonNode;
 import dev.semel.exception.DeclinedException;
 import dev.semel.exception.NotStoredException;
 import dev.semel.exception.PendingException;
+import dev.semel.internal.stored.Digests;
 import dev.semel.junit.SemelExtension;
 import java.io.IOException;
 import java.nio.file.Path;
@@ -157,7 +158,7 @@ class DurableTest {
             steps.once("ship", () -> { });
             return "" + effects.add(cart.item());
         });
-        JsonNode gift = new RecordId(null, Fingerprint.sha256Hex("ann".getBytes(UTF_8)), "checkout", "gift").command();
+        JsonNode gift = new RecordId(null, Digests.sha256Hex("ann".getBytes(UTF_8)), "checkout", "gift").command();
         Fixtures.await(() -> {
             DurableFunctions.of(client).finishDue();
             return !effects.isEmpty() && client.api().call("get", gift).path("attempt").asInt() > 1;

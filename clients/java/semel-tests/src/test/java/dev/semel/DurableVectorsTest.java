@@ -9,6 +9,12 @@ import dev.semel.exception.DeclinedException;
 import dev.semel.exception.NoEffectException;
 import dev.semel.exception.PendingException;
 import dev.semel.exception.SemelException;
+import dev.semel.internal.Wire;
+import dev.semel.internal.stored.CallNames;
+import dev.semel.internal.values.DurableType;
+import dev.semel.internal.values.Outcomes;
+import dev.semel.internal.values.Refusals;
+import dev.semel.internal.values.ValueCodec;
 import dev.semel.servlet.ErrorAnswer;
 import java.io.IOException;
 import java.nio.file.Files;
@@ -31,7 +37,7 @@ class DurableVectorsTest {
     @Test
     void aCallHasThePublishedNames() throws IOException {
         for (JsonNode one : vectors("call")) {
-            DurableNames names = new DurableNames(
+            CallNames names = new CallNames(
                     one.get("operation").asText(), one.get("formerly").valueStream().map(JsonNode::asText).toList());
             ObjectNode actual;
             try {
@@ -64,7 +70,7 @@ class DurableVectorsTest {
     void aRefusalHasThePublishedOutcome() throws IOException {
         for (JsonNode one : vectors("refusal")) {
             Outcome outcome = Refusals.outcome(new DeclinedException(one.get("data")));
-            assertThat(outcome.toJson().put("body", outcome.bodyAsUtf8String())).isEqualTo(one.get("expect"));
+            assertThat(Outcomes.toJson(outcome).put("body", outcome.bodyAsUtf8String())).isEqualTo(one.get("expect"));
         }
         assertThat(new DeclinedException("x".repeat(16 << 10)).json()).isEqualTo("null");
     }
@@ -99,7 +105,7 @@ class DurableVectorsTest {
         return switch (given.get("kind").asText()) {
             case "declined" -> new DeclinedException(given.get("data"));
             case "pending" -> new PendingException("why", given.path("held").textValue(), Wire.retryAfter(given), null);
-            case "invalid" -> DurableNames.invalid(given.get("code").asText(), "secret");
+            case "invalid" -> CallNames.invalid(given.get("code").asText(), "secret");
             case "no_effect" -> new NoEffectException();
             case "answer" -> assertThrows(SemelException.class,
                     () -> Replay.fromAnswer(((ObjectNode) given).put("not_stored", true)));

@@ -3,6 +3,7 @@ package dev.semel;
 import static org.assertj.core.api.Assertions.assertThat;
 
 import dev.semel.DurableSlots.Call;
+import dev.semel.internal.Background;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.HashMap;

@@ -9,27 +9,27 @@ import java.io.IOException;
 import java.net.InetSocketAddress;
 
 /** A loopback server that misbehaves as a test tells it to. */
-final class FakeServer implements AutoCloseable {
+public final class FakeServer implements AutoCloseable {
     private final HttpServer server;
 
-    FakeServer(HttpHandler handler) throws IOException {
+    public FakeServer(HttpHandler handler) throws IOException {
         this(HttpServer.create(), handler);
     }
 
-    FakeServer(HttpServer server, HttpHandler handler) throws IOException {
+    public FakeServer(HttpServer server, HttpHandler handler) throws IOException {
         this.server = server;
         server.bind(new InetSocketAddress("127.0.0.1", 0), 0);
         server.createContext("/", handler);
         server.start();
     }
 
-    static void reply(HttpExchange exchange, int status, String body) throws IOException {
+    public static void reply(HttpExchange exchange, int status, String body) throws IOException {
         exchange.sendResponseHeaders(status, 0);
         exchange.getResponseBody().write(body.getBytes(UTF_8));
         exchange.close();
     }
 
-    String address() {
+    public String address() {
         return "127.0.0.1:" + server.getAddress().getPort();
     }
 

@@ -5,6 +5,10 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
+import dev.semel.internal.Wire;
+import dev.semel.internal.stored.CanonicalJson;
+import dev.semel.internal.transport.Api;
+import dev.semel.internal.values.ValueCodec;
 import dev.semel.junit.BareNode;
 import java.io.IOException;
 import java.math.BigDecimal;
@@ -94,7 +98,8 @@ class FingerprintTest {
     @Test
     void setOrderAndNumberTypesDoNotCount() {
         Object payload = List.of(new LinkedHashSet<>(List.of("b", "a")), 2e23, new BigDecimal("1.00"));
-        assertThat(ValueCodec.DEFAULT.fingerprint(payload)).isEqualTo(Fingerprint.ofJson("[[\"a\",\"b\"],2e23,1]"));
+        assertThat(ValueCodec.DEFAULT.fingerprints(payload).get(0))
+                .isEqualTo(Fingerprint.ofJson("[[\"a\",\"b\"],2e23,1]"));
     }
 
     private static void check(JsonNode vectors, Function<JsonNode, Fingerprint> compute) {

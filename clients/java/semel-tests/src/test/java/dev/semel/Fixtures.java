@@ -5,6 +5,7 @@ import static org.assertj.core.api.Assertions.assertThat;
 
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
+import dev.semel.internal.Wire;
 import dev.semel.junit.SemelExtension;
 import java.nio.file.Path;
 import java.time.Duration;
@@ -16,9 +17,9 @@ import java.util.concurrent.Callable;
 import org.junit.jupiter.api.Assumptions;
 
 /** Requests, records and waits for the tests. The node and its faults are those of {@link SemelExtension}. */
-final class Fixtures {
+public final class Fixtures {
     static final Path ROOT = Path.of("../../..").toAbsolutePath().normalize();
-    static final Duration PATIENCE = Duration.ofSeconds(60);
+    public static final Duration PATIENCE = Duration.ofSeconds(60);
     static final SemelExtension KIT = new SemelExtension();
     private static final SemelClient CLIENT = builder(KIT.endpoint()).build();
 
@@ -66,7 +67,7 @@ final class Fixtures {
         Assumptions.assumeTrue(available, advice);
     }
 
-    static void await(Callable<Boolean> condition) throws Exception {
+    public static void await(Callable<Boolean> condition) throws Exception {
         Instant deadline = Instant.now().plus(PATIENCE);
         while (!condition.call()) {
             assertThat(Instant.now()).as("waiting for a condition").isBefore(deadline);
@@ -74,7 +75,7 @@ final class Fixtures {
         }
     }
 
-    static String cli(String... arguments) throws Exception {
+    public static String cli(String... arguments) throws Exception {
         ProcessBuilder command = new ProcessBuilder(System.getenv().getOrDefault("SEMEL_BIN", "semel"));
         command.command().addAll(List.of(arguments));
         Process run = command.redirectErrorStream(true).start();

@@ -7,6 +7,7 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 import dev.semel.exception.ConflictException;
 import dev.semel.exception.IndeterminateException;
 import dev.semel.exception.UnrecordedException;
+import dev.semel.internal.Background;
 import dev.semel.junit.SemelExtension;
 import java.sql.SQLException;
 import java.sql.Statement;

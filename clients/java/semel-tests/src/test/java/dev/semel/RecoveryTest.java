@@ -11,6 +11,8 @@ import dev.semel.exception.ConflictException;
 import dev.semel.exception.InProgressException;
 import dev.semel.exception.IndeterminateException;
 import dev.semel.exception.NoEffectException;
+import dev.semel.internal.Wire;
+import dev.semel.internal.stored.DownstreamUuid;
 import dev.semel.junit.SemelExtension;
 import java.io.IOException;
 import java.nio.file.Files;

@@ -8,6 +8,7 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 
 import dev.semel.exception.UnavailableException;
 import dev.semel.exception.UnrecordedException;
+import dev.semel.internal.Background;
 import dev.semel.junit.SemelExtension;
 import java.util.List;
 import java.util.Map;

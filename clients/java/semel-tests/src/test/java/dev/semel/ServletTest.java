@@ -7,6 +7,8 @@ import static org.assertj.core.api.Assertions.catchThrowable;
 
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
+import dev.semel.internal.Wire;
+import dev.semel.internal.transport.Api;
 import dev.semel.junit.BareNode;
 import dev.semel.junit.SemelExtension;
 import dev.semel.servlet.IdempotencyFilter;

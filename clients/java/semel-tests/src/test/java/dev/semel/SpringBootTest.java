@@ -9,6 +9,7 @@ import com.fasterxml.jackson.databind.node.ObjectNode;
 import dev.semel.exception.ConflictException;
 import dev.semel.exception.IndeterminateException;
 import dev.semel.exception.NoEffectException;
+import dev.semel.internal.Wire;
 import dev.semel.junit.SemelExtension;
 import dev.semel.spring.CurrentClaim;
 import dev.semel.spring.IdempotencyFilterCustomizer;

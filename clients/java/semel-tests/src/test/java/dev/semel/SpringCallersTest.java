@@ -3,6 +3,7 @@ package dev.semel;
 import static org.assertj.core.api.Assertions.assertThat;
 
 import com.fasterxml.jackson.databind.node.ObjectNode;
+import dev.semel.internal.stored.Digests;
 import dev.semel.junit.SemelExtension;
 import dev.semel.spring.Idempotent;
 import java.net.http.HttpResponse;
@@ -75,7 +76,7 @@ class SpringCallersTest {
 
     private static ClaimResult claimAsReleased(Caller caller) {
         ObjectNode body = Fixtures.client().prepare(Fixtures.request("POST /pay").key(caller.key())
-                .principal(Fingerprint.sha256Hex("ann".getBytes(StandardCharsets.UTF_8))).build());
+                .principal(Digests.sha256Hex("ann".getBytes(StandardCharsets.UTF_8))).build());
         body.putArray("fingerprints").addObject().put("scheme", 2).put("digest", RELEASED);
         return Fixtures.client().resultOf(Fixtures.client().ask(body, Duration.ZERO));
     }

@@ -4,6 +4,7 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.assertj.core.api.Assertions.assertThat;
 
 import dev.semel.exception.NoEffectException;
+import dev.semel.internal.transport.Api;
 import dev.semel.junit.SemelExtension;
 import dev.semel.spring.CurrentClaim;
 import dev.semel.spring.Idempotent;

@@ -14,6 +14,9 @@ import com.fasterxml.jackson.annotation.JsonProperty;
 import com.fasterxml.jackson.databind.JavaType;
 import com.fasterxml.jackson.databind.JsonNode;
 import dev.semel.exception.NotStoredException;
+import dev.semel.internal.Wire;
+import dev.semel.internal.stored.MessageKeys;
+import dev.semel.internal.values.ValueCodec;
 import dev.semel.junit.SemelExtension;
 import java.io.IOException;
 import java.math.BigDecimal;
@@ -105,17 +108,18 @@ class ValuesTest {
                 n -> Bean.of(1L, null, n), n -> Set.of(new WriteOnly("a", n)), n -> new Masked("4242" + n),
                 n -> BigDecimal.valueOf(n, 25).add(BigDecimal.ONE), Deposit::new, Withdrawal::new);
         qt().withExamples(100).forAll(longs().all()).checkAssert(n -> assertThat(shapes.stream()
-                .flatMap(shape -> Stream.of(shape.apply(n), shape.apply(n + 1))).map(codec::fingerprint))
+                .flatMap(shape -> Stream.of(shape.apply(n), shape.apply(n + 1))).map(codec::fingerprints))
                 .doesNotHaveDuplicates());
     }
 
     @Test
     void aPayloadThatHidesNothingKeepsTheFingerprintOfItsJson() {
         for (Object payload : List.of(Bean.of(1L, null, null), new Ignoring(1, "t"), new BigDecimal("10.10"))) {
-            assertThat(codec.fingerprint(payload)).isEqualTo(Fingerprint.ofJson(codec.writePayload(payload)));
+            assertThat(codec.fingerprints(payload).get(0)).isEqualTo(Fingerprint.ofJson(codec.writePayload(payload)));
         }
         assertThat(codec.writePayload(new WriteOnly("a", 999))).doesNotContain("999");
-        assertThat(codec.fingerprint(new WriteOnly("a", 9), "/cents")).isEqualTo(codec.fingerprint(Map.of("to", "a")));
+        assertThat(codec.fingerprints(new WriteOnly("a", 9), "/cents").get(0))
+                .isEqualTo(codec.fingerprints(Map.of("to", "a")).get(0));
     }
 
     private static Gen<Object> values(int depth) {

@@ -3,10 +3,9 @@ package dev.semel.servlet;
 import static java.nio.charset.StandardCharsets.ISO_8859_1;
 import static java.nio.charset.StandardCharsets.UTF_8;
 
+import dev.semel.internal.stored.Digests;
 import java.nio.ByteBuffer;
 import java.nio.charset.CharacterCodingException;
-import java.security.MessageDigest;
-import java.security.NoSuchAlgorithmException;
 import java.util.HexFormat;
 
 /** Byte strings. The contract works on bytes as they were sent, held in strings with one character for each byte. */
@@ -111,10 +110,6 @@ final class Bytes {
     }
 
     static String sha256(String bytes) {
-        try {
-            return of(MessageDigest.getInstance("SHA-256").digest(toArray(bytes)));
-        } catch (NoSuchAlgorithmException e) {
-            throw new IllegalStateException("Every Java platform provides SHA-256", e);
-        }
+        return of(Digests.sha256().digest(toArray(bytes)));
     }
 }

@@ -4,6 +4,7 @@ import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
 import dev.semel.MiddlewareSupport;
 import dev.semel.OnFailure;
+import dev.semel.internal.stored.RouteOperations;
 import dev.semel.RunRequest;
 import jakarta.servlet.ServletException;
 import jakarta.servlet.http.HttpServletRequest;
@@ -30,7 +31,7 @@ final class ClaimDraft {
     private final String operation;
     /** As the request entered the filter, which is where release 0.2.0 and a plain filter claim. */
     private final Scope entryScope;
-    private final Map<String, String> legacyHeaders;
+    private final Map<String, String> storedHeaders;
     private final ClaimDetails details;
     private final RunRequest.Builder builder;
     private Scope scope;
@@ -48,7 +49,7 @@ final class ClaimDraft {
         this.operation = callbacks.operation().apply(request);
         this.entryScope = Scope.of(settings, operation, callbacks.tenant().apply(request), entryPrincipal());
         this.scope = entryScope;
-        this.legacyHeaders = engine.legacy().headers(request, entryScope.bindsCredentials());
+        this.storedHeaders = engine.stored().headers(request, entryScope.bindsCredentials());
         this.details = new ClaimDetails(settings, head);
         this.builder = newRequest();
     }
@@ -142,7 +143,7 @@ final class ClaimDraft {
             }
             key = Redirects.nextKey(key);
             name = name.withKey(key);
-            if (target.equals(UrlPaths.fold(head.path()))) {
+            if (target.equals(RouteOperations.fold(head.path()))) {
                 answer = claimAt(head.path(), key);
             }
         }
@@ -235,21 +236,18 @@ final class ClaimDraft {
         if (callbacks.patterns().size() < 2 || settings.fingerprint == FingerprintMode.NONE) {
             return Stream.empty();
         }
-        String handler = Legacy.operations(head.method(), callbacks.patterns()).get(0);
-        String variables = UrlPaths.fold(Bytes.utf8(callbacks.pathVariables().apply(request)));
+        String handler = StoredNames.operations(head.method(), callbacks.patterns()).get(0);
+        String variables = RouteOperations.fold(Bytes.utf8(callbacks.pathVariables().apply(request)));
         String alias = Identity.operation(head, handler + " " + variables);
         return Stream.of(canonical.withOperation(alias).toJson().put("optional", true));
     }
 
     private List<Identity.Shared> released(String key) throws IOException, ServletException {
         List<Identity.Digest> fingerprints = enteredAsAnother() ? List.of() : List.of(overrides.fingerprint().orElse(
-                new Identity.Digest(Legacy.SCHEME, engine.legacy().fingerprint(request, legacyHeaders, body).hex())));
-        String principal = entryScope.principal() == null ? null : Legacy.name(entryScope.principal());
-        List<String> operations = callbacks.patterns().isEmpty()
-                ? List.of(operation == null ? Legacy.operation(request) : operation)
-                : Legacy.operations(request.getMethod(), callbacks.patterns());
+                engine.stored().fingerprint(request, storedHeaders, body)));
         List<Identity.Name> names =
-                operations.stream().map(one -> overrides.applyTo(Legacy.name(one), principal, key)).toList();
+                StoredNames.names(request, operation, entryScope.principal(), callbacks.patterns(), key)
+                .stream().map(one -> overrides.applyTo(one.operation(), one.principal(), key)).toList();
         List<Identity.Name> renamed = settings.formerly.stream().map(names.get(0)::withOperation).toList();
         // The name that 0.2.0 most likely used comes first: the store prefers the first one that has a policy.
         return Stream.of(names.subList(0, 1), renamed, names)

@@ -8,7 +8,7 @@ import jakarta.servlet.http.HttpServletResponse;
 import java.io.IOException;
 
 /** Finds the key of a request, and starts its {@link Exchange}. */
-record Engine(SemelClient client, Settings settings, Callbacks callbacks, Legacy legacy) {
+record Engine(SemelClient client, Settings settings, Callbacks callbacks, StoredNames stored) {
     static final String EXCHANGE_ATTRIBUTE = Exchange.class.getName();
 
     void handle(HttpServletRequest request, HttpServletResponse response, FilterChain chain)

@@ -2,6 +2,8 @@ package dev.semel.servlet;
 
 import dev.semel.MiddlewareSupport;
 import dev.semel.Outcome;
+import dev.semel.internal.values.Refusals;
+import dev.semel.internal.Throwables;
 import dev.semel.exception.DeclinedException;
 import dev.semel.exception.Effect;
 import dev.semel.exception.ExpiredException;
@@ -49,7 +51,7 @@ public final class ErrorAnswer {
 
     private static ErrorAnswer unlogged(SemelException error) {
         if (error instanceof DeclinedException refusal) {
-            Outcome response = MiddlewareSupport.responseTo(refusal);
+            Outcome response = Refusals.response(refusal);
             Reply reply = new Reply(response.status(), response.headers(), Bytes.of(response.body()))
                     .withHeader("content-type", response.contentType().orElseThrow());
             // gRPC percent-encodes its message.
@@ -71,7 +73,7 @@ public final class ErrorAnswer {
 
     /** What an adapter answers. A programming error is left to the framework, which logs it. */
     static Optional<Reply> forAdapter(Throwable error) {
-        return MiddlewareSupport.unwrap(error) instanceof SemelException own && MiddlewareSupport.isAnswerable(own)
+        return Throwables.unwrap(error) instanceof SemelException own && MiddlewareSupport.isAnswerable(own)
                 ? Optional.of(unlogged(own).reply).filter(reply -> reply.status() != INTERNAL_ERROR)
                 : Optional.empty();
     }

@@ -1,9 +1,11 @@
 package dev.semel.servlet;
 
 import dev.semel.Claim;
+import dev.semel.internal.jdbc.JoinedReceipts;
 import dev.semel.MiddlewareSupport;
 import dev.semel.OnFailure;
 import dev.semel.Outcome;
+import dev.semel.internal.Throwables;
 import dev.semel.exception.NoEffectException;
 import dev.semel.exception.SemelException;
 import dev.semel.exception.UnrecordedException;
@@ -106,7 +108,7 @@ final class Exchange implements AsyncListener {
     void dispatch(ServletRequest request, ServletResponse wrapped, FilterChain chain)
             throws IOException, ServletException {
         async = false;
-        try (MiddlewareSupport.Watch receipts = MiddlewareSupport.watchReceipts()) {
+        try (JoinedReceipts receipts = new JoinedReceipts()) {
             try {
                 chain.doFilter(request, wrapped);
             } catch (IOException | ServletException | RuntimeException e) {
@@ -168,7 +170,7 @@ final class Exchange implements AsyncListener {
             markInterrupted();
         }
         // The container's error page keeps these headers, unless it resets the response.
-        if (async || interruption != null || !MiddlewareSupport.isEvidence(error)) {
+        if (async || interruption != null || !Throwables.isEvidence(error)) {
             // A denial becomes a 4xx further out, with which an invitation to retry would free a proxy's key.
             boolean invitesRetry = claim.onFailure().orElse(OnFailure.HOLD) != OnFailure.HOLD && !claim.isNested()
                     && !HandledErrors.isDenial(error)
@@ -196,8 +198,8 @@ final class Exchange implements AsyncListener {
             interruption = "the response was cut short";
         }
         if (!HandledErrors.isDeliberate(error.getClass())) {
-            handledError = MiddlewareSupport.unwrap(error);
-            hadNoEffect = MiddlewareSupport.isEvidence(error);
+            handledError = Throwables.unwrap(error);
+            hadNoEffect = Throwables.isEvidence(error);
         }
     }
 

@@ -1,6 +1,7 @@
 package dev.semel.servlet;
 
-import dev.semel.MiddlewareSupport;
+import dev.semel.internal.introspection.Internals;
+import dev.semel.internal.Throwables;
 import jakarta.servlet.RequestDispatcher;
 import java.util.Objects;
 import java.util.Set;
@@ -14,7 +15,6 @@ final class HandledErrors {
     /** The request attributes in which such an exception is noted. */
     static final Set<String> ATTRIBUTES =
             Set.of(RequestDispatcher.ERROR_EXCEPTION, "org.springframework.web.servlet.DispatcherServlet.EXCEPTION");
-    private static final int MAX_CAUSES = 32;
     private static final Set<String> DELIBERATE = Set.of(
             "org.springframework.http.converter.HttpMessageNotReadableException",
             "org.springframework.security.access.AccessDeniedException",
@@ -46,17 +46,13 @@ final class HandledErrors {
     }
 
     private static boolean hasCause(Throwable error, String packagePrefix) {
-        return causes(error)
+        return Throwables.causes(error)
                 .flatMap(cause -> Stream.<Class<?>>iterate(cause.getClass(), Objects::nonNull, Class::getSuperclass))
                 .anyMatch(type -> type.getName().startsWith(packagePrefix));
     }
 
     /** Whether it comes from a PostAuthorize rule, which has no distinct exception type. */
     static boolean isDenialOfResult(Throwable error) {
-        return causes(error).anyMatch(MiddlewareSupport::deniesResult);
-    }
-
-    private static Stream<Throwable> causes(Throwable error) {
-        return Stream.iterate(error, Objects::nonNull, Throwable::getCause).limit(MAX_CAUSES);
+        return Throwables.causes(error).anyMatch(Internals::deniesResult);
     }
 }

@@ -143,7 +143,7 @@ public final class IdempotencyFilter implements Filter {
         private List<String> patterns = List.of();
         private Function<HttpServletRequest, String> pathVariables = request -> "";
         private Function<HttpServletRequest, String> authenticatedUser;
-        private List<String> legacyHeaders = List.of();
+        private List<String> storedHeaders = List.of();
 
         private Builder(SemelClient client) {
             this.client = requireNonNull(client, "client");
@@ -311,7 +311,7 @@ public final class IdempotencyFilter implements Filter {
         /** Request headers that must be the same in a retry. */
         public Builder fingerprintHeaders(String... names) {
             settings.fingerprintHeaders = Options.headers("fingerprintHeaders", names);
-            legacyHeaders = Stream.of(names).map(Bytes::lowerCase).toList();
+            storedHeaders = Stream.of(names).map(Bytes::lowerCase).toList();
             return this;
         }
 
@@ -467,8 +467,8 @@ public final class IdempotencyFilter implements Filter {
             }
             Callbacks callbacks =
                     new Callbacks(operation, tenant, principal, customizer, patterns, pathVariables, authenticatedUser);
-            Legacy legacy = new Legacy(legacyHeaders, settings.ignore);
-            return new IdempotencyFilter(new Engine(client, settings.validated(), callbacks, legacy));
+            StoredNames stored = new StoredNames(storedHeaders, settings.ignore);
+            return new IdempotencyFilter(new Engine(client, settings.validated(), callbacks, stored));
         }
     }
 }

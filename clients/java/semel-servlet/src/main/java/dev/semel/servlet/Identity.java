@@ -2,11 +2,11 @@ package dev.semel.servlet;
 
 import com.fasterxml.jackson.databind.node.JsonNodeFactory;
 import com.fasterxml.jackson.databind.node.ObjectNode;
+import dev.semel.internal.stored.RouteOperations;
 import java.util.ArrayList;
 import java.util.HexFormat;
 import java.util.List;
 import java.util.function.Function;
-import java.util.regex.Pattern;
 import java.util.stream.Stream;
 
 /**
@@ -16,9 +16,6 @@ import java.util.stream.Stream;
  * @param formerly in the API's form, the most important first
  */
 record Identity(Name name, Name canonical, Digest fingerprint, Digest content, List<ObjectNode> formerly) {
-    private static final Pattern ROUTE = Pattern.compile("^[A-Z]+ /");
-    private static final Pattern TEMPLATE = Pattern.compile("[{<\\[*]|/:");
-
     record Name(String operation, String principal, String key) {
         Name withOperation(String other) {
             return new Name(other, principal, key);
@@ -103,7 +100,7 @@ record Identity(Name name, Name canonical, Digest fingerprint, Digest content, L
     }
 
     private static String defaultOperation(String method, String path) {
-        return fitOperation(method + " ", UrlPaths.fold(path));
+        return fitOperation(method + " ", RouteOperations.fold(path));
     }
 
     private static String fitOperation(String prefix, String text) {
@@ -118,8 +115,8 @@ record Identity(Name name, Name canonical, Digest fingerprint, Digest content, L
     /** The default operations that former names such as "POST /orders/{id}" stand for, unless already listed. */
     private static List<String> derivedOperations(Settings settings, RequestHead request, String current) {
         return settings.formerly.stream()
-                .filter(ROUTE.asPredicate())
-                .map(route -> TEMPLATE.matcher(route).find()
+                .filter(RouteOperations::isRoute)
+                .map(route -> RouteOperations.isTemplate(route)
                         ? defaultOperation(request.method(), request.path())
                         : defaultOperation(Bytes.before(route, " "), Bytes.after(route, " ")))
                 .filter(derived -> !derived.equals(current) && !settings.formerly.contains(derived))

@@ -54,7 +54,7 @@ final class Overrides {
 
     Optional<Identity.Digest> fingerprint() {
         return digest.equals(UNSET_FINGERPRINT.hex())
-                ? Optional.empty() : Optional.of(new Identity.Digest(Legacy.SCHEME, digest));
+                ? Optional.empty() : Optional.of(new Identity.Digest(StoredNames.SCHEME, digest));
     }
 
     private String get(String member, String usual) {

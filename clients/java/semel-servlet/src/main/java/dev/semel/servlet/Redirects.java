@@ -1,6 +1,7 @@
 package dev.semel.servlet;
 
 import dev.semel.Outcome;
+import dev.semel.internal.stored.RouteOperations;
 import java.util.List;
 import java.util.Optional;
 import java.util.regex.Matcher;
@@ -41,14 +42,14 @@ final class Redirects {
         if (!sent.equals(first) && segments(sent).equals(segments(first))) {
             return Relation.SLASHES;
         }
-        return UrlPaths.fold(sent).equals(UrlPaths.fold(first)) ? null : Relation.ELSEWHERE;
+        return RouteOperations.fold(sent).equals(RouteOperations.fold(first)) ? null : Relation.ELSEWHERE;
     }
 
     /** The folded path to which this outcome of a request for {@code firstPath} sends its method and body. */
     static Optional<String> target(Outcome outcome, String firstPath) {
         return location(Bytes.utf8(outcome.headers().getOrDefault("location", "")), firstPath)
                 .filter(found -> Rules.STATUS_REDIRECTS.contains(outcome.status()))
-                .map(found -> UrlPaths.fold(found.path()));
+                .map(found -> RouteOperations.fold(found.path()));
     }
 
     static String nextKey(String key) {

@@ -1,6 +1,7 @@
 package dev.semel.servlet;
 
 import dev.semel.OnFailure;
+import dev.semel.internal.stored.RouteOperations;
 import java.util.HashMap;
 import java.util.Map;
 
@@ -111,7 +112,7 @@ record StatusRules(Settings settings, RequestHead request) {
         return Rules.LOGIN_STATUSES.contains(status) && !settings.recordStatuses.contains(status)
                 && Redirects.location(headers.first("location"), request.path())
                 .filter(to -> headers.lines("location").size() == 1 && !to.query().contains("&"))
-                .filter(to -> Rules.LOGIN_PAGES.stream().anyMatch(UrlPaths.fold(to.path())::endsWith))
+                .filter(to -> Rules.LOGIN_PAGES.stream().anyMatch(RouteOperations.fold(to.path())::endsWith))
                 .flatMap(to -> Form.fields(to.query()).map(Field::valueOrEmpty).filter(back -> back.contains("/"))
                         .findFirst().flatMap(back -> Redirects.location(back, to.path())))
                 .filter(this::isSameResource)
@@ -119,7 +120,7 @@ record StatusRules(Settings settings, RequestHead request) {
     }
 
     private boolean isSameResource(Redirects.Location to) {
-        return UrlPaths.fold(to.path()).equals(UrlPaths.fold(request.path()))
+        return RouteOperations.fold(to.path()).equals(RouteOperations.fold(request.path()))
                 && Scheme2.formDigest(to.query()).equals(Scheme2.formDigest(request.queryOrEmpty()));
     }
 }

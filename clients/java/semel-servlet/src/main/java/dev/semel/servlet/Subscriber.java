@@ -1,5 +1,6 @@
 package dev.semel.servlet;
 
+import dev.semel.internal.stored.RouteOperations;
 import java.util.Base64;
 import java.util.Comparator;
 import java.util.List;
@@ -23,7 +24,7 @@ final class Subscriber {
                 .sorted(Comparator.comparing(Field::name))
                 .toList();
         Headers headers = request.headers();
-        String scope = Scheme2.values(host(headers), UrlPaths.fold(request.path()), basicUser(headers))
+        String scope = Scheme2.values(host(headers), RouteOperations.fold(request.path()), basicUser(headers))
                 + Scheme2.fields(query) + Scheme2.headerFields(headers, settings.subscriberHeaders);
         String digest = Bytes.hex(Scheme2.digest('s', scope));
         return Keys.fit(key + "@" + digest.substring(0, Rules.NAME_SUBSCRIBER_DIGEST_DIGITS));

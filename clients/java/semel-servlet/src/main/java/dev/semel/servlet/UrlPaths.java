@@ -1,20 +1,19 @@
 package dev.semel.servlet;
 
-import dev.semel.MiddlewareSupport;
 import java.util.ArrayDeque;
 import java.util.Deque;
 import java.util.HexFormat;
 import java.util.stream.Collectors;
 import java.util.stream.Stream;
 
-/** Path normalization. Both forms are stored data. */
+/** The path in a fingerprint, which is stored data. RouteOperations has the path in an operation. */
 final class UrlPaths {
     private static final HexFormat ESCAPE = HexFormat.of().withUpperCase();
 
     private UrlPaths() {
     }
 
-    /** For the fingerprint: one form for the spellings that every server treats alike. */
+    /** One form for the spellings that every server treats alike. */
     static String normalize(String path) {
         if (!path.startsWith("/")) {
             return path;
@@ -35,11 +34,6 @@ final class UrlPaths {
             segments.add("");
         }
         return "/" + String.join("/", segments);
-    }
-
-    /** For the operation: one form for the spellings that some router treats alike. */
-    static String fold(String path) {
-        return MiddlewareSupport.foldPath(path);
     }
 
     private static String encode(String segment) {

@@ -2,6 +2,7 @@ package dev.semel.spring;
 
 import dev.semel.JdbcReceipts;
 import dev.semel.MiddlewareSupport;
+import dev.semel.internal.jdbc.ReceiptScope;
 import java.lang.reflect.AnnotatedElement;
 import java.lang.reflect.Method;
 import java.util.Objects;
@@ -33,7 +34,7 @@ final class DeclaredIsolation extends StaticMethodMatcherPointcut implements Met
     @Override
     public Object invoke(MethodInvocation call) throws Throwable {
         Optional<Transactional> declared = find(call.getMethod(), call.getThis().getClass());
-        MiddlewareSupport.requireIsolation(declared.map(Transactional::isolation).orElse(Isolation.DEFAULT).value());
+        ReceiptScope.requireIsolation(declared.map(Transactional::isolation).orElse(Isolation.DEFAULT).value());
         return call.proceed();
     }
 

@@ -1,6 +1,6 @@
 package dev.semel.spring;
 
-import dev.semel.MiddlewareSupport;
+import dev.semel.internal.introspection.Internals;
 import java.util.concurrent.TimeUnit;
 import java.util.function.BooleanSupplier;
 import java.util.function.Predicate;
@@ -27,7 +27,7 @@ record Delivery(Predicate<Throwable> waitsFor, BooleanSupplier isKept) {
         if (known != null) {
             return known;
         }
-        return MiddlewareSupport.isInListenerContainer() ? UNKNOWN : NO_WAITING;
+        return Internals.isInListenerContainer() ? UNKNOWN : NO_WAITING;
     }
 
     /** Sets this thread's delivery, which may be null. */

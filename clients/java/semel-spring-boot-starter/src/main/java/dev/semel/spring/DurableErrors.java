@@ -1,6 +1,7 @@
 package dev.semel.spring;
 
 import dev.semel.MiddlewareSupport;
+import dev.semel.internal.Throwables;
 import dev.semel.exception.PendingException;
 import dev.semel.exception.SemelException;
 import dev.semel.servlet.ClaimGate;
@@ -32,7 +33,7 @@ record DurableErrors(ApplicationContext context) implements HandlerExceptionReso
     @Override
     public ModelAndView resolveException(
             HttpServletRequest request, HttpServletResponse response, Object handler, Exception thrown) {
-        if (!(MiddlewareSupport.unwrap(thrown) instanceof SemelException error)
+        if (!(Throwables.unwrap(thrown) instanceof SemelException error)
                 || !MiddlewareSupport.isAnswerable(error)) {
             return null;
         }

@@ -1,8 +1,8 @@
 package dev.semel.spring;
 
 import dev.semel.Claim;
-import dev.semel.MiddlewareSupport;
 import dev.semel.OnFailure;
+import dev.semel.internal.Throwables;
 import dev.semel.exception.NoEffectException;
 import dev.semel.servlet.IdempotencyFilter;
 import java.lang.reflect.Method;
@@ -71,7 +71,7 @@ final class HandlerRetries extends StaticMethodMatcherPointcut implements Method
         try {
             return invocation.proceed();
         } catch (Throwable e) {
-            if (MiddlewareSupport.unwrap(e) instanceof NoEffectException) {
+            if (Throwables.unwrap(e) instanceof NoEffectException) {
                 // It would free the key, but says nothing about an earlier try.
                 throw earlier == null ? e : earlier;
             }

@@ -2,7 +2,7 @@ package dev.semel.spring;
 
 import dev.semel.DurableFunction;
 import dev.semel.DurableFunctions;
-import dev.semel.MiddlewareSupport;
+import dev.semel.internal.jdbc.ReceiptScope;
 import dev.semel.Steps;
 import java.lang.reflect.Executable;
 import java.lang.reflect.Field;
@@ -88,7 +88,7 @@ final class JoiningDataSources implements BeanPostProcessor {
 
     private static Object join(MethodInvocation call) throws Throwable {
         Optional<Connection> joined = call.getMethod().getName().equals("getConnection")
-                ? MiddlewareSupport.strictConnection((DataSource) ((ProxyMethodInvocation) call).getProxy())
+                ? ReceiptScope.connectionFor((DataSource) ((ProxyMethodInvocation) call).getProxy())
                 : Optional.empty();
         return joined.isPresent() ? joined.get() : call.proceed();
     }

@@ -1,5 +1,6 @@
 package dev.semel.spring;
 
+import dev.semel.internal.introspection.SpringInternals;
 import java.util.Collections;
 import java.util.Map;
 import java.util.Set;
@@ -105,12 +106,12 @@ final class KafkaRedelivery implements SmartLifecycle, ApplicationListener<Consu
             listener = delegating.getDelegate();
         }
         if (listener instanceof MessagingMessageListenerAdapter) {
-            SpringInternals.bypassErrorHandler(listener, "errorHandler");
+            Redelivery.bypassErrorHandler(listener, "errorHandler");
         }
         if (listener instanceof BatchMessagingMessageListenerAdapter
                 && SpringInternals.get(listener, "batchToRecordAdapter") instanceof BatchToRecordAdapter<?, ?> each
                 && (each instanceof DefaultBatchToRecordAdapter || SpringInternals.has(each, "recoverer"))) {
-            SpringInternals.bypassErrorHandler(each, "recoverer");
+            Redelivery.bypassErrorHandler(each, "recoverer");
         }
     }
 
@@ -123,8 +124,8 @@ final class KafkaRedelivery implements SmartLifecycle, ApplicationListener<Consu
         boolean isTransactional = Stream.of("kafkaAwareTransactionManager", "transactionManager")
                 .anyMatch(name -> properties.isReadableProperty(name) && properties.getPropertyValue(name) != null);
         if (isTransactional) {
-            // Spring offers no getter, and no way to tell its default from the application's own.
-            Object usual = SpringInternals.get(container, "afterRollbackProcessor");
+            // Spring offers no way to tell its default from the application's own.
+            Object usual = container.getAfterRollbackProcessor();
             container.setAfterRollbackProcessor(route(AfterRollbackProcessor.class, usual,
                     new DefaultAfterRollbackProcessor<>(endless), Redelivery::isUnfinished));
         }

@@ -41,7 +41,7 @@ final class RabbitAcknowledgmentCheck implements SmartLifecycle {
     private static void check(MessageListenerContainer any) {
         if (any instanceof AbstractMessageListenerContainer container && container.getAcknowledgeMode().isManual()
                 && container.getMessageListener() instanceof MessagingMessageListenerAdapter listener) {
-            for (Method method : SpringInternals.idempotentMethods(listener)) {
+            for (Method method : Redelivery.idempotentMethods(listener)) {
                 Assert.state(!List.of(method.getParameterTypes()).contains(Channel.class),
                         () -> "Invalid @Idempotent on " + method + ": a replay would skip basicAck; use the AUTO "
                                 + "acknowledge mode, or move @Idempotent to a bean that the listener calls");

@@ -1,6 +1,7 @@
 package dev.semel.spring;
 
 import com.rabbitmq.client.Channel;
+import dev.semel.internal.introspection.SpringInternals;
 import java.time.Duration;
 import java.util.Collection;
 import java.util.List;
@@ -19,7 +20,6 @@ import org.springframework.aop.ProxyMethodInvocation;
 import org.springframework.beans.factory.ListableBeanFactory;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.util.CollectionUtils;
-import org.springframework.util.ErrorHandler;
 
 /**
  * Keeps a message that has to wait from reaching a quorum queue's delivery limit. A short wait happens in the consumer.
@@ -82,11 +82,10 @@ final class RabbitAdvice implements MethodInterceptor {
                 () -> container.isActive()
                         && (!requeues || channel.isOpen() && System.nanoTime() - start < MAX_WAIT.toNanos()));
         if (container.getAcknowledgeMode().isManual() && !isTransacted()) {
-            ErrorHandler handler = (ErrorHandler) SpringInternals.get(container, "errorHandler");
             return new RabbitManualAcks(channel, messages, (failure, isAlone) -> {
                 pause(failure);
                 return copies && replace(messages[0], channel, failure, isAlone);
-            }).during(call, delivery, handler);
+            }).during(call, delivery, container.getErrorHandler());
         }
         try {
             Object result = delivery.during(call);

@@ -1,6 +1,7 @@
 package dev.semel.spring;
 
 import com.rabbitmq.client.Channel;
+import dev.semel.internal.Throwables;
 import java.io.IOException;
 import java.lang.reflect.InvocationHandler;
 import java.lang.reflect.Method;
@@ -94,7 +95,7 @@ final class RabbitManualAcks implements InvocationHandler {
     }
 
     private static boolean isRejection(Throwable error) {
-        return Redelivery.causes(error)
+        return Throwables.causes(error)
                 .anyMatch(cause -> cause instanceof AmqpRejectAndDontRequeueException own && own.isRejectManual());
     }
 

@@ -1,5 +1,6 @@
 package dev.semel.spring;
 
+import dev.semel.internal.introspection.SpringInternals;
 import java.util.stream.Stream;
 import org.aopalliance.aop.Advice;
 import org.aopalliance.intercept.MethodInterceptor;
@@ -63,14 +64,15 @@ final class RabbitRedelivery implements BeanPostProcessor, RabbitListenerConfigu
         if (Stream.of(own).noneMatch(RabbitAdvice.class::isInstance)) {
             container.setAdviceChain(new RabbitAdvice(container, beans).around(own));
         }
-        if (SpringInternals.get(container, "errorHandler") instanceof ErrorHandler handler) {
+        ErrorHandler handler = container.getErrorHandler();
+        if (handler != null) {
             container.setErrorHandler(Redelivery.divert(handler, Redelivery::isTransient, (call, error) -> {
                 Redelivery.log(error);
                 return null;
             }));
         }
         if (container.getMessageListener() instanceof MessagingMessageListenerAdapter adapter) {
-            SpringInternals.bypassErrorHandler(adapter, "errorHandler");
+            Redelivery.bypassErrorHandler(adapter, "errorHandler");
         }
     }
 }

@@ -5,8 +5,11 @@ import dev.semel.MiddlewareSupport;
 import dev.semel.exception.IndeterminateException;
 import dev.semel.exception.NoEffectException;
 import dev.semel.exception.SemelException;
+import dev.semel.internal.Throwables;
+import dev.semel.internal.introspection.SpringInternals;
+import java.lang.reflect.Method;
 import java.util.Collections;
-import java.util.Objects;
+import java.util.List;
 import java.util.Set;
 import java.util.WeakHashMap;
 import java.util.function.Consumer;
@@ -17,11 +20,13 @@ import org.aopalliance.intercept.MethodInvocation;
 import org.apache.commons.logging.Log;
 import org.apache.commons.logging.LogFactory;
 import org.springframework.aop.framework.ProxyFactory;
+import org.springframework.aop.support.AopUtils;
 import org.springframework.core.NestedExceptionUtils;
+import org.springframework.core.annotation.AnnotatedElementUtils;
+import org.springframework.messaging.handler.HandlerMethod;
 
 /** Decides from a listener's exception whether its message must be delivered again. */
 final class Redelivery {
-    private static final int MAX_CAUSES = 32;
     private static final Log LOG = LogFactory.getLog(Redelivery.class);
     private static final Set<Throwable> UNFINISHED =
             Collections.synchronizedSet(Collections.newSetFromMap(new WeakHashMap<>()));
@@ -45,7 +50,7 @@ final class Redelivery {
 
     /** Whether only the moment was wrong, so that no error handler may count this against the message. */
     static boolean isTransient(Throwable error) {
-        return causes(error).anyMatch(cause -> cause instanceof SemelException semel
+        return Throwables.causes(error).anyMatch(cause -> cause instanceof SemelException semel
                 && MiddlewareSupport.actionFor(semel) == MessageConsumer.Action.RETRY_LATER
                 && !(cause instanceof NoEffectException)
                 && !(cause instanceof IndeterminateException doubt && doubt.isHeld()));
@@ -53,12 +58,13 @@ final class Redelivery {
 
     /** Whether the moment was wrong, or the key is held for a resolver or a person. */
     static boolean isWaiting(Throwable error) {
-        return isTransient(error) || causes(error).anyMatch(IndeterminateException.class::isInstance);
+        return isTransient(error) || Throwables.causes(error).anyMatch(IndeterminateException.class::isInstance);
     }
 
     /** Whether dropping the message could lose its effect. */
     static boolean isUnfinished(Throwable error) {
-        return causes(error).anyMatch(cause -> UNFINISHED.contains(cause) || cause instanceof SemelException semel
+        return Throwables.causes(error).anyMatch(cause -> UNFINISHED.contains(cause)
+                || cause instanceof SemelException semel
                 && MiddlewareSupport.actionFor(semel) != MessageConsumer.Action.ACK);
     }
 
@@ -90,7 +96,26 @@ final class Redelivery {
         }
     }
 
-    static Stream<Throwable> causes(Throwable error) {
-        return Stream.iterate(error, Objects::nonNull, Throwable::getCause).limit(MAX_CAUSES);
+    /** The methods behind the adapter of a {@code @KafkaListener} or {@code @RabbitListener}. */
+    static List<Method> idempotentMethods(Object adapter) {
+        String field = SpringInternals.has(adapter, "handlerAdapter") ? "handlerAdapter" : "handlerMethod";
+        Object handler = SpringInternals.get(adapter, field);
+        Object several = SpringInternals.get(SpringInternals.get(handler, "delegatingHandler"), "handlers");
+        return Stream.of(SpringInternals.get(handler, "invokerHandlerMethod"), several)
+                .<Object>flatMap(found -> found instanceof List<?> all ? all.stream() : Stream.ofNullable(found))
+                .map(HandlerMethod.class::cast)
+                .map(one -> AopUtils.getMostSpecificMethod(one.getMethod(), AopUtils.getTargetClass(one.getBean())))
+                .filter(method -> AnnotatedElementUtils.hasAnnotation(method, Idempotent.class))
+                .toList();
+    }
+
+    /** A listener's error handler acknowledges by returning, so it must not see a message that only has to wait. */
+    static void bypassErrorHandler(Object adapter, String field) {
+        Object own = SpringInternals.get(adapter, field);
+        if (own != null) {
+            SpringInternals.set(adapter, field, divert(own, Redelivery::isTransient, (call, error) -> {
+                throw error;
+            }));
+        }
     }
 }

@@ -1,5 +1,6 @@
 package dev.semel.spring;
 
+import dev.semel.internal.introspection.SpringInternals;
 import java.lang.reflect.Field;
 import java.lang.reflect.Method;
 import java.util.List;
@@ -36,7 +37,7 @@ final class ShareGroups {
         boolean isSupported = SpringInternals.has(container, RECOVERER) && properties.isWritableProperty(RENEWS_LOCKS)
                 && "EXPLICIT".equals(String.valueOf(properties.getPropertyValue("shareAckMode")));
         List<Method> methods = listener instanceof MessagingMessageListenerAdapter
-                ? SpringInternals.idempotentMethods(listener) : List.of();
+                ? Redelivery.idempotentMethods(listener) : List.of();
         Assert.state(isSupported || methods.isEmpty(), () -> "Invalid @Idempotent on " + methods.get(0) + ": its "
                 + "container could drop a record that waits for Semel; use a consumer group, or a share group with "
                 + "Spring Kafka 4.2 or later and ShareAckMode.EXPLICIT");
@@ -47,7 +48,7 @@ final class ShareGroups {
             properties.setPropertyValue(RENEWS_LOCKS, true);
         }
         Object recoverer = SpringInternals.get(container, RECOVERER);
-        Class<?> type = ReflectionUtils.findField(container.getClass(), RECOVERER).getType();
+        Class<?> type = SpringInternals.typeOf(container, RECOVERER);
         Field rejecting = ReflectionUtils.findField(type, "REJECTING");
         boolean isDefault = recoverer == ReflectionUtils.getField(rejecting, null);
         Predicate<Throwable> releases = isDefault ? Redelivery::isUnfinished : Redelivery::isTransient;

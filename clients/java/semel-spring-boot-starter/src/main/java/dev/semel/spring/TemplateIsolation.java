@@ -1,6 +1,7 @@
 package dev.semel.spring;
 
-import dev.semel.MiddlewareSupport;
+import dev.semel.internal.introspection.SpringInternals;
+import dev.semel.internal.jdbc.ReceiptScope;
 import java.lang.reflect.Method;
 import java.util.Objects;
 import java.util.Set;
@@ -53,7 +54,7 @@ final class TemplateIsolation implements MethodInterceptor {
         if (!((DefaultTransactionStatus) arguments[0]).isNewTransaction()
                 && definition.getPropagationBehavior() == TransactionDefinition.PROPAGATION_REQUIRED
                 && definition.getIsolationLevel() != TransactionDefinition.ISOLATION_DEFAULT) {
-            MiddlewareSupport.requireIsolation(definition.getIsolationLevel());
+            ReceiptScope.requireIsolation(definition.getIsolationLevel());
         }
         return original.invokeSuper(manager, arguments);
     }

@@ -5,8 +5,8 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import dev.semel.DurableFunction;
 import dev.semel.DurableFunctions;
+import dev.semel.internal.introspection.Internals;
 import dev.semel.JdbcReceipts;
-import dev.semel.MiddlewareSupport;
 import dev.semel.integration.AutoConfigured;
 import dev.semel.junit.SemelExtension;
 import org.junit.jupiter.api.Test;
@@ -20,17 +20,17 @@ import org.springframework.security.access.AccessDeniedException;
 class AssumptionsTest {
     @Test
     void aListenerAdapterWithOtherFieldsIsAnError() {
-        assertThatThrownBy(() -> SpringInternals.idempotentMethods(this)).hasMessageContaining("no field");
-        assertThatThrownBy(() -> SpringInternals.bypassErrorHandler(this, "errorHandler"))
+        assertThatThrownBy(() -> Redelivery.idempotentMethods(this)).hasMessageContaining("no field");
+        assertThatThrownBy(() -> Redelivery.bypassErrorHandler(this, "errorHandler"))
                 .hasMessageContaining("no field");
     }
 
     @Test
     void aDenialWithoutFramesMayFollowAnEffect() {
         AccessDeniedException denial = new AccessDeniedException("no");
-        assertThat(MiddlewareSupport.deniesResult(denial)).isFalse();
+        assertThat(Internals.deniesResult(denial)).isFalse();
         denial.setStackTrace(new StackTraceElement[0]);
-        assertThat(MiddlewareSupport.deniesResult(denial)).isTrue();
+        assertThat(Internals.deniesResult(denial)).isTrue();
     }
 
     @Test

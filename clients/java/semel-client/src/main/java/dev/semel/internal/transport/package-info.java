@@ -1,0 +1,2 @@
+/** Calls to the store: connections, failover, retries and shared requests. */
+package dev.semel.internal.transport;

@@ -1,0 +1,2 @@
+/** Inputs, results and refusals, to and from outcomes. */
+package dev.semel.internal.values;
