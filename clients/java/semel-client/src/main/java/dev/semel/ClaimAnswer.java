@@ -1,11 +1,14 @@
 package dev.semel;
 
+import com.fasterxml.jackson.databind.JavaType;
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
 import dev.semel.exception.SemelException;
 import dev.semel.internal.Wire;
 import dev.semel.internal.stored.EmptyFields;
 import dev.semel.internal.transport.Api;
+import dev.semel.internal.values.Refusals;
+import dev.semel.internal.values.ValueCodec;
 import java.time.Duration;
 import java.util.concurrent.atomic.AtomicBoolean;
 
@@ -74,6 +77,15 @@ record ClaimAnswer(Api run, ObjectNode claim, JsonNode json, Clock clock) {
     /** For a claim that was not granted: the result in its {@code run} event. */
     String event() {
         return is("completed") ? "replayed" : Wire.text(json, "answer");
+    }
+
+    /** For a claim that was not granted: the earlier value. Throws if there is none. */
+    <T> RunResult<T> replay(ValueCodec codec, JavaType type) {
+        if (is("completed") && !type.hasRawClass(Outcome.class)) {
+            // A request with steps of an earlier release may have been declined.
+            Refusals.throwIfRefusal(Replay.outcomeIn(json));
+        }
+        return new RunResult<>(codec.decode(Replay.fromAnswer(json).outcome(), type), true);
     }
 
     Grant grant() {

@@ -217,9 +217,9 @@ public final class JdbcReceipts implements Resolver {
         ClaimAnswer answer = claim(() -> client.ask(prepare(request), request.maxWait()), errors::add);
         try {
             if (!answer.is("new")) {
-                Outcome outcome = Replay.fromAnswer(answer.json()).outcome();
+                RunResult<T> replay = answer.replay(codec(), type);
                 JoinedReceipts.returned(answer.id());
-                return new RunResult<>(codec().decode(outcome, type), true);
+                return replay;
             }
         } catch (IndeterminateException e) {
             errors.forEach(e::addSuppressed);
@@ -341,7 +341,7 @@ public final class JdbcReceipts implements Resolver {
     /** {@link ReceiptTable#insertNew} configures this transaction. */
     Transaction beginForHandler(int level) throws SQLException {
         return OptionalLibraries.SPRING_JDBC
-                ? SpringTransaction.begin(dataSource, client.transactionManagers(), level, timeoutSeconds)
+                ? SpringTransaction.begin(dataSource, client.transactionManagers.get(), level, timeoutSeconds)
                 : JdbcTransaction.begin(dataSource, level);
     }
 

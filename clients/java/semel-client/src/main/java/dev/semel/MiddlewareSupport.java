@@ -137,17 +137,17 @@ public final class MiddlewareSupport {
 
     /** Gives receipts the application's PlatformTransactionManagers. */
     public static void useTransactionManagers(SemelClient client, Supplier<List<?>> managers) {
-        client.useTransactionManagers(managers);
+        client.transactionManagers = managers;
     }
 
     /** Lets {@link KeyRequest#principal} take user objects. The function returns null for one that it cannot name. */
     public static void useUserIds(SemelClient client, Function<Object, String> ids) {
-        client.useUserIds(ids);
+        client.userIds = ids;
     }
 
     /** The check gets the operation and the former names of each status and cancel, and throws to refuse it. */
     public static void useOperationCheck(SemelClient client, Consumer<List<String>> check) {
-        client.useOperationCheck(check);
+        client.operationCheck = check;
     }
 
     /** Replays only to this caller. Others get a conflict, or with {@code ownKeys} their own record. */

@@ -59,9 +59,10 @@ public final class SemelClient implements AutoCloseable {
     /** Tests let the machine sleep by replacing this. */
     volatile LongSupplier wallMillis = System::currentTimeMillis;
     private volatile boolean closed;
-    private volatile Supplier<List<?>> transactionManagers = List::of;
-    private volatile Function<Object, String> userIds = user -> null;
-    private volatile Consumer<List<String>> operationCheck = operations -> { };
+    // Set by the starter.
+    volatile Supplier<List<?>> transactionManagers = List::of;
+    volatile Function<Object, String> userIds = user -> null;
+    volatile Consumer<List<String>> operationCheck = operations -> { };
 
     SemelClient(ClusterPin pin, Api api, ReportQueue reports, ValueCodec codec, String tenant, String service,
             boolean failureDetails) {
@@ -198,11 +199,11 @@ public final class SemelClient implements AutoCloseable {
             RunRequest request, Type declared, boolean awaitsCommit, Handler<T, E> handler) throws E {
         requireNonNull(handler, "handler");
         JavaType type = codec.resultType(declared);
-        ClaimResult result = claim(request.requireNoReceipt());
-        if (result instanceof Replay replay) {
-            return new RunResult<>(codec.decode(replay.outcome(), type), true);
+        ClaimAnswer answer = ask(prepare(request.requireNoReceipt()), request.maxWait());
+        if (!answer.is("new")) {
+            return answer.replay(codec, type);
         }
-        try (Claim claim = (Claim) result) {
+        try (Claim claim = new Claim(this, answer)) {
             claim.begin();
             T value = invoke(claim, handler);
             if (claim.isOpen() && awaitsCommit) {
@@ -246,18 +247,6 @@ public final class SemelClient implements AutoCloseable {
         return failureDetails ? error.toString() : error.getClass().getName();
     }
 
-    List<?> transactionManagers() {
-        return transactionManagers.get();
-    }
-
-    void useTransactionManagers(Supplier<List<?>> managers) {
-        transactionManagers = managers;
-    }
-
-    void useOperationCheck(Consumer<List<String>> check) {
-        operationCheck = check;
-    }
-
     Worker worker(Supplier<Worker> create) {
         return worker.updateAndGet(known -> known == null ? create.get() : known);
     }
@@ -283,10 +272,6 @@ public final class SemelClient implements AutoCloseable {
 
     String principalText(Object principal) {
         return new KeyRequest().principal(principal).principalText(userIds);
-    }
-
-    void useUserIds(Function<Object, String> ids) {
-        userIds = ids;
     }
 
     /** Throws unless a linearizable read is answered and new claims are admitted. */

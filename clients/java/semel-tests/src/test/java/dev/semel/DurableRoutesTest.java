@@ -145,6 +145,15 @@ class DurableRoutesTest {
         assertThat(MAILS).hasSize(1);
     }
 
+    @ParameterizedTest
+    @ValueSource(strings = {"/old /orders", "/orders /old"})
+    void aRouteMovesFromAFilterWithoutAPrincipalAndNoKeyRunsAgain(String paths) throws Exception {
+        for (String path : paths.split(" ")) {
+            post(path);
+        }
+        assertThat(MAILS).hasSize(1);
+    }
+
     @Test
     void aCallNeedsAPrincipalAndNoTransaction() throws Exception {
         Caller.assertProblem(caller.post("/moved", ""), 401, "invalid_argument");

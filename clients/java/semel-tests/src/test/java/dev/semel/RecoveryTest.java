@@ -8,11 +8,14 @@ import com.fasterxml.jackson.databind.node.ObjectNode;
 import dev.semel.MessageConsumer.Action;
 import dev.semel.exception.ConfigurationException;
 import dev.semel.exception.ConflictException;
+import dev.semel.exception.DeclinedException;
 import dev.semel.exception.InProgressException;
 import dev.semel.exception.IndeterminateException;
 import dev.semel.exception.NoEffectException;
 import dev.semel.internal.Wire;
 import dev.semel.internal.stored.DownstreamUuid;
+import dev.semel.internal.values.Outcomes;
+import dev.semel.internal.values.Refusals;
 import dev.semel.junit.SemelExtension;
 import java.io.IOException;
 import java.nio.file.Files;
@@ -119,6 +122,17 @@ class RecoveryTest {
             assertThat(assertThrows(IndeterminateException.class, this::run).isHeld()).isTrue();
         }
         assertThat(attempts).isEmpty();
+    }
+
+    @Test
+    void theRefusalOfARequestWithStepsIsNotReplayedAsAValue() {
+        ObjectNode body = client.prepare(request.build()).put("staged", false).put("steps", true);
+        Grant old = new Grant(client.api(), body, client.api().call("claim", body));
+        Outcome refusal = Refusals.outcome(new DeclinedException("sold out"));
+        client.api().call("complete", old.completeCommand(Outcomes.toJson(refusal)));
+        assertThat(assertThrows(DeclinedException.class,
+                () -> client.runOnce(request.build(), String.class, claim -> "ran")).data(String.class))
+                .isEqualTo("sold out");
     }
 
     @Test

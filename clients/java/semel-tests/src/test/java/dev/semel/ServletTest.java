@@ -163,12 +163,12 @@ class ServletTest {
     }
 
     @Test
-    void aCustomizedIdentityFindsAndReservesItsReleasedName() throws Exception {
+    void aCustomizedIdentityFindsItsReleasedNameWithoutReservingIt() throws Exception {
         RunRequest.Builder released = Fixtures.request("custom").principal("ann");
         Fixtures.client().runOnce(released.key("old").build(), Integer.class, claim -> 7);
         assertThat(caller.post("/custom?old", "any").body()).isEqualTo("7");
         Caller.assertReplay(caller.post("/custom?new", "any"), new Caller(port).post("/custom?new", "other"));
-        assertThat(Fixtures.client().claim(released.key("new").build())).isInstanceOf(Replay.class);
+        assertThat(Fixtures.client().runOnce(released.key("new").build(), int.class, claim -> 8).replayed()).isFalse();
     }
 
     @Test

@@ -19,7 +19,6 @@ import jakarta.servlet.http.HttpServletRequest;
 import jakarta.servlet.http.HttpServletResponse;
 import java.io.IOException;
 import java.time.Duration;
-import java.util.ArrayList;
 import java.util.EnumSet;
 import java.util.List;
 import java.util.Locale;
@@ -323,10 +322,9 @@ public final class IdempotencyFilter implements Filter {
 
         /** Response headers to replay in addition to the standard ones. */
         public Builder recordHeaders(String... names) {
-            List<String> further = new ArrayList<>(Options.headers("recordHeaders", names));
-            further.removeAll(List.of("content-type", Rules.HEADER_REPLAYED));
+            List<String> further = Options.headers("recordHeaders", names);
             for (String name : further) {
-                Options.require("recordHeaders", Names.isRecordable(name), name + " cannot be replayed; remove it");
+                Options.require("recordHeaders", Names.isRecordable(name), name + " cannot be listed; remove it");
             }
             settings.recordHeaders = further;
             return this;
@@ -403,8 +401,7 @@ public final class IdempotencyFilter implements Filter {
 
         /** The longest {@code Prefer: wait} to honour. Default: 30 seconds. */
         public Builder maxWait(Duration maxWait) {
-            Options.require("maxWait", !maxWait.isNegative(), "must not be negative");
-            settings.maxWait = Options.min(maxWait, Options.MAX_WAIT);
+            settings.maxWait = Options.within("maxWait", maxWait, Duration.ZERO, Options.MAX_WAIT);
             return this;
         }
 

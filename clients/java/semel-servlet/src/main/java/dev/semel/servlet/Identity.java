@@ -96,20 +96,11 @@ record Identity(Name name, Name canonical, Digest fingerprint, Digest content, L
     static String operation(RequestHead request, String explicit) {
         return explicit == null
                 ? defaultOperation(request.method(), request.path())
-                : fitOperation("", Bytes.utf8(explicit));
+                : RouteOperations.fit("", Bytes.utf8(explicit));
     }
 
     private static String defaultOperation(String method, String path) {
-        return fitOperation(method + " ", RouteOperations.fold(path));
-    }
-
-    private static String fitOperation(String prefix, String text) {
-        if (Bytes.isPrintable(text, Rules.NAME_OPERATION_BYTES_MAX - prefix.length())) {
-            return prefix + text;
-        }
-        String shown = text.substring(0, Math.min(text.length(), Rules.NAME_OPERATION_SHOWN_BYTES));
-        String digest = Bytes.hex(Bytes.sha256(text)).substring(0, Rules.NAME_OPERATION_DIGEST_DIGITS);
-        return prefix + shown.replaceAll("[^ -~]", "?") + "~" + digest;
+        return RouteOperations.fit(method + " ", RouteOperations.fold(path));
     }
 
     /** The default operations that former names such as "POST /orders/{id}" stand for, unless already listed. */

@@ -14,6 +14,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Set;
+import java.util.function.Predicate;
 import java.util.stream.Collectors;
 import java.util.stream.Stream;
 
@@ -91,17 +92,18 @@ final class ServletMessages {
 
     /** Discards the application's response, except what a page on another origin needs to read its replacement. */
     static void resetKeepingCors(HttpServletResponse response) {
-        Headers current = headers(response);
-        response.reset();
-        current.names().stream().filter(name -> name.startsWith("access-control-"))
-                .forEach(name -> current.lines(name).forEach(line -> response.addHeader(name, line)));
+        resetKeeping(response, name -> name.startsWith("access-control-"));
     }
 
     /** Discards a body that the application has begun, and the headers that describe it. */
     static void resetKeepingHeaders(HttpServletResponse response) {
+        resetKeeping(response, name -> !CONTENT_HEADERS.contains(name));
+    }
+
+    private static void resetKeeping(HttpServletResponse response, Predicate<String> isKept) {
         Headers current = headers(response);
         response.reset();
-        current.names().stream().filter(name -> !CONTENT_HEADERS.contains(name))
+        current.names().stream().filter(isKept)
                 .forEach(name -> current.lines(name).forEach(line -> response.addHeader(name, line)));
     }
 

@@ -53,15 +53,12 @@ final class JoiningDataSources implements BeanPostProcessor {
             Class<?> own = ClassUtils.getUserClass(type);
             return Stream.of(own.getDeclaredFields()).map(Field::getType).anyMatch(STEP_TYPES::contains)
                     || Stream.of(ReflectionUtils.getAllDeclaredMethods(own), own.getDeclaredConstructors())
-                            .flatMap(Stream::of).anyMatch(JoiningDataSources::usesSteps);
+                            .<Executable>flatMap(Stream::of).map(Executable::getParameterTypes).flatMap(Stream::of)
+                            .anyMatch(STEP_TYPES::contains);
         } catch (BeansException | IllegalStateException | LinkageError e) {
             // A bean that is never created may refer to missing classes.
             return false;
         }
-    }
-
-    private static boolean usesSteps(Executable method) {
-        return Stream.of(method.getParameterTypes()).anyMatch(STEP_TYPES::contains);
     }
 
     @Override

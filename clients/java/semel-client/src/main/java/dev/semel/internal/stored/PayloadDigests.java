@@ -4,7 +4,6 @@ import com.fasterxml.jackson.databind.ObjectMapper;
 import com.fasterxml.jackson.databind.module.SimpleModule;
 import com.fasterxml.jackson.databind.ser.impl.SimpleFilterProvider;
 import dev.semel.Fingerprint;
-import jakarta.servlet.Filter;
 import java.util.List;
 
 /** The fingerprints of a payload, by the schemes of FORMAT.md. */

@@ -1,6 +1,6 @@
 package dev.semel.internal.stored;
 
-import static java.nio.charset.StandardCharsets.UTF_8;
+import static java.nio.charset.StandardCharsets.ISO_8859_1;
 
 import java.util.ArrayDeque;
 import java.util.Deque;
@@ -44,12 +44,16 @@ public final class RouteOperations {
             return List.of(name);
         }
         String method = name.substring(0, name.indexOf('/'));
-        String path = fold(name.substring(method.length()));
-        if (method.length() + path.length() > MAX_LENGTH) {
-            path = path.substring(0, Math.min(path.length(), SHOWN_LENGTH)) + "~"
-                    + Digests.sha256Hex(path.getBytes(UTF_8)).substring(0, DIGEST_DIGITS);
+        return Stream.of(name, fit(method, fold(name.substring(method.length())))).distinct().toList();
+    }
+
+    /** The operation as it is if the store accepts it, and else its start and its digest. */
+    public static String fit(String prefix, String bytes) {
+        if (bytes.matches("[ -~]+") && prefix.length() + bytes.length() <= MAX_LENGTH) {
+            return prefix + bytes;
         }
-        return Stream.of(name, method + path).distinct().toList();
+        return prefix + bytes.substring(0, Math.min(bytes.length(), SHOWN_LENGTH)).replaceAll("[^ -~]", "?") + "~"
+                + Digests.sha256Hex(bytes.getBytes(ISO_8859_1)).substring(0, DIGEST_DIGITS);
     }
 
     /** One form for the spellings that some router treats alike. The path has one character for each byte. */
