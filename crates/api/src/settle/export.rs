@@ -17,7 +17,7 @@ const COLUMNS: &str = "key operation principal reason since verdict outcome_stat
 pub fn export(records: &[Held], listed_at: Time) -> Vec<u8> {
     let labels: BTreeSet<&String> = records.iter().flat_map(|record| record.labels.keys()).collect();
     let labels: Vec<&String> = labels.into_iter().take(LABEL_COLUMNS_MAX).collect();
-    // Without a byte-order mark, Excel assumes a legacy encoding.
+    // Without a byte-order mark, Excel assumes the system's code page.
     let mut writer = csv::Writer::from_writer("\u{feff}".as_bytes().to_vec());
     let mut write = |cells: Vec<String>| writer.write_record(cells).expect("rows of one length are written to memory");
     let label_columns = labels.iter().map(|name| protect(&format!("label.{name}")));

@@ -21,11 +21,11 @@
 //! - S12 an ignored row completes nothing and needs no reference, but a record that it names is not freed
 
 mod cell;
+mod code_pages;
 mod export;
 mod held;
 mod kinds;
 mod left;
-mod legacy;
 mod lost;
 mod matching;
 mod outcome;

@@ -2,7 +2,7 @@
 
 use csv::StringRecord;
 
-use super::{Error, FILE_BYTES_MAX, cell, fail, legacy};
+use super::{Error, FILE_BYTES_MAX, cell, code_pages, fail};
 
 const ROWS_MAX: usize = 1_000_000;
 const CELLS_MAX: usize = 20_000_000;
@@ -157,7 +157,7 @@ fn decode(bytes: &[u8], names: &[&str]) -> Result<String, Error> {
         }
         [0xff, 0xfe, ..] | [(1..), 0, (1..), 0, ..] => utf16(u16::from_le_bytes),
         [0xfe, 0xff, ..] | [0, (1..), 0, (1..), ..] => utf16(u16::from_be_bytes),
-        _ => str::from_utf8(bytes).map_or_else(|_| legacy::decode(bytes, names), str::to_owned),
+        _ => str::from_utf8(bytes).map_or_else(|_| code_pages::decode(bytes, names), str::to_owned),
     };
     if let Some(at) = text.find('\0') {
         let line = text[..at].matches('\n').count() + 1;
@@ -214,7 +214,7 @@ fn no_column(name: &str, headings: &Row) -> Error {
     };
     let (name, found) = (cell::quoted(name), listed(headings.cells.iter()));
     let encoding = if headings.cells.iter().any(|heading| heading.contains('\u{fffd}')) {
-        ". That line is not UTF-8, but in a legacy encoding such as GBK, Shift_JIS or Windows-1252. If the column is \
+        ". That line is not UTF-8, but in an encoding such as GBK, Shift_JIS or Windows-1252. If the column is \
          there, convert the file, as with `iconv -f GBK -t UTF-8`, or export it as UTF-8"
     } else {
         ""

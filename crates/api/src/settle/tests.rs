@@ -82,7 +82,7 @@ fn absence_proves_nothing_without_the_time_of_the_first_attempt() {
 }
 
 /// An encoding, with a provider's headings for the order and its status, a success and a failure.
-const LEGACY: [(&str, [&str; 4]); 10] = [
+const CODE_PAGES: [(&str, [&str; 4]); 10] = [
     ("GBK", ["商户订单号", "交易状态", "成功", "失败"]),
     ("gb18030", ["订单ID", "状态", "成功", "失败"]),
     ("Big5", ["訂單編號", "狀態", "成功", "失敗"]),
@@ -103,7 +103,7 @@ fn encoded(encoding: &str, text: &str) -> Vec<u8> {
 }
 
 #[test]
-fn a_missing_column_is_blamed_on_a_legacy_encoding() {
+fn a_missing_column_is_blamed_on_a_code_page() {
     let file = encoded("GBK", "商户订单号,金额\na,1\n");
     for options in [Options::default(), rest("key=order", 1, 2000), rest("key=流水号", 1, 2000)] {
         let error = plan(&file, options, &[]).unwrap_err().to_string();
@@ -122,15 +122,15 @@ fn a_letter_that_differs_between_the_possible_encodings_is_not_guessed() {
 }
 
 #[test]
-fn a_stray_byte_does_not_make_utf_8_a_legacy_encoding() {
+fn a_stray_byte_does_not_make_utf_8_a_code_page() {
     let file = ["订单,note\na,".as_bytes(), b"\xe9\n"].concat();
     assert_eq!(freed(&plan(&file, rest("key=订单", 1, 2000), &[held(0, "a"), held(1, "b")]).unwrap()), ["b"]);
 }
 
 proptest! {
     #[test]
-    fn an_export_in_a_legacy_encoding_settles_as_in_utf_8(
-        (encoding, [order, status, paid, failed]) in prop::sample::select(&LEGACY[..]),
+    fn an_export_in_a_code_page_settles_as_in_utf_8(
+        (encoding, [order, status, paid, failed]) in prop::sample::select(&CODE_PAGES[..]),
         separator in "[,;|\t]",
         end in "\r?\n",
         has_title in any::<bool>(),

@@ -8,9 +8,9 @@
 //! A record is stored as a **head**, beside its history rows. The head holds the state, the **grant** (the lease of the
 //! latest attempt) and the **terms** (what is carried from one attempt to the next, such as its steps).
 //!
-//! The terms give the record its [**role**](data::Role): a plain key, a step, a **call** of a durable function, or a
-//! **legacy request**, whose effects are steps too but which is never queued for a worker. The rules for calls start
-//! at `rules/calls.rs`, and those for legacy requests at `rules/legacy.rs`.
+//! The terms give the record its [**role**](data::Role): a plain key, a step, a **call** of a durable function, or an
+//! **unqueued request**, whose effects are steps too but which no worker takes. Only SDKs up to 0.6.0 make one. The rules
+//! for calls start at `rules/calls.rs`, and those for unqueued requests at `rules/request_outcome.rs`.
 //!
 //! | Layer | Job |
 //! | --- | --- |

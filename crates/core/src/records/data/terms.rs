@@ -69,7 +69,7 @@ pub enum Role<'a> {
     Key,
     /// A step of a request or of a call.
     Step,
-    /// A request with steps that is not a call. That is the legacy form, and also a call that has nothing left to do, or
+    /// A request with steps that is not a call. That is an unqueued request, and also a call that has nothing left to do, or
     /// that is known only from a step's late report (R40). An open one becomes a call when a caller claims it as one.
     Request(&'a Steps),
     /// A call of a durable function that has work left. After its result, that is an open optional step (R48).

@@ -15,7 +15,7 @@
 //! | `checks` | How it settles its own steps by asking their providers |
 //! | `waits`, `wait_events` | How it waits for an outcome, and is woken |
 //!
-//! They build on `steps`, `reach` and `losses`, which legacy requests share.
+//! They build on `steps`, `reach` and `losses`, which unqueued requests share.
 
 use std::mem::replace;
 

@@ -1,6 +1,6 @@
 //! Keeps a failed step from running again after the handler has started others that may stand in for it (R47).
 //!
-//! Only a legacy request can catch a step's error and go on. A call has such a step only if it began as one.
+//! Only an unqueued request can catch a step's error and go on. A call has such a step only if it began as one.
 
 use super::reach::has_waited;
 use crate::{

@@ -1,6 +1,6 @@
-//! Says why a call or a legacy request with steps needs a person.
+//! Says why a call or an unqueued request needs a person.
 
-use super::{call_schedule, calls, legacy_path, repeat, state::State};
+use super::{call_schedule, calls, repeat, request_path, state::State};
 use crate::{
     id::Time,
     records::data::{Head, Held, RecordRef},
@@ -16,7 +16,7 @@ pub fn reason(state: &impl State, record: &RecordRef, head: &Head, now: Time) ->
     }
     match repeat::next_attempt(state, record, head, now)? {
         Ok(_) => repeat::stuck(state, &record.tenant, &head.terms, now)
-            .or_else(|| legacy_path::has_ended_short(state, &record.tenant, head, now).then_some(Held::Diverged)),
+            .or_else(|| request_path::has_ended_short(state, &record.tenant, head, now).then_some(Held::Diverged)),
         Err(held) => Some(held),
     }
 }

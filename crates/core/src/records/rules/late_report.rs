@@ -10,10 +10,10 @@ use super::{
     change::{change, load_for_update, rewrite},
     checks, claim,
     completion::Completion,
-    details, late_step, legacy,
+    details, late_step,
     losses::loss,
     names::{self, Relation},
-    read,
+    read, request_outcome,
     state::State,
     steps,
     tenant::open_tenant,
@@ -72,7 +72,10 @@ pub(crate) fn apply(
             head.clone()
         }
         // R41: the refusal is not recorded, but it shows that the key was used.
-        _ if report.is_refusal && options.has_steps && legacy::may_precede_lost_attempt(state, report.fence) => {
+        _ if report.is_refusal
+            && options.has_steps
+            && request_outcome::may_precede_lost_attempt(state, report.fence) =>
+        {
             if standing.present().is_none() {
                 claim::store_inferred(state, claim, head.as_ref(), options.service.clone(), moment)?;
             }
@@ -144,7 +147,7 @@ impl Report<'_> {
             Role::Call(_) => true,
             Role::Request(listed) => {
                 let Self { record, fence, is_refusal, moment, .. } = self;
-                legacy::is_outdated(state, &record.tenant, head, listed, fence, is_refusal, moment.at)
+                request_outcome::is_outdated(state, &record.tenant, head, listed, fence, is_refusal, moment.at)
             }
         };
         has_later && Feature::LateEvidence.is_on(state.globals()) && !planted!(LateRefusalRecorded)

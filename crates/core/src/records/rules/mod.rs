@@ -6,7 +6,7 @@
 //! | `cluster`, `tenant`, `policy`, `restore`, `token`, `sealing`, `rekey`, `reseal`, `closing` | The administrative commands |
 //! | `names`, `method`, `repeat`, `quarantine`, `other_names`, `in_flight`, `clocks`, `quota`, `completion` | Decisions that several commands share |
 //! | `calls`, `call_path`, `call_schedule`, `attempts`, `links`, `order`, `notes`, `reads`, `queue`, `checks`, `waits`, `wait_events`, `optional`, `first_effect` | Calls of durable functions |
-//! | `legacy`, `legacy_path`, `fallbacks` | Legacy requests with steps |
+//! | `request_outcome`, `request_path`, `fallbacks` | Unqueued requests: those with steps that are not calls |
 //! | `steps`, `reach`, `losses` | What both share |
 //! | `path`, `held` | The choice between the two, by the record's [role](super::data::Role) |
 //! | `change`, `index`, `history`, `reservation`, `marks`, `search`, `details`, `late_step`, `receipts`, `audit` | Writes |
@@ -38,8 +38,6 @@ pub mod in_flight;
 pub(crate) mod index;
 pub mod late_report;
 mod late_step;
-mod legacy;
-mod legacy_path;
 pub mod links;
 pub mod losses;
 pub mod marks;
@@ -62,6 +60,8 @@ mod receipts;
 pub(crate) mod reconcile;
 pub(crate) mod rekey;
 pub mod repeat;
+mod request_outcome;
+mod request_path;
 pub mod reseal;
 mod reservation;
 pub mod restore;

@@ -11,10 +11,10 @@ use super::{
     details,
     history::{self, add_row},
     late_report::Report,
-    legacy, legacy_path, losses, order,
+    losses, order,
     policy::{self, effective},
     quota::over_quota,
-    read, receipts, repeat,
+    read, receipts, repeat, request_outcome, request_path,
     state::State,
     steps,
     tenant::open_tenant,
@@ -57,7 +57,7 @@ pub(crate) fn apply(
     // A release may free a step, which then no longer names its call.
     let call = state.load(record).and_then(|head| Some(head.terms.step_of?.within(&record.tenant)));
     let answer = run(state, command, option, &mut None, moment);
-    legacy_path::note_error(state, record, command.fence, now);
+    request_path::note_error(state, record, command.fence, now);
     if answer.is_err() {
         attempts::note_late_end(state, record, command.fence, now);
         return answer;
@@ -333,7 +333,7 @@ impl CurrentOwner<'_> {
             Role::Call(function) => {
                 call_path::check_result(state, record, &head.terms, function, is_refusal, moment.at)?
             }
-            Role::Request(_) => legacy::check_result(state, record, &head.terms, is_refusal, moment.at)?,
+            Role::Request(_) => request_outcome::check_result(state, record, &head.terms, is_refusal, moment.at)?,
             Role::Key | Role::Step => {}
         }
         let completion = Completion { record, head, grant, outcome, fence: grant.fence(), moment, is_by_other: false };
@@ -432,7 +432,7 @@ impl CurrentOwner<'_> {
         };
         let mut head = self.with(Stored::Indeterminate(grant.clone(), Box::new(doubt)));
         head.terms.edit_recovery(|recovery| recovery.ending = ending);
-        if let Some(missing) = legacy_path::replaced(state, &self.record().tenant, &head.terms, self.now()) {
+        if let Some(missing) = request_path::replaced(state, &self.record().tenant, &head.terms, self.now()) {
             head.terms.edit(|terms| terms.path.diverged = missing);
         }
         add_row(state, self.record(), &mut head, self.row(RowKind::Suspended, reason));

@@ -1,9 +1,9 @@
 //! Passes each question about the path of an attempt to the rules for the record's role.
 //!
 //! The *path* is the steps that the attempts have claimed so far. The rules for calls are in `call_path`, and those for
-//! legacy requests in `legacy_path`. Both build on `reach`.
+//! unqueued requests in `request_path`. Both build on `reach`.
 
-use super::{call_path, fallbacks, legacy_path, reach, state::State};
+use super::{call_path, fallbacks, reach, request_path, state::State};
 use crate::{
     id::Time,
     records::data::{Feature, Head, Name, Path, RecordRef, Request, Role, StepOf, Terms},
@@ -14,7 +14,7 @@ use crate::{
 pub fn missing(request: &Terms) -> Option<Name> {
     let first = match request.role() {
         Role::Call(_) => request.path.diverged.first().or(request.path.unreached.first()).copied(),
-        _ => legacy_path::missing(request).next(),
+        _ => request_path::missing(request).next(),
     };
     first.or(request.path.diverged.first().copied())
 }
@@ -23,7 +23,7 @@ pub fn missing(request: &Terms) -> Option<Name> {
 pub(super) fn skipped(request: &Terms) -> Vec<Name> {
     match request.role() {
         Role::Call(_) => call_path::skipped(request),
-        _ => legacy_path::skipped(request),
+        _ => request_path::skipped(request),
     }
 }
 
@@ -37,7 +37,7 @@ pub fn skipped_effects(request: &Terms) -> Vec<Name> {
 pub(super) fn restarted(request: &Terms) -> Path {
     match request.role() {
         Role::Call(_) => call_path::restarted(request),
-        _ => legacy_path::restarted(request),
+        _ => request_path::restarted(request),
     }
 }
 
@@ -51,7 +51,7 @@ pub(super) fn after_claim(
 ) -> Option<Path> {
     match before.role() {
         Role::Call(_) => call_path::after_claim(state, of, claim, before, now),
-        _ => legacy_path::after_claim(state, of, &claim.claim.record, before, now),
+        _ => request_path::after_claim(state, of, &claim.claim.record, before, now),
     }
 }
 
@@ -59,7 +59,7 @@ pub(super) fn after_claim(
 pub(super) fn check_known(state: &impl State, request: &Terms, claim: &Request<'_>, now: Time) -> Result<(), Refusal> {
     let is_off_path = match request.role() {
         Role::Call(_) => call_path::is_off_path(state, request, claim, now),
-        _ => legacy_path::is_off_path(request, Name::of(&claim.claim.record)),
+        _ => request_path::is_off_path(request, Name::of(&claim.claim.record)),
     };
     if is_off_path { Err(reach::obstacle(&request.path, now).into()) } else { Ok(()) }
 }
@@ -85,7 +85,7 @@ pub(super) fn note_start(state: &mut impl State, of: &StepOf, step: &RecordRef, 
     let request = &head.terms;
     let mut path = fallbacks::after_start(request, Name::of(step));
     if !request.is_call() {
-        legacy_path::note_start(state, of, step, request, &mut path, now);
+        request_path::note_start(state, of, step, request, &mut path, now);
     }
     if path != request.path {
         reach::store(state, &record, path, now);

@@ -47,7 +47,7 @@ impl Found {
         !is_over && options.basis.is_none() && !terms.has_steps() && !planted!(SuccessAfterVerdictDropped)
     }
 
-    /// The head at a new version, still unsettled. An abandoned record stays in progress, so a retry can take it over.
+    /// The head at a new version, still unsettled. An abandoned record stays in progress.
     fn unsettled(&self, at: Position, doubt: Indeterminate) -> Head {
         let grant = self.grant.clone();
         let stored =

@@ -2,18 +2,20 @@
 //!
 //! A failed attempt leaves its record indeterminate under every method, so that resolvers and operators see it. The
 //! method only decides whether the next claim may take that record over. A record that declares no method follows its
-//! `on_lapse` rule instead. Claims, resolvers and every view of a record ask `Sender::decide`.
+//! `on_lapse` rule instead, which only the claims of nodes up to 0.6.0 let be `retake`.
+//!
+//! Claims, resolvers and every view of a record ask `Sender::decide`.
 
 use super::{
     attempts, calls,
     clocks::Clocks,
     in_flight::last_sent,
-    legacy, links,
+    links,
     method::Declared,
     names, optional, other_names,
     policy::{effective_of, effective_recovery},
     quarantine::{of_lost_owners, restored_at},
-    read,
+    read, request_outcome,
     state::State,
     steps, waits,
 };
@@ -280,7 +282,7 @@ pub(super) fn stuck(state: &impl State, tenant: &Tenant, request: &Terms, now: T
     };
     let of_path = match request.role() {
         Role::Call(function) => calls::stuck(state, request, function),
-        _ => legacy::stuck(request),
+        _ => request_outcome::stuck(request),
     };
     of_path.or_else(|| request.path.waived.iter().filter(is_required).find(is_open).map(|step| Held::Step(*step)))
 }

@@ -1,4 +1,4 @@
-//! Applies an operator's `stop` of a call, and `continue` of a call or a legacy request with steps (R50).
+//! Applies an operator's `stop` of a call, and `continue` of a call or an unqueued request (R50).
 
 use super::{
     answers::{not_found, wrong_state},

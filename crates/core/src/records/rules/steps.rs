@@ -6,8 +6,8 @@
 //! A step's claim passes `check_start` and ends with `enlist`. When a step is freed or its request finishes, `change`
 //! updates the other side.
 //!
-//! These rules apply to calls and to legacy requests alike, and "request" means both. What differs is in `calls`
-//! and `legacy`.
+//! These rules apply to calls and to unqueued requests alike, and "request" means both. What differs is in `calls`
+//! and `request_outcome`.
 
 use std::sync::Arc;
 
@@ -15,12 +15,12 @@ use super::{
     answers::stale,
     call_path,
     change::{amend, change},
-    fallbacks, legacy_path, links,
+    fallbacks, links,
     losses::{is_proven_new, loss},
     marks::Mark,
     optional, order, path,
     quarantine::Gap,
-    reach, read,
+    reach, read, request_path,
     state::State,
 };
 use crate::{
@@ -63,7 +63,7 @@ pub(super) fn check_start(state: &impl State, of: &StepOf, claim: &Request<'_>, 
         let standing = Standing::of(head.as_deref(), now, state.globals());
         matches!(standing, Standing::Indeterminate { grant, .. } if grant.fence().0 > of.fence.0)
     };
-    if legacy_path::has_seen_error(terms) || required(state, &step.tenant, terms, now).any(has_failed) {
+    if request_path::has_seen_error(terms) || required(state, &step.tenant, terms, now).any(has_failed) {
         let detail = "a required step of this request has failed and may have taken effect, so no other step can \
                           start; let its error propagate";
         return Err(Refusal::new(Code::WrongState, detail));

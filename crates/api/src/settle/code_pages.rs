@@ -1,5 +1,5 @@
-//! Reads a file in a legacy encoding. Bytes alone don't show which one it is, but the headings and values that the user
-//! has named do: the file has them only in the right encoding.
+//! Reads a file in a code page such as GBK. Bytes alone don't show which one it is, but the headings and values that
+//! the user has named do: the file has them only in the right encoding.
 
 use std::collections::BTreeSet;
 

@@ -1,9 +1,9 @@
-//! Decides which outcomes a legacy request with steps accepts, from its owner and from an earlier attempt (R33 and R41).
+//! Decides which outcomes an unqueued request accepts, from its owner and from an earlier attempt (R33 and R41).
 //!
 //! Such a request is claimed with steps, but not as a durable function, so it is never queued for a worker. The rules
-//! for its path are in `legacy_path` and `fallbacks`.
+//! for its path are in `request_path` and `fallbacks`.
 
-use super::{legacy_path, losses::loss, reach, read, state::State, steps};
+use super::{losses::loss, reach, read, request_path, state::State, steps};
 use crate::{
     id::{Fence, Tenant, Time},
     records::data::{Feature, Head, Held, RecordRef, Steps, Stored, Terms},
@@ -18,11 +18,11 @@ pub(super) fn check_result(
     is_refusal: bool,
     now: Time,
 ) -> Result<(), Refusal> {
-    if legacy_path::has_seen_error(request) {
+    if request_path::has_seen_error(request) {
         steps::check_finished(state, &record.tenant, request, now)?;
         return Err(reach::attempt_failed());
     }
-    if is_refusal { legacy_path::check_refusal(state, record, request, now) } else { Ok(()) }
+    if is_refusal { request_path::check_refusal(state, record, request, now) } else { Ok(()) }
 }
 
 /// Why the path that a request has taken keeps further attempts from ending it.

@@ -1,4 +1,4 @@
-//! Keeps the attempts at a legacy request with steps on one path (R33, R45 and R47).
+//! Keeps the attempts at an unqueued request on one path (R33, R45 and R47).
 //!
 //! Unlike a durable function, such a handler may catch a step's error and go on, and may leave out steps that are
 //! optional or were freed. So a new step is refused only once an attempt has been seen to diverge.
