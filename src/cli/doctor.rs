@@ -1,7 +1,7 @@
 //! `semel doctor`: checks a cluster and says what to do.
 //!
-//! `survey` collects what every node reports; `membership`, `topology`, `callers`, `gauges` and `tokens` turn that into findings.
-//! Missing data is a finding of its own, and never passes a check.
+//! `survey` collects what every node reports; `membership`, `topology`, `callers`, `gauges`, `tokens` and `upgrade` turn
+//! that into findings. Missing data is a finding of its own, and never passes a check.
 
 mod callers;
 mod copies;
@@ -12,6 +12,7 @@ mod samples;
 mod survey;
 mod tokens;
 mod topology;
+mod upgrade;
 
 use std::io::{self, Write};
 
@@ -89,6 +90,7 @@ pub(super) enum Check {
     Issuers,
     Backup,
     Indeterminate,
+    Upgrade,
 }
 
 #[derive(Serialize)]
@@ -107,6 +109,10 @@ impl Doctor {
     /// The admin port and the client port that the flags name.
     pub(super) fn connection(&self) -> (Connection, Option<&str>) {
         (self.connection.clone().connection_for(TIMEOUT_MS_DEFAULT), self.endpoint.as_deref())
+    }
+
+    pub(super) fn skip(&mut self, check: Check) {
+        self.skip.push(check);
     }
 
     pub(super) fn examine(&self, admin: Connection, endpoint: Option<&str>) -> Result<Report, Failure> {
@@ -162,6 +168,7 @@ impl Doctor {
             Check::Issuers => gauges::issuers(survey),
             Check::Backup => gauges::backup(survey, self.max_backup_age.into()),
             Check::Indeterminate => gauges::indeterminate(survey, self.max_indeterminate_age.into()),
+            Check::Upgrade => upgrade::check(survey),
         }
     }
 }

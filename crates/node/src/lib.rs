@@ -31,6 +31,7 @@ mod standing;
 mod start;
 mod tokens;
 mod touch;
+mod upgrade;
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 

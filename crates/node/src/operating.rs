@@ -1,6 +1,6 @@
 //! Carries out operators' commands on a node, such as cluster initialization and membership changes.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use semel_api::{
     auth::{Caller, TokenText},
@@ -15,9 +15,10 @@ use semel_core::{
 use semel_raft::{Addresses, Consensus, FormError, Forming, MemberStanding};
 
 use super::{
+    calls::NodeCalls,
     founding::{Founding, form},
     keys::Keys,
-    quarantine_end,
+    quarantine_end, upgrade,
 };
 use crate::config::{BackupConfig, MemberAt};
 
@@ -29,6 +30,7 @@ pub(super) struct Operating {
     cluster_name: String,
     keys: Keys,
     backup: Option<BackupConfig>,
+    calls: Arc<NodeCalls>,
 }
 
 impl From<MemberAt> for Addresses {
@@ -53,8 +55,9 @@ impl Operating {
         cluster_name: String,
         keys: Keys,
         backup: Option<BackupConfig>,
+        calls: Arc<NodeCalls>,
     ) -> Self {
-        Self { consensus, node_id, cluster_name, keys, backup }
+        Self { consensus, node_id, cluster_name, keys, backup, calls }
     }
 
     async fn done(&self, caller: &Caller, operation: Operation) -> Result<Json, Refusal> {
@@ -94,6 +97,7 @@ impl Operating {
             Operation::EnableKeys => self.keys.enable(caller).await,
             Operation::Shred(asked) => self.keys.shred(caller, asked).await,
             Operation::TenantStatus(tenant) => self.keys.tenant_status(tenant).await,
+            Operation::UpgradeStatus => upgrade::status(&self.calls).await,
         }
     }
 

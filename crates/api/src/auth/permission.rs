@@ -241,6 +241,7 @@ methods! {
     EnableKeys "" "POST /v1/admin/keys/enable" any(&[K]);
     ShredTenant "" "POST /v1/admin/tenant/shred" any(&[K]);
     TenantStatus "" "POST /v1/admin/tenant/status" any(&[K]);
+    UpgradeStatus "" "POST /v1/admin/upgrade/status" any(&[K]);
     Backup "" "POST /v1/admin/backup" any(&[K]);
     Restore "" "POST /v1/admin/restore" Needs::FirstContact;
     Status "" "GET /v1/status" Needs::FirstContact;
@@ -345,7 +346,7 @@ mod tests {
             ("ak", "CreateToken ListTokens RevokeToken Audit"),
             (
                 "k",
-                "AddMember PromoteMember RemoveMember ReplaceMember SetAddress TransferLeadership EndDoubt Snapshot KeysStatus RotateKeys EnableKeys ShredTenant TenantStatus Backup ConsoleNodes TenantMetrics",
+                "AddMember PromoteMember RemoveMember ReplaceMember SetAddress TransferLeadership EndDoubt Snapshot KeysStatus RotateKeys EnableKeys ShredTenant TenantStatus UpgradeStatus Backup ConsoleNodes TenantMetrics",
             ),
             ("Credential", "Batch Session Reflection ReflectionAlpha ConsoleLive"),
             ("FirstContact", "Init Restore Status"),

@@ -94,6 +94,8 @@ pub enum Operation {
     Shred(Shred),
     /// How far that has come.
     TenantStatus(Tenant),
+    /// What earlier releases have stored that needs an operator.
+    UpgradeStatus,
 }
 
 /// The end of a tenant, as it is asked for.
@@ -127,6 +129,7 @@ impl Operation {
             Operation::EnableKeys => Method::EnableKeys,
             Operation::Shred(_) => Method::ShredTenant,
             Operation::TenantStatus(_) => Method::TenantStatus,
+            Operation::UpgradeStatus => Method::UpgradeStatus,
         }
     }
 
@@ -171,6 +174,7 @@ impl Operation {
             Method::EnableKeys => Operation::EnableKeys,
             Method::ShredTenant => Operation::Shred(shred(&mut fields)?),
             Method::TenantStatus => Operation::TenantStatus(tenant(&mut fields, "tenant")?),
+            Method::UpgradeStatus => Operation::UpgradeStatus,
             other => return Err(Refusal::new(Code::NotFound, format!("{} is not an admin operation", other.as_str()))),
         };
         fields.finish().map_err(invalid)?;
@@ -196,7 +200,7 @@ impl<O> Clone for Operators<O> {
 }
 
 /// Everything that can be asked for.
-const METHODS: [Method; 14] = [
+const METHODS: [Method; 15] = [
     Method::Init,
     Method::AddMember,
     Method::PromoteMember,
@@ -211,6 +215,7 @@ const METHODS: [Method; 14] = [
     Method::EnableKeys,
     Method::ShredTenant,
     Method::TenantStatus,
+    Method::UpgradeStatus,
 ];
 
 /// The routes of everything that can be asked for.
@@ -445,6 +450,7 @@ mod tests {
             (Method::RotateKeys, r#"{"data":true,"tenant":"acme"}"#, Operation::RotateDataKeys(Some(acme()))),
             (Method::EnableKeys, "", Operation::EnableKeys),
             (Method::TenantStatus, r#"{"tenant":"acme"}"#, Operation::TenantStatus(acme())),
+            (Method::UpgradeStatus, "", Operation::UpgradeStatus),
             (
                 Method::ShredTenant,
                 r#"{"tenant":"acme","confirm":"acme","reason":"contract ended","older_copies_stay":true}"#,

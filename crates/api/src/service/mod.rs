@@ -58,6 +58,7 @@ mod tests;
 #[doc(hidden)]
 pub mod token;
 pub mod triage;
+pub mod upgrade;
 pub(crate) mod users;
 mod view;
 mod waiters;

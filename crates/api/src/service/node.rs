@@ -4,6 +4,7 @@ use std::{
     collections::BTreeSet,
     num::NonZeroU32,
     sync::{Arc, Weak},
+    time::Duration,
 };
 
 use semel_core::{
@@ -33,6 +34,7 @@ use super::{
     probes::Probes,
     replica::{Passed, Replica},
     tenants::Tenants,
+    upgrade::{self, UpgradeStatus},
     waiters::Waiters,
     wake::{self, WakeAnswer, WakeRequest},
     *,
@@ -117,6 +119,14 @@ impl<L: Log> Service<L> {
     pub async fn count_held_requests(&self, now: Time) {
         // A recount that takes longer goes on with the next call.
         let _ = self.replica.attention.catch_up(&self.replica.records, now).await;
+    }
+
+    /// Searches all tenants for what an upgrade leaves to the operator, for about `time_max` at most.
+    ///
+    /// # Errors
+    /// `unavailable` without a leader.
+    pub async fn upgrade_status(&self, time_max: Duration) -> Result<UpgradeStatus, Refusal> {
+        upgrade::status(&self.replica, time_max).await
     }
 
     /// Waits until load shedding lets a claim run. Hold the result until the claim is answered; a claim that may wait

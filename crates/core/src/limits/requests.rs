@@ -38,6 +38,8 @@ pub const PIECE_KEPT_BYTES: usize = 1 << 10;
 pub const WRITTEN_FREELY_BYTES_MAX: usize = 64 << 10;
 /// Records of a list that are examined in one step: nothing is applied and nobody else's list goes on meanwhile.
 pub const PAGE_STEP_RECORDS: usize = 64;
+/// How long a node searches for what an upgrade leaves to the operator, ms.
+pub const UPGRADE_SEARCH_MS: u32 = 10_000;
 /// Items of a batch that are read, judged or written in one step.
 pub const BATCH_STEP_ITEMS: usize = 16;
 /// Once an item has found nobody to decide it, a batch that has lasted so long begins no further one, ms.
