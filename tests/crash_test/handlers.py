@@ -1,4 +1,4 @@
-"""Checkouts with steps and real dependencies: `python -m handlers NAME` serves the handler NAME."""
+"""Durable checkouts with real dependencies: `python -m handlers NAME` serves the function NAME."""
 
 import json
 import os
@@ -14,7 +14,7 @@ from urllib.request import Request, urlopen
 
 import semel
 from semel.receipts import Psycopg, Receipts
-from shop import protected, serve
+from shop import durable, serve
 
 WINDOW = timedelta(hours=23)
 client = semel.Client()
@@ -92,10 +92,6 @@ def id_outside_steps(steps, _):
     return 201, order
 
 
-def optional_charge(steps, _):
-    return 201, steps.resend("charge", pay, within=WINDOW, optional=True)
-
-
 def error_as_redirect(steps, _):
     def charge(key):
         with suppress(OSError):
@@ -155,7 +151,8 @@ def two_effects_in_a_resend(steps, _):
     return 201, steps.resend("charge", lambda key: [pay(key), send_mail()], within=WINDOW)
 
 
-def check_outside_its_step(steps, key):
+def check_outside_its_step(steps, request):
+    key = request["key"]
     with connect() as db:
         if db.execute("SELECT FROM orders WHERE id = %s", [key]).rowcount:
             return 400, "already ordered"
@@ -173,5 +170,4 @@ def short_window(steps, _):
 
 
 if __name__ == "__main__":
-    handler = globals()[sys.argv[1]]
-    serve(protected(lambda environ: handler(semel.Steps.of(environ), environ["key"]), steps=["/orders"]))
+    serve(durable(globals()[sys.argv[1]], client))

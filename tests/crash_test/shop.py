@@ -99,6 +99,23 @@ def with_client(handler, errors=None, **settings):
     return authenticated(route(handle))
 
 
+def durable(checkout, client):
+    """Runs `checkout(steps, request) -> (status, value)` as a durable function, and starts its worker."""
+    import semel
+
+    function = client.durable("checkout")(lambda steps, request: list(checkout(steps, request)))
+    client.start_worker()
+
+    def handle(environ):
+        try:
+            request = {"key": environ["key"], "body": environ["body"]}
+            return function(request, key=environ["key"], principal=environ["user"])
+        except semel.SemelError as error:
+            return semel.http_answer(error).status, None
+
+    return authenticated(route(handle))
+
+
 def receipts_of(client):
     from semel.receipts import Receipts, SQLite
 
@@ -293,13 +310,13 @@ def retry_for_a_mail():
 
 
 def mail_outside_a_step():
-    from semel import Steps
+    import semel
 
-    def checkout(environ):
+    def checkout(steps, _):
         send_mail()
-        return 201, Steps.of(environ).resend("charge", charge, within=timedelta(seconds=DAY_S))
+        return 201, steps.resend("charge", charge, within=timedelta(seconds=DAY_S))
 
-    return protected(checkout, steps=["/orders"])
+    return durable(checkout, semel.Client())
 
 
 def rate_limit_after_the_effect():

@@ -1,4 +1,4 @@
-"""Handlers with steps, against PostgreSQL, an SMTP server and an HTTP provider."""
+"""Durable functions, against PostgreSQL, an SMTP server and an HTTP provider."""
 
 import sys
 from subprocess import PIPE
@@ -21,9 +21,8 @@ MISTAKES = [
     ("write_beside_the_transaction", "orders", "kill-before-database.2", "twice", "not rolled back"),
     ("mail_in_a_thread", "mails", "kill-before-smtp.1", "lost", "does not wait for it"),
     ("two_effects_in_a_resend", "charges mails", "kill-after-smtp.1", "twice", "mails changes in the resend step"),
-    ("check_outside_its_step", "orders", "kill-after-database.1", "stuck", "without reaching its step `order`"),
+    ("check_outside_its_step", "orders", "kill-after-database.1", "stuck", "without the step `order`"),
     ("result_in_a_variable", "charges mails", "kill-before-claim-3", "stuck", "once step `mail` fails"),
-    ("optional_charge", "charges", "error-before-provider.1", "stuck", "nothing runs it after the response"),
     ("error_as_redirect", "charges mails", "drop-after-provider.1", "partial", "charges took effect"),
     ("short_window", "charges", "kill-after-provider.1", "stuck", "The window of the resend step"),
 ]
@@ -152,8 +151,8 @@ def test_a_provider_is_reached_over_tls_if_its_certificate_is_trusted(shop):
 @pytest.mark.slow
 def test_the_check_finds_what_counts_cannot(shop):
     exists = 'psql $DATABASE_URL -Atc "SELECT to_json(id) FROM orders" | grep -qf $RESPONSE || ! echo no such order'
-    report = run(shop, "id_outside_steps", "orders charges", "--check", exists, "--only=kill-after-complete")
-    check(report, "kill-after-complete", "broken", "no such order")
+    report = run(shop, "id_outside_steps", "orders charges", "--check", exists, "--only=kill-before-claim-3")
+    check(report, "kill-before-claim-3", "broken", "no such order")
 
 
 @pytest.mark.slow

@@ -73,7 +73,7 @@ def test_a_record_with_the_exact_principal_comes_first(box):
         assert json.loads(found)["record"]["principal"] == principal
 
 
-@pytest.mark.parametrize("upgrade", ["rolling", "done"])
+@pytest.mark.parametrize("upgrade", ["read", "done"])
 def test_no_webhook_runs_after_its_event_was_cancelled(box, upgrade):
     node, ledger = start_dev(box), Ledger(box)
     route = f'upgrade = "{upgrade}"\n[[proxy.route]]\nmatch = "POST /hooks"\npreset = "stripe-webhook"'

@@ -8,8 +8,8 @@ use serde::Deserialize;
 
 use super::{ADMIN_TOKEN, Copies, Directory, TOKENS, copies::checksum, quoted};
 
-/// The application's tokens and their permissions. `proxy` is for a proxy with a resolver, and `finish` for the job that
-/// finishes abandoned requests.
+/// The application's tokens and their permissions. `proxy` is for a proxy with a resolver, and `finish` can also
+/// read results.
 pub(super) const APP_TOKENS: [(&str, &[&str]); 4] = [
     ("claim", &["claim", "finish"]),
     ("reconcile", &["reconcile"]),
