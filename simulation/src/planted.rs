@@ -179,6 +179,7 @@ fn options_for(bug: Bug, seed: u64) -> Options {
         | Bug::DuplicateAfterQuarantine
         | Bug::RenamedAfterQuarantine
         | Bug::ReceiptsTrustedUnasked => (SHOP, "handler_failure:800,restore:4"),
+        Bug::CheckpointLost => (SHOP, "handler_failure:800"),
         Bug::LateClockTrusted | Bug::CatchUpShortensWait => (SHOP, "handler_failure:800,freeze:6"),
         Bug::RestoredCallResumed | Bug::RestoredWaitKept => (FUNCTIONS, "restore:30"),
         Bug::OptionalStepAfterUndo => (FUNCTIONS, "none"),

@@ -85,9 +85,7 @@ pub(super) struct Claim {
     /// Promise to call `semel begin` before the effect. If the lease expires before that, the key is free again.
     #[arg(long)]
     staged: bool,
-    /// Superseded by --on-failure. What happens when the lease expires after begin: hold makes the record
-    /// indeterminate; retake lets the next claim run, and is only for effects that are safe to repeat.
-    #[arg(long, value_name = "RULE", value_parser = ["hold", "retake"], conflicts_with_all = ["on_failure", "resend_for"])]
+    #[arg(long, hide = true, value_name = "RULE")]
     on_lapse: Option<String>,
     /// Attempt id. Reuse it to retry a claim whose response was lost. Default: a random UUID.
     #[arg(long, value_name = "UUID", value_parser = uuid)]
@@ -118,6 +116,10 @@ pub(super) struct Claim {
 
 impl Claim {
     pub(super) fn body(&self, attempt: Uuid) -> Result<Json, Failure> {
+        if self.on_lapse.is_some() {
+            let advice = "use `--on-failure retry` in place of `retake`, and `--on-failure hold` in place of `hold`";
+            return Err(Failure::Usage(format!("--on-lapse was removed: {advice}")));
+        }
         self.recovery.validate()?;
         let mut members = Members::of(&self.record);
         match &self.fingerprint {
@@ -137,7 +139,6 @@ impl Claim {
         members.opt_number("lease_ms", self.lease);
         members.opt_number("wait_ms", self.wait);
         members.flag("staged", self.staged);
-        members.opt_text("on_lapse", self.on_lapse.as_deref());
         members.pairs("labels", &self.label)?;
         members.opt_text("first_sent_at", self.first_sent_at.as_deref());
         members.opt_text("created_at", self.created_at.as_deref());
@@ -424,7 +425,7 @@ impl List {
         members.json()
     }
 
-    /// The held calls that a worker is trying right now. A list of indeterminate records would lack them.
+    /// The held calls that a worker is trying right now, and abandoned records. A list of indeterminate records lacks both.
     fn held_and_running(&self, node: &Node, selection: &Selection) -> Result<Vec<Json>, Failure> {
         let (mut found, mut cursor) = (Vec::new(), None);
         while self.state() == Some("indeterminate") && !self.needs_person && self.cursor.is_none() {
@@ -432,7 +433,8 @@ impl List {
             query.opt_text("cursor", cursor.as_deref());
             let mut page = node.post("/v1/list", &query.json(), 0)?;
             narrow(&mut page, selection)?;
-            found.extend(records_of(&page.json).iter().filter(|it| it.member("durable").is_some()).cloned());
+            let is_lacking = |it: &&Json| it.member("durable").is_some() || show::member(it, "reason") == "abandoned";
+            found.extend(records_of(&page.json).iter().filter(is_lacking).cloned());
             cursor = page.json.member("cursor").and_then(Json::as_str).map(str::to_owned);
             if cursor.is_none() {
                 break;

@@ -80,6 +80,7 @@ pub(super) fn next_step(record: &Json) -> String {
         (_, "resolve") if member("has_steps") == "true" => "resolve a step".to_owned(),
         (_, "retry") => format!("{} from {}", member("on_failure"), member("next_at")),
         ("indeterminate", _) => "resolve".to_owned(),
+        _ if member("reason") == "abandoned" => "resolve".to_owned(),
         _ => String::new(),
     }
 }

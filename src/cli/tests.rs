@@ -187,8 +187,6 @@ fn a_claim_sends_exactly_what_it_was_told() {
         "--wait",
         "10s",
         "--staged",
-        "--on-lapse",
-        "retake",
         "--label",
         "amount=100 EUR",
         "--tenant",
@@ -200,8 +198,14 @@ fn a_claim_sends_exactly_what_it_was_told() {
     ];
     let Command::Claim(claim) = parse(&line).unwrap() else { panic!("not a claim") };
     let body = claim.body(Uuid([0xab; 16])).unwrap().to_text();
-    let expected = r#"{"record":{"tenant":"acme","operation":"POST /v1/charges","key":"k-1"},"request":{"amount":9007199254740993,"x":1.50},"ignore":["/ts"],"attempt_id":"abababab-abab-abab-abab-abababababab","lease_ms":30000,"wait_ms":10000,"staged":true,"on_lapse":"retake","labels":{"amount":"100 EUR"},"replay_s":86400}"#;
+    let expected = r#"{"record":{"tenant":"acme","operation":"POST /v1/charges","key":"k-1"},"request":{"amount":9007199254740993,"x":1.50},"ignore":["/ts"],"attempt_id":"abababab-abab-abab-abab-abababababab","lease_ms":30000,"wait_ms":10000,"staged":true,"labels":{"amount":"100 EUR"},"replay_s":86400}"#;
     assert_eq!(body, expected);
+}
+
+#[test]
+fn on_lapse_names_its_replacement() {
+    let Command::Claim(claim) = parse(&["claim", "op", "k", "--on-lapse=hold"]).unwrap() else { panic!("not a claim") };
+    assert!(matches!(claim.body(Uuid([0; 16])), Err(Failure::Usage(text)) if text.contains("--on-failure hold")));
 }
 
 #[test]

@@ -18,6 +18,7 @@ BEYOND_THE_SCHEMA = re.compile(
             "evidence_s would be shorter than replay_s",
             "lease_ms_default would be longer than lease_ms_max",
             "on_failure=resend",
+            "on_lapse=retake was removed",
             "but one attempt may take",
             "keys like this one belong to users",
             "no record has this operation",

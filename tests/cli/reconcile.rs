@@ -2,10 +2,7 @@
 
 use std::fs;
 
-use semel::{
-    client::Found,
-    proto::v1::{self, State},
-};
+use semel::{client::Found, proto::v1::State};
 use semel_testkit::{
     TestNode,
     calls::{charge, doomed_claim, new, set_effect_ms_max, state, time_out},
@@ -48,7 +45,7 @@ async fn a_question_is_spelled_like_get_and_its_answer_is_replayed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_loop_takes_over_from_a_killed_one_retries_and_sees_abandoned_records() {
+async fn the_loop_takes_over_from_a_killed_one_and_retries() {
     let single = TestNode::start().await;
     let (client, shell) = (single.client().await, Shell::new(&single));
     set_effect_ms_max(&client, 500).await;
@@ -76,15 +73,13 @@ async fn the_loop_takes_over_from_a_killed_one_retries_and_sees_abandoned_record
     };
     let _running = charge(&client, "running").begun().claim().await.unwrap();
     client.claim(doomed_claim("lapsed")).await.unwrap();
-    let on_lapse = Some(v1::OnLapse::Retake.into());
-    client.claim(v1::ClaimRequest { on_lapse, ..doomed_claim("abandoned") }).await.unwrap();
-    for (key, end) in [("interrupted", State::Completed), ("abandoned", State::Completed), ("lapsed", State::Absent)] {
+    for (key, end) in [("interrupted", State::Completed), ("lapsed", State::Absent)] {
         until(key, async || state(&client, key).await == end).await;
     }
     until("the metrics show it", async || {
         let (_, text) = request("GET", address, "/metrics", String::new()).await;
         let lines =
-            [r#"attempts_total{result="completed"} 2"#, r#"attempts_total{result="no_effect"} 1"#, "open_records 0"];
+            [r#"attempts_total{result="completed"} 1"#, r#"attempts_total{result="no_effect"} 1"#, "open_records 0"];
         lines.iter().all(|line| text.contains(&format!("semel_reconcile_{line}\n")))
     })
     .await;

@@ -164,10 +164,3 @@ def test_a_killed_run_is_repeated_under_the_policy_without_overlap(cli):
     script = f"if $SEMEL_RECOVERING; then exec flock -n lock echo alone; fi; {stubborn_tree(cli)}; {WAIT}"
     cli.start(script, LEASE).kill()
     assert cli.run(script, "--wait=1m").stdout == "alone\n"
-
-
-def test_a_policy_of_retake_does_not_repeat_a_killed_run(cli):
-    cli.policy("on_lapse=retake")
-    script = f"[ -e started ] && exit; {WAIT}"
-    cli.start(script, LEASE).kill()
-    cli.run(script, "--wait=1m", status=69)

@@ -460,13 +460,12 @@ def test_after_a_restore_a_file_must_start_with_the_gap(box):
         box.run("cluster", "end-quarantine", *new.admin_flags())
 
 
-@pytest.mark.parametrize("method", [{"on_lapse": "retake"}, {"on_failure": "retry"}])
-def test_a_file_must_start_before_the_first_attempt(queue, method):
-    queue.call("claim", "twice", request={}, lease_ms=100, **method)
+def test_a_file_must_start_before_the_first_attempt(queue):
+    queue.call("claim", "twice", request={}, lease_ms=100, on_failure="retry")
     first = queue.call("history", "twice")["events"][0]["at"]
 
     def retry():
-        claim = queue.call("claim", "twice", request={}, **method)
+        claim = queue.call("claim", "twice", request={}, on_failure="retry")
         return claim if claim["answer"] == "new" else None
 
     fence = until(retry, "the second attempt")["fence"]

@@ -40,7 +40,7 @@ fn start_with_clock(node: &mut Node, offset: &Path) {
 async fn lease_lasts(cluster: &Cluster, node: usize, key: &str) -> Duration {
     let at = cluster.nodes[node].listen;
     let claim = |attempt: u32| {
-        json!({"record": record(key), "request": {}, "lease_ms": LEASE_MS, "on_lapse": "retake",
+        json!({"record": record(key), "request": {}, "lease_ms": LEASE_MS, "staged": true,
                "attempt_id": format!("00000000-0000-4000-8000-{attempt:012x}")})
     };
     let since = Instant::now();

@@ -77,7 +77,7 @@ def test_resend_and_receipt_invite_a_retry_that_runs_at_once(proxy, gunicorn, st
     ("flags", "status"), [(["--on-failure=resend", "--resend-for=24h"], 201), ([], 409)], ids=["resend", "default"]
 )
 def test_only_on_failure_repeats_the_request_of_a_killed_proxy(box, gunicorn, store, key, background, flags, status):
-    set_policy(store, f"POST /{key}", on_lapse="retake", lease_ms_default=2000)
+    set_policy(store, f"POST /{key}", lease_ms_default=2000)
     gunicorn.script(reply(hold=0), reply(201))
     address = f"127.0.0.1:{box.port()}"
     addresses = [f"--listen={address}", f"--endpoint={store}", f"--upstream={gunicorn.url}"]

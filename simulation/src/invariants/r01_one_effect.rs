@@ -1,13 +1,13 @@
-//! R1: a record has at most one owner. Under `hold`, a second effect needs a statement that the first did not happen.
+//! R1: a record has at most one owner. A second effect needs a statement that the first did not happen.
 //!
 //! Such a statement is an accepted `no_effect` verdict or an owner's release. A key may also act again once its evidence window
 //! has ended, or if the tenant chose `run_as_new`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use semel_core::records::{
     codec::packed::Command,
-    data::{LapseRule, OwnerAction, StateWord, Verdict},
+    data::{OwnerAction, StateWord, Verdict},
 };
 
 use super::{Broken, Checked, Evidence, Names, changed, granted, record_of};
@@ -24,7 +24,7 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
     let (grants, clear) = permissions(evidence, names);
     for (name, effects) in effects {
         for effect in &effects {
-            if !grants.contains_key(&(name.clone(), effect.fence)) {
+            if !grants.contains(&(name.clone(), effect.fence)) {
                 let detail = format!("an effect under fence {} that was never granted", effect.fence);
                 return Err(Broken::of("R1", Some(name), detail));
             }
@@ -32,9 +32,6 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
         let mut ordered = effects.clone();
         ordered.sort_by_key(|effect| effect.at);
         for pair in ordered.windows(2) {
-            let may_repeat = pair.iter().all(|effect| {
-                grants.get(&(name.clone(), effect.fence)).is_some_and(|rule| *rule == Some(LapseRule::Retake))
-            });
             // A restore in between: what the new cluster knows not to be done it has been told after it.
             let restored = evidence.restores.keys().copied().filter(|first| *first <= pair[1].fence).max();
             let restored = restored.filter(|first| pair[0].fence < *first);
@@ -50,10 +47,7 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
             let was_false = moments
                 .iter()
                 .any(|moment| moment.kind != Kind::Settled && pair[0].fence <= moment.of && moment.seen < pair[0].at);
-            if !may_repeat
-                && (!cleared || was_false)
-                && !evidence.is_quarantine_lifted_between(pair[0].fence, pair[1].fence)
-            {
+            if (!cleared || was_false) && !evidence.is_quarantine_lifted_between(pair[0].fence, pair[1].fence) {
                 let detail = format!(
                     "two effects, under fence {} at {} µs and under fence {} at {} µs, and nobody stated truly in \
                      between that none happened",
@@ -66,8 +60,8 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
     Ok(())
 }
 
-/// The lapse rule that each grant asked for, by record and fence.
-type Grants = BTreeMap<(Name, u64), Option<LapseRule>>;
+/// The record and the fence of each grant.
+type Grants = BTreeSet<(Name, u64)>;
 /// What permits an effect anew, by record.
 type Clear = BTreeMap<Name, Vec<Moment>>;
 
@@ -101,7 +95,7 @@ fn permissions(evidence: &Evidence, names: &Names) -> (Grants, Clear) {
         let is_done = changed(applied).is_some_and(|left| left.state == StateWord::Completed);
         let kind = match command {
             Command::Claim(_) => granted(applied).and_then(|new| {
-                grants.insert((name.clone(), new.fence.0), Some(rule(&new.head)));
+                grants.insert((name.clone(), new.fence.0));
                 (new.attempt == 1).then_some(Kind::Granted)
             }),
             Command::Owner(owner) => {
@@ -129,13 +123,9 @@ fn permissions(evidence: &Evidence, names: &Names) -> (Grants, Clear) {
     (grants, clear)
 }
 
-fn rule(head: &semel_core::records::codec::packed::Head) -> LapseRule {
-    head.grant().map_or(LapseRule::Hold, |grant| grant.on_lapse)
-}
-
 #[cfg(test)]
 mod tests {
-    use semel_core::records::data::Claim;
+    use semel_core::records::data::{Claim, LapseRule};
 
     use super::*;
     use crate::made::{self, Made};
@@ -237,15 +227,15 @@ mod tests {
     }
 
     #[test]
-    fn what_may_be_retaken_may_be_repeated() {
+    fn a_second_effect_after_a_retake_is_found() {
         let mut made = Made::new();
         let name = made::name("a");
         let retake = |attempt| Claim { on_lapse: Some(LapseRule::Retake), ..made::claim(&name, attempt, 1) };
         let first = made.claim(retake(1), &name).expect("it is new");
         made.effect(&name, first);
         made.wait_ms(5_000);
-        let second = made.claim(retake(2), &name).expect("taken over");
+        let second = made.claim(retake(2), &name).expect("the rules of old logs take it over");
         made.effect(&name, second);
-        assert_eq!(checked(&made), Ok(()));
+        assert!(checked(&made).is_err());
     }
 }

@@ -16,16 +16,9 @@ pub struct Model {
     state: State,
     /// The highest fence so far: none comes again.
     highest: u64,
-    retake: bool,
     begun: bool,
     /// An outcome that stands.
     body: Option<Bytes>,
-    /// An attempt that had begun was taken over, and may still report.
-    was_taken_over: bool,
-    /// The highest fence before this request's first.
-    earlier_life: u64,
-    /// An earlier attempt's outcome, which stands as soon as the present one fails.
-    waiting: Option<Bytes>,
     /// A verdict has freed it, which a success of its attempts may overrule (R40).
     is_freed: bool,
 }
@@ -45,45 +38,16 @@ impl Model {
     pub fn after(&self, call: &Call, answered: Option<&Answered>) -> Vec<Model> {
         let mut all = self.after_call(call, answered);
         all.extend(self.after_late_report(call, answered));
-        all.extend(self.completed_by_waiting().iter().flat_map(|lapsed| lapsed.after(call, answered)));
         all
     }
 
-    fn completed(&self, body: Bytes) -> Model {
-        Model { state: State::Completed, body: Some(body), waiting: None, ..self.clone() }
-    }
-
-    fn completed_by_waiting(&self) -> Option<Model> {
-        self.waiting.clone().map(|body| self.completed(body))
-    }
-
-    /// R25: the success of an earlier attempt completes the record, or waits while another attempt runs.
+    /// R40: a success overrules the verdict that has freed its record.
     fn after_late_report(&self, call: &Call, answered: Option<&Answered>) -> Vec<Model> {
         let Call::Complete(request) = call else { return Vec::new() };
-        let Some(body) = request.outcome.as_ref().map(|outcome| outcome.body.clone().unwrap_or_default()) else {
-            return Vec::new();
-        };
-        let is_freed = self.is_freed && self.state == State::Absent;
-        if is_freed && let Some(known) = self.with_fence(request.fence()) {
-            return Model { state: State::Doubtful, ..known }
-                .after_call(call, answered)
-                .into_iter()
-                .filter(|one| one.state == State::Completed)
-                .collect();
-        }
-        if !self.was_taken_over || request.fence == self.fence || request.fence() <= self.earlier_life {
-            return Vec::new();
-        }
-        let is_open = matches!(self.state, State::Owned | State::Doubtful) && self.waiting.is_none();
-        let is_repeat = self.state == State::Completed && self.body.as_ref() == Some(&body);
-        let may_be_taken =
-            answered.is_none_or(|told| matches!(told, Answered::Owner(told) if told.state() == v1::State::Completed));
-        let may_wait =
-            answered.is_none_or(|told| matches!(told, Answered::Refused { code, .. } if code == "stale_fence"));
-        let taken = (may_be_taken && (is_open || is_repeat || is_freed)).then(|| self.completed(body.clone()));
-        let waits =
-            (may_wait && is_open && self.state == State::Owned).then(|| Model { waiting: Some(body), ..self.clone() });
-        taken.into_iter().chain(waits).collect()
+        let is_freed = self.is_freed && self.state == State::Absent && request.outcome.is_some();
+        let Some(known) = self.with_fence(request.fence()).filter(|_| is_freed) else { return Vec::new() };
+        let after = Model { state: State::Doubtful, ..known }.after_call(call, answered);
+        after.into_iter().filter(|one| one.state == State::Completed).collect()
     }
 
     fn after_call(&self, call: &Call, answered: Option<&Answered>) -> Vec<Model> {
@@ -116,24 +80,21 @@ impl Model {
     /// As it is, or as the lapse of its lease makes it.
     fn read(&self) -> Vec<Model> {
         let mut ways = vec![self.clone()];
-        if self.state == State::Owned && self.begun && !self.retake && self.waiting.is_none() {
+        if self.state == State::Owned && self.begun {
             ways.push(Model { state: State::Doubtful, ..self.clone() });
         }
         ways
     }
 
-    /// The record as a reconciler may find it: indeterminate, or abandoned under `retake`.
+    /// The record as a reconciler may find it: indeterminate.
     fn unsettled(&self) -> Option<Model> {
-        let is_abandoned = |one: &Model| one.state == State::Owned && one.retake && one.waiting.is_none();
-        self.read().into_iter().find(|one| one.state == State::Doubtful || is_abandoned(one))
+        self.read().into_iter().find(|one| one.state == State::Doubtful)
     }
 
     fn may_grant(&self, request: &v1::ClaimRequest) -> bool {
         match self.state {
             State::Absent => true,
-            State::Owned => {
-                (!self.begun || self.retake) && self.print == Self::print(request) && self.waiting.is_none()
-            }
+            State::Owned => !self.begun && self.print == Self::print(request),
             _ => false,
         }
     }
@@ -145,12 +106,8 @@ impl Model {
             print: Self::print(request),
             state: State::Owned,
             highest: fence.unwrap_or_default().max(self.highest),
-            retake: request.on_lapse() == v1::OnLapse::Retake,
             begun: request.staged != Some(true),
             body: None,
-            was_taken_over: self.state == State::Owned && (self.begun || self.was_taken_over),
-            earlier_life: if self.state == State::Absent { self.highest } else { self.earlier_life },
-            waiting: None,
             is_freed: false,
         }
     }
@@ -254,16 +211,13 @@ impl Model {
         match call {
             Call::Begin(_) | Call::Checkpoint(_) => owned.then(|| Model { begun: true, ..known.clone() }),
             Call::Renew(_) => owned.then(|| known.clone()),
-            Call::Suspend(_) | Call::SuspendInFlight(_) | Call::Release(_) if open && self.waiting.is_some() => {
-                known.completed_by_waiting()
-            }
             Call::Suspend(_) | Call::SuspendInFlight(_) if open => to(State::Doubtful),
             Call::Release(_) if open => to(State::Absent),
             // The same statement again.
             Call::Release(_) if current && self.state == State::Absent && self.fence.is_some() => to(State::Absent),
             Call::Complete(request) if open => {
                 let body = request.outcome.as_ref().map(|outcome| outcome.body.clone().unwrap_or_default());
-                Some(Model { state: State::Completed, body, waiting: None, ..known.clone() })
+                Some(Model { state: State::Completed, body, ..known.clone() })
             }
             Call::Complete(request) if current && matches!(self.state, State::Completed | State::Expired) => {
                 let body = request.outcome.as_ref().map(|outcome| outcome.body.clone().unwrap_or_default());

@@ -23,11 +23,6 @@ pub fn tenants(options: &Options) -> &'static [&'static str] {
     &TENANTS[..usize::from(options.tenants).clamp(1, TENANTS.len())]
 }
 
-/// Whether a lapsed begun record of this operation may be taken over: its effects are safe to repeat.
-pub fn is_retake(operation: &str) -> bool {
-    operation == "transfer"
-}
-
 /// What each operation is like: (none: all of the tenant's).
 pub fn policies() -> Vec<(Option<&'static str>, v1::Policy)> {
     let windows = |replay_s, evidence_s| v1::Policy {
@@ -37,7 +32,7 @@ pub fn policies() -> Vec<(Option<&'static str>, v1::Policy)> {
     };
     vec![
         (None, v1::Policy { effect_ms_max: Some(EFFECT_MS_MAX), ..v1::Policy::default() }),
-        (Some("transfer"), v1::Policy { on_lapse: Some(OnLapse::Retake.into()), ..v1::Policy::default() }),
+        (Some("transfer"), v1::Policy { on_lapse: Some(OnLapse::Hold.into()), ..v1::Policy::default() }),
         (Some("brief"), windows(2, 4)),
         (Some("again"), v1::Policy { expired_claims: Some(v1::ExpiredClaims::RunAsNew.into()), ..windows(2, 8) }),
         (Some("few"), v1::Policy { records_max: Some(5), indeterminate_max: Some(2), ..windows(2, 4) }),
@@ -90,14 +85,14 @@ pub fn attempt_id(client: u16, number: u32, variant: u8) -> String {
 /// A claim of a record's own request, with whatever else a claim can name.
 pub fn claim(name: &Name, attempt_id: String, rng: &mut SmallRng) -> v1::ClaimRequest {
     let seldom = rng.random_ratio(1, 8);
-    let retake = is_retake(&name.operation);
+    let retake = name.operation == "transfer";
     v1::ClaimRequest {
         record: Some(name.to_id()),
         fingerprints: vec![fingerprint(name, 0)],
         attempt_id: Some(attempt_id),
         lease_ms: Some(*[300, 500, 1_000, 2_000, 5_000].choose(rng).expect("not empty")),
         staged: Some(rng.random_ratio(2, 3)),
-        // What the operation's policy says, said by the claim.
+        // An SDK of 0.6.0 may still ask for a retake, and must not get one.
         on_lapse: seldom.then(|| if retake { OnLapse::Retake } else { OnLapse::Hold }.into()),
         labels: if rng.random_ratio(1, 4) {
             [("amount".to_owned(), "100 EUR".to_owned())].into()

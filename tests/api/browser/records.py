@@ -90,8 +90,6 @@ def fill(shop, semel):
     shop.complete("order-2")
     shop.call("forget", "order-2")
     shop.call("release", "order-3", "refund", fence=shop.claim("order-3", "refund", staged=True)["fence"])
-    shop.claim("order-5", "send_receipt", lease_ms=1000, on_lapse="retake")
-    shop.until("abandoned record", lambda: shop.call("get", "order-5", "send_receipt").get("reason"))
 
 
 def check_search(shop, shots):
@@ -129,8 +127,8 @@ def check_search(shop, shots):
         ({"q": "größe"}, []),
         ({"operation": CANCEL}, ["sub-381"]),
         ({"state": "indeterminate"}, ["order-7", "order-9", "sub-381"]),
-        ({"state": "in_progress"}, ["order-10", "order-5"]),
-        ({"state": "abandoned"}, ["order-5"]),
+        ({"state": "in_progress"}, ["order-10"]),
+        ({"state": "abandoned"}, []),
         ({"state": "expired"}, ["order-2"]),
     ]:
         assert shop.search(**query) == keys, (query, browser.text())
@@ -169,13 +167,6 @@ def check_bulk(shop, shots):
     assert shop.texts(".prose a") == ["version_changed"], browser.text()
     assert shop.claim("order-7")["answer"] == "completed"
     assert shop.search(state="indeterminate") == ["order-11", "unselected"]
-
-    shop.open("record", operation="send_receipt", key="order-5")
-    browser.click("input[value=completed]")
-    browser.click("[name=no_body]")
-    browser.type("[name=evidence]", "the mail log has it")
-    shop.follow("form.card button")
-    assert shop.claim("order-5", "send_receipt")["answer"] == "completed"
 
 
 def check_paging(tenant):

@@ -154,7 +154,7 @@ impl Forms<'_> {
                     (verdict_fields(&subject, self.choices(question, typed), self.two_person, typed))
                     @if let Some(own) = &record.investigation {
                         span.hint { " Your reservation ends " (relative(own.deadline, self.now)) "." }
-                    // An abandoned record can't be reserved: a retry may take it over at any time.
+                    // The store keeps no reservation for an abandoned record.
                     } @else if record.state == StateWord::Indeterminate {
                         " "
                         button.quiet formaction="/console/investigate" formnovalidate

@@ -164,8 +164,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
 fn introduction(caller: &Caller, form: &Form, guessable: u64) -> Markup {
     html! {
         p.hint {
-            "Requests that were interrupted, oldest first, and then those that wait for an outcome. See also "
-            a href=(form.link("/console/records", &["tenant"], &[("state", "abandoned")])) { "abandoned records" } "."
+            "Requests that were interrupted, oldest first, and then those that wait for an outcome."
         }
         @if guessable > 0 {
             p.notice {

@@ -228,7 +228,7 @@ fn summary(request: &Record, now: Time) -> &'static str {
         }
         (_, Some(WaitsFor::Worker)) => "A worker goes on after the steps that are done.",
         _ if is_abandoned(request) => {
-            "The owner stopped responding, and the request may have taken effect. The next retry takes it over."
+            "The owner stopped responding, and the request may have taken effect. Retries are blocked until it is resolved."
         }
         (StateWord::InProgress, _) => "The request is running.",
         (StateWord::Indeterminate, _) if recovery.outlook.is_none_or(|next| next.runs_at.is_none()) => {

@@ -20,7 +20,7 @@ pub(super) fn waits_until(record: &Record, now: Time) -> Option<Time> {
 pub(super) fn next_step(record: &Record, now: Time) -> Option<String> {
     let when = |at: Time| if at.since_ms(now) < 1000 { "now".to_owned() } else { relative(at, now) };
     match record.state {
-        StateWord::InProgress if is_abandoned(record) => return Some("A retry can run now".to_owned()),
+        StateWord::InProgress if is_abandoned(record) => return Some("Waits to be resolved".to_owned()),
         StateWord::InProgress => {
             return Some(format!("Waiting for its owner, whose lease ends {}", when(record.lease_deadline?)));
         }

@@ -96,9 +96,9 @@ fn positive(ms: Option<u32>) -> Option<u32> {
 fn lapse_rule(rule: Option<i32>) -> Checked<Option<LapseRule>> {
     match rule.map(v1::OnLapse::try_from) {
         None | Some(Ok(v1::OnLapse::Unspecified)) => Ok(None),
-        Some(Ok(v1::OnLapse::Hold)) => Ok(Some(LapseRule::Hold)),
-        Some(Ok(v1::OnLapse::Retake)) => Ok(Some(LapseRule::Retake)),
-        Some(Err(_)) => Err(Refusal::invalid("on_lapse must be hold or retake")),
+        // The SDKs of 0.6.0 may still send `retake`.
+        Some(Ok(v1::OnLapse::Hold | v1::OnLapse::Retake)) => Ok(Some(LapseRule::Hold)),
+        Some(Err(_)) => Err(Refusal::invalid("on_lapse must be hold")),
     }
 }
 
@@ -259,7 +259,7 @@ impl TryFrom<v1::ClaimRequest> for ClaimRequest {
                 kept_request: m.kept_request.map(recovery::kept_request).transpose()?,
                 formerly: formerly(&record, m.formerly)?,
                 within: uuid("within", m.within)?,
-                never_retake: m.never_retake.unwrap_or(false),
+                accepts_other_record: m.never_retake.unwrap_or(false),
                 created_at: time("created_at", m.created_at)?,
                 has_steps,
                 step_of,

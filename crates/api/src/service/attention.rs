@@ -186,13 +186,15 @@ impl Index {
         self.recount = Some(Recount::Known(None));
     }
 
-    /// Whether a write can have changed who must act. None of a request that has never failed can.
+    /// Whether a write can have changed who must act. None of a request that has never failed can, unless its lease
+    /// would lapse without an event.
     fn may_concern(&self, state: &Overlay, record: &RecordRef) -> bool {
         self.known.contains_key(record)
             || state.written(record).is_some_and(|head| {
                 let is_first_attempt = matches!(&head.stored, Stored::InProgress(grant) if !grant.begun_before);
                 matches!(head.stored, Stored::Indeterminate(..))
                     || (head.terms.is_call() && !is_first_attempt)
+                    || triage::retake_lease_end(head).is_some()
                     || head
                         .terms
                         .step_of

@@ -3,11 +3,12 @@
 use semel_core::{
     fingerprint::Fingerprint,
     id::{Fence, Time, Uuid},
+    limits,
     records::{
         codec::{self, bundle::reference},
         data::{
             CallOptions, Claim, ClaimAnswer, ClaimOptions, Fingerprints, Held, Identities, Identity, Link, Name,
-            Obstacle, RecordRef, Request, Sealed, StepOf,
+            Obstacle, Reason, ReasonTag, RecordRef, Request, Sealed, Standing, StepOf,
         },
         rules::{
             State,
@@ -173,7 +174,22 @@ impl<'a> Draft<'a> {
 
     /// What it would do to this state, at applied time.
     pub(crate) fn decide(&self, state: &impl State) -> Result<Decision, Refusal> {
-        claim::decide(state, &self.unsealed, state.globals().time)
+        let decision = claim::decide(state, &self.unsealed, state.globals().time)?;
+        // The rules let a claim that may only read wait for the retake of an abandoned record, but none will come.
+        if self.unsealed.options.identities.read_only
+            && matches!(decision, Decision::Answer(ClaimAnswer::InProgress { .. }))
+            && let Some(since) = self.abandoned_since(state)
+        {
+            let reason = Reason { tag: ReasonTag::LeaseLapsed, text: None };
+            let retry_after_ms = limits::RETRY_AFTER_MS_INDETERMINATE.into();
+            return Ok(Decision::Answer(ClaimAnswer::Indeterminate { since, reason, retry_after_ms }));
+        }
+        Ok(decision)
+    }
+
+    fn abandoned_since(&self, state: &impl State) -> Option<Time> {
+        let (head, globals) = (state.load(self.record())?, state.globals());
+        Standing::of(Some(&head), globals.time, globals).is_abandoned(globals).then_some(head.grant()?.deadline)
     }
 
     /// Brings an answer up to `now`, because on an idle node applied time is as old as the last write. Its retry hint
@@ -240,6 +256,6 @@ fn kept_fingerprints(request: &ClaimRequest) -> Vec<Fingerprint> {
     let mut kept: Vec<_> = formers.flat_map(|former| &former.fingerprints).copied().filter(is_older).collect();
     kept.sort_by_key(Fingerprint::scheme);
     kept.dedup_by_key(|one| one.scheme());
-    kept.truncate(semel_core::limits::FINGERPRINTS_MAX.saturating_sub(request.fingerprints.len()));
+    kept.truncate(limits::FINGERPRINTS_MAX.saturating_sub(request.fingerprints.len()));
     kept
 }

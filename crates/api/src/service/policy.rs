@@ -6,7 +6,7 @@ use semel_core::{
     id::{KeyedHash, Position, Tenant},
     records::{
         codec::{self, packed::Answer},
-        data::{Command, Effective, Overrides, Patch, PolicySet},
+        data::{Command, Effective, LapseRule, Overrides, Patch, Policy, PolicySet},
         rules::{State, policy::effective_recovery},
     },
     refusal::{Code, Refusal},
@@ -82,7 +82,8 @@ fn policy_answer(
     let level = state.policy(tenant, operation);
     let overrides = level.map_or_else(Overrides::default, |level| level.overrides.clone());
     PolicyAnswer {
-        policy: effective.policy,
+        // A stored `retake` shows among the overrides, but has no effect.
+        policy: Policy { on_lapse: LapseRule::Hold, ..effective.policy },
         overrides,
         index,
         recovery: effective_recovery(&*state, tenant, operation),

@@ -2,6 +2,7 @@
 
 use semel_core::{
     id::{Position, RecordId, Time, Uuid},
+    planted,
     records::{
         data::{ClaimOptions, OnFailure, Runner, Terms},
         rules::repeat::Outlook,
@@ -33,8 +34,8 @@ pub struct ClaimRecovery {
     pub formerly: Vec<Former>,
     /// The attempt that the caller runs inside of.
     pub within: Option<Uuid>,
-    /// Whether `on_lapse = retake` is overridden.
-    pub never_retake: bool,
+    /// Whether the caller has sent `never_retake`, and so accepts an answer that names another record.
+    pub accepts_other_record: bool,
     /// When its sender created the request.
     pub created_at: Option<Time>,
     /// Whether its effects are steps.
@@ -50,12 +51,13 @@ pub struct ClaimRecovery {
 impl ClaimRecovery {
     /// The options that need neither hashing nor encryption.
     pub(super) fn options(&self) -> ClaimOptions {
-        let Self { on_failure, resend_for_s, never_retake, has_steps, runner, .. } = *self;
+        let Self { on_failure, resend_for_s, has_steps, runner, .. } = *self;
         let on_failure = if has_steps { Some(OnFailure::Retry) } else { on_failure };
         ClaimOptions {
             on_failure,
             resend_for_s,
-            never_retake,
+            // Only the log knows the policy and the record that the claim will meet, so every claim rules a retake out.
+            never_retake: !planted!(HoldRetaken),
             has_steps,
             runner,
             service: self.service.clone(),
@@ -70,7 +72,7 @@ impl ClaimRecovery {
 
     /// Whether the caller expects that an answer may name another record.
     pub(super) fn follows_answer(&self) -> bool {
-        !self.formerly.is_empty() || self.never_retake
+        !self.formerly.is_empty() || self.accepts_other_record
     }
 }
 

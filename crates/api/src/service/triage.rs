@@ -8,7 +8,7 @@ use std::sync::Arc;
 use semel_core::{
     id::Time,
     records::{
-        data::{Function, Head, Held, Name, RecordRef, Role, Standing, WHILE_OPEN},
+        data::{Function, Head, Held, LapseRule, Name, RecordRef, Role, Standing, Stored, WHILE_OPEN},
         rules::{State, attempts, held, in_flight::owner_may_act_ms, links, other_names, read, repeat, steps},
     },
 };
@@ -120,6 +120,12 @@ pub(super) fn next_change(state: &impl State, record: &RecordRef) -> Option<Time
     times.flatten().filter(|at| *at > now).min()
 }
 
+/// The end of a lease that an earlier release has granted with `on_lapse = retake`. No event tells of its lapse.
+pub(super) fn retake_lease_end(head: &Head) -> Option<Time> {
+    let Stored::InProgress(grant) = &head.stored else { return None };
+    (grant.on_lapse == LapseRule::Retake).then_some(grant.deadline)
+}
+
 pub(super) fn judge(state: &impl State, record: &RecordRef, now: Time) -> Judgement {
     let Some(head) = read::head(state, record, now) else { return Judgement::default() };
     let request = Subject { state, record, head: &head, now };
@@ -176,7 +182,7 @@ impl<S: State> Subject<'_, S> {
     }
 
     /// The times at which a record may come to need a person without a write. What awaits a retry always has one.
-    fn deadlines(&self) -> [Option<Time>; 3] {
+    fn deadlines(&self) -> [Option<Time>; 4] {
         let Self { state, record, head, now } = *self;
         let is_failed = matches!(self.standing(), Standing::Indeterminate { .. });
         let awaits_retry = is_failed && self.own_wait() == Some(WaitsFor::Retry);
@@ -185,6 +191,7 @@ impl<S: State> Subject<'_, S> {
             self.standing().since().filter(|_| awaits_retry).map(|since| retry_at(since).unwrap_or(WHILE_OPEN)),
             is_failed.then(|| repeat::outlook(state, record, head, now)?.resend_until).flatten(),
             head.terms.function.as_ref().and_then(Function::overdue_at),
+            retake_lease_end(head),
         ]
     }
 
@@ -202,8 +209,11 @@ impl<S: State> Subject<'_, S> {
     fn own_wait(&self) -> Option<WaitsFor> {
         let (standing, terms) = (self.standing(), &self.head.terms);
         let since = standing.since()?;
-        if matches!(standing, Standing::InProgress { .. }) && self.held().is_none() && !self.keeps_lapsing() {
-            return standing.is_abandoned(self.state.globals()).then_some(WaitsFor::Retry);
+        if let Standing::InProgress { grant, .. } = standing
+            && self.held().is_none()
+            && !self.keeps_lapsing()
+        {
+            return standing.is_abandoned(self.state.globals()).then_some(WaitsFor::Person { since: grant.deadline });
         }
         match (self.held(), terms.role()) {
             // Workers keep trying these, and every attempt resets the record's own time.

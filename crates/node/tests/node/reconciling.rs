@@ -1,6 +1,4 @@
-//! In-flight suspends and abandoned records on a real node, over HTTP and gRPC.
-
-use std::time::Duration;
+//! In-flight suspends and lapsed leases on a real node, over HTTP and gRPC.
 
 use semel_proto::v1;
 use serde_json::{Value, json};
@@ -58,24 +56,15 @@ async fn no_effect_waits_after_every_form_of_in_flight_suspend() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_abandoned_record_is_listed_and_can_be_settled() {
+async fn retake_acts_as_hold_in_a_claim_and_is_refused_in_a_policy() {
     let node = Running::start().await;
-    for (key, lease_ms) in [("running", 60_000), ("left", 100)] {
-        let claim = json!({"record": record(key), "request": 1, "on_lapse": "retake", "lease_ms": lease_ms});
-        node.call("claim", claim).await;
-    }
-    let abandoned = async {
-        loop {
-            let page = node.call("list", json!({"state": "in_progress"})).await;
-            match page["records"].as_array().unwrap().iter().find(|record| record["reason"] == "abandoned") {
-                Some(found) => break found.clone(),
-                None => tokio::time::sleep(Duration::from_millis(50)).await,
-            }
-        }
-    };
-    assert_eq!(tokio::time::timeout(Duration::from_secs(30), abandoned).await.unwrap()["record"]["key"], "left");
-    assert_eq!(try_no_effect(&node, "left").await.1["code"], "owner_may_act");
-    node.call("policy/set", json!({"policy": {"effect_ms_max": 0}})).await;
-    assert_eq!(try_no_effect(&node, "left").await.1["state"], "absent");
+    let claim =
+        json!({"record": record("left"), "request": 1, "on_lapse": "retake", "lease_ms": 100, "wait_ms": 30_000});
+    assert_eq!(node.call("claim", claim.clone()).await["answer"], "new");
+    assert_eq!(node.call("claim", claim).await["answer"], "indeterminate");
+    let found = node.call("get", json!({"record": record("left")})).await;
+    assert_eq!((&found["state"], &found["on_lapse"]), (&json!("indeterminate"), &json!("hold")));
+    let refusal = node.call("policy/set", json!({"policy": {"on_lapse": "retake"}})).await;
+    assert_eq!(refusal["detail"], "on_lapse=retake was removed: use on_failure=retry");
     node.node.stop().await;
 }

@@ -4,6 +4,7 @@
 mod batches;
 mod recovery;
 mod removed;
+mod stored;
 
 use std::{
     sync::{
@@ -55,6 +56,8 @@ struct Shaken {
     barriers: AtomicUsize,
     claims: AtomicUsize,
     is_cut_off: AtomicBool,
+    /// Whether claims are proposed as by a node of 0.6.0, with `on_lapse = retake`.
+    retakes: AtomicBool,
 }
 
 impl Shaken {
@@ -64,12 +67,15 @@ impl Shaken {
 }
 
 impl Log for Shaken {
-    async fn propose(&self, commands: Vec<Arc<Command>>) -> Vec<Result<Applied, Refusal>> {
+    async fn propose(&self, mut commands: Vec<Arc<Command>>) -> Vec<Result<Applied, Refusal>> {
         if commands.iter().any(|command| matches!(**command, Command::Claim(_))) {
             self.claims.fetch_add(1, Ordering::SeqCst);
             if let Err(refusal) = Self::refused(&self.propose) {
                 return vec![Err(refusal); commands.len()];
             }
+        }
+        if self.retakes.load(Ordering::SeqCst) {
+            commands.iter_mut().for_each(|command| *command = Arc::new(stored::with_retake(command)));
         }
         self.consensus.propose_many(commands).await
     }
@@ -160,6 +166,7 @@ impl Running {
             barriers: AtomicUsize::new(0),
             claims: AtomicUsize::new(0),
             is_cut_off: AtomicBool::new(false),
+            retakes: AtomicBool::new(false),
         });
         let service = Arc::new(Service::new(
             Arc::clone(&log),

@@ -71,7 +71,11 @@ impl Attempt<'_> {
                 self.lose_begin();
                 return None;
             }
-            shop.call("begin", name, json!({"fence": fence})).await?;
+            // A checkpoint begins an attempt too, and the next one inherits it.
+            match number(fence) % 2 {
+                0 => shop.call("begin", name, json!({"fence": fence})).await?,
+                _ => shop.call("checkpoint", name, json!({"fence": fence, "name": "begun"})).await?,
+            };
         }
         if shop.one_in(8) {
             self.claim_again_within().await;

@@ -30,11 +30,11 @@ where
     }
 }
 
-fn on_lapse(word: v1::OnLapse) -> Option<LapseRule> {
-    match word {
-        v1::OnLapse::Unspecified => None,
-        v1::OnLapse::Hold => Some(LapseRule::Hold),
-        v1::OnLapse::Retake => Some(LapseRule::Retake),
+fn on_lapse(value: Option<i32>) -> Checked<Option<LapseRule>> {
+    match word("on_lapse", value, Some)? {
+        None | Some(v1::OnLapse::Unspecified) => Ok(None),
+        Some(v1::OnLapse::Hold) => Ok(Some(LapseRule::Hold)),
+        Some(v1::OnLapse::Retake) => Err(Refusal::invalid("on_lapse=retake was removed: use on_failure=retry")),
     }
 }
 
@@ -99,7 +99,7 @@ fields! { m;
     lease_ms_default = bounded("lease_ms_default", m.lease_ms_default, limits::LEASE_MS_MIN, limits::LEASE_MS_LIMIT)?;
     lease_ms_max = bounded("lease_ms_max", m.lease_ms_max, limits::LEASE_MS_MIN, limits::LEASE_MS_LIMIT)?;
     wait_ms_max = bounded("wait_ms_max", m.wait_ms_max, 0, limits::WAIT_MS_LIMIT)?;
-    on_lapse = word("on_lapse", m.on_lapse, on_lapse)?;
+    on_lapse = on_lapse(m.on_lapse)?;
     replay_s = bounded("replay_s", m.replay_s, 0, limits::WINDOW_S_LIMIT)?;
     evidence_s = bounded("evidence_s", m.evidence_s, 0, limits::WINDOW_S_LIMIT)?;
     replay_s_max = bounded("replay_s_max", m.replay_s_max, 0, limits::WINDOW_S_LIMIT)?;

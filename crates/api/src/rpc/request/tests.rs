@@ -47,7 +47,7 @@ fn items() -> Vec<v1::Item> {
 }
 
 fn policy() -> v1::SetPolicyRequest {
-    let policy = v1::Policy { replay_s: Some(60), on_lapse: Some(2), ..Default::default() };
+    let policy = v1::Policy { replay_s: Some(60), on_lapse: Some(1), ..Default::default() };
     let (tenant, operation) = (Some("acme".into()), Some("o".into()));
     v1::SetPolicyRequest { tenant, operation, policy: Some(policy), remove: vec!["evidence_s".into()] }
 }

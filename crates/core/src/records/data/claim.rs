@@ -57,7 +57,7 @@ pub struct ClaimOptions {
     pub service: Option<String>,
     /// The request to keep, encrypted like an outcome's body with [`KEPT_REQUEST_FENCE`](super::KEPT_REQUEST_FENCE).
     pub request: Option<Sealed>,
-    /// Only `on_failure` lets a begun attempt be repeated, never `on_lapse`.
+    /// Only `on_failure` lets a begun attempt be repeated, never `on_lapse`. Nodes since 0.7.0 always set it.
     pub never_retake: bool,
     /// The request's other names.
     pub identities: Identities,

@@ -117,8 +117,8 @@ tagged_words! {
     LapseRule {
         /// It is indeterminate until it is resolved.
         Hold = 1 "hold",
-        /// The next claim takes over with a higher fence and runs the effect again, so a repeat must be harmless. A fence
-        /// check does not make it so: if the owner commits and then crashes, the next fence passes the check too.
+        /// The next claim takes over and runs the effect again, unless it sets `never_retake`. Only the commands and the
+        /// records of releases up to 0.6.0 have this.
         Retake = 2 "retake",
     }
 }

@@ -1,0 +1,139 @@
+//! What earlier releases have stored: leases and policies with `on_lapse = retake`, and requests with steps.
+
+use std::borrow::Cow;
+
+use semel_api::service::{
+    request::{GetPolicyRequest, ResolveRequest, Verdict},
+    upgrade::{PolicyOf, UpgradeStatus},
+};
+use semel_core::records::{
+    codec,
+    data::{self, LapseRule, OnFailure, StateWord},
+};
+
+use super::*;
+
+/// A logged claim as a node of 0.6.0 would have proposed it for `on_lapse = retake`.
+pub(super) fn with_retake(command: &Command) -> Command {
+    let data::Command::Claim(mut request) = codec::unpack(command) else { return command.clone() };
+    request.claim = Cow::Owned(data::Claim { on_lapse: Some(LapseRule::Retake), ..request.claim.into_owned() });
+    request.options.never_retake = false;
+    codec::pack(data::Command::Claim(request))
+}
+
+impl Running {
+    async fn send(&self, claim: Box<ClaimRequest>) -> Found {
+        self.service.claim(&Caller::open(), claim).await.unwrap().found
+    }
+
+    /// Claims the key through a node of 0.6.0.
+    async fn own_with_retake(&self, lease_ms: u32) -> Fence {
+        self.log.retakes.store(true, Ordering::SeqCst);
+        let found = self.send(Box::new(ClaimRequest { lease_ms: Some(lease_ms), ..*request(0) })).await;
+        self.log.retakes.store(false, Ordering::SeqCst);
+        let Found::New(new) = found else { panic!("not a grant: {found:?}") };
+        new.fence
+    }
+
+    async fn set_policy(&self, operation: Option<&str>, patch: PolicyPatch) {
+        let operation = operation.map(|name| Operation::parse(name).unwrap());
+        let set = SetPolicyRequest { tenant: None, operation, patch, recovery: Default::default() };
+        self.service.set_policy(&Caller::open(), set).await.unwrap();
+    }
+
+    async fn needing_a_person(&self) -> Vec<semel_api::service::answer::Record> {
+        let list = ListRequest { needs_person: true, ..list_of_all(10, None) };
+        self.service.list(&Caller::open(), list).await.unwrap().records
+    }
+
+    async fn upgrade_status(&self) -> UpgradeStatus {
+        self.service.upgrade_status(Duration::from_secs(600)).await.unwrap()
+    }
+}
+
+fn retake() -> PolicyPatch {
+    PolicyPatch { on_lapse: Patch::Set(LapseRule::Retake), ..PolicyPatch::default() }
+}
+
+fn is_held(found: &Found) -> bool {
+    matches!(found, Found::Indeterminate { reason, .. } if reason.0 == "lease_lapsed")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lease_with_retake_is_held_for_a_person_once_it_lapses() {
+    let running = Running::start().await;
+    // The index has counted once, so only the claim's write can tell it of the lease.
+    running.set_policy(None, PolicyPatch { effect_ms_max: Patch::Set(0), ..PolicyPatch::default() }).await;
+    assert_eq!(running.needing_a_person().await, []);
+    running.own_with_retake(500).await;
+
+    assert!(is_held(&running.claim(30_000).await.unwrap().found), "a claim that has waited for the lapse");
+    let (mut asks, mut retries) = (request(0), request(0));
+    (asks.on_lapse, retries.recovery.on_failure) = (Some(LapseRule::Retake), Some(OnFailure::Retry));
+    for claim in [request(0), asks, retries] {
+        assert!(is_held(&running.send(claim).await));
+    }
+
+    let [record] = &running.needing_a_person().await[..] else { panic!("one record needs a person") };
+    let verdict = ResolveRequest {
+        record: name(),
+        version: record.version,
+        verdict: Verdict::NoEffect,
+        actor: None,
+        evidence: evidence().unwrap(),
+        request_id: None,
+        resolver: Default::default(),
+        receipt_fence: None,
+    };
+    running.service.resolve(&Caller::open(), verdict).await.unwrap();
+    assert_eq!(running.needing_a_person().await, []);
+    assert!(is_new(&running.claim(0).await));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_policy_with_retake_acts_as_hold() {
+    let running = Running::start().await;
+    running.set_policy(None, retake()).await;
+    let found = running.send(Box::new(ClaimRequest { lease_ms: Some(100), ..*request(0) })).await;
+    assert!(matches!(found, Found::New(_)));
+    assert!(is_held(&running.claim(30_000).await.unwrap().found));
+    let get = GetRequest { record: name(), with_outcome: false };
+    assert_eq!(running.service.get(&Caller::open(), get).await.unwrap().state, StateWord::Indeterminate);
+    let get = GetPolicyRequest { tenant: None, operation: None };
+    let shown = running.service.get_policy(&Caller::open(), get).await.unwrap();
+    assert_eq!((shown.policy.on_lapse, shown.overrides.on_lapse), (LapseRule::Hold, Some(LapseRule::Retake)));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_policy_with_retake_is_named_by_a_record_or_by_the_audit_log() {
+    let running = Running::start().await;
+    running.own().await;
+    for operation in [None, Some("charge"), Some("no: records")] {
+        running.set_policy(operation, retake()).await;
+    }
+    running.set_policy(Some("other"), PolicyPatch { on_lapse: Patch::Set(LapseRule::Hold), ..retake() }).await;
+    let found: Vec<_> = running.upgrade_status().await.retake_policies.into_iter().map(|(_, of)| of).collect();
+    let of = |name| PolicyOf::Operation(Operation::parse(name).unwrap());
+    assert!(
+        found.len() == 3 && [PolicyOf::Tenant, of("charge"), of("no: records")].iter().all(|it| found.contains(it))
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn requests_with_steps_are_counted_over_several_pages_until_the_time_is_up() {
+    let running = Running::start().await;
+    running.own().await;
+    let count = limits::PAGE_STEP_RECORDS as u32 + 1;
+    let with_steps = |number: u32| {
+        let mut claim = request(0);
+        (claim.record.key, claim.recovery.has_steps) = (Key::parse(&number.to_string()).unwrap(), true);
+        claim.lease_ms = Some(3_600_000);
+        running.send(claim)
+    };
+    futures_util::future::join_all((0..count).map(with_steps)).await;
+    let status = running.upgrade_status().await;
+    let [group] = &status.requests_with_steps[..] else { panic!("{status:?}") };
+    assert_eq!((group.operation.as_str(), group.state, group.count), ("charge", StateWord::InProgress, count));
+    assert!(!status.is_partial);
+    assert!(running.service.upgrade_status(Duration::ZERO).await.unwrap().is_partial);
+}
