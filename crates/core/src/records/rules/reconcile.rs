@@ -292,8 +292,8 @@ fn check_no_effect(
     if head.terms.steps.as_ref().is_some_and(|steps| !steps.started.is_empty() || options.is_automatic())
         && !planted!(StepsResolvedAway)
     {
-        let detail = "a step of this request may have taken effect, so the key can't be freed; run the request \
-                      again to finish it, or resolve its steps";
+        let detail = "a step of this request may have taken effect, so the key can't be freed; resolve its open \
+                      steps, and then let it finish or resolve it as completed";
         return Err(Refusal::new(Code::WrongState, detail));
     }
     // R61. Its caller may have acted on the wait's data.
