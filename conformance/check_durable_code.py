@@ -33,7 +33,7 @@ DURABLE = {
             "clients/go/durable*.go",
             "clients/go/step*.go",
             "clients/go/internal/*/durable.go",
-            "clients/go/internal/protocol/*.go",
+            "clients/go/internal/attempt/protocol/*.go",
             "clients/go/internal/receipt/*.go",
             "clients/go/semelsql/session.go",
         ],

@@ -5,8 +5,10 @@ import (
 	"log/slog"
 	"time"
 
+	"github.com/semel-db/semel/clients/go/internal/attempt"
 	"github.com/semel-db/semel/clients/go/internal/call"
 	"github.com/semel-db/semel/clients/go/internal/contract"
+	"github.com/semel-db/semel/clients/go/internal/transport"
 )
 
 const (
@@ -18,16 +20,16 @@ const (
 
 // A Client talks to a Semel cluster. It is safe for concurrent use; create one and share it.
 type Client struct {
-	transport              *transport
-	tenant                 string
-	timeout, recordTimeout time.Duration
-	logger                 *slog.Logger
-	recovery               *Recovery
-	renames                *rename
-	createdAt              time.Time
-	worker                 *worker
-	settings               *settings
-	reports                *reportQueue
+	store         *attempt.Store
+	telemetry     telemetry
+	tenant        string
+	recordTimeout time.Duration
+	logger        *slog.Logger
+	recovery      *Recovery
+	renames       *rename
+	createdAt     time.Time
+	worker        *worker
+	settings      *settings
 }
 
 // NewClient checks the configuration and returns a client, which connects when it is first used.
@@ -43,18 +45,21 @@ func New(config Config, options ...Option) (*Client, error) {
 	if err := checkDurations(config.Timeout, config.RecordTimeout); err != nil {
 		return nil, err
 	}
-	transport, err := newTransport(config, settings)
+	telemetry := telemetry{settings, config.Logger}
+	transport, err := config.newTransport(settings, telemetry)
 	if err != nil {
-		return nil, err
+		return nil, storeError(err)
 	}
+	reports := attempt.NewQueue(transport, attempt.QueueConfig{
+		MaxCount: settings.reportsMax, MaxBytes: settings.reportBytesMax, Logger: config.Logger, Observe: telemetry.of(EventReport),
+	})
 	client := &Client{
-		transport:     transport,
+		store:         &attempt.Store{Transport: transport, Reports: reports, Timeout: config.Timeout},
+		telemetry:     telemetry,
 		tenant:        config.Tenant,
-		timeout:       config.Timeout,
 		recordTimeout: config.RecordTimeout,
 		logger:        config.Logger,
 		settings:      settings,
-		reports:       newReportQueue(transport, settings),
 		worker:        newWorker(),
 	}
 	return client.WithRecovery(Recovery{Service: settings.getenv("SEMEL_SERVICE")})
@@ -77,12 +82,12 @@ func (c *Client) WithCreatedAt(createdAt time.Time) *Client {
 // those of callers after two thirds of that time.
 func (c *Client) Close() {
 	defer c.worker.shutDown(c.settings.drainTimeout)()
-	c.reports.drain()
-	c.transport.pool.CloseIdleConnections()
+	c.store.Reports.Drain(c.settings.drainTimeout)
+	c.store.Transport.Close()
 }
 
 func (c *Client) call(ctx context.Context, verb string, request, answer any) error {
-	return c.transport.call(ctx, c.timeout, verb, request, answer)
+	return storeError(c.store.Transport.Call(ctx, c.store.Timeout, verb, request, answer))
 }
 
 // claim claims a key, and long-polls for up to wait while another attempt holds it.
@@ -92,32 +97,32 @@ func (c *Client) claim(ctx context.Context, request *claimRequest, wait time.Dur
 	for poll := time.Duration(0); ; poll = max(0, min(time.Until(waitUntil), maxWaitPerCall)) {
 		var answer claimAnswer
 		askedAt := time.Now()
-		deadline := askedAt.Add(poll + c.timeout)
-		err := c.transport.outage.claim(ctx, deadline, func() *Error {
-			if err := c.reports.admit(ctx, request.Record, min(attemptTimeout, time.Until(deadline))); err != nil {
+		deadline := askedAt.Add(poll + c.store.Timeout)
+		err := c.store.Transport.Claim(ctx, deadline, func() *transport.Error {
+			if err := c.store.Reports.Admit(ctx, attempt.Name(request.Record), min(transport.AttemptTimeout, time.Until(deadline))); err != nil {
 				return err
 			}
 			left := max(0, poll-time.Since(askedAt))
-			timeout := min(left+attemptTimeout, time.Until(deadline))
+			timeout := min(left+transport.AttemptTimeout, time.Until(deadline))
 			request.WaitMS, request.TTLMS = inUnits(left, time.Millisecond), inUnits(timeout, time.Millisecond)
 			return c.postClaim(ctx, timeout, request, &answer)
 		})
 		if err != nil || Code(answer.Answer) != CodeInProgress || !time.Now().Before(waitUntil) {
-			return &answer, err
+			return &answer, storeError(err)
 		}
-		sleep(ctx, min(poll, waitPollInterval)-time.Since(askedAt))
+		transport.Sleep(ctx, min(poll, waitPollInterval)-time.Since(askedAt))
 	}
 }
 
 // postClaim makes one attempt. An unstaged claim whose grant nobody hears of becomes indeterminate, so it is not
 // canceled on its way, and its repeats are staged unless it is a step. The store stages a durable call by itself.
-func (c *Client) postClaim(ctx context.Context, timeout time.Duration, request *claimRequest, answer *claimAnswer) *Error {
+func (c *Client) postClaim(ctx context.Context, timeout time.Duration, request *claimRequest, answer *claimAnswer) *transport.Error {
 	if request.Staged || request.Steps {
-		return c.transport.post(ctx, timeout, "claim", request, answer)
+		return c.store.Transport.Post(ctx, timeout, "claim", request, answer)
 	}
 	ctx, cancel := call.KeepDeadline(ctx)
 	defer cancel()
-	err := c.transport.post(ctx, timeout, "claim", request, answer)
+	err := c.store.Transport.Post(ctx, timeout, "claim", request, answer)
 	request.Staged = request.StepOf == nil && (err != nil || answer.Answer != "new")
 	return err
 }

@@ -7,9 +7,9 @@ import (
 	"net/http"
 	"strings"
 	"time"
-)
 
-const defaultTimeout = 15 * time.Second
+	"github.com/semel-db/semel/clients/go/internal/transport"
+)
 
 // Config configures a [Client]. An empty field falls back to the environment variable that the semel command reads, so
 // the zero Config is ready to use.
@@ -55,8 +55,18 @@ func (c Config) withDefaults(getenv func(string) string) Config {
 		*field = strings.TrimSpace(cmp.Or(*field, getenv(name)))
 	}
 	c.Endpoint = cmp.Or(c.Endpoint, "127.0.0.1:7171")
-	c.Timeout = cmp.Or(c.Timeout, defaultTimeout)
+	c.Timeout = cmp.Or(c.Timeout, transport.DefaultTimeout)
 	c.RecordTimeout = cmp.Or(c.RecordTimeout, time.Minute)
 	c.Logger = cmp.Or(c.Logger, slog.Default())
 	return c
+}
+
+func (c Config) newTransport(settings *settings, telemetry telemetry) (*transport.Transport, error) {
+	return transport.New(transport.Config{
+		Endpoint: c.Endpoint, Token: c.Token, ClusterID: c.ClusterID, Timeout: c.Timeout, Logger: c.Logger,
+		CAFile: c.CAFile, CertFile: c.CertFile, KeyFile: c.KeyFile, TLSConfig: c.TLSConfig, InsecurePlaintext: c.InsecurePlaintext,
+		WrapTransport: c.WrapTransport, FollowRestores: settings.followRestores.or(false),
+		ShareRequests: settings.shareRequests.or(c.WrapTransport == nil), // A wrapper may add each caller's credentials.
+		Trace:         telemetry.trace, Observe: telemetry.of(EventCall),
+	})
 }

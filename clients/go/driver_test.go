@@ -122,9 +122,9 @@ func (d *driver) dispatch(c command) {
 	case "connect":
 		d.finish(c, event{"result": "connected"}, d.connect(c))
 	case "together":
-		defer d.client.Busy()()
+		defer d.client.Transport().Busy()()
 		for _, c := range c.Commands {
-			held := d.client.Held()
+			held := d.client.Transport().Held()
 			if d.dispatch(c); c.Op != "token" {
 				untilHeld(d.client, held, d.started[c.ID].done)
 			}
@@ -133,7 +133,7 @@ func (d *driver) dispatch(c command) {
 		if err := os.WriteFile(c.Path, []byte(c.Text), 0o600); err != nil {
 			log.Fatal(err)
 		}
-		d.client.ReloadToken()
+		d.client.Transport().ReloadToken()
 	case "cancel":
 		d.started[c.ID].cancel()
 	case "expire":
@@ -144,7 +144,7 @@ func (d *driver) dispatch(c command) {
 
 // untilHeld waits until a call has changed the number of held calls, or has ended.
 func untilHeld(client *semel.Client, before int, done <-chan struct{}) {
-	for client.Held() == before {
+	for client.Transport().Held() == before {
 		select {
 		case <-done:
 			return
@@ -171,7 +171,7 @@ func (d *driver) connect(c command) (err error) {
 	}
 	config := semel.Config{Timeout: ms(c.DeadlineMS), RecordTimeout: ms(cmp.Or(c.ReportMS, c.DeadlineMS))}
 	if d.client, err = semel.New(config, options...); err == nil && c.Hold {
-		d.client.HoldForever()
+		d.client.Transport().HoldForever()
 	}
 	return err
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/semel-db/semel/clients/go/internal/call"
 	"github.com/semel-db/semel/clients/go/internal/contract"
 	"github.com/semel-db/semel/clients/go/internal/jsonvalue"
+	"github.com/semel-db/semel/clients/go/internal/transport"
 )
 
 const (
@@ -165,21 +166,21 @@ func (f *function) await(ctx, stop context.Context, request claimRequest) (Outco
 	if ctx.Err() != nil {
 		return Outcome{}, canceled(ctx)
 	}
-	telemetry, ended := f.client.transport.telemetry, make(chan error, 1)
-	detached := withOperation(call.WithTrace(context.Background(), telemetry.trace(ctx)), request.Record.Operation)
-	claiming := newOwner(detached, f.client, request, &claimAnswer{})
-	f.client.reports.track(claiming)
+	telemetry, ended := f.client.telemetry, make(chan error, 1)
+	traceparent, tracestate := telemetry.trace(ctx)
+	detached := withOperation(call.WithTrace(context.Background(), call.Trace{Parent: traceparent, State: tracestate}), request.Record.Operation)
+	untrack := newOwner(detached, f.client, request, &claimAnswer{}).track()
 	var outcome Outcome
 	go func(startedAt time.Time) {
 		var isReplay bool
 		var err error
-		outcome, isReplay, err = f.claimAndRun(detached, stop, claiming, request)
+		outcome, isReplay, err = f.claimAndRun(detached, stop, untrack, request)
 		event := runResult(isReplay, err)
 		if err == nil && outcome.Headers[notStoredHeader] != "" {
 			event = string(CodeNotStored)
 		}
 		telemetry.emit(detached, EventRun, "run", event, startedAt)
-		f.client.reports.untrack(claiming)
+		untrack()
 		ended <- err
 	}(time.Now())
 	select {
@@ -191,20 +192,20 @@ func (f *function) await(ctx, stop context.Context, request claimRequest) (Outco
 }
 
 func (f *function) claimAndRun(
-	ctx, stop context.Context, claiming *owner, request claimRequest,
+	ctx, stop context.Context, untrack func(), request claimRequest,
 ) (outcome Outcome, isReplay bool, err error) {
 	var answer *claimAnswer
 	for try, wait := range []time.Duration{0, secondCallerWait, 0} {
 		// The last claim asks the store to keep the call, because this caller is about to be told that it is pending.
 		request.Keep = try == 2
-		sentAt := time.Now()
+		clock := f.client.store.Clock()
 		switch answer, err = f.claim(ctx, &request, wait); {
 		case err != nil && (try > 0 || details(err).MayHaveApplied):
 			return outcome, false, pending(request.Record, "the store has not answered, and may not have the call", err)
 		case err != nil:
 			return outcome, false, err
 		case answer.Answer == "new":
-			outcome, err = f.attempt(ctx, stop, claiming, request, answer, sentAt)
+			outcome, err = f.attempt(ctx, stop, untrack, request, answer, clock)
 			return outcome, false, err
 		}
 		if Code(answer.Answer) != CodeInProgress || request.Start || !answer.Waiting.Until.IsZero() {
@@ -222,7 +223,7 @@ func (f *function) claimAndRun(
 func (f *function) result(ctx context.Context, caller Caller, until time.Time) (Outcome, error) {
 	id, _, err := f.identify(caller)
 	for err == nil { // The node must answer within the time limit of one try.
-		askedAt, wait := time.Now(), min(time.Until(until), min(attemptTimeout, f.client.timeout)/2)
+		askedAt, wait := time.Now(), min(time.Until(until), min(transport.AttemptTimeout, f.client.store.Timeout)/2)
 		var answer claimAnswer
 		query := map[string]any{"record": id, "formerly": f.names[1:], "wait_ms": inUnits(wait, time.Millisecond)}
 		if err = f.client.call(ctx, "result", query, &answer); ErrorCode(err) == CodeNotFound {
@@ -232,7 +233,7 @@ func (f *function) result(ctx context.Context, caller Caller, until time.Time) (
 		} else if err == nil && (Code(answer.Answer) != CodeInProgress || answer.Held != "" || wait <= 0) {
 			return answer.outcomeOfCall(claimRequest{Record: id})
 		} else if err == nil {
-			sleep(ctx, min(wait, resultPause)-time.Since(askedAt))
+			transport.Sleep(ctx, min(wait, resultPause)-time.Since(askedAt))
 		}
 	}
 	return Outcome{}, err

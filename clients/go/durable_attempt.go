@@ -7,41 +7,35 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"sync"
 	"time"
 
+	"github.com/semel-db/semel/clients/go/internal/attempt"
+	"github.com/semel-db/semel/clients/go/internal/attempt/protocol"
 	"github.com/semel-db/semel/clients/go/internal/call"
-	"github.com/semel-db/semel/clients/go/internal/protocol"
 )
 
-// An attempt connects the protocol to the function, the store and a timer. Any goroutine may report an event, and nothing
-// waits for I/O under the lock.
-type attempt struct {
+// A durableAttempt is the [attempt.Owner] of a call and its steps.
+type durableAttempt struct {
 	client *Client
+	driver *attempt.Driver
 	// stop ends when the call should be left to another process.
 	stop     context.Context
 	call     *lane
 	function call.Function
 	labels   labelSet
 
-	mu       sync.Mutex
-	protocol *protocol.Attempt
-	lanes    map[string]*lane
-	timer    *time.Timer
-	timerAt  protocol.Millis
-	origin   time.Time
-	slept    time.Duration // for how long the monotonic clock has stood still, as in a suspended machine
+	// The driver's lock guards the rest.
+	lanes map[string]*lane
 
 	// ownFailure is the first error, if the protocol knows only that there is one.
 	ownFailure    error
 	ownFailedStep string
-	suspension    ownerAnswer
 	hasSucceeded  bool // the function has returned a value
 	hasRefusal    bool // a step has given it a refusal
 	hasBareCall   bool // it has made a call that has no link, and may have taken effect
 }
 
-// A lane is what the attempt keeps of one step, or of the call itself. The attempt's lock guards what changes.
+// A lane is what the attempt keeps of one step, or of the call itself. The driver's lock guards what changes.
 type lane struct {
 	id, name   string
 	kind       protocol.Kind
@@ -68,29 +62,31 @@ type lane struct {
 	mayStillRun               bool // its function has failed, and may have left goroutines at work
 }
 
-// attempt runs the function under a grant, and returns the recorded outcome. Close has waited for claiming until now.
+// attempt runs the function under a grant, and returns the recorded outcome. Close has waited for the claim until untrack.
 func (f *function) attempt(
-	ctx, stop context.Context, claiming *owner, request claimRequest, grant *claimAnswer, sentAt time.Time,
+	ctx, stop context.Context, untrack func(), request claimRequest, grant *claimAnswer, clock attempt.Clock,
 ) (Outcome, error) {
 	client, own := f.client, newOwner(ctx, f.client, request, grant)
-	client.reports.track(own)
-	client.reports.untrack(claiming)
-	defer client.reports.untrack(own)
+	defer own.track()()
+	untrack()
 
 	terms := protocol.Grant{
-		IsFirst: grant.TakesReads, HasResult: grant.Nested, Patience: client.timeout.Milliseconds(),
+		IsFirst: grant.TakesReads, HasResult: grant.Nested, Patience: client.store.Timeout.Milliseconds(),
 	}
 	for _, step := range grant.Order {
 		terms.Order = append(terms.Order, stepID(step))
 	}
-	l := &lane{id: protocol.Call, claim: request, grant: grant, owner: own, actions: make(chan protocol.Action, 1)}
-	a := &attempt{
-		client: client, stop: stop, call: l, protocol: protocol.New(terms), lanes: map[string]*lane{l.id: l},
-		origin: sentAt, timerAt: protocol.Never,
+	for _, step := range slices.Concat(grant.Order, grant.EarlierSteps) {
+		if step.Operation == linkOperation {
+			terms.Links = append(terms.Links, stepID(step))
+		}
 	}
+	l := &lane{id: protocol.Call, claim: request, grant: grant, owner: own, actions: make(chan protocol.Action, 1)}
+	a := &durableAttempt{client: client, stop: stop, call: l, lanes: map[string]*lane{l.id: l}}
+	a.driver = client.store.NewDriver(stop, a, terms, clock)
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	a.tell(func() { a.protocol.Start(0, int64(grant.LeaseMS)) })
+	a.driver.Start()
 	action := <-l.actions
 	if action.Do == protocol.Run {
 		a.runFunction(ctx, f)
@@ -102,7 +98,7 @@ func (f *function) attempt(
 	return Outcome{}, a.callerError(protocol.Ending(action.What))
 }
 
-func (a *attempt) runFunction(ctx context.Context, f *function) {
+func (a *durableAttempt) runFunction(ctx context.Context, f *function) {
 	var outcome Outcome
 	err := call.Contain(a.client.logger, func() (err error) {
 		if ctx, err = a.client.settings.callContext.around(ctx, cmp.Or(a.call.grant.Context, a.call.claim.Context)); err != nil {
@@ -117,20 +113,20 @@ func (a *attempt) runFunction(ctx context.Context, f *function) {
 	if ErrorCode(err) == CodeLater {
 		err = misconfigured("Later was returned outside a step; return it from the function of a Retry step")
 	}
-	a.tell(func() {
+	a.driver.Tell(func() {
 		if a.hasSucceeded = err == nil; IsDeclined(err) {
 			outcome, err = refusalOutcome(details(err).data), nil
 		}
-		if a.call.outcome, a.call.err = outcome, err; a.protocol.Failure != "" {
+		if a.call.outcome, a.call.err = outcome, err; a.driver.Protocol.Failure != "" {
 			_, err = a.failure()
 		}
 		switch {
 		case err == nil:
-			a.protocol.Returned(protocol.Result)
+			a.driver.Protocol.Returned(protocol.Result)
 		case isMistake(err):
-			a.protocol.Returned(protocol.Code)
+			a.driver.Protocol.Returned(protocol.Code)
 		default:
-			a.protocol.Returned(protocol.Error)
+			a.driver.Protocol.Returned(protocol.Error)
 		}
 	})
 }
@@ -144,68 +140,39 @@ func isMistake(err error) bool {
 	return e.Code == CodeMisconfigured || e.Code == CodeInvalidArgument || e.Code == CodeNotStored
 }
 
-// tell reports an event under the lock, and starts the actions that follow from it. It returns why a step is rejected.
-func (a *attempt) tell(event func()) (rejection string) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.stop.Err() != nil {
-		a.protocol.HandOver()
+// Act, Grant and Lapsed are for the driver.
+func (a *durableAttempt) Act(action protocol.Action) {
+	if l := a.lanes[action.Step]; action.Do == protocol.Send {
+		go a.prepare(l, action)()
+	} else {
+		l.actions <- action
 	}
-	now := a.now()
-	for _, action := range a.protocol.Handle(now, event) {
-		switch l := a.lanes[action.Step]; action.Do {
-		case protocol.Send:
-			go a.prepare(l, action)()
-		case protocol.Queue:
-			a.client.reports.add(a.report(l, action))
-		case protocol.Renew:
-			go a.keepLease(l, l.owner, l.grant, now)
-		case protocol.Reject:
-			rejection = action.What
-		default:
-			l.actions <- action
-		}
-	}
-	if at := a.protocol.WakeAt; at != a.timerAt {
-		if a.timerAt = at; a.timer != nil {
-			a.timer.Stop()
-		}
-		if at < protocol.Never {
-			a.timer = time.AfterFunc(time.Duration(at-now)*time.Millisecond, a.tick)
-		}
-	}
-	return rejection
 }
 
-func (a *attempt) tick() {
-	a.tell(func() {
-		a.timerAt = protocol.Never
-		a.protocol.Tick()
-	})
-}
+func (a *durableAttempt) Grant(step string) *attempt.Grant { return &a.lanes[step].owner.Grant }
 
-func (a *attempt) now() protocol.Millis {
-	now := time.Now()
-	a.slept = max(a.slept, now.Round(0).Sub(a.origin)-now.Sub(a.origin))
-	return (now.Sub(a.origin) + a.slept).Milliseconds()
+func (a *durableAttempt) Lapsed(step string, cause error) {
+	if l := a.lanes[step]; l.cancel != nil {
+		l.cancel(leaseLapsed(storeError(cause)))
+	}
 }
 
 // Label is for [Label].
-func (a *attempt) Label(name, value string) {
+func (a *durableAttempt) Label(name, value string) {
 	if !a.call.grant.Nested {
 		a.labels.add(a.call.owner, name, value)
 	}
 }
 
 // Refuse ends the attempt with a step's error, even if the function ignores it. It returns the attempt's first error.
-func (a *attempt) Refuse(step string, err error) error {
+func (a *durableAttempt) Refuse(step string, err error) error {
 	isLate := false
-	a.tell(func() {
-		if a.protocol.Failure != "" {
+	a.driver.Tell(func() {
+		if a.driver.Protocol.Failure != "" {
 			_, err = a.failure()
-		} else if isLate = a.protocol.IsClosed; !isLate {
+		} else if isLate = a.driver.Protocol.IsClosed; !isLate {
 			a.ownFailure, a.ownFailedStep = err, step
-			a.protocol.Failed()
+			a.driver.Protocol.Failed()
 		}
 	})
 	if isLate {
@@ -215,9 +182,9 @@ func (a *attempt) Refuse(step string, err error) error {
 }
 
 // logUnawaited reports a step whose error probably reaches nobody.
-func (a *attempt) logUnawaited(step, fate string) {
+func (a *durableAttempt) logUnawaited(step, fate string) {
 	a.client.logger.Error("semel: a step "+fate+" after its durable function has returned; wait for its goroutine there",
-		"operation", a.call.owner.grant.Record.Operation, "downstream_key", a.call.grant.DownstreamKey, "step", step)
+		"operation", a.call.owner.Record.Operation, "downstream_key", a.call.grant.DownstreamKey, "step", step)
 }
 
 var interruptions = map[protocol.Cause]string{
@@ -227,9 +194,9 @@ var interruptions = map[protocol.Cause]string{
 }
 
 // failure returns why the attempt has failed, and the name of the step that did. It needs the lock.
-func (a *attempt) failure() (step string, err error) {
-	l := cmp.Or(a.lanes[a.protocol.FailedStep], a.call)
-	switch reason := interruptions[a.protocol.Failure]; {
+func (a *durableAttempt) failure() (step string, err error) {
+	l := cmp.Or(a.lanes[a.driver.Protocol.FailedStep], a.call)
+	switch reason := interruptions[a.driver.Protocol.Failure]; {
 	case a.ownFailure != nil:
 		return a.ownFailedStep, a.ownFailure
 	case reason != "":
@@ -241,10 +208,10 @@ func (a *attempt) failure() (step string, err error) {
 }
 
 // reason is what the store keeps of the failure. It needs the lock.
-func (a *attempt) reason() string {
+func (a *durableAttempt) reason() string {
 	step, err := a.failure()
 	switch {
-	case a.protocol.Failure == protocol.CauseLater:
+	case a.driver.Protocol.Failure == protocol.CauseLater:
 		return fmt.Sprintf("the step `%s` waits for its outcome", step)
 	case step != "":
 		return a.explain(fmt.Sprintf("the step `%s`", step), err)
@@ -253,7 +220,7 @@ func (a *attempt) reason() string {
 }
 
 // explain describes the innermost cause of an error.
-func (a *attempt) explain(subject string, err error) string {
+func (a *durableAttempt) explain(subject string, err error) string {
 	for e, ok := err.(*Error); ok; e, ok = err.(*Error) {
 		if err = e.Err; err == nil {
 			return cmp.Or(e.Reason, subject+" failed: "+e.Message)
@@ -263,11 +230,11 @@ func (a *attempt) explain(subject string, err error) string {
 }
 
 // callerError gives the caller the error itself only if the store has freed the key.
-func (a *attempt) callerError(ending protocol.Ending) error {
-	a.mu.Lock()
+func (a *durableAttempt) callerError(ending protocol.Ending) error {
+	a.driver.Lock()
 	_, err := a.failure()
-	own, reason, answer, cause, step := a.call.owner, a.reason(), a.suspension, a.protocol.Failure, a.protocol.FailedStep
-	a.mu.Unlock()
+	own, reason, answer, cause, step := a.call.owner, a.reason(), cmp.Or(a.call.owner.ended.Load(), &ownerAnswer{}), a.driver.Protocol.Failure, a.driver.Protocol.FailedStep
+	a.driver.Unlock()
 	if own.cancelled.Load() || cause == protocol.CauseLease && own.lostToCancel(err) {
 		return own.cancelledError()
 	}
@@ -279,7 +246,7 @@ func (a *attempt) callerError(ending protocol.Ending) error {
 	}
 	switch code := ErrorCode(err); {
 	case ending != protocol.Freed:
-		return pending(own.grant.Record, reason, err).answered(ending == protocol.Pending, answer.Held, answer.Waiting)
+		return pending(own.id(), reason, err).answered(ending == protocol.Pending, answer.Held, answer.Waiting)
 	// Unwrapped, these would free an outer key, or say that this call has ended or has acted.
 	case IsNoEffect(err), slices.Contains([]Code{CodeDeclined, CodeNotStored, CodeExpired, CodeLater}, code):
 		return &Error{Code: CodeNoEffect, Message: "the function failed without effect", Err: err}

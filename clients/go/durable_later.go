@@ -9,10 +9,10 @@ import (
 	"reflect"
 	"time"
 
+	"github.com/semel-db/semel/clients/go/internal/attempt/protocol"
 	"github.com/semel-db/semel/clients/go/internal/call"
 	"github.com/semel-db/semel/clients/go/internal/contract"
 	"github.com/semel-db/semel/clients/go/internal/jsonvalue"
-	"github.com/semel-db/semel/clients/go/internal/protocol"
 )
 
 const (
@@ -104,7 +104,7 @@ func Check[T any](find func(ctx context.Context, key string) (Finding[T], error)
 	c := &check{settlesAfter: settlesAfter, resultType: reflect.TypeFor[*T]()}
 	if find != nil {
 		c.ask = func(ctx context.Context, own *owner) (none Outcome, _ protocol.Finding, _ error) {
-			switch found, err := find(ctx, own.downstreamKey); {
+			switch found, err := find(ctx, own.DownstreamKey); {
 			case IsDeclined(err):
 				return refusalOutcome(details(err).data), protocol.FoundRefusal, nil
 			case ErrorCode(err) == CodeLater:
@@ -143,7 +143,7 @@ func (c *check) fits(s step) error {
 }
 
 // checked tells the protocol what a check has found. It needs the lock.
-func (a *attempt) checked(l *lane, terms checkTerms, finding protocol.Finding, err error) {
+func (a *durableAttempt) checked(l *lane, terms checkTerms, finding protocol.Finding, err error) {
 	ms, unreadable := cmp.Or(terms.SettlesInMS, "0").Int64()
 	left := time.Duration(ms) * time.Millisecond
 	switch {
@@ -158,7 +158,7 @@ func (a *attempt) checked(l *lane, terms checkTerms, finding protocol.Finding, e
 	if later := details(err); finding != protocol.Undecided && later.Code == CodeLater {
 		l.later, l.err = &later, err
 	} else if err != nil {
-		l.err = &Error{Code: CodeIndeterminate, Message: "the step's check has settled nothing", Err: err, record: l.owner.grant.Record}
+		l.err = &Error{Code: CodeIndeterminate, Message: "the step's check has settled nothing", Err: err, record: l.owner.id()}
 	}
-	a.protocol.Checked(l.id, finding, left == 0, terms.MaySend)
+	a.driver.Protocol.Checked(l.id, finding, left == 0, terms.MaySend)
 }

@@ -4,31 +4,17 @@ package semel
 
 import (
 	"context"
-	"errors"
-	"slices"
 
+	"github.com/semel-db/semel/clients/go/internal/attempt/protocol"
 	"github.com/semel-db/semel/clients/go/internal/call"
-	"github.com/semel-db/semel/clients/go/internal/protocol"
 )
 
-const (
-	linkOperation = "semel.call"
-	// maxLinks is where further inner calls run as if nobody had called them from a durable function.
-	maxLinks = 256
-)
+const linkOperation = "semel.call"
 
-// errNoLink means that the outer function has ended before the link could begin.
-var errNoLink = errors.New("the call has no link")
-
-// newLink returns nil if the call gets no link. The function and the request are those of the inner call.
-func (a *attempt) newLink(from place, f *function, request claimRequest) *lane {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	grant, inner := a.call.grant, request.Record
-	// An optional step counts as an effect already, and may fail.
-	if a.protocol.IsClosed || from.step != nil && (from.step.cancel == nil || from.step.isOptional) {
-		return nil
-	}
+// beginLink returns nil if the call gets no link. The function and the request are those of the inner call. It is an event
+// for the driver.
+func (a *durableAttempt) beginLink(from place, f *function, request claimRequest) *lane {
+	state, inner := a.driver.Protocol, request.Record
 	ids := []string{"", inner.Tenant, inner.Principal, inner.Key, ""}
 	if from.step != nil {
 		ids[4] = from.step.id
@@ -36,22 +22,10 @@ func (a *attempt) newLink(from place, f *function, request claimRequest) *lane {
 	if request.Start {
 		ids = append(ids, "start")
 	}
-	known := map[string]bool{}
-	for _, step := range slices.Concat(grant.Order, grant.EarlierSteps) {
-		if step.Operation == linkOperation {
-			known[stepID(step)] = true
-		}
-	}
 	var l *lane
 	for _, ids[0] = range f.names { // A link of an earlier attempt may have one of the inner function's former names.
-		if named := a.newLane(from, linkOperation, ids, protocol.Link); l == nil || known[named.id] && !known[l.id] {
+		if named := a.newLane(from, linkOperation, ids, protocol.Link); l == nil || state.HasLink(named.id) && !state.HasLink(l.id) {
 			l = named
-		}
-	}
-	isNew := !known[l.id]
-	for id, other := range a.lanes {
-		if other.kind == protocol.Link {
-			known[id] = true
 		}
 	}
 	// Only the context tells a call beside a running step from one inside it, whose link no replay would reach. So it counts
@@ -62,17 +36,18 @@ func (a *attempt) newLink(from place, f *function, request claimRequest) *lane {
 	} else {
 		isUnplaced = from.step == nil && len(running) > 0
 	}
-	if a.lanes[l.id] != nil || isNew && (len(known) >= maxLinks || grant.Nested || isUnplaced) {
+	if !state.TakesLink(l.id, ids[4]) || isUnplaced && !state.HasLink(l.id) {
 		return nil
 	}
 	l.claim.OnFailure, l.claim.StepOf.Link, a.lanes[l.id] = OnFailureRetry, &link{}, l
-	own, its := a.client.transport.cluster.expectation(), f.client.transport.cluster.expectation()
-	if !request.Start && inner.Tenant == a.client.tenant && (its == "" || its == own) {
+	own, its := a.client.store.Transport.Cluster(), f.client.store.Transport.Cluster()
+	if !request.Start && (inner.Tenant == a.client.tenant || inner.Tenant == a.call.owner.Record.Tenant) && (its == "" || its == own) {
 		l.claim.StepOf.Link.Call = inner
 	}
 	if step := l.from.step; step != nil {
-		l.claim.StepOf.Link.Inside, step.hasLinks = step.owner.grant.Record, true
+		l.claim.StepOf.Link.Inside, step.hasLinks = step.owner.id(), true
 	}
+	state.Begin(l.id, protocol.Link, false, l.from.inProtocol())
 	return l
 }
 
@@ -81,14 +56,13 @@ func (f *function) invoke(ctx context.Context, request claimRequest) (Outcome, e
 	from, stop := placeOf(ctx), f.client.worker.callersStop()
 	outer, isInTransaction := from.attempt, call.InTransaction(ctx)
 	if outer != nil && outer.checkContext(ctx) == nil && (!isInTransaction || from.step != nil && from.step.kind == protocol.Transaction) {
-		if l := outer.newLink(from, f, request); l != nil {
+		var l *lane
+		if outer.driver.Tell(func() { l = outer.beginLink(from, f, request) }); l != nil {
 			if l.from.step == nil { // A call inside a step is part of that step, which a worker finishes before it hands over.
 				stop = outer.stop
 			}
 			l.work = func(ctx context.Context, _ *lane) (Outcome, error) { return f.await(ctx, stop, request) }
-			if outcome, err := outer.run(ctx, l); err != errNoLink {
-				return outcome, err
-			}
+			return outer.run(ctx, l)
 		}
 	}
 	if isInTransaction {
@@ -98,8 +72,8 @@ func (f *function) invoke(ctx context.Context, request claimRequest) (Outcome, e
 		ctx, release := outer.withoutRefusal(ctx)
 		defer release()
 		outcome, err := f.await(ctx, stop, request)
-		outer.mu.Lock()
-		defer outer.mu.Unlock()
+		outer.driver.Lock()
+		defer outer.driver.Unlock()
 		outer.hasBareCall = outer.hasBareCall || err == nil || ErrorCode(err) == CodePending
 		outer.hasRefusal = outer.hasRefusal || outcome.isRefusal()
 		return outcome, err
@@ -108,10 +82,10 @@ func (f *function) invoke(ctx context.Context, request claimRequest) (Outcome, e
 }
 
 // withoutRefusal treats the context of a call without a link as that of a step, while the function runs.
-func (a *attempt) withoutRefusal(ctx context.Context) (context.Context, context.CancelFunc) {
-	a.mu.Lock()
-	isClosed := a.protocol.IsClosed
-	a.mu.Unlock()
+func (a *durableAttempt) withoutRefusal(ctx context.Context) (context.Context, context.CancelFunc) {
+	a.driver.Lock()
+	isClosed := a.driver.Protocol.IsClosed
+	a.driver.Unlock()
 	if isClosed || a.checkContext(ctx) != nil {
 		return ctx, func() {}
 	}

@@ -54,7 +54,7 @@ func Map[Item, R any](ctx context.Context, items []Item, limit int, each func(co
 	return results, nil
 }
 
-// A branch is a function, a [Map] in it, or one of the goroutines of that. The attempt's lock guards it.
+// A branch is a function, a [Map] in it, or one of the goroutines of that. The driver's lock guards it.
 type branch struct {
 	parent  *branch
 	refused *Outcome // the first refusal that an item of this Map has returned
@@ -77,7 +77,7 @@ func (b *branch) refusal() *Outcome {
 }
 
 // itemEnded gives an item's refusal to the reads that wait beside it.
-func (a *attempt) itemEnded(all *branch, err error) {
+func (a *durableAttempt) itemEnded(all *branch, err error) {
 	if err == call.ErrPanicked {
 		_ = a.Refuse("", err)
 	}
@@ -85,10 +85,10 @@ func (a *attempt) itemEnded(all *branch, err error) {
 		return
 	}
 	refusal := refusalOutcome(details(err).data)
-	a.tell(func() {
+	a.driver.Tell(func() {
 		all.refused = cmp.Or(all.refused, &refusal)
 		for _, l := range a.lanes {
-			if refusal := l.from.branch.refusal(); refusal != nil && l.later != nil && a.protocol.Abandoned(l.id) {
+			if refusal := l.from.branch.refusal(); refusal != nil && l.later != nil && a.driver.Protocol.Abandoned(l.id) {
 				l.outcome, l.later, l.err = *refusal, nil, nil
 			}
 		}

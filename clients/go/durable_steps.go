@@ -11,10 +11,10 @@ import (
 	"strings"
 	"time"
 
+	"github.com/semel-db/semel/clients/go/internal/attempt/protocol"
 	"github.com/semel-db/semel/clients/go/internal/call"
 	"github.com/semel-db/semel/clients/go/internal/contract"
 	"github.com/semel-db/semel/clients/go/internal/jsonvalue"
-	"github.com/semel-db/semel/clients/go/internal/protocol"
 )
 
 const (
@@ -30,9 +30,13 @@ var stepKinds = map[OnFailure]protocol.Kind{
 
 // A place is where in a durable function a context belongs. It is zero outside one.
 type place struct {
-	attempt *attempt
+	attempt *durableAttempt
 	step    *lane // the one whose function has the context, or nil
 	branch  *branch
+}
+
+func (p place) inProtocol() protocol.Place {
+	return protocol.Place{IsBeside: p.branch.parent != nil, IsEnclosed: p.step != nil}
 }
 
 type placeKey struct{}
@@ -48,13 +52,13 @@ func placeOf(ctx context.Context) place {
 func stepID(id RecordID) string { return id.Operation + " " + id.Key }
 
 // Client, NoteTable and Commit are for package receipt.
-func (a *attempt) Client() *Client { return a.client }
+func (a *durableAttempt) Client() *Client { return a.client }
 
-func (a *attempt) NoteTable(pool any, cleanUp receiptCleaner) {
+func (a *durableAttempt) NoteTable(pool any, cleanUp receiptCleaner) {
 	a.client.worker.noteTable(pool, cleanUp)
 }
 
-func (a *attempt) Commit(
+func (a *durableAttempt) Commit(
 	ctx context.Context, name string, options []StepOption,
 	commit func(context.Context, *call.Grant) (Outcome, error), settle func(context.Context, RecordID) error, result any,
 ) error {
@@ -65,11 +69,11 @@ func (a *attempt) Commit(
 	l.settle, l.work = settle, func(ctx context.Context, l *lane) (Outcome, error) {
 		grant := call.Grant{
 			Operation: name, DownstreamKey: l.grant.DownstreamKey, Fence: l.grant.Fence, Recovering: l.grant.Recovering,
-			Fingerprints: l.claim.Fingerprints, Check: func() error { return a.checkLease(l) }, MayRepeat: func() error { return a.mayRepeat(l) },
+			Fingerprints: l.claim.Fingerprints, Check: func() error { return confirmLease(a.driver, l.id) }, MayRepeat: func() error { return a.mayRepeat(l) },
 		}
 		outcome, err := commit(ctx, &grant)
-		a.mu.Lock()
-		defer a.mu.Unlock()
+		a.driver.Lock()
+		defer a.driver.Unlock()
 		if l.isFenced, l.hasFoundReceipt = grant.Fenced, grant.ReceiptFence != grant.Fence; l.grant.WantsReceiptFence {
 			l.owner.receiptFence = &grant.ReceiptFence
 		}
@@ -78,26 +82,17 @@ func (a *attempt) Commit(
 	return a.runInto(ctx, l, result)
 }
 
-func (a *attempt) checkLease(l *lane) error {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if !a.protocol.IsLive(l.id, a.now()) {
-		return leaseLapsed(nil)
-	}
-	return nil
-}
-
 // mayRepeat leaves it to a new attempt, in which the store checks that an inner call has the same key.
-func (a *attempt) mayRepeat(l *lane) error {
-	a.mu.Lock()
-	defer a.mu.Unlock()
+func (a *durableAttempt) mayRepeat(l *lane) error {
+	a.driver.Lock()
+	defer a.driver.Unlock()
 	if l.hasLinks {
 		return call.Reason("it was rolled back after it had called a durable function")
 	}
 	return nil
 }
 
-func (a *attempt) runStep(ctx context.Context, s step) (hasValue bool, err error) {
+func (a *durableAttempt) runStep(ctx context.Context, s step) (hasValue bool, err error) {
 	l, err := a.newStep(ctx, s)
 	if err != nil {
 		return false, err
@@ -124,7 +119,7 @@ func (o *owner) storable(result stepResult, isStep bool) Outcome {
 	return outcome
 }
 
-func (a *attempt) newStep(ctx context.Context, s step) (*lane, error) {
+func (a *durableAttempt) newStep(ctx context.Context, s step) (*lane, error) {
 	settings, err := s.settings()
 	if err == nil && settings.check != nil {
 		err = settings.check.fits(s)
@@ -154,29 +149,32 @@ func (a *attempt) newStep(ctx context.Context, s step) (*lane, error) {
 
 // checkContext refuses a context that has ended, unless that may be the work of a refusal, as in an errgroup. Which steps
 // had started by then differs between attempts, so all of them run.
-func (a *attempt) checkContext(ctx context.Context) error {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if err := ctx.Err(); err == nil || a.protocol.IsClosed || err == context.Canceled && (a.hasRefusal || IsDeclined(context.Cause(ctx))) {
+func (a *durableAttempt) checkContext(ctx context.Context) error {
+	a.driver.Lock()
+	defer a.driver.Unlock()
+	if err := ctx.Err(); err == nil || a.driver.Protocol.IsClosed || err == context.Canceled && (a.hasRefusal || IsDeclined(context.Cause(ctx))) {
 		return nil
 	}
 	return canceled(ctx)
 }
 
-func (a *attempt) newLane(from place, name string, ids []string, kind protocol.Kind) *lane {
-	request := a.call.owner.grant
+func (a *durableAttempt) newLane(from place, name string, ids []string, kind protocol.Kind) *lane {
+	request := a.call.owner.request()
 	id := RecordID{Tenant: request.Record.Tenant, Operation: name, Key: a.call.grant.DownstreamKey + call.StepSuffix(ids)}
 	l := &lane{id: stepID(id), name: name, kind: kind, from: from, grant: &claimAnswer{}, actions: make(chan protocol.Action, 1)}
 	l.claim = claimRequest{
 		Record: id, Fingerprints: a.call.claim.Fingerprints, AttemptID: newUUID(), Service: a.client.recovery.Service,
 		StepOf: &stepOf{Record: request.Record, Fence: request.Fence},
 	}
-	l.owner = newOwner(withOperation(a.call.owner.ctx, name), a.client, l.claim, l.grant)
+	l.owner = newOwner(withOperation(a.call.owner.Ctx, name), a.client, l.claim, l.grant)
 	return l
 }
 
 // runInto runs or replays a step, and decodes what every attempt gets, the first one too.
-func (a *attempt) runInto(ctx context.Context, l *lane, result any) error {
+func (a *durableAttempt) runInto(ctx context.Context, l *lane, result any) error {
+	if err := a.begin(l); err != nil {
+		return err
+	}
 	outcome, err := a.run(ctx, l)
 	if err != nil || l.isOptional {
 		return err
@@ -200,26 +198,23 @@ func (a *attempt) runInto(ctx context.Context, l *lane, result any) error {
 	return err
 }
 
-// run carries out a lane's actions on the goroutine that waits for it.
-func (a *attempt) run(ctx context.Context, l *lane) (Outcome, error) {
-	if err := a.begin(l); err != nil {
-		return Outcome{}, err
-	}
+// run carries out the actions of a lane that has begun, on the goroutine that waits for it.
+func (a *durableAttempt) run(ctx context.Context, l *lane) (Outcome, error) {
 	startedAt, action := time.Now(), <-l.actions
 	for ; action.Do == protocol.Run; action = <-l.actions {
 		a.perform(ctx, l)
 	}
-	a.mu.Lock()
+	a.driver.Lock()
 	given, outcome, err, event, own := protocol.Ending(action.What), l.outcome, l.err, l.event, l.owner
 	if given == protocol.Error && err == nil {
 		_, err = a.failure()
 	}
 	a.hasRefusal = a.hasRefusal || given == protocol.Refusal
 	isUnawaited := given == protocol.Refusal && a.hasSucceeded
-	a.mu.Unlock()
+	a.driver.Unlock()
 
 	if l.kind != protocol.Link {
-		a.client.transport.telemetry.emit(own.ctx, EventRun, "run", cmp.Or(event, runResult(false, err)), startedAt)
+		a.client.telemetry.emit(own.Ctx, EventRun, "run", cmp.Or(event, runResult(false, err)), startedAt)
 	}
 	switch {
 	case given == protocol.Error:
@@ -232,15 +227,15 @@ func (a *attempt) run(ctx context.Context, l *lane) (Outcome, error) {
 	return outcome, nil
 }
 
-func (a *attempt) begin(l *lane) error {
+func (a *durableAttempt) begin(l *lane) error {
 	isFirstFailure, err := false, error(nil)
-	rejection := a.tell(func() {
-		if a.lanes[l.id] == nil && !a.protocol.IsClosed {
+	rejection := a.driver.Tell(func() {
+		if a.lanes[l.id] == nil && !a.driver.Protocol.IsClosed {
 			a.lanes[l.id] = l
 		}
-		isFirstFailure = a.protocol.Failure == ""
-		a.protocol.Begin(l.id, l.kind, l.isOptional, protocol.Place{IsBeside: l.from.branch.parent != nil, IsEnclosed: l.from.step != nil})
-		if a.protocol.Failure != protocol.CauseMisuse || !isFirstFailure {
+		isFirstFailure = a.driver.Protocol.Failure == ""
+		a.driver.Protocol.Begin(l.id, l.kind, l.isOptional, l.from.inProtocol())
+		if a.driver.Protocol.Failure != protocol.CauseMisuse || !isFirstFailure {
 			return
 		}
 		if err = misconfigured("the request has two steps %q; in a loop, give each item its own semel.StepID", l.name); l.from.step != nil {
@@ -251,9 +246,6 @@ func (a *attempt) begin(l *lane) error {
 	if rejection == "" || err != nil {
 		return err
 	}
-	if l.kind == protocol.Link {
-		return errNoLink
-	}
 	return a.Refuse(l.name, misconfigured("the step %q comes after its function has ended; wait for it there", l.name))
 }
 
@@ -261,22 +253,22 @@ func (a *attempt) begin(l *lane) error {
 //
 // The function keeps its context's deadline, and is not canceled with it. Otherwise the failure of a sibling in an errgroup
 // would leave it in doubt.
-func (a *attempt) perform(ctx context.Context, l *lane) {
+func (a *durableAttempt) perform(ctx context.Context, l *lane) {
 	ctx, release := call.KeepDeadline(ctx)
 	defer release()
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	ctx = context.WithValue(context.WithValue(ctx, call.InStepKey{}, l), placeKey{}, place{a, l, l.from.branch})
 
-	a.mu.Lock()
+	a.driver.Lock()
 	terms := l.grant.Check
 	l.grant.Check, l.cancel, l.err, l.later = nil, cancel, nil, nil
 	if l.kind != protocol.Link {
 		l.from.branch.running = append(l.from.branch.running, l)
 	}
-	a.mu.Unlock()
+	a.driver.Unlock()
 	outcome, finding, err := Outcome{}, protocol.Undecided, error(call.ErrPanicked)
-	defer a.tell(func() {
+	defer a.driver.Tell(func() {
 		l.cancel, l.outcome = nil, outcome
 		l.from.branch.running = slices.DeleteFunc(l.from.branch.running, func(other *lane) bool { return other == l })
 		if terms != nil {
@@ -300,7 +292,7 @@ func (a *attempt) perform(ctx context.Context, l *lane) {
 }
 
 // ended tells the protocol how a step's function has ended. It needs the lock.
-func (a *attempt) ended(l *lane, err error) {
+func (a *durableAttempt) ended(l *lane, err error) {
 	if IsDeclined(err) {
 		l.outcome, err = refusalOutcome(details(err).data), nil
 	}
@@ -324,16 +316,13 @@ func (a *attempt) ended(l *lane, err error) {
 		ending, event, l.err = protocol.NoEffect, "no_effect", failedWithoutEffect(err)
 	default:
 		ending, event = protocol.Error, "failed"
-		l.err = &Error{
-			Code: CodeIndeterminate, Message: "the handler failed and may have taken effect", Err: err,
-			MayRunAgain: l.claim.OnFailure.MayRunAgain(), record: l.owner.grant.Record,
-		}
+		l.err = l.owner.indeterminate(err)
 	}
-	if l.event = event; l.isOptional && err == call.ErrPanicked && a.protocol.Failure == "" {
+	if l.event = event; l.isOptional && err == call.ErrPanicked && a.driver.Protocol.Failure == "" {
 		a.ownFailure, a.ownFailedStep = err, l.name
-		a.protocol.Failed()
+		a.driver.Protocol.Failed()
 	}
-	a.protocol.Ended(l.id, ending, len(l.outcome.Body) <= maxCarriedBytes && !l.hasFoundReceipt)
+	a.driver.Protocol.Ended(l.id, ending, len(l.outcome.Body) <= maxCarriedBytes && !l.hasFoundReceipt)
 }
 
 // waitFor returns the wait that a step's error asks for, if any. It replaces the error if the step cannot wait.

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/semel-db/semel/clients/go/internal/contract"
+	"github.com/semel-db/semel/clients/go/internal/transport"
 )
 
 type durableVector struct {
@@ -22,13 +23,13 @@ type durableVector struct {
 		Currency string `json:"currency"`
 	}
 	Error struct {
-		problem
+		transport.Problem
 		Kind, Held, Answer, Reason string
 		Data                       any
 	}
 }
 
-var invalidCalls = map[Code]contract.ProblemText{
+var invalidCalls = map[string]contract.ProblemText{
 	"key_missing": contract.ProblemCallKeyMissing, "key_invalid": contract.ProblemCallKeyInvalid,
 	"principal_missing": contract.ProblemPrincipalMissing, "arguments_too_large": contract.ProblemCallTooLarge,
 }
@@ -38,7 +39,7 @@ func (v durableVector) failure() any {
 	_, answered := (&claimAnswer{Answer: cmp.Or(e.Answer, "indeterminate"), Reason: e.Reason, Held: e.Held, RetryAfterMS: e.RetryAfterMS}).
 		result(claimRequest{})
 	err := map[string]error{
-		"declined": Declined(e.Data), "pending": pending(RecordID{}, "secret", answered), "answer": answered, "store": e.toError(),
+		"declined": Declined(e.Data), "pending": pending(RecordID{}, "secret", answered), "answer": answered, "store": storeError(e.Err()),
 		"invalid": &Error{problem: invalidCalls[e.Code].New()}, "no_effect": &Error{Code: CodeNoEffect},
 	}[e.Kind]
 	status, headers, body := HTTPAnswer(err)
@@ -101,9 +102,6 @@ func TestDurableVectors(t *testing.T) {
 		t.Fatal("no vectors: ", err)
 	}
 	for _, v := range vectors {
-		if v.Function == "instruction" { // Package contract runs these.
-			continue
-		}
 		var got any
 		run := map[string]func() any{"failure": v.failure, "call": v.call, "arguments": v.arguments, "refusal": v.refusal}[v.Function]
 		if text, _ := json.Marshal(run()); json.Unmarshal(text, &got) != nil || !reflect.DeepEqual(got, v.Expect) {

@@ -13,6 +13,7 @@ import (
 	"github.com/semel-db/semel/clients/go/internal/call"
 	"github.com/semel-db/semel/clients/go/internal/contract"
 	"github.com/semel-db/semel/clients/go/internal/slots"
+	"github.com/semel-db/semel/clients/go/internal/transport"
 )
 
 const (
@@ -118,7 +119,7 @@ func (c *Client) StartWorker() {
 		ctx := c.worker.ctx
 		go c.work(ctx)
 		go func() {
-			for sleep(ctx, firstCleanUpDelay); ctx.Err() == nil; sleep(ctx, cleanUpInterval) {
+			for transport.Sleep(ctx, firstCleanUpDelay); ctx.Err() == nil; transport.Sleep(ctx, cleanUpInterval) {
 				c.cleanUpReceipts(ctx)
 			}
 		}()
@@ -245,13 +246,12 @@ func (f *function) resume(stop context.Context, due recordAnswer, p *pass) (isGr
 	client, request, sentAt := f.client, f.claimRequest(due.ID, due.Fingerprints), time.Now()
 	request.Resumes = true
 	ctx := withOperation(context.Background(), due.ID.Operation)
-	claiming := newOwner(ctx, client, request, &claimAnswer{})
-	client.reports.track(claiming)
+	untrack, clock := newOwner(ctx, client, request, &claimAnswer{}).track(), client.store.Clock()
 	limited, cancel := call.KeepDeadline(withOperation(stop, due.ID.Operation)) // A grant that nobody hears of would lapse.
 	defer cancel()
 	grant, err := f.claim(limited, &request, 0)
 	if err != nil || grant.Answer != "new" {
-		if client.reports.untrack(claiming); err == nil || isTemporary(err) || stop.Err() != nil {
+		if untrack(); err == nil || isTemporary(err) || stop.Err() != nil {
 			return false, err
 		}
 		client.logger.Warn("semel: could not take a call that is due", "operation", due.ID.Operation, "error", err)
@@ -261,10 +261,9 @@ func (f *function) resume(stop context.Context, due recordAnswer, p *pass) (isGr
 	p.attempts.Add(1)
 	go func() {
 		defer p.attempts.Done()
-		defer client.reports.untrack(claiming)
 		ctx := call.WithTrace(ctx, call.Trace{Parent: grant.Traceparent})
-		_, err := f.attempt(ctx, stop, claiming, request, grant, sentAt)
-		if client.transport.telemetry.emit(ctx, EventRun, "run", runResult(false, err), sentAt); err == nil {
+		_, err := f.attempt(ctx, stop, untrack, request, grant, clock)
+		if client.telemetry.emit(ctx, EventRun, "run", runResult(false, err), sentAt); err == nil {
 			p.finished.Add(1)
 		}
 		client.worker.release(due.ID)

@@ -8,16 +8,10 @@ import (
 	"errors"
 	"maps"
 	"slices"
-	"time"
 
+	"github.com/semel-db/semel/clients/go/internal/attempt"
+	"github.com/semel-db/semel/clients/go/internal/attempt/protocol"
 	"github.com/semel-db/semel/clients/go/internal/call"
-	"github.com/semel-db/semel/clients/go/internal/protocol"
-)
-
-const (
-	minRenewalTimeout = time.Second
-	// maxSettleTries bounds how often a transaction that is held is claimed again after a look at its receipt.
-	maxSettleTries = 6
 )
 
 // stored is [claimAnswer.result], except that a completed record without a value is no error.
@@ -29,51 +23,40 @@ func (a *claimAnswer) stored(request claimRequest) (Outcome, error) {
 	return result.Value, err
 }
 
-func answerTo(err error) protocol.Answer {
-	switch {
-	case err == nil:
-		return protocol.OK
-	case isTemporary(err):
-		return protocol.Lost
-	}
-	return protocol.Refused
-}
-
 // prepare builds a write under the lock, and returns the function that sends it and reports its answer.
-func (a *attempt) prepare(l *lane, write protocol.Action) (send func()) {
-	own, grant, timeout := l.owner, l.grant, a.client.timeout
+func (a *durableAttempt) prepare(l *lane, write protocol.Action) (send func()) {
+	own, timeout := l.owner, a.client.store.Timeout
 	switch write.What {
 	case "claim":
 		request, stepOf := l.claim, *l.claim.StepOf
 		request.StepOf, stepOf.Labels = &stepOf, a.labels.unsent()
 		request.After, request.Reads = a.carried(write)
-		return func() { a.claim(own.ctx, l, request) }
+		return func() { a.claim(own.Ctx, l, request) }
 	case "renew":
 		return func() {
-			lease, err := a.renew(own, grant)
-			a.tell(func() {
+			lease, err := a.driver.Renew(&own.Grant)
+			err = storeError(err)
+			a.driver.Tell(func() {
 				l.err = cmp.Or(err, l.err)
-				a.protocol.Answered(l.id, answerTo(err), lease)
+				a.driver.Protocol.Answered(l.id, answerTo(err), lease)
 			})
 		}
 	}
-	r, answer := a.report(l, write), ownerAnswer{}
-	if write.What == "complete" && l != a.call && !a.protocol.IsGiven(l.id) {
+	r := a.Report(write)
+	if write.What == "complete" && l != a.call && !a.driver.Protocol.IsGiven(l.id) {
 		timeout = a.client.recordTimeout
 	}
 	return func() {
-		err := r.send(func(verb string, request, _ any) error {
-			return a.client.transport.call(own.ctx, timeout, verb, request, &answer)
-		})
+		err := storeError(a.client.store.Reports.Send(r, timeout))
 		result := answerTo(err)
 		isBlamed := result == protocol.Refused && write.After == "" // Otherwise each part is sent again alone.
-		if isBlamed {
-			a.client.reports.followUp(r, err)
+		if isBlamed && !(l == a.call && own.lostToCancel(err)) {
+			a.client.store.Reports.LogRefusal(r, err)
 		}
-		a.tell(func() {
+		a.driver.Tell(func() {
 			switch {
 			case write.What != "complete" && l == a.call:
-				if a.suspension = answer; answer.State == "absent" {
+				if err == nil && own.ended.Load().State == "absent" {
 					result = protocol.KeyFreed
 				}
 			case write.What != "complete":
@@ -84,15 +67,15 @@ func (a *attempt) prepare(l *lane, write protocol.Action) (send func()) {
 			case isBlamed || result == protocol.Lost:
 				l.err = err
 			}
-			a.protocol.Answered(l.id, result, 0)
+			a.driver.Protocol.Answered(l.id, result, 0)
 		})
 	}
 }
 
-func (a *attempt) carried(write protocol.Action) (after *ownerRequest, reads []*stepRead) {
+func (a *durableAttempt) carried(write protocol.Action) (after *ownerRequest, reads []*stepRead) {
 	if l := a.lanes[write.After]; l != nil {
 		outcome := l.outcome
-		request := l.owner.withOutcome(l.owner.grant, &outcome)
+		request := l.owner.withOutcome(l.owner.request(), &outcome)
 		after = &request
 	}
 	for _, id := range write.Reads {
@@ -103,9 +86,10 @@ func (a *attempt) carried(write protocol.Action) (after *ownerRequest, reads []*
 	return after, reads
 }
 
-// report builds a complete, a release or a suspend. It needs the lock.
-func (a *attempt) report(l *lane, write protocol.Action) *report {
-	request := l.owner.grant
+// Report builds a complete, a release or a suspend. It needs the lock.
+func (a *durableAttempt) Report(write protocol.Action) *attempt.Report {
+	l := a.lanes[write.Step]
+	request := l.owner.request()
 	request.Checked = write.Ending == "checked"
 	if write.What == "complete" {
 		if request.After, request.Reads = a.carried(write); l == a.call {
@@ -114,40 +98,34 @@ func (a *attempt) report(l *lane, write protocol.Action) *report {
 		return l.owner.completion(l.outcome, request)
 	}
 	why := "the step was never started"
-	if l.err != nil {
+	if l == a.call {
+		why = a.reason()
+	} else if request.Checked {
+		why, l.claim.AttemptID = "the step's check has found no effect", newUUID() // It is claimed anew.
+	} else if l.err != nil {
 		why = a.explain("the handler", l.err)
 	}
-	switch {
-	case l == a.call:
-		request.Reason, request.InFlight, request.Ended = statement(a.reason()), true, true
+	request = l.owner.failureRequest(write.What, why, !l.mayStillRun)
+	request.Checked, request.Fenced = write.Ending == "checked", l.isFenced && write.What == "release"
+	if hint := (noEffect{}); l == a.call {
 		request.Ending, request.Labels = write.Ending, a.labels.unsent()
 		if write.Ending == "" && a.hasBareCall {
 			request.Ending = "keep"
 		} else if write.Ending == "wait" {
 			request.WaitData = a.waitData()
 		}
-	case request.Checked:
-		request.Evidence, l.claim.AttemptID = "the step's check has found no effect", newUUID() // It is claimed anew.
-	case write.What == "release":
-		request.Evidence, request.Fenced = statement(why), l.isFenced
-	default:
-		request.Reason, request.InFlight, request.Ended = statement(why), true, !l.mayStillRun
-	}
-	if hint := (noEffect{}); l == a.call {
 	} else if l.later != nil {
 		delay := delayMillis(l.later.RetryAfter)
 		request.LaterMS = &delay
 	} else if errors.As(l.err, &hint) {
 		request.RetryAfterMS = delayMillis(hint.retryAfter)
 	}
-	return &report{owner: l.owner, verb: write.What, bytes: len(why) + len(request.WaitData), send: func(call caller) error {
-		return call(write.What, request, nil)
-	}}
+	return l.owner.report(write.What, request)
 }
 
 // waitData returns the data of a step that waits. Every attempt chooses the same one among the same steps.
-func (a *attempt) waitData() (data string) {
-	for _, id := range append([]string{a.protocol.FailedStep}, slices.Sorted(maps.Keys(a.lanes))...) {
+func (a *durableAttempt) waitData() (data string) {
+	for _, id := range append([]string{a.driver.Protocol.FailedStep}, slices.Sorted(maps.Keys(a.lanes))...) {
 		if l := a.lanes[id]; l.later != nil {
 			data = cmp.Or(data, l.later.data)
 		}
@@ -155,12 +133,12 @@ func (a *attempt) waitData() (data string) {
 	return data
 }
 
-func (a *attempt) claim(ctx context.Context, l *lane, request claimRequest) {
+func (a *durableAttempt) claim(ctx context.Context, l *lane, request claimRequest) {
 	var outcome Outcome
 	var answer *claimAnswer
 	var err error
-	for try := 0; ; try++ {
-		if answer, err = a.client.claim(ctx, &request, 0); err != nil || l.settle == nil || try == maxSettleTries {
+	for try := 0; ; try++ { // A transaction that is held is claimed again after a look at its receipt.
+		if answer, err = a.client.claim(ctx, &request, 0); err != nil || l.settle == nil || !protocol.MayTryAgain(try) {
 			break
 		}
 		if Code(answer.Answer) != CodeIndeterminate || slices.Contains(call.PathHolds, answer.Held) {
@@ -195,7 +173,7 @@ func (a *attempt) claim(ctx context.Context, l *lane, request claimRequest) {
 		}
 		isAtFault = true
 	}
-	a.tell(func() {
+	a.driver.Tell(func() {
 		switch {
 		case result == protocol.OK:
 			if l.grant, l.owner = answer, newOwner(ctx, a.client, request, answer); l.later == nil {
@@ -206,33 +184,6 @@ func (a *attempt) claim(ctx context.Context, l *lane, request claimRequest) {
 		case isAtFault:
 			l.err = err
 		}
-		a.protocol.Answered(l.id, result, int64(duration))
-	})
-}
-
-// renew leaves time to try another node, if one does not answer.
-func (a *attempt) renew(own *owner, grant *claimAnswer) (lease protocol.Millis, err error) {
-	var answer ownerAnswer
-	timeout := min(max(millis(grant.LeaseMS)/4, minRenewalTimeout), a.client.timeout)
-	err = a.client.transport.call(own.ctx, timeout, "renew", own.grant, &answer)
-	return int64(answer.LeaseMS), err
-}
-
-// keepLease renews a lease in time. A step that has lost its own is told through its context.
-func (a *attempt) keepLease(l *lane, own *owner, grant *claimAnswer, sentAt protocol.Millis) {
-	lease, err := a.renew(own, grant)
-	result := protocol.OK
-	if slices.Contains([]Code{"stale_fence", "wrong_state", CodeLeaseLapsed, CodeNotFound}, ErrorCode(err)) {
-		result = protocol.Refused
-	} else if err != nil {
-		result = protocol.Lost
-	}
-	a.tell(func() {
-		if l.owner != own { // The step has been claimed anew.
-			return
-		}
-		if a.protocol.Renewed(l.id, result, sentAt, lease); l.cancel != nil && !a.protocol.IsLive(l.id, a.now()) {
-			l.cancel(leaseLapsed(err))
-		}
+		a.driver.Protocol.Answered(l.id, result, int64(duration))
 	})
 }

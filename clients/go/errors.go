@@ -1,12 +1,14 @@
 package semel
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"time"
 
 	"github.com/semel-db/semel/clients/go/internal/call"
 	"github.com/semel-db/semel/clients/go/internal/contract"
+	"github.com/semel-db/semel/clients/go/internal/transport"
 )
 
 // A Code classifies an [Error]. Besides the constants here it can be any error code of the HTTP API, such as
@@ -87,10 +89,7 @@ type Error struct {
 	Err error
 
 	retryable    bool
-	redirected   bool
-	skipsBackoff bool
-	isOlderNode  bool // another node may serve this SDK, but waiting does not help
-	sign         sign
+	isTemporary  bool // the store may still take a report that failed like this
 	record, step RecordID
 	held         string
 	isAccepted   bool
@@ -98,14 +97,6 @@ type Error struct {
 	data         string            // of a refusal or of Later, as JSON
 	problem      *contract.Problem // if a call of a durable function is refused before its claim
 }
-
-// A sign is what a failed attempt shows about the store. The zero value is nothing, as after a redirect or a cancellation.
-type sign int
-
-const (
-	storeUp sign = iota + 1
-	storeDown
-)
 
 // Record names the record that answered the claim, or that this attempt left open. After [Client.WithRename] it can have
 // a former operation. It is zero for other errors.
@@ -156,11 +147,23 @@ func misconfigured(format string, args ...any) error {
 	return &Error{Code: CodeMisconfigured, Message: fmt.Sprintf(format, args...)}
 }
 
-func unavailable(cause error) *Error {
+// storeError turns an error of the transport into an [Error], and returns any other as it is.
+func storeError(err error) error {
+	e, ok := err.(*transport.Error)
+	if !ok {
+		return err
+	}
 	return &Error{
-		Code: CodeUnavailable, Message: "the store is unavailable", Err: cause, MayHaveApplied: true, retryable: true,
+		Code: Code(e.Code), Message: e.Message, RetryAfter: e.RetryAfter, MayHaveApplied: e.MayHaveApplied, Err: e.Err,
+		retryable: e.Retryable, isTemporary: transport.IsTemporary(e),
 	}
 }
+
+func isTemporary(err error) bool { return details(err).isTemporary }
+
+func unavailable(cause error) error { return storeError(transport.Unavailable(cause)) }
+
+func canceled(ctx context.Context) error { return storeError(transport.Canceled(ctx)) }
 
 // NoEffect marks a handler's error as proof that nothing happened and nothing still can, which frees the key for a
 // retry. A refused connection is such proof; a timeout is not. NoEffect(nil) is nil.

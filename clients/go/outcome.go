@@ -71,7 +71,7 @@ func NotStored() Outcome {
 func storeOutcome(outcome Outcome, store func(*Outcome) error) (dropped bool, err error) {
 	if len(outcome.Body) <= maxOutcomeBytes {
 		err := store(&outcome)
-		if code := ErrorCode(err); code != "outcome_too_large" && code != "request_too_large" && code != CodeInvalidArgument {
+		if code := ErrorCode(storeError(err)); code != "outcome_too_large" && code != "request_too_large" && code != CodeInvalidArgument {
 			return false, err
 		}
 	}

@@ -56,3 +56,6 @@ func parseQuestion(body []byte, receivedAt time.Time) (Question, bool) {
 	wire.wantsReceiptFence = wire.WantsReceiptFence
 	return wire.Question, err == nil && wire.ID.Key != "" && wire.DownstreamKey != "" && wire.Version != 0
 }
+
+// untilByEitherClock also reads the wall clock, because the monotonic one may stop while the machine is suspended.
+func untilByEitherClock(t time.Time) time.Duration { return min(time.Until(t), time.Until(t.Round(0))) }

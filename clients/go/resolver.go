@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/semel-db/semel/clients/go/internal/call"
+	"github.com/semel-db/semel/clients/go/internal/transport"
 )
 
 const (
@@ -89,7 +90,7 @@ type ResolverConfig struct {
 
 // NewResolverHandler serves a resolver to "semel reconcile --url" and to the proxy's resolver_url.
 func NewResolverHandler(resolver Resolver, config ResolverConfig) (http.Handler, error) {
-	secret := trimSecret(config.Secret)
+	secret := transport.TrimSecret(config.Secret)
 	key := []byte(secret)
 	if encoded, ok := strings.CutPrefix(secret, "whsec_"); ok {
 		var err error

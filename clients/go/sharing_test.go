@@ -69,10 +69,10 @@ func (s *scripted) get() error {
 
 // together starts calls while the client is busy, and returns their errors.
 func (s *scripted) together(calls ...func() error) []error {
-	s.HoldForever()
-	finish, errs, done := s.Busy(), make([]error, len(calls)), make([]chan struct{}, len(calls))
+	s.Transport().HoldForever()
+	finish, errs, done := s.Transport().Busy(), make([]error, len(calls)), make([]chan struct{}, len(calls))
 	for i, call := range calls {
-		held := s.Held()
+		held := s.Transport().Held()
 		done[i] = make(chan struct{})
 		go func() { defer close(done[i]); errs[i] = call() }()
 		untilHeld(s.Client, held, done[i])
@@ -113,7 +113,7 @@ func TestClaimThatGoesAloneIsOneAttemptWithTheTimeThatIsLeft(t *testing.T) {
 
 func TestSharingDoesNotHoldALoneCallBehindWaitingClaims(t *testing.T) {
 	s := newScripted(t, semel.WithShareRequests(true))
-	s.HoldForever()
+	s.Transport().HoldForever()
 	s.before = func(verb string, r *http.Request) error {
 		if deadline, _ := r.Context().Deadline(); verb == "claim" && time.Until(deadline) > 5*time.Second {
 			<-t.Context().Done()
@@ -130,7 +130,7 @@ func TestSharingDoesNotHoldALoneCallBehindWaitingClaims(t *testing.T) {
 
 func TestSharingDoesNotWaitForSilentRequests(t *testing.T) {
 	s := newScripted(t, semel.WithShareRequests(true))
-	defer s.Busy()()
+	defer s.Transport().Busy()()
 	test.NoError(t, s.get())
 }
 

@@ -97,7 +97,7 @@ func holdsNothing(pointer any) bool { return reflect.TypeOf(pointer).Elem().Size
 func runStep[T any](
 	ctx context.Context, name string, options []StepOption, method Recovery, effect func(context.Context, string) (T, error),
 ) (none T, err error) {
-	steps, ok := call.Value(ctx, call.StepsKey{}).(*attempt)
+	steps, ok := call.Value(ctx, call.StepsKey{}).(*durableAttempt)
 	if !ok {
 		return none, call.Refuse(ctx, name, misconfigured(call.NoSteps, name))
 	}

@@ -60,8 +60,15 @@ func (t telemetry) emit(ctx context.Context, kind EventKind, name, result string
 	}
 }
 
+// of returns emit for one kind of event.
+func (t telemetry) of(kind EventKind) func(ctx context.Context, name, result string, since time.Time) {
+	return func(ctx context.Context, name, result string, since time.Time) {
+		t.emit(ctx, kind, name, result, since)
+	}
+}
+
 // trace leaves out malformed values, with which net/http could refuse the call, or which could break a shared request.
-func (t telemetry) trace(ctx context.Context) call.Trace {
+func (t telemetry) trace(ctx context.Context) (traceparent, tracestate string) {
 	var trace call.Trace
 	if read := t.settings.traceContext; read != nil {
 		t.guard(func() { trace.Parent, trace.State = read(ctx) })
@@ -70,12 +77,12 @@ func (t telemetry) trace(ctx context.Context) call.Trace {
 		trace = call.TraceFrom(ctx)
 	}
 	if !validTraceparent.MatchString(trace.Parent) {
-		return call.Trace{}
+		return "", ""
 	}
 	if !validTracestate.MatchString(trace.State) {
 		trace.State = ""
 	}
-	return trace
+	return trace.Parent, trace.State
 }
 
 func (t telemetry) guard(hook func()) {

@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"maps"
 	"math"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -17,6 +16,7 @@ import (
 	"github.com/semel-db/semel/clients/go/fingerprint"
 	"github.com/semel-db/semel/clients/go/internal/call"
 	"github.com/semel-db/semel/clients/go/internal/contract"
+	"github.com/semel-db/semel/clients/go/internal/transport"
 )
 
 const (
@@ -59,6 +59,10 @@ type claimRequest struct {
 
 	known []fingerprint.Fingerprint // all of the request's, of which the store may compare only some
 }
+
+// IsLongPoll and SetTTL are for [transport.Claim].
+func (r *claimRequest) IsLongPoll() bool         { return r.WaitMS > 0 }
+func (r *claimRequest) SetTTL(ttl time.Duration) { r.TTLMS = inUnits(ttl, time.Millisecond) }
 
 // addFormerRequest lists what release 0.3.0 stored for this request if its type did not have the zero fields yet. It
 // reports whether there is such a fingerprint.
@@ -129,7 +133,6 @@ type claimAnswer struct {
 	Nested        bool        `json:"nested"`
 	Held          string      `json:"held"`
 	Proof         string      `json:"proof"`
-	Steps         bool        `json:"steps"`
 	EarlierSteps  []RecordID  `json:"earlier_steps"`
 	Step          RecordID    `json:"step"`
 	TakesReads    bool        `json:"takes_reads"`
@@ -143,6 +146,8 @@ type claimAnswer struct {
 	Check        *checkTerms `json:"check"`
 
 	WantsReceiptFence bool `json:"wants_receipt_fence"`
+
+	isKeyless bool // no store has answered; see doKeyless
 }
 
 // proof returns nil for a nested grant, which has none.
@@ -197,7 +202,7 @@ func (a *claimAnswer) result(request claimRequest) (Result[Outcome], error) {
 			err.Message = contract.ProblemCancelled.Detail
 		}
 	default:
-		err = unavailable(fmt.Errorf("unexpected answer %q to a claim", a.Answer))
+		return Result[Outcome]{}, unavailable(fmt.Errorf("unexpected answer %q to a claim", a.Answer))
 	}
 	return Result[Outcome]{}, err
 }
@@ -233,8 +238,7 @@ type grantProof struct {
 }
 
 type ownerAnswer struct {
-	State   State   `json:"state"`
-	LeaseMS uint32  `json:"lease_ms"`
+	transport.OwnerAnswer
 	Held    string  `json:"held"`
 	Waiting waiting `json:"waiting"`
 }
@@ -281,54 +285,6 @@ type policyAnswer struct {
 	Policy struct {
 		EvidenceS uint32 `json:"evidence_s"`
 	} `json:"policy"`
-}
-
-type batchAnswer struct {
-	Items []struct {
-		Claim   claimAnswer `json:"claim"`
-		Refused *problem    `json:"refused"`
-	} `json:"items"`
-}
-
-type problem struct {
-	Code         Code   `json:"code"`
-	Detail       string `json:"detail"`
-	Retryable    bool   `json:"retryable"`
-	Effect       string `json:"effect"`
-	RetryAfterMS uint32 `json:"retry_after_ms"`
-	Leader       *struct {
-		Endpoint string `json:"endpoint"`
-	} `json:"leader"`
-}
-
-// The server calls these invalid arguments too, but they are no fault of the request at hand.
-var (
-	refusedSetting = regexp.MustCompile(`\b(on_failure|resend_for_s|steps)\b`)
-	refusedLevel   = regexp.MustCompile(`^(items\[\d+\]\.claim\.)?needs_level\b`)
-)
-
-func (p *problem) toError() *Error {
-	if p.Code == CodeInvalidArgument && refusedLevel.MatchString(p.Detail) {
-		const message = "this node is older than the SDK; upgrade the nodes before the SDKs"
-		return &Error{Code: CodeUnavailable, Message: message, retryable: true, isOlderNode: true}
-	}
-	err := &Error{
-		Code:           p.Code,
-		Message:        fmt.Sprintf("%s (%s)", p.Detail, p.Code),
-		RetryAfter:     millis(p.RetryAfterMS),
-		MayHaveApplied: p.Effect != "none",
-		// By the time the owner can no longer act, a verdict's evidence is old and must be gathered again.
-		retryable: p.Retryable && p.Code != codeOwnerMayAct,
-	}
-	switch p.Code {
-	case CodeUnavailable, "result_unknown":
-		err.Code, err.Message = CodeUnavailable, "the store is unavailable: "+p.Detail
-	case CodeInvalidArgument:
-		if refusedSetting.MatchString(p.Detail) {
-			err.Code, err.Message = CodeMisconfigured, p.Detail
-		}
-	}
-	return err
 }
 
 func millis(ms uint32) time.Duration { return time.Duration(ms) * time.Millisecond }

@@ -3,6 +3,9 @@ package semel
 import (
 	"context"
 	"time"
+
+	"github.com/semel-db/semel/clients/go/internal/attempt"
+	"github.com/semel-db/semel/clients/go/internal/transport"
 )
 
 const (
@@ -16,7 +19,7 @@ const (
 // conformance/clients/README.md.
 func (c *Client) withdraw(ctx context.Context, request claimRequest, wasStaged bool) {
 	failedAt := time.Now()
-	send := func(call caller) error {
+	send := func(call attempt.Caller) error {
 		isRecent := time.Since(failedAt) < inFlightWindow
 		if wasStaged && !isRecent {
 			return nil // Its lease frees the key.
@@ -25,17 +28,14 @@ func (c *Client) withdraw(ctx context.Context, request claimRequest, wasStaged b
 		if grant == nil {
 			return err
 		}
-		if o := newOwner(ctx, c, request, grant); !o.releaseErasesCheckpoint {
-			return o.releaseReport(neverStarted).send(call)
-		}
-		return nil
+		return newOwner(ctx, c, request, grant).failure("release", neverStarted, true).Send(call)
 	}
 	unanswered := newOwner(ctx, c, request, &claimAnswer{})
-	c.reports.add(&report{owner: unanswered, verb: "release", bytes: len(request.KeptRequest), send: send})
+	c.store.Reports.Add(&attempt.Report{Grant: &unanswered.Grant, Verb: "release", Bytes: len(request.KeptRequest), Send: send})
 }
 
 // findGrant returns nil if the claim has none. It reads first, because a repeat could take over from another attempt.
-func findGrant(call caller, request claimRequest, isRecent bool) (*claimAnswer, error) {
+func findGrant(call attempt.Caller, request claimRequest, isRecent bool) (*claimAnswer, error) {
 	var record recordAnswer
 	err := call("get", getRequest{Record: request.Record}, &record)
 	if err == nil {
@@ -44,16 +44,13 @@ func findGrant(call caller, request claimRequest, isRecent bool) (*claimAnswer, 
 		if !isOpen || record.AttemptID != request.AttemptID || record.Attempt == 0 {
 			return nil, nil
 		}
-		return &claimAnswer{
-			Record: record.ID, Fence: record.Fence, Attempt: record.Attempt,
-			OnFailure: record.OnFailure, Checkpoint: record.Checkpoint,
-		}, nil
+		return &claimAnswer{Record: record.ID, Fence: record.Fence}, nil
 	}
-	if code := ErrorCode(err); code != "not_found" && code != "forbidden" {
+	if code := transport.CodeOf(err); code != "not_found" && code != "forbidden" {
 		return nil, err
 	}
 	if !isRecent {
-		return nil, errNoRecordYet
+		return nil, attempt.ErrNoRecordYet
 	}
 	if request.StepOf != nil { // A step cannot be staged.
 		return nil, nil

@@ -53,6 +53,8 @@ type Options struct {
 	Durable bool
 	// Replayed is set by the handler if it found a receipt and did not run.
 	Replayed *bool
+	// Confirm is set to the [Grant.Check] of a claim that has a lease, before the handler is called.
+	Confirm *func() error
 	// EventOperation replaces the operation in events, which must not show a path.
 	EventOperation string
 	// HTTP is set by the middleware.

@@ -43,7 +43,7 @@ type Grant struct {
 	Fence                    uint64
 	Fingerprints             []fingerprint.Fingerprint
 	Recovering               bool
-	// Check returns an error if it is too late to start an effect, and MayRepeat if a step's function must not be called again.
+	// Check returns an error if the lease is spent and cannot be renewed, and MayRepeat if a step's function must not be called again.
 	Check, MayRepeat func() error
 
 	// Fenced is set by a step that found no receipt, and has committed a fence row.

@@ -267,14 +267,17 @@ func TestAmbiguousCommitSettlesInTheSameCall(t *testing.T) {
 func TestLaterErrorDoesNotHideAnAmbiguousCommit(t *testing.T) {
 	s := newShop(t)
 	s.commitFault.Store("answer")
-	failAfterCommit := test.Intercept("claim", func(r *http.Request, next http.RoundTripper) (*http.Response, error) {
+	config, cutOff := s.config.Copy(), s.through(semel.Config{})
+	config.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {
 		if s.commitFault.Load() == "" {
-			return &http.Response{StatusCode: http.StatusNotFound, Body: http.NoBody}, nil
+			return nil, net.ErrClosed
 		}
-		return next.RoundTrip(r)
-	})
-	_, err := s.through(semel.Config{WrapTransport: failAfterCommit}).order()
-	test.HasCode(t, err, semel.CodeIndeterminate)
+		return s.config.DialFunc(ctx, network, address)
+	}
+	cutOff.DB = stdlib.OpenDB(*config)
+	defer cutOff.DB.Close()
+	test.HasCode(t, errOf(cutOff.order()), semel.CodeIndeterminate)
+	s.expectOneOrder(true)
 }
 
 func TestPausedOwnerIsFencedOff(t *testing.T) { onEachDatabase(t, pausedOwnerIsFencedOff) }
@@ -403,9 +406,13 @@ func TestPausedOwnerDoesNotOutliveACleanedUpReceipt(t *testing.T) {
 	t.Parallel()
 	s := newShop(t)
 	s.params.Wait = time.Minute
-	// The renewal hangs, so nothing cancels the owner's context.
+	// The timer's renewal hangs, so nothing cancels the owner's context. The store refuses the transaction's own.
+	var renewals atomic.Int64
 	paused := s.through(semel.Config{WrapTransport: test.Intercept("renew",
-		func(*http.Request, http.RoundTripper) (*http.Response, error) {
+		func(r *http.Request, next http.RoundTripper) (*http.Response, error) {
+			if renewals.Add(1) > 1 {
+				return next.RoundTrip(r)
+			}
 			<-t.Context().Done()
 			return nil, context.Canceled
 		})})

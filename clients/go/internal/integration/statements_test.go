@@ -73,7 +73,7 @@ var addedStatements = map[string]string{
 }
 
 func countStatements(t *testing.T, layerName string, d *emptyDatabase, l layer) {
-	for i, mode := range []string{"step", "receipt", "step", "durable"} {
+	for i, mode := range []string{"durable", "receipt", "durable"} {
 		if mode == "receipt" && l.run == nil {
 			continue
 		}

@@ -95,3 +95,13 @@ func TestPgxStepsSideBySide(t *testing.T) {
 	test.NoError(t, errOf(call()))
 	test.Equal(t, s.count("orders"), 4)
 }
+
+func TestCommitWithoutAnAnswerIsTriedFiveTimes(t *testing.T) {
+	s, tries := newShop(t), 0
+	order := placeOrder([]func(semelsql.Tx) error{func(semelsql.Tx) error { tries++; s.commitFault.Store("request"); return nil }})
+	test.HasCode(t, errOf(semelsql.Run(t.Context(), s.Receipts, s.params, order)), semel.CodeIndeterminate)
+	test.Equal(t, tries, 5)
+	call := s.durable(func(ctx context.Context) (int, error) { return semelsql.Transaction(ctx, s.Receipts, "order", order) })
+	test.HasCode(t, errOf(call()), semel.CodePending)
+	test.Equal(t, []int{tries, s.count("orders")}, []int{10, 0})
+}

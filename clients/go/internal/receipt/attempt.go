@@ -11,14 +11,15 @@ import (
 
 	semel "github.com/semel-db/semel/clients/go"
 	"github.com/semel-db/semel/clients/go/fingerprint"
+	"github.com/semel-db/semel/clients/go/internal/attempt/protocol"
 	"github.com/semel-db/semel/clients/go/internal/call"
 	"github.com/semel-db/semel/clients/go/internal/jsonvalue"
 )
 
 const (
-	// maxTries bounds both the repeats of a transaction and the claims of one call.
-	maxTries  = 5
-	basePause = 10 * time.Millisecond
+	// A pause before another try doubles up to maxPauseDoublings times.
+	maxPauseDoublings = 6
+	basePause         = 10 * time.Millisecond
 	// minSettleWait is how long to wait for someone else to settle the key, unless Params.Wait is longer.
 	minSettleWait = 2 * time.Second
 )
@@ -42,6 +43,8 @@ type attempt[T any] struct {
 	digest   []byte                      // the one that this attempt writes
 	prepare  func(context.Context) error // sets both, unless they are set
 
+	confirm func() error // the Check of a claim without steps
+
 	value         T
 	refusal       json.RawMessage // the data of a step's semel.Declined, or nil
 	declined      bool            // the handler's writes are rolled back, and only its outcome is left to commit
@@ -53,17 +56,26 @@ type attempt[T any] struct {
 	receiptFence uint64 // of the attempt that wrote the receipt
 }
 
-// commit repeats a transaction that the database has rolled back for a passing reason.
+// commit is the one routine of [Run] and [Step]. It repeats a transaction that the database has rolled back for a passing
+// reason. It also repeats one whose COMMIT has no answer, because the receipt then shows what became of that.
 func (a *attempt[T]) commit(ctx context.Context, claim *call.Grant) (semel.Outcome, error) {
+	var doubt error
 	a.receiptUnread = claim.Recovering
-	for try := 1; ; try++ {
+	for tries := 1; ; tries++ {
 		outcome, err := a.transact(ctx, claim)
+		isInDoubt := err != nil && !semel.IsNoEffect(err)
 		switch {
-		case !semel.IsNoEffect(err):
+		case err == nil, errors.Is(err, errTransactionLost):
 			return outcome, err
-		case IsTransient(err) && try < maxTries:
-			pause(ctx, try)
-		case a.isStep && claim.Recovering && !a.receiptUnread:
+		case isInDoubt:
+			doubt, a.receiptUnread, a.declined, a.refusal = err, true, false, nil
+		}
+		switch {
+		case protocol.MayTryAgain(tries) && (isInDoubt || IsTransient(err)):
+			pause(ctx, tries)
+		case doubt != nil && a.receiptUnread:
+			return outcome, doubt
+		case a.isStep && (claim.Recovering || doubt != nil) && !a.receiptUnread:
 			return a.fenceOff(ctx, claim, err)
 		default:
 			return outcome, err
@@ -72,7 +84,7 @@ func (a *attempt[T]) commit(ctx context.Context, claim *call.Grant) (semel.Outco
 }
 
 // fenceOff settles the earlier attempts of a step that has rolled back. Otherwise the step would stay open, and its
-// request could never record a refusal.
+// call could never record a refusal.
 func (a *attempt[T]) fenceOff(ctx context.Context, claim *call.Grant, failure error) (none semel.Outcome, err error) {
 	row, err := a.receipts.fenceOff(ctx, claim.DownstreamKey, claim.Fence+1)
 	if err == nil && row.outcome != nil && row.matches(a.accepted) {
@@ -140,7 +152,7 @@ func (a *attempt[T]) mutate(ctx context.Context, tx Tx, t table, claim *call.Gra
 		return *row.outcome, nil
 	case row.outcome != nil:
 		a.conflict = true
-		return none, errors.New("the key's receipt belongs to a different request")
+		return none, &semel.Error{Code: semel.CodeConflict, Message: call.Conflict}
 	case row.fence > claim.Fence:
 		return none, errors.New("the key was settled before this attempt reached the database")
 	}
@@ -169,6 +181,9 @@ func (a *attempt[T]) mutate(ctx context.Context, tx Tx, t table, claim *call.Gra
 
 func (a *attempt[T]) finish(ctx context.Context, t table, claim *call.Grant, txID int64) (semel.Outcome, error) {
 	outcome, err := a.encode(claim)
+	if err == nil {
+		err = claim.Check()
+	}
 	if err != nil {
 		return outcome, err
 	}

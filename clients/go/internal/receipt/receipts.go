@@ -110,7 +110,7 @@ func (r *Receipts) settle(ctx context.Context, id semel.RecordID, wait time.Dura
 			return nil
 		case "version_changed", "wrong_state":
 			if time.Now().Before(waitUntil) {
-				pause(ctx, min(waits, maxTries))
+				pause(ctx, waits)
 				continue
 			}
 		case "owner_may_act":
@@ -143,7 +143,7 @@ func (r *Receipts) trySettle(ctx context.Context, id semel.RecordID) error {
 
 func pause(ctx context.Context, try int) {
 	select {
-	case <-time.After(rand.N(basePause << try)):
+	case <-time.After(rand.N(basePause << min(try, maxPauseDoublings))):
 	case <-ctx.Done():
 	}
 }

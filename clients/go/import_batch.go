@@ -4,6 +4,10 @@ import (
 	"context"
 	"slices"
 	"time"
+
+	"github.com/semel-db/semel/clients/go/internal/attempt"
+	"github.com/semel-db/semel/clients/go/internal/attempt/protocol"
+	"github.com/semel-db/semel/clients/go/internal/transport"
 )
 
 const (
@@ -47,8 +51,7 @@ func (b *importBatch[T]) run(ctx context.Context, rows []*importRow[T]) {
 	}
 	rows = b.claim(ctx, b.admit(rows))
 	for _, row := range rows {
-		b.client.reports.track(row.claim.owner)
-		defer b.client.reports.untrack(row.claim.owner)
+		defer row.claim.attempt.owner.track()()
 	}
 	for left := b.separateRepeats(rows); len(left) > 0; left = left[1:] {
 		b.start(ctx, left)
@@ -61,22 +64,23 @@ func (b *importBatch[T]) run(ctx context.Context, rows []*importRow[T]) {
 }
 
 // send ignores cancellation: an abandoned batch call would leave all its rows held.
-func (b *importBatch[T]) send(
-	ctx context.Context, verb string, rows []*importRow[T], request func(*importRow[T]) any,
-) []batchResult {
-	calls := make([]batchCall, len(rows))
-	for i, row := range rows {
-		calls[i] = batchCall{verb, request(row)}
+func (b *importBatch[T]) send(ctx context.Context, timeout time.Duration, calls []transport.BatchCall) []transport.BatchResult[claimAnswer] {
+	return transport.Batch[claimAnswer](context.WithoutCancel(ctx), b.client.store.Transport, timeout, calls)
+}
+
+func callsFor[T any](verb string, rows []*importRow[T], request func(*importRow[T]) any) (calls []transport.BatchCall) {
+	for _, row := range rows {
+		calls = append(calls, transport.BatchCall{Verb: verb, Request: request(row)})
 	}
-	return b.client.transport.batch(context.WithoutCancel(ctx), b.client.timeout, calls)
+	return calls
 }
 
 func (b *importBatch[T]) admit(rows []*importRow[T]) []*importRow[T] {
 	for _, row := range rows {
-		err := retry(row.ctx, time.Now().Add(b.client.timeout), func() *Error {
-			return b.client.reports.admit(row.ctx, row.request.Record, min(attemptTimeout, b.client.timeout))
+		err := transport.Retry(row.ctx, time.Now().Add(b.client.store.Timeout), func() *transport.Error {
+			return b.client.store.Reports.Admit(row.ctx, attempt.Name(row.request.Record), min(transport.AttemptTimeout, b.client.store.Timeout))
 		})
-		if err != nil {
+		if err = storeError(err); err != nil {
 			b.finish(row, false, err)
 			b.stop(err)
 			return nil
@@ -86,20 +90,19 @@ func (b *importBatch[T]) admit(rows []*importRow[T]) []*importRow[T] {
 }
 
 func (b *importBatch[T]) claim(ctx context.Context, rows []*importRow[T]) (claimed []*importRow[T]) {
-	sentAt := time.Now()
-	for i, item := range b.send(ctx, "claim", rows, func(row *importRow[T]) any { return row.request }) {
+	clock, calls := b.client.store.Clock(), callsFor("claim", rows, func(row *importRow[T]) any { return row.request })
+	for i, item := range b.send(ctx, b.client.store.Timeout, calls) {
 		switch row := rows[i]; {
-		case item.err != nil:
-			b.finish(row, false, item.err)
-		case item.claim.Answer == "new":
-			row.claim = newClaim(row.ctx, b.client, row.request, item.claim)
-			row.claim.extend(sentAt, row.claim.lease)
+		case item.Err != nil:
+			b.finish(row, false, storeError(item.Err))
+		case item.Claim.Answer == "new":
+			row.claim = newClaim(row.ctx, b.client, row.request, item.Claim, clock)
 			claimed = append(claimed, row)
-		case Code(item.claim.Answer) == CodeInProgress, Code(item.claim.Answer) == CodeConflict && row.request.addFormerRequest():
-			row.waitUntil = time.Now().Add(max(row.params.Wait, millis(item.claim.RetryAfterMS)+lapseMargin))
+		case Code(item.Claim.Answer) == CodeInProgress, Code(item.Claim.Answer) == CodeConflict && row.request.addFormerRequest():
+			row.waitUntil = time.Now().Add(max(row.params.Wait, millis(item.Claim.RetryAfterMS)+lapseMargin))
 			b.busy = append(b.busy, row)
 		default:
-			result, err := item.claim.result(row.request)
+			result, err := item.Claim.result(row.request)
 			b.finish(row, result.Replayed, err)
 		}
 	}
@@ -120,29 +123,20 @@ func (b *importBatch[T]) separateRepeats(rows []*importRow[T]) (together []*impo
 	}
 	for _, row := range rows {
 		row.waitUntil = time.Now().Add(max(row.params.Wait, lapseMargin))
-		b.abandon(row)
 	}
-	b.busy = slices.Concat(rows, b.busy)
+	b.unstarted, b.busy = rows, slices.Concat(rows, b.busy)
 	return nil
 }
 
 // start applies the first of the rows that are left.
 func (b *importBatch[T]) start(ctx context.Context, left []*importRow[T]) {
-	row := left[0]
-	if b.running.Err() != nil {
-		b.abandon(row)
-		return
-	}
-	if err := b.begin(ctx, left); err != nil {
-		b.finish(row, false, row.claim.giveUp(err, func() { b.abandon(row) }))
-		return
-	}
-	if err := row.claim.Check(); err != nil {
-		b.stop(err)
-	}
-	if b.running.Err() != nil {
-		b.abandon(row)
-	} else if err := row.claim.invoke(ctx, func(ctx context.Context) error { return b.apply(ctx, row.claim, row) }); err != nil {
+	row, p := left[0], left[0].claim.attempt
+	if err := p.enter(b.running, func(context.Context) error { return b.begin(ctx, left) }); err != nil {
+		if ErrorCode(err) != CodeCanceled {
+			b.finish(row, false, err)
+		}
+		b.unstarted = append(b.unstarted, row)
+	} else if err := p.invoke(ctx, func(ctx context.Context) error { return b.apply(ctx, row.claim, row) }); err != nil {
 		b.finish(row, false, err)
 	} else {
 		b.applied = append(b.applied, row)
@@ -155,63 +149,52 @@ func (b *importBatch[T]) begin(ctx context.Context, left []*importRow[T]) error 
 	if elapsed < beginAhead && slices.Contains(b.begun, left[0]) {
 		return nil
 	}
-	size := int(time.Duration(len(b.applied)) * beginAhead / max(elapsed, time.Millisecond))
-	calls := []batchCall{{"begin", left[0].claim.beginRequest()}}
-	for len(calls) < min(size, len(left)) && left[0].mayBeginAhead() && left[len(calls)].mayBeginAhead() {
-		calls = append(calls, batchCall{"begin", left[len(calls)].claim.beginRequest()})
+	count, size := 1, int(time.Duration(len(b.applied))*beginAhead/max(elapsed, time.Millisecond))
+	for count < min(size, len(left)) && left[0].mayBeginAhead() && left[count].mayBeginAhead() {
+		count++
 	}
-	sentAt := time.Now()
-	results := b.completeAnd(ctx, calls...)
+	var renewed []func(protocol.Millis)
+	results := b.completeAnd(ctx, callsFor("begin", left[:count], func(row *importRow[T]) any {
+		renewed = append(renewed, row.claim.attempt.driver.Renewing(protocol.Call))
+		return row.claim.attempt.beginRequest()
+	})...)
 	b.begun, b.begunAt = nil, time.Now()
 	for i, result := range results {
-		if row := left[i]; result.err == nil {
-			row.claim.extend(sentAt, row.claim.lease)
+		if row := left[i]; result.Err == nil {
+			renewed[i](row.claim.attempt.owner.Lease.Milliseconds())
 			b.begun = append(b.begun, row)
 		}
 	}
-	return results[0].err
+	return results[0].Err
 }
 
 // completeAnd records the applied rows in the same request as the other calls, and returns the results of those.
-func (b *importBatch[T]) completeAnd(ctx context.Context, others ...batchCall) []batchResult {
-	rows, ctx := b.applied, context.WithoutCancel(ctx)
+func (b *importBatch[T]) completeAnd(ctx context.Context, others ...transport.BatchCall) []transport.BatchResult[claimAnswer] {
+	rows := b.applied
 	if b.applied = nil; len(rows) == 0 {
-		return b.client.transport.batch(ctx, b.client.timeout, others)
+		return b.send(ctx, b.client.store.Timeout, others)
 	}
-	requests, calls := make([]ownerRequest, len(rows)), make([]batchCall, len(rows))
+	results := b.send(ctx, b.client.recordTimeout, append(callsFor("complete", rows, func(row *importRow[T]) any {
+		return row.claim.attempt.owner.withOutcome(row.claim.attempt.completeRequest(), &nullOutcome)
+	}), others...))
 	for i, row := range rows {
-		requests[i] = row.claim.grant
-		requests[i].Outcome, requests[i].Labels = &nullOutcome, row.claim.labels.all()
-		calls[i] = batchCall{"complete", requests[i]}
-	}
-	results := b.client.transport.batch(ctx, b.client.recordTimeout, append(calls, others...))
-	for i, row := range rows {
-		row.claim.end(nil)
-		if err := results[i].err; row.claim.needsProof(err) {
-			b.finish(row, false, row.claim.complete(nullOutcome, false))
-		} else {
-			b.client.reports.followUp(row.claim.completeReport(nullOutcome), err)
-			b.finish(row, false, row.claim.unrecorded(err))
-		}
+		b.finish(row, false, row.claim.attempt.complete(nullOutcome, func(r *attempt.Report) error {
+			if row.claim.attempt.owner.needsProof(results[i].Err) {
+				return b.client.store.Reports.Send(r, b.client.recordTimeout)
+			}
+			return results[i].Err
+		}))
 	}
 	return results[len(rows):]
 }
 
-// abandon is the batched form of Claim.abandon.
-func (b *importBatch[T]) abandon(row *importRow[T]) {
-	if row.claim.end(nil); !row.claim.releaseErasesCheckpoint {
-		b.unstarted = append(b.unstarted, row)
-	}
-}
-
+// release frees the rows that have not started, in one request.
 func (b *importBatch[T]) release(ctx context.Context) {
-	results := b.send(ctx, "release", b.unstarted, func(row *importRow[T]) any {
-		request := row.claim.grant
-		request.Evidence = neverStarted
-		return request
-	})
+	results := b.send(ctx, b.client.store.Timeout, callsFor("release", b.unstarted, func(row *importRow[T]) any {
+		return row.claim.attempt.owner.failureRequest("release", neverStarted, true)
+	}))
 	for i, row := range b.unstarted {
-		b.client.reports.followUp(row.claim.releaseReport(neverStarted), results[i].err)
+		row.claim.attempt.abandon(func(*attempt.Report) error { return results[i].Err })
 	}
 }
 

@@ -137,7 +137,7 @@ func (im *importer[T]) apply(ctx context.Context, claim *Claim, row *importRow[T
 }
 
 func (im *importer[T]) finish(row *importRow[T], replayed bool, err error) {
-	im.client.transport.telemetry.emit(row.ctx, EventRun, "run", runResult(replayed, err), row.readAt)
+	im.client.telemetry.emit(row.ctx, EventRun, "run", runResult(replayed, err), row.readAt)
 	im.count(row, replayed, err)
 }
 

@@ -16,9 +16,10 @@ func (c *Client) doKeyless(
 	if outcome, ok := step.Outcome.Load().(Outcome); ok {
 		return Result[Outcome]{Value: outcome, Replayed: true}, nil
 	}
-	claim := newClaim(ctx, c, request, &claimAnswer{Fence: 1, Attempt: 1, OnFailure: request.OnFailure})
-	claim.DownstreamKey = fmt.Sprintf("%x", sha256.Sum256([]byte(request.Record.Key)))
-	claim.keyless, claim.Recovering = true, step.Taken.Swap(true)
+	claim := newClaim(ctx, c, request, &claimAnswer{
+		Fence: 1, Attempt: 1, OnFailure: request.OnFailure, Recovering: step.Taken.Swap(true), isKeyless: true,
+		DownstreamKey: fmt.Sprintf("%x", sha256.Sum256([]byte(request.Record.Key))),
+	}, c.store.Clock())
 	failure := &Error{Code: CodeIndeterminate, Message: "the step may have taken effect", MayRunAgain: claim.OnFailure.MayRunAgain()}
 	if claim.Recovering && !failure.MayRunAgain {
 		return none, failure

@@ -1,4 +1,4 @@
-package semel
+package transport
 
 // One HTTP request and its response.
 
@@ -14,8 +14,6 @@ import (
 	"net/http/httptrace"
 	"sync/atomic"
 	"time"
-
-	"github.com/semel-db/semel/clients/go/internal/call"
 )
 
 const maxAnswerBytes = 32 << 20
@@ -46,23 +44,29 @@ func (t target) header(contentType string) http.Header {
 // An outgoing is one attempt of a call.
 type outgoing struct {
 	target
-	verb     string
-	trace    call.Trace // validated
-	request  any
-	body     []byte
-	deadline time.Time
+	verb                    string
+	traceparent, tracestate string
+	request                 any
+	body                    []byte
+	deadline                time.Time
+}
+
+// A Claim is a request whose time limits the transport must know.
+type Claim interface {
+	IsLongPoll() bool
+	SetTTL(time.Duration)
 }
 
 // isLongPoll reports whether the call is a claim for a key that was just seen in progress.
 func (o *outgoing) isLongPoll() bool {
-	claim, ok := o.request.(*claimRequest)
-	return ok && claim.WaitMS > 0
+	claim, ok := o.request.(Claim)
+	return ok && claim.IsLongPoll()
 }
 
 // updateTTL tells the server how much time a delayed claim has left.
 func (o *outgoing) updateTTL() (err error) {
-	if claim, ok := o.request.(*claimRequest); ok {
-		claim.TTLMS = max(1, inUnits(time.Until(o.deadline), time.Millisecond))
+	if claim, ok := o.request.(Claim); ok {
+		claim.SetTTL(max(time.Millisecond, time.Until(o.deadline)))
 		o.body, err = encodeCall(o.verb, claim)
 	}
 	return err
@@ -72,11 +76,11 @@ func (o *outgoing) sendAlone(ctx context.Context, roundTripper http.RoundTripper
 	ctx, cancel := context.WithDeadlineCause(ctx, o.deadline, errNoAnswer)
 	defer cancel()
 	header := o.header("application/json")
-	if o.trace.Parent != "" {
-		header.Set("Traceparent", o.trace.Parent)
+	if o.traceparent != "" {
+		header.Set("Traceparent", o.traceparent)
 	}
-	if o.trace.State != "" {
-		header.Set("Tracestate", o.trace.State)
+	if o.tracestate != "" {
+		header.Set("Tracestate", o.tracestate)
 	}
 	return exchange(ctx, roundTripper, o.endpoint+"/v1/"+o.verb, header, o.body)
 }
@@ -96,7 +100,7 @@ type reply struct {
 
 // isRefusal reports whether the reply is an error from a node, and not from something in front of it.
 func (r reply) isRefusal() bool {
-	var p problem
+	var p Problem
 	return json.Unmarshal(r.body, &p) == nil && p.Code != "" && p.Effect != ""
 }
 

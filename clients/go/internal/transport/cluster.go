@@ -1,4 +1,4 @@
-package semel
+package transport
 
 import (
 	"fmt"
@@ -67,7 +67,7 @@ func (p *clusterPin) check(seen clusterIdentity, success bool) *Error {
 		}
 	case slices.Contains(p.left, seen.id), p.followRestores && related && seen.epoch < p.pinned.epoch:
 		const format = "cluster %q answered, but %q has replaced it; if it has taken over again, restart this process"
-		return unavailable(fmt.Errorf(format, seen.id, p.pinned.id))
+		return Unavailable(fmt.Errorf(format, seen.id, p.pinned.id))
 	case p.followRestores && related && seen.epoch > p.pinned.epoch:
 		if success {
 			p.logger.Warn("semel: following a restored cluster", "from", p.pinned.id, "to", seen.id)
@@ -78,7 +78,7 @@ func (p *clusterPin) check(seen clusterIdentity, success bool) *Error {
 		const format = "cluster %q answered instead of %q; if it was restored on purpose, " +
 			"create a new client or set SEMEL_FOLLOW_RESTORES"
 		message := fmt.Sprintf(format, seen.id, p.pinned.id)
-		return &Error{Code: CodeClusterChanged, Message: message, MayHaveApplied: true}
+		return &Error{Code: codeClusterChanged, Message: message, MayHaveApplied: true}
 	}
 	return nil
 }

@@ -4,7 +4,6 @@ package receipt
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"reflect"
 	"time"
@@ -42,33 +41,18 @@ func Step[T any](ctx context.Context, given *Receipts, name string, options []se
 		_, err := (&Receipts{Client: client, Database: receipts.Database}).CleanUp(ctx, age)
 		return err
 	})
-	guarded := func(ctx context.Context, guard *Guard) (T, error) {
-		own, transactions := onGoroutine{guard}, &call.FunctionFrom(ctx).Transactions
-		transactions.Store(own, ctx)
-		defer transactions.Delete(own)
-		return handler(ctx, guard)
-	}
 	commit := func(ctx context.Context, grant *call.Grant) (semel.Outcome, error) {
-		template := attempt[T]{receipts: &receipts, isStep: true}
-		template.accepted, template.digest = grant.Fingerprints, storedDigest(grant.Fingerprints)
-		template.handler = func(ctx context.Context, guard *Guard) (none T, err error) {
+		a := attempt[T]{receipts: &receipts, isStep: true, accepted: grant.Fingerprints, digest: storedDigest(grant.Fingerprints)}
+		a.handler = func(ctx context.Context, guard *Guard) (none T, err error) {
 			if err := grant.MayRepeat(); err != nil {
 				return none, err
 			}
-			return guarded(ctx, guard)
+			own, transactions := onGoroutine{guard}, &call.FunctionFrom(ctx).Transactions
+			transactions.Store(own, ctx)
+			defer transactions.Delete(own)
+			return handler(ctx, guard)
 		}
-		a := template
 		outcome, err := a.commit(ctx, grant)
-		if isInDoubt := err != nil && !semel.IsNoEffect(err); isInDoubt && !errors.Is(err, errTransactionLost) {
-			doubt, recovering := err, *grant // The receipt shows what became of the COMMIT.
-			a, recovering.Recovering = template, true
-			if outcome, err = a.commit(ctx, &recovering); a.receiptUnread {
-				return outcome, doubt
-			}
-		}
-		if a.conflict {
-			err = semel.NoEffect(&semel.Error{Code: semel.CodeConflict, Message: call.Conflict})
-		}
 		grant.Fenced, grant.ReceiptFence = a.fenced, a.receiptFence
 		return outcome, err
 	}

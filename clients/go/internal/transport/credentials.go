@@ -1,4 +1,4 @@
-package semel
+package transport
 
 import (
 	"bytes"
@@ -65,7 +65,7 @@ func (s *tokenSource) load() error {
 }
 
 func (s *tokenSource) set(token string) error {
-	token = trimSecret(token)
+	token = TrimSecret(token)
 	if token == "" || strings.ContainsFunc(token, func(r rune) bool { return r <= ' ' || r > '~' }) {
 		return errors.New("it must be one line of printable ASCII without spaces")
 	}
@@ -73,7 +73,8 @@ func (s *tokenSource) set(token string) error {
 	return nil
 }
 
-func trimSecret(text string) string { return strings.TrimSpace(strings.TrimPrefix(text, "\ufeff")) }
+// TrimSecret removes what an editor adds to a secret in a file.
+func TrimSecret(text string) string { return strings.TrimSpace(strings.TrimPrefix(text, "\ufeff")) }
 
 // loadTLS returns nil if the configuration has no TLS settings.
 func loadTLS(c Config) (*tls.Config, error) {

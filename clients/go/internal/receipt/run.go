@@ -9,6 +9,7 @@ import (
 
 	semel "github.com/semel-db/semel/clients/go"
 	"github.com/semel-db/semel/clients/go/fingerprint"
+	"github.com/semel-db/semel/clients/go/internal/attempt/protocol"
 	"github.com/semel-db/semel/clients/go/internal/call"
 	"github.com/semel-db/semel/clients/go/internal/jsonvalue"
 )
@@ -24,31 +25,20 @@ func run[T any](ctx context.Context, params semel.Params, template attempt[T]) (
 		return none, &semel.Error{Code: semel.CodeInvalidArgument, Message: "cannot store the result type", Err: err}
 	}
 	ctx = call.With(ctx, call.Options{Receipt: true})
-	var ambiguousCommit error
-	for try := 1; ; try++ {
+	for settled := 0; ; settled++ {
 		a := template
 		result, err := a.run(ctx, params)
-		var failure *semel.Error
-		switch {
-		case !errors.As(err, &failure) || failure.Code != semel.CodeIndeterminate || a.receiptUnread || try == maxTries:
-			if err != nil && ambiguousCommit != nil {
-				// A later error, such as "unavailable", must not hide that this call may have committed.
-				return none, errors.Join(ambiguousCommit, err)
-			}
-			if failure != nil && failure.Code == semel.CodeNoEffect && !failure.StillOpen {
-				a.request.NoteCall(params.Operation, params.Key, func() bool { return true })
-			}
+		failure := new(semel.Error)
+		if errors.As(err, &failure); failure.Code == semel.CodeNoEffect && !failure.StillOpen {
+			a.request.NoteCall(params.Operation, params.Key, func() bool { return true })
+		}
+		// The table may settle a key that the store holds. This attempt's own failure lets a retry run.
+		isHeld := failure.Code == semel.CodeIndeterminate && !failure.MayRunAgain && !errors.Is(err, errTransactionLost)
+		if !isHeld || slices.Contains(call.PathHolds, failure.Held()) || !protocol.MayTryAgain(settled) {
 			return result, err
-		case errors.Is(err, errTransactionLost), slices.Contains(call.PathHolds, failure.Held()):
-			return none, err
-		case failure.MayRunAgain && ambiguousCommit != nil: // Further claims would use up the key's attempts.
-			return none, err
-		case failure.MayRunAgain:
-			ambiguousCommit = failure // The next claim reads the receipt.
-		default:
-			if failure.Err = a.receipts.settle(ctx, failure.Record(), params.Wait); failure.Err != nil {
-				return none, failure
-			}
+		}
+		if failure.Err = a.receipts.settle(ctx, failure.Record(), params.Wait); failure.Err != nil {
+			return none, failure
 		}
 	}
 }
@@ -80,7 +70,8 @@ func (a *attempt[T]) run(ctx context.Context, params semel.Params) (none semel.R
 }
 
 func (a *attempt[T]) claim(ctx context.Context, params semel.Params) (semel.Result[semel.Outcome], error) {
-	ctx = call.With(ctx, call.Options{Receipt: true, Durable: true, Replayed: &a.replayed})
+	a.confirm = func() error { return nil } // for a request without a key, which has no lease
+	ctx = call.With(ctx, call.Options{Receipt: true, Durable: true, Replayed: &a.replayed, Confirm: &a.confirm})
 	if a.joined != nil {
 		return a.join(ctx, params)
 	}
@@ -92,7 +83,7 @@ func (a *attempt[T]) claim(ctx context.Context, params semel.Params) (semel.Resu
 func (a *attempt[T]) granted(claim *semel.Claim) *call.Grant {
 	a.prepare = func(ctx context.Context) error { return a.chooseDigests(ctx, claim) }
 	return &call.Grant{
-		Operation: claim.ID.Operation, DownstreamKey: claim.DownstreamKey, Fence: claim.Fence, Recovering: claim.Recovering, Check: claim.Check,
+		Operation: claim.ID.Operation, DownstreamKey: claim.DownstreamKey, Fence: claim.Fence, Recovering: claim.Recovering, Check: a.confirm,
 	}
 }
 

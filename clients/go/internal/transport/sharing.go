@@ -1,4 +1,4 @@
-package semel
+package transport
 
 // Concurrent calls share one request to /v1/calls. See "Shared requests" in conformance/clients/README.md.
 
@@ -133,7 +133,7 @@ func (s *sharing) holdOrStart(ctx context.Context, call *outgoing) *heldCall {
 		return nil
 	}
 	held := &heldCall{outgoing: call, ctx: ctx, result: make(chan *reply, 1)}
-	held.prefix = call.verb + " " + cmp.Or(call.trace.Parent, "-") + " "
+	held.prefix = call.verb + " " + cmp.Or(call.traceparent, "-") + " "
 	size := len(held.prefix) + len(call.body) + 1
 	g := s.groupFor(call.target)
 	if g.bytes+size > maxSharedRequestBytes {

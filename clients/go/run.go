@@ -6,6 +6,8 @@ import (
 	"reflect"
 	"time"
 
+	"github.com/semel-db/semel/clients/go/internal/attempt"
+	"github.com/semel-db/semel/clients/go/internal/attempt/protocol"
 	"github.com/semel-db/semel/clients/go/internal/call"
 	"github.com/semel-db/semel/clients/go/internal/jsonvalue"
 )
@@ -42,7 +44,7 @@ func Run[T any](
 }
 
 func outcomeOf[T any](claim *Claim, value *T) Outcome {
-	return claim.orNotStored(encode(value, false))
+	return claim.attempt.owner.orNotStored(encode(value, false))
 }
 
 // Consume handles a message at most once, as [Run] does, and says what to tell the broker. The key must be the same in
@@ -65,7 +67,7 @@ func (c *Client) Do(
 	ctx, options := call.Take(ctx)
 	ctx = withOperation(ctx, cmp.Or(options.EventOperation, params.Operation))
 	startedAt, ending := time.Now(), "failed" // if the handler panics
-	defer func() { c.transport.telemetry.emit(ctx, EventRun, "run", ending, startedAt) }()
+	defer func() { c.telemetry.emit(ctx, EventRun, "run", ending, startedAt) }()
 	result, err = c.do(ctx, params, options, handler)
 	ending = runResult(result.Replayed || options.Replayed != nil && *options.Replayed, err)
 	return result, err
@@ -84,7 +86,7 @@ func (c *Client) do(
 			return c.doKeyless(ctx, request, step.(*call.KeylessStep), handler)
 		}
 	}
-	claimedAt, wasStaged := time.Now(), request.Staged
+	clock, wasStaged := c.store.Clock(), request.Staged
 	answer, err := c.claim(ctx, &request, params.Wait)
 	// This comes second, so that other claims don't pay for the lookup.
 	if err == nil && Code(answer.Answer) == CodeConflict && request.addFormerRequest() {
@@ -99,26 +101,31 @@ func (c *Client) do(
 	if answer.Answer != "new" {
 		return answer.result(request)
 	}
-	claim := newClaim(ctx, c, request, answer)
-	c.reports.track(claim.owner)
-	defer c.reports.untrack(claim.owner)
-	defer claim.end(nil)
-	if claim.nested && options.HTTP != nil {
-		options.HTTP.Nested = true
-		result.Value, err = handler(context.WithValue(ctx, labelledKey{}, claim), claim)
+	claim := newClaim(ctx, c, request, answer, clock)
+	p := claim.attempt
+	defer p.owner.track()()
+	if options.HTTP != nil {
+		options.HTTP.Nested = answer.Nested
+	}
+	if options.Confirm != nil {
+		*options.Confirm = func() error { return confirmLease(p.driver, protocol.Call) }
+	}
+	if err := p.enter(ctx, p.begin); err != nil {
+		p.abandon(inBackground)
 		return result, err
 	}
-	if err := claim.begin(ctx, request, claimedAt); err != nil {
-		return result, claim.giveUp(err, claim.abandon)
-	}
-	err = claim.invoke(ctx, func(ctx context.Context) (err error) {
+	err = p.invoke(ctx, func(ctx context.Context) (err error) {
 		result.Value, err = handler(ctx, claim)
 		return err
 	})
 	if err != nil {
 		return Result[Outcome]{}, err
 	}
-	err = claim.complete(result.Value, options.Durable || options.HTTP != nil && options.HTTP.Durable)
+	send := c.store.Reports.Send
+	if options.Durable || options.HTTP != nil && options.HTTP.Durable {
+		send = c.store.Reports.SendOnce
+	}
+	err = p.complete(result.Value, func(r *attempt.Report) error { return send(r, c.recordTimeout) })
 	if options.HTTP != nil {
 		options.HTTP.Queued = isTemporary(details(err).Err)
 	}

@@ -10,7 +10,7 @@ import (
 )
 
 func TestSharedTracesAreReplayed(t *testing.T) {
-	files, _ := filepath.Glob("../../../../conformance/traces/*.txt")
+	files, _ := filepath.Glob("../../../../../conformance/traces/*.txt")
 	if len(files) == 0 {
 		t.Fatal("found no traces")
 	}

@@ -1,4 +1,4 @@
-package semel
+package transport
 
 // A circuit breaker for claims. See "A store that is down" in conformance/clients/README.md.
 
@@ -31,7 +31,7 @@ type outage struct {
 }
 
 func newOutage(timeout time.Duration, nodeCount int) *outage {
-	if timeout > defaultTimeout { // Such a client has asked to wait.
+	if timeout > DefaultTimeout { // Such a client has asked to wait.
 		return &outage{downAfter: timeout, nodeCount: nodeCount}
 	}
 	return &outage{downAfter: downAfter, nodeCount: nodeCount}
@@ -59,28 +59,28 @@ func (o *outage) isDown() bool {
 	return o.latest.Sub(o.first) >= o.downAfter && (o.probe != nil || time.Since(o.latest) < forgetFailureAfter)
 }
 
-// claim retries a claim like retry, except while the store is down. Then one claim at a time tries each node once, and
+// Claim retries a claim like [Retry], except while the store is down. Then one claim at a time tries each node once, and
 // the others fail unsent.
-func (o *outage) claim(ctx context.Context, deadline time.Time, attempt func() *Error) error {
-	isProbe := false
+func (t *Transport) Claim(ctx context.Context, deadline time.Time, attempt func() *Error) error {
+	o, isProbe := t.outage, false
 	if o.isDown() {
 		probe, end := o.joinProbe()
 		if isProbe = end != nil; isProbe {
 			defer end()
 		} else if <-probe.Done(); o.isDown() {
-			failure := unavailable(errDown)
+			failure := Unavailable(errDown)
 			failure.MayHaveApplied = false
 			return failure
 		}
 	}
 	failures := 0
-	return retry(ctx, deadline, func() *Error {
+	return Retry(ctx, deadline, func() *Error {
 		err := attempt()
 		if err == nil || err.sign != storeDown {
 			return err
 		}
 		if failures++; o.isDown() {
-			err.retryable = err.retryable && failures < o.nodeCount
+			err.Retryable = err.Retryable && failures < o.nodeCount
 			err.skipsBackoff = isProbe
 		}
 		return err
