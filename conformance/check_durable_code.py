@@ -26,14 +26,14 @@ class Sdk(NamedTuple):
 
 
 DURABLE = {
-    # The receipts' guard against stray writes takes the goroutine's id. clients/go/check keeps that out of the core.
+    # The receipts' guard against stray writes takes the goroutine's id.
     "go": Sdk(
         [
             "clients/go/declined.go",
             "clients/go/durable*.go",
             "clients/go/step*.go",
             "clients/go/internal/*/durable.go",
-            "clients/go/internal/attempt/protocol/*.go",
+            "clients/go/internal/attempt/**/*.go",
             "clients/go/internal/receipt/*.go",
             "clients/go/semelsql/session.go",
         ],

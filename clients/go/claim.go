@@ -6,6 +6,7 @@ import (
 	"github.com/semel-db/semel/clients/go/fingerprint"
 	"github.com/semel-db/semel/clients/go/internal/attempt"
 	"github.com/semel-db/semel/clients/go/internal/attempt/protocol"
+	"github.com/semel-db/semel/clients/go/internal/stored"
 )
 
 // A Claim is a handler's hold on a key. It is valid until the handler returns.
@@ -51,7 +52,9 @@ func newClaim(ctx context.Context, client *Client, request claimRequest, answer 
 
 // DownstreamUUID returns the downstream key as a UUID, for providers that limit a key's length. A handler that makes
 // several calls names a step for each; otherwise step is "".
-func (c *Claim) DownstreamUUID(step string) string { return downstreamUUID(c.DownstreamKey, step) }
+func (c *Claim) DownstreamUUID(step string) string {
+	return stored.DownstreamUUID(c.DownstreamKey, step)
+}
 
 // Check returns an error with [CodeLeaseLapsed] if it is too late to start an effect. The handler's context is then
 // canceled too, but Check also notices at once that the process was paused or the machine suspended.

@@ -1,16 +1,12 @@
 package semel
 
 import (
-	"crypto/sha256"
-	"fmt"
-	"strings"
 	"time"
+
+	"github.com/semel-db/semel/clients/go/internal/stored"
 )
 
-const (
-	minRedeliveryDelay = time.Second
-	maxKeyBytes        = 255
-)
+const minRedeliveryDelay = time.Second
 
 // An Action is what to tell a message broker.
 type Action string
@@ -36,10 +32,7 @@ type Decision struct {
 // MessageKey returns the key for the id of a message or a row, as every Semel client derives it. An id of up to 255
 // printable ASCII characters is its own key, and any other is hashed. Write integers in decimal and UUIDs in lower case.
 func MessageKey[ID ~string | ~[]byte](id ID) string {
-	if len(id) <= maxKeyBytes && !strings.ContainsFunc(string(id), func(r rune) bool { return r < ' ' || r > '~' }) {
-		return string(id)
-	}
-	return fmt.Sprintf("sha256-%x", sha256.Sum256([]byte(id)))
+	return stored.MessageKey(string(id))
 }
 
 // Decide maps the error of [Durable.Call], [Run], [Client.Do] or semelsql.Run to a decision.

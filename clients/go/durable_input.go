@@ -15,10 +15,10 @@ import (
 	"github.com/semel-db/semel/clients/go/fingerprint"
 	"github.com/semel-db/semel/clients/go/internal/contract"
 	"github.com/semel-db/semel/clients/go/internal/jsonvalue"
+	"github.com/semel-db/semel/clients/go/internal/stored"
 )
 
 const (
-	inputScheme     = 6
 	maxContextBytes = 8 << 10
 	// zonesMember follows the members of an input that is a struct.
 	zonesMember = `,"$go":`
@@ -97,7 +97,7 @@ func restoreInput[In any](text []byte) (input In, digest fingerprint.Fingerprint
 		text = filled
 	}
 	body, err := fingerprint.JSON(text)
-	return input, fingerprint.Fingerprint{Scheme: inputScheme, Digest: body.Digest}, err
+	return input, fingerprint.Fingerprint{Scheme: stored.InputScheme, Digest: body.Digest}, err
 }
 
 // inputOf returns the input of the call's first attempt. A caller's own stands in if this code cannot read that, since

@@ -15,6 +15,7 @@ import (
 	"github.com/semel-db/semel/clients/go/internal/call"
 	"github.com/semel-db/semel/clients/go/internal/contract"
 	"github.com/semel-db/semel/clients/go/internal/jsonvalue"
+	"github.com/semel-db/semel/clients/go/internal/stored"
 )
 
 const (
@@ -160,7 +161,7 @@ func (a *durableAttempt) checkContext(ctx context.Context) error {
 
 func (a *durableAttempt) newLane(from place, name string, ids []string, kind protocol.Kind) *lane {
 	request := a.call.owner.request()
-	id := RecordID{Tenant: request.Record.Tenant, Operation: name, Key: a.call.grant.DownstreamKey + call.StepSuffix(ids)}
+	id := RecordID{Tenant: request.Record.Tenant, Operation: name, Key: a.call.grant.DownstreamKey + stored.StepSuffix(ids)}
 	l := &lane{id: stepID(id), name: name, kind: kind, from: from, grant: &claimAnswer{}, actions: make(chan protocol.Action, 1)}
 	l.claim = claimRequest{
 		Record: id, Fingerprints: a.call.claim.Fingerprints, AttemptID: newUUID(), Service: a.client.recovery.Service,

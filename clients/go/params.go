@@ -9,6 +9,7 @@ import (
 	"github.com/semel-db/semel/clients/go/internal/call"
 	"github.com/semel-db/semel/clients/go/internal/contract"
 	"github.com/semel-db/semel/clients/go/internal/jsonvalue"
+	"github.com/semel-db/semel/clients/go/internal/stored"
 )
 
 // Params describes a request that must take effect at most once. Operation and Key are required.
@@ -96,7 +97,7 @@ func (p Params) identify(keep bool) (fingerprints []fingerprint.Fingerprint, kep
 		fingerprints = append(fingerprints, body.Fingerprint)
 		if filled := jsonvalue.WithoutZeroFields(p.Request, text); filled != nil {
 			if body, err := fingerprint.JSON(filled, p.Ignore...); err == nil {
-				fingerprints = append(fingerprints, fingerprint.Fingerprint{Scheme: call.FilledScheme, Digest: body.Digest})
+				fingerprints = append(fingerprints, fingerprint.Fingerprint{Scheme: stored.FilledScheme, Digest: body.Digest})
 			}
 		}
 		return fingerprints, kept, nil

@@ -1,10 +1,10 @@
 package semel
 
 import (
-	"crypto/sha256"
 	"time"
 
 	"github.com/semel-db/semel/clients/go/fingerprint"
+	"github.com/semel-db/semel/clients/go/internal/stored"
 )
 
 // A RecordID names a record. An empty Tenant is the client's.
@@ -45,14 +45,8 @@ type Record struct {
 }
 
 // DownstreamUUID returns what [Claim.DownstreamUUID] gave the handler.
-func (r *Record) DownstreamUUID(step string) string { return downstreamUUID(r.DownstreamKey, step) }
-
-func downstreamUUID(key, step string) string {
-	if step != "" {
-		key += "/" + step
-	}
-	digest := sha256.Sum256([]byte(key))
-	return formatUUID([16]byte(digest[:16]))
+func (r *Record) DownstreamUUID(step string) string {
+	return stored.DownstreamUUID(r.DownstreamKey, step)
 }
 
 // RecordDetails is a record together with how it recovers.

@@ -9,6 +9,7 @@ import (
 	"github.com/semel-db/semel/clients/go/internal/call"
 	"github.com/semel-db/semel/clients/go/internal/contract"
 	"github.com/semel-db/semel/clients/go/internal/jsonvalue"
+	"github.com/semel-db/semel/clients/go/internal/stored"
 )
 
 // Once is a step for any effect. It calls the function at most once. After an error other than [NoEffect], or a crash,
@@ -32,7 +33,7 @@ func Resend[T any](
 }
 
 // KeyUUID returns the key that the function of [Resend] gets as a UUID, for a provider that takes no other keys.
-func KeyUUID(key string) string { return downstreamUUID(key, "") }
+func KeyUUID(key string) string { return stored.DownstreamUUID(key, "") }
 
 // Retry is a step for a read, an id, a time, or a call that is harmless to repeat. It may call the function in any number
 // of attempts, and the first result that is stored counts. A call's first attempt stores it with its next write.

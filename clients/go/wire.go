@@ -16,6 +16,7 @@ import (
 	"github.com/semel-db/semel/clients/go/fingerprint"
 	"github.com/semel-db/semel/clients/go/internal/call"
 	"github.com/semel-db/semel/clients/go/internal/contract"
+	"github.com/semel-db/semel/clients/go/internal/stored"
 	"github.com/semel-db/semel/clients/go/internal/transport"
 )
 
@@ -64,19 +65,14 @@ type claimRequest struct {
 func (r *claimRequest) IsLongPoll() bool         { return r.WaitMS > 0 }
 func (r *claimRequest) SetTTL(ttl time.Duration) { r.TTLMS = inUnits(ttl, time.Millisecond) }
 
-// addFormerRequest lists what release 0.3.0 stored for this request if its type did not have the zero fields yet. It
-// reports whether there is such a fingerprint.
+// addFormerRequest lists what release 0.3.0 may have stored for this request, and reports whether there is any such thing.
 func (r *claimRequest) addFormerRequest() bool {
-	all := r.Fingerprints
-	if r.StepOf != nil || len(all) != 2 || all[1].Scheme != call.FilledScheme || all[1].Digest == all[0].Digest {
-		return false
-	}
 	own := contract.Name{Operation: r.Record.Operation, Principal: r.Record.Principal, Key: r.Record.Key}
-	r.Formerly = append([]contract.Former{{Name: own, Reserve: true}}, r.Formerly...)
-	for i := range r.Formerly {
-		r.Formerly[i].Fingerprints = []fingerprint.Fingerprint{{Scheme: all[0].Scheme, Digest: all[1].Digest}}
+	formerly := stored.WithoutZeroFields(own, r.Fingerprints, r.Formerly)
+	if formerly != nil {
+		r.Formerly = formerly
 	}
-	return true
+	return formerly != nil
 }
 
 // stepOf names the attempt of a request that a claim is a step of.
@@ -307,11 +303,5 @@ func cut(text string, maxBytes int) string {
 func newUUID() string {
 	var b [16]byte
 	rand.Read(b[:])
-	return formatUUID(b)
-}
-
-// formatUUID sets the bits of version 4.
-func formatUUID(b [16]byte) string {
-	b[6], b[8] = b[6]&0x0f|0x40, b[8]&0x3f|0x80
-	return fmt.Sprintf("%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:])
+	return stored.FormatUUID(b)
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/semel-db/semel/clients/go/fingerprint"
 	"github.com/semel-db/semel/clients/go/internal/call"
 	"github.com/semel-db/semel/clients/go/internal/contract"
+	"github.com/semel-db/semel/clients/go/internal/stored"
 )
 
 // An exchange takes one request from its key to its response.
@@ -123,11 +124,11 @@ func (x *exchange) identify(
 	// Release 0.2.0 followed no redirects.
 	isAsSent := head == x.head && key == x.key
 	under := func(settings *contract.Settings, scope contract.Scope) (contract.Identity, *problem) {
-		return settings.Identify(head, body, key, scope, func() []contract.Former {
+		return stored.Identify(settings, head, body, key, scope, func() []contract.Former {
 			if !isAsSent {
 				return nil
 			}
-			return x.options.legacyClaims(x.r, x.body, key, scope, settings.Formerly)
+			return x.options.stored().Names(x.r, x.body, key, scope, settings.Formerly)
 		})
 	}
 	id, p := under(settings, x.scope)

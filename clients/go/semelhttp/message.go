@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"regexp"
 	"slices"
+	"strings"
 
 	"github.com/semel-db/semel/clients/go/internal/contract"
 )
@@ -106,3 +107,5 @@ func setHeaders(header http.Header, lines map[string]string) {
 		header.Set(name, value)
 	}
 }
+
+func joined(header http.Header, name string) string { return strings.Join(header.Values(name), ", ") }

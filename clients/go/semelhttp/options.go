@@ -13,6 +13,7 @@ import (
 
 	"github.com/semel-db/semel/clients/go/internal/call"
 	"github.com/semel-db/semel/clients/go/internal/contract"
+	"github.com/semel-db/semel/clients/go/internal/stored"
 )
 
 // Options configures [New] and [Middleware]. The zero value is safe.
@@ -92,6 +93,10 @@ func (o Options) settings() *contract.Settings {
 		s.WaitMsMax = max(0, o.MaxWait.Milliseconds())
 	}
 	return &s
+}
+
+func (o Options) stored() stored.Middleware {
+	return stored.Middleware{KeyHeader: o.KeyHeader, FingerprintHeaders: o.FingerprintHeaders, Ignore: o.Ignore, Shared: o.Shared}
 }
 
 // wholeSeconds rounds up, except for a number that was written without its unit.

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"maps"
 	"net/http"
-	"reflect"
 	"slices"
 	"strconv"
 	"time"
@@ -76,12 +75,7 @@ func (r *recorder) detach() { r.detached, r.header = true, r.client.Header() }
 // breakOff keeps a stream from ending normally, even if recovery middleware swallows [http.ErrAbortHandler].
 func (r *recorder) breakOff() {
 	for w := r.client; w != nil && http.NewResponseController(w).SetWriteDeadline(time.Unix(1, 0)) != nil; {
-		// Many wrappers embed their writer and have no Unwrap method.
-		embedded := introspect.Field(reflect.ValueOf(w), "ResponseWriter")
-		if !embedded.IsValid() || !embedded.CanInterface() {
-			return
-		}
-		w, _ = embedded.Interface().(http.ResponseWriter)
+		w = introspect.EmbeddedWriter(w)
 	}
 }
 

@@ -72,7 +72,7 @@ func TestRetakePolicyNeverRepeatsARequest(t *testing.T) {
 	test.Store(t).SetPolicy(options.Operation, test.Object{"on_lapse": "retake"})
 	s := serve(t, semel.Config{}, options, unique)
 	crashed := semel.RecordID{Operation: options.Operation, Key: s.key}
-	old := options.legacyClaims(httptest.NewRequest("POST", "/", nil), nil, s.key, contract.Scope{}, nil)[0]
+	old := options.stored().Names(httptest.NewRequest("POST", "/", nil), nil, s.key, contract.Scope{}, nil)[0]
 	test.Call(t, "claim", test.Object{"record": crashed, "fingerprints": old.Fingerprints, "lease_ms": 100})
 	for range 2 {
 		test.Equal(t, s.post(request{}).summary, "409 outcome_indeterminate")

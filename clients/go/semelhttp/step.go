@@ -9,6 +9,7 @@ import (
 
 	semel "github.com/semel-db/semel/clients/go"
 	"github.com/semel-db/semel/clients/go/internal/call"
+	"github.com/semel-db/semel/clients/go/internal/stored"
 )
 
 // stepWait outlasts the default lease on a receipt, which after a crash can end later than the request's own.
@@ -31,7 +32,7 @@ func Step(ctx context.Context, operation string, ids ...string) semel.Params {
 		panic("semelhttp: Step needs the request's context in a handler behind the middleware or an adapter, " +
 			"and a method in Options.Methods")
 	}
-	params, key := semel.Params{Operation: operation, Key: rand.Text(), Wait: stepWait}, call.StepSuffix(ids)
+	params, key := semel.Params{Operation: operation, Key: rand.Text(), Wait: stepWait}, stored.StepSuffix(ids)
 	if p, ok := call.Value(ctx, protectionKey{}).(protection); ok {
 		key = p.claim.DownstreamKey + key
 		params.Tenant, params.Key, params.Fingerprints = p.claim.ID.Tenant, key, p.claim.Fingerprints

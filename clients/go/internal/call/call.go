@@ -14,9 +14,6 @@ import (
 // MinDuration is the shortest lease, window or timeout. Anything less is a number that lacks its unit.
 const MinDuration = 50 * time.Millisecond
 
-// FilledScheme is the fingerprint scheme of a request without the zero fields of its structs.
-const FilledScheme = 4
-
 // Conflict is the message of a conflict. Plain advice to use a new key could cause a second effect.
 const Conflict = "the key was already used with a different request, which may have taken effect; to retry that, send it " +
 	"unchanged, and use another key only for a request that should take effect as well"

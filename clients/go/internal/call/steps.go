@@ -2,8 +2,6 @@ package call
 
 import (
 	"context"
-	"crypto/sha256"
-	"fmt"
 	"log/slog"
 )
 
@@ -17,18 +15,6 @@ type (
 	// InStepKey is the context key of the step whose function is running.
 	InStepKey struct{}
 )
-
-// StepSuffix follows the downstream key of a call or a request in a step's key. It is stored, so it must never change.
-func StepSuffix(ids []string) string {
-	if len(ids) == 0 {
-		return ""
-	}
-	digest := sha256.New()
-	for _, id := range ids {
-		fmt.Fprintf(digest, "%d:%s", len(id), id)
-	}
-	return fmt.Sprintf("/%x", digest.Sum(nil))
-}
 
 // InStep reports whether the context is that of a step's function.
 func InStep(ctx context.Context) bool { return ctx.Value(InStepKey{}) != nil }

@@ -22,7 +22,7 @@ func (s *Settings) Bind(r *Request, scope Scope, id Identity) Identity {
 	case scope.Principal == "":
 		bound = bound.value("guest")
 	case isPlaceholder:
-		bound = bound.value("placeholder").fields(s.credentials(r, Scope{}, false))
+		bound = bound.value("placeholder").fields(s.credentials(r, Scope{}))
 	default:
 		bound = bound.value("user").headers(r.Headers, s.accountHeaders(r))
 	}
@@ -35,7 +35,7 @@ func (s *Settings) Bind(r *Request, scope Scope, id Identity) Identity {
 		}
 	}
 	// The caller reserves its own side and looks only at the other, so a user meets a guest but never a user.
-	suffix := preimage{}.value(id.Key).digest(id.content).sum('g').String()
+	suffix := preimage{}.value(id.Key).digest(id.digestWith(nil)).sum('g').String()
 	for _, prefix := range []string{CallerGuestKeyPrefix, CallerUserKeyPrefix} {
 		isOwn := (prefix == CallerGuestKeyPrefix) == (scope.Principal == "")
 		side := Name{Operation: id.Operation, Key: prefix + suffix}

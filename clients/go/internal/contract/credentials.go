@@ -8,8 +8,15 @@ import (
 // bindsCredentials reports whether only their credentials keep callers apart.
 func (s *Settings) bindsCredentials(scope Scope) bool { return !s.Shared && scope.Principal == "" }
 
-// credentials returns the entries that scheme 2 hashes or, with released, those that the proxy of 0.2.0 chose.
-func (s *Settings) credentials(r *Request, scope Scope, released bool) (found []field) {
+// A CredentialRule says which headers and cookies identify a caller, besides the headers that an option names.
+type CredentialRule struct{ Header, Cookie func(name string) bool }
+
+// credentials returns the entries that scheme 2 hashes.
+func (s *Settings) credentials(r *Request, scope Scope) []field {
+	return s.credentialsBy(CredentialRule{s.identifiesCaller, s.cookieCounts}, r, scope)
+}
+
+func (s *Settings) credentialsBy(rule CredentialRule, r *Request, scope Scope) (found []field) {
 	if !s.bindsCredentials(scope) {
 		return nil
 	}
@@ -18,7 +25,7 @@ func (s *Settings) credentials(r *Request, scope Scope, released bool) (found []
 		add(entry[0], entry[1])
 	}
 	for name, lines := range r.Headers {
-		if s.headerCounts(name, released) {
+		if s.headerCounts(name, rule.Header) {
 			for _, line := range lines {
 				add("header:"+name, line)
 			}
@@ -26,13 +33,13 @@ func (s *Settings) credentials(r *Request, scope Scope, released bool) (found []
 	}
 	for pair := range strings.SplitSeq(strings.Join(r.Headers["cookie"], ";"), ";") {
 		pair = strings.Trim(pair, whiteSpace)
-		if name, value, _ := strings.Cut(pair, "="); pair != "" && (released || s.cookieCounts(name)) {
+		if name, value, _ := strings.Cut(pair, "="); pair != "" && rule.Cookie(name) {
 			add("cookie:"+name, value)
 		}
 	}
 	if s.Fingerprint == "none" { // Otherwise the whole query is in the fingerprint already.
 		for f := range formFields(r.query()) {
-			if isCredential(f.name) {
+			if IsCredential(f.name) {
 				add("query:"+f.name, f.value)
 			}
 		}
@@ -44,7 +51,7 @@ func (s *Settings) credentials(r *Request, scope Scope, released bool) (found []
 // duplicates.
 func (s *Settings) accountHeaders(r *Request) (names []string) {
 	for name := range r.Headers {
-		namesAccount := isCredential(name) && !isRotating(name) && s.headerCounts(name, false)
+		namesAccount := IsCredential(name) && !isRotating(name) && s.headerCounts(name, s.identifiesCaller)
 		if r.Headers.has(name) && (namesAccount || slices.Contains(s.CredentialHeaders, name)) {
 			names = append(names, name)
 		}
@@ -52,7 +59,7 @@ func (s *Settings) accountHeaders(r *Request) (names []string) {
 	return names
 }
 
-func (s *Settings) headerCounts(name string, released bool) bool {
+func (s *Settings) headerCounts(name string, rule func(string) bool) bool {
 	switch {
 	case name == "cookie":
 		return false
@@ -60,13 +67,16 @@ func (s *Settings) headerCounts(name string, released bool) bool {
 		return true
 	case in(s.KeyHeaders, s.uncounted("header"))(name):
 		return false
-	case released:
-		return isCredential(name)
+	}
+	return rule(name)
+}
+
+func (s *Settings) identifiesCaller(name string) bool {
 	// What a proxy in front adds, such as Semel-Downstream-Key, identifies nobody.
-	case strings.HasPrefix(strings.ReplaceAll(name, "_", "-"), HeaderOwnPrefix), s.isWebhook() && isRotating(name):
+	if strings.HasPrefix(strings.ReplaceAll(name, "_", "-"), HeaderOwnPrefix) || s.isWebhook() && isRotating(name) {
 		return false
 	}
-	return isCredential(name) || isAddedCredential(name)
+	return IsCredential(name) || isAddedCredential(name)
 }
 
 func (s *Settings) cookieCounts(name string) bool {

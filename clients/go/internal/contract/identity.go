@@ -42,7 +42,7 @@ type Identity struct {
 	// Bound is what the claim compares in place of Fingerprint, if anything. Receipts keep that one.
 	Bound []fingerprint.Fingerprint
 
-	content fingerprint.Digest // Fingerprint without any credentials
+	digestWith func(credentials []field) fingerprint.Digest
 }
 
 func hexDigest(text string) string { return fingerprint.Digest(sha256.Sum256([]byte(text))).String() }
@@ -75,8 +75,8 @@ func fitOperation(prefix, text string) string {
 	return prefix + string(shown) + "~" + hexDigest(text)[:NameOperationDigestDigits]
 }
 
-// Identify names and fingerprints a request. It asks for the names of release 0.2.0 only until the upgrade is done.
-func (s *Settings) Identify(r *Request, body Body, key string, scope Scope, stored func() []Former) (Identity, *Problem) {
+// Identify names and fingerprints a request. Package stored adds the names of earlier releases.
+func (s *Settings) Identify(r *Request, body Body, key string, scope Scope) (Identity, *Problem) {
 	if scope.Tenant != "" && !tenantName.MatchString(scope.Tenant) {
 		return Identity{}, ProblemTenantInvalid.New()
 	}
@@ -84,22 +84,14 @@ func (s *Settings) Identify(r *Request, body Body, key string, scope Scope, stor
 	if problem != nil {
 		return Identity{}, problem
 	}
-	id := s.currentIdentity(r, key, scope, digestWith(s.credentials(r, scope, false)))
-	id.content = digestWith(nil)
-	if s.Upgrade == "done" {
-		return id, nil
-	}
-	old := Former{Name: id.Name, Shared: true, Optional: true}
-	old.Key = s.formerKey(r, body, key)
-	old.Fingerprints = []fingerprint.Fingerprint{{Scheme: scheme, Digest: digestWith(s.credentials(r, scope, true))}}
-	if old.Key != "" && (old.Key != id.Key || old.Fingerprints[0] != id.Fingerprint) {
-		id.Formerly = append(id.Formerly, old)
-	}
-	for _, l := range stored() {
-		old.Name, old.Fingerprints = l.Name, l.Fingerprints
-		id.Formerly = append(id.Formerly, old)
-	}
+	id := s.currentIdentity(r, key, scope, digestWith(s.credentials(r, scope)))
+	id.digestWith = digestWith
 	return id, nil
+}
+
+// FingerprintBy returns an identity's fingerprint under another rule for credentials.
+func (s *Settings) FingerprintBy(rule CredentialRule, r *Request, scope Scope, id Identity) fingerprint.Fingerprint {
+	return fingerprint.Fingerprint{Scheme: scheme, Digest: id.digestWith(s.credentialsBy(rule, r, scope))}
 }
 
 func (s *Settings) currentIdentity(r *Request, key string, scope Scope, digest fingerprint.Digest) Identity {

@@ -70,15 +70,6 @@ func (s *Settings) keyMissing() *Problem {
 	return ProblemKeyMissing.With(strings.Join(places, " or "))
 }
 
-// formerKey returns the key that the preset found in release 0.2.0, or "".
-func (s *Settings) formerKey(r *Request, body Body, key string) string {
-	if s.keyLines(r) == nil && s.KeyFrom == nil && len(s.preset.FormerKeyFrom) > 0 {
-		// A request that was refused has no record.
-		key, _ = keyReader{request: r, body: body.content}.first(recipes(s.preset.FormerKeyFrom))
-	}
-	return key
-}
-
 // fitKey returns a composed key as it is if the store accepts it, and otherwise its digest.
 func fitKey(key string) string {
 	if isPrintable(key, NameKeyBytesMax) {
@@ -115,4 +106,18 @@ func checkKey(key string) *Problem {
 		return ProblemKeyNotPrintable.New()
 	}
 	return nil
+}
+
+// KeyPreset returns the preset that finds a request's key. It is zero if a header or another option does.
+func (s *Settings) KeyPreset(r *Request) Preset {
+	if s.keyLines(r) == nil && s.KeyFrom == nil {
+		return s.preset
+	}
+	return Preset{}
+}
+
+// KeyFrom returns the key of the first of a preset's recipes that the request has, or "".
+func KeyFrom(r *Request, body Body, preset [][]string) string {
+	key, _ := keyReader{request: r, body: body.content}.first(recipes(preset))
+	return key
 }

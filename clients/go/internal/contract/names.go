@@ -16,8 +16,8 @@ func hasWord(name string, words []string) bool {
 	return slices.ContainsFunc(words, func(word string) bool { return strings.Contains(name, word) })
 }
 
-// isCredential reports whether it identifies the caller, by the words of scheme 2.
-func isCredential(name string) bool {
+// IsCredential reports whether it identifies the caller, by the words of scheme 2.
+func IsCredential(name string) bool {
 	return hasWord(name, Scheme2CredentialWords) && !hasWord(name, Scheme2CredentialExceptions)
 }
 

@@ -180,7 +180,7 @@ func (v *validator) checkResponses() {
 
 func (v *validator) checkKept() {
 	for _, name := range v.KeepHeaders {
-		v.refuse(isCredential(name) || isAddedCredential(name) || slices.Contains(v.CredentialHeaders, name),
+		v.refuse(IsCredential(name) || isAddedCredential(name) || slices.Contains(v.CredentialHeaders, name),
 			"keep_headers", "%s is a credential, which is never kept; remove it", name)
 	}
 	const notKept = "needs {keep_request}; set both, or remove it"

@@ -18,6 +18,7 @@ import (
 	semel "github.com/semel-db/semel/clients/go"
 	"github.com/semel-db/semel/clients/go/fingerprint"
 	"github.com/semel-db/semel/clients/go/internal/contract"
+	"github.com/semel-db/semel/clients/go/internal/stored"
 	"github.com/semel-db/semel/clients/go/internal/test"
 )
 
@@ -256,13 +257,13 @@ func (r *run) stored() (all []contract.Former) {
 }
 
 func (r *run) digest() (any, *contract.Problem) {
-	id, problem := r.settings.Identify(r.request, r.body, "k", r.scope, r.stored)
+	id, problem := stored.Identify(&r.settings, r.request, r.body, "k", r.scope, r.stored)
 	return id.Fingerprint.Digest, problem
 }
 
 func (r *run) identify() (contract.Identity, *contract.Problem) {
 	key, keyProblem := r.settings.FindKey(r.request, r.body)
-	id, problem := r.settings.Identify(r.request, r.body, key, r.scope, r.stored)
+	id, problem := stored.Identify(&r.settings, r.request, r.body, key, r.scope, r.stored)
 	return id, cmp.Or(keyProblem, problem)
 }
 

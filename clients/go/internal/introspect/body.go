@@ -30,7 +30,7 @@ func SourceOf(body io.Reader) (unknown Source) {
 	for depth := 0; depth < maxReaderDepth && value.Kind() == reflect.Struct; depth++ {
 		if paths, known := positions[value.Type().String()]; known {
 			return Source{value, slices.ContainsFunc(paths, func(path string) bool {
-				position := Field(value, path)
+				position := field(value, path)
 				return position.IsValid() && !position.IsZero()
 			})}
 		}
@@ -45,10 +45,10 @@ func SourceOf(body io.Reader) (unknown Source) {
 
 // LostBytes reports whether another reader consumed part of the body. Call it after EOF.
 func (s Source) LostBytes(read, contentLength int64) bool {
-	if received := Field(s.value, "stream.bodyBytes"); received.CanInt() {
+	if received := field(s.value, "stream.bodyBytes"); received.CanInt() {
 		return read < received.Int()
 	}
-	isServers := Field(s.value, "sawEOF").IsValid()
+	isServers := field(s.value, "sawEOF").IsValid()
 	return s.started && read != contentLength || (isServers || read == 0) && read < contentLength
 }
 
@@ -68,22 +68,4 @@ func wrappedReader(wrapper reflect.Value) (inner reflect.Value) {
 		return reflect.Value{}
 	}
 	return inner
-}
-
-func indirect(value reflect.Value) reflect.Value {
-	for value.Kind() == reflect.Pointer || value.Kind() == reflect.Interface {
-		value = value.Elem()
-	}
-	return value
-}
-
-// Field follows a dotted path of fields. The result is invalid if one is missing.
-func Field(value reflect.Value, path string) reflect.Value {
-	for name := range strings.SplitSeq(path, ".") {
-		if value = indirect(value); value.Kind() != reflect.Struct {
-			return reflect.Value{}
-		}
-		value = value.FieldByName(name)
-	}
-	return value
 }

@@ -27,7 +27,7 @@ func CheckHTTP() error {
 	}
 	buffered := func(text string) *bufio.Reader { return bufio.NewReader(strings.NewReader(text)) }
 	r, err := http.ReadRequest(buffered("POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nab\r\n0\r\n\r\n"))
-	if err != nil || !Field(SourceOf(r.Body).value, "sawEOF").IsValid() {
+	if err != nil || !field(SourceOf(r.Body).value, "sawEOF").IsValid() {
 		return unsupported("a request's body")
 	}
 	limited := http.MaxBytesReader(nil, io.NopCloser(r.Body), 2)

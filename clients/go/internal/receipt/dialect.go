@@ -5,8 +5,9 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
-	"reflect"
 	"strings"
+
+	"github.com/semel-db/semel/clients/go/internal/introspect"
 )
 
 // A Dialect has the SQL that differs between databases.
@@ -131,21 +132,9 @@ func sqlState(err error) string {
 	return ""
 }
 
-// mysqlNumber returns the number of an error of go-sql-driver/mysql, which has no method for it, or 0.
-func mysqlNumber(err error) uint64 {
-	for ; err != nil; err = errors.Unwrap(err) {
-		if value := reflect.Indirect(reflect.ValueOf(err)); value.Kind() == reflect.Struct {
-			if number := value.FieldByName("Number"); value.Type().Name() == "MySQLError" && number.CanUint() {
-				return number.Uint()
-			}
-		}
-	}
-	return 0
-}
-
 // rolledBackByMySQL reports whether the server has ended the transaction, so that further statements commit by themselves.
 func rolledBackByMySQL(err error) bool {
-	return mysqlNumber(err) == mysqlDeadlock || mysqlNumber(err) == mysqlRecordChanged
+	return introspect.MySQLNumber(err) == mysqlDeadlock || introspect.MySQLNumber(err) == mysqlRecordChanged
 }
 
 // IsTransient reports whether a transaction has rolled back, and may succeed if it is repeated.
@@ -165,6 +154,6 @@ func sqliteSays(err error, text string) bool {
 }
 
 func isSavepointGone(err error) bool {
-	return sqlState(err) == noTransaction || sqlState(err) == noSavepoint || mysqlNumber(err) == mysqlNoSavepoint ||
+	return sqlState(err) == noTransaction || sqlState(err) == noSavepoint || introspect.MySQLNumber(err) == mysqlNoSavepoint ||
 		sqliteSays(err, "no such savepoint")
 }

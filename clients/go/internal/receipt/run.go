@@ -8,10 +8,10 @@ import (
 	"slices"
 
 	semel "github.com/semel-db/semel/clients/go"
-	"github.com/semel-db/semel/clients/go/fingerprint"
 	"github.com/semel-db/semel/clients/go/internal/attempt/protocol"
 	"github.com/semel-db/semel/clients/go/internal/call"
 	"github.com/semel-db/semel/clients/go/internal/jsonvalue"
+	"github.com/semel-db/semel/clients/go/internal/stored"
 )
 
 // Run calls the handler in a transaction that commits at most once for a key, and returns its value to every retry.
@@ -91,11 +91,8 @@ func (a *attempt[T]) granted(claim *semel.Claim) *call.Grant {
 // and is settled only by a receipt with one of them.
 func (a *attempt[T]) chooseDigests(ctx context.Context, claim *semel.Claim) error {
 	own := claim.Fingerprints
-	hasZeroFields := slices.ContainsFunc(own, func(f fingerprint.Fingerprint) bool {
-		return f.Scheme == call.FilledScheme && f.Digest != own[0].Digest
-	})
-	if !claim.Recovering || !hasZeroFields {
-		a.accepted, a.digest = own, storedDigest(own)
+	if !claim.Recovering || !stored.HasZeroFields(own) {
+		a.accepted, a.digest = own, stored.ReceiptDigest(own)
 		return nil
 	}
 	record, err := a.receipts.Client.Get(ctx, claim.ID)
@@ -105,6 +102,6 @@ func (a *attempt[T]) chooseDigests(ctx context.Context, claim *semel.Claim) erro
 	if record.Fence != claim.Fence { // It may be another request's by now.
 		return errors.New("the key was taken over before this attempt reached the database")
 	}
-	a.accepted, a.digest = slices.Concat(own, record.Fingerprints), storedDigest(record.Fingerprints)
+	a.accepted, a.digest = slices.Concat(own, record.Fingerprints), stored.ReceiptDigest(record.Fingerprints)
 	return nil
 }

@@ -11,6 +11,7 @@ import (
 	semel "github.com/semel-db/semel/clients/go"
 	"github.com/semel-db/semel/clients/go/internal/call"
 	"github.com/semel-db/semel/clients/go/internal/jsonvalue"
+	"github.com/semel-db/semel/clients/go/internal/stored"
 )
 
 // A durableFunction is one attempt of a durable function.
@@ -42,7 +43,7 @@ func Step[T any](ctx context.Context, given *Receipts, name string, options []se
 		return err
 	})
 	commit := func(ctx context.Context, grant *call.Grant) (semel.Outcome, error) {
-		a := attempt[T]{receipts: &receipts, isStep: true, accepted: grant.Fingerprints, digest: storedDigest(grant.Fingerprints)}
+		a := attempt[T]{receipts: &receipts, isStep: true, accepted: grant.Fingerprints, digest: stored.ReceiptDigest(grant.Fingerprints)}
 		a.handler = func(ctx context.Context, guard *Guard) (none T, err error) {
 			if err := grant.MayRepeat(); err != nil {
 				return none, err

@@ -41,13 +41,6 @@ func (r receipt) matches(fingerprints []fingerprint.Fingerprint) bool {
 	})
 }
 
-// storedDigest picks the fingerprint that every retry shares, if there are several.
-func storedDigest(fingerprints []fingerprint.Fingerprint) []byte {
-	const httpScheme = 2
-	i := slices.IndexFunc(fingerprints, func(f fingerprint.Fingerprint) bool { return f.Scheme == httpScheme || f.Scheme == call.FilledScheme })
-	return fingerprints[max(0, i)].Digest[:]
-}
-
 func (r receipt) completed(ctx context.Context, record *semel.Record) semel.Resolution {
 	if semel.QuestionFromContext(ctx).DownstreamKey == record.DownstreamKey {
 		call.Cite(ctx, call.Citation{ReceiptFence: r.fence})

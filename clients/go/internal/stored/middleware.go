@@ -1,6 +1,6 @@
-package semelhttp
+package stored
 
-// The keys, names and fingerprints of release 0.2.0. Frozen: a change would run its stored keys again.
+// The keys, names and fingerprints of release 0.2.0's middleware.
 
 import (
 	"bytes"
@@ -41,8 +41,15 @@ var (
 	pathParameters = regexp.MustCompile(`;[^/]*`)
 )
 
-// legacyClaims returns what release 0.2.0 claimed for a request, under its operation and each former one.
-func (o Options) legacyClaims(
+// Middleware has the options that the middleware of release 0.2.0 had for naming a request.
+type Middleware struct {
+	KeyHeader                  string
+	FingerprintHeaders, Ignore []string
+	Shared                     bool
+}
+
+// Names returns what it claimed for a request, under its operation and each former one.
+func (o Middleware) Names(
 	r *http.Request, body []byte, key string, scope contract.Scope, formerly []string,
 ) (claims []contract.Former) {
 	keyHeader := cmp.Or(o.KeyHeader, "Idempotency-Key")
