@@ -67,13 +67,12 @@ func TestRefusalAfterAFailureDoesNotFreeTheKey(t *testing.T) {
 	test.Equal(t, s.post(status("200")).summary, "200")
 }
 
-func TestRetakePolicyNeverRepeatsARequest(t *testing.T) {
+func TestRecordWithRetakeNeverRepeatsARequest(t *testing.T) {
 	options := Options{Operation: test.Params().Operation, Wait: time.Minute}
-	test.Store(t).SetPolicy(options.Operation, test.Object{"on_lapse": "retake"})
 	s := serve(t, semel.Config{}, options, unique)
 	crashed := semel.RecordID{Operation: options.Operation, Key: s.key}
 	old := options.stored().Names(httptest.NewRequest("POST", "/", nil), nil, s.key, contract.Scope{}, nil)[0]
-	test.Call(t, "claim", test.Object{"record": crashed, "fingerprints": old.Fingerprints, "lease_ms": 100})
+	test.Call(t, "claim", test.Object{"record": crashed, "fingerprints": old.Fingerprints, "lease_ms": 100, "on_lapse": "retake"})
 	for range 2 {
 		test.Equal(t, s.post(request{}).summary, "409 outcome_indeterminate")
 	}
@@ -212,6 +211,23 @@ func TestCutResponseIsNotRecorded(t *testing.T) {
 		test.Equal(t, s.post(request{}).summary, "502 outcome_indeterminate")
 		test.Equal(t, s.post(request{}).summary, "409 outcome_indeterminate")
 	}
+}
+
+func TestCutStreamBreaksOffBehindAWrapperWithoutUnwrap(t *testing.T) {
+	wrap := Middleware(test.Client(t, semel.Config{}), Options{Logger: test.Quiet})
+	streams := wrap(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { unique(w, r); w.(http.Flusher).Flush(); panic("bug") }))
+	type logged struct {
+		http.ResponseWriter
+		http.Flusher
+	}
+	s := &service{key: "k", Server: httptest.NewServer(recovering(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		streams.ServeHTTP(logged{w, w.(http.Flusher)}, r)
+	})))}
+	defer s.Close()
+	response := s.open(request{})
+	defer response.Body.Close()
+	_, err := io.ReadAll(response.Body)
+	test.Equal(t, err, io.ErrUnexpectedEOF)
 }
 
 func TestReportedErrorDecides(t *testing.T) {

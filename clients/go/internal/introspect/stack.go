@@ -1,4 +1,4 @@
-// Package introspect has all the code that reads stacks or private fields. README.md says why each part remains.
+// Package introspect has all the code that reads stacks, or fields by name. README.md says why each part remains.
 package introspect
 
 import (
