@@ -12,7 +12,7 @@ import { type Context, Hono, type MiddlewareHandler } from 'hono';
 import { cors } from 'hono/cors';
 import { HTTPException } from 'hono/http-exception';
 import { validator } from 'hono/validator';
-import { type Claim, ConfigurationError, NoEffectError } from 'semel';
+import { type Claim, ConfigurationError, DeclinedError, NoEffectError } from 'semel';
 import { idempotency as forExpress } from 'semel/express';
 import { idempotency as forFastify } from 'semel/fastify';
 import { idempotency as forHono } from 'semel/hono';
@@ -166,6 +166,13 @@ for (const [name, app] of Object.entries(apps)) {
       const post = await start(() => ({ status: 503, headers: { 'semel-error': 'store_unavailable' } }));
       assert.equal((await post()).headers.get('semel-effect'), 'unknown');
       assert.equal(await result(post()), 'outcome_indeterminate');
+    });
+
+    it('records an uncaught refusal', async () => {
+      const post = await start(() => Promise.reject(new DeclinedError('card')));
+      assert.equal(await result(post()), 'declined');
+      const replay = await post();
+      assert.deepEqual([replay.headers.has('idempotent-replayed'), Object(await replay.json()).data], [true, 'card']);
     });
 
     it('treats a deliberate HTTP error as a response', async () => {

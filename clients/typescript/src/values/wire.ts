@@ -112,7 +112,7 @@ export interface StoredRecord {
   has_steps?: boolean;
   /** Set for a call of a durable function that has work left. */
   durable?: boolean;
-  /** Why a request with steps needs a person. */
+  /** Why a call, or a request with steps of an earlier release, needs a person. */
   held?: string;
   /** From `get`: the steps that have or may have taken effect. A step's name is its operation. */
   steps?: { record: RecordId; state: State; optional?: boolean }[];

@@ -4,7 +4,7 @@ import { createHash } from 'node:crypto';
 /** One character for each byte (Latin-1), as Node.js has headers and request targets. */
 export type ByteString = string;
 
-export const BLANKS = ' \t';
+const BLANKS = ' \t';
 export const WHITE_SPACE = ' \t\n\f\r';
 
 export function toBuffer(bytes: ByteString): Buffer {
