@@ -89,9 +89,10 @@ func (a *durableAttempt) carried(write protocol.Action) (after *ownerRequest, re
 // Report builds a complete, a release or a suspend. It needs the lock.
 func (a *durableAttempt) Report(write protocol.Action) *attempt.Report {
 	l := a.lanes[write.Step]
-	request := l.owner.request()
-	request.Checked = write.Ending == "checked"
+	isChecked := write.Ending == "checked"
 	if write.What == "complete" {
+		request := l.owner.request()
+		request.Checked = isChecked
 		if request.After, request.Reads = a.carried(write); l == a.call {
 			request.Labels = a.labels.all()
 		}
@@ -100,13 +101,13 @@ func (a *durableAttempt) Report(write protocol.Action) *attempt.Report {
 	why := "the step was never started"
 	if l == a.call {
 		why = a.reason()
-	} else if request.Checked {
+	} else if isChecked {
 		why, l.claim.AttemptID = "the step's check has found no effect", newUUID() // It is claimed anew.
 	} else if l.err != nil {
 		why = a.explain("the handler", l.err)
 	}
-	request = l.owner.failureRequest(write.What, why, !l.mayStillRun)
-	request.Checked, request.Fenced = write.Ending == "checked", l.isFenced && write.What == "release"
+	request := l.owner.failureRequest(write.What, why, !l.mayStillRun)
+	request.Checked, request.Fenced = isChecked, l.isFenced && write.What == "release"
 	if hint := (noEffect{}); l == a.call {
 		request.Ending, request.Labels = write.Ending, a.labels.unsent()
 		if write.Ending == "" && a.hasBareCall {

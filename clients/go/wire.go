@@ -44,7 +44,7 @@ type claimRequest struct {
 	KeptRequest  string                    `json:"kept_request,omitempty"`
 	Formerly     []contract.Former         `json:"formerly,omitempty"`
 	Within       string                    `json:"within,omitempty"`
-	NeverRetake  bool                      `json:"never_retake,omitempty"`
+	NeverRetake  bool                      `json:"never_retake,omitempty"` // The answer may then name another record.
 	Steps        bool                      `json:"steps,omitempty"`
 	StepOf       *stepOf                   `json:"step_of,omitempty"`
 	Durable      bool                      `json:"durable,omitempty"`

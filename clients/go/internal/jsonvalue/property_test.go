@@ -64,7 +64,7 @@ func TestReplayEqualsTheResult(t *testing.T) {
 		value, headers := randomResult(rand.New(rand.NewSource(seed)), 4), map[string]string{}
 		text, _ := Marshal(value)
 		var replay any
-		return CheckReplay(&value, text, headers) == nil && Decode(text, headers, &replay) == nil && reflect.DeepEqual(value, replay)
+		return CheckStored(&value, text, headers, false) == nil && Decode(text, headers, &replay) == nil && reflect.DeepEqual(value, replay)
 	}, &quick.Config{MaxCount: 300})
 	if err != nil {
 		t.Fatal(err)

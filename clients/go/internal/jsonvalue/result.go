@@ -12,12 +12,8 @@ import (
 // typesHeader is the outcome's header for the types of the values that a result holds in an "any".
 const typesHeader = "semel-go-types"
 
-// CheckReplay verifies that a result's JSON decodes to an equal value. It adds the header that this needs, if any.
-func CheckReplay[T any](value *T, text []byte, headers map[string]string) error {
-	return CheckStored(value, text, headers, false)
-}
-
-// CheckStored is [CheckReplay]. For a step it adds [Erased], because a later step may save the result.
+// CheckStored verifies that a result's JSON decodes to an equal value, and adds the header that this needs, if any. For a
+// step it also checks [Erased], because a later step may save the result.
 func CheckStored[T any](value *T, text []byte, headers map[string]string, isStep bool) error {
 	types, err := typesOf(reflect.ValueOf(value))
 	if err = cmp.Or(err, CheckWhole(value)); err != nil {
