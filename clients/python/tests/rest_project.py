@@ -2,6 +2,7 @@
 
 import contextlib
 import hashlib
+import importlib
 import json
 import subprocess
 import time
@@ -390,6 +391,22 @@ class Tests(unittest.TestCase):
         stored = [records.get(one["record"], with_outcome=True) for one in records.list()]
         stored = repr([stored, [semel.Outcome.of_wire(one["outcome"]).body for one in stored]])
         self.assertEqual([secret for secret in ("hunter2", *sessions) if secret in stored], [])
+
+    def test_a_replay_does_not_undo_a_later_change_of_the_session(self):
+        def change_meanwhile(get_response):
+            def call(request):
+                response = get_response(request)
+                if response.has_header("idempotent-replayed"):
+                    session = importlib.import_module(settings.SESSION_ENGINE).SessionStore(request.session.session_key)
+                    session["needs_second_factor"] = "changed"
+                    session.save()
+                return response
+
+            return call
+
+        with mock.patch(f"{__name__}.change_meanwhile", change_meanwhile, create=True):
+            self.start_clicking(stack=(*LOGIN, f"{__name__}.change_meanwhile", OUTER))
+            self.assertEqual([self.click(), self.click()], [["a", True], ["a", "changed"]])
 
     def test_a_replay_logs_nobody_else_in(self):
         def assert_replayed_without_login(**request):

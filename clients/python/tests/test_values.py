@@ -7,6 +7,7 @@ import copy
 import dataclasses
 import enum
 import functools
+import inspect
 import itertools
 import pickle
 import sys
@@ -31,6 +32,7 @@ from semel._stored.results import result_of
 from semel._values.codec import register
 from semel.imports import import_rows
 from semel.receipts import Receipts, Rollback, SQLite
+from sqlalchemy import orm
 from werkzeug.datastructures import MultiDict
 
 from .support import ClientTest, must_not_run, raising
@@ -211,6 +213,24 @@ class Decorator(ClientTest):
             first = self.decorate(lambda key, value: value)(number, value)
             again = self.decorate(lambda key, value: must_not_run())(number, value)
             self.assertEqual((repr(first), repr(again)), (repr(value), repr(value)))
+
+    def test_a_claim_that_only_a_decorator_declares_is_the_callers_argument(self):
+        def pay(*args, **kwargs):
+            return kwargs["claim"]
+
+        pay.__signature__ = inspect.signature(lambda key, claim: None)
+        self.assertEqual(self.decorate(pay)("k", claim="insurance-7"), "insurance-7")
+
+    def test_a_mapped_dataclass_is_fingerprinted_without_its_session_state(self):
+        class Base(orm.MappedAsDataclass, orm.DeclarativeBase):
+            pass
+
+        class Row(Base):
+            __tablename__ = "rows"
+            id: orm.Mapped[int] = orm.mapped_column(primary_key=True)
+
+        self.decorate(lambda key, row: "first")("k", Row(7))
+        self.assertEqual(self.decorate(lambda key, row: must_not_run())("k", Row(7)), "first")
 
     def test_the_objects_of_a_providers_sdk_replay_without_its_credentials(self):
         import stripe
