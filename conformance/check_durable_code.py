@@ -98,6 +98,7 @@ DURABLE = {
     ),
     "rust": Sdk(
         [
+            "crates/client/src/attempt/**/*.rs",
             "crates/client/src/durable/**/*.rs",
             "crates/client/src/receipts/database.rs",
             "crates/client/src/receipts/sqlx.rs",

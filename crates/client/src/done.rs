@@ -11,7 +11,6 @@ use semel_proto::v1;
 use super::{
     error::Error,
     outcome::{Outcome, system_time},
-    recovery::OnFailure,
 };
 
 /// The result of [`Operation::run`](super::Operation::run).
@@ -33,6 +32,44 @@ pub enum Done {
 }
 
 impl Done {
+    /// What a claim has found, or `None` for a grant, which then has the members that its owner needs.
+    pub(super) fn unless_granted(m: &mut v1::ClaimAnswer) -> Result<Option<Self>, Error> {
+        let (since, completed_at) = (m.since.and_then(system_time), m.completed_at.and_then(system_time));
+        let (retry_after, reason) = (Duration::from_millis(m.retry_after_ms().into()), m.reason().to_owned());
+        let missing = |missing| Err(Error::Protocol { missing });
+        Ok(Some(match m.answer() {
+            v1::Answer::Unspecified => return missing("answer"),
+            v1::Answer::New if m.fence.is_none() => return missing("fence"),
+            v1::Answer::New if m.lease_ms.is_none() => return missing("lease_ms"),
+            v1::Answer::New if m.downstream_key.is_none() => return missing("downstream_key"),
+            v1::Answer::New => return Ok(None),
+            v1::Answer::Completed => match m.outcome.take() {
+                Some(kept) => Self::Replayed(Outcome { completed_at, stale: m.stale(), ..Outcome::of_message(kept) }),
+                None => return missing("outcome"),
+            },
+            v1::Answer::Conflict => Self::Conflict(Conflict { state: m.state(), since }),
+            v1::Answer::InProgress => Self::InProgress(InProgress { since, retry_after }),
+            v1::Answer::Indeterminate => {
+                let (held, step) = (m.held.clone(), m.step.take().map(|step| step.operation));
+                Self::Indeterminate(Indeterminate { since, reason, retry_after, may_retry: false, held, step })
+            }
+            v1::Answer::Expired => {
+                Self::Expired(Expired { reason, completed_at, evidence_until: m.evidence_until.and_then(system_time) })
+            }
+        }))
+    }
+
+    /// The result of a run that has found this, for telemetry.
+    pub(super) fn label(&self) -> &'static str {
+        match self {
+            Self::Ran(_) | Self::Replayed(_) => "replayed",
+            Self::Conflict(_) => "conflict",
+            Self::InProgress(_) => "in_progress",
+            Self::Indeterminate(_) => "indeterminate",
+            Self::Expired(_) => "expired",
+        }
+    }
+
     pub(super) fn cancelled() -> Box<Self> {
         Box::new(Self::Expired(Expired { reason: CANCELLED.to_owned(), completed_at: None, evidence_until: None }))
     }
@@ -130,86 +167,9 @@ pub struct Expired {
     pub evidence_until: Option<SystemTime>,
 }
 
-/// What a claim's answer says, before there is a guard for it.
-pub(super) enum Said {
-    New(Grant),
-    Completed(Outcome),
-    Conflict(Conflict),
-    InProgress(InProgress),
-    Indeterminate(Indeterminate),
-    Expired(Expired),
-}
-
-/// A record that was given to this attempt.
-pub(super) struct Grant {
-    pub(super) attempt_id: String,
-    pub(super) nested: bool,
-    pub(super) fence: u64,
-    pub(super) attempt: u32,
-    pub(super) begun: bool,
-    pub(super) on_failure: Option<OnFailure>,
-    pub(super) recovering: bool,
-    pub(super) lease_ms: u32,
-    pub(super) downstream_key: String,
-    pub(super) checkpoint: Option<v1::CheckpointData>,
-    pub(super) proof: Option<String>,
-    #[cfg(feature = "postgres")]
-    pub(super) wants_receipt_fence: bool,
-}
-
-impl Said {
-    pub(super) fn of_message(mut m: v1::ClaimAnswer, staged: bool) -> Result<Self, Error> {
-        let since = m.since.take().and_then(system_time);
-        let retry_after = Duration::from_millis(m.retry_after_ms.unwrap_or_default().into());
-        let reason = m.reason.take().unwrap_or_default();
-        Ok(match m.answer() {
-            v1::Answer::Unspecified => return Err(Error::Protocol { missing: "answer" }),
-            v1::Answer::New => Said::New(grant(m, staged)?),
-            v1::Answer::Completed => {
-                let outcome = m.outcome.ok_or(Error::Protocol { missing: "outcome" })?;
-                let completed_at = m.completed_at.and_then(system_time);
-                let stale = m.stale.unwrap_or_default();
-                Said::Completed(Outcome { completed_at, stale, ..Outcome::of_message(outcome) })
-            }
-            v1::Answer::Conflict => Said::Conflict(Conflict { state: m.state(), since }),
-            v1::Answer::InProgress => Said::InProgress(InProgress { since, retry_after }),
-            v1::Answer::Indeterminate => {
-                let step = m.step.map(|step| step.operation);
-                Said::Indeterminate(Indeterminate { since, reason, retry_after, may_retry: false, held: m.held, step })
-            }
-            v1::Answer::Expired => Said::Expired(Expired {
-                reason,
-                completed_at: m.completed_at.and_then(system_time),
-                evidence_until: m.evidence_until.and_then(system_time),
-            }),
-        })
-    }
-}
-
 /// The record that answered, if the claim named another. Its principal is set, so that the client's default can't apply.
 pub(super) fn answering_record(answer: &v1::ClaimAnswer) -> Option<v1::RecordId> {
     let mut record = answer.record.clone()?;
     record.principal.get_or_insert_default();
     Some(record)
-}
-
-fn grant(m: v1::ClaimAnswer, staged: bool) -> Result<Grant, Error> {
-    // A phase that isn't told is taken as begun: the side on which nothing runs twice.
-    // A recovering attempt is begun for its predecessors' sake. It still calls `begin`, which checks the resend window.
-    let begun = m.phase() != v1::Phase::Staged && !(staged && m.recovering());
-    Ok(Grant {
-        fence: m.fence.ok_or(Error::Protocol { missing: "fence" })?,
-        attempt: m.attempt.unwrap_or(1),
-        begun,
-        on_failure: OnFailure::from_wire(m.on_failure()),
-        recovering: m.recovering(),
-        nested: m.nested(),
-        #[cfg(feature = "postgres")]
-        wants_receipt_fence: m.wants_receipt_fence(),
-        attempt_id: m.attempt_id,
-        lease_ms: m.lease_ms.ok_or(Error::Protocol { missing: "lease_ms" })?,
-        downstream_key: m.downstream_key.ok_or(Error::Protocol { missing: "downstream_key" })?,
-        checkpoint: m.checkpoint,
-        proof: m.proof,
-    })
 }

@@ -60,6 +60,7 @@
 //! [`Operation::run`], [`Operation::consume`] and [`Import`] came before durable functions, and no
 //! worker finishes them. [`Operation::on_failure`] says what their retry does after a failure.
 
+mod attempt;
 mod batch;
 mod builder;
 mod calls;
@@ -73,9 +74,7 @@ mod error;
 mod investigation;
 #[cfg(feature = "serde")]
 mod item_ids;
-mod labels;
 mod leader;
-mod lease;
 mod legacy;
 mod level;
 mod link;
@@ -118,14 +117,15 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use semel_core::id::ClusterId;
 
-#[cfg(any(feature = "protocol", all(test, feature = "serde")))]
+#[cfg(feature = "protocol")]
 #[doc(hidden)]
-pub use self::durable::protocol;
+pub use self::attempt::protocol;
 pub use self::{
+    attempt::Claim,
     builder::Builder,
     done::{Checkpoint, Conflict, Done, Expired, InProgress, Indeterminate},
     error::Error,
-    legacy::{Claim, Disposition, Former, Found, Import, ImportSummary, Operation},
+    legacy::{Disposition, Former, Found, Import, ImportSummary, Operation},
     message_key::message_key,
     outcome::{Body, Outcome, Verdict},
     reading::{Listing, Watch},

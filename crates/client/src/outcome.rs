@@ -10,7 +10,7 @@ use semel_proto::v1;
 #[cfg(any(feature = "serde", feature = "postgres"))]
 pub(crate) const NOT_STORED: &str = "semel-not-stored";
 /// The header that marks an outcome as a refusal.
-#[cfg(feature = "serde")]
+#[cfg(any(feature = "serde", feature = "postgres"))]
 pub(crate) const DECLINED: &str = "semel-declined";
 
 /// The result of an operation, in your own protocol. Retries receive it byte for byte.
@@ -93,7 +93,7 @@ impl Outcome {
         self.body.is_some()
     }
 
-    #[cfg(feature = "serde")]
+    #[cfg(any(feature = "serde", feature = "postgres"))]
     pub(super) fn is_declined(&self) -> bool {
         self.headers.contains_key(DECLINED)
     }

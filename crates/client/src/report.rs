@@ -108,10 +108,6 @@ impl Report {
         }
     }
 
-    pub(super) fn is_outcome(&self) -> bool {
-        matches!(self.command, Command::Complete(_))
-    }
-
     /// Whether nothing is lost without it: a staged grant frees itself.
     pub(super) fn is_optional(&self) -> bool {
         matches!(&self.command, Command::Claim(request) if request.staged())

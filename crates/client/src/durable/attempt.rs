@@ -1,4 +1,4 @@
-//! Drives the protocol through one attempt at a call.
+//! One attempt at a call, which carries out the protocol's actions.
 //!
 //! Any task may report an event, and nothing waits under the lock. Writes and the timer have tasks of their own, so a
 //! step whose future is not polled delays no other step, and keeps its lease.
@@ -9,44 +9,33 @@ use std::{
     mem,
     panic::AssertUnwindSafe,
     pin::pin,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::Arc,
     task::{Context, Poll, Waker},
-    time::{Duration, SystemTime},
 };
 
 use futures_util::{FutureExt, future::BoxFuture};
 use semel_core::refusal::{Code, Refusal};
 use semel_proto::v1;
-use tokio::{
-    runtime::Handle,
-    sync::{Notify, oneshot},
-    task::JoinHandle,
-    time::{Instant, timeout_at},
-};
+use tokio::{sync::oneshot, time::Instant};
 use tracing::{Instrument, Span};
 
-use super::{
-    CallError,
-    error::Panicked,
-    lock,
-    protocol::{Action, Cause, Event, Finish, Given, Ms, Protocol, Rejection, Return, Setup, Subject},
-};
+use super::{CallError, error::Panicked};
 use crate::{
     Done, Error, Later, NoEffect, Outcome, StepError, StepFailure,
-    labels::OutcomeLabels,
-    lease::Lease,
+    attempt::{
+        Clocks, Driver, Id, Machine, OutcomeLabels, Owner,
+        protocol::{Action, Cause, Event, Finish, Given, Rejection, Return, Setup, Subject},
+    },
     link::{Link, ms},
     results::watching_refusals,
     status::explain_loss,
     telemetry::Measurement,
-    with_traceparent,
 };
 
+/// The name of the step that stands for an inner call.
+pub(super) const LINK: &str = "semel.call";
 /// The polls in which the code after a result reaches its next step. Each combinator between may take one or two.
 const TURNS: u8 = 16;
-
-/// A step's place in [`State::lanes`].
-pub(super) type Id = usize;
 
 tokio::task_local! {
     /// The attempt whose code is being polled, and the step whose function that is.
@@ -65,7 +54,7 @@ pub(super) enum Runner {
 pub(super) struct Granted {
     pub(super) claim: v1::ClaimRequest,
     pub(super) grant: v1::ClaimAnswer,
-    pub(super) sent_at: Instant,
+    pub(super) sent_at: Clocks,
 }
 
 pub(crate) struct Attempt {
@@ -75,15 +64,12 @@ pub(crate) struct Attempt {
     pub(super) record: v1::RecordId,
     pub(super) call: Granted,
     pub(super) labels: OutcomeLabels,
-    state: Mutex<State>,
-    timer: Notify,
-    runtime: Handle,
-    span: Span,
-    traceparent: Option<String>,
+    driver: Driver<State>,
 }
 
-pub(super) struct State {
-    protocol: Protocol<Id>,
+pub(crate) struct State {
+    pub(super) machine: Machine,
+    /// Each step's place in `lanes`.
     pub(super) ids: BTreeMap<(String, String), Id>,
     /// Also of the steps that are recorded, and that this attempt has yet to reach.
     pub(super) lanes: Vec<Lane>,
@@ -100,7 +86,6 @@ pub(super) struct State {
     /// How to fix the code, if the error's type has no room for that.
     pub(super) advice: Option<String>,
     turns: u8,
-    timer_at: Option<Ms>,
 }
 
 /// What the driver keeps of a step, or of the call itself.
@@ -109,8 +94,6 @@ pub(super) struct Lane {
     /// Set once the function has reached the step.
     pub(super) claim: Option<v1::ClaimRequest>,
     pub(super) grant: v1::ClaimAnswer,
-    /// Its lease, and the wall time from which that counts.
-    pub(super) lease: Option<(Lease, SystemTime)>,
     pub(super) outcome: Option<Outcome>,
     pub(super) error: Option<StepError>,
     pub(super) no_effect: Option<NoEffect>,
@@ -182,12 +165,12 @@ impl State {
     }
 
     pub(super) fn has_failed(&self) -> bool {
-        self.protocol.failure().is_some()
+        self.machine.protocol.failure().is_some()
     }
 
     /// The error that has ended the attempt.
     pub(super) fn failure(&self) -> Option<StepError> {
-        let (cause, subject) = self.protocol.failure()?;
+        let (cause, subject) = self.machine.protocol.failure()?;
         let lane = match subject {
             Subject::Step(id) if cause != Cause::Misuse => &self.lanes[id],
             _ => &self.call,
@@ -210,8 +193,13 @@ impl Attempt {
     pub(super) fn new(link: &Arc<Link>, runner: Runner, call: Granted, span: Span) -> Arc<Self> {
         let record = crate::done::answering_record(&call.grant).or(call.claim.record.clone()).unwrap_or_default();
         let (grant, options) = (&call.grant, &link.options);
-        let ids: BTreeMap<_, _> =
-            grant.order.iter().map(|it| (it.operation.clone(), it.key.clone())).zip(0..).collect();
+        let (mut ids, mut links) = (BTreeMap::new(), Vec::new());
+        for step in grant.order.iter().chain(grant.earlier_steps.iter().filter(|step| step.operation == LINK)) {
+            let id = ids.len();
+            if *ids.entry((step.operation.clone(), step.key.clone())).or_insert(id) == id && step.operation == LINK {
+                links.push(id);
+            }
+        }
         let setup = Setup {
             order: (0..grant.order.len()).collect(),
             // The test kit's faults apply to claims, and to reports that are sent alone.
@@ -219,11 +207,13 @@ impl Attempt {
             has_result: grant.nested(),
             settles: true,
             patience_ms: ms(options.deadline).into(),
+            links,
+            ..Setup::default()
         };
         let state = State {
-            protocol: Protocol::new(setup),
+            machine: Machine::new(setup, call.sent_at),
+            lanes: ids.keys().map(|_| Lane::default()).collect(),
             ids,
-            lanes: grant.order.iter().map(|_| Lane::default()).collect(),
             call: Lane {
                 claim: Some(v1::ClaimRequest { record: Some(record.clone()), ..Default::default() }),
                 grant: v1::ClaimAnswer { fence: grant.fence, lease_ms: grant.lease_ms, ..Default::default() },
@@ -236,15 +226,9 @@ impl Attempt {
             has_refusal: false,
             advice: None,
             turns: 0,
-            timer_at: None,
         };
-        let (traceparent, runtime) = (options.telemetry.traceparent(), Handle::current());
-        let (link, labels, state, timer) = (Arc::clone(link), OutcomeLabels::default(), state.into(), Notify::new());
-        Arc::new(Self { link, runner, record, call, labels, state, timer, runtime, span, traceparent })
-    }
-
-    pub(super) fn lock(&self) -> MutexGuard<'_, State> {
-        lock(&self.state)
+        let driver = Driver::new(link, state, call.sent_at, span);
+        Arc::new(Self { link: Arc::clone(link), runner, record, call, labels: OutcomeLabels::default(), driver })
     }
 
     pub(crate) fn downstream_key(&self) -> &str {
@@ -264,8 +248,7 @@ impl Attempt {
         mut run: Measurement,
     ) -> Result<Outcome, CallError> {
         let _running = self.link.reports.handler();
-        let timer = self.spawn(Arc::clone(&self).keep_time());
-        self.tell(&mut self.lock(), Event::Start { sent_at: 0, lease_ms: self.call.grant.lease_ms().into() });
+        let timer = self.start();
         let (mut function, mut own_error) = (Some(function), None);
         let finish = loop {
             match (self.settling(poll_fn(|cx| self.lock().call.poll_turn(cx))).await, function.take()) {
@@ -312,7 +295,8 @@ impl Attempt {
     ) -> Option<StepError> {
         let name = &self.record.operation;
         let function = AssertUnwindSafe(CURRENT.scope((Arc::clone(self), None), function)).catch_unwind();
-        let (result, has_refusal) = watching_refusals(self.settling(function.instrument(self.span.clone()))).await;
+        let (result, has_refusal) =
+            watching_refusals(self.settling(function.instrument(self.driver.span.clone()))).await;
         let result = result.unwrap_or_else(|_| Err(Panicked.into()));
         let result = result.or_else(|failure| failure.refusal().map(|refusal| refusal.outcome()));
         let mut state = self.lock();
@@ -376,16 +360,15 @@ impl Attempt {
 
     /// Reports an event, and carries out the actions. Returns why a step that has just been reached can't begin.
     pub(super) fn tell(self: &Arc<Self>, state: &mut State, event: Event<Id>) -> Option<Rejection> {
-        let now = Instant::now();
-        let must_hand_over = self.link.functions.must_hand_over(self.runner, now);
+        let must_hand_over = self.link.functions.must_hand_over(self.runner, Instant::now());
         let mut events: VecDeque<_> = must_hand_over.then_some(Event::HandOver).into_iter().chain([event]).collect();
         let mut rejection = None;
         while let Some(event) = events.pop_front() {
-            for action in state.protocol.handle(self.ms_at(now), event) {
+            for action in self.handle(state, event) {
                 match action {
-                    Action::Send(write) => drop(self.spawn(Arc::clone(self).send(write))),
+                    Action::Send(write) => drop(self.driver.spawn(Arc::clone(self).send(write).boxed())),
                     Action::Queue(write) => self.link.reports.push(&self.link, self.report(state, &write)),
-                    Action::Renew(subject) => drop(self.spawn(Arc::clone(self).renew_beside(subject))),
+                    Action::Renew(_) => unreachable!("the driver renews"),
                     Action::Run(Subject::Step(id)) if state.lanes[id].is_dropped => events.push_back(state.skip(id)),
                     Action::Run(subject) => state.lane(subject).push(Turn::Run),
                     Action::Give(id, given) => {
@@ -402,37 +385,31 @@ impl Attempt {
                 }
             }
         }
-        if state.protocol.wake_at().is_some_and(|at| state.timer_at.is_none_or(|set| at < set)) {
-            state.timer_at = state.protocol.wake_at();
-            self.timer.notify_one();
-        }
         rejection
     }
+}
 
-    pub(super) fn ms_at(&self, time: Instant) -> Ms {
-        time.saturating_duration_since(self.call.sent_at).as_millis().try_into().unwrap_or(Ms::MAX)
+impl Owner for Attempt {
+    type State = State;
+
+    fn link(&self) -> &Arc<Link> {
+        &self.link
     }
 
-    async fn keep_time(self: Arc<Self>) {
-        loop {
-            let wake_at = {
-                let mut state = self.lock();
-                if state.protocol.wake_at().is_some_and(|at| at <= self.ms_at(Instant::now())) {
-                    self.tell(&mut state, Event::Tick);
-                }
-                state.timer_at = state.protocol.wake_at();
-                state.timer_at
-            };
-            match wake_at {
-                Some(at) => {
-                    drop(timeout_at(self.call.sent_at + Duration::from_millis(at), self.timer.notified()).await)
-                }
-                None => self.timer.notified().await,
-            }
-        }
+    fn driver(&self) -> &Driver<State> {
+        &self.driver
     }
 
-    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
-        self.runtime.spawn(with_traceparent(self.traceparent.clone(), task.instrument(self.span.clone()).boxed()))
+    fn machine(state: &mut State) -> &mut Machine {
+        &mut state.machine
+    }
+
+    fn grant<'a>(&'a self, state: &'a State, subject: Subject<Id>) -> (Option<v1::RecordId>, &'a v1::ClaimAnswer) {
+        let lane = if let Subject::Step(id) = subject { &state.lanes[id] } else { &state.call };
+        (lane.record(), &lane.grant)
+    }
+
+    fn react(self: &Arc<Self>, state: &mut State, event: Event<Id>) {
+        self.tell(state, event);
     }
 }

@@ -6,7 +6,6 @@ use futures_util::{FutureExt, future::BoxFuture};
 use semel_core::refusal::Effect;
 use semel_proto::v1;
 use semel_runtime::entropy;
-use tokio::time::Instant;
 use tracing::Instrument;
 
 use super::{
@@ -16,7 +15,7 @@ use super::{
 };
 use crate::{
     Done, Error, Outcome, StepError, StepFailure,
-    done::Said,
+    attempt::Clocks,
     link::{Link, ms},
     telemetry::{EventKind, Measurement},
 };
@@ -44,28 +43,6 @@ pub(super) async fn claim(
     link.claim(v1::ClaimRequest { wait_ms: Some(ms(wait)), ..request }).await
 }
 
-/// What a claim has found, or `None` for a grant.
-pub(super) fn unless_granted(answer: &v1::ClaimAnswer) -> Result<Option<Done>, Error> {
-    Ok(Some(match Said::of_message(answer.clone(), false)? {
-        Said::New(_) => return Ok(None),
-        Said::Completed(outcome) => Done::Replayed(outcome),
-        Said::Conflict(conflict) => Done::Conflict(conflict),
-        Said::InProgress(other) => Done::InProgress(other),
-        Said::Indeterminate(open) => Done::Indeterminate(open),
-        Said::Expired(expired) => Done::Expired(expired),
-    }))
-}
-
-pub(super) fn event_result(done: &Done) -> &'static str {
-    match done {
-        Done::Ran(_) | Done::Replayed(_) => "replayed",
-        Done::Conflict(_) => "conflict",
-        Done::InProgress(_) => "in_progress",
-        Done::Indeterminate(_) => "indeterminate",
-        Done::Expired(_) => "expired",
-    }
-}
-
 pub(super) fn supports(link: &Link) -> Vec<String> {
     ["calls", "later"].into_iter().chain(link.options.context.as_ref().map(|_| "context")).map(str::to_owned).collect()
 }
@@ -80,8 +57,9 @@ pub(super) fn call_claim(link: &Link, claim: v1::ClaimRequest) -> v1::ClaimReque
 }
 
 /// The outcome in an answer about a call, or why there is none.
-pub(super) fn outcome_in(name: &str, answer: v1::ClaimAnswer) -> Result<Outcome, CallError> {
-    let done = unless_granted(&answer).and_then(|done| done.ok_or(Error::Protocol { missing: "a call's state" }));
+pub(super) fn outcome_in(name: &str, mut answer: v1::ClaimAnswer) -> Result<Outcome, CallError> {
+    let done =
+        Done::unless_granted(&mut answer).and_then(|done| done.ok_or(Error::Protocol { missing: "a call's state" }));
     match done.map_err(|error| CallError::interrupted(name, error))? {
         Done::Ran(outcome) | Done::Replayed(outcome) => Ok(outcome),
         done => {
@@ -110,7 +88,7 @@ pub(super) async fn claim_and_run(
     let (mut tries, mut is_open) =
         ([(Duration::ZERO, None), (WAIT, None), (Duration::ZERO, Some(true))].into_iter(), false);
     let (answer, sent_at) = loop {
-        let ((wait, keep), sent_at) = (tries.next().expect("the last try ends the loop"), Instant::now());
+        let ((wait, keep), sent_at) = (tries.next().expect("the last try ends the loop"), Clocks::read(&link));
         request.keep = keep;
         let answer = claim(&link, &request, wait).instrument(run.span()).await.map_err(|error| {
             run.end(error.label());
@@ -124,8 +102,8 @@ pub(super) async fn claim_and_run(
             break (answer, sent_at);
         }
     };
-    let Ok(None) = unless_granted(&answer).inspect(|done| done.iter().for_each(|done| run.end(event_result(done))))
-    else {
+    let found = Done::unless_granted(&mut answer.clone());
+    let Ok(None) = found.inspect(|done| done.iter().for_each(|done| run.end(done.label()))) else {
         if request.start() && (answer.answer() == v1::Answer::Completed || answer.feature_level.is_some()) {
             link.functions.note_due();
             return Ok(Outcome::json_value("null"));

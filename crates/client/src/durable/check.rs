@@ -5,11 +5,15 @@ use std::{fmt, future::Ready, time::Duration};
 use semel_proto::v1;
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{
-    protocol::{Event, Finding},
-    step::{Step, outcome_of},
+use super::step::{Step, outcome_of};
+use crate::{
+    Error, IntoFailure, Later, StepError, StepFailure,
+    attempt::{
+        Owner,
+        protocol::{Event, Finding},
+    },
+    results::WAIT_MAX,
 };
-use crate::{Error, IntoFailure, Later, StepError, StepFailure, results::WAIT_MAX};
 
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 

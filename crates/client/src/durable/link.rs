@@ -1,19 +1,23 @@
 //! A call inside a call is a step of the outer one, called a link. See `conformance/durable.md`.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
 use semel_proto::v1;
 
 use super::{
     CallError,
-    attempt::{Attempt, CURRENT, Id, Runner, Turn},
-    protocol::{Ending, Kind},
+    attempt::{Attempt, CURRENT, LINK, Runner, Turn},
 };
-use crate::{Error, Later, OnFailure, Outcome, StepError, item_ids::ItemIds, link::Link};
+use crate::{
+    Error, Later, OnFailure, Outcome, StepError,
+    attempt::{
+        Id, Owner,
+        protocol::{Ending, Kind},
+    },
+    item_ids::ItemIds,
+    link::Link,
+};
 
-const OPERATION: &str = "semel.call";
-/// Further inner calls run as if nobody had called them from a durable function.
-const LINKS_MAX: usize = 256;
 /// The store makes a call due when its inner call ends. This is for one in another tenant or cluster.
 const INNER_WAIT: Duration = Duration::from_secs(60);
 
@@ -93,12 +97,7 @@ impl Attempt {
         call: &v1::ClaimRequest,
     ) -> Option<v1::ClaimRequest> {
         let (state, grant, record) = (self.lock(), &self.call.grant, call.record.as_ref()?);
-        let enclosing = enclosing.and_then(|id| state.lanes[id].claim.as_ref());
-        // An optional step counts as an effect already, and may fail.
-        if enclosing.is_some_and(|step| step.step_of.as_ref().is_some_and(|of| of.optional())) {
-            return None;
-        }
-        let inside = enclosing.and_then(|step| step.record.clone());
+        let inside = enclosing.and_then(|id| state.lanes[id].record());
         let place = inside.as_ref().map(|step| format!("{} {}", step.operation, step.key)).unwrap_or_default();
         let key_for = |name: &String| {
             let parts = [name, record.tenant(), record.principal(), &record.key, &place].into_iter();
@@ -107,25 +106,21 @@ impl Attempt {
                 .fold(ItemIds::default(), ItemIds::and)
                 .key(self.downstream_key())
         };
-        let earlier = || grant.order.iter().chain(&grant.earlier_steps).filter(|step| step.operation == OPERATION);
+        let earlier = || grant.order.iter().chain(&grant.earlier_steps).filter(|step| step.operation == LINK);
         // A link of an earlier attempt may have one of the inner function's former names.
         let known = names.iter().map(key_for).find(|key| earlier().any(|step| step.key == *key));
-        let key = match known {
-            Some(key) => key,
-            None => {
-                let own = state.ids.keys().filter(|(name, _)| name == OPERATION).map(|(_, key)| key);
-                let all: BTreeSet<_> = own.chain(earlier().map(|step| &step.key)).collect();
-                (all.len() < LINKS_MAX && !grant.nested()).then(|| key_for(&names[0]))?
-            }
-        };
-        let id = state.ids.get(&(OPERATION.to_owned(), key.clone()));
-        if id.is_some_and(|id| state.lanes[*id].claim.is_some()) {
+        let key = known.unwrap_or_else(|| key_for(&names[0]));
+        let id = state.ids.get(&(LINK.to_owned(), key.clone())).copied().unwrap_or(state.lanes.len());
+        if !state.machine.protocol.takes_link(id, enclosing) {
             return None;
         }
+        // A worker's claim spells out the tenant that its client leaves to the token.
+        let mut own_tenant = None;
+        self.link.options.name_tenant(&mut own_tenant);
         let is_near = inner.cluster.known().is_none_or(|id| Some(id) == self.link.cluster.known())
-            && record.tenant == self.call.claim.record.as_ref()?.tenant;
+            && [&self.call.claim.record.as_ref()?.tenant, &own_tenant].contains(&&record.tenant);
         let call = Some(record.clone()).filter(|_| is_near && !call.start());
-        let mut claim = self.step_claim(OPERATION, key, OnFailure::Retry);
+        let mut claim = self.step_claim(LINK, key, OnFailure::Retry);
         claim.step_of.get_or_insert_default().link = Some(v1::Link { call, inside });
         Some(claim)
     }

@@ -1,7 +1,7 @@
 //! Durable functions: requests with steps that keep their input, so that a worker can finish them. See
 //! `conformance/durable.md`.
 //!
-//! `protocol` decides what an attempt does next. `attempt` drives it, `writes` speaks to the store for it, and `step`
+//! `attempt` carries out the protocol's actions, `writes` speaks to the store for it, and `step`
 //! connects it to the futures that the function awaits.
 
 mod answers;
@@ -14,8 +14,6 @@ mod function;
 mod input;
 mod link;
 pub(crate) mod names;
-#[doc(hidden)]
-pub mod protocol;
 mod sets;
 mod side_by_side;
 mod slots;

@@ -4,12 +4,11 @@ use std::sync::{Arc, Mutex};
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
 
-use super::{
-    attempt::{Attempt, Id},
-    lock,
-    protocol::Event,
+use super::{attempt::Attempt, lock};
+use crate::{
+    IntoFailure, Outcome, StepError,
+    attempt::{Id, Owner, protocol::Event},
 };
-use crate::{IntoFailure, Outcome, StepError};
 
 tokio::task_local! {
     /// The batches whose items are being polled.

@@ -6,7 +6,7 @@ use semel_proto::v1;
 use serde_json::Value;
 
 use super::error::Wait;
-use crate::{Client, Error, KeyStatus, labels::OutcomeLabels, leader::Node, retry::Kind, status};
+use crate::{Client, Error, KeyStatus, attempt::OutcomeLabels, leader::Node, retry::Kind, status};
 
 /// What an open call is doing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -12,17 +12,19 @@ use futures_util::FutureExt;
 use semel_core::limits::LABEL_VALUE_BYTES_MAX;
 use semel_proto::v1;
 use serde::{Serialize, de::DeserializeOwned};
-use tokio::time::Instant;
 use tracing::Instrument;
 
 use super::{
     Check, Checked,
-    attempt::{Attempt, CURRENT, Id, Lane, State, Turn},
-    protocol::{Ending, Event, Given, Kind, Place, Rejection},
+    attempt::{Attempt, CURRENT, Lane, State, Turn},
     side_by_side,
 };
 use crate::{
     Declined, Error, IntoFailure, Later, NoEffect, OnFailure, Outcome, StepError, StepFailure, ValueError,
+    attempt::{
+        Id, Owner,
+        protocol::{Ending, Event, Given, Kind, Place, Rejection, Subject},
+    },
     link::ms,
     recovery,
     results::{self, Method, members, watching_waits},
@@ -118,6 +120,7 @@ impl Attempt {
             Some(Rejection::Repeated) => {
                 "the request has two steps of this name; in a loop, use steps.item(id)".to_owned()
             }
+            Some(Rejection::Store | Rejection::Lease) => unreachable!("only an attempt without steps is rejected so"),
         };
         if !had_failed {
             state.call.error = Some(StepError::misuse(name, &problem));
@@ -260,7 +263,7 @@ impl Step<'_> {
 
     /// The future may have been polled long after its grant.
     pub(super) fn may_start(&self) -> bool {
-        self.with(|lane| lane.lease.is_none_or(|(lease, _)| lease.allows_start(Instant::now())))
+        self.with(|lane| lane.grant.fence.is_none()) || self.attempt.is_live(Subject::Step(self.id))
     }
 
     /// Runs the step's function or check, in which no other step of this attempt may start.

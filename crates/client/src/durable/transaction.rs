@@ -2,20 +2,21 @@
 
 use std::sync::Arc;
 
-use futures_util::FutureExt;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
     StepName,
     attempt::{Attempt, Turn},
-    protocol::{Ending, Given, Kind, Subject},
     step::{Step, outcome_of},
 };
 use crate::{
     Client, Conflict, Done, Error, IntoFailure, OnFailure, Outcome, StepError, StepFailure,
+    attempt::{
+        Owner,
+        protocol::{Ending, Given, Kind, Subject},
+    },
     outcome::NOT_STORED,
-    receipts::{Database, Owner, ReceiptError, Receipts, Transacted, UNDO_HANDLER, unfinished},
-    retry,
+    receipts::{Connection, Database, Pooled, ReceiptError, Receipts, Transacted, Writer, unfinished},
 };
 
 impl Attempt {
@@ -37,20 +38,7 @@ impl Attempt {
             drop(tried);
             turn = step.next().await;
         }
-        if let Turn::Give(given) = turn {
-            return step.value(given, None);
-        }
-        let mut owner = step.owner();
-        let transact = receipts.transact(&mut owner, db, async |transaction| {
-            let outcome = storable(name, function(transaction).await)?;
-            if outcome.is_declined() {
-                transaction.batch_execute(UNDO_HANDLER).await?;
-            }
-            Ok(outcome)
-        });
-        let transacted = step.enclose(Box::pin(transact)).await;
-        let error = step.end_transaction(owner, transacted);
-        step.finish(error).await
+        step.transact(turn, receipts, db, function).await
     }
 
     pub(crate) async fn transaction_in<T: Serialize + DeserializeOwned + PartialEq, E: IntoFailure, D: Database>(
@@ -61,15 +49,8 @@ impl Attempt {
         function: impl AsyncFnOnce(&mut D::Transaction) -> Result<T, E>,
     ) -> Result<T, StepError> {
         let mut step = self.begin(name, self.step_claim(name, key, OnFailure::Receipt), Kind::Transaction)?;
-        if let Turn::Give(given) = step.next().await {
-            return step.value(given, None);
-        }
-        let mut owner = step.owner();
-        let transact =
-            receipts.transact_in(&mut owner, db, async |transaction| storable(name, function(transaction).await));
-        let transacted = step.enclose(Box::pin(transact)).await;
-        let error = step.end_transaction(owner, transacted);
-        step.finish(error).await
+        let turn = step.next().await;
+        step.transact(turn, receipts, &mut Pooled(db.clone()), function).await
     }
 }
 
@@ -86,23 +67,35 @@ fn storable<T: Serialize + DeserializeOwned + PartialEq>(
 }
 
 impl<'a> Step<'a> {
-    fn owner(&self) -> Owner<'a> {
-        let (attempt, id) = (self.attempt, self.id);
-        let confirm = async move {
-            // The wall clock counts too, because the monotonic one stands still while a machine is suspended.
-            let is_live = attempt.lock().lanes[id].lease.is_some_and(|(lease, since)| {
-                let elapsed = attempt.link.options.wall.now().duration_since(since);
-                lease.allows_start(tokio::time::Instant::now()) && elapsed.is_ok_and(|it| it < lease.usable())
-            });
-            if is_live { Ok(()) } else { attempt.renew(Subject::Step(id), retry::Kind::Owner).await.map(drop) }
-        };
-        self.with(|lane| Owner {
+    async fn transact<T: Serialize + DeserializeOwned + PartialEq, E: IntoFailure, C: Connection<StepFailure>>(
+        mut self,
+        turn: Turn,
+        receipts: &Receipts,
+        db: &mut C,
+        function: impl AsyncFnOnce(&mut C::Transaction<'_>) -> Result<T, E>,
+    ) -> Result<T, StepError> {
+        if let Turn::Give(given) = turn {
+            return self.value(given, None);
+        }
+        let (name, mut writer) = (self.name, self.writer());
+        let transact = receipts.transact(&mut writer, db, async |tx| storable(name, function(tx).await));
+        let transacted = self.enclose(Box::pin(transact)).await;
+        let error = self.end_transaction(writer, transacted);
+        let Turn::Give(given) = self.next().await else { unreachable!("a transaction runs once in an attempt") };
+        // A function that has ended its transaction has an outcome, and an error too.
+        self.value(if error.is_some() { Given::Error } else { given }, error)
+    }
+
+    fn writer(&self) -> Writer<'a> {
+        let attempt = self.attempt;
+        self.with(|lane| Writer {
             key: lane.grant.downstream_key().to_owned(),
             fence: lane.grant.fence(),
             fingerprints: attempt.call.claim.fingerprints.clone(),
             is_recovering: lane.grant.recovering(),
             must_fence: lane.grant.recovering(),
-            confirm: confirm.boxed(),
+            undoes_refusal: true,
+            confirm: attempt.confirm(Subject::Step(self.id)),
             span: self.run.span(),
             receipt_fence: None,
             is_fenced: false,
@@ -111,10 +104,10 @@ impl<'a> Step<'a> {
 
     fn end_transaction(
         &self,
-        owner: Owner<'_>,
+        writer: Writer<'_>,
         transacted: Result<Transacted, ReceiptError<StepFailure>>,
     ) -> Option<StepError> {
-        let (name, Owner { receipt_fence, is_fenced, .. }) = (self.name, owner);
+        let (name, Writer { receipt_fence, is_fenced, .. }) = (self.name, writer);
         self.with(|lane| (lane.receipt_fence, lane.is_fenced) = (receipt_fence, is_fenced));
         let rolled_back = match transacted {
             Ok(Transacted::Committed(outcome) | Transacted::Found(outcome)) => return self.ended(Ok(outcome)),
@@ -137,15 +130,6 @@ impl<'a> Step<'a> {
             Err(error) => StepFailure::from(error.to_string()).named(name),
         };
         self.ended(Err((Ending::NoEffect, rolled_back)))
-    }
-
-    async fn finish<T: Serialize + DeserializeOwned + PartialEq>(
-        mut self,
-        error: Option<StepError>,
-    ) -> Result<T, StepError> {
-        let Turn::Give(given) = self.next().await else { unreachable!("a transaction runs once in an attempt") };
-        // A function that has ended its transaction has an outcome, and an error too.
-        self.value(if error.is_some() { Given::Error } else { given }, error)
     }
 
     fn value<T: Serialize + DeserializeOwned + PartialEq>(

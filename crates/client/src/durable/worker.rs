@@ -24,7 +24,8 @@ use super::{
     slots::{Call, SLOTS, Slots},
 };
 use crate::{
-    Client, Error, leader::Node, link::Link, results::WAIT_MAX, retry::Kind, telemetry::EventKind, with_traceparent,
+    Client, Done, Error, attempt::Clocks, leader::Node, link::Link, results::WAIT_MAX, retry::Kind,
+    telemetry::EventKind, with_traceparent,
 };
 
 const NAMES_MAX: usize = 256;
@@ -255,15 +256,15 @@ async fn resume(
     let claim =
         calls::call_claim(&link, v1::ClaimRequest { record, fingerprints, resumes: Some(true), ..Default::default() });
     let (mut run, sent_at) =
-        (link.options.telemetry.start(EventKind::Run, "run", &slot.record.operation), Instant::now());
+        (link.options.telemetry.start(EventKind::Run, "run", &slot.record.operation), Clocks::read(&link));
     let answer = calls::claim(&link, &claim, Duration::ZERO).await;
     let mut grant = match answer
-        .and_then(|answer| Ok((calls::unless_granted(&answer)?, answer)))
+        .and_then(|mut answer| Ok((Done::unless_granted(&mut answer)?, answer)))
         .inspect_err(|error| run.end(error.label()))
     {
         Ok((None, grant)) => grant,
         Ok((Some(done), _)) => {
-            run.end(calls::event_result(&done));
+            run.end(done.label());
             return Ok(false);
         }
         Err(error) if error.retryable() => return Err(error),

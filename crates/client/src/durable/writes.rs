@@ -8,14 +8,16 @@ use semel_runtime::entropy;
 use tokio::{sync::oneshot, time::Instant};
 
 use super::{
-    attempt::{Attempt, Id, Lane, State, Turn},
+    attempt::{Attempt, Lane, State, Turn},
     calls,
-    protocol::{Answer, CallEnding, Event, Subject, Verb, Write},
 };
 use crate::{
     Done, Error, Outcome, StepError,
+    attempt::{
+        Id, Owner, answer_of,
+        protocol::{Answer, CallEnding, Event, Subject, Verb, Write},
+    },
     done::answering_record,
-    lease::Lease,
     link::ms,
     outcome::statement,
     report::{Proof, Report},
@@ -32,7 +34,7 @@ impl Attempt {
         };
         let mut state = self.lock();
         let answer = answer.unwrap_or_else(|error| {
-            let answer = if error.is_final() { Answer::Refused } else { Answer::Lost };
+            let answer = answer_of(&error);
             // Of a joint write that is refused, each part is sent again.
             if write.after.is_none() || answer == Answer::Lost {
                 state.note_error(&write, error);
@@ -40,34 +42,6 @@ impl Attempt {
             answer
         });
         self.tell(&mut state, Event::Answered(write.subject, answer));
-    }
-
-    pub(super) async fn renew_beside(self: Arc<Self>, subject: Subject<Id>) {
-        let sent_at = self.ms_at(Instant::now());
-        let answer = self.renew(subject, Kind::Renewal).await;
-        let answer = answer.unwrap_or_else(|error| if error.ends_ownership() { Answer::Refused } else { Answer::Lost });
-        self.tell(&mut self.lock(), Event::Renewed { subject, answer, sent_at });
-    }
-
-    pub(super) async fn renew(&self, subject: Subject<Id>, kind: Kind) -> Result<Answer, Error> {
-        let (sent_at, wall) = (Instant::now(), self.link.options.wall.now());
-        let (request, lease) = {
-            let mut state = self.lock();
-            let lane = state.lane(subject);
-            let request = v1::RenewRequest { record: lane.record(), fence: lane.grant.fence, lease_ms: None };
-            (request, Lease::new(sent_at, lane.grant.lease_ms()))
-        };
-        let give_up = self.link.deadline();
-        let give_up = if kind == Kind::Renewal { give_up.min(sent_at + lease.renewal_timeout()) } else { give_up };
-        let answer = self.link.owner_as(kind, Command::Renew(request), give_up).await;
-        let mut state = self.lock();
-        let lease = &mut state.lane(subject).lease;
-        match &answer {
-            Ok(answer) => *lease = Some((Lease::new(sent_at, answer.lease_ms()), wall)),
-            Err(error) if error.ends_ownership() => *lease = Some((Lease::new(sent_at, 0), wall)),
-            Err(_) => {}
-        }
-        Ok(Answer::Leased(answer?.lease_ms().into()))
     }
 
     async fn claim(&self, id: Id, write: &Write<Id>) -> Result<Answer, Error> {
@@ -80,8 +54,7 @@ impl Attempt {
         request.step_of.get_or_insert_default().labels = labels.clone();
         loop {
             request.attempt_id = Some(entropy::uuid().hyphenated());
-            let (sent_at, wall) = (Instant::now(), self.link.options.wall.now());
-            let answer = calls::claim(&self.link, &request, Duration::ZERO).await.inspect_err(|error| {
+            let mut answer = calls::claim(&self.link, &request, Duration::ZERO).await.inspect_err(|error| {
                 if error.effect() != Effect::None {
                     // If it was granted after all, this releases it.
                     self.link.reports.push(&self.link, Command::Claim(request.clone()).into());
@@ -95,11 +68,11 @@ impl Attempt {
                 continue;
             }
             let mut state = self.lock();
-            let Some(done) = calls::unless_granted(&answer)? else {
+            let Some(done) = Done::unless_granted(&mut answer)? else {
                 state.sent_labels.extend(labels);
                 let (lane, lease_ms) = (&mut state.lanes[id], answer.lease_ms());
                 lane.claim = Some(v1::ClaimRequest { record, after: None, reads: Vec::new(), ..request });
-                (lane.grant, lane.lease) = (answer, Some((Lease::new(sent_at, lease_ms), wall)));
+                lane.grant = answer;
                 return Ok(Answer::Leased(lease_ms.into()));
             };
             return Ok(state.lanes[id].note_answer(done));
@@ -245,7 +218,7 @@ impl State {
 }
 
 impl Lane {
-    fn record(&self) -> Option<v1::RecordId> {
+    pub(super) fn record(&self) -> Option<v1::RecordId> {
         self.claim.as_ref()?.record.clone()
     }
 
@@ -265,7 +238,7 @@ impl Lane {
 
     /// Takes the answer to a claim that was not granted.
     fn note_answer(&mut self, done: Done) -> Answer {
-        self.result = Some(calls::event_result(&done));
+        self.result = Some(done.label());
         let answer = match &done {
             Done::Ran(outcome) | Done::Replayed(outcome) => {
                 (self.outcome, self.error) = (Some(outcome.clone()), None);

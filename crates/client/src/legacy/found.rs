@@ -1,6 +1,8 @@
 //! What a claim has found.
 
-use crate::{Claim, Conflict, Done, Error, Expired, InProgress, Indeterminate, Outcome, telemetry::Measurement};
+use crate::{
+    Claim, Conflict, Done, Error, Expired, InProgress, Indeterminate, Outcome, Verdict, telemetry::Measurement,
+};
 
 /// What [`Operation::claim`](crate::Operation::claim) found.
 #[derive(Debug)]
@@ -20,6 +22,16 @@ pub enum Found {
 }
 
 impl Found {
+    pub(super) fn of(done: Done) -> Self {
+        match done {
+            Done::Ran(outcome) | Done::Replayed(outcome) => Found::Completed(outcome),
+            Done::Conflict(conflict) => Found::Conflict(conflict),
+            Done::InProgress(other) => Found::InProgress(other),
+            Done::Indeterminate(unknown) => Found::Indeterminate(unknown),
+            Done::Expired(expired) => Found::Expired(expired),
+        }
+    }
+
     /// Ends the run's measurement, or leaves that to the claim.
     pub(crate) fn measured(mut self, mut run: Measurement) -> Self {
         match &mut self {
@@ -36,27 +48,30 @@ impl Found {
         self
     }
 
-    /// The claim, or the result of a run whose handler is not called.
-    pub(crate) fn owned(self) -> Result<Claim, Box<Done>> {
-        Err(Box::new(match self {
-            Found::New(claim) => return Ok(claim),
+    /// The [started](Claim::start) claim, or the result of a run whose handler is not called. If a cancel wins the race
+    /// with the start, that is what a retry would find.
+    pub(crate) async fn started(self) -> Result<Result<Claim, Box<Done>>, Error> {
+        Ok(Err(Box::new(match self {
+            Found::New(claim) => match claim.start().await {
+                Err(Error::Cancelled) => *Done::cancelled(),
+                started => return started.map(Ok),
+            },
             Found::Completed(outcome) => Done::Replayed(outcome),
             Found::Conflict(conflict) => Done::Conflict(conflict),
             Found::InProgress(other) => Done::InProgress(other),
             Found::Indeterminate(unknown) => Done::Indeterminate(unknown),
             Found::Expired(expired) => Done::Expired(expired),
-        }))
+        })))
     }
 
-    /// Like [`owned`](Self::owned), and [starts](Claim::start) the claim. If a cancel wins that race, the result is what
-    /// a retry would find.
-    pub(crate) async fn started(self, staged: bool) -> Result<Result<Claim, Box<Done>>, Error> {
-        match self.owned() {
-            Ok(claim) => match claim.start(staged).await {
-                Err(Error::Cancelled) => Ok(Err(Done::cancelled())),
-                started => started.map(Ok),
-            },
-            Err(done) => Ok(Err(done)),
+    /// Runs the handler if the claim was granted, and reports its verdict.
+    pub(super) async fn run(self, handler: impl AsyncFnOnce(&Claim) -> Verdict) -> Result<Done, Error> {
+        match self.started().await? {
+            Ok(claim) => {
+                let verdict = claim.supervise(handler(&claim)).await;
+                claim.finish(verdict).await
+            }
+            Err(done) => Ok(*done),
         }
     }
 }

@@ -6,10 +6,9 @@ use futures_util::{StreamExt, stream::FuturesUnordered};
 use prost::Message;
 use semel_core::limits;
 use semel_proto::v1::{self, item::Command, item_answer::Answer};
-use tokio::time::Instant;
 
 use super::typed_request::names_before_added_fields;
-use crate::{Claim, Client, Done, Error, Found, Operation, Verdict, done::CANCELLED};
+use crate::{Claim, Client, Done, Error, Found, Operation, Verdict, attempt::Clocks, done::CANCELLED};
 
 /// A batch ends at this size, which kept requests can reach, to stay below the limit for one call.
 const BATCH_BYTES: usize = limits::REQUEST_BYTES_MAX / 4;
@@ -135,7 +134,7 @@ impl Import {
                     break;
                 }
             }
-            let sent_at = Instant::now();
+            let sent_at = Clocks::read(&self.client.link);
             let answers = self.claim(items).await?;
             // All guards are made first, so that the leases of rows that wait for their turn are renewed.
             let mut claimed = Vec::with_capacity(batch.len());
@@ -183,16 +182,10 @@ impl Import {
             }
             Some(found) => Ok(found.measured(operation.start_run())),
         };
-        let result = async {
-            match found?.started(true).await? {
-                Ok(claim) => {
-                    let verdict = claim.supervise(handler(&row, &claim)).await;
-                    claim.finish(verdict).await
-                }
-                Err(done) => Ok(*done),
-            }
+        let result = match found {
+            Ok(found) => found.run(async |claim| handler(&row, claim).await).await,
+            Err(error) => Err(error),
         };
-        let result = result.await;
         (row, result)
     }
 }

@@ -1,6 +1,5 @@
 //! One effect under one key: `claim`, `run`, consumers and imports.
 
-mod claim;
 mod consumer;
 mod former;
 mod found;
@@ -14,7 +13,6 @@ mod typed_request;
 mod values;
 
 pub use self::{
-    claim::Claim,
     consumer::Disposition,
     former::Former,
     found::Found,

@@ -15,13 +15,13 @@ use semel_core::{
 };
 use semel_proto::v1;
 use semel_runtime::entropy;
-use tokio::time::Instant;
 use tracing::Instrument;
 
 use super::{lookup::Lookup, typed_request};
 use crate::{
     Claim, Disposition, Finding, Former, Found, KeyStatus, Unresolved,
-    done::{Done, Said, answering_record},
+    attempt::Clocks,
+    done::{Done, answering_record},
     error::Error,
     link::{Link, ms},
     message_key,
@@ -337,7 +337,7 @@ impl Operation {
         self.request.attempt_id = Some(entropy::uuid().hyphenated());
         self.request.wait_ms = Some(ms(self.wait)).filter(|wait_ms| *wait_ms > 0);
         let mut unanswered = Unanswered { link: &self.link, request: Some(self.request.clone()) };
-        let sent_at = Instant::now();
+        let sent_at = Clocks::read(&self.link);
         let answer = match self.link.claim(self.request.clone()).await {
             Ok(answer) => answer,
             Err(error) => {
@@ -374,18 +374,10 @@ impl Operation {
     }
 
     /// Reads the answer to this operation's claim, and guards a grant.
-    pub(crate) fn found(&self, answer: v1::ClaimAnswer, sent_at: Instant) -> Result<Found, Error> {
-        let other = answering_record(&answer);
-        Ok(match Said::of_message(answer, self.request.staged())? {
-            Said::New(grant) => {
-                let record = other.or_else(|| self.request.record.clone());
-                Found::New(Claim::new(self.link.clone(), record, &self.request, grant, sent_at))
-            }
-            Said::Completed(outcome) => Found::Completed(outcome),
-            Said::Conflict(conflict) => Found::Conflict(conflict),
-            Said::InProgress(other) => Found::InProgress(other),
-            Said::Indeterminate(unknown) => Found::Indeterminate(unknown),
-            Said::Expired(expired) => Found::Expired(expired),
+    pub(crate) fn found(&self, mut answer: v1::ClaimAnswer, sent_at: Clocks) -> Result<Found, Error> {
+        Ok(match Done::unless_granted(&mut answer)? {
+            Some(done) => Found::of(done),
+            None => Found::New(Claim::new(self.link.clone(), &self.request, answer, sent_at)),
         })
     }
 
@@ -440,13 +432,7 @@ impl Operation {
     /// Like [`run`](Self::run), but accepts [`OnFailure::Receipt`]: the handler must read and write the receipt.
     #[doc(hidden)]
     pub async fn run_with_receipt(self, handler: impl AsyncFnOnce(&Claim) -> Verdict) -> Result<Done, Error> {
-        let staged = self.request.staged != Some(false);
-        let claim = match self.claim().await?.started(staged).await? {
-            Ok(claim) => claim,
-            Err(done) => return Ok(*done),
-        };
-        let verdict = claim.supervise(handler(&claim)).await;
-        claim.finish(verdict).await
+        self.claim().await?.run(handler).await
     }
 
     /// Handles one delivery of a message as [`run`](Self::run) does, and says what to tell the broker. Use an id that

@@ -1,14 +1,11 @@
 //! Runs an operation in a transaction with a receipt.
 
-use std::time::SystemTime;
-
-use futures_util::FutureExt;
 use semel_proto::v1::State;
 use tokio_postgres::Transaction;
 
 use crate::{
     Claim, Conflict, Done, Error, Found, Operation, Outcome, Verdict,
-    receipts::{Owner, ReceiptError, Receipts, Transacted, unfinished},
+    receipts::{ReceiptError, Receipts, Transacted, Writer, unfinished},
 };
 
 impl Receipts {
@@ -29,7 +26,6 @@ impl Receipts {
         handler: impl AsyncFnOnce(&mut Transaction<'_>) -> Result<Outcome, E>,
     ) -> Result<Done, ReceiptError<E>> {
         let operation = operation.staged_with_digest()?;
-        let claimed_at = operation.client().link.options.wall.now();
         let (id, mut found) = operation.claim_with_receipt().await?;
         if let Found::Indeterminate(_) = &found {
             if let Err(error) =
@@ -39,29 +35,30 @@ impl Receipts {
             }
             found = operation.claim_with_receipt().await?.1;
         }
-        let claim = match found.started(true).await? {
+        let claim = match found.started().await? {
             Ok(claim) => claim,
             Err(done) => return Ok(*done),
         };
-        let (transacted, receipt_fence) = match owner_of(&operation, &claim, claimed_at).await {
-            Ok(mut owner) => (self.transact(&mut owner, db, handler).await, owner.receipt_fence),
+        let (transacted, receipt_fence) = match writer_of(&operation, &claim).await {
+            Ok(mut writer) => (self.transact(&mut writer, db, handler).await, writer.receipt_fence),
             Err(error) => (Err(error.into()), None),
         };
         conclude(claim, transacted, receipt_fence).await
     }
 }
 
-async fn owner_of<'a>(operation: &Operation, claim: &'a Claim, claimed_at: SystemTime) -> Result<Owner<'a>, Error> {
+async fn writer_of<'a>(operation: &Operation, claim: &'a Claim) -> Result<Writer<'a>, Error> {
     // The attempts at a typed request can differ in scheme 1, and the receipt must have the record's digest.
     let own = &operation.request().fingerprints;
     let earlier = if own.len() > 1 { claim.earlier_fingerprints().await? } else { Vec::new() };
-    Ok(Owner {
+    Ok(Writer {
         key: claim.downstream_key().to_owned(),
         fence: claim.fence(),
         fingerprints: [&earlier[..], own].concat(),
         is_recovering: claim.recovering(),
         must_fence: false,
-        confirm: claim.confirm(claimed_at).boxed(),
+        undoes_refusal: false,
+        confirm: claim.confirm(),
         span: claim.run.span(),
         receipt_fence: None,
         is_fenced: false,

@@ -48,8 +48,7 @@ impl Operation {
         self,
         handler: impl AsyncFnOnce(&Claim) -> Result<T, Verdict>,
     ) -> Result<T, ValueError> {
-        let staged = self.request().staged();
-        let (done, first) = match self.without_receipt()?.claim().await?.started(staged).await? {
+        let (done, first) = match self.without_receipt()?.claim().await?.started().await? {
             Ok(claim) => {
                 let (verdict, first) = match claim.supervise(handler(&claim)).await {
                     Ok(value) => (Outcome::from_value(&value).into(), Some(value)),

@@ -3,13 +3,14 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use tracing::Instrument;
+use futures_util::future::BoxFuture;
 
 use super::{
-    Owner, Receipt, ReceiptError, Receipts, Transacted, admit, fence_row, provisional,
-    table::{BEFORE_HANDLER, PAGE_ROWS, UNDO_HANDLER},
+    Receipt, ReceiptError, Receipts,
+    table::{BEFORE_HANDLER, PAGE_ROWS, Table, UNDO_HANDLER},
+    transaction::{Connection, Locked, Sent},
 };
-use crate::{Client, Outcome, StepFailure, outcome_json};
+use crate::{Client, StepFailure};
 
 /// A pool of connections to a PostgreSQL primary, for [`Steps::transaction_in`](crate::Steps::transaction_in).
 pub trait Database: Clone + Send + Sync + 'static {
@@ -44,136 +45,131 @@ async fn query_with<D: Database>(
     D::query(transaction, sql, &[id, &row.fence.to_string(), &fingerprint, &outcome]).await
 }
 
-impl Receipts {
-    /// Like [`transact`](Self::transact), for a step. An error of the database is returned as the handler's.
-    pub(crate) async fn transact_in<D: Database>(
-        &self,
-        owner: &mut Owner<'_>,
-        db: &D,
-        handler: impl AsyncFnOnce(&mut D::Transaction) -> Result<Outcome, StepFailure>,
-    ) -> Result<Transacted, ReceiptError<StepFailure>> {
-        let transacted = self.commit_in(owner, db, handler).await;
-        if transacted.is_err() && owner.must_fence {
-            owner.is_fenced = matches!(self.fill(db, &owner.key, fence_row(owner)).await, Ok(true));
-        }
-        transacted
+/// Starts a transaction that inserts this row, or else locks and returns the one that exists.
+async fn lock<D: Database>(
+    db: &D,
+    table: &Table,
+    id: &str,
+    row: &Receipt,
+) -> Result<Locked<D::Transaction>, StepFailure> {
+    let mut tx = db.begin().await?;
+    if !query_with::<D>(&mut tx, &table.first_insert(ROW), id, row).await?.is_empty() {
+        return Ok((tx, None));
     }
+    let columns = "concat(fence, ',', encode(fingerprint, 'base64'), ',', coalesce(encode(outcome, 'base64'), '-'))";
+    let sql = format!("{} RETURNING {columns} AS value", table.locking_insert());
+    let row = D::query(&mut tx, &sql, &[id]).await?.concat().replace('\n', "");
+    let [fence, fingerprint, outcome] = row.split(',').collect::<Vec<_>>()[..] else {
+        return Err("Database::query must return the rows of its statement".into());
+    };
+    let outcome = (outcome != "-").then(|| STANDARD.decode(outcome)).transpose()?;
+    Ok((tx, Some(Receipt::new(fence.parse()?, Some(STANDARD.decode(fingerprint)?), outcome))))
+}
 
-    /// Every early return drops the transaction, which rolls it back.
-    async fn commit_in<D: Database>(
-        &self,
-        owner: &mut Owner<'_>,
-        db: &D,
-        handler: impl AsyncFnOnce(&mut D::Transaction) -> Result<Outcome, StepFailure>,
-    ) -> Result<Transacted, ReceiptError<StepFailure>> {
-        let (id, provisional) = (owner.key.clone(), provisional(owner));
-        let (mut transaction, earlier) = self.begin_in(db, &id, &provisional).await.map_err(ReceiptError::Handler)?;
-        if let Some(found) = admit::<StepFailure>(earlier.as_ref(), owner).await? {
-            return Ok(found);
-        }
-        if earlier.is_some() {
-            self.write_row::<D>(&mut transaction, &id, &provisional).await.map_err(ReceiptError::Handler)?;
-        }
-        D::query(&mut transaction, BEFORE_HANDLER, &[]).await.map_err(ReceiptError::Handler)?;
-        let stored = match handler(&mut transaction).instrument(owner.span.clone()).await {
-            Ok(outcome) => self.store_in::<D>(&mut transaction, &id, owner.fence, outcome).await,
-            failed => failed,
-        };
-        match stored {
-            Ok(outcome) => Ok(match D::commit(transaction).await {
-                Ok(()) => Transacted::Committed(outcome),
-                // Only the table tells what a library's error means. The row's lock waits for a commit in flight.
-                Err(error) if matches!(self.fill(db, &id, fence_row(owner)).await, Ok(true)) => {
-                    return Err(ReceiptError::Handler(error));
-                }
-                Err(error) => {
-                    // The text may quote a row, so it stays out of the record.
-                    tracing::warn!(%error, "the commit of a step failed");
-                    Transacted::Unknown("the commit was not confirmed".to_owned())
-                }
-            }),
-            Err(error) => {
-                // A working connection lacks the savepoint only if the handler has ended the transaction.
-                let was_ended = D::query(&mut transaction, UNDO_HANDLER, &[]).await.is_err()
-                    && D::query(&mut transaction, "ROLLBACK", &[]).await.is_ok();
-                drop(transaction);
-                if !was_ended {
-                    return Err(ReceiptError::Handler(error));
-                }
-                if let Err(error) = self.fill(db, &id, provisional).await {
-                    tracing::warn!(%error, "could not write a receipt after the handler ended its transaction");
-                }
-                Ok(Transacted::Ended)
+async fn write<D: Database>(
+    tx: &mut D::Transaction,
+    table: &Table,
+    id: &str,
+    row: &Receipt,
+) -> Result<(), StepFailure> {
+    let sql = table.upsert(&format!("(fence, fingerprint, outcome) = ({ROW})"), "true");
+    query_with::<D>(tx, &sql, id, row).await.map(drop)
+}
+
+/// A [`Database`], as the receipt routine uses it. An error of its library is returned as the handler's.
+pub(crate) struct Pooled<D>(pub(crate) D);
+
+impl<D: Database> Connection<StepFailure> for Pooled<D> {
+    type Transaction<'a> = D::Transaction;
+    type Error = StepFailure;
+
+    fn begin<'a>(
+        &'a mut self,
+        table: &'a Table,
+        id: &'a str,
+        row: &'a Receipt,
+    ) -> Sent<'a, Locked<Self::Transaction<'a>>, StepFailure> {
+        Box::pin(async {
+            let (mut tx, earlier) = lock(&self.0, table, id, row).await?;
+            if earlier.is_none() {
+                D::query(&mut tx, BEFORE_HANDLER, &[]).await?;
             }
-        }
+            Ok((tx, earlier))
+        })
     }
 
-    async fn store_in<D: Database>(
-        &self,
-        transaction: &mut D::Transaction,
-        id: &str,
-        fence: u64,
-        outcome: Outcome,
-    ) -> Result<Outcome, StepFailure> {
-        self.validate(&outcome).map_err(<ReceiptError>::InvalidOutcome)?;
-        if outcome.is_declined() {
-            D::query(transaction, UNDO_HANDLER, &[]).await?;
-        }
+    fn prepare<'a>(
+        tx: &'a mut Self::Transaction<'_>,
+        table: &'a Table,
+        id: &'a str,
+        row: &'a Receipt,
+    ) -> Sent<'a, (), StepFailure> {
+        Box::pin(async {
+            write::<D>(tx, table, id, row).await?;
+            D::query(tx, BEFORE_HANDLER, &[]).await.map(drop)
+        })
+    }
+
+    fn undo<'a>(tx: &'a mut Self::Transaction<'_>) -> Sent<'a, (), StepFailure> {
+        Box::pin(async { D::query(tx, UNDO_HANDLER, &[]).await.map(drop) })
+    }
+
+    fn finish<'a>(
+        tx: &'a mut Self::Transaction<'_>,
+        table: &'a Table,
+        id: &'a str,
+        row: &'a Receipt,
+    ) -> Sent<'a, (), StepFailure> {
         let sql =
-            self.table.upsert("outcome = decode($3, 'base64')", "r.fence = $2::text::bigint AND r.outcome IS NOT NULL");
-        let (fence, json) = (fence.to_string(), STANDARD.encode(outcome_json::encode(&outcome)));
-        let rows = D::query(transaction, &sql, &[id, &fence, &json]).await?;
-        if rows.is_empty() { Err("the provisional receipt was rolled back".into()) } else { Ok(outcome) }
+            table.upsert("outcome = decode($3, 'base64')", "r.fence = $2::text::bigint AND r.outcome IS NOT NULL");
+        let (fence, outcome) = (row.fence.to_string(), STANDARD.encode(row.outcome.as_deref().unwrap_or_default()));
+        Box::pin(async move {
+            let rows = D::query(tx, &sql, &[id, &fence, &outcome]).await?;
+            if rows.is_empty() { Err("the provisional receipt was rolled back".into()) } else { Ok(()) }
+        })
     }
 
-    /// Starts a transaction that inserts this row, or else locks and returns the one that exists.
-    async fn begin_in<D: Database>(
-        &self,
-        db: &D,
-        id: &str,
-        row: &Receipt,
-    ) -> Result<(D::Transaction, Option<Receipt>), StepFailure> {
-        let mut transaction = db.begin().await?;
-        let is_new = !query_with::<D>(&mut transaction, &self.table.first_insert(ROW), id, row).await?.is_empty();
-        let earlier = if is_new { None } else { Some(self.lock_row::<D>(&mut transaction, id).await?) };
-        Ok((transaction, earlier))
+    /// A working connection lacks the savepoint only if the handler has ended the transaction.
+    fn was_ended<'a>(mut tx: Self::Transaction<'a>) -> BoxFuture<'a, bool> {
+        Box::pin(async move {
+            D::query(&mut tx, UNDO_HANDLER, &[]).await.is_err() && D::query(&mut tx, "ROLLBACK", &[]).await.is_ok()
+        })
     }
 
-    async fn lock_row<D: Database>(&self, transaction: &mut D::Transaction, id: &str) -> Result<Receipt, StepFailure> {
-        let columns =
-            "concat(fence, ',', encode(fingerprint, 'base64'), ',', coalesce(encode(outcome, 'base64'), '-'))";
-        let sql = format!("{} RETURNING {columns} AS value", self.table.locking_insert());
-        let row = D::query(transaction, &sql, &[id]).await?.concat().replace('\n', "");
-        let [fence, fingerprint, outcome] = row.split(',').collect::<Vec<_>>()[..] else {
-            return Err("Database::query must return the rows of its statement".into());
-        };
-        let outcome = (outcome != "-").then(|| STANDARD.decode(outcome)).transpose()?;
-        Ok(Receipt::new(fence.parse()?, Some(STANDARD.decode(fingerprint)?), outcome))
+    fn commit<'a>(tx: Self::Transaction<'a>) -> Sent<'a, (), StepFailure> {
+        // The text may quote a row, so it stays out of the record.
+        Box::pin(async {
+            D::commit(tx).await.inspect_err(|error| tracing::warn!(%error, "the commit of a step failed"))
+        })
     }
 
-    async fn write_row<D: Database>(
-        &self,
-        transaction: &mut D::Transaction,
-        id: &str,
-        receipt: &Receipt,
-    ) -> Result<(), StepFailure> {
-        let sql = self.table.upsert(&format!("(fence, fingerprint, outcome) = ({ROW})"), "true");
-        query_with::<D>(transaction, &sql, id, receipt).await.map(drop)
-    }
-
-    /// Commits this row. Returns false if there is a receipt already.
-    async fn fill<D: Database>(&self, db: &D, id: &str, mut row: Receipt) -> Result<bool, StepFailure> {
-        let (mut transaction, earlier) = self.begin_in(db, id, &row).await?;
-        if let Some(stored) = earlier {
-            if stored.outcome.is_some() {
-                return Ok(false);
+    fn fill<'a>(&'a mut self, table: &'a Table, id: &'a str, row: Receipt) -> Sent<'a, bool, StepFailure> {
+        Box::pin(async move {
+            let (mut tx, earlier) = lock(&self.0, table, id, &row).await?;
+            if let Some(stored) = earlier {
+                if stored.outcome.is_some() {
+                    return Ok(false);
+                }
+                write::<D>(&mut tx, table, id, &Receipt { fence: row.fence.max(stored.fence), ..row }).await?;
             }
-            row.fence = row.fence.max(stored.fence);
-            self.write_row::<D>(&mut transaction, id, &row).await?;
-        }
-        D::commit(transaction).await.map(|()| true)
+            D::commit(tx).await.map(|()| true)
+        })
     }
 
+    fn sqlstate(error: &StepFailure) -> Option<String> {
+        #[cfg(feature = "sqlx")]
+        if let Some(error) = error.get::<sqlx::Error>() {
+            return Some(error.as_database_error()?.code()?.into_owned());
+        }
+        Some(error.get::<tokio_postgres::Error>()?.code()?.code().to_owned())
+    }
+
+    fn failed(error: StepFailure) -> ReceiptError<StepFailure> {
+        ReceiptError::Handler(error)
+    }
+}
+
+impl Receipts {
     /// Like [`clean_up`](Self::clean_up), for a process that runs no worker.
     ///
     /// # Errors

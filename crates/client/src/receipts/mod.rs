@@ -24,15 +24,13 @@ mod database;
 #[cfg(feature = "sqlx")]
 mod sqlx;
 mod table;
+mod transaction;
 
 use std::{collections::BTreeSet, convert::Infallible, time::Duration};
 
-use futures_util::future::BoxFuture;
 use http::{HeaderName, HeaderValue};
 use semel_core::{json::Json, limits};
 use semel_proto::v1;
-use tokio_postgres::Transaction;
-use tracing::{Instrument, Span};
 
 #[cfg(feature = "serde")]
 pub use self::database::Database;
@@ -41,12 +39,12 @@ pub use self::sqlx::SqlxTransaction;
 #[doc(hidden)]
 pub use self::table::Receipt;
 use self::table::Table;
+pub(crate) use self::transaction::{Transacted, Writer, unfinished};
 #[cfg(feature = "serde")]
-pub(crate) use self::table::UNDO_HANDLER;
+pub(crate) use self::{database::Pooled, transaction::Connection};
 use crate::{
     Client, Error, Finding, OnFailure, Outcome, Unresolved,
     investigation::{Investigation, Investigator},
-    outcome::NOT_STORED,
     outcome_json,
 };
 
@@ -95,37 +93,6 @@ impl Default for Receipts {
     }
 }
 
-/// The attempt that runs a transaction.
-pub(crate) struct Owner<'a> {
-    /// The downstream key, which names the row.
-    pub(crate) key: String,
-    pub(crate) fence: u64,
-    /// The first is written, and any of them is accepted.
-    pub(crate) fingerprints: Vec<v1::Fingerprint>,
-    pub(crate) is_recovering: bool,
-    /// Whether a rollback is followed by a fence row, which speaks for a step's earlier attempts too.
-    pub(crate) must_fence: bool,
-    /// Fails if the attempt has lost its claim.
-    pub(crate) confirm: BoxFuture<'a, Result<(), Error>>,
-    pub(crate) span: Span,
-    /// Afterwards: the fence of the attempt that has written the receipt.
-    pub(crate) receipt_fence: Option<u64>,
-    /// Afterwards: whether that fence row is committed.
-    pub(crate) is_fenced: bool,
-}
-
-/// How the owner's transaction ended.
-pub(crate) enum Transacted {
-    Committed(Outcome),
-    /// An earlier attempt had committed.
-    Found(Outcome),
-    /// The handler ended the transaction itself.
-    Ended,
-    Conflict,
-    /// This attempt or an earlier one may have committed.
-    Unknown(String),
-}
-
 /// What a row says about a request.
 enum Evidence {
     Absent,
@@ -167,75 +134,6 @@ impl Receipts {
     /// If the statement fails.
     pub async fn create_table(&self, db: &tokio_postgres::Client) -> Result<(), tokio_postgres::Error> {
         self.table.create(db).await
-    }
-
-    /// Runs the handler unless the table has a receipt. After an error, this attempt has committed nothing.
-    pub(crate) async fn transact<E>(
-        &self,
-        owner: &mut Owner<'_>,
-        db: &mut tokio_postgres::Client,
-        handler: impl AsyncFnOnce(&mut Transaction<'_>) -> Result<Outcome, E>,
-    ) -> Result<Transacted, ReceiptError<E>> {
-        let transacted = self.commit(owner, db, handler).await;
-        if transacted.is_err() && owner.must_fence {
-            owner.is_fenced = matches!(self.table.fill(db, &owner.key, fence_row(owner)).await, Ok(true));
-        }
-        transacted
-    }
-
-    /// Every early return drops the transaction, which rolls it back.
-    async fn commit<E>(
-        &self,
-        owner: &mut Owner<'_>,
-        db: &mut tokio_postgres::Client,
-        handler: impl AsyncFnOnce(&mut Transaction<'_>) -> Result<Outcome, E>,
-    ) -> Result<Transacted, ReceiptError<E>> {
-        let (id, provisional) = (&owner.key.clone(), provisional(owner));
-        let (mut transaction, earlier) = match self.table.begin(db, id, &provisional).await {
-            Err(error) if owner.is_recovering => {
-                let cause = error.as_db_error().map_or_else(|| error.to_string(), |error| error.message().to_owned());
-                return Ok(Transacted::Unknown(format!("an earlier attempt's receipt could not be read: {cause}")));
-            }
-            locked => locked?,
-        };
-        if let Some(found) = admit::<E>(earlier.as_ref(), owner).await? {
-            return Ok(found);
-        }
-        if earlier.is_some() {
-            self.table.prepare(&transaction, id, &provisional).await?;
-        }
-        let result = handler(&mut transaction).instrument(owner.span.clone()).await;
-        let outcome = match self.store(&transaction, id, owner.fence, result).await {
-            Ok(outcome) => outcome,
-            Err(error) => {
-                if !Table::was_ended(transaction).await {
-                    return Err(error);
-                }
-                if let Err(error) = self.table.fill(db, id, provisional).await {
-                    tracing::warn!(%error, "could not write a receipt after the handler ended its transaction");
-                }
-                return Ok(Transacted::Ended);
-            }
-        };
-        match transaction.commit().await {
-            Ok(()) => Ok(Transacted::Committed(outcome)),
-            Err(error) if is_rollback(&error) => Err(error.into()),
-            Err(error) => Ok(Transacted::Unknown(format!("the commit was not confirmed: {error}"))),
-        }
-    }
-
-    async fn store<E>(
-        &self,
-        transaction: &Transaction<'_>,
-        id: &str,
-        fence: u64,
-        result: Result<Outcome, E>,
-    ) -> Result<Outcome, ReceiptError<E>> {
-        let outcome = result.map_err(ReceiptError::Handler)?;
-        self.validate(&outcome).map_err(ReceiptError::InvalidOutcome)?;
-        let json = outcome_json::encode(&outcome);
-        self.table.finish(transaction, id, bigint(fence), json.as_bytes()).await?;
-        Ok(outcome)
     }
 
     /// Applies the server's rules before the commit: afterwards a refused outcome could never be recorded.
@@ -381,41 +279,6 @@ impl Receipts {
     }
 }
 
-/// The receipt that is written first, so that a handler that commits by itself commits a receipt too.
-fn provisional(owner: &Owner<'_>) -> Receipt {
-    let fingerprint = owner.fingerprints.first().map(|first| first.digest.to_vec());
-    Receipt::new(bigint(owner.fence), fingerprint, Some(outcome_json::encode(&unfinished()).into_bytes()))
-}
-
-/// Decides by the locked row, if there was one before. `None` means that the handler may run.
-async fn admit<E>(earlier: Option<&Receipt>, owner: &mut Owner<'_>) -> Result<Option<Transacted>, ReceiptError<E>> {
-    let (fence, none) = (bigint(owner.fence), Receipt::default());
-    let receipt = earlier.unwrap_or(&none);
-    owner.receipt_fence = u64::try_from(if receipt.outcome.is_some() { receipt.fence } else { fence }).ok();
-    match evidence(receipt, |digest| owner.fingerprints.iter().any(|own| own.digest == digest))? {
-        Evidence::Matches(outcome) => return Ok(Some(Transacted::Found(outcome))),
-        Evidence::OtherRequest => return Ok(Some(Transacted::Conflict)),
-        Evidence::Absent if receipt.fence > fence => return Err(ReceiptError::Fenced),
-        Evidence::Absent => {}
-    }
-    // A paused owner may have outlived the row that would have stopped it. From here on, the lock protects the row.
-    match owner.confirm.as_mut().await {
-        Err(error) if error.ends_ownership() => return Err(ReceiptError::Fenced),
-        confirmed => confirmed?,
-    }
-    Ok(None)
-}
-
-/// A row that stops the earlier attempts.
-fn fence_row(owner: &Owner<'_>) -> Receipt {
-    Receipt::new(bigint(owner.fence), None, None)
-}
-
-/// The outcome in a provisional receipt.
-pub(crate) fn unfinished() -> Outcome {
-    Outcome::new(500).header(NOT_STORED, "true")
-}
-
 fn evidence<E>(receipt: &Receipt, matches: impl Fn(&[u8]) -> bool) -> Result<Evidence, ReceiptError<E>> {
     let Some(outcome) = &receipt.outcome else { return Ok(Evidence::Absent) };
     match receipt.fingerprint.as_deref() {
@@ -428,13 +291,6 @@ fn evidence<E>(receipt: &Receipt, matches: impl Fn(&[u8]) -> bool) -> Result<Evi
         // Something committed, and nothing shows that it was a different request.
         _ => Err(ReceiptError::InvalidReceipt("its fingerprint is not a 32-byte digest".to_owned())),
     }
-}
-
-/// Whether a failed `COMMIT` certainly rolled back: a deferred constraint or trigger, a serialization failure or a deadlock.
-fn is_rollback(error: &tokio_postgres::Error) -> bool {
-    error
-        .code()
-        .is_some_and(|state| state.code().starts_with("23") || matches!(state.code(), "40001" | "40P01" | "P0001"))
 }
 
 fn bigint(position: u64) -> i64 {

@@ -2,11 +2,16 @@
 
 use std::time::{Duration, SystemTime};
 
-use futures_util::future::{try_join, try_join3};
+use futures_util::future::{BoxFuture, try_join, try_join3};
 use tokio_postgres::{
     Client, Error, Row, Transaction,
     error::SqlState,
     types::{ToSql, Type},
+};
+
+use super::{
+    ReceiptError,
+    transaction::{Connection, Locked, Sent},
 };
 
 /// Longest PostgreSQL identifier.
@@ -22,11 +27,11 @@ const SAFEGUARDS: &str = "SELECT set_config(name, safe, true) AS value FROM (VAL
 
 pub(super) const BEFORE_HANDLER: &str = "SAVEPOINT semel_handler";
 /// Undoes the handler's writes, and keeps the row's lock.
-pub(crate) const UNDO_HANDLER: &str = "ROLLBACK TO semel_handler";
+pub(super) const UNDO_HANDLER: &str = "ROLLBACK TO semel_handler";
 
 /// A validated and quoted table name.
 #[derive(Clone, Debug)]
-pub(super) struct Table(pub(super) String);
+pub(crate) struct Table(pub(super) String);
 
 /// A row. Without an outcome it is a fence row.
 #[derive(Default)]
@@ -90,26 +95,6 @@ impl Table {
         Receipt::of_row(&transaction.query_typed_one(&sql, &[(&id, Type::VARCHAR)]).await?)
     }
 
-    /// Starts an owner's transaction. A new key is [prepared](Self::prepare) at once. Any other row is locked and returned.
-    pub(super) async fn begin<'a>(
-        &self,
-        db: &'a mut Client,
-        id: &str,
-        provisional: &Receipt,
-    ) -> Result<(Transaction<'a>, Option<Receipt>), Error> {
-        let (transaction, sql) = (db.transaction().await?, self.first_insert("$2, $3, $4"));
-        let values = provisional.values(&id);
-        // Pipelined, in this order. The insert waits for a lock on the whole table before its own safeguards apply.
-        let ((), rows, ()) = try_join3(
-            transaction.batch_execute(SAFEGUARDS),
-            transaction.query_typed(&sql, &values),
-            transaction.batch_execute(BEFORE_HANDLER),
-        )
-        .await?;
-        let earlier = if rows.is_empty() { Some(self.lock_in(&transaction, id).await?) } else { None };
-        Ok((transaction, earlier))
-    }
-
     /// Sets the safeguards, and then inserts a fence, a fingerprint and an outcome. It returns no row if one exists.
     pub(super) fn first_insert(&self, values: &str) -> String {
         format!(
@@ -145,49 +130,6 @@ impl Table {
         transaction.query_typed_one(&sql, &receipt.values(&id)).await.map(drop)
     }
 
-    /// Commits this row. Returns false if there is a receipt already.
-    pub(super) async fn fill(&self, db: &mut Client, id: &str, row: Receipt) -> Result<bool, Error> {
-        let (transaction, stored) = self.lock(db, id).await?;
-        if stored.outcome.is_some() {
-            return Ok(false);
-        }
-        self.write(&transaction, id, &Receipt { fence: row.fence.max(stored.fence), ..row }).await?;
-        transaction.commit().await.map(|()| true)
-    }
-
-    /// Writes the provisional receipt, and sets the savepoint that [`was_ended`](Self::was_ended) looks for.
-    pub(super) async fn prepare(
-        &self,
-        transaction: &Transaction<'_>,
-        id: &str,
-        receipt: &Receipt,
-    ) -> Result<(), Error> {
-        // Pipelined, in this order.
-        try_join(self.write(transaction, id, receipt), transaction.batch_execute(BEFORE_HANDLER)).await.map(drop)
-    }
-
-    /// Replaces the provisional receipt's outcome. Fails if that receipt was rolled back.
-    pub(super) async fn finish(
-        &self,
-        transaction: &Transaction<'_>,
-        id: &str,
-        fence: i64,
-        outcome: &[u8],
-    ) -> Result<(), Error> {
-        let sql = self.upsert("outcome = $3", "r.fence = $2 AND r.outcome IS NOT NULL");
-        transaction
-            .query_typed_one(&sql, &[(&id, Type::VARCHAR), (&fence, Type::INT8), (&outcome, Type::BYTEA)])
-            .await
-            .map(drop)
-    }
-
-    /// Rolls back, and returns whether the handler had already committed or rolled back by itself.
-    pub(super) async fn was_ended(transaction: Transaction<'_>) -> bool {
-        let gone = [SqlState::NO_ACTIVE_SQL_TRANSACTION, SqlState::S_E_INVALID_SPECIFICATION];
-        let undone = transaction.batch_execute(UNDO_HANDLER).await;
-        undone.is_err_and(|error| error.code().is_some_and(|code| gone.contains(code)))
-    }
-
     /// Reads a row without locking it.
     pub(super) async fn peek(&self, db: &Client, id: &str) -> Result<Receipt, Error> {
         let sql = format!("SELECT fence, fingerprint, outcome FROM {} WHERE id = $1", self.0);
@@ -213,6 +155,85 @@ impl Table {
             self.0
         );
         db.execute(&sql, &[&ids, &cutoff]).await
+    }
+}
+
+impl<E> Connection<E> for Client {
+    type Transaction<'a> = Transaction<'a>;
+    type Error = Error;
+
+    fn begin<'a>(
+        &'a mut self,
+        table: &'a Table,
+        id: &'a str,
+        row: &'a Receipt,
+    ) -> Sent<'a, Locked<Self::Transaction<'a>>, Error> {
+        Box::pin(async move {
+            let (tx, sql, values) = (self.transaction().await?, table.first_insert("$2, $3, $4"), row.values(&id));
+            // Pipelined, in this order. The insert waits for a lock on the whole table before its own safeguards apply.
+            let (safeguards, insert) = (tx.batch_execute(SAFEGUARDS), tx.query_typed(&sql, &values));
+            let ((), rows, ()) = try_join3(safeguards, insert, tx.batch_execute(BEFORE_HANDLER)).await?;
+            let earlier = if rows.is_empty() { Some(table.lock_in(&tx, id).await?) } else { None };
+            Ok((tx, earlier))
+        })
+    }
+
+    fn prepare<'a>(
+        tx: &'a mut Self::Transaction<'_>,
+        table: &'a Table,
+        id: &'a str,
+        row: &'a Receipt,
+    ) -> Sent<'a, (), Error> {
+        // Pipelined, in this order.
+        Box::pin(async { try_join(table.write(tx, id, row), tx.batch_execute(BEFORE_HANDLER)).await.map(drop) })
+    }
+
+    fn undo<'a>(tx: &'a mut Self::Transaction<'_>) -> Sent<'a, (), Error> {
+        Box::pin(tx.batch_execute(UNDO_HANDLER))
+    }
+
+    fn finish<'a>(
+        tx: &'a mut Self::Transaction<'_>,
+        table: &'a Table,
+        id: &'a str,
+        row: &'a Receipt,
+    ) -> Sent<'a, (), Error> {
+        let sql = table.upsert("outcome = $3", "r.fence = $2 AND r.outcome IS NOT NULL");
+        Box::pin(async move {
+            let [id, fence, _, outcome] = row.values(&id);
+            tx.query_typed_one(&sql, &[id, fence, outcome]).await.map(drop)
+        })
+    }
+
+    fn was_ended<'a>(tx: Self::Transaction<'a>) -> BoxFuture<'a, bool> {
+        let is_gone =
+            |code: &_| [SqlState::NO_ACTIVE_SQL_TRANSACTION, SqlState::S_E_INVALID_SPECIFICATION].contains(code);
+        Box::pin(
+            async move { tx.batch_execute(UNDO_HANDLER).await.is_err_and(|error| error.code().is_some_and(is_gone)) },
+        )
+    }
+
+    fn commit<'a>(tx: Self::Transaction<'a>) -> Sent<'a, (), Error> {
+        Box::pin(tx.commit())
+    }
+
+    fn fill<'a>(&'a mut self, table: &'a Table, id: &'a str, row: Receipt) -> Sent<'a, bool, Error> {
+        Box::pin(async move {
+            let (tx, stored) = table.lock(self, id).await?;
+            if stored.outcome.is_some() {
+                return Ok(false);
+            }
+            table.write(&tx, id, &Receipt { fence: row.fence.max(stored.fence), ..row }).await?;
+            tx.commit().await.map(|()| true)
+        })
+    }
+
+    fn sqlstate(error: &Error) -> Option<String> {
+        Some(error.code()?.code().to_owned())
+    }
+
+    fn failed(error: Error) -> ReceiptError<E> {
+        error.into()
     }
 }
 

@@ -127,13 +127,13 @@ async fn nothing_starts_after_95_percent_of_the_lease() {
         Call::Item(Command::ClaimAtLevel(claim)) => Reply::Item(Answer::Claim(granted(claim, 7, 400))),
         // By the cluster's clock the lease may well be running still: its own count decides for the owner.
         Call::Item(Command::Begin(_)) => Reply::Late(385, Answer::Begin(owned(400))),
-        Call::Item(Command::Renew(_)) => Reply::Silence,
+        Call::Item(Command::Renew(_)) => Reply::Late(385, Answer::Renew(owned(400))),
         call => usual(call),
     })
     .await;
     let error = charge(&server.client().await).run(async |_| panic!("must not start")).await.unwrap_err();
     assert!(matches!(error, Error::LeaseSpent), "{error:?}");
-    assert_eq!(server.names().last(), Some(&"release"));
+    assert!(server.names().contains(&"release"));
 }
 
 #[tokio::test]
@@ -384,7 +384,7 @@ async fn the_handler_runs_for_a_new_claim_alone() {
 }
 
 #[tokio::test]
-async fn a_claim_that_waits_does_so_beside_the_session_and_then_renews_with_begin() {
+async fn a_claim_that_waits_does_so_beside_the_session_and_then_renews_at_once() {
     let server = serve(|call, _| match call {
         Call::Item(Command::ClaimAtLevel(_)) => {
             let mut answer = v1::ClaimAnswer { retry_after_ms: Some(1000), ..v1::ClaimAnswer::default() };
@@ -396,7 +396,12 @@ async fn a_claim_that_waits_does_so_beside_the_session_and_then_renews_with_begi
     })
     .await;
     let operation = charge(&server.client().await).wait(Duration::from_secs(10));
-    operation.run(async |claim| Verdict::completed(claim.fence() as i32, "")).await.unwrap();
+    let handler = async |claim: &crate::Claim| {
+        assert!(claim.time_left() <= Duration::from_millis(550) || server.names().contains(&"renew"));
+        seen(&server, "renew").await;
+        Verdict::completed(201, "")
+    };
+    operation.run(handler).await.unwrap();
     let seen = server.seen();
     let (Call::Item(Command::ClaimAtLevel(first)), Call::Claim(waiting)) = (&seen[0], &seen[1]) else {
         panic!("{:?}", server.names())
@@ -404,9 +409,6 @@ async fn a_claim_that_waits_does_so_beside_the_session_and_then_renews_with_begi
     assert_eq!(first.attempt_id, waiting.attempt_id);
     assert_eq!(first.wait_ms, None, "what waits in a session would keep a place in it");
     assert!((9_000..=10_000).contains(&waiting.wait_ms()), "{}", waiting.wait_ms());
-    let begin =
-        seen.iter().find_map(|call| if let Call::Item(Command::Begin(begin)) = call { Some(begin) } else { None });
-    assert_eq!(begin.unwrap().lease_ms, Some(1000), "a third of the lease is over by the owner's own count");
 }
 
 #[tokio::test]

@@ -71,7 +71,7 @@ async fn faults_show_in_events_and_spans() {
     run(charge(&client, "refused")).await.unwrap_err();
     drop(outage);
     run(charge(&client, "late")).await.unwrap();
-    assert_eq!(results(), ["unrecorded", "queued", "unavailable", "recorded", "replayed"]);
+    assert_eq!(results(), ["queued", "unrecorded", "unavailable", "recorded", "replayed"]);
 
     charge(&client, "k").run(async |_| Verdict::no_effect("refused")).await.unwrap_err();
     charge(&client, "k").run(async |_| Verdict::unknown("timed out")).await.unwrap();

@@ -16,4 +16,5 @@ mod receipts;
 mod reconciling;
 mod recovering;
 mod resolvers;
+mod rules;
 mod typed;

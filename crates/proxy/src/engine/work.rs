@@ -143,9 +143,7 @@ impl Work {
             Ok(Err(why)) => return self.unsent(told, claim, &why, &upstream::unreachable(&why)).await,
             Err(_) => return self.unsent(told, claim, "timed out", &upstream::unreachable("timed out")).await,
         };
-        if !claim.may_start()
-            && let Err(error) = claim.begin().await
-        {
+        if let Err(error) = claim.enter().await {
             if matches!(error, Error::Cancelled) {
                 return drop(told.send(self.cancelled()));
             }

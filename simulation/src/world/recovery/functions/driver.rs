@@ -48,6 +48,7 @@ pub async fn run(attempt: &Rc<Attempt>, sent_at: u64) -> Reply {
         has_result: attempt.has_result(),
         settles: true,
         patience_ms: PATIENCE_MS,
+        ..Setup::default()
     }));
     let (waiting, finish, moved) = Default::default();
     let driver = Rc::new(Driver { attempt: Rc::clone(attempt), protocol, writes, waiting, finish, moved });

@@ -138,6 +138,7 @@ impl Writes {
         let mut owner = step.map_or_else(|| attempt.owner(), Reached::owner);
         let (method, mut body) = match (write.verb, step) {
             (Verb::Claim, _) => ("claim", step.expect("the protocol claims only steps").claim.clone()),
+            (Verb::Begin, _) => ("begin", owner),
             (Verb::Renew, _) => ("renew", owner),
             (Verb::Complete | Verb::CompleteChecked, Some(step)) => ("complete", step.completion(attempt)),
             (Verb::Complete | Verb::CompleteChecked, None) => {

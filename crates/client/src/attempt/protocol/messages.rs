@@ -8,14 +8,27 @@ pub type Ms = u64;
 pub struct Setup<Id> {
     /// The grant's `order`.
     pub order: Vec<Id>,
+    /// The links of earlier attempts.
+    pub links: Vec<Id>,
     /// The grant's `takes_reads`: no attempt came before this one.
     pub is_first: bool,
-    /// The call has its result, and only optional steps are left.
+    /// The attempt does not own the key: only optional steps are left, or a proxy reports for it.
     pub has_result: bool,
     /// The steps share an event loop, so the driver can carry out [`Action::Settle`].
     pub settles: bool,
     /// How long a step's claim may wait.
     pub patience_ms: Ms,
+    /// The attempt has no steps.
+    pub is_plain: bool,
+    /// It has none, and sends `begin` before its first effect.
+    pub is_staged: bool,
+}
+
+impl<Id> Default for Setup<Id> {
+    fn default() -> Self {
+        let (order, links, is_first, has_result, settles, patience_ms, is_plain, is_staged) = Default::default();
+        Self { order, links, is_first, has_result, settles, patience_ms, is_plain, is_staged }
+    }
 }
 
 /// Whose record an event or an action is about.
@@ -30,7 +43,6 @@ pub enum Kind {
     Retry,
     Once,
     Resend,
-    #[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "a transaction needs receipts"))]
     Transaction,
     /// A call inside the call.
     Link,
@@ -78,6 +90,18 @@ pub enum Return {
     /// With an error that this code will always have.
     Code,
     Interrupted,
+}
+
+/// How an attempt without steps ends. The first three are its owner's own word, and the others are the SDK's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Word {
+    Result,
+    NoEffect,
+    Unknown,
+    /// The owner has left without a report.
+    Error,
+    /// The same, where only a handler that was let in can have acted.
+    Unstarted,
 }
 
 /// What came of a write.
@@ -129,6 +153,14 @@ pub enum Event<Id> {
     Settled,
     /// The process is shutting down.
     HandOver,
+    /// The wall clock has gained this much, so the machine may have been suspended while the store counted on.
+    Slept(Ms),
+    /// Without steps: the owner wants to start an effect. With `must_begin`, it asks the store even if the claim is begun.
+    Enter { must_begin: bool },
+    /// Without steps: the owner may act without `Enter`, as after a checkpoint.
+    Acted,
+    /// Without steps: the attempt ends.
+    Report(Word),
     /// The time to wake has come.
     Tick,
 }
@@ -145,6 +177,7 @@ pub enum CallEnding {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verb {
     Claim,
+    Begin,
     Renew,
     Complete,
     Release,
@@ -183,7 +216,7 @@ pub enum Given {
     Error,
 }
 
-/// Why a step can't begin.
+/// Why a step, or the effect of an attempt without steps, can't begin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rejection {
     /// Its function has ended.
@@ -192,6 +225,10 @@ pub enum Rejection {
     Inside,
     /// Another step has its id.
     Repeated,
+    /// The write before the effect has failed.
+    Store,
+    /// The lease is spent even after a renewal.
+    Lease,
 }
 
 /// What the caller is told.
@@ -215,12 +252,12 @@ pub enum Action<Id> {
     Queue(Write<Id>),
     /// Renew a lease beside the writes.
     Renew(Subject<Id>),
-    /// Run the durable function, or a step's.
+    /// Run the durable function or a step's, or start the effect.
     Run(Subject<Id>),
     /// Let the function go on from a step.
     Give(Id, Given),
-    /// Fail a step that has just been reached.
-    Reject(Id, Rejection),
+    /// Fail a step that has just been reached, or an [`Event::Enter`].
+    Reject(Subject<Id>, Rejection),
     /// Give the function's tasks their turns.
     Settle,
     /// Answer the caller.

@@ -1,9 +1,10 @@
-//! One attempt at a call, as a state machine without I/O, clocks or threads.
+//! One attempt at a key, with or without steps, as a state machine without I/O, clocks or threads.
 //!
 //! A driver reports each event to [`Protocol::handle`], carries out the actions that it gets, and sends [`Event::Tick`] at
 //! [`Protocol::wake_at`]. The traces in `conformance/traces` specify it, and `conformance/durable.md` explains them.
 
 mod messages;
+mod plain;
 mod step;
 #[cfg(test)]
 mod tests;
@@ -14,7 +15,7 @@ use std::{
 };
 
 pub use self::messages::*;
-use self::step::{Lease, State, Step};
+use self::step::{Lease, Sleep, State, Step};
 
 const NEVER: Ms = Ms::MAX;
 /// How long a step's result waits for a write that can carry it.
@@ -28,6 +29,14 @@ const PARALLEL_ORDER_WAIT_MS: Ms = 10_000;
 /// How long a refusal or an error waits for a running step, whose own function may be waiting for it.
 const STALL_MS: Ms = 30_000;
 const PAUSE_MS_MIN: Ms = 30;
+/// Further inner calls run as if nobody had called them from a durable function.
+const LINKS_MAX: usize = 256;
+const RECEIPT_TRIES_MAX: u32 = 5;
+
+/// Whether a receipt gets another transaction under its grant, after so many.
+pub fn may_try_again(tries: u32) -> bool {
+    tries < RECEIPT_TRIES_MAX
+}
 
 /// A result that the function has got, and that waits for the next write.
 #[derive(Clone, Copy, Debug)]
@@ -46,6 +55,7 @@ pub struct Protocol<Id> {
     /// When a step or a write last made progress.
     moved_at: Ms,
     wake_at: Ms,
+    sleep: Sleep,
     actions: Vec<Action<Id>>,
     /// The call's own.
     lease: Lease,
@@ -83,6 +93,9 @@ struct Flags {
     has_new_result: bool,
     /// The replay has given up waiting for a recorded step.
     has_skipped: bool,
+    has_sent_begin: bool,
+    /// Without steps: an effect may really have started.
+    has_acted: bool,
 }
 
 impl<Id: Copy + Ord> Protocol<Id> {
@@ -93,6 +106,7 @@ impl<Id: Copy + Ord> Protocol<Id> {
             now: 0,
             moved_at: 0,
             wake_at: NEVER,
+            sleep: Sleep::default(),
             actions: Vec::new(),
             lease: Lease::NONE,
             steps: Vec::new(),
@@ -117,6 +131,26 @@ impl<Id: Copy + Ord> Protocol<Id> {
         self.failure
     }
 
+    /// For how much longer an effect may start or commit. It is live unless that is 0.
+    pub fn time_left(&self, now: Ms, subject: Subject<Id>) -> Ms {
+        let lease = match subject {
+            Subject::Call if self.setup.has_result => return NEVER,
+            Subject::Call => Some(&self.lease),
+            Subject::Step(id) => self.steps.iter().find(|step| step.id == id).map(|step| &step.lease),
+        };
+        lease.map_or(0, |lease| lease.last_start_at.saturating_sub(now))
+    }
+
+    /// Whether an inner call becomes the step `id`. `inside` is the step whose function makes the call.
+    pub fn takes_link(&self, id: Id, inside: Option<Id>) -> bool {
+        // An optional step counts as an effect already, and may fail.
+        let has_links =
+            |outer| self.steps.iter().any(|it| it.id == outer && it.state == State::Running && !it.is_optional);
+        let has_room =
+            self.setup.links.contains(&id) || !(self.setup.has_result || self.setup.links.len() >= LINKS_MAX);
+        inside.is_none_or(has_links) && !self.flags.is_closed && !self.begun.contains(&id) && has_room
+    }
+
     /// Returns the actions that follow from an event, in their order.
     ///
     /// # Panics
@@ -138,6 +172,10 @@ impl<Id: Copy + Ord> Protocol<Id> {
             Event::Returned(end) => self.returned(end),
             Event::Settled => (self.flags.is_settling, self.given) = (false, None),
             Event::HandOver => self.flags.is_handing_over = true,
+            Event::Slept(ms) => self.slept(ms),
+            Event::Enter { must_begin } => self.enter(must_begin),
+            Event::Acted => self.flags.has_acted = true,
+            Event::Report(word) => self.report(word),
             Event::Tick => self.tick(),
         }
         while !self.must_wait() && (self.give_next() || self.write_next()) {
@@ -152,9 +190,11 @@ impl<Id: Copy + Ord> Protocol<Id> {
 
     fn start(&mut self, sent_at: Ms, lease_ms: Ms) {
         if !self.setup.has_result {
-            self.lease.extend(sent_at, lease_ms);
+            self.lease.extend(sent_at, lease_ms, self.now, self.sleep);
         }
-        if self.setup.has_result || self.lease.allows_start(self.now) {
+        if self.setup.is_plain {
+            self.flags.is_running = true;
+        } else if self.time_left(self.now, Subject::Call) > 0 {
             self.run(Subject::Call);
         } else {
             self.lease.renew_at = NEVER;
@@ -164,15 +204,19 @@ impl<Id: Copy + Ord> Protocol<Id> {
 
     fn begin(&mut self, id: Id, kind: Kind, is_optional: bool, place: Place) {
         if self.flags.is_closed {
-            return self.actions.push(Action::Reject(id, Rejection::Closed));
+            return self.actions.push(Action::Reject(Subject::Step(id), Rejection::Closed));
         }
         let mut step = Step::new(id, kind, is_optional, place == Place::Enclosed);
         let is_inside = step.is_enclosed && kind != Kind::Link;
         if is_inside || !self.begun.insert(id) {
             self.fail(Cause::Misuse, Subject::Step(id));
-            return self
-                .actions
-                .push(Action::Reject(id, if is_inside { Rejection::Inside } else { Rejection::Repeated }));
+            return self.actions.push(Action::Reject(
+                Subject::Step(id),
+                if is_inside { Rejection::Inside } else { Rejection::Repeated },
+            ));
+        }
+        if kind == Kind::Link && !self.setup.links.contains(&id) {
+            self.setup.links.push(id);
         }
         self.flags.is_parallel |= place == Place::Beside || (place == Place::Inline && !self.steps.is_empty());
         self.flags.has_left_steps |= self.end.is_some();
@@ -275,6 +319,7 @@ impl<Id: Copy + Ord> Protocol<Id> {
             }
         }
         match (subject, write.verb, answer) {
+            (Subject::Call, ..) if self.setup.is_plain => self.plain_answered(write, answer, sent_at),
             (Subject::Call, ..) => self.call_answered(write, answer, sent_at),
             (Subject::Step(id), Verb::Claim, Answer::InProgress(wait_ms)) => self.block(id, wait_ms),
             (Subject::Step(id), Verb::Claim | Verb::Renew, _) => self.claim_answered(id, &write, answer, sent_at),
@@ -291,7 +336,7 @@ impl<Id: Copy + Ord> Protocol<Id> {
         };
         let Some(lease) = lease else { return };
         match answer {
-            Answer::Leased(lease_ms) => lease.extend(sent_at, lease_ms),
+            Answer::Leased(lease_ms) => lease.extend(sent_at, lease_ms, self.now, self.sleep),
             Answer::Lost => lease.renew_at = self.now + PAUSE_MS_MIN,
             _ => lease.last_start_at = 0,
         }
@@ -329,6 +374,12 @@ impl<Id: Copy + Ord> Protocol<Id> {
             // A task that was only created starts now.
             self.settle();
         }
+    }
+
+    fn slept(&mut self, ms: Ms) {
+        self.sleep = Sleep { found_at: self.now, total_ms: self.sleep.total_ms + ms };
+        let leases = self.steps.iter_mut().map(|step| &mut step.lease);
+        leases.chain([&mut self.lease]).for_each(|lease| lease.shorten(self.now, ms));
     }
 
     fn tick(&mut self) {
@@ -373,7 +424,7 @@ impl<Id: Copy + Ord> Protocol<Id> {
         let step = under_way(&mut self.steps, id);
         step.state = State::Queued;
         if let Answer::Leased(lease_ms) = answer {
-            step.lease.extend(sent_at, lease_ms);
+            step.lease.extend(sent_at, lease_ms, self.now, self.sleep);
             self.reads.retain(|read| !write.reads.contains(read));
         }
         match answer {
@@ -424,7 +475,7 @@ impl<Id: Copy + Ord> Protocol<Id> {
 
     fn call_answered(&mut self, write: Write<Id>, answer: Answer, sent_at: Ms) {
         if let Answer::Leased(lease_ms) = answer {
-            self.lease.extend(sent_at, lease_ms);
+            self.lease.extend(sent_at, lease_ms, self.now, self.sleep);
         }
         match (write.verb, answer) {
             (Verb::Renew, _) if self.lease.allows_start(self.now) => self.run(Subject::Call),

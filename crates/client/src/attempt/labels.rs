@@ -2,14 +2,13 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Mutex, PoisonError},
 };
 
 use semel_core::limits::{LABEL_NAME_BYTES_MAX, LABEL_VALUE_BYTES_MAX, LABELS_MAX};
 
-/// Clones share the labels.
-#[derive(Clone, Default)]
-pub(crate) struct OutcomeLabels(Arc<Mutex<BTreeMap<String, String>>>);
+#[derive(Default)]
+pub(crate) struct OutcomeLabels(Mutex<BTreeMap<String, String>>);
 
 impl OutcomeLabels {
     /// An effect may have happened by now, so a label that the server would refuse is cut or left out.

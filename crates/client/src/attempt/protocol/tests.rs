@@ -26,7 +26,12 @@ fn replay(file: &str, text: &str) -> usize {
             protocol = Some(Protocol::new(setup(&words)));
             continue;
         }
-        let (protocol, now, event) = (protocol.as_mut().unwrap(), ms(words[0]), event(&words[1..]));
+        let (protocol, now) = (protocol.as_mut().unwrap(), ms(words[0]));
+        if let Some(is_yes) = ask(protocol, now, &words[1..]) {
+            assert_eq!(if is_yes { "yes" } else { "no" }, expected, "{file}:{number}");
+            continue;
+        }
+        let event = event(&words[1..]);
         let wake_at = protocol.wake_at().unwrap_or(NEVER);
         let is_on_time = if event == Event::Tick { now == wake_at.max(protocol.now) } else { now < wake_at };
         assert!(is_on_time, "{file}:{number}: it wakes at {wake_at}");
@@ -37,9 +42,27 @@ fn replay(file: &str, text: &str) -> usize {
     events
 }
 
+/// The answer, if the words are a question.
+fn ask<'a>(protocol: &Protocol<&'a str>, now: Ms, words: &[&'a str]) -> Option<bool> {
+    match *words {
+        ["live", id] => Some(protocol.time_left(now, subject(id)) > 0),
+        ["link", id, ref inside @ ..] => Some(protocol.takes_link(id, inside.first().copied())),
+        ["tried", tries] => Some(may_try_again(tries.parse().unwrap())),
+        _ => None,
+    }
+}
+
+fn subject(id: &str) -> Subject<&str> {
+    if id == "call" { Subject::Call } else { Subject::Step(id) }
+}
+
 fn setup<'a>(words: &[&'a str]) -> Setup<&'a str> {
     let order = words.iter().filter_map(|word| word.strip_prefix("order=")).flat_map(|ids| ids.split(','));
+    let links = words.iter().find_map(|word| word.strip_prefix("links=")).map_or(0, ms);
     Setup {
+        links: (0..links).map(|number| &*format!("l{number}").leak()).collect(),
+        is_plain: words.contains(&"is_plain"),
+        is_staged: words.contains(&"is_staged"),
         order: order.filter(|id| !id.is_empty()).collect(),
         is_first: words.contains(&"is_first"),
         has_result: words.contains(&"has_result"),
@@ -49,7 +72,6 @@ fn setup<'a>(words: &[&'a str]) -> Setup<&'a str> {
 }
 
 fn event<'a>(words: &[&'a str]) -> Event<&'a str> {
-    let subject = |id| if id == "call" { Subject::Call } else { Subject::Step(id) };
     match *words {
         ["start", sent_at, lease] => Event::Start { sent_at: ms(sent_at), lease_ms: ms(lease) },
         ["begin", id, kind, ref flags @ ..] => {
@@ -72,6 +94,11 @@ fn event<'a>(words: &[&'a str]) -> Event<&'a str> {
                 may_send: flags.contains(&"may_send"),
             }
         }
+        ["slept", time] => Event::Slept(ms(time)),
+        ["enter", ref flags @ ..] => Event::Enter { must_begin: flags.contains(&"begin") },
+        ["report", word] => {
+            Event::Report(one_of(word, &[Word::Result, Word::NoEffect, Word::Unknown, Word::Error, Word::Unstarted]))
+        }
         ["abandoned", id] => Event::Abandoned(id),
         ["answered", id, ref rest @ ..] => Event::Answered(subject(id), answer(rest)),
         ["renewed", id, what, sent_at, lease] => {
@@ -81,7 +108,7 @@ fn event<'a>(words: &[&'a str]) -> Event<&'a str> {
         ["returned", end] => {
             Event::Returned(one_of(end, &[Return::Result, Return::Error, Return::Code, Return::Interrupted]))
         }
-        _ => one_of(&words.join(" "), &[Event::Failed, Event::Settled, Event::HandOver, Event::Tick]),
+        _ => one_of(&words.join(" "), &[Event::Failed, Event::Settled, Event::HandOver, Event::Acted, Event::Tick]),
     }
 }
 
@@ -102,7 +129,7 @@ fn action_text(action: &Action<&str>) -> String {
         Action::Renew(subject) => format!("renew {}", name(*subject)),
         Action::Run(subject) => format!("run {}", name(*subject)),
         Action::Give(id, given) => format!("give {id} {}", word(given)),
-        Action::Reject(id, why) => format!("reject {id} {}", word(why)),
+        Action::Reject(subject, why) => format!("reject {} {}", name(*subject), word(why)),
         Action::Settle => "settle".to_owned(),
         Action::Finish(finish) => format!("give call {}", word(finish)),
     }

@@ -31,6 +31,14 @@ impl State {
     pub(super) const DONE: [Self; 3] = [Self::Ready, Self::Declined, Self::Failed];
 }
 
+/// When the machine was last found to have slept, and for how long in all.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Sleep {
+    pub found_at: Ms,
+    pub total_ms: Ms,
+}
+
+/// A lease as its owner counts it. No effect starts in its last twentieth.
 #[derive(Debug)]
 pub(super) struct Lease {
     pub is_granted: bool,
@@ -43,10 +51,19 @@ impl Lease {
     pub(super) const NONE: Self = Self { is_granted: false, last_start_at: 0, renew_at: NEVER };
 
     /// Counting from before the request was sent makes the lease end earlier here than in the store.
-    pub(super) fn extend(&mut self, sent_at: Ms, lease_ms: Ms) {
+    pub(super) fn extend(&mut self, sent_at: Ms, lease_ms: Ms, now: Ms, sleep: Sleep) {
+        // A request from before a sleep is older than the monotonic clock says.
+        let (slept_ms, earliest) = if sent_at < sleep.found_at { (sleep.total_ms, now + PAUSE_MS_MIN) } else { (0, 0) };
         self.is_granted = true;
-        self.last_start_at = self.last_start_at.max(sent_at + lease_ms - lease_ms / 20);
-        self.renew_at = sent_at + (lease_ms / 3).max(PAUSE_MS_MIN);
+        self.last_start_at = self.last_start_at.max((sent_at + lease_ms - lease_ms / 20).saturating_sub(slept_ms));
+        self.renew_at = (sent_at + (lease_ms / 3).max(PAUSE_MS_MIN)).saturating_sub(slept_ms).max(earliest);
+    }
+
+    pub(super) fn shorten(&mut self, now: Ms, slept_ms: Ms) {
+        self.last_start_at = self.last_start_at.saturating_sub(slept_ms);
+        if self.renew_at != NEVER {
+            self.renew_at = self.renew_at.min(self.renew_at.saturating_sub(slept_ms).max(now + PAUSE_MS_MIN));
+        }
     }
 
     pub(super) fn allows_start(&self, now: Ms) -> bool {
