@@ -100,10 +100,10 @@ DURABLE = {
         [
             "crates/client/src/attempt/**/*.rs",
             "crates/client/src/durable/**/*.rs",
-            "crates/client/src/receipts/database.rs",
-            "crates/client/src/receipts/sqlx.rs",
-            "crates/client/src/results/*.rs",
-            "crates/client/src/steps/*.rs",
+            "crates/client/src/receipts/*.rs",
+            "crates/client/src/stored/*.rs",
+            "crates/client/src/values/context.rs",
+            "crates/client/src/values/results/*.rs",
         ],
         {
             r"\b(Backtrace|Location::caller|track_caller|type_name\w*)\b": "Backtrace::capture()",

@@ -1,29 +1,25 @@
 //! How a client is set up.
 
 use std::{
-    env, fmt,
-    net::IpAddr,
+    env,
     path::{Path, PathBuf},
     sync::Arc,
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::Duration,
 };
 
-use semel_core::{id::ClusterId, limits, refusal::Code};
-use semel_proto::v1;
+use semel_core::id::ClusterId;
 use semel_runtime::{
-    clock::{Clock, SystemClock},
+    clock::Clock,
     tls::{Pem, Trust},
 };
-use tonic::metadata::AsciiMetadataValue;
 
-use super::{
-    Client,
-    connector::Connector,
-    credential::{Authorization, Token},
-    error::Error,
-    recovery::check_service,
-    report_queue::{DRAIN_TIMEOUT_DEFAULT, REPORT_BYTES_MAX_DEFAULT, REPORTS_MAX_DEFAULT},
-    telemetry::{Event, Telemetry},
+use crate::{
+    Client, Error, Event, check_service,
+    transport::{
+        connector::Connector,
+        credential::{Authorization, Token},
+        options::{Options, Wall},
+    },
 };
 
 /// Sets up a [`Client`].
@@ -42,7 +38,7 @@ use super::{
 ///     .await?;
 /// # Ok(()) }
 /// ```
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 #[must_use = "nothing happens before connect"]
 pub struct Builder {
     endpoints: Vec<String>,
@@ -53,154 +49,6 @@ pub struct Builder {
     authorities: Option<Pem>,
     certificate: Option<[Pem; 2]>,
     pub(super) options: Options,
-}
-
-/// What the calls of a client are made with.
-#[derive(Clone, Debug)]
-pub(super) struct Options {
-    pub(super) tenant: Option<String>,
-    pub(super) principal: Option<String>,
-    pub(super) service: Option<String>,
-    pub(super) authorization: Option<Authorization>,
-    pub(super) deadline: Duration,
-    pub(super) attempt: Duration,
-    pub(super) report: Duration,
-    pub(super) drain: Duration,
-    pub(super) reports_max: usize,
-    pub(super) report_bytes_max: usize,
-    pub(super) follow_restores: bool,
-    pub(super) stall: Duration,
-    pub(super) wall: Wall,
-    pub(super) telemetry: Telemetry,
-    #[cfg(feature = "serde")]
-    pub(super) context: Option<crate::durable::ContextHook>,
-    #[cfg(feature = "testing")]
-    pub(super) scene: Option<Arc<crate::testing::Scene>>,
-}
-
-/// The date, as this machine believes it.
-#[derive(Clone)]
-pub(super) struct Wall(Arc<dyn Clock>);
-
-impl Wall {
-    pub(super) fn now(&self) -> SystemTime {
-        UNIX_EPOCH + Duration::from_millis(self.0.wall().0)
-    }
-}
-
-impl fmt::Debug for Wall {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Wall")
-    }
-}
-
-impl Options {
-    #[cfg(feature = "serde")]
-    pub(super) fn is_test_kit(&self) -> bool {
-        #[cfg(feature = "testing")]
-        return self.scene.is_some();
-        #[cfg(not(feature = "testing"))]
-        false
-    }
-
-    /// Fills in what the client was built with where the record names nothing.
-    pub(super) fn name(&self, record: &mut Option<v1::RecordId>) {
-        let record = record.get_or_insert_default();
-        self.name_tenant(&mut record.tenant);
-        if record.principal.is_none() {
-            record.principal.clone_from(&self.principal);
-        }
-    }
-
-    pub(super) fn name_tenant(&self, tenant: &mut Option<String>) {
-        if tenant.is_none() {
-            tenant.clone_from(&self.tenant);
-        }
-        #[cfg(feature = "testing")]
-        if let Some(scene) = &self.scene {
-            scene.map_tenant(tenant.get_or_insert_default());
-        }
-    }
-
-    /// Fills in the client's tenant, principal and service where a claim has none, and what its former identities inherit.
-    pub(super) fn name_claim(&self, claim: &mut v1::ClaimRequest) {
-        self.name(&mut claim.record);
-        let record = claim.record.get_or_insert_default();
-        for former in &mut claim.formerly {
-            former.principal = former.principal.take().or_else(|| record.principal.clone());
-            if former.key.is_empty() {
-                former.key.clone_from(&record.key);
-            }
-        }
-        if claim.service.is_none() {
-            claim.service.clone_from(&self.service);
-        }
-    }
-
-    /// Whether the token file now holds a different token than the one that was `used`.
-    pub(super) fn is_renewed(&self, used: Option<&AsciiMetadataValue>) -> bool {
-        matches!(&self.authorization, Some(file @ Authorization::File { .. }) if Some(&file.value()) != used)
-    }
-
-    /// Makes the rejection of the token that was `used` retryable if the token file holds another one by now.
-    pub(super) fn retry_if_renewed(&self, error: Error, used: Option<&AsciiMetadataValue>) -> Error {
-        let is_renewed = || self.authorization.as_ref().map(Authorization::reload).as_ref() != used;
-        if error.code() != Some(Code::Unauthenticated) || !is_renewed() {
-            return error;
-        }
-        Error::RefusedOtherwise {
-            code: Code::Unauthenticated.as_str().to_owned(),
-            detail: "the token was renewed during the call; retry".to_owned(),
-            effect: error.effect(),
-            retryable: true,
-        }
-    }
-
-    /// The request with its credential, and the trace that it belongs to.
-    pub(super) fn request<Q>(&self, message: Q) -> tonic::Request<Q> {
-        let mut request = tonic::Request::new(message);
-        if let Some(authorization) = &self.authorization {
-            request.metadata_mut().insert("authorization", authorization.value());
-        }
-        if let Some(trace) = self.telemetry.traceparent().and_then(|trace| trace.parse().ok()) {
-            request.metadata_mut().insert("traceparent", trace);
-        }
-        request
-    }
-}
-
-impl Default for Builder {
-    fn default() -> Self {
-        Self {
-            endpoints: Vec::new(),
-            insecure_plaintext: false,
-            cluster_id: None,
-            token: None,
-            connector: Connector::default(),
-            authorities: None,
-            certificate: None,
-            options: Options {
-                tenant: None,
-                principal: None,
-                service: None,
-                authorization: None,
-                deadline: Duration::from_millis(limits::CLIENT_DEADLINE_MS),
-                attempt: Duration::from_millis(limits::CLIENT_ATTEMPT_MS),
-                report: Duration::from_millis(limits::CLIENT_REPORT_MS),
-                drain: DRAIN_TIMEOUT_DEFAULT,
-                reports_max: REPORTS_MAX_DEFAULT,
-                report_bytes_max: REPORT_BYTES_MAX_DEFAULT,
-                follow_restores: false,
-                stall: Duration::from_millis(limits::CLIENT_STALL_MS),
-                wall: Wall(Arc::new(SystemClock::default())),
-                telemetry: Telemetry::default(),
-                #[cfg(feature = "serde")]
-                context: None,
-                #[cfg(feature = "testing")]
-                scene: None,
-            },
-        }
-    }
 }
 
 impl Builder {
@@ -358,6 +206,31 @@ impl Builder {
         self
     }
 
+    /// Carries a context to every attempt of a [durable function](crate::Client::durable), also to a worker's.
+    ///
+    /// `capture` runs in the caller's task, and returns up to 8 KiB as JSON. The first caller's value is stored,
+    /// encrypted like the input. `restore` gets it with each attempt, which it must await.
+    ///
+    /// ```
+    /// tokio::task_local!(static TENANT: String);
+    ///
+    /// let semel = semel_client::Client::builder()
+    ///     .context(|| TENANT.try_get().ok(), |tenant, attempt| TENANT.scope(tenant, attempt));
+    /// ```
+    #[cfg(feature = "serde")]
+    pub fn context<C, F>(
+        mut self,
+        capture: impl Fn() -> Option<C> + Send + Sync + 'static,
+        restore: impl Fn(C, std::pin::Pin<Box<dyn Future<Output = ()> + Send>>) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        C: serde::Serialize + serde::de::DeserializeOwned,
+        F: Future<Output = ()> + Send + 'static,
+    {
+        self.options.context = Some(crate::values::context::ContextHook::new(capture, restore));
+        self
+    }
+
     /// The cluster to trust. Default: the first that answers successfully. See [`Client::trust_cluster`].
     pub fn cluster_id(mut self, id: ClusterId) -> Self {
         self.cluster_id = Some(id);
@@ -462,25 +335,9 @@ fn wrong_ca(problem: &str) -> Error {
     Error::Configuration { option: "ca", problem: problem.to_owned() }
 }
 
-/// Whether a host is this machine: an address literal in 127.0.0.0/8, `::1`, or `localhost`.
-pub(super) fn is_loopback(host: &str) -> bool {
-    let literal = host.trim_start_matches('[').trim_end_matches(']');
-    literal.parse::<IpAddr>().is_ok_and(|address| address.is_loopback()) || host.eq_ignore_ascii_case("localhost")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn loopback_is_this_machine_alone() {
-        for host in ["127.0.0.1", "127.9.9.9", "[::1]", "::1", "LocalHost"] {
-            assert!(is_loopback(host), "{host}");
-        }
-        for host in ["192.0.2.1", "localhost.example", "127.0.0.1.example", "[::]", "0.0.0.0"] {
-            assert!(!is_loopback(host), "{host}");
-        }
-    }
 
     #[tokio::test]
     async fn a_token_never_leaves_the_machine_in_plaintext() {

@@ -1,7 +1,18 @@
 //! The Rust client of Semel. It makes retries safe: each request takes effect at most once.
 //!
-//! Put each effect in a step of a durable function, which needs the feature `serde`. After a crash, a retry or the worker
-//! goes on from the step that it had reached.
+//! [`Operation::run`] protects one effect, and the tower layer of the crate `semel` an HTTP route.
+//!
+//! ```no_run
+//! # use semel_client::{Client, Error, Verdict};
+//! # async fn charge(_: &str, _: &str) -> Verdict { Verdict::completed(201, "") }
+//! # async fn example(semel: Client, key: &str, request: &str) -> Result<(), Error> {
+//! let payment = semel.operation("charge.create").key(key).request_json(request);
+//! let done = payment.run(async |claim| charge(request, claim.downstream_key()).await).await?;
+//! # Ok(()) }
+//! ```
+//!
+//! For several effects, put each in a step of a durable function, which needs the feature `serde`. After a crash, a retry
+//! or the worker goes on from the step that it had reached.
 //!
 //! ```no_run
 //! # #[cfg(feature = "serde")]
@@ -29,7 +40,7 @@
 //! - **Retries safely.** A call whose result is unknown is repeated with the same attempt id, fence or request id, within
 //!   a deadline and a retry budget, with jittered backoff.
 //! - **Starts a handler only when it owns the key**: after `begin` was acknowledged, and with at least 5% of the lease
-//!   left by the local monotonic clock.
+//!   left by the local clocks.
 //! - **Renews the lease** for as long as a [`Claim`] lives.
 //! - **Reports dropped claims.** After an early return, a panic or a cancellation the key is released if nothing was
 //!   started, and becomes indeterminate otherwise.
@@ -47,75 +58,41 @@
 //! | To | Use |
 //! | --- | --- |
 //! | connect | [`Client::from_env`], [`Builder`] |
+//! | run one effect once | [`Operation::run`], and [`Operation::on_failure`] for its retry after a failure |
+//! | handle a message, or many rows | [`Operation::consume`], [`Import`] |
 //! | write a durable function | `Client::durable`, or `durable_with` for your own error type (feature `serde`) |
-//! | run its effects | [`Steps`] |
+//! | run its effects | `Steps` |
 //! | write to PostgreSQL exactly once | the module `receipts` (feature `postgres`) |
 //! | ask what became of a key, or cancel it | [`Operation::status`], [`Operation::cancel`] |
 //! | settle unknown outcomes | [`Reconciler`] |
 //! | collect metrics and traces | [`Builder::on_event`], [`Builder::spans`] |
 //! | test your code | the module `testing` (feature `testing`) |
-//!
-//! # Legacy
-//!
-//! [`Operation::run`], [`Operation::consume`] and [`Import`] came before durable functions, and no
-//! worker finishes them. [`Operation::on_failure`] says what their retry does after a failure.
 
+// The layers, from the lowest: values, stored, transport, reconcile, attempt, run, receipts, durable, resolver, builder,
+// otel and testing. Each imports only those before it, which `tests/client/layers.rs` checks.
 mod attempt;
-mod batch;
 mod builder;
-mod calls;
-mod cluster;
-mod connector;
-mod credential;
-mod done;
 #[cfg(feature = "serde")]
 mod durable;
-mod error;
-mod investigation;
-#[cfg(feature = "serde")]
-mod item_ids;
-mod leader;
-mod legacy;
-mod level;
-mod link;
-mod message_key;
 #[cfg(feature = "opentelemetry")]
 mod otel;
-mod outage;
-mod outcome;
-#[cfg(any(feature = "resolver", feature = "postgres"))]
-mod outcome_json;
-mod reading;
 #[cfg(feature = "postgres")]
 pub mod receipts;
-mod reconciler;
-mod recovery;
-mod report;
-mod report_queue;
+mod reconcile;
 #[cfg(feature = "resolver")]
 #[doc(hidden)]
 pub mod resolver;
-#[cfg(feature = "serde")]
-mod results;
-mod retry;
-mod session;
-mod status;
-#[cfg(feature = "serde")]
-mod steps;
-mod telemetry;
+mod run;
+mod stored;
 #[cfg(feature = "testing")]
 pub mod testing;
-mod unresolved;
-#[cfg(feature = "serde")]
-mod value;
-mod waits;
+mod transport;
+mod values;
 
 #[cfg(all(test, feature = "server"))]
 mod tests;
 
-use std::{fmt, sync::Arc, time::Duration};
-
-use semel_core::id::ClusterId;
+use std::time::Duration;
 
 #[cfg(feature = "protocol")]
 #[doc(hidden)]
@@ -123,33 +100,34 @@ pub use self::attempt::protocol;
 pub use self::{
     attempt::Claim,
     builder::Builder,
-    done::{Checkpoint, Conflict, Done, Expired, InProgress, Indeterminate},
-    error::Error,
-    legacy::{Disposition, Former, Found, Import, ImportSummary, Operation},
-    message_key::message_key,
-    outcome::{Body, Outcome, Verdict},
-    reading::{Listing, Watch},
-    reconciler::{Finding, Pass, Reconciler},
-    recovery::{OnFailure, check_service},
-    report_queue::Backlog,
-    status::KeyStatus,
-    telemetry::{Event, EventKind, with_traceparent},
-    unresolved::Unresolved,
+    reconcile::{
+        reconciler::{Finding, Pass, Reconciler},
+        unresolved::Unresolved,
+    },
+    run::{Disposition, Former, Found, Import, ImportSummary, Operation},
+    stored::message_key::message_key,
+    transport::{
+        client::Client,
+        reading::{Listing, Watch},
+        report_queue::Backlog,
+        status::KeyStatus,
+        telemetry::{Event, EventKind, with_traceparent},
+    },
+    values::{
+        done::{Checkpoint, Conflict, Done, Expired, InProgress, Indeterminate},
+        error::Error,
+        outcome::{Body, Outcome, Verdict},
+        recovery::{OnFailure, check_service},
+    },
 };
-use self::{builder::Options, cluster::Cluster, connector::Connector, leader::Nodes, link::Link};
 #[cfg(feature = "serde")]
 pub use self::{
-    durable::{Activity, CallError, CallStatus, Check, Checked, Durable, Pending},
-    results::{Declined, IntoFailure, Later, NoEffect, StepError, StepFailure},
-    steps::{OptionalSteps, Steps, downstream_uuid},
-    value::ValueError,
+    durable::{Activity, CallStatus, Check, Checked, Durable, OptionalSteps, Steps, downstream_uuid},
+    values::{
+        results::{CallError, Declined, IntoFailure, Later, NoEffect, Pending, StepError, StepFailure},
+        value::ValueError,
+    },
 };
-
-/// A connection to a cluster. Clones are cheap, and share the connection, the retry budget and the background tasks.
-#[derive(Clone)]
-pub struct Client {
-    link: Arc<Link>,
-}
 
 impl Client {
     /// Connects to one or more comma-separated endpoints, such as `http://127.0.0.1:7171`.
@@ -173,63 +151,6 @@ impl Client {
         Builder::default()
     }
 
-    fn start(
-        endpoints: &[String],
-        plaintext_anywhere: bool,
-        connector: Connector,
-        cluster_id: Option<ClusterId>,
-        options: Options,
-    ) -> Result<Self, Error> {
-        let nodes = Nodes::new(endpoints, plaintext_anywhere, connector)?;
-        let cluster = Arc::new(Cluster::new(cluster_id, options.follow_restores));
-        Ok(Self { link: Arc::new(Link::start(nodes, cluster, options)) })
-    }
-
-    /// A client of the same cluster that shares no connection with this one.
-    #[cfg(feature = "resolver")]
-    fn with_new_connections(&self) -> Self {
-        let Link { nodes, cluster, options, .. } = &*self.link;
-        let link = Link::start(nodes.with_new_connections(), Arc::clone(cluster), options.clone());
-        Self { link: Arc::new(link) }
-    }
-
-    async fn reach(&self) -> Result<(), Error> {
-        self.link.nodes.reach().await
-    }
-
-    /// The service that this client's records belong to. See [`Builder::service`].
-    pub fn service(&self) -> Option<&str> {
-        self.link.options.service.as_deref()
-    }
-
-    /// The id of the trusted cluster, once a call has succeeded.
-    pub fn cluster_id(&self) -> Option<ClusterId> {
-        self.link.cluster.known()
-    }
-
-    /// Trusts this cluster from now on. Call it after [`Error::ClusterChanged`], once you have confirmed that the new
-    /// cluster is an intended restore. It knows nothing that happened after its backup.
-    pub fn trust_cluster(&self, id: ClusterId) {
-        self.link.cluster.trust(id);
-    }
-
-    /// For a readiness probe: fails if all nodes that answer within this time belong to a cluster that is refused.
-    #[doc(hidden)]
-    pub async fn check_cluster(&self, within: Duration) -> Result<(), Error> {
-        self.probe(within).await.map(drop)
-    }
-
-    /// Like [`check_cluster`](Self::check_cluster), and also returns why no node accepts this client, if none does.
-    #[doc(hidden)]
-    pub async fn probe(&self, within: Duration) -> Result<Option<Error>, Error> {
-        self.link.probe(within).await
-    }
-
-    /// The reports that are being sent in the background, for metrics.
-    pub fn backlog(&self) -> Backlog {
-        self.link.reports.backlog()
-    }
-
     /// Stops new claims, waits up to the [drain time-out](Builder::drain_timeout) for running handlers and queued
     /// reports, and logs each report that is left. A [`Claim`] that you hold yourself can be reported afterwards.
     pub async fn close(&self) {
@@ -239,17 +160,9 @@ impl Client {
     /// Like [`close`](Self::close), with this time-out. Returns whether nothing is left.
     #[doc(hidden)]
     pub async fn close_within(&self, at_most: Duration) -> bool {
-        self.link.close(at_most);
+        self.link.close();
+        #[cfg(feature = "serde")]
+        self.link.functions().close(at_most);
         self.link.reports.drain(at_most).await
-    }
-}
-
-impl fmt::Debug for Client {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let node = self.link.nodes.current();
-        f.debug_struct("Client")
-            .field("endpoint", &node.endpoint())
-            .field("cluster_id", &self.cluster_id())
-            .finish_non_exhaustive()
     }
 }

@@ -68,7 +68,8 @@ use crate::{
         problem::Problem,
         replay,
         router::Routes,
-        selection::{Earlier, HeadKey, Selection},
+        selection::{HeadKey, Selection},
+        stored::names::Earlier,
     },
 };
 

@@ -23,15 +23,20 @@ use super::{
     protocol::{Action, Answer, Event, Setup, Subject, Verb, Word},
 };
 use crate::{
-    done::{Checkpoint, Done, Indeterminate, answering_record},
-    error::Error,
-    link::Link,
-    outcome::{Outcome, Verdict, statement},
-    recovery::{self, OnFailure},
-    report::{Proof, Report, release_unstarted},
-    retry::Kind,
-    status,
-    telemetry::Measurement,
+    stored::downstream,
+    transport::{
+        link::Link,
+        report::{Proof, Report, release_unstarted},
+        retry::Kind,
+        status,
+        telemetry::Measurement,
+    },
+    values::{
+        done::{Checkpoint, Done, Indeterminate, answering_record},
+        error::Error,
+        outcome::{Outcome, Verdict, statement},
+        recovery::OnFailure,
+    },
 };
 
 /// A record that this attempt owns.
@@ -254,7 +259,7 @@ impl Claim {
     /// The downstream key as a UUID, for providers that limit a key's length. A handler with several calls names a
     /// different `step` for each; otherwise pass `""`.
     pub fn downstream_uuid(&self, step: &str) -> String {
-        recovery::downstream_uuid(self.downstream_key(), step)
+        downstream::downstream_uuid(self.downstream_key(), step)
     }
 
     /// Adds a label that is recorded with the outcome, such as the provider's id. `semel find` finds the record by it.

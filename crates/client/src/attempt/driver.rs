@@ -19,8 +19,10 @@ use tracing::{Instrument, Span};
 use super::protocol::{Action, Answer, Event, Ms, Protocol, Setup, Subject};
 use crate::{
     Error,
-    link::{Link, ms},
-    retry::Kind,
+    transport::{
+        link::{Link, ms},
+        retry::Kind,
+    },
     with_traceparent,
 };
 

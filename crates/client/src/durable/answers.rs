@@ -8,8 +8,11 @@ use semel_core::{
 use serde_json::json;
 use tonic::Status;
 
-use super::{CallError, error::Panicked};
-use crate::{Declined, Done, Error, StepError, done::CANCELLED, link::ms};
+use crate::{
+    CallError, Declined, Done, Error, StepError,
+    transport::link::ms,
+    values::{done::CANCELLED, results::call_error::Panicked},
+};
 
 /// A code, an HTTP status, an effect and a detail.
 struct Problem(Code, u16, Effect, &'static str);

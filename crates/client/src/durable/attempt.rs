@@ -19,17 +19,18 @@ use semel_proto::v1;
 use tokio::{sync::oneshot, time::Instant};
 use tracing::{Instrument, Span};
 
-use super::{CallError, error::Panicked};
 use crate::{
-    Done, Error, Later, NoEffect, Outcome, StepError, StepFailure,
+    CallError, Done, Error, Later, NoEffect, Outcome, StepError, StepFailure,
     attempt::{
         Clocks, Driver, Id, Machine, OutcomeLabels, Owner,
         protocol::{Action, Cause, Event, Finish, Given, Rejection, Return, Setup, Subject},
     },
-    link::{Link, ms},
-    results::watching_refusals,
-    status::explain_loss,
-    telemetry::Measurement,
+    transport::{
+        link::{Link, ms},
+        status::explain_loss,
+        telemetry::Measurement,
+    },
+    values::results::{call_error::Panicked, watching_refusals},
 };
 
 /// The name of the step that stands for an inner call.
@@ -191,7 +192,8 @@ impl State {
 
 impl Attempt {
     pub(super) fn new(link: &Arc<Link>, runner: Runner, call: Granted, span: Span) -> Arc<Self> {
-        let record = crate::done::answering_record(&call.grant).or(call.claim.record.clone()).unwrap_or_default();
+        let record =
+            crate::values::done::answering_record(&call.grant).or(call.claim.record.clone()).unwrap_or_default();
         let (grant, options) = (&call.grant, &link.options);
         let (mut ids, mut links) = (BTreeMap::new(), Vec::new());
         for step in grant.order.iter().chain(grant.earlier_steps.iter().filter(|step| step.operation == LINK)) {
@@ -360,7 +362,7 @@ impl Attempt {
 
     /// Reports an event, and carries out the actions. Returns why a step that has just been reached can't begin.
     pub(super) fn tell(self: &Arc<Self>, state: &mut State, event: Event<Id>) -> Option<Rejection> {
-        let must_hand_over = self.link.functions.must_hand_over(self.runner, Instant::now());
+        let must_hand_over = self.link.functions().must_hand_over(self.runner, Instant::now());
         let mut events: VecDeque<_> = must_hand_over.then_some(Event::HandOver).into_iter().chain([event]).collect();
         let mut rejection = None;
         while let Some(event) = events.pop_front() {

@@ -8,16 +8,15 @@ use semel_proto::v1;
 use semel_runtime::entropy;
 use tracing::Instrument;
 
-use super::{
-    CallError,
-    attempt::{Attempt, Granted, Runner},
-    input::Input,
-};
+use super::attempt::{Attempt, Granted, Runner};
 use crate::{
-    Done, Error, Outcome, StepError, StepFailure,
+    CallError, Done, Error, Outcome, StepError, StepFailure,
     attempt::Clocks,
-    link::{Link, ms},
-    telemetry::{EventKind, Measurement},
+    stored::input::Input,
+    transport::{
+        link::{Link, ms},
+        telemetry::{EventKind, Measurement},
+    },
 };
 
 /// How long a second click waits for the first.
@@ -105,7 +104,7 @@ pub(super) async fn claim_and_run(
     let found = Done::unless_granted(&mut answer.clone());
     let Ok(None) = found.inspect(|done| done.iter().for_each(|done| run.end(done.label()))) else {
         if request.start() && (answer.answer() == v1::Answer::Completed || answer.feature_level.is_some()) {
-            link.functions.note_due();
+            link.functions().note_due();
             return Ok(Outcome::json_value("null"));
         }
         return outcome_in(&name, answer);

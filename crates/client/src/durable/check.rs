@@ -12,7 +12,7 @@ use crate::{
         Owner,
         protocol::{Event, Finding},
     },
-    results::WAIT_MAX,
+    values::results::WAIT_MAX,
 };
 
 const PAUSE_MIN: Duration = Duration::from_secs(1);

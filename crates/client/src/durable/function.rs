@@ -10,15 +10,16 @@ use tokio::time::{Instant, sleep_until};
 use tracing::Instrument;
 
 use super::{
-    Attempt, CallError, CallStatus,
+    Attempt, CallStatus,
     calls::{self, Body},
-    input::Input,
     link::call_as_step,
-    names,
 };
 use crate::{
-    Client, Error, IntoFailure, Outcome, StepError, StepFailure, leader::Node, link::ms, message_key, results,
-    retry::Kind, with_traceparent,
+    CallError, Client, Error, IntoFailure, Outcome, StepError, StepFailure,
+    stored::{input::Input, message_key::message_key, names},
+    transport::{leader::Node, link::ms, retry::Kind},
+    values::results,
+    with_traceparent,
 };
 
 const FORMER_NAMES_MAX: usize = 4;
@@ -52,7 +53,7 @@ impl<I: Serialize + DeserializeOwned + PartialEq, O: DeserializeOwned> Durable<I
             let outcome_of = |value: O| results::outcome_of(serde_json::to_string(&value).ok());
             Ok(async move { running.await.map(outcome_of).map_err(E::into_failure) }.boxed())
         });
-        client.link.functions.add(name, &body)?;
+        client.link.functions().add(name, &body)?;
         Ok(Self { client: client.clone(), names: [name.to_owned()].into(), body, types: PhantomData })
     }
 
@@ -74,7 +75,7 @@ impl<I: Serialize + DeserializeOwned + PartialEq, O: DeserializeOwned> Durable<I
         }
         // Open calls keep their former name.
         if !self.names.iter().any(|own| own == name) {
-            self.client.link.functions.add(name, &self.body)?;
+            self.client.link.functions().add(name, &self.body)?;
         }
         self.names = self.names.iter().cloned().chain([name.to_owned()]).collect();
         Ok(self)

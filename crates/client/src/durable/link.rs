@@ -4,18 +4,15 @@ use std::time::Duration;
 
 use semel_proto::v1;
 
-use super::{
-    CallError,
-    attempt::{Attempt, CURRENT, LINK, Runner, Turn},
-};
+use super::attempt::{Attempt, CURRENT, LINK, Runner, Turn};
 use crate::{
-    Error, Later, OnFailure, Outcome, StepError,
+    CallError, Error, Later, OnFailure, Outcome, StepError,
     attempt::{
         Id, Owner,
         protocol::{Ending, Kind},
     },
-    item_ids::ItemIds,
-    link::Link,
+    stored::item_ids::ItemIds,
+    transport::link::Link,
 };
 
 /// The store makes a call due when its inner call ends. This is for one in another tenant or cluster.

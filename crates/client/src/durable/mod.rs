@@ -8,17 +8,13 @@ mod answers;
 mod attempt;
 mod calls;
 mod check;
-mod context;
-mod error;
 mod function;
-mod input;
 mod link;
-pub(crate) mod names;
-mod sets;
 mod side_by_side;
 mod slots;
 mod status;
 mod step;
+mod steps;
 #[cfg(feature = "postgres")]
 mod tables;
 #[cfg(test)]
@@ -31,20 +27,18 @@ mod writes;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 #[cfg(feature = "postgres")]
-pub(crate) use self::link::in_transaction;
-pub(crate) use self::{
+use self::link::in_transaction;
+use self::{
     attempt::Attempt,
     check::NoCheck,
-    context::ContextHook,
     side_by_side::side_by_side,
     step::{Awaited, StepName},
-    worker::Functions,
 };
 pub use self::{
     check::{Check, Checked},
-    error::{CallError, Pending},
     function::Durable,
     status::{Activity, CallStatus},
+    steps::{OptionalSteps, Steps, downstream_uuid},
 };
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

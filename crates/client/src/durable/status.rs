@@ -5,8 +5,12 @@ use std::{fmt, sync::Arc, time::SystemTime};
 use semel_proto::v1;
 use serde_json::Value;
 
-use super::error::Wait;
-use crate::{Client, Error, KeyStatus, attempt::OutcomeLabels, leader::Node, retry::Kind, status};
+use crate::{
+    Client, Error, KeyStatus,
+    attempt::OutcomeLabels,
+    transport::{leader::Node, retry::Kind, status},
+    values::results::call_error::Wait,
+};
 
 /// What an open call is doing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,7 +75,7 @@ impl Client {
         let wake = |node: Arc<Node>, request| async move { node.calls().wake(request).await };
         let woken = self.link.call("wake", Kind::Ordinary, request, wake).await?.woken;
         if woken > 0 {
-            self.link.functions.note_due();
+            self.link.functions().note_due();
         }
         Ok(woken)
     }

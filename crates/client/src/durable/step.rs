@@ -25,11 +25,15 @@ use crate::{
         Id, Owner,
         protocol::{Ending, Event, Given, Kind, Place, Rejection, Subject},
     },
-    link::ms,
-    recovery,
-    results::{self, Method, members, watching_waits},
-    telemetry::{EventKind, Measurement},
-    value::lossless_json,
+    transport::{
+        link::ms,
+        telemetry::{EventKind, Measurement},
+    },
+    values::{
+        recovery,
+        results::{self, Method, members, watching_waits},
+        value::lossless_json,
+    },
 };
 
 /// The largest result that travels with a later write.

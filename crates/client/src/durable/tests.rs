@@ -9,13 +9,11 @@ use semel_core::{
 use semel_proto::v1;
 use serde_json::{Value, json};
 
-use super::{
-    CallError,
-    input::Input,
-    names,
-    slots::{Call, SLOTS, Slots},
+use super::slots::{Call, SLOTS, Slots};
+use crate::{
+    CallError, Conflict, Declined, Done, Error, Expired, Indeterminate, StepError, ValueError,
+    stored::{input::Input, names},
 };
-use crate::{Conflict, Declined, Done, Error, Expired, Indeterminate, StepError, ValueError};
 
 fn check(function: &str, run: impl Fn(&Value) -> Value) {
     let mut cases: Vec<Value> =

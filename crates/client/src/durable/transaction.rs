@@ -15,8 +15,8 @@ use crate::{
         Owner,
         protocol::{Ending, Given, Kind, Subject},
     },
-    outcome::NOT_STORED,
     receipts::{Connection, Database, Pooled, ReceiptError, Receipts, Transacted, Writer, unfinished},
+    values::outcome::NOT_STORED,
 };
 
 impl Attempt {

@@ -2,7 +2,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt,
     sync::{Arc, Mutex, OnceLock},
     time::Duration,
 };
@@ -17,15 +16,18 @@ use tokio::{
 };
 
 use super::{
-    CallError,
     attempt::{Granted, Runner},
     calls::{self, Body},
-    lock, names,
+    lock,
     slots::{Call, SLOTS, Slots},
 };
 use crate::{
-    Client, Done, Error, attempt::Clocks, leader::Node, link::Link, results::WAIT_MAX, retry::Kind,
-    telemetry::EventKind, with_traceparent,
+    CallError, Client, Done, Error,
+    attempt::Clocks,
+    stored::names,
+    transport::{leader::Node, link::Link, retry::Kind, telemetry::EventKind},
+    values::results::WAIT_MAX,
+    with_traceparent,
 };
 
 const NAMES_MAX: usize = 256;
@@ -46,6 +48,13 @@ pub(crate) struct Functions {
     callers_until: OnceLock<Instant>,
     #[cfg(feature = "postgres")]
     pub(crate) tables: super::tables::Tables,
+}
+
+impl Link {
+    pub(crate) fn functions(&self) -> &Functions {
+        let functions = self.functions.get_or_init(|| Box::<Functions>::default());
+        functions.downcast_ref().expect("nothing else is put there")
+    }
 }
 
 impl Functions {
@@ -88,12 +97,6 @@ impl Functions {
     }
 }
 
-impl fmt::Debug for Functions {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(lock(&self.bodies).keys()).finish()
-    }
-}
-
 /// A call's slot. A drain waits for it, also while the call's claim is under way.
 struct Slot {
     link: Arc<Link>,
@@ -110,10 +113,10 @@ impl Slot {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        lock(&self.link.functions.slots).release(&self.record);
+        lock(&self.link.functions().slots).release(&self.record);
         self.link.reports.handler_ended();
         if self.is_used {
-            self.link.functions.note_due();
+            self.link.functions().note_due();
         }
     }
 }
@@ -127,12 +130,12 @@ impl Client {
     /// Outside a Tokio runtime.
     pub fn start_worker(&self) {
         let client = self.clone();
-        self.link.functions.worker.get_or_init(|| {
+        self.link.functions().worker.get_or_init(|| {
             tokio::spawn(async move {
                 #[cfg(feature = "postgres")]
                 tokio::select! {
                     () = client.work() => {}
-                    () = client.link.functions.tables.keep_clean(&client) => {}
+                    () = client.link.functions().tables.keep_clean(&client) => {}
                 }
                 #[cfg(not(feature = "postgres"))]
                 client.work().await;
@@ -158,7 +161,7 @@ impl Client {
     }
 
     async fn pass(&self, runner: Runner) -> Result<u64, Error> {
-        let functions = &self.link.functions;
+        let functions = self.link.functions();
         self.link.open()?;
         if lock(&functions.bodies).is_empty() {
             return Err(Error::setting("finish_due", "the client has no durable function; register them first"));
@@ -187,7 +190,7 @@ impl Client {
     async fn work(&self) {
         let (finished, mut was_failing) = (watch::Sender::new(0), false);
         while self.link.open().is_ok() {
-            let mut changes = self.link.functions.changes.subscribe();
+            let mut changes = self.link.functions().changes.subscribe();
             let taken = self.take_due(Runner::Worker(None), &mut None, &finished).await;
             match &taken {
                 Ok(Some(true)) => {}
@@ -208,7 +211,7 @@ impl Client {
         before: &mut Option<Timestamp>,
         finished: &watch::Sender<u64>,
     ) -> Result<Option<bool>, Error> {
-        let (link, functions) = (&self.link, &self.link.functions);
+        let (link, functions) = (&self.link, self.link.functions());
         let mut bodies = lock(&functions.bodies).clone();
         let count = bodies.values().map(|(number, _)| number).collect::<BTreeSet<_>>().len();
         bodies.retain(|_, (number, _)| lock(&functions.slots).is_open_to(*number, count, Instant::now()));

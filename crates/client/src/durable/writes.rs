@@ -17,12 +17,12 @@ use crate::{
         Id, Owner, answer_of,
         protocol::{Answer, CallEnding, Event, Subject, Verb, Write},
     },
-    done::answering_record,
-    link::ms,
-    outcome::statement,
-    report::{Proof, Report},
-    results,
-    retry::Kind,
+    transport::{
+        link::ms,
+        report::{Proof, Report},
+        retry::Kind,
+    },
+    values::{done::answering_record, outcome::statement, results},
 };
 
 impl Attempt {

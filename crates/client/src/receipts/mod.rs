@@ -21,6 +21,7 @@
 
 #[cfg(feature = "serde")]
 mod database;
+mod run;
 #[cfg(feature = "sqlx")]
 mod sqlx;
 mod table;
@@ -44,8 +45,8 @@ pub(crate) use self::transaction::{Transacted, Writer, unfinished};
 pub(crate) use self::{database::Pooled, transaction::Connection};
 use crate::{
     Client, Error, Finding, OnFailure, Outcome, Unresolved,
-    investigation::{Investigation, Investigator},
-    outcome_json,
+    reconcile::investigation::{Investigation, Investigator},
+    stored::outcome_json,
 };
 
 /// How long a retry reserves the record while it reads the receipt.

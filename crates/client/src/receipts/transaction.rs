@@ -7,7 +7,7 @@ use semel_proto::v1;
 use tracing::{Instrument, Span};
 
 use super::{Evidence, Receipt, ReceiptError, Receipts, bigint, evidence, table::Table};
-use crate::{Error, Outcome, attempt::protocol::may_try_again, outcome::NOT_STORED, outcome_json};
+use crate::{Error, Outcome, attempt::protocol::may_try_again, stored::outcome_json, values::outcome::NOT_STORED};
 
 /// The attempt that runs a transaction.
 pub(crate) struct Writer<'a> {

@@ -21,7 +21,7 @@ use semel_runtime::{entropy, tls::Trust};
 use super::{ANSWER_BYTES_MAX, Resolver, Secret, decode_answer_to, encode_question, with_causes};
 use crate::{
     Finding, Unresolved,
-    connector::{Over, Stream},
+    transport::connector::{Over, Stream},
 };
 
 /// Shorter than the keep-alive time of common servers, so that a connection is rarely reused just as it closes.

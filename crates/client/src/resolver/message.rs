@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use semel_core::{json::Json, limits};
 
-use crate::{Finding, OnFailure, Unresolved, link::ms, outcome_json};
+use crate::{Finding, OnFailure, Unresolved, stored::outcome_json, transport::link::ms};
 
 /// Largest answer of a resolver: as much as a `complete` over HTTP can carry.
 pub const ANSWER_BYTES_MAX: usize = limits::REQUEST_BYTES_MAX;

@@ -21,9 +21,9 @@ use tokio::{
 use super::{Resolver, sweep::Sweep};
 use crate::{
     Client, Error, Finding, Unresolved,
-    investigation::{Investigation, Investigator, default_services},
-    link::ms,
-    outcome::{statement, system_time},
+    reconcile::investigation::{Investigation, Investigator, default_services},
+    transport::link::ms,
+    values::outcome::{statement, system_time},
 };
 
 /// How long a record is reserved at a time, and so how long a killed process delays it.

@@ -9,7 +9,7 @@ use base64::{
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 
-use crate::credential::read_secret;
+use crate::transport::credential::read_secret;
 
 /// The key that questions are signed with.
 #[derive(Clone, PartialEq, Eq)]

@@ -20,7 +20,7 @@ use super::{
     repeats::Repeats,
     settler::{Report, Settler, backoff, is_open},
 };
-use crate::{Client, Error, outcome::system_time};
+use crate::{Client, Error, values::outcome::system_time};
 
 const PAGE_RECORDS: u32 = 256;
 /// Shortest pause between two listings.

@@ -13,7 +13,6 @@
 //! ```
 
 mod node;
-mod scene;
 
 use std::{
     env,
@@ -21,8 +20,10 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
-pub(crate) use self::scene::Scene;
-use crate::{Builder, Client, Error};
+use crate::{
+    Builder, Client, Error,
+    transport::scene::{self, Scene},
+};
 
 const CALLS: [&str; 11] = [
     "claim",

@@ -29,7 +29,7 @@ use tonic::{Request, Response, Status, Streaming, body::Body, server::Grpc};
 use tonic_types::{ErrorDetails, StatusExt};
 use tower::service_fn;
 
-use crate::{Client, cluster::CLUSTER_ID_METADATA};
+use crate::{Client, transport::cluster::CLUSTER_ID_METADATA};
 
 /// Whatever reached the server.
 #[derive(Clone, Debug, PartialEq)]

@@ -55,5 +55,5 @@ pub(super) fn later_round(keyed: &Keyed, first_key: &str, outcome: &Outcome) -> 
         return None;
     }
     let key = Some(call.round_key(first_key)?);
-    Some(Keyed { key, former_key: None, legacy: None, is_later_round: true, ..keyed.clone() })
+    Some(Keyed { key, former_key: None, former_route: None, is_later_round: true, ..keyed.clone() })
 }

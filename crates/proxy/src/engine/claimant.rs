@@ -9,8 +9,8 @@ use semel_proto::v1;
 use crate::{
     engine::{
         intent::Intent,
-        old_records::{self, Reread},
         ownership::Ownership,
+        stored::{self, Reread},
         upstream::Upstream,
     },
     protocol::{
@@ -78,7 +78,7 @@ impl Claimant<'_> {
                 Found::Conflict(_) => {}
                 found => return Ok(Claimed::Existing(record, found)),
             }
-            match Box::pin(old_records::reread(self.store, self.intent, record, &mut self.names)).await? {
+            match Box::pin(stored::reread(self.store, self.intent, record, &mut self.names)).await? {
                 Reread::ClaimAgain => {}
                 Reread::Busy => break,
                 Reread::NotFound if !was_missing => was_missing = true,

@@ -7,13 +7,13 @@ mod claimant;
 pub(crate) mod cors;
 pub(crate) mod counts;
 mod intent;
-mod old_records;
 pub(crate) mod ownership;
 pub(crate) mod parsers;
 mod received;
 mod redirects;
 pub(crate) mod resends;
 pub(crate) mod results;
+mod stored;
 pub(crate) mod upstream;
 mod work;
 
@@ -442,22 +442,22 @@ impl Door {
             self.0.parsers.run(&head.headers, &body.bytes, route.body_bytes_max, |_| Ok(())).await?;
             return Ok(Fingerprints::key_only(&credentials));
         }
-        let legacy_route = keyed.legacy.as_deref().map(|(route, _)| route);
-        let [without, legacy_without] =
-            [route, legacy_route.unwrap_or(route)].map(|route| route.fingerprint_without.clone());
+        let former_route = keyed.former_route.as_deref().map(|(route, _)| route);
+        let [without, scheme1_without] =
+            [route, former_route.unwrap_or(route)].map(|route| route.fingerprint_without.clone());
         let (headers, rules, call) = (head.headers.clone(), Arc::clone(&keyed.rules), keyed.call.clone());
         let digest = move |content: Content<'_>| {
             let normal = call.as_ref().and_then(|call| call.normalized(content.decoded?));
             let comparable = call.as_ref().and_then(|call| call.comparable(normal.as_deref().or(content.decoded)?));
             let digest =
-                |content: Content<'_>| BodyDigests::of(&headers, content, &rules, &without, &legacy_without, tokens);
+                |content: Content<'_>| BodyDigests::of(&headers, content, &rules, &without, &scheme1_without, tokens);
             let of_text = |text: Vec<u8>| digest(Content { raw: &text, decoded: Some(&text) });
             let has_token = content.decoded.is_some_and(|body| fingerprint::has_token(&headers, body));
             Ok((has_token, digest(content)?, normal.map(of_text).transpose()?, comparable.map(of_text).transpose()?))
         };
         let (has_token, sent, normal, comparable) =
             self.0.parsers.run(&head.headers, &body.bytes, route.body_bytes_max, digest).await?;
-        let of = |digests| Fingerprints::of(head, route, &keyed.rules, legacy_route, &credentials, &digests);
+        let of = |digests| Fingerprints::of(head, route, &keyed.rules, former_route, &credentials, &digests);
         let sent = Fingerprints { has_token, ..of(sent) };
         let found = normal.map_or(sent, |normal| sent.normalized(of(normal)));
         Ok(comparable.map(of).map_or(found, |Fingerprints { comparable, content, .. }| Fingerprints {

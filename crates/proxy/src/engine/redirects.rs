@@ -76,8 +76,13 @@ impl Door {
         uri.path_and_query = Some(format!("{path}{query}").parse().map_err(|_| intent.conflict())?);
         head.uri = Uri::from_parts(uri).map_err(|_| intent.conflict())?;
         // The names of earlier releases belong to the key and path as they were sent.
-        let keyed =
-            Keyed { key: Some(key.clone()), former_key: None, legacy: None, earlier: None, ..intent.keyed.clone() };
+        let keyed = Keyed {
+            key: Some(key.clone()),
+            former_key: None,
+            former_route: None,
+            earlier: None,
+            ..intent.keyed.clone()
+        };
         let moved = Intent {
             route: intent.route,
             keyed,

@@ -137,7 +137,7 @@ impl<'a> Run<'a> {
 
     fn selection(&self) -> Selection<'_> {
         let method = self.head.method.as_str().to_ascii_uppercase().parse().unwrap();
-        Selection { route: &self.route, rules: &self.rules, method, path: None, legacy: None }
+        Selection { route: &self.route, rules: &self.rules, method, path: None, former_route: None }
     }
 
     async fn keyed(&self) -> Result<Option<Keyed>, Problem> {

@@ -15,6 +15,7 @@ use crate::protocol::{
     route::Route,
     route_rules::{Rules, Upgrade},
     rules,
+    stored::scheme1,
 };
 
 pub(crate) const SCHEME: u32 = 2;
@@ -32,7 +33,7 @@ pub(crate) struct Fingerprints {
     /// What release 0.2.0 computed, if that differs.
     pub released: Option<Fingerprint>,
     /// What release 0.1.0 computed. `None` if the key alone counts or the upgrade is done.
-    pub legacy: Option<Fingerprint>,
+    pub scheme1: Option<Fingerprint>,
     /// See [`has_token`].
     pub has_token: bool,
 }
@@ -53,7 +54,7 @@ impl Fingerprints {
             content: if credentials.current.is_empty() { current } else { with(&[]) },
             bound: None,
             released,
-            legacy: None,
+            scheme1: None,
             has_token: false,
         }
     }
@@ -68,12 +69,12 @@ impl Fingerprints {
         Self::finish(&Hasher::new(b'k'), credentials, None)
     }
 
-    /// `legacy_route` is the route that release 0.1.0 applied, if that is another one.
+    /// `former_route` is the route that release 0.1.0 applied, if that is another one.
     pub(crate) fn of(
         head: &request::Parts,
         route: &Route,
         rules: &Rules,
-        legacy_route: Option<&Route>,
+        former_route: Option<&Route>,
         credentials: &Credentials,
         body: &BodyDigests,
     ) -> Self {
@@ -86,9 +87,9 @@ impl Fingerprints {
         hash.value(query.as_ref().map(|digest| &digest[..]));
         hash.fields(&chosen);
         hash.fields(&selectors);
-        let legacy =
-            |body| identity::with_body(legacy_route.unwrap_or(route), &head.method, &head.uri, &head.headers, body);
-        Self { legacy: body.legacy.as_ref().map(legacy), ..Self::finish(&hash, credentials, Some(&body.current)) }
+        let scheme1 =
+            |body| scheme1::with_body(former_route.unwrap_or(route), &head.method, &head.uri, &head.headers, body);
+        Self { scheme1: body.scheme1.as_ref().map(scheme1), ..Self::finish(&hash, credentials, Some(&body.current)) }
     }
 }
 
@@ -98,13 +99,6 @@ fn query_digest(query: &[u8], rules: &Rules) -> Option<[u8; 32]> {
     };
     let rest = form::without(query, |name| key.is_query(name));
     (!rest.is_empty()).then(|| form_digest(&rest))
-}
-
-/// The fingerprint of an alias record that points to this operation.
-pub(crate) fn alias(operation: &str) -> Fingerprint {
-    let mut hash = Hasher::new(b'a');
-    hash.value(Some(operation.as_bytes()));
-    Fingerprint::new(SCHEME, hash.finish())
 }
 
 pub(crate) fn header_fields<'a>(headers: &HeaderMap, names: impl Iterator<Item = &'a str>) -> Vec<Field> {
@@ -120,7 +114,7 @@ pub(crate) fn header_fields<'a>(headers: &HeaderMap, names: impl Iterator<Item =
 /// A body's digest in both schemes: the expensive part of a fingerprint.
 pub(crate) struct BodyDigests {
     current: [u8; 32],
-    legacy: Option<Body>,
+    scheme1: Option<Body>,
 }
 
 impl BodyDigests {
@@ -129,17 +123,17 @@ impl BodyDigests {
         content: Content<'_>,
         rules: &Rules,
         without: &Ignore,
-        legacy_without: &Ignore,
+        scheme1_without: &Ignore,
         tokens: &[&str],
     ) -> Result<Self, Problem> {
-        let needs_legacy = rules.upgrade != Upgrade::Done;
-        let legacy = || needs_legacy.then(|| identity::body_form(headers, legacy_without, content.raw));
+        let needs_scheme1 = rules.upgrade != Upgrade::Done;
+        let scheme1 = || needs_scheme1.then(|| scheme1::body_form(headers, scheme1_without, content.raw));
         let is_uncounted = |name: &[u8]| is_among(tokens, name) || rules.uncounted().any(|source| source.is_form(name));
         let Some(body) = content.decoded else {
             let mut hash = Hasher::new(b'e');
             hash.value(Some(encoding::codings(headers).join(",").as_bytes()));
             hash.value(Some(Body::raw(content.raw).digest()));
-            return Ok(Self { current: hash.finish(), legacy: legacy() });
+            return Ok(Self { current: hash.finish(), scheme1: scheme1() });
         };
         let media_type = identity::media_type(headers).unwrap_or_default();
         if media_type == "application/x-www-form-urlencoded" {
@@ -147,14 +141,14 @@ impl BodyDigests {
                 (rules.duplicate_window.is_some() || !tokens.is_empty()).then(|| form::without(body, is_uncounted));
             let body = rest.as_deref().unwrap_or(body);
             let current = if body.is_empty() { *Body::raw(body).digest() } else { form_digest(body) };
-            return Ok(Self { current, legacy: legacy() });
+            return Ok(Self { current, scheme1: scheme1() });
         }
         if media_type.starts_with("multipart/") {
             let current = match multipart::lenient_parts(headers[header::CONTENT_TYPE].as_bytes(), body) {
                 Some(parts) => multipart_digest(&media_type, parts, is_uncounted),
                 None => *Body::raw(body).digest(),
             };
-            return Ok(Self { current, legacy: legacy() });
+            return Ok(Self { current, scheme1: scheme1() });
         }
         let text = json_pointer::without_bom(body);
         let digest = match identity::is_json_type(&media_type).then(|| Body::json_text(text, without)) {
@@ -163,10 +157,10 @@ impl BodyDigests {
             Some(Err(_)) | None => Body::raw(body),
         };
         let schemes_agree =
-            !headers.contains_key(header::CONTENT_ENCODING) && text == content.raw && without == legacy_without;
+            !headers.contains_key(header::CONTENT_ENCODING) && text == content.raw && without == scheme1_without;
         Ok(Self {
             current: *digest.digest(),
-            legacy: if schemes_agree && needs_legacy { Some(digest) } else { legacy() },
+            scheme1: if schemes_agree && needs_scheme1 { Some(digest) } else { scheme1() },
         })
     }
 }

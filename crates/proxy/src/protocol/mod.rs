@@ -36,6 +36,7 @@ pub(crate) mod rules;
 pub(crate) mod selection;
 #[cfg(feature = "server")]
 pub(crate) mod server_settings;
+pub(crate) mod stored;
 pub(crate) mod subscriber;
 pub(crate) mod verdict;
 #[cfg(feature = "server")]

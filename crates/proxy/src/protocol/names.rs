@@ -60,7 +60,7 @@ impl Former {
         }
     }
 
-    fn optional(name: Name) -> Self {
+    pub(super) fn optional(name: Name) -> Self {
         Self { optional: true, ..Self::required(name) }
     }
 }
@@ -185,48 +185,8 @@ impl Names {
         self.formerly.extend(added);
     }
 
-    /// Adds the names of an [`Earlier`](super::selection::Earlier) view. `unmounted` has its fingerprints if its path differs.
-    pub(crate) fn add_earlier(&mut self, earlier: Self, unmounted: Option<Fingerprints>) {
-        let Self { own, mut formerly, .. } = earlier;
-        formerly.retain(|former| former.window.is_none() && former.name.principal == own.principal);
-        if formerly.iter().all(|former| former.name != own) {
-            formerly.push(Former::optional(own));
-        }
-        for former in formerly {
-            let former = Former { reserve: false, optional: true, ..former };
-            let Some(old) = unmounted else {
-                self.add(former);
-                continue;
-            };
-            // Routers under different prefixes had one name.
-            let shared = former.name != self.own;
-            let fingerprints = [old.released.unwrap_or(old.current)].into_iter().chain(old.legacy).collect();
-            self.formerly.push(Former { fingerprints, shared, ..former });
-        }
-    }
-
-    /// Adds the names that are derived from the other fingerprints of a form with tokens.
-    pub(crate) fn add_derived(&mut self, other: &Self, its: &Fingerprints) {
-        let fingerprints: Vec<_> = [its.current].into_iter().chain(its.bound).collect();
-        for former in &other.formerly {
-            if former.name.key != self.own.key && self.formerly.iter().all(|known| known.name != former.name) {
-                self.formerly.push(Former { fingerprints: fingerprints.clone(), ..former.clone() });
-            }
-        }
-    }
-
-    /// Lets a record of this name and fingerprint count as the same request.
-    pub(crate) fn accept(&mut self, name: Name, fingerprint: Fingerprint) {
-        self.formerly.push(Former {
-            fingerprints: vec![fingerprint],
-            reserve: false,
-            shared: true,
-            ..Former::optional(name)
-        });
-    }
-
     /// A name that is added twice gets the stricter of each setting.
-    fn add(&mut self, new: Former) {
+    pub(super) fn add(&mut self, new: Former) {
         let Some(known) = self.formerly.iter_mut().find(|known| known.name == new.name) else {
             if new.name != self.own || !new.fingerprints.is_empty() {
                 self.formerly.push(new);
@@ -239,28 +199,5 @@ impl Names {
         known.reserve |= new.reserve;
         known.shared &= new.shared;
         known.optional &= new.optional;
-    }
-
-    /// Adds what releases 0.1.0 and 0.2.0 would have recorded under each name so far.
-    fn add_released(&mut self, head: &request::Parts, keyed: &Keyed, fingerprints: &Fingerprints) {
-        let shared = keyed.rules.traffic == Traffic::Webhook;
-        let old: Vec<_> = fingerprints.released.into_iter().chain(fingerprints.legacy).collect();
-        let former = |name| Former { fingerprints: old.clone(), reserve: false, shared, ..Former::optional(name) };
-        let mut released = Vec::new();
-        if let Some(key) = &keyed.former_key {
-            let with_old_key = |name: &Name| Name { key: key.as_str().to_owned(), ..name.clone() };
-            let names = [&self.own].into_iter().chain(self.formerly.iter().map(|known| &known.name));
-            released.extend(names.map(|name| former(with_old_key(name))));
-        }
-        if let Some((route, key)) = keyed.legacy.as_deref() {
-            let operation =
-                route.operation.clone().unwrap_or_else(|| identity::operation(&head.method, head.uri.path()));
-            released.push(former(Name {
-                operation,
-                principal: self.own.principal.clone(),
-                key: key.as_str().to_owned(),
-            }));
-        }
-        released.into_iter().for_each(|former| self.add(former));
     }
 }

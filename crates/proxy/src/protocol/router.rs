@@ -81,7 +81,7 @@ impl Routes {
         if overridden.route.pattern.is_none() || overridden.route.key == KeyRule::Ignore {
             return direct;
         }
-        Selection { legacy: Some(direct.route), ..overridden }
+        Selection { former_route: Some(direct.route), ..overridden }
     }
 
     pub(crate) fn select_path(&self, sent_method: &Method, path: &str) -> Selection<'_> {
@@ -89,7 +89,7 @@ impl Routes {
         let patterns = self.routes.iter().filter_map(|entry| Some((entry, entry.route.pattern.as_ref()?)));
         let candidates = patterns.filter(|(_, pattern)| *pattern.method() == method);
         let readings = std::cell::LazyCell::new(|| path::readings(path));
-        let legacy = candidates.clone().find(|(_, pattern)| pattern.matched_in_legacy(sent_method, path));
+        let former_route = candidates.clone().find(|(_, pattern)| pattern.matched_formerly(sent_method, path));
         let exact = candidates.clone().find(|(_, pattern)| pattern.matches(&method, path));
         let fits_every_reading = |pattern: &Pattern| readings.chunks(1).all(|one| pattern.respell(one).is_some());
         // Another spelling can only gain protection: a route that ignores keys must match however the path is read.
@@ -103,9 +103,15 @@ impl Routes {
         });
         let chosen = preferred.or(loose);
         let Entry { route, rules } = chosen.map_or(&self.otherwise, |(entry, _)| entry);
-        let legacy = &legacy.map_or(&self.otherwise, |(entry, _)| entry).route;
+        let former_route = &former_route.map_or(&self.otherwise, |(entry, _)| entry).route;
         let path = chosen.and_then(|(_, pattern)| pattern.respell(&readings));
-        Selection { route, rules, method, path, legacy: (!std::ptr::eq(legacy, route)).then_some(legacy) }
+        Selection {
+            route,
+            rules,
+            method,
+            path,
+            former_route: (!std::ptr::eq(former_route, route)).then_some(former_route),
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use http::{HeaderMap, HeaderValue, Method, Uri, request};
+use http::{HeaderMap, HeaderValue, Method, request};
 use semel_core::{
     id::{Principal, Tenant, hex},
     refusal::Code,
@@ -19,6 +19,7 @@ use crate::protocol::{
     route::{KeyRule, Route},
     route_rules::{Rules, Traffic},
     rules,
+    stored::names::Earlier,
 };
 
 /// Whose request it is.
@@ -47,7 +48,7 @@ pub struct Keyed {
     /// The method, and the path as the route spells it.
     pub(crate) spelling: Option<(Method, String)>,
     /// The route and key that release 0.1.0 used for this request, if that route is another one.
-    pub(crate) legacy: Option<Box<(Route, Key)>>,
+    pub(crate) former_route: Option<Box<(Route, Key)>>,
     /// The principal before it was hashed: keys from before `hash = true` are recorded under it.
     pub(crate) unhashed_principal: Option<String>,
     /// Whether the principal is a digest already.
@@ -62,13 +63,6 @@ pub struct Keyed {
     /// Whether `key` is derived for a round of an MCP call.
     pub(crate) is_later_round: bool,
     pub(crate) earlier: Option<Arc<Earlier>>,
-}
-
-/// A request as the layer of release 0.2.0 saw it: without its mount prefix, and with its principal in clear.
-pub(crate) struct Earlier {
-    pub uri: Uri,
-    pub keyed: Keyed,
-    pub who: Who,
 }
 
 impl Keyed {
@@ -149,7 +143,7 @@ pub(crate) struct Selection<'a> {
     /// The path as the route's pattern spells it.
     pub path: Option<String>,
     /// The route that release 0.1.0 applied, if that is another one.
-    pub legacy: Option<&'a Route>,
+    pub former_route: Option<&'a Route>,
 }
 
 /// What the request line and headers say about the key.
@@ -207,10 +201,11 @@ impl Selection<'_> {
         headers: &HeaderMap,
         sent: Option<Sent>,
     ) -> Result<Option<Keyed>, Problem> {
-        let legacy = self.legacy.filter(|route| route.applies_to(method));
-        let legacy = legacy.and_then(|route| Some((route, header_key(route, headers).ok()??)));
+        let former_route = self.former_route.filter(|route| route.applies_to(method));
+        let former_route = former_route.and_then(|route| Some((route, header_key(route, headers).ok()??)));
         // A request that 0.1.0 protected stays protected, even if its route now looks for the key elsewhere.
-        let Sent { key, former_key, line } = match sent.or_else(|| legacy.as_ref().map(|(_, sent)| sent.clone())) {
+        let Sent { key, former_key, line } = match sent.or_else(|| former_route.as_ref().map(|(_, sent)| sent.clone()))
+        {
             Some(sent) => sent,
             None if self.needs_key() => return Err(self.missing()),
             None if self.rules.duplicate_window.is_some() => Sent::default(),
@@ -224,7 +219,7 @@ impl Selection<'_> {
             rules: Arc::clone(self.rules),
             shared: self.rules.shared,
             spelling: self.path.clone().map(|path| (self.method.clone(), path)),
-            legacy: legacy.and_then(|(route, sent)| Some(Box::new((route.clone(), sent.key?)))),
+            former_route: former_route.and_then(|(route, sent)| Some(Box::new((route.clone(), sent.key?)))),
             unhashed_principal: None,
             is_hashed: false,
             is_authenticated: false,

@@ -7,6 +7,7 @@ use serde::Deserialize;
 
 use super::*;
 use crate::engine::parsers::Parsers;
+use crate::protocol::stored::names::alias;
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -42,8 +43,8 @@ async fn the_published_vectors_hold() {
         let whole = Fingerprints::of(&head, &route, &rules, None, &credentials, &digests);
         let found = if rules.key_only { Fingerprints::key_only(&credentials) } else { whole };
         assert_eq!(found.current.hex(), vector.digest, "{}", vector.name);
-        let form = identity::body_form(&head.headers, &route.fingerprint_without, &body);
-        let legacy = identity::with_body(&route, &head.method, &head.uri, &head.headers, &form);
-        assert_eq!(whole.legacy, Some(legacy), "{}", vector.name);
+        let form = scheme1::body_form(&head.headers, &route.fingerprint_without, &body);
+        let scheme1 = scheme1::with_body(&route, &head.method, &head.uri, &head.headers, &form);
+        assert_eq!(whole.scheme1, Some(scheme1), "{}", vector.name);
     }
 }

@@ -1,11 +1,17 @@
 //! Operations and fingerprints of requests.
 
 use proptest::prelude::*;
-use semel_core::limits;
-
+use semel_core::{
+    fingerprint::{Fingerprint, Ignore},
+    limits,
+};
 use sha2::{Digest, Sha256};
 
 use super::*;
+use crate::protocol::{
+    route::Route,
+    stored::scheme1::{body_form, with_body},
+};
 
 fn fields(lines: &[(&str, &str)]) -> HeaderMap {
     lines.iter().map(|(name, value)| (name.parse::<header::HeaderName>().unwrap(), value.parse().unwrap())).collect()

@@ -14,7 +14,7 @@ pub struct Pattern {
     segments: Vec<Segment>,
     /// The same text as release 0.1.0 read it, which knew `{name}` and `{*rest}` alone. It says under which operation
     /// that release recorded a request.
-    legacy: Vec<Segment>,
+    former_segments: Vec<Segment>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,7 +52,7 @@ impl Pattern {
         if path.bytes().any(|byte| !byte.is_ascii_graphic() || byte == b'?' || byte == b'#') {
             return Err(PatternError("can't contain a query, a space or non-ASCII text that isn't percent-encoded"));
         }
-        let (mut segments, mut legacy) = (Vec::new(), Vec::new());
+        let (mut segments, mut former_segments) = (Vec::new(), Vec::new());
         let mut parts = path.split('/').peekable();
         while let Some(part) = parts.next() {
             let is_last = parts.peek().is_none();
@@ -62,9 +62,9 @@ impl Pattern {
                 return Err(PatternError("can have {*rest} only at the end"));
             }
             segments.push(segment);
-            legacy.push(braced);
+            former_segments.push(braced);
         }
-        Ok(Self { method, segments, legacy })
+        Ok(Self { method, segments, former_segments })
     }
 
     /// The method.
@@ -79,14 +79,14 @@ impl Pattern {
     }
 
     /// Whether release 0.1.0 matched this request.
-    pub(crate) fn matched_in_legacy(&self, method: &Method, path: &str) -> bool {
-        *method == self.method && matches_exactly(&self.legacy, path)
+    pub(crate) fn matched_formerly(&self, method: &Method, path: &str) -> bool {
+        *method == self.method && matches_exactly(&self.former_segments, path)
     }
 
     /// Whether release 0.1.0 read the pattern differently.
     #[cfg(feature = "server")]
     pub(crate) fn has_borrowed_syntax(&self) -> bool {
-        self.segments != self.legacy
+        self.segments != self.former_segments
     }
 
     /// The number of literal segments.

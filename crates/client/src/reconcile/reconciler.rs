@@ -1,0 +1,425 @@
+//! The loop that finds out what became of indeterminate records, by asking whoever knows.
+
+use std::{collections::HashMap, convert::Infallible, fmt, future::Future, time::Duration};
+
+use futures_util::{StreamExt, stream::FuturesUnordered};
+use semel_core::{limits, refusal::Code};
+use semel_proto::v1::{self, State};
+use tokio::time::{Instant, sleep_until};
+
+use super::investigation::{Investigation, Investigator, default_services};
+use crate::{
+    Client, Unresolved,
+    transport::{link::ms, reading::Watch},
+    values::{
+        error::Error,
+        outcome::{Outcome, system_time},
+        recovery::check_service,
+    },
+};
+
+/// Settles indeterminate records by asking the provider, before anything is tried again.
+///
+/// Each record is reserved first, so that only one reconciler asks about it. If it changes during the question, it is
+/// read and asked about again. The evidence of every finding is kept in the record's history.
+///
+/// [`Finding::NoEffect`] counts only if the question was asked after the owner could no longer act: `effect_ms_max`
+/// after a lapsed lease or an in-flight suspend. An earlier one is discarded, and the question is asked again then.
+/// Answer it only from an authoritative look-up by the downstream key: an empty search may lag, and is
+/// [`Finding::unknown`].
+///
+/// ```no_run
+/// # mod semel { pub use {semel_client::{self as client, Client}, semel_core::fingerprint, semel_proto as proto}; }
+/// # enum Charge { Found(String), Absent, Duplicate }
+/// # async fn find_charge(_: &str) -> Result<Charge, std::io::Error> { Ok(Charge::Absent) }
+/// # async fn example(semel: semel::Client) -> Result<(), semel::client::Error> {
+/// use std::time::Duration;
+/// use semel::client::{Finding, Outcome, Reconciler};
+///
+/// let settled = Reconciler::new(&semel, "reconciler@billing-1")
+///     .operation("charge.create")
+///     .run(async |unresolved| match find_charge(&unresolved.downstream_key).await {
+///         Ok(Charge::Found(json)) => Finding::completed(Outcome::new(201).body(json), "the provider has it"),
+///         Ok(Charge::Absent) => Finding::no_effect("GET /charges/by-key/KEY answers 404"),
+///         Ok(Charge::Duplicate) => Finding::duplicate("the provider says 409 duplicate, not which charge"),
+///         Err(error) => Finding::unknown(error, Duration::from_secs(60)),
+///     })
+///     .await;
+/// # settled.map(|never| match never {}) }
+/// ```
+#[derive(Clone)]
+#[must_use = "nothing happens before run or pass"]
+pub struct Reconciler {
+    client: Client,
+    investigator: Investigator,
+    service: Option<String>,
+    adopt: bool,
+    /// Records of other services in the last pass.
+    skipped: usize,
+    operation: Option<String>,
+    older_than: Option<Duration>,
+    every: Duration,
+    at_once: usize,
+    postponed: HashMap<v1::RecordId, Instant>,
+}
+
+/// What was found out about an indeterminate record, and how that is known.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Finding {
+    /// The effect happened.
+    Completed {
+        /// The outcome that retries receive.
+        outcome: Outcome,
+        /// How that is known.
+        evidence: String,
+    },
+    /// No effect happened and none can happen any more: the key may be claimed again.
+    NoEffect {
+        /// How that is known.
+        evidence: String,
+    },
+    /// Still not known.
+    Unknown {
+        /// What was tried.
+        evidence: String,
+        /// When to look again; at least a second.
+        check_again_after: Duration,
+    },
+}
+
+impl Finding {
+    /// The effect happened, with this outcome; the evidence says how that is known.
+    pub fn completed(outcome: Outcome, evidence: impl fmt::Display) -> Self {
+        Finding::Completed { outcome, evidence: evidence.to_string() }
+    }
+
+    /// No effect happened and none can happen any more; the evidence says how that is known.
+    ///
+    /// A provider's "duplicate", "conflict" or "already exists" is no such evidence: it says that something *did*
+    /// happen. See [`duplicate`](Self::duplicate). Neither is an error while asking: see [`unknown`](Self::unknown).
+    pub fn no_effect(evidence: impl fmt::Display) -> Self {
+        Finding::NoEffect { evidence: evidence.to_string() }
+    }
+
+    /// Still not known; to be looked at again after a while.
+    pub fn unknown(evidence: impl fmt::Display, check_again_after: Duration) -> Self {
+        Finding::Unknown { evidence: evidence.to_string(), check_again_after }
+    }
+
+    /// The provider knows the downstream key but not its outcome. The record stays indeterminate: treating this as a
+    /// failure would cause a second payment.
+    pub fn duplicate(evidence: impl fmt::Display) -> Self {
+        let check_again_after = Duration::from_millis(limits::RETRY_AFTER_MS_INDETERMINATE.into());
+        Finding::Unknown { evidence: format!("the provider reports a duplicate: {evidence}"), check_again_after }
+    }
+
+    pub(crate) fn evidence(&self) -> &str {
+        match self {
+            Finding::Completed { evidence, .. }
+            | Finding::NoEffect { evidence }
+            | Finding::Unknown { evidence, .. } => evidence,
+        }
+    }
+}
+
+/// The counts of one pass over the indeterminate records.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Pass {
+    /// Settled as completed.
+    pub completed: usize,
+    /// Settled as never having happened.
+    pub no_effect: usize,
+    /// Still not known; to be looked at again.
+    pub unknown: usize,
+    /// Postponed until the owner can no longer act.
+    pub owner_may_act: usize,
+    /// Settled or reserved by another process.
+    pub others: usize,
+    /// Not settled because of an error. They are retried.
+    pub failed: usize,
+}
+
+/// What became of one record.
+enum Settled {
+    Completed,
+    NoEffect,
+    Unknown,
+    OwnerMayAct(Duration),
+    Others,
+}
+
+impl Reconciler {
+    /// A reconciler that appears as `actor` in the history. With a token, the token is the actor and this is a note.
+    pub fn new(client: &Client, actor: impl Into<String>) -> Self {
+        Self {
+            client: client.clone(),
+            investigator: Investigator::new(actor.into(), Duration::from_millis(limits::RECONCILER_LEASE_MS.into())),
+            service: client.service().map(str::to_owned),
+            adopt: false,
+            skipped: 0,
+            operation: None,
+            older_than: None,
+            every: Duration::from_millis(limits::RECONCILER_EVERY_MS),
+            at_once: limits::RECONCILER_AT_ONCE,
+            postponed: HashMap::new(),
+        }
+    }
+
+    /// Only records of this operation. Default: all that the credential may see.
+    pub fn operation(mut self, operation: impl Into<String>) -> Self {
+        self.operation = Some(operation.into());
+        self
+    }
+
+    /// Only records of this service; a trailing `*` matches any suffix. Default: the client's. Without one: records
+    /// that have no service, and those of proxies if an [`operation`](Self::operation) is named.
+    pub fn service(mut self, name: impl Into<String>) -> Self {
+        self.service = Some(name.into());
+        self
+    }
+
+    /// Also settles records without a service. Use it only if no other application makes such records.
+    pub fn adopt(mut self, adopt: bool) -> Self {
+        self.adopt = adopt;
+        self
+    }
+
+    /// Lets the resolver send a request again while [`Unresolved::resend_left`] is not zero. Default: false.
+    pub fn resend(mut self, resend: bool) -> Self {
+        self.investigator.may_resend = resend;
+        self
+    }
+
+    /// Only records that have been indeterminate for longer than this, for providers that show a charge late.
+    pub fn older_than(mut self, age: Duration) -> Self {
+        self.older_than = Some(age);
+        self
+    }
+
+    /// How often to list all records, in addition to watching for changes. Default: 10 s.
+    pub fn every(mut self, every: Duration) -> Self {
+        self.every = every;
+        self
+    }
+
+    /// How long a record is reserved while the provider is asked. Default: 60 s.
+    pub fn lease(mut self, lease: Duration) -> Self {
+        self.investigator.lease = lease;
+        self
+    }
+
+    /// How many records are asked about at once. Default 8.
+    pub fn at_once(mut self, records: usize) -> Self {
+        self.at_once = records.max(1);
+        self
+    }
+
+    /// Keeps settling records until the future is dropped. A record that was reserved at that moment becomes available
+    /// again after the lease.
+    ///
+    /// # Errors
+    /// Only those that retrying can't fix: the token is refused, the cluster changed, or the client is closed.
+    pub async fn run<F>(mut self, ask: impl Fn(Unresolved) -> F) -> Result<Infallible, Error>
+    where
+        F: Future<Output = Finding>,
+    {
+        if self.service.is_none() && self.operation.is_none() {
+            tracing::warn!(
+                "no service is set, so this reconciler could free the keys of any application that has no name; \
+                 give each its own SEMEL_SERVICE"
+            );
+        }
+        let request = v1::WatchRequest { operation: self.operation.clone(), ..v1::WatchRequest::default() };
+        let mut watch = Some(self.client.watch(request));
+        loop {
+            let started = Instant::now();
+            match self.pass(&ask).await {
+                Ok(pass) if pass == Pass::default() => {}
+                Ok(pass) => tracing::info!(?pass, "finished a pass over the indeterminate records"),
+                Err(error) if !error.retryable() => return Err(error),
+                Err(error) => tracing::warn!(%error, "the indeterminate records could not be listed"),
+            }
+            // Not at once even if told: a change of many records comes as many messages.
+            sleep_until(started + Duration::from_millis(limits::LEASE_MS_MIN.into())).await;
+            let due = self.postponed.values().min().copied();
+            let next = (started + self.every).min(due.unwrap_or(started + self.every));
+            tokio::select! {
+                () = sleep_until(next) => {}
+                () = told(&mut watch) => {}
+            }
+        }
+    }
+
+    /// Makes one pass over the records that are due.
+    ///
+    /// # Errors
+    /// If the records can't be listed. Errors for single records are counted and logged.
+    pub async fn pass<F>(&mut self, ask: &impl Fn(Unresolved) -> F) -> Result<Pass, Error>
+    where
+        F: Future<Output = Finding>,
+    {
+        let stem =
+            self.service.as_deref().filter(|name| *name != "*").map(|name| name.strip_suffix('*').unwrap_or(name));
+        stem.map_or(Ok(()), check_service)?;
+        self.investigator.services = default_services(self.service.as_deref(), self.operation.is_some());
+        self.investigator.services.extend(self.adopt.then(String::new));
+        let now = Instant::now();
+        self.postponed.retain(|_, until| *until > now);
+        let mut listing = self.client.list(v1::ListRequest {
+            state: Some(State::Indeterminate.into()),
+            operation: self.operation.clone(),
+            older_than_ms: self.older_than.map(ms),
+            ..v1::ListRequest::default()
+        });
+        let (mut pass, mut skipped) = (Pass::default(), 0);
+        while let Some(page) = listing.next_page().await? {
+            let (mut due, foreign): (Vec<_>, Vec<_>) =
+                page.records.into_iter().partition(|record| self.investigator.covers(record));
+            skipped += foreign.len();
+            due.retain(|record| self.is_due(record));
+            for (id, settled) in self.settle_all(due, ask).await {
+                self.count(&mut pass, id, settled)?;
+            }
+        }
+        if std::mem::replace(&mut self.skipped, skipped) != skipped && skipped > 0 {
+            tracing::info!(skipped, "skipping records that are not of this service; see Reconciler::service and adopt");
+        }
+        Ok(pass)
+    }
+
+    /// Settles records side by side, a bounded number at once.
+    async fn settle_all<F>(
+        &self,
+        due: Vec<v1::Record>,
+        ask: &impl Fn(Unresolved) -> F,
+    ) -> Vec<(v1::RecordId, Result<Settled, Error>)>
+    where
+        F: Future<Output = Finding>,
+    {
+        let (mut running, mut settled) = (FuturesUnordered::new(), Vec::with_capacity(due.len()));
+        for record in due {
+            if running.len() >= self.at_once {
+                settled.extend(running.next().await);
+            }
+            running.push(self.settle_named(record, ask));
+        }
+        while let Some(one) = running.next().await {
+            settled.push(one);
+        }
+        settled
+    }
+
+    async fn settle_named<F>(
+        &self,
+        record: v1::Record,
+        ask: &impl Fn(Unresolved) -> F,
+    ) -> (v1::RecordId, Result<Settled, Error>)
+    where
+        F: Future<Output = Finding>,
+    {
+        let id = record.record.clone().unwrap_or_default();
+        (id, self.settle(record, ask).await)
+    }
+
+    fn is_due(&self, record: &v1::Record) -> bool {
+        let later =
+            record.check_again_at.and_then(system_time).is_some_and(|at| at > self.client.link.options.wall.now());
+        let postponed = record.record.as_ref().is_some_and(|id| self.postponed.contains_key(id));
+        !later && !postponed
+    }
+
+    fn count(&mut self, pass: &mut Pass, id: v1::RecordId, settled: Result<Settled, Error>) -> Result<(), Error> {
+        match settled {
+            Ok(Settled::Completed) => pass.completed += 1,
+            Ok(Settled::NoEffect) => pass.no_effect += 1,
+            Ok(Settled::Unknown) => pass.unknown += 1,
+            Ok(Settled::Others) => {
+                pass.others += 1;
+                self.postpone(id, self.every);
+            }
+            Ok(Settled::OwnerMayAct(wait)) => {
+                pass.owner_may_act += 1;
+                self.postpone(id, wait);
+            }
+            Err(error @ (Error::Closed | Error::ClusterChanged { .. })) => return Err(error),
+            Err(error) => {
+                tracing::warn!(%error, "an indeterminate record could not be settled");
+                pass.failed += 1;
+                self.postpone(id, self.every);
+            }
+        }
+        Ok(())
+    }
+
+    fn postpone(&mut self, id: v1::RecordId, wait: Duration) {
+        // Beyond the bound records are only looked at again sooner than they need be.
+        if self.postponed.len() < limits::RECONCILER_POSTPONED_MAX {
+            self.postponed.insert(id, Instant::now() + wait);
+        }
+    }
+
+    /// Takes the record up, asks, and settles it as it was when it was asked about. A record that changes meanwhile is
+    /// read again, a bounded number of times: each time somebody else has made progress.
+    async fn settle<F>(&self, mut record: v1::Record, ask: &impl Fn(Unresolved) -> F) -> Result<Settled, Error>
+    where
+        F: Future<Output = Finding>,
+    {
+        for _ in 0..ROUNDS {
+            let error = match self.investigate(&record, ask).await {
+                Ok(settled) => return Ok(settled),
+                Err(error) => error,
+            };
+            match error.code() {
+                Some(Code::VersionChanged) => {}
+                Some(Code::NotFound | Code::WrongState) => return Ok(Settled::Others),
+                Some(Code::OwnerMayAct) => {
+                    let wait = error.retry_after_ms().unwrap_or(limits::RETRY_AFTER_MS_INDETERMINATE.into());
+                    return Ok(Settled::OwnerMayAct(Duration::from_millis(wait)));
+                }
+                _ => return Err(error),
+            }
+            let request = v1::GetRequest { record: record.record.clone(), with_outcome: None };
+            record = match self.client.get(request).await {
+                Ok(read) if read.state() == State::Indeterminate => read,
+                Ok(_) => return Ok(Settled::Others),
+                Err(error) if error.code() == Some(Code::NotFound) => return Ok(Settled::Others),
+                Err(error) => return Err(error),
+            };
+        }
+        Ok(Settled::Others)
+    }
+
+    async fn investigate<F>(&self, record: &v1::Record, ask: &impl Fn(Unresolved) -> F) -> Result<Settled, Error>
+    where
+        F: Future<Output = Finding>,
+    {
+        let investigation = Investigation::open(&self.client, record, &self.investigator).await?;
+        let finding = ask(investigation.question()).await;
+        let settled = match finding {
+            Finding::Completed { .. } => Settled::Completed,
+            Finding::NoEffect { .. } => Settled::NoEffect,
+            Finding::Unknown { .. } => Settled::Unknown,
+        };
+        investigation.conclude(finding).await.map(|()| settled)
+    }
+}
+
+/// How often a record that keeps changing is read again before it is left to whoever changes it.
+const ROUNDS: usize = 3;
+
+/// Returns when a record has become or changed while being indeterminate. Where watching isn't allowed, never: then
+/// the list alone is looked through.
+async fn told(watch: &mut Option<Watch>) {
+    loop {
+        let Some(open) = watch else { return std::future::pending().await };
+        match open.changed().await {
+            Ok(change) if change.indeterminate.is_empty() => {}
+            Ok(_) => return,
+            Err(error) => {
+                tracing::debug!(%error, "changes are not watched");
+                *watch = None;
+            }
+        }
+    }
+}
