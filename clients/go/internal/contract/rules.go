@@ -278,11 +278,6 @@ const HeldOtherService = "it belongs to another service"
 const HeldOtherName = "the store was restored, and it may have run under another downstream key"
 const HeldStep = "the request waits for its step `{value}`, which may have taken effect; once that is resolved, a retry goes on"
 
-// Why the outcome of a request with steps is not recorded.
-
-const StepOpen = "a required step has no result; let its error propagate, or return a refusal from the step as its result"
-const StepSkipped = "the handler ended without reaching its step `{value}`, which an earlier attempt has started; move checks that this step's effect changes into the step"
-
 // Stripe's SDKs raise their IdempotencyError only for this status.
 
 const StripeKeyReusedStatus = 400

@@ -246,10 +246,6 @@ export const HELD_OTHER_SERVICE: string = "it belongs to another service";
 export const HELD_OTHER_NAME: string = "the store was restored, and it may have run under another downstream key";
 export const HELD_STEP: string = "the request waits for its step `{value}`, which may have taken effect; once that is resolved, a retry goes on";
 
-// Why the outcome of a request with steps is not recorded.
-export const STEP_OPEN: string = "a required step has no result; let its error propagate, or return a refusal from the step as its result";
-export const STEP_SKIPPED: string = "the handler ended without reaching its step `{value}`, which an earlier attempt has started; move checks that this step's effect changes into the step";
-
 // Stripe's SDKs raise their IdempotencyError only for this status.
 export const STRIPE_KEY_REUSED_STATUS: number = 400;
 

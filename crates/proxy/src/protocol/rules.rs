@@ -279,12 +279,6 @@ pub(crate) const HELD_OTHER_NAME: &str = "the store was restored, and it may hav
 #[rustfmt::skip]
 pub(crate) const HELD_STEP: &str = "the request waits for its step `{value}`, which may have taken effect; once that is resolved, a retry goes on";
 
-// Why the outcome of a request with steps is not recorded.
-#[rustfmt::skip]
-pub(crate) const STEP_OPEN: &str = "a required step has no result; let its error propagate, or return a refusal from the step as its result";
-#[rustfmt::skip]
-pub(crate) const STEP_SKIPPED: &str = "the handler ended without reaching its step `{value}`, which an earlier attempt has started; move checks that this step's effect changes into the step";
-
 // Stripe's SDKs raise their IdempotencyError only for this status.
 pub(crate) const STRIPE_KEY_REUSED_STATUS: u16 = 400;
 

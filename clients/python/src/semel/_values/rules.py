@@ -251,10 +251,6 @@ HELD_OTHER_SERVICE: Final[str] = "it belongs to another service"
 HELD_OTHER_NAME: Final[str] = "the store was restored, and it may have run under another downstream key"
 HELD_STEP: Final[str] = "the request waits for its step `{value}`, which may have taken effect; once that is resolved, a retry goes on"
 
-# Why the outcome of a request with steps is not recorded.
-STEP_OPEN: Final[str] = "a required step has no result; let its error propagate, or return a refusal from the step as its result"
-STEP_SKIPPED: Final[str] = "the handler ended without reaching its step `{value}`, which an earlier attempt has started; move checks that this step's effect changes into the step"
-
 # Stripe's SDKs raise their IdempotencyError only for this status.
 STRIPE_KEY_REUSED_STATUS: Final[int] = 400
 

@@ -233,13 +233,6 @@ final class Rules {
     static final String HELD_STEP = "the request waits for its step `{value}`, which may have taken effect;"
         + " once that is resolved, a retry goes on";
 
-    // Why the outcome of a request with steps is not recorded.
-    static final String STEP_OPEN = "a required step has no result; let its error propagate, or return a "
-        + "refusal from the step as its result";
-    static final String STEP_SKIPPED = "the handler ended without reaching its step `{value}`, which an "
-        + "earlier attempt has started; move checks that this step's effect "
-        + "changes into the step";
-
     // Stripe's SDKs raise their IdempotencyError only for this status.
     static final int STRIPE_KEY_REUSED_STATUS = 400;
 
