@@ -228,6 +228,7 @@ class Decorator(ClientTest):
         class Row(Base):
             __tablename__ = "rows"
             id: orm.Mapped[int] = orm.mapped_column(primary_key=True)
+            source: dataclasses.InitVar[str] = "web"  # So its other attributes count too.
 
         self.decorate(lambda key, row: "first")("k", Row(7))
         self.assertEqual(self.decorate(lambda key, row: must_not_run())("k", Row(7)), "first")
