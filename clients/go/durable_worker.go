@@ -66,8 +66,8 @@ func (w *worker) register(f *function) error {
 		case i > contract.LimitFormerOperations:
 			return misconfigured("list at most %d former names", contract.LimitFormerOperations)
 		case i > 0 && contract.IsTemplate(name):
-			return misconfigured("the keys of %q are stored under each request's own path; give the route a fixed "+
-				"Options.Operation first, and list that once the older keys have expired", name)
+			return misconfigured("the keys of %q are stored under each request's own path; don't list it, and keep the "+
+				"route's middleware in front of the function, with its operation unchanged", name)
 		case w.functions[name] != nil:
 			return misconfigured("the client already has a durable function %q; register it once, or choose another name", name)
 		case len(w.functions)+i >= maxFunctionNames:

@@ -19,8 +19,8 @@ export function checkNames(name: string, formerly: readonly string[]): void {
   const template = formerly.find(isTemplate);
   if (!template) return;
   throw new ConfigurationError(
-    `formerly: the keys of "${template}" are stored under each request's own path. Give the route a fixed operation ` +
-      'without parameters first, and list that once the older keys have expired.',
+    `formerly: the keys of "${template}" are stored under each request's own path. Don't list it, and keep the ` +
+      "route's middleware in front of the function, with its operation unchanged.",
   );
 }
 

@@ -68,8 +68,8 @@ impl<I: Serialize + DeserializeOwned + PartialEq, O: DeserializeOwned> Durable<I
         }
         if names::is_template(name) {
             let problem = format!(
-                "the keys of {name:?} are stored under each request's own path; give the route a fixed operation \
-                 without parameters first, and list that once the older keys have expired"
+                "the keys of {name:?} are stored under each request's own path; don't list it, and keep the route's \
+                 layer in front of the function, with its operation unchanged"
             );
             return Err(Error::setting("formerly", problem));
         }

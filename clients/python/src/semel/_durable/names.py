@@ -25,8 +25,8 @@ def operations(name: str, formerly: Sequence[str]) -> list[str]:
         raise ConfigurationError(f"formerly: list at most {rules.LIMIT_FORMER_OPERATIONS} names")
     if template := next(filter(is_template, former), None):
         raise ConfigurationError(
-            f"formerly: the keys of {template!r} are stored under each request's own path; give the route a fixed "
-            "operation without parameters first, and list that once the older keys have expired"
+            f"formerly: the keys of {template!r} are stored under each request's own path; don't list it, and keep the "
+            "route's middleware in front of the function, with its operation unchanged"
         )
     return [name, *former]
 

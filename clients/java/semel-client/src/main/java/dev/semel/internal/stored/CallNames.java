@@ -33,7 +33,8 @@ public record CallNames(String name, List<String> formerly) {
         }
         if (formerly.stream().anyMatch(RouteOperations::isTemplate)) {
             throw new ConfigurationException("A route with path variables stores each key under its request's own "
-                    + "path. Give it a fixed operation first, and list that once the older keys have expired.");
+                    + "path. Don't list it, and keep the middleware in front of the function, with its operation "
+                    + "unchanged.");
         }
     }
 
