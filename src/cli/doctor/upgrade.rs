@@ -20,7 +20,7 @@ use crate::cli::{args::Members, failure::Failure, show::member, subject::quoted}
 const NAMED_MAX: usize = 20;
 const MEND_POLICY: &str =
     "It acts as `hold`, and that command says so. Add `on_failure=retry` if a repeat is harmless.";
-const END_REQUESTS: &str = "The SDKs of 0.7.0 can't finish them. Let 0.6.0's SDK finish them before you deploy. Or settle \
+const END_REQUESTS: &str = "The SDKs of 0.7.0 can't finish them. Let 0.6.0's SDK finish them, or settle \
     each open step with `semel resolve --step`, perform the missing ones by hand, and then settle the request.";
 
 pub(super) fn check(survey: &Survey) -> Vec<Finding> {
