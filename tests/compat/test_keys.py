@@ -13,6 +13,7 @@ import pytest
 import vectors
 from databases import start_databases
 from entry_points import attempt, start_tap
+from harness import sha
 from key_cases import HASHED_IDS, UNREPORTED, with_new_key
 from kit import ROOT, Sandbox, start_dev
 from names import Store, claim_lines, derived, name_of, names_in
@@ -98,18 +99,18 @@ def is_of_0_2_0(former):
     return former.get("optional") and any(one["scheme"] == 1 for one in former.get("fingerprints") or ())
 
 
-def is_only_of_0_2_0(program, claim, former):
+def is_only_of_0_2_0(claim, former):
     """Whether no later release has this former name."""
     if not former.get("optional") or former["key"].startswith(("guest:", "user:")):
         return False
     if former.get("shared"):
         # A preset's old key has no digest of scheme 1. Nor has middleware without a principal, which is still in use.
         return is_of_0_2_0(former) or name_of(former)[2] == name_of(claim["record"])[2]
-    # The proxy adds that release's digests to the names that it shares with today's middleware.
-    return is_of_0_2_0(former) and not program.startswith("proxy")
+    # The proxy and the tower layer add that release's digests to current names too. Only the readable user is old.
+    return is_of_0_2_0(former) and sha(name_of(former)[2].encode()) == name_of(claim["record"])[2]
 
 
-def without_reserving_0_2_0(program, entry, case):
+def without_reserving_0_2_0(entry, case):
     """The release's records and claims, except that 0.2.0's names are only looked up, and its digests not stored."""
     records, claims = copy.deepcopy((case.get("records", []), case["claims"]))
     for claim in claims:
@@ -118,7 +119,7 @@ def without_reserving_0_2_0(program, entry, case):
                 dropped = [one for one in former["fingerprints"] if one not in claim["fingerprints"]]
                 for record in records:
                     record["fingerprints"] = [one for one in record["fingerprints"] if one not in dropped]
-            if is_only_of_0_2_0(program, claim, former):
+            if is_only_of_0_2_0(claim, former):
                 former["reserve"] = False
             elif entry == "nestjs/read" and former.get("shared") and former.get("fingerprints"):
                 # "read" is the default now, so it keeps that default's reservation for middleware without a principal.
@@ -137,16 +138,14 @@ def comparable(records, claims):
     return derived(records, claims)
 
 
-def names_of_lookalikes(program, cases):
+def names_of_lookalikes(cases):
     """A user whose id is another's hash reserved it as a name of 0.2.0, so the release refused that other user."""
     ran = [claim for _, case in cases if case["effects"] for claim in case["claims"]]
     reserved = {
         name_of(former, name_of(claim["record"])[0])
         for claim in ran
         for former in claim.get("formerly") or ()
-        if former.get("principal") in HASHED_IDS
-        and former.get("reserve", True)
-        and is_only_of_0_2_0(program, claim, former)
+        if former.get("principal") in HASHED_IDS and former.get("reserve", True) and is_only_of_0_2_0(claim, former)
     }
     return reserved - {name_of(claim["record"]) for claim in ran}
 
@@ -157,7 +156,7 @@ def new_key_failures(programs, name, node, one_in):
     cases = [(entry, case) for entry, case in RECORDINGS[name][LAST].cases() if is_chosen(case, one_in)]
     sent = [programs.attempt(entry, case["request"]) for entry, case in cases]
     made = Store(node.ports["client"]).take_each([{"effects": one.effects, "claims": one.claims} for one in sent])
-    lookalikes = names_of_lookalikes(name, cases)
+    lookalikes = names_of_lookalikes(cases)
     for (entry, case), (answer, effects, claims), records in zip(cases, sent, made, strict=True):
         request = f"{name} {entry}: {describe(case['request'])}"
         if case["answer"] is None and lookalikes & {name_of(claim["record"]) for claim in case["claims"]}:
@@ -166,7 +165,7 @@ def new_key_failures(programs, name, node, one_in):
         elif effects != case["effects"]:
             yield f"{request}\n  had {effects} effects, and in {LAST} {case['effects']}. It got {answer}"
         elif records or "records" in case:
-            then, now = comparable(*without_reserving_0_2_0(name, entry, case)), comparable(records, claims)
+            then, now = comparable(*without_reserving_0_2_0(entry, case)), comparable(records, claims)
             only_then, only_now = ([one for one in a if one not in b] for a, b in ((then, now), (now, then)))
             if only_then or only_now:
                 yield report(request, {f"only in {LAST}": only_then, "only today": only_now})
