@@ -11,10 +11,10 @@ pytestmark = pytest.mark.slow
 
 
 class Store:
-    """One node, which starts on release 0.6.0."""
+    """One node with encryption at rest, which starts on release 0.6.0."""
 
     def __init__(self, box):
-        self.box, self.node = box, start_dev(box, binary=release_binary("0.6.0"))
+        self.box, self.node = box, start_dev(box, "--sealed", binary=release_binary("0.6.0"))
         box.env |= {"SEMEL_ENDPOINT": self.node.url, "SEMEL_ADMIN_ENDPOINT": self.node.admin}
         self.post("policy/set", policy={"effect_ms_max": 0})
 
