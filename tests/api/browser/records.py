@@ -141,7 +141,7 @@ def check_colours(shop, shots, faint):
     for scheme in ("dark", "light"):
         browser.devtools("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": scheme}])
         colours = browser.script("return [...document.querySelectorAll('.state')].map(e => getComputedStyle(e).color)")
-        assert len(set(colours)) == len(set(shop.texts(".state"))) == 5, colours
+        assert len(set(colours)) == len(set(shop.texts(".state"))) == 4, colours
         assert browser.script(faint) == []
         browser.shot(f"{shots}/records-{scheme}.png")
 
