@@ -141,3 +141,16 @@ def test_a_stored_class_of_the_sdk_is_found_under_any_releases_name(name):
     shape = base64.b64encode(zlib.compress(json.dumps(["object", None, name]).encode())).decode()
     outcome = semel.Outcome(200, b'{"state":"cancelled","outcome":null}', headers={"semel-python-types": shape})
     assert semel.Done(outcome, True).value == semel.KeyStatus("cancelled")
+
+
+def test_the_refusal_of_an_old_request_with_steps_is_no_success(client, tmp_path):
+    refusal = semel.Outcome(422, b'"no funds"', "application/json", {"semel-declined": "true"})
+    client.claim("pay", "k", request=1).claim.complete(refusal)
+    receipts = Receipts(client, SQLite(tmp_path / "shop.db"))
+    for run in (
+        client.run,
+        receipts.run,
+        lambda *args, **more: asyncio.run(semel.AsyncClient(client).run(*args, **more)),
+    ):
+        assert pytest.raises(semel.Declined, run, "pay", "k", must_not_run, request=1).value.data == "no funds"
+    assert consume(client, "pay", "k", must_not_run, request=1).action.name == "ACK"

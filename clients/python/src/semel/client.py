@@ -15,6 +15,7 @@ from datetime import datetime, timedelta
 from typing import Any, Callable, Dict, Iterable, Iterator, Mapping, Optional, Sequence, Tuple, TypeVar, Union
 
 from ._attempt.ambient import uncommitted
+from ._attempt.answers import replay
 from ._attempt.async_keys import AsyncKeys
 from ._attempt.claiming import claim_key
 from ._attempt.decorator import decorator
@@ -290,7 +291,7 @@ class Client:
         with self.once(operation, key, **options) as once:
             if once.claim is not None:
                 return run_blocking(once.claim._record(handler(once.claim)))
-            return Done(once.outcome, True)
+            return replay(once.outcome)
 
     def idempotent(
         self,

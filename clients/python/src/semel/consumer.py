@@ -15,7 +15,7 @@ from ._transport.bridge import resolved
 from ._values.signatures import check_plain, refuse_generator
 from .aio import AsyncClient
 from .client import Client
-from .errors import ConfigurationError, Conflict, Expired, Indeterminate, NotStored, RefusedAtLast, SemelError
+from .errors import ConfigurationError, Conflict, Declined, Expired, Indeterminate, NotStored, RefusedAtLast, SemelError
 from .fingerprint import FingerprintError
 
 if TYPE_CHECKING:
@@ -115,7 +115,7 @@ def _decide(error: Exception, entered: bool, dead_letter_indeterminate: bool) ->
         return Decision(Action.RETRY, RETRY_DELAY_S_MIN, error=error)
     if isinstance(error.refusal if isinstance(error, RefusedAtLast) else error, (ConfigurationError, TypeError)):
         raise error
-    if isinstance(error, NotStored) or (isinstance(error, Expired) and error.reason != "too_old"):
+    if isinstance(error, (NotStored, Declined)) or (isinstance(error, Expired) and error.reason != "too_old"):
         return Decision(Action.ACK, error=error)
     if (
         isinstance(error, (Conflict, Expired, FingerprintError, UnicodeError))

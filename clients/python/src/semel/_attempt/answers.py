@@ -7,7 +7,7 @@ import time
 from collections.abc import Mapping
 from typing import Any
 
-from .._stored.results import DECLINED, NOT_STORED, not_stored
+from .._stored.results import DECLINED, NOT_STORED, Done, not_stored
 from .._transport.bridge import resolved
 from .._values.plain import dumps
 from .._values.unusable import UnusableResult
@@ -60,6 +60,12 @@ def outcome_of_refusal(refusal: Declined) -> Outcome:
 def raise_if_declined(outcome: Outcome) -> None:
     if DECLINED in outcome.headers:
         raise Declined(None if NOT_STORED in outcome.headers else body_of(outcome))
+
+
+def replay(outcome: Outcome) -> Done:
+    """What `run` gives a retry. A request with steps of an earlier release may have recorded a refusal."""
+    raise_if_declined(outcome)
+    return Done(outcome, True)
 
 
 def body_of(outcome: Outcome) -> object:

@@ -14,7 +14,7 @@ from .._values.recovery import check_recovery
 from .._values.signatures import refuse_generator
 from ..fingerprint import Fingerprint
 from ..records import MISSING, record_id
-from .answers import replayed_outcome
+from .answers import replay, replayed_outcome
 from .asynchronous import AsyncClaim, AsyncOnce
 from .claiming import claim_key
 from .decorator import decorator
@@ -67,7 +67,7 @@ class AsyncKeys(AsyncRunner):
         check_recovery(options)
         once = await self.claim(operation, key, **options)
         if once.claim is None:
-            return Done(once.outcome, True)
+            return replay(once.outcome)
         await once.claim.start()
         async with once.claim as claim:
             return await claim._record(await resolved(handler(claim)))

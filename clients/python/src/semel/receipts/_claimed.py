@@ -8,7 +8,7 @@ import logging
 from collections.abc import Callable
 from typing import Any, Generic
 
-from .._attempt.answers import has_ended, proves_no_effect
+from .._attempt.answers import has_ended, proves_no_effect, replay
 from .._attempt.orm_writes import expect_commit, note_receipt
 from .._attempt.owner import Owner
 from .._attempt.protocol import CALL
@@ -50,7 +50,7 @@ class Claimed(Generic[Tx]):
             options["request"] = request["request"]
         once = await self._claim(operation, key, options, transaction)
         if once.claim is None:
-            return _for_caller(Done(once.outcome, True), transaction.joined)
+            return _for_caller(replay(once.outcome), transaction.joined)
         claim: Owner = once.claim
         claim._waits_for_commit, claim._receipt_decides = False, True
         # A receipt gets the first digest. Release 0.4.0 wrote that of a call as it was spelled, which its record has.
