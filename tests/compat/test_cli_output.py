@@ -12,6 +12,16 @@ FOLDER = HERE / [*COMMITS.values()][-1]
 UNSTABLE_MEMBERS = ("index", "cursor")
 # The same position in a table, and the `exported_at` that follows a version in a CSV row.
 UNSTABLE_TEXT = re.compile(r"(?<=^index) +\d+$|(?<=\d,')\d{4}-[\d:.T-]+Z")
+# What differs on purpose, as the release's text and today's: `on_lapse = retake` now acts as `hold`. So the two
+# abandoned records that had it need a person. Empty this when you add a release.
+CHANGED = {
+    "policy get --tenant globex --operation 'every field'": (
+        "policy on lapse                 retake",
+        "policy on lapse                 hold",
+    ),
+    "policy get --tenant globex --operation 'every field' --json": ('"on_lapse":"retake"', '"on_lapse":"hold"'),
+    "list --needs-person --operation late-progress-code --json": ('"held_requests":"130"', '"held_requests":"132"'),
+}
 
 
 def documents(lines):
@@ -45,6 +55,8 @@ def differences(command, released, current):
 
 def test_piped_output_is_unchanged():
     released = json.loads((FOLDER / "cli-output.json").read_text())
+    for command, (then, now) in CHANGED.items():
+        released[command]["lines"] = "\n".join(released[command]["lines"]).replace(then, now, 1).split("\n")
     current = outputs(FOLDER, released)
     failed = [text for command in released for text in differences(command, released[command], current[command])]
     assert not failed, "\n\n".join(failed)
