@@ -7,7 +7,10 @@ mod claim;
 mod driver;
 mod labels;
 #[doc(hidden)]
-#[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "steps and receipts are features"))]
+#[cfg_attr(
+    not(all(feature = "serde", feature = "postgres")),
+    allow(dead_code, reason = "steps and receipts are features")
+)]
 pub mod protocol;
 
 pub use self::claim::Claim;

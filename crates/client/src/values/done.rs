@@ -60,6 +60,7 @@ impl Done {
     }
 
     /// The result of a run that has found this, for telemetry.
+    #[cfg(feature = "serde")]
     pub(crate) fn label(&self) -> &'static str {
         match self {
             Self::Ran(_) | Self::Replayed(_) => "replayed",
