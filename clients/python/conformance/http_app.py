@@ -82,9 +82,7 @@ def serve_fastapi(entry: str) -> None:
         app = FastAPI(redirect_slashes=False, openapi_url=None)
         install(app)
         view.__annotations__ = {"request": Request}
-        app.add_api_route(
-            "/{path:path}", idempotent(**{"methods": ["POST", "PATCH"], **options})(view), methods=METHODS
-        )
+        app.add_api_route("/{path:path}", idempotent(**options)(view), methods=METHODS)
         return app
 
     def routes_by_profile(app: Any) -> Any:

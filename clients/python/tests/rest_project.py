@@ -23,6 +23,7 @@ from .node import BINARY, Node, port, until
 
 ADAPTER, OUTER = "semel.drf.IdempotencyMiddleware", "semel.django.IdempotencyMiddleware"
 GZIP = "django.middleware.gzip.GZipMiddleware"
+CALLERS = {"credential_headers": ["Authorization"]}
 LOGIN = [
     "django.contrib.sessions.middleware.SessionMiddleware",
     "django.contrib.auth.middleware.AuthenticationMiddleware",
@@ -121,6 +122,7 @@ def required(request):
     return respond(insert())
 
 
+@idempotent(credential_headers=["Authorization"])
 class OwnDispatch(viewsets.ViewSet):
     create = None
 
@@ -201,6 +203,8 @@ class Tests(unittest.TestCase):
         self.serve(ADAPTER)
 
     def serve(self, *middleware, **options):
+        if OUTER in middleware and "principal" not in options:
+            options.update(CALLERS)
         self.stack.enter_context(override_settings(MIDDLEWARE=[*LOGIN, *middleware], SEMEL=options))
         self.http = Client(raise_request_exception=False)
 
@@ -365,6 +369,7 @@ class Tests(unittest.TestCase):
         self.a.save()
         options = {"duplicate_window_s": 60, **options}
         engine = f"django.contrib.sessions.backends.{engine}"
+        options.update({} if "principal" in options else {"credential_headers": ["Cookie"]})
         self.stack.enter_context(override_settings(MIDDLEWARE=list(stack), SEMEL=options, SESSION_ENGINE=engine))
         self.form = {"password": "hunter2", "note": str(Group.objects.count())}
 

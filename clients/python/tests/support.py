@@ -13,6 +13,8 @@ import semel
 from .node import WithNode, scratch, until
 
 PACKAGE = Path(__file__).resolve().parents[1]
+#: The least that a route must say about its callers.
+CALLERS = {"credential_headers": ["Authorization"]}
 
 
 def missing(what):

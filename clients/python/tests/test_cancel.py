@@ -21,7 +21,7 @@ from starlette.authentication import SimpleUser, UnauthenticatedUser
 
 from .node import until
 from .shops import django_order
-from .support import must_not_run
+from .support import CALLERS, must_not_run
 
 ID = uuid.UUID(int=7)
 
@@ -103,7 +103,7 @@ every_framework = pytest.mark.parametrize("serve", [with_flask, with_wsgi, with_
 
 #: A route's options, and how `cancel` names its keys.
 NAMES = [
-    ({}, {}),
+    (CALLERS, {}),
     ({"principal": lambda _: 7}, {"principal": 7}),
     ({"principal": lambda _: ID}, {"principal": ID}),
     ({"principal": lambda _: "zoë"}, {"principal": "zoë"}),
@@ -113,10 +113,10 @@ NAMES = [
     ({"principal": "shared"}, {"principal": ""}),
     ({"principal": {"fixed": "shop"}}, {"principal": "shop"}),
     ({"tenant": lambda _: 12, "principal": lambda _: 7}, {"tenant": 12, "principal": 7}),
-    ({"operation": "order.create", "upgrade": "done"}, {"operation": "order.create"}),
-    ({"operation": lambda _: "é" * 99}, {"operation": "é" * 99}),
-    ({"operation": lambda _: "POST /É"}, {"operation": "POST /É"}),
-    ({"operation": "new", "formerly": ["old"]}, {"operation": "old"}),
+    ({**CALLERS, "operation": "order.create", "upgrade": "done"}, {"operation": "order.create"}),
+    ({**CALLERS, "operation": lambda _: "é" * 99}, {"operation": "é" * 99}),
+    ({**CALLERS, "operation": lambda _: "POST /É"}, {"operation": "POST /É"}),
+    ({**CALLERS, "operation": "new", "formerly": ["old"]}, {"operation": "old"}),
 ]
 
 
@@ -163,7 +163,7 @@ def test_a_user_object_is_the_principal_of_its_fastapi_route(semel_store, user):
     async def logged_in(scope, receive, send):
         await app({**scope, "user": user}, receive, send)
 
-    app, options = FastAPI(), {} if hasattr(user, "is_authenticated") else {"principal": Depends(lambda: user)}
+    app, options = FastAPI(), CALLERS if hasattr(user, "is_authenticated") else {"principal": Depends(lambda: user)}
     install(app, semel_store.client)
     app.post("/orders")(idempotent(**options)(lambda: 1))
     assert post_asgi(logged_in, "/orders", "k").status_code == 200
@@ -179,7 +179,7 @@ def test_a_name_that_may_be_wrong_is_refused(semel_store):
         with pytest.raises(semel.ConfigurationError, match="principal"):
             client.cancel("pay", "k", principal=principal)
     with semel.Client(principal="shop") as own:
-        assert with_flask(own, lambda _: None, {})("/api/orders", "k").status_code == 200
+        assert with_flask(own, lambda _: None, CALLERS)("/api/orders", "k").status_code == 200
         with pytest.raises(semel.ConfigurationError, match="leave principal out"):
             own.cancel("POST /api/orders", "k", principal="")
         assert own.cancel("POST /api/orders", "k").state == "completed"

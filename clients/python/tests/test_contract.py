@@ -79,6 +79,10 @@ class Run:
     def options(self):
         return json.loads(json.dumps({name: getattr(self.settings, name) for name in self.case["expect"]}))
 
+    def startup(self):
+        options.require_callers(self.settings)
+        return {}
+
     def key(self):
         body = self.body if keys.needs_body(self.settings, self.request) else None
         first, second = (keys.find(self.settings, self.request, body) for _ in range(2))

@@ -33,7 +33,7 @@ from .databases import database_on, execute
 from .effects import Effects
 from .node import until
 from .shops import engine_url
-from .support import PACKAGE, must_not_run, raising
+from .support import CALLERS, PACKAGE, must_not_run, raising
 
 ANN = {"key": "k", "principal": "ann"}
 INSERT = "INSERT INTO orders VALUES ('tea')"
@@ -536,11 +536,13 @@ def test_adapters_answer_errors(client, adapter):
     pay = client.durable("pay")(lambda steps: steps.resend("charge", raising(errors.pop(0)), within=3600))
     if adapter == "wsgi":
         app = flask.Flask(__name__)
-        app.wsgi_app = wsgi.IdempotencyMiddleware(app.wsgi_app, client)
+        app.wsgi_app = wsgi.IdempotencyMiddleware(app.wsgi_app, client, **CALLERS)
         app.post("/")(lambda: pay(key=flask.request.args.get("key"), principal="ann"))
     else:
         app = FastAPI()
-        install(app, client) if adapter == "fastapi" else app.add_middleware(asgi.IdempotencyMiddleware, client=client)
+        install(app, client) if adapter == "fastapi" else app.add_middleware(
+            asgi.IdempotencyMiddleware, client=client, **CALLERS
+        )
         app.post("/")(lambda key=None: pay(key=key, principal="ann"))
     web = app.test_client() if adapter == "wsgi" else TestClient(app)
     responses = [web.post(url) for url in ("/", "/?key=k", "/?key=k")]

@@ -18,9 +18,10 @@ from semel.fastapi import idempotent, install
 from semel.receipts import Receipts, SQLAlchemy
 from sqlalchemy import create_engine, text
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
+from starlette.authentication import UnauthenticatedUser
 
 from .databases import execute
-from .support import raising
+from .support import CALLERS, raising
 
 
 class Order(pydantic.BaseModel):
@@ -84,7 +85,7 @@ class Shop:
         install(app)
         app.add_middleware(GZipMiddleware, minimum_size=1)
         if outer:
-            app.add_middleware(IdempotencyMiddleware)
+            app.add_middleware(IdempotencyMiddleware, **CALLERS)
         self.http = TestClient(app, raise_server_exceptions=False)
 
     def post(self, token="a1", key="k"):
@@ -198,9 +199,9 @@ def test_openapi_lists_the_key_header_of_the_middleware(is_added):
     for add, path in [(app.post, "/orders/{number}"), (app.patch, "/notes"), (app.get, "/notes")]:
         add(path)(lambda: None)
     served = (
-        app.add_middleware(IdempotencyMiddleware, **options) or app
+        app.add_middleware(IdempotencyMiddleware, **options, **CALLERS) or app
         if is_added
-        else IdempotencyMiddleware(app, **options)
+        else IdempotencyMiddleware(app, **options, **CALLERS)
     )
     for _ in range(2):
         assert key_headers(served) == {
@@ -214,7 +215,7 @@ def test_under_the_middleware_a_rejected_body_frees_its_key_only_if_nothing_ran(
     import httpx2
 
     app, effects = FastAPI(), []
-    app.add_middleware(IdempotencyMiddleware)
+    app.add_middleware(IdempotencyMiddleware, **CALLERS)
 
     @app.post("/plain")
     @app.post("/metered", dependencies=[Depends(lambda: effects.append("metered"))])
@@ -253,7 +254,7 @@ def test_a_failed_background_task_changes_the_response_only_if_it_undoes_a_write
     install(app)
 
     @app.post("/v1/orders", status_code=201)
-    @idempotent()
+    @idempotent(**CALLERS)
     def place(tasks: BackgroundTasks, db=Depends(database)):  # noqa: B008
         db.execute("INSERT INTO orders DEFAULT VALUES") if write == "raw" else db.add(row := Row())
         if write == "flushed":
@@ -280,9 +281,22 @@ def test_the_applications_own_500_says_whether_to_retry(semel_store, is_async):
         return handle(request, error)
 
     app = FastAPI(exception_handlers={Exception: handle_later if is_async else handle})
-    app.add_middleware(IdempotencyMiddleware, on_failure="retry")
+    app.add_middleware(IdempotencyMiddleware, on_failure="retry", **CALLERS)
     app.post("/orders")(lambda: 1 / 0)
     http = TestClient(app, raise_server_exceptions=False)
     answers = [http.post("/orders", headers=headers) for headers in ({"idempotency-key": "k"}, {})]
     assert [(one.text, one.headers.get("x-should-retry")) for one in answers] == [("sorry", "true"), ("sorry", None)]
     assert len(seen) == 2
+
+
+@pytest.mark.parametrize("user", [None, UnauthenticatedUser()])
+def test_the_default_principal_refuses_a_request_without_a_user(client, user):
+    async def logged_in(scope, receive, send):
+        await app({**scope, "user": user}, receive, send)
+
+    app = FastAPI()
+    install(app, client)
+    app.post("/")(idempotent()(lambda: pytest.fail("ran")))
+    with pytest.raises(semel.ConfigurationError, match="Add principal="):
+        TestClient(logged_in).post("/", headers={"idempotency-key": "k", "x-remote-uid": "ann"})
+    assert not list(client.records.list())

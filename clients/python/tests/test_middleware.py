@@ -123,7 +123,7 @@ class Cases(Served):
             for error, status, second in [
                 ("provider", 429, "outcome_indeterminate"),
                 ("expired", 401, "ran"),
-                ("denied", 429, "ran"),
+                ("denied", 429, "outcome_indeterminate"),
                 ("no_effect", 429, "ran"),
             ]:
                 self.new_key()

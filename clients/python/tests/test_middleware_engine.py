@@ -19,7 +19,7 @@ from semel.wsgi import IdempotencyMiddleware
 from werkzeug.test import Client as WsgiClient
 
 from .node import port
-from .support import ClientTest, must_not_run
+from .support import CALLERS, ClientTest, must_not_run
 
 FORM = "application/x-www-form-urlencoded"
 deterministic = settings(deadline=None, database=None, derandomize=True)
@@ -84,7 +84,9 @@ def echo_encoding(environ, start_response):
 
 class Engine(ClientTest):
     def serve(self, app=echo_encoding, **options):
-        self.http = WsgiClient(IdempotencyMiddleware(app, self.client, **options))
+        self.http = WsgiClient(
+            IdempotencyMiddleware(app, self.client, **(options if "principal" in options else {**CALLERS, **options}))
+        )
 
     def post(self, data=b"{}", **headers):
         headers = {"idempotency-key": self.operation, **headers}

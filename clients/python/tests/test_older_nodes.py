@@ -11,7 +11,7 @@ from semel.consumer import consume
 
 from .effects import Effects
 from .node import until
-from .support import must_not_run
+from .support import CALLERS, must_not_run
 from .test_call_rules import finish
 from .test_durable import ANN, fails
 
@@ -30,7 +30,7 @@ def test_middleware_answers_503_and_a_consumer_retries(later_sdk, client, caplog
     later_sdk.start()
     app = flask.Flask(__name__)
     app.post("/orders")(must_not_run)
-    app.wsgi_app = wsgi.IdempotencyMiddleware(app.wsgi_app, client)
+    app.wsgi_app = wsgi.IdempotencyMiddleware(app.wsgi_app, client, **CALLERS)
     response = app.test_client().post("/orders", headers={"idempotency-key": "k"})
     assert (response.status_code, response.json["code"], response.json["effect"]) == (503, "store_unavailable", "none")
     assert ADVICE in caplog.text

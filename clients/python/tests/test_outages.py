@@ -15,7 +15,7 @@ from semel.imports import import_rows
 from werkzeug.test import Client as WsgiClient
 
 from .node import LONG_S
-from .support import raising
+from .support import CALLERS, raising
 from .test_transport import Fake, granted, problem
 
 # Longer than any deadline, so that a call gives up at once.
@@ -101,7 +101,7 @@ def test_the_asgi_middleware_drains_at_shutdown(store):
     from starlette.testclient import TestClient
 
     fail_thrice(store)
-    with TestClient(asgi.IdempotencyMiddleware(Starlette(), semel.Client(store.endpoint))) as http:
+    with TestClient(asgi.IdempotencyMiddleware(Starlette(), semel.Client(store.endpoint), **CALLERS)) as http:
         response = http.post("/", headers={"idempotency-key": "k"})
     assert (response.status_code, response.headers["semel-effect"], len(store.taken)) == (503, "unknown", 1)
 
@@ -125,7 +125,7 @@ def test_every_entry_point_sends_created_at_only_if_it_has_one(store):
         client.idempotent("op", key=str, created_at=int)(lambda at: None)(60)
         layer = SemelPersistenceLayer(client, created_at=int)
         idempotent_function(lambda at: None, data_keyword_argument="at", persistence_store=layer)(at=60)
-        app = wsgi.IdempotencyMiddleware(lambda _, start: start("200 OK", []) and [], client)
+        app = wsgi.IdempotencyMiddleware(lambda _, start: start("200 OK", []) and [], client, **CALLERS)
         WsgiClient(app).post(headers={"idempotency-key": "k", "idempotency-first-sent": text}, buffered=True)
         sent = [body.get("created_at", "-") for path, body, _ in store.seen if path == "/v1/claim"]
         assert sent == ["-"] * 5 + [text] * 6

@@ -29,7 +29,7 @@ from werkzeug.test import Client as WsgiClient
 from werkzeug.wrappers import Response
 
 from .node import LONG_S, ROOT, port, until
-from .support import PACKAGE, ClientTest, must_not_run, raising
+from .support import CALLERS, PACKAGE, ClientTest, must_not_run, raising
 from .test_freeing_keys import lambda_context
 
 KEEP = {"keep_request": True, "keep_anonymous": True}
@@ -65,7 +65,7 @@ def test_wrong_options_fail_without_a_server(options, advice):
         lambda: client.idempotent("op", key=str, **options),
         lambda: consume(client, "op", "k", must_not_run, request=1, **options),
         lambda: import_rows(client, "op", [], must_not_run, key=str, **options),
-        lambda: wsgi.IdempotencyMiddleware(must_not_run, client, **options),
+        lambda: wsgi.IdempotencyMiddleware(must_not_run, client, **options, **CALLERS),
         lambda: SemelPersistenceLayer(client, **options),
     ]:
         with pytest.raises(semel.ConfigurationError, match=advice):
@@ -277,7 +277,7 @@ class LapsedLease(RecoveryTest):
         path, self.operation = f"/{self.operation}", f"POST /{self.operation}"
 
         def call(effect):
-            app = wsgi.IdempotencyMiddleware(lambda *args: Response(effect())(*args), self.client, lease_s=2)
+            app = wsgi.IdempotencyMiddleware(lambda *args: Response(effect())(*args), self.client, lease_s=2, **CALLERS)
             WsgiClient(app).post(path, headers={"idempotency-key": "k"}, buffered=True)
 
         self.assert_held_until_resolved(call)
@@ -338,7 +338,7 @@ class Middleware(RecoveryTest):
         self.path, self.operation = f"/{self.operation}", f"POST /{self.operation}"
 
     def post(self, app, query="", data=b"\xff", **options):
-        http = WsgiClient(wsgi.IdempotencyMiddleware(app, self.client, **options))
+        http = WsgiClient(wsgi.IdempotencyMiddleware(app, self.client, **options, **CALLERS))
         headers = {"idempotency-key": "k", "authorization": "secret", "x-mode": "live", "content-type": "a/b"}
         return http.post(self.path + query, data=data, headers=headers, buffered=True)
 
@@ -374,7 +374,7 @@ class Middleware(RecoveryTest):
 
         scope = {"type": "http", "method": "POST", "path": self.path, "headers": [(b"idempotency-key", b"k")]}
         receive, send = mock.AsyncMock(return_value={"type": "http.request"}), mock.AsyncMock()
-        middleware = asgi.IdempotencyMiddleware(app, self.client, **RETRY)
+        middleware = asgi.IdempotencyMiddleware(app, self.client, **RETRY, **CALLERS)
         self.assertRaises(asyncio.TimeoutError, asyncio.run, middleware(scope, receive, send))
         asyncio.run(middleware(scope, receive, send))
         self.assertEqual(json.loads(send.call_args[0][0]["body"])["code"], "in_progress")

@@ -11,7 +11,7 @@ from semel.receipts import Receipts, SQLAlchemy
 from sqlalchemy import create_engine, text
 from sqlalchemy.orm import Session
 
-from .support import must_not_run
+from .support import CALLERS, must_not_run
 
 HEADERS = {"idempotency-key": "k", "prefer": "wait=20"}
 
@@ -67,11 +67,11 @@ def test_a_quiet_rollback_under_asgi(db, receipts, kind):
 
     app = FastAPI(dependencies=[] if kind == "outer transaction" else [Depends(transaction)])
     if kind == "middleware":
-        app.add_middleware(asgi.IdempotencyMiddleware, on_failure="retry")
+        app.add_middleware(asgi.IdempotencyMiddleware, on_failure="retry", **CALLERS)
         app.post("/")(route)
     else:
         install(app)
-        app.post("/")(idempotent(on_failure="retry" if kind == "step" else "receipt")(route))
+        app.post("/")(idempotent(on_failure="retry" if kind == "step" else "receipt", **CALLERS)(route))
     if kind == "outer transaction":
         app.middleware("http")(outer_transaction)
     # In the other two kinds, the application sends its response before it ends the transaction.
@@ -95,9 +95,9 @@ def test_a_quiet_rollback_under_wsgi(db, receipts, ends_outside):
     app = flask.Flask(__name__)
     app.post("/")(lambda: [receipts.run("step", "k", insert, request=1, session=db).value])
     if ends_outside:
-        app.wsgi_app = transaction(wsgi.IdempotencyMiddleware(app.wsgi_app, on_failure="retry"))
+        app.wsgi_app = transaction(wsgi.IdempotencyMiddleware(app.wsgi_app, on_failure="retry", **CALLERS))
     else:
-        app.wsgi_app = wsgi.IdempotencyMiddleware(transaction(app.wsgi_app), on_failure="retry")
+        app.wsgi_app = wsgi.IdempotencyMiddleware(transaction(app.wsgi_app), on_failure="retry", **CALLERS)
     assert (three_statuses(app.test_client()), orders(db)) == ([200 if ends_outside else 502, 200, "replay"], 1)
 
 
@@ -107,7 +107,7 @@ def test_a_request_commits_again_after_a_rollback_but_never_twice(db, receipts, 
     install(app)
 
     @app.post("/")
-    @idempotent(on_failure="receipt")
+    @idempotent(on_failure="receipt", **CALLERS)
     def route(request: Request):
         def is_refused():
             pytest.raises(semel.ConfigurationError, receipts.commit, request, must_not_run, session=db)

@@ -14,7 +14,7 @@ from semel.opentelemetry import instrument
 from semel.wsgi import IdempotencyMiddleware
 from werkzeug.test import Client as WsgiClient
 
-from .support import ClientTest, raising
+from .support import CALLERS, ClientTest, raising
 from .test_outages import Store
 
 TRACE = {"traceparent": f"00-{'a' * 32}-{'b' * 16}-01", "tracestate": "shop=1"}
@@ -49,7 +49,7 @@ class Telemetry(ClientTest):
     def test_middleware_continues_the_trace_in_the_background_and_hides_the_path(self):
         store, events = self.store(), []
         with semel.Client(store.endpoint, on_event=events.append) as client:
-            app = IdempotencyMiddleware(lambda _, start: start("200 OK", []) and [], client)
+            app = IdempotencyMiddleware(lambda _, start: start("200 OK", []) and [], client, **CALLERS)
             WsgiClient(app).post("/users/7", headers={"idempotency-key": "k", **TRACE}, buffered=True)
             store.recover()
         self.assertTrue(store.taken and all(TRACE.items() <= headers.items() for *_, headers in store.seen))

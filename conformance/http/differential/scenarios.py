@@ -21,6 +21,7 @@ from .trial import Trial
 
 Steps = Callable[[Trial, Entry, Entry], None]
 ORDER = Request()
+HELD = "outcome_indeterminate"
 OTHER = ORDER.but(body=b'{"n":2}')
 PAY = Request("/customers/cus_Ab1/pay?b=2&a=1")
 KEYLESS = ORDER.header("Idempotency-Key").but(body=f'{{"ref":"{KEY}"}}'.encode())
@@ -65,7 +66,7 @@ def principals(t: Trial, a: Entry, b: Entry) -> None:
 
 @scenario(parts="pairs behind")
 def released_then_failed(t: Trial, a: Entry, b: Entry) -> None:
-    t.first(b, PAY.responds(429))
+    t.first(b, PAY.responds(401))
     t.expect(a, PAY.responds(500), "ran")
     t.expect(b, PAY, "outcome_indeterminate", 409)
 
@@ -163,7 +164,6 @@ def selectors_cookies_and_replayed_headers(t: Trial, a: Entry, b: Entry) -> None
 def verdicts(t: Trial, a: Entry, b: Entry) -> None:
     for request, retry in [
         (ORDER.responds(503, ("x-should-retry", "true")), "outcome_indeterminate"),
-        (ORDER.responds(409, ("x-should-retry", "true")), "ran"),
         (ORDER.responds(404), "replayed"),
         (ORDER.responds(408), "outcome_indeterminate"),
         (ORDER.responds(307, ("location", "/orders/7/confirmation")), "replayed"),
@@ -388,8 +388,7 @@ def a_login_expires_before_the_retry(t: Trial, a: Entry, b: Entry) -> None:
         for guest in (ORDER, ORDER.header("Cookie", "session=expired")):
             t.expect(b, guest, "key_reused")
         t.expect(b, user, "replayed")
-        # These also reserve the whole key for middleware without a principal, whose place they may have taken.
-        t.expect(b, OTHER, "key_reused" if a.name in ("nestjs", "gin", "echo", "echo5") else "ran")
+        t.expect(b, OTHER, "key_reused")
         t.first(a, ORDER)
         t.expect(b, user, "key_reused")
         t.expect(b, ORDER, "replayed")
@@ -500,3 +499,64 @@ def store_calls(t: Trial, a: Entry, b: Entry) -> None:
     # A cold connection costs the proxy a third call, and a stall can cost a renewal.
     if not any(measure() == (2, 1) for _ in range(4)):
         t.check("calls for a new key and for a replay", measure(), (2, 1))
+
+
+@scenario(parts="cases behind")
+def a_relayed_refusal_frees_no_key(t: Trial, a: Entry, b: Entry) -> None:
+    asks_for_retry = ORDER.responds(409, ("x-should-retry", "true"))
+    for request, then in [(ORDER.responds(403), "replayed"), (ORDER.responds(429), HELD), (asks_for_retry, HELD)]:
+        t.first(a, request)
+        t.expect(b, request, then)
+
+
+@scenario("limited", "cases behind")
+def a_status_in_release_frees_its_key(t: Trial, a: Entry, b: Entry) -> None:
+    for status in (403, 429):
+        t.first(a, ORDER.responds(status))
+        t.expect(b, ORDER, "ran")
+        t.expect(a, ORDER, "replayed")
+
+
+@scenario("webhook")
+def only_a_webhooks_router_and_signature_check_free_its_key(t: Trial, a: Entry, b: Entry) -> None:
+    for status, then in [(400, "ran"), (403, "ran"), (404, "ran"), (409, HELD), (422, HELD), (429, HELD)]:
+        t.first(a, KEYLESS.responds(status))
+        t.expect(b, KEYLESS, then)
+
+
+@scenario("remote")
+def a_named_credential_keeps_callers_apart(t: Trial, a: Entry, b: Entry) -> None:
+    t.first(a, ORDER.header("X-Remote-Uid", "ann"))
+    t.expect(b, ORDER.header("X-Remote-Uid", "bob"), "key_reused")
+    t.expect(b, ORDER.header("X-Remote-Uid", "ann"), "replayed")
+
+
+@scenario(parts="cases mixed")
+def a_route_gains_a_principal(t: Trial, a: Entry, b: Entry) -> None:
+    for request in (ORDER, PAY):
+        ann, bob = (request.header("X-Remote-Uid", name) for name in ("ann", "bob"))
+        t.profile = "default"
+        t.first(a, ann)
+        t.profile = "gained"
+        for caller in (ann, bob):  # Nothing says whose record that is.
+            t.expect(b, caller, "key_reused")
+        t.first(b, ann)
+        t.expect(b, bob, "ran")
+        t.expect(b, bob, "replayed")
+        t.profile = "default"
+        t.expect(a, ann, "replayed|key_reused")
+
+
+@scenario("default user")
+def a_key_counts_in_every_unsafe_method(t: Trial, a: Entry, b: Entry) -> None:
+    for method in ("PUT", "DELETE"):
+        request = ORDER.header("X-User", "42").but(method=method)
+        t.first(a, request)
+        t.expect(b, request, "replayed")
+
+
+@scenario(parts="cases behind")
+def the_key_of_a_request_without_a_body_has_two_names(t: Trial, a: Entry, b: Entry) -> None:
+    request = ORDER.but(body=b"")
+    t.first(a, request)
+    t.expect(b, request.header("Idempotency-Key").header("Original-Idempotency-Key", KEY), "replayed")

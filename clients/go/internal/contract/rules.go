@@ -130,8 +130,13 @@ const PageRefused = "This form was not accepted. Go back, and check what you hav
 
 // What a response's status does to its key.
 
-var StatusReleased = []int{401, 403, 407, 421, 425, 429}
-var StatusReleasedAfterException = []int{401, 403}
+var StatusReleased = []int{401, 407, 421, 425}
+var StatusReleasedAfterException = []int{401}
+var StatusReleasedByWebhook = []int{400, 403, 404, 405, 413, 415}
+var StatusFailed = []int{429}
+
+const StatusReleaseAdvice = "if that status always comes before any effect, list it in `release`"
+
 var StatusRedirects = []int{307, 308}
 var StatusInFlight = []int{408, 502, 504}
 
@@ -149,8 +154,9 @@ const HeaderEffect = "semel-effect"
 const HeaderRefused = "semel-refused"
 const HeaderReplayed = "idempotent-replayed"
 const HeaderCompletedAt = "semel-completed-at"
-const HeaderConnectRPC = "connect-protocol-version"
+const HeaderOriginalKey = "original-idempotency-key"
 
+var HeaderRenamedKeys = []string{"idempotency-key", "x-idempotency-key"}
 var HeaderShouldRetry = []string{"stripe-should-retry", "x-should-retry"}
 var HeaderRequestIDs = []string{
 	"x-request-id", "request-id", "x-correlation-id", "x-amzn-trace-id", "traceparent",
@@ -239,6 +245,7 @@ const LimitRetryHintMs = 30000
 // Defaults of options and timers.
 
 var DefaultMethods = []string{"POST", "PATCH"}
+var DefaultSafeMethods = []string{"GET", "HEAD", "OPTIONS", "TRACE"}
 var DefaultKeyHeaders = []string{"idempotency-key"}
 
 const DefaultExpiredStatus = 410

@@ -1,4 +1,4 @@
-"""Idempotency-Key middleware for ASGI. In FastAPI or Starlette: `app.add_middleware(IdempotencyMiddleware)`."""
+"""Idempotency-Key middleware for ASGI. In Starlette: `app.add_middleware(IdempotencyMiddleware, principal=...)`."""
 
 from __future__ import annotations
 

@@ -83,7 +83,11 @@ class IdempotencyMiddleware:
         for name in Resolved._fields:
             if callable(function := options.get(name)) and iscoroutinefunction(function) != self._is_async:
                 options[name] = sync_to_async(function) if self._is_async else async_to_sync(function)
-        return Engine(self._client, Options(options, is_route=view is not None), is_async=self._is_async), is_default
+        return Engine(
+            self._client,
+            Options(options, is_route=view is not None, has_default_principal=is_default),
+            is_async=self._is_async,
+        ), is_default
 
     def process_view(self, request: Any, view: Any, *_: object) -> None:
         """Refuses a view that would not make the claim that was left to it."""

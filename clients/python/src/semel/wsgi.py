@@ -1,20 +1,20 @@
-"""Idempotency-Key middleware for WSGI. In Flask: `app.wsgi_app = IdempotencyMiddleware(app.wsgi_app)`.
+"""Idempotency-Key middleware for WSGI. In Flask: `app.wsgi_app = IdempotencyMiddleware(app.wsgi_app, principal=...)`.
 
 What follows holds for the other middleware and the route adapters too. The options are those of
 docs/reference/http-contract.md, and a bad one raises `ConfigurationError` when the middleware is created. They cover
 every route that it wraps, so to set `on_failure` for one path, use the policy of its operation.
 
 - A `principal`, `tenant` or `operation` function returns a string, bytes, integer, UUID or None. Except with this
-  module it may be async. `principal` can also be "shared", "anonymous" or {"fixed": NAME}.
+  module it may be async. `principal` can also be "shared" or {"fixed": NAME}. Without one, list `credential_headers`.
 - `required` is True, or paths such as "/orders/{id}" and "/payments/*".
 - `key_from` is a dictionary such as {"json": "/id"}, or a list of them.
 - Durations are seconds or a `timedelta`.
 
 `NoEffect` frees the key whatever the status, unless an earlier attempt failed. Another exception frees it only if your
-error handler answers 401, 403 or a status in `release`, because a 429 may be a provider's. The status alone decides
-only for a framework's own HTTP errors: `HTTPException`, FastAPI's `RequestValidationError`, REST framework's
-`APIException`, and Django's `Http404`, `PermissionDenied`, `BadRequest`, `SuspiciousOperation` and
-`MultiPartParserError`. So derive a rate limit's error from one of them, or list 429 in `release`.
+error handler answers 401 or a status in `release`. The status alone decides only for a framework's own HTTP errors:
+`HTTPException`, FastAPI's `RequestValidationError`, REST framework's `APIException`, and Django's `Http404`,
+`PermissionDenied`, `BadRequest`, `SuspiciousOperation` and `MultiPartParserError`. If a rate limit is checked inside
+the middleware, and no handler relays a provider's 429, list 429 in `release`.
 
 To see handled exceptions, the middleware wraps the function with which each of those frameworks picks an error handler.
 With other frameworks only the status counts, so answer a provider's error with a 5xx there. Behind the proxy the same

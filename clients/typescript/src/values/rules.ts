@@ -114,8 +114,11 @@ export const PAGE_SENT: string = "This form was already sent. Check whether it t
 export const PAGE_REFUSED: string = "This form was not accepted. Go back, and check what you have entered.";
 
 // What a response's status does to its key.
-export const STATUS_RELEASED: ReadonlyArray<number> = [401, 403, 407, 421, 425, 429];
-export const STATUS_RELEASED_AFTER_EXCEPTION: ReadonlyArray<number> = [401, 403];
+export const STATUS_RELEASED: ReadonlyArray<number> = [401, 407, 421, 425];
+export const STATUS_RELEASED_AFTER_EXCEPTION: ReadonlyArray<number> = [401];
+export const STATUS_RELEASED_BY_WEBHOOK: ReadonlyArray<number> = [400, 403, 404, 405, 413, 415];
+export const STATUS_FAILED: ReadonlyArray<number> = [429];
+export const STATUS_RELEASE_ADVICE: string = "if that status always comes before any effect, list it in `release`";
 export const STATUS_REDIRECTS: ReadonlyArray<number> = [307, 308];
 export const STATUS_IN_FLIGHT: ReadonlyArray<number> = [408, 502, 504];
 export const STATUS_IN_FLIGHT_FROM: number = 520;
@@ -130,7 +133,8 @@ export const HEADER_EFFECT: string = "semel-effect";
 export const HEADER_REFUSED: string = "semel-refused";
 export const HEADER_REPLAYED: string = "idempotent-replayed";
 export const HEADER_COMPLETED_AT: string = "semel-completed-at";
-export const HEADER_CONNECT_RPC: string = "connect-protocol-version";
+export const HEADER_ORIGINAL_KEY: string = "original-idempotency-key";
+export const HEADER_RENAMED_KEYS: ReadonlyArray<string> = ["idempotency-key", "x-idempotency-key"];
 export const HEADER_SHOULD_RETRY: ReadonlyArray<string> = ["stripe-should-retry", "x-should-retry"];
 export const HEADER_REQUEST_IDS: ReadonlyArray<string> = [
   "x-request-id", "request-id", "x-correlation-id", "x-amzn-trace-id", "traceparent",
@@ -211,6 +215,7 @@ export const LIMIT_RETRY_HINT_MS: number = 30000;
 
 // Defaults of options and timers.
 export const DEFAULT_METHODS: ReadonlyArray<string> = ["POST", "PATCH"];
+export const DEFAULT_SAFE_METHODS: ReadonlyArray<string> = ["GET", "HEAD", "OPTIONS", "TRACE"];
 export const DEFAULT_KEY_HEADERS: ReadonlyArray<string> = ["idempotency-key"];
 export const DEFAULT_EXPIRED_STATUS: number = 410;
 export const DEFAULT_WAIT_MS_MAX: number = 30000;

@@ -131,8 +131,12 @@ pub(crate) const PAGE_SENT: &str = "This form was already sent. Check whether it
 pub(crate) const PAGE_REFUSED: &str = "This form was not accepted. Go back, and check what you have entered.";
 
 // What a response's status does to its key.
-pub(crate) const STATUS_RELEASED: &[u16] = &[401, 403, 407, 421, 425, 429];
-pub(crate) const STATUS_RELEASED_AFTER_EXCEPTION: &[u16] = &[401, 403];
+pub(crate) const STATUS_RELEASED: &[u16] = &[401, 407, 421, 425];
+pub(crate) const STATUS_RELEASED_AFTER_EXCEPTION: &[u16] = &[401];
+pub(crate) const STATUS_RELEASED_BY_WEBHOOK: &[u16] = &[400, 403, 404, 405, 413, 415];
+pub(crate) const STATUS_FAILED: &[u16] = &[429];
+#[rustfmt::skip]
+pub(crate) const STATUS_RELEASE_ADVICE: &str = "if that status always comes before any effect, list it in `release`";
 pub(crate) const STATUS_REDIRECTS: &[u16] = &[307, 308];
 pub(crate) const STATUS_IN_FLIGHT: &[u16] = &[408, 502, 504];
 pub(crate) const STATUS_IN_FLIGHT_FROM: u16 = 520;
@@ -147,7 +151,8 @@ pub(crate) const HEADER_EFFECT: &str = "semel-effect";
 pub(crate) const HEADER_REFUSED: &str = "semel-refused";
 pub(crate) const HEADER_REPLAYED: &str = "idempotent-replayed";
 pub(crate) const HEADER_COMPLETED_AT: &str = "semel-completed-at";
-pub(crate) const HEADER_CONNECT_RPC: &str = "connect-protocol-version";
+pub(crate) const HEADER_ORIGINAL_KEY: &str = "original-idempotency-key";
+pub(crate) const HEADER_RENAMED_KEYS: &[&str] = &["idempotency-key", "x-idempotency-key"];
 pub(crate) const HEADER_SHOULD_RETRY: &[&str] = &["stripe-should-retry", "x-should-retry"];
 #[rustfmt::skip]
 pub(crate) const HEADER_REQUEST_IDS: &[&str] = &[
@@ -240,6 +245,7 @@ pub(crate) const LIMIT_RETRY_HINT_MS: u64 = 30_000;
 
 // Defaults of options and timers.
 pub(crate) const DEFAULT_METHODS: &[&str] = &["POST", "PATCH"];
+pub(crate) const DEFAULT_SAFE_METHODS: &[&str] = &["GET", "HEAD", "OPTIONS", "TRACE"];
 pub(crate) const DEFAULT_KEY_HEADERS: &[&str] = &["idempotency-key"];
 pub(crate) const DEFAULT_EXPIRED_STATUS: u16 = 410;
 pub(crate) const DEFAULT_WAIT_MS_MAX: u64 = 30_000;

@@ -28,6 +28,7 @@ from ..errors import ConfigurationError, Expired, Refused, SemelError
 from ..outcome import Outcome
 from ..records import Answer, Commands, given, prints, record_id
 from .contract import answers, callers, claims, keys, message, paths, problems, redirects
+from .contract.credentials import credentials
 from .contract.encoding import Body, codings, read_body
 from .contract.form_tokens import without_tokens
 from .contract.identity import (
@@ -39,14 +40,13 @@ from .contract.identity import (
     binds_credentials,
     identify,
     looked_up,
-    without_principal,
 )
 from .contract.operations import principal_text
 from .contract.options import OptionError
 from .contract.problems import Problem
 from .gateway import Response, content_length
 from .incoming import Incoming
-from .options import Options
+from .options import NO_USER, Options
 from .promise import ReceiptPromise
 from .recorder import Recorder
 
@@ -94,7 +94,7 @@ class Engine:
 
     def applies(self, incoming: Incoming) -> bool:
         """Whether the request has a key, or may have one in its body. Any other passes untouched."""
-        if incoming.decoded.method not in self.settings.methods:
+        if not self.settings.takes_header(incoming.decoded.method):
             return False
         return keys.needs_body(self.settings, incoming.sent) or self._key(incoming) is not None
 
@@ -150,6 +150,8 @@ class Engine:
             # Since release 0.2.0, this name also stands for REMOTE_USER.
             request.headers.by_name.setdefault("remote-user", []).append(request.peer[0][1].encode())
         scope = await self._resolve(incoming)
+        if self._options.needs_user and not scope.principal:
+            raise OptionError("principal", NO_USER)
         found = await self._identities(request, body, lambda read: self._identify(incoming, read, key, scope))
         return Identified(key, scope, found, claims.kept_request(settings, request, body, scope), body)
 
@@ -223,12 +225,12 @@ class Engine:
         identity = callers.bind(settings, request, scope, identity)
         if incoming.outer_principal != b"" or not scope.principal or settings.upgrade == "done":
             return identity
-        outer, fingerprint = without_principal(settings, request, identity)
+        # Middleware that claimed before authentication knew this user only by credentials. `bind` puts that name last.
+        *formerly, unknown = identity.formerly
+        fingerprint = identity.fingerprint_with(credentials(settings, request))
         digests = [fingerprint, callers.bound_to_guest(fingerprint)] if identity.bound else [fingerprint]
         [released] = self._stored(incoming, body.raw, key, scope._replace(principal=None))
-        # Instances that still claim before authentication must find this record, so their name is reserved.
-        added = [Former(outer, digests, shared=True, optional=True), looked_up(released)]
-        return identity._replace(formerly=[*identity.formerly, *added])
+        return identity._replace(formerly=[*formerly, unknown._replace(fingerprints=digests), looked_up(released)])
 
     async def _ran_as_another_user(self, incoming: Incoming, key: str, scope: Resolved) -> bool:
         """Whether release 0.2.0 recorded the key under the session's user, who is not the one that the view found.
@@ -255,8 +257,8 @@ class Engine:
         settings, old = self.settings, incoming.decoded
         if settings.upgrade == "done":
             return []
-        credentials = old.credential_names() if binds_credentials(settings, scope) else ()
-        names = {*settings.fingerprint_headers, *credentials} - set(settings.key_headers)
+        named = old.credential_names() if binds_credentials(settings, scope) else ()
+        names = {*settings.fingerprint_headers, *named} - set(settings.key_headers)
         fingerprint = old.fingerprint(body, names, settings.fingerprint_without, settings.body_bytes_max)
         return [Stored(Name(*old.name(principal_text(scope.principal), key)), [fingerprint])]
 

@@ -30,9 +30,10 @@ _is_blocking = ContextVar("semel.is_blocking_route", default=False)
 
 def idempotent(**options: Any) -> Callable[[F], F]:
     user = options.pop("principal") if isinstance(options.get("principal"), params.Depends) else Depends(_scope_user)
+    is_default = options.get("principal") is None and user.dependency is _scope_user
     if options.get("principal") is None:
         options["principal"] = _user_id
-    parsed = Options({"methods": WRITE_METHODS, **options}, is_route=True)
+    parsed = Options({"methods": WRITE_METHODS, **options}, is_route=True, has_default_principal=is_default)
 
     def decorate(function: Any) -> Any:
         refuse_generator(function)

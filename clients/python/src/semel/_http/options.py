@@ -13,11 +13,16 @@ from .._stored.former_requests import canonical_path
 from .._values import rules
 from .._values.recovery import REMOVED, check_recovery, resend_seconds
 from ..errors import ConfigurationError
-from .contract.options import OptionError, parse
+from .contract.options import OptionError, parse, require_callers
 from .contract.settings import Settings
 
 #: The default `methods` of a route that is marked by itself.
 WRITE_METHODS = ("POST", "PUT", "PATCH", "DELETE")
+
+NO_USER = (
+    "the framework has found no user for this request, so it could get another caller's response. Add "
+    "principal=FUNCTION, which returns the id of the user, and None for a guest"
+)
 
 _PYTHON_NAMES = {
     "key": "required",
@@ -25,14 +30,16 @@ _PYTHON_NAMES = {
     "duplicate_window": "duplicate_window_s",
     "wait_ms_max": "wait_s_max",
 }
-_KNOWN = {_PYTHON_NAMES.get(one.name, one.name) for one in fields(Settings)} - {"shared"}
+_KNOWN = {_PYTHON_NAMES.get(one.name, one.name) for one in fields(Settings)} - {"shared", "spreads"}
 _WAIT_S_MAX = rules.LIMIT_WAIT_MS // 1000
 
 
 class Options:
     """Raises `ConfigurationError` for a bad or unknown option."""
 
-    def __init__(self, arguments: Mapping[str, Any], *, is_route: bool = False) -> None:
+    def __init__(
+        self, arguments: Mapping[str, Any], *, is_route: bool = False, has_default_principal: bool = False
+    ) -> None:
         given = {name: _normal(name, value) for name, value in arguments.items()}
         # A receipt is a promise about one handler, so it cannot be made for a whole application.
         check_recovery(given, allow_receipt=is_route)
@@ -46,8 +53,11 @@ class Options:
         self._required_paths = [path_pattern(str(path)) for path in required] if isinstance(required, list) else []
         try:
             self.settings = parse(_translated(given))
+            require_callers(self.settings)
         except OptionError as error:
             raise OptionError(_PYTHON_NAMES.get(error.option, error.option), error.reason) from None
+        #: Whether only the framework's login tells callers apart, which it can't do for a request without a user.
+        self.needs_user = has_default_principal and not (self.settings.credential_headers or self.settings.preset)
         if has_receipt:
             self.settings = replace(self.settings, on_failure="receipt")
         self._requiring = replace(self.settings, key="required")

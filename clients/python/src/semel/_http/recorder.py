@@ -100,7 +100,8 @@ class Recorder:
         if self.claim._is_nested or self._frees_key_behind_proxy:
             # The proxy cannot see the exception behind a status.
             seen = verdicts.decide(self._settings, self.request, status, self._headers, verdicts.Attempt())
-            if seen.verdict == "released" and self._verdict != "released":
+            may_be_listed = self._has_raised and self._verdict == "failed" and status < 500  # In its `release`.
+            if may_be_listed or (seen.verdict == "released" and self._verdict != "released"):
                 lines += [(rules.HEADER_ERROR, rules.PROBLEM_INTERRUPTED.code), (rules.HEADER_EFFECT, "unknown")]
             elif seen.verdict != "released" and self._had_no_effect and rules.HEADER_ERROR not in given:
                 lines.append((rules.HEADER_ERROR, "unavailable"))  # A code whose effect is `none`.
@@ -165,6 +166,8 @@ class Recorder:
                 "no_effect", reason if self._no_effect is None else self.claim._describe(self._no_effect)
             )
         else:
+            if self._verdict == "failed" and 400 <= self._status < 500:
+                reason += f"; {rules.STATUS_RELEASE_ADVICE}"
             await self.fail(reason, ended=self._verdict == "failed" and not self._may_still_run)
 
     async def raised(self, error: BaseException) -> None:

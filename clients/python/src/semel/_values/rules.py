@@ -119,8 +119,11 @@ PAGE_SENT: Final[str] = "This form was already sent. Check whether it took effec
 PAGE_REFUSED: Final[str] = "This form was not accepted. Go back, and check what you have entered."
 
 # What a response's status does to its key.
-STATUS_RELEASED: Final[Sequence[int]] = [401, 403, 407, 421, 425, 429]
-STATUS_RELEASED_AFTER_EXCEPTION: Final[Sequence[int]] = [401, 403]
+STATUS_RELEASED: Final[Sequence[int]] = [401, 407, 421, 425]
+STATUS_RELEASED_AFTER_EXCEPTION: Final[Sequence[int]] = [401]
+STATUS_RELEASED_BY_WEBHOOK: Final[Sequence[int]] = [400, 403, 404, 405, 413, 415]
+STATUS_FAILED: Final[Sequence[int]] = [429]
+STATUS_RELEASE_ADVICE: Final[str] = "if that status always comes before any effect, list it in `release`"
 STATUS_REDIRECTS: Final[Sequence[int]] = [307, 308]
 STATUS_IN_FLIGHT: Final[Sequence[int]] = [408, 502, 504]
 STATUS_IN_FLIGHT_FROM: Final[int] = 520
@@ -135,7 +138,8 @@ HEADER_EFFECT: Final[str] = "semel-effect"
 HEADER_REFUSED: Final[str] = "semel-refused"
 HEADER_REPLAYED: Final[str] = "idempotent-replayed"
 HEADER_COMPLETED_AT: Final[str] = "semel-completed-at"
-HEADER_CONNECT_RPC: Final[str] = "connect-protocol-version"
+HEADER_ORIGINAL_KEY: Final[str] = "original-idempotency-key"
+HEADER_RENAMED_KEYS: Final[Sequence[str]] = ["idempotency-key", "x-idempotency-key"]
 HEADER_SHOULD_RETRY: Final[Sequence[str]] = ["stripe-should-retry", "x-should-retry"]
 HEADER_REQUEST_IDS: Final[Sequence[str]] = [
     "x-request-id", "request-id", "x-correlation-id", "x-amzn-trace-id", "traceparent",
@@ -216,6 +220,7 @@ LIMIT_RETRY_HINT_MS: Final[int] = 30000
 
 # Defaults of options and timers.
 DEFAULT_METHODS: Final[Sequence[str]] = ["POST", "PATCH"]
+DEFAULT_SAFE_METHODS: Final[Sequence[str]] = ["GET", "HEAD", "OPTIONS", "TRACE"]
 DEFAULT_KEY_HEADERS: Final[Sequence[str]] = ["idempotency-key"]
 DEFAULT_EXPIRED_STATUS: Final[int] = 410
 DEFAULT_WAIT_MS_MAX: Final[int] = 30000

@@ -17,10 +17,13 @@ _GUEST = values(b"guest")
 
 
 def bind(settings: Settings, request: Request, resolved: Resolved, identity: Identity) -> Identity:
-    """Adds scheme 3 where the principal depends on the request."""
-    if not callable(settings.principal):
-        return identity
+    """Adds the key's name without a principal, and scheme 3 where the principal depends on the request."""
     principal = principal_text(resolved.principal)
+    # The route may have had no principal, and a retry whose login has expired has none. A record under that name may be
+    # another caller's, so no older fingerprint is listed for it: the key conflicts, and neither runs nor replays.
+    unknown = [Former(identity.name._replace(principal=None), shared=True, optional=True)] if principal else []
+    if not callable(settings.principal):
+        return identity._replace(formerly=[*identity.formerly, *unknown])
     is_placeholder = principal.lower().decode("latin-1") in rules.CALLER_PLACEHOLDERS
     if not principal:
         caller = _GUEST
@@ -32,13 +35,13 @@ def bind(settings: Settings, request: Request, resolved: Resolved, identity: Ide
     # Records and instances of earlier releases know only scheme 2.
     formerly = [Former(name, older, keep_fingerprints=True, optional=True)]
     formerly += [former._replace(fingerprints=former.fingerprints or older) for former in identity.formerly]
-    # The caller reserves its own side and looks only at the other, so a user meets a guest but never a user.
-    suffix = digest(b"g", values(name.key.encode(), identity.content.digest)).hex()
-    for prefix in (rules.CALLER_GUEST_KEY_PREFIX, rules.CALLER_USER_KEY_PREFIX):
-        is_own = (prefix == rules.CALLER_USER_KEY_PREFIX) == bool(principal)
-        side = name._replace(principal=None, key=prefix + suffix)
-        formerly.append(Former(side, reserve=is_own, shared=is_own, optional=True))
-    return identity._replace(formerly=formerly, bound=_bound(identity.fingerprint, caller))
+    if not principal:
+        # Releases up to 0.6.0 let a guest and a user meet under these two names, where each reserves its own.
+        suffix = digest(b"g", values(name.key.encode(), identity.content.digest)).hex()
+        guest, user = (prefix + suffix for prefix in (rules.CALLER_GUEST_KEY_PREFIX, rules.CALLER_USER_KEY_PREFIX))
+        formerly.append(Former(name._replace(key=guest), shared=True, optional=True))
+        formerly.append(Former(name._replace(key=user), reserve=False, optional=True))
+    return identity._replace(formerly=[*formerly, *unknown], bound=_bound(identity.fingerprint, caller))
 
 
 def bound_to_guest(fingerprint: Fingerprint) -> Fingerprint:

@@ -97,7 +97,7 @@ def identify(
     formerly += [Former(canonical._replace(operation=former)) for former in settings.formerly]
     for derived in _derived_operations(settings, request, name.operation):
         formerly.append(Former(canonical._replace(operation=derived), optional=True))
-    if settings.duplicate_window:
+    if settings.duplicate_window and request.method.upper() in settings.methods:
         account = "" if binds else _account_suffix(settings, request)
         content = canonical._replace(key=rules.NAME_CONTENT_KEY_PREFIX + fingerprint.hex + account)
         for each in (name.operation, *settings.formerly):
@@ -115,12 +115,6 @@ def identify(
 def looked_up(stored: Stored) -> Former:
     """Finds a record of release 0.2.0. The name is never reserved, and its fingerprints are never stored."""
     return Former(stored.name, stored.fingerprints, reserve=False, shared=True, optional=True)
-
-
-def without_principal(settings: Settings, request: Request, identity: Identity) -> tuple[Name, Fingerprint]:
-    """The name and fingerprint that `identify` gives the same request if it has no principal."""
-    found = [] if settings.shared else credentials(settings, request)
-    return identity.name._replace(principal=None), identity.fingerprint_with(found)
 
 
 def _derived_operations(settings: Settings, request: Request, current: str) -> list[str]:

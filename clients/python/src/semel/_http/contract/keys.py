@@ -25,22 +25,30 @@ def _applies(settings: Settings, request: Request) -> bool:
     return settings.key != "ignore" and request.method.upper() in settings.methods
 
 
+def _header_lines(settings: Settings, request: Request) -> list[bytes]:
+    """The proxy renames the header of a request without a body, which some gateways would otherwise send twice."""
+    lines = [line for name in settings.key_headers for line in request.headers.lines(name)]
+    is_renamed = not lines and any(name in settings.key_headers for name in rules.HEADER_RENAMED_KEYS)
+    return list(request.headers.lines(rules.HEADER_ORIGINAL_KEY)) if is_renamed else lines
+
+
 def needs_body(settings: Settings, request: Request) -> bool:
     """Whether `find` looks at the body. If not, a request without a key can pass unbuffered."""
-    in_header = any(name in request.headers for name in settings.key_headers)
     in_body = any(source.kind in ("form", "json") for source in settings.sources)
-    return _applies(settings, request) and in_body and not in_header
+    return _applies(settings, request) and in_body and not _header_lines(settings, request)
 
 
 def find(settings: Settings, request: Request, body: Body | None = None) -> str | None:
     """The key, or None if the request passes unprotected. Raises `Problem`."""
-    if not _applies(settings, request):
+    if settings.key == "ignore" or not settings.takes_header(request.method.upper()):
         return None
-    lines = [line for name in settings.key_headers for line in request.headers.lines(name)]
+    lines = _header_lines(settings, request)
     if len(lines) > 1:
         raise Problem(rules.PROBLEM_KEY_REPEATED)
     if lines:
         return parse_header(lines[0])
+    if not _applies(settings, request):
+        return None
     reader = _Reader(settings, request, body)
     if len(settings.key_from) > 1:
         key = reader.parts(settings.key_from)

@@ -20,7 +20,6 @@ BUFFER_BYTES_MAX = 1 << 40
 TENANT = re.compile(f"[a-z0-9._-]{{1,{rules.LIMIT_TENANT_BYTES}}}")
 _TOKEN = r"[0-9A-Za-z!#$%&'*+.^_`|~-]+"
 _PRESETS = {preset.name: preset for preset in rules.PRESETS}
-#: Options of earlier releases, and what replaces them. Ignoring one could change a key's name.
 
 
 class OptionError(ConfigurationError):
@@ -182,9 +181,22 @@ def parse(options: Mapping[str, Any]) -> Settings:
     return settings
 
 
+def require_callers(settings: Settings) -> None:
+    """Only the user knows what tells a route's callers apart. A webhook's keys are scoped by their subscriber."""
+    is_stated = settings.principal or settings.shared or settings.credential_headers
+    if not (is_stated or settings.preset or settings.key == "ignore"):
+        raise OptionError(
+            "principal",
+            "say how to tell callers apart, or one could get another's response. Add principal=FUNCTION, which returns "
+            'the id of the signed-in user; or credential_headers=["Authorization"], with every header that identifies '
+            'a caller; or principal="shared" if all callers may get the same responses',
+        )
+
+
 def _implied(given: Mapping[str, Any]) -> dict[str, Any]:
     """The defaults that depend on other options."""
     implied: dict[str, Any] = {"buffer_bytes_max": max(rules.DEFAULT_BUFFER_BYTES_MAX, given.get("body_bytes_max", 0))}
+    implied["spreads"] = "methods" not in given
     if "key_from" in given or "preset" in given:
         implied["key_headers"] = ()
     if preset := given.get("preset"):

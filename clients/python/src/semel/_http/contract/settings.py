@@ -43,6 +43,8 @@ class Settings:
     subscriber_headers: Sequence[str] = ()
     key: str = rules.CHOICE_KEY[0]
     methods: Sequence[str] = tuple(rules.DEFAULT_METHODS)
+    #: Whether a key header also counts in the other unsafe methods, because `methods` was not given.
+    spreads: bool = True
     key_headers: Sequence[str] = tuple(rules.DEFAULT_KEY_HEADERS)
     #: The parts of the key. They replace the preset's sources.
     key_from: Sequence[Source] = ()
@@ -80,6 +82,10 @@ class Settings:
         if self.key_from or not self.preset:
             return self.key_from
         return [source for recipe in recipes(self.preset.key_from) for source in recipe]
+
+    def takes_header(self, method: str) -> bool:
+        """Whether a key header counts in this method. All else applies only to `methods`."""
+        return method in self.methods or (self.spreads and method not in rules.DEFAULT_SAFE_METHODS)
 
     def uncounted(self, kind: str) -> list[str]:
         """The names of this kind that the fingerprint leaves out, because a duplicate has another key there."""

@@ -76,16 +76,17 @@ def _classify(settings: Settings, request: Request, status: int, headers: Header
         return "in_flight"
     if status >= 500:
         return "failed"
-    # A forged or misrouted delivery must not use up the id of the real one.
     if settings.preset and status >= 300:
-        return "released"
-    # Connect's RESOURCE_EXHAUSTED, which servers also send after the handler ran, when its reply is too large.
-    if status == 429 and rules.HEADER_CONNECT_RPC in request.headers:
-        return "failed"
+        # A forged or misrouted delivery must not use up the id of the real one.
+        is_refusal = status < 400 or status in (*rules.STATUS_RELEASED, *rules.STATUS_RELEASED_BY_WEBHOOK)
+        return "released" if is_refusal else "failed"
     if status in rules.STATUS_REDIRECTS:
         return "released" if _is_same_resource_elsewhere(request, headers) else "completed"
+    if status in rules.STATUS_RELEASED:
+        return "released"
+    # The handler may have acted, and then relayed a provider's rate limit.
     asks_for_retry = any(headers.first(name).lower() == b"true" for name in rules.HEADER_SHOULD_RETRY)
-    return "released" if status in rules.STATUS_RELEASED or (status >= 400 and asks_for_retry) else "completed"
+    return "failed" if status in rules.STATUS_FAILED or (status >= 400 and asks_for_retry) else "completed"
 
 
 def _is_same_resource_elsewhere(request: Request, headers: Headers) -> bool:

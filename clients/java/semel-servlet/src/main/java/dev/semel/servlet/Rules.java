@@ -102,8 +102,11 @@ final class Rules {
     static final String PAGE_REFUSED = "This form was not accepted. Go back, and check what you have entered.";
 
     // What a response's status does to its key.
-    static final List<Integer> STATUS_RELEASED = List.of(401, 403, 407, 421, 425, 429);
-    static final List<Integer> STATUS_RELEASED_AFTER_EXCEPTION = List.of(401, 403);
+    static final List<Integer> STATUS_RELEASED = List.of(401, 407, 421, 425);
+    static final List<Integer> STATUS_RELEASED_AFTER_EXCEPTION = List.of(401);
+    static final List<Integer> STATUS_RELEASED_BY_WEBHOOK = List.of(400, 403, 404, 405, 413, 415);
+    static final List<Integer> STATUS_FAILED = List.of(429);
+    static final String STATUS_RELEASE_ADVICE = "if that status always comes before any effect, list it in `release`";
     static final List<Integer> STATUS_REDIRECTS = List.of(307, 308);
     static final List<Integer> STATUS_IN_FLIGHT = List.of(408, 502, 504);
     static final int STATUS_IN_FLIGHT_FROM = 520;
@@ -118,7 +121,8 @@ final class Rules {
     static final String HEADER_REFUSED = "semel-refused";
     static final String HEADER_REPLAYED = "idempotent-replayed";
     static final String HEADER_COMPLETED_AT = "semel-completed-at";
-    static final String HEADER_CONNECT_RPC = "connect-protocol-version";
+    static final String HEADER_ORIGINAL_KEY = "original-idempotency-key";
+    static final List<String> HEADER_RENAMED_KEYS = List.of("idempotency-key", "x-idempotency-key");
     static final List<String> HEADER_SHOULD_RETRY = List.of("stripe-should-retry", "x-should-retry");
     static final List<String> HEADER_REQUEST_IDS = List.of(
         "x-request-id", "request-id", "x-correlation-id", "x-amzn-trace-id", "traceparent");
@@ -195,6 +199,7 @@ final class Rules {
 
     // Defaults of options and timers.
     static final List<String> DEFAULT_METHODS = List.of("POST", "PATCH");
+    static final List<String> DEFAULT_SAFE_METHODS = List.of("GET", "HEAD", "OPTIONS", "TRACE");
     static final List<String> DEFAULT_KEY_HEADERS = List.of("idempotency-key");
     static final int DEFAULT_EXPIRED_STATUS = 410;
     static final int DEFAULT_WAIT_MS_MAX = 30000;
