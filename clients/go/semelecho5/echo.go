@@ -21,7 +21,8 @@ var errNoRecord = errors.New("semelecho5: a protected route needs e.Use(semelech
 type Protect func(echo.HandlerFunc) echo.HandlerFunc
 
 // New returns a wrapper that runs a handler at most once for each key. Its routes answer 500 unless they are behind
-// [Record]. The principal returns the authenticated user's stable id, as [semelhttp.Options.Principal] does, and can be nil.
+// [Record]. The principal returns the authenticated user's stable id, as [semelhttp.Options.Principal] does. It can be nil
+// only if the options say in another way how to tell callers apart.
 //
 // A handler frees its key by returning semel.NoEffect(err). Its claim is in c.Request().Context().
 func New(

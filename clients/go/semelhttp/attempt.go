@@ -68,6 +68,9 @@ func (a *attempt) run(ctx context.Context) (none semel.Outcome, err error) {
 	case contract.Released:
 		return none, semel.NoEffect(failure)
 	case contract.Failed:
+		if a.out.status >= http.StatusBadRequest && a.out.status < http.StatusInternalServerError {
+			failure += "; " + contract.StatusReleaseAdvice
+		}
 		return none, failure
 	default:
 		return none, fmt.Errorf("%w, and %w", failure, call.ErrMayStillRun)

@@ -25,7 +25,7 @@ func TestCancelReachesEveryNameOfARoute(t *testing.T) {
 		path    string
 		key     key
 	}{
-		"no principal":          {},
+		"no principal":          {more: []Option{byToken}},
 		"shared":                {options: Options{Shared: true}},
 		"user":                  {options: user, key: key{Principal: "7"}},
 		"readable user":         {options: user, more: []Option{WithHashPrincipal(false)}, key: key{Principal: "7"}},
@@ -34,15 +34,15 @@ func TestCancelReachesEveryNameOfARoute(t *testing.T) {
 		"placeholder":           {options: Options{Principal: always("anonymous")}, key: key{Principal: "anonymous"}},
 		"guest":                 {options: Options{Principal: always("")}, key: key{Guest: true}},
 		"upgrade done":          {options: user, more: []Option{WithUpgrade("done")}, key: key{Principal: "7"}},
-		"tenant":                {more: []Option{WithTenant(always("acme"))}, key: key{Tenant: "acme"}},
-		"folded path":           {path: "/api/Orders/007/caf%C3%A9/?x=1"},
-		"long path":             {path: "/api/" + long},
-		"operation":             {options: Options{Operation: "pay"}, key: key{Operation: "pay"}},
-		"pattern as operation":  {options: Options{Operation: "POST /Orders/{id}"}, key: key{Operation: "POST /Orders/{id}"}},
-		"long operation":        {more: []Option{WithOperation(always("é" + long))}, key: key{Operation: "é" + long}},
-		"long route operation":  {more: []Option{WithOperation(always("POST /" + long))}, key: key{Operation: "POST /" + long}},
-		"only the former name":  {options: Options{Operation: "pay"}, more: []Option{WithFormerly("old")}, key: key{Operation: "old"}},
-		"key from a query":      {more: []Option{WithKeyFrom(FromQuery("key"))}, path: "/api/orders?key=KEY"},
+		"tenant":                {more: []Option{byToken, WithTenant(always("acme"))}, key: key{Tenant: "acme"}},
+		"folded path":           {more: []Option{byToken}, path: "/api/Orders/007/caf%C3%A9/?x=1"},
+		"long path":             {more: []Option{byToken}, path: "/api/" + long},
+		"operation":             {options: Options{Operation: "pay"}, more: []Option{byToken}, key: key{Operation: "pay"}},
+		"pattern as operation":  {options: Options{Operation: "POST /Orders/{id}"}, more: []Option{byToken}, key: key{Operation: "POST /Orders/{id}"}},
+		"long operation":        {more: []Option{byToken, WithOperation(always("é" + long))}, key: key{Operation: "é" + long}},
+		"long route operation":  {more: []Option{byToken, WithOperation(always("POST /" + long))}, key: key{Operation: "POST /" + long}},
+		"only the former name":  {options: Options{Operation: "pay"}, more: []Option{byToken, WithFormerly("old")}, key: key{Operation: "old"}},
+		"key from a query":      {more: []Option{byToken, WithKeyFrom(FromQuery("key"))}, path: "/api/orders?key=KEY"},
 		"with duplicate window": {options: user, more: []Option{WithDuplicateWindow(time.Minute)}, key: key{Principal: "7"}},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -10,16 +10,16 @@
 //
 // # Other middleware
 //
-//   - Authentication, CORS and tracing go outside, so that they see replays. Tracing sees the Pattern that a ServeMux
-//     chose; for a replay, only if this middleware wraps the mux or the route directly.
-//   - Panic recovery goes outside, where it never frees a key. Inside, its deferred function frees one only with 401, 403
+//   - Authentication, rate limits, CORS and tracing go outside, so that they see replays. Tracing sees the Pattern that a
+//     ServeMux chose; for a replay, only if this middleware wraps the mux or the route directly.
+//   - Panic recovery goes outside, where it never frees a key. Inside, its deferred function frees one only with 401
 //     or one of [Options.ReleaseStatuses], and a response that it writes later counts as the handler's own. If it writes
 //     into a response that has begun, the key is indeterminate. If it writes nothing, the panic goes unnoticed.
 //   - After a 503 from a wrapped [http.TimeoutHandler], the handler counts as still running. Have other time-outs answer 504.
 //   - Middleware that reads the body must restore r.Body, except after ParseForm or ParseMultipartForm, or the request gets
 //     500. That check cannot see a partial read behind a decompressor or another reader with its own buffer.
 //   - Of two instances, the outer one protects the key. The inner answers 500 if it has another [semel.Recovery], a rename
-//     or any [Option].
+//     or any [Option], except credential headers that the outer one names too.
 //
 // # gin and echo
 //

@@ -142,10 +142,11 @@ func (x *exchange) identify(
 	guest := contract.Scope{Operation: x.scope.Operation, Tenant: x.scope.Tenant}
 	old, p := under(settings, guest)
 	bound := settings.Bind(head, guest, old)
-	// Instances that still claim before authentication must find this record, so their name is reserved.
-	for _, former := range append([]contract.Former{{Name: old.Name, Reserve: true}}, old.Formerly...) {
+	fingerprints := append([]fingerprint.Fingerprint{old.Fingerprint}, bound.Bound...)
+	id.Formerly[len(id.Formerly)-1].Fingerprints = fingerprints // Bind has put that middleware's name last.
+	for _, former := range old.Formerly {
 		if former.Fingerprints == nil {
-			former.Fingerprints = append([]fingerprint.Fingerprint{old.Fingerprint}, bound.Bound...)
+			former.Fingerprints = fingerprints
 		}
 		former.Shared, former.Optional = true, true
 		if former.WindowS == 0 {

@@ -4,7 +4,9 @@ import (
 	"context"
 	"crypto/rand"
 	"crypto/x509"
+	"errors"
 	"fmt"
+	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -12,6 +14,7 @@ import (
 
 	semel "github.com/semel-db/semel/clients/go"
 	"github.com/semel-db/semel/clients/go/fingerprint"
+	"github.com/semel-db/semel/clients/go/internal/contract"
 	"github.com/semel-db/semel/clients/go/internal/test"
 )
 
@@ -24,7 +27,7 @@ func direct(h http.Handler, r *http.Request, key string) string {
 }
 
 func TestCertificatesWithEqualNamesAreDifferentCallers(t *testing.T) {
-	h, key := Middleware(test.Client(t, semel.Config{}), Options{})(http.HandlerFunc(unique)), rand.Text()
+	h, key := Middleware(test.Client(t, semel.Config{}), Options{}, byToken)(http.HandlerFunc(unique)), rand.Text()
 	for _, c := range [][2]string{{"a", "200"}, {"b", "422"}, {"a", "200 replay"}} {
 		r := httptest.NewRequest("POST", "https://shop.test/orders", nil)
 		r.TLS.PeerCertificates = []*x509.Certificate{{Raw: []byte(c[0]), DNSNames: []string{"client.test"}}}
@@ -50,10 +53,35 @@ func TestRenamedRouteFindsARecordOfRelease020(t *testing.T) {
 	test.Equal(t, post(renamed, WithUpgrade(" Done")), "200")
 }
 
+func TestRouteThatGainsAPrincipalRunsNoKeyAgain(t *testing.T) {
+	client := test.Client(t, semel.Config{})
+	before := Middleware(client, Options{}, byToken)(http.HandlerFunc(unique))
+	after := Middleware(client, Options{Principal: always("ann")}, WithUpgrade("done"))(http.HandlerFunc(unique))
+	for _, order := range [][2]http.Handler{{before, after}, {after, before}} {
+		key := rand.Text()
+		test.Equal(t, direct(order[0], httptest.NewRequest("POST", "/", nil), key), "200")
+		test.Equal(t, direct(order[1], httptest.NewRequest("POST", "/", nil), key), "422")
+	}
+}
+
+func TestRelayedRateLimitIsHeldWithAdvice(t *testing.T) {
+	client, key := test.Client(t, semel.Config{}), rand.Text()
+	var log strings.Builder
+	relays := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusTooManyRequests) })
+	h := Middleware(client, Options{Shared: true, Logger: slog.New(slog.NewTextHandler(&log, nil))})(relays)
+	for _, want := range []string{"429", "409"} {
+		test.Equal(t, direct(h, httptest.NewRequest("DELETE", "/", nil), key), want)
+	}
+	record := test.Must(client.Get(t.Context(), semel.RecordID{Operation: "DELETE /", Key: key}))
+	for _, text := range []string{record.Reason, log.String()} {
+		test.Mentions(t, errors.New(text), "HTTP 429; "+contract.StatusReleaseAdvice)
+	}
+}
+
 func TestInnerOptionsAreNeverIgnored(t *testing.T) {
 	client := test.Client(t, semel.Config{})
 	inner := test.Must(New(client, Options{Logger: test.Quiet}, WithCredentialHeaders("X-Badge")))
-	for want, outer := range map[string]func(http.Handler) http.Handler{"200": inner, "500": Middleware(client, Options{})} {
+	for want, outer := range map[string]func(http.Handler) http.Handler{"200": inner, "500": Middleware(client, Options{}, byToken)} {
 		test.Equal(t, direct(outer(inner(http.HandlerFunc(unique))), httptest.NewRequest("POST", "/", nil), rand.Text()), want)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net/http"
+	"slices"
 
 	semel "github.com/semel-db/semel/clients/go"
 	"github.com/semel-db/semel/clients/go/internal/call"
@@ -15,7 +16,8 @@ import (
 )
 
 // New returns middleware that runs a handler at most once for each key and replays its response to retries. The client's
-// [semel.Recovery] says what a retry does after a failure.
+// [semel.Recovery] says what a retry does after a failure. It needs [Options.Principal], [WithCredentialHeaders],
+// [Options.Shared] or [WithPreset], which say how to tell callers apart.
 //
 // Put it inside authentication and CORS middleware, because a replay does not reach the handlers that it wraps. A client
 // that disconnects does not cancel the handler, so its retry gets the response.
@@ -28,8 +30,8 @@ func New(client *semel.Client, options Options, more ...Option) (func(http.Handl
 }
 
 // Middleware is like [New], but panics if the options are invalid.
-func Middleware(client *semel.Client, options Options) func(http.Handler) http.Handler {
-	protect, err := New(client, options)
+func Middleware(client *semel.Client, options Options, more ...Option) func(http.Handler) http.Handler {
+	protect, err := New(client, options, more...)
 	if err != nil {
 		panic(err.Error())
 	}
@@ -66,13 +68,18 @@ type engine struct {
 	options           Options
 	settings          *contract.Settings
 	operation, tenant func(*http.Request) string
-	hasMoreOptions    bool
+	ownOptions        int // how many of its Option values an outer instance cannot be compared with
 	bodies            *bodyBudget
 	logger            *slog.Logger
 }
 
+var errNoCallers = errors.New("say how to tell callers apart, or one could get another's response. " +
+	"Add Options{Principal: FUNCTION}, or an adapter's principal argument, which returns the id of the signed-in user; " +
+	`or the last argument semelhttp.WithCredentialHeaders("Authorization"), with every header that identifies a caller; ` +
+	"or Options{Shared: true} if all callers may get the same responses")
+
 func newEngine(client *semel.Client, options Options, more []Option) (*engine, error) {
-	e := &engine{client: client, options: options, settings: options.settings(), hasMoreOptions: len(more) > 0}
+	e := &engine{client: client, options: options, settings: options.settings(), ownOptions: len(more)}
 	recovery := client.Recovery()
 	e.settings.KeepRequest, e.settings.KeepHeaders = recovery.KeepRequest, recovery.KeepHeaders
 	for _, option := range more {
@@ -84,6 +91,9 @@ func newEngine(client *semel.Client, options Options, more []Option) (*engine, e
 	e.bodies, e.logger = &bodyBudget{}, cmp.Or(options.Logger, slog.Default())
 	if err := cmp.Or(introspect.CheckHTTP(), options.check(), validate(e.settings)); err != nil {
 		return nil, err
+	}
+	if !e.settings.NamesCallers() {
+		return nil, errNoCallers
 	}
 	e.bodies.perRequest, e.bodies.total = e.settings.BodyBytesMax, e.settings.BufferBytesMax
 	if e.settings.Preset != nil && recovery.OnFailure == "" {
@@ -111,5 +121,7 @@ func (e *engine) wrap(next http.Handler) http.Handler {
 // standsInFor reports whether an inner instance can leave a request to e without losing a setting.
 func (e *engine) standsInFor(inner *engine) bool {
 	a, b := e.client.Recovery(), inner.client.Recovery()
-	return e == inner || !inner.hasMoreOptions && a.OnFailure == b.OnFailure && a.ResendFor == b.ResendFor && a.Service == b.Service
+	isLost := func(header string) bool { return !slices.Contains(e.settings.CredentialHeaders, header) }
+	losesOption := inner.ownOptions > 0 || slices.ContainsFunc(inner.settings.CredentialHeaders, isLost)
+	return e == inner || !losesOption && a.OnFailure == b.OnFailure && a.ResendFor == b.ResendFor && a.Service == b.Service
 }

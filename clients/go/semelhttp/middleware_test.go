@@ -21,6 +21,8 @@ import (
 
 func TestMain(m *testing.M) { test.Main(m) }
 
+var byToken = WithCredentialHeaders("Authorization")
+
 // A service is a handler behind the middleware. All requests to it carry one key.
 type service struct {
 	*httptest.Server
@@ -36,7 +38,11 @@ func serveWith(t *testing.T, client *semel.Client, options Options, handler http
 	s := &service{key: rand.Text()}
 	options.Logger = test.Quiet
 	counted := func(w http.ResponseWriter, r *http.Request) { s.effects.Add(1); handler(w, r) }
-	s.Server = httptest.NewServer(Middleware(client, options)(http.HandlerFunc(counted)))
+	var callers []Option
+	if options.Principal == nil && !options.Shared {
+		callers = []Option{byToken}
+	}
+	s.Server = httptest.NewServer(Middleware(client, options, callers...)(http.HandlerFunc(counted)))
 	t.Cleanup(s.Close)
 	return s
 }
@@ -81,8 +87,8 @@ func TestConformance(t *testing.T) {
 			client, mux := test.Client(t, semel.Config{}), http.NewServeMux()
 			mux.HandleFunc("POST /orders", unique)
 			mux.HandleFunc("POST /slow", func(w http.ResponseWriter, r *http.Request) { time.Sleep(time.Second); unique(w, r) })
-			mux.Handle("POST /required", Middleware(client, Options{RequireKey: true})(http.HandlerFunc(unique)))
-			server := httptest.NewUnstartedServer(Middleware(client, Options{})(mux))
+			mux.Handle("POST /required", Middleware(client, Options{RequireKey: true}, byToken)(http.HandlerFunc(unique)))
+			server := httptest.NewUnstartedServer(Middleware(client, Options{}, byToken)(mux))
 			server.Config.Protocols = new(http.Protocols)
 			server.Config.Protocols.SetHTTP1(true)
 			server.Config.Protocols.SetUnencryptedHTTP2(true)
@@ -179,7 +185,7 @@ func TestStoreFailuresFailClosed(t *testing.T) {
 }
 
 func TestBehindOtherMiddleware(t *testing.T) {
-	protected, mux := Middleware(test.Client(t, semel.Config{}), Options{})(http.HandlerFunc(unique)), http.NewServeMux()
+	protected, mux := Middleware(test.Client(t, semel.Config{}), Options{}, byToken)(http.HandlerFunc(unique)), http.NewServeMux()
 	mux.Handle("/a/", http.StripPrefix("/a", protected))
 	mux.Handle("/b/", http.StripPrefix("/b", protected))
 	mux.HandleFunc("/parsed", func(w http.ResponseWriter, r *http.Request) { r.ParseForm(); protected.ServeHTTP(w, r) })
@@ -195,7 +201,7 @@ func TestBehindOtherMiddleware(t *testing.T) {
 }
 
 func TestConsumedBodyIsRefused(t *testing.T) {
-	protected := Middleware(test.Client(t, semel.Config{}), Options{})(http.HandlerFunc(unique))
+	protected := Middleware(test.Client(t, semel.Config{}), Options{}, byToken)(http.HandlerFunc(unique))
 	for _, http2 := range []bool{false, true} {
 		server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			start := test.Must(io.ReadAll(io.LimitReader(r.Body, int64(len(r.URL.RawQuery)))))
@@ -247,7 +253,7 @@ func TestClaimHasTheRequestsTimeAndTrace(t *testing.T) {
 }
 
 func TestParsedUploadIsReplayed(t *testing.T) {
-	protected := Middleware(test.Client(t, semel.Config{}), Options{})(http.HandlerFunc(unique))
+	protected := Middleware(test.Client(t, semel.Config{}), Options{}, byToken)(http.HandlerFunc(unique))
 	s := &service{key: rand.Text(), Server: httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		r.FormValue("csrf")
 		protected.ServeHTTP(w, r)

@@ -16,11 +16,12 @@ import (
 	"github.com/semel-db/semel/clients/go/internal/stored"
 )
 
-// Options configures [New] and [Middleware]. The zero value is safe.
+// Options configures [New] and [Middleware]. Set Principal or Shared, unless you pass [WithCredentialHeaders] or [WithPreset].
 type Options struct {
 	// RequireKey rejects a request without a key. Otherwise it passes through unprotected.
 	RequireKey bool
-	// Methods are the protected methods (default POST and PATCH).
+	// Methods are the protected methods. By default a key header counts in all but GET, HEAD, OPTIONS and TRACE, while
+	// RequireKey, [WithKeyFrom] and [WithDuplicateWindow] apply to POST and PATCH.
 	Methods []string
 	// KeyHeader is the header that carries the key (default Idempotency-Key).
 	KeyHeader string
@@ -39,7 +40,8 @@ type Options struct {
 	Ignore []string
 	// RecordHeaders are response headers to replay besides the standard ones. Set-Cookie cannot be one.
 	RecordHeaders []string
-	// ReleaseStatuses mean that nothing happened, and free the key, besides the standard ones such as 401 and 429.
+	// ReleaseStatuses mean that nothing happened, and free the key, besides the standard ones such as 401.
+	// List 403 or 429 only if it always comes before any effect, and is never a provider's that the handler relays.
 	ReleaseStatuses []int
 
 	// Wait is how long a retry waits for a request in progress, unless it sends "Prefer: wait=N". MaxWait caps N

@@ -25,8 +25,9 @@ func TestErrorsNameTheOption(t *testing.T) {
 		test.Mentions(t, err, want)
 	}
 	for want, options := range map[string]Options{
-		"with a unit":                {ReplayWindow: 3600},
-		"either Shared or Principal": {Shared: true, Principal: (*http.Request).UserAgent},
+		`WithCredentialHeaders("Authorization")`: {RequireKey: true},
+		"with a unit":                            {ReplayWindow: 3600},
+		"either Shared or Principal":             {Shared: true, Principal: (*http.Request).UserAgent},
 	} {
 		_, err := New(nil, options)
 		test.Mentions(t, err, want)

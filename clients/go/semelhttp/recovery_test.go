@@ -103,21 +103,21 @@ var relays = http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 })
 
 func TestPanicAnsweredWith401FreesTheKey(t *testing.T) {
-	h, key := Middleware(test.Client(t, semel.Config{}), Options{})(recovering(denies)), rand.Text()
+	h, key := Middleware(test.Client(t, semel.Config{}), Options{}, byToken)(recovering(denies)), rand.Text()
 	for range 2 {
 		test.Equal(t, direct(h, httptest.NewRequest("POST", "/", nil), key), "401")
 	}
 }
 
 func TestRelayedErrorHoldsTheKey(t *testing.T) {
-	h, key := Middleware(test.Client(t, semel.Config{}), Options{Logger: test.Quiet})(relays), rand.Text()
+	h, key := Middleware(test.Client(t, semel.Config{}), Options{Logger: test.Quiet}, byToken)(relays), rand.Text()
 	for _, want := range []string{"503", "409"} {
 		test.Equal(t, direct(h, httptest.NewRequest("POST", "/", nil), key), want)
 	}
 }
 
 func TestPanicAnsweredWith429HoldsTheKey(t *testing.T) {
-	wrap := Middleware(test.Client(t, semel.Config{}), Options{Logger: test.Quiet})
+	wrap := Middleware(test.Client(t, semel.Config{}), Options{Logger: test.Quiet}, byToken)
 	for _, h := range []http.Handler{wrap(recovering(panics)), recovering(wrap(panics))} {
 		key := rand.Text()
 		for _, want := range []string{"429", "409"} {
@@ -130,7 +130,7 @@ func TestNestedClaimBelongsToTheProxy(t *testing.T) {
 	const attemptID = "0af76519-16cd-43dd-8448-eb211c80319c"
 	params := test.Params()
 	test.Call(t, "claim", test.Object{"record": params.ID(), "request": params.Request, "attempt_id": attemptID, "lease_ms": 120_000})
-	wrap := Middleware(test.Client(t, semel.Config{}), Options{Operation: params.Operation})
+	wrap := Middleware(test.Client(t, semel.Config{}), Options{Operation: params.Operation}, byToken)
 	post := func(h http.Handler) *httptest.ResponseRecorder {
 		w, r := httptest.NewRecorder(), httptest.NewRequest("POST", "/", nil)
 		r.Header = http.Header{"Idempotency-Key": {params.Key}, "Semel-Claim": {attemptID}}
@@ -182,7 +182,7 @@ func TestLateGrantDoesNotRun(t *testing.T) {
 func TestClientThatLeavesDuringTheClaimBlocksNothing(t *testing.T) {
 	ctx, leave := context.WithCancel(t.Context())
 	client, key := test.Client(t, afterFirstClaim(func() error { leave(); return nil })), rand.Text()
-	h := Middleware(client, Options{Wait: time.Minute})(http.HandlerFunc(unique))
+	h := Middleware(client, Options{Wait: time.Minute}, byToken)(http.HandlerFunc(unique))
 	test.Equal(t, direct(h, httptest.NewRequestWithContext(ctx, "POST", "/", nil), key), "503")
 	test.Equal(t, direct(h, httptest.NewRequest("POST", "/", nil), key), "200")
 }
@@ -191,7 +191,7 @@ func TestWrongSettingsStopTheRequest(t *testing.T) {
 	shortWindow := test.RecoveringClient(t, semel.Recovery{OnFailure: semel.OnFailureResend, ResendFor: time.Second})
 	test.Equal(t, serveWith(t, shortWindow, Options{}, unique).post(request{}).summary, "503 store_unavailable")
 
-	held := Middleware(test.Client(t, semel.Config{}), Options{Logger: test.Quiet})(http.HandlerFunc(unique))
+	held := Middleware(test.Client(t, semel.Config{}), Options{Logger: test.Quiet}, byToken)(http.HandlerFunc(unique))
 	nested := serveWith(t, test.RecoveringClient(t, retry), Options{}, held.ServeHTTP)
 	test.Equal(t, nested.post(request{}).summary, "500 internal")
 }
@@ -214,7 +214,7 @@ func TestCutResponseIsNotRecorded(t *testing.T) {
 }
 
 func TestCutStreamBreaksOffBehindAWrapperWithoutUnwrap(t *testing.T) {
-	wrap := Middleware(test.Client(t, semel.Config{}), Options{Logger: test.Quiet})
+	wrap := Middleware(test.Client(t, semel.Config{}), Options{Logger: test.Quiet}, byToken)
 	streams := wrap(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { unique(w, r); w.(http.Flusher).Flush(); panic("bug") }))
 	type logged struct {
 		http.ResponseWriter
@@ -244,7 +244,7 @@ func TestReportedErrorDecides(t *testing.T) {
 }
 
 func TestFailureTellsItsCallerThatTheEffectIsUnknown(t *testing.T) {
-	h := recovering(Middleware(test.Client(t, semel.Config{}), Options{Logger: test.Quiet})(panics))
+	h := recovering(Middleware(test.Client(t, semel.Config{}), Options{Logger: test.Quiet}, byToken)(panics))
 	w, r := httptest.NewRecorder(), httptest.NewRequest("POST", "/", nil)
 	r.Header = http.Header{"Idempotency-Key": {"k"}, "Origin": {"https://app.test"}}
 	w.Header().Set("Access-Control-Expose-Headers", "X-Order")

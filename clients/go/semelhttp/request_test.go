@@ -14,7 +14,7 @@ func TestOuterMiddlewareSeesTheRoute(t *testing.T) {
 	client, mux := test.Client(t, semel.Config{}), http.NewServeMux()
 	mux.HandleFunc("POST /orders/{id}", unique)
 	for name, protect := range map[string]func(http.Handler) http.Handler{
-		"Middleware": Middleware(client, Options{}), "New": test.Must(New(client, Options{})),
+		"Middleware": Middleware(client, Options{}, byToken), "New": test.Must(New(client, Options{}, byToken)),
 	} {
 		for _, c := range []struct {
 			next http.Handler
@@ -40,7 +40,7 @@ func TestStepOfARequestWithoutAKey(t *testing.T) {
 	for range 2 {
 		w, r := httptest.NewRecorder(), httptest.NewRequest("POST", "/orders/7?item=tea", nil)
 		ctx := r.Context()
-		Middleware(test.Client(t, semel.Config{}), Options{})(mux).ServeHTTP(w, r)
+		Middleware(test.Client(t, semel.Config{}), Options{}, byToken)(mux).ServeHTTP(w, r)
 		keys[w.Body.String()] = true
 		test.Equal(t, []any{r.PathValue("id"), r.Form.Get("item"), r.Context()}, []any{"7", "tea", ctx})
 	}

@@ -30,7 +30,7 @@ func Step(ctx context.Context, operation string, ids ...string) semel.Params {
 	work := call.WorkFrom(ctx)
 	if work == nil {
 		panic("semelhttp: Step needs the request's context in a handler behind the middleware or an adapter, " +
-			"and a method in Options.Methods")
+			"and a protected method")
 	}
 	params, key := semel.Params{Operation: operation, Key: rand.Text(), Wait: stepWait}, stored.StepSuffix(ids)
 	if p, ok := call.Value(ctx, protectionKey{}).(protection); ok {

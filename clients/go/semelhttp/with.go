@@ -31,7 +31,7 @@ func WithFormerly(operations ...string) Option {
 }
 
 // WithUpgrade says whether the names of release 0.2.0 are looked up: "read" (the default) while its records last, and then
-// "done". That also stops an adapter's search for keys that ran behind middleware without a principal.
+// "done". With that, an adapter answers 422 for a key that ran behind middleware without a principal, and no longer replays it.
 func WithUpgrade(stage string) Option { return func(e *engine) { e.settings.Upgrade = choice(stage) } }
 
 // WithKeyHeaders lists the headers that can carry the key, besides [Options.KeyHeader] if that is set.
@@ -91,9 +91,12 @@ func WithFingerprint(mode string) Option {
 	return func(e *engine) { e.settings.Fingerprint = choice(mode) }
 }
 
-// WithCredentialHeaders adds headers that identify a caller who has no principal.
+// WithCredentialHeaders names every header that identifies a caller who has no principal, such as "Authorization" or "Cookie".
 func WithCredentialHeaders(names ...string) Option {
-	return func(e *engine) { extend(&e.settings.CredentialHeaders, names) }
+	return func(e *engine) {
+		extend(&e.settings.CredentialHeaders, names)
+		e.ownOptions--
+	}
 }
 
 // WithIgnoreCookies lists cookies that may differ in a retry. A trailing * matches any suffix.

@@ -117,7 +117,7 @@ func main() {
 	respond := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, effect()) })
 	principal := func(r *http.Request) string { return must(url.PathUnescape(r.Header.Get("X-User"))) }
 	apps := map[string]http.Handler{
-		"http":        semelhttp.Middleware(client, semelhttp.Options{})(respond),
+		"http":        must(semelhttp.New(client, semelhttp.Options{}, semelhttp.WithCredentialHeaders("Authorization")))(respond),
 		"http-user":   semelhttp.Middleware(client, semelhttp.Options{Principal: principal})(respond),
 		"http-shared": semelhttp.Middleware(client, semelhttp.Options{Shared: true})(respond),
 	}

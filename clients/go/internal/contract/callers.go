@@ -10,12 +10,22 @@ import (
 
 const callerScheme = 3
 
-// Bind adds scheme 3 where the principal depends on the request. That keeps a user's accounts apart, and keeps a request
-// from running again after its login has expired.
+// Bind adds scheme 3 where the principal depends on the request, which keeps a user's accounts apart. With any principal
+// it lists the key's name without one, and puts that last.
 func (s *Settings) Bind(r *Request, scope Scope, id Identity) Identity {
-	if !s.IdentifiesCallers {
-		return id
+	if s.IdentifiesCallers {
+		id = s.bindCaller(r, scope, id)
 	}
+	if scope.Principal != "" {
+		// The route may have had no principal, and a retry whose login has expired has none. A record under that name may be
+		// another caller's, so no older fingerprint is listed for it: the key conflicts, and neither runs nor replays.
+		unknown := Name{Operation: id.Operation, Key: id.Key}
+		id.Formerly = append(id.Formerly, Former{Name: unknown, Reserve: true, Shared: true, Optional: true})
+	}
+	return id
+}
+
+func (s *Settings) bindCaller(r *Request, scope Scope, id Identity) Identity {
 	isPlaceholder := slices.Contains(CallerPlaceholders, lower(scope.Principal))
 	bound := preimage{}.digest(id.Fingerprint.Digest)
 	switch {
@@ -34,12 +44,12 @@ func (s *Settings) Bind(r *Request, scope Scope, id Identity) Identity {
 			id.Formerly[i].Fingerprints = []fingerprint.Fingerprint{id.Fingerprint}
 		}
 	}
-	// The caller reserves its own side and looks only at the other, so a user meets a guest but never a user.
-	suffix := preimage{}.value(id.Key).digest(id.digestWith(nil)).sum('g').String()
-	for _, prefix := range []string{CallerGuestKeyPrefix, CallerUserKeyPrefix} {
-		isOwn := (prefix == CallerGuestKeyPrefix) == (scope.Principal == "")
-		side := Name{Operation: id.Operation, Key: prefix + suffix}
-		id.Formerly = append(id.Formerly, Former{Name: side, Reserve: isOwn, Shared: isOwn, Optional: true})
+	if scope.Principal == "" {
+		// Releases up to 0.6.0 let a guest and a user meet under these two names, where each reserves its own.
+		suffix := preimage{}.value(id.Key).digest(id.digestWith(nil)).sum('g').String()
+		id.Formerly = append(id.Formerly,
+			Former{Name: Name{Operation: id.Operation, Key: CallerGuestKeyPrefix + suffix}, Reserve: true, Shared: true, Optional: true},
+			Former{Name: Name{Operation: id.Operation, Key: CallerUserKeyPrefix + suffix}, Optional: true})
 	}
 	return id
 }

@@ -115,7 +115,7 @@ func (s *Settings) currentIdentity(r *Request, key string, scope Scope, digest f
 		derived := Name{operation, name.Principal, name.Key}
 		id.Formerly = append(id.Formerly, Former{Name: derived, Reserve: true, Optional: true})
 	}
-	if s.DuplicateWindow != nil {
+	if s.DuplicateWindow != nil && s.lists(r.Method) {
 		contentKey := NameContentKeyPrefix + digest.String() + s.accountSuffix(r, scope)
 		for _, operation := range append([]string{name.Operation}, s.Formerly...) {
 			content := Name{operation, name.Principal, contentKey}

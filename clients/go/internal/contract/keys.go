@@ -13,19 +13,28 @@ var (
 	partEscapes = strings.NewReplacer("%", "%25", ":", "%3A")
 )
 
-// Protects reports whether a key counts in requests with this method.
+// Protects reports whether a key header counts in requests with this method.
 func (s *Settings) Protects(method string) bool {
+	return s.lists(method) || s.Key != "ignore" && s.spreads && !slices.Contains(DefaultSafeMethods, strings.ToUpper(method))
+}
+
+// lists reports whether the other sources of a key, a required key and a duplicate window apply to this method too.
+func (s *Settings) lists(method string) bool {
 	return s.Key != "ignore" && slices.Contains(s.Methods, strings.ToUpper(method))
 }
 
 // KeyNeedsBody reports whether FindKey looks at the body. If not, a request without a key can pass unbuffered.
 func (s *Settings) KeyNeedsBody(r *Request) bool {
-	return s.Protects(r.Method) && slices.ContainsFunc(s.sources, Source.inBody) && s.keyLines(r) == nil
+	return s.lists(r.Method) && slices.ContainsFunc(s.sources, Source.inBody) && s.keyLines(r) == nil
 }
 
 func (s *Settings) keyLines(r *Request) (lines []string) {
 	for _, name := range s.KeyHeaders {
 		lines = append(lines, r.Headers[name]...)
+	}
+	// The proxy renames the header of a request without a body, which some gateways would otherwise send twice.
+	if lines == nil && slices.ContainsFunc(s.KeyHeaders, in(HeaderRenamedKeys)) {
+		return r.Headers[HeaderOriginalKey]
 	}
 	return lines
 }
@@ -40,6 +49,8 @@ func (s *Settings) FindKey(r *Request, body Body) (key string, problem *Problem)
 		return "", ProblemKeyRepeated.New()
 	case len(lines) == 1:
 		return parseKeyHeader(lines[0])
+	case !s.lists(r.Method):
+		return "", nil
 	case body.opaque && s.KeyNeedsBody(r):
 		return "", ProblemKeyBadCoding.New()
 	case len(s.KeyFrom) > 1:

@@ -43,6 +43,7 @@ type Settings struct {
 
 	preset  Preset
 	sources []Source // every place besides the key headers that may hold the key
+	spreads bool     // a key header counts in every unsafe method, because Methods was not given
 }
 
 // Defaults returns the defaults that depend on no other option.
@@ -73,7 +74,7 @@ func (s *Settings) applyImplied() {
 		s.SubscriberHeaders = s.preset.SubscriberHeaders
 	}
 	if len(s.Methods) == 0 {
-		s.Methods = DefaultMethods
+		s.Methods, s.spreads = DefaultMethods, true
 	}
 	if s.sources = s.KeyFrom; s.KeyFrom == nil {
 		s.sources = slices.Concat(recipes(s.preset.KeyFrom)...)
@@ -81,6 +82,12 @@ func (s *Settings) applyImplied() {
 	if s.KeyHeaders == nil && len(s.sources) == 0 {
 		s.KeyHeaders = DefaultKeyHeaders
 	}
+}
+
+// NamesCallers reports whether the settings say what tells a route's callers apart, which only the user knows. A webhook's
+// keys are scoped by their subscriber.
+func (s *Settings) NamesCallers() bool {
+	return s.IdentifiesCallers || s.Principal != "" || s.Shared || len(s.CredentialHeaders) > 0 || s.isWebhook()
 }
 
 func (s *Settings) isWebhook() bool { return s.Preset != nil }

@@ -229,6 +229,13 @@ func withBody(members object, body []byte) object {
 
 func (r *run) options() (any, *contract.Problem) { return r.expected(convert[object](r.settings)), nil }
 
+func (r *run) startup() (any, *contract.Problem) {
+	if !r.settings.NamesCallers() {
+		return object{"refused": "principal"}, nil
+	}
+	return object{}, nil
+}
+
 func (r *run) operation() (any, *contract.Problem) {
 	return r.request.Operation(r.scope.Operation), nil
 }
@@ -356,7 +363,7 @@ func TestVectors(t *testing.T) {
 		"options": (*run).options, "key": (*run).key, "operation": (*run).operation,
 		"fingerprint": (*run).digest, "identity": (*run).identity, "claim": (*run).claim,
 		"verdict": (*run).verdict, "outcome": (*run).outcome, "answer": (*run).answer,
-		"caller": (*run).caller, "redirect": (*run).redirect, "instruction": (*run).instruction,
+		"caller": (*run).caller, "redirect": (*run).redirect, "instruction": (*run).instruction, "startup": (*run).startup,
 	} {
 		all := vectors(name)
 		test.Equal(t, len(all) > 0, true)

@@ -77,15 +77,13 @@ func (s *Settings) classify(r *Request, status int, headers Headers) Verdict {
 	case status >= 500:
 		return Failed
 	// A forged or misrouted delivery must not use up the id of the real one.
-	case s.isWebhook() && status >= 300:
+	case s.isWebhook() && status >= 300 && (status < 400 || slices.Contains(StatusReleasedByWebhook, status)),
+		slices.Contains(StatusRedirects, status) && isSameResourceElsewhere(r, headers["location"]),
+		slices.Contains(StatusReleased, status):
 		return Released
-	// Connect's RESOURCE_EXHAUSTED, which servers also send after the handler ran, when its reply is too large.
-	case status == 429 && r.Headers.has(HeaderConnectRPC):
+	// The handler may have acted, and then relayed a provider's rate limit.
+	case slices.Contains(StatusFailed, status), status >= 400 && (s.isWebhook() || slices.ContainsFunc(HeaderShouldRetry, isTrue)):
 		return Failed
-	case slices.Contains(StatusRedirects, status) && isSameResourceElsewhere(r, headers["location"]),
-		slices.Contains(StatusReleased, status),
-		status >= 400 && slices.ContainsFunc(HeaderShouldRetry, isTrue):
-		return Released
 	}
 	return Completed
 }
