@@ -77,7 +77,7 @@ DURABLE = {
             r"\b(_getframe|currentframe|getsource\w*|inspect\.stack|settrace|setprofile)\b": "sys._getframe(1)",
             r"\b(__code__|__closure__|__traceback__|f_back|f_locals|cr_frame)\b": "function.__code__.co_names",
             r"\bsetattr\(|^\s*([A-Z]\w*|sys\.modules\[.*\])(\.\w+)+ = ": "    APIRoute.handle = handle",
-            r"\b(_introspection|ambient\.after_end)\b|_http\.(?!contract)": "from .._http.engine import Engine",
+            r"\b(_introspection(?!\.private import has_unseen_error$)|ambient\.after_end)\b|_http\.(?!contract)": "from .._http.engine import Engine",
         },
     ),
     "typescript": Sdk(

@@ -37,7 +37,7 @@ async def entered(manager):
 
 class Layer:
     is_async = joins = False
-    has = ("manual_commit",)
+    has = ()
     endings = ("commit", "rollback", "close")
 
     def __init__(self, client, url, isolation=None):
@@ -172,7 +172,7 @@ class Sqlite3(Layer):
 
 
 class SQLAlchemy(Layer):
-    has = ("after_commit", "guard", "manual_commit")
+    has = ("after_commit", "guard")
     endings = (*Layer.endings, "release")
 
     async def release(self, tx):
@@ -245,7 +245,7 @@ def django_item():
 
 
 class Django(Layer):
-    has = ("after_commit", "guard", "manual_commit")
+    has = ("after_commit", "guard")
     disconnect = connections.close_all
 
     async def open(self, url, isolation):

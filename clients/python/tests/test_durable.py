@@ -197,6 +197,27 @@ def test_a_worker_finishes_calls_and_optional_steps_and_deletes_old_receipts(cli
     assert sorted(effects) == ["charge", "mail", "paid"]
 
 
+def test_a_worker_that_never_runs_a_step_deletes_old_receipts(client, receipts, tmp_path, monkeypatch):
+    monkeypatch.setattr(worker, "CLEAN_UP_FIRST_S", 0)
+    sql = functools.partial(execute, str(tmp_path / "db"))
+    sql(f"INSERT INTO semel_receipts (id, fence, touched_at) VALUES ('sml_{'a' * 40}', 1, '2001-01-01 00:00:00')")
+    client.durable("pay")(lambda steps: steps.transaction("paid", receipts, must_not_run))
+    client.start_worker()
+    until("it is deleted", lambda: not sql("SELECT 1 FROM semel_receipts"))
+    client.close()
+
+
+@pytest.mark.parametrize("asked", ["old", "new"])
+def test_a_renamed_function_is_not_cancelled_after_its_charge(client, asked):
+    def pay(steps):
+        return steps.once("charge", lambda: "ch_1")
+
+    with semel.Client() as earlier:
+        earlier.durable("old")(pay)(**ANN)
+    client.durable("new", formerly=["old"])(pay)
+    assert client.cancel(asked, "k", principal="ann").state == "completed"
+
+
 def test_a_pass_tries_each_call_once_also_under_a_former_name(client):
     tries, is_down = [], True
 

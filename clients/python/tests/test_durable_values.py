@@ -2,6 +2,7 @@
 
 import datetime
 import enum
+import http
 import json
 import subprocess
 import sys
@@ -101,6 +102,9 @@ def test_declared_types_come_back(declared, value):
         (Login, Login(password="secret")),
         (Stamped, Stamped()),
         (list, ["x" * 65_536]),
+        (Any, http.HTTPStatus.OK),
+        (dict, {"status": http.HTTPStatus.OK}),
+        (list[Any], [http.HTTPStatus.OK]),
     ],
 )
 def test_what_a_retry_would_not_get_is_refused(declared, value):

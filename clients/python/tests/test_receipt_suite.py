@@ -177,6 +177,12 @@ class Suite:
                 with self.subTest(case["name"]), contextlib.closing(self.kind(self.client, self.url)) as self.layer:
                     self.check_lending(case["do"])
 
+    def test_writes_after_a_rollback_are_not_repeated(self):
+        for case in self.cases("lending"):
+            if ["sql", "ROLLBACK"] in case["do"] and ["insert", "b"] in case["do"]:
+                with self.subTest(case["name"]), contextlib.closing(self.kind(self.client, self.url)) as self.layer:
+                    self.check_lending(case["do"])
+
     def check_lending(self, actions):
         def outcome(actions, value):
             try:
@@ -192,10 +198,10 @@ class Suite:
             inserted = [action[1] for action in actions if action[0] == "insert"]
             assert ["fail"] not in actions, seen
             assert (rows, retry, self.rows()) == (inserted, "first", inserted), seen
-        elif not rows:
+        elif not rows and retry == "retry":
             assert (retry, self.rows()) == ("retry", ["retry"]), seen
         else:
-            assert ["sql", "COMMIT"] in actions, seen
+            assert ["sql", "COMMIT"] in actions or ["sql", "ROLLBACK"] in actions, seen
             assert isinstance(first, semel.Pending) and isinstance(retry, semel.Pending), seen
             assert (retry.held, self.rows()) == ("code", rows), seen
 

@@ -149,6 +149,27 @@ def test_a_step_that_nobody_awaits_runs_or_is_an_error(client):
     assert effects == ["mail"]
 
 
+@pytest.mark.parametrize("has_ended", [True, False])
+def test_a_refusal_that_nobody_awaits_holds_the_call(client, has_ended):
+    async def forgets(steps):
+        await steps.once("charge", lambda: 1)
+        tasks.append(asyncio.create_task(steps.once("ship", raising(Declined("sold out")))))
+        await asyncio.wait(tasks) if has_ended else None
+
+    tasks = []
+    with pytest.raises(Pending, match="'ship' was declined in a task") as caught:
+        call(client, forgets)
+    assert caught.value.held == "code"
+
+
+def test_a_refusal_that_is_gathered_as_a_value_is_handled(client):
+    async def gathers(steps):
+        found = await asyncio.gather(steps.once("ship", raising(Declined("sold out"))), return_exceptions=True)
+        return found[0].data
+
+    assert call(client, gathers) == "sold out"
+
+
 def test_a_step_after_the_end_is_an_error_that_is_logged(client, caplog):
     kept = []
     client.durable("order")(lambda steps: kept.append(steps))(**ANN)

@@ -73,6 +73,7 @@ class AsyncClient(AsyncKeys):
         **label: object,
     ) -> int:
         """Makes waiting calls due now. See `Client.wake`."""
+        formerly = self._worker.other_names(operation, formerly)
         return self._worker.note_due(await wake(self.records, operation, key, principal, formerly, label))
 
     async def status(
@@ -85,6 +86,7 @@ class AsyncClient(AsyncKeys):
         formerly: Sequence[str] = (),
     ) -> KeyStatus:
         """Tells what has become of a key, without running it. See `Client.status`."""
+        formerly = self._worker.other_names(operation, formerly)
         return await ask(self.records, "key-status", operation, key, principal, tenant, formerly)
 
     async def cancel(
@@ -98,6 +100,7 @@ class AsyncClient(AsyncKeys):
         reason: str | None = None,
     ) -> KeyStatus:
         """Cancels a key. It has succeeded only if the answer's `state` is `cancelled`. See `Client.cancel`."""
+        formerly = self._worker.other_names(operation, formerly)
         return await ask(self.records, "cancel", operation, key, principal, tenant, formerly, reason)
 
     async def aclose(self) -> None:

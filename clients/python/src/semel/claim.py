@@ -83,7 +83,7 @@ class Claim(Owner):
         """Reports the outcome, or a status with a body. It is durable once this returns. It is tried also when the record
         seems lost: the service alone knows, and the owner's own late report is better than none. Raises `Unrecorded`.
 
-        Inside a Django transaction it is sent after the commit; see `wait_for_commit` of `Client`."""
+        Inside a Django or SQLAlchemy transaction it is sent after the commit; see `wait_for_commit` of `Client`."""
         return run_blocking(self._complete(outcome, body, content_type))
 
     def release(self, evidence: str) -> None:
@@ -97,6 +97,7 @@ class Claim(Owner):
         run_blocking(self._report("unknown", reason, in_flight=in_flight, ended=ended))
 
     def __enter__(self) -> Claim:
+        self._watch_writes()
         return self
 
     def __exit__(

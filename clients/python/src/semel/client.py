@@ -68,7 +68,7 @@ class Client:
     `report_bytes_max`, new claims fail. `close` and the interpreter's exit wait `drain_timeout_s` for them.
     `follow_restores`: move to a restore of this cluster; default SEMEL_FOLLOW_RESTORES. `exception_text`: store an
     exception's text beside its type. `on_event` gets each `Event`, and `trace_context()` returns W3C trace headers.
-    `wait_for_commit`: inside a Django transaction, a key completes after the commit, and a rollback is a failure.
+    `wait_for_commit`: inside a Django transaction, or a SQLAlchemy session that the handler has written in, a key completes after the commit, and a rollback is a failure.
     `share_requests`: concurrent calls share HTTP requests; default SEMEL_SHARE_REQUESTS, else on.
     `context` carries a tenant or a language with each durable call: its `capture()` returns JSON when a call starts, and
     its `restore(value)` is a context manager around each attempt.
@@ -78,7 +78,7 @@ class Client:
     another host over plain HTTP.
 
     Only the blocking client waits for a Django commit, and then refuses `import_rows` inside `atomic()`. For effects
-    that no rollback undoes, set `wait_for_commit=False`. Other transactions, such as SQLAlchemy's, can't be seen:
+    that no rollback undoes, set `wait_for_commit=False`. Other libraries' transactions can't be seen:
     commit inside the handler, or use receipts.
 
     Threads share requests from 6 concurrent calls and hold one for up to 2 ms; asyncio from 2, for one turn of the
@@ -359,6 +359,7 @@ class Client:
 
         It carries no message, so a repeated or forged wake costs only a look at the provider. It releases no held call.
         """
+        formerly = self._worker.other_names(operation, formerly)
         return self._worker.note_due(run_blocking(wake(self.records, operation, key, principal, formerly, label)))
 
     # Asking and cancelling.
@@ -373,6 +374,7 @@ class Client:
         `principal` and `tenant` are what the route's options return. `principal` may be the user object if the route
         has the default principal of `semel.drf` or `semel.fastapi`. It is "" for a guest and for a route without users.
         """
+        formerly = self._worker.other_names(operation, formerly)
         return run_blocking(ask(self.records, "key-status", operation, key, principal, tenant, formerly))
 
     def cancel(
@@ -390,6 +392,7 @@ class Client:
         It has succeeded only if the answer's `state` is `cancelled`. Name the key as for `status`. `reason` goes into
         the record's history.
         """
+        formerly = self._worker.other_names(operation, formerly)
         return run_blocking(ask(self.records, "cancel", operation, key, principal, tenant, formerly, reason))
 
     # Ending.

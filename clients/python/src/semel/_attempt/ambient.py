@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextvars import ContextVar
 from typing import Any
 
@@ -41,19 +41,24 @@ def return_to_pool() -> None:
 
 
 def after_end(
-    connections: list[Any], callback: Callable[[bool], object], result: tuple[Any, Any] | None = None
+    connections: list[Any],
+    callback: Callable[[bool], object],
+    result: tuple[Any, Any] | None = None,
+    others: Sequence[Callable[[Callable[[bool], None]], None]] = (),
 ) -> None:
     """Calls back when all their transactions have ended, with whether the work done so far was committed in each.
 
-    Until then, `uncommitted` finds `result`, which is a name and a value.
+    Until then, `uncommitted` finds `result`, which is a name and a value. Each of `others` watches a further one.
     """
     ended: list[bool] = []
 
     def one_ended(committed: bool) -> None:
         ended.append(committed)
-        if len(ended) == len(connections):
+        if len(ended) == len(connections) + len(others):
             callback(all(ended))
 
+    for watch in others:
+        watch(one_ended)
     for connection in connections:
         if not hasattr(connection, "_semel_watch"):
             connection._semel_watch = Watch(connection)

@@ -34,6 +34,7 @@ class AsyncClaim(Owner):
 
     def __init__(self, client: AsyncRunner, record: dict[str, Any], grant: Answer, clock: Clock) -> None:
         super().__init__(client.blocking, client.records, asyncio.Lock(), record, grant, clock)
+        self._is_async, self._spawn, self._waits_for_commit = True, client._spawn, client.blocking._wait_for_commit
 
     async def begin(self) -> None:
         """Says that an effect is about to start. If this raises, start nothing."""
@@ -70,6 +71,7 @@ class AsyncClaim(Owner):
         await self._close()
 
     async def __aenter__(self) -> AsyncClaim:
+        self._watch_writes()
         return self
 
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:

@@ -55,11 +55,12 @@ _parse_once = functools.lru_cache(CACHED_STATEMENTS_MAX)(_parse)
 @contextmanager
 def observing(observer: Observer) -> Iterator[None]:
     """Has no effect until `hook` has been called."""
-    token = _observers.set((*_observers.get(), observer))
+    outer = _observers.get()
+    _observers.set((*outer, observer))
     try:
         yield
     finally:
-        _observers.reset(token)
+        _observers.set(outer)  # A claim's block may end in another context than it began in.
 
 
 def note_receipt() -> None:

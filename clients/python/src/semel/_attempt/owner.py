@@ -9,12 +9,12 @@ import logging
 import threading
 import time
 from collections.abc import Callable, Mapping
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, ExitStack, suppress
 from math import inf
 from typing import Any
 
 from .._stored.results import Done, not_stored, result_of
-from .._transport.bridge import resolved, run_blocking
+from .._transport.bridge import resolved, run_blocking, running_loop
 from .._transport.telemetry import code_of, continuing
 from .._values.former import located
 from .._values.labels import BEHIND_PROXY, Labels
@@ -32,7 +32,7 @@ from ..errors import (
 from ..fingerprint import Fingerprint
 from ..outcome import Outcome
 from ..records import Answer, Commands, given, statement
-from . import ambient
+from . import ambient, sessions
 from .answers import describe, has_ended, is_cancelled, proves_no_effect
 from .driver import Clock, Driver
 from .proof import proof_of
@@ -47,6 +47,10 @@ _RESULTS = {
     **{"complete": "ran", "release": "no_effect", "suspend": "failed"},
     **{"result": "ran", "freed": "no_effect", "pending": "failed"},
 }
+_UNCOMMITTED = (
+    "the handler has written in a SQLAlchemy connection's open transaction, whose rollback would go unseen; "
+    "commit in the handler, or write through a Session"
+)
 _UNSAFE_PAUSE = "resuming would repeat what came before interrupt(); call it outside the protected function"
 
 
@@ -65,7 +69,7 @@ class Owner(Driver):
 
     #: The outcome, once it is recorded.
     outcome: Outcome | None = None
-    #: Whether the completion waits for the commit of the Django transactions that are open then.
+    #: Whether the completion waits for the Django transactions that are open then, and for the handler's sessions.
     _waits_for_commit = False
     #: The receipts table has the truth, so a caller need not wait for a report that the store does not take.
     _receipt_decides = False
@@ -75,6 +79,9 @@ class Owner(Driver):
     #: Whether its report is left to other code, or to the lapse of the lease.
     _is_left = False
     _is_counted = False
+    #: For asyncio: starts a task that the client waits for when it is closed.
+    _spawn: Callable[[Any], object]
+    _is_async = False
     _renew_until = inf
     _status: int | str = "running"
 
@@ -113,6 +120,7 @@ class Owner(Driver):
         self._records, self._grant, self._name, self._labels = records, grant, name_of(record), Labels()
         # Serializes this owner's commands, so that a retry never overtakes a later command.
         self._order = order
+        self._touched, self._block = sessions.Touched(), ExitStack()
         self._claimed_at, self._trace = clock.started_at, client._telemetry.trace()
         self._tell(Protocol.start, clock.started_at * 1000, grant["lease_ms"])
 
@@ -229,28 +237,46 @@ class Owner(Driver):
         """With `may_omit`, a result that the store refuses completes the key without it."""
         if isinstance(outcome, int):
             outcome = Outcome(outcome, body.encode() if isinstance(body, str) else body or b"", content_type)
-        if self._waits_for_commit and (connections := ambient.open_connections()):
-            return self._complete_after_commit(connections, outcome)
+        if self._waits_for_commit:
+            connections = [] if self._is_async else ambient.open_connections()
+            if (open_sessions := self._touched.open_sessions) or connections:
+                return self._complete_after_commit(connections, open_sessions, outcome)
+            if self._touched.has_open_connection:
+                await self._give_up("unknown", "the handler left a write uncommitted", ended=True)
+                raise ConfigurationError(_UNCOMMITTED)
         try:
             await self._report("result", outcome=outcome, may_omit=may_omit)
         except SemelError as error:
             raise Unrecorded(outcome, error) from error
         return outcome
 
-    def _complete_after_commit(self, connections: list[Any], outcome: Outcome) -> Outcome:
+    def _complete_after_commit(self, connections: list[Any], open_sessions: list[Any], outcome: Outcome) -> Outcome:
         """A rollback is a failure, and no release: the handler may also have had effects outside the database."""
+        loop = running_loop() if self._is_async else None
 
-        def report(committed: bool) -> None:
+        async def report(committed: bool) -> None:
             self._waits_for_commit = False
-            if committed:
-                run_blocking(self._complete(outcome, may_omit=True))
-            else:
-                run_blocking(self._give_up("unknown", "the enclosing transaction did not commit", ended=True))
+            if not committed:
+                return await self._give_up("unknown", "the enclosing transaction did not commit", ended=True)
+            with suppress(Unrecorded):  # The queue has it, and the commit must not seem to have failed.
+                await self._complete(outcome, may_omit=True)
+
+        def ended(committed: bool) -> None:
+            if loop is None:
+                run_blocking(report(committed))
+            elif not loop.is_closed():
+                loop.call_soon_threadsafe(self._spawn, report(committed))
 
         self._is_left, self.outcome = True, outcome
         self._await_transaction()
-        ambient.after_end(connections, report, ((self._client, self._name), outcome))
+        others = [functools.partial(sessions.after_end, one) for one in open_sessions]
+        ambient.after_end(connections, ended, ((self._client, self._name), outcome), others)
         return outcome
+
+    def _watch_writes(self) -> None:
+        """Until `_exit`."""
+        if self._waits_for_commit:
+            self._block.enter_context(self._touched.watching())
 
     def _await_transaction(self) -> None:
         self.renew_until(min(self._renew_until, time.monotonic() + ambient.TRANSACTION_S_MAX))
@@ -271,6 +297,7 @@ class Owner(Driver):
         return done
 
     async def _exit(self, error: BaseException | None) -> None:
+        self._block.close()
         error = error and _without_retry(error)
         # Evaluated first: even after an explicit release, the exception must not free an outer key.
         evidence = error.evidence if isinstance(error, NoEffect) and proves_no_effect(error, self._claimed_at) else None

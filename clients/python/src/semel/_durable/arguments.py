@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import enum
 import inspect
 import json
 import logging
@@ -15,7 +16,7 @@ from .._values.exports import converter_of
 from .._values.layouts import UNIONS, layout_of, parts_of, types_in
 from .._values.models import defaults_of, fields_of, generated_fields
 from .._values.notes import Note, Writer, item_notes, pack, unpack
-from .._values.plain import dumps, is_json, json_text, survives, to_json
+from .._values.plain import contains, dumps, is_json, json_text, survives, to_json
 from .._values.signatures import annotation_of, signature_of
 from ..errors import ConfigurationError, _InvalidCall
 from ..fingerprint import Fingerprint
@@ -132,7 +133,8 @@ class Arguments:
                         text, note = json_text(plain) if writer.has_added_tag else text, found
                     if note and exclude_unset and writer.has_changed_default:
                         continue  # Readers that ignore notes would lose that change.
-                    if survives(value, copy := self._decode(name, plain, note)):
+                    copy = self._decode(name, plain, note)
+                    if survives(value, copy) and not self._loses_enum(name, value, copy):
                         if not (note and has_twins) or survives(value, self._decode(name, plain)):
                             return text, note, copy
                     why = "JSON and its annotation do not restore it"
@@ -142,6 +144,13 @@ class Arguments:
             raise _too_large("too much")
         advice = "Pass a JSON value, or annotate the parameter with its exact type, such as a dataclass"
         raise ConfigurationError(f"the argument {name!r} cannot be stored: {why}. {advice}")
+
+    def _loses_enum(self, name: str, value: Any, copy: Any) -> bool:
+        """An `IntEnum` equals its number. It may become one only where the annotation says so."""
+        if not contains(value, _is_enum) or contains(copy, _is_enum):
+            return False
+        found = types_in(annotation_of(self._function, name), in_fields=True)
+        return any(kind in (Any, object) or (kind in (dict, list, tuple) and not parts) for kind, parts in found)
 
     def _unions_of(self, name: str) -> tuple[set[type], bool]:
         """The classes that share a union, and whether only a note may tell two apart. The fingerprint would not."""
@@ -159,6 +168,10 @@ class Arguments:
         from .._stored.fingerprints import fingerprint_of
 
         return Fingerprint(SCHEME, fingerprint_of(given).digest)
+
+
+def _is_enum(value: Any) -> bool:
+    return isinstance(value, enum.Enum)
 
 
 def _too_large(size: str) -> Exception:

@@ -181,6 +181,7 @@ class Function:
                     value = await resolved(self._body(steps, **arguments))
                     if isinstance(steps, WatchedSteps):
                         await steps._check_awaited()
+                        await steps._check_refusals()
                     name = attempt.call.record["operation"]
                     return outcome_of(name, value, (UnusableResult,), self._body, is_call=True)
             except Declined as refusal:

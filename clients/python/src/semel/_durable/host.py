@@ -15,6 +15,9 @@ from .._transport.bridge import run_blocking, sleep
 from .._transport.telemetry import start_detached
 from ..records import Commands
 
+#: How many receipt tables a worker cleans up.
+TABLES_MAX = 64
+
 
 class Running(Protocol):
     """An attempt, as a shutdown sees it."""
@@ -30,11 +33,15 @@ class Host:
     def __init__(self, blocking: ClaimSession, runner: AsyncRunner | None = None) -> None:
         self.blocking, self.runner = blocking, runner
         self.records: Commands[Any] = runner.records if runner else blocking.records
-        #: The `Receipts` that steps have used, for the worker to clean up.
+        #: The `Receipts` of this client, and those that its steps have used, for the worker to clean up.
         self.receipts: dict[object, Any] = {}
         self.attempts: set[Running] = set()
         #: Counts the calls that this client has started or woken, so that its worker looks at once.
         self.starts = 0
+
+    def note_receipts(self, receipts: Any) -> None:
+        if len(self.receipts) < TABLES_MAX:
+            self.receipts[receipts._database._source, receipts._table.name] = receipts
 
     async def sleep(self, seconds: float) -> None:
         if self.runner:

@@ -34,9 +34,6 @@ from .side_by_side import batches
 
 log = logging.getLogger("semel")
 
-#: How many receipt tables a worker cleans up.
-TABLES_MAX = 64
-
 #: The store makes a call due when its inner call ends. This is for one in another tenant or cluster.
 INNER_WAIT_S = 60
 
@@ -180,8 +177,7 @@ class Kinds:
             if getattr(receipts, "_is_async", None) is not self._is_async:
                 kind = "AsyncReceipts" if self._is_async else "Receipts"
                 raise ConfigurationError(f"the step {name!r} needs a semel.receipts.{kind} as its second argument")
-            if len(known := attempt.host.receipts) < TABLES_MAX:
-                known[receipts._database._source, receipts._table.name] = receipts
+            attempt.host.note_receipts(receipts)
             lane = self._new_step(name, item, function, "receipt", False)
             lane.work, lane.transaction = work, None if attempt.enclosing() else receipts._new_step(session)
             try:

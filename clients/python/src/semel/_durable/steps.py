@@ -8,9 +8,10 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from datetime import timedelta
 from typing import Any, Optional, Protocol, TypeVar, overload
 
+from .._introspection.private import has_unseen_error
 from .._stored.step_keys import StepId
 from .._transport.bridge import run_blocking
-from ..errors import ConfigurationError
+from ..errors import ConfigurationError, Declined
 from ..fingerprint import Fingerprint
 from .attempt import POLL_S, TURNS, Attempt
 from .kinds import Kinds
@@ -211,6 +212,8 @@ class WatchedSteps(AsyncSteps):
     def __init__(self, attempt: Attempt, fingerprint: Fingerprint) -> None:
         super().__init__(attempt, fingerprint)
         self._asked: list[tuple[str, Coroutine[Any, Any, Any]]] = []
+        #: The tasks in which a step was declined.
+        self._declined: list[tuple[str, asyncio.Task[Any] | None]] = []
 
     def transaction(self, name: str, *args: Any, **options: Any) -> Coroutine[Any, Any, Any]:
         return self._ask(name, super().transaction(name, *args, **options))
@@ -230,6 +233,21 @@ class WatchedSteps(AsyncSteps):
     def _ask(self, name: str, step: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
         self._asked.append((name, step))
         return step
+
+    def _note(self, error: Exception, name: str) -> None:
+        super()._note(error, name)
+        if isinstance(error, Declined):
+            self._declined.append((name, asyncio.current_task()))
+
+    async def _check_refusals(self) -> None:
+        """Waits for the steps in tasks that the function has left behind, and raises if nobody has seen a refusal."""
+        protocol, turns = self._attempt.protocol, 0
+        while protocol.is_parallel and (protocol.steps or (turns := turns + 1) <= TURNS):
+            turns = 0 if protocol.steps else turns
+            await asyncio.sleep(POLL_S if protocol.steps else 0)
+        for name, task in self._declined:
+            if task and has_unseen_error(task) and isinstance(task.exception(), Declined):
+                raise ConfigurationError(f"the step {name!r} was declined in a task that nobody awaits; await it")
 
     async def _check_awaited(self) -> None:
         """Raises if the function has returned without a step that it has asked for. A refusal is a reason for that."""

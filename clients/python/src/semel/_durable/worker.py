@@ -17,6 +17,7 @@ from typing import Any
 from .._attempt.reports import name_of
 from .._transport.bridge import resolved, run_blocking, running_loop
 from .._transport.telemetry import start_detached
+from .._values.former import former_names
 from ..errors import ConfigurationError, Pending, SemelError
 from ..records import Answer, given
 from . import calls, names, process
@@ -77,6 +78,12 @@ class Worker:
             return function.for_callers()
 
         return register
+
+    def other_names(self, operation: str | None, formerly: Sequence[str]) -> list[str]:
+        """`formerly`, and the other names of this client's function. A call may be recorded under any of them."""
+        function = self._functions.get(operation or "")
+        own = [name for name, one in self._functions.items() if one is function and name != operation]
+        return list(dict.fromkeys([*former_names(formerly), *own]))
 
     def start(self) -> None:
         self._host.blocking.check_open()

@@ -23,6 +23,11 @@ def has_exit_code(scope: Mapping[str, Any], *stacks: str) -> bool:
     return any(getattr(scope.get(f"fastapi_{name}_astack"), "_exit_callbacks", True) for name in stacks)
 
 
+def has_unseen_error(task: Any) -> bool:
+    """Whether an asyncio task has ended with an exception that nobody has retrieved."""
+    return bool(task._log_traceback)
+
+
 def is_unread(request: Any) -> bool:
     return not request._read_started
 

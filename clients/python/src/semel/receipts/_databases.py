@@ -113,6 +113,10 @@ class Database(abc.ABC, Generic[Tx]):
         """As `writes` reports it."""
         return tx
 
+    async def _has_left(self, tx: Tx) -> bool:
+        """Whether the handler has ended the transaction on a connection that then commits each statement."""
+        return commits_each_statement(tx)
+
     def _lending(self, tx: Tx) -> AbstractContextManager[None]:
         """Surrounds a handler, which must not commit by itself."""
         return nullcontext()
@@ -167,6 +171,15 @@ def refuse_nested(in_transaction: object) -> None:
             "or in a Django migration set atomic = False "
             "(`run` and `commit` can join Django's atomic() or a SQLAlchemy session)"
         )
+
+
+def commits_each_statement(driver: Any) -> bool:
+    """For a connection of asyncpg, or of psycopg in autocommit mode, that is outside a transaction."""
+    if hasattr(type(driver), "is_in_transaction"):
+        with suppress(Exception):  # It has gone back to its pool.
+            return not (driver.is_closed() or driver.is_in_transaction())
+    status = getattr(getattr(driver, "info", None), "transaction_status", None)
+    return getattr(driver, "autocommit", None) is True and getattr(status, "name", None) == "IDLE"
 
 
 def unsynced_file(driver: Any) -> str:

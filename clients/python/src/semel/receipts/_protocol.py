@@ -75,6 +75,8 @@ class ReceiptProtocol(Generic[Tx]):
         self._table = Table(database, table, (lock_timeout_s, idle_timeout_s), allow_other_writes is True)
         self._database = database
         self._outcome_bytes_max = outcome_bytes_max
+        if client:  # A worker in a process of its own may never run a step.
+            client._worker._host.note_receipts(self)
 
     @property
     def _client(self) -> Any:

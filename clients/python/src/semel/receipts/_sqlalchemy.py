@@ -6,11 +6,12 @@ import functools
 import sys
 import weakref
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager, suppress
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 from .._attempt import orm_writes as writes
+from .._attempt.sessions import has_pending_rows
 from .._durable import process
 from .._introspection import private, sessions
 from .._stored.results import TYPES, Done, result_of
@@ -26,6 +27,7 @@ from ._databases import (
     Rows,
     Settle,
     Tx,
+    commits_each_statement,
     guarded_writer,
     numbered,
     other_write,
@@ -98,6 +100,14 @@ class _Sessions(Database[Tx]):
 
     async def _connection_of(self, tx: Any) -> object:
         return await _in_session(tx, lambda session: session.connection())
+
+    async def _has_left(self, tx: Any) -> bool:
+        def look(session: Session) -> bool:
+            return commits_each_statement(session.connection().connection.driver_connection)
+
+        with suppress(Exception):  # The session has failed or is closed, and writes no more.
+            return self._engine.driver == "asyncpg" and bool(await _in_session(tx, look))
+        return False
 
     async def _result_of(self, tx: Any, value: Any) -> Done:
         def flushed(session: Session) -> Done:
@@ -301,8 +311,9 @@ class _JoinedSession(Joined[Any]):
 
 
 def _has_changes(session: Session) -> bool:
-    is_pending = session.new or session.deleted or any(map(session.is_modified, session.dirty))
-    return bool(is_pending or (session.in_transaction() and session.connection().get_transaction() in _written))
+    return has_pending_rows(session) or (
+        session.in_transaction() and session.connection().get_transaction() in _written
+    )
 
 
 def _discard_changes(session: Session) -> None:

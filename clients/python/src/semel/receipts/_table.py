@@ -133,7 +133,13 @@ class Table(Generic[Tx]):
                 return stopped
             writes.hook()
             with only_writer(tx, await self._database._connection_of(tx), is_guarded=not self._allow_other_writes):
-                outcome = await work(tx, allowed)
+                try:
+                    outcome = await work(tx, allowed)
+                finally:
+                    # The handler's writes since then have committed, so a receipt without a result must stop a retry.
+                    has_left = await self._database._has_left(tx)
+                    if has_left and len(await self._take_over(tx, allowed)) < len(allowed):
+                        raise rolled_back()
             # The provisional receipt is gone after a rollback, such as MySQL's for a deadlock that the handler caught.
             if await self._replace_provisional(tx, [one.id for one in allowed], _serialize(outcome)) != len(allowed):
                 raise rolled_back()
