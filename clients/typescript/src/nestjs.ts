@@ -88,7 +88,7 @@ const admitted = new WeakMap<object, Attempt>();
 /** The class is the injection token, and each copy of this package has its own. */
 const clientClasses = shared('nest.clients', () => new Set<typeof Semel>()).add(Semel);
 
-/** The id of the user that a guard has set. Without one, the request's credentials keep callers apart. */
+/** The id of the user that a guard has set. */
 function authenticatedUser({ user }: NestRequest): string | number | undefined {
   const id = user?.sub ?? user?.userId ?? user?.id;
   const isId = typeof id === 'string' || typeof id === 'bigint' || Number.isSafeInteger(id);
@@ -254,7 +254,7 @@ function interceptorFor(options: Options, inherited: () => Options, prototype: o
       this.#guard = new Guard(
         semel,
         { ...merged, principal: merged.principal ?? authenticatedUser },
-        { addsPrincipal: true },
+        { addsPrincipal: true, hasDefaultPrincipal: merged.principal == null },
       );
       prepareRoutes(prototype, options, this.#guard);
     }
@@ -278,7 +278,8 @@ function interceptorFor(options: Options, inherited: () => Options, prototype: o
  *
  * The handler runs at most once for a request: an interceptor that retries gets the first error again. On a replay or a
  * rejection, outer interceptors see `IdempotencyResponse`. The OpenAPI document of `@nestjs/swagger` lists the key's header.
- * A default principal such as `0` or `guest` counts as no user.
+ * A request with a key but no user is refused, unless `principal`, `credentialHeaders` or `preset` is set. A default
+ * principal such as `0` or `guest` counts as no user.
  */
 export function Idempotent<Request = NestRequest>(
   options: IdempotencyOptions<Request> = {},

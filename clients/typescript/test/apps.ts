@@ -10,6 +10,7 @@ import type { Claim, Semel } from 'semel';
 import { idempotency as forExpress, type IdempotencyOptions } from 'semel/express';
 import { idempotency as forFastify } from 'semel/fastify';
 import { idempotency as forHono } from 'semel/hono';
+import { withCallers } from './http.js';
 import { listen } from './server.js';
 
 export interface Reply {
@@ -54,8 +55,8 @@ function expressApp(framework: typeof express, parseFirst: boolean): App {
         next(error);
       }
     };
-    app.post('/required', forExpress(semel, { ...options, required: true }), parsers, route);
-    app.use(forExpress(semel, options), parsers, route);
+    app.post('/required', forExpress(semel, { ...withCallers(options), required: true }), parsers, route);
+    app.use(forExpress(semel, withCallers(options)), parsers, route);
     const respond: express.ErrorRequestHandler = (error, _req, res, next) =>
       error instanceof OwnError ? void res.sendStatus(error.answer) : next(error);
     return listen(createServer(app.use(respond)));
@@ -73,9 +74,9 @@ export const apps: Record<string, App> = {
       error instanceof OwnError ? reply.code(error.answer).send('refused') : reply.send(error),
     );
     app.addContentTypeParser('*', { parseAs: 'buffer' }, (_, body, done) => done(null, body));
-    await app.register(forFastify(semel, options));
+    await app.register(forFastify(semel, withCallers(options)));
     for (const path of ['/required', '*']) {
-      app.post(path, { config: { idempotency: { required: path === '/required' } } }, async (request, reply) => {
+      app.all(path, { config: { idempotency: { required: path === '/required' } } }, async (request, reply) => {
         const {
           status = 201,
           headers = {},
@@ -96,7 +97,7 @@ export const apps: Record<string, App> = {
         }),
     );
     for (const path of ['/required', '*']) {
-      app.post(path, forHono(semel, { ...options, required: path === '/required' }), async (c) => {
+      app.all(path, forHono(semel, { ...withCallers(options), required: path === '/required' }), async (c) => {
         const parsed = await (c.req.header('content-type') === 'application/json' ? c.req.json() : c.req.text());
         const { status = 201, headers, body } = await handler({ path: c.req.path, body: parsed, claim: c.var.semel });
         return new Response(body instanceof Readable ? Readable.toWeb(body) : body, { status, headers });

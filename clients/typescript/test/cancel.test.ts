@@ -12,7 +12,7 @@ import { idempotency as forExpress } from 'semel/express';
 import { idempotency as forFastify } from 'semel/fastify';
 import { idempotency as forHono } from 'semel/hono';
 import { fresh, intercept, mustNotRun, timeOut } from './faults.js';
-import { JSON_TYPE } from './http.js';
+import { JSON_TYPE, withCallers } from './http.js';
 import { cli, listen, startKit, startNode } from './server.js';
 
 const node = await startNode();
@@ -127,11 +127,15 @@ const frameworks: Record<string, (options: object, handler: Handler) => Promise<
   },
   async Fastify(idempotency, handler) {
     const app = Fastify({ routerOptions: { maxParamLength: 2000 } });
-    await app.register(forFastify(semel));
+    await app.register(forFastify(semel, { principal: () => undefined }));
     const route = async (request: { semel?: Claim }) => ({ result: await handler(request.semel as Claim) });
-    await app.register(async (shop) => shop.post('/orders/:id', { config: { idempotency } }, route), {
-      prefix: '/shop',
-    });
+    await app.register(
+      async (shop) =>
+        shop.post('/orders/:id', { config: { idempotency: { principal: 'anonymous', ...idempotency } } }, route),
+      {
+        prefix: '/shop',
+      },
+    );
     await app.ready();
     return listen(app.server);
   },
@@ -170,7 +174,7 @@ async function assertCancelled(response: Response, message?: string): Promise<vo
 
 for (const [framework, serve] of Object.entries(frameworks)) {
   async function start(options: object, handler: Handler, id: string = randomUUID()) {
-    const url = await serve({ storeTimeoutMs: 60_000, ...options }, handler);
+    const url = await serve(withCallers({ storeTimeoutMs: 60_000, ...options }), handler);
     const post = (key: string) =>
       fetch(`${url}/shop/orders/${id}`, {
         method: 'POST',

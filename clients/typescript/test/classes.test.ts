@@ -7,7 +7,7 @@ import * as esm from 'semel';
 import { ConflictError, Fingerprint } from 'semel';
 import { idempotency } from 'semel/hono';
 import { fresh, mustNotRun, RESEND, timeOut } from './faults.js';
-import { caller, result } from './http.js';
+import { CALLERS, caller, result } from './http.js';
 import { startKit } from './server.js';
 
 const kit = await startKit();
@@ -133,7 +133,7 @@ describe('the CommonJS build beside the ES module', { concurrency: true }, () =>
     const { outcome } = await semel.run(params, () => new cjs.Outcome('paid', { status: 201 }));
     assert.deepEqual([outcome.status, outcome.text()], [201, 'paid']);
     assert.equal((await esm.consume(other, { ...params, request: 2 }, mustNotRun)).action, 'dead-letter');
-    const guard = idempotency(other, { storeTimeoutMs: 30_000 });
+    const guard = idempotency(other, { ...CALLERS, storeTimeoutMs: 30_000 });
     const app = new Hono().post('/orders', guard, (c) => c.json(1));
     const post = caller('', app.request);
     assert.deepEqual([await result(post()), await result(post())], [200, 'replayed']);

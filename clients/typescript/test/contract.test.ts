@@ -16,7 +16,7 @@ import { type Identity, identify, operationName } from '../src/http/contract/ide
 import { canonicalJson } from '../src/http/contract/json.js';
 import { findKey, needsBody } from '../src/http/contract/keys.js';
 import { cut, HeaderLines } from '../src/http/contract/message.js';
-import { parseOptions } from '../src/http/contract/options.js';
+import { parseOptions, requireCallers } from '../src/http/contract/options.js';
 import { isStream, toOutcome } from '../src/http/contract/outcomes.js';
 import { Problem } from '../src/http/contract/problems.js';
 import { nextKey, redirectTarget, relation } from '../src/http/contract/redirects.js';
@@ -75,6 +75,10 @@ function functions(vector: Json): Record<string, () => unknown> {
   }
   return {
     options: () => pick(settings, inCamelCase(vector.expect)),
+    startup() {
+      requireCallers(settings);
+      return {};
+    },
     key: () => (new Set([key(), key()]).size > 1 ? { random: true } : (key() ?? null)),
     first_sent: () => firstSent(request) ?? null,
     operation: () => operationName(request, resolved.operation),

@@ -18,12 +18,12 @@ import { idempotency as forExpress } from 'semel/express';
 import { idempotency as forFastify } from 'semel/fastify';
 import { idempotency as forHono } from 'semel/hono';
 import { gate } from './faults.js';
-import { caller } from './http.js';
+import { CALLERS, caller } from './http.js';
 import { listen, startNode } from './server.js';
 
 const node = await startNode();
 const semel = node.client({ drainTimeoutMs: 60_000 });
-const options = { storeTimeoutMs: 30_000 };
+const options = { ...CALLERS, storeTimeoutMs: 30_000 };
 const impatient = { ...options, abandonAfterMs: 100 };
 const CUT = '409 outcome_indeterminate';
 const CONTENT = 'x'.repeat(200_000);

@@ -19,7 +19,7 @@ import { answerErrors as forHono } from 'semel/hono';
 import { Receipts as KnexReceipts } from 'semel/knex';
 import { Receipts } from 'semel/pg';
 import { durableCall, gate, intercept, mustNotRun, timeOut } from './faults.js';
-import { caller, result } from './http.js';
+import { CALLERS, caller, result } from './http.js';
 import { createSchema, skipWithoutPostgres } from './postgres.js';
 import { listen, startKit, startNode, until } from './server.js';
 
@@ -288,7 +288,7 @@ it('has its errors answered by the adapters', async () => {
   const handle = (kind: string) =>
     durable(kind === 'bug' ? Object(1n) : kind, { ...ann(), ...(kind === 'keyless' && { key: '' }) });
   const fastify = Fastify();
-  await fastify.register(forFastify(semel));
+  await fastify.register(forFastify(semel, CALLERS));
   await fastify.post('/:kind', { config: { idempotency: false } }, (req) => handle(req.url.slice(1))).ready();
   const inExpress = express()
     .set('env', 'test')

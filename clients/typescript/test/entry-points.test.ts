@@ -12,7 +12,7 @@ import { NoEffectError } from 'semel';
 import { idempotency as forExpress } from 'semel/express';
 import { idempotency as forHono } from 'semel/hono';
 import { apps, type Options } from './apps.js';
-import { caller, FORM_TYPE, JSON_TYPE, result } from './http.js';
+import { CALLERS, caller, FORM_TYPE, JSON_TYPE, result, withCallers } from './http.js';
 import { listen, startNode, startProxy } from './server.js';
 
 const node = await startNode();
@@ -23,7 +23,9 @@ const form = (body: string) => ({ headers: FORM_TYPE, body });
 
 async function serve(before: express.RequestHandler[], options: Options = {}, framework = express) {
   const app = framework().set('env', 'test');
-  app.use('/orders', before, forExpress(semel, { storeTimeoutMs: 30_000, ...options })).use((_, res) => res.end());
+  app
+    .use('/orders', before, forExpress(semel, withCallers({ storeTimeoutMs: 30_000, ...options })))
+    .use((_, res) => res.end());
   return `${await listen(createServer(app))}/orders`;
 }
 
@@ -93,7 +95,7 @@ it('counts a credential header that earlier middleware has set', async () => {
 });
 
 it('holds the key after an error status if the router hides its errors', async () => {
-  const protect = forExpress(semel, { storeTimeoutMs: 30_000 });
+  const protect = forExpress(semel, { ...CALLERS, storeTimeoutMs: 30_000 });
   const router = express.Router().use(protect, (req, res) => res.writeHead(Number(req.url.slice(1))).end());
   const url = await listen(createServer((req, res) => router(req as never, res as never, assert.fail)));
   for (const [status, retry] of [
@@ -106,7 +108,7 @@ it('holds the key after an error status if the router hides its errors', async (
 });
 
 it('names a record by the whole path in a mounted Hono application', async () => {
-  const inner = new Hono().post('/7', forHono(semel), (c) => c.text('ok'));
+  const inner = new Hono().post('/7', forHono(semel, CALLERS), (c) => c.text('ok'));
   const url = await listen(createAdaptorServer(new Hono().mount('/orders', inner.fetch)) as Server);
   const post = caller('');
   assert.equal(await result(post({}, `${url}/orders/7`)), 200);

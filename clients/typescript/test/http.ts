@@ -23,3 +23,10 @@ export async function result(pending: Response | Promise<Response>): Promise<str
   if (response.headers.get('content-type') === 'application/problem+json') return JSON.parse(text).code;
   return response.headers.has('idempotent-replayed') ? 'replayed' : response.status;
 }
+
+export const CALLERS = { credentialHeaders: ['Authorization'] };
+
+/** Names the credentials of a route that has no principal, as start-up demands. */
+export function withCallers<Options extends object>(options: Options): Options {
+  return 'principal' in options ? options : { ...CALLERS, ...options };
+}

@@ -15,7 +15,7 @@ import { idempotency } from 'semel/hono';
 import { Receipts } from 'semel/knex';
 import { apps } from './apps.js';
 import { fresh, gate, mustNotRun, RESEND, timeOut } from './faults.js';
-import { caller, JSON_TYPE, result } from './http.js';
+import { CALLERS, caller, JSON_TYPE, result } from './http.js';
 import { createDatabase, skipWithoutMysql } from './mysql.js';
 import { createSchema, skipWithoutPostgres } from './postgres.js';
 import { startKit, until } from './server.js';
@@ -53,7 +53,7 @@ for (const [client, skip, create] of [
 
     it('lets a route recover from a crash after its commit', async () => {
       const params = order();
-      const app = new Hono().onError((_, c) => c.body(null, 500)).use(idempotency(semel, RESEND));
+      const app = new Hono().onError((_, c) => c.body(null, 500)).use(idempotency(semel, { ...CALLERS, ...RESEND }));
       app.post('*', async (c) =>
         c.json(await receipts.run({ ...params, key: String(c.var.semel?.downstreamKey) }, insert(params))),
       );
@@ -63,7 +63,7 @@ for (const [client, skip, create] of [
       assert.equal(await rows(params), 1);
     });
 
-    const route = { ...RESEND, leaseMs: 60_000, storeTimeoutMs: 30_000 };
+    const route = { ...CALLERS, ...RESEND, leaseMs: 60_000, storeTimeoutMs: 30_000 };
     for (const [name, app] of Object.entries(apps).slice(0, client === 'pg' ? undefined : 1)) {
       it(`answers with success in ${name} only for a joined receipt that commits`, async () => {
         const params = order();

@@ -18,7 +18,7 @@ import { idempotency as forFastify } from 'semel/fastify';
 import { idempotency as forHono } from 'semel/hono';
 import { apps, type Handler, type Options, OwnError } from './apps.js';
 import { dropping, fresh, gate, intercept, RESEND, SHORT_LEASE_MS, timeOut } from './faults.js';
-import { caller, JSON_TYPE, result } from './http.js';
+import { CALLERS, caller, JSON_TYPE, result, withCallers } from './http.js';
 import { cli, listen, startNode, until } from './server.js';
 
 const node = await startNode();
@@ -76,15 +76,52 @@ for (const [name, app] of Object.entries(apps)) {
     });
 
     it('scopes keys by principal, or shares them', async () => {
-      const users = ['zoë', 'zoé', 'zoë', undefined, undefined];
+      const users = ['zoë', 'zoé', 'zoë', undefined];
       const scoped = await start(undefined, { principal: () => users.shift() });
       const shared = await start(undefined, { principal: 'shared' });
       const newToken = () => ({ headers: { authorization: randomUUID() } });
       for (const expected of [201, 201, 'replayed', 'key_reused'])
         assert.equal(await result(scoped(newToken())), expected);
-      for (const expected of [201, 'key_reused'])
-        assert.equal(await result(scoped({ ...newToken(), body: 'other' })), expected);
+      const guests = await start(undefined, { principal: () => undefined });
+      for (const expected of [201, 'key_reused']) assert.equal(await result(guests(newToken())), expected);
       for (const expected of [201, 'replayed']) assert.equal(await result(shared(newToken())), expected);
+    });
+
+    it('runs no key again once the route has a principal', async () => {
+      const [before, after] = [
+        await app(semel, {}, () => ({})),
+        await app(semel, { principal: () => 'ann' }, () => ({})),
+      ];
+      for (const [first, second] of [
+        [before, after],
+        [after, before],
+      ]) {
+        const post = caller('');
+        assert.equal(await result(post({}, `${first}/orders`)), 201);
+        assert.equal(await result(post({}, `${second}/orders`)), 'key_reused');
+      }
+    });
+
+    it('protects a PUT or a DELETE that has a key, and requires none', async () => {
+      const url = await app(semel, { required: true }, () => ({}));
+      for (const method of ['PUT', 'DELETE']) {
+        const send = caller(url);
+        for (const expected of [201, 'replayed']) assert.equal(await result(send({ method })), expected);
+        assert.equal(await result(fetch(`${url}/orders`, { method })), 201);
+      }
+    });
+
+    it('records a relayed 403, and holds a relayed 429 with advice', async () => {
+      const refused = await start(() => ({ status: 403 }));
+      for (const expected of [403, 'replayed']) assert.equal(await result(refused()), expected);
+      const warnings: string[] = [];
+      const limited = await start(
+        () => ({ status: 429 }),
+        {},
+        node.client({ logger: { warn: (text) => warnings.push(text) } }),
+      );
+      for (const expected of [429, 'outcome_indeterminate']) assert.equal(await result(limited()), expected);
+      assert.match(warnings.join(), /answered 429; if that status .* `release`/);
     });
 
     it('frees the key after release() or NoEffectError, but not after that of another key', async () => {
@@ -144,9 +181,9 @@ for (const [name, app] of Object.entries(apps)) {
       }
     });
 
-    it("frees the key if the application's error handler answers 401, 403 or a listed status", async () => {
+    it("frees the key if the application's error handler answers 401 or a listed status", async () => {
       const errors = [new OwnError(401), new OwnError(403, 403), new OwnError(422), new OwnError(429)];
-      const post = await start(() => Promise.reject(errors.shift()), { release: [422] });
+      const post = await start(() => Promise.reject(errors.shift()), { release: [403, 422] });
       for (const expected of [401, 403, 422, 429, 'outcome_indeterminate'])
         assert.equal(await result(post()), expected);
     });
@@ -177,13 +214,13 @@ for (const [name, app] of Object.entries(apps)) {
 
     it('treats a deliberate HTTP error as a response', async () => {
       for (const create of [
-        (status: 404 | 429) => new HTTPException(status),
+        (status: 401 | 404) => new HTTPException(status),
         (status: number) => Object.assign(new Error('refused'), { status, expose: true }),
         (statusCode: number) => Object.assign(new Fastify.errorCodes.FST_ERR_NOT_FOUND(), { statusCode }),
       ]) {
-        const errors = [create(429), create(404)];
+        const errors = [create(401), create(404)];
         const post = await start(() => Promise.reject(errors.shift()));
-        for (const expected of [429, 404, 'replayed']) assert.equal(await result(post()), expected);
+        for (const expected of [401, 404, 'replayed']) assert.equal(await result(post()), expected);
       }
     });
 
@@ -282,36 +319,35 @@ for (const [name, app] of Object.entries(apps)) {
 
 describe('recovery', { concurrency: true }, () => {
   const start = (options: Options, handler: (claim?: Claim) => ResponseInit, client = semel) => {
-    const guard = forHono(client, { storeTimeoutMs: 30_000, ...options });
+    const guard = forHono(client, withCallers({ storeTimeoutMs: 30_000, ...options }));
     return caller('', new Hono().post('/orders', guard, (c) => new Response('', handler(c.var.semel))).request);
   };
 
   it('counts every failure as in flight, and waits for a handler that may still run', async () => {
     await node.policy('failing', 'on_failure=retry');
-    const connect = { headers: { 'connect-protocol-version': '1' } };
     for (const status of [500, 503, 429, 408, 502, 504, 524]) {
       let claim: Claim | undefined;
       const post = start({ operation: 'failing' }, (given) => {
         claim = given;
         return { status, headers: { 'stripe-should-retry': 'true' } };
       });
-      assert.equal(await result(post(connect)), status);
+      assert.equal(await result(post()), status);
       const record = claim && (await semel.records.get(claim.record));
       assert.ok(record);
       await assert.rejects(semel.records.resolve(record, { verdict: 'no_effect', evidence: 'not found' }), {
         code: 'owner_may_act',
       });
-      assert.equal(await result(post(connect)), [500, 503, 429].includes(status) ? status : 'in_progress');
+      assert.equal(await result(post()), [500, 503, 429].includes(status) ? status : 'in_progress');
     }
   });
 
   it("waits for a handler that outlives the framework's timeout", async (t) => {
     const hang = t.mock.fn(() => gate().opened);
-    const options = { onFailure: 'retry', storeTimeoutMs: 30_000 } as const;
+    const options = { ...CALLERS, onFailure: 'retry', storeTimeoutMs: 30_000 } as const;
     const app = express().use(forExpress(semel, options));
     app.post('/orders', (_, res) => res.setTimeout(1, () => res.setTimeout(0).sendStatus(503)) && hang());
     const fastify = Fastify({ handlerTimeout: SHORT_LEASE_MS });
-    await fastify.register(forFastify(semel, { ...options, ...RESEND }));
+    await fastify.register(forFastify(semel, { ...CALLERS, ...options, ...RESEND }));
     await fastify.post('/orders', { config: { idempotency: options } }, hang).ready();
     for (const server of [createServer(app), fastify.server]) {
       const post = caller(await listen(server));
@@ -332,7 +368,7 @@ describe('beside other middleware', () => {
   it("tells a provider's uncaught error from a parser's in a router with its own error handler", async () => {
     const respond: express.ErrorRequestHandler = (error, _req, res, _next) => void res.sendStatus(error.statusCode);
     const charge = () => Promise.reject(Object.assign(new Error('provider'), { statusCode: 429 }));
-    const router = express.Router().post('/orders', forExpress(semel), express.json(), charge).use(respond);
+    const router = express.Router().post('/orders', forExpress(semel, CALLERS), express.json(), charge).use(respond);
     const url = await listen(createServer(express().use(router)));
     const [valid, invalid] = [caller(url), caller(url)];
     for (const expected of [429, 'outcome_indeterminate']) assert.equal(await result(valid()), expected);
@@ -341,7 +377,7 @@ describe('beside other middleware', () => {
   });
 
   it('Express: compression on either side', async () => {
-    const chain = [compression({ threshold: 0 }), forExpress(semel)];
+    const chain = [compression({ threshold: 0 }), forExpress(semel, CALLERS)];
     for (const order of [chain, chain.toReversed()]) {
       const app = express()
         .use(order)
@@ -365,7 +401,7 @@ describe('beside other middleware', () => {
       }),
     });
     const app = express()
-      .use(forExpress(client), express.json())
+      .use(forExpress(client, CALLERS), express.json())
       .post('/orders', (req, res) => res.json(req.body));
     const post = caller(await listen(createServer(app).on('request', (_, res) => res.on('close', closed.open))));
     const init = { headers: { ...JSON_TYPE, ...WAIT.headers }, body: '[1]' };
@@ -373,13 +409,19 @@ describe('beside other middleware', () => {
     assert.equal(await (await post(init)).text(), '[1]');
   });
 
+  it('does not start until it is told who the callers are', () => {
+    for (const create of [forExpress, forFastify, forHono]) {
+      assert.throws(() => create(semel), /principal: \(request\) =>.*credentialHeaders: \['Authorization'\].*'shared'/);
+    }
+  });
+
   it('Express: mistakes in the setup are errors', async () => {
-    assert.throws(() => forExpress(semel, { recordHeaders: ['Set-Cookie'] }), ConfigurationError);
+    assert.throws(() => forExpress(semel, { ...CALLERS, recordHeaders: ['Set-Cookie'] }), ConfigurationError);
     const consumer: express.RequestHandler = (req, _, next) => req.resume().on('end', next);
     for (const chain of [
-      [forExpress(semel), forExpress(semel)],
-      [consumer, forExpress(semel)],
-      [express.text(), forExpress(semel, { keepRequest: true, keepAnonymous: true })],
+      [forExpress(semel, CALLERS), forExpress(semel, CALLERS)],
+      [consumer, forExpress(semel, CALLERS)],
+      [express.text(), forExpress(semel, { ...CALLERS, keepRequest: true, keepAnonymous: true })],
       [forExpress(semel, { principal: () => ({}) as string })],
     ]) {
       const post = caller(await listen(createServer(express().set('env', 'test').use(chain))));
@@ -393,7 +435,7 @@ describe('beside other middleware', () => {
     const app = Fastify();
     app.addHook('onSend', async (_request, _reply, payload) => `<${payload}>`);
     app.post('/early', async () => ++runs);
-    await app.register(forFastify(semel));
+    await app.register(forFastify(semel, CALLERS));
     app.post('/exempt', { config: { idempotency: false } }, async () => ++runs);
     app.post('/private', { preHandler: async (_, reply) => allowed || reply.code(403).send('no') }, async () => ++runs);
     const headers = { 'idempotency-key': randomUUID() };
@@ -407,7 +449,7 @@ describe('beside other middleware', () => {
 
   it("Fastify: a resolver's value passes through the route's schema", async () => {
     const [app, operation] = [Fastify(), randomUUID()];
-    await app.register(forFastify(semel, { operation, storeTimeoutMs: 60_000 }));
+    await app.register(forFastify(semel, { ...CALLERS, operation, storeTimeoutMs: 60_000 }));
     const schema = { response: { 201: { type: 'object', properties: { id: { type: 'number' } } } } };
     await app.post('/', { schema }, timeOut).ready();
     const post = () => app.inject({ method: 'POST', url: '/', headers: { 'idempotency-key': 'k' } });
@@ -422,7 +464,7 @@ describe('beside other middleware', () => {
     const app = new Hono().post(
       '/orders',
       validator('form', (form) => form),
-      forHono(semel),
+      forHono(semel, CALLERS),
       (c) => c.json(c.req.valid('form').note),
     );
     const post = caller('', app.request);
@@ -441,8 +483,8 @@ describe('beside other middleware', () => {
     for (const parser of ['formData', 'parseBody', 'blob', 'arrayBuffer'] as const) {
       const parse: MiddlewareHandler = async (c, next) => c.req[parser]().then(next);
       const route = async (c: Context) => c.text(String((await c.req.formData()).get('a"b')));
-      const parsed = new Hono().use(parse, forHono(semel)).post('*', route);
-      const raw = new Hono().use(forHono(semel)).post('*', route);
+      const parsed = new Hono().use(parse, forHono(semel, CALLERS)).post('*', route);
+      const raw = new Hono().use(forHono(semel, CALLERS)).post('*', route);
       const apps = [parsed, parsed, raw, parsed, parsed];
       const post = caller('', (url, init) => (apps.shift() as Hono).request(url, init));
       const results: unknown[] = [await (await post(form('\xfe'))).text()];
@@ -461,12 +503,12 @@ describe('beside other middleware', () => {
       [semel, '/500', 500, 'outcome_indeterminate'],
       [client, '/201', 'outcome_indeterminate'],
     ] as const) {
-      const app = express().use((_req, res, next) => res.set(EXPOSE, 'X-Order') && next(), forExpress(store));
+      const app = express().use((_req, res, next) => res.set(EXPOSE, 'X-Order') && next(), forExpress(store, CALLERS));
       app.use((req, res) => res.sendStatus(statusOf(req.path)));
       const fastify = Fastify().addHook('onRequest', async (_, reply) => void reply.header(EXPOSE, 'X-Order'));
-      await fastify.register(forFastify(store));
+      await fastify.register(forFastify(store, CALLERS));
       await fastify.post('*', (request, reply) => reply.code(statusOf(request.url)).send()).ready();
-      const hono = new Hono().use(cors({ exposeHeaders: ['X-Order'] }), forHono(store), async (c) =>
+      const hono = new Hono().use(cors({ exposeHeaders: ['X-Order'] }), forHono(store, CALLERS), async (c) =>
         c.text('', statusOf(c.req.path)),
       );
       for (const post of [
@@ -490,13 +532,15 @@ describe('beside other middleware', () => {
     const handler = t.mock.fn(async () => {});
     const multer = createRequire(import.meta.url)('multer');
     const hono = new Hono().onError((error, c) => c.text(error.message, 500));
-    hono.use((c, next) => c.req.raw.formData().then(next)).use(forHono(semel), handler);
+    hono.use((c, next) => c.req.raw.formData().then(next)).use(forHono(semel, CALLERS), handler);
     const atLastChunk: express.RequestHandler = (req, _, next) =>
       req.on('data', (chunk) => String(chunk).trimEnd().endsWith('--') && next());
     const posts = [caller('', hono.request)];
     for (const parser of [multer().any(), atLastChunk]) {
       posts.push(
-        caller(await listen(createServer(express().set('env', 'test').use(parser, forExpress(semel), handler)))),
+        caller(
+          await listen(createServer(express().set('env', 'test').use(parser, forExpress(semel, CALLERS), handler))),
+        ),
       );
     }
     for (const post of posts) {
@@ -528,14 +572,14 @@ describe('beside other middleware', () => {
             createServer(
               framework()
                 .set('env', 'test')
-                .use(forExpress(semel), route, report, ...last),
+                .use(forExpress(semel, CALLERS), route, report, ...last),
             ),
           );
         }
       }
     }
     const fastify = Fastify();
-    await fastify.register(forFastify(semel));
+    await fastify.register(forFastify(semel, CALLERS));
     await fastify
       .post('/orders', (_, reply) => {
         reply.code(201).send('paid');
@@ -550,37 +594,37 @@ describe('beside other middleware', () => {
     assert.equal(seen.mock.callCount(), servers.length);
   });
 
-  it("an error handler's 429 frees no key", async () => {
-    const respond: express.ErrorRequestHandler = (_error, _req, res, _next) => void res.sendStatus(429);
-    const fastify = Fastify().setErrorHandler((_error, _request, reply) => reply.code(429).send());
-    await fastify.register(forFastify(semel));
+  it("an error handler's 425 frees no key", async () => {
+    const respond: express.ErrorRequestHandler = (_error, _req, res, _next) => void res.sendStatus(425);
+    const fastify = Fastify().setErrorHandler((_error, _request, reply) => reply.code(425).send());
+    await fastify.register(forFastify(semel, CALLERS));
     await fastify.post('/orders', timeOut).ready();
-    const hono = new Hono().onError((_, c) => c.body(null, 429)).use(forHono(semel), timeOut);
+    const hono = new Hono().onError((_, c) => c.body(null, 425)).use(forHono(semel, CALLERS), timeOut);
     for (const post of [
-      caller(await listen(createServer(express().use(forExpress(semel), timeOut, respond)))),
+      caller(await listen(createServer(express().use(forExpress(semel, CALLERS), timeOut, respond)))),
       caller(await listen(fastify.server)),
       caller('', hono.request),
     ]) {
-      for (const expected of [429, 'outcome_indeterminate']) assert.equal(await result(post()), expected);
+      for (const expected of [425, 'outcome_indeterminate']) assert.equal(await result(post()), expected);
     }
   });
 
   it("Express: next('route') is no error, and a Latin-1 file name is replayed", async () => {
-    const statuses = [429, 200];
+    const statuses = [401, 200];
     const app = express()
-      .post('/orders', forExpress(semel), (_req, _res, next) => next('route'))
+      .post('/orders', forExpress(semel, CALLERS), (_req, _res, next) => next('route'))
       .post('/orders', (_, res) =>
         res.set('content-disposition', 'attachment; filename="é"').sendStatus(Number(statuses.shift())),
       );
     const post = caller(await listen(createServer(app)));
-    for (const expected of [429, 200, 'replayed']) assert.equal(await result(post()), expected);
+    for (const expected of [401, 200, 'replayed']) assert.equal(await result(post()), expected);
   });
 
   it('bounds the memory for all large bodies', async () => {
     const [entered, finish] = [gate(), gate()];
     const large = { body: Buffer.alloc(300_000) };
     const app = express().use(
-      forExpress(semel, { maxBodyBytes: 400_000, maxBufferedBytes: 400_000 }),
+      forExpress(semel, { ...CALLERS, maxBodyBytes: 400_000, maxBufferedBytes: 400_000 }),
       async (req, res) => {
         entered.open();
         if (req.path === '/slow') await finish.opened;
@@ -599,7 +643,7 @@ describe('beside other middleware', () => {
   });
 
   it('takes a header by its name, and no value outside the contract', async () => {
-    const options = { header: 'X-Key', required: true };
+    const options = { ...CALLERS, header: 'X-Key', required: true };
     const post = caller('', new Hono().post('/orders', forHono(semel, options), (c) => c.body(null, 202)).request);
     assert.deepEqual([await result(post()), await result(post({ headers: { 'x-key': 'k' } }))], ['key_missing', 202]);
     for (const bad of [
@@ -610,6 +654,6 @@ describe('beside other middleware', () => {
     ]) {
       assert.throws(() => forHono(semel, bad as object), new RegExp(`${Object.keys(bad)}: expected`));
     }
-    assert.throws(() => forHono(semel, { relase: [400] } as object), /relase: unknown option/);
+    assert.throws(() => forHono(semel, { ...CALLERS, relase: [400] } as object), /relase: unknown option/);
   });
 });

@@ -28,9 +28,9 @@ import express from 'express';
 import { catchError, map, mergeMap, type OperatorFunction, retry, takeUntil, throwError, throwIfEmpty } from 'rxjs';
 import { type Claim, DeclinedError, NoEffectError, type Steps } from 'semel';
 import { idempotency } from 'semel/express';
-import { CurrentClaim, type IdempotencyOptions, Idempotent, SemelModule } from 'semel/nestjs';
+import { CurrentClaim, type IdempotencyOptions, Idempotent, type NestRequest, SemelModule } from 'semel/nestjs';
 import { gate, mustNotRun, timeOut } from './faults.js';
-import { caller, JSON_TYPE, result } from './http.js';
+import { CALLERS, caller, JSON_TYPE, result } from './http.js';
 import { listen, startNode } from './server.js';
 
 const node = await startNode();
@@ -41,11 +41,15 @@ const as = (token?: string, body = '{"cents":100}') => ({
   body,
 });
 
+const userOf = ({ user }: NestRequest) => user?.sub || undefined;
+
 interface Setup {
   options?: IdempotencyOptions;
   outer?: OperatorFunction<unknown, unknown>;
   inner?: OperatorFunction<unknown, unknown>;
   configure?(app: INestApplication): void;
+  /** What the module says about them. */
+  callers?: IdempotencyOptions;
   withoutModule?: boolean;
   Module?: typeof SemelModule;
 }
@@ -94,7 +98,13 @@ for (const Adapter of [ExpressAdapter, FastifyAdapter]) {
     const client = node.client({ drainTimeoutMs: 60_000 });
     const imports = setup.withoutModule
       ? []
-      : [(setup.Module ?? SemelModule).forRoot({ client, storeTimeoutMs: 30_000 })];
+      : [
+          (setup.Module ?? SemelModule).forRoot({
+            client,
+            storeTimeoutMs: 30_000,
+            ...(setup.callers ?? { principal: userOf }),
+          }),
+        ];
     const app = await NestFactory.create({ module: class Root {}, imports, controllers: [Orders] }, new Adapter(), {
       logger: false,
       abortOnError: false,
@@ -123,16 +133,19 @@ for (const Adapter of [ExpressAdapter, FastifyAdapter]) {
 
   describe(`NestJS with ${Adapter.name}`, () => {
     it("cancels a user's key before the request", async () => {
-      const { post } = await start(mustNotRun, { configure: (app) => app.setGlobalPrefix('api') });
+      const { post } = await start(mustNotRun, { callers: {}, configure: (app) => app.setGlobalPrefix('api') });
       const key = randomUUID();
       await node.client().cancel({ operation: 'POST /api/orders', key, principal: 'ann' });
       const response = await post({ headers: { authorization: 'ann.1', 'idempotency-key': key } }, '/api/orders');
       assert.deepEqual([response.status, Object(await response.json()).effect], [410, 'none']);
     });
 
-    it("gives no user a guest's response", async () => {
-      const { post } = await start();
-      assert.deepEqual([await result(post(as())), await result(post(as('ann.1')))], [201, 'key_reused']);
+    it('refuses a guest before the claim, unless the route says what tells guests apart', async (t) => {
+      const handler = t.mock.fn(() => 'paid');
+      const [unstated, stated] = [await start(handler, { callers: {} }), await start(handler, { callers: CALLERS })];
+      assert.deepEqual([await result(unstated.post(as())), handler.mock.callCount()], [500, 0]);
+      assert.equal(await result(unstated.post(as('ann.1'))), 201);
+      for (const expected of [201, 'replayed']) assert.equal(await result(stated.post(as())), expected);
     });
 
     it('authorizes a replay, and gives each user their own keys', async () => {
@@ -286,10 +299,12 @@ for (const Adapter of [ExpressAdapter, FastifyAdapter]) {
     it('runs no key again that outer middleware has run, or the other way round', async () => {
       const old = await listen(
         createServer(
-          express().use(idempotency(node.client(), { storeTimeoutMs: 30_000 }), (_, res) => res.sendStatus(201)),
+          express().use(idempotency(node.client(), { ...CALLERS, storeTimeoutMs: 30_000 }), (_, res) =>
+            res.sendStatus(201),
+          ),
         ),
       );
-      const { url } = await start();
+      const { url } = await start(undefined, { callers: {} });
       const [upgraded, reverted] = [caller(''), caller('')];
       assert.equal(await result(upgraded(as('ann.1'), `${old}/orders`)), 201);
       assert.equal(await result(upgraded(as('ann.1'), `${url}/orders`)), 'replayed');
@@ -375,7 +390,7 @@ for (const Adapter of [ExpressAdapter, FastifyAdapter]) {
 
     it('refuses to run inside the middleware, which would replay before the guards', async (t) => {
       const handler = t.mock.fn();
-      const { post } = await start(handler, { configure: (app) => app.use(idempotency(node.client())) });
+      const { post } = await start(handler, { configure: (app) => app.use(idempotency(node.client(), CALLERS)) });
       assert.deepEqual([await result(post()), await result(post()), handler.mock.callCount()], [500, 500, 0]);
     });
   });

@@ -6,6 +6,7 @@ import { Hono } from 'hono';
 import { consume, httpAnswer, type SemelError } from 'semel';
 import { idempotency } from 'semel/hono';
 import { fresh, mustNotRun } from './faults.js';
+import { CALLERS } from './http.js';
 import { startNode, until } from './server.js';
 
 const ADVICE = /this node is older than the SDK; upgrade the nodes before the SDKs/;
@@ -24,7 +25,7 @@ function laterSdk(isLater: boolean) {
 
 it('answers 503, has a message delivered again, and neither runs nor starts a call', async () => {
   const { client, state } = laterSdk(true);
-  const app = new Hono().use(idempotency(client)).post('/orders', mustNotRun);
+  const app = new Hono().use(idempotency(client, CALLERS)).post('/orders', mustNotRun);
   const response = await app.request('/orders', { method: 'POST', headers: { 'idempotency-key': randomUUID() } });
   assert.deepEqual([response.status, response.headers.get('semel-error')], [503, 'store_unavailable']);
   assert.match(state.log, ADVICE);

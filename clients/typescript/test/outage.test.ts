@@ -10,7 +10,7 @@ import { consume, importRows } from 'semel';
 import { idempotency as plugin } from 'semel/fastify';
 import { idempotency } from 'semel/hono';
 import { dropping, fresh, gate, intercept, mustNotRun } from './faults.js';
-import { caller } from './http.js';
+import { CALLERS, caller } from './http.js';
 import { startKit } from './server.js';
 
 const kit = await startKit();
@@ -65,7 +65,7 @@ describe('background reports', () => {
       { code: 'unrecorded' },
     );
     const app = Fastify();
-    await app.register(plugin(client));
+    await app.register(plugin(client, CALLERS));
     await app.close();
     assert.equal(await Promise.race([client.close(), setImmediate('still waiting')]), undefined);
   });
@@ -95,7 +95,7 @@ describe('the time of creation', () => {
     });
     const client = kit.connect({ fetch });
     const time = '2026-03-04T05:06:07.000Z';
-    const post = caller('', new Hono().use(idempotency(client)).request);
+    const post = caller('', new Hono().use(idempotency(client, CALLERS)).request);
     await post({ headers: { 'idempotency-first-sent': new Date(time).toUTCString() } });
     for (const createdAt of [time, new Date(time), Date.parse(time), -1, undefined])
       await consume(client, { ...fresh(), createdAt }, mustNotRun);

@@ -26,7 +26,7 @@ import {
   SHORT_LEASE_MS,
   timeOut,
 } from './faults.js';
-import { caller, result } from './http.js';
+import { CALLERS, caller, result } from './http.js';
 import { createSchema, skipWithoutPostgres } from './postgres.js';
 import { startNode, until } from './server.js';
 
@@ -342,13 +342,15 @@ describe('Receipts', { skip: skipWithoutPostgres, concurrency: true }, async () 
       // Whoever waits for the longer limit fails the test by its time-out.
       const reportTimeoutMs = onFailure === 'hold' ? 50 : 3_600_000;
       const client = node.client({ fetch, reportTimeoutMs, drainTimeoutMs: 60_000 });
-      const app = new Hono().use(idempotency(client, { ...options, leaseMs: 60_000 })).post('*', async (c) => {
-        await new Receipts(client, pool).run(params, (tx) => {
-          isDown = true;
-          return insert(params)(tx);
+      const app = new Hono()
+        .use(idempotency(client, { ...CALLERS, ...options, leaseMs: 60_000 }))
+        .post('*', async (c) => {
+          await new Receipts(client, pool).run(params, (tx) => {
+            isDown = true;
+            return insert(params)(tx);
+          });
+          return c.body(null, 201);
         });
-        return c.body(null, 201);
-      });
       const post = caller('', app.request);
       const response = await post();
       assert.equal(response.headers.get('semel-effect') === 'unknown' ? 'not recorded' : response.status, expected);

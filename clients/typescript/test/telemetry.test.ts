@@ -9,7 +9,7 @@ import { NoEffectError, type SemelOptions } from 'semel';
 import { idempotency } from 'semel/hono';
 import { openTelemetry } from 'semel/opentelemetry';
 import { fresh, mustNotRun, timeOut } from './faults.js';
-import { caller } from './http.js';
+import { CALLERS, caller } from './http.js';
 import { startKit, startNode } from './server.js';
 
 const kit = await startKit();
@@ -43,7 +43,7 @@ it('emits one event for each run', async () => {
 it("passes on a request's trace, and keeps its path out of events", async () => {
   const { client, events, traces } = observed();
   const traceparent = `00-${'a'.repeat(32)}-${'b'.repeat(16)}-01`;
-  const post = caller('', new Hono().post('*', idempotency(client), (c) => c.text('paid')).request);
+  const post = caller('', new Hono().post('*', idempotency(client, CALLERS), (c) => c.text('paid')).request);
   await post({ headers: { traceparent } }, '/users/ann');
   assert.deepEqual(
     [events, [...traces]],

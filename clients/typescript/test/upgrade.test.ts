@@ -38,7 +38,7 @@ it('refuses a removed option before any claim, and names its replacement', async
       () => forFastify(client, options),
       async () => {
         const app = Fastify();
-        await app.register(forFastify(client));
+        await app.register(forFastify(client, { principal: 'shared' }));
         app.post('/', { config: { idempotency: options } }, mustNotRun);
       },
       () => SemelModule.forRoot({ client, ...options }),

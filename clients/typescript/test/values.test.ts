@@ -11,7 +11,7 @@ import fc from 'fast-check';
 import { consume, Fingerprint, InvalidInputError, messageKey, NotStoredError } from 'semel';
 import { idempotency } from 'semel/express';
 import { fresh, mustNotRun } from './faults.js';
-import { caller, result } from './http.js';
+import { CALLERS, caller, result } from './http.js';
 import { listen, ROOT, startKit } from './server.js';
 
 const kit = await startKit();
@@ -132,7 +132,7 @@ it('makes the shared keys from message ids', async () => {
 it("compares Express 4's rawBody string", async () => {
   const app = express4()
     .use(express4.json(), (req, _, next) => text(req).then((rawBody) => Object.assign(req, { rawBody }) && next()))
-    .use(idempotency(semel), (_, res) => res.end());
+    .use(idempotency(semel, CALLERS), (_, res) => res.end());
   const post = caller(await listen(createServer(app)));
   assert.deepEqual([await result(post({ body: '100' })), await result(post({ body: '999' }))], [200, 'key_reused']);
 });

@@ -37,7 +37,7 @@ class Orders {
   }
 }
 const create = [Orders.prototype, 'create', Object.getOwnPropertyDescriptor(Orders.prototype, 'create')];
-Idempotent()(...create);
+Idempotent({ principal: ({ user }) => user?.sub ?? user?.id })(...create);
 All('{*path}')(...create);
 Controller()(Orders);
 class Shop {}

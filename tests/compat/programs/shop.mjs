@@ -50,7 +50,7 @@ const frameworks = {
 };
 const apps = {};
 for (const [name, create] of Object.entries(frameworks)) {
-  apps[name] = await create({});
+  apps[name] = await create({ credentialHeaders: ['Authorization'] });
   apps[`${name}-user`] = await create({ principal });
   apps[`${name}-shared`] = await create({ principal: 'shared' });
 }

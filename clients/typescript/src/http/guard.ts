@@ -17,8 +17,9 @@ import { keptRequest, labels, waitMs, within } from './contract/claims.js';
 import { type Body, decodeBody } from './contract/encoding.js';
 import { firstSent } from './contract/first-sent.js';
 import { type Identity, nameText, type Resolved } from './contract/identity.js';
-import { coversMethod, findKey, needsBody } from './contract/keys.js';
+import { findKey, needsBody, takesHeader } from './contract/keys.js';
 import type { HttpRequest, HttpResponse } from './contract/message.js';
+import { refuse } from './contract/options.js';
 import { foldPath } from './contract/paths.js';
 import { Problem, unlessProblem } from './contract/problems.js';
 import { nextKey, redirectTarget, relation } from './contract/redirects.js';
@@ -38,25 +39,39 @@ type Commands = [ClaimCommand, ClaimCommand?];
 type CommandAt = (path: string, key: string) => Commands;
 type Claiming = { request: HttpRequest; resolved: Resolved; key: string; command: Commands; commandAt: CommandAt };
 
+const NO_USER =
+  "the framework has found no user for this request, so it could get another caller's response. Add principal: " +
+  '(request) => request.user?.id, which returns the id of the user, and undefined for a guest. If the route has no ' +
+  "users, add credentialHeaders: ['Authorization'], with every header that identifies a caller.";
+
 /** Decides whether a request runs, is replayed or is rejected. Each framework's middleware is an adapter around it. */
 export class Guard<Context> {
   readonly settings: GuardSettings;
   readonly #semel: Client;
   readonly #options: MiddlewareOptions<Context>;
   readonly #addsPrincipal: boolean;
+  readonly #needsUser: boolean;
 
-  /** `addsPrincipal`: the route may have been behind middleware that ran before authentication, and knew no user. */
-  constructor(semel: Client, options: MiddlewareOptions<Context>, { addsPrincipal = false } = {}) {
+  /**
+   * `addsPrincipal`: the route may have been behind middleware that ran before authentication, and knew no user.
+   * `hasDefaultPrincipal`: the adapter has chosen `principal`, so nobody has said what tells guests apart.
+   */
+  constructor(
+    semel: Client,
+    options: MiddlewareOptions<Context>,
+    { addsPrincipal = false, hasDefaultPrincipal = false } = {},
+  ) {
     if (!semel?.records) throw new ConfigurationError('Pass a client first: idempotency(new Semel(), options).');
     this.settings = toSettings(options);
     this.#addsPrincipal = addsPrincipal && this.settings.upgrade !== 'done' && typeof options.principal === 'function';
+    this.#needsUser = hasDefaultPrincipal && this.settings.credentialHeaders.length === 0 && !this.settings.preset;
     this.#semel = semel;
     this.#options = options;
   }
 
   /** False if the request passes unprotected, whatever its body. */
   applies(method: string, head: () => Head): boolean {
-    if (!coversMethod(this.settings, method)) return false;
+    if (!takesHeader(this.settings, method)) return false;
     const request = toRequest(head());
     return needsBody(this.settings, request) || !unlessProblem(() => findKey(this.settings, request) === undefined);
   }
@@ -74,6 +89,7 @@ export class Guard<Context> {
       const key = keyInHead ?? findKey(settings, request, body);
       if (key === undefined) return undefined;
       const resolved = await this.#resolve(context);
+      if (this.#needsUser && !resolved.principal) refuse('principal', NO_USER);
       const bodies = { raw: body.raw, consumed: Buffer.isBuffer(read) ? undefined : (read.scheme1 ?? read.content) };
       const identity = withoutTokens(request.headers, body, (counted) => {
         const identifyAs = (caller: Resolved): Identity =>

@@ -1,7 +1,7 @@
 import type { Windows } from '../attempt/run.js';
 import { checkRange } from '../values/limits.js';
 import type { RecoveryOptions } from '../values/recovery.js';
-import { headerName, parseOptions, refuse } from './contract/options.js';
+import { headerName, parseOptions, refuse, requireCallers } from './contract/options.js';
 import type { Settings } from './contract/settings.js';
 
 type Principal = string | number | bigint | null | undefined;
@@ -10,9 +10,9 @@ type KeySource = { json: string } | { form: string } | { query: string } | { hea
 /** `Context` is the framework's request object. docs/reference/http-contract.md has the rules behind each option. */
 export interface MiddlewareOptions<Context> extends Windows, RecoveryOptions {
   /**
-   * Returns the authenticated user, who then has keys of their own. Without one, a response is replayed only to a
+   * Returns the authenticated user, who then has keys of their own. A guest's response is replayed only to a
    * request with the same credentials. `shared` or a fixed name replays it to anybody who knows the key.
-   * `anonymous` is the same as none.
+   * Every route needs this, `credentialHeaders` or a `preset`. `anonymous` is the same as none.
    */
   principal?: 'shared' | 'anonymous' | { fixed: string } | ((context: Context) => Principal | Promise<Principal>);
   /** `false` stores the principal readably instead of its SHA-256. */
@@ -31,7 +31,7 @@ export interface MiddlewareOptions<Context> extends Windows, RecoveryOptions {
   subscriberHeaders?: readonly string[];
   /** Rejects requests without a key. */
   required?: boolean;
-  /** Defaults to POST and PATCH. */
+  /** Defaults to POST and PATCH. Unless it is set, a key header also counts in all but GET, HEAD, OPTIONS and TRACE. */
   methods?: readonly string[];
   /** Defaults to `Idempotency-Key`. */
   header?: string;
@@ -47,7 +47,7 @@ export interface MiddlewareOptions<Context> extends Windows, RecoveryOptions {
   fingerprintHeaders?: readonly string[];
   /** JSON pointers to parts of the body that may differ in a retry. */
   ignore?: readonly string[];
-  /** Further headers that identify the caller. */
+  /** Every header that identifies the caller, such as `Authorization` or `Cookie`. The well-known ones always count. */
   credentialHeaders?: readonly string[];
   /** Cookies that do not identify the caller. A name may end in `*`. */
   ignoreCookies?: readonly string[];
@@ -57,7 +57,7 @@ export interface MiddlewareOptions<Context> extends Windows, RecoveryOptions {
   keepAnonymous?: boolean;
   /** Response headers to replay besides the standard ones. */
   recordHeaders?: readonly string[];
-  /** Further statuses that mean that nothing happened, and so free the key. */
+  /** Further statuses that always come before any effect, and so free the key, such as the 429 of your rate limiter. */
   release?: readonly number[];
   /** Further statuses that are recorded and replayed. */
   recordStatuses?: readonly number[];
@@ -107,7 +107,9 @@ export function toSettings(options: MiddlewareOptions<never>): GuardSettings {
     if (shared.keyHeaders) refuse('header', 'cannot be set with keyHeaders. List it there.');
     shared.keyHeaders = [headerName(header, 'header')];
   }
-  return { ...parseOptions(shared), storeTimeoutMs, abandonAfterMs };
+  const settings = parseOptions(shared);
+  requireCallers(settings);
+  return { ...settings, storeTimeoutMs, abandonAfterMs };
 }
 
 /** A route that turns a setting off does not inherit the options that belong to it. */

@@ -157,7 +157,10 @@ export class Recorder {
   /** The proxy sees only the response, so tell it what the status does not show. */
   #forProxy(status: number, headers: HeaderLines, { verdict }: Decision): Record<string, string> {
     const seen = decide(this.settings, this.request, status, headers, this.claim);
-    if (verdict === seen.verdict || headers.has(rules.HEADER_ERROR)) return {};
+    // The proxy's `release` may list this status, which here can have followed an effect.
+    const mayBeListed =
+      verdict === 'failed' && status < 500 && (this.#raised || this.#replacesSuccess(status) || !this.seesErrors);
+    if ((verdict === seen.verdict && !mayBeListed) || headers.has(rules.HEADER_ERROR)) return {};
     if (verdict === 'released') return { [rules.HEADER_ERROR]: 'unavailable', ...proofOfRefusal(this.request) };
     return { [rules.HEADER_ERROR]: 'outcome_indeterminate', [rules.HEADER_EFFECT]: 'unknown' };
   }
@@ -166,7 +169,8 @@ export class Recorder {
   async finish(status: number, headers: HeaderLines): Promise<HttpResponse | undefined> {
     const { verdict } = this.#decide(status, headers);
     const reason = `${this.#raised ? 'an uncaught error was answered with' : 'the handler answered'} ${status}`;
-    if (isFailure(verdict)) return this.abandon(reason, verdict === 'failed');
+    const advice = verdict === 'failed' && status >= 400 && status < 500 ? `; ${rules.STATUS_RELEASE_ADVICE}` : '';
+    if (isFailure(verdict)) return this.abandon(reason + advice, verdict === 'failed');
     if (verdict === 'released') return this.#end(() => this.claim.release(this.#noEffect?.message ?? reason));
     if (this.#cut) return this.abandon(CUT_OFF);
     if (status < 400 && !this.commits.isEmpty && !(await this.commits.allCommitted())) {
@@ -187,12 +191,20 @@ export class Recorder {
     let { verdict, invitesRetry } = decide(this.settings, this.request, status, headers, attempt);
     if (verdict === 'completed' && this.#foreignStatus) verdict = 'failed';
     if (verdict === 'released' && this.#foreignStatus && !this.errorHandled) verdict = 'failed';
-    if (verdict === 'released' && status !== (this.#returnedStatus ?? status)) verdict = 'failed';
+    // A 403 also tells the caller, and perhaps a proxy, that the handler has not run.
+    const isRefusal =
+      verdict === 'released' ||
+      (verdict === 'completed' && status === 403 && !this.settings.recordStatuses.includes(status));
+    if (isRefusal && (this.#replacesSuccess(status) || this.#timedOut)) verdict = 'failed';
     if (!this.seesErrors && status >= 400 && !isFailure(verdict)) verdict = 'failed';
     if (this.#noEffect && !this.#raised) verdict = 'released';
     if (verdict !== 'completed' && (this.#timedOut || gaveUp === 'suspended')) verdict = 'in_flight';
     if (gaveUp === 'released') verdict = 'released';
     return { verdict, invitesRetry };
+  }
+
+  #replacesSuccess(status: number): boolean {
+    return status !== (this.#returnedStatus ?? status);
   }
 
   #problem(text: rules.ProblemText): HttpResponse {

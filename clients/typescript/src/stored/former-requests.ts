@@ -59,5 +59,6 @@ export function withFormerCaller(own: Identity, { record, fingerprint, bound, fo
     shared: true,
     optional: true,
   }));
-  return { ...own, formerly: [...own.formerly, ...added] };
+  // The first of them replaces the last name of `bind`, which has no fingerprints.
+  return { ...own, formerly: [...own.formerly.slice(0, -1), ...added] };
 }

@@ -6,6 +6,7 @@ import type { Settings } from '../http/contract/settings.js';
 import { InvalidInputError } from '../values/errors.js';
 import { Fingerprint, type Part } from '../values/fingerprint.js';
 import { toName } from '../values/limits.js';
+import { HEADER_ORIGINAL_KEY } from '../values/rules.js';
 import type { FormerIdentity } from '../values/wire.js';
 
 type HeaderMap = Record<string, string>;
@@ -160,7 +161,8 @@ export function storedNames(
   const principal = resolved.principal ? toName(resolved.principal) : undefined;
   const keyHeader = (options.header ?? options.keyHeaders?.[0] ?? 'idempotency-key').toLowerCase();
   const isolated = principal === undefined && options.principal !== 'shared';
-  const credentials = isolated ? credentialHeaders(headers).filter((name) => name !== keyHeader) : [];
+  const isKey = (name: string): boolean => name === keyHeader || name === HEADER_ORIGINAL_KEY;
+  const credentials = isolated ? credentialHeaders(headers).filter((name) => !isKey(name)) : [];
   const covers = [...(options.fingerprintHeaders ?? []), ...credentials].map((name) => name.toLowerCase());
   const { path, query } = splitTarget(head.url);
   const fingerprints: Fingerprint[] = [];

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { createServer } from 'node:http';
 import { it } from 'node:test';
-import { Controller, Get, Headers, type INestApplication, Patch, Post, Query } from '@nestjs/common';
+import { Controller, Get, Headers, type INestApplication, Patch, Post, Put, Query } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
 import { ExpressAdapter } from '@nestjs/platform-express';
 import { ApiHeader, DocumentBuilder, SwaggerModule } from '@nestjs/swagger';
@@ -52,7 +52,7 @@ it("holds the key if NestJS calls a failing handler without the request's contex
       return timeOut();
     }
   }
-  const imports = [SemelModule.forRoot({ client: kit.client, principal: 'anonymous', storeTimeoutMs: 30_000 })];
+  const imports = [SemelModule.forRoot({ client: kit.client, principal: 'shared', storeTimeoutMs: 30_000 })];
   const root = { module: class Root {}, imports, controllers: [Orders] };
   const app = await NestFactory.create(root, new ExpressAdapter() as never, { logger: false, abortOnError: false });
   const post = caller(await listen((await (app as INestApplication).init()).getHttpServer()));
@@ -65,6 +65,7 @@ it("lists the key's header in the OpenAPI document of NestJS", async () => {
   class Orders {
     @Post('inherited') inherited() {}
     @Get('read') read() {}
+    @Put('unlisted') unlisted() {}
     @Patch('optional') @Idempotent({ required: false, header: 'x-request-key' }) optional() {}
     @Post('webhook') @Idempotent({ preset: 'stripe-webhook' }) webhook() {}
     @Post('declared') @ApiHeader({ name: 'idempotency-key' }) declared() {}
@@ -88,6 +89,7 @@ it("lists the key's header in the OpenAPI document of NestJS", async () => {
   assert.deepEqual(headers, [
     '/inherited Idempotency-Key!',
     '/read',
+    '/unlisted Idempotency-Key',
     '/optional X-Request-Key',
     '/webhook',
     '/declared idempotency-key',

@@ -11,9 +11,13 @@ import type { Settings } from './settings.js';
 const fromHex = (hex: string): ByteString => Buffer.from(hex, 'hex').toString('latin1');
 const toHex = (bytes: ByteString): string => toBuffer(bytes).toString('hex');
 
-/** Adds scheme 3 where the principal depends on the request. */
+/** Adds the key's name without a principal, last, and scheme 3 where the principal depends on the request. */
 export function bind(settings: Settings, request: HttpRequest, { principal }: Resolved, identity: Identity): Identity {
-  if (typeof settings.principal !== 'function') return identity;
+  const { tenant: _tenant, ...name } = identity.record;
+  // The route may have had no principal, and a retry whose login has expired has none. A record under that name may be
+  // another caller's, so no older fingerprint is listed for it: the key conflicts, and neither runs nor replays.
+  const unknown = principal ? [{ operation: name.operation, key: name.key, shared: true, optional: true }] : [];
+  if (typeof settings.principal !== 'function') return { ...identity, formerly: [...identity.formerly, ...unknown] };
   const isPlaceholder = rules.CALLER_PLACEHOLDERS.includes(lowerAscii(principal ?? ''));
   let caller = values('guest');
   if (isPlaceholder) caller = values('placeholder') + fields(credentials(settings, request));
@@ -21,15 +25,16 @@ export function bind(settings: Settings, request: HttpRequest, { principal }: Re
 
   // Records and instances of earlier releases know only scheme 2.
   const older = [identity.fingerprint];
-  const { tenant: _tenant, ...name } = identity.record;
   const names: FormerIdentity[] = [{ ...name, keep_fingerprints: true, optional: true }, ...identity.formerly];
   const formerly = names.map((one) => (one.fingerprints?.length ? one : { ...one, fingerprints: older }));
-  // The caller reserves its own side and looks only at the other, so a user meets a guest but never a user.
-  const suffix = toHex(digest('g', values(name.key, fromHex(identity.fingerprintWith([]).digest))));
-  for (const prefix of [rules.CALLER_GUEST_KEY_PREFIX, rules.CALLER_USER_KEY_PREFIX]) {
-    const flags = (prefix === rules.CALLER_GUEST_KEY_PREFIX) === !principal ? { shared: true } : { reserve: false };
-    formerly.push({ operation: name.operation, key: prefix + suffix, optional: true, ...flags });
+  if (!principal) {
+    // Releases up to 0.6.0 let a guest and a user meet under these two names, where each reserves its own.
+    const suffix = toHex(digest('g', values(name.key, fromHex(identity.fingerprintWith([]).digest))));
+    formerly.push(
+      { operation: name.operation, key: rules.CALLER_GUEST_KEY_PREFIX + suffix, optional: true, shared: true },
+      { operation: name.operation, key: rules.CALLER_USER_KEY_PREFIX + suffix, optional: true, reserve: false },
+    );
   }
   const bound = toHex(digest('c', values(fromHex(identity.fingerprint.digest)), caller));
-  return { ...identity, formerly, bound: { scheme: 3, digest: bound } };
+  return { ...identity, formerly: [...formerly, ...unknown], bound: { scheme: 3, digest: bound } };
 }

@@ -6,6 +6,7 @@ import type { FormerIdentity, RecordId, RecordName, WireFingerprint } from '../.
 import { accountHeaders, credentials } from './credentials.js';
 import type { Body } from './encoding.js';
 import type { Field } from './forms.js';
+import { coversMethod } from './keys.js';
 import { type ByteString, cut, encodeUtf8, type HttpRequest, sha256Hex, toBuffer } from './message.js';
 import { TENANT } from './options.js';
 import { foldPath } from './paths.js';
@@ -107,7 +108,7 @@ export function identify(
   for (const operation of derivedOperations(settings, request, name.operation)) {
     formerly.push({ ...canonical, operation, optional: true });
   }
-  if (settings.duplicateWindowSeconds) {
+  if (settings.duplicateWindowSeconds && coversMethod(settings, request.method)) {
     const account = binds ? '' : accountSuffix(settings, request);
     const content = { ...canonical, key: rules.NAME_CONTENT_KEY_PREFIX + fingerprint.digest + account };
     for (const operation of [name.operation, ...settings.formerly]) {

@@ -21,8 +21,18 @@ export function coversMethod(settings: Settings, method: string): boolean {
   return settings.methods.includes(method.toUpperCase());
 }
 
-export function keyLines(settings: Settings, request: HttpRequest): ByteString[] {
-  return settings.keyHeaders.flatMap((name) => request.headers.lines(name));
+/** Whether a key header counts in this method. All else applies only to `methods`. */
+export function takesHeader(settings: Settings, method: string): boolean {
+  return (
+    coversMethod(settings, method) || (settings.spreads && !rules.DEFAULT_SAFE_METHODS.includes(method.toUpperCase()))
+  );
+}
+
+/** The proxy renames the header of a request without a body, which some gateways would otherwise send twice. */
+export function keyLines({ keyHeaders }: Settings, { headers }: HttpRequest): readonly ByteString[] {
+  const lines = keyHeaders.flatMap((name) => headers.lines(name));
+  const isRenamed = lines.length === 0 && rules.HEADER_RENAMED_KEYS.some((name) => keyHeaders.includes(name));
+  return isRenamed ? headers.lines(rules.HEADER_ORIGINAL_KEY) : lines;
 }
 
 /** Whether `findKey` looks at the body. If not, a request without a key can pass unbuffered. */
@@ -33,10 +43,11 @@ export function needsBody(settings: Settings, request: HttpRequest): boolean {
 
 /** The key, or undefined if the request passes unprotected. Throws `Problem`. */
 export function findKey(settings: Settings, request: HttpRequest, body?: Body): string | undefined {
-  if (!coversMethod(settings, request.method)) return undefined;
+  if (!takesHeader(settings, request.method)) return undefined;
   const [line, another] = keyLines(settings, request);
   if (another !== undefined) throw new Problem(rules.PROBLEM_KEY_REPEATED);
   if (line !== undefined) return parseHeader(line);
+  if (!coversMethod(settings, request.method)) return undefined;
   const reader = new KeyReader(settings, request, body);
   const [first, second] = settings.keyFrom;
   const key = second

@@ -9,7 +9,7 @@ import { keySources, type Settings, type Source, uncounted, withDefaults } from 
 
 /** Returns a value in its normal form, or throws `ConfigurationError`. */
 type Parser<T> = (value: unknown, option: string) => T;
-type Parsers = { [Option in keyof Settings]-?: Parser<Settings[Option]> };
+type Parsers = { [Option in Exclude<keyof Settings, 'spreads'>]: Parser<Settings[Option]> };
 type Conflict = [option: keyof Settings, reason: string];
 
 export const TENANT = new RegExp(`^[a-z0-9._-]{1,${rules.LIMIT_TENANT_BYTES}}$`);
@@ -161,6 +161,17 @@ export function parseOptions(options: object): Settings {
     for (const conflict of conflicts(settings)) refuse(...conflict);
   }
   return settings;
+}
+
+/** Only the user knows what tells a route's callers apart. A webhook's keys are scoped by their subscriber. */
+export function requireCallers({ principal, credentialHeaders, preset }: Settings): void {
+  if (principal !== undefined || credentialHeaders.length > 0 || preset) return;
+  refuse(
+    'principal',
+    "say how to tell callers apart, or one could get another's response. Add principal: (request) => USER_ID, which " +
+      "returns the id of the signed-in user; or credentialHeaders: ['Authorization'], with every header that " +
+      "identifies a caller; or principal: 'shared' if all callers may get the same responses.",
+  );
 }
 
 function* keyConflicts(settings: Settings): Generator<Conflict> {

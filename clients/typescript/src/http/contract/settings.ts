@@ -26,6 +26,8 @@ export interface Settings {
   subscriberHeaders: readonly string[];
   required: boolean;
   methods: readonly string[];
+  /** Whether a key header also counts in the other unsafe methods, because `methods` was not given. */
+  spreads: boolean;
   keyHeaders: readonly string[];
   /** The parts of the key. They replace the preset's sources. */
   keyFrom: readonly Source[];
@@ -68,6 +70,7 @@ export function withDefaults(given: Partial<Settings>): Settings {
     subscriberHeaders: preset?.subscriberHeaders ?? [],
     required: preset?.key === 'required',
     methods: rules.DEFAULT_METHODS,
+    spreads: !given.methods,
     keyHeaders: preset || keyFrom ? [] : rules.DEFAULT_KEY_HEADERS,
     keyFrom: [],
     fingerprint: preset ? 'none' : (rules.CHOICE_FINGERPRINT[0] as string),

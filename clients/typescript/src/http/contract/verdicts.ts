@@ -75,14 +75,16 @@ function classify(settings: Settings, request: HttpRequest, status: number, head
   if (settings.inFlightStatuses.includes(status) || rules.STATUS_IN_FLIGHT.includes(status)) return 'in_flight';
   if (status < 200 || status >= rules.STATUS_IN_FLIGHT_FROM) return 'in_flight';
   if (status >= 500) return 'failed';
-  // A forged or misrouted delivery must not use up the id of the real one.
-  if (settings.preset && status >= 300) return 'released';
-  // Connect's RESOURCE_EXHAUSTED, which servers also send after the handler ran, when its reply is too large.
-  if (status === 429 && request.headers.has(rules.HEADER_CONNECT_RPC)) return 'failed';
+  if (rules.STATUS_RELEASED.includes(status)) return 'released';
+  if (settings.preset && status >= 300) {
+    // A forged or misrouted delivery must not use up the id of the real one.
+    return status < 400 || rules.STATUS_RELEASED_BY_WEBHOOK.includes(status) ? 'released' : 'failed';
+  }
   if (rules.STATUS_REDIRECTS.includes(status))
     return isSameResourceElsewhere(request, headers) ? 'released' : 'completed';
+  // The handler may have acted, and then relayed a provider's rate limit.
   const asksForRetry = rules.HEADER_SHOULD_RETRY.some((name) => headers.first(name).toLowerCase() === 'true');
-  return rules.STATUS_RELEASED.includes(status) || (status >= 400 && asksForRetry) ? 'released' : 'completed';
+  return rules.STATUS_FAILED.includes(status) || (status >= 400 && asksForRetry) ? 'failed' : 'completed';
 }
 
 function isSameResourceElsewhere(request: HttpRequest, headers: HeaderLines): boolean {

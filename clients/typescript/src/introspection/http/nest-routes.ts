@@ -1,7 +1,7 @@
 // Prepares the methods of NestJS controllers, through the metadata that Nest and @nestjs/swagger read.
 import { AsyncLocalStorage } from 'node:async_hooks';
 import { RequestMethod } from '@nestjs/common';
-import { coversMethod } from '../../http/contract/keys.js';
+import { coversMethod, takesHeader } from '../../http/contract/keys.js';
 import { keySources, type Settings } from '../../http/contract/settings.js';
 import { shared } from '../../values/copies.js';
 import { KEY_BYTES_MAX } from '../../values/limits.js';
@@ -77,7 +77,8 @@ export function isWatched(method: object): boolean {
 export function documentKey(settings: Settings, prototype: object, name: string, method: Method): void {
   const [header] = settings.keyHeaders;
   const verb = RequestMethod[Reflect.getMetadata('method', method)] ?? '';
-  if (!header || !(verb === 'ALL' || coversMethod(settings, verb))) return;
+  const isListed = verb === 'ALL' || coversMethod(settings, verb);
+  if (!header || !(isListed || takesHeader(settings, verb))) return;
   const all: { name?: string; description?: string }[] = Reflect.getMetadata(API_PARAMETERS, method) ?? [];
   const listed = all.filter(({ description }) => description !== KEY_DESCRIPTION);
   const taken: { data?: unknown }[] = Object.values(
@@ -88,7 +89,7 @@ export function documentKey(settings: Settings, prototype: object, name: string,
   const parameter = {
     name: header.replace(/\b[a-z]/g, (letter) => letter.toUpperCase()),
     in: 'header',
-    required: settings.required && settings.keyHeaders.length === 1 && keySources(settings).length === 0,
+    required: isListed && settings.required && settings.keyHeaders.length === 1 && keySources(settings).length === 0,
     description: KEY_DESCRIPTION,
     schema: { type: 'string', minLength: 1, maxLength: KEY_BYTES_MAX },
   };
