@@ -35,6 +35,10 @@ PROFILES = {
     "other-key": {"key_headers": ["X-Request-Key"], "methods": ["POST", "PUT", "DELETE"]},
     "form-key": {"key_from": {"form": "ref"}, "fingerprint": "none"},
 }
+# The step of release 0.7.0 for a route that doesn't say who its callers are.
+for _options in PROFILES.values():
+    if not _options.keys() & {"principal", "credential_headers", "preset"}:
+        _options["credential_headers"] = ["Authorization"]
 PRESET_PROFILES = {name: {"preset": name, "replay_s": WINDOW_S} for name in WEBHOOKS}
 FRAMEWORKS = {
     "rust": ["axum"],

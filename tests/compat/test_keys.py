@@ -127,6 +127,20 @@ def without_reserving_0_2_0(entry, case):
     return records, claims
 
 
+def reserving_the_name_without_a_principal(claims):
+    """A route's user now reserves the key's name without a principal, in place of the `guest:` and `user:` names."""
+    for claim in claims:
+        if not claim["record"].get("principal"):
+            continue
+        unknown = {name: claim["record"][name] for name in ("operation", "key")}
+        formerly = [one for one in claim.get("formerly") or () if not one["key"].startswith(("guest:", "user:"))]
+        # An adapter that takes over from middleware has listed it before, with that middleware's fingerprints.
+        listed = [one for one in formerly if name_of(one) == name_of(unknown) and not is_of_0_2_0(one)]
+        for former in listed:
+            former["reserve"] = True
+        claim["formerly"] = formerly + ([] if listed else [unknown | {"shared": True, "optional": True}])
+
+
 def comparable(records, claims):
     """A claim always takes its own name, so it makes no difference whether a former entry for it says `reserve`."""
     claims = copy.deepcopy(claims)
@@ -165,7 +179,10 @@ def new_key_failures(programs, name, node, one_in):
         elif effects != case["effects"]:
             yield f"{request}\n  had {effects} effects, and in {LAST} {case['effects']}. It got {answer}"
         elif records or "records" in case:
-            then, now = comparable(*without_reserving_0_2_0(entry, case)), comparable(records, claims)
+            old_records, old_claims = without_reserving_0_2_0(entry, case)
+            if "path" in case["request"]:
+                reserving_the_name_without_a_principal(old_claims)
+            then, now = comparable(old_records, old_claims), comparable(records, claims)
             only_then, only_now = ([one for one in a if one not in b] for a, b in ((then, now), (now, then)))
             if only_then or only_now:
                 yield report(request, {f"only in {LAST}": only_then, "only today": only_now})

@@ -24,7 +24,10 @@ ENTRIES = {
     "run without users": ("checkout", None),
     "consume": ("order.import", None),
 }
-OPTIONS: dict[str, dict[str, Any]] = {"/webhook": {"preset": "stripe-webhook", "operation": "webhook"}}
+OPTIONS: dict[str, dict[str, Any]] = {
+    "/nobody": {} if FORM == "released" else {"credential_headers": ["Authorization"]},
+    "/webhook": {"preset": "stripe-webhook", "operation": "webhook"},
+}
 client = semel.Client()
 effects: dict[str, list[str]] = {"charged": [], "shipped": []}
 

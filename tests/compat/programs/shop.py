@@ -40,7 +40,11 @@ def modes(name, create, user_header):
         user = unquote(user_header(request) or "")
         return int(user) if user.isdecimal() else user or None
 
-    return {name: create(), f"{name}-user": create(principal=principal), f"{name}-shared": create(principal="shared")}
+    return {
+        name: create(credential_headers=["Authorization"]),
+        f"{name}-user": create(principal=principal),
+        f"{name}-shared": create(principal="shared"),
+    }
 
 
 def django_apps(get_application):
