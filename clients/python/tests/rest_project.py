@@ -233,6 +233,14 @@ class Tests(unittest.TestCase):
         found = self.store.client.cancel("POST /own-dispatch", "k", principal=AnonymousUser())
         self.assertEqual((found.state, found.outcome.body), ("completed", guest.content))
 
+    def test_a_principal_function_that_returns_the_user_finds_the_keys_of_the_default(self):
+        robot = types.SimpleNamespace(is_authenticated=True, pk=self.a.pk)
+        for order, user in enumerate([self.a, robot], start=1):
+            with mock.patch.object(TokenAuthentication, "authenticate", return_value=(user, None)):
+                for options in {}, {"principal": lambda request: request.user}:
+                    self.serve(ADAPTER, **options)
+                    self.assertEqual(self.post(), order)
+
     def test_a_replay_needs_the_object_permission(self):
         self.a.groups.add(insert()["id"])
         self.assertEqual([self.post("/orders/1/repeat") for _ in range(2)], [2, 2])

@@ -20,6 +20,7 @@ from .._attempt.claiming import claim_key
 from .._attempt.owner import Owner
 from .._attempt.runner import AsyncRunner
 from .._stored.former_requests import has_only_scheme1
+from .._stored.users import id_of
 from .._transport.bridge import resolved
 from .._transport.telemetry import continuing
 from .._values import rules
@@ -212,6 +213,8 @@ class Engine:
         for name in Resolved._fields:
             option = getattr(self.settings, name)
             value = await self._call(option, incoming) if callable(option) else option
+            if name == "principal" and hasattr(value, "is_authenticated"):
+                value = id_of(value)  # The framework's user keeps the name that it has by default.
             try:
                 values[name] = principal_text(value)
             except OptionError as error:

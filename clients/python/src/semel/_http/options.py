@@ -21,7 +21,8 @@ WRITE_METHODS = ("POST", "PUT", "PATCH", "DELETE")
 
 NO_USER = (
     "the framework has found no user for this request, so it could get another caller's response. Add "
-    "principal=FUNCTION, which returns the id of the user, and None for a guest"
+    "principal=FUNCTION, which returns request.user to let guests in. If the framework doesn't know your users, it "
+    "returns the caller's id, and None for a guest"
 )
 
 _PYTHON_NAMES = {
