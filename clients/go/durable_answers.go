@@ -30,9 +30,9 @@ var grpcCodes = map[int]uint32{
 	429: grpcResourceExhausted, 500: grpcInternal,
 }
 
-// HTTPAnswer returns the response for an error of [Durable.Call]: 422 for [Declined], 503 for [CodePending], and 500 for
-// an error that is not Semel's. It shows the data of a refusal or of [Later], and no error's text, so it logs an error
-// that gets a 500. With net/http, use semelhttp.Error.
+// HTTPAnswer returns the response for an error of [Durable.Call] or [Run]: 422 for [Declined], 503 for [CodePending], 409
+// for a key that Run has left held, and 500 for an error that is not Semel's. It shows the data of a refusal or of [Later],
+// and no error's text, so it logs an error that gets a 500. With net/http, use semelhttp.Error.
 func HTTPAnswer(err error) (status int, headers map[string]string, body []byte) {
 	settings := contract.Defaults()
 	response := settings.Render(&contract.Request{}, loggedProblemOf(err))
@@ -90,6 +90,8 @@ func problemOf(err error) *contract.Problem {
 		return &contract.Problem{ProblemText: contract.ProblemCallFailed, NeedsOperator: true}
 	case e.Code == CodeNotStored:
 		return contract.ProblemNotStored.New()
+	case e.Code == CodeIndeterminate && !e.MayRunAgain:
+		return contract.HeldProblem(e.held, after)
 	case e.MayHaveApplied, e.StillOpen, slices.Contains([]Code{CodePending, CodeIndeterminate, CodeUnrecorded}, e.Code):
 		return &contract.Problem{ProblemText: contract.ProblemUnfinished, RetryAfterMs: after, NeedsOperator: e.held != ""}
 	case e.Code == CodeNoEffect, e.Code == CodeCanceled:

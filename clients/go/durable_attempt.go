@@ -145,7 +145,19 @@ func (a *durableAttempt) Act(action protocol.Action) {
 	if l := a.lanes[action.Step]; action.Do == protocol.Send {
 		go a.prepare(l, action)()
 	} else {
+		a.refuseUnawaited(l, action)
 		l.actions <- action
+	}
+}
+
+// refuseUnawaited holds a call whose function has succeeded before it could see a step's refusal. It needs the lock, under
+// which the protocol has not yet completed the call: that waits a moment after the last step.
+func (a *durableAttempt) refuseUnawaited(l *lane, action protocol.Action) {
+	isRefusal := action.Do == protocol.Give && protocol.Ending(action.What) == protocol.Refusal
+	if isRefusal && a.hasSucceeded && a.driver.Protocol.Failure == "" && !a.call.grant.Nested {
+		a.ownFailure = misconfigured("the function has returned before the refusal of the step %q; wait for its goroutine", l.name)
+		a.driver.Protocol.Failed()
+		a.driver.Protocol.Returned(protocol.Code)
 	}
 }
 
@@ -175,16 +187,11 @@ func (a *durableAttempt) Refuse(step string, err error) error {
 			a.driver.Protocol.Failed()
 		}
 	})
-	if isLate {
-		a.logUnawaited(step, "does not run")
+	if isLate { // Its error probably reaches nobody.
+		a.client.logger.Error("semel: a step does not run after its durable function has returned; wait for its goroutine there",
+			"operation", a.call.owner.Record.Operation, "downstream_key", a.call.grant.DownstreamKey, "step", step)
 	}
 	return err
-}
-
-// logUnawaited reports a step whose error probably reaches nobody.
-func (a *durableAttempt) logUnawaited(step, fate string) {
-	a.client.logger.Error("semel: a step "+fate+" after its durable function has returned; wait for its goroutine there",
-		"operation", a.call.owner.Record.Operation, "downstream_key", a.call.grant.DownstreamKey, "step", step)
 }
 
 var interruptions = map[protocol.Cause]string{
@@ -246,7 +253,9 @@ func (a *durableAttempt) callerError(ending protocol.Ending) error {
 	}
 	switch code := ErrorCode(err); {
 	case ending != protocol.Freed:
-		return pending(own.id(), reason, err).answered(ending == protocol.Pending, answer.Held, answer.Waiting)
+		open := pending(own.id(), reason, err).answered(ending == protocol.Pending, answer.Held, answer.Waiting)
+		open.hidesCause = true
+		return open
 	// Unwrapped, these would free an outer key, or say that this call has ended or has acted.
 	case IsNoEffect(err), slices.Contains([]Code{CodeDeclined, CodeNotStored, CodeExpired, CodeLater}, code):
 		return &Error{Code: CodeNoEffect, Message: "the function failed without effect", Err: err}

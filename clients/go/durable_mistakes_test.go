@@ -6,6 +6,7 @@ import (
 	"io"
 	"log/slog"
 	"net/http"
+	"os"
 	"strings"
 	"testing"
 	"time"
@@ -109,4 +110,42 @@ func TestDurableStepRunsAlthoughTheAnswerToItsClaimIsLost(t *testing.T) {
 	}))
 	charge, err := f.Call(t.Context(), ann, "tea")
 	test.Equal(t, []any{charge, err}, []any{int64(1), nil})
+}
+
+func TestDurableRefusalThatNobodyWaitsForHoldsTheCall(t *testing.T) {
+	var orders tally
+	started, returned := make(chan struct{}), make(chan struct{})
+	f, _ := deploy(t, func(ctx context.Context, _ int) (int, error) {
+		test.Must(semel.Once(ctx, "order", orders.act))
+		go semel.Once(ctx, "charge", func(context.Context) (int, error) {
+			close(started)
+			<-returned
+			return 0, semel.Declined("card")
+		})
+		<-started
+		time.AfterFunc(100*time.Millisecond, func() { close(returned) })
+		return 7, nil
+	})
+	_, err := f.Call(t.Context(), ann, 0)
+	test.Mentions(t, err, "it is held (code)")
+	test.Mentions(t, err, `the refusal of the step "charge"`)
+	test.HasCode(t, errOf(f.Result(t.Context(), ann, 0)), semel.CodePending)
+}
+
+func TestDurablePendingCallDoesNotMatchTheFunctionsError(t *testing.T) {
+	errSoldOut := &os.PathError{Op: "reserve", Err: io.EOF}
+	f, _ := deploy(t, func(ctx context.Context, where string) (int64, error) {
+		if where != "before" {
+			test.Must(semel.Once(ctx, "charge", new(tally).act))
+		}
+		if where == "in a step" {
+			return semel.Retry(ctx, "reserve", func(context.Context) (int64, error) { return 0, errSoldOut })
+		}
+		return 0, errSoldOut
+	})
+	for where, isFree := range map[string]bool{"before": true, "after": false, "in a step": false} {
+		_, err := f.Call(t.Context(), semel.Caller{Key: where, Principal: "ann"}, where)
+		test.Equal(t, []bool{errors.Is(err, errSoldOut), errors.As(err, new(*os.PathError))}, []bool{isFree, isFree})
+		test.Mentions(t, err, errSoldOut.Error())
+	}
 }

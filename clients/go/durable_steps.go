@@ -52,12 +52,8 @@ func placeOf(ctx context.Context) place {
 
 func stepID(id RecordID) string { return id.Operation + " " + id.Key }
 
-// Client, NoteTable and Commit are for package receipt.
+// Client and Commit are for package receipt.
 func (a *durableAttempt) Client() *Client { return a.client }
-
-func (a *durableAttempt) NoteTable(pool any, cleanUp receiptCleaner) {
-	a.client.worker.noteTable(pool, cleanUp)
-}
 
 func (a *durableAttempt) Commit(
 	ctx context.Context, name string, options []StepOption,
@@ -182,7 +178,7 @@ func (a *durableAttempt) runInto(ctx context.Context, l *lane, result any) error
 	}
 	err = decodeStep(outcome, result)
 	if l.kind == protocol.Transaction && err == nil && outcome.Headers[notStoredHeader] != "" {
-		const format = "the function of the step %q has committed early, so some of its writes may be missing; " +
+		const format = "the function of the step %q has ended its transaction early, so some of its writes may be missing; " +
 			"repair them, and replace the step with a Retry of the same name that returns struct{}"
 		err = misconfigured(format, l.name)
 	} else if ErrorCode(err) == CodeNotStored {
@@ -211,7 +207,6 @@ func (a *durableAttempt) run(ctx context.Context, l *lane) (Outcome, error) {
 		_, err = a.failure()
 	}
 	a.hasRefusal = a.hasRefusal || given == protocol.Refusal
-	isUnawaited := given == protocol.Refusal && a.hasSucceeded
 	a.driver.Unlock()
 
 	if l.kind != protocol.Link {
@@ -222,8 +217,6 @@ func (a *durableAttempt) run(ctx context.Context, l *lane) (Outcome, error) {
 		return Outcome{}, err
 	case given == protocol.Nothing && (err != nil || outcome.isRefusal()):
 		a.client.logger.Warn("semel: the request goes on without an optional step", "step", l.name, "error", cmp.Or(err, declined(outcome.Body)))
-	case isUnawaited:
-		a.logUnawaited(l.name, "was declined")
 	}
 	return outcome, nil
 }

@@ -182,7 +182,7 @@ func TestDurableWorkerKeepsReceiptsForTheEvidenceWindow(t *testing.T) {
 	for evidence, want := range map[time.Duration]time.Duration{2 * day: 30 * day, 60 * day: 60 * day} {
 		var got time.Duration
 		test.Call(t, "policy/set", test.Object{"policy": test.Object{"evidence_s": int(evidence.Seconds())}})
-		test.Store(t).Client.CleanUpNow(t.Context(), func(_ context.Context, _ *semel.Client, age time.Duration) error { got = age; return nil })
+		test.Store(t).Client.CleanUpNow(t.Context(), func(_ context.Context, age time.Duration) error { got = age; return nil })
 		test.Equal(t, got, want)
 	}
 }

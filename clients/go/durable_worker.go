@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -13,7 +14,6 @@ import (
 	"github.com/semel-db/semel/clients/go/internal/call"
 	"github.com/semel-db/semel/clients/go/internal/contract"
 	"github.com/semel-db/semel/clients/go/internal/slots"
-	"github.com/semel-db/semel/clients/go/internal/transport"
 )
 
 const (
@@ -22,35 +22,28 @@ const (
 	workerRest = 750 * time.Millisecond
 	// maxFruitlessAnswers ends a pass that can claim nothing of what is due.
 	maxFruitlessAnswers = 3
-	maxReceiptTables    = 64
-	firstCleanUpDelay   = time.Minute
-	cleanUpInterval     = time.Hour
-	// minReceiptAge allows for operations whose evidence window is longer than their tenant's.
-	minReceiptAge = 30 * 24 * time.Hour
 )
-
-// A receiptCleaner deletes the old receipts of one table.
-type receiptCleaner = func(ctx context.Context, client *Client, age time.Duration) error
 
 // A worker is shared by a client and those derived from it.
 type worker struct {
-	ctx     context.Context // ends when the client is closed
-	cancel  context.CancelFunc
-	started sync.Once
+	ctx       context.Context // ends when the client is closed
+	cancel    context.CancelFunc
+	cleaning  sync.Once
+	isStarted atomic.Bool
 
 	mu        sync.Mutex
 	functions map[string]*function // also by former names, which open calls keep
 	count     int                  // of functions
 	slots     slots.Slots
-	changed   chan struct{}          // closed when a slot is free or a call is due
-	tables    map[any]receiptCleaner // by pool
+	changed   chan struct{}               // closed when a slot is free or a call is due
+	tables    map[any]call.ReceiptCleaner // by pool
 	// callers ends near the end of a drain, and is replaced after it.
 	callers     context.Context
 	stopCallers context.CancelFunc
 }
 
 func newWorker() *worker {
-	w := &worker{functions: map[string]*function{}, tables: map[any]receiptCleaner{}, changed: make(chan struct{})}
+	w := &worker{functions: map[string]*function{}, tables: map[any]call.ReceiptCleaner{}, changed: make(chan struct{})}
 	w.ctx, w.cancel = context.WithCancel(context.Background())
 	w.callers, w.stopCallers = context.WithCancel(context.Background())
 	return w
@@ -78,6 +71,16 @@ func (w *worker) register(f *function) error {
 		w.functions[name] = f
 	}
 	w.count++
+	return nil
+}
+
+// otherNames returns the other names of the function that has this one, if there is such a function.
+func (w *worker) otherNames(name string) []string {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if f := w.functions[name]; f != nil {
+		return slices.DeleteFunc(slices.Clone(f.names), func(other string) bool { return other == name })
+	}
 	return nil
 }
 
@@ -115,15 +118,10 @@ func (w *worker) notify() {
 // StartWorker finishes interrupted calls of the client's durable functions in the background, 8 at a time, until
 // [Client.Close]. It also deletes old receipts. Start it in any number of processes. The token needs the permission finish.
 func (c *Client) StartWorker() {
-	c.worker.started.Do(func() {
-		ctx := c.worker.ctx
-		go c.work(ctx)
-		go func() {
-			for transport.Sleep(ctx, firstCleanUpDelay); ctx.Err() == nil; transport.Sleep(ctx, cleanUpInterval) {
-				c.cleanUpReceipts(ctx)
-			}
-		}()
-	})
+	if !c.worker.isStarted.Swap(true) {
+		go c.work(c.worker.ctx)
+		c.startCleaning()
+	}
 }
 
 func (c *Client) work(ctx context.Context) {
@@ -284,28 +282,4 @@ func (c *Client) supports() []string {
 		return []string{"calls", "later", "context"}
 	}
 	return []string{"calls", "later"}
-}
-
-func (w *worker) noteTable(pool any, cleanUp receiptCleaner) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if len(w.tables) < maxReceiptTables {
-		w.tables[pool] = cleanUp
-	}
-}
-
-func (c *Client) cleanUpReceipts(ctx context.Context) {
-	c.worker.mu.Lock()
-	tables := maps.Clone(c.worker.tables)
-	c.worker.mu.Unlock()
-	for _, cleanUp := range tables {
-		var answer policyAnswer
-		err := c.call(ctx, "policy/get", ListParams{Tenant: c.tenant}, &answer)
-		if err == nil {
-			err = cleanUp(ctx, c, max(minReceiptAge, time.Duration(answer.Policy.EvidenceS)*time.Second))
-		}
-		if err != nil && ctx.Err() == nil {
-			c.logger.Warn("semel: could not delete old receipts", "error", err)
-		}
-	}
 }

@@ -88,6 +88,7 @@ type Error struct {
 	// Err is the cause, such as the handler's error or the context's.
 	Err error
 
+	hidesCause   bool
 	retryable    bool
 	isTemporary  bool // the store may still take a report that failed like this
 	record, step RecordID
@@ -123,7 +124,14 @@ func (e *Error) Error() string {
 	return "semel: " + e.Message + ": " + e.Err.Error()
 }
 
-func (e *Error) Unwrap() error { return e.Err }
+// Unwrap returns Err, unless that has ended an attempt at a call that is still pending. A caller who matched the function's
+// own error, such as "sold out", would take it for the result, although a step may have charged and a worker goes on.
+func (e *Error) Unwrap() error {
+	if e.hidesCause {
+		return nil
+	}
+	return e.Err
+}
 
 // ErrorCode returns the code of the outermost [Error] in err's chain, or "" if there is none.
 //

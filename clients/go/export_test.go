@@ -6,6 +6,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/semel-db/semel/clients/go/internal/call"
 	"github.com/semel-db/semel/clients/go/internal/transport"
 )
 
@@ -18,7 +19,7 @@ func (c *Client) Attempt(ctx context.Context, timeout time.Duration, verb string
 }
 
 // CleanUpNow runs the worker's hourly clean-up with one table.
-func (c *Client) CleanUpNow(ctx context.Context, table receiptCleaner) {
+func (c *Client) CleanUpNow(ctx context.Context, table call.ReceiptCleaner) {
 	c.worker.noteTable("table", table)
 	c.cleanUpReceipts(ctx)
 }

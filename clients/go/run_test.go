@@ -178,3 +178,17 @@ func TestConsume(t *testing.T) {
 	forgetful := test.Client(t, semel.Config{RecordTimeout: short, WrapTransport: test.Drop("complete")})
 	expect(forgetful, test.Params(), nil, semel.ActionRetry, 1)
 }
+
+func TestHTTPAnswerSaysThatAKeyIsHeld(t *testing.T) {
+	client, params := test.Client(t, semel.Config{}), test.Params()
+	fail := func(context.Context, *semel.Claim) (int, error) { return 0, errProvider }
+	for range 2 {
+		status, headers, body := semel.HTTPAnswer(errOf(semel.Run(t.Context(), client, params, fail)))
+		test.Equal(t, []any{status, headers["semel-error"], headers["x-should-retry"]}, []any{409, "outcome_indeterminate", "false"})
+		test.Mentions(t, errors.New(string(body)), "not sent again until its outcome is resolved")
+	}
+	retrying := test.Must(client.WithRecovery(semel.Recovery{OnFailure: semel.OnFailureRetry}))
+	params.Key += "-retried"
+	status, headers, _ := semel.HTTPAnswer(errOf(semel.Run(t.Context(), retrying, params, fail)))
+	test.Equal(t, []any{status, headers["x-should-retry"]}, []any{503, "true"})
+}

@@ -30,7 +30,8 @@ type KeyParams struct {
 	Guest bool
 	// Tenant overrides the client's tenant.
 	Tenant string
-	// Formerly lists earlier names of the operation, besides those of [Client.WithRename]. There can be 4 in all.
+	// Formerly lists earlier names of the operation, besides those that the client has from [Client.WithRename] and
+	// [NewDurable]. There can be 4 in all.
 	Formerly []string
 }
 
@@ -178,7 +179,8 @@ func (c *Client) keyRequest(key KeyParams) (request keyRequest, err error) {
 	case key.Guest && key.Principal != "":
 		return request, invalid("set either Principal or Guest")
 	}
-	given := slices.Concat([]string{key.Operation}, key.Formerly, c.Formerly(key.Operation), c.Formerly(contract.Stored(key.Operation)))
+	given := slices.Concat([]string{key.Operation}, key.Formerly, c.worker.otherNames(key.Operation),
+		c.Formerly(key.Operation), c.Formerly(contract.Stored(key.Operation)))
 	operations, err := contract.Spellings(given)
 	if err != nil {
 		return request, invalid("%v", err)

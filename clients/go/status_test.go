@@ -161,3 +161,24 @@ func TestCancelOrRunButNeverBoth(t *testing.T) {
 		test.Equal(t, charges.Load() > before, err != nil)
 	}
 }
+
+func TestKeyOfARenamedFunctionIsFoundUnderEitherName(t *testing.T) {
+	body := func(ctx context.Context, waits bool) (int64, error) {
+		if waits {
+			return semel.Retry(ctx, "paid", func(context.Context) (int64, error) { return 0, semel.Later(time.Hour, nil) })
+		}
+		return semel.Once(ctx, "charge", new(tally).act)
+	}
+	old := test.Must(semel.NewDurable(test.Client(t, semel.Config{}), "buy", body))
+	renamed, client := deploy(t, body, "buy")
+	for asked, f := range map[string]*semel.Durable[bool, int64]{"checkout": old, "buy": renamed} {
+		key := semel.KeyParams{Operation: asked, Key: "ran " + asked, Principal: "ann"}
+		test.Must(f.Call(t.Context(), semel.Caller{Key: key.Key, Principal: "ann"}, false))
+		test.Equal(t, test.Must(client.Status(t.Context(), key)).State, semel.KeyCompleted)
+		test.HasCode(t, errOf(client.Cancel(t.Context(), key, "")), semel.CodeTooLate)
+
+		key.Key = "waits " + asked
+		test.HasCode(t, errOf(f.Call(t.Context(), semel.Caller{Key: key.Key, Principal: "ann"}, true)), semel.CodePending)
+		test.Equal(t, test.Must(client.Wake(t.Context(), key)), 1)
+	}
+}

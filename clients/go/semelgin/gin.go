@@ -67,7 +67,8 @@ func serve(c *gin.Context, wrap adapter.Middleware, handler gin.HandlerFunc) {
 // Record is the middleware that records the responses of protected routes. Add it before
 // any middleware that turns errors into responses or commits a transaction.
 //
-// On any route, it answers an unhandled refusal or error of a durable function with [semelhttp.Error].
+// On any route, it answers an unhandled refusal or error of a durable function with [semelhttp.Error]. Unless the route
+// holds a key of its own, it also answers an error of [semel.Run], for which gin would send an empty 200.
 func Record(c *gin.Context) {
 	if _, installed := c.Get(adapter.Key); installed {
 		return
@@ -81,7 +82,7 @@ func Record(c *gin.Context) {
 		w.exchange.Finish(answered)
 	}()
 	c.Next()
-	if last := c.Errors.Last(); last != nil && adapter.Answers(last.Err) && !w.Written() && w.Status() < http.StatusBadRequest {
+	if last := c.Errors.Last(); last != nil && w.answers(last.Err) && !w.Written() && w.Status() < http.StatusBadRequest {
 		semelhttp.Error(w, last.Err)
 	}
 	answered = w.end()

@@ -6,6 +6,7 @@ import (
 	"net/http"
 
 	"github.com/gin-gonic/gin"
+	semel "github.com/semel-db/semel/clients/go"
 	"github.com/semel-db/semel/clients/go/internal/adapter"
 )
 
@@ -115,4 +116,10 @@ func (w *writer) CloseNotify() <-chan bool {
 		return nil
 	}
 	return w.ResponseWriter.CloseNotify()
+}
+
+// answers reports whether Record answers an unhandled error. Under the route's own claim, the error of another call says
+// nothing about the route's key. One that proves an earlier completion or a cancellation is left to the handler.
+func (w *writer) answers(err error) bool {
+	return adapter.Answers(err) || !w.diverted() && semel.ErrorCode(err) != "" && semel.Decide(err).Action != semel.ActionAck
 }

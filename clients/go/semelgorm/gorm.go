@@ -23,7 +23,7 @@ const (
 
 var errOutside = errors.New("semelgorm: this write is outside the receipt's transaction; use the handler's *gorm.DB")
 
-// New returns the receipts of a database. Call it at start-up: it registers callbacks that refuse a write which belongs
+// New is [semelsql.New] for GORM. Call it at start-up: it registers callbacks that refuse a write which belongs
 // to a running handler, but is outside its transaction.
 func New(client *semel.Client, db *gorm.DB) (*semelsql.Receipts, error) {
 	pool, err := db.DB()
@@ -43,7 +43,7 @@ func New(client *semel.Client, db *gorm.DB) (*semelsql.Receipts, error) {
 	if unprepared(db.ConnPool) != pool {
 		slog.Warn("semel: " + bypassed)
 	}
-	return &semelsql.Receipts{Client: client, DB: pool}, nil
+	return semelsql.New(client, pool), nil
 }
 
 // Run is [semelsql.Join] if db is in a transaction, and otherwise [semelsql.Run]. The handler must write through the

@@ -12,8 +12,8 @@ import (
 
 type problem = contract.Problem
 
-// Error writes the response of [semel.HTTPAnswer] for an error of a durable function, or for [semel.Declined]. It needs no
-// middleware. It logs an error that it answers with 500, since the response does not show it.
+// Error writes the response of [semel.HTTPAnswer] for an error of a durable function or of [semel.Run], or for
+// [semel.Declined]. It needs no middleware. It logs an error that it answers with 500, since the response does not show it.
 func Error(w http.ResponseWriter, err error) {
 	status, headers, body := semel.HTTPAnswer(err)
 	writeResponse(w, contract.Response{Status: status, Headers: headers, Body: body})

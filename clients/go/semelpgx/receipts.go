@@ -27,6 +27,15 @@ type Receipts struct {
 	MaxValueBytes int
 }
 
+// New returns the receipts of a database. The client's worker deletes the old ones, even in a process that runs no step.
+func New(client *semel.Client, pool *pgxpool.Pool) *Receipts {
+	receipts := &Receipts{Client: client, Pool: pool}
+	if protocol, err := receipts.protocol(); err == nil { // Its first use reports the error.
+		protocol.Register()
+	}
+	return receipts
+}
+
 func (r *Receipts) protocol() (*receipt.Receipts, error) {
 	if r == nil || r.Client == nil || r.Pool == nil {
 		return nil, &semel.Error{Code: semel.CodeMisconfigured, Message: "semelpgx.Receipts needs a Client and a Pool"}

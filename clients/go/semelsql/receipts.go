@@ -25,6 +25,15 @@ type Receipts struct {
 	MaxValueBytes int
 }
 
+// New returns the receipts of a database. The client's worker deletes the old ones, even in a process that runs no step.
+func New(client *semel.Client, db *sql.DB) *Receipts {
+	receipts := &Receipts{Client: client, DB: db}
+	if db != nil {
+		receipts.protocol().Register()
+	}
+	return receipts
+}
+
 func (r *Receipts) protocol() *receipt.Receipts {
 	return &receipt.Receipts{Client: r.Client, Database: database{conn{r.DB}, r.DB, r.Isolation}, MaxValueBytes: r.MaxValueBytes}
 }

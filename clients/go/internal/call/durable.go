@@ -3,6 +3,7 @@ package call
 import (
 	"context"
 	"sync"
+	"time"
 
 	"github.com/semel-db/semel/clients/go/fingerprint"
 )
@@ -24,6 +25,16 @@ type Answerable struct{ Err error }
 
 func (a Answerable) Error() string { return a.Err.Error() }
 func (a Answerable) Unwrap() error { return a.Err }
+
+// NoteTable has a *semel.Client delete the old receipts of a pool every hour: once its worker is started, or in any case if
+// this process runs steps there. Package semel sets it.
+var NoteTable func(client, pool any, runsSteps bool, cleanUp ReceiptCleaner)
+
+// A ReceiptCleaner deletes the receipts of one table that are older than age.
+type ReceiptCleaner func(ctx context.Context, age time.Duration) error
+
+// FirstCleanUpDelay keeps a short-lived process from deleting receipts. Only tests change it.
+var FirstCleanUpDelay = time.Minute
 
 // TransactionKey is the context key of the transaction whose handler is running.
 type TransactionKey struct{}

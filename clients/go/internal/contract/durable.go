@@ -91,6 +91,11 @@ func CallProblem(kind, reason string, retryAfterMs int64) *Problem {
 	return Answer{Kind: kind, Reason: reason, RetryAfterMs: &retryAfterMs}.problem(false)
 }
 
+// HeldProblem returns the problem that a route has for a held key.
+func HeldProblem(held string, retryAfterMs int64) *Problem {
+	return Answer{Kind: "indeterminate", Reason: held, RetryAfterMs: &retryAfterMs}.problem(false)
+}
+
 // DeclinedResponse has no Semel-Error header: it is an outcome, which middleware or a proxy in front should record.
 func DeclinedResponse(data json.RawMessage) Response {
 	headers := map[string]string{"cache-control": "no-store", "content-type": "application/problem+json"}

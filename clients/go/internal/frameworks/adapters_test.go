@@ -155,7 +155,7 @@ func TestEchoHTTPErrors(t *testing.T) {
 		status int
 		mark   func(error) error
 		retry  string
-	}{{402, nil, "402 replay"}, {429, nil, "429"}, {503, semel.NoEffect, "503"}} {
+	}{{402, nil, "402 replay"}, {401, nil, "401"}, {503, semel.NoEffect, "503"}} {
 		var err4, err5 error = echo.NewHTTPError(c.status), echo5.NewHTTPError(c.status, "")
 		if c.mark != nil {
 			err4, err5 = c.mark(err4), c.mark(err5)

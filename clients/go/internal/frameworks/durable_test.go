@@ -53,3 +53,16 @@ func TestRecordStoresTheRefusalOfARoute(t *testing.T) {
 		test.Equal(t, s.expect("422"), s.expect("422 replay"))
 	}
 }
+
+func TestRecordLeavesNoErrorOfRunAnEmptySuccess(t *testing.T) {
+	client, g := semeltest.New(t).Client, gin.New()
+	g.POST("/", semelgin.Record, func(c *gin.Context) {
+		_, err := semel.Run(c, client, semel.Params{Operation: "refund", Key: "k", Request: 1}, func(context.Context, *semel.Claim) (int, error) {
+			return 0, context.DeadlineExceeded
+		})
+		c.Error(err)
+	})
+	s := serve(t, g)
+	s.expect("409")
+	s.expect("409")
+}

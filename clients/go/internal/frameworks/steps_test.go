@@ -88,9 +88,9 @@ func TestRouteCannotWriteBesideItsStep(t *testing.T) {
 }
 
 func TestStepFindsTheClaimInAGinContext(t *testing.T) {
-	s := ginRoute(t, func(c *gin.Context) { c.String(429, semelhttp.Step(context.WithoutCancel(c), "order").Key) })
-	test.Equal(t, s.expect("429"), s.expect("429"))
-	first, second := s.expect("429", "Idempotency-Key"), s.expect("429", "Idempotency-Key")
+	s := ginRoute(t, func(c *gin.Context) { c.String(401, semelhttp.Step(context.WithoutCancel(c), "order").Key) })
+	test.Equal(t, s.expect("401"), s.expect("401"))
+	first, second := s.expect("401", "Idempotency-Key"), s.expect("401", "Idempotency-Key")
 	test.Equal(t, first == second, false)
 }
 

@@ -11,6 +11,7 @@ import (
 	semel "github.com/semel-db/semel/clients/go"
 	"github.com/semel-db/semel/clients/go/internal/call"
 	"github.com/semel-db/semel/clients/go/internal/test"
+	"github.com/semel-db/semel/clients/go/semelpgx"
 	"github.com/semel-db/semel/clients/go/semelsql"
 )
 
@@ -68,29 +69,39 @@ func TestDurableTransactionOfAnyLibrarySurvivesACrash(t *testing.T) {
 	test.Mentions(t, err, "outside the transaction")
 }
 
-// A tableSpy is an attempt that only takes what a transaction step gives the worker.
-type tableSpy struct {
-	cleanUp func(context.Context, *semel.Client, time.Duration) error
-}
-
-func (s *tableSpy) NoteTable(_ any, cleanUp func(context.Context, *semel.Client, time.Duration) error) {
-	s.cleanUp = cleanUp
-}
-func (*tableSpy) Refuse(_ string, err error) error { return err }
-func (*tableSpy) Client() *semel.Client            { return nil }
-func (*tableSpy) Commit(
-	context.Context, string, []semel.StepOption, func(context.Context, *call.Grant) (semel.Outcome, error), func(context.Context, semel.RecordID) error, any,
-) error {
-	return nil
-}
-
-func TestDurableTransactionGivesTheWorkerItsTable(t *testing.T) {
-	s, spy := newShop(t), &tableSpy{}
-	s.exec(`INSERT INTO semel_receipts (id, fence, touched_at)
-		VALUES (repeat('a', 64), 1, now() - interval '2 days'), (repeat('b', 64), 1, now())`)
-	test.Must(semelsql.TransactionIn[pgxSession, int](context.WithValue(t.Context(), call.StepsKey{}, spy), s.sessions(), "order", nil))
-	test.NoError(t, spy.cleanUp(t.Context(), s.Client, 24*time.Hour))
-	test.Equal(t, s.count("semel_receipts"), 1)
+func TestOldReceiptsAreDeletedWhereverTheWorkerIs(t *testing.T) {
+	defer func(delay time.Duration) { call.FirstCleanUpDelay = delay }(call.FirstCleanUpDelay)
+	call.FirstCleanUpDelay = 0
+	for name, start := range map[string]func(*testing.T, *shop, *semel.Client){
+		"a worker that runs no step": func(_ *testing.T, s *shop, client *semel.Client) {
+			semelsql.New(client, s.DB)
+			client.StartWorker()
+		},
+		"the same with pgx": func(t *testing.T, s *shop, client *semel.Client) {
+			config := test.Must(pgxpool.ParseConfig(""))
+			config.ConnConfig = s.config
+			pool := test.Must(pgxpool.NewWithConfig(t.Context(), config))
+			t.Cleanup(pool.Close)
+			semelpgx.New(client, pool)
+			client.StartWorker()
+		},
+		"steps without a worker": func(t *testing.T, s *shop, client *semel.Client) {
+			db := s.sessions()
+			f := test.Must(semel.NewDurable(client, "checkout", func(ctx context.Context, _ int) (int, error) {
+				return semelsql.TransactionIn(ctx, db, "order", func(context.Context, pgxSession) (int, error) { return 0, nil })
+			}))
+			test.Must(f.Call(t.Context(), semel.Caller{Key: "k", Principal: "ann"}, 0))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newShop(t)
+			s.exec(`INSERT INTO semel_receipts (id, fence, touched_at)
+				VALUES (repeat('a', 64), 0, now() - interval '31 days'), (repeat('b', 64), 0, now() - interval '29 days')`)
+			start(t, s, test.Client(t, semel.Config{}))
+			test.Eventually(t, func() bool { return s.count("semel_receipts WHERE id = repeat('a', 64)") == 0 })
+			test.Equal(t, s.count("semel_receipts WHERE id = repeat('b', 64)"), 1)
+		})
+	}
 }
 
 func TestDurableSessionInMySQLNeedsAutocommitOff(t *testing.T) {

@@ -39,11 +39,11 @@ func (c suiteCase) lend(t *testing.T, d *emptyDatabase, l layer, isSession bool)
 	case err == nil:
 		test.Equal(t, []any{strings.Contains(actions, "fail"), len(rows)}, []any{false, strings.Count(actions, "insert")})
 		test.Equal(t, []any{again, againErr, d.rows()}, []any{"first", nil, rows})
-	case len(rows) == 0:
+	case len(rows) == 0 && !(isSession && strings.Contains(actions, "sql ROLLBACK") && isHeldForCode(againErr)):
 		test.Equal(t, []any{again, againErr, d.rows()}, []any{"retry", nil, []string{"retry"}})
 	default:
-		commits := strings.Contains(actions, "sql COMMIT") || isSession && strings.Contains(actions, "end commit")
-		test.Equal(t, []any{commits, semel.ErrorCode(err), isHeldForCode(againErr), d.rows()}, []any{true, semel.CodePending, true, rows})
+		ends := strings.Contains(actions, "sql COMMIT") || isSession && (strings.Contains(actions, "end commit") || strings.Contains(actions, "sql ROLLBACK"))
+		test.Equal(t, []any{ends, semel.ErrorCode(err), isHeldForCode(againErr), d.rows()}, []any{true, semel.CodePending, true, rows})
 	}
 }
 
@@ -65,6 +65,26 @@ func TestDurableStepWithoutAResultIsHeldAfterAnEarlyCommit(t *testing.T) {
 	test.Equal(t, []any{isHeldForCode(errOf(f.Call(t.Context(), caller, 0))), s.count("orders")}, []any{true, 1})
 	isRepaired = true
 	test.NoError(t, errOf(f.Call(t.Context(), caller, 0)))
+}
+
+func TestDurableStepThatWritesAfterAnUnseenRollbackIsHeld(t *testing.T) {
+	s := newShop(t)
+	db := s.sessions()
+	f := test.Must(semel.NewDurable(test.DirectClient(t), s.params.Operation, func(ctx context.Context, ending string) (int, error) {
+		return semelsql.TransactionIn(ctx, db, "order", func(ctx context.Context, tx pgxSession) (int, error) {
+			test.Must(tx.Exec(ctx, "ROLLBACK"))
+			test.Must(tx.Exec(ctx, "INSERT INTO orders VALUES (DEFAULT)"))
+			if ending == "panics" {
+				panic("a bug")
+			}
+			return 0, map[string]error{"fails": io.EOF, "declines": semel.Declined(nil)}[ending]
+		})
+	}))
+	for i, ending := range []string{"returns", "fails", "declines", "panics"} {
+		caller := semel.Caller{Key: ending, Principal: "ann"}
+		test.HasCode(t, errOf(f.Call(t.Context(), caller, ending)), semel.CodePending)
+		test.Equal(t, []any{ending, isHeldForCode(errOf(f.Call(t.Context(), caller, ending))), s.count("orders")}, []any{ending, true, i + 1})
+	}
 }
 
 func TestDurableTransactionWhoseCommitIsInDoubtCommitsOnce(t *testing.T) {

@@ -32,6 +32,25 @@ import _ "github.com/semel-db/semel/clients/go/semelotel"
 import _ "github.com/semel-db/semel/clients/go/semelpgx"
 `
 
+// refundsTest runs the manual's route with a provider that times out, and prints its answers.
+const refundsTest = `package main
+import ("context"; "encoding/json"; "fmt"; "net/http/httptest"; "testing")
+import semel "github.com/semel-db/semel/clients/go"
+func TestRefunds(t *testing.T) {
+	client, _ := semel.New(semel.Config{})
+	defer client.Close()
+	route := refunds(client, func(context.Context, *semel.Claim) (string, error) { return "", context.DeadlineExceeded })
+	for range 2 {
+		w, r := httptest.NewRecorder(), httptest.NewRequest("POST", "/", nil)
+		r.SetPathValue("order", "7")
+		route(w, r)
+		var problem struct{ Code, Detail string }
+		json.Unmarshal(w.Body.Bytes(), &problem)
+		fmt.Printf("%d %s: %s\n", w.Code, problem.Code, problem.Detail)
+	}
+}
+`
+
 func TestPackage(t *testing.T) {
 	if os.Getenv("SEMEL_TEST_PACKAGE") == "" {
 		t.Skip("check-package runs this test")
@@ -65,13 +84,14 @@ func TestPackage(t *testing.T) {
 		project := t.TempDir()
 		write(filepath.Join(project, "main.go"), blocks["program"][0])
 		write(filepath.Join(project, "snippets.go"), snippetHeader+strings.Join(blocks["go"], "\n"))
-		shell := exec.Command("sh", "-ec", "go mod init shop\n"+install+"\ngo run .")
+		write(filepath.Join(project, "refunds_test.go"), refundsTest)
+		shell := exec.Command("sh", "-ec", "go mod init shop\n"+install+"\ngo run .\ngo test -vet=off -c\n./shop.test")
 		shell.Dir, shell.Stderr = project, t.Output()
 		shell.Env = append(shell.Environ(), "GOPROXY=file://"+proxy, "GOSUMDB=off", "GOFLAGS=-modcacherw",
 			"GOMODCACHE="+t.TempDir(), "CHECKOUT="+test.Root(), "SEMEL_ENDPOINT="+test.Store(t).Endpoint, "SEMEL_TENANT="+name)
 		output, err := shell.Output()
 		test.NoError(t, err)
-		test.Equal(t, string(output), blocks["text"][0])
+		test.Equal(t, string(output), blocks["text"][0]+strings.Repeat(blocks["text"][1], 2)+"PASS\n")
 	}
 
 	project, install := t.TempDir(), blocks["sh"][0]

@@ -257,13 +257,15 @@ func TestReceiptSuite(t *testing.T) {
 			l := connect(t, d, "")
 			t.Run("the statements of a new receipt", func(t *testing.T) { countStatements(t, name, d, l) })
 			for _, c := range load[[]suiteCase]("transactions") {
-				if c.Databases.allows(d.name) && (c.Needs == "" || c.Needs == l.has) {
+				// Nothing sees whether a Session writes on after a ROLLBACK, so in PostgreSQL its call is held, as in lending.json.
+				if name == "session postgresql" && strings.Contains(fmt.Sprint(c.Do), "[sql ROLLBACK]") {
+					t.Run(c.Name, func(t *testing.T) { c.lend(t, d, connect(t, d, ""), true) })
+				} else if c.Databases.allows(d.name) && (c.Needs == "" || c.Needs == l.has) {
 					t.Run(c.Name, func(t *testing.T) { c.compareModes(t, d, connect(t, d, c.Isolation)) })
 				}
 			}
 			for _, c := range load[[]suiteCase]("lending") {
-				// Nothing sees the statements of a Session, and in PostgreSQL those after a ROLLBACK commit by themselves.
-				if c.Databases.allows(d.name) && (c.Needs == "" || name != "session postgresql") {
+				if c.Databases.allows(d.name) {
 					t.Run(c.Name, func(t *testing.T) { c.lend(t, d, connect(t, d, ""), strings.HasPrefix(name, "session")) })
 				}
 			}

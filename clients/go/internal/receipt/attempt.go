@@ -114,6 +114,9 @@ func (a *attempt[T]) transact(ctx context.Context, claim *call.Grant) (semel.Out
 		a.declined = true
 		return a.transact(ctx, claim)
 	}
+	if errors.Is(err, errTransactionLost) {
+		err = errors.Join(err, a.commitProvisional(ctx, tx, t, claim))
+	}
 	if err != nil {
 		return outcome, rolledBack(err)
 	}

@@ -8,12 +8,25 @@ import (
 	"time"
 
 	semel "github.com/semel-db/semel/clients/go"
+	"github.com/semel-db/semel/clients/go/internal/call"
 )
 
 const (
 	cleanUpPageSize = 1000
 	minReceiptAge   = time.Minute
 )
+
+// Register has the client's worker delete the table's old receipts.
+func (r *Receipts) Register() {
+	if r.Client != nil {
+		call.NoteTable(r.Client, r.Database.Pool(), false, r.cleanUp)
+	}
+}
+
+func (r *Receipts) cleanUp(ctx context.Context, age time.Duration) error {
+	_, err := r.CleanUp(ctx, age)
+	return err
+}
 
 // CleanUp deletes receipts that are older than age, except those of open keys.
 func (r *Receipts) CleanUp(ctx context.Context, age time.Duration, others ...*semel.Client) (total int64, err error) {

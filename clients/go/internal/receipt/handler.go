@@ -16,19 +16,57 @@ import (
 var errUndoWrites = errors.New("the handler has declined, so its transaction must roll back")
 
 // callHandler returns the handler's error, and whether that is a refusal to record.
-func (a *attempt[T]) callHandler(ctx context.Context, guard *Guard) (declines bool, err error) {
-	ctx, leave := enter(ctx, guard)
+func (a *attempt[T]) callHandler(ctx context.Context, guard *Guard, claim *call.Grant) (declines bool, err error) {
+	hasReturned := false
+	defer func() {
+		if !hasReturned && a.mayWriteUnseen(guard.table) {
+			// Its own transaction would see the provisional receipt.
+			if row, err := guard.table.read(ctx, readSQL, claim.DownstreamKey); row.outcome == nil && (err == nil || errors.Is(err, sql.ErrNoRows)) {
+				_ = a.commitProvisional(ctx, guard.tx, guard.table, claim) // The panic is what gets reported.
+			}
+		}
+	}()
+	inside, leave := enter(ctx, guard)
 	defer leave()
-	a.value, err = a.handler(ctx, guard)
+	a.value, err = a.handler(inside, guard)
+	hasReturned = true
 	if err = cmp.Or(guard.Refuse(nil), err); a.isStep {
 		a.refusal, _ = semel.DeclinedData[json.RawMessage](err)
 	}
 	return errors.Is(err, ErrDeclined) || a.refusal != nil, err
 }
 
+// mayWriteUnseen reports whether the handler is a step's that can send ROLLBACK past the guard and write on, as through a
+// Session or pgx's Conn. In MySQL autocommit is off, and in SQLite the guard sees every statement.
+func (a *attempt[T]) mayWriteUnseen(t table) bool { return a.isStep && t.dialect == Postgres }
+
+// commitProvisional leaves the receipt that an early COMMIT would have left, for a step whose transaction has ended inside
+// its handler. The writes after a ROLLBACK have committed by themselves, so the step must not run again.
+func (a *attempt[T]) commitProvisional(ctx context.Context, lost Tx, t table, claim *call.Grant) error {
+	if !a.mayWriteUnseen(t) {
+		return nil
+	}
+	rollBack(ctx, lost) // The pool may have no second connection.
+	ctx, cancel := UndoContext(ctx)
+	defer cancel()
+	tx, t, err := a.receipts.begin(ctx, ForSettling)
+	if err != nil {
+		return err
+	}
+	defer tx.Rollback(ctx)
+	row, err := t.lock(ctx, claim.DownstreamKey)
+	if err != nil || row.outcome != nil {
+		return err
+	}
+	if err := t.takeOver(ctx, claim, a.digest); err != nil {
+		return err
+	}
+	return tx.Commit(ctx)
+}
+
 // runWithoutSavepoint saves two round trips in PostgreSQL, where an id proves that the transaction is still the same.
 func (a *attempt[T]) runWithoutSavepoint(ctx context.Context, guard *Guard, claim *call.Grant, txID int64) (outcome semel.Outcome, err error) {
-	declines, err := a.callHandler(ctx, guard)
+	declines, err := a.callHandler(ctx, guard, claim)
 	if err == nil {
 		if outcome, err = a.finish(ctx, guard.table, claim, txID); err == nil || err == errTransactionLost {
 			return outcome, err
@@ -61,7 +99,7 @@ func (a *attempt[T]) runInSavepoint(ctx context.Context, guard *Guard, claim *ca
 	if err != nil {
 		return err
 	}
-	declines, err := a.callHandler(ctx, guard)
+	declines, err := a.callHandler(ctx, guard, claim)
 	end := "RELEASE "
 	if err != nil {
 		end = "ROLLBACK TO "

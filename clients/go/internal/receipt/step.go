@@ -6,7 +6,6 @@ import (
 	"context"
 	"fmt"
 	"reflect"
-	"time"
 
 	semel "github.com/semel-db/semel/clients/go"
 	"github.com/semel-db/semel/clients/go/internal/call"
@@ -17,8 +16,6 @@ import (
 // A durableFunction is one attempt of a durable function.
 type durableFunction interface {
 	Client() *semel.Client
-	// NoteTable has the worker delete the old receipts of a pool.
-	NoteTable(pool any, cleanUp func(context.Context, *semel.Client, time.Duration) error)
 	// Commit runs a step, and decodes its outcome into the result, which is a pointer.
 	Commit(
 		ctx context.Context, name string, options []semel.StepOption,
@@ -38,10 +35,7 @@ func Step[T any](ctx context.Context, given *Receipts, name string, options []se
 	}
 	receipts := *given
 	receipts.Client = function.Client()
-	function.NoteTable(receipts.Database.Pool(), func(ctx context.Context, client *semel.Client, age time.Duration) error {
-		_, err := (&Receipts{Client: client, Database: receipts.Database}).CleanUp(ctx, age)
-		return err
-	})
+	call.NoteTable(receipts.Client, receipts.Database.Pool(), true, receipts.cleanUp)
 	commit := func(ctx context.Context, grant *call.Grant) (semel.Outcome, error) {
 		a := attempt[T]{receipts: &receipts, isStep: true, accepted: grant.Fingerprints, digest: stored.ReceiptDigest(grant.Fingerprints)}
 		a.handler = func(ctx context.Context, guard *Guard) (none T, err error) {
