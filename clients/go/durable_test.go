@@ -53,7 +53,7 @@ func TestDurableRefusesBadInputBeforeAnyEffect(t *testing.T) {
 		test.Equal(t, semel.Decide(err).Action, semel.ActionDeadLetter)
 	}
 	_, err := semel.NewDurable(client, "other", never, "POST /orders/{id}")
-	test.Mentions(t, err, "fixed Options.Operation")
+	test.Mentions(t, err, "keep the route's middleware")
 	_, err = semel.NewDurable(client, "other", func(context.Context, chan int) (int, error) { return 0, nil })
 	test.Mentions(t, err, "not JSON-serializable")
 }
@@ -131,7 +131,7 @@ func TestDurableInputMayGainAFieldButNotLoseAValue(t *testing.T) {
 		return test.Must(semel.Once(ctx, "charge", charges.act)), io.EOF
 	})
 	_, err := f.Call(t.Context(), ann, struct{ Item, Coupon string }{"tea", "half"})
-	test.Equal(t, errors.Is(err, io.EOF), true)
+	test.Mentions(t, err, io.EOF.Error())
 	_, narrower := deploy(t, func(ctx context.Context, _ struct{ Item string }) (int64, error) {
 		return semel.Once(ctx, "charge", charges.act)
 	})
