@@ -67,7 +67,7 @@ public class Shop {
     @Bean
     FilterRegistrationBean<Filter> servletFilters(SemelClient semel) {
         Map<String, Filter> filters = Map.of(
-                "servlet", IdempotencyFilter.builder(semel).build(),
+                "servlet", IdempotencyFilter.builder(semel).credentialHeaders("Authorization").build(),
                 "servlet-user", IdempotencyFilter.builder(semel).principal(Shop::principal).build(),
                 "servlet-shared", IdempotencyFilter.builder(semel).shared(true).build());
         var registration = new FilterRegistrationBean<Filter>((request, response, chain) -> {

@@ -213,10 +213,17 @@ public final class Claim implements ClaimResult, AutoCloseable {
                 e.addSuppressed(error);
                 throw e;
             }
-        } else if (Throwables.hasEnded(error)) {
-            suspendEnded(attempt.client.reasonFor(error));
         } else {
-            suspend(attempt.client.reasonFor(error));
+            suspendAfter(error, "");
+        }
+    }
+
+    void suspendAfter(Throwable error, String advice) {
+        String reason = attempt.client.reasonFor(error) + advice;
+        if (Throwables.hasEnded(error)) {
+            suspendEnded(reason);
+        } else {
+            suspend(reason);
         }
     }
 

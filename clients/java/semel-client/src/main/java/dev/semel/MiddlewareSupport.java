@@ -46,6 +46,11 @@ public final class MiddlewareSupport {
         return client.prepare(request);
     }
 
+    /** Reports an exception that may have followed an effect. The advice is added to the record's reason. */
+    public static void suspend(Claim claim, Throwable error, String advice) {
+        claim.suspendAfter(error, advice);
+    }
+
     /** Claims and begins in one call, and waits for a concurrent attempt as long as the request says. */
     public static Answer claim(
             SemelClient client, RunRequest request, ObjectNode body, String eventOperation, Map<String, String> trace) {

@@ -46,6 +46,7 @@ class CancelRoutesTest {
         context = SpringApplication.run(new Class<?>[] {Routes.class, DurableRoutesTest.Servlets.class}, new String[] {
             "--server.address=127.0.0.1", "--server.port=0", "--server.tomcat.basedir=" + directory,
             "--server.shutdown=immediate", "--server.servlet.context-path=/shop", "--spring.autoconfigure.exclude=",
+            "--semel.http.credential-headers=Authorization",
             "--semel.endpoint=" + Fixtures.KIT.endpoint(), "--semel.api-call-timeout=1m"});
     }
 
@@ -117,7 +118,7 @@ class CancelRoutesTest {
     void aLoginIsRefusedWhereTheApplicationChoosesThePrincipal() {
         try (SemelClient own = Fixtures.KIT.clientBuilder().build()) {
             MiddlewareSupport.useUserIds(own, user -> "ann");
-            IdempotencyFilter.builder(own).deferClaim(request -> "ann").principal(request -> "7").build();
+            IdempotencyFilter.builder(own).deferClaim(request -> "ann", true).principal(request -> "7").build();
             assertThatThrownBy(() -> own.cancel(r -> r.operation("order").key("k").principal((Principal) () -> "ann")))
                     .hasMessageContaining("principal must be the id");
         }
@@ -129,13 +130,17 @@ class CancelRoutesTest {
         @Bean
         static ServletContextInitializer filters(SemelClient client) {
             return container -> Map.<String, IdempotencyFilter.Builder>of(
-                    "default", IdempotencyFilter.builder(client),
+                    "default", withoutPrincipal(client),
                     "hashed", IdempotencyFilter.builder(client).principal(Routes::user),
                     "unhashed", IdempotencyFilter.builder(client).principal(Routes::user).hashPrincipal(false),
                     "fixed", IdempotencyFilter.builder(client).fixedPrincipal("everyone"),
-                    "tenant", IdempotencyFilter.builder(client).tenant(Routes::user),
-                    "operation", IdempotencyFilter.builder(client).operation(request -> "for " + user(request)))
+                    "tenant", withoutPrincipal(client).tenant(Routes::user),
+                    "operation", withoutPrincipal(client).operation(request -> "for " + user(request)))
                     .forEach((name, filter) -> filter.build().register(container, "/filter/" + name));
+        }
+
+        private static IdempotencyFilter.Builder withoutPrincipal(SemelClient client) {
+            return IdempotencyFilter.builder(client).credentialHeaders("Authorization");
         }
 
         private static String user(HttpServletRequest request) {

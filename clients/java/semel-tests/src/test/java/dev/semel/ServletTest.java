@@ -72,15 +72,15 @@ class ServletTest {
                 request.getParameter("_csrf");
                 chain.doFilter(request, response);
             }).addMappingForUrlPatterns(null, true, "/parsed", "/kept/parsed");
-            IdempotencyFilter.builder(client).keyRequired(true).maxBodyBytes(20).build().register(context, "/required");
+            filter(client).keyRequired(true).maxBodyBytes(20).build().register(context, "/required");
             context.addFilter("logger", (request, response, chain) -> {
                 request.getInputStream().readAllBytes();
                 chain.doFilter(request, response);
             }).addMappingForUrlPatterns(null, true, "/consumed");
             context.addFilter("login", (request, response, chain) -> chain.doFilter(new LoggedIn(request), response))
                     .addMappingForUrlPatterns(null, true, "/login");
-            IdempotencyFilter.builder(client).keyFrom(KeySource.form("id")).build().register(context, "/field");
-            IdempotencyFilter.builder(client).customizeRequest((request, run) ->
+            filter(client).keyFrom(KeySource.form("id")).build().register(context, "/field");
+            filter(client).customizeRequest((request, run) ->
                     run.operation("custom").principal("ann").key(request.getQueryString()).payload(1))
                     .build().register(context, "/custom");
             context.addFilter("cors", (request, response, chain) -> {
@@ -89,13 +89,13 @@ class ServletTest {
                 chain.doFilter(request, response);
             }).addMappingForUrlPatterns(null, true, "/hasty");
             // It has no time to send a report again.
-            IdempotencyFilter.create(Fixtures.KIT.clientBuilder().reportTimeout(Duration.ofMillis(1)).build())
+            filter(Fixtures.KIT.clientBuilder().reportTimeout(Duration.ofMillis(1)).build()).build()
                     .register(context, "/hasty");
-            IdempotencyFilter.create(client).register(context, "/answer");
-            IdempotencyFilter.builder(client).resendFor(Duration.ofDays(1)).build().register(context, "/misconfigured");
-            IdempotencyFilter.builder(client).operation(r -> "kept").keepRequest(true).keepHeaders("X-Region")
+            filter(client).build().register(context, "/answer");
+            filter(client).resendFor(Duration.ofDays(1)).build().register(context, "/misconfigured");
+            filter(client).operation(r -> "kept").keepRequest(true).keepHeaders("X-Region")
                     .keepAnonymous(true).build().register(context, "/kept/*");
-            IdempotencyFilter.builder(client).maxResponseBytes(1000).build().register(context, "/*");
+            filter(client).maxResponseBytes(1000).build().register(context, "/*");
             ServletRegistration.Dynamic shop = context.addServlet("shop", new Shop());
             shop.setAsyncSupported(true);
             shop.setMultipartConfig(new MultipartConfigElement(""));
@@ -114,6 +114,10 @@ class ServletTest {
         for (String path : List.of("/answer", "/detach", "/stall")) {
             Fixtures.setPolicy("POST " + path, "on_failure", "retry");
         }
+    }
+
+    private static IdempotencyFilter.Builder filter(SemelClient client) {
+        return IdempotencyFilter.builder(client).credentialHeaders("Authorization");
     }
 
     @AfterAll
@@ -212,7 +216,7 @@ class ServletTest {
     @Test
     void aFailureStaysInFlightAndKeepsItsRequestUntilARetryRuns() throws Exception {
         for (String[] failure : new String[][] {{"Status", "500"}, {"Status", "503", "Should-Retry", "true"},
-            {"Status", "429", "Connect-Protocol-Version", "1"}}) {
+            {"Status", "429"}}) {
             Caller one = new Caller(port);
             one.post("/answer", "100", failure);
             ObjectNode verdict = new RecordId(null, null, "POST /answer", one.key()).command().put("actor", "test");
@@ -220,7 +224,7 @@ class ServletTest {
             verdict.setAll(Verdict.noEffect("too early").toJson());
             assertThatThrownBy(() -> Fixtures.client().api().call("resolve", verdict))
                     .hasMessageContaining("owner_may_act");
-            assertThat(one.post("/answer", "100", "Status", "429").statusCode()).isEqualTo(429);
+            assertThat(one.post("/answer", "100", "Status", "401").statusCode()).isEqualTo(401);
             Caller.assertProblem(one.post("/answer", "999", "Status", "201"), 422, "key_reused");
             assertThat(one.post("/answer", "100", "Status", "201").statusCode()).isEqualTo(201);
         }

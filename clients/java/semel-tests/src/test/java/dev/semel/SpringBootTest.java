@@ -94,7 +94,8 @@ class SpringBootTest {
         Caller.assertProblem(caller.post("/v1/pay/7", "{}"), 422, "key_reused");
         Caller.assertProblem(caller.post("/pay/7", "{}", "Authorization", "Bearer b"), 422, "key_reused");
         Caller.assertProblem(caller.post("/pay/7", "{}", "X-User", "b"), 422, "key_reused");
-        assertThat(caller.post("/pay/7", "{\"other\":1}", "X-User", "b").statusCode()).isEqualTo(201);
+        Caller.assertProblem(caller.post("/pay/7", "{\"other\":1}", "X-User", "b"), 422, "key_reused");
+        assertThat(new Caller(caller.port()).post("/pay/7", "{}", "X-User", "b").statusCode()).isEqualTo(201);
     }
 
     @Test
@@ -122,12 +123,13 @@ class SpringBootTest {
 
     @Test
     void anExceptionHandlerFreesTheKeyOnlyForARefusal() throws Exception {
-        for (String failure : List.of("advised", "view", "async")) {
+        for (String failure : List.of("advised", "view", "async", "deliberate")) {
             assertThat(caller.post("/fail/" + failure, "").statusCode()).isEqualTo(429);
+            assertThat(Fixtures.get("POST /fail/" + failure, caller.key()).toString())
+                    .contains("; if that status always comes before any effect");
             Caller.assertProblem(caller.post("/fail/" + failure, ""), 409, "outcome_indeterminate");
         }
         for (String body : List.of("1", "2")) {
-            assertThat(caller.post("/fail/deliberate", body).statusCode()).isEqualTo(429);
             assertThat(caller.post("/fail/expired", body).statusCode()).isEqualTo(401);
             assertThat(caller.post("/fail/no-effect", body).statusCode()).isEqualTo(500);
         }
@@ -257,6 +259,14 @@ class SpringBootTest {
     }
 
     @Test
+    void withoutALoginAHandlerMustSayWhoItsCallersAre() {
+        try (AnnotationConfigServletWebApplicationContext web = new AnnotationConfigServletWebApplicationContext()) {
+            web.register(NoCallers.class, RequestMappingHandlerMapping.class, SemelAutoConfiguration.class);
+            assertThatThrownBy(web::refresh).hasStackTraceContaining("semel.http.credential-headers=Authorization");
+        }
+    }
+
+    @Test
     void onlyTheAnnotationThatWritesAReceiptCanPromiseOne() {
         IdempotencyFilterCustomizer promise = filter -> filter.onFailure(OnFailure.RECEIPT);
         assertStartupFails("the filter writes no receipt", Map.of(), promise);
@@ -365,6 +375,14 @@ class SpringBootTest {
         @Idempotent(operation = "run", key = "#id")
         public Future<String> run(String id) {
             return null;
+        }
+    }
+
+    @RestController
+    static class NoCallers {
+        @Idempotent
+        @PostMapping("/anyone")
+        void run() {
         }
     }
 

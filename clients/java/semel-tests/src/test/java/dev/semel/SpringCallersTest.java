@@ -5,7 +5,12 @@ import static org.assertj.core.api.Assertions.assertThat;
 import com.fasterxml.jackson.databind.node.ObjectNode;
 import dev.semel.internal.stored.Digests;
 import dev.semel.junit.SemelExtension;
+import dev.semel.servlet.ClaimGate;
+import dev.semel.servlet.FingerprintMode;
+import dev.semel.servlet.IdempotencyFilter;
+import dev.semel.servlet.Upgrade;
 import dev.semel.spring.Idempotent;
+import jakarta.servlet.http.HttpServletRequest;
 import java.net.http.HttpResponse;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Path;
@@ -19,10 +24,13 @@ import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.io.TempDir;
 import org.springframework.boot.SpringApplication;
 import org.springframework.boot.autoconfigure.EnableAutoConfiguration;
+import org.springframework.boot.web.servlet.ServletContextInitializer;
 import org.springframework.context.ConfigurableApplicationContext;
+import org.springframework.context.annotation.Bean;
 import org.springframework.http.ResponseEntity;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.web.bind.annotation.PostMapping;
+import org.springframework.web.bind.annotation.RequestHeader;
 import org.springframework.web.bind.annotation.RestController;
 
 /** The starter with the signed-in user as the principal. */
@@ -40,6 +48,7 @@ class SpringCallersTest {
         context = SpringApplication.run(new Class<?>[] {Routes.class, DurableRoutesTest.Servlets.class}, new String[] {
             "--server.address=127.0.0.1", "--server.port=0", "--server.tomcat.basedir=" + directory,
             "--server.shutdown=immediate", "--spring.autoconfigure.exclude=", "--semel.receipts.create-table=true",
+            "--semel.http.credential-headers=X-Remote-Uid",
             "--semel.endpoint=" + Fixtures.KIT.endpoint(), "--semel.api-call-timeout=1m"});
     }
 
@@ -88,9 +97,58 @@ class SpringCallersTest {
         Caller.assertReplay(caller.post("/fixed/v2", "", MERCHANT), caller.post("/fixed/v2/", "", MERCHANT));
     }
 
+    @Test
+    void guestsWhoDifferInANamedHeaderShareNoResult() throws Exception {
+        for (String path : new String[] {"/pay", "/keyed"}) {
+            String ann = caller.post(path, "", "X-Remote-Uid", "ann").body();
+            assertThat(caller.post(path, "", "X-Remote-Uid", "bob").statusCode()).as(path).isNotEqualTo(200);
+            assertThat(caller.post(path, "", "X-Remote-Uid", "ann").body()).hasSize(38).isEqualTo(ann);
+        }
+    }
+
+    @Test
+    void aGuestIsRefusedWhereOnlyTheLoginTellsCallersApart() throws Exception {
+        assertThat(caller.post("/login-only", "").body()).contains("semel.http.credential-headers", "\"none\"");
+        assertThat(caller.post("/login-only", "", "X-User", "ann").body()).isEqualTo("ran");
+    }
+
+    @Test
+    void aRouteThatGainsAPrincipalRunsNoKeyAgainInEitherOrder() throws Exception {
+        String[] ann = {"X-Remote-Uid", "ann"};
+        for (String[] paths : new String[][] {{"/before", "/after"}, {"/after", "/before"}}) {
+            Caller one = new Caller(caller.port());
+            assertThat(one.post(paths[0], "", ann).body()).isEqualTo("ran");
+            Caller.assertProblem(one.post(paths[1], "", ann), 422, "key_reused");
+        }
+    }
+
     @RestController
     @EnableAutoConfiguration
     static class Routes {
+        @Bean
+        static ServletContextInitializer filters(SemelClient client) {
+            return container -> {
+                IdempotencyFilter.builder(client).operation("gains").fingerprint(FingerprintMode.NONE)
+                        .credentialHeaders("X-Remote-Uid").build().register(container, "/before");
+                IdempotencyFilter.builder(client).operation("gains").fingerprint(FingerprintMode.NONE)
+                        .principal(request -> request.getHeader("X-Remote-Uid")).upgrade(Upgrade.DONE)
+                        .build().register(container, "/after");
+                IdempotencyFilter.builder(client).deferClaim(request -> request.getHeader("X-User"), true)
+                        .build().register(container, "/login-only");
+            };
+        }
+
+        @PostMapping({"/before", "/after", "/login-only"})
+        String filtered(HttpServletRequest request) throws Exception {
+            return ((ClaimGate) request.getAttribute(ClaimGate.ATTRIBUTE)).enter(request) ? "ran" : null;
+        }
+
+        @PostMapping("/keyed")
+        @Idempotent(operation = "keyed-for-guests", key = "#key")
+        UUID keyed(@RequestHeader("Idempotency-Key") String key) {
+            return UUID.randomUUID();
+        }
+
         @PostMapping("/pay")
         @Idempotent(onFailure = OnFailure.RECEIPT)
         UUID pay() {

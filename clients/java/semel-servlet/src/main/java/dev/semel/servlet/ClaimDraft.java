@@ -6,10 +6,10 @@ import dev.semel.MiddlewareSupport;
 import dev.semel.OnFailure;
 import dev.semel.internal.stored.RouteOperations;
 import dev.semel.RunRequest;
+import dev.semel.exception.ConfigurationException;
 import jakarta.servlet.ServletException;
 import jakarta.servlet.http.HttpServletRequest;
 import java.io.IOException;
-import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
@@ -76,6 +76,11 @@ final class ClaimDraft {
             }
         } else if (scope.bindsCredentials() && !settings.isWebhook()) {
             String user = callbacks.authenticatedUser().apply(inner);
+            if (user == null && !settings.statesCallers()) {
+                throw new ConfigurationException("This request has no user with a stable id, so it could get another "
+                        + "caller's response. Require a login for the handler, or add the property "
+                        + "semel.http.credential-headers=NAME, with every header that identifies such a caller.");
+            }
             scope = user == null ? scope : new Scope(operation, scope.tenant(), user, false, true);
         }
     }
@@ -167,13 +172,16 @@ final class ClaimDraft {
     private FormTokens.Variant identify(RequestHead sent, String key, String sentKey, Body counted, int room)
             throws IOException, ServletException, Problem {
         Scope chosen = overrides.applyTo(scope);
-        Identity id =
-                body.parse(() -> Identity.of(settings, sent, counted, key, chosen, earlierNames(sentKey, counted)));
+        boolean readsOld = sentKey != null && settings.upgrade != Upgrade.DONE;
+        Identity id = body.parse(
+                () -> Identity.of(settings, sent, counted, key, chosen, readsOld ? released(sentKey) : List.of()));
         Stream<ObjectNode> alias = chosen.operation() == null ? handlerAlias(id.canonical()) : Stream.empty();
         List<ObjectNode> formerly =
                 Stream.concat(alias, id.formerly().stream()).limit(room - Scheme3.ADDED_NAMES).toList();
-        return !usesScheme3() ? new FormTokens.Variant(id, id.fingerprint(), formerly) : new FormTokens.Variant(
-                id, Scheme3.digest(settings, sent, chosen, id), Scheme3.formerly(settings, id, formerly));
+        Identity.Digest compared = usesScheme3() ? Scheme3.digest(settings, sent, chosen, id) : id.fingerprint();
+        return new FormTokens.Variant(id, compared, id.withNameWithoutPrincipal(
+                usesScheme3() ? Scheme3.formerly(settings, id, formerly) : formerly,
+                readsOld ? fingerprintsBeforeLogin(key, counted) : List.of()));
     }
 
     /** {@code sentKey} is null after a redirect, which release 0.2.0 did not follow. */
@@ -213,21 +221,15 @@ final class ClaimDraft {
         return settings.takesPrincipalFromRequest() && overrides.fingerprint().isEmpty();
     }
 
-    private List<Identity.Shared> earlierNames(String key, Body counted)
+    /** Those that a proxy or a plain filter gives the request, if its user is known only to the starter. */
+    private List<Identity.Digest> fingerprintsBeforeLogin(String key, Body counted)
             throws IOException, ServletException, Problem {
-        if (key == null || settings.upgrade == Upgrade.DONE) {
+        Scope guest = overrides.applyTo(entryScope);
+        if (scope.equals(entryScope) || enteredAsAnother() || guest.principal() != null) {
             return List.of();
         }
-        List<Identity.Shared> released = new ArrayList<>(released(key));
-        // The name that a proxy or a plain filter gives the request, without its authenticated user.
-        // It is reserved, because instances that still claim before authentication must find this record.
-        if (!scope.equals(entryScope) && !enteredAsAnother()) {
-            Scope guest = overrides.applyTo(entryScope);
-            Identity outer = Identity.of(settings, head, counted, overrides.key(key), guest, List.of());
-            List<Identity.Digest> digests = List.of(outer.fingerprint(), Scheme3.digest(settings, head, guest, outer));
-            released.add(1, new Identity.Shared(outer.name(), digests, true));
-        }
-        return released;
+        Identity outer = body.parse(() -> Identity.of(settings, head, counted, key, guest, List.of()));
+        return List.of(outer.fingerprint(), Scheme3.digest(settings, head, guest, outer));
     }
 
     /** One more name for a handler with several patterns, so that a key cannot run once under each of them. */

@@ -171,7 +171,7 @@ final class Exchange implements AsyncListener {
         }
         // The container's error page keeps these headers, unless it resets the response.
         if (async || interruption != null || !Throwables.isEvidence(error)) {
-            // A denial becomes a 4xx further out, with which an invitation to retry would free a proxy's key.
+            // A denial becomes a 4xx further out. With an invitation to retry, a proxy of 0.6.0 would free its key.
             boolean invitesRetry = claim.onFailure().orElse(OnFailure.HOLD) != OnFailure.HOLD && !claim.isNested()
                     && !HandledErrors.isDenial(error)
                     && Rules.HEADER_SHOULD_RETRY.stream().noneMatch(response::containsHeader);
@@ -309,12 +309,16 @@ final class Exchange implements AsyncListener {
         }
         StatusRules.Decision decision = decide();
         boolean looksFree = rules.classify(response.getStatus(), response.headers()) == StatusRules.Meaning.RELEASED;
+        // The proxy's own `release` may list the status.
+        boolean mayBeListed = handledError != null && decision.meaning() == StatusRules.Meaning.FAILED
+                && response.getStatus() < HttpServletResponse.SC_INTERNAL_SERVER_ERROR;
         if (!claim.isNested()) {
             // A handler that has reported through its claim knows better than its status.
             if (hasReported || claim.isOpen()) {
                 addInstructions(decision);
             }
-        } else if (decision.meaning() != StatusRules.Meaning.RELEASED && (interruption != null || looksFree)) {
+        } else if (mayBeListed
+                || decision.meaning() != StatusRules.Meaning.RELEASED && (interruption != null || looksFree)) {
             markInterrupted();
         } else if (decision.meaning() == StatusRules.Meaning.RELEASED && hadNoEffect && !looksFree) {
             markRefused();
@@ -359,11 +363,12 @@ final class Exchange implements AsyncListener {
             case RELEASED -> claim.fail(
                     handledError instanceof NoEffectException ? handledError : new NoEffectException(reason));
             case FAILED -> {
-                warnIndeterminate(reason);
+                String advice = response.getStatus() / 100 == 4 ? "; " + Rules.STATUS_RELEASE_ADVICE : "";
+                warnIndeterminate(reason + advice);
                 if (handledError == null) {
-                    claim.suspendEnded(reason);
+                    claim.suspendEnded(reason + advice);
                 } else {
-                    claim.fail(handledError);
+                    MiddlewareSupport.suspend(claim, handledError, advice);
                 }
             }
             default -> {

@@ -43,7 +43,7 @@ import java.util.stream.Stream;
  *
  * <p>Failures. The key is indeterminate after an asynchronous time-out, a stream that ends with an exception, or a
  * Spring Security denial that no {@code @ExceptionHandler} answers. The response of an {@code @ExceptionHandler} frees
- * the key for a {@code NoEffectException}, and with 401, 403 or a {@code releaseOn} status. Another status can free it
+ * the key for a {@code NoEffectException}, and with 401 or a {@code releaseOn} status. Another status can free it
  * only for an {@code ErrorResponse}, an exception with {@code @ResponseStatus}, an unreadable body or argument, or a
  * denial other than by {@code @PostAuthorize}. With another framework's error handler the status decides, unless it
  * sets the attribute {@code RequestDispatcher.ERROR_EXCEPTION}.
@@ -62,10 +62,6 @@ public final class IdempotencyFilter implements Filter {
 
     private IdempotencyFilter(Engine engine) {
         this.engine = engine;
-    }
-
-    public static IdempotencyFilter create(SemelClient client) {
-        return builder(client).build();
     }
 
     public static Builder builder(SemelClient client) {
@@ -111,11 +107,8 @@ public final class IdempotencyFilter implements Filter {
     }
 
     private boolean appliesTo(HttpServletRequest request) {
-        return request.getDispatcherType() != DispatcherType.ERROR && engine.settings().protects(request.getMethod());
-    }
-
-    Engine engine() {
-        return engine;
+        return request.getDispatcherType() != DispatcherType.ERROR
+                && engine.settings().takesKeyHeader(request.getMethod());
     }
 
     static void warn(String message) {
@@ -127,8 +120,9 @@ public final class IdempotencyFilter implements Filter {
     }
 
     /**
-     * Configures a filter. By default a response is replayed only to a caller with the same credentials. A wrong value
-     * or combination throws {@link IllegalArgumentException}.
+     * Configures a filter. Say how to tell callers apart, with {@link #principal}, {@link #fixedPrincipal},
+     * {@link #credentialHeaders}, {@link #shared} or a {@link #preset}. A wrong value or combination
+     * throws {@link IllegalArgumentException}.
      */
     public static final class Builder {
         private static final Duration MIN_LEASE = Duration.ofMillis(100);
@@ -148,8 +142,9 @@ public final class IdempotencyFilter implements Filter {
             this.client = requireNonNull(client, "client");
         }
 
-        /** The methods to protect. Default: POST and PATCH. */
+        /** The methods to protect. Default: POST and PATCH, and any other unsafe method with a key header. */
         public Builder methods(String... methods) {
+            settings.spreads = false;
             settings.methods = Stream.of(methods).map(String::strip).filter(name -> !name.isEmpty())
                     .map(name -> Options.text("methods", name, Options.TOKEN, "one method").toUpperCase(Locale.ROOT))
                     .toList();
@@ -228,7 +223,7 @@ public final class IdempotencyFilter implements Filter {
             return this;
         }
 
-        /** Further headers that identify a caller without a principal. */
+        /** Every header that identifies a caller. A retry needs the same values, and the same usual credentials. */
         public Builder credentialHeaders(String... names) {
             settings.credentialHeaders = Options.headers("credentialHeaders", names);
             return this;
@@ -295,9 +290,10 @@ public final class IdempotencyFilter implements Filter {
         }
 
         /** Only for the Spring starter, which claims through the {@link ClaimGate} and may commit a receipt. */
-        public Builder deferClaim(Function<HttpServletRequest, String> authenticatedUser) {
+        public Builder deferClaim(Function<HttpServletRequest, String> authenticatedUser, boolean hasLogin) {
             this.authenticatedUser = requireNonNull(authenticatedUser, "authenticatedUser");
             settings.hasImplicitPrincipal = true;
+            settings.hasLogin = hasLogin;
             return this;
         }
 
@@ -458,14 +454,20 @@ public final class IdempotencyFilter implements Filter {
         }
 
         public IdempotencyFilter build() {
+            Engine engine = engine();
+            engine.settings().requireCallers();
             if (authenticatedUser != null && (settings.hasPrincipalFunction || settings.hasFixedPrincipal)) {
                 // A cancel that took the id from a login, as the starter otherwise does, would miss its request.
                 MiddlewareSupport.useUserIds(client, user -> null);
             }
+            return new IdempotencyFilter(engine);
+        }
+
+        Engine engine() {
             Callbacks callbacks =
                     new Callbacks(operation, tenant, principal, customizer, patterns, pathVariables, authenticatedUser);
             StoredNames stored = new StoredNames(storedHeaders, settings.ignore);
-            return new IdempotencyFilter(new Engine(client, settings.validated(), callbacks, stored));
+            return new Engine(client, settings.validated(), callbacks, stored);
         }
     }
 }

@@ -73,7 +73,7 @@ record Identity(Name name, Name canonical, Digest fingerprint, Digest content, L
         for (String derived : derivedOperations(settings, request, canonical.operation())) {
             formerly.add(canonical.withOperation(derived).toJson().put("optional", true));
         }
-        if (settings.duplicateWindow != null) {
+        if (settings.duplicateWindow != null && settings.protects(request.method())) {
             String account = scope.bindsCredentials() ? "" : accountSuffix(settings, request);
             Name content = canonical.withKey(Rules.NAME_CONTENT_KEY_PREFIX + fingerprint.hex() + account);
             Stream.concat(Stream.of(content), settings.formerly.stream().map(content::withOperation))
@@ -91,6 +91,16 @@ record Identity(Name name, Name canonical, Digest fingerprint, Digest content, L
             old.forEach(one -> formerly.add(one.toJson()));
         }
         return new Identity(name, canonical, fingerprint, fingerprinter.apply(List.of()), formerly);
+    }
+
+    /**
+     * Adds the key's name without a principal, and reserves it. The route may have had no principal, and a retry whose
+     * login has expired has none. A record there may be another caller's, so it conflicts unless it has one of these
+     * fingerprints: the key neither runs nor replays.
+     */
+    List<ObjectNode> withNameWithoutPrincipal(List<ObjectNode> others, List<Digest> fingerprints) {
+        Shared unknown = new Shared(new Name(name.operation(), null, name.key()), fingerprints, true);
+        return name.principal() == null ? others : Stream.concat(others.stream(), Stream.of(unknown.toJson())).toList();
     }
 
     static String operation(RequestHead request, String explicit) {

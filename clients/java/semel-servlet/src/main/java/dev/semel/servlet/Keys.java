@@ -33,7 +33,7 @@ record Keys(Settings settings, RequestHead request, Body body) {
 
     /** The key, or null if the request passes unprotected. */
     String find() throws Problem {
-        if (!settings.protects(request.method())) {
+        if (!settings.takesKeyHeader(request.method())) {
             return null;
         }
         List<String> lines = headerLines(settings, request);
@@ -42,6 +42,9 @@ record Keys(Settings settings, RequestHead request, Body body) {
         }
         if (lines.size() == 1) {
             return parseHeader(lines.get(0));
+        }
+        if (!settings.protects(request.method())) {
+            return null;
         }
         if (needsBody(settings, request) && body.decoded() == null) {
             throw new Problem(Rules.PROBLEM_KEY_BAD_CODING);
@@ -65,8 +68,12 @@ record Keys(Settings settings, RequestHead request, Body body) {
         }
     }
 
+    /** The proxy renames the header of a request without a body, which some gateways would otherwise send twice. */
     private static List<String> headerLines(Settings settings, RequestHead request) {
-        return settings.keyHeaders.stream().flatMap(name -> request.headers().lines(name).stream()).toList();
+        Headers headers = request.headers();
+        List<String> lines = settings.keyHeaders.stream().flatMap(name -> headers.lines(name).stream()).toList();
+        boolean mayBeRenamed = settings.keyHeaders.stream().anyMatch(Rules.HEADER_RENAMED_KEYS::contains);
+        return lines.isEmpty() && mayBeRenamed ? headers.lines(Rules.HEADER_ORIGINAL_KEY) : lines;
     }
 
     /** A structured-field string (RFC 9651) or a bare key. The first bad character decides the error. */

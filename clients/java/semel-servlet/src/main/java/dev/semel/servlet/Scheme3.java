@@ -10,7 +10,7 @@ import java.util.List;
  */
 final class Scheme3 {
     static final int SCHEME = 3;
-    /** How many former identities {@link #formerly} adds at most. */
+    /** How many former identities {@link #formerly} and the name without a principal add at most. */
     static final int ADDED_NAMES = 3;
 
     private Scheme3() {
@@ -31,19 +31,21 @@ final class Scheme3 {
         return new Identity.Digest(SCHEME, Bytes.hex(Scheme2.digest('c', Scheme2.values(base.bytes()) + caller)));
     }
 
-    /** Gives these former identities the scheme 2 digest that release 0.3.0 knows, and adds the guest names. */
+    /** Gives these former identities the scheme 2 digest that release 0.3.0 knows, and adds a guest's names. */
     static List<ObjectNode> formerly(Settings settings, Identity identity, List<ObjectNode> others) {
         List<ObjectNode> formerly = new ArrayList<>(others);
         formerly.add(0, identity.name().toJson().put("keep_fingerprints", true).put("optional", true));
         formerly.stream().filter(former -> !former.has("fingerprints"))
                 .forEach(former -> former.putArray("fingerprints").add(identity.fingerprint().toJson()));
-        // The caller reserves its own side and looks only at the other, so a user meets a guest but never a user.
-        String digest = Scheme2.digest('g', Scheme2.values(identity.name().key(), identity.content().bytes()));
-        for (String prefix : List.of(Rules.CALLER_GUEST_KEY_PREFIX, Rules.CALLER_USER_KEY_PREFIX)) {
-            boolean isOwn = prefix.equals(Rules.CALLER_GUEST_KEY_PREFIX) == (identity.name().principal() == null);
-            Identity.Name side = new Identity.Name(identity.name().operation(), null, prefix + Bytes.hex(digest));
-            formerly.add(side.toJson().put("optional", true).put(isOwn ? "shared" : "reserve", isOwn));
+        if (identity.name().principal() != null) {
+            return formerly;
         }
+        // Releases up to 0.6.0 let a guest and a user meet under these two names, where each reserves its own.
+        String digest = Scheme2.digest('g', Scheme2.values(identity.name().key(), identity.content().bytes()));
+        Identity.Name guest = identity.name().withKey(Rules.CALLER_GUEST_KEY_PREFIX + Bytes.hex(digest));
+        Identity.Name user = identity.name().withKey(Rules.CALLER_USER_KEY_PREFIX + Bytes.hex(digest));
+        formerly.add(guest.toJson().put("optional", true).put("shared", true));
+        formerly.add(user.toJson().put("optional", true).put("reserve", false));
         return formerly;
     }
 }

@@ -15,12 +15,16 @@ final class Settings implements Cloneable {
     boolean hasFixedPrincipal;
     /** Whether the framework supplies the authenticated user. */
     boolean hasImplicitPrincipal;
+    /** Whether that framework has a login. */
+    boolean hasLogin;
     boolean shared;
     boolean hashPrincipal = true;
     Upgrade upgrade = Upgrade.READ;
     List<String> formerly = List.of();
     Rules.Preset preset;
     List<String> methods = Rules.DEFAULT_METHODS;
+    /** Whether a key header also counts in the other unsafe methods, because {@code methods} was not given. */
+    boolean spreads = true;
     List<KeySource> keyFrom = List.of();
     Duration duplicateWindow;
     List<String> fingerprintHeaders = List.of();
@@ -74,8 +78,34 @@ final class Settings implements Cloneable {
         }
     }
 
+    /** Throws unless something tells callers apart. Only the application knows what does. */
+    void requireCallers() {
+        if (hasImplicitPrincipal) {
+            Options.require("principal", statesCallers() || hasLogin, "without Spring Security, say how to tell "
+                    + "callers apart, or one could get another's response. Add the property "
+                    + "semel.http.credential-headers=Authorization, with every header that identifies a caller; or an "
+                    + "IdempotencyFilterCustomizer bean with filter.principal(request -> USER_ID); or "
+                    + "@Idempotent(shared = true) if all callers may get the same responses");
+        } else {
+            Options.require("principal", statesCallers(), "say how to tell callers apart, or one could get another's "
+                    + "response. Add .principal(request -> USER_ID), with the id of the signed-in user; or "
+                    + ".credentialHeaders(\"Authorization\"), with every header that identifies a caller; or "
+                    + ".shared(true) if all callers may get the same responses");
+        }
+    }
+
+    /** A webhook's keys are scoped by their subscriber. */
+    boolean statesCallers() {
+        return hasPrincipalFunction || hasFixedPrincipal || shared || !credentialHeaders.isEmpty() || isWebhook();
+    }
+
+    /** Whether a key may be required, come from {@code keyFrom}, or be made up for a duplicate window. */
     boolean protects(String method) {
         return methods.contains(method.toUpperCase(Locale.ROOT));
+    }
+
+    boolean takesKeyHeader(String method) {
+        return protects(method) || spreads && !Rules.DEFAULT_SAFE_METHODS.contains(method.toUpperCase(Locale.ROOT));
     }
 
     boolean isWebhook() {
@@ -109,6 +139,10 @@ final class Settings implements Cloneable {
     private void applyPreset() {
         if (!isWebhook()) {
             return;
+        }
+        if (hasImplicitPrincipal) {
+            // The starter has one list for all handlers, and a webhook's token changes between deliveries.
+            credentialHeaders = credentialHeaders.stream().filter(name -> !name.equals("authorization")).toList();
         }
         alternatives = parse(preset.keyFrom());
         formerAlternatives = parse(preset.formerKeyFrom());

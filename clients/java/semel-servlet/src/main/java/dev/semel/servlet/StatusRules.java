@@ -84,20 +84,21 @@ record StatusRules(Settings settings, RequestHead request) {
         if (status >= 500) {
             return Meaning.FAILED;
         }
-        // A forged or misrouted delivery must not use up the id of the real one.
-        if (settings.isWebhook() && status >= 300) {
+        if (Rules.STATUS_RELEASED.contains(status)) {
             return Meaning.RELEASED;
         }
-        // Connect servers also answer 429 after the handler ran, when its reply is too large.
-        if (status == 429 && request.headers().has(Rules.HEADER_CONNECT_RPC)) {
-            return Meaning.FAILED;
+        if (settings.isWebhook() && status >= 300) {
+            // A forged or misrouted delivery must not use up the id of the real one.
+            boolean isRefusal = status < 400 || Rules.STATUS_RELEASED_BY_WEBHOOK.contains(status);
+            return isRefusal ? Meaning.RELEASED : Meaning.FAILED;
         }
         if (Rules.STATUS_REDIRECTS.contains(status)) {
             return isSameResourceElsewhere(headers) ? Meaning.RELEASED : Meaning.COMPLETED;
         }
+        // The handler may have acted, and then relayed a provider's rate limit.
         boolean asksForRetry = status >= 400
                 && Rules.HEADER_SHOULD_RETRY.stream().map(headers::first).anyMatch("true"::equalsIgnoreCase);
-        return asksForRetry || Rules.STATUS_RELEASED.contains(status) ? Meaning.RELEASED : Meaning.COMPLETED;
+        return asksForRetry || Rules.STATUS_FAILED.contains(status) ? Meaning.FAILED : Meaning.COMPLETED;
     }
 
     private boolean isSameResourceElsewhere(Headers headers) {

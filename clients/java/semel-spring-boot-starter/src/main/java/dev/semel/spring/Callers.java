@@ -4,10 +4,13 @@ import dev.semel.MiddlewareSupport;
 import dev.semel.RunRequest;
 import jakarta.servlet.http.HttpServletRequest;
 import java.security.Principal;
+import java.util.Collections;
 import java.util.List;
+import java.util.Locale;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.UUID;
+import java.util.stream.Collectors;
 import java.util.stream.Stream;
 import org.springframework.beans.BeanWrapper;
 import org.springframework.beans.BeanWrapperImpl;
@@ -19,6 +22,7 @@ import org.springframework.util.Assert;
 import org.springframework.util.StringUtils;
 import org.springframework.web.context.request.RequestContextHolder;
 import org.springframework.web.context.request.ServletRequestAttributes;
+import org.springframework.web.servlet.support.RequestContextUtils;
 
 /** Tells the callers of a web application apart. */
 final class Callers {
@@ -56,18 +60,37 @@ final class Callers {
             return;
         }
         HttpServletRequest request = attributes.getRequest();
-        String header = request.getHeader("Idempotency-Key");
+        String header = Optional.ofNullable(request.getHeader("Idempotency-Key"))
+                .orElseGet(() -> request.getHeader("Original-Idempotency-Key"));
         if (!isHandler && !key.equals(header)) {
             return;
         }
         String user = user(request);
         String credentials = Optional.ofNullable(request.getHeader("Authorization"))
                 .orElseGet(request::getRequestedSessionId);
+        if (user == null && (isCallersKey || key.equals(header))) {
+            String named = namedCredentials(request);
+            credentials = named.isEmpty() ? credentials : Objects.toString(credentials, "") + named;
+        }
         if (user != null || credentials != null) {
             MiddlewareSupport.bindCaller(run, user == null ? "\n" + credentials : user, user != null && isCallersKey);
         } else {
             Assert.state(request.getUserPrincipal() == null, "The user has no stable id. Set @Idempotent's principal.");
         }
+    }
+
+    /** The lines of {@code semel.http.credential-headers} except Authorization, which always counts. */
+    private static String namedCredentials(HttpServletRequest request) {
+        String[] names = Optional.ofNullable(RequestContextUtils.findWebApplicationContext(request))
+                .map(context -> context.getBeanProvider(HttpProperties.class).getIfAvailable())
+                .map(HttpProperties::credentialHeaders).orElse(new String[0]);
+        Assert.state(names.length > 0, "This request has no user with a stable id, so it could get another caller's "
+                + "result. Add the property semel.http.credential-headers=NAME, with every header that identifies such "
+                + "a caller, or @Idempotent(shared = true) if all callers may get the same results.");
+        return Stream.of(names).map(name -> name.strip().toLowerCase(Locale.ROOT)).distinct().sorted()
+                .filter(name -> !name.equals("authorization"))
+                .flatMap(name -> Collections.list(request.getHeaders(name)).stream().map(line -> name + ": " + line))
+                .map(line -> "\n" + line).collect(Collectors.joining());
     }
 
     private static String stableId(Authentication authentication) {

@@ -52,7 +52,8 @@ final class HandlerAttributes {
             set(annotation.operation(), name -> filter.operation(request -> name));
         }
         if (annotation.shared()) {
-            filter.shared(true);
+            // The headers that were named for all handlers would contradict this one's choice.
+            filter.shared(true).credentialHeaders();
         }
         set(annotation.formerly(), filter::formerly);
         set(annotation.preset(), filter::preset);

@@ -143,7 +143,7 @@ final class HandlerFilter implements Filter, HandlerInterceptor {
 
     private IdempotencyFilter createFilter(Route route) {
         IdempotencyFilter.Builder builder =
-                builders.get().methods(METHODS.toArray(String[]::new)).deferClaim(Callers::user);
+                builders.get().methods(METHODS.toArray(String[]::new)).deferClaim(Callers::user, Libraries.SECURITY);
         HandlerAttributes.check(route.annotation(), route.method(), route.bean());
         HandlerAttributes.apply(route.annotation(), builder);
         if (route.annotation().operation().isEmpty()) {

@@ -19,7 +19,7 @@ import java.lang.annotation.Target;
  * change the mappings. A key that ran at one mapping gets 422 at another with the same path variables, unless the
  * fingerprint is NONE. A request that a filter, an interceptor or {@code @PreAuthorize} denies leaves no record, and a
  * {@code @PostAuthorize} denial is a failure after the effect. Guests, and principal objects that have only a
- * {@code toString}, are told apart by their credentials.
+ * {@code toString}, are refused unless {@code semel.http.credential-headers} names what tells them apart.
  *
  * <p>Listeners. Of a {@code ConsumerRecord} or {@code Message}, only the body is the payload. A waiting message asks
  * Semel again after 0.25 to 5 s, until its container stops. This also holds for a bean that the listener calls, which
@@ -64,8 +64,9 @@ public @interface Idempotent {
      *
      * <p>Without it and {@code shared}, a handler whose key comes from a {@code @RequestHeader} gives each user their
      * own keys. A handler with another key, and a bean whose key is the request's {@code Idempotency-Key}, give another
-     * user a conflict; guests differ by {@code Authorization} or session id. Any other bean gives all users the same
-     * result.
+     * user a conflict. Guests differ by {@code Authorization} or session id. A guest's own key is refused unless
+     * {@code semel.http.credential-headers} is set, whose headers then count too. Any other bean gives all users the
+     * same result.
      */
     String principal() default "";
 

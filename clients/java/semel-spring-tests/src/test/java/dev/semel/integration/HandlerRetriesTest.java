@@ -43,7 +43,7 @@ class HandlerRetriesTest {
     private static final AtomicInteger TRIES = new AtomicInteger();
 
     private final WebApplicationContextRunner application = new WebApplicationContextRunner()
-            .withUserConfiguration(Routes.class)
+            .withUserConfiguration(Routes.class).withPropertyValues("semel.http.credential-headers=Authorization")
             .withConfiguration(AutoConfigurations.of(AopAutoConfiguration.class, SemelAutoConfiguration.class));
 
     @Test

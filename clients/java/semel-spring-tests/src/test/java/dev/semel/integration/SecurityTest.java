@@ -94,8 +94,8 @@ class SecurityTest extends ShopFixture {
         request.addHeader("Idempotency-Key", "k");
         request.setRemoteUser("guest");
         MockHttpServletResponse response = new MockHttpServletResponse();
-        IdempotencyFilter.builder(semel.client()).principal(HttpServletRequest::getRemoteUser).deferClaim(r -> null)
-                .build().doFilter(request, response, (inner, recording) -> {
+        IdempotencyFilter.builder(semel.client()).principal(HttpServletRequest::getRemoteUser)
+                .deferClaim(r -> null, true).build().doFilter(request, response, (inner, recording) -> {
                     request.setRemoteUser("bob");
                     assertThat(((ClaimGate) request.getAttribute(ClaimGate.ATTRIBUTE)).enter(request)).isFalse();
                 });

@@ -23,7 +23,8 @@ import org.springframework.test.context.ContextConfiguration;
 /** The running shop, on the driver that {@code test.driver} names. Spring caches it between test classes. */
 @SpringBootTest(classes = Shop.class, webEnvironment = SpringBootTest.WebEnvironment.RANDOM_PORT, properties = {
     "server.address=127.0.0.1", "server.shutdown=immediate", "spring.jpa.hibernate.ddl-auto=update",
-    "semel.receipts.create-table=true", "management.endpoint.health.show-details=always"})
+    "semel.receipts.create-table=true", "management.endpoint.health.show-details=always",
+    "semel.http.credential-headers=Authorization"})
 @ContextConfiguration(initializers = ShopFixture.FreshDatabase.class)
 abstract class ShopFixture {
     @RegisterExtension

@@ -72,7 +72,7 @@ class ShutdownTest {
             Files.writeString(Path.of(args[0]), port);
         }
 
-        @Idempotent
+        @Idempotent(shared = true)
         @PostMapping("/pay")
         String pay() {
             return "paid";

@@ -76,7 +76,8 @@ class TelemetryTest extends ShopFixture {
             parents.clear();
             MockHttpServletRequest request = new MockHttpServletRequest("POST", "/orders");
             Map.of("Idempotency-Key", "k", "traceparent", PARENT).forEach(request::addHeader);
-            IdempotencyFilter.create(client).doFilter(request, new MockHttpServletResponse(), new MockFilterChain());
+            IdempotencyFilter.builder(client).shared(true).build()
+                    .doFilter(request, new MockHttpServletResponse(), new MockFilterChain());
             assertThat(parents).containsExactly(PARENT, PARENT);
         } finally {
             spy.stop(0);

@@ -62,7 +62,7 @@ public final class ConformanceApplication {
     private static void startServlet(TomcatServletWebServerFactory tomcat) {
         SemelClient client = SemelClient.create();
         Map<String, Filter> filters = new HashMap<>();
-        profiles.forEachEntry((name, options) -> filters.put(name, Profiles.filter(client, options)));
+        profiles.forEachEntry((name, options) -> filters.put(name, Profiles.builder(client, options).build()));
         Filter chosen = (request, response, chain) ->
                 filters.get(((HttpServletRequest) request).getHeader("X-Profile")).doFilter(request, response, chain);
         tomcat.getWebServer(context -> {
@@ -116,7 +116,8 @@ public final class ConformanceApplication {
         }
 
         @Idempotent(required = false)
-        @RequestMapping(path = "/**", method = {RequestMethod.POST, RequestMethod.PATCH})
+        @RequestMapping(path = "/**", method = {
+            RequestMethod.POST, RequestMethod.PUT, RequestMethod.PATCH, RequestMethod.DELETE})
         void guarded(HttpServletRequest request, HttpServletResponse response) throws IOException {
             runScript(request, response);
         }

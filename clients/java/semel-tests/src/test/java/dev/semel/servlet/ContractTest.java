@@ -43,7 +43,7 @@ class ContractTest {
     @TestFactory
     Stream<DynamicTest> vectors() {
         return Stream.of("options", "key", "operation", "fingerprint", "identity", "claim", "verdict", "outcome",
-                "answer", "first_sent", "caller", "redirect", "instruction")
+                "answer", "first_sent", "caller", "redirect", "instruction", "startup")
                 .map(file -> DynamicTest.dynamicTest(file, () -> check(file)));
     }
 
@@ -182,7 +182,7 @@ class ContractTest {
 
         Run(JsonNode vector) throws Exception {
             this.vector = vector;
-            Engine engine = Profiles.filter(CLIENT, vector.path("options")).engine();
+            Engine engine = Profiles.builder(CLIENT, vector.path("options")).engine();
             settings = engine.settings();
             JsonNode sent = vector.path("request");
             String[] target = sent.path("target").asText("/orders").split("\\?", 2);
@@ -200,6 +200,7 @@ class ContractTest {
         Object call(String file) throws Exception {
             return switch (file) {
                 case "options" -> onlyExpected(options());
+                case "startup" -> start();
                 case "key" -> Objects.equals(key(), key()) ? key() : Map.of("random", true);
                 case "operation" -> Identity.operation(request, scope.operation());
                 case "fingerprint" -> Identity.of(settings, request, body, "k", scope, List.of()).fingerprint().hex();
@@ -213,6 +214,11 @@ class ContractTest {
                 case "outcome" -> outcome(vector.get("response"));
                 default -> answer(vector.get("answer"));
             };
+        }
+
+        ObjectNode start() {
+            Profiles.builder(CLIENT, vector.path("options")).build();
+            return JSON.createObjectNode();
         }
 
         String createdAt() {
@@ -253,6 +259,9 @@ class ContractTest {
                 identity = Identity.of(settings, request, stable, key(), scope, released);
                 var own = isBound ? Scheme3.formerly(settings, identity, identity.formerly()) : identity.formerly();
                 formerly = new FormTokens.Variant(identity, null, own).withDerived(sent).formerly();
+            }
+            if (withCaller) {
+                formerly = identity.withNameWithoutPrincipal(formerly, List.of());
             }
             for (ObjectNode former : formerly) {
                 if (former.has("fingerprints")) {

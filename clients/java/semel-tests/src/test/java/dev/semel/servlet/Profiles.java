@@ -32,10 +32,10 @@ final class Profiles {
                 Pattern.compile("_(.)").matcher(option).replaceAll(found -> found.group(1).toUpperCase(Locale.ROOT)));
     }
 
-    static IdempotencyFilter filter(SemelClient client, JsonNode options) {
+    static IdempotencyFilter.Builder builder(SemelClient client, JsonNode options) {
         IdempotencyFilter.Builder builder = IdempotencyFilter.builder(client);
         options.properties().forEach(option -> set(builder, option.getKey(), option.getValue()));
-        return builder.build();
+        return builder;
     }
 
     private static Object set(IdempotencyFilter.Builder builder, String option, JsonNode value) {

@@ -70,7 +70,7 @@ class ResilienceTest extends MessagesFixture {
         @Retryable(delay = 1)
         @PreAuthorize("hasAuthority('pay')")
         @PostMapping("/pay/{how}")
-        @Idempotent(onFailure = OnFailure.HOLD)
+        @Idempotent(onFailure = OnFailure.HOLD, shared = true)
         public int pay(@PathVariable String how) {
             EFFECTS.add(how);
             return Integer.parseInt(how.equals("works") ? "1" : how);
