@@ -51,8 +51,7 @@ settings.configure(
     ROOT_URLCONF=__name__,
     ALLOWED_HOSTS=["*"],
     MIDDLEWARE=["semel.drf.IdempotencyMiddleware"],
-    # Guests need a function. Like the default, this one adds the class of a user that is not of the user model.
-    SEMEL={"principal": lambda request: request.user and f"SimpleNamespace:{request.user.pk}"},
+    SEMEL={"principal": lambda request: request.user},  # The default refuses guests.
     REST_FRAMEWORK={"UNAUTHENTICATED_USER": None, "DEFAULT_AUTHENTICATION_CLASSES": ["__main__.HeaderAuthentication"]},
     DATABASES={
         "default": {
