@@ -11,6 +11,7 @@ import dev.semel.StepState.Kind;
 import dev.semel.StepState.Phase;
 import dev.semel.exception.AbortedException;
 import dev.semel.exception.ConfigurationException;
+import dev.semel.exception.DeclinedException;
 import dev.semel.exception.Effect;
 import dev.semel.exception.ExpiredException;
 import dev.semel.exception.IndeterminateException;
@@ -51,6 +52,8 @@ final class DurableAttempt extends Attempt<CallProtocol> {
     private volatile Thread thread;
     // Guarded by the lock.
     private Failure failure;
+    /** Whether the function has returned a result that is yet to be recorded. */
+    private boolean hasSucceeded;
 
     /** The attempt whose code is running, and the step whose function that is, or null. */
     record Place(DurableAttempt attempt, Lane step) {
@@ -121,6 +124,7 @@ final class DurableAttempt extends Attempt<CallProtocol> {
         List<Action> rejections = tell(protocol -> {
             if (!protocol.begun.contains(lane.id)) {
                 add(lane);
+                lane.isEnclosed = enclosing != null;
             }
             protocol.begin(lane.id, kind, isOptional, isBeside, enclosing != null);
         });
@@ -187,12 +191,24 @@ final class DurableAttempt extends Attempt<CallProtocol> {
                         .filter(one -> !one.is(Phase.RUNNING)).map(one -> one.id).findFirst().orElse(CALL));
                 lane.actions.add(action);
                 lane.hasAction.signal();
+                if (hasSucceeded && action.type() == Action.Type.GIVE && action.is("refusal") && !lane.isEnclosed) {
+                    holdForUnseenRefusal(lane);
+                }
             }
         }
         if (protocol.failure != null && protocol.failure != Cause.MISUSE) {
             firstFailure();
         }
         return own;
+    }
+
+    /** Needs the lock. The protocol waits a moment after it has given a step its result, so the call is still open. */
+    private void holdForUnseenRefusal(Lane lane) {
+        if (failure == null) {
+            failure = new Failure(new ConfigurationException("The step '" + lane.name + "' was declined after its "
+                    + "function had returned. Wait for it there, or use steps.map."), call, false);
+            protocol.returned(End.CODE);
+        }
     }
 
     private void add(Lane lane) {
@@ -238,23 +254,31 @@ final class DurableAttempt extends Attempt<CallProtocol> {
         try {
             call.outcome = new Place(this, null).run(function);
         } catch (Throwable e) {
-            call.outcome = Refusals.outcomeOf(e).orElse(null);
-            if (call.outcome != null && Throwables.unwrap(e) != e) {
-                // It still counts, because functions that have nothing to undo rely on that.
-                Log.warn("A refusal was wrapped in a " + e.getClass().getSimpleName() + ", so a catch of "
-                        + "DeclinedException may have missed it and undone nothing: " + call.grant.describe()
-                        + ". Use steps.map for steps side by side.");
-            }
-            call.error = call.outcome != null ? null : !(Throwables.unwrap(e) instanceof LaterException) ? e
-                    : new ConfigurationException("A LaterException came from outside a step. Use a retry step.");
+            // A call that has its result is run again only for its optional steps.
+            boolean isRefusal = e instanceof DeclinedException || protocol.terms.hasResult();
+            call.outcome = isRefusal ? Refusals.outcomeOf(e).orElse(null) : null;
+            call.error = call.outcome != null ? null : explained(e);
         }
         // The thread is this attempt's own, so an interrupt concerned only the function.
         Thread.interrupted();
         tell(protocol -> {
             Throwable first = failure == null ? call.error : failure.error();
+            hasSucceeded = first == null && !Refusals.isRefusal(call.outcome) && !protocol.terms.hasResult();
             protocol.returned(first == null ? End.RESULT
                     : Throwables.unwrap(first) instanceof ConfigurationException ? End.CODE : End.ERROR);
         });
+    }
+
+    /** Turns an exception that shows a mistake in the function into one that holds the call. */
+    private static Throwable explained(Throwable error) {
+        Throwable inner = Throwables.unwrap(error);
+        if (inner instanceof DeclinedException) {
+            return new ConfigurationException("A refusal was wrapped in a " + error.getClass().getSimpleName()
+                    + ", so a catch of DeclinedException may have missed it and undone nothing. Use steps.map for "
+                    + "steps side by side, or throw the cause.");
+        }
+        return inner instanceof LaterException
+                ? new ConfigurationException("A LaterException came from outside a step. Use a retry step.") : error;
     }
 
     private void runStep(Lane lane) {

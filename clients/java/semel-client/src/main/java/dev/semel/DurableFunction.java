@@ -117,6 +117,10 @@ public final class DurableFunction<I, O> {
         });
     }
 
+    List<String> names() {
+        return names.all();
+    }
+
     static boolean hasThrown(Throwable error) {
         return THROWN.containsKey(error);
     }
@@ -205,7 +209,7 @@ public final class DurableFunction<I, O> {
     /** {@code kept} counts only if the grant has no input from an earlier attempt. */
     private CompletableFuture<Outcome> attempt(ClaimAnswer granted, String kept, BooleanSupplier handsOver) {
         DurableAttempt attempt = new DurableAttempt(client, granted, handsOver);
-        DurableSteps source = new DurableSteps(attempt, worker);
+        DurableSteps source = new DurableSteps(attempt);
         Grant call = attempt.call.grant;
         Callable<Outcome> function = source.carry(() -> resultType.encode(body.run(new Steps(source, List.of()),
                 inputType.restore(call.grant.path("kept_request").asText(kept), call::hasFingerprint))));

@@ -21,7 +21,7 @@ public final class DurableFunctions {
 
     private DurableFunctions(SemelClient client) {
         this.client = client;
-        this.worker = (DurableWorker) client.worker(() -> new DurableWorker(client));
+        this.worker = DurableWorker.of(client);
     }
 
     /** All instances for one client share their functions and their worker. The starter provides one as a bean. */

@@ -39,7 +39,6 @@ final class DurableStep<T> {
     private static final long MAX_CHECK_PAUSE_MILLIS = Duration.ofDays(28).toMillis();
 
     private final DurableAttempt attempt;
-    private final DurableWorker worker;
     private final String name;
     private final List<String> ids;
     private final Type declared;
@@ -50,10 +49,8 @@ final class DurableStep<T> {
     /** Whether a transaction's function has started. */
     private boolean hasWritten;
 
-    DurableStep(DurableAttempt attempt, DurableWorker worker, String name, List<String> ids, Type declared,
-            boolean isOptional) {
+    DurableStep(DurableAttempt attempt, String name, List<String> ids, Type declared, boolean isOptional) {
         this.attempt = attempt;
-        this.worker = worker;
         this.name = name;
         this.ids = ids;
         this.declared = declared;
@@ -93,7 +90,6 @@ final class DurableStep<T> {
                 throw new ConfigurationException("A second connection would not join the step '" + name + "', because "
                         + "the starter has found no bean with steps. Inject DurableFunctions into one of your beans.");
             }
-            worker.cleansUp(receipts);
             lane.isTransaction = true;
             lane.claiming = ask -> receipts.claim(ask, error -> Log.warn("Could not settle a step's receipt", error));
             lane.work = () -> transact(receipts, function);

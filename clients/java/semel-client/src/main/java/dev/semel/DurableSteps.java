@@ -19,7 +19,7 @@ import java.util.function.Supplier;
 import java.util.stream.Stream;
 
 /** The steps of one attempt, and its calls of other durable functions, which are steps too. */
-record DurableSteps(DurableAttempt attempt, DurableWorker worker) {
+record DurableSteps(DurableAttempt attempt) {
     /** The store makes a call due when its inner call ends. This is for one in another tenant or cluster. */
     private static final Duration INNER_WAIT = Duration.ofMinutes(1);
 

@@ -26,7 +26,6 @@ import java.util.function.BooleanSupplier;
 /** Knows a client's durable functions, and finishes the calls that the store says are due. */
 final class DurableWorker implements SemelClient.Worker {
     private static final int MAX_FUNCTIONS = 256;
-    private static final int MAX_TABLES = 64;
     /** A pass ends after this many answers in a row of which it could claim nothing. */
     private static final int MAX_FRUITLESS = 3;
     /** The pause between two questions for due calls, so that one from another process runs within a second. */
@@ -38,15 +37,19 @@ final class DurableWorker implements SemelClient.Worker {
 
     private final SemelClient client;
     private final Map<String, DurableFunction<?, ?>> functions = new ConcurrentHashMap<>();
-    private final Set<JdbcReceipts> tables = ConcurrentHashMap.newKeySet();
     private final DurableSlots slots = new DurableSlots();
     private final AtomicBoolean isStarted = new AtomicBoolean();
     private volatile boolean isStopped;
     /** Counts the calls that have ended, started or been woken. */
     private volatile long changes;
 
-    DurableWorker(SemelClient client) {
+    private DurableWorker(SemelClient client) {
         this.client = client;
+    }
+
+    /** The client's only worker, which does nothing until it is started. */
+    static DurableWorker of(SemelClient client) {
+        return (DurableWorker) client.worker(() -> new DurableWorker(client));
     }
 
     /** Open calls keep their former name, so the function is known by all of them. */
@@ -61,10 +64,10 @@ final class DurableWorker implements SemelClient.Worker {
         names.forEach(name -> functions.put(name, function));
     }
 
-    void cleansUp(JdbcReceipts receipts) {
-        if (tables.size() < MAX_TABLES) {
-            tables.add(receipts);
-        }
+    @Override
+    public List<String> namesOf(String operation) {
+        DurableFunction<?, ?> function = functions.get(operation);
+        return function == null ? List.of() : function.names();
     }
 
     void start() {
@@ -144,7 +147,8 @@ final class DurableWorker implements SemelClient.Worker {
                 }
                 isFailing = true;
             }
-            if (!tables.isEmpty() && System.nanoTime() - cleanUpAt > 0 && (cleaner == null || !cleaner.isAlive())) {
+            if (!client.tables.isEmpty() && System.nanoTime() - cleanUpAt > 0
+                    && (cleaner == null || !cleaner.isAlive())) {
                 cleanUpAt = System.nanoTime() + CLEAN_UP_INTERVAL.toNanos();
                 cleaner = Background.detached(this::cleanUp, "semel-receipts");
                 cleaner.start();
@@ -222,7 +226,7 @@ final class DurableWorker implements SemelClient.Worker {
     }
 
     void cleanUp() {
-        for (JdbcReceipts receipts : tables) {
+        for (SemelClient.Table receipts : client.tables.values()) {
             try {
                 JsonNode answer = client.api().call("policy/get", Wire.object().put("tenant", client.tenant()));
                 long seconds = Wire.number(answer.path("policy"), "evidence_s");

@@ -401,7 +401,10 @@ public final class JdbcReceipts implements Resolver {
         }
 
         public JdbcReceipts build() {
-            return new JdbcReceipts(this);
+            JdbcReceipts receipts = new JdbcReceipts(this);
+            // A worker in a process of its own may never run a step.
+            client.addTable(List.of(receipts.dataSource, table), receipts::cleanUp);
+            return receipts;
         }
     }
 }

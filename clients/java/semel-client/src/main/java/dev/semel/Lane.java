@@ -53,6 +53,8 @@ final class Lane {
     /** For the key itself: the reason or evidence of its failure, and whether its handler has stopped. */
     volatile String reason;
     volatile boolean hasEnded = true;
+    /** Whether it is an inner call that another step's function has made. */
+    boolean isEnclosed;
     boolean isTransaction;
     boolean isFenced;
     boolean isReplayed;

@@ -19,11 +19,13 @@ import dev.semel.internal.transport.ClusterPin;
 import dev.semel.internal.values.CallContext;
 import dev.semel.internal.values.ValueCodec;
 import java.lang.reflect.Type;
+import java.sql.SQLException;
 import java.time.Duration;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.Consumer;
 import java.util.function.Function;
@@ -43,6 +45,10 @@ import java.util.function.Supplier;
  * }</pre>
  */
 public final class SemelClient implements AutoCloseable {
+    private static final int MAX_TABLES = 64;
+
+    /** The receipt tables that the worker cleans up, by data source and name. */
+    final Map<List<Object>, Table> tables = new ConcurrentHashMap<>();
     private final ClusterPin pin;
     private final ReportQueue reports;
     private final boolean failureDetails;
@@ -75,6 +81,11 @@ public final class SemelClient implements AutoCloseable {
         this.service = service;
     }
 
+    /** A table of receipts, which belongs to a higher layer. */
+    interface Table {
+        long cleanUp(Duration evidenceWindow) throws SQLException;
+    }
+
     /** The worker for durable functions, which belongs to a higher layer. */
     interface Worker {
         /** Takes no more calls, and waits up to the drain timeout for those that it runs. */
@@ -82,6 +93,9 @@ public final class SemelClient implements AutoCloseable {
 
         /** Looks for due calls at once. */
         void wake();
+
+        /** All names of the durable function that has this one, or none. */
+        List<String> namesOf(String operation);
     }
 
     /** Creates a client from the {@code SEMEL_*} environment variables. */
@@ -170,7 +184,11 @@ public final class SemelClient implements AutoCloseable {
         KeyRequest request = new KeyRequest();
         key.accept(request);
         ObjectNode body = request.toJson(tenant, userIds, verb.equals("cancel"));
-        operationCheck.accept(request.operations());
+        List<String> given = request.operations();
+        operationCheck.accept(given);
+        // A call may be recorded under any name of its function.
+        Optional.ofNullable(worker.get()).ifPresent(own -> own.namesOf(given.get(0)).stream()
+                .filter(name -> !given.contains(name)).forEach(body.withArray("formerly")::add));
         return api.call(verb, body);
     }
 
@@ -249,6 +267,12 @@ public final class SemelClient implements AutoCloseable {
 
     Worker worker(Supplier<Worker> create) {
         return worker.updateAndGet(known -> known == null ? create.get() : known);
+    }
+
+    void addTable(List<Object> id, Table table) {
+        if (tables.size() < MAX_TABLES) {
+            tables.put(id, table);
+        }
     }
 
     void stopWorker() {

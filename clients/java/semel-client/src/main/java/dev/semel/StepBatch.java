@@ -98,9 +98,8 @@ final class StepBatch {
     }
 
     private void note(int index, Throwable error) {
-        DeclinedException declined = Throwables.unwrap(error) instanceof DeclinedException found ? found : null;
-        errors.put(index, declined == null ? error : declined);
-        if (declined != null && refusal.compareAndSet(null, declined)) {
+        errors.put(index, error);
+        if (error instanceof DeclinedException declined && refusal.compareAndSet(null, declined)) {
             source.attempt().abandonReads();
         }
     }

@@ -76,7 +76,7 @@ public final class Steps {
 
     /**
      * Runs steps side by side. It calls the function for each item, on up to {@code limit} threads, and waits for all
-     * of them. Then it returns their results, or throws the first refusal unwrapped, in the order of the items. So a
+     * of them. Then it returns their results, or throws the first refusal, in the order of the items. So a
      * refund in your {@code catch} overtakes nothing. Any other exception goes before a refusal.
      *
      * <pre>{@code
@@ -195,7 +195,7 @@ public final class Steps {
     }
 
     <T> DurableStep<T> step(String name, Type type, boolean isOptional) {
-        return new DurableStep<>(source.attempt(), source.worker(), name, ids, type, isOptional);
+        return new DurableStep<>(source.attempt(), name, ids, type, isOptional);
     }
 
     static <E extends Exception> Call<Void, E> withoutResult(Action<E> action) {

@@ -112,8 +112,7 @@ final class ReceiptSuite {
         return read(file).valueStream()
                 .filter(one -> lists(one, "databases", database))
                 .filter(one -> one.path("database").asText(database).equals(database))
-                .filter(one -> one.path("needs").asText("manual_commit").equals("manual_commit")
-                        || layer.has(one.get("needs").asText()))
+                .filter(one -> !one.has("needs") || layer.has(one.get("needs").asText()))
                 .map(one -> dynamicTest(database + ": " + one.get("name").asText(), () -> {
                     isolation = LEVELS.get(one.path("isolation").asText());
                     test.accept(one);

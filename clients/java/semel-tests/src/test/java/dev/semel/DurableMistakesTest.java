@@ -2,6 +2,8 @@ package dev.semel;
 
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
+import static org.junit.jupiter.api.Assertions.assertAll;
+import static org.junit.jupiter.api.Assertions.assertDoesNotThrow;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 
 import dev.semel.exception.DeclinedException;
@@ -14,7 +16,9 @@ import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.concurrent.CountDownLatch;
 import java.util.logging.Logger;
+import java.util.stream.Stream;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
@@ -73,22 +77,40 @@ class DurableMistakesTest extends DurableFixture {
     }
 
     @Test
-    void aRefusalThatMayHaveMissedItsCatchIsLogged() {
-        var checkout = deploy(boolean.class, (steps, joins) -> {
+    void aRefusalThatMayHaveMissedItsCatchHoldsTheCall() {
+        var checkout = deploy(String.class, (steps, way) -> {
+            steps.once("charge", () -> effects.add("charge"));
+            CountDownLatch started = new CountDownLatch(1);
+            Thread function = Thread.currentThread();
             Runnable ship = () -> steps.once("ship", () -> {
+                started.countDown();
+                if (way.equals("left")) {
+                    awaitReturn(function);
+                }
                 throw new DeclinedException("no");
             });
-            if (joins) {
-                CompletableFuture.runAsync(ship).join();
-            } else {
-                ship.run();
+            switch (way) {
+                case "plain" -> ship.run();
+                case "joined" -> CompletableFuture.runAsync(ship).join();
+                case "item" -> steps.map(List.of(1), item -> CompletableFuture.runAsync(ship).join());
+                default -> {
+                    CompletableFuture.runAsync(ship);
+                    started.await();
+                }
             }
-            return "";
+            return "shipped";
         });
-        assertThrows(DeclinedException.class, () -> checkout.call(false, "plain", "ann"));
-        assertThat(logged).noneMatch(line -> line.contains("steps.map"));
-        assertThrows(DeclinedException.class, () -> checkout.call(true, "joined", "ann"));
-        assertThat(logged).anyMatch(line -> line.contains("operation=checkout") && line.contains("steps.map"));
+        assertThrows(DeclinedException.class, () -> checkout.call("plain", "plain", "ann"));
+        assertAll(Stream.of("joined", "item", "left").map(way -> () -> {
+            PendingException pending = assertThrows(PendingException.class, () -> checkout.call(way, way, "ann"), way);
+            assertThat(pending.held()).as(way).contains("code");
+            assertThat(pending.reason()).as(way).contains("steps.map");
+        }));
+    }
+
+    private static void awaitReturn(Thread function) {
+        assertDoesNotThrow(() -> Fixtures.await(() -> Stream.of(function.getStackTrace())
+                .noneMatch(frame -> frame.getMethodName().equals("runFunction"))));
     }
 
     @Test

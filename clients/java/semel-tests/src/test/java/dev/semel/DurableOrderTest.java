@@ -10,7 +10,6 @@ import dev.semel.exception.PendingException;
 import dev.semel.internal.Background;
 import java.io.IOException;
 import java.util.List;
-import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.atomic.AtomicBoolean;
@@ -23,17 +22,17 @@ import org.junit.jupiter.params.provider.CsvSource;
 class DurableOrderTest extends DurableFixture {
     @ParameterizedTest
     @CsvSource({"0, 1", "3, 2", "1, 8"})
-    void mapUnwrapsARefusalAndTheRefundComesLast(int refused, int limit) {
+    void mapThrowsTheFirstRefusalAndTheRefundComesLast(int refused, int limit) {
         var checkout = deploy(Void.class, (steps, none) -> {
             steps.once("charge", () -> effects.add("charge"));
             try {
-                return "" + steps.map(List.of(0, 1, 2, 3), limit, item -> CompletableFuture.supplyAsync(
-                        () -> steps.forItem(item).once("ship", boolean.class, () -> {
+                return "" + steps.map(List.of(0, 1, 2, 3), limit, item ->
+                        steps.forItem(item).once("ship", boolean.class, () -> {
                             if (item >= refused) {
                                 throw new DeclinedException(item);
                             }
                             return effects.add("parcel");
-                        })).join());
+                        }));
             } catch (DeclinedException e) {
                 steps.once("refund", () -> effects.add("refund"));
                 throw e;

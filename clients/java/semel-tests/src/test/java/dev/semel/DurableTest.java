@@ -23,6 +23,7 @@ import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.function.Consumer;
 import java.util.stream.IntStream;
 import org.h2.jdbcx.JdbcDataSource;
 import org.junit.jupiter.api.AfterEach;
@@ -175,12 +176,23 @@ class DurableTest {
                         throw new DeclinedException(new Cart("bounced"));
                     }
                     effects.add(to);
-                }))).toArray(CompletableFuture[]::new)).join());
+                }))).toArray(CompletableFuture[]::new)).handle((done, error) -> error.getCause())
+                .thenApply(DeclinedException.class::cast).join().data(Cart.class).equals(new Cart("bounced")));
         for (int turn = 0; turn < 2; turn++) {
-            assertThat(assertThrows(DeclinedException.class, () -> mails.call(null, 7, 42)).data(Cart.class))
-                    .isEqualTo(new Cart("bounced"));
+            assertThat(mails.call(null, 7, 42)).isEqualTo("true");
         }
         assertThat(effects).hasSize(5);
+    }
+
+    @Test
+    void aRenamedFunctionIsAskedAboutUnderAllItsNames() {
+        deploy(Void.class, (steps, none) -> steps.once("charge", String.class, () -> "paid")).call(null, "old", "ann");
+        try (SemelClient next = Fixtures.builder(Fixtures.KIT.endpoint()).build()) {
+            DurableFunctions.of(next).register("pay", Void.class, String.class, (steps, none) -> "again", "checkout");
+            Consumer<KeyRequest> key = r -> r.operation("pay").key("old").principal("ann");
+            assertThat(next.cancel(key).state()).isEqualTo(KeyStatus.State.COMPLETED);
+            assertThat(next.status(key).state()).isEqualTo(KeyStatus.State.COMPLETED);
+        }
     }
 
     @Test
@@ -194,7 +206,11 @@ class DurableTest {
             checkout.call(null, "old", "ann");
             sql.execute("UPDATE semel_receipts SET touched_at = touched_at - INTERVAL '20' YEAR");
             checkout.call(null, "new", "ann");
-            ((DurableWorker) client.worker(() -> null)).cleanUp();
+            // A worker in a process of its own, which has run no step.
+            try (SemelClient other = Fixtures.builder(Fixtures.KIT.endpoint()).build()) {
+                JdbcReceipts.create(other, database);
+                DurableWorker.of(other).cleanUp();
+            }
             assertThat(sql.executeUpdate("DELETE FROM semel_receipts")).isOne();
         }
     }
