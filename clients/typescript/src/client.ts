@@ -97,7 +97,11 @@ export class Semel {
    * await semel.wake({ operation: 'checkout', key, principal: user.id });
    */
   async wake(params: WakeParams): Promise<number> {
-    const count = await wake(this.transport, params, this.records.tenant);
+    const count = await wake(
+      this.transport,
+      'labels' in params ? params : this.worker.withOtherNames(params),
+      this.records.tenant,
+    );
     if (count > 0) this.#host.onDue();
     return count;
   }
@@ -119,7 +123,12 @@ export class Semel {
 
   /** Tells what has become of a key, without running it. */
   async status(params: StatusParams): Promise<KeyStatus> {
-    return askKey(this.transport, 'key-status', keyCommand(params, this.records.tenant), params);
+    return askKey(
+      this.transport,
+      'key-status',
+      keyCommand(this.worker.withOtherNames(params), this.records.tenant),
+      params,
+    );
   }
 
   /**
@@ -131,7 +140,12 @@ export class Semel {
    * if (state === 'cancelled') offerAnotherWayToPay();
    */
   async cancel(params: CancelParams): Promise<KeyStatus> {
-    return askKey(this.transport, 'cancel', cancelCommand(params, this.records.tenant), params);
+    return askKey(
+      this.transport,
+      'cancel',
+      cancelCommand(this.worker.withOtherNames(params), this.records.tenant),
+      params,
+    );
   }
 
   /** `run` for code that does not fit in a callback. Returns an earlier outcome, or a claim that you must end. */

@@ -131,7 +131,8 @@ function guarded<Tx>(tx: Tx, scope: Scope, savepoints: unknown[]): Tx {
 /**
  * Exactly one effect for a transaction in PostgreSQL, MySQL or MariaDB, through any library. It cannot see the library's
  * statements, so write only through `tx`. That is a proxy, which throws once the handler has failed; a query that was
- * built before then is not stopped. In MySQL and MariaDB, don't catch a deadlock: later writes would commit alone.
+ * built before then is not stopped. After a `ROLLBACK` sent as SQL, or a deadlock that the handler catches in MySQL or
+ * MariaDB, later writes commit alone. The key then has no result and never runs again, and a durable call is held.
  */
 export class Receipts<Tx> extends BaseReceipts<Tx> {
   constructor(semel: Semel, database: Database<Tx>, options: ReceiptsOptions = {}) {

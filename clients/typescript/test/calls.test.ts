@@ -31,7 +31,7 @@ const define = (body: (steps: Steps) => unknown, client = semel) => durableCall(
 /** A step that ends the first attempt, as a crash would. */
 function interruption(): (steps: Steps) => Promise<unknown> {
   let count = 0;
-  return (steps) => steps.resend('interruption', () => count++ || timeOut(), HOUR);
+  return (steps) => steps.resend('interruption', (_key) => count++ || timeOut(), HOUR);
 }
 
 describe('every attempt', () => {
@@ -70,7 +70,7 @@ describe('every attempt', () => {
     const [providers, used] = [['a', 'b'], [] as unknown[]];
     const call = define((steps) => {
       const provider = steps.retry('provider', () => sleep(5, providers.shift()));
-      return steps.resend('charge', async () => used.push(await provider) > 1 || timeOut(), HOUR);
+      return steps.resend('charge', async (_key) => used.push(await provider) > 1 || timeOut(), HOUR);
     });
     await assert.rejects(call(), PENDING);
     await call();

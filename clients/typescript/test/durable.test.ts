@@ -11,7 +11,7 @@ import Fastify from 'fastify';
 import { Hono } from 'hono';
 import knex from 'knex';
 import type { PoolClient } from 'pg';
-import { DeclinedError, NoEffectError, type Steps } from 'semel';
+import { DeclinedError, LaterError, NoEffectError, type Semel, type Steps } from 'semel';
 import { Receipts as AnyReceipts, type Database } from 'semel/database';
 import { answerErrors, idempotency } from 'semel/express';
 import { idempotency as forFastify } from 'semel/fastify';
@@ -101,7 +101,7 @@ it('finishes with the first read, and sends an optional mail later', async (t) =
   let [price, sends, mails] = [0, 0, 0];
   const call = define(async (steps) => {
     const cents = await steps.retry('price', () => ++price);
-    await steps.resend('charge', async () => (sends++ ? effects.push(cents) : timeOut()), HOUR);
+    await steps.resend('charge', async (_key) => (sends++ ? effects.push(cents) : timeOut()), HOUR);
     return steps.once(
       'mail',
       async () => (mails++ ? effects.push('mail') : Promise.reject(new NoEffectError('refused'))),
@@ -149,7 +149,7 @@ describe('a retry step without a claim', () => {
       const isFirst = reads === 0;
       await Promise.all(Array.from({ length: 18 }, (_, id) => steps.retry('read', () => ++reads, { id })));
       if (isFirst) kit.crashAfterEffect();
-      await steps.resend('charge', () => 1, HOUR);
+      await steps.resend('charge', (_key) => 1, HOUR);
     }, kit.connect());
     await assert.rejects(call(), { code: 'pending' });
     await call();
@@ -197,7 +197,7 @@ it('sends a held completion alone if the store refuses its size, and keeps a ref
   const refuse = () => Promise.reject(new DeclinedError('x'.repeat(4096)));
   const call = define(async (steps) => {
     const code = await steps.once('small', refuse).catch((error) => error.code);
-    return steps.resend('next', async () => (runs++ ? code : timeOut()), HOUR);
+    return steps.resend('next', async (_key) => (runs++ ? code : timeOut()), HOUR);
   });
   await assert.rejects(call(), { code: 'pending' });
   assert.equal(await call(), 'declined');
@@ -219,7 +219,55 @@ it('survives a step without await, and records no success after its error', asyn
     for (const use of [() => {}, (step: Promise<unknown>) => void step.then(() => {})]) {
       const call = define((steps) => steps.once('order', () => 1).then(() => use(steps.once('charge', effect))));
       await assert.rejects(call(), { code: 'pending', message: effect === decline ? /"charge".*Await/ : /`charge`/ });
+      if (effect === decline) await assert.rejects(call(), { code: 'pending', held: 'code' });
     }
+  }
+});
+
+it('holds a call whose refusal is wrapped', async () => {
+  const call = define((steps) => steps.once('order', () => 1).then(() => Promise.any([steps.once('charge', decline)])));
+  await assert.rejects(call(), { code: 'pending', held: 'code' });
+});
+
+it('refuses a resend whose function cannot take the key', async () => {
+  let sends = 0;
+  const pay = (key?: string) => {
+    sends++;
+    return key?.length ?? 0;
+  };
+  const resend = (send: (key: string) => unknown) => define((steps) => steps.resend('charge', send, HOUR))();
+  for (const send of [
+    () => pay(),
+    async () => pay(),
+    function named() {
+      return pay();
+    },
+  ]) {
+    await assert.rejects(resend(send), { code: 'configuration', message: /"charge".*\(key\) =>/ });
+  }
+  assert.equal(sends, 0);
+  const withRest = (...all: [string]) => pay(...all);
+  const compiled = new Function('pay', 'return function () { return pay(arguments[0]); }')(pay);
+  for (const send of [pay, (key = '') => pay(key), withRest, withRest.bind(null), compiled]) {
+    assert.ok(Number(await resend(send)) > 0, String(send));
+  }
+});
+
+it('finds a call under every name of its function', async () => {
+  const [old, renamed, before, after] = [node.client(), node.client(), randomUUID(), randomUUID()];
+  const wait = (steps: Steps) => steps.retry('paid', () => Promise.reject(new LaterError({ retryAfterMs: 3_600_000 })));
+  const charge = (steps: Steps, waits: boolean) => steps.once('charge', () => 1).then(() => waits && wait(steps));
+  const functions = {
+    [after]: old.durable(before, charge),
+    [before]: renamed.durable(after, charge, { formerly: [before] }),
+  };
+  for (const [operation, call] of Object.entries(functions)) {
+    const [charged, waiting] = [ann(), ann()];
+    await call(false, charged);
+    await assert.rejects(call(true, waiting), { code: 'pending' });
+    assert.equal((await renamed.status({ operation, ...charged })).state, 'completed');
+    assert.equal((await renamed.cancel({ operation, ...charged })).state, 'completed');
+    assert.equal(await renamed.wake({ operation, ...waiting }), 1);
   }
 });
 
@@ -456,6 +504,19 @@ describe('transactions', { skip: skipWithoutPostgres }, async () => {
       assert.equal(await countOrders(tableOf(callable), (tx, pause) => pause.then(() => tx())), 1);
     });
 
+    it('never run again after they have sent ROLLBACK and written on', async () => {
+      for (const end of [() => 1, timeOut, decline]) {
+        const work = (tx: Tx) =>
+          tx.client
+            .query('ROLLBACK')
+            .then(() => tx.insert())
+            .then<unknown>(end);
+        const call = define((steps) => steps.transaction('order', table, work));
+        for (const _ of [1, 2, 3]) await assert.rejects(call(), { code: 'pending', held: 'code' });
+        assert.equal(await takeOrders(), 1);
+      }
+    });
+
     it('roll back only when a savepoint has ended', async () => {
       const write = (tx: Tx, pause: Promise<void>) => tx.savepoint((inner) => pause.then(() => inner.insert()));
       assert.equal(await countOrders(table, write), 1);
@@ -484,17 +545,25 @@ describe('transactions', { skip: skipWithoutPostgres }, async () => {
     assert.equal(await takeOrders(), 0);
   });
 
-  it('have their old receipts deleted by the worker', async (t) => {
-    const client = node.client();
-    t.after(() => client.close());
-    await define((steps) => steps.transaction('order', receipts, () => 1), client)();
-    await pool.query("INSERT INTO semel_receipts (id, fence, touched_at) VALUES ($1, 1, '2001-01-01')", [
-      'a'.repeat(64),
-    ]);
-    const count = async () => Number((await pool.query('SELECT FROM semel_receipts')).rowCount);
-    const [before, { now }] = [await count(), Date];
-    client.startWorker();
-    t.mock.method(Date, 'now', () => now() + 60_000);
-    await until(async () => (await count()) === before - 1);
-  });
+  const introductions: Record<string, (client: Semel) => unknown> = {
+    'that has run their step': (client) => define((steps) => steps.transaction('order', receipts, () => 1), client)(),
+    'that never runs a step'(client) {
+      const own = new Receipts(client, pool);
+      return define((steps) => steps.transaction('order', own, mustNotRun), client);
+    },
+  };
+  for (const [which, introduce] of Object.entries(introductions)) {
+    it(`have their old receipts deleted by a worker ${which}`, async (t) => {
+      const client = node.client();
+      t.after(() => client.close());
+      await introduce(client);
+      const id = ['a'.repeat(64)];
+      await pool.query("INSERT INTO semel_receipts (id, fence, touched_at) VALUES ($1, 1, '2001-01-01')", id);
+      const count = async () => Number((await pool.query('SELECT FROM semel_receipts')).rowCount);
+      const [before, { now }] = [await count(), Date];
+      client.startWorker();
+      t.mock.method(Date, 'now', () => now() + 60_000);
+      await until(async () => (await count()) === before - 1);
+    });
+  }
 });

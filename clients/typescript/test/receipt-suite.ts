@@ -7,7 +7,7 @@ import { readFileSync } from 'node:fs';
 import { type AddressInfo, connect, createServer } from 'node:net';
 import { after, describe, it } from 'node:test';
 import knex from 'knex';
-import type { Claim, Semel } from 'semel';
+import { type Claim, NotStoredError, type Semel } from 'semel';
 import type { Receipts } from 'semel/database';
 import { skipWithoutMysql } from './mysql.js';
 import { skipWithoutPostgres } from './postgres.js';
@@ -224,6 +224,11 @@ class Run<Tx> {
   }
 }
 
+/** Whether the layer can't refuse a ROLLBACK, and so must assume that later writes have committed. */
+function hidesRollback({ hasGuard }: { hasGuard: boolean }, actions: Action[]): boolean {
+  return !hasGuard && actions.some(([verb, sql]) => verb === 'sql' && sql === 'ROLLBACK');
+}
+
 function checkEnd(mode: Mode, expected: string, end: unknown, bare: unknown): void {
   const message = `${mode}: ${causes(end).join(', caused by ') || end}`;
   if (expected === 'none' || (expected === 'as_bare' && bare === 'done')) assert.equal(end, 'done', message);
@@ -276,19 +281,20 @@ export function receiptSuite<Tx>(
           checkEnd(mode, error, end, bare);
           assert.deepEqual([mode, await db.rows(), run.events], [mode, rows, events]);
           if (mode === 'bare') continue;
+          if (hidesRollback(layer, one.do)) {
+            await assert.rejects(call([['insert', 'retry']]), mode === 'durable' ? { held: 'code' } : NotStoredError);
+            assert.deepEqual(await db.rows(), rows);
+            continue;
+          }
           assert.equal(await call([['insert', 'retry']]), 'done');
           assert.deepEqual([mode, await db.rows(), run.events], [mode, rows.length > 0 ? rows : ['retry'], events]);
         }
       });
     }
 
-    for (const { name, do: actions, needs } of casesFor<{ name: string; do: Action[]; needs?: string }>(
-      database,
-      'lending',
-    )) {
+    for (const { name, do: actions } of casesFor<{ name: string; do: Action[] }>(database, 'lending')) {
       const words = (actions as unknown[]).flat(Number.POSITIVE_INFINITY);
       if (words.some((word, at) => word === 'end' && !usual.endings[String(words[at + 1])])) continue;
-      if (needs && !usual.hasGuard) continue;
       it(name, async (t) => {
         const layer = await open({ semel, database, url: db.relay.url });
         t.after(layer.close);
@@ -299,10 +305,10 @@ export function receiptSuite<Tx>(
         if (first === 'done') {
           const inserted = actions.flatMap(([verb, row]) => (verb === 'insert' ? [row] : []));
           assert.deepEqual([words.includes('fail'), rows, again], [false, inserted, ['done', inserted]]);
-        } else if (rows.length === 0) {
+        } else if (rows.length === 0 && !hidesRollback(layer, actions)) {
           assert.deepEqual(again, ['done', ['retry']]);
         } else {
-          // Only a layer that can't see its library lets a commit through.
+          // Only a layer that can't see its library lets a commit or a rollback through.
           assert.deepEqual([layer.hasGuard, Object(first).code, again], [false, 'pending', ['code', rows]]);
         }
       });

@@ -158,7 +158,7 @@ export class StepRunner {
     };
     const outcome = (await attempt.step(lane, 'transaction')) as Outcome;
     if (!isHalfDone(outcome)) return this.#valueOf(name, outcome);
-    const message = `The step "${name}" has committed before its end, so it may be half done. Check its rows, and remove that commit.`;
+    const message = `The step "${name}" has ended its transaction early, so it may be half done. Check its rows, and remove that commit or rollback.`;
     throw Object.assign(new NotStoredError(), { message });
   }
 

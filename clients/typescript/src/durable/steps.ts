@@ -1,5 +1,6 @@
 // The public methods of steps, and the checks of their arguments.
 
+import { takesNoArgument } from '../introspection/runtime/function-source.js';
 import type { StepId } from '../stored/step-keys.js';
 import type { Records } from '../transport/records.js';
 import { ConfigurationError } from '../values/errors.js';
@@ -150,7 +151,7 @@ export class Steps {
 
   /**
    * Calls `send`, which must give `key` to a provider as its idempotency key. After a failure it gets the same key. If the
-   * provider takes only UUIDs, give it `downstreamUuid(key)`.
+   * provider takes only UUIDs, give it `downstreamUuid(key)`. A function without a parameter is refused.
    */
   resend<T, Optional extends boolean = false>(
     name: string,
@@ -164,7 +165,13 @@ export class Steps {
           `The step "${name}" needs withinSeconds, a whole number. If the provider remembers keys for 24 hours, use 82_800.`,
         );
       }
-      return this.#runner.effect(requestOf(name, send, 'resend', options, seconds), send);
+      const request = requestOf(name, send, 'resend', options, seconds);
+      if (takesNoArgument(send)) {
+        throw new ConfigurationError(
+          `The step "${name}" would repeat its effect, because its function takes no key. Write (key) => … and send the key to the provider, or use a once step.`,
+        );
+      }
+      return this.#runner.effect(request, send);
     });
   }
 

@@ -5,7 +5,7 @@ import type { StoredRecord } from '../values/wire.js';
 import type { Definition } from './function.js';
 import type { Host } from './host.js';
 import { SLOTS, Slots } from './slots.js';
-import { tablesOf } from './tables.js';
+import { type ReceiptTable, tablesOf } from './tables.js';
 
 const FUNCTIONS_MAX = 256;
 /** The pause between two questions for due calls, so that one from another process runs within a second. */
@@ -46,6 +46,14 @@ export class Worker {
       throw new ConfigurationError(`A client has at most ${FUNCTIONS_MAX} function names. Use a second client.`);
     }
     for (const name of names) this.#functions.set(name, durable);
+  }
+
+  /** Adds the other names of the function that `params` names. A call may be recorded under any of them. */
+  withOtherNames<Params extends { operation: string; formerly?: readonly string[] }>(params: Params): Params {
+    const { operation, formerly = [] } = params;
+    const names = this.#functions.get(operation)?.names;
+    if (!names || !Array.isArray(formerly)) return params;
+    return { ...params, formerly: [...new Set([...formerly, ...names])].filter((name) => name !== operation) };
   }
 
   start(): void {
@@ -111,7 +119,7 @@ export class Worker {
   async #work(stop: AbortSignal): Promise<void> {
     let cleanUpAt = Date.now() + CLEAN_UP_FIRST_MS;
     for (let isFailing = false; !stop.aborted; ) {
-      if (Date.now() >= cleanUpAt && tablesOf(this.#functions.keys()).size > 0) {
+      if (Date.now() >= cleanUpAt && this.#tables().size > 0) {
         cleanUpAt = Number.POSITIVE_INFINITY;
         void detached(() => this.#cleanUp()).then(() => {
           cleanUpAt = Date.now() + CLEAN_UP_EVERY_MS;
@@ -192,8 +200,12 @@ export class Worker {
     return { due: records.length, taken: chosen - unused.size, time };
   }
 
+  #tables(): Set<ReceiptTable> {
+    return tablesOf(this.host.records, this.#functions.keys());
+  }
+
   async #cleanUp(): Promise<void> {
-    for (const table of tablesOf(this.#functions.keys())) {
+    for (const table of this.#tables()) {
       await table.deleteExpired().catch((error) => this.#warn('could not delete old receipts', error));
     }
   }

@@ -5,11 +5,22 @@ import { ConfigurationError, hasCode, messageOf, SemelError } from '../values/er
 const ROLLED_BACK = /^(40001|40P01|23...|P0001)$/;
 /** MariaDB's serialization failure has no SQLSTATE of its own. */
 const ER_CHECKREAD = 1020;
+export const ER_LOCK_WAIT_TIMEOUT = 1205;
 const ER_LOCK_DEADLOCK = 1213;
+const CAUSES_MAX = 8;
+const MUST_NOT_END =
+  'The handler must not begin or end a transaction. Return to commit, throw to roll back, or use a savepoint.';
 
 export class CommitUnknown extends Error {}
 /** The transaction has committed, and then a hook of the application's has thrown `cause`. */
 export class HookFailed extends CommitUnknown {}
+
+/** The transaction was rolled back where no guard saw it, so each later statement has committed by itself. */
+export class LeftTransaction extends ConfigurationError {
+  constructor(cause?: unknown) {
+    super(MUST_NOT_END, { cause });
+  }
+}
 
 /** Prisma keeps the database's code in its driver adapter's error: an SQLSTATE, or MySQL's number. */
 function adapterCode(error: unknown): string | undefined {
@@ -28,6 +39,14 @@ export function errorNumber(error: unknown): number {
 /** A serialization failure or a deadlock. MySQL has then rolled the whole transaction back. */
 export function isConflict(error: unknown): boolean {
   return /^40(001|P01)$/.test(sqlState(error)) || [ER_CHECKREAD, ER_LOCK_DEADLOCK].includes(errorNumber(error));
+}
+
+/** Whether the server may have rolled back by itself with this error, which a library or the handler may have wrapped. */
+export function isServerRollback(error: unknown, depth = CAUSES_MAX): boolean {
+  if (!error || depth === 0) return false;
+  return (
+    isConflict(error) || errorNumber(error) === ER_LOCK_WAIT_TIMEOUT || isServerRollback(Object(error).cause, depth - 1)
+  );
 }
 
 /** Bad data, a violated constraint or bad syntax. MySQL undoes only the statement. */
@@ -62,7 +81,5 @@ export function unknownInternals(library: string): ConfigurationError {
 }
 
 export function endedByHandler(): ConfigurationError {
-  return new ConfigurationError(
-    'The handler must not begin or end a transaction. Return to commit, throw to roll back, or use a savepoint.',
-  );
+  return new ConfigurationError(MUST_NOT_END);
 }

@@ -3,6 +3,7 @@
 import { mayTryAgain } from '../attempt/protocol.js';
 import type { Client } from '../attempt/run.js';
 import type { Ended, Owner, Writer } from '../durable/steps.js';
+import { noteClientTable } from '../durable/tables.js';
 import type { CallOptions } from '../transport/options.js';
 import type { Records, Verdict } from '../transport/records.js';
 import { sleep } from '../transport/retry.js';
@@ -22,7 +23,7 @@ import { checkRange, OUTCOME_BYTES_DEFAULT } from '../values/limits.js';
 import { decodeOutcome, fromValue, notStored, type Outcome, UNSTORABLE } from '../values/outcome.js';
 import type { OnFailure, RecordId, StoredRecord, WireFingerprint } from '../values/wire.js';
 import { type Database, postgresSettings, type Timeouts } from './database.js';
-import { CommitUnknown, endedByHandler, HookFailed, isConflict } from './errors.js';
+import { CommitUnknown, HookFailed, isConflict, isServerRollback, LeftTransaction } from './errors.js';
 import { Scope } from './scope.js';
 import { type Provisional, type Receipt, Table, type TransactionInfo } from './table.js';
 
@@ -97,6 +98,7 @@ export class ReceiptProtocol<Tx> {
     this.#table = new Table(table, database.dialect, postgresSettings(options));
     this.#maxResultBytes = maxResultBytes;
     this.#adopt = adopt;
+    noteClientTable(semel.records, this);
   }
 
   /** Creates the table if it is missing. Several processes may call it at once. */
@@ -141,8 +143,9 @@ export class ReceiptProtocol<Tx> {
         if ((error instanceof CommitUnknown || isConflict(error)) && mayTryAgain(tries)) continue;
         if (error instanceof CommitUnknown) return { verdict: 'unknown', error };
         // Only the table can tell, because the function may have committed where no guard sees it.
-        const row = hasRow && (await this.#fenceOff(writer.owner));
-        if (!row) return { verdict: isInDoubt ? 'unknown' : hasRow ? 'rolled_back' : 'unread', error };
+        const hasLeft = error instanceof LeftTransaction;
+        const row = hasRow && (await this.#fenceOff(writer, hasLeft));
+        if (!row) return { verdict: isInDoubt || hasLeft ? 'unknown' : hasRow ? 'rolled_back' : 'unread', error };
         if (row.outcome === null) return { verdict: 'fenced', error };
         if (!isOwn(row, writer)) return { verdict: 'rolled_back', error };
         return { verdict: 'committed', outcome: decodeOutcome(JSON.parse(row.outcome)), fence: row.fence };
@@ -252,19 +255,32 @@ export class ReceiptProtocol<Tx> {
         );
       }
       const stored = Buffer.from(JSON.stringify(outcome));
-      if (!(await this.#table.replaceOutcome(query, owner.downstreamKey, owner.fence, stored))) throw endedByHandler();
+      if (!(await this.#table.replaceOutcome(query, owner.downstreamKey, owner.fence, stored)))
+        throw new LeftTransaction();
       return { outcome, replayed: false, fence: owner.fence };
     } catch (error) {
+      // After a guard's refusal or the server's own rollback, no later write has committed.
+      const isExplained = error instanceof LeftTransaction || scope.failure || isServerRollback(error);
+      if (!isExplained && !(await scope.hasReceipt().catch(() => true))) throw new LeftTransaction(error);
       throw scope.explain(error);
     }
   }
 
-  /** Keeps the earlier attempts from committing, unless one has. Returns the row, if it can be read. */
-  #fenceOff(owner: Owner): Promise<Receipt | undefined> {
+  /**
+   * Keeps the earlier attempts from committing, unless one has. Returns the row, if it can be read. If the handler
+   * `hasLeft` its transaction, its later writes have committed, so the provisional receipt must stop a retry.
+   */
+  #fenceOff(writer: Writer, hasLeft: boolean): Promise<Receipt | undefined> {
+    const { owner } = writer;
     return this.#transaction(async (tx) => {
+      const query = this.#database.query(tx);
       const row = await this.#lock(tx, owner);
-      if (row.outcome === null)
-        await this.#table.raiseFence(this.#database.query(tx), owner.downstreamKey, owner.fence);
+      if (row.outcome !== null) return row;
+      if (hasLeft) {
+        await this.#table.write(query, this.#provisional(writer));
+        return this.#lock(tx, owner);
+      }
+      await this.#table.raiseFence(query, owner.downstreamKey, owner.fence);
       return row;
     }).catch(() => undefined);
   }

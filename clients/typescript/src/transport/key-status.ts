@@ -24,7 +24,7 @@ export interface StatusParams extends CallOptions {
   principal?: string | number | bigint | null;
   /** Defaults to the client's tenant, then to the token's. */
   tenant?: string | number | bigint | null;
-  /** Up to 4 earlier names of the operation. */
+  /** Up to 4 earlier names of the operation. Those of this client's durable functions are added. */
   formerly?: readonly string[];
 }
 

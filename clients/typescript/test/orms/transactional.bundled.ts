@@ -62,7 +62,7 @@ describe('typeorm-transactional', { skip: skipWithoutPostgres }, async () => {
 
   it('refuses an effect inside @Transactional(), and allows one after it', async () => {
     const effects: ((steps: Steps) => Promise<unknown>)[] = [
-      (steps) => steps.resend('charge', mustNotRun, { withinSeconds: 3600 }),
+      (steps) => steps.resend('charge', (_key) => mustNotRun(), { withinSeconds: 3600 }),
       (steps) => steps.once('mail', mustNotRun, { optional: true }),
       (steps) => steps.transaction('order', receipts, mustNotRun),
       () => client.durable('buy', mustNotRun)(null, { key: 'k', principal: 1 }),

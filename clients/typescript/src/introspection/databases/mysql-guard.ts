@@ -1,7 +1,5 @@
 // After some errors MySQL rolls the whole transaction back, and then commits each further statement by itself.
-import { errorNumber, isConflict, isStatementError, rolledBack } from '../../receipts/errors.js';
-
-const ER_LOCK_WAIT_TIMEOUT = 1205;
+import { ER_LOCK_WAIT_TIMEOUT, errorNumber, isConflict, isStatementError, rolledBack } from '../../receipts/errors.js';
 
 /** Sends a transaction's statements one at a time, and none after the server has rolled it back. */
 export class RollbackGuard {

@@ -1,0 +1,8 @@
+// `length` is also 0 for a rest parameter, a default value and a wrapper, so only the source tells that there is none.
+
+/** True only if the function certainly ignores what it is given. A bound function or a proxy has no source. */
+export function takesNoArgument(work: (...args: never[]) => unknown): boolean {
+  if (work.length > 0) return false;
+  const source = Function.prototype.toString.call(work);
+  return /^[^(]*\(\s*\)/.test(source) && !/\barguments\b|\[native code\]/.test(source);
+}
