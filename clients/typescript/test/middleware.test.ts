@@ -447,6 +447,23 @@ describe('beside other middleware', () => {
     assert.equal(await post('/private'), '<no>');
   });
 
+  it("Fastify: the plugin's Authorization does not bind a webhook or a user to one token", async () => {
+    const app = Fastify();
+    await app.register(forFastify(semel, { ...CALLERS, storeTimeoutMs: 60_000 }));
+    const routes = { '/user': { principal: () => 'ann' }, '/hook': { preset: 'github-webhook' }, '/guest': {} };
+    for (const [url, idempotency] of Object.entries(routes))
+      app.post(url, { config: { idempotency } }, async () => 'ok');
+    await app.ready();
+    const post = caller(await listen(app.server));
+    const [delivery, results] = [randomUUID(), [] as unknown[]];
+    for (const url of Object.keys(routes)) {
+      for (const authorization of ['Bearer a', 'Bearer b']) {
+        results.push(await result(post({ headers: { authorization, 'x-github-delivery': delivery } }, url)));
+      }
+    }
+    assert.deepEqual(results, [200, 'replayed', 200, 'replayed', 200, 'key_reused']);
+  });
+
   it("Fastify: a resolver's value passes through the route's schema", async () => {
     const [app, operation] = [Fastify(), randomUUID()];
     await app.register(forFastify(semel, { ...CALLERS, operation, storeTimeoutMs: 60_000 }));
