@@ -24,6 +24,7 @@ use semel::{
     Client,
     proxy::{
         IdempotencyLayer,
+        layer::Options,
         route::{KeyRule, Pattern, Route, Routes},
     },
 };
@@ -47,7 +48,9 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     // Orders without a key are refused here; elsewhere a key is looked at where there is one.
     let orders = Route { pattern: Some(Pattern::parse("POST /orders")?), key: KeyRule::Required, ..Route::default() };
-    let layer = IdempotencyLayer::connect(store)?.routes(Routes::new(vec![orders], Route::default()));
+    let options = Options::default().credential_headers(["Authorization"]);
+    let layer =
+        IdempotencyLayer::connect(store)?.routes(Routes::new(vec![orders], Route::default())).options(options)?;
     let app = Router::new().route("/orders", post(make_order)).layer(layer.clone());
 
     let listener = tokio::net::TcpListener::bind(variable("LISTEN", "127.0.0.1:3000")).await?;

@@ -17,7 +17,10 @@ use std::{
 };
 
 use futures_util::future::BoxFuture;
-use semel::{Client, proxy::IdempotencyLayer};
+use semel::{
+    Client,
+    proxy::{IdempotencyLayer, layer::Options},
+};
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{
     Request, Response, Status,
@@ -81,7 +84,7 @@ async fn serve(listen: &str) -> Result<(), Box<dyn std::error::Error>> {
     if let Ok(token) = env::var("SEMEL_TOKEN") {
         store = store.token(token);
     }
-    let layer = IdempotencyLayer::connect(store)?;
+    let layer = IdempotencyLayer::connect(store)?.options(Options::default().credential_headers(["Authorization"]))?;
     let listener = tokio::net::TcpListener::bind(listen).await?;
     println!("listening on http://{}", listener.local_addr()?);
     let ended = async { drop(tokio::signal::ctrl_c().await) };

@@ -17,7 +17,7 @@ use semel_node::{
     config::{Config as NodeConfig, Exposure, Overrides, Purpose, Source, dev_log, serve_log},
 };
 use semel_proxy::{
-    config::{Config, ConfigError},
+    config::{Config, ConfigError, Flags},
     connect::UpstreamNet,
     engine,
     inside::Inside,
@@ -41,11 +41,12 @@ use super::{
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  semel proxy --dev --upstream http://127.0.0.1:3000
+  semel proxy --dev --upstream http://127.0.0.1:3000 \\
+      --credential-headers Authorization --release none
   semel proxy --dev --upstream http://127.0.0.1:3000 --config proxy.toml \\
       --admin-listen 127.0.0.1:7173
   semel proxy --endpoint http://127.0.0.1:7171 --token @proxy.token \\
-      --upstream http://127.0.0.1:3000
+      --upstream http://127.0.0.1:3000 --config proxy.toml
 
 Then run this twice: curl -i -H 'Idempotency-Key: order-7' -d '{}' http://127.0.0.1:8080/orders
 
@@ -65,6 +66,15 @@ pub(super) struct Proxy {
     /// Configuration file (TOML) with routes and settings.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
+    /// The headers that identify a caller, separated by commas. A response is replayed only to the same values.
+    #[arg(long, alias = "credential-header", value_name = "NAMES", value_delimiter = ',')]
+    credential_headers: Option<Vec<String>>,
+    /// Replay a response to any caller who sends the same key and request.
+    #[arg(long, conflicts_with = "credential_headers")]
+    shared: bool,
+    /// The statuses that always come before any effect, and so free the key: 403,429 or none, for example.
+    #[arg(long, value_name = "STATUSES", value_delimiter = ',')]
+    release: Option<Vec<String>>,
     /// After a 5xx, a time-out or a crash: hold the key, resend (the provider deduplicates by the downstream key),
     /// retry (a repeat is harmless), or receipt (the handler commits one). Default: the policy's, else hold.
     #[arg(long, value_name = "METHOD")]
@@ -162,7 +172,7 @@ impl Proxy {
             let text = "resend goes with the time for which the provider remembers a key: --on-failure resend --resend-for 23h";
             return Err(Failure::Usage(text.to_owned()));
         }
-        let mut config = Config::load(self.config.as_deref(), &self.recovery())?;
+        let mut config = Config::load(self.config.as_deref(), &self.flags())?;
         config.set_own_store(self.dev);
         config.default_to_token_tenant();
         if !self.dev && self.endpoint.is_none() {
@@ -189,6 +199,15 @@ impl Proxy {
         // A thread that hangs in the file system must not keep the process.
         runtime.shutdown_background();
         ended
+    }
+
+    fn flags(&self) -> Flags {
+        Flags {
+            recovery: self.recovery(),
+            credential_headers: self.credential_headers.clone(),
+            shared: self.shared,
+            release: self.release.clone(),
+        }
     }
 
     fn recovery(&self) -> Recovery {

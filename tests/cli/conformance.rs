@@ -55,7 +55,9 @@ async fn so_does_the_layer() {
     let wanting =
         Route { pattern: Some(Pattern::parse("POST /wanting").unwrap()), key: KeyRule::Required, ..Route::default() };
     let layer = IdempotencyLayer::new(Door::new(store.connect_lazy().unwrap(), Settings::default()))
-        .routes(Routes::new(vec![wanting], Route::default()));
+        .routes(Routes::new(vec![wanting], Route::default()))
+        .options(semel::proxy::layer::Options::default().credential_headers(["Authorization"]))
+        .unwrap();
     let calls = Arc::<AtomicUsize>::default();
     let order = async move |uri: Uri| {
         let call = calls.fetch_add(1, Ordering::SeqCst) + 1;

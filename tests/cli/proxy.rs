@@ -32,7 +32,15 @@ impl Process {
     /// Starts it with these arguments, and returns its banner from this word on. It logs to `log` in the directory.
     fn start(dir: &tempfile::TempDir, arguments: &[&str], word: &str) -> (Self, String) {
         let child = Command::new(env!("CARGO_BIN_EXE_semel"))
-            .args(["proxy", "--dev", "--listen", "127.0.0.1:0", "--data-dir"])
+            .args([
+                "proxy",
+                "--credential-headers=Authorization",
+                "--release=none",
+                "--dev",
+                "--listen",
+                "127.0.0.1:0",
+                "--data-dir",
+            ])
             .arg(dir.path().join("data"))
             .args(arguments)
             .env("SSL_CERT_FILE", dir.path().join("system-roots.pem"))

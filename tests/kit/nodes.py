@@ -12,11 +12,15 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Self, TypeVar
 
+import tomllib
+
 from .sandbox import SEMEL, Sandbox
 from .waiting import WAIT_S, until
 from .web import Response, request
 
 N = TypeVar("N", bound="Node")
+#: What a proxy without a configuration file must be told.
+PROXY_FLAGS = ("--credential-headers=Authorization", "--release=none")
 
 
 @functools.cache
@@ -187,11 +191,22 @@ def leader_of(nodes: Sequence[N]) -> N:
     return until(lambda: next((node for node in running if node.status()["role"] == "leader"), None), "a leader")
 
 
+def with_statements(settings: str) -> str:
+    """Adds the lines of `[proxy]` without which the proxy doesn't start, where `settings` has none of its own."""
+    given = tomllib.loads(f"[proxy]\n{settings}")["proxy"]
+    lines = {"release": "[]", "trusted_proxies": '["127.0.0.0/8", "::1"]'}
+    if given.get("principal", "none") == "none":
+        lines["credential_headers"] = '["Authorization"]'
+    return "".join(f"{name} = {value}\n" for name, value in lines.items() if name not in given) + settings
+
+
 def start_proxy(
     box: Sandbox, endpoint: str, upstream: str, settings: str = "", *flags: str, binary: Path = SEMEL, **env: str
 ) -> str:
     """Returns the URL of a new `semel proxy`. `settings` continues the `[proxy]` table."""
     port = box.port()
+    if binary == SEMEL:
+        settings = with_statements(settings)
     config = box.file(f"{port}.toml", f"[proxy]\n{settings}\n")
     addresses = [f"--listen=127.0.0.1:{port}", f"--endpoint={endpoint}", f"--upstream={upstream}"]
     return box.serve(port, binary, "proxy", f"--config={config}", *addresses, *flags, **env)

@@ -27,6 +27,8 @@ PROFILES: dict[str, dict[str, Any]] = json.loads((HERE.parent / "profiles.json")
 #: Keys of `[proxy]`. All others belong to a route.
 PROXY_WIDE = "tenant principal credential_headers ignore_cookies outcome_bytes_max problem_base upgrade".split()
 METHODS = ["POST", "PATCH"]
+#: Unless `methods` is given, only a key header counts in these.
+OTHER_METHODS = ["PUT", "DELETE"]
 #: Below the shortest keep-alive time-out of the servers.
 IDLE_S = 1
 
@@ -103,8 +105,11 @@ def proxy_settings(profile: str) -> str:
     # The proxy would learn CORS grants from other cases. Middleware leaves them to the application.
     settings["cors_origins"] = []
     if route:
-        methods = route.pop("methods", METHODS)
-        rules = dict.fromkeys(methods, route) | {one: {"key": "ignore"} for one in METHODS if one not in methods}
+        rules: dict[str, dict[str, Any]] = {one: {"key": "ignore"} for one in METHODS + OTHER_METHODS}
+        if not route.keys() & {"methods", "key_from", "preset"}:
+            spread = {name: value for name, value in route.items() if name not in ("key", "duplicate_window")}
+            rules |= dict.fromkeys(OTHER_METHODS, spread)
+        rules |= dict.fromkeys(route.pop("methods", METHODS), route)
         settings["route"] = [{"match": f"{one} {path}", **rules[one]} for one in rules for path in ("/", "/{*rest}")]
     return "\n".join(f"{name} = {toml(value)}" for name, value in settings.items())
 

@@ -27,6 +27,8 @@ use super::{
 const FILE_BYTES_MAX: u64 = 16 << 20;
 /// Unlike the other keys, these are also valid names of effects.
 pub(super) const HOOK_KEYS: [&str; 5] = ["prepare", "prepare_other_user", "check", "confirm", "may_differ"];
+/// The proxy's configuration if no file is given. It claims nothing about the application's statuses.
+const PROXY_DEFAULT: &str = "[proxy]\ncredential_headers = [\"Authorization\"]\nrelease = []\n";
 const WAIT_DEFAULT: Duration = Duration::from_secs(30);
 const WAIT_MIN: Duration = Duration::from_secs(1);
 
@@ -305,7 +307,7 @@ impl Settings {
         if let Some(name) = request.missing_value().filter(|_| options.prepare.is_none()) {
             bail!("the request has {{{{prepared.{name}}}}}, so give a --prepare command that prints {name}=VALUE");
         }
-        let proxy = options.proxy.map(|path| path.as_deref().map_or(Ok(String::new()), read_text));
+        let proxy = options.proxy.map(|path| path.as_deref().map_or(Ok(PROXY_DEFAULT.to_owned()), read_text));
         Ok(Self {
             directory: directory.to_owned(),
             start,

@@ -10,9 +10,10 @@
 //! # #[cfg(feature = "server")]
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
 //! use axum::{Router, routing::post};
-//! use semel::{client::Builder, proxy::IdempotencyLayer};
+//! use semel::{client::Builder, proxy::{IdempotencyLayer, layer::Options}};
 //!
-//! let layer = IdempotencyLayer::connect(Builder::from_env()?)?;
+//! let options = Options::default().credential_headers(["Authorization"]);
+//! let layer = IdempotencyLayer::connect(Builder::from_env()?)?.options(options)?;
 //! let app: Router = Router::new().route("/orders", post(make_order)).layer(layer);
 //! # Ok(()) }
 //! ```
@@ -22,8 +23,9 @@
 //! `Semel-Fingerprint`. It runs in a task of its own, so it continues if the client disconnects. After a 5xx or a panic,
 //! [`IdempotencyLayer::recovery`] decides whether a retry runs.
 //!
-//! A recorded response goes only to a caller with the same credential headers and cookies. Use [`IdempotencyLayer::who`] if
-//! tokens are renewed between retries, or if callers are identified in another way.
+//! The layer must be told how to tell callers apart, or adding it to a service panics. With `credential_headers`, a recorded
+//! response goes only to a caller with the same credentials and cookies. Use [`IdempotencyLayer::who`] if tokens are renewed
+//! between retries, and [`IdempotencyLayer::shared`] if all callers may get the same responses.
 
 use std::{
     any::type_name,
@@ -67,11 +69,18 @@ use crate::{
         path,
         problem::Problem,
         replay,
+        route::KeyRule,
         router::Routes,
         selection::{HeadKey, Selection},
         stored::names::Earlier,
     },
 };
+
+const NO_CALLERS: &str = "\
+say how IdempotencyLayer tells callers apart, or one could get another's response. Add one of these to it:
+    .who(|head| Ok(Who { tenant: None, principal: user_id(head) }))
+    .options(Options::default().credential_headers([\"Authorization\"]))?  // every header that identifies a caller
+    .shared()  // all callers may get the same responses";
 
 type Asked = dyn Fn(&request::Parts) -> Result<Who, Problem> + Send + Sync;
 type Named = dyn Fn(&request::Parts) -> Option<String> + Send + Sync;
@@ -90,7 +99,7 @@ pub struct IdempotencyLayer {
 }
 
 impl IdempotencyLayer {
-    /// A layer that protects each POST and PATCH that has a key. It connects at the first request, and replaces the
+    /// A layer that protects each unsafe request that has a key. It connects at the first request, and replaces the
     /// builder's deadlines with ones that suit a server: a claim fails soon, and an outcome is reported for long.
     ///
     /// # Errors
@@ -148,7 +157,7 @@ impl IdempotencyLayer {
     /// # fn example(store: semel_client::Builder) -> Result<(), semel_client::Error> {
     /// use semel::proxy::layer::Options;
     ///
-    /// let options = Options::default().ignore_cookies(["_ga*"]).duplicate_window(Duration::from_secs(10));
+    /// let options = Options::default().credential_headers(["Cookie"]).duplicate_window(Duration::from_secs(10));
     /// let layer = IdempotencyLayer::connect(store)?.options(options)?;
     /// # Ok(()) }
     /// ```
@@ -207,6 +216,11 @@ impl IdempotencyLayer {
             tracing::warn!("{warning}");
         }
         self.checked()
+    }
+
+    fn states_callers(&self) -> bool {
+        let mut routes = self.routes.iter().filter(|(route, _)| route.key != KeyRule::Ignore);
+        self.who.is_some() || self.shared || routes.all(|(_, rules)| rules.states_callers())
     }
 
     fn checked(self) -> Result<Self, Error> {
@@ -300,7 +314,10 @@ fn invalid((option, problem): Invalid) -> Error {
 impl<S> Layer<S> for IdempotencyLayer {
     type Service = Idempotent<S>;
 
+    /// # Panics
+    /// If nothing says how to tell callers apart. The message shows the line to add.
     fn layer(&self, inner: S) -> Idempotent<S> {
+        assert!(self.states_callers(), "{NO_CALLERS}");
         Idempotent { layer: self.clone(), inner }
     }
 }

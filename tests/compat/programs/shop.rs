@@ -16,7 +16,7 @@ use axum::{
 use semel::{
     Client,
     client::{Builder, Done, Durable, Import, Operation, Verdict, message_key},
-    proxy::{IdempotencyLayer, engine::Who},
+    proxy::{IdempotencyLayer, engine::Who, layer::Options},
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -126,11 +126,12 @@ fn user(head: &Parts) -> Option<String> {
 async fn main() -> Result<(), Failure> {
     let port = env::args().nth(1).ok_or("expected PORT")?;
     let layer = IdempotencyLayer::connect(Builder::from_env()?)?;
+    let plain = layer.clone().options(Options::default().credential_headers(["Authorization"]))?;
     let protect = |layer| Router::new().route("/{*path}", any(async || effect())).layer(layer);
     let apps: HashMap<&str, Router> = HashMap::from([
         ("layer-user", protect(layer.clone().who(|head| Ok(Who { tenant: None, principal: user(head) })))),
         ("layer-shared", protect(layer.clone().shared())),
-        ("nested", Router::new().nest("/customers", protect(layer.clone())).merge(protect(layer))),
+        ("nested", Router::new().nest("/customers", protect(plain.clone())).merge(protect(plain))),
     ]);
     let by_key = move |request: Request| {
         let key = request.headers()["idempotency-key"].to_str().expect("the keys are ASCII");

@@ -26,6 +26,12 @@ impl Client {
         Ok(Self { link: Arc::new(Link::start(nodes, cluster, options)) })
     }
 
+    /// Whether a claim that names no principal gets one from this client.
+    #[doc(hidden)]
+    pub fn has_default_principal(&self) -> bool {
+        self.link.options.principal.as_ref().is_some_and(|name| !name.is_empty())
+    }
+
     /// A client of the same cluster that shares no connection with this one.
     #[cfg(feature = "resolver")]
     pub(crate) fn with_new_connections(&self) -> Self {

@@ -169,7 +169,7 @@ fn cause_of_repeat(scenario: &Scenario, calls: &[Call], settings: &Settings) -> 
         Scenario::StoreDown => "The application runs without protection while the store is down. Answer 503 instead.",
         Scenario::DroppedConnection if settings.gateway.is_some() && methods.is_empty() => {
             "The gateway sends the request again when its connection breaks, and the proxy can't see that. Turn its \
-             retries off; for Caddy and Traefik, set `upstream_key_header` in the proxy's configuration."
+             retries off."
         }
         Scenario::Concurrent | Scenario::Overlap if calls.is_empty() => {
             "Two copies both ran: the key is ignored, or both found it unused. Take the key atomically, in a place that all instances share."
@@ -182,8 +182,8 @@ fn cause_of_repeat(scenario: &Scenario, calls: &[Call], settings: &Settings) -> 
              effect, or lets its lock expire. Commit the key and the effect in one transaction, or use Semel."
         }
         _ if calls.iter().any(|call| call.name == "release") => {
-            "The key was freed after the effect. A 401, 403, 429 or 307, a Should-Retry header and NoEffect all say \
-             that nothing happened, so a handler that has acted must answer otherwise."
+            "The key was freed after the effect. A 401, a 307, NoEffect and each status in `release` say that nothing \
+             happened. Take the status out of `release`, or let a handler that has acted answer otherwise."
         }
         _ if grants.iter().filter_map(|grant| grant.answer.as_ref()).any(|answer| answer.has_steps) => {
             "The effect is outside a step, so a retry runs it again. If it is inside one, check that a `resend` step \

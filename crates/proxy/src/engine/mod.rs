@@ -11,7 +11,7 @@ pub(crate) mod ownership;
 pub(crate) mod parsers;
 mod received;
 mod redirects;
-pub(crate) mod resends;
+mod resends;
 pub(crate) mod results;
 mod stored;
 pub(crate) mod upstream;
@@ -422,6 +422,7 @@ impl Door {
             names.add_earlier(old_names, unmounted);
         }
         names.bind(&intent.keyed, &fingerprints);
+        names.reserve_anonymous(self.0.store.has_default_principal());
         Ok((names, fingerprints))
     }
 

@@ -38,6 +38,10 @@ pub(super) async fn reread(
     let Some(name) = names.formerly.iter().map(|former| &former.name).chain([&names.own]).find(is_its).cloned() else {
         return Ok(Reread::Conflict);
     };
+    // Nothing says whose a record without a principal is.
+    if name.principal.as_deref() == Some("") && name.principal != names.own.principal {
+        return Ok(Reread::Conflict);
+    }
     let record = match store.get(v1::GetRequest { record: Some(id), with_outcome: None }).await {
         Err(error) if error.code() == Some(Code::NotFound) => return Ok(Reread::NotFound),
         Err(error) if error.code() == Some(Code::Forbidden) => return Ok(Reread::Conflict),

@@ -247,6 +247,25 @@ async fn options() {
 }
 
 #[tokio::test]
+async fn startup() {
+    check(load("startup"), async |case| {
+        let (given, mut options) = (&case["options"], crate::layer::Options::default());
+        options.credential_headers = serde_json::from_value(given["credential_headers"].clone()).unwrap();
+        options.ignore_cookies = serde_json::from_value(given["ignore_cookies"].clone()).unwrap();
+        options.preset = given["preset"].as_str().map(str::to_owned);
+        let mut layer = IdempotencyLayer::new(door(Settings::default())).options(options).unwrap();
+        if given["principal"] == "shared" {
+            layer = layer.shared();
+        } else if given["principal"].is_object() {
+            layer = layer.who(|_| Ok(Who::default()));
+        }
+        let start = std::panic::AssertUnwindSafe(|| drop(tower::Layer::layer(&layer, ())));
+        Ok(std::panic::catch_unwind(start).map_or(json!({"refused": "principal"}), |()| json!({})))
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn key() {
     let shown = |keyed: Keyed| keyed.key.map_or(json!({"random": true}), |key| key.as_str().into());
     check(load("key"), async |case| Ok(Run::new(case).keyed().await?.map(shown).into())).await;

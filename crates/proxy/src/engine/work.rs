@@ -36,6 +36,7 @@ use crate::{
         bounds,
         callers::CallerKind,
         grpc,
+        key::ORIGINAL_KEY,
         problem::Problem,
         replay::{self, Recording},
         route::IDEMPOTENCY_KEY,
@@ -61,6 +62,8 @@ pub(crate) fn request(
     }
     if let Some(name) = &intent.keyed.rules.upstream_key_header {
         resends::rename_key(&mut head.headers, name);
+    } else if body.is_empty() && !is_in_process {
+        resends::rename_key(&mut head.headers, &ORIGINAL_KEY);
     }
     head.headers.insert("semel-fence", HeaderValue::from(claim.fence()));
     head.headers.insert("semel-attempt", HeaderValue::from(claim.attempt()));
@@ -152,7 +155,6 @@ impl Work {
         }
         let is_in_process = upstream.is_in_process();
         let is_head = request.method() == Method::HEAD;
-        let invites_resend = !is_in_process && resends::is_invited(&request);
         let due = Instant::now() + self.timeout;
         if !is_in_process {
             request.extensions_mut().insert(ResponseDue(due));
@@ -173,12 +175,7 @@ impl Work {
         };
         drop(exchange);
         match result {
-            Ok(received) => {
-                if invites_resend {
-                    resends::warn_of_gateway(&received.head.headers);
-                }
-                self.answered(told, claim, received, is_head).await;
-            }
+            Ok(received) => self.answered(told, claim, received, is_head).await,
             Err(Failure::NeverSent(why)) => self.unsent(told, claim, &why, &upstream::unreachable(&why)).await,
             Err(Failure::Untaken(why)) => {
                 let caller = self.refused(told, &claim, &Problem::new(Code::UpstreamUnreachable, UNTAKEN));

@@ -1,4 +1,4 @@
-//! Fingerprint scheme 3, which keeps a user's accounts apart, and the names under which a user and a guest meet. FORMAT.md
+//! Fingerprint scheme 3, which keeps a user's accounts apart, and the names under which a guest meets a user of 0.6.0. FORMAT.md
 //! defines both.
 
 use http::request;

@@ -12,6 +12,9 @@ use sha2::{Digest, Sha256};
 
 use crate::protocol::rules;
 
+/// The name under which the proxy passes on the key of a request without a body.
+pub(crate) const ORIGINAL_KEY: HeaderName = HeaderName::from_static(rules::HEADER_ORIGINAL_KEY);
+
 /// A caller's key: 1 to 255 bytes of printable ASCII, decoded.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct Key(String);
@@ -59,7 +62,11 @@ pub enum KeyError {
 /// # Errors
 /// [`KeyError`] where there is a field and no good key. Nothing is joined before it is counted.
 pub fn find(headers: &HeaderMap, names: &[HeaderName]) -> Result<Option<(Key, HeaderValue)>, KeyError> {
-    let mut lines = names.iter().flat_map(|name| headers.get_all(name));
+    // A proxy in front renames the header of a request without a body.
+    let is_renamed = !names.iter().any(|name| headers.contains_key(name))
+        && names.iter().any(|name| rules::HEADER_RENAMED_KEYS.contains(&name.as_str()));
+    let original = [ORIGINAL_KEY];
+    let mut lines = if is_renamed { &original[..] } else { names }.iter().flat_map(|name| headers.get_all(name));
     let Some(line) = lines.next() else { return Ok(None) };
     if lines.next().is_some() {
         return Err(KeyError::Several);

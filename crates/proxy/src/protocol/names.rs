@@ -138,7 +138,7 @@ impl Names {
         for derived in rules.formerly.iter().filter_map(|former| default_operation_of(former, head)) {
             names.add(Former::optional(canonical.under(&derived)));
         }
-        if let window @ Some(_) = rules.duplicate_window.filter(|_| !keyed.is_later_round) {
+        if let window @ Some(_) = keyed.duplicate_window.filter(|_| !keyed.is_later_round) {
             let ignores_credentials = keyed.shared || who.principal.as_ref().is_some_and(|text| !text.is_empty());
             let accounts = ignores_credentials.then(|| credentials::accounts(head, &route.key_headers, rules));
             let account = credentials::key_suffix(&accounts.unwrap_or_default());
@@ -173,16 +173,32 @@ impl Names {
                 Some(_) => {}
             }
         }
-        if keyed.admits_guests {
-            // The caller reserves its own side and looks only at the other, so a user meets a guest but never a user.
-            let is_guest = keyed.caller_kind == Some(CallerKind::Guest);
+        if keyed.caller_kind == Some(CallerKind::Guest) {
+            // Releases up to 0.6.0 let a guest and a user meet under these two names, where each reserves its own.
             let keys = callers::meeting_keys(&self.canonical.key, fingerprints.content);
-            for (key, is_own) in keys.into_iter().zip([is_guest, !is_guest]) {
+            for (key, is_own) in keys.into_iter().zip([true, false]) {
                 let side = Name { principal: Some(String::new()), key, ..self.canonical.clone() };
                 added.push(Former { reserve: is_own, shared: is_own, ..Former::optional(side) });
             }
         }
         self.formerly.extend(added);
+    }
+
+    /// Reserves the key's names without a principal: the route may have had none, and a retry whose login has expired has
+    /// none. A record there may be another caller's, so no older fingerprint is listed, and the key conflicts.
+    ///
+    /// `has_default` says whether the client gives its own principal to a claim that names none.
+    pub(crate) fn reserve_anonymous(&mut self, has_default: bool) {
+        if !self.own.principal.as_ref().map_or(has_default, |text| !text.is_empty()) {
+            return;
+        }
+        let default = (has_default && self.own.principal.is_some()).then_some(None);
+        for principal in default.into_iter().chain([Some(String::new())]) {
+            let [own, canonical] =
+                [&self.own, &self.canonical].map(|name| Name { principal: principal.clone(), ..name.clone() });
+            let names = (own != canonical).then_some(own).into_iter().chain([canonical]);
+            self.formerly.extend(names.map(|name| Former { shared: true, ..Former::optional(name) }));
+        }
     }
 
     /// A name that is added twice gets the stricter of each setting.

@@ -86,7 +86,7 @@ options! {
     lists {
         /// Earlier names of the operation. A key that ran under one does not run again.
         formerly: impl Into<String> => String,
-        /// The methods in which a key counts, where no route names one. Default: POST and PATCH.
+        /// The methods in which a key counts, where no route names one. Default: POST and PATCH, and for a key header all unsafe ones.
         methods: impl Into<String> => String,
         /// Headers that may hold the key. Default: `Idempotency-Key`, unless there is a `key_from`.
         key_headers: impl Into<String> => String,
@@ -98,11 +98,11 @@ options! {
         fingerprint_headers: impl Into<String> => String,
         /// JSON pointers to values that may differ in a retry.
         fingerprint_without: impl Into<String> => String,
-        /// Further headers that identify a caller without a principal.
+        /// The headers that identify a caller without a principal. Well-known credentials and cookies count too.
         credential_headers: impl Into<String> => String,
         /// Cookies that identify nobody. A name may end in `*`.
         ignore_cookies: impl Into<String> => String,
-        /// Statuses that mean that nothing happened. In all three lists, 1 to 16 are gRPC codes.
+        /// Statuses that always come before any effect. In all three lists, 1 to 16 are gRPC codes.
         release: u16 => u16,
         /// Statuses that are always recorded.
         record_statuses: u16 => u16,
@@ -222,6 +222,9 @@ impl Options {
     }
 
     fn apply_responses(&self, route: &mut Route, rules: &mut Rules) -> Result<(), Invalid> {
+        // A route's own lists go before the `release` that it inherits.
+        let own = [&self.record_statuses, &self.in_flight_statuses];
+        route.release.retain(|status| !own.iter().copied().flatten().any(|list| list.contains(status)));
         let mut taken: Vec<u16> = Vec::new();
         for (key, given, list) in [
             ("release", &self.release, &mut route.release),

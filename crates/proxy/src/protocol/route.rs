@@ -86,7 +86,8 @@ impl Default for Route {
 }
 
 impl Route {
-    /// Whether keys are looked at in requests of this method: in POST and PATCH, and where the route names the method.
+    /// Whether all of its settings apply in this method: in POST and PATCH, and where the route names the method. In the other
+    /// unsafe methods, only a key header counts.
     pub fn applies_to(&self, method: &Method) -> bool {
         self.key != KeyRule::Ignore && (self.pattern.is_some() || rules::DEFAULT_METHODS.contains(&method.as_str()))
     }

@@ -61,6 +61,11 @@ pub(crate) struct Rules {
 }
 
 impl Rules {
+    /// Whether callers are told apart without a principal. A webhook's keys are scoped by their subscriber.
+    pub(crate) fn states_callers(&self) -> bool {
+        self.shared || !self.credential_headers.is_empty() || self.traffic == Traffic::Webhook
+    }
+
     pub(crate) fn key_sources(&self) -> impl Iterator<Item = &KeySource> {
         self.key_from.iter().flat_map(KeyRecipe::sources)
     }

@@ -1,6 +1,6 @@
 //! A request's route, and the key that the route finds in it.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use http::{HeaderMap, HeaderValue, Method, request};
 use semel_core::{
@@ -43,6 +43,8 @@ pub struct Keyed {
     /// The header value as it was sent, if the key came from a key header.
     pub(crate) line: Option<HeaderValue>,
     pub(crate) rules: Arc<Rules>,
+    /// The route's, unless only a key header counts in this method.
+    pub(crate) duplicate_window: Option<Duration>,
     /// Whether callers without a principal get each other's responses.
     pub(crate) shared: bool,
     /// The method, and the path as the route spells it.
@@ -57,8 +59,6 @@ pub struct Keyed {
     pub(crate) is_authenticated: bool,
     /// None unless the principal depends on the request.
     pub(crate) caller_kind: Option<CallerKind>,
-    /// Whether the same request could arrive with and without a principal.
-    pub(crate) admits_guests: bool,
     pub(crate) call: Option<Call>,
     /// Whether `key` is derived for a round of an MCP call.
     pub(crate) is_later_round: bool,
@@ -69,7 +69,6 @@ impl Keyed {
     /// Notes that the application has taken the principal from the request. Call it before [`identify`](Self::identify).
     pub(crate) fn classify_caller(&mut self, who: &Who) {
         let kind = CallerKind::of(who.principal.as_deref().unwrap_or_default().as_bytes());
-        self.admits_guests = true;
         // Where callers share their responses, their credentials never count.
         self.caller_kind = Some(if self.shared && kind == CallerKind::Placeholder { CallerKind::User } else { kind });
     }
@@ -154,16 +153,29 @@ pub(crate) enum HeadKey {
 }
 
 impl Selection<'_> {
-    pub(crate) fn head_key(&self, head: &request::Parts) -> Result<HeadKey, Problem> {
-        let applies = match self.rules.methods.as_ref().filter(|_| self.route.pattern.is_none()) {
+    /// Whether all of the route's settings apply in this method.
+    fn applies(&self) -> bool {
+        match self.rules.methods.as_ref().filter(|_| self.route.pattern.is_none()) {
             Some(methods) => self.route.key != KeyRule::Ignore && methods.contains(&self.method),
             None => self.route.applies_to(&self.method),
-        };
-        if !applies {
+        }
+    }
+
+    /// Unless `methods` is given, a key header also counts in the other unsafe methods.
+    fn takes_header(&self) -> bool {
+        let spreads = self.rules.methods.is_none() && self.route.key != KeyRule::Ignore;
+        self.applies() || (spreads && !rules::DEFAULT_SAFE_METHODS.contains(&self.method.as_str()))
+    }
+
+    pub(crate) fn head_key(&self, head: &request::Parts) -> Result<HeadKey, Problem> {
+        if !self.takes_header() {
             return Ok(HeadKey::Absent);
         }
         let mut sent = header_key(self.route, &head.headers)?;
         if sent.is_none() {
+            if !self.applies() {
+                return Ok(HeadKey::Absent);
+            }
             if self.rules.traffic.has_calls() || self.rules.key_sources().any(KeySource::needs_body) {
                 return Ok(HeadKey::LookInBody);
             }
@@ -217,6 +229,7 @@ impl Selection<'_> {
             operation: None,
             line,
             rules: Arc::clone(self.rules),
+            duplicate_window: self.rules.duplicate_window.filter(|_| self.applies()),
             shared: self.rules.shared,
             spelling: self.path.clone().map(|path| (self.method.clone(), path)),
             former_route: former_route.and_then(|(route, sent)| Some(Box::new((route.clone(), sent.key?)))),
@@ -224,7 +237,6 @@ impl Selection<'_> {
             is_hashed: false,
             is_authenticated: false,
             caller_kind: None,
-            admits_guests: false,
             call: None,
             is_later_round: false,
             earlier: None,

@@ -16,9 +16,13 @@ pub(crate) struct ServerSettings {
     pub hashed_principal: Option<HashedSource>,
     /// The file names a tenant.
     pub has_tenant: bool,
+    /// The file names peers, and not only the default ones.
+    pub has_trusted_proxies: bool,
+    /// `[proxy]` or a flag gives `release`, which may be empty.
+    pub has_release: bool,
     /// Claims name no tenant, so they get the token's.
     pub uses_token_tenant: bool,
-    /// Peers whose forwarding headers are believed.
+    /// Peers whose forwarding headers, and whose headers with a tenant or principal, are believed.
     pub trusted_proxies: Vec<IpNet>,
     pub upstream_host: UpstreamHost,
     pub header_bytes_max: u32,
@@ -34,6 +38,8 @@ impl Default for ServerSettings {
         Self {
             hashed_principal: None,
             has_tenant: false,
+            has_trusted_proxies: false,
+            has_release: false,
             uses_token_tenant: false,
             trusted_proxies: vec![
                 IpNet::new_assert(Ipv4Addr::LOCALHOST.into(), 8),

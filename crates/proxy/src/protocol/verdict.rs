@@ -86,7 +86,6 @@ pub(crate) struct Classifier {
     uri: Uri,
     attempt: Attempt,
     is_grpc: bool,
-    is_connect_rpc: bool,
     has_mcp_session: bool,
     has_origin: bool,
     is_guest: bool,
@@ -103,7 +102,6 @@ impl Classifier {
             release: route.release.clone(),
             rules: Arc::clone(rules),
             is_grpc: grpc::is_grpc(request),
-            is_connect_rpc: request.contains_key(rules::HEADER_CONNECT_RPC),
             has_mcp_session: rules.traffic == Traffic::JsonRpc && request.contains_key(MCP_SESSION),
             has_origin: request.contains_key(http::header::ORIGIN),
             is_guest: false,
@@ -142,7 +140,7 @@ impl Classifier {
 
     pub(crate) fn classify(&self, head: &response::Parts, trailers: Option<&HeaderMap>, has_body: bool) -> Decision {
         let (code, headers) = (head.status.as_u16(), &head.headers);
-        let (verdict, code, status) = match self.http(code, headers) {
+        let (verdict, code, mut status) = match self.http(code, headers) {
             _ if NoEffect::marks(head) => (Verdict::Released, code, format!("{code} with NoEffect")),
             // A 2xx without a gRPC status is no answer to a gRPC call.
             Verdict::Completed if grpc::is_grpc(headers) || (self.is_grpc && head.status.is_success()) => {
@@ -159,7 +157,11 @@ impl Classifier {
             && self.attempt.may_run_again()
             && !rules::HEADER_SHOULD_RETRY.iter().any(|name| headers.contains_key(*name));
         let is_premature = verdict == Verdict::Completed && self.attempt.is_resent() && !self.ends_recovery(code);
-        Decision { verdict: if is_premature { Verdict::Failed } else { verdict }, status, invites_retry }
+        let verdict = if is_premature { Verdict::Failed } else { verdict };
+        if verdict == Verdict::Failed && ((400..500).contains(&code) || code == Code::ResourceExhausted as u16) {
+            status = format!("{status}; {}", rules::STATUS_RELEASE_ADVICE);
+        }
+        Decision { verdict, status, invites_retry }
     }
 
     /// Corrects the decision on a response's status by what its body says about the call.
@@ -201,24 +203,26 @@ impl Classifier {
         let asks_for_retry = rules::HEADER_SHOULD_RETRY
             .iter()
             .any(|name| headers.get(*name).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"true")));
+        let is_webhook = self.rules.traffic == Traffic::Webhook;
         self.configured(status).unwrap_or(match status {
             // A time-out or a gateway gave up on the handler.
             ..200 | rules::STATUS_IN_FLIGHT_FROM.. => Verdict::InFlight,
             _ if rules::STATUS_IN_FLIGHT.contains(&status) => Verdict::InFlight,
+            _ if rules::STATUS_RELEASED.contains(&status) => Verdict::Released,
             // A forged or misrouted delivery must not use up the id of the real one.
-            300..=499 if self.rules.traffic == Traffic::Webhook => Verdict::Released,
+            300..=399 if is_webhook => Verdict::Released,
+            _ if is_webhook && rules::STATUS_RELEASED_BY_WEBHOOK.contains(&status) => Verdict::Released,
+            400..=499 if is_webhook => Verdict::Failed,
             // The transport rejects an unknown session before it dispatches the call.
             400 | 404 if self.has_mcp_session => Verdict::Released,
-            // Connect's spelling of RESOURCE_EXHAUSTED.
-            429 if self.is_connect_rpc => Verdict::Failed,
-            _ if rules::STATUS_RELEASED.contains(&status) => Verdict::Released,
             _ if rules::STATUS_REDIRECTS.contains(&status) && is_same_resource_elsewhere(&self.uri, headers) => {
                 Verdict::Released
             }
             _ if self.is_guest && rules::LOGIN_STATUSES.contains(&status) && asks_for_login(&self.uri, headers) => {
                 Verdict::Released
             }
-            400..=499 if asks_for_retry => Verdict::Released,
+            // The handler may have acted, and then relayed a provider's rate limit.
+            400..=499 if asks_for_retry || rules::STATUS_FAILED.contains(&status) => Verdict::Failed,
             500.. => Verdict::Failed,
             _ => Verdict::Completed,
         })
@@ -240,8 +244,8 @@ impl Classifier {
 
     fn grpc(&self, code: Code, has_messages: bool) -> Verdict {
         self.configured(code as u16).unwrap_or(match code {
-            Code::PermissionDenied | Code::Unauthenticated if has_messages => Verdict::Failed,
-            Code::PermissionDenied | Code::Unauthenticated => Verdict::Released,
+            Code::Unauthenticated if has_messages => Verdict::Failed,
+            Code::Unauthenticated => Verdict::Released,
             // Servers also send RESOURCE_EXHAUSTED after the handler ran, when its reply is too large.
             Code::ResourceExhausted | Code::Unknown | Code::Internal | Code::DataLoss => Verdict::Failed,
             Code::Cancelled | Code::DeadlineExceeded | Code::Unavailable => Verdict::InFlight,
@@ -299,8 +303,8 @@ mod tests {
     #[test]
     fn every_grpc_status_has_its_verdict() {
         for (verdict, codes) in [
-            (Verdict::Completed, &[0, 3, 5, 6, 9, 10, 11, 12][..]),
-            (Verdict::Released, &[7, 16]),
+            (Verdict::Completed, &[0, 3, 5, 6, 7, 9, 10, 11, 12][..]),
+            (Verdict::Released, &[16]),
             (Verdict::Failed, &[2, 8, 13, 15, 99]),
             (Verdict::InFlight, &[1, 4, 14]),
         ] {
@@ -308,6 +312,6 @@ mod tests {
                 assert_eq!(classifier().grpc(Code::from_i32(*code), false), verdict, "{code}");
             }
         }
-        assert_eq!(classifier().grpc(Code::PermissionDenied, true), Verdict::Failed, "a message shows that it ran");
+        assert_eq!(classifier().grpc(Code::Unauthenticated, true), Verdict::Failed, "a message shows that it ran");
     }
 }

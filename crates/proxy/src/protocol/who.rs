@@ -1,6 +1,6 @@
 //! Whose a request is: where the proxy finds tenant and principal.
 
-use std::{fmt, sync::Arc};
+use std::{fmt, net::IpAddr, sync::Arc};
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use http::{HeaderName, header, request};
@@ -80,7 +80,6 @@ pub(crate) struct Identified {
     pub is_hashed: bool,
     pub unhashed_principal: Option<String>,
     pub caller_kind: Option<CallerKind>,
-    pub admits_guests: bool,
 }
 
 impl Sources {
@@ -98,6 +97,40 @@ impl Sources {
             Some(source) => source,
             None if rules.shared => PrincipalSource::Shared,
             None => PrincipalSource::None,
+        }
+    }
+
+    /// The headers from which a route takes its tenant and principal. Anybody can write them, so only a gateway may.
+    pub(crate) fn gateway_headers(&self, server: &ServerSettings, rules: &Rules) -> impl Iterator<Item = HeaderName> {
+        let principal = match self.principal_of(server, rules) {
+            PrincipalSource::Hashed(HashedSource::Of(Source::Header(name))) if is_secret(&name) => None,
+            PrincipalSource::Plain(source) | PrincipalSource::Hashed(HashedSource::Of(source)) => Some(source),
+            _ => None,
+        };
+        [self.tenant_of(server, rules).cloned(), principal].into_iter().filter_map(|source| match source {
+            Some(Source::Header(name)) => Some(name),
+            _ => None,
+        })
+    }
+
+    /// Fails with `forbidden` if a peer outside `trusted_proxies` names the caller.
+    pub(crate) fn check_peer(
+        &self,
+        server: &ServerSettings,
+        rules: &Rules,
+        head: &request::Parts,
+        peer: IpAddr,
+    ) -> Result<(), Problem> {
+        match self.gateway_headers(server, rules).find(|name| head.headers.contains_key(name)) {
+            Some(name) if !server.trusts(peer) => Err(Problem::new(
+                Code::Forbidden,
+                format!(
+                    "only a gateway may send the {name} header; send the request through it, or add {} to the \
+                     proxy's trusted_proxies if that is its address",
+                    peer.to_canonical()
+                ),
+            )),
+            _ => Ok(()),
         }
     }
 
@@ -142,10 +175,15 @@ impl Sources {
             },
         }
         if source.depends_on_request() {
-            (found.caller_kind, found.admits_guests) = (Some(kind), is_optional);
+            found.caller_kind = Some(kind);
         }
         Ok(found)
     }
+}
+
+/// Whether the header holds a secret, which only its owner can send. Any other name is taken for a user's id.
+fn is_secret(name: &HeaderName) -> bool {
+    ["authorization", "api-key", "apikey", "token", "secret"].iter().any(|end| name.as_str().ends_with(end))
 }
 
 fn unidentified(what: &str, source: &impl fmt::Display) -> Problem {

@@ -1,9 +1,11 @@
 //! The configuration of a proxy: one TOML file, checked whole before anything starts.
 
 mod callers;
+mod flags;
 mod proxy_table;
 pub(crate) mod review;
 mod route_table;
+mod statements;
 mod value;
 
 use std::{
@@ -19,10 +21,11 @@ pub use semel_runtime::duration;
 use semel_runtime::{text_file, tls::TlsFiles};
 use serde::Deserialize;
 
+pub use self::flags::Flags;
 use self::{proxy_table::ProxyTable, value::Wrong};
 use crate::{
     engine::ownership::Ownership,
-    protocol::{recovery::Recovery, router::Routes, who::Sources},
+    protocol::{router::Routes, who::Sources},
     server::connect::Protocol,
 };
 
@@ -45,12 +48,6 @@ pub struct Config {
     pub drain_timeout: Duration,
     /// The routes.
     pub routes: Routes,
-}
-
-impl Default for Config {
-    fn default() -> Self {
-        Self::parse(Path::new(""), "[proxy]").expect("the defaults are valid")
-    }
 }
 
 /// Why there is no configuration.
@@ -88,6 +85,9 @@ pub enum ConfigError {
         /// What it must be.
         reason: String,
     },
+    /// A setting that has no default is missing. The text shows what to add.
+    #[error("{0}")]
+    Missing(String),
 }
 
 impl Config {
@@ -95,24 +95,29 @@ impl Config {
     ///
     /// # Errors
     /// [`ConfigError`], with file, line and key.
-    pub fn load(path: Option<&Path>, flags: &Recovery) -> Result<Self, ConfigError> {
-        let Some(path) = path else { return Self::parse_with(Path::new(""), "", flags) };
+    pub fn load(path: Option<&Path>, flags: &Flags) -> Result<Self, ConfigError> {
+        let config = match path {
+            Some(path) => Self::parse_with(path, &Self::read(path)?, flags)?,
+            None => Self::parse_with(Path::new(""), "", flags)?,
+        };
+        statements::missing(&config, path).map_or(Ok(config), |text| Err(ConfigError::Missing(text)))
+    }
+
+    fn read(path: &Path) -> Result<String, ConfigError> {
         let unreadable = |source| ConfigError::Read { path: path.to_owned(), source };
         if fs::metadata(path).map_err(unreadable)?.len() > limits::DOOR_CONFIG_BYTES_MAX {
             return Err(ConfigError::TooLarge { path: path.to_owned() });
         }
-        Self::parse_with(path, &text_file::read(path).map_err(unreadable)?, flags)
+        text_file::read(path).map_err(unreadable)
     }
 
-    /// Reads this text of a file of that name.
-    ///
-    /// # Errors
-    /// [`ConfigError`], with file, line and key.
+    /// For tests: reads this text of a file of that name, and doesn't ask for missing settings.
+    #[doc(hidden)]
     pub fn parse(path: &Path, text: &str) -> Result<Self, ConfigError> {
-        Self::parse_with(path, text, &Recovery::default())
+        Self::parse_with(path, text, &Flags::default())
     }
 
-    fn parse_with(path: &Path, text: &str, flags: &Recovery) -> Result<Self, ConfigError> {
+    fn parse_with(path: &Path, text: &str, flags: &Flags) -> Result<Self, ConfigError> {
         let text = text.trim_start_matches('\u{feff}');
         let place_in = |text: &str, offset: usize| {
             let before = &text[..text.floor_char_boundary(offset)];

@@ -98,10 +98,11 @@ impl Proxy {
             // Boxed, here and below: this future is moved several times, and is as large as the largest that it awaits.
             let (response, has_key) = match checked {
                 Ok((HeadKey::Found(keyed), onward)) => {
-                    Box::pin(self.buffered(&selection, Some(*keyed), call.as_mut(), head, onward, incoming)).await
+                    Box::pin(self.buffered(&selection, Some(*keyed), call.as_mut(), (head, from), onward, incoming))
+                        .await
                 }
                 Ok((HeadKey::LookInBody, onward)) => {
-                    Box::pin(self.buffered(&selection, None, call.as_mut(), head, onward, incoming)).await
+                    Box::pin(self.buffered(&selection, None, call.as_mut(), (head, from), onward, incoming)).await
                 }
                 Ok((HeadKey::Absent, onward)) => {
                     (self.without_key(selection.route, head, onward, body::boxed(incoming)).await, false)
@@ -175,14 +176,16 @@ impl Proxy {
         selection: &Selection<'_>,
         keyed: Option<Keyed>,
         call: Option<&mut Call>,
-        head: request::Parts,
+        (head, from): (request::Parts, SocketAddr),
         mut onward: request::Parts,
         mut incoming: Incoming,
     ) -> (Response<Body>, bool) {
         let route = selection.route;
         let is_http_1 = head.version < Version::HTTP_2;
         let waits = head.headers.contains_key(header::EXPECT);
-        let identified = self.who.identify(&self.routes.server, selection.rules, &head);
+        let (server, rules) = (&self.routes.server, selection.rules);
+        let identified =
+            self.who.check_peer(server, rules, &head, from.ip()).and_then(|()| self.who.identify(server, rules, &head));
         if let (Some(_), Err(problem)) = (&keyed, &identified) {
             self.door.results().count_problem(problem);
             return (self.unread(problem, incoming, is_http_1, waits), false);
@@ -206,14 +209,9 @@ impl Proxy {
                 return (self.unread(&problem, incoming, is_http_1, waits), false);
             }
             (Ok((Some(keyed), body)), Ok(identified)) => {
-                let Identified { who, is_known, is_hashed, unhashed_principal, caller_kind, admits_guests } =
-                    identified;
+                let Identified { who, is_known, is_hashed, unhashed_principal, caller_kind } = identified;
                 let is_authenticated = is_known || self.authorizer.is_some();
-                (
-                    Keyed { unhashed_principal, is_hashed, is_authenticated, caller_kind, admits_guests, ..keyed },
-                    who,
-                    body,
-                )
+                (Keyed { unhashed_principal, is_hashed, is_authenticated, caller_kind, ..keyed }, who, body)
             }
         };
         if let Some(refused) = self.clear_for_upstream(&mut onward).await {

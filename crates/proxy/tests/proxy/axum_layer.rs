@@ -18,7 +18,9 @@ use tokio::sync::Semaphore;
 use tower::ServiceExt;
 
 fn layer(client: &Client, options: Options) -> IdempotencyLayer {
-    IdempotencyLayer::new(Door::new(client.clone(), Settings::default())).options(options).unwrap()
+    IdempotencyLayer::new(Door::new(client.clone(), Settings::default()))
+        .options(options.credential_headers(["Authorization"]))
+        .unwrap()
 }
 
 fn orders() -> Router {

@@ -26,6 +26,10 @@ fn layer(setting: &Setting) -> IdempotencyLayer {
     IdempotencyLayer::new(Door::new(store, Settings::default()))
 }
 
+fn by_credentials() -> Options {
+    Options::default().credential_headers(["Authorization"])
+}
+
 /// A proxy in front of a layer on the same store. Also returns the layer's address and the number of effects.
 async fn nested(
     config: &str,
@@ -64,7 +68,7 @@ async fn a_layer_behind_the_proxy_runs_inside_its_attempt() {
 
 #[tokio::test]
 async fn an_error_of_the_inner_layer_is_not_recorded() {
-    let options = Options::default().key(KeyRule::Required).key_headers(["X-Other"]);
+    let options = by_credentials().key(KeyRule::Required).key_headers(["X-Other"]);
     let (setting, ..) = nested("", |layer| layer.options(options.clone()).unwrap()).await;
     let reply = setting.order("k").await;
     assert_eq!((reply.field("semel-error"), reply.field("semel-refused")), (Some("key_missing"), None));
@@ -78,7 +82,7 @@ async fn only_a_refusal_of_the_forwarded_request_frees_the_key() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}/api", listener.local_addr().unwrap());
     let setting = Setting::at("", Upstream::counting().await, &url).await;
-    let options = Options::default().key(KeyRule::Required).key_headers(["X-Other"]);
+    let options = by_credentials().key(KeyRule::Required).key_headers(["X-Other"]);
     let strict: Router = Router::new().fallback(async || "").layer(layer(&setting).options(options).unwrap());
     let inner = strict.clone();
     let relay = move |mut request: axum::extract::Request| async move {
@@ -89,7 +93,11 @@ async fn only_a_refusal_of_the_forwarded_request_frees_the_key() {
     let gives_up = post(async || (StatusCode::INTERNAL_SERVER_ERROR, NoEffect::new(), ""));
     let app = Router::new()
         .route("/api/orders", post(relay))
-        .route("/api/carts", gives_up.layer(layer(&setting).operation(|_| Some("POST /carts".into()))))
+        .route(
+            "/api/carts",
+            gives_up
+                .layer(layer(&setting).options(by_credentials()).unwrap().operation(|_| Some("POST /carts".into()))),
+        )
         .fallback_service(strict);
     tokio::spawn(async move { axum::serve(listener, app).await });
     for (path, status, is_held) in [("/orders", 400, true), ("/Charges/", 400, false), ("/carts", 500, false)] {
@@ -106,7 +114,9 @@ async fn a_renamed_operation_shares_its_keys_with_the_old_one() {
     use tower::ServiceExt;
 
     let setting = Setting::routed("operation = 'new'\nformerly = ['old']", Upstream::counting().await).await;
-    let app: Router = Router::new().fallback(async || "old").layer(layer(&setting).operation(|_| Some("old".into())));
+    let app: Router = Router::new()
+        .fallback(async || "old")
+        .layer(layer(&setting).options(by_credentials()).unwrap().operation(|_| Some("old".into())));
     let old = async |key| {
         let request = http::Request::post("/orders").header("idempotency-key", key).body(String::new()).unwrap();
         app.clone().oneshot(request).await.unwrap().status().as_u16()

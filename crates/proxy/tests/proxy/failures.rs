@@ -139,7 +139,7 @@ async fn a_service_that_failed_leaves_it_open_and_its_answer_is_passed_on() {
 #[tokio::test]
 async fn a_service_that_did_not_even_begin_frees_the_key() {
     let statuses = [401, 403, 407, 421, 425, 429, 503];
-    let config = "[[proxy.route]]\nmatch = \"POST /orders\"\nrelease = [503]\n";
+    let config = "[[proxy.route]]\nmatch = \"POST /orders\"\nrelease = [403, 429, 503]\n";
     let answers = statuses.iter().flat_map(|status| [*status, 201]).map(|status| Answer::of(status, "", "said"));
     let setting = Setting::with(config, Upstream::these(answers.collect()).await).await;
     for status in statuses {

@@ -92,3 +92,14 @@ async fn tls_1_2_works_on_both_sides_of_the_proxy_but_not_for_nodes() {
     assert_eq!(Asked::order("k").over(&mut connect(setting.serving.listen()).await.unwrap()).await.status, 201);
     assert!(connect(set.before(behind).await).await.is_err());
 }
+
+#[tokio::test]
+async fn the_key_header_is_renamed_only_without_a_body() {
+    let setting = Setting::before(Upstream::counting().await).await;
+    let keyed = Asked::post("/capture").key("k").line("X-Idempotency-Key", "k");
+    for (asked, counts) in [(keyed, [0, 0, 1]), (Asked::order("k"), [1, 0, 0])] {
+        setting.ask(asked).await;
+        let names = ["idempotency-key", "x-idempotency-key", "original-idempotency-key"];
+        assert_eq!(names.map(|name| setting.upstream.last_fields(name).len()), counts);
+    }
+}

@@ -107,3 +107,19 @@ async fn guessable_keys_are_counted_and_refused_by_policy() {
     setting.client.set_policy(v1::SetPolicyRequest { policy: Some(policy), ..Default::default() }).await.unwrap();
     assert_eq!((setting.order("order-1235").await.status, setting.upstream.calls()), (400, 3));
 }
+
+#[tokio::test]
+async fn only_a_trusted_proxy_names_the_caller() {
+    for (setting, status) in [
+        ("principal.header = 'X-User'", 403),
+        ("principal = { header = 'X-User', hash = true }", 403),
+        ("tenant.header = 'X-User'", 403),
+        ("principal = { header = 'Authorization', hash = true }", 201),
+    ] {
+        let config = format!("[proxy]\ntrusted_proxies = ['192.0.2.1']\n{setting}");
+        let proxy = Setting::with(&config, Upstream::counting().await).await;
+        let reply = proxy.ask(Asked::order("k").headers("X-User: ann\nAuthorization: a")).await;
+        assert_eq!((reply.status, proxy.upstream.calls()), (status, usize::from(status == 201)), "{setting}");
+        assert_eq!(reply.text().contains("trusted_proxies"), status == 403, "{setting}");
+    }
+}

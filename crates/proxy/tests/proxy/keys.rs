@@ -83,7 +83,7 @@ async fn routes_say_where_a_key_stands_and_whether_it_must() {
     let put = async || setting.ask(Asked::new("PUT", "/orders/7").key("p").json("{}")).await;
     assert_eq!((put().await.is_replay(), put().await.is_replay()), (false, true));
     let other = async || setting.ask(Asked::new("PUT", "/other").key("p").json("{}")).await;
-    assert_eq!((other().await.is_replay(), other().await.is_replay()), (false, false));
+    assert_eq!((other().await.is_replay(), other().await.is_replay()), (false, true));
 }
 
 #[tokio::test]

@@ -56,7 +56,7 @@ impl Service {
         let orders = move |headers, body| order(headers, body, count.clone(), wait.clone());
         let app = Router::new()
             .route("/orders", post(orders))
-            .layer(IdempotencyLayer::new(door.clone()).recovery(recovery).unwrap());
+            .layer(IdempotencyLayer::new(door.clone()).shared().recovery(recovery).unwrap());
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         tokio::spawn(async move { axum::serve(listener, app).await });
@@ -144,7 +144,7 @@ async fn calls_of_grpc_are_replayed_with_their_status() {
 
     let service = Service::start().await;
     let bare = Bare::default();
-    let layered = IdempotencyLayer::new(service.door.clone()).layer(bare.clone());
+    let layered = IdempotencyLayer::new(service.door.clone()).shared().layer(bare.clone());
     let call = async |path: &str, key: &str, message: &'static [u8]| {
         let request = http::Request::post(path)
             .header("content-type", "application/grpc")
@@ -174,7 +174,7 @@ async fn callers_are_isolated_unless_the_layer_is_shared_or_knows_their_principa
     use tower::ServiceExt;
 
     let service = Service::start().await;
-    let layer = IdempotencyLayer::new(service.door.clone());
+    let layer = IdempotencyLayer::new(service.door.clone()).shared();
     let by_principal = layer.clone().who(|_| Ok(engine::Who { tenant: None, principal: Some("user-1".into()) }));
     let by_tenant = layer.clone().who(|_| Ok(engine::Who { tenant: Some("acme".into()), principal: None }));
     for (key, layer, other) in

@@ -17,7 +17,7 @@ async fn requests_are_counted_by_how_they_were_answered() {
         Answer::of(201, "", "order 1"),
         Answer::of(200, "", "plain"),
         Answer::of(500, "", "sorry"),
-        Answer::of(429, "", "later"),
+        Answer::of(401, "", "later"),
         Answer::of(200, "", &large),
     ];
     let setting = Setting::with("[proxy]\noutcome_bytes_max = 1000\n", Upstream::these(answers).await).await;

@@ -146,3 +146,14 @@ async fn an_alias_record_neither_blocks_a_freed_key_nor_lets_it_run_twice() {
         assert!(setting.ask(order(path, "crashed")).await.is_replay());
     }
 }
+
+#[tokio::test]
+async fn a_route_that_gains_a_principal_runs_no_key_again() {
+    let config = "[proxy]\nprincipal.header = 'X-User'\nroute = [{ match = 'POST /hook', fingerprint = 'none' }]";
+    let setting = Setting::with(config, Upstream::counting().await).await;
+    for path in ["/orders", "/Orders/", "/hook"] {
+        record(old_claim(&setting, path, path)).await;
+        assert_eq!(setting.ask(order(path, path).line("X-User", "ann")).await.status, 422, "{path}");
+    }
+    assert_eq!(setting.upstream.calls(), 0);
+}

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use toml::{Spanned, Value};
 
 use super::{
-    Config,
+    Config, Flags,
     callers::Verifiers,
     route_table::{Inheritable, RouteTable, with_inheritable},
     value::{Setting, Wrong, given, one_of, parsed, seconds, within, wrong},
@@ -19,7 +19,6 @@ use crate::{
     protocol::{
         bounds::BUFFER_BYTES,
         options::Options,
-        recovery::Recovery,
         route::Route,
         route_rules::Rules,
         router::Routes,
@@ -50,7 +49,7 @@ with_inheritable! {
 }
 
 impl ProxyTable {
-    pub(super) fn check(self, flags: &Recovery) -> Result<Config, Wrong> {
+    pub(super) fn check(self, flags: &Flags) -> Result<Config, Wrong> {
         let mut server = self.server()?;
         let mut rules = Rules {
             cors_origins: parsed("cors_origins", &self.cors_origins, |list| {
@@ -63,9 +62,13 @@ impl ProxyTable {
         who.tenant = parsed("tenant", &self.tenant, |value| verifiers.tenant(value))?.unwrap_or(who.tenant);
         match parsed("principal", &self.principal, |value| verifiers.principal(value))? {
             Some(PrincipalSource::Shared) => rules.shared = true,
+            Some(_) if flags.shared => {
+                let reason = "is set in the file; remove it there, or leave out --shared".to_owned();
+                return Err(Wrong { at: None, key: "principal", reason });
+            }
             Some(PrincipalSource::Plain(source)) => who.principal = Some(source),
             Some(PrincipalSource::Hashed(source)) => server.hashed_principal = Some(source),
-            Some(PrincipalSource::None) | None => {}
+            Some(PrincipalSource::None) | None => rules.shared = flags.shared,
         }
         let outcome = within("outcome_bytes_max", &self.outcome_bytes_max, 1..=limits::OUTCOME_BYTES_MAX.into())?;
         let drain = seconds("drain_timeout_s", &self.drain_timeout_s, limits::DOOR_TIME_S_LIMIT)?;
@@ -100,6 +103,7 @@ impl ProxyTable {
         let buffer_bytes = within("buffer_bytes_max", &self.buffer_bytes_max, BUFFER_BYTES)?;
         Ok(ServerSettings {
             has_tenant: self.tenant.is_some(),
+            has_trusted_proxies: trusted.as_ref().is_some_and(|list: &Vec<_>| !list.is_empty()),
             trusted_proxies: trusted.unwrap_or(default.trusted_proxies),
             upstream_host: host.unwrap_or(default.upstream_host),
             header_bytes_max: header_bytes.unwrap_or(default.header_bytes_max),
@@ -114,7 +118,7 @@ impl ProxyTable {
         who: &Sources,
         mut rules: Rules,
         mut server: ServerSettings,
-        flags: &Recovery,
+        flags: &Flags,
     ) -> Result<Routes, Wrong> {
         if let Some(route) = self.route.get(limits::DOOR_ROUTES_MAX) {
             return Err(wrong(route, "route", format!("appears more than {} times", limits::DOOR_ROUTES_MAX)));
@@ -127,10 +131,14 @@ impl ProxyTable {
         };
         let options = Options { methods: given(&self.methods), ..top.options()? };
         options.apply(&mut default, &mut rules).map_err(place)?;
+        let (of_flags, on_command_line) = (flags.options()?, |(key, reason)| Wrong { at: None, key, reason });
+        of_flags.apply(&mut default, &mut rules).map_err(on_command_line)?;
+        server.has_release = options.release.is_some() || of_flags.release.is_some();
         rules.upstream_key_header = top.upstream_key_header()?;
         top.apply_recovery(&top, &mut rules, &mut server.resolvers)?;
-        rules.recovery = flags.clone().or(&rules.recovery);
+        rules.recovery = flags.recovery.clone().or(&rules.recovery);
         verifiers.check(&who.principal_of(&server, &rules), &options, &rules).map_err(place)?;
+        verifiers.check(&who.principal_of(&server, &rules), &of_flags, &rules).map_err(on_command_line)?;
         let mut routes: Vec<(Route, Rules)> = Vec::new();
         for table in self.route.iter().map(Spanned::get_ref) {
             let route = table.check(&top, (default.clone(), rules.clone()), who, &verifiers, &mut server)?;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use http::HeaderName;
+use http::{HeaderName, header};
 use semel_client::resolver::Secret;
 use semel_runtime::duration::Unit;
 use serde::Deserialize;
@@ -12,15 +12,16 @@ use super::{
     callers::Verifiers,
     value::{Setting, Wrong, given, one_of, parsed, seconds, statuses, wrong},
 };
-use crate::engine::resends;
 use crate::protocol::{
     key_source::KeySource,
     options::{self, Invalid, Options},
     recovery::Recovery,
     route::{KeyRule, Pattern, Route},
     route_rules::{ErrorFormat, Rules, Traffic, Upgrade},
+    rules::HEADER_RENAMED_KEYS,
     server_settings::{ResolverEndpoint, ServerSettings},
     who::{PrincipalSource, Sources},
+    words::Words,
 };
 
 const STEPS_REMOVED: &str = "was removed: only durable functions have steps. Write a durable function with `formerly`; \
@@ -36,7 +37,7 @@ macro_rules! with_inheritable {
             keep_request: bool, keep_headers: Vec<String>, resolver_url: String, resolver_secret: String,
             tenant: Value, principal: Value, hash_principal: bool, upgrade: String,
             credential_headers: Vec<String>, ignore_cookies: Vec<String>, keep_anonymous: bool,
-            upstream_key_header: String, steps: Value);
+            upstream_key_header: String, release: Vec<Value>, steps: Value);
     };
     ($Name:ident { $($fields:tt)* } $($shared:ident: $Type:ty),*) => {
         #[derive(Deserialize)]
@@ -84,6 +85,7 @@ pub(super) struct Inheritable<'a> {
     pub resolver_url: &'a Setting<String>,
     pub resolver_secret: &'a Setting<String>,
     pub upstream_key_header: &'a Setting<String>,
+    pub release: &'a Setting<Vec<Value>>,
     /// Read only to be refused.
     pub steps: &'a Setting<Value>,
 }
@@ -107,6 +109,7 @@ impl Inheritable<'_> {
             wait_max: given(self.wait_ms_max).map(Duration::from_millis),
             wait: given(self.wait_s).map(Duration::from_secs),
             upstream_timeout: given(self.upstream_timeout_s).map(Duration::from_secs),
+            release: statuses("release", self.release)?,
             errors: one_of("errors", self.errors, &formats)?,
             ..Options::default()
         })
@@ -116,7 +119,7 @@ impl Inheritable<'_> {
         parsed("upstream_key_header", self.upstream_key_header, |text| {
             let name = options::header_name(text)?;
             // Any other name could replace a header that has a meaning, or count as a credential in middleware.
-            if !name.as_str().contains("idempoten") || resends::INVITING_HEADERS.contains(&name.as_str()) {
+            if !name.as_str().contains("idempoten") || HEADER_RENAMED_KEYS.contains(&name.as_str()) {
                 return Err(
                     r#"must be a new name with "Idempotency" in it, like "Original-Idempotency-Key""#.to_owned()
                 );
@@ -196,7 +199,6 @@ route_table! {
     fingerprint: String,
     fingerprint_headers: Vec<String>,
     fingerprint_without: Vec<String>,
-    release: Vec<Value>,
     record_statuses: Vec<Value>,
     in_flight_statuses: Vec<Value>,
     lease_s: u64,
@@ -221,6 +223,7 @@ impl RouteTable {
             return Err(wrong(secret, "resolver_secret", "needs a `resolver_url` in the same route"));
         }
         let (own, options) = (self.inheritable(), self.options()?);
+        let is_default_by_credentials = matches!(who.principal_of(server, &rules), PrincipalSource::None);
         options.apply(&mut route, &mut rules).map_err(|invalid| self.place(invalid))?;
         self.apply_calls(&mut rules).map_err(|invalid| self.place(invalid))?;
         rules.upstream_key_header = own.upstream_key_header()?.or(rules.upstream_key_header);
@@ -235,6 +238,11 @@ impl RouteTable {
         rules.principal = parsed("principal", own.principal, |value| verifiers.principal(value))?;
         let principal = who.principal_of(server, &rules);
         rules.shared = matches!(principal, PrincipalSource::Shared);
+        let has_other_callers = rules.traffic == Traffic::Webhook || !matches!(principal, PrincipalSource::None);
+        if has_other_callers && is_default_by_credentials && options.credential_headers.is_none() {
+            // `[proxy]` names these for its own callers. Here they would make a renewed token another caller.
+            rules.credential_headers.retain(|name| name != header::COOKIE && !Words::of(name).is_credential_header());
+        }
         verifiers.check(&principal, &options, &rules).map_err(|invalid| self.place(invalid))?;
         Ok((route, rules))
     }
@@ -264,7 +272,6 @@ impl RouteTable {
             fingerprint_headers: given(&self.fingerprint_headers),
             fingerprint_without: given(&self.fingerprint_without),
             record_headers: given(&self.record_headers),
-            release: statuses("release", &self.release)?,
             record_statuses: statuses("record_statuses", &self.record_statuses)?,
             in_flight_statuses: statuses("in_flight_statuses", &self.in_flight_statuses)?,
             lease: given(&self.lease_s).map(Duration::from_secs),

@@ -168,3 +168,68 @@ proptest! {
         let _ = parse(&format!("{}{with}{}", &WHOLE[..cut], &WHOLE[cut..]));
     }
 }
+
+fn missing(text: &str, flags: &Flags) -> String {
+    let path = Path::new("proxy.toml");
+    let config = Config::parse_with(path, &format!("[proxy]\n{text}"), flags).unwrap();
+    statements::missing(&config, Some(path)).unwrap_or_default()
+}
+
+#[test]
+fn each_missing_statement_is_asked_for() {
+    for (text, wanted) in [
+        ("", "credential_headers release"),
+        ("release = []\ncredential_headers = []", "credential_headers"),
+        ("principal = 'shared'\nroute = [{ match = 'POST /a', release = [429] }]", "release"),
+        ("release = []\nroute = [{ match = 'POST /a', preset = 'twilio' }]", "credential_headers"),
+        (
+            "release = []\nprincipal = 'shared'\nroute = [{ match = 'POST /a', principal = 'none' }]",
+            "credential_headers",
+        ),
+        ("release = []\nprincipal.header = 'X-User'", "trusted_proxies"),
+        ("release = []\nprincipal = { header = 'X-Jwt-Sub', hash = true }\ntrusted_proxies = []", "trusted_proxies"),
+        (
+            "release = []\nprincipal = 'shared'\nroute = [{ match = 'POST /a', tenant.header = 'X-Shop' }]",
+            "trusted_proxies",
+        ),
+        ("release = []\nprincipal.header = 'X-User'\ntrusted_proxies = ['::1']", ""),
+        ("release = [403]\nprincipal = { header = 'Authorization', hash = true }", ""),
+    ] {
+        let said = missing(text, &Flags::default());
+        let asked = ["credential_headers", "release", "trusted_proxies"].into_iter();
+        let asked: Vec<_> = asked.filter(|key| said.contains(&format!("\n    {key} = "))).collect();
+        assert_eq!(asked.join(" "), wanted, "{text}\n{said}");
+    }
+}
+
+#[test]
+fn flags_answer_too_and_are_asked_for_without_a_file() {
+    let said = Config::load(None, &Flags::default()).unwrap_err().to_string();
+    assert!(said.contains("--credential-headers Authorization") && said.contains("--release none"), "{said}");
+    let flags = |words: &str| Flags {
+        shared: true,
+        release: Some(words.split(',').map(str::to_owned).collect()),
+        ..Flags::default()
+    };
+    let release = |words| {
+        Ok::<_, ConfigError>(Config::load(None, &flags(words))?.routes.find(&Method::POST, "/").release.clone())
+    };
+    assert_eq!(release("403, permission_denied").unwrap(), [403, 7]);
+    assert!(release("none").unwrap().is_empty());
+    assert!(release("none,403").is_err() && release("200").is_err());
+    assert!(Config::parse_with(Path::new(""), "proxy.principal.header = 'X-User'", &flags("none")).is_err());
+}
+
+#[test]
+fn a_route_inherits_the_statements_that_fit_it() {
+    let config = parse(
+        "[proxy]\nrelease = [403, 429]\ncredential_headers = ['Authorization', 'Cookie', 'X-Remote-Uid']\nroute = [
+            { match = 'POST /plain' },
+            { match = 'POST /user', principal.header = 'X-User', release = [] },
+            { match = 'POST /hook', preset = 'twilio', record_statuses = [403] },
+        ]",
+    );
+    let config = config.unwrap();
+    let found = config.routes.iter().map(|(route, rules)| (route.release.clone(), rules.credential_headers.len()));
+    assert_eq!(Vec::from_iter(found), [(vec![403, 429], 3), (vec![], 1), (vec![429], 1), (vec![403, 429], 3)]);
+}

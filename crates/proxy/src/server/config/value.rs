@@ -63,13 +63,14 @@ pub(super) fn given<T: Clone>(value: &Setting<T>) -> Option<T> {
 
 /// HTTP statuses, and gRPC statuses by name or number.
 pub(super) fn statuses(key: &'static str, list: &Setting<Vec<Value>>) -> Result<Option<Vec<u16>>, Wrong> {
-    let status = |value: &Value| {
-        let number = match value {
-            Value::Integer(number) => usize::try_from(*number).ok(),
-            Value::String(name) => grpc::NAMES.iter().position(|known| known.eq_ignore_ascii_case(name)),
-            _ => None,
-        };
-        number.and_then(|number| u16::try_from(number).ok()).ok_or_else(|| bad_status(value))
-    };
     parsed(key, list, |list| list.iter().map(status).collect())
+}
+
+pub(super) fn status(value: &Value) -> Result<u16, String> {
+    let number = match value {
+        Value::Integer(number) => usize::try_from(*number).ok(),
+        Value::String(name) => grpc::NAMES.iter().position(|known| known.eq_ignore_ascii_case(name)),
+        _ => None,
+    };
+    number.and_then(|number| u16::try_from(number).ok()).ok_or_else(|| bad_status(value))
 }
