@@ -146,6 +146,7 @@ class Running:
                 at(admin),
                 "--metrics-listen",
                 at(self.proxy_metrics),
+                *(() if "--config" in flags else kit.PROXY_FLAGS),
             ]
         elif base_port:
             self.apis, self.admins = [base_port + 10 * i for i in range(3)], [base_port + 10 * i + 2 for i in range(3)]

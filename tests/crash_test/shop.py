@@ -328,7 +328,7 @@ def rate_limit_after_the_effect():
         seen.add(environ["key"])
         return (429, "the provider is busy") if is_limited else (201, None)
 
-    return protected(checkout)
+    return protected(checkout, release=[403, 429])
 
 
 def runs_while_the_store_is_down():

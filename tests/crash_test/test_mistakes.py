@@ -80,17 +80,21 @@ def test_the_proxy_does_not_know_an_unusual_identity_header(shop):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_renamed", [False, True])
-def test_caddy_resends_behind_the_proxy_unless_the_key_header_is_renamed(shop, is_renamed):
+def test_caddy_does_not_resend_behind_the_proxy(shop):
     need_tools("caddy")
     shop.box.file("Caddyfile", CADDY)
-    shop.box.file("proxy.toml", '[proxy]\nupstream_key_header = "Original-Idempotency-Key"' if is_renamed else "")
-    options = ["--proxy=proxy.toml", "--gateway=caddy run", "--request", "curl -X POST localhost/orders/7/capture"]
+    options = ["--proxy", "--gateway=caddy run", "--request", "curl -X POST localhost/orders/7/capture"]
     report = shop.report(f"{PYTHON} -m kept_alive", "mails", *options)
-    if is_renamed:
-        assert (report["status"], report["verdicts"]["dropped-connection"]) == (0, "held")
-    else:
-        check(report, "dropped-connection", "twice", "upstream_key_header")
+    assert (report["status"], report["verdicts"]["dropped-connection"]) == (0, "held")
+
+
+@pytest.mark.slow
+def test_a_gateway_that_retries_behind_the_proxy_is_found(shop):
+    need_tools("caddy")
+    retrying = "{$UPSTREAM} {\n lb_retries 2\n lb_retry_match {\n method POST\n }\n }"
+    shop.box.file("Caddyfile", CADDY.replace("{$UPSTREAM}", retrying))
+    options = ["--proxy", "--gateway=caddy run", "--request", "curl -X POST localhost/orders/7/capture"]
+    check(shop.report(f"{PYTHON} -m kept_alive", "mails", *options), "dropped-connection", "twice", "retries off")
 
 
 @pytest.mark.slow

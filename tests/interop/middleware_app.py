@@ -1,6 +1,6 @@
-"""The scripted service inside Semel's middleware, for a proxy that renames the key header."""
+"""The scripted service inside Semel's middleware."""
 
 from gunicorn_app import app as scripted
 from semel.wsgi import IdempotencyMiddleware
 
-app = IdempotencyMiddleware(scripted, key_headers=["Idempotency-Key", "Original-Idempotency-Key"])
+app = IdempotencyMiddleware(scripted, credential_headers=["Authorization"])

@@ -131,8 +131,9 @@ def test_a_stream_passes_as_it_comes_and_replays(call, shop):
     assert len(shop.calls) == 1
 
 
-def test_a_denial_after_a_message_does_not_free_the_key(call, shop):
+@pytest.mark.parametrize("status", [b"PERMISSION_DENIED", b"UNAUTHENTICATED"])
+def test_a_denial_after_a_message_does_not_free_the_key(call, shop, status):
     for _ in range(2):
         with pytest.raises(grpc.RpcError):
-            list(call(b"PERMISSION_DENIED", stream=True))
+            list(call(status, stream=True))
     assert len(shop.calls) == 1

@@ -57,9 +57,16 @@ def test_an_unknown_outcome_ends_the_retries_with_a_readable_error(chat, gunicor
     assert len(gunicorn.calls) == 1
 
 
-def test_an_upstream_that_asks_for_a_retry_gets_one(chat, gunicorn):
+def test_a_rate_limit_outside_release_holds_the_key(chat, gunicorn, responses):
+    gunicorn.script(reply(429), reply())
+    with pytest.raises(openai.ConflictError):
+        chat()
+    assert (responses.statuses, len(gunicorn.calls)) == ([429, 409], 1)
+
+
+def test_an_upstream_that_asks_for_a_retry_gets_one_under_release(chat, gunicorn):
     gunicorn.script(reply(429), reply(409, headers={"X-Should-Retry": "true"}), reply(body={"id": "third"}))
-    assert chat().id == "third"
+    assert chat("release = [409, 429]").id == "third"
 
 
 @pytest.mark.parametrize("other", ["api_key", "organization", "project"])

@@ -6,7 +6,7 @@ import time
 from datetime import datetime
 
 import pytest
-from kit import SEMEL, Sandbox, request, start_dev, start_proxy, until
+from kit import PROXY_FLAGS, SEMEL, Sandbox, request, start_dev, start_proxy, until
 from upstream import is_replay, post, reply
 
 RESEND = 'on_failure = "resend"\nresend_for = "24h"'
@@ -53,10 +53,10 @@ def test_every_failure_is_in_flight(proxy, gunicorn, store, key, resolve_no_effe
 @pytest.mark.parametrize("settings", ['on_failure = "retry"', RESEND])
 @pytest.mark.parametrize("path", ["/pay", "/Pay/"])
 def test_a_refused_retry_does_not_free_the_key(proxy, gunicorn, key, settings, path):
-    gunicorn.script(reply(500), reply(429), reply(201))
+    gunicorn.script(reply(500), reply(401), reply(201))
     url = proxy(gunicorn.url, f'[[proxy.route]]\nmatch = "POST /pay"\n{settings}')
     sent = [(path, 1), (path, 1), (path, 2), ("/pay", 2), (path, 1)]
-    assert [post(url + path, key, json=amount).status_code for path, amount in sent] == [500, 429, 422, 422, 201]
+    assert [post(url + path, key, json=amount).status_code for path, amount in sent] == [500, 401, 422, 422, 201]
 
 
 @pytest.mark.parametrize("failure", [reply(500), reply(504), reply(drop=0)])
@@ -81,7 +81,7 @@ def test_only_on_failure_repeats_the_request_of_a_killed_proxy(box, gunicorn, st
     gunicorn.script(reply(hold=0), reply(201))
     address = f"127.0.0.1:{box.port()}"
     addresses = [f"--listen={address}", f"--endpoint={store}", f"--upstream={gunicorn.url}"]
-    doomed = box.spawn("doomed", SEMEL, "proxy", *addresses, *flags)
+    doomed = box.spawn("doomed", SEMEL, "proxy", *addresses, *PROXY_FLAGS, *flags)
     doomed.until(lambda: request(f"{address}/page"), "the proxy to listen")
     background(post, f"http://{address}/{key}", key)
     gunicorn.wait_for_call()

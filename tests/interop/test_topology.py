@@ -6,7 +6,6 @@ import pytest
 from kit import need_tools
 from upstream import HERE, Upstream, is_replay, post, reply
 
-RENAMED = 'upstream_key_header = "Original-Idempotency-Key"\n'
 CADDY = """
 {{
     admin off
@@ -57,9 +56,8 @@ def act_and_drop(node, url, key, headers=None, **options):
 @pytest.mark.parametrize(
     ("program", "directives", "body", "effects"),
     [
-        ("caddy", "", b"", 2),
+        ("caddy", "", b"", 1),
         ("caddy", "", b"{}", 1),
-        ("caddy", "transport http {\nkeepalive off\n}", b"", 1),
         ("haproxy", "", b"", 1),
         ("haproxy", "http-reuse always", b"", 1),
         ("haproxy", RETRY_ALL, b"{}", 2),
@@ -70,8 +68,8 @@ def test_which_gateways_resend_behind_the_proxy(gateway, proxy, node, key, progr
     assert act_and_drop(node, proxy(gateway(program, node.url, directives)), key, data=body) == effects
 
 
-def test_caddy_does_not_resend_under_a_renamed_header(gateway, proxy, node, key):
-    url = proxy(gateway("caddy", node.url), RENAMED)
+def test_caddy_does_not_resend_a_request_without_a_body(gateway, proxy, node, key):
+    url = proxy(gateway("caddy", node.url))
     assert act_and_drop(node, url, key, {"X-Idempotency-Key": key}) == 1
     assert {name: value for name, value in node.calls[1]["headers"].items() if "idempotency" in name} == {
         "original-idempotency-key": key
@@ -85,16 +83,10 @@ def test_middleware_behind_a_renamed_header_shares_the_record(box, store, gatewa
     flags = [f"--bind=127.0.0.1:{port}", path, "--timeout=0", "--no-control-socket", "middleware_app:app"]
     service = Upstream(box.serve(port, sys.executable, "-m", "gunicorn", *flags, SEMEL_ENDPOINT=store))
     service.script()
-    url = proxy(gateway("caddy", service.url), RENAMED)
+    url = proxy(gateway("caddy", service.url))
     answers = [post(f"{each}/orders", key) for each in (url, url, service.url)]
     assert [(answer.status_code, is_replay(answer)) for answer in answers] == [(200, False), (200, True), (200, True)]
     assert len(service.calls) == 1
-
-
-def test_the_proxy_warns_when_it_sees_caddy_behind_it(servers, gateway, proxy, node, key):
-    url = proxy(gateway("caddy", node.url))
-    assert post(f"{url}/orders", key).ok
-    assert "upstream_key_header" in servers.log(url)
 
 
 @pytest.mark.parametrize(("program", "directives"), [("caddy", ""), ("haproxy", RETRY_ALL)])

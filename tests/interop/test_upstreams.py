@@ -6,7 +6,7 @@ import zlib
 
 import pytest
 import requests
-from kit import SEMEL, WAIT_S, until
+from kit import PROXY_FLAGS, SEMEL, WAIT_S, until
 from upstream import is_replay, post, reply
 
 ROUTES = """
@@ -135,7 +135,7 @@ def test_a_stuck_key_of_a_development_proxy_is_logged_and_listed(servers, node, 
     node.script(reply(503))
     port, api = servers.port(), f"127.0.0.1:{servers.port()}"
     flags = [f"--listen=127.0.0.1:{port}", f"--api-listen={api}", f"--upstream={node.url}"]
-    url = servers.serve(port, SEMEL, "proxy", "--dev", *flags)
+    url = servers.serve(port, SEMEL, "proxy", "--dev", *PROXY_FLAGS, *flags)
     assert post(f"{url}/orders", key, {"X-Request-Id": "request-7"}).status_code == 503
     command = [SEMEL, "list", f"--endpoint=http://{api}", "--state=indeterminate", "--json"]
     assert "request-7" in subprocess.check_output(command, text=True, timeout=WAIT_S)

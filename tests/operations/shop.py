@@ -7,7 +7,7 @@ import uuid
 from contextlib import suppress
 
 from deployment import Deployment, eventually, tls_variables
-from kit import ROOT, SEMEL, request, start_mock
+from kit import PROXY_FLAGS, ROOT, SEMEL, request, start_mock
 
 sys.path.insert(0, str(ROOT / "clients/python/src"))
 import semel  # noqa: E402
@@ -53,7 +53,7 @@ class Shop(Deployment):
         if self.proxy:
             self.proxy.close()
         flags = [f"--listen={self.listen}", f"--metrics-listen={self.metrics}", f"--upstream={self.upstream}"]
-        flags += [f"--endpoint={','.join(self.endpoints)}", f"--token={self.secret}"]
+        flags += [f"--endpoint={','.join(self.endpoints)}", f"--token={self.secret}", *PROXY_FLAGS]
         self.proxy = self.spawn("proxy", SEMEL, "proxy", *flags, *([f"--ca={self.ca}"] if self.ca else []))
         self.proxy.until(lambda: request(f"{self.metrics}/healthz"))
 

@@ -12,7 +12,21 @@ from hashlib import sha256
 from pathlib import Path
 
 import pytest
-from kit import SEMEL, WAIT_S, Ledger, Node, Relay, need, request, start_cluster, start_dev, start_mock, token, until
+from kit import (
+    PROXY_FLAGS,
+    SEMEL,
+    WAIT_S,
+    Ledger,
+    Node,
+    Relay,
+    need,
+    request,
+    start_cluster,
+    start_dev,
+    start_mock,
+    token,
+    until,
+)
 
 NO_EFFECT = json.dumps({"verdict": "no_effect", "evidence": "not in the ledger"})
 
@@ -25,7 +39,7 @@ class Proxy:
         flags = [f"--config={config}", f"--listen={self.address}", f"--metrics-listen={self.metrics}", *flags]
         flags += [f"--token={token('acme')}"] if nodes[0].token("acme") else []
         env = {"SEMEL_ENDPOINT": ",".join(node.url for node in nodes)}
-        self.process = box.spawn(name, SEMEL, "proxy", f"--upstream={upstream}", *flags, env=env)
+        self.process = box.spawn(name, SEMEL, "proxy", f"--upstream={upstream}", *PROXY_FLAGS, *flags, env=env)
         self.process.until(lambda: request(f"{self.metrics}/healthz"))
         self.pool = ThreadPoolExecutor(200)
         box.callback(self.pool.shutdown, wait=False)

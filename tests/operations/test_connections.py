@@ -4,7 +4,7 @@ import json
 
 import pytest
 from deployment import Node, eventually
-from kit import SEMEL, request, start_mock
+from kit import PROXY_FLAGS, SEMEL, request, start_mock
 
 
 def named(address):
@@ -40,9 +40,8 @@ def test_the_proxy_takes_units_and_reads_a_renewed_token(box):
     (box.dir / "p.toml").write_text(
         '[proxy]\r\ntenant.fixed = "acme"\r\n[[proxy.route]]\r\nmatch = "POST /a"\r\nlease_s = "1m30s"\r\n', "utf-8-sig"
     )
-    box.spawn(
-        "proxy", SEMEL, "proxy", f"--listen={named(listen)}", f"--upstream={named(upstream)}", "--config=p.toml", token
-    )
+    addresses = [f"--listen={named(listen)}", f"--upstream={named(upstream)}"]
+    box.spawn("proxy", SEMEL, "proxy", *addresses, "--config=p.toml", token, *PROXY_FLAGS)
 
     def post(key):
         return request(f"{listen}/a", b"a=1", headers={"Idempotency-Key": key}).status

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from deployment import Node, eventually
-from kit import SEMEL, WAIT_S, need
+from kit import PROXY_FLAGS, SEMEL, WAIT_S, need
 
 PTRACE_DETACH, PTRACE_SEIZE, PTRACE_INTERRUPT, WAIT_THREADS = 17, 0x4206, 0x4207, 0x40000000
 
@@ -45,7 +45,12 @@ def test_a_service_notifies_systemd_and_logs_json_without_a_cluster(box, systemd
     node = Node(box)
     flags = {
         "serve": [],
-        "proxy": [f"--endpoint={box.address()}", f"--upstream={box.address()}", f"--listen={node.client}"],
+        "proxy": [
+            f"--endpoint={box.address()}",
+            f"--upstream={box.address()}",
+            f"--listen={node.client}",
+            *PROXY_FLAGS,
+        ],
         "reconcile": [f"--endpoint={box.address()}", "--exec=true", f"--metrics-listen={node.client}"],
     }
     process = box.spawn(node.name, SEMEL, command, *flags[command], env={"SEMEL_LOG_FORMAT": "json", **env, **node.env})

@@ -125,6 +125,7 @@ class Service:
         config = self._box.file(f"{self.name}-{role}.toml", route)
         binary = kit.SEMEL if self._upgraded else self._site.old_binary
         flags = [f"--config={config}", f"--listen=127.0.0.1:{port}", f"--upstream={self.shop_url}"]
+        flags += kit.PROXY_FLAGS if self._upgraded else ()
         return self._serve(role, port, [binary, "proxy", *flags], env)
 
     def _start_shop(self, sdk_source: Path) -> kit.Process:
