@@ -90,6 +90,7 @@ impl Investigate {
   semel resolve --file held.csv --evidence 'see the ledger'
   # the provider's export: these completed, and the rest did not happen
   semel resolve --file ran.csv --match downstream_key=reference \\
+      --ran status=paid --ignore status=fee \\
       --completed body.json --status 201 --rest-no-effect --rows 5 \\
       --since 2030-01-31T09:00Z --as-of 2030-01-31T12:00Z --evidence 'statement'
   semel resolve --apply ran.csv.plan")]

@@ -106,14 +106,15 @@ class Queue:
         done = self.box.run("resolve", "--file=f.csv", "--evidence=the bank", "--json", *flags, status=status)
         return json.loads(done.stdout) if done.stdout else done.stderr
 
-    def rest(self, text, match, *flags, rows=None, since=LONG_AGO, as_of=None, status=0):
+    def rest(self, text, match, *flags, rows=None, since=LONG_AGO, as_of=None, status=0, ran=("--ran=all",)):
         """A dry run of a provider's export that frees the rest."""
         as_of = as_of or now()
         (self.box.dir / "f.csv").write_bytes(text if isinstance(text, bytes) else text.encode())
         rows = len(text.splitlines()) - 1 if rows is None else rows
         scope = [] if match.startswith("downstream") or MAIL in flags else ["--operation=pay"]
         period = [f"--since={since}", f"--as-of={as_of}", f"--rows={rows}"]
-        return self.dry_run(f"--match={match}", "--rest-no-effect", *period, *scope, *BODY, *flags, status=status)
+        flags = [*period, *scope, *BODY, *ran, *flags]
+        return self.dry_run(f"--match={match}", "--rest-no-effect", *flags, status=status)
 
     def apply(self, **options):
         return self.box.json("resolve", "--apply=f.csv.plan", **options)
@@ -167,8 +168,8 @@ def test_an_export_in_gbk_is_read(queue):
     for key in "abc":
         queue.hold(key)
     export = "#账务明细\r\n商户订单号,交易状态\r\na\t,成功\r\nb\t,失败\r\n".encode("gbk")
-    assert totals(queue.rest(export, "key=商户订单号", "--ran=交易状态=成功", rows=2)) == (1, 1, 1)
-    assert "iconv -f GBK" in queue.rest(export, "key=order", rows=2, status=2)
+    assert totals(queue.rest(export, "key=商户订单号", "--ran=交易状态=成功", "--encoding=gbk", rows=2)) == (1, 1, 1)
+    assert "--encoding" in queue.rest(export, "key=order", rows=2, status=2)
 
 
 @pytest.mark.parametrize(("encoding", "delimiter"), [("utf-8-sig", ","), ("cp1252", ";"), ("utf-16", "\t")])
@@ -183,7 +184,7 @@ def test_an_export_stays_text_and_comes_back_as_verdicts(queue, encoding, delimi
         row["verdict"] = "No effect "
     rows[0] |= {"verdict": "completed", "outcome_status": "402", "outcome_body": '{"a":"b"}', "evidence": "ticket 7"}
     queue.save(rows, encoding, delimiter=delimiter)
-    assert totals(queue.dry_run()) == (1, len(keys) - 2, 1)
+    assert totals(queue.dry_run(*["--encoding=cp1252"] * (encoding == "cp1252"))) == (1, len(keys) - 2, 1)
     assert len(queue.held()) == len(keys)
     queue.apply()
     assert queue.held() == ["+1"]
@@ -229,8 +230,14 @@ def test_what_the_provider_lists_completed_and_the_rest_did_not_happen(queue, ma
     rows = [f'"po ""1""";{names[0]};Paid', f"po_2;{names[1]};pending", f"po_3;{names[2]};failed", "po_4;other;paid"]
     text = "\r\n".join(["Payouts", "", "id;Reference;Status", *rows, f"po_5;{names[0]};failed", ";;", ""])
     match = match.replace("uuid", "downstream_key") + "=reference"
-    assert "`Paid`, `failed`, `paid`, `pending`" in queue.rest(text, match, rows=5, status=2)
-    plan = queue.rest(text, match, "--ran=status=paid", "--header=location=/{{status}}", rows=5)
+    error = queue.rest(text, match, rows=5, status=2, ran=())
+    assert (
+        "add --ran COLUMN=VALUE" in error
+        and "`Status` has `Paid` (1), `paid` (1), `pending` (1), `failed` (2)" in error
+    )
+    plan = queue.rest(
+        text, match, "--ran=status=paid", "--ignore=status=failed", "--header=location=/{{status}}", rows=5
+    )
     assert (totals(plan), plan["rows"], plan["unmatched"]) == ((1, 2, 2), 5, 1)
     assert queue.apply() == {"completed": 1, "no_effect": 2, "refused": []}
     assert queue.held() == ["k1", "k2"]
@@ -307,8 +314,8 @@ def test_a_wrong_or_incomplete_file_frees_nothing(queue):
     assert "cut off" in queue.rest("key\n1\n3", "key", status=1)["problems"][0]["problem"]
     assert lines(queue.rest("2\nkey\n1\n", "key", rows=1, status=1)) == [1]
     assert "(--since), and up to" in queue.dry_run("--match=key", "--rest-no-effect", status=2)
-    assert "--operation" in queue.dry_run("--match=key", status=2)
-    assert "--completed" in queue.dry_run("--match=key", "--operation=pay", status=2)
+    assert "--operation" in queue.dry_run("--match=key", "--ran=all", status=2)
+    assert "--completed" in queue.dry_run("--match=key", "--ran=all", "--operation=pay", status=2)
     assert "is not a plan" in queue.dry_run("--plan=body.json", status=2)
     assert len(queue.held()) == 4
 
@@ -366,7 +373,15 @@ def test_a_key_of_one_operation_proves_nothing_about_another(queue):
     queue.call(
         "complete", "1", "mail", fence=queue.call("claim", "1", "mail", request={})["fence"], outcome={"status": 200}
     )
-    flags = ["--match=key", "--rest-no-effect", f"--since={LONG_AGO}", f"--as-of={now()}", "--rows=1", *BODY]
+    flags = [
+        "--match=key",
+        "--ran=all",
+        "--rest-no-effect",
+        f"--since={LONG_AGO}",
+        f"--as-of={now()}",
+        "--rows=1",
+        *BODY,
+    ]
     queue.save([{"key": "1", "operation": "charge"}])
     assert left(queue.dry_run(*flags), "lists no request") == ["2"]
 
@@ -452,7 +467,7 @@ def test_after_a_restore_a_file_must_start_with_the_gap(box):
         plan = queue.rest(text, "key", since=retried_at)
         assert (totals(plan), left(plan, "before the file starts")) == ((1, 0, 2), ["paid", "paid-too"])
         assert (plan["start_by"], plan["lost"]) == (gap_start, int(is_in_quarantine))
-        flags = ["--match=key", "--operation=pay", "--rest-no-effect", "--rows=2", "--evidence=e", *BODY]
+        flags = ["--match=key", "--ran=all", "--operation=pay", "--rest-no-effect", "--rows=2", "--evidence=e", *BODY]
         shown = box.run("resolve", "--file=f.csv", f"--since={retried_at}", f"--as-of={plan['start_by']}", *flags)
         assert f"no later than {gap_start}" in shown.stdout
         assert ("\n  key not-retried of pay\n" in shown.stdout) == is_in_quarantine
@@ -595,6 +610,7 @@ def test_in_the_console_a_plan_needs_a_second_person(box):
         "evidence": "the bank",
         "field": "downstream_key",
         "column": "ref",
+        "ran": "all",
         "status": 201,
     }
     fields |= {"rest": 1, "rows": 1, "since": "2020-01-01T00:00", "as_of": now()}
@@ -660,7 +676,8 @@ class Shop:
 
     def dry_run(self, text, *flags, match="key", **options):
         self.box.file("f.csv", text)
-        return self.queue.dry_run(f"--match={match}", f"--operation={self.operation}", *BODY, *flags, **options)
+        flags = [*BODY, *["--ran=all"] * ("verdict" not in text), *flags]
+        return self.queue.dry_run(f"--match={match}", f"--operation={self.operation}", *flags, **options)
 
     def end_quarantine(self):
         self.box.run("cluster", "end-quarantine", *self.queue.node.admin_flags())
@@ -683,7 +700,7 @@ def test_a_lost_request_that_nobody_has_retried_does_not_run_after_the_quarantin
     else:
         person = Console(queue.node, token("acme"))
         fields = {"evidence": "the bank", "operation": "POST /orders", "field": "key", "column": "key", "status": 201}
-        page = person.upload(file=text, **fields).headers["location"]
+        page = person.upload(file=text, ran="all", **fields).headers["location"]
         assert "Lost requests: 3" in person.get(page).text
         person.post("/console/plan", f"csrf={person.csrf}&id={page.rpartition('=')[2]}")
         until(lambda: "Applied 4 of 4" in person.get(page).text, "the plan to be applied")
@@ -708,7 +725,7 @@ def test_rows_that_lack_a_part_of_their_name_are_counted(box):
     ]:
         plan = shop.dry_run(text, match=match)
         assert (plan["unmatched"], plan["unknown"], plan["lost"], plan["plan"]) == (2, 1, 0, None), text
-    shown = box.run("resolve", "--file=f.csv", "--match=downstream_key=ref", "--evidence=e").stdout
+    shown = box.run("resolve", "--file=f.csv", "--match=downstream_key=ref", "--ran=all", "--evidence=e").stdout
     assert "unknown to the cluster: 1." in shown and "match by key" in shown and "keep the quarantine" in shown
     plan = shop.dry_run("key,status\nlost,paid\nlater,pending\n", "--principal=ann", "--ran=status=paid")
     assert (plan["lost"], plan["unknown"]) == (1, 1)
@@ -765,7 +782,7 @@ def test_a_dry_run_lists_the_lost_keys_and_warns_of_a_late_export(box):
     gap_start, late = queue.node.status()["quarantine"]["gap_start"], now()
     # A counter may get longer.
     box.file("f.csv", "key\n" + "".join(f"{n}\n" for n in range(99, 201)))
-    command = ["resolve", "--file=f.csv", "--match=key", "--operation=pay", "--evidence=e"]
+    command = ["resolve", "--file=f.csv", "--match=key", "--ran=all", "--operation=pay", "--evidence=e"]
     for since, is_covered in [([f"--since={gap_start}"], True), ([], False), ([f"--since={late}"], False)]:
         shown = box.run(*command, *since).stdout
         assert f"must start no later than {gap_start}" in shown
@@ -816,7 +833,7 @@ def test_a_column_names_the_operation_of_each_lost_request(box):
     rows = [("kept", 1), ("lost", 2), ("lost", 3), ("LOST", 4)]
     text = "key,principal,operation\n" + "".join(f"{key},ann,POST /orders/{n}/pay\n" for key, n in rows)
     box.file("f.csv", text + "other,ann,\n")
-    plan = queue.dry_run("--match=key", status=1)
+    plan = queue.dry_run("--match=key", "--ran=all", status=1)
     assert (plan["lost"], plan["unknown"], lines(plan)) == (2, 0, [5, 6])
     assert queue.apply()["lost"] == 2
     shop.end_quarantine()

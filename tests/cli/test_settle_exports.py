@@ -10,7 +10,7 @@ from test_settle import MAIL, Queue, left, lines, totals
 # Each has the flags, and then the headings and rows.
 # The order `paid` stands, `undone` was reversed, and `lost` never ran.
 EXPORTS = {
-    "balance": """--ran=type=charge
+    "balance": """--ran=type=charge --ignore=type=stripe_fee,payout
         id,Type,Source,Amount,Fee,ref
         txn_1,charge,ch_1,30.00,1.17,paid
         txn_2,charge,ch_2,40.00,1.46,undone
@@ -22,12 +22,12 @@ EXPORTS = {
         txn_1,charge,ch_1,30.00,paid
         txn_2,charge,ch_2,40.00,undone
         txn_3,refund,ch_2,-40.00,""",
-    "one row for each payment": """--ran=status=paid
+    "one row for each payment": """--ran=status=paid --ran=amountrefunded=0.00
         id,Amount,Amount Refunded,Refunded date (UTC),Cancel URL,Status,Description,ref
         ch_1,30.00,0.00,,/back,Paid,Return flight,paid
         ch_2,40.00,40.00,2030-01-31,/back,Paid,Tea,undone""",
-    "one row for each stage": """--ran=recordtype=authorised,settled
-        id,ref,Record Type,Authorised (PC)
+    "one row for each stage": """--ran=type=authorised,settled --ignore=type=received,sentforsettle,fee,merchantpayout
+        id,ref,Type,Authorised (PC)
         8515,paid,Received,
         8515,paid,Authorised,30.00
         8515,paid,SentForSettle,-30.00
@@ -36,12 +36,12 @@ EXPORTS = {
         8516,undone,Authorised,40.00
         8516,undone,Cancelled,-40.00
         ,,MerchantPayout,""",
-    "type beside status": """--ran=status=completed
+    "type beside status": """--ran=status=completed --ignore=type=general_withdrawal
         Type,Status,Gross,id,ref
         Express Checkout Payment,Completed,30.00,1AB,paid
         Express Checkout Payment,Completed,40.00,2AB,undone
         Payment Refund,Completed,-10.00,3AB,undone
-        General Withdrawal,Completed,-60.00,4AB,N/A""",
+        general_withdrawal,Completed,-60.00,4AB,N/A""",
     "credit": """--ran=status=settled
         id,Transaction Type,Status,ref
         b1,sale,settled,paid
@@ -49,7 +49,6 @@ EXPORTS = {
         b3,credit,settled,undone""",
     "late failure": """--ran=action=confirmed
         event,action,id,ref
-        EV1,failed,PM0,paid
         EV2,confirmed,PM1,paid
         EV3,confirmed,PM2,undone
         EV4,failed,PM2,undone""",
@@ -88,8 +87,9 @@ def test_only_a_payment_that_stands_is_completed_and_the_rest_is_freed(queue, la
     for seed, footer in enumerate([[], ["Total" + gap], ["", f"Rows{gap[0]}{len(rows)}", "Made at noon" + gap]]):
         random.Random(seed).shuffle(rows)
         plan = queue.rest("\n".join([headings, *rows, *footer, ""]), "key=ref", *flags.split(), rows=len(rows))
-        assert (totals(plan), left(plan, "reversed")) == ((1, 1, 1), ["undone"]), (rows, footer)
-        assert re.match(r"undone stays held: line \d+ has ", plan["notes"][0])
+        why = "not as a success" if layout == "one row for each payment" else "reversed"
+        assert (totals(plan), left(plan, why)) == ((1, 1, 1), ["undone"]), (rows, footer)
+        assert why != "reversed" or re.match(r"undone stays held: line \d+ has ", plan["notes"][0])
         assert sum(kinds(plan).values()) == len(rows) + len([line for line in footer if line])
     queue.apply()
     assert (queue.held(), queue.replay("paid")[0]) == (["undone"], 201)
@@ -97,10 +97,10 @@ def test_only_a_payment_that_stands_is_completed_and_the_rest_is_freed(queue, la
 
 def test_a_row_without_a_reference_stops_the_rest_until_it_is_explained(queue):
     text = "type,ref\ncharge,paid\nadjustment,\nadjustment,undone\nfee,\n"
-    plan = queue.rest(text, "key=ref", "--ran=type=charge", status=1)
+    plan = queue.rest(text, "key=ref", "--ran=type=charge", "--ignore=type=fee", status=1)
     assert (totals(plan), lines(plan)) == ((1, 0, 2), [3])
     assert "--ignore 'type=adjustment'" in plan["problems"][0]["problem"]
-    flags = ["--ran=type=charge", "--ignore=type=adjustment"]
+    flags = ["--ran=type=charge", "--ignore=type=adjustment,fee"]
     plan = queue.rest(text, "key=ref", *flags)
     assert (totals(plan), left(plan, "not as a success")) == ((1, 1, 1), ["undone"])
     assert kinds(plan) == {("type=charge", "ran"): 1, ("type=adjustment", "ignored"): 2, ("type=fee", "ignored"): 1}
@@ -109,10 +109,14 @@ def test_a_row_without_a_reference_stops_the_rest_until_it_is_explained(queue):
 
 
 def test_a_fee_or_a_footer_proves_nothing_about_the_key_that_it_names(queue):
-    assert left(queue.rest("type,ref\nsale,paid\nfee,undone\n", "key=ref"), "not as a success") == ["undone"]
+    plan = queue.rest("type,ref\nsale,paid\nfee,undone\n", "key=ref", "--ignore=type=fee")
+    assert left(plan, "not as a success") == ["undone"]
     assert lines(queue.rest("ref,amount\npaid,1\nundone\n", "key=ref", rows=1, status=1)) == [3]
-    assert totals(queue.rest("id,ref,amount\n1,paid,1\nTotal,7,1\n", "key=ref", rows=1)) == (1, 2, 0)
-    assert "has 1 rows" in queue.rest("ref,amount\npaid,1\nTotal,2\n", "key=ref", rows=2, status=2)
+    assert totals(queue.rest("id,ref,amount\n1,paid,1\nTotal,7,1\n", "key=ref", "--ignore=id=total", rows=1)) == (
+        1,
+        2,
+        0,
+    )
     assert "has 2 rows" in queue.rest("id,ref,amount\n1,paid,1\n2,,1\n", "key=ref", rows=1, status=2)
 
 
@@ -150,4 +154,29 @@ def test_a_reference_with_a_prefix_or_a_suffix_frees_nothing(queue):
     queue.hold("74012")
     for reference in ("74012-1", "ORD-74012", "WC74012", "shop_2-74012a", "lost_2"):
         assert lines(queue.rest(f"ref\npaid\n{reference}\n", "key=ref", status=1)) == [3], reference
-    assert totals(queue.rest("ref\npaid\n174012\nlostx\n", "key=ref")) == (1, 3, 0)
+    assert left(queue.rest("ref\npaid\n174012\nlostx\n", "key=ref"), "letters and digits") == ["74012", "lost"]
+
+
+@pytest.mark.parametrize(
+    "row",
+    ["x,EREF+PAYOUT-2030-0018", "x,SVWZ+PAYOUT2030 0018KREF+1", "EREF+PAYOUT-20,30-0018", "x,Zahlung payout/2030/0018"],
+)
+def test_a_key_whose_letters_and_digits_are_in_a_row_is_not_freed(queue, row):
+    queue.hold("payout-2030-0018")
+    plan = queue.rest(f"ref,purpose\npaid,\n{row}\n", "key=ref")
+    assert (totals(plan), left(plan, "letters and digits")) == ((1, 2, 1), ["payout-2030-0018"])
+    assert "payout-2030-0018 stays held: line 3 has" in plan["notes"][0]
+
+
+@pytest.mark.parametrize(("good", "bad"), [("2", "-2"), ("-2", "2"), ("2", "\u22122"), ("1.5", "15"), ("+", "-")])
+def test_signs_and_punctuation_count_in_a_status(queue, good, bad):
+    plan = queue.rest(f"ref,status\npaid,{good}\nundone,{bad}\n", "key=ref", f"--ran=status={good}")
+    assert (totals(plan), left(plan, "not as a success")) == ((1, 1, 1), ["undone"])
+
+
+def test_the_dry_run_shows_the_columns_that_the_user_has_said_nothing_about(queue):
+    text = "ref,stav,poznámka\npaid,zaplaceno,\nundone,zaplaceno,vráceno\n"
+    assert "add --ran COLUMN=VALUE" in queue.rest(text, "key=ref", ran=(), status=2)
+    assert "Column `poznámka` has `` (1), `vráceno` (1)" in queue.rest(text, "key=ref", "--ran=stav=zaplaceno")["notes"]
+    plan = queue.rest(text, "key=ref", "--ran=stav=zaplaceno", '--ran=poznámka=""')
+    assert (totals(plan), left(plan, "not as a success")) == ((1, 1, 1), ["undone"])

@@ -4,7 +4,7 @@ use std::{fs::File, io::Read, path::Path, time::UNIX_EPOCH};
 
 use clap::Args;
 use semel_api::settle::{
-    self, Draft, LOST_SHOWN_MAX, Matching, Options, Outcome, Page, Plan, Selection, Source, parse_time,
+    self, Draft, LOST_SHOWN_MAX, Matching, Options, Outcome, Page, Plan, Ran, Selection, Source, parse_time,
 };
 use semel_core::{
     id::{Operation, RecordId, Time},
@@ -42,10 +42,13 @@ pub(super) struct FromFile {
     /// A step goes by the key and labels of its request.
     #[arg(long = "match", value_name = "FIELD=COLUMN")]
     matching: Option<Matching>,
-    /// The status column, and its values that mean success, e.g. status=paid,settled. Other rows' records stay held.
-    /// Repeat it if a second column must match too.
-    #[arg(long, value_name = "COLUMN=VALUES", value_parser = pair)]
-    ran: Vec<(String, String)>,
+    /// The file's encoding, e.g. windows-1252 or gbk. Default: UTF-8, or what its byte-order mark says.
+    #[arg(long, value_name = "NAME")]
+    encoding: Option<String>,
+    /// The rows of a provider's export that took effect: `all`, or a column with its values, e.g. status=paid,settled.
+    /// Other rows' records stay held. Repeat it if a second column must match too. "" is an empty cell.
+    #[arg(long, value_name = "COLUMN=VALUES|all")]
+    ran: Vec<Ran>,
     /// Rows that say nothing about whether a request took effect, e.g. type=adjustment. Can be repeated.
     #[arg(long, value_name = "COLUMN=VALUES", value_parser = pair)]
     ignore: Vec<(String, String)>,
@@ -66,9 +69,10 @@ pub(super) struct FromFile {
 }
 
 /// The arguments that would be ignored without `--file`.
-pub(super) const NEED_FILE: [&str; 12] = [
+pub(super) const NEED_FILE: [&str; 13] = [
     "plan",
     "matching",
+    "encoding",
     "ran",
     "ignore",
     "rest_no_effect",
@@ -164,6 +168,7 @@ fn options(command: &Resolve, path: &str, written_at: Time) -> Result<Options, F
         written_at,
         evidence: command.evidence.clone().unwrap_or_default(),
         matching: many.matching.clone(),
+        encoding: many.encoding.clone(),
         ran: many.ran.clone(),
         ignore: many.ignore.clone(),
         frees_rest: many.rest_no_effect,

@@ -100,7 +100,8 @@ fn options(form: &Form) -> Result<Options, Refusal> {
     Ok(Options {
         evidence: form.text("evidence").to_owned(),
         matching: form.given("column").map(|column| format!("{field}={column}").parse()).transpose()?,
-        ran: row_values(form.text("ran"))?,
+        encoding: form.given("encoding").map(str::to_owned),
+        ran: statements(form.text("ran")).map(str::parse).collect::<Result<_, _>>()?,
         ignore: row_values(form.text("ignore"))?,
         frees_rest: form.given("rest").is_some(),
         rows: form.number("rows")?,
@@ -113,9 +114,13 @@ fn options(form: &Form) -> Result<Options, Refusal> {
     })
 }
 
+fn statements(text: &str) -> impl Iterator<Item = &str> {
+    text.split(';').filter(|part| !part.trim().is_empty())
+}
+
 fn row_values(text: &str) -> Result<Vec<(String, String)>, Refusal> {
     let pair = |part: &str| part.split_once('=').map(|(column, values)| (column.trim().to_owned(), values.to_owned()));
-    let pairs: Option<_> = text.split(';').filter(|part| !part.trim().is_empty()).map(pair).collect();
+    let pairs: Option<_> = statements(text).map(pair).collect();
     pairs.ok_or_else(|| Refusal::invalid("write rows as COLUMN=VALUE, such as status=paid,settled; type=charge"))
 }
 
@@ -138,6 +143,7 @@ fn fields(session: &Session, form: &Form) -> Markup {
                 }
                 div.filter {
                     label.long { "CSV file" input type="file" name="file" required; }
+                    (input("encoding", "Encoding", "--encoding", "utf-8"))
                     label.wide {
                         span { "Where it comes from " code { "--evidence" } }
                         input name="evidence" value=(form.text("evidence")) required placeholder="Goes into the audit log";
@@ -164,7 +170,7 @@ fn fields(session: &Session, form: &Form) -> Markup {
                         }
                     }
                     label { "Label name" input name="label_name" value=(form.text("label_name")) placeholder="for a label"; }
-                    (input("ran", "Successful rows", "--ran", "status=paid,settled"))
+                    (input("ran", "Successful rows", "--ran", "status=paid,settled or all"))
                     (input("ignore", "Rows to ignore", "--ignore", "type=adjustment"))
                 }
                 div.filter {

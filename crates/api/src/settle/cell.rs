@@ -7,7 +7,7 @@ const MONTHS: &str = "jan feb mar apr may jun jul aug sep oct nov dec mrz mai ok
                       mag giu lug set ott out mrt maa mei";
 const BOOLEANS: &str = "true false wahr falsch vrai faux verdadero verdadeiro vero falso waar onwaar";
 
-pub(super) fn is_among(word: &str, words: &str) -> bool {
+fn is_among(word: &str, words: &str) -> bool {
     words.split(' ').any(|known| known.eq_ignore_ascii_case(word))
 }
 
@@ -52,16 +52,13 @@ pub(super) fn word(cell: &str) -> String {
     cell.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect()
 }
 
-/// The words of `stripe_fee` or `MerchantPayout`, in lower case.
-pub(super) fn words(text: &str) -> Vec<String> {
-    let mut spaced = String::new();
-    for c in text.chars() {
-        if c.is_uppercase() && spaced.ends_with(char::is_lowercase) {
-            spaced.push(' ');
-        }
-        spaced.push(if c.is_alphanumeric() { c } else { ' ' });
-    }
-    spaced.split_whitespace().map(str::to_lowercase).collect()
+/// A status, whatever its case and spacing. Signs and punctuation count, except for the comma that separates the values
+/// in a flag.
+pub(super) fn status(cell: &str) -> String {
+    let text = value(cell).to_lowercase().replace(',', " ").replace('\u{2212}', "-");
+    // Data frames write the numbers of a column with gaps as 2.0.
+    let whole = text.strip_suffix(".0").filter(|number| is_digits(number.trim_start_matches('-')));
+    whole.unwrap_or(&text).split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 /// Whether a cell is empty, or stands for that.

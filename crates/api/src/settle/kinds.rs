@@ -1,25 +1,42 @@
 //! What each kind of row in a provider's export means (S11 and S12).
 //!
-//! The words in this file never complete a record, and never free one that the export names.
+//! Only the user says what a value means. No heading or value has a meaning of its own here.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    str::FromStr,
+};
 
 use super::{
-    Error, Options,
-    cell::{self, is_among},
-    fail,
-    table::{Row, Table, listed},
+    Error, Options, cell, fail,
+    table::{Row, Table},
 };
 
 /// The most kinds that a dry run lists. The others are counted together.
 const KINDS_MAX: usize = 50;
-/// Values that show a column to be a status, whatever its heading.
-const NOT_SUCCESS: &str = "failed failure pending processing declined denied rejected refused canceled cancelled error \
-                           expired incomplete voided";
-/// How the heading of a column with kinds of rows ends.
-const KIND_HEADINGS: [&str; 8] = ["status", "type", "typ", "kind", "category", "event", "eventcode", "action"];
-const FEES: &str = "fee fees commission";
-const BOOKKEEPING: &str = "payout payouts withdrawal balance balancetransfer reserve deduction";
+/// The most columns that are described, and the most values of each.
+const COLUMNS_SHOWN_MAX: usize = 100;
+const VALUES_SHOWN_MAX: usize = 8;
+
+/// The user's statement of which rows took effect: `all`, or `COLUMN=VALUE,VALUE`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Ran(Option<(String, String)>);
+
+impl FromStr for Ran {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self, Error> {
+        match text.split_once('=') {
+            None if text.trim() == "all" => Ok(Self(None)),
+            Some((column, values)) if values.split(',').all(|value| !value.trim().is_empty()) => {
+                Ok(Self(Some((column.trim().to_owned(), values.to_owned()))))
+            }
+            _ => fail(
+                r#"expected `all`, or the values that mean success, as in status=paid,settled; "" is an empty cell"#,
+            ),
+        }
+    }
+}
 
 /// What a row says about the request that it names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -79,72 +96,45 @@ impl Counts {
     }
 }
 
-/// Values by column, as [`cell::word`] writes them.
+/// Values by column, as [`cell::status`] writes them.
 type Values = BTreeMap<usize, BTreeSet<String>>;
 
-fn values(table: &Table, given: &[(String, String)]) -> Result<Values, Error> {
+fn values<'a>(table: &Table, given: impl Iterator<Item = &'a (String, String)>) -> Result<Values, Error> {
     let mut all = Values::new();
     for (name, values) in given {
-        all.entry(table.required_column(name)?).or_default().extend(values.split(',').map(cell::word));
+        all.entry(table.required_column(name)?).or_default().extend(values.split(',').map(cell::status));
     }
     Ok(all)
 }
 
 fn has(values: &Values, row: &Row, column: usize) -> bool {
-    values.get(&column).is_some_and(|values| values.contains(&cell::word(row.raw(column))))
+    values.get(&column).is_some_and(|values| values.contains(&cell::status(row.raw(column))))
 }
 
-/// The columns that tell kinds of rows apart, and what their values mean.
+/// What the user has said about the values of some columns.
 #[derive(Default)]
 pub(super) struct Kinds {
-    pub columns: BTreeSet<usize>,
     ran: Values,
     ignored: Values,
-    /// The values of the rows that ran and name a request.
-    of_requests: Values,
 }
 
 impl Kinds {
     pub(super) fn read(table: &Table, matched: usize, options: &Options) -> Result<Self, Error> {
-        let (ran, ignored) = (values(table, &options.ran)?, values(table, &options.ignore)?);
-        if ran.is_empty() {
-            refuse_unnamed_status(table, matched)?;
+        if options.ran.is_empty() {
+            let columns = describe(table, &Vec::from_iter(&table.rows), |column| column != matched);
+            return fail(format!(
+                "say which rows took effect: add --ran COLUMN=VALUE,VALUE, or --ran all if the file lists nothing else{}",
+                columns.iter().flat_map(|column| [". ", column]).collect::<String>()
+            ));
         }
+        let ran = values(table, options.ran.iter().filter_map(|ran| ran.0.as_ref()))?;
+        let ignored = values(table, options.ignore.iter())?;
         for (column, successes) in &ran {
             if let Some(value) = ignored.get(column).and_then(|ignored| ignored.intersection(successes).next()) {
                 return fail(format!("{} is in both --ran and --ignore; remove it from one", cell::quoted(value)));
             }
         }
-        let has_kinds = |column: &usize| {
-            let heading = cell::word(table.headings.raw(*column));
-            *column != matched && KIND_HEADINGS.iter().any(|end| heading.ends_with(end))
-        };
-        let columns = (0..table.headings.cells.len()).filter(has_kinds).chain(ran.keys().copied()).collect();
-        let mut kinds = Self { columns, ran, ignored, of_requests: Values::new() };
-        let named = || table.rows.iter().filter(|row| !cell::is_missing(row.value(Some(matched))));
-        for column in kinds.columns.clone() {
-            kinds.ignore_bookkeeping(table, column, &named().map(|row| row.value(Some(column))).collect());
-        }
-        for column in kinds.columns.clone() {
-            let ran = named().filter(|row| kinds.has_run(row)).map(|row| cell::word(row.raw(column))).collect();
-            kinds.of_requests.insert(column, ran);
-        }
-        Ok(kinds)
-    }
-
-    /// Ignores fees and payouts, unless they may be the requests themselves. `named` are the column's values in the rows
-    /// that name a request.
-    fn ignore_bookkeeping(&mut self, table: &Table, column: usize, named: &BTreeSet<&str>) {
-        let is = |value: &str, words| cell::words(value).iter().any(|word| is_among(word, words));
-        let are_requests_fees = named.iter().all(|value| is(value, FEES));
-        let are_requests_payouts = named.iter().any(|value| is(value, BOOKKEEPING));
-        for value in table.rows.iter().map(|row| row.value(Some(column))).collect::<BTreeSet<_>>() {
-            let is_success = self.ran.get(&column).is_some_and(|values| values.contains(&cell::word(value)));
-            if !is_success && (is(value, FEES) && !are_requests_fees || is(value, BOOKKEEPING) && !are_requests_payouts)
-            {
-                self.ignored.entry(column).or_default().insert(cell::word(value));
-            }
-        }
+        Ok(Self { ran, ignored })
     }
 
     pub(super) fn is_ignored(&self, row: &Row) -> bool {
@@ -152,53 +142,55 @@ impl Kinds {
     }
 
     pub(super) fn has_run(&self, row: &Row) -> bool {
-        self.other_statuses(row).next().is_none() && !self.is_ignored(row)
-    }
-
-    /// Whether the user has said that this cell means success.
-    pub(super) fn is_success(&self, row: &Row, column: usize) -> bool {
-        has(&self.ran, row, column)
+        self.ran.keys().all(|column| has(&self.ran, row, *column)) && !self.is_ignored(row)
     }
 
     /// The row's values in the status columns.
     pub(super) fn status(&self, row: &Row) -> Vec<String> {
-        self.ran.keys().map(|column| cell::word(row.raw(*column))).collect()
-    }
-
-    /// The row's values in the status columns that don't mean success.
-    pub(super) fn other_statuses(&self, row: &Row) -> impl Iterator<Item = String> {
-        self.ran.keys().filter(|column| !self.is_success(row, **column)).map(|column| cell::word(row.raw(*column)))
+        self.ran.keys().map(|column| cell::status(row.raw(*column))).collect()
     }
 
     /// The row's kind, such as `type=charge, status=paid`.
     pub(super) fn name(&self, table: &Table, row: &Row) -> String {
-        let ignored = self.ignored.keys().filter(|at| !self.columns.contains(at) && has(&self.ignored, row, **at));
-        let pairs: Vec<_> = self.columns.iter().chain(ignored).map(|column| table.pair(row, *column)).collect();
+        let ignored = self.ignored.keys().filter(|at| !self.ran.contains_key(at) && has(&self.ignored, row, **at));
+        let pairs: Vec<_> = self.ran.keys().chain(ignored).map(|column| table.pair(row, *column)).collect();
         if pairs.is_empty() { "(any)".to_owned() } else { pairs.join(", ") }
     }
 
     /// What to do about a row that names no request.
     pub(super) fn advice(&self, table: &Table, row: &Row) -> String {
-        let column = self.columns.iter().find(|column| !has(&self.of_requests, row, **column));
+        let column = self.ran.keys().find(|column| !has(&self.ran, row, **column));
         let pair = column.map_or("COLUMN=VALUE".to_owned(), |column| table.pair(row, *column).replace(',', " "));
-        format!("if such rows are never your requests, add --ignore '{}'", pair.replace('\'', ""))
+        format!("if such rows are never your requests, add --ignore '{}'", pair.replace('\'', r"'\''"))
+    }
+
+    /// Shows what the rows that count as a success have in the columns that the user has said nothing about.
+    pub(super) fn other_columns(&self, table: &Table, matched: usize, rows: &[&Row]) -> Vec<String> {
+        let mut notes = describe(table, rows, |column| column != matched && !self.ran.contains_key(&column));
+        if !notes.is_empty() {
+            let advice = "Check the other columns of the rows that complete a request. If a value marks a failure or a \
+                          reversal, add --ran with that column's good values.";
+            notes.insert(0, advice.to_owned());
+        }
+        notes
     }
 }
 
-/// A row of a failed payment must not complete its record.
-fn refuse_unnamed_status(table: &Table, matched: usize) -> Result<(), Error> {
-    for column in (0..table.headings.cells.len()).filter(|column| *column != matched) {
-        let values = || table.rows.iter().map(|row| row.value(Some(column)));
-        let heading = cell::word(table.headings.raw(column));
-        let is_status = heading.ends_with("status") || matches!(heading.as_str(), "result" | "outcome" | "success");
-        if is_status || values().any(|value| is_among(value, NOT_SUCCESS)) {
-            return fail(format!(
-                "column {} looks like a status, with the values {}; say which mean that the request took effect \
-                 (--ran COLUMN=VALUE,VALUE)",
-                table.heading(column),
-                listed(values().collect::<BTreeSet<_>>().into_iter())
-            ));
+/// For each wanted column, its values in these rows with their counts. The rarest come first, because they are the
+/// likeliest to mean something else.
+fn describe(table: &Table, rows: &[&Row], is_wanted: impl Fn(usize) -> bool) -> Vec<String> {
+    let columns = (0..table.headings.cells.len()).filter(|column| is_wanted(*column) && !rows.is_empty());
+    let describe = |column| {
+        let mut counts = BTreeMap::<_, usize>::new();
+        for row in rows {
+            *counts.entry(row.value(Some(column))).or_default() += 1;
         }
-    }
-    Ok(())
+        let mut counts = Vec::from_iter(counts);
+        counts.sort_by_key(|(_, count)| *count);
+        let shown =
+            counts.iter().take(VALUES_SHOWN_MAX).map(|(value, count)| format!("{} ({count})", cell::quoted(value)));
+        let more = (counts.len() > VALUES_SHOWN_MAX).then(|| format!("and {} more", counts.len() - VALUES_SHOWN_MAX));
+        format!("Column {} has {}", table.heading(column), Vec::from_iter(shown.chain(more)).join(", "))
+    };
+    columns.take(COLUMNS_SHOWN_MAX).map(describe).collect()
 }

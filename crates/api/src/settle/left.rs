@@ -13,6 +13,8 @@ pub enum Left {
     Status,
     /// A row says that it ran, but the file also puts that in doubt.
     Reversed,
+    /// No row names it, but one has the letters and digits of its name.
+    Mentioned,
     /// It has changed since its row was exported.
     Changed,
     /// The evidence is too old.
@@ -53,6 +55,7 @@ impl Left {
                 "it ran, but may have been reversed; check it and give it a verdict, or --ignore a status \
                  that changes nothing"
             }
+            Self::Mentioned => "a row has the letters and digits of its name; check that row, and give it a verdict",
             Self::Changed => "it has changed since the export; export it again",
             Self::TooEarly => "it may have taken effect after the file was made; get a newer file",
             Self::StartsLate => "it may have been sent before the file starts; get a file that starts earlier",

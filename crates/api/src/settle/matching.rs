@@ -9,6 +9,7 @@ use super::{
     cell::{self, quoted},
     fail,
     kinds::{Counts, Meaning},
+    mentions,
     reversal::Reversals,
     source::{Claim, Field},
     table::Row,
@@ -18,7 +19,7 @@ use crate::service::users::{hash, is_form_of};
 /// Problems that are kept with their text.
 const PROBLEMS_MAX: usize = 100;
 /// The shortest text that is taken for a key or a downstream key when it turns up in an unexpected place.
-const DISTINCTIVE_BYTES: usize = 8;
+pub(super) const DISTINCTIVE_BYTES: usize = 8;
 /// The shortest limit that a provider is taken to put on a reference.
 const REFERENCE_BYTES_MIN: usize = 15;
 /// The shortest name that is recognized with a prefix or a suffix, and how many pieces each of those may have.
@@ -52,6 +53,8 @@ pub(super) struct Finding {
     pub is_ambiguous: bool,
     /// The line and text of a cell that may mean this record, but does not match it.
     pub resembles: Option<(usize, String)>,
+    /// A line that has the letters and digits of its name (S13).
+    pub mentioned_at: Option<usize>,
 }
 
 #[derive(Default)]
@@ -141,7 +144,7 @@ pub(super) fn find(source: &Source, records: &[Held]) -> Result<Matches, Error> 
     let (table, is_export) = (&source.table, source.verdicts.is_none());
     if is_export {
         matcher.check_column()?;
-        matcher.matches.reversals = Reversals::find(source, records);
+        matcher.matches.reversals = Reversals::find(source);
     }
     for (at, row) in table.rows.iter().enumerate() {
         let meaning = match matcher.take(at, row) {
@@ -164,6 +167,11 @@ pub(super) fn find(source: &Source, records: &[Held]) -> Result<Matches, Error> 
         for row in table.title.iter().chain(&table.totals) {
             let found = matcher.by_name.remove(row.value(Some(source.column)));
             matcher.suspect(found, row, source.column);
+        }
+    }
+    if source.options.frees_rest {
+        for (finding, line) in matcher.matches.findings.iter_mut().zip(mentions::find(source, records)?) {
+            finding.mentioned_at = line;
         }
     }
     Ok(matcher.matches)

@@ -19,15 +19,16 @@
 //! - S10 such a row is not recorded if its key looks unlike the operation's other keys
 //! - S11 a success completes a record only if nothing in the file reverses or contradicts it
 //! - S12 an ignored row completes nothing and needs no reference, but a record that it names is not freed
+//! - S13 absence counts only if the letters and digits of the record's name are in no row
 
 mod cell;
-mod code_pages;
 mod export;
 mod held;
 mod kinds;
 mod left;
 mod lost;
 mod matching;
+mod mentions;
 mod outcome;
 mod plan;
 mod reversal;
@@ -39,7 +40,7 @@ mod tests;
 
 pub use export::export;
 pub use held::{Group, Held, Selection, parse_time};
-pub use kinds::{Counts, Meaning};
+pub use kinds::{Counts, Meaning, Ran};
 pub use left::Left;
 pub use lost::{Lost, Quarantine, Recording, Status, Unknown};
 pub use outcome::Outcome;

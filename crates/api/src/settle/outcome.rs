@@ -32,12 +32,6 @@ impl Outcome {
         Ok(())
     }
 
-    /// The columns that the body takes from a row.
-    pub(super) fn columns(&self, table: &Table) -> Vec<usize> {
-        let parts = str::from_utf8(&self.body).unwrap_or_default().split("{{").skip(1);
-        parts.filter_map(|part| table.column(part.split_once("}}")?.0.trim()).ok()?).collect()
-    }
-
     pub(super) fn filled(&self, table: &Table, row: &Row) -> Result<Self, Error> {
         let value = |name: &str| {
             let value = row.value(Some(table.required_column(name)?));

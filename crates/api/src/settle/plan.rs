@@ -12,14 +12,15 @@ use super::{
     lost::Search,
     matching::{self, Finding, Matches},
     source::{Claim, Field},
+    table::Row,
 };
 
 /// Pages of completed records that are searched for a row of the file, for one operation and in all.
 const PROOF_PAGES_MAX: [usize; 2] = [50, 200];
 /// The bodies of all outcomes of a plan, bytes.
 const OUTCOMES_BYTES_MAX: usize = 64 << 20;
-/// The most reversed requests that a dry run explains.
-const REVERSALS_SHOWN_MAX: usize = 100;
+/// The most reversed or mentioned requests that a dry run explains.
+const DOUBTS_SHOWN_MAX: usize = 100;
 
 /// One verdict.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,8 +52,10 @@ pub struct Plan {
     pub rows: usize,
     /// What its rows mean.
     pub kinds: Counts,
-    /// Why the first records are [`Left::Reversed`].
-    reversals: Vec<String>,
+    /// Why the first records are [`Left::Reversed`] or [`Left::Mentioned`].
+    doubts: Vec<String>,
+    /// The values that `--ran` says nothing about, in the rows that complete a request.
+    other_columns: Vec<String>,
     titles: HashMap<RecordId, String>,
     /// The rows that name no held record.
     pub unmatched: usize,
@@ -94,7 +97,14 @@ impl Plan {
         let none = (self.titles.is_empty() && self.lost.is_empty())
             .then(|| "No held record is selected; check the filters.".to_owned());
         let period = [none, start, end, gap].into_iter().flatten();
-        self.reversals.iter().cloned().chain(period).chain(self.unknown.notes()).chain(lost).collect()
+        self.doubts
+            .iter()
+            .chain(&self.other_columns)
+            .cloned()
+            .chain(period)
+            .chain(self.unknown.notes())
+            .chain(lost)
+            .collect()
     }
 
     /// What people know a selected record by, such as its order number.
@@ -276,7 +286,8 @@ impl Draft {
             rows,
             unmatched,
             kinds: self.matches.kinds.clone(),
-            reversals: planner.reversals,
+            doubts: planner.doubts,
+            other_columns: self.source.kinds.other_columns(&self.source.table, self.source.column, &planner.successes),
             conclusive_at: planner.conclusive_at,
             start_by: planner.start_by,
             lost,
@@ -322,7 +333,9 @@ struct Planner<'a> {
     start_by: Option<Time>,
     /// The operations that replay the user's template.
     templated: BTreeSet<&'a Operation>,
-    reversals: Vec<String>,
+    doubts: Vec<String>,
+    /// The rows of a provider's export that complete a record.
+    successes: Vec<&'a Row>,
     outcome_bytes: usize,
     lacks_outcome: bool,
     lacks_time: bool,
@@ -341,7 +354,8 @@ impl<'a> Planner<'a> {
             conclusive_at: None,
             start_by: None,
             templated: BTreeSet::new(),
-            reversals: Vec::new(),
+            doubts: Vec::new(),
+            successes: Vec::new(),
             outcome_bytes: 0,
             lacks_outcome: false,
             lacks_time: false,
@@ -390,7 +404,13 @@ impl<'a> Planner<'a> {
                 );
                 return Err((*line, Error(text)));
             }
-            return self.decide_absent(record).map_err(|error| (source.table.headings.line, error));
+            let decision = self.decide_absent(record).map_err(|error| (source.table.headings.line, error))?;
+            return Ok(match (decision, finding.mentioned_at) {
+                (Decision::Verdict(_), Some(line)) => {
+                    self.doubt(record, Left::Mentioned, &format!("line {line} has the letters and digits of its name"))
+                }
+                (decision, _) => decision,
+            });
         }
         let has_own_key = |at: usize| source.table.rows[at].value(Some(source.column)) == record.id.key.as_str();
         if source.names_by_request(record) && !finding.rows.iter().all(|(at, _)| has_own_key(*at)) {
@@ -406,10 +426,7 @@ impl<'a> Planner<'a> {
             && !record.lacks_request
             && let Some(why) = self.draft.matches.reversals.doubt(source, &finding.rows)
         {
-            if self.reversals.len() < REVERSALS_SHOWN_MAX {
-                self.reversals.push(format!("{} stays held: {why}.", record.title()));
-            }
-            return Ok(Decision::Left(Left::Reversed));
+            return Ok(self.doubt(record, Left::Reversed, &why));
         }
         let mut first: Option<(usize, Decision)> = None;
         for (at, claim) in finding.rows.iter().filter(|(_, claim)| *claim != Claim::Open) {
@@ -428,6 +445,13 @@ impl<'a> Planner<'a> {
             }
         }
         Ok(first.map_or(Decision::Left(Left::Status), |(_, decision)| decision))
+    }
+
+    fn doubt(&mut self, record: &Held, left: Left, why: &str) -> Decision {
+        if self.doubts.len() < DOUBTS_SHOWN_MAX {
+            self.doubts.push(format!("{} stays held: {why}.", record.title()));
+        }
+        Decision::Left(left)
     }
 
     fn is_shared_step(&self, step: &Held) -> bool {
@@ -465,6 +489,7 @@ impl<'a> Planner<'a> {
             );
         }
         self.templated.extend(is_templated.then_some(&record.id.operation));
+        self.successes.extend(is_export.then_some(row));
         self.outcome_bytes += outcome.body.len();
         Ok(Decision::Verdict(Entry {
             id: record.id.clone(),

@@ -7,7 +7,7 @@ use sha2::{Digest, Sha256};
 
 use super::{
     Error, Outcome, Selection, cell, fail,
-    kinds::Kinds,
+    kinds::{Kinds, Ran},
     parse_time,
     table::{Row, Table},
 };
@@ -62,9 +62,11 @@ pub struct Options {
     pub evidence: String,
     /// Required unless the file has a `verdict` column.
     pub matching: Option<Matching>,
-    /// The status columns, each with its values that mean success, separated by commas.
-    pub ran: Vec<(String, String)>,
-    /// Likewise, the values of rows that say nothing about a request's effect.
+    /// The file's encoding, as a label of the WHATWG Encoding Standard. None is UTF-8.
+    pub encoding: Option<String>,
+    /// Which rows took effect. A provider's export needs at least one statement, and a row must meet them for each column.
+    pub ran: Vec<Ran>,
+    /// Columns, each with the values of rows that say nothing about a request's effect, separated by commas.
     pub ignore: Vec<(String, String)>,
     /// Whether selected records that the file lacks did not happen.
     pub frees_rest: bool,
@@ -124,8 +126,7 @@ impl Source {
     pub fn read(bytes: &[u8], options: Options) -> Result<Self, Error> {
         options.check()?;
         let wanted = options.matching.as_ref().map_or("verdict", |matching| &matching.column);
-        let names = options.ran.iter().chain(&options.ignore).flat_map(|(column, values)| [&**column, &**values]);
-        let mut table = Table::read(bytes, wanted, &Vec::from_iter(names))?;
+        let mut table = Table::read(bytes, options.encoding.as_deref(), wanted)?;
         let (field, column) = match (&options.matching, table.column("downstream_key")?) {
             (Some(matching), _) => (matching.field.clone(), table.required_column(&matching.column)?),
             (None, Some(column)) => (Field::DownstreamKey, column),
@@ -144,11 +145,11 @@ impl Source {
             kinds = Kinds::read(&table, column, &options)?;
         }
         let (found, ignored) = (table.rows.len(), table.rows.iter().filter(|row| kinds.is_ignored(row)).count());
-        // A provider may count only the payments. A row of totals must not stand in for one that is missing.
+        // A provider may count only the payments.
         if let Some(rows) = options.rows.filter(|rows| ![found, found - ignored].contains(rows)) {
             return fail(format!(
                 "the file has {found} rows besides headings and totals, not {rows}. It may be cut off, or be one page of \
-                 several; export it again"
+                 several; export it again. If it has a row of totals, --ignore that"
             ));
         }
         if let Some(outcome) = &options.outcome {
@@ -246,9 +247,6 @@ impl Options {
                 "the file existed at {}, so it can't be complete up to a later time; correct --as-of, and check its zone",
                 self.written_at.text()
             ));
-        }
-        if self.ran.iter().any(|(_, values)| values.split(',').any(|value| cell::word(value).is_empty())) {
-            return fail("name the values that mean success, as in --ran status=paid,settled");
         }
         let needed = [
             (self.selection.since.is_none(), "when it starts (--since)"),

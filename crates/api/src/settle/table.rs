@@ -1,8 +1,9 @@
-//! Reads CSV as spreadsheets and providers save it: in any usual encoding, with any usual separator, below a title.
+//! Reads CSV as spreadsheets and providers save it: with any usual separator, below a title.
 
 use csv::StringRecord;
+use encoding_rs::{Encoding, UTF_8};
 
-use super::{Error, FILE_BYTES_MAX, cell, code_pages, fail};
+use super::{Error, FILE_BYTES_MAX, cell, fail};
 
 const ROWS_MAX: usize = 1_000_000;
 const CELLS_MAX: usize = 20_000_000;
@@ -12,9 +13,7 @@ const TITLE_ROWS_MAX: usize = 50;
 const LISTED_MAX: usize = 30;
 /// The most rows in a footer.
 const FOOTER_ROWS_MAX: usize = 50;
-/// The first cell of a row of totals.
-const TOTALS: &str =
-    "total totals subtotal grandtotal sum summe gesamt totaal totale openingbalance closingbalance endofreport";
+const ENCODING_ADVICE: &str = "name the file's encoding, as in --encoding windows-1252, gbk or shift_jis";
 
 pub(super) struct Row {
     /// Where it starts, from 1.
@@ -34,12 +33,6 @@ impl Row {
         column.map_or("", |column| cell::value(self.raw(column)))
     }
 
-    /// The first value, if it is a word such as `Total`.
-    fn total_label(&self) -> Option<&str> {
-        let first = self.cells.iter().map(cell::value).find(|cell| !cell.is_empty());
-        first.filter(|label| cell::is_among(&cell::word(label), TOTALS))
-    }
-
     /// The number of cells, without empty ones at the end.
     fn width(&self) -> usize {
         self.cells.len() - self.cells.iter().rev().take_while(|cell| cell.trim().is_empty()).count()
@@ -52,17 +45,16 @@ pub(super) struct Table {
     pub headings: Row,
     /// Without empty rows and repeated headings.
     pub rows: Vec<Row>,
-    /// Rows of totals and the footer, once they are separated.
+    /// The footer, such as a row of totals, once it is separated.
     pub totals: Vec<Row>,
     /// Whether the last row has no line break, as in a file that was cut off.
     pub ends_abruptly: bool,
 }
 
 impl Table {
-    /// `wanted` is a column that identifies the row of headings. `names` are the other headings and values that the user
-    /// expects.
-    pub(super) fn read(bytes: &[u8], wanted: &str, names: &[&str]) -> Result<Self, Error> {
-        let text = decode(bytes, &[&[wanted], names].concat())?;
+    /// `wanted` is a column that identifies the row of headings.
+    pub(super) fn read(bytes: &[u8], encoding: Option<&str>, wanted: &str) -> Result<Self, Error> {
+        let text = decode(bytes, encoding)?;
         let (separator, line) = find_headings(&text, wanted)?;
         let (mut title, mut data, mut cells) = (Vec::new(), Vec::new(), 0);
         for row in rows(&text, separator) {
@@ -77,18 +69,13 @@ impl Table {
         Ok(Self { title, headings, rows: data, totals: Vec::new(), ends_abruptly: !text.ends_with('\n') })
     }
 
-    /// Takes out the rows that are labelled as totals, and the notes that follow the provider's `count` of rows.
+    /// Takes out the totals and notes that follow the provider's `count` of rows.
     pub(super) fn separate_totals(&mut self, matched: usize, count: Option<usize>) {
         let (width, last_line) = (self.headings.width(), self.rows.last().map(|row| row.line));
-        let is_total = |row: &mut Row| {
-            let names_nothing = |label| row.cells.len() < width || ["", label].contains(&row.value(Some(matched)));
-            row.total_label().is_some_and(names_nothing) && !row.has_open_quote
-        };
-        self.totals = self.rows.extract_if(.., is_total).collect();
         let is_note = |row: &Row| {
             let (name, filled) = (row.value(Some(matched)), row.cells.iter().filter(|cell| !cell.trim().is_empty()));
             let is_sparse = 2 * filled.count() <= width && (name.is_empty() || name.contains(' '));
-            (row.cells.len() < width || is_sparse || row.total_label().is_some()) && !row.has_open_quote
+            (row.cells.len() < width || is_sparse) && !row.has_open_quote
         };
         let is_footer = |rest: &[Row]| rest.len() <= FOOTER_ROWS_MAX && rest.iter().all(is_note);
         if let Some(count) = count.filter(|count| self.rows.get(*count..).is_some_and(is_footer)) {
@@ -143,25 +130,29 @@ impl Table {
     }
 }
 
-fn decode(bytes: &[u8], names: &[&str]) -> Result<String, Error> {
-    let utf16 = |unit: fn([u8; 2]) -> u16| {
-        let units = bytes.chunks(2).map(|pair| <[u8; 2]>::try_from(pair).map_or(0xfffd, unit));
-        char::decode_utf16(units).map(|c| c.unwrap_or('\u{fffd}')).collect::<String>()
+/// A byte-order mark overrides `label`.
+fn decode(bytes: &[u8], label: Option<&str>) -> Result<String, Error> {
+    if bytes.len() > FILE_BYTES_MAX {
+        return fail(format!("the file is larger than {} MiB; export fewer columns", FILE_BYTES_MAX >> 20));
+    }
+    if let [b'P', b'K', 3, 4, ..] | [0xd0, 0xcf, 0x11, 0xe0, ..] | [0x1f, 0x8b, ..] | [b'%', b'P', b'D', b'F', ..] =
+        bytes
+    {
+        return fail("the file is a workbook, an archive or a PDF; save or export it as CSV");
+    }
+    let Some(encoding) = label.map_or(Some(UTF_8), |label| Encoding::for_label(label.as_bytes())) else {
+        return fail(format!("{} is not an encoding; {ENCODING_ADVICE}", cell::quoted(label.unwrap_or_default())));
     };
-    let text = match bytes {
-        _ if bytes.len() > FILE_BYTES_MAX => {
-            return fail(format!("the file is larger than {} MiB; export fewer columns", FILE_BYTES_MAX >> 20));
-        }
-        [b'P', b'K', 3, 4, ..] | [0xd0, 0xcf, 0x11, 0xe0, ..] | [0x1f, 0x8b, ..] | [b'%', b'P', b'D', b'F', ..] => {
-            return fail("the file is a workbook, an archive or a PDF; save or export it as CSV");
-        }
-        [0xff, 0xfe, ..] | [(1..), 0, (1..), 0, ..] => utf16(u16::from_le_bytes),
-        [0xfe, 0xff, ..] | [0, (1..), 0, (1..), ..] => utf16(u16::from_be_bytes),
-        _ => str::from_utf8(bytes).map_or_else(|_| code_pages::decode(bytes, names), str::to_owned),
-    };
-    if let Some(at) = text.find('\0') {
-        let line = text[..at].matches('\n').count() + 1;
-        return fail(format!("line {line}: the file has NUL bytes, so it is damaged or not CSV; export it again"));
+    let (text, encoding, is_malformed) = encoding.decode(bytes);
+    let line_of = |wanted: char| text.chars().take_while(|c| *c != wanted).filter(|c| *c == '\n').count() + 1;
+    if is_malformed {
+        return fail(format!("line {} is not valid {}; {ENCODING_ADVICE}", line_of('\u{fffd}'), encoding.name()));
+    }
+    if text.contains('\0') {
+        return fail(format!(
+            "line {}: the file has NUL bytes; if it is UTF-16, add --encoding utf-16le, and otherwise export it again",
+            line_of('\0')
+        ));
     }
     Ok(text.trim_end_matches('\u{1a}').replace('\u{feff}', "").replace("\r\n", "\n").replace('\r', "\n"))
 }
@@ -213,16 +204,10 @@ fn no_column(name: &str, headings: &Row) -> Error {
         _ => "Name one of those, or add a row of headings",
     };
     let (name, found) = (cell::quoted(name), listed(headings.cells.iter()));
-    let encoding = if headings.cells.iter().any(|heading| heading.contains('\u{fffd}')) {
-        ". That line is not UTF-8, but in an encoding such as GBK, Shift_JIS or Windows-1252. If the column is \
-         there, convert the file, as with `iconv -f GBK -t UTF-8`, or export it as UTF-8"
-    } else {
-        ""
-    };
-    Error(format!("the file has no column {name}; line {} has {found}. {advice}{encoding}", headings.line))
+    Error(format!("the file has no column {name}; line {} has {found}. {advice}", headings.line))
 }
 
 /// Cells in a message.
-pub(super) fn listed<'a>(cells: impl Iterator<Item = &'a str>) -> String {
+fn listed<'a>(cells: impl Iterator<Item = &'a str>) -> String {
     cells.take(LISTED_MAX).map(cell::quoted).collect::<Vec<_>>().join(", ")
 }

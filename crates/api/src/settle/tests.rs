@@ -40,6 +40,7 @@ fn plan(file: &[u8], options: Options, records: &[Held]) -> Result<Plan, Error> 
 fn rest(matching: &str, rows: usize, as_of: u64) -> Options {
     Options {
         matching: matching.parse().ok(),
+        ran: vec!["all".parse().unwrap()],
         frees_rest: true,
         rows: Some(rows),
         as_of: Some(Time(as_of)),
@@ -81,6 +82,14 @@ fn absence_proves_nothing_without_the_time_of_the_first_attempt() {
     assert_eq!(plan.left.into_keys().collect::<Vec<_>>(), [Left::UnknownStart]);
 }
 
+#[test]
+fn a_whole_number_with_a_point_is_the_same_status() {
+    let options = Options { ran: vec!["status=2".parse().unwrap()], ..rest("key", 3, 2000) };
+    let records = [held(0, "a"), held(1, "b"), held(2, "c")];
+    let plan = plan(b"key,status\na,2.0\nb,-2.0\nc,20\n", options, &records).unwrap();
+    assert_eq!(Vec::from_iter(plan.entries.iter().map(|entry| entry.id.key.as_str())), ["a"]);
+}
+
 /// An encoding, with a provider's headings for the order and its status, a success and a failure.
 const CODE_PAGES: [(&str, [&str; 4]); 10] = [
     ("GBK", ["商户订单号", "交易状态", "成功", "失败"]),
@@ -103,28 +112,18 @@ fn encoded(encoding: &str, text: &str) -> Vec<u8> {
 }
 
 #[test]
-fn a_missing_column_is_blamed_on_a_code_page() {
-    let file = encoded("GBK", "商户订单号,金额\na,1\n");
-    for options in [Options::default(), rest("key=order", 1, 2000), rest("key=流水号", 1, 2000)] {
-        let error = plan(&file, options, &[]).unwrap_err().to_string();
-        assert!(error.contains("not UTF-8") && error.contains("iconv -f GBK"), "{error}");
+fn a_file_that_is_not_utf_8_needs_its_encoding() {
+    let error = |file: &[u8], encoding: Option<&str>| {
+        let options = Options { encoding: encoding.map(str::to_owned), ..rest("key", 1, 2000) };
+        plan(file, options, &[]).unwrap_err().to_string()
+    };
+    for (error, start) in [
+        (error(b"key,note\na,\xe9\n", None), "line 2 is not valid UTF-8"),
+        (error(b"k\0e\0y\0", None), "line 1: the file has NUL bytes"),
+        (error(b"key\na\n", Some("ansi")), "`ansi` is not an encoding"),
+    ] {
+        assert!(error.starts_with(start) && error.contains("--encoding"), "{error}");
     }
-    let error = plan("订单\na\n".as_bytes(), rest("key=order", 1, 2000), &[]).unwrap_err().to_string();
-    assert!(!error.contains("UTF-8"), "{error}");
-}
-
-#[test]
-fn a_letter_that_differs_between_the_possible_encodings_is_not_guessed() {
-    // The heading is the same in windows-1250, where the key would be `crčme`.
-    let file = encoded("windows-1252", "Référence\ncrème\na\n");
-    let plan = plan(&file, rest("key=Référence", 2, 2000), &[held(0, "a"), held(1, "b")]).unwrap();
-    assert!(freed(&plan).is_empty() && format!("{:?}", plan.problems).contains("UTF-8"), "{plan:?}");
-}
-
-#[test]
-fn a_stray_byte_does_not_make_utf_8_a_code_page() {
-    let file = ["订单,note\na,".as_bytes(), b"\xe9\n"].concat();
-    assert_eq!(freed(&plan(&file, rest("key=订单", 1, 2000), &[held(0, "a"), held(1, "b")]).unwrap()), ["b"]);
 }
 
 proptest! {
@@ -142,14 +141,15 @@ proptest! {
         for (key, is_paid) in ["a", "b", "c", "d"].into_iter().zip([true].into_iter().chain(are_paid)) {
             text += &format!("{}{separator}{key}{end}", if is_paid { paid } else { failed });
         }
-        let verdicts = |file: &[u8]| {
-            let options = Options { ran: vec![(status.into(), paid.into())], ..rest(&format!("key={order}"), 4, 2000) };
+        let verdicts = |file: &[u8], encoding: &str| {
+            let (ran, encoding) = (vec![format!("{status}={paid}").parse().unwrap()], Some(encoding.to_owned()));
+            let options = Options { ran, encoding, ..rest(&format!("key={order}"), 4, 2000) };
             let entries = plan(file, options, &records).map(|plan| plan.entries);
             entries.map(|all| Vec::from_iter(all.into_iter().map(|entry| (entry.id.key, entry.outcome.is_some()))))
         };
-        let expected = verdicts(text.as_bytes()).unwrap();
+        let expected = verdicts(text.as_bytes(), "utf-8").unwrap();
         prop_assert!(expected.len() >= 2);
-        prop_assert_eq!(verdicts(&encoded(encoding, &text)), Ok(expected));
+        prop_assert_eq!(verdicts(&encoded(encoding, &text), encoding), Ok(expected));
     }
 
     #[test]
@@ -185,7 +185,7 @@ fn fuzz_settle_file() {
     let verdicts = String::from_utf8(export(&records, Time(2000))).unwrap().replace("Z,,", "Z,no_effect,");
     let target = semel_fuzz::Target {
         name: "settle_file",
-        good: vec![provider.into_bytes(), verdicts.into_bytes(), encoded("GBK", "订单,备注\n007,茶\nx,\n")],
+        good: vec![provider.into_bytes(), verdicts.into_bytes(), "订单,备注\n007,茶\nx,\n".into()],
         words: &[
             "\"",
             "\r\n",
