@@ -19,8 +19,9 @@ use std::{
 
 use anyhow::Context;
 use clap::Args;
-use semel_client::{Claim, Client, Error, Found, OnFailure, Operation, Outcome};
-use semel_core::{fingerprint::Fingerprint, refusal::Code};
+use semel_client::{Claim, Client, Error, Former, Found, OnFailure, Operation};
+use semel_core::{fingerprint::Fingerprint, limits::WINDOW_S_LIMIT, refusal::Code};
+use sha2::{Digest, Sha256};
 
 use self::{
     input::Input,
@@ -45,6 +46,9 @@ const NOT_EXECUTABLE: i32 = 126;
 const NOT_FOUND: i32 = 127;
 const SIGNAL_BASE: i32 = 128;
 
+/// The fingerprint scheme of a command line with its standard input. Scheme 1 has only the command line.
+const INPUT_SCHEME: u32 = 7;
+
 /// How long a report is tried before the wait is announced and a signal can end it.
 const REPORT_QUIETLY: Duration = Duration::from_secs(15);
 
@@ -62,7 +66,7 @@ SEMEL_DOWNSTREAM_UUID, SEMEL_FENCE, SEMEL_ATTEMPT and SEMEL_RECOVERING.
 
 Exit status: the command's own if it ran, otherwise
    0  it succeeded earlier
-  65  the key was used for a different command
+  65  the key was used for a different command or input, or the input can't be compared
   69  an earlier run is indeterminate
   73  it succeeded, but its output is truncated or could not be written
   74  it succeeded, but that could not be recorded
@@ -89,10 +93,10 @@ pub(super) struct Run {
     /// How long the output is replayed. Default: the policy's.
     #[arg(long, value_name = "DURATION", value_parser = duration_s)]
     replay: Option<u32>,
-    /// How long the key is remembered, and so can't run again. Default: the policy's (30d unless changed).
+    /// How long the key is remembered, and so can't run again. Default: the longest that the policy allows (10 years unless changed).
     #[arg(long, value_name = "DURATION", value_parser = duration_s)]
     evidence: Option<u32>,
-    /// Compare runs by this text instead of their command line, if that differs between retries.
+    /// Compare runs by this text instead of their command line and standard input.
     #[arg(long, value_name = "TEXT")]
     identity: Option<String>,
     /// A label for operators and resolvers. Can be repeated.
@@ -120,6 +124,14 @@ fn note(text: &str) {
 fn cancelled() -> i32 {
     note("not run: the key was cancelled, so this job never runs");
     1
+}
+
+fn uncompared_input() -> i32 {
+    note(
+        "not run: it succeeded earlier, but standard input can't be compared with that run's; give such a job its input \
+         as a file or a checksum in --identity, or add </dev/null if the command reads none",
+    );
+    CONFLICT
 }
 
 /// Quotes a word for a command that the user can paste.
@@ -161,23 +173,23 @@ impl Run {
             builder = builder.principal(principal);
         }
         let client = connect(builder, &self.connection).await.map_err(failure)?;
-        let (_, found) = self.operation(&client)?.claim_located().await.map_err(failure)?;
+        let input = if self.identity.is_none() { Input::look().await } else { Input::default() };
+        let (_, found) = self.operation(&client, input)?.claim_located().await.map_err(failure)?;
         Ok(match found {
-            Found::New(claim) => return self.execute(&client, claim).await,
-            Found::Completed(outcome) => {
-                self.warn_about_input(Some(&outcome)).await;
-                output::replay(&outcome)
-            }
+            Found::New(claim) => return self.execute(&client, claim, input).await,
+            Found::Completed(outcome) if input.may_differ(Some(&outcome)) => uncompared_input(),
+            Found::Completed(outcome) => output::replay(&outcome),
             Found::Expired(expired) if expired.reason == "cancelled" => cancelled(),
+            Found::Expired(_) if input.may_differ(None) => uncompared_input(),
             Found::Expired(_) => {
-                self.warn_about_input(None).await;
                 note("not run: it succeeded earlier, and its output is no longer stored");
                 0
             }
             Found::Conflict(_) => {
                 note(
-                    "not run: conflict, this key was used for a different command, which may have taken effect; \
-                     use another key only for a job that should run as well",
+                    "not run: conflict, this key was used for a different command or standard input, which may have \
+                     taken effect; use another key only for a job that should run as well, and add </dev/null if the \
+                     command reads no input",
                 );
                 CONFLICT
             }
@@ -193,13 +205,15 @@ impl Run {
         })
     }
 
-    fn operation(&self, client: &Client) -> Result<Operation, Failure> {
+    fn operation(&self, client: &Client, input: Input) -> Result<Operation, Failure> {
         // Arguments can't contain NUL, so different command lines never join to the same bytes.
         let command_line = self.command.iter().map(|word| word.as_bytes()).collect::<Vec<_>>().join(&0);
+        let plain = Fingerprint::raw(self.identity.as_ref().map_or(&command_line[..], String::as_bytes));
         let mut operation = client
             .operation(&self.record.operation)
             .key(&self.record.key)
-            .fingerprint(Fingerprint::raw(self.identity.as_ref().map_or(&command_line[..], String::as_bytes)))
+            // The policy shortens this to its maximum.
+            .evidence(Duration::from_secs(self.evidence.unwrap_or(WINDOW_S_LIMIT).into()))
             .labels(self.label.clone())
             .wait(millis(self.wait));
         if let Some(lease) = self.lease {
@@ -207,9 +221,6 @@ impl Run {
         }
         if let Some(seconds) = self.replay {
             operation = operation.replay(Duration::from_secs(seconds.into()));
-        }
-        if let Some(seconds) = self.evidence {
-            operation = operation.evidence(Duration::from_secs(seconds.into()));
         }
         if let Some(method) = self.recovery.on_failure {
             operation = operation.on_failure(method);
@@ -223,7 +234,19 @@ impl Run {
         if self.recovery.keep_request {
             operation = operation.keep_json(self.request()?);
         }
-        Ok(self.formerly.iter().fold(operation, Operation::formerly))
+        if self.identity.is_some() {
+            return Ok(self.formerly.iter().fold(operation.fingerprint(plain), Operation::formerly));
+        }
+        let both = [&plain.digest()[..], input.digest.as_ref().map_or(&[], |digest| digest)].concat();
+        operation = operation.fingerprint(Fingerprint::new(INPUT_SCHEME, Sha256::digest(both).into()));
+        if input.digest.is_none() {
+            // This matches the command's record whatever its input was.
+            return Ok(self.formerly.iter().fold(operation.fingerprint(plain), Operation::formerly));
+        }
+        // A former fingerprint matches only a record without the newer scheme, as those of releases up to 0.6.0 are.
+        let older = |name: &String| Former::from(name).fingerprint(plain);
+        operation = operation.formerly(older(&self.record.operation).keep_fingerprints(true));
+        Ok(self.formerly.iter().map(older).fold(operation, Operation::formerly))
     }
 
     /// The request to keep, as JSON.
@@ -236,9 +259,9 @@ impl Run {
         Ok(serde_json::json!({ "command": command, "directory": directory }).to_string())
     }
 
-    async fn execute(&self, client: &Client, claim: Claim) -> Result<i32, Failure> {
-        if claim.recovering() {
-            self.warn_about_input(None).await;
+    async fn execute(&self, client: &Client, claim: Claim, input: Input) -> Result<i32, Failure> {
+        if claim.recovering() && input.may_differ(None) {
+            note("warning: standard input can't be compared with the earlier attempt's, and may differ");
         }
         if let Err(error) = claim.begin().await {
             if matches!(error, Error::Cancelled) {
@@ -247,7 +270,6 @@ impl Run {
             self.release(client, claim, "the command was not started").await;
             return Err(failure(error));
         }
-        let input = Input::now();
         let mut job = match Job::start(&self.command, &claim).await {
             Ok(job) => job,
             Err(error) => {
@@ -370,12 +392,6 @@ impl Run {
                 note(&format!("{reason}, but the key could not be freed: {error}"));
                 self.explain_resolving();
             }
-        }
-    }
-
-    async fn warn_about_input(&self, earlier: Option<&Outcome>) {
-        if self.identity.is_none() {
-            input::warn_if_present(earlier).await;
         }
     }
 

@@ -21,15 +21,46 @@ def test_a_slow_reader_gets_everything(cli):
     assert cli.bash(f"{line} | (sleep 1.5; wc -c)") == cli.bash(f"{line} | wc -c") == (0, "100000\n")
 
 
-@pytest.mark.parametrize("source", ["echo b |", "mkfifo slow; <> slow", "echo b > file; < file"])
-def test_a_replay_warns_that_the_input_may_differ(cli, source):
-    assert cli.bash("echo a | $RUN -- cat") == cli.bash("$RUN -- cat") == (0, "a\n")
-    assert cli.bash(f"{source} $RUN -- cat 2> err") == (0, "a\n")
-    assert "standard input was not compared" in cli.read("err")
+@pytest.mark.parametrize("replay", ["1h", "0s"])
+@pytest.mark.parametrize("source", ["echo {} |", "echo {} > file; < file"])
+def test_other_input_is_a_conflict(cli, source, replay):
+    line = f"{source} $RUN --replay {replay} -- sh -c 'cat >> paid'"
+    assert [cli.bash(line.format(text))[0] for text in "aab"] == [0, 0, 65]
+    assert cli.bash("$RUN -- sh -c 'cat >> paid' < /dev/null")[0] == 0
+    assert cli.read("paid") == "a\n"
+
+
+def test_input_after_a_run_without_any_is_a_conflict(cli):
+    assert [cli.bash(line)[0] for line in ("$RUN -- cat < /dev/null", "echo a | $RUN -- cat")] == [0, 65]
+
+
+@pytest.mark.parametrize("source", ["mkfifo slow; <> slow", "< <(yes)"])
+def test_input_that_cannot_be_compared_is_no_success(cli, source):
+    assert cli.bash("echo a | $RUN -- cat") == (0, "a\n")
+    assert cli.bash(f"{source} $RUN -- cat 2> err") == (65, "")
+    assert "standard input can't be compared" in cli.read("err")
+
+
+def test_a_record_with_only_the_command_line_still_replays(cli):
+    """Releases up to 0.6.0 stored this fingerprint for the command `cat`."""
+    assert cli.bash("$RUN --identity cat -- echo old") == cli.bash("echo a | $RUN -- cat") == (0, "old\n")
+
+
+def test_a_key_is_remembered_for_years(cli):
+    cli.run("true")
+    record = cli.record()
+    assert int(record["evidence_until"][:4]) - int(record["completed_at"][:4]) >= 10
 
 
 def test_an_idle_pipe_is_no_input(cli):
     assert cli.bash("mkfifo idle; exec <> idle; $RUN -- echo a; $RUN -- echo a") == (0, "a\na\n")
+
+
+def test_an_open_pipe_that_the_job_does_not_read_is_no_input(cli):
+    assert cli.bash("mkfifo script; exec <> script; echo rest > script; $RUN -- echo a; $RUN -- echo a") == (
+        0,
+        "a\na\n",
+    )
 
 
 def test_an_identity_stands_for_the_input(cli):

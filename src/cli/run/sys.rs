@@ -39,6 +39,23 @@ pub(super) fn has_hung_up(file: &File) -> bool {
     entry.revents & libc::POLLHUP != 0
 }
 
+/// Copies the `bytes` that a pipe holds, and leaves them in it.
+#[cfg(target_os = "linux")]
+pub(super) fn peek_pipe(pipe: &File, bytes: u64) -> io::Result<Vec<u8>> {
+    let ((mut reader, writer), mut copy) = (io::pipe()?, Vec::new());
+    let wanted = usize::try_from(bytes).map_err(io::Error::other)?;
+    // SAFETY: both descriptors are open, and the call takes no pointer.
+    unsafe { libc::tee(pipe.as_raw_fd(), writer.as_raw_fd(), wanted, libc::SPLICE_F_NONBLOCK) };
+    drop(writer);
+    io::Read::read_to_end(&mut reader, &mut copy)?;
+    if copy.len() == wanted { Ok(copy) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(super) fn peek_pipe(_: &File, _: u64) -> io::Result<Vec<u8>> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
 pub(super) fn is_ignored(signal: i32) -> bool {
     // SAFETY: all zeros is a valid `sigaction`, and without a new action the call only fills it in.
     unsafe {
