@@ -127,6 +127,7 @@ def main() -> None:
         box.env["SEMEL_LOG"] = "error"
         endpoint = start_dev(box, binary=BINARY).url
         reconcile = [BINARY, "reconcile", "--endpoint", endpoint, "--url", resolver.url, "--secret", "benchmark"]
+        reconcile.append("--service=*")
         if options.concurrency:
             reconcile += ["--concurrency", options.concurrency]
         with closing(box.spawn("reconcile", *reconcile)):

@@ -27,8 +27,8 @@ async fn a_question_is_spelled_like_get_and_its_answer_is_replayed() {
     let reconcile = async |flags: &[&str]| shell.semel(&[&["reconcile", "--url", &endpoint.url], flags].concat()).await;
 
     reconcile(&["--once", "--operation", "refund", "--operation", "payout"]).await.expect(0, "no open records");
-    reconcile(&["--once", "--older-than", "1h"]).await.expect(0, "no open records");
-    reconcile(&["--dry-run", "--secret", "s3cret"]).await.expect(0, "1 completed (dry run");
+    reconcile(&["--once", "--service=*", "--older-than", "1h"]).await.expect(0, "no open records");
+    reconcile(&["--dry-run", "--service=*", "--secret", "s3cret"]).await.expect(0, "1 completed (dry run");
     let get = shell.semel(&["get", "charge.create", "k", "--principal", "ann", "--json"]).await;
     let get: Value = serde_json::from_str(&get.stdout).unwrap();
     let (headers, mut question) = endpoint.questions.lock().unwrap().remove(0);
@@ -38,7 +38,7 @@ async fn a_question_is_spelled_like_get_and_its_answer_is_replayed() {
     assert_eq!(question, Value::from_iter(members.map(|name| (name, get[name].clone()))));
     assert!(["webhook-id", "webhook-timestamp", "webhook-signature"].iter().all(|name| headers.contains_key(*name)));
 
-    let line: Value = serde_json::from_str(&reconcile(&["--once", "--json"]).await.stdout).unwrap();
+    let line: Value = serde_json::from_str(&reconcile(&["--once", "--service=*", "--json"]).await.stdout).unwrap();
     assert_eq!(line, json!({"record": get["record"], "result": "completed", "detail": "in the ledger"}));
     let Found::Completed(outcome) = charge(&client, "k").principal("ann").claim().await.unwrap() else { panic!() };
     assert_eq!((outcome.status, outcome.body.unwrap()), (201, "paid".into()));
@@ -58,7 +58,7 @@ async fn the_loop_takes_over_from_a_killed_one_and_retries() {
         }
     })
     .await;
-    let arguments = ["reconcile", "--url", &endpoint.url, "--metrics-listen", "localhost:0"];
+    let arguments = ["reconcile", "--service=*", "--url", &endpoint.url, "--metrics-listen", "localhost:0"];
     time_out(&client, "interrupted").await;
     let mut first = shell.spawn(&arguments);
     until("it asks", async || endpoint.asked() > 0).await;
@@ -96,7 +96,7 @@ async fn a_command_counts_only_if_it_succeeds_in_time() {
     time_out(&client, key).await;
     fs::write(shell.path("answer"), COMPLETED.replace("ledger", r"\u001b[31m\nledger")).unwrap();
     let exec = async |command, limit| {
-        shell.semel(&["reconcile", "--once", "--exec", command, "--resolver-timeout", limit]).await
+        shell.semel(&["reconcile", "--once", "--service=*", "--exec", command, "--resolver-timeout", limit]).await
     };
     exec("cat answer; exit 1", "30s").await.expect(0, "exit status: 1");
     exec("yes", "30s").await.expect(0, "larger than");
@@ -119,7 +119,8 @@ async fn bad_settings_are_refused_at_the_start() {
         (&format!("--url {address} --secret whsec_!"), "base64"),
         ("--exec ./missing", "does not exist"),
         ("--exec true --resolver-timeout 0s", "longer than 0"),
-        ("--exec true --metrics-listen 9171", "HOST:PORT"),
+        ("--exec true --once", "add --service NAME or --operation OP"),
+        ("--exec true --operation a --metrics-listen 9171", "HOST:PORT"),
         (&format!("--postgres postgresql://{address}"), "--operation"),
         ("--postgres shop --operation a", "postgresql://USER"),
         (&format!("--postgres postgresql://{address} --operation a --table a;b"), "SCHEMA.NAME"),

@@ -138,7 +138,6 @@ def test_reconcile_selects_records_by_service(box, node):
     for service in ("shop", "bank", "proxy:1"):
         leave_open(semel, service, service=service)
     for flags, keys in [
-        ([], {"none"}),
         (["--operation=pay"], {"none", "proxy:1"}),
         (["--service=shop", "--operation=pay"], {"shop"}),
         (["--service=shop", "--adopt"], {"shop", "none"}),
@@ -157,7 +156,8 @@ def test_a_missing_receipt_frees_only_the_record_that_promised_one(box, node):
     for basis, totals in [("receipt", "1 no_effect, 1 resolver_failed"), ("adopted_receipt", "1 no_effect")]:
         assert semel.call("get", "plain")["state"] == "indeterminate"
         answer_always(node, NO_EFFECT | {"basis": basis})
-        assert totals in box.run("reconcile", f"--endpoint={semel.url}", f"--url={node.url}/resolve", "--once").stderr
+        flags = [f"--endpoint={semel.url}", f"--url={node.url}/resolve", "--service=*", "--once"]
+        assert totals in box.run("reconcile", *flags).stderr
 
 
 @pytest.mark.slow
@@ -168,7 +168,7 @@ def test_repeated_questions_are_limited_and_do_not_delay_new_records(box, node):
         leave_open(semel, f"old-{number}")
     time.sleep(5)  # Younger records are exempt.
     started = time.monotonic()
-    flags = [f"--endpoint={semel.url}", f"--url={node.url}/resolve", "--rate=2", "--max-backoff=1s"]
+    flags = [f"--endpoint={semel.url}", f"--url={node.url}/resolve", "--service=*", "--rate=2", "--max-backoff=1s"]
     box.spawn("reconcile", SEMEL, "reconcile", *flags)
     until(lambda: len(node.calls) >= 110, "repeated questions")
     leave_open(semel, "new")

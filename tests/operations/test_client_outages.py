@@ -186,7 +186,7 @@ def test_the_reconciler_survives_sighup_and_finishes_its_question_after_sigterm(
     resolver, questions = start_mock(box, lambda _: answering.wait(WAIT_S) and (200, NO_EFFECT))
     box.callback(answering.set)
     node.call("suspend", "k", fence=node.claim("k")["fence"])
-    process = box.spawn("reconcile", SEMEL, "reconcile", f"--endpoint={node.url}", f"--url={resolver}/")
+    process = box.spawn("reconcile", SEMEL, "reconcile", "--service=*", f"--endpoint={node.url}", f"--url={resolver}/")
     process.until(lambda: questions)
     process.send_signal(signal.SIGHUP)
     process.until(lambda: "SIGHUP" in process.log.read_text())

@@ -27,7 +27,7 @@ def test_values_as_people_write_them(box):
     assert '"replay_s":5400' in box.run("policy", "set", "replay_s=1h30m", "--json", token).stdout
     assert box.run("run", "op", "job", token, "--", "/bin/echo", "a").stdout == "a\n"
     box.run("bench", "--callers=1", "--duration=0.01s", token)
-    box.run("reconcile", "--once", "--exec=true", token)
+    box.run("reconcile", "--once", "--service=*", "--exec=true", token)
     for command in (["cluster", "status"], ["keys", "status"], ["token", "list"], ["backup", "--out=b"]):
         box.run(*command)
 

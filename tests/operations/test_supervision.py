@@ -51,7 +51,7 @@ def test_a_service_notifies_systemd_and_logs_json_without_a_cluster(box, systemd
             f"--listen={node.client}",
             *PROXY_FLAGS,
         ],
-        "reconcile": [f"--endpoint={box.address()}", "--exec=true", f"--metrics-listen={node.client}"],
+        "reconcile": [f"--endpoint={box.address()}", "--service=*", "--exec=true", f"--metrics-listen={node.client}"],
     }
     process = box.spawn(node.name, SEMEL, command, *flags[command], env={"SEMEL_LOG_FORMAT": "json", **env, **node.env})
     assert listener.recv(999).startswith(b"READY=1\nSTATUS=")

@@ -77,11 +77,11 @@ pub(in crate::cli) struct Reconcile {
     /// Answer from the receipts table of this MySQL or MariaDB database. Needs --operation. Reads MYSQL_PWD.
     #[arg(long, group = "resolver", value_name = "URL|@FILE")]
     mysql: Option<String>,
-    /// Settle only this operation. Can be repeated. Default: all that the token may see.
+    /// Settle only this operation. Can be repeated. This or --service is required.
     #[arg(long, value_name = "OP", value_parser = Operation::parse)]
     operation: Vec<Operation>,
     /// Settle only this service's records. Can be repeated; a trailing * matches any suffix. Default: records without a
-    /// service, and with --operation also those of proxies that have no name configured.
+    /// service, and those of proxies that have no name configured.
     #[arg(long, env = "SEMEL_SERVICE", value_name = "NAME", value_parser = service)]
     service: Vec<String>,
     /// Also settle records without a service. With a database, a missing receipt then also frees records that declared
@@ -214,10 +214,11 @@ impl Reconcile {
         let services = if self.service == [""] { Vec::new() } else { self.service.clone() };
         let resolver = self.resolver().await?;
         if services.is_empty() && self.operation.is_empty() {
-            tracing::warn!(
-                "no --service is set, so this resolver could free the keys of any application that has no name; \
-                 give each its own SEMEL_SERVICE"
-            );
+            return Err(Failure::Usage(
+                "say which records this resolver knows: add --service NAME or --operation OP. It would answer no_effect \
+                 for any other job, which would then run twice"
+                    .into(),
+            ));
         }
         let builder = builder(&self.connection, tenant)?.follow_restores(self.restores.follow_restores);
         let client = if self.is_once() { connect(builder, &self.connection).await } else { builder.connect_lazy() };

@@ -78,7 +78,7 @@ def fill(shop, semel):
     shop.suspend("order-7", labels={"customer": "c_1042"})
     resolver = shlex.join(["echo", json.dumps({"verdict": "unknown", "evidence": ANSWER})])
     command = [semel, "reconcile", "--endpoint", shop.node, "--tenant", shop.name, "--once"]
-    command += ["--actor", "resolver", "--exec", resolver]
+    command += ["--service", "*", "--actor", "resolver", "--exec", resolver]
     run = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
     assert shop.call("get", "order-7").get("check_again_at"), run
     shop.claim("order-7")
