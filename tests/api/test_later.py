@@ -1,7 +1,9 @@
 """Checks, waits, wakes, `start` and `result`, through the HTTP API."""
 
+import hashlib
 import json
 import time
+import uuid
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -235,3 +237,12 @@ def test_result_shows_a_claim_token_only_what_its_claims_can_get(box: Sandbox) -
     for permission in ["reconcile", "administer"]:
         other = node.api("token/create", grant | {"permissions": [permission]}, "admin")["token"]
         assert Api(node, other)("result", record=finished.record)["code"] == "forbidden"
+
+
+def test_a_result_without_a_user_needs_a_key_that_cannot_be_guessed(api: Api) -> None:
+    def code(principal: str, key: str) -> str:
+        return str(api("result", record={"operation": "checkout", "principal": principal, "key": key})["code"])
+
+    for guest in ["anonymous", hashlib.sha256(b"anonymous").hexdigest()]:
+        assert [code(guest, "order-1"), code(guest, str(uuid.uuid4()))] == ["invalid_argument", "not_found"]
+    assert code("ann", "order-1") == "not_found"

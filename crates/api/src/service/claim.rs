@@ -629,9 +629,17 @@ fn replayed(target: &Target, replay: &data::Replay, now: Time) -> Result<Replay,
     Ok(Replay { stale, outcome, completed_at: replay.completed_at })
 }
 
-/// Counts a guessable key, and rejects a short or guessable one if the policy says so.
+/// What languages print for a missing value. All requests that lack their key would share such a one.
+const PLACEHOLDER_KEYS: [&str; 8] = ["undefined", "null", "NULL", "None", "nil", "<nil>", "NaN", "[object Object]"];
+
+/// Rejects a placeholder. Counts a guessable key, and rejects a short or guessable one if the policy says so.
 fn admit_key(id: &RecordId, policy: &Effective, seen: &Seen) -> Result<(), Refusal> {
     let (key, policy) = (id.key.as_str(), &policy.policy);
+    if PLACEHOLDER_KEYS.contains(&key) {
+        return Err(Refusal::invalid(format!(
+            "the key is `{key}`, which stands for a missing value; send each request's own key, such as a UUID"
+        )));
+    }
     let guessable_count = is_guessable_key(key).then(|| seen.guessable.add(id));
     if key.len() < policy.key_bytes_min as usize {
         let least = policy.key_bytes_min;

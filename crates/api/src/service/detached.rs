@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use semel_core::{
-    id::{Operation, Principal, Time, Uuid},
+    id::{Operation, Principal, Time, Uuid, is_guessable_key},
     limits, planted,
     records::{
         data::{CallEnding, ExpiredReason, Feature, Held, Name, NameOwner, Standing, StateWord},
@@ -22,11 +22,14 @@ use super::{
     recovery::AnswerRecovery,
     replica::{Passed, Target},
     request::{ClaimRequest, OwnerAction, OwnerRequest, RecordName},
+    users::is_form_of,
 };
 use crate::auth::{Caller, Method};
 
 /// When a caller should ask again about a call that goes on, ms.
 const RETRY_AFTER_MS: u32 = 1000;
+/// The principal that the SDKs take for a call without a user.
+const ANONYMOUS: &str = "anonymous";
 
 /// Asks for the result of a call. The fields are described in `records.proto`.
 #[derive(Clone, PartialEq, Eq)]
@@ -66,7 +69,14 @@ impl<L: Log> Claims<L> {
     }
 
     pub(super) async fn result(&self, caller: &Caller, request: &ResultRequest) -> Result<ClaimAnswer, Refusal> {
-        let received = Instant::now();
+        let (received, principal) = (Instant::now(), request.record.principal.as_str());
+        // No request is compared here, so without a user only the key keeps one guest's result from another.
+        if is_form_of(principal, ANONYMOUS) && is_guessable_key(request.record.key.as_str()) {
+            return Err(Refusal::invalid(
+                "without a user, `result` needs a key that can't be guessed, such as a UUID; pass the user's id as the \
+                 principal, or repeat the call with its arguments",
+            ));
+        }
         let Some(call) = self.find_call(caller, request).await? else { return self.unknown_call() };
         let policy = self.replica.policy(&call.record.tenant, Some(call.record.operation)).policy;
         let wait_ms = request.wait_ms.min(policy.wait_ms_max).min(limits::WAIT_MS_LIMIT);

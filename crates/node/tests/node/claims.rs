@@ -60,6 +60,16 @@ async fn the_retry_hint_counts_down_on_an_idle_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_placeholder_is_no_key() {
+    let node = Running::start().await;
+    for key in ["undefined", "None", "null", "<nil>", "[object Object]"] {
+        assert_eq!(node.call("claim", claim(key)).await["code"], "invalid_argument", "{key}");
+    }
+    assert_eq!(node.call("claim", claim("null-7")).await["answer"], "new");
+    node.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn guessable_keys_are_counted_and_rejected_on_request() {
     let node = Running::start().await;
     assert_eq!(node.call("claim", claim("order-1233")).await["answer"], "new");
