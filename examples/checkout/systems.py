@@ -152,7 +152,7 @@ class SemelSystem(System):
 
     async def _start_cluster(self) -> None:
         tokens = self.processes.file("tokens.toml", TOKENS.format(token=self._token))
-        init = [self._binary, "cluster", "init", f"--timeout={STALL_S}s"]
+        init = [self._binary, "cluster", "init", "--allow-unencrypted", f"--timeout={STALL_S}s"]
         for number, address in enumerate(self._addresses, 1):
             name, peer, admin_port = f"node-{number}", f"127.0.0.1:{self.processes.port()}", self.processes.port()
             data = self.processes.directory / name

@@ -246,7 +246,7 @@ def test_a_held_step_is_found_and_settled_by_the_labels_of_its_request(api: Api,
         assert [one["record"]["operation"] for one in api("find", text=text)["records"]] == ["checkout", "charge"]
     box.file("ran.csv", "order\n73021\n")
     box.file("body", "1")
-    match = ["--match=label.order=order", "--operation=charge", "--completed=body"]
+    match = ["--match=label.order=order", "--ran=all", "--operation=charge", "--completed=body"]
     box.run("resolve", "--file=ran.csv", *match, "--evidence=statement")
     box.run("resolve", "--apply=ran.csv.plan")
     assert call.read("charge")["state"] == "completed"
@@ -272,6 +272,8 @@ def test_a_worker_needs_its_permission_and_sees_only_its_own_calls(box: Sandbox)
     reader, narrow = issue(node, "finish"), issue(node, "claim finish", operations="refund")
     assert reader("open-keys", downstream_keys=["unknown"])["open"] == []
     assert [len(one.due("checkout", "refund")) for one in [reader, narrow, other]] == [1, 0, 0]
+    [named] = reader.due()
+    assert named["record"]["key"] == call.key and "secret-cart" not in str(named) and not named.get("labels")
     assert narrow("policy/get")["policy"]["evidence_s"] == 30 * 86400
     forbidden = [
         narrow("policy/get", operation="checkout"),
@@ -357,7 +359,7 @@ def test_a_file_gives_a_durable_step_only_a_result_in_json(box: Sandbox, api: Ap
     call.fail_step("ship", may_have_acted=True)
     call.fail()
     box.file("f.csv", f"key,id\n{call.key},DH1\n")
-    flags = ["--file=f.csv", "--step=ship", "--match=key", "--completed=body", "--evidence=e"]
+    flags = ["--file=f.csv", "--step=ship", "--match=key", "--ran=all", "--completed=body", "--evidence=e"]
     for body, count in [("", 0), ("{{id}}", 0), ('"{{id}}"', 1)]:
         box.file("body", body)
         assert box.json("resolve", *flags, status=1 - count)["completed"] == count

@@ -88,7 +88,7 @@ class IdentityProviders(unittest.TestCase):
 
     def serve(self, config: str, *others: str) -> None:
         members = [self.start(config), *others]
-        init = ["cluster", "init", f"--admin-endpoint=http://{self.node.admin}", *members]
+        init = ["cluster", "init", "--allow-unencrypted", f"--admin-endpoint=http://{self.node.admin}", *members]
         until(lambda: self.semel(*init).returncode == 0, "the cluster is formed")
         self.wait_for("s" * 16, 200)
 

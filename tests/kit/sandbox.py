@@ -62,7 +62,8 @@ class Sandbox(ExitStack):
         directory.mkdir(parents=True, exist_ok=True)
         self.dir = directory
         #: Leaves out the developer's own variables, which could point a command at a real cluster or bucket.
-        self.env = {"PATH": os.environ["PATH"]}
+        #: Most test clusters have no encryption key.
+        self.env = {"PATH": os.environ["PATH"], "SEMEL_ALLOW_UNENCRYPTED": "true"}
 
     def port(self) -> int:
         """Reserves a port on every IP, also while its server is down.

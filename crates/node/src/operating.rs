@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use semel_api::{
     auth::{Caller, TokenText},
-    http::operations::{MemberAddresses, Operated, Operation, founders},
+    http::operations::{InitOptions, MemberAddresses, Operated, Operation, founders},
 };
 use semel_core::{
     id::NodeId,
@@ -64,10 +64,7 @@ impl Operating {
         let (consensus, at_most) = (&self.consensus, Duration::from_millis(limits::MEMBER_CHANGE_MS));
         let by = caller.actor(None);
         match operation {
-            Operation::Init { nodes, first_token } => self.init(nodes, first_token, false, false).await,
-            Operation::InitWith { nodes, first_token, wait, ignore_backup } => {
-                self.init(nodes, first_token, wait, ignore_backup).await
-            }
+            Operation::Init { nodes, first_token, options } => self.init(nodes, first_token, options).await,
             Operation::SetAddress(nodes) => {
                 let ids = Json::Array(nodes.keys().copied().map(number).collect());
                 let nodes = nodes.into_iter().map(|(node, at)| (node, at.into())).collect();
@@ -105,8 +102,7 @@ impl Operating {
         &self,
         nodes: BTreeMap<NodeId, MemberAddresses>,
         first_token: Option<TokenText>,
-        wait: bool,
-        ignore_backup: bool,
+        InitOptions { wait, ignore_backup, allow_unencrypted }: InitOptions,
     ) -> Result<Json, Refusal> {
         if !nodes.contains_key(&self.node_id) {
             return Err(Refusal::invalid(format!("nodes must include this node (id {})", self.node_id)));
@@ -114,6 +110,14 @@ impl Operating {
         let members: BTreeMap<NodeId, Addresses> = nodes.into_iter().map(|(node, at)| (node, at.into())).collect();
         if wait && let Some(cluster_id) = self.consensus.existing_cluster(&members).await? {
             return Ok(initialized(Forming { cluster_id, created: false }));
+        }
+        if !allow_unencrypted && !self.consensus.keys().has_keys() && !self.consensus.has_log() {
+            return Err(Refusal::new(
+                Code::WrongState,
+                "this node has no encryption key, so keys, arguments and responses would be stored as plain text. Run \
+                 `semel keys generate --out seal.keys`, and restart every node with key_file = \"seal.keys\" in [seal]. \
+                 To do without, add --allow-unencrypted (allow_unencrypted in the API)",
+            ));
         }
         if let Some(backup) = &self.backup
             && !ignore_backup

@@ -39,6 +39,8 @@ auth:
 encryption:
   # Secret with `seal.keys` from `semel keys generate`. Turns on encryption at rest.
   secret: ""
+  # Without that Secret, a new cluster is created only if this is true. It then stores callers' data as plain text.
+  allowUnencrypted: false
 
 # To change these later, see "Grow the volumes" in the manual.
 persistence:
@@ -126,7 +128,7 @@ reconciler:
   # Secret with `token`, which needs the reconcile permission.
   tokenSecret: ""
   terminationGracePeriodSeconds: 30
-  # Arguments of `semel reconcile`, with --url or --postgres. The image has no shell for --exec.
+  # Arguments of `semel reconcile`, with --url or --postgres, and --service or --operation. The image has no shell for --exec.
   args: []
   extraEnv: []
   extraVolumes: []

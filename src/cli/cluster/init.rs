@@ -44,6 +44,9 @@ pub(in crate::cli) struct Init {
     /// Create an empty cluster even if the backup URL holds another cluster's backup or can't be read.
     #[arg(long)]
     ignore_backup: bool,
+    /// Create the cluster even if the nodes have no encryption key. It then stores callers' data as plain text.
+    #[arg(long, env = "SEMEL_ALLOW_UNENCRYPTED")]
+    allow_unencrypted: bool,
     #[command(flatten)]
     connection: AdminConnection,
 }
@@ -59,6 +62,7 @@ impl Init {
         let mut request = node_list(&self.nodes)?;
         request.flag("wait", self.wait);
         request.flag("ignore_backup", self.ignore_backup);
+        request.flag("allow_unencrypted", self.allow_unencrypted);
         check_founders(&self.nodes, &BTreeSet::new(), &connection)?;
         let new_token_file = self.admin_token_file.as_deref().filter(|path| !path.exists());
         if let Some(path) = &self.admin_token_file {

@@ -135,7 +135,7 @@ fn formed(nodes: &[Looked]) -> Forming {
     let Some(first) = nodes.first() else { return Forming::NotYet };
     let token = first.way.first_token.as_ref().map(|token| ("token", Json::String(token.reveal())));
     let founders = ("nodes", Json::object(nodes.iter().map(member)));
-    let request = Json::object([founders].into_iter().chain(token));
+    let request = Json::object([founders, ("allow_unencrypted", Json::Bool(true))].into_iter().chain(token));
     match door(first).and_then(|door| door.post("/v1/admin/init", &request, limits::CLUSTER_CHANGE_MS)) {
         Ok(answer) => {
             let created = answer.json.member("created") == Some(&Json::Bool(true));

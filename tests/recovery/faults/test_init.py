@@ -1,10 +1,10 @@
-"""`semel cluster init --wait`."""
+"""`semel cluster init`."""
 
 import json
 import shutil
 
 import pytest
-from kit import WAIT_S, until
+from kit import WAIT_S, Node, until
 
 EXPIRED = "--not-after=2020-01-01T00:00:00Z"
 
@@ -58,3 +58,18 @@ def test_init_through_all_nodes_at_once_forms_one_cluster(cluster):
     assert [init.returncode for init in inits] == [0, 0, 0], outputs
     assert len({json.loads(output[output.index("{") :])["cluster_id"] for output in outputs}) == 1
     cluster.nodes[0].complete("first")
+
+
+def test_a_cluster_without_an_encryption_key_must_be_asked_for(box):
+    del box.env["SEMEL_ALLOW_UNENCRYPTED"]
+    box.run("keys", "generate", "--out=seal.keys")
+    plain, sealed = Node(box, name="plain").start(), Node(box, config='seal.key_file = "seal.keys"').start()
+
+    def init(node, *flags, status=0):
+        return box.run("cluster", "init", f"--node={node.member}", *node.admin_flags(), *flags, status=status).stderr
+
+    assert "--allow-unencrypted" in init(plain, "--wait", status=1)
+    assert not plain.is_ready()
+    init(plain, "--allow-unencrypted")
+    init(plain)
+    init(sealed)

@@ -33,6 +33,17 @@ pub struct MemberAddresses {
     pub client: String,
 }
 
+/// The options of [`Operation::Init`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct InitOptions {
+    /// The caller retries: a missing peer is `unavailable`, and a cluster that the peers have formed counts as done.
+    pub wait: bool,
+    /// Forms an empty cluster even if the backup URL holds a backup.
+    pub ignore_backup: bool,
+    /// Forms a cluster even if this node has no encryption key.
+    pub allow_unencrypted: bool,
+}
+
 /// Something that an operator asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operation {
@@ -42,17 +53,8 @@ pub enum Operation {
         nodes: BTreeMap<NodeId, MemberAddresses>,
         /// With this token, which may do what concerns the cluster.
         first_token: Option<TokenText>,
-    },
-    /// [`Operation::Init`] with options.
-    InitWith {
-        /// The members.
-        nodes: BTreeMap<NodeId, MemberAddresses>,
-        /// The first token with the `cluster` permission.
-        first_token: Option<TokenText>,
-        /// The caller retries: a missing peer is `unavailable`, and a cluster that the peers have formed counts as done.
-        wait: bool,
-        /// Forms an empty cluster even if the backup URL holds a backup.
-        ignore_backup: bool,
+        /// How to form it.
+        options: InitOptions,
     },
     /// Changes the addresses of members, which keep their disks.
     SetAddress(BTreeMap<NodeId, MemberAddresses>),
@@ -115,7 +117,7 @@ impl Operation {
     /// The row of the table of permissions.
     pub fn method(&self) -> Method {
         match self {
-            Operation::Init { .. } | Operation::InitWith { .. } => Method::Init,
+            Operation::Init { .. } => Method::Init,
             Operation::SetAddress(_) => Method::SetAddress,
             Operation::Add(..) => Method::AddMember,
             Operation::Promote(_) => Method::PromoteMember,
@@ -151,10 +153,12 @@ impl Operation {
                 let text = fields.opt_string_or_empty("token").map_err(invalid)?.filter(|text| !text.is_empty());
                 let first_token = text.map(|text| TokenText::parse(text.as_bytes()).ok_or_else(bad)).transpose()?;
                 let nodes = founders(&mut fields)?;
-                match (flag(&mut fields, "wait")?, flag(&mut fields, "ignore_backup")?) {
-                    (false, false) => Operation::Init { nodes, first_token },
-                    (wait, ignore_backup) => Operation::InitWith { nodes, first_token, wait, ignore_backup },
-                }
+                let options = InitOptions {
+                    wait: flag(&mut fields, "wait")?,
+                    ignore_backup: flag(&mut fields, "ignore_backup")?,
+                    allow_unencrypted: flag(&mut fields, "allow_unencrypted")?,
+                };
+                Operation::Init { nodes, first_token, options }
             }
             Method::SetAddress => Operation::SetAddress(founders(&mut fields)?),
             Method::AddMember => {
@@ -426,6 +430,7 @@ mod tests {
                 Operation::Init {
                     nodes: BTreeMap::from([(1, at("a:2", "a:1")), (2, at("b:2", "b:1"))]),
                     first_token: None,
+                    options: InitOptions::default(),
                 },
             ),
             (Method::AddMember, r#"{"id":4,"peer":"d:2","client":"d:1"}"#, Operation::Add(4, at("d:2", "d:1"))),

@@ -29,10 +29,15 @@ use super::{
     answer::Record,
     names::Names,
     probes::{self, Function, Probes},
+    recovery::RecordRecovery,
     replica::Replica,
+    request::Labels,
     view,
 };
-use crate::{admission::work, auth::Caller};
+use crate::{
+    admission::work,
+    auth::{Caller, Method},
+};
 
 /// The most functions in one request.
 pub const OPERATIONS_MAX: usize = 256;
@@ -161,9 +166,23 @@ pub(super) async fn due(
         readers.extend(scan.restored(operation).await);
     }
     for record in scan.draw(readers, request.before.is_none().then_some(probes), request.limit as usize).await {
-        answer.records.extend(scan.show(&names, &record)?);
+        let shown = scan.show(&names, &record)?;
+        answer.records.extend(if caller.permit(Method::Claim).is_ok() { shown } else { shown.map(without_data) });
     }
     Ok(answer)
+}
+
+/// Only a caller that can run a call sees what its application has stored in it.
+fn without_data(record: Record) -> Record {
+    Record {
+        fingerprints: Vec::new(),
+        reason: None,
+        checkpoint: None,
+        labels: Labels::default(),
+        outcome: None,
+        recovery: RecordRecovery { service: record.recovery.service, ..RecordRecovery::default() },
+        ..record
+    }
 }
 
 fn take_any<T>(items: &mut Vec<T>) -> Option<T> {

@@ -24,6 +24,9 @@ spec:
         - init
         - --wait
         - --timeout=1h
+        {{- if .Values.encryption.allowUnencrypted }}
+        - --allow-unencrypted
+        {{- end }}
         - --not-after={{ dateInZone "2006-01-02T15:04:05Z" (include "semel.initDeadline" . | int64) "UTC" }}
         - --admin-endpoint=https://{{ include "semel.hosts" . | splitList " " | first }}:7173
         {{- include "semel.members" . | splitList " " | toYaml | nindent 8 }}
