@@ -4,6 +4,7 @@ import copy
 import difflib
 import itertools
 import json
+import re
 import shutil
 import zlib
 from typing import NamedTuple
@@ -130,15 +131,21 @@ def without_reserving_0_2_0(entry, case):
 def reserving_the_name_without_a_principal(claims):
     """A route's user now reserves the key's name without a principal, in place of the `guest:` and `user:` names."""
     for claim in claims:
-        if not claim["record"].get("principal"):
+        own = claim["record"]
+        if not own.get("principal"):
             continue
-        unknown = {name: claim["record"][name] for name in ("operation", "key")}
         formerly = [one for one in claim.get("formerly") or () if not one["key"].startswith(("guest:", "user:"))]
-        # An adapter that takes over from middleware has listed it before, with that middleware's fingerprints.
-        listed = [one for one in formerly if name_of(one) == name_of(unknown) and not is_of_0_2_0(one)]
-        for former in listed:
-            former["reserve"] = True
-        claim["formerly"] = formerly + ([] if listed else [unknown | {"shared": True, "optional": True}])
+        # The proxy and the layer name a record by its path as sent, and reserve the folded path too.
+        hashed = [one for one in formerly if re.fullmatch("[0-9a-f]{64}", one.get("principal") or "")]
+        folded = [one for one in hashed if one.get("optional") and one.get("reserve", True)]
+        for operation in {one["operation"] for one in (own, *folded) if one["key"] == own["key"]}:
+            unknown = {"operation": operation, "key": own["key"], "shared": True, "optional": True}
+            # An adapter that takes over from middleware has listed it before, with that middleware's fingerprints.
+            listed = [one for one in formerly if name_of(one) == name_of(unknown) and not is_of_0_2_0(one)]
+            for former in listed:
+                former["reserve"] = True
+            formerly += [] if listed else [unknown]
+        claim["formerly"] = formerly
 
 
 def comparable(records, claims):

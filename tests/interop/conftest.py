@@ -112,7 +112,7 @@ def resolve_no_effect(store, key):
     def call(verb, **body):
         return requests.post(f"{store}/v1/{verb}", json=body, timeout=WAIT_S).json()
 
-    def resolve(operation):
+    def resolve(operation, key=key):
         record = {"operation": operation, "key": key}
         until(lambda: call("get", record=record).get("state") == "indeterminate", "the key to be indeterminate")
         version = call("get", record=record)["version"]

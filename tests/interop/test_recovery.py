@@ -46,8 +46,10 @@ def test_every_failure_is_in_flight(proxy, gunicorn, store, key, resolve_no_effe
     gunicorn.script(reply(status, headers=headers))
     url = proxy(gunicorn.url, f'[[proxy.route]]\nmatch = "POST /pay"\n{preset}')
     assert post(f"{url}/pay", key, {"X-GitHub-Delivery": key}, json={}).status_code == status
-    assert "state" in get(store, "POST /pay", key)
-    assert resolve_no_effect("POST /pay") == "owner_may_act"
+    # A webhook's key is stored as ID@SCOPE.
+    listed = request(f"{store}/v1/list", {"operation": "POST /pay", "page_size": 1000}).json()["records"]
+    [stored] = [one["record"]["key"] for one in listed if one["record"]["key"].startswith(key)]
+    assert resolve_no_effect("POST /pay", stored) == "owner_may_act"
 
 
 @pytest.mark.parametrize("settings", ['on_failure = "retry"', RESEND])
