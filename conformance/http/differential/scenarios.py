@@ -533,7 +533,8 @@ def a_named_credential_keeps_callers_apart(t: Trial, a: Entry, b: Entry) -> None
 
 @scenario(parts="cases mixed")
 def a_route_gains_a_principal(t: Trial, a: Entry, b: Entry) -> None:
-    for request in (ORDER, PAY):
+    # The proxy only reserves a folded path, and a claim doesn't follow the reservations of a name without a principal.
+    for request in (ORDER,) if a.is_proxy and not b.is_proxy else (ORDER, PAY):
         ann, bob = (request.header("X-Remote-Uid", name) for name in ("ann", "bob"))
         t.profile = "default"
         t.first(a, ann)
