@@ -135,7 +135,7 @@ proptest! {
         has_title in any::<bool>(),
         are_paid in any::<[bool; 3]>(),
     ) {
-        let records = ["a", "b", "c", "d", "e"].map(|key| held(key.as_bytes()[0].into(), key));
+        let records = ["a", "b", "c", "d", "zz"].map(|key| held(key.as_bytes()[0].into(), key));
         let mut text = if has_title { format!("#{status} 2030{end}") } else { String::new() };
         text += &format!("{status}{separator}\"{order}\"{end}");
         for (key, is_paid) in ["a", "b", "c", "d"].into_iter().zip([true].into_iter().chain(are_paid)) {
