@@ -10,8 +10,10 @@ from kit import SEMEL, need_tools, until
 from shell import CHART, manual, refused, run
 
 IMAGE = "--set=image.repository=localhost/semel"
+PROXY = "proxy.enabled=true,proxy.upstream=http://a,proxy.tokenSecret=a"
 EVERYTHING = (
     "--set=serviceMonitor.enabled=true,proxy.enabled=true,proxy.upstream=http://orders,proxy.tokenSecret=claim,"
+    "proxy.args={--shared,--release=none},"
     "reconciler.enabled=true,reconciler.args={--url=http://orders/resolve},reconciler.tokenSecret=reconcile,"
     "encryption.secret=keys,backup.url=s3://a/b,backup.keyringUrl=s3://c/d,backup.credentialsSecret=s3"
 )
@@ -175,7 +177,10 @@ def test_optional_values_arrive_unchanged():
         ("backup.credentialsSecret=s3", "backup.url is required"),
         ("backup.url=s3://a,encryption.secret=keys", "backup.keyringUrl is required"),
         ("backup.url=s3://a,backup.endpoint=http://s3", "backup.allowHttp"),
-        ("proxy.enabled=true,proxy.tokenSecret=a", "proxy.upstream is required"),
+        ("proxy.enabled=true,proxy.tokenSecret=a,proxy.args={--shared,--release=none}", "proxy.upstream is required"),
+        (f"{PROXY},proxy.args={{--release=none}}", "credential_headers = "),
+        (f"{PROXY},proxy.args={{--shared}}", "release = "),
+        (f"{PROXY},proxy.args={{--release=none}},proxy.config=proxy.principal.header='X-User'", "trusted_proxies = "),
         ("proxy.enabled=true,proxy.upstream=http://a", "proxy.tokenSecret is required"),
         ("reconciler.enabled=true,reconciler.tokenSecret=a", "--url or --postgres"),
     ],

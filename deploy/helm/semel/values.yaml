@@ -111,7 +111,8 @@ proxy:
   upstream: ""
   # Secret with `token`, which needs the claim permission.
   tokenSecret: ""
-  # The text of the proxy's TOML file.
+  # The text of the proxy's TOML file. [proxy] needs `release`, and `credential_headers` or a `principal`.
+  # A principal from a header also needs `trusted_proxies`, with the addresses of your gateway's pods.
   config: ""
   # Keep it above drain_timeout_s plus 15: a request that is cut off becomes indeterminate.
   terminationGracePeriodSeconds: 120

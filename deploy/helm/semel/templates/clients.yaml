@@ -9,6 +9,19 @@
 {{- if not (or $isProxy (regexMatch "(^| )--(url|postgres|exec)[= ]" (join " " $values.args))) }}
 {{- fail "reconciler.args needs --url or --postgres" }}
 {{- end }}
+{{- if $isProxy }}
+{{- /* The proxy decides. These checks only report what is plainly missing before a pod fails to start. */}}
+{{- $given := print (regexReplaceAll "(?m)^\\s*#.*$" $values.config "") "\n" (join " " $values.args) }}
+{{- if not (regexMatch "principal|credential[-_]header|--shared" $given) }}
+{{- fail "proxy.config must say how callers are told apart: under [proxy], add credential_headers = [\"Authorization\"] or a principal" }}
+{{- end }}
+{{- if not (regexMatch "release\\s*=|--release" $given) }}
+{{- fail "proxy.config must list the statuses that always come before any effect: under [proxy], add release = [403, 429] or release = []" }}
+{{- end }}
+{{- if and (regexMatch "(principal|tenant)\\s*(=\\s*\\{|\\.)\\s*header\\s*=\\s*[^\\s,}]+\\s*(\\}|\\n|$)" $given) (not (contains "trusted_proxies" $given)) }}
+{{- fail "proxy.config takes callers from a header, which only your gateway may send: under [proxy], add trusted_proxies = [\"CIDR\"] with its addresses" }}
+{{- end }}
+{{- end }}
 ---
 apiVersion: apps/v1
 kind: Deployment
