@@ -17,6 +17,7 @@ from datetime import timedelta
 from http import HTTPStatus
 from pathlib import Path
 from socketserver import ThreadingMixIn
+from urllib.error import HTTPError
 from urllib.request import urlopen
 from wsgiref.simple_server import WSGIRequestHandler, WSGIServer
 
@@ -317,6 +318,18 @@ def mail_outside_a_step():
         return 201, steps.resend("charge", charge, within=timedelta(seconds=DAY_S))
 
     return durable(checkout, semel.Client())
+
+
+def relays_the_providers_status():
+    def checkout(environ):
+        send_mail()
+        try:
+            with urlopen(f"{os.environ['PROVIDER_URL']}/charges", b"{}", timeout=5) as answer:
+                return 201, json.load(answer)["id"]
+        except HTTPError as error:
+            return error.code, "the provider refuses"
+
+    return authenticated(route(checkout))
 
 
 def rate_limit_after_the_effect():

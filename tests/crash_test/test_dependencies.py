@@ -91,6 +91,25 @@ def test_its_scenario_exposes_a_mistake(shop, mistake):
     check(run(shop, handler, effects, "--only", expected[0]), *expected)
 
 
+@pytest.mark.parametrize(("release", "verdicts"), [([403, 429], ["twice", "twice"]), ([], ["once", "held"])])
+def test_a_false_release_is_found(shop, release, verdicts):
+    shop.box.file("proxy.toml", f'[proxy]\ncredential_headers = ["Authorization"]\nrelease = {release}')
+    scenarios = ["forbid-provider.1", "rate-limit-provider.1"]
+    options = ["--proxy=proxy.toml", f"--dependency={charges(shop.box)[0]}", f"--only={','.join(scenarios)}"]
+    report = shop.report("relays_the_providers_status", "mails", *options)
+    assert (report["status"], [report["verdicts"][name] for name in scenarios]) == (1 if release else 0, verdicts)
+    for name in scenarios if release else []:
+        check(report, name, "twice", "out of `release`")
+
+
+@pytest.mark.slow
+def test_a_whole_run_finds_a_false_release(shop):
+    shop.box.file("proxy.toml", '[proxy]\ncredential_headers = ["Authorization"]\nrelease = [403, 429]')
+    options = ["--proxy=proxy.toml", f"--dependency={charges(shop.box)[0]}"]
+    verdicts = shop.report("relays_the_providers_status", "mails", *options)["verdicts"]
+    assert [name for name in verdicts if verdicts[name] == "twice"] == ["forbid-provider.1", "rate-limit-provider.1"]
+
+
 @pytest.mark.slow
 def test_a_form_may_refuse_with_a_redirect(shop):
     assert run(shop, "error_as_redirect", "charges mails", "--only=refuse-provider")["status"] == 0

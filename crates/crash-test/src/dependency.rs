@@ -44,6 +44,8 @@ pub(super) enum Decision {
     Deliver,
     /// The application gets an HTTP server error instead.
     Error,
+    /// The application gets this HTTP status instead.
+    Status(u16),
 }
 
 /// A message or an answer that waits. Dropping this breaks its connection, and it closes if the application hangs up.

@@ -54,6 +54,8 @@ pub(super) enum Fault {
     Drop(Side),
     /// The application gets an HTTP server error.
     Error(Side),
+    /// The provider refuses the call with a status that a route may list in `release`.
+    Status(u16),
     /// The work is done, and the answer is withheld until the application gives up.
     Timeout,
     /// The answer comes late.
@@ -64,16 +66,19 @@ impl Fault {
     pub(super) fn side(self) -> Side {
         match self {
             Self::Drop(side) | Self::Error(side) => side,
+            Self::Status(_) => Side::Before,
             Self::Timeout | Self::Slow => Side::After,
         }
     }
 }
 
-const FAULTS: [(Fault, &str); 6] = [
+const FAULTS: [(Fault, &str); 8] = [
     (Fault::Drop(Side::Before), "drop-before-"),
     (Fault::Drop(Side::After), "drop-after-"),
     (Fault::Error(Side::Before), "error-before-"),
     (Fault::Error(Side::After), "error-after-"),
+    (Fault::Status(403), "forbid-"),
+    (Fault::Status(429), "rate-limit-"),
     (Fault::Timeout, "timeout-after-"),
     (Fault::Slow, "slow-"),
 ];

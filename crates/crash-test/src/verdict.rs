@@ -20,7 +20,7 @@ use super::{
     exchange::Exchange,
     profile::Profile,
     reply::Reply,
-    scenario::Scenario,
+    scenario::{Fault, Scenario},
     steps::{NamedStep, Place, Wait},
 };
 
@@ -209,6 +209,13 @@ pub(super) fn judge(evidence: &Evidence) -> Finding {
             "An undo, such as a refund, runs twice, or for something that has not happened. Put it in a step, pass on \
              that step's key, and undo only what an earlier step has returned.",
         );
+    }
+    // What else the application should make of such a refusal is for the user to say, with `--decline`.
+    if matches!(evidence.scenario, Scenario::Exchange(Fault::Status(_), _))
+        && evidence.runs.iter().all(|runs| *runs <= 1.0)
+    {
+        let once = || Finding::new(Verdict::Once, format!("the client got {}", evidence.ending.reply().summary()));
+        return evidence.unsettled.iter().find(|record| record.is_held).map_or_else(once, |open| evidence.held(open));
     }
     let finding = if evidence.scenario.is_declined() { declined::judge(evidence) } else { by_effects(evidence) };
     match finding.verdict {

@@ -35,8 +35,10 @@ async fn exchange(request: Request<Incoming>, tap: &Tap, upstream: &reqwest::Cli
     let (mut head, body) = request.into_parts();
     let body = to_bytes(Body::new(body), BODY_BYTES_MAX).await?;
     let passage = tap.note(http_label(&head), Some(HttpCall::new(&head, &body)));
-    if passage.pass(Side::Before).await? == Decision::Error {
-        return server_error(StatusCode::SERVICE_UNAVAILABLE);
+    match passage.pass(Side::Before).await? {
+        Decision::Deliver => {}
+        Decision::Error => return injected_error(StatusCode::SERVICE_UNAVAILABLE),
+        Decision::Status(status) => return injected_error(StatusCode::from_u16(status)?),
     }
     let scheme = if tap.target.protocol == Protocol::Https { "https" } else { "http" };
     let path = head.uri.path_and_query().map(|path| path.as_str()).filter(|path| path.starts_with('/'));
@@ -54,13 +56,13 @@ async fn exchange(request: Request<Incoming>, tap: &Tap, upstream: &reqwest::Cli
     let mut response = response.inspect_err(|error| tap.note_failure(error.root_cause()))?;
     passage.update(|exchange| exchange.http.iter_mut().for_each(|call| call.status = Some(response.status().as_u16())));
     if passage.pass(Side::After).await? == Decision::Error {
-        return server_error(StatusCode::BAD_GATEWAY);
+        return injected_error(StatusCode::BAD_GATEWAY);
     }
     response.headers_mut().remove(header::TRANSFER_ENCODING);
     Ok(response.map(Body::from))
 }
 
-fn server_error(status: StatusCode) -> Result<Response<Body>> {
+fn injected_error(status: StatusCode) -> Result<Response<Body>> {
     let body = r#"{"error": {"type": "api_error", "message": "injected by semel crash-test"}}"#;
     Ok(Response::builder().status(status).header(header::CONTENT_TYPE, "application/json").body(body.into())?)
 }

@@ -107,6 +107,10 @@ impl Runner<'_> {
                     self.client.note(format!("the application gets a 5xx from {name}"));
                     let _ = intercepted.send(Decision::Error);
                 }
+                Fault::Status(status) => {
+                    self.client.note(format!("the application gets a {status} from {name}"));
+                    let _ = intercepted.send(Decision::Status(status));
+                }
                 Fault::Slow => {
                     tokio::select! {
                         () = intercepted.closed() => {}

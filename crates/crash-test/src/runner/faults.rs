@@ -202,6 +202,8 @@ impl Runner<'_> {
         }
         let ending = match scenario {
             Scenario::Abandon(_) => return self.abandon(request).await,
+            // A client that has logged in again, or has waited, sends the same key.
+            Scenario::Exchange(Fault::Status(_), _) => self.retry_unless_successful(request, reply).await?,
             _ if scenario.fails_a_dependency() && reply.is_refusal() => self.confirm_refusal(request, reply).await?,
             Scenario::LostResponse | Scenario::KillAfterResponse => self.retry(request).await?,
             Scenario::EarlyRetry if is_killed && !reply.is_success() => {

@@ -31,6 +31,10 @@ impl Runner<'_> {
         for site in sites.clone() {
             plan.extend(self.faults_of(site).iter().map(|fault| Scenario::Exchange(*fault, site.name.clone())));
         }
+        // A handler without steps that acts and then passes such a status on is repeated if the route lists it in `release`.
+        for site in sites.clone().filter(|site| uses_store && !self.profile.has_steps && site.sample.http.is_some()) {
+            plan.extend([403, 429].map(|status| Scenario::Exchange(Fault::Status(status), site.name.clone())));
+        }
         let names = self.settings.dependencies.iter().map(|target| target.name.clone());
         let is_used = |name: &String| self.profile.sites.iter().any(|site| site.sample.dependency == *name);
         plan.extend(names.filter(is_used).map(Scenario::Refuse));
@@ -91,7 +95,8 @@ impl Runner<'_> {
                 (name, self.declinable().map(|site| &*site.name).collect())
             }
             Scenario::Exchange(fault, name) => {
-                let sites = sites.filter(|site| site.sample.http.is_some() || !matches!(fault, Fault::Error(_)));
+                let sites = sites
+                    .filter(|site| site.sample.http.is_some() || !matches!(fault, Fault::Error(_) | Fault::Status(_)));
                 (name, sites.map(|site| &*site.name).collect())
             }
             Scenario::Refuse(name) => (name, self.settings.dependencies.iter().map(|target| &*target.name).collect()),
