@@ -78,6 +78,7 @@ impl<I: Serialize + DeserializeOwned + PartialEq, O: DeserializeOwned> Durable<I
             self.client.link.functions().add(name, &self.body)?;
         }
         self.names = self.names.iter().cloned().chain([name.to_owned()]).collect();
+        super::lock(&self.client.link.renamed).push(Arc::clone(&self.names));
         Ok(self)
     }
 

@@ -16,7 +16,7 @@ mod status;
 mod step;
 mod steps;
 #[cfg(feature = "postgres")]
-mod tables;
+pub(crate) mod tables;
 #[cfg(test)]
 mod tests;
 #[cfg(feature = "postgres")]

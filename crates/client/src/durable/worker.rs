@@ -80,6 +80,8 @@ impl Functions {
         self.callers_until.get_or_init(|| Instant::now() + drain.min(WAIT_MAX) * 2 / 3);
         // A function may hold a clone of its client, which would never be dropped otherwise.
         lock(&self.bodies).clear();
+        #[cfg(feature = "postgres")]
+        self.tables.close();
         self.note_due();
     }
 
@@ -130,17 +132,7 @@ impl Client {
     /// Outside a Tokio runtime.
     pub fn start_worker(&self) {
         let client = self.clone();
-        self.link.functions().worker.get_or_init(|| {
-            tokio::spawn(async move {
-                #[cfg(feature = "postgres")]
-                tokio::select! {
-                    () = client.work() => {}
-                    () = client.link.functions().tables.keep_clean(&client) => {}
-                }
-                #[cfg(not(feature = "postgres"))]
-                client.work().await;
-            })
-        });
+        self.link.functions().worker.get_or_init(|| tokio::spawn(async move { client.work().await }));
     }
 
     /// Tries each call that is due now once, and returns how many it has finished. It replaces the

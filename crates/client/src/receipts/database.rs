@@ -170,7 +170,7 @@ impl<D: Database> Connection<StepFailure> for Pooled<D> {
 }
 
 impl Receipts {
-    /// Like [`clean_up`](Self::clean_up), for a process that runs no worker.
+    /// Like [`clean_up`](Self::clean_up), through any library.
     ///
     /// # Errors
     /// If a statement fails, or Semel can't say which keys are open.

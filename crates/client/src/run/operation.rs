@@ -291,8 +291,18 @@ impl Operation {
         client.cancel(v1::CancelRequest { record, formerly, reason, stored_principal: None }).await
     }
 
+    /// With the other names of this client's durable function, because its call may be recorded under any of them.
     fn former_operations(&self) -> Vec<String> {
-        self.request.formerly.iter().map(|former| former.operation.clone()).collect()
+        let mut names: Vec<_> = self.request.formerly.iter().map(|former| former.operation.clone()).collect();
+        let (client, own) = (self.client(), self.request.record.as_ref().map(|record| &record.operation));
+        let renamed = client.link.renamed.lock().expect("nothing panics under this lock");
+        let functions = renamed.iter().filter(|all| own.is_some_and(|own| all.contains(own)));
+        for name in functions.flat_map(|all| all.iter()) {
+            if Some(name) != own && !names.contains(name) {
+                names.push(name.clone());
+            }
+        }
+        names
     }
 
     /// Like [`claim`](Self::claim), and also returns the record that answered.

@@ -45,6 +45,8 @@ pub(crate) struct Link {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) reports: ReportQueue,
     pub(crate) outage: Arc<Outage>,
+    /// The names of each durable function that has several.
+    pub(crate) renamed: std::sync::Mutex<Vec<Arc<[String]>>>,
     /// The client's durable functions, whose type only that layer knows.
     #[cfg(feature = "serde")]
     pub(crate) functions: std::sync::OnceLock<Box<dyn std::any::Any + Send + Sync>>,
@@ -67,6 +69,7 @@ impl Link {
             outage,
             #[cfg(feature = "serde")]
             functions: Default::default(),
+            renamed: Default::default(),
             budget: Budget::full(),
             session,
             waits: Waits::new(),

@@ -38,11 +38,14 @@ impl Outcome {
         })
     }
 
-    /// Reads the JSON body of an outcome with a 2xx status.
+    /// Reads the JSON body of an outcome with a 2xx status. A stored refusal is no value.
     ///
     /// # Errors
     /// [`ValueError::NotStored`] or [`ValueError::OtherType`].
     pub fn value<T: DeserializeOwned>(&self) -> Result<T, ValueError> {
+        if self.is_declined() {
+            return Err(ValueError::OtherType(Box::new(self.clone())));
+        }
         let body =
             self.body.as_ref().filter(|_| !self.headers.contains_key(NOT_STORED)).ok_or(ValueError::NotStored)?;
         let value = serde_json::from_slice(body).ok().filter(|_| (200..300).contains(&self.status));
@@ -68,6 +71,14 @@ mod tests {
         id: i128,
         #[serde(skip)]
         cents: u8,
+    }
+
+    #[test]
+    fn a_refusal_is_no_value_whatever_its_status_and_body() {
+        let refusal = |status| Outcome::new(status).header(crate::values::outcome::DECLINED, "true");
+        for outcome in [refusal(422).body("1"), refusal(200).body("1"), refusal(422).header(NOT_STORED, "true")] {
+            assert!(matches!(outcome.value::<u8>(), Err(ValueError::OtherType(_))), "{outcome:?}");
+        }
     }
 
     fn orders() -> impl Strategy<Value = Order> {

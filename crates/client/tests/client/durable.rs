@@ -42,6 +42,19 @@ fn counter(client: &Client) -> Durable<String, u32> {
 }
 
 #[tokio::test]
+async fn a_cancel_by_any_name_of_a_function_finds_its_call() {
+    let node = TestNode::start().await;
+    counter(&node.client().await).call("k", "ann", String::new()).await.unwrap();
+    let client = node.client().await;
+    let renamed = client.durable("g", async |_, _: String| Ok(0)).unwrap().formerly("f").unwrap();
+    renamed.call("new", "ann", String::new()).await.unwrap();
+    for (name, key) in [("g", "k"), ("f", "new")] {
+        let status = client.operation(name).key(key).principal("ann").cancel("test").await.unwrap();
+        assert!(matches!(status, semel_client::KeyStatus::Completed(_)), "{name}: {status:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_key_runs_once_for_each_user_and_bad_calls_do_not_run() {
     let node = TestNode::start().await;
     let function = counter(&node.client().await);

@@ -253,7 +253,7 @@ impl<E: IntoFailure> Steps<E> {
     }
 
     /// Like [`transaction`](Self::transaction), through any library for PostgreSQL. With the feature `sqlx`, `db` can be
-    /// a `PgPool`. A replay takes no connection, and the [worker](crate::Client::start_worker) deletes the old receipts.
+    /// a `PgPool`. A replay takes no connection, and old receipts are [deleted](Receipts::keep_clean) every hour.
     ///
     /// # Errors
     /// See [`StepError`].
@@ -265,7 +265,7 @@ impl<E: IntoFailure> Steps<E> {
         function: impl AsyncFnOnce(&mut D::Transaction) -> Result<T, E>,
     ) -> impl Future<Output = Result<T, StepError>> {
         self.awaited(name).then(crate::durable::in_transaction(async move {
-            self.attempt.link.functions().tables.add(name, receipts, db);
+            crate::durable::tables::Tables::add(&self.attempt.link, name, receipts, db);
             Box::pin(self.attempt.transaction_in(self.name(name), receipts, db, function)).await
         }))
     }
