@@ -18,7 +18,7 @@ from http import HTTPStatus
 from pathlib import Path
 from socketserver import ThreadingMixIn
 from urllib.error import HTTPError
-from urllib.request import urlopen
+from urllib.request import Request, urlopen
 from wsgiref.simple_server import WSGIRequestHandler, WSGIServer
 
 DAY_S = 82_800
@@ -324,7 +324,10 @@ def relays_the_providers_status():
     def checkout(environ):
         send_mail()
         try:
-            with urlopen(f"{os.environ['PROVIDER_URL']}/charges", b"{}", timeout=5) as answer:
+            with urlopen(
+                Request(f"{os.environ['PROVIDER_URL']}/charges", b"{}", {"Idempotency-Key": uuid.uuid4().hex}),
+                timeout=5,
+            ) as answer:
                 return 201, json.load(answer)["id"]
         except HTTPError as error:
             return error.code, "the provider refuses"

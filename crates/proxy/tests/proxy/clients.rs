@@ -60,15 +60,17 @@ async fn sdks_are_told_not_to_wait_for_an_operator_in_their_own_error_shape() {
 }
 
 #[tokio::test]
-async fn an_upstream_that_asks_for_a_retry_gets_it_unless_it_may_have_acted() {
+async fn an_upstream_that_asks_for_a_retry_gets_it_only_for_a_status_in_release() {
     for (status, header, calls) in [
-        (409, "Stripe-Should-Retry: true", 2),
+        (423, "Stripe-Should-Retry: true", 2),
+        (409, "Stripe-Should-Retry: true", 1),
         (503, "X-Should-Retry: true", 1),
         (409, "X-Should-Retry: false", 1),
         (500, "X-Should-Retry: true", 1),
         (201, "X-Should-Retry: true", 1),
     ] {
-        let setting = Setting::before(Upstream::always(Answer::of(status, &format!("{header}\r\n"), "")).await).await;
+        let upstream = Upstream::always(Answer::of(status, &format!("{header}\r\n"), "")).await;
+        let setting = Setting::with("[proxy]\nrelease = [423]", upstream).await;
         setting.order("k").await;
         let retry = setting.order("k").await;
         assert_eq!(setting.upstream.calls(), calls, "{status} {header}");

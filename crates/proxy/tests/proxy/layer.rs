@@ -174,7 +174,8 @@ async fn callers_are_isolated_unless_the_layer_is_shared_or_knows_their_principa
     use tower::ServiceExt;
 
     let service = Service::start().await;
-    let layer = IdempotencyLayer::new(service.door.clone()).shared();
+    let options = semel_proxy::layer::Options::default().credential_headers(["Authorization"]);
+    let layer = IdempotencyLayer::new(service.door.clone()).options(options).unwrap();
     let by_principal = layer.clone().who(|_| Ok(engine::Who { tenant: None, principal: Some("user-1".into()) }));
     let by_tenant = layer.clone().who(|_| Ok(engine::Who { tenant: Some("acme".into()), principal: None }));
     for (key, layer, other) in
