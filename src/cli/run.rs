@@ -66,7 +66,7 @@ SEMEL_DOWNSTREAM_UUID, SEMEL_FENCE, SEMEL_ATTEMPT and SEMEL_RECOVERING.
 
 Exit status: the command's own if it ran, otherwise
    0  it succeeded earlier
-  65  the key was used for a different command or input, or the input can't be compared
+  65  the key was used for another command, or for input that may differ
   69  an earlier run is indeterminate
   73  it succeeded, but its output is truncated or could not be written
   74  it succeeded, but that could not be recorded
