@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-/// From the reason with which every SDK suspends a request that has skipped a step (`conformance/http/rules.json`).
+/// From the reason with which the SDKs up to 0.6.0 suspend a request that has skipped a step.
 const SKIPPED: &str = "ended without reaching its step";
 /// The header that marks an outcome as a refusal.
 pub(super) const DECLINED: &str = "semel-declined";

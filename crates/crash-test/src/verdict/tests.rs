@@ -128,9 +128,7 @@ fn a_retry_that_never_runs_proves_nothing() {
 
 #[test]
 fn a_diverged_request_fails() {
-    let rules: serde_json::Value =
-        serde_json::from_str(include_str!("../../../../conformance/http/rules.json")).unwrap();
-    let reason = rules["step"]["skipped"].as_str().unwrap().replace("{value}", "order").replace("; ", ";");
+    let reason = "the handler ended without reaching its step `order`, which an earlier attempt has started";
     check(&format!("suspend checkout {reason}"), [1, 0, 0], 503, Verdict::Stuck, "its step `order`");
     check("diverged checkout", [1, 0, 0], 409, Verdict::Stuck, "another path");
 }
