@@ -175,11 +175,12 @@ async fn callers_are_isolated_unless_the_layer_is_shared_or_knows_their_principa
 
     let service = Service::start().await;
     let options = semel_proxy::layer::Options::default().credential_headers(["Authorization"]);
-    let layer = IdempotencyLayer::new(service.door.clone()).options(options).unwrap();
-    let by_principal = layer.clone().who(|_| Ok(engine::Who { tenant: None, principal: Some("user-1".into()) }));
+    let plain = IdempotencyLayer::new(service.door.clone());
+    let layer = plain.clone().options(options).unwrap();
+    let by_principal = plain.clone().who(|_| Ok(engine::Who { tenant: None, principal: Some("user-1".into()) }));
     let by_tenant = layer.clone().who(|_| Ok(engine::Who { tenant: Some("acme".into()), principal: None }));
     for (key, layer, other) in
-        [("a", layer.clone(), 422), ("b", by_tenant, 422), ("c", by_principal, 200), ("d", layer.shared(), 200)]
+        [("a", layer.clone(), 422), ("b", by_tenant, 422), ("c", by_principal, 200), ("d", plain.shared(), 200)]
     {
         let app: Router = Router::new().fallback(async || "secret").layer(layer);
         for (token, status, is_replay) in [("a", 200, false), ("b", other, other == 200), ("a", 200, true)] {
