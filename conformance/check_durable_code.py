@@ -77,7 +77,9 @@ DURABLE = {
             r"\b(_getframe|currentframe|getsource\w*|inspect\.stack|settrace|setprofile)\b": "sys._getframe(1)",
             r"\b(__code__|__closure__|__traceback__|f_back|f_locals|cr_frame)\b": "function.__code__.co_names",
             r"\bsetattr\(|^\s*([A-Z]\w*|sys\.modules\[.*\])(\.\w+)+ = ": "    APIRoute.handle = handle",
-            r"\b(_introspection(?!\.private import has_unseen_error$)|ambient\.after_end)\b|_http\.(?!contract)": "from .._http.engine import Engine",
+            r"\bambient\.after_end\b|_http\.(?!contract)": "from .._http.engine import Engine",
+            # asyncio has no public way to ask whether a task's error was retrieved.
+            r"\b_introspection\b(?!\.private import has_unseen_error$)": "from .._introspection import patches",
         },
     ),
     "typescript": Sdk(
@@ -93,7 +95,8 @@ DURABLE = {
             r"\.stack\b|StackTrace|getCallSites": "new Error().stack",
             r"toString\.call|\b(privacyOf|declaredDefaults|ofRequest)\b": "Function.prototype.toString.call(body)",
             r"prototype[.\[]\S+ = |defineProperty|setPrototypeOf|globalThis": "Layer.prototype.handle = handle;",
-            r"/(middleware|introspection)/": "import { watchErrors } from '../middleware/express-errors.js';",
+            # A function's `length` is 0 for a wrapper too, so only its source shows that it takes no key.
+            r"^(?!import \{ takesNoArgument \}).*/(middleware|introspection)/": "import '../middleware/a.js';",
         },
     ),
     "rust": Sdk(
