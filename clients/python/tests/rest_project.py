@@ -337,6 +337,7 @@ class Tests(unittest.TestCase):
         self.stack.enter_context(override_settings(ALLOWED_HOSTS=["127.0.0.1"]))
         address = f"127.0.0.1:{port()}"
         flags = [f"--listen={address}", f"--upstream=http://127.0.0.1:{server.server_port}"]
+        flags += ["--credential-headers=Authorization", "--release=none"]
         command = [BINARY, "proxy", *flags, f"--endpoint={node.endpoint}"]
         proxy = self.stack.enter_context(subprocess.Popen(command, stdout=subprocess.DEVNULL))
         self.stack.callback(proxy.kill)

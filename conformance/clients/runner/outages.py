@@ -287,7 +287,7 @@ async def a_client_fails_closed_without_a_node_and_over_to_one_that_works(s: Ses
             async with Gateway(0) as broken:
                 broken.default = always(response)
                 await s.connect({"SEMEL_ENDPOINT": f" {closed}, {broken.url}/, {s.gateway.url},"})
-                await s.perform_run(str(response and response.status), result="ran")
+                await s.perform_run(f"status-{response and response.status}", result="ran")
                 expect(f"the tries that got {response}", len(broken.requests), 1)
 
 
