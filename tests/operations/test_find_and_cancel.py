@@ -98,7 +98,8 @@ def test_a_cancelled_key_of_a_route_never_runs(box):
     assert "cancelled: paid by invoice" in ask("history", "late", "--principal=ann").stdout
 
     # A name that no request would have must not be reported as cancelled.
-    assert "belong to users" in ask("cancel", "paid", status=1).stderr
+    assert "belongs to another principal" in ask("cancel", "paid", status=1).stderr
+    assert "belong to users" in ask("cancel", "unused", status=1).stderr
     pattern = {"operation": "POST /orders/{id}/pay", "key": "paid"}
     assert "pattern" in node.api("cancel", {"record": pattern})["detail"]
 
