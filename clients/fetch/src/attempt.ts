@@ -84,7 +84,7 @@ export function combine(before: Attempt | undefined, now: Attempt): Attempt {
   // A handler may relay another service's cancellation, so that too counts only if it is repeated.
   const isAlike = now.response?.status === status && isCancelled(now) === isCancelled(before);
   if (now.kind === 'refusal' && isAlike) return { ...now, ...repeated };
-  // A refusal that sets a cookie makes its own repeat another caller's request. A 401 or 403 is not recorded.
+  // A refusal that sets a cookie makes its own repeat another caller's request. A 401 or 403 may free its key.
   const isRecorded = now.reason === 'key_reused' && before.reason === 'status' && status !== 401 && status !== 403;
   return isRecorded ? { ...before, ...repeated, recorded: true } : now;
 }

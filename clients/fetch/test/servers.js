@@ -14,6 +14,8 @@ const SEMEL = process.env.SEMEL_BIN ?? fileURLToPath(new URL('../../../target/de
 export const WAIT_MS = 60_000;
 const CONFIG = `
 [proxy]
+credential_headers = ["Authorization"]
+release = []
 [[proxy.route]]
 match = "POST /stripe/{id}"
 errors = "stripe"
