@@ -216,11 +216,10 @@ fn steps(own: &RecordName, m: &mut v1::ClaimRequest) -> Checked<(bool, Option<Bo
 }
 
 /// Refuses a claim that relies on the rules of a later release.
-fn check_level(needed: u32) -> Checked<()> {
-    use semel_core::records::data::{FEATURE_LEVEL, SERVED_LEVEL};
-    const { assert!(SERVED_LEVEL == FEATURE_LEVEL, "a claim that needs a level between the two must wait for it") };
-    if needed <= SERVED_LEVEL {
-        return Ok(());
+fn check_level(needed: u32) -> Checked<u32> {
+    use semel_core::records::data::FEATURE_LEVEL;
+    if needed <= FEATURE_LEVEL {
+        return Ok(needed);
     }
     Err(Refusal::invalid(format!(
         "needs_level is {needed}, but this node supports feature level {FEATURE_LEVEL}; upgrade the nodes before the SDKs"
@@ -231,7 +230,7 @@ impl TryFrom<v1::ClaimRequest> for ClaimRequest {
     type Error = Refusal;
 
     fn try_from(mut m: v1::ClaimRequest) -> Checked<Self> {
-        check_level(m.needs_level())?;
+        let needs_level = check_level(m.needs_level())?;
         let record = record(m.record.take())?;
         if let (Some(replay_s), Some(evidence_s)) = (m.replay_s, m.evidence_s)
             && evidence_s < replay_s
@@ -265,6 +264,7 @@ impl TryFrom<v1::ClaimRequest> for ClaimRequest {
                 step_of,
                 runner,
                 call,
+                needs_level,
             },
             // Last, because it is the dear one.
             fingerprints: fingerprints(m.fingerprints, m.request, &m.ignore)?,

@@ -13,7 +13,7 @@ use semel_core::{
         },
         data::{
             self, Effective, ExpiredReason, Feature, Grant, Head, Held, LowEntropyKeys, Phase, ReasonTag, RecordRef,
-            Standing, StateWord, Stored,
+            SERVED_LEVEL, Standing, StateWord, Stored,
         },
         rules::{State, claim::Decision, quarantine::shown_reason, reads},
     },
@@ -184,6 +184,9 @@ impl<L: Log> Claims<L> {
     ) -> Result<(Target, Draft<'a>), Refusal> {
         if request.recovery.resumes() {
             caller.permit_finish()?;
+        }
+        if request.recovery.needs_level > SERVED_LEVEL {
+            self.replica.require_level(request.recovery.needs_level).await?;
         }
         let not_after = match request.ttl_ms {
             // Used up in a flood (a request's own 0 is none): the log would still take it within the same millisecond.

@@ -46,6 +46,8 @@ pub struct ClaimRecovery {
     pub runner: Option<Runner>,
     /// For a durable function: its context, and what its attempt supports.
     pub call: CallRequest,
+    /// The feature level whose rules the caller relies on, or 0.
+    pub needs_level: u32,
 }
 
 impl ClaimRecovery {

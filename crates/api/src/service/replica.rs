@@ -56,6 +56,23 @@ impl<L: Log> Replica<L> {
         self.records.read().globals().formed.as_ref().map(|formed| formed.cluster_id)
     }
 
+    /// Refuses unless the cluster has reached a feature level. A node that is only behind catches up first.
+    pub(super) async fn require_level(&self, needed: u32) -> Result<(), Refusal> {
+        let level = || self.records.read().globals().formed.as_ref().map_or(0, |formed| formed.feature_level);
+        if level() < needed {
+            Box::pin(self.log.barrier()).await?;
+        }
+        let level = level();
+        if level >= needed {
+            return Ok(());
+        }
+        let detail = format!(
+            "this call needs feature level {needed}, but the cluster is at level {level}; finish the upgrade of its \
+             nodes, and retry"
+        );
+        Err(Refusal::new(Code::Unavailable, detail).retry_after_ms(limits::RETRY_AFTER_UNAVAILABLE_MS))
+    }
+
     /// Judges a call on one record: permission, tenant, operation.
     pub(super) fn authorize(&self, caller: &Caller, method: Method, name: RecordName) -> Result<RecordId, Refusal> {
         let tenant = caller.authorize(method, name.tenant.as_ref(), &name.operation)?;

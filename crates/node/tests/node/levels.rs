@@ -91,3 +91,20 @@ async fn a_claim_that_needs_a_later_level_is_refused_and_writes_nothing() {
     assert_eq!(grpc.claim_at_level(message).await.unwrap().into_inner().answer(), v1::Answer::New);
     node.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_claim_that_needs_the_newest_level_waits_until_the_cluster_has_it() {
+    let mut node = TestNode::of_level(Some(SERVED_LEVEL), |_| {}).await;
+    let mut newest = claim("newest");
+    newest["needs_level"] = json!(FEATURE_LEVEL);
+    if FEATURE_LEVEL > SERVED_LEVEL {
+        let refusal = post(&node, "claim", &newest).await;
+        assert_eq!(refusal["code"], "unavailable", "{refusal}");
+        assert!(refusal["detail"].as_str().unwrap().contains("finish the upgrade"), "{refusal}");
+    }
+    assert_eq!(post(&node, "claim", &claim("served")).await["answer"], "new");
+
+    upgrade(&mut node).await;
+    until_within("the level rises", PATIENCE, async || post(&node, "claim", &newest).await["answer"] == "new").await;
+    node.stop().await;
+}

@@ -76,7 +76,7 @@ tagged_values! {
         SealingEnabled(Box<SealingEnabled>) = 28,
     }
     // An older release must stop at an extended command, not apply it without its extension.
-    prefix 29..=32 in prefix
+    prefix 29..=33 in prefix
 }
 
 tagged_values! {
@@ -275,7 +275,8 @@ fn prefix(command: &Command) -> Option<u8> {
         ..6 => 29,
         6 => 30,
         7 => 31,
-        8.. => 32,
+        8 => 32,
+        9.. => 33,
     };
     let reached = match command {
         Command::FeatureRaised(raised) => raised.level,

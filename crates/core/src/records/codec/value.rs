@@ -18,7 +18,9 @@ const LEVEL_6_VERSION: u8 = 3;
 /// The same for release 0.4.0.
 const LEVEL_7_VERSION: u8 = 4;
 /// The same for release 0.5.0.
-const LATEST_VERSION: u8 = 5;
+const LEVEL_8_VERSION: u8 = 5;
+/// The same for release 0.6.0.
+const LATEST_VERSION: u8 = 6;
 
 /// Room that is made for an encoding whose length nobody guesses, bytes.
 const ENCODED_BYTES_USUAL: usize = 64;
@@ -133,7 +135,8 @@ pub fn encode_globals(globals: &Globals) -> Bytes {
         5 => EXTENDED_VERSION,
         6 => LEVEL_6_VERSION,
         7 => LEVEL_7_VERSION,
-        8.. => LATEST_VERSION,
+        8 => LEVEL_8_VERSION,
+        9.. => LATEST_VERSION,
     };
     bytes.into()
 }

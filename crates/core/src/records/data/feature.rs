@@ -9,7 +9,7 @@ pub(crate) mod test_hook;
 use super::globals::Globals;
 
 /// The highest feature level that this release understands.
-pub const FEATURE_LEVEL: u32 = 8;
+pub const FEATURE_LEVEL: u32 = 9;
 
 /// The lowest feature level at which a node serves calls: that of the last release. Lower levels are only replayed.
 pub const SERVED_LEVEL: u32 = 8;

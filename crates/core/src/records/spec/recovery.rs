@@ -1,4 +1,4 @@
-//! What feature levels 5 to 8 store. The scenarios check their answers.
+//! What feature levels 5 to 9 store. The scenarios check their answers.
 
 use super::{
     bytes::is_golden,
@@ -166,6 +166,27 @@ fn level_8_keeps_its_bytes_and_stops_older_releases() {
     assert_eq!(world.state.dump()[b"\x0aglobals".as_slice()][0], 5, "a version that 0.5.0 rejects");
 }
 
+/// Writes every value of level 9.
+fn story_of_level_9() -> World {
+    let mut world = World::new(Sweeps::AsTold, None);
+    let lines = ["raise level=9", "claim plain"];
+    lines.iter().for_each(|line| drop(world.run(&Line::parse(line))));
+    world
+}
+
+#[test]
+fn level_9_keeps_its_bytes_and_stops_older_releases() {
+    let mut world = story_of_level_9();
+    world.restart_from_dump();
+    let rows = world.state.dump().into_iter().map(|(key, value)| format!("{} {}", hex(&key), hex(&value)));
+    is_golden("level-9.hex", &world.log.iter().map(|entry| hex(entry)).chain(rows).collect::<Vec<_>>());
+    let commands = world.log.iter().flat_map(|entry| codec::decode::<Entry>(entry).unwrap().commands);
+    let levels: Vec<_> =
+        commands.filter(|command| codec::encode(command)[1] == 33).map(|command| command.feature_level()).collect();
+    assert_eq!(levels, [1], "the raise, and the commands that need it");
+    assert_eq!(world.state.dump()[b"\x0aglobals".as_slice()][0], 6, "a version that 0.6.0 rejects");
+}
+
 #[test]
 fn an_erasure_that_a_restore_repeats_reaches_a_waiting_report() {
     let mut world = World::new(Sweeps::AsTold, None);
@@ -232,7 +253,7 @@ fn fuzz_extensions() {
     let field = heads.iter().find_map(|(_, head)| head.grant()?.labels.clone()).unwrap();
     let reserved = heads.iter().find(|(_, head)| codec::split(&head.id).is_some()).unwrap().1.id.bytes.0.to_vec();
     let mut good = vec![reserved, field.bytes.0.to_vec(), format!("recovery/acme/{}", "0f".repeat(16)).into_bytes()];
-    for (_, head) in [story_of_level_6(), story_of_level_7(), story_of_level_8()]
+    for (_, head) in [story_of_level_6(), story_of_level_7(), story_of_level_8(), story_of_level_9()]
         .iter()
         .flat_map(|world| world.state.heads_after(None, usize::MAX))
     {
