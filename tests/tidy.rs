@@ -15,7 +15,7 @@ const IMPORTS_ONLY: &[(&str, &[&str])] = &[
     ("fingerprint", &["id", "json", "limits"]),
     ("refusal", &["id", "json"]),
     ("problems", &["refusal"]),
-    ("records", &["id", "limits", "refusal", "services"]),
+    ("encoding", &["id"]),
     ("services", &[]),
     ("allocator", &["limits"]),
     ("clock", &["id"]),
@@ -41,8 +41,6 @@ const NEVER_IMPORTS: &[(&str, &[&str])] = &[
     ("rpc", &["store", "wal", "seal"]),
     ("http", &["store", "wal", "seal"]),
     ("console", &["store", "wal", "seal"]),
-    ("client", &["records"]),
-    ("proxy", &["records"]),
 ];
 
 /// The layers of the Raft crate. Each imports only those before it.
@@ -53,6 +51,9 @@ const PROXY_LAYERS: &[&str] = &["protocol", "engine", "server"];
 
 /// The same for the state machine.
 const RECORDS_LAYERS: &[&str] = &["data", "codec", "rules", "driver"];
+
+/// All that the state machine imports from `semel-core`.
+const RECORDS_IMPORTS: &[&str] = &["encoded_as", "encoding", "id", "limits", "planted", "refusal", "services"];
 
 /// What the pure core may not name: clocks, randomness, I/O, threads, and maps without an order.
 const IMPURE: &[&str] = &[
@@ -162,6 +163,7 @@ fn modules_import_downward() {
     let mut wrong = Vec::new();
     for (path, text) in sources(&["src", "crates"], &["rs"]) {
         let module = match path.trim_end_matches(".rs").split('/').collect::<Vec<_>>()[..] {
+            ["crates", "records", ..] => continue,
             ["crates", name @ ("archive" | "client" | "crash-test" | "node" | "proxy"), ..]
             | ["crates", _, "src", name, ..]
             | ["src", name, ..] => name,
@@ -169,6 +171,7 @@ fn modules_import_downward() {
         };
         let crates = ["semel_core::", "semel_runtime::", "semel_storage::"];
         let code = crates.iter().fold(code(&path, &text), |code, name| code.replace(name, "crate::"));
+        let code = code.replace("semel_records::", "crate::records::");
         for import in imports(&code).into_iter().filter(|import| import != module && import != "planted") {
             let only = IMPORTS_ONLY.iter().find(|(of, _)| *of == module);
             let never = NEVER_IMPORTS.iter().find(|(of, _)| *of == module);
@@ -225,9 +228,7 @@ fn imports_are_found_in_every_form() {
     let text = "use crate::{\n    id::{Fence, Time},\n    limits, refusal::Code,\n};\nlet a = crate::clock::now();";
     let found: Vec<String> = imports(text).into_iter().collect();
     assert_eq!(found, ["clock", "id", "limits", "refusal"]);
-    assert!(
-        code("crates/core/src/records/spec/world.rs", text).is_empty() && code("src/store/tests.rs", text).is_empty()
-    );
+    assert!(code("crates/records/src/spec/world.rs", text).is_empty() && code("src/store/tests.rs", text).is_empty());
     assert!(!code("src/store/layer.rs", text).is_empty());
 }
 
@@ -236,7 +237,7 @@ fn imports_are_found_in_every_form() {
 fn the_core_is_pure() {
     let read = |path: &str| fs::read_to_string(root().join(path)).expect("a file of the project");
     assert!(
-        read("crates/core/src/records/mod.rs")
+        read("crates/records/src/lib.rs")
             .contains("\n#![deny(clippy::disallowed_methods, clippy::disallowed_types)]\n")
     );
     let lints = read("clippy.toml");
@@ -245,7 +246,7 @@ fn the_core_is_pure() {
     {
         assert!(lints.contains(&format!("\"{path}\"")), "clippy.toml does not disallow {path}");
     }
-    for (path, text) in sources(&["crates/core/src/records"], &["rs"]) {
+    for (path, text) in sources(&["crates/records/src"], &["rs"]) {
         let code = code(&path, &text);
         assert!(!code.contains("allow(clippy::disallowed"), "{path} allows itself what the core is denied");
         for word in IMPURE {
@@ -301,45 +302,124 @@ fn some_words_stand_nowhere() {
 /// A scenario says in its first line what it is about.
 #[test]
 fn scenarios_begin_with_their_reason() {
-    for (path, text) in sources(&["crates/core/src/records/testscripts"], &["txt"]) {
+    for (path, text) in sources(&["crates/records/src/testscripts"], &["txt"]) {
         assert!(text.starts_with("# ") && text.lines().next().is_some_and(|line| line.ends_with('.')), "{path}");
     }
 }
 
-/// The source files of the state machine's layers, by module path below `records`.
-fn records_modules() -> BTreeMap<String, String> {
-    let folder = "crates/core/src/records/";
+/// The source files below a folder, by module path from `base`. A folder's `mod.rs` has the folder's path.
+fn modules(base: &str, folder: &str) -> BTreeMap<String, String> {
     let module = |(path, text): (String, String)| {
-        let name = path.strip_prefix(folder)?.strip_suffix(".rs")?.replace('/', "::");
-        let code = code(&path, &text);
-        (name != "mod" && !name.starts_with("model::") && !code.is_empty()).then_some((name, code))
+        let name = path.strip_prefix(base)?.strip_suffix(".rs")?.trim_end_matches("/mod").replace('/', "::");
+        Some((name, code(&path, &text))).filter(|(_, code)| !code.is_empty())
     };
-    sources(&[folder], &["rs"]).into_iter().filter_map(module).collect()
+    sources(&[&format!("{base}{folder}")], &["rs"]).into_iter().filter_map(module).collect()
+}
+
+fn records_modules() -> BTreeMap<String, String> {
+    RECORDS_LAYERS.iter().flat_map(|layer| modules("crates/records/src/", layer)).collect()
+}
+
+/// Adds each path of the import tree at the start of `text` to `found`. Returns the text after the tree.
+fn read_tree<'a>(prefix: &str, text: &'a str, found: &mut Vec<String>) -> &'a str {
+    let text = text.trim_start();
+    let (path, rest) = text.split_at(text.find(|c: char| !c.is_alphanumeric() && !"_:*".contains(c)).unwrap_or(0));
+    let path = format!("{prefix}{path}");
+    let Some(mut rest) = rest.strip_prefix('{') else {
+        found.push(path.trim_end_matches("::self").to_owned());
+        return rest;
+    };
+    loop {
+        rest = rest.trim_start();
+        if let Some(after) = rest.strip_prefix('}') {
+            return after;
+        }
+        rest = read_tree(&path, rest, found);
+        rest = rest[rest.find([',', '}']).expect("a group has its end")..].trim_start_matches(',');
+    }
+}
+
+/// The paths in its own crate that a module names, each from the crate's root.
+fn paths_named(module: &str, code: &str) -> Vec<String> {
+    let mut found = Vec::new();
+    for (at, _) in ["crate::", "super::", "self::"].iter().flat_map(|root| code.match_indices(root)) {
+        if !code[..at].ends_with(|c: char| c.is_alphanumeric() || "_:$".contains(c)) {
+            read_tree("", &code[at..], &mut found);
+        }
+    }
+    let resolve = |path: String| {
+        let mut parts: Vec<_> = module.split("::").collect();
+        for part in path.split("::") {
+            match part {
+                "crate" => parts.clear(),
+                "super" => drop(parts.pop()),
+                "self" => {}
+                name => parts.push(name),
+            }
+        }
+        parts.join("::")
+    };
+    found.into_iter().map(resolve).collect()
+}
+
+/// For each module, the others among them that it imports.
+fn import_graph(modules: &BTreeMap<String, String>) -> BTreeMap<&str, BTreeSet<&str>> {
+    let file_of = |path: String| {
+        let is_above = |name: &&String| path == **name || path.starts_with(&format!("{name}::"));
+        modules.keys().rfind(is_above).map(String::as_str)
+    };
+    let mut graph = BTreeMap::new();
+    for (module, code) in modules {
+        let paths = paths_named(module, code);
+        assert!(!code.contains("super::*"), "{module} imports all of its folder");
+        graph.insert(module.as_str(), paths.into_iter().filter_map(file_of).filter(|used| used != module).collect());
+    }
+    graph
+}
+
+fn assert_no_cycle(mut graph: BTreeMap<&str, BTreeSet<&str>>) {
+    while let Some((&leaf, _)) = graph.iter().find(|(_, uses)| uses.iter().all(|used| !graph.contains_key(used))) {
+        graph.remove(leaf);
+    }
+    assert!(graph.is_empty(), "these modules are in a cycle, or import one: {:?}", graph.keys());
+}
+
+#[test]
+fn paths_are_found_in_every_form() {
+    let code = "use super::{b::{self, C as D}, e};\nuse crate::{f::G,};\nself::h::i(super::super::J);";
+    assert_eq!(
+        paths_named("top::mid::a", code),
+        ["f::G", "top::mid::b", "top::mid::b::C", "top::mid::e", "top::J", "top::mid::a::h::i"]
+    );
 }
 
 #[test]
 fn records_import_downward_and_form_no_cycle() {
-    let modules = records_modules();
-    let mut graph = BTreeMap::new();
+    let mut modules = records_modules();
+    // The root of a layer only re-exports.
+    modules.retain(|module, _| module.contains("::"));
+    let rank = |path: &str| RECORDS_LAYERS.iter().position(|layer| path.split("::").next() == Some(layer));
     for (module, code) in &modules {
-        let (layer, file) = module.split_once("::").unwrap_or_else(|| panic!("{module} is in no layer"));
-        let rank = RECORDS_LAYERS.iter().position(|known| *known == layer).expect("a known layer");
-        let code = code.replace("$crate::records::", "");
-        for import in names_after("records::", &code) {
-            assert!(RECORDS_LAYERS[..rank].contains(&import.as_str()), "{module} imports records::{import}");
+        for path in paths_named(module, code) {
+            assert!(rank(&path).is_some_and(|used| Some(used) <= rank(module)), "{module} imports {path}");
+            // Within a layer, an import names its file and no re-export, so the graph is complete.
+            let is_in_file = modules.keys().any(|file| format!("{path}::").starts_with(&format!("{file}::")));
+            assert!(is_in_file || rank(&path) < rank(module), "{module} imports {path}");
         }
-        // Within a layer, an import names its file and no re-export, so this graph is complete.
-        let siblings: Vec<_> = names_after("super::", &code).iter().map(|name| format!("{layer}::{name}")).collect();
-        assert!(!code.contains("super::*"), "{module} imports all of its layer");
-        assert!(siblings.iter().all(|name| modules.contains_key(name)), "{module} imports {siblings:?}");
-        if file != "mod" {
-            graph.insert(module.clone(), siblings);
+        for import in names_after("semel_core::", code) {
+            assert!(RECORDS_IMPORTS.contains(&import.as_str()), "{module} imports semel_core::{import}");
         }
     }
-    while let Some((leaf, _)) = graph.iter().find(|(_, uses)| uses.iter().all(|used| !graph.contains_key(used))) {
-        graph.remove(&leaf.clone());
+    assert_no_cycle(import_graph(&modules));
+}
+
+/// A change to a rule must not rebuild the crates that only talk to a node.
+#[test]
+fn clients_do_not_depend_on_the_state_machine() {
+    for name in ["core", "proto", "runtime", "client", "proxy", "crash-test"] {
+        let manifest = fs::read_to_string(root().join(format!("crates/{name}/Cargo.toml"))).expect("a manifest");
+        assert!(!manifest.contains("semel-records"), "{name} depends on semel-records");
     }
-    assert!(graph.is_empty(), "these modules are in a cycle, or import one: {:?}", graph.keys());
 }
 
 /// A method in another file would be a dependency that no import shows.
@@ -364,6 +444,6 @@ fn rules_use_typed_values_and_the_feature_table() {
         for word in ["packed::", "pack_head", ".head(", ".put_head("] {
             assert!(!code.contains(word), "{module} names {word}");
         }
-        assert!(module == "rules::cluster" || !code.contains("feature_level"), "{module} must ask a Feature");
+        assert!(module == "rules::admin::cluster" || !code.contains("feature_level"), "{module} must ask a Feature");
     }
 }

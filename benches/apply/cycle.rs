@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use semel::id::{Fence, KeyedHash, Position, Tenant, Time, Uuid};
-use semel_core::records::{
+use semel_records::{
     codec::packed::{Applied, Command, Entry},
     data::{
         Blob, Claim, FEATURE_LEVEL, Fingerprints, Init, Limits, OwnerAction, OwnerCommand, Policy, ProposedOutcome,

@@ -10,7 +10,7 @@ mod cycle;
 use std::time::{Duration, Instant};
 
 use cycle::{Bench, COMMANDS_PER_ENTRY, Node, Target};
-use semel_core::records::driver::MemoryState;
+use semel_records::driver::MemoryState;
 use semel_storage::store::directory::{self, EngineKind};
 
 /// As the `semel` binary has it.

@@ -11,13 +11,13 @@ use std::{
 
 use bytes::Bytes;
 use semel::proto::v1;
-use semel_core::records::{
+use semel_records::{
     codec::{
         self,
         keys::{DEADLINES, HEADS, META_GLOBALS, StoreKey},
     },
     data::{Counters, Globals},
-    rules::search::INDEX,
+    rules::index::search::INDEX,
 };
 use semel_storage::store::{
     directory::{EngineDirectory, EngineKind},

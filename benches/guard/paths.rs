@@ -16,7 +16,7 @@ use semel_api::{
         request::{ClaimRequest, Headers, Labels, Outcome, OwnerAction, OwnerRequest, Payload, RecordName},
     },
 };
-use semel_core::records::{
+use semel_records::{
     codec::{
         self,
         packed::{Applied, Command, Entry},

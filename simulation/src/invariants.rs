@@ -1,6 +1,6 @@
 //! The invariants of the contract, a file for each, over what a run left behind: the clients' history, the provider's
 //! ledger, the committed log, and the whole states of all replicas at the end. Their numbers are those of the list in
-//! `crates/core/src/records/mod.rs`.
+//! `crates/records/src/lib.rs`.
 //!
 //! None of them asks the product's core what is right: what they need of the contract they say themselves.
 
@@ -25,13 +25,11 @@ mod r44_r59_functions;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use semel_core::{
-    id::Uuid,
-    records::{
-        codec::packed::{Answer, Applied, ClaimAnswer, Command, New},
-        data::{Changed, RecordRef, Sealed},
-        model::record_of,
-    },
+use semel_core::id::Uuid;
+use semel_records::{
+    codec::packed::{Answer, Applied, ClaimAnswer, Command, New},
+    data::{Changed, RecordRef, Sealed},
+    model::record_of,
 };
 
 pub use self::r02_nothing_lost::is_same;
@@ -262,7 +260,7 @@ mod tests {
         made.claim(made::claim(&a, 3, 2), &a);
         let fence = made.claim(made::claim(&b, 4, 1), &b).expect("it is new");
         made.suspend(&b, fence);
-        made.resolve(&b, semel_core::records::data::Verdict::NoEffect(()), 1);
+        made.resolve(&b, semel_records::data::Verdict::NoEffect(()), 1);
         let fence = made.claim(made::claim(&b, 5, 1), &b).expect("it is new again");
         made.effect(&b, fence);
         made.complete(&b, fence, "done too");

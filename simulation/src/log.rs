@@ -6,14 +6,12 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use semel_core::{
-    id::Position,
-    records::{
-        codec::packed::{Applied, Command, Entry},
-        data::SERVED_LEVEL,
-    },
-};
+use semel_core::id::Position;
 use semel_raft::Gate;
+use semel_records::{
+    codec::packed::{Applied, Command, Entry},
+    data::SERVED_LEVEL,
+};
 use semel_storage::store::records::Observer;
 
 use crate::{
@@ -170,10 +168,8 @@ fn too_early(level: &mut u32, command: &Command) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use semel_core::{
-        id::{Tenant, Time},
-        records::data::{FeatureRaised, Sealed, TenantKeysDestroyed},
-    };
+    use semel_core::id::{Tenant, Time};
+    use semel_records::data::{FeatureRaised, Sealed, TenantKeysDestroyed};
 
     use super::*;
 

@@ -4,20 +4,18 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
-use semel_core::{
-    id::{ClusterId, Fence, KeyedHash, LineageId, Position, Tenant, Time, Uuid},
-    records::{
-        codec::packed::{Answer, Applied, ClaimAnswer, Command, Entry},
-        data::{
-            Blob, Claim, Fingerprints, Forget, Init, Investigate, LapseRule, Limits, OwnerAction, OwnerCommand, Policy,
-            PolicyPatch, PolicySet, ProposedOutcome, ProposedPoint, Reconciler, RecordRef, Resolve, Restored, Sealed,
-            TenantOpened, Verdict, Wrapped,
-        },
-        driver::{MemoryState, apply},
-        rules::State,
-    },
-};
+use semel_core::id::{ClusterId, Fence, KeyedHash, LineageId, Position, Tenant, Time, Uuid};
 use semel_proto::v1;
+use semel_records::{
+    codec::packed::{Answer, Applied, ClaimAnswer, Command, Entry},
+    data::{
+        Blob, Claim, Fingerprints, Forget, Init, Investigate, LapseRule, Limits, OwnerAction, OwnerCommand, Policy,
+        PolicyPatch, PolicySet, ProposedOutcome, ProposedPoint, Reconciler, RecordRef, Resolve, Restored, Sealed,
+        TenantOpened, Verdict, Wrapped,
+    },
+    driver::{MemoryState, apply},
+    rules::State,
+};
 
 use crate::{
     history::{Answered, Call, Name, Operation},
@@ -289,7 +287,7 @@ pub fn claim_answered(applied: &Applied) -> (Answered, Option<u64>) {
         ClaimAnswer::New(new) => {
             told.set_answer(v1::Answer::New);
             (told.fence, told.attempt) = (Some(new.fence.0), Some(new.attempt));
-            let begun = new.phase == semel_core::records::data::Phase::Begun;
+            let begun = new.phase == semel_records::data::Phase::Begun;
             told.set_phase(if begun { v1::Phase::Begun } else { v1::Phase::Staged });
             (told.version, told.repeated) = (Some(new.version.0), Some(new.repeated));
             (told.lease_ms, told.lease_deadline) = (Some(new.lease_ms), Some(time(new.lease_deadline)));
@@ -326,8 +324,8 @@ pub fn claim_answered(applied: &Applied) -> (Answered, Option<u64>) {
     (Answered::Claim(Box::new(told)), fence)
 }
 
-fn shown(state: semel_core::records::data::StateWord) -> v1::State {
-    use semel_core::records::data::StateWord;
+fn shown(state: semel_records::data::StateWord) -> v1::State {
+    use semel_records::data::StateWord;
     match state {
         StateWord::Absent => v1::State::Absent,
         StateWord::InProgress => v1::State::InProgress,
@@ -342,8 +340,7 @@ fn changed_answered(applied: &Applied) -> Answered {
         return refused;
     }
     let Ok(Answer::Changed(changed)) = &applied.answer else { panic!("no owner's answer: {applied:?}") };
-    let begun =
-        |phase| if phase == semel_core::records::data::Phase::Begun { v1::Phase::Begun } else { v1::Phase::Staged };
+    let begun = |phase| if phase == semel_records::data::Phase::Begun { v1::Phase::Begun } else { v1::Phase::Staged };
     Answered::Owner(v1::OwnerAnswer {
         state: shown(changed.state).into(),
         phase: changed.phase.map(|phase| begun(phase).into()),

@@ -1,7 +1,7 @@
 //! Prints the shortest timeline that explains a failure: one record's requests, answers, log entries and external
 //! effects, in simulated time.
 
-use semel_core::records::{
+use semel_records::{
     codec::{
         self,
         packed::{Answer, ClaimAnswer, Command},
@@ -40,7 +40,7 @@ pub fn of(evidence: &Evidence, about: &Name) -> Vec<String> {
     let names = Names::of(evidence).unwrap_or_default();
     let call = evidence.calls.iter().find(|call| call.name == *about);
     for (command, applied, step) in evidence.commands() {
-        let name = semel_core::records::model::record_of(command).and_then(|record| names.name(record));
+        let name = semel_records::model::record_of(command).and_then(|record| names.name(record));
         let part = call.zip(name).and_then(|(call, name)| call.steps.get(name));
         let Some(name) = name.filter(|name| part.is_some() || old_name(name) == old_name(about)) else { continue };
         let other_name = match part {

@@ -1,10 +1,10 @@
 //! Compares what a client was told with an answer in the log or of the reference model.
 
-use semel_core::records::{
+use semel_proto::v1;
+use semel_records::{
     data::{Sealed, StateWord},
     model::Said,
 };
-use semel_proto::v1;
 
 /// Whether a client got this answer to a claim. Digests and sealed fields are not compared.
 pub fn agrees_with_claim(said: &Said, told: &v1::ClaimAnswer) -> bool {

@@ -6,17 +6,15 @@
 
 use std::collections::BTreeMap;
 
-use semel_core::{
-    id::Uuid,
-    records::{
-        codec::packed::Command,
-        data::{RecordRef, Standing},
-        driver::MemoryState,
-        model::{Model, Said, State, record_of},
-        rules::{State as _, read},
-    },
-};
+use semel_core::id::Uuid;
 use semel_proto::v1;
+use semel_records::{
+    codec::packed::Command,
+    data::{RecordRef, Standing},
+    driver::MemoryState,
+    model::{Model, Said, State, record_of},
+    rules::{State as _, key::read},
+};
 
 use crate::{
     history::{Answered, Call, Operation},
@@ -117,7 +115,7 @@ impl<'a> Witness<'a> {
         &mut self,
         model: &mut Model,
         command: &Command,
-        applied: &semel_core::records::codec::packed::Applied,
+        applied: &semel_records::codec::packed::Applied,
     ) -> Result<(), Broken> {
         let about = record_of(command).and_then(|record| self.names.name(record));
         let index = applied.index.0;
@@ -368,12 +366,14 @@ mod tests {
         let mut evidence = good().evidence();
         let conflict = evidence.steps.iter_mut().find(|step| {
             matches!(step.commands.first(), Some((_, applied)) if matches!(&applied.answer,
-                Ok(semel_core::records::codec::packed::Answer::Claim(semel_core::records::codec::packed::ClaimAnswer::Conflict { .. }))))
+                Ok(semel_records::codec::packed::Answer::Claim(semel_records::codec::packed::ClaimAnswer::Conflict { .. }))))
         });
         let applied = &mut conflict.expect("a conflict").commands[0].1;
-        applied.answer = Ok(semel_core::records::codec::packed::Answer::Claim(
-            semel_core::records::codec::packed::ClaimAnswer::InProgress { retry_after_ms: 1_000, since: applied.now },
-        ));
+        applied.answer =
+            Ok(semel_records::codec::packed::Answer::Claim(semel_records::codec::packed::ClaimAnswer::InProgress {
+                retry_after_ms: 1_000,
+                since: applied.now,
+            }));
         assert!(checked(&evidence).is_err_and(|broken| broken.what == "contract"));
     }
 

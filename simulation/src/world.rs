@@ -33,7 +33,8 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use rand::{Rng, seq::IndexedRandom};
 use semel_client::Client;
-use semel_core::records::{
+use semel_raft::RoleWord;
+use semel_records::{
     codec::{
         keys::{META_GLOBALS, StoreKey},
         wire::encode_answers,
@@ -42,7 +43,6 @@ use semel_core::records::{
     driver::check::check,
     rules::State as _,
 };
-use semel_raft::RoleWord;
 use semel_runtime::net::Net;
 use semel_storage::{
     seal::key_file::KeySource,

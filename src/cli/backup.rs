@@ -17,8 +17,8 @@ use semel_core::{
     id::{ClusterId, LineageId, Position},
     json::Json,
     limits,
-    records::rules::State,
 };
+use semel_records::rules::State;
 use semel_storage::{
     backup,
     backup::{

@@ -2,7 +2,8 @@
 
 use std::process::ExitCode;
 
-use semel_core::{json::Json, records::rules::token::NO_SUCH_TOKEN};
+use semel_core::json::Json;
+use semel_records::rules::admin::token::NO_SUCH_TOKEN;
 
 use super::show::{self, printable};
 

@@ -15,12 +15,12 @@ use semel_archive::{Scratch, Store, replay, revocations, snapshot, static_tokens
 use semel_core::{
     id::{ClusterId, DiskId, Time},
     json::Json,
-    records::data::{Feature, OuterKey, Sealed},
 };
 use semel_raft::{
     Member as RaftMember, restore,
     restore::{FirstCommand, Gap, RestoreError, Restoring},
 };
+use semel_records::data::{Feature, OuterKey, Sealed};
 use semel_runtime::{
     clock::{Clock, SystemClock},
     entropy,

@@ -123,7 +123,7 @@ def test_a_move_counts_for_both_places(gate):
     assert {"go", "java"} <= set(gate.run("test", "--since=HEAD"))
 
 
-RULE = "crates/core/src/records/rules/claim.rs"
+RULE = "crates/records/src/rules/key/claim.rs"
 
 
 @pytest.mark.parametrize("path", [RULE, "crates/api/src/service/mod.rs", "crates/raft/src/lib.rs"])

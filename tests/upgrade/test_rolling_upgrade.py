@@ -13,7 +13,7 @@ from kit.releases import COMMITS
 from mixed_cluster import NODES, Cluster
 from traffic import TENANTS, Traffic
 
-COMMANDS = (ROOT / "crates/core/src/records/data/feature.rs").read_text()
+COMMANDS = (ROOT / "crates/records/src/data/feature.rs").read_text()
 # A release serves from the level of the one before it.
 LAST_LEVEL, FEATURE_LEVEL = (int(re.search(rf"{it}_LEVEL: u32 = (\d+)", COMMANDS)[1]) for it in ("SERVED", "FEATURE"))
 SNAPSHOT_INSTALLED = "(the snapshot is installed there|the member installed the snapshot)"

@@ -12,10 +12,10 @@ use anyhow::{Context, Result, ensure};
 use parking_lot::Mutex;
 use semel_core::{
     id::{ClusterId, NodeId, Position, Tenant, Time},
-    records::{data::RingEntry, rules::State},
     refusal::{Code, Refusal},
 };
 use semel_raft::{Addresses, Consensus, Inactive};
+use semel_records::{data::RingEntry, rules::State};
 use semel_runtime::{
     metrics::{Metrics, gauge_value},
     work,

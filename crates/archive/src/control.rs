@@ -3,10 +3,8 @@
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
-use semel_core::{
-    id::{ClusterId, Time},
-    records::rules::State,
-};
+use semel_core::id::{ClusterId, Time};
+use semel_records::rules::State;
 
 use super::{
     Catalog,

@@ -6,11 +6,9 @@ use std::{
 };
 
 use anyhow::Result;
-use semel_core::{
-    id::{ClusterId, LineageId, Position, Time},
-    records::rules::quarantine::Gap,
-};
+use semel_core::id::{ClusterId, LineageId, Position, Time};
 use semel_raft::{Gate, restore::POSITION_BITS};
+use semel_records::rules::restore::quarantine::Gap;
 
 use super::{
     Catalog, Store,

@@ -3,7 +3,8 @@
 use std::{sync::Arc, thread};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use semel_core::{id::Time, limits, records::codec::KeyRow};
+use semel_core::{id::Time, limits};
+use semel_records::codec::KeyRow;
 use semel_storage::{
     backup::{
         manifest::{Manifest, time_text},

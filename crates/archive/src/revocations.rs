@@ -3,12 +3,14 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
-use semel_core::{
-    id::{Tenant, Time},
-    records::{
-        codec::{self, keys::StoreKey, packed::Command},
-        data::{self, Cancellation, Head, RecordRef, Request, Resolve, Runner, Steering, Stored, Token},
-        rules::{State, cancel, forget::erase_outcome, steer},
+use semel_core::id::{Tenant, Time};
+use semel_records::{
+    codec::{self, keys::StoreKey, packed::Command},
+    data::{self, Cancellation, Head, RecordRef, Request, Resolve, Runner, Steering, Stored, Token},
+    rules::{
+        State,
+        call::steer,
+        key::{cancel, forget::erase_outcome},
     },
 };
 use semel_storage::store::{records::Records, snapshot::read::SnapshotRows};

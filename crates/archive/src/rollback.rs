@@ -1,10 +1,8 @@
 //! Compares the node's log with its backup, and starts the quarantine if the cluster has lost writes (A7).
 
 use anyhow::Result;
-use semel_core::{
-    id::{ClusterId, Position, Time},
-    records::rules::State,
-};
+use semel_core::id::{ClusterId, Position, Time};
+use semel_records::rules::State;
 use semel_runtime::clock::{Clock, SystemClock};
 
 use super::{

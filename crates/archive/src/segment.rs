@@ -4,17 +4,15 @@ use std::{fmt, io::Read, sync::Arc};
 
 use anyhow::{Context, Result, ensure};
 use bytes::{Buf, BufMut, Bytes};
-use semel_core::{
-    limits,
-    records::{
-        codec::{
-            self,
-            packed::{Command, Entry},
-        },
-        data::Blob,
-    },
-};
+use semel_core::limits;
 use semel_raft::CommittedEntry;
+use semel_records::{
+    codec::{
+        self,
+        packed::{Command, Entry},
+    },
+    data::Blob,
+};
 use sha2::{Digest, Sha256};
 
 const MAGIC: &[u8; 8] = b"semellog";

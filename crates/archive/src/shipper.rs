@@ -6,8 +6,9 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail};
-use semel_core::{id::ClusterId, records::rules::State};
+use semel_core::id::ClusterId;
 use semel_raft::StaticTokens;
+use semel_records::rules::State;
 
 use super::{
     Store,

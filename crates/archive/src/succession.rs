@@ -7,11 +7,9 @@ use std::{
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
-use semel_core::{
-    id::{ClusterId, LineageId, Position},
-    records::{codec::packed::Command, rules::State},
-};
+use semel_core::id::{ClusterId, LineageId, Position};
 use semel_raft::Inactive;
+use semel_records::{codec::packed::Command, rules::State};
 
 use super::{
     Catalog, Store, catalog, clusters,

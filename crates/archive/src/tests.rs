@@ -4,18 +4,16 @@ use std::{path::Path, sync::Arc};
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use semel_core::{
-    id::{ClusterId, LineageId, Position, Time},
-    records::{
-        codec::{
-            self,
-            packed::{Command, Entry},
-        },
-        data::{Blob, OuterKey, Rewrapped, RootsRewrapped, Sealed, SealingEnabled, Wrapped},
-    },
-};
+use semel_core::id::{ClusterId, LineageId, Position, Time};
 use semel_fuzz::Target;
 use semel_raft::CommittedEntry;
+use semel_records::{
+    codec::{
+        self,
+        packed::{Command, Entry},
+    },
+    data::{Blob, OuterKey, Rewrapped, RootsRewrapped, Sealed, SealingEnabled, Wrapped},
+};
 use semel_storage::backup::ring::Ring;
 use sha2::{Digest, Sha256};
 

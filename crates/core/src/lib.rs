@@ -1,4 +1,4 @@
-//! Identifiers, limits, errors, fingerprints and the state machine of a record. No I/O, clock or randomness.
+//! Identifiers, limits, errors and fingerprints. No I/O, clock or randomness.
 //!
 //! Internal to Semel: depend on the `semel` crate instead.
 #![warn(unreachable_pub)]
@@ -12,13 +12,13 @@ mod planted;
 #[macro_use]
 pub mod planted;
 
+#[cfg(feature = "bincode")]
+pub mod encoding;
 pub mod fingerprint;
 pub mod id;
 pub mod json;
 pub mod limits;
 pub mod problems;
-#[cfg(feature = "records")]
-pub mod records;
 pub mod refusal;
 pub mod routes;
 pub mod services;

@@ -1,5 +1,5 @@
 //! Every number that bounds something, with its unit last. What `apply` uses is written into the replicated state at
-//! init from here ([`records`](crate::records) reads the state, never this module).
+//! init from here (the state machine reads the state, never this module).
 
 mod access;
 mod console;

@@ -11,7 +11,6 @@ pub fn selects(patterns: &[String], service: Option<&str>) -> bool {
 
 /// Whether two claims were made for different services. A proxy's automatic name changes with its settings, so it
 /// proves nothing.
-#[cfg(feature = "records")]
 pub fn differ(one: Option<&str>, other: Option<&str>) -> bool {
     let is_chosen = |name: &&str| !name.starts_with("proxy:");
     one.filter(is_chosen).zip(other.filter(is_chosen)).is_some_and(|(one, other)| one != other)

@@ -1,14 +1,12 @@
 //! Measures how long due calls of durable functions wait for a worker.
 
-use semel_core::{
-    id::{KeyedHash, Tenant, Time},
-    records::{
-        data::RecordRef,
-        rules::{
-            call_schedule,
-            queue::{self, QUEUE},
-            read,
-        },
+use semel_core::id::{KeyedHash, Tenant, Time};
+use semel_records::{
+    data::RecordRef,
+    rules::{
+        call::call_schedule,
+        index::queue::{self, QUEUE},
+        key::read,
     },
 };
 use semel_storage::store::records::Records;

@@ -8,10 +8,10 @@
 
 use semel_core::{
     json::Json,
-    records::{data::Standing, rules::State},
     refusal::{Code, Refusal},
 };
 use semel_raft::Consensus;
+use semel_records::{data::Standing, rules::State};
 use semel_runtime::work;
 
 /// Records in progress that one drain request examines. Any beyond these count as owned.

@@ -28,14 +28,14 @@ use semel_core::{
     id::hex,
     json::{Fields, Json},
     limits,
-    records::{
-        codec::packed::Command,
-        data::{Deed, WritesEnded},
-        rules::State,
-    },
     refusal::{Code, Refusal},
 };
 use semel_raft::Consensus;
+use semel_records::{
+    codec::packed::Command,
+    data::{Deed, WritesEnded},
+    rules::State,
+};
 use semel_runtime::{entropy, work};
 use semel_storage::{
     backup::{BackupError, Origin, manifest::time_text, ring::Ring, source, source::Written},

@@ -28,13 +28,13 @@ use semel_api::{
 use semel_core::{
     id::{ClusterId, Fence, LineageId, Position, RecordId, Time},
     limits,
-    records::{
-        codec::packed::{Applied, Command},
-        rules::State,
-    },
     refusal::{Code, Leader, Refusal},
 };
 use semel_raft::{Consensus, Topology};
+use semel_records::{
+    codec::packed::{Applied, Command},
+    rules::State,
+};
 use semel_runtime::{metrics::Metrics, traces};
 
 use super::{claim_results::ClaimResults, touch::Touch};

@@ -6,11 +6,9 @@ use semel_api::service::{
     answer::{ClaimAnswer, Found},
     goes_alone,
 };
-use semel_core::{
-    records::{data::ReasonTag, rules::State},
-    refusal::{Code, Refusal},
-};
+use semel_core::refusal::{Code, Refusal};
 use semel_raft::Consensus;
+use semel_records::{data::ReasonTag, rules::State};
 use semel_runtime::failures::{Cause, Failures, Pending};
 
 pub(super) struct ClaimResults {

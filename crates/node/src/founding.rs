@@ -6,9 +6,9 @@ use semel_api::auth::{Permission, Permissions, TokenText, scope::TokenScope, tok
 use semel_core::{
     id::{ClusterId, LineageId, NodeId, Position, Time},
     limits,
-    records::data::{Blob, Init, Limits, Policy, Token, Wrapped},
 };
 use semel_raft::{Addresses, Consensus, FormError};
+use semel_records::data::{Blob, Init, Limits, Policy, Token, Wrapped};
 use semel_runtime::entropy;
 use semel_storage::seal::{Cipher, key::Key};
 use tokio::task::JoinHandle;

@@ -3,8 +3,9 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use semel_core::{id::NodeId, records::rules::quarantine::Gap};
+use semel_core::id::NodeId;
 use semel_raft::{Consensus, Status, Topology};
+use semel_records::rules::restore::quarantine::Gap;
 use semel_runtime::failures::Cause;
 use tokio::time::{Instant, sleep};
 

@@ -13,14 +13,14 @@ use semel_core::{
     id::{NodeId, Tenant},
     json::Json,
     limits,
-    records::{
-        codec::packed::Command,
-        data::{ChainHead, DataKeyRemoved, RecordRef, Resealed, RootsRewrapped, Sealed, TenantKeysDestroyed},
-        rules::State,
-    },
     refusal::Refusal,
 };
 use semel_raft::Consensus;
+use semel_records::{
+    codec::packed::Command,
+    data::{ChainHead, DataKeyRemoved, RecordRef, Resealed, RootsRewrapped, Sealed, TenantKeysDestroyed},
+    rules::State,
+};
 use semel_storage::{
     seal::{Field, Subject, resealing},
     store::overlay::Stretch,

@@ -10,17 +10,17 @@ use semel_core::{
     id::{NodeId, Position, Tenant, Uuid, hex},
     json::{Json, Number},
     limits,
-    records::{
-        codec::{
-            KeyTable,
-            packed::{Applied, Command},
-        },
-        data::{Closing, DataKeyAdded, KeyRotated, OuterKey, TenantClosed, TenantKeysDestroyed},
-        rules::{State, closing::is_closed},
-    },
     refusal::{Code, Refusal},
 };
 use semel_raft::{Consensus, Keeping};
+use semel_records::{
+    codec::{
+        KeyTable,
+        packed::{Applied, Command},
+    },
+    data::{Closing, DataKeyAdded, KeyRotated, OuterKey, TenantClosed, TenantKeysDestroyed},
+    rules::{State, admin::closing::is_closed},
+};
 use semel_runtime::entropy;
 use tokio::time::{Instant, sleep};
 

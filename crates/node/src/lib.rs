@@ -42,8 +42,9 @@ use semel_api::{
 };
 #[cfg(feature = "archive")]
 use semel_archive::ContinuousBackup;
-use semel_core::{id::NodeId, limits, records::data::FEATURE_LEVEL};
+use semel_core::{id::NodeId, limits};
 use semel_raft::{Consensus, FormError, StartError, Status};
+use semel_records::data::FEATURE_LEVEL;
 use semel_runtime::{
     clock::{Clock, SystemClock},
     net::{Net, TcpNet},

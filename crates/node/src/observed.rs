@@ -18,17 +18,17 @@ use semel_core::{
     id::{Tenant, Time},
     json::Json,
     limits,
-    records::{
-        data::Deed,
-        rules::{
-            State,
-            quarantine::{Gap, loss},
-            queue,
-        },
-    },
     refusal::Refusal,
 };
 use semel_raft::{Consensus, MemberStanding, Status, Topology, members_with_other_secrets};
+use semel_records::{
+    data::Deed,
+    rules::{
+        State,
+        index::queue,
+        restore::quarantine::{Gap, loss},
+    },
+};
 use semel_runtime::{
     metrics::{OfMember, OfTenant, OfZone, export_failures, gauge_value},
     unidle::Unidle,

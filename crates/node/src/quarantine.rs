@@ -1,7 +1,8 @@
 //! Tells operators about a quarantine. `cluster status`, `doctor` and the console show the texts of [`status`].
 
-use semel_core::{id::Time, json::Json, records::rules::quarantine::Gap};
+use semel_core::{id::Time, json::Json};
 use semel_raft::restore::receipts_statement;
+use semel_records::rules::restore::quarantine::Gap;
 
 /// The `quarantine` member of a node's status.
 pub(super) fn status(gap: Gap, are_receipts_trusted: bool) -> Json {

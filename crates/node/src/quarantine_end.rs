@@ -2,20 +2,16 @@
 
 use std::{borrow::Cow, sync::Arc};
 
-use semel_core::{
-    id::Time,
-    json::Json,
-    records::{
-        codec::pack,
-        data::{Command, Deed, DoubtEnded, Noted},
-        rules::{
-            State,
-            quarantine::{Gap, loss},
-        },
-    },
-    refusal::Refusal,
-};
+use semel_core::{id::Time, json::Json, refusal::Refusal};
 use semel_raft::Consensus;
+use semel_records::{
+    codec::pack,
+    data::{Command, Deed, DoubtEnded, Noted},
+    rules::{
+        State,
+        restore::quarantine::{Gap, loss},
+    },
+};
 use semel_storage::seal::{Field, Subject};
 
 /// With `is_all_recorded`, it also stores the statement of R65. A repeat changes nothing.

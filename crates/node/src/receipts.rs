@@ -2,15 +2,12 @@
 
 use std::sync::Arc;
 
-use semel_core::{
-    json::Json,
-    records::rules::{State, quarantine::loss},
-    refusal::Refusal,
-};
+use semel_core::{json::Json, refusal::Refusal};
 use semel_raft::{
     Consensus,
     restore::{RECEIPTS_TRUSTED, receipts_statement, receipts_trusted},
 };
+use semel_records::rules::{State, restore::quarantine::loss};
 use semel_storage::seal::{Field, Subject};
 
 /// Records the statement, and answers with its text.

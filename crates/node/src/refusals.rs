@@ -3,8 +3,9 @@
 use std::{sync::Arc, time::Duration};
 
 use semel_api::auth::Authenticator;
-use semel_core::{id::NodeId, limits, records::data::Deed};
+use semel_core::{id::NodeId, limits};
 use semel_raft::Consensus;
+use semel_records::data::Deed;
 use tokio::time::{MissedTickBehavior, interval};
 
 /// What tells the audit.

@@ -11,16 +11,16 @@ use semel_core::{
     id::{ClusterId, NodeId, Time},
     json::{Fields, Json},
     limits,
-    records::{
-        data::{Feature, Globals, Sealed},
-        driver::MemoryState,
-        rules::State,
-    },
     refusal::{Code, Refusal},
 };
 use semel_raft::{
     Addresses, Consensus, FormError, restore,
     restore::{FirstCommand, Gap, Incoming, failed},
+};
+use semel_records::{
+    data::{Feature, Globals, Sealed},
+    driver::MemoryState,
+    rules::State,
 };
 use semel_runtime::{clock::Clock, entropy, work};
 use semel_storage::{

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use semel_core::{limits, records::rules::State};
+use semel_core::limits;
 use semel_raft::Consensus;
+use semel_records::rules::State;
 
 /// Whether this node was given keys, and its cluster is one that seals nothing.
 fn has_keys_for_nothing(consensus: &Consensus) -> bool {

@@ -6,9 +6,9 @@ use semel_core::{
     id::{NodeId, hex},
     json::Json,
     limits,
-    records::{data::OuterKey, rules::quarantine::Gap},
 };
 use semel_raft::{DiskRoom, MemberStanding, MemberStatus, RoleWord, Status, Topology};
+use semel_records::{data::OuterKey, rules::restore::quarantine::Gap};
 use semel_storage::{progress::Progress, store::directory::EngineKind};
 
 fn text(value: impl ToString) -> Json {

@@ -13,13 +13,13 @@ use semel_api::{
 use semel_core::{
     id::{Tenant, Time},
     limits,
-    records::{
-        codec::packed::Command,
-        data::{Token, TokensDropped, Wrapped},
-        rules::{State, closing::is_closed},
-    },
 };
 use semel_raft::{Consensus, StaticTokens};
+use semel_records::{
+    codec::packed::Command,
+    data::{Token, TokensDropped, Wrapped},
+    rules::{State, admin::closing::is_closed},
+};
 use semel_storage::seal::Cipher;
 use tokio::time::{MissedTickBehavior, interval};
 

@@ -52,14 +52,10 @@ use std::{sync::Arc, time::Duration};
 
 use arc_swap::ArcSwapOption;
 use futures_util::FutureExt;
-use semel_core::{
-    id::Time,
-    limits,
-    records::{
-        codec::packed::{Applied, Command},
-        rules::State,
-    },
-    refusal::Refusal,
+use semel_core::{id::Time, limits, refusal::Refusal};
+use semel_records::{
+    codec::packed::{Applied, Command},
+    rules::State,
 };
 use semel_runtime::net::Listener;
 pub use semel_runtime::settings::Addresses;

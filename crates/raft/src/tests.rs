@@ -15,14 +15,12 @@ use parking_lot::Mutex;
 use semel_core::{
     id::{ClusterId, Fence, KeyedHash, LineageId, NodeId, Position, Tenant, Uuid},
     limits,
-    records::{
-        codec::packed::{Answer, ClaimAnswer},
-        data::{
-            Blob, Claim, FEATURE_LEVEL, Fingerprints, Init, Limits, Policy, RecordRef, Sealed, TenantOpened, Wrapped,
-        },
-        rules::State,
-    },
     refusal::Code,
+};
+use semel_records::{
+    codec::packed::{Answer, ClaimAnswer},
+    data::{Blob, Claim, FEATURE_LEVEL, Fingerprints, Init, Limits, Policy, RecordRef, Sealed, TenantOpened, Wrapped},
+    rules::State,
 };
 use semel_runtime::{
     clock::{Clock, ManualClock, SystemClock},
@@ -281,7 +279,7 @@ async fn acknowledged_answers_survive_a_crash_with_and_without_the_store() {
         for (key, fence) in &fences {
             let records = node.consensus.records();
             let head = records.read().load(&record(*key)).expect("what was granted is remembered");
-            let semel_core::records::data::Stored::InProgress(owned) = &head.stored else { panic!("{head:?}") };
+            let semel_records::data::Stored::InProgress(owned) = &head.stored else { panic!("{head:?}") };
             assert_eq!(owned.fence(), *fence);
         }
         assert!(is_in_progress(&node.claim(fences[0].0).await));

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use semel_core::records::{
+use semel_records::{
     codec::packed::Command,
     data::{OwnerAction, StateWord, Verdict},
 };
@@ -125,7 +125,7 @@ fn permissions(evidence: &Evidence, names: &Names) -> (Grants, Clear) {
 
 #[cfg(test)]
 mod tests {
-    use semel_core::records::data::{Claim, LapseRule};
+    use semel_records::data::{Claim, LapseRule};
 
     use super::*;
     use crate::made::{self, Made};
@@ -188,7 +188,7 @@ mod tests {
         // As if nobody had been asked.
         made.evidence.steps.retain(|step| !step.commands.iter().any(|(one, _)| matches!(**one, Command::Resolve(_))));
         assert!(checked(&made).is_err());
-        made.run(Command::DoubtEnded(semel_core::records::data::DoubtEnded { actor: made::sealed("ops") }));
+        made.run(Command::DoubtEnded(semel_records::data::DoubtEnded { actor: made::sealed("ops") }));
         assert!(checked(&made).is_err(), "the quarantine ended only after the second grant");
     }
 
@@ -200,7 +200,7 @@ mod tests {
         let lost = made.claim(made::claim(&name, 1, 1), &name).expect("it is new");
         made.effect(&name, lost);
         made.restore(&dump);
-        made.run(Command::DoubtEnded(semel_core::records::data::DoubtEnded { actor: made::sealed("ops") }));
+        made.run(Command::DoubtEnded(semel_records::data::DoubtEnded { actor: made::sealed("ops") }));
         let second = made.claim(made::claim(&name, 2, 1), &name).expect("the quarantine is over");
         made.effect(&name, second);
         assert_eq!(checked(&made), Ok(()));

@@ -3,10 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use semel_core::{
-    id::{Position, Uuid},
-    records::{codec::packed::Command, data::OwnerAction, driver::MemoryState, rules::State},
-};
+use semel_core::id::{Position, Uuid};
+use semel_records::{codec::packed::Command, data::OwnerAction, driver::MemoryState, rules::State};
 
 use super::{Broken, Checked, Evidence, Names, changed};
 use crate::history::{Answered, Call, Operation};
@@ -48,7 +46,7 @@ fn in_final_states(evidence: &Evidence, names: &Names) -> Checked {
             let head = state.load(record);
             // A compact record keeps the first 16 bytes of the digest.
             let found = head.as_deref().and_then(|head| match &head.stored {
-                semel_core::records::data::Stored::Completed(_, done) => Some((head.version.0, &done.digest[..16])),
+                semel_records::data::Stored::Completed(_, done) => Some((head.version.0, &done.digest[..16])),
                 _ => None,
             });
             // Past its evidence it is gone, or began a new life: a later version then.

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use semel_core::records::codec::packed::Command;
+use semel_records::codec::packed::Command;
 
 use super::{Broken, Checked, Evidence, Names, changed, granted, is_same};
 use crate::history::{Answered, Call, Operation};

@@ -3,10 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use semel_core::{
-    records::{codec::packed::Command, data::OwnerAction},
-    refusal::Code,
-};
+use semel_core::refusal::Code;
+use semel_records::{codec::packed::Command, data::OwnerAction};
 
 use super::{Broken, Checked, Evidence, Names, granted, record_of};
 
@@ -47,7 +45,7 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
 
 #[cfg(test)]
 mod tests {
-    use semel_core::records::data::OwnerAction;
+    use semel_records::data::OwnerAction;
 
     use super::*;
     use crate::made::{self, Made};

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use semel_core::records::{
+use semel_records::{
     codec::packed::Command,
     data::{OwnerAction, ProposedOutcome, Verdict},
 };
@@ -144,8 +144,8 @@ mod tests {
         let (mut evidence, names) = replayed();
         let refused = evidence.steps.iter_mut().find(|step| step.commands.iter().any(|(_, one)| one.answer.is_err()));
         let applied = &mut refused.expect("the other outcome").commands[0].1;
-        applied.answer = Ok(semel_core::records::codec::packed::Answer::Changed(semel_core::records::data::Changed {
-            state: semel_core::records::data::StateWord::Completed,
+        applied.answer = Ok(semel_records::codec::packed::Answer::Changed(semel_records::data::Changed {
+            state: semel_records::data::StateWord::Completed,
             phase: None,
             lease_ms: None,
             lease_deadline: None,

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use semel_core::records::{
+use semel_records::{
     codec::packed::Command,
     data::{ExpiredClaims, Patch, PolicySet},
 };
@@ -80,7 +80,7 @@ fn note(set: &PolicySet, runs_again: &mut BTreeMap<Level, Option<bool>>) {
 
 #[cfg(test)]
 mod tests {
-    use semel_core::records::data::Claim;
+    use semel_records::data::Claim;
 
     use super::*;
     use crate::made::{self, Made};
@@ -116,7 +116,7 @@ mod tests {
         let mut evidence = made.evidence();
         let names = Names::of(&evidence).expect("one record");
         let mut other = Made::new();
-        let patch = semel_core::records::data::PolicyPatch {
+        let patch = semel_records::data::PolicyPatch {
             expired_claims: Patch::Set(ExpiredClaims::RunAsNew),
             ..Default::default()
         };

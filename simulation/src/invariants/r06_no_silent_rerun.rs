@@ -5,11 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use semel_core::records::{
+use semel_proto::v1;
+use semel_records::{
     codec::packed::{Answer, ClaimAnswer, Command, Stored},
     data::StateWord,
 };
-use semel_proto::v1;
 
 use super::{
     Broken, Checked, Evidence, Names, changed, granted, is_recovery, r07_conflicts::is_recorded_doubt, record_of,
@@ -90,7 +90,7 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
 
 #[cfg(test)]
 mod tests {
-    use semel_core::records::data::{Claim, DoubtEnded, Verdict};
+    use semel_records::data::{Claim, DoubtEnded, Verdict};
 
     use super::*;
     use crate::made::{self, Made};

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use semel_core::records::{
+use semel_records::{
     codec::packed::{Answer, ClaimAnswer, Command},
     data::{ExpiredReason, Fingerprints, RecordRef},
 };
@@ -46,9 +46,9 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
     Ok(())
 }
 
-pub(super) fn is_recorded_doubt(applied: &semel_core::records::codec::packed::Applied) -> bool {
+pub(super) fn is_recorded_doubt(applied: &semel_records::codec::packed::Applied) -> bool {
     matches!(&applied.answer, Ok(Answer::Claim(ClaimAnswer::Indeterminate { since, reason, .. }))
-        if *since == applied.now && reason.tag == semel_core::records::data::ReasonTag::Restored)
+        if *since == applied.now && reason.tag == semel_records::data::ReasonTag::Restored)
 }
 
 #[cfg(test)]

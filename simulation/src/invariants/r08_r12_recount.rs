@@ -2,7 +2,7 @@
 //! entry in the deadline index, at that time. The recount is the product's own check of a whole state, which shares no code
 //! with the counting in `apply`. The witness checks the quotas.
 
-use semel_core::records::driver::check;
+use semel_records::driver::check;
 
 use super::{Broken, Checked, Evidence, Names};
 
@@ -21,7 +21,7 @@ pub fn check(evidence: &Evidence, _: &Names) -> Checked {
 
 #[cfg(test)]
 mod tests {
-    use semel_core::records::codec::keys::StoreKey;
+    use semel_records::codec::keys::StoreKey;
 
     use super::*;
     use crate::made::{self, Made};

@@ -1,7 +1,7 @@
 //! R11: fences strictly increase, across all records and restores, and cluster time never decreases. A fence is the log
 //! position of its grant.
 
-use semel_core::records::codec::packed::Command;
+use semel_records::codec::packed::Command;
 
 use super::{Broken, Checked, Evidence, Names, granted, record_of};
 

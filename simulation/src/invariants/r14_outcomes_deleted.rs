@@ -1,7 +1,7 @@
 //! R14: from feature level 4, no replica holds an outcome long after its replay window. A body without an outcome
 //! that refers to it is found by the recount.
 
-use semel_core::records::{
+use semel_records::{
     codec::packed::Command,
     data::Stored,
     driver::MemoryState,
@@ -42,7 +42,7 @@ fn swept_until(evidence: &Evidence, position: u64) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use semel_core::records::data::{Claim, FeatureRaised};
+    use semel_records::data::{Claim, FeatureRaised};
 
     use super::*;
     use crate::made::{self, Made};

@@ -4,15 +4,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use semel_core::{
-    records::{
-        codec::{
-            self,
-            packed::{Answer, Applied, ClaimAnswer, Command},
-        },
-        data::{self, OnFailure, OwnerAction, Patch, RecordRef, StateWord},
+use semel_core::refusal::Code;
+use semel_records::{
+    codec::{
+        self,
+        packed::{Answer, Applied, ClaimAnswer, Command},
     },
-    refusal::Code,
+    data::{self, OnFailure, OwnerAction, Patch, RecordRef, StateWord},
 };
 
 use super::{Broken, Checked, Evidence, Names, changed, granted, record_of};

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use semel_core::records::{
+use semel_records::{
     codec::{self, packed::Command},
     data::{self, OnFailure, RecordRef, StateWord},
 };

@@ -8,7 +8,7 @@ mod paths;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use semel_core::records::{
+use semel_records::{
     codec,
     data::{Command, Runner, StateWord, Steering},
 };

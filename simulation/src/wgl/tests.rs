@@ -1,5 +1,5 @@
-use semel_core::records::data::{Claim, Verdict as Found};
 use semel_proto::v1;
+use semel_records::data::{Claim, Verdict as Found};
 
 use super::*;
 use crate::made::{self, Made};

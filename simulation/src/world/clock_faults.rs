@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rand::{Rng, seq::IndexedRandom};
-use semel_core::records::data::Feature;
+use semel_records::data::Feature;
 use semel_storage::disk::fault::Crash;
 use turmoil::Sim;
 

@@ -3,12 +3,10 @@
 use std::{collections::BTreeMap, io::Write, rc::Rc, sync::Arc, time::Duration};
 
 use rand::{Rng, seq::IteratorRandom};
-use semel_core::{
-    id::{LineageId, Tenant},
-    records::{
-        codec::packed::Command,
-        data::{Sealed, Wrapped},
-    },
+use semel_core::id::{LineageId, Tenant};
+use semel_records::{
+    codec::packed::Command,
+    data::{Sealed, Wrapped},
 };
 use semel_storage::seal::{
     Cipher, Field, Subject,

@@ -10,12 +10,13 @@ use std::{
 };
 
 use semel_api::auth::RequestRates;
-use semel_core::{limits, records::data::FEATURE_LEVEL};
+use semel_core::limits;
 use semel_node::{
     Node, World,
     config::{Access, Config, Forming, NodeLimits, RaftTimes, Requests, StoreKind, Tls},
 };
 use semel_raft::Status;
+use semel_records::data::FEATURE_LEVEL;
 use semel_runtime::{fatal, work};
 use semel_storage::{
     disk::fault::FaultDisk,

@@ -2,7 +2,7 @@
 //! no call may be served, and nothing that only the newer release knows may reach the log, where it would stop an older node.
 
 use rand::seq::IteratorRandom;
-use semel_core::records::data::FEATURE_LEVEL;
+use semel_records::data::FEATURE_LEVEL;
 use semel_storage::disk::fault::Crash;
 use turmoil::Sim;
 

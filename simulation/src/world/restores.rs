@@ -12,7 +12,8 @@ use rand::{
     rngs::SmallRng,
     seq::{IndexedRandom, IteratorRandom},
 };
-use semel_core::{id::Time, records::data::FEATURE_LEVEL};
+use semel_core::id::Time;
+use semel_records::data::FEATURE_LEVEL;
 use semel_runtime::clock::Clock as _;
 use semel_storage::{
     backup::manifest::time_text,

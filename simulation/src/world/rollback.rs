@@ -20,7 +20,8 @@ use std::{
 };
 
 use rand::{Rng, seq::SliceRandom};
-use semel_core::{json::Json, records::rules::State as _};
+use semel_core::json::Json;
+use semel_records::rules::State as _;
 use semel_storage::disk::fault::{Crash, FaultDisk};
 use tokio::sync::mpsc;
 

@@ -8,8 +8,8 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 use semel_archive::{Location, S3Options, Scratch, keyring};
-use semel_core::records::rules::State;
 use semel_raft::replay::salvage;
+use semel_records::rules::State;
 use semel_storage::{disk::OsDisk, store::records::Records};
 
 /// Rebuilds the node's state in `scratch`. Only reads `dir`, so it may be a read-only mount.

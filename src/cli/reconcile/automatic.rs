@@ -20,8 +20,8 @@ use semel_core::{
     id::{Operation, Tenant},
     json::Json,
     limits,
-    records::data::SERVICES_MAX,
 };
+use semel_records::data::SERVICES_MAX;
 use semel_runtime::tls::Trust;
 
 use super::{

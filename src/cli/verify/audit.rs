@@ -9,11 +9,11 @@ use semel_api::service::sealed_as;
 use semel_core::{
     id::{Tenant, hex},
     json::Json,
-    records::{
-        codec,
-        data::{AuditRow, Blob, Sealed, Wrapped},
-    },
     text_position::line_and_column,
+};
+use semel_records::{
+    codec,
+    data::{AuditRow, Blob, Sealed, Wrapped},
 };
 use semel_storage::{
     backup::ring::Ring,
@@ -289,10 +289,8 @@ fn detail(json: &Json) -> Option<&str> {
 #[cfg(test)]
 mod tests {
     use semel_api::http::audit_line;
-    use semel_core::{
-        id::{LineageId, Position, Time},
-        records::data::{AuditKind, RingState},
-    };
+    use semel_core::id::{LineageId, Position, Time};
+    use semel_records::data::{AuditKind, RingState};
     use semel_storage::seal::{key::Key, key_file::generate};
 
     use super::*;

@@ -7,8 +7,8 @@ use semel_archive::{Catalog, Scratch, replay, verify};
 use semel_core::{
     id::{Tenant, Time},
     json::Json,
-    records::rules::State,
 };
+use semel_records::rules::State;
 use semel_storage::backup::{manifest::time_text, ring::Ring};
 
 use crate::cli::{backup::source::SourceArgs, failure::Failure};

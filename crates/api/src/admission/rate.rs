@@ -9,9 +9,9 @@ use parking_lot::Mutex;
 use semel_core::{
     id::{KeyedHash, Tenant},
     limits,
-    records::codec::packed::Entry,
     refusal::{Code, Refusal},
 };
+use semel_records::codec::packed::Entry;
 use semel_runtime::{
     rate::{Bucket, RecentMap},
     settings::RequestRates,
@@ -190,12 +190,10 @@ impl State {
 mod tests {
     use std::sync::Arc;
 
-    use semel_core::{
-        id::Time,
-        records::{
-            codec::packed::Command,
-            data::{TenantOpened, Wrapped},
-        },
+    use semel_core::id::Time;
+    use semel_records::{
+        codec::packed::Command,
+        data::{TenantOpened, Wrapped},
     };
 
     use super::*;

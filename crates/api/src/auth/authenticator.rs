@@ -17,9 +17,9 @@ use parking_lot::Mutex;
 use semel_core::{
     id::{Tenant, Time},
     limits,
-    records::data::Token,
     refusal::Refusal,
 };
+use semel_records::data::Token;
 use semel_runtime::{
     clock::Clock,
     failures::Cause,

@@ -5,9 +5,9 @@ use std::{borrow::Cow, sync::Arc};
 use semel_core::{
     id::{Operation, Tenant, Time},
     limits,
-    records::{codec::packed::Command, rules::token},
     refusal::{Code, Refusal},
 };
+use semel_records::{codec::packed::Command, rules::admin::token};
 
 use super::{
     jwks::Key,

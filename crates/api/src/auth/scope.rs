@@ -1,7 +1,7 @@
 //! What a token of the log may do, as it is kept: sealed, because operations may tell of a tenant's business.
 
 use bincode::{Decode, Encode};
-use semel_core::records::{
+use semel_records::{
     codec,
     data::{Sealed, Token},
 };

@@ -1,11 +1,8 @@
 //! The forms on a request's page. They offer what [`crate::service::triage`] says will work.
 
 use maud::{Markup, html};
-use semel_core::{
-    id::Time,
-    limits,
-    records::data::{OnFailure, StateWord},
-};
+use semel_core::{id::Time, limits};
+use semel_records::data::{OnFailure, StateWord};
 use semel_runtime::entropy;
 
 use super::{

@@ -8,9 +8,9 @@ use http::{Response, StatusCode};
 use maud::{Markup, html};
 use semel_core::{
     id::{Position, RecordId},
-    records::data::StateWord,
     refusal::Refusal,
 };
+use semel_records::data::StateWord;
 
 use super::{
     Answer, Console,

@@ -1,10 +1,8 @@
 //! Markup shared by the pages. `maud` escapes every value; nothing in the console bypasses it.
 
 use maud::{Markup, Render, html};
-use semel_core::{
-    id::{Operation, RecordId, Time},
-    records::data::StateWord,
-};
+use semel_core::id::{Operation, RecordId, Time};
+use semel_records::data::StateWord;
 
 use super::{form::address, units};
 use crate::service::{answer::Record, search::AUTOMATIC_LABELS, triage::WaitsFor, users::looks_hashed};

@@ -5,10 +5,10 @@ use maud::{Markup, html};
 use semel_core::{
     id::{Tenant, Time},
     limits,
-    records::data::StateWord,
     refusal::Refusal,
     services::selects,
 };
+use semel_records::data::StateWord;
 
 use super::{
     Console, bulk,

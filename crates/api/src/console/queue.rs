@@ -8,9 +8,9 @@ use maud::{Markup, html};
 use semel_core::{
     id::{Principal, Time},
     limits,
-    records::data::StateWord,
     refusal::{Code, Refusal},
 };
+use semel_records::data::StateWord;
 use tokio::{sync::SemaphorePermit, time::Instant};
 
 use super::{Answer, Console, form::Form, session::Session};

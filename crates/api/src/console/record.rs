@@ -5,9 +5,9 @@ use semel_core::{
     id::{RecordId, Time},
     json::Json,
     limits,
-    records::{data::StateWord, rules::attempts::LAPSES_LISTED},
     refusal::{Code, Refusal},
 };
+use semel_records::{data::StateWord, rules::call::attempts::LAPSES_LISTED};
 
 use super::{
     Console,

@@ -1,9 +1,7 @@
 //! Tells what will happen next to an open record, and when.
 
-use semel_core::{
-    id::Time,
-    records::data::{OnFailure, StateWord, WHILE_OPEN},
-};
+use semel_core::id::Time;
+use semel_records::data::{OnFailure, StateWord, WHILE_OPEN};
 
 use super::{resolve::is_abandoned, units::relative};
 use crate::service::{answer::Record, triage::WaitsFor};

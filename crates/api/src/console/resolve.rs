@@ -6,9 +6,9 @@ use semel_core::{
     id::{Position, RecordId, Time, Uuid},
     json::Json,
     limits,
-    records::data::StateWord,
     refusal::Refusal,
 };
+use semel_records::data::StateWord;
 use semel_runtime::entropy;
 
 use super::{

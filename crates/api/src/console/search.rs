@@ -5,9 +5,9 @@ use std::time::Duration;
 use semel_core::{
     id::{Key, Principal, RecordId, Tenant, Time},
     limits,
-    records::data::StateWord,
     refusal::{Code, Refusal},
 };
+use semel_records::data::StateWord;
 use tokio::time::Instant;
 
 use super::{form::Form, html::own_labels, resolve::is_abandoned};

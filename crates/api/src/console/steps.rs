@@ -6,8 +6,8 @@ use maud::{Markup, html};
 use semel_core::{
     id::{RecordId, Time, hex},
     json::Json,
-    records::data::StateWord,
 };
+use semel_records::data::StateWord;
 use sha2::{Digest, Sha256};
 
 use super::{

@@ -9,9 +9,9 @@ use parking_lot::Mutex;
 use semel_core::{
     id::{ClusterId, Fence, Key, Operation, Position, Principal, RecordId, Tenant, Time, Uuid},
     json::Json,
-    records::data::StateWord,
     refusal::{Code, Refusal},
 };
+use semel_records::data::StateWord;
 use tower::ServiceExt;
 
 use super::{Console, Options};

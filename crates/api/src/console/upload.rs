@@ -3,7 +3,8 @@
 use futures_util::future::join_all;
 use http::StatusCode;
 use maud::{Markup, html};
-use semel_core::{records::data::StateWord, refusal::Refusal};
+use semel_core::refusal::Refusal;
+use semel_records::data::StateWord;
 
 use super::{
     Answer, Console,

@@ -51,7 +51,7 @@ pub(crate) fn policy_rows(answer: crate::service::answer::PolicyAnswer) -> Vec<(
 
 /// A row of an audit chain as it is exported.
 #[cfg(any(test, feature = "test-util"))]
-pub fn audit_line(seq: u64, row: &semel_core::records::data::AuditRow) -> String {
+pub fn audit_line(seq: u64, row: &semel_records::data::AuditRow) -> String {
     use write::ToJson;
     crate::service::audit_event(seq, row).to_json().to_text()
 }

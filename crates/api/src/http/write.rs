@@ -7,9 +7,9 @@ use prost_types::Timestamp;
 use semel_core::{
     id::{Time, hex},
     json::{Json, Number},
-    records::data::Wrapped,
 };
 use semel_proto::v1;
+use semel_records::data::Wrapped;
 
 use super::{moment, words};
 use crate::service::answer::{AuditAnswer, AuditEvent, AuditHead};

@@ -4,13 +4,13 @@ use prost_types::Timestamp;
 use semel_core::{
     fingerprint::Fingerprint,
     id::{RecordId, Time},
-    records::data::{
-        ATTEMPTS_MAX_DEFAULT, ExpiredClaims, LapseRule, LowEntropyKeys, OnFailure, Overrides, Oversize, Phase, Policy,
-        RecoveryPolicy, StateWord, WHILE_OPEN,
-    },
     refusal::Refusal,
 };
 use semel_proto::v1;
+use semel_records::data::{
+    ATTEMPTS_MAX_DEFAULT, ExpiredClaims, LapseRule, LowEntropyKeys, OnFailure, Overrides, Oversize, Phase, Policy,
+    RecoveryPolicy, StateWord, WHILE_OPEN,
+};
 
 use crate::{
     auth::Permissions,

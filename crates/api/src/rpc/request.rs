@@ -8,10 +8,10 @@ use semel_core::{
     fingerprint::{Body, Fingerprint, Ignore, SCHEME},
     id::{Fence, IdError, Key, Operation, Position, Principal, Tenant, Time, Uuid},
     limits,
-    records::data::{LapseRule, ResolverOptions, StateWord},
     refusal::Refusal,
 };
 use semel_proto::v1;
+use semel_records::data::{LapseRule, ResolverOptions, StateWord};
 
 use crate::{
     admission::work::in_steps,
@@ -217,7 +217,7 @@ fn steps(own: &RecordName, m: &mut v1::ClaimRequest) -> Checked<(bool, Option<Bo
 
 /// Refuses a claim that relies on the rules of a later release.
 fn check_level(needed: u32) -> Checked<u32> {
-    use semel_core::records::data::FEATURE_LEVEL;
+    use semel_records::data::FEATURE_LEVEL;
     if needed <= FEATURE_LEVEL {
         return Ok(needed);
     }

@@ -6,10 +6,10 @@ use bytes::Bytes;
 use semel_core::{
     fingerprint::Fingerprint,
     id::{Fence, KeyedHash, Position, RecordId, Tenant, Time, Uuid},
-    records::data::{
-        AuditKind, ExpiredReason, LapseRule, Overrides, Phase, Policy, RecoveryPolicy, StateWord, Wrapped,
-    },
     refusal::Refusal,
+};
+use semel_records::data::{
+    AuditKind, ExpiredReason, LapseRule, Overrides, Phase, Policy, RecoveryPolicy, StateWord, Wrapped,
 };
 
 use super::{

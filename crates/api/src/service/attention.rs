@@ -14,15 +14,15 @@ use std::{
 use parking_lot::Mutex;
 use semel_core::{
     id::{Tenant, Time},
-    records::{
-        codec::{
-            self,
-            packed::{self, Entry},
-        },
-        data::{Command, Event, RecordRef, SinceList, Stored},
-        rules::{State, closing::is_closed, marks},
-    },
     refusal::{Code, Refusal},
+};
+use semel_records::{
+    codec::{
+        self,
+        packed::{self, Entry},
+    },
+    data::{Command, Event, RecordRef, SinceList, Stored},
+    rules::{State, admin::closing::is_closed, restore::marks},
 };
 use semel_storage::store::{overlay::Overlay, records::Records};
 use tokio::time::Instant;

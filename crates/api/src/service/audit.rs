@@ -2,12 +2,12 @@
 
 use semel_core::{
     id::{Tenant, Time},
-    records::{
-        codec,
-        data::{AuditKind, AuditRow, ChainHead, Sealed},
-        rules::{State, audit},
-    },
     refusal::Refusal,
+};
+use semel_records::{
+    codec,
+    data::{AuditKind, AuditRow, ChainHead, Sealed},
+    rules::{State, admin::audit},
 };
 use semel_storage::seal::{Cipher, Field, Subject};
 use sha2::{Digest, Sha256};

@@ -7,11 +7,11 @@ use std::{sync::Arc, time::Duration};
 use semel_core::{
     id::{Position, Uuid},
     limits,
-    records::{
-        self,
-        codec::{is_moved, packed::Applied},
-    },
     refusal::{Code, Refusal},
+};
+use semel_records::{
+    self,
+    codec::{is_moved, packed::Applied},
 };
 use tokio::{task::yield_now, time::Instant};
 
@@ -38,7 +38,7 @@ enum Item {
 #[allow(clippy::large_enum_variant, reason = "one at a time, and taken apart at once")]
 enum Step {
     Answer(ItemAnswer),
-    Propose(Item, records::codec::packed::Command),
+    Propose(Item, semel_records::codec::packed::Command),
 }
 
 /// A batch under way.
@@ -49,7 +49,7 @@ pub(super) struct Batch<'a, L> {
     /// Of the items so far; none for those in `waiting`.
     answers: Vec<Option<Result<ItemAnswer, Refusal>>>,
     /// What is to be proposed together, each with its place among the answers.
-    waiting: Vec<(usize, Item, Arc<records::codec::packed::Command>)>,
+    waiting: Vec<(usize, Item, Arc<semel_records::codec::packed::Command>)>,
     /// Since it last proposed.
     passed: Passed,
 }

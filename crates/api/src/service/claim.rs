@@ -6,18 +6,18 @@ use std::{pin::pin, sync::Arc, time::Duration};
 use semel_core::{
     id::{Position, RecordId, Time, Uuid, is_guessable_key},
     limits, planted,
-    records::{
-        codec::{
-            self, is_moved,
-            packed::{Answer, Applied, Command},
-        },
-        data::{
-            self, Effective, ExpiredReason, Feature, Grant, Head, Held, LowEntropyKeys, Phase, ReasonTag, RecordRef,
-            SERVED_LEVEL, Standing, StateWord, Stored,
-        },
-        rules::{State, claim::Decision, quarantine::shown_reason, reads},
-    },
     refusal::{Code, Refusal},
+};
+use semel_records::{
+    codec::{
+        self, is_moved,
+        packed::{Answer, Applied, Command},
+    },
+    data::{
+        self, Effective, ExpiredReason, Feature, Grant, Head, Held, LowEntropyKeys, Phase, ReasonTag, RecordRef,
+        SERVED_LEVEL, Standing, StateWord, Stored,
+    },
+    rules::{State, call::reads, key::claim::Decision, restore::quarantine::shown_reason},
 };
 use tokio::time::Instant;
 

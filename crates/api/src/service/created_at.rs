@@ -1,9 +1,7 @@
-//! When a request was created. The rule that uses it is in [`semel_core::records::rules::quarantine`].
+//! When a request was created. The rule that uses it is in [`semel_records::rules::restore::quarantine`].
 
-use semel_core::{
-    id::{Time, Uuid},
-    records::{data::RecordRef, rules::policy::effective_recovery},
-};
+use semel_core::id::{Time, Uuid};
+use semel_records::{data::RecordRef, rules::admin::policy::effective_recovery};
 
 use super::{Log, replica::Replica, request::ClaimRequest};
 

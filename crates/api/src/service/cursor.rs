@@ -5,9 +5,9 @@ use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use bincode::{Decode, Encode};
 use semel_core::{
     id::{KeyedHash, Time},
-    records::codec,
     refusal::Refusal,
 };
+use semel_records::codec;
 
 use super::names::Names;
 

@@ -5,11 +5,11 @@ use std::time::Duration;
 use semel_core::{
     id::{Operation, Principal, Time, Uuid, is_guessable_key},
     limits, planted,
-    records::{
-        data::{CallEnding, ExpiredReason, Feature, Held, Name, NameOwner, Standing, StateWord},
-        rules::{State, held},
-    },
     refusal::{Code, Refusal},
+};
+use semel_records::{
+    data::{CallEnding, ExpiredReason, Feature, Held, Name, NameOwner, Standing, StateWord},
+    rules::{State, call::held},
 };
 use tokio::time::Instant;
 

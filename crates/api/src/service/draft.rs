@@ -4,20 +4,22 @@ use semel_core::{
     fingerprint::Fingerprint,
     id::{Fence, Time, Uuid},
     limits,
-    records::{
-        codec::{self, bundle::reference},
-        data::{
-            CallOptions, Claim, ClaimAnswer, ClaimOptions, Fingerprints, Held, Identities, Identity, Link, Name,
-            Obstacle, Reason, ReasonTag, RecordRef, Request, Sealed, Standing, StepOf,
-        },
-        rules::{
-            State,
+    refusal::Refusal,
+};
+use semel_records::{
+    codec::{self, bundle::reference},
+    data::{
+        CallOptions, Claim, ClaimAnswer, ClaimOptions, Fingerprints, Held, Identities, Identity, Link, Name, Obstacle,
+        Reason, ReasonTag, RecordRef, Request, Sealed, Standing, StepOf,
+    },
+    rules::{
+        State,
+        key::{
             cancel::{self, Fate},
             claim::{self, Decision},
             late_report,
         },
     },
-    refusal::Refusal,
 };
 use semel_runtime::entropy;
 use semel_storage::seal::{Field, Subject, bundle};

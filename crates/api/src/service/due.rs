@@ -1,4 +1,4 @@
-//! Hands due calls of durable functions to workers. It only reads the queue in [`semel_core::records::rules::queue`].
+//! Hands due calls of durable functions to workers. It only reads the queue in [`semel_records::rules::index::queue`].
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,16 +10,17 @@ use parking_lot::Mutex;
 use semel_core::{
     id::{KeyedHash, Operation, Position, Tenant, Time},
     limits,
-    records::{
-        data::{Head, RecordRef, Supports, WAIT_MS_MAX},
-        rules::{
-            State, call_schedule,
-            queue::{self, QUEUE},
-            read,
-        },
-    },
     refusal::Refusal,
     services,
+};
+use semel_records::{
+    data::{Head, RecordRef, Supports, WAIT_MS_MAX},
+    rules::{
+        State,
+        call::call_schedule,
+        index::queue::{self, QUEUE},
+        key::read,
+    },
 };
 use semel_runtime::entropy;
 use tokio::time::Instant;

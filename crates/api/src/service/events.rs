@@ -3,11 +3,8 @@
 use std::collections::VecDeque;
 
 use parking_lot::Mutex;
-use semel_core::{
-    id::Position,
-    limits,
-    records::data::{Event, RecordRef, Sealed, StateWord},
-};
+use semel_core::{id::Position, limits};
+use semel_records::data::{Event, RecordRef, Sealed, StateWord};
 use tokio::sync::watch;
 
 /// A change: which record; and where it is no longer indeterminate its id, and what it is now.

@@ -1,14 +1,10 @@
 //! Former identities in requests: which of them a caller may use, and which record a call goes to. The rules are in
-//! [`semel_core::records::rules::names`].
+//! [`semel_records::rules::key::names`].
 
-use semel_core::{
-    fingerprint::Fingerprint,
-    id::RecordId,
-    records::{
-        data::{Identity, OnFailure},
-        rules::State,
-    },
-    refusal::Refusal,
+use semel_core::{fingerprint::Fingerprint, id::RecordId, refusal::Refusal};
+use semel_records::{
+    data::{Identity, OnFailure},
+    rules::State,
 };
 
 use super::{

@@ -2,11 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use semel_core::{
-    id::Time,
-    records::{
-        data::{Grant, Head, ReasonTag, RecordRef, Standing, Terms},
-        rules::{State, in_flight::owner_may_act_ms, links, policy::effective, repeat::Outlook, steps},
+use semel_core::id::Time;
+use semel_records::{
+    data::{Grant, Head, ReasonTag, RecordRef, Standing, Terms},
+    rules::{
+        State,
+        admin::policy::effective,
+        call::{links, steps},
+        key::{in_flight::owner_may_act_ms, repeat::Outlook},
     },
 };
 

@@ -1,15 +1,18 @@
-//! Stops and continues requests with steps. The rules are in the state machine's `rules/steer.rs`.
+//! Stops and continues requests with steps. The rules are in the state machine's `rules/call/steer.rs`.
 
 use std::borrow::Cow;
 
 use semel_core::{
     id::{Position, Time, Uuid},
-    records::{
-        codec,
-        data::{Command, Head, Obstacle, Resolve, Role, Runner, Standing, Started, Steering, Verdict},
-        rules::{State, call_schedule, path::skipped_effects},
-    },
     refusal::{Code, Refusal},
+};
+use semel_records::{
+    codec,
+    data::{Command, Head, Obstacle, Resolve, Role, Runner, Standing, Started, Steering, Verdict},
+    rules::{
+        State,
+        call::{call_schedule, path::skipped_effects},
+    },
 };
 use semel_runtime::entropy;
 use semel_storage::seal::Field;

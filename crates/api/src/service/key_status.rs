@@ -1,4 +1,4 @@
-//! Tells what has become of a key, and cancels it. The rules are in [`semel_core::records::rules::cancel`].
+//! Tells what has become of a key, and cancels it. The rules are in [`semel_records::rules::key::cancel`].
 //!
 //! The caller names the key as its application knows it. The proxy and the middleware store a folded path and a hashed
 //! principal, so those spellings are derived here and count too.
@@ -7,13 +7,13 @@ use semel_core::{
     fingerprint::Fingerprint,
     id::{Key, Operation, Position, Principal, RecordId, Tenant, Uuid},
     planted,
-    records::{
-        codec,
-        data::{Cancellation, Command, Identity, Policy, RecordRef, Standing, StateWord},
-        rules::{State, cancel::Fate, policy::effective},
-    },
     refusal::{Code, Refusal},
     routes,
+};
+use semel_records::{
+    codec,
+    data::{Cancellation, Command, Identity, Policy, RecordRef, Standing, StateWord},
+    rules::{State, admin::policy::effective, key::cancel::Fate},
 };
 use semel_storage::seal::Field;
 

@@ -5,12 +5,10 @@
 
 use std::time::Duration;
 
-use semel_core::{
-    records::{
-        data::{RecordRef, Stored},
-        rules::State,
-    },
-    refusal::Refusal,
+use semel_core::refusal::Refusal;
+use semel_records::{
+    data::{RecordRef, Stored},
+    rules::State,
 };
 use tokio::time::{Instant, sleep};
 

@@ -1,15 +1,15 @@
 //! Names and authorizes the steps that stand for calls inside calls. The rules are in
-//! [`semel_core::records::rules::links`].
+//! [`semel_records::rules::call::links`].
 //!
 //! No credential lists the operation of links. One that covers the outer call covers its links.
 
 use semel_core::{
     id::{Operation, RecordId},
-    records::{
-        data::{Link, Name},
-        rules::State,
-    },
     refusal::Refusal,
+};
+use semel_records::{
+    data::{Link, Name},
+    rules::State,
 };
 
 use super::{

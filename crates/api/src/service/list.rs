@@ -4,12 +4,12 @@
 use semel_core::{
     id::{KeyedHash, Principal, RecordId, Tenant, Time, join, join_absent},
     limits,
-    records::{
-        data::{Globals, RecordRef, SinceList, StateWord},
-        rules::{State, queue::QUEUE},
-    },
     refusal::Refusal,
     services::selects,
+};
+use semel_records::{
+    data::{Globals, RecordRef, SinceList, StateWord},
+    rules::{State, index::queue::QUEUE},
 };
 use semel_storage::store::overlay::{Overlay, Stretch};
 

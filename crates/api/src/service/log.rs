@@ -4,9 +4,9 @@ use std::{sync::Arc, time::Duration};
 
 use semel_core::{
     id::Time,
-    records::codec::packed::{Applied, Command},
     refusal::{Code, Refusal},
 };
+use semel_records::codec::packed::{Applied, Command};
 
 /// The replicated log, as the service uses it. What is proposed outlives its caller: dropping a future stops the waiting
 /// alone.

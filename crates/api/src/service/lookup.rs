@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use semel_core::{
     id::{Key, KeyedHash, Operation, Principal, RecordId, Tenant},
-    records::{
-        data::{RecordRef, Standing},
-        rules::State,
-    },
     refusal::Refusal,
+};
+use semel_records::{
+    data::{RecordRef, Standing},
+    rules::State,
 };
 
 use super::{

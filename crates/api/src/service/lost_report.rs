@@ -3,14 +3,11 @@
 //! The restored cluster has no trace of the grant, so the report brings the claim again, with the proof that the lost
 //! cluster gave for it. A proof is keyed with the secret behind downstream keys, which every restore keeps.
 
-use semel_core::{
-    id::Fence,
-    records::{
-        codec::{self, is_moved},
-        data::{Claim, Command, LostReport},
-        rules::State,
-    },
-    refusal::Refusal,
+use semel_core::{id::Fence, refusal::Refusal};
+use semel_records::{
+    codec::{self, is_moved},
+    data::{Claim, Command, LostReport},
+    rules::State,
 };
 use subtle::ConstantTimeEq;
 

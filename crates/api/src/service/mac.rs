@@ -4,7 +4,8 @@
 use std::hint::black_box;
 
 use ring::hmac::{Context, HMAC_SHA256, Key};
-use semel_core::{limits, records::data::KeyedDigest};
+use semel_core::limits;
+use semel_records::data::KeyedDigest;
 
 /// One key, ready to hash with.
 pub(super) struct KeyedMac(Key);

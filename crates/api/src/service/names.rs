@@ -9,11 +9,11 @@ use semel_core::{
     fingerprint::Fingerprint,
     id::{self, Fence, KeyedHash, Operation, RecordId, Tenant, Time},
     planted,
-    records::{
-        codec,
-        data::{Blob, KEPT_REQUEST_FENCE, KeyedDigest, ProposedOutcome, ProposedPoint, RecordRef, Sealed, SearchTerm},
-    },
     refusal::{Code, Refusal},
+};
+use semel_records::{
+    codec,
+    data::{Blob, KEPT_REQUEST_FENCE, KeyedDigest, ProposedOutcome, ProposedPoint, RecordRef, Sealed, SearchTerm},
 };
 use semel_runtime::traces;
 use semel_storage::seal::{Cipher, Field, Subject};

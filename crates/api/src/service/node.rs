@@ -7,13 +7,11 @@ use std::{
     time::Duration,
 };
 
-use semel_core::{
-    id::{Position, Tenant, Time},
-    records::{
-        codec::packed::Entry,
-        data::{CallEnding, Event, RecordRef},
-        rules::State,
-    },
+use semel_core::id::{Position, Tenant, Time};
+use semel_records::{
+    codec::packed::Entry,
+    data::{CallEnding, Event, RecordRef},
+    rules::State,
 };
 use semel_storage::{
     seal::Keychain,
@@ -47,7 +45,7 @@ use crate::{
 /// How much work on the list of held requests one measurement does.
 const MEASURE_STEPS_MAX: usize = 256;
 
-/// The calls of one node. Its owner must send none below [`SERVED_LEVEL`](semel_core::records::data::SERVED_LEVEL), except
+/// The calls of one node. Its owner must send none below [`SERVED_LEVEL`](semel_records::data::SERVED_LEVEL), except
 /// those for tokens and the audit log.
 pub struct Service<L> {
     replica: Arc<Replica<L>>,

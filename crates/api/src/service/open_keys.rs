@@ -17,11 +17,11 @@ use parking_lot::Mutex;
 use semel_core::{
     id::{Position, Tenant},
     limits,
-    records::{
-        data::{RecordRef, SinceList, Standing, StateWord},
-        rules::{State, closing::is_closed, quarantine},
-    },
     refusal::{Code, Refusal},
+};
+use semel_records::{
+    data::{RecordRef, SinceList, Standing, StateWord},
+    rules::{State, admin::closing::is_closed, restore::quarantine},
 };
 use semel_storage::store::overlay::Overlay;
 use tokio::time::{Instant, timeout};

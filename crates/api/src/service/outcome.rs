@@ -1,6 +1,7 @@
 //! What the state machine is told of an outcome, which it can't read.
 
-use semel_core::{id::Fence, records::data::OutcomeDetails, refusal::Refusal};
+use semel_core::{id::Fence, refusal::Refusal};
+use semel_records::data::OutcomeDetails;
 
 use super::{
     Log,

@@ -4,14 +4,14 @@ use std::borrow::Cow;
 
 use semel_core::{
     planted,
-    records::{
-        codec::{
-            self,
-            packed::{Answer, Applied, Command},
-        },
-        data::{self, Changed, OwnerCommand, OwnerOption},
-    },
     refusal::{Code, Refusal},
+};
+use semel_records::{
+    codec::{
+        self,
+        packed::{Answer, Applied, Command},
+    },
+    data::{self, Changed, OwnerCommand, OwnerOption},
 };
 use semel_storage::seal::Field;
 

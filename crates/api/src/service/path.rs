@@ -1,16 +1,16 @@
 //! Waits for a step that is off its request's recorded path, and explains why it can't start. The rules are in
-//! [`semel_core::records::rules::path`].
+//! [`semel_records::rules::call::path`].
 
 use std::time::Duration;
 
 use semel_core::{
     id::{Operation, Uuid},
-    records::{
-        codec::unpack_obstacle,
-        data::{self, Obstacle},
-        rules::{State, path},
-    },
     refusal::Refusal,
+};
+use semel_records::{
+    codec::unpack_obstacle,
+    data::{self, Obstacle},
+    rules::{State, call::path},
 };
 use tokio::time::{Instant, sleep};
 

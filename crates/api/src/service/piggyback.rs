@@ -7,15 +7,15 @@ use std::{borrow::Cow, sync::Arc};
 
 use semel_core::{
     id::Fence,
-    records::{
-        codec::{
-            self,
-            packed::{Applied, Command},
-        },
-        data::{self, Name, OwnerCommand, OwnerOption, StepOf, Stored},
-        rules::State,
-    },
     refusal::{Code, Refusal},
+};
+use semel_records::{
+    codec::{
+        self,
+        packed::{Applied, Command},
+    },
+    data::{self, Name, OwnerCommand, OwnerOption, StepOf, Stored},
+    rules::State,
 };
 use semel_storage::seal::Field;
 

@@ -4,12 +4,12 @@ use std::{borrow::Cow, fmt::Display};
 
 use semel_core::{
     id::{KeyedHash, Position, Tenant},
-    records::{
-        codec::{self, packed::Answer},
-        data::{Command, Effective, LapseRule, Overrides, Patch, Policy, PolicySet},
-        rules::{State, policy::effective_recovery},
-    },
     refusal::{Code, Refusal},
+};
+use semel_records::{
+    codec::{self, packed::Answer},
+    data::{Command, Effective, LapseRule, Overrides, Patch, Policy, PolicySet},
+    rules::{State, admin::policy::effective_recovery},
 };
 use semel_storage::seal::{Field, Subject};
 

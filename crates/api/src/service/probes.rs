@@ -12,11 +12,12 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use semel_core::{
-    id::{KeyedHash, Tenant, Time},
-    records::{
-        data::{Attempt, Head, RecordRef},
-        rules::{State, read, repeat},
+use semel_core::id::{KeyedHash, Tenant, Time};
+use semel_records::{
+    data::{Attempt, Head, RecordRef},
+    rules::{
+        State,
+        key::{read, repeat},
     },
 };
 use tokio::time::Instant;

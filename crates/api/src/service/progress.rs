@@ -2,12 +2,16 @@
 
 use semel_core::{
     id::{Position, RecordId},
-    records::{
-        codec,
-        data::{Blob, Head, ORIGIN_FENCE, Origin, Runner, StateWord, Stored, Supports, Turn},
-        rules::{State, held, in_flight, order},
-    },
     refusal::{Code, Refusal},
+};
+use semel_records::{
+    codec,
+    data::{Blob, Head, ORIGIN_FENCE, Origin, Runner, StateWord, Stored, Supports, Turn},
+    rules::{
+        State,
+        call::{held, order},
+        key::in_flight,
+    },
 };
 use semel_storage::seal::{Field, Subject};
 

@@ -1,13 +1,12 @@
 //! Serves the read-only calls `get` and `history`.
 
-use semel_core::{
-    id::Position,
-    planted,
-    records::rules::{
-        State, read,
+use semel_core::{id::Position, planted, refusal::Refusal};
+use semel_records::rules::{
+    State,
+    key::{
+        read,
         timeline::{self, HistoryEvent as StoredEvent},
     },
-    refusal::Refusal,
 };
 use semel_storage::seal::Field;
 

@@ -4,12 +4,12 @@ use std::{borrow::Cow, sync::Arc};
 
 use semel_core::{
     id::{Fence, Position, Time},
-    records::{
-        codec::{self, packed::Answer},
-        data::{self, Command, Forget, Investigate, Resolve, ResolverOptions},
-        rules::{State, in_flight::owner_may_act_ms},
-    },
     refusal::Refusal,
+};
+use semel_records::{
+    codec::{self, packed::Answer},
+    data::{self, Command, Forget, Investigate, Resolve, ResolverOptions},
+    rules::{State, key::in_flight::owner_may_act_ms},
 };
 use semel_runtime::entropy;
 use semel_storage::seal::Field;

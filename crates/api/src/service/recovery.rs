@@ -1,12 +1,12 @@
-//! The recovery parts of requests and answers. The rules are in [`semel_core::records::rules::repeat`].
+//! The recovery parts of requests and answers. The rules are in [`semel_records::rules::key::repeat`].
 
 use semel_core::{
     id::{Position, RecordId, Time, Uuid},
     planted,
-    records::{
-        data::{ClaimOptions, OnFailure, Runner, Terms},
-        rules::repeat::Outlook,
-    },
+};
+use semel_records::{
+    data::{ClaimOptions, OnFailure, Runner, Terms},
+    rules::key::repeat::Outlook,
 };
 
 use super::{

@@ -5,12 +5,16 @@ use std::sync::Arc;
 use semel_core::{
     id::{ClusterId, KeyedHash, Position, RecordId, Tenant, Time},
     limits, planted,
-    records::{
-        codec::packed::{Answer, Applied, Command},
-        data::{Effective, RecordRef},
-        rules::{State, closing::is_closed, policy::effective_of, read, repeat},
-    },
     refusal::{Code, Refusal},
+};
+use semel_records::{
+    codec::packed::{Answer, Applied, Command},
+    data::{Effective, RecordRef},
+    rules::{
+        State,
+        admin::{closing::is_closed, policy::effective_of},
+        key::{read, repeat},
+    },
 };
 use semel_storage::store::records::Records;
 

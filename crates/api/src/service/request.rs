@@ -8,9 +8,9 @@ use semel_core::{
     fingerprint::Fingerprint,
     id::{Fence, Key, Operation, Position, Principal, RecordId, Tenant, Time, Uuid},
     limits,
-    records::data::{CallEnding, Delay, LapseRule, PolicyPatch, RecoveryPatch, ResolverOptions, StateWord},
     refusal::Refusal,
 };
+use semel_records::data::{CallEnding, Delay, LapseRule, PolicyPatch, RecoveryPatch, ResolverOptions, StateWord};
 
 use super::recovery::{ClaimRecovery, ProvenClaim};
 use crate::auth::{Method, Permissions, TokenText, caller::Operations};

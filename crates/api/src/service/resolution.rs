@@ -4,13 +4,10 @@
 //! reservation does so here, except for a claim: the state machine finds its record, because that takes fingerprints, and
 //! the same [`User::is_other`] decides whose it is.
 
-use semel_core::{
-    id::RecordId,
-    records::{
-        data::{Head, NameOwner, Standing},
-        rules::{State, read},
-    },
-    refusal::Refusal,
+use semel_core::{id::RecordId, refusal::Refusal};
+use semel_records::{
+    data::{Head, NameOwner, Standing},
+    rules::{State, key::read},
 };
 
 use super::{

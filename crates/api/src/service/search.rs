@@ -1,19 +1,19 @@
 //! Finds a request by a business identifier, such as an order number. The index is in
-//! [`semel_core::records::rules::search`]; this module decides which texts go into it, and reads it.
+//! [`semel_records::rules::index::search`]; this module decides which texts go into it, and reads it.
 
 use std::{sync::Arc, time::Duration};
 
 use semel_core::{
     id::{Key, Principal, RecordId, Tenant, Uuid},
     limits,
-    records::{
-        data::{Head, OnFailure, OutcomeDetails, RecordRef, SearchTerm, StateWord},
-        rules::{
-            State,
-            search::{self, INDEX},
-        },
-    },
     refusal::{Code, Refusal},
+};
+use semel_records::{
+    data::{Head, OnFailure, OutcomeDetails, RecordRef, SearchTerm, StateWord},
+    rules::{
+        State,
+        index::search::{self, INDEX},
+    },
 };
 use sha2::{Digest, Sha256};
 use tokio::time::Instant;

@@ -1,13 +1,13 @@
-//! Steps in requests and answers. The rules are in [`semel_core::records::rules::steps`].
+//! Steps in requests and answers. The rules are in [`semel_records::rules::call::steps`].
 
 use semel_core::{
     id::{Fence, RecordId},
     json::Json,
-    records::{
-        data::{Head, Name, OnFailure, RecordRef, StepOf},
-        rules::{State, links, losses},
-    },
     refusal::{Code, Refusal},
+};
+use semel_records::{
+    data::{Head, Name, OnFailure, RecordRef, StepOf},
+    rules::{State, call::links, restore::losses},
 };
 
 use super::{

@@ -6,11 +6,11 @@ use parking_lot::RwLock;
 use semel_core::{
     id::Tenant,
     limits,
-    records::{
-        codec::packed::Command,
-        rules::{State, closing::is_closed},
-    },
     refusal::{Code, Refusal},
+};
+use semel_records::{
+    codec::packed::Command,
+    rules::{State, admin::closing::is_closed},
 };
 use semel_storage::{
     seal::{Cipher, Keychain},

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use semel_core::{
     fingerprint::Fingerprint,
     id::{Key, LineageId, Operation, Principal, Tenant, Uuid},
-    records::{codec, data},
 };
+use semel_records::{codec, data};
 use semel_storage::seal::{self, Cipher, Field};
 
 use super::{

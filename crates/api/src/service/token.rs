@@ -5,12 +5,12 @@ use std::sync::Arc;
 use semel_core::{
     id::{Position, Tenant, Time},
     limits,
-    records::{
-        codec::packed::{Answer, Command},
-        data::{Token, TokenCreated, TokenRevoked},
-        rules::{State, closing::is_closed},
-    },
     refusal::{Code, Refusal},
+};
+use semel_records::{
+    codec::packed::{Answer, Command},
+    data::{Token, TokenCreated, TokenRevoked},
+    rules::{State, admin::closing::is_closed},
 };
 use semel_storage::seal::{Cipher, Field, Keychain, Subject};
 

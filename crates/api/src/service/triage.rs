@@ -5,11 +5,14 @@
 
 use std::sync::Arc;
 
-use semel_core::{
-    id::Time,
-    records::{
-        data::{Function, Head, Held, LapseRule, Name, RecordRef, Role, Standing, Stored, WHILE_OPEN},
-        rules::{State, attempts, held, in_flight::owner_may_act_ms, links, other_names, read, repeat, steps},
+use semel_core::id::Time;
+use semel_records::{
+    data::{Function, Head, Held, LapseRule, Name, RecordRef, Role, Standing, Stored, WHILE_OPEN},
+    rules::{
+        State,
+        call::{attempts, held, links, steps},
+        key::{in_flight::owner_may_act_ms, read, repeat},
+        restore::other_names,
     },
 };
 

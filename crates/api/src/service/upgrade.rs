@@ -8,11 +8,11 @@ use std::{collections::BTreeMap, time::Duration};
 use semel_core::{
     id::{KeyedHash, Operation, Tenant},
     limits,
-    records::{
-        data::{AuditKind, LapseRule, Role, Sealed, SinceList, Standing, StateWord},
-        rules::State,
-    },
     refusal::Refusal,
+};
+use semel_records::{
+    data::{AuditKind, LapseRule, Role, Sealed, SinceList, Standing, StateWord},
+    rules::State,
 };
 use semel_storage::seal::{Field, Subject};
 use tokio::time::Instant;

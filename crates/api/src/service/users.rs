@@ -4,10 +4,8 @@
 //! HTTP entry points store a user's id either readable or as its hex SHA-256, and list both where they know both. A
 //! readable id that looks like a hash can therefore be another user's hashed id.
 
-use semel_core::{
-    id::hex,
-    records::data::{Head, NameOwner},
-};
+use semel_core::id::hex;
+use semel_records::data::{Head, NameOwner};
 use sha2::{Digest, Sha256};
 
 use super::{names::Names, request::ClaimRequest};

@@ -6,20 +6,22 @@ use std::sync::Arc;
 use semel_core::{
     fingerprint::Fingerprint,
     id::{Position, Time},
-    records::{
-        data::{
-            self, Blob, BodyPlace, Ending, Globals, Head, Held, KEPT_REQUEST_FENCE, Phase, Point, ReasonTag, RecordRef,
-            Sealed, Standing, Terms, WHILE_OPEN,
-        },
-        rules::{
-            State, attempts, held,
-            other_names::may_have_run_elsewhere,
-            quarantine::shown_reason,
+    refusal::{Code, Refusal},
+};
+use semel_records::{
+    data::{
+        self, Blob, BodyPlace, Ending, Globals, Head, Held, KEPT_REQUEST_FENCE, Phase, Point, ReasonTag, RecordRef,
+        Sealed, Standing, Terms, WHILE_OPEN,
+    },
+    rules::{
+        State,
+        call::{attempts, held},
+        key::{
             read,
             repeat::{self, Outlook},
         },
+        restore::{other_names::may_have_run_elsewhere, quarantine::shown_reason},
     },
-    refusal::{Code, Refusal},
 };
 use semel_storage::seal::Field;
 

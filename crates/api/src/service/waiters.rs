@@ -10,9 +10,9 @@ use parking_lot::Mutex;
 use semel_core::{
     id::Tenant,
     limits,
-    records::data::RecordRef,
     refusal::{Code, Refusal},
 };
+use semel_records::data::RecordRef;
 use semel_runtime::budget::{Budget, Permit};
 use tokio::sync::watch;
 

@@ -2,11 +2,15 @@
 
 use semel_core::{
     id::{RecordId, Time},
-    records::{
-        data::{Head, RecordRef, Sealed, Standing, WAIT_DATA_FENCE, WHILE_OPEN},
-        rules::{State, call_schedule, held, links, read},
-    },
     refusal::Refusal,
+};
+use semel_records::{
+    data::{Head, RecordRef, Sealed, Standing, WAIT_DATA_FENCE, WHILE_OPEN},
+    rules::{
+        State,
+        call::{call_schedule, held, links},
+        key::read,
+    },
 };
 use semel_storage::seal::{Field, Subject};
 

@@ -3,14 +3,15 @@
 use std::collections::BTreeSet;
 
 use futures_util::future::try_join_all;
-use semel_core::{
-    id::Tenant,
-    records::{
-        codec,
-        data::{Command, Head, RecordRef},
-        rules::{State, call_schedule, held, read},
+use semel_core::{id::Tenant, refusal::Refusal};
+use semel_records::{
+    codec,
+    data::{Command, Head, RecordRef},
+    rules::{
+        State,
+        call::{call_schedule, held},
+        key::read,
     },
-    refusal::Refusal,
 };
 
 use super::{

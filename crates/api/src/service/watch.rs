@@ -9,11 +9,11 @@ use futures_util::stream;
 use semel_core::{
     id::{Operation, Position, Tenant, Time},
     limits,
-    records::{
-        data::{RecordRef, StateWord},
-        rules::{State, closing::is_closed},
-    },
     refusal::Refusal,
+};
+use semel_records::{
+    data::{RecordRef, StateWord},
+    rules::{State, admin::closing::is_closed},
 };
 use semel_storage::store::records::Records;
 use tokio::sync::watch;

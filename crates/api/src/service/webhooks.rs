@@ -4,12 +4,10 @@
 //! operation's keys have scopes. Before the first delivery nothing shows that, so deliveries look for a cancellation of
 //! their event too.
 
-use semel_core::{
-    id::Key,
-    records::{
-        data::{Identity, RecordRef},
-        rules::{State, read},
-    },
+use semel_core::id::Key;
+use semel_records::{
+    data::{Identity, RecordRef},
+    rules::{State, key::read},
 };
 
 /// `subscriber_digest_digits` in `conformance/http/rules.json`.

@@ -5,12 +5,15 @@ use std::collections::BTreeMap;
 use semel_core::{
     id::{Key, Operation, Principal, RecordId, Uuid, is_guessable_key},
     planted,
-    records::{
-        data::{Head, RecordRef, Stored, WHILE_OPEN},
-        rules::{State, names, read::holders},
-    },
     refusal::Refusal,
     routes,
+};
+use semel_records::{
+    data::{Head, RecordRef, Stored, WHILE_OPEN},
+    rules::{
+        State,
+        key::{names, read::holders},
+    },
 };
 
 use super::{

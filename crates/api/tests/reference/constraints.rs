@@ -9,10 +9,8 @@ use semel_api::{
         search::{AUTOMATIC_LABELS, FIND_BYTES_MAX},
     },
 };
-use semel_core::{
-    limits::*,
-    records::data::{KEPT_REQUEST_BYTES_MAX, SERVICE_BYTES_MAX, SERVICES_MAX, WAIT_MS_MAX},
-};
+use semel_core::limits::*;
+use semel_records::data::{KEPT_REQUEST_BYTES_MAX, SERVICE_BYTES_MAX, SERVICES_MAX, WAIT_MS_MAX};
 use serde_json::{Value, json};
 
 fn text(min: usize, max: usize) -> Value {
@@ -77,7 +75,7 @@ pub(crate) fn field(message: &str, name: &str) -> Value {
         (_, "context") => text(1, 8 << 10),
         (_, "supports") => json!({"maxItems": 16}),
         (_, "ending") => json!({"enum": ["keep", "hand_over", "hold", "wait", null]}),
-        (_, "needs_level") => range(0, semel_core::records::data::FEATURE_LEVEL),
+        (_, "needs_level") => range(0, semel_records::data::FEATURE_LEVEL),
         (_, "settles_after_ms") => range(1, WAIT_MS_MAX),
         (_, "later_ms" | "retry_after_ms") => range(0, WAIT_MS_MAX),
         ("SuspendRequest", "data") => text(1, 16 << 10),

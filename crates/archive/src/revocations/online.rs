@@ -3,13 +3,11 @@
 use std::{borrow::Cow, collections::BTreeSet, sync::Arc};
 
 use anyhow::{Result, ensure};
-use semel_core::{
-    id::{Position, Time, Uuid},
-    records::{
-        codec::{self, packed::Command},
-        data::{self, Forget, Reconciler, RecordRef, Resolve, Steering, TokenRevoked, Verdict},
-        rules::{State, closing, quarantine::Gap},
-    },
+use semel_core::id::{Position, Time, Uuid};
+use semel_records::{
+    codec::{self, packed::Command},
+    data::{self, Forget, Reconciler, RecordRef, Resolve, Steering, TokenRevoked, Verdict},
+    rules::{State, admin::closing, restore::quarantine::Gap},
 };
 use semel_storage::seal::{Field, Subject};
 

@@ -1,7 +1,7 @@
 //! What a node answers below the feature level from which it serves, and to a claim that needs a higher one.
 
-use semel_core::records::data::{FEATURE_LEVEL, SERVED_LEVEL};
 use semel_proto::v1::{self, records_client::RecordsClient};
+use semel_records::data::{FEATURE_LEVEL, SERVED_LEVEL};
 use semel_testkit::{PATIENCE, TestCluster, TestNode, request, until_within};
 use serde_json::{Value, json};
 

@@ -31,13 +31,13 @@ use semel_core::{
     fingerprint::Fingerprint,
     id::{ClusterId, Fence, Key, LineageId, Operation, Position, Principal, Time, Uuid},
     limits,
-    records::{
-        codec::packed::{Applied, Command},
-        data::{Blob, FEATURE_LEVEL, Init, Limits, Patch, Policy, PolicyPatch, Wrapped},
-    },
     refusal::{Code, Refusal},
 };
 use semel_raft::{Addresses, Consensus, Options};
+use semel_records::{
+    codec::packed::{Applied, Command},
+    data::{Blob, FEATURE_LEVEL, Init, Limits, Patch, Policy, PolicyPatch, Wrapped},
+};
 use semel_runtime::clock::SystemClock;
 use semel_storage::{
     disk::OsDisk,

@@ -7,10 +7,7 @@ pub(crate) mod transfer;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use semel_core::{
-    id::{DiskId, NodeId},
-    records,
-};
+use semel_core::id::{DiskId, NodeId};
 use semel_storage::wal::PeerMark;
 
 use crate::base::{
@@ -67,7 +64,7 @@ pub enum LogCodecError {
     },
     /// The commands of an entry.
     #[error("the commands of an entry cannot be read")]
-    Commands(#[from] records::codec::CodecError),
+    Commands(#[from] semel_records::codec::CodecError),
 }
 
 impl LogCodecError {

@@ -10,9 +10,9 @@ use parking_lot::Mutex;
 use semel_core::{
     id::{ClusterId, LineageId},
     limits,
-    records::codec::packed::{CallerCommand, Command},
     refusal::{Code, Refusal},
 };
+use semel_records::codec::packed::{CallerCommand, Command};
 use tokio::{sync::watch, time::Instant};
 
 use crate::base::inactive::Inactive;

@@ -5,12 +5,10 @@ use std::{fmt, sync::Arc};
 use bytes::Bytes;
 use openraft::{RaftTypeConfig, impls, vote::RaftLeaderId};
 use parking_lot::Mutex;
-use semel_core::{
-    id::{DiskId, NodeId},
-    records::{
-        self,
-        codec::packed::{self, Applied},
-    },
+use semel_core::id::{DiskId, NodeId};
+use semel_records::{
+    self,
+    codec::packed::{self, Applied},
 };
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
@@ -75,7 +73,7 @@ pub(crate) struct Proposal {
 impl Proposal {
     /// A proposal of this entry.
     pub(crate) fn new(entry: packed::Entry) -> Self {
-        Self::encoded(records::codec::encode(&entry), entry)
+        Self::encoded(semel_records::codec::encode(&entry), entry)
     }
 
     /// The same, where its bytes are at hand.
@@ -93,15 +91,15 @@ impl Proposal {
     }
 
     /// The proposal that these bytes are.
-    pub(crate) fn decode(bytes: Bytes) -> Result<Self, records::codec::CodecError> {
-        records::codec::decode(&bytes).map(|entry| Self::encoded(bytes, entry))
+    pub(crate) fn decode(bytes: Bytes) -> Result<Self, semel_records::codec::CodecError> {
+        semel_records::codec::decode(&bytes).map(|entry| Self::encoded(bytes, entry))
     }
 
     /// The entry, to be applied. Only its bytes stay, for members that are behind: so its many small parts are freed while the
     /// processor's caches have them, and are the next to be used.
     pub(crate) fn take_entry(&self) -> packed::Entry {
         let entry = self.entry.lock().take();
-        entry.unwrap_or_else(|| records::codec::decode(&self.bytes).expect("they are the bytes of an entry"))
+        entry.unwrap_or_else(|| semel_records::codec::decode(&self.bytes).expect("they are the bytes of an entry"))
     }
 }
 

@@ -3,10 +3,8 @@
 use std::{io, ops::Range};
 
 use bytes::Bytes;
-use semel_core::{
-    id::ClusterId,
-    records::{codec::packed::Entry, rules::State},
-};
+use semel_core::id::ClusterId;
+use semel_records::{codec::packed::Entry, rules::State};
 use semel_storage::wal::{WalEntry, WalError};
 
 use crate::{

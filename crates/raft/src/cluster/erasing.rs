@@ -17,8 +17,8 @@ use semel_core::{
     id::Position,
     json::{Fields, Json},
     limits,
-    records::rules::State,
 };
+use semel_records::rules::State;
 use semel_storage::{
     disk::{Disk, DiskError, Mode, removed_files_are_closed},
     wal::Identity,

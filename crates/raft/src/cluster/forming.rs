@@ -15,9 +15,9 @@ use futures_util::future::join_all;
 use semel_core::{
     id::{ClusterId, DiskId, LineageId, NodeId},
     limits,
-    records::{codec::packed::Command, data::Init},
     refusal::{Code, Refusal},
 };
+use semel_records::{codec::packed::Command, data::Init};
 use semel_runtime::{fatal, settings::Addresses};
 use semel_storage::wal::{Identity, Wal, WalError};
 use tokio::time::Instant;

@@ -10,8 +10,8 @@ use openraft::async_runtime::WatchReceiver;
 use semel_core::{
     id::{ClusterId, DiskId, NodeId, Time},
     limits,
-    records::rules::State,
 };
+use semel_records::rules::State;
 use semel_runtime::{fatal, net::without_wildcard};
 use semel_storage::wal::Identity;
 

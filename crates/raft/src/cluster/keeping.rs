@@ -6,8 +6,8 @@ use openraft::async_runtime::WatchReceiver;
 use semel_core::{
     id::{NodeId, Position},
     limits,
-    records::{data::OuterKey, rules::State},
 };
+use semel_records::{data::OuterKey, rules::State};
 
 use crate::{cluster::shared::Consensus, running::Running, transport::roster::REACHABLE_MIN};
 

@@ -6,9 +6,9 @@
 use semel_core::{
     id::NodeId,
     limits,
-    records::{data::SERVED_LEVEL, rules::State},
     refusal::{Code, Refusal},
 };
+use semel_records::{data::SERVED_LEVEL, rules::State};
 
 use crate::{cluster::shared::Consensus, running::Running};
 

@@ -6,9 +6,9 @@ use semel_core::{
     id::NodeId,
     json::Json,
     limits,
-    records::data::Deed,
     refusal::{Code, Refusal},
 };
+use semel_records::data::Deed;
 use semel_runtime::settings::Addresses;
 use tokio::time::Instant;
 

@@ -8,7 +8,8 @@ use std::{collections::BTreeMap, sync::Weak, time::Duration};
 
 use futures_util::future::{join_all, try_join_all};
 use openraft::ChangeMembers;
-use semel_core::{id::NodeId, json::Json, limits, records::data::Deed, refusal::Refusal};
+use semel_core::{id::NodeId, json::Json, limits, refusal::Refusal};
+use semel_records::data::Deed;
 use semel_runtime::settings::Addresses;
 use tokio::time::{Instant, sleep};
 

@@ -1,9 +1,7 @@
 //! Protects a restored cluster from its predecessor, whose nodes may still list the same addresses as members.
 
-use semel_core::{
-    id::{ClusterId, LineageId, Position},
-    records::rules::State,
-};
+use semel_core::id::{ClusterId, LineageId, Position};
+use semel_records::rules::State;
 
 use crate::{base::codec::message::Hello, cluster::shared::Shared};
 

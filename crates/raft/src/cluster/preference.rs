@@ -15,7 +15,8 @@ use std::{
 };
 
 use openraft::async_runtime::WatchReceiver;
-use semel_core::{id::NodeId, limits, records::rules::State};
+use semel_core::{id::NodeId, limits};
+use semel_records::rules::State;
 use tokio::time::{Instant, sleep};
 
 use crate::{

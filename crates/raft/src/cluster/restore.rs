@@ -5,9 +5,9 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use semel_core::{
     id::{ClusterId, LineageId, NodeId, Position},
     limits,
-    records::{data::Globals, rules::State},
     refusal::{Code, Refusal},
 };
+use semel_records::{data::Globals, rules::State};
 use semel_runtime::settings::Addresses;
 use semel_storage::{
     progress::Jobs,

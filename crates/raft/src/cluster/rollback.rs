@@ -12,9 +12,9 @@ use std::{sync::Weak, time::Duration};
 use semel_core::{
     id::{NodeId, Position, Time},
     limits,
-    records::rules::State,
     refusal::Refusal,
 };
+use semel_records::rules::State;
 use tokio::time::sleep;
 
 use crate::{

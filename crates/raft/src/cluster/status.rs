@@ -3,10 +3,8 @@
 use std::collections::BTreeMap;
 
 use openraft::{ServerState, async_runtime::WatchReceiver};
-use semel_core::{
-    id::{ClusterId, DiskId, NodeId},
-    records::rules::State,
-};
+use semel_core::id::{ClusterId, DiskId, NodeId};
+use semel_records::rules::State;
 use semel_runtime::net::without_wildcard;
 
 use crate::{

@@ -16,8 +16,8 @@ use futures_util::future::join_all;
 use semel_core::{
     id::{ClusterId, DiskId, NodeId, Position},
     limits, planted,
-    records::{codec::packed::Command, rules::State},
 };
+use semel_records::{codec::packed::Command, rules::State};
 use semel_runtime::fatal;
 use semel_storage::wal::Identity;
 use tokio::time::Instant;

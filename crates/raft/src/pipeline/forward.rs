@@ -14,9 +14,9 @@ use openraft::{Instant as _, async_runtime::WatchReceiver};
 use semel_core::{
     id::NodeId,
     limits,
-    records::codec::wire::Answers,
     refusal::{Code, Refusal},
 };
+use semel_records::codec::wire::Answers;
 use semel_storage::wal::Identity;
 use tokio::time::Instant;
 

@@ -13,9 +13,9 @@ use parking_lot::Mutex;
 use semel_core::{
     id::{NodeId, Time},
     limits, planted,
-    records::data::Leads,
     refusal::Refusal,
 };
+use semel_records::data::Leads;
 use semel_runtime::{
     clock::{Clock, Monotonic},
     metrics::Metrics,

@@ -32,14 +32,14 @@ pub(crate) use queue::{Queue, Ticket};
 use semel_core::{
     id::Time,
     limits, planted,
-    records::{
-        codec::{
-            self,
-            packed::{Command, Entry},
-        },
-        rules::clocks,
-    },
     refusal::{Code, Refusal},
+};
+use semel_records::{
+    codec::{
+        self,
+        packed::{Command, Entry},
+    },
+    rules::admin::clocks,
 };
 use semel_runtime::metrics::Metrics;
 use tokio::{sync::watch, task::yield_now, time::timeout};

@@ -13,9 +13,9 @@ use openraft::async_runtime::WatchReceiver;
 use semel_core::{
     id::NodeId,
     limits,
-    records::codec::packed::{CallerCommand, Command},
     refusal::{Code, Refusal},
 };
+use semel_records::codec::packed::{CallerCommand, Command};
 use semel_storage::{disk::Space, store::records::Records, wal::Wal};
 
 use crate::{

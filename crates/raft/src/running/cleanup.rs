@@ -11,11 +11,8 @@ use std::{
     time::Duration,
 };
 
-use semel_core::{
-    id::Time,
-    limits,
-    records::{data::FEATURE_LEVEL, rules::State},
-};
+use semel_core::{id::Time, limits};
+use semel_records::{data::FEATURE_LEVEL, rules::State};
 use semel_runtime::clock::Clock;
 use semel_storage::{
     disk::{Disk, DiskError, Mode},

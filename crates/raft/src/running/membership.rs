@@ -20,12 +20,12 @@ use semel_core::{
     id::{DiskId, NodeId},
     json::{Json, Number},
     limits,
-    records::{
-        codec::packed::Command,
-        data::{Deed, NodeRetired},
-        rules::State,
-    },
     refusal::{Code, Refusal},
+};
+use semel_records::{
+    codec::packed::Command,
+    data::{Deed, NodeRetired},
+    rules::State,
 };
 use semel_runtime::settings::Addresses;
 use tokio::time::{Instant, sleep};

@@ -12,12 +12,12 @@ use semel_core::{
     id::{NodeId, Position, Time},
     json::Json,
     limits, planted,
-    records::{
-        codec::{self, packed::Command, wire::Answers},
-        data::{Deed, FeatureRaised, NodeRetired, Noted, Restored},
-        rules::{State, restore},
-    },
     refusal::Refusal,
+};
+use semel_records::{
+    codec::{self, packed::Command, wire::Answers},
+    data::{Deed, FeatureRaised, NodeRetired, Noted, Restored},
+    rules::{State, restore},
 };
 use semel_storage::{
     seal::{Field, Keychain, Subject},

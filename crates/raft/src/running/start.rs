@@ -3,10 +3,8 @@
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
 use openraft::Config;
-use semel_core::{
-    id::NodeId,
-    records::{codec::keys::StoreKey, rules::State},
-};
+use semel_core::id::NodeId;
+use semel_records::{codec::keys::StoreKey, rules::State};
 use semel_runtime::{
     clock::Clock,
     metrics::Metrics,

@@ -12,7 +12,8 @@ use std::{
 use futures_util::FutureExt;
 use openraft::{ServerState, async_runtime::WatchReceiver, error::Fatal};
 use parking_lot::Mutex;
-use semel_core::{limits, records::rules::clocks};
+use semel_core::limits;
+use semel_records::rules::admin::clocks;
 use semel_runtime::{fatal, work::Worker};
 use semel_storage::{store::records::Records, wal::Wal};
 use tokio::{sync::watch, task::JoinHandle};

@@ -3,14 +3,11 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use semel_core::{
-    limits,
-    records::codec::{
-        self,
-        packed::Command,
-        wire::{self, Answers},
-    },
-    refusal::Refusal,
+use semel_core::{limits, refusal::Refusal};
+use semel_records::codec::{
+    self,
+    packed::Command,
+    wire::{self, Answers},
 };
 use tokio::time::Instant;
 

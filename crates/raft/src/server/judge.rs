@@ -3,10 +3,8 @@
 
 use std::sync::Arc;
 
-use semel_core::{
-    id::{ClusterId, DiskId},
-    records::rules::State,
-};
+use semel_core::id::{ClusterId, DiskId};
+use semel_records::rules::State;
 use semel_runtime::net::CertifiedNode;
 use tonic::Status;
 

@@ -6,10 +6,10 @@ use std::{io, path::Path, sync::Arc};
 use semel_core::{
     id::{NodeId, Position},
     limits,
-    records::{
-        codec::packed::{Command, Entry},
-        rules::State,
-    },
+};
+use semel_records::{
+    codec::packed::{Command, Entry},
+    rules::State,
 };
 use semel_storage::{
     disk::Disk,

@@ -24,14 +24,14 @@ use bytes::Bytes;
 use semel_core::{
     id::{NodeId, Position, Time},
     planted,
-    records::{
-        codec::{
-            keys::StoreKey,
-            pack,
-            packed::{Command, Entry},
-        },
-        data::{self, Deed, DoubtEnded, Feature, Globals, Noted, Restored, Sealed},
+};
+use semel_records::{
+    codec::{
+        keys::StoreKey,
+        pack,
+        packed::{Command, Entry},
     },
+    data::{self, Deed, DoubtEnded, Feature, Globals, Noted, Restored, Sealed},
 };
 use semel_storage::{
     disk::{Disk, DiskError, Mode},

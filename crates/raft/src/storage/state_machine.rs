@@ -15,7 +15,8 @@ use openraft::{
     storage::{EntryResponder, RaftStateMachine, Snapshot},
 };
 use parking_lot::Mutex;
-use semel_core::{id::Time, limits, planted, records::codec::packed::Entry};
+use semel_core::{id::Time, limits, planted};
+use semel_records::codec::packed::Entry;
 use semel_runtime::{
     fatal,
     metrics::{Metrics, gauge_value},

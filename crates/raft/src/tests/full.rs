@@ -33,7 +33,7 @@ async fn a_full_disk_refuses_claims_and_nothing_else_and_goes_on_by_itself() {
     // Reads, time and what operators do go on.
     node.consensus.read_barrier().await.unwrap();
     node.consensus.tick_to(Time(u64::MAX)).await.unwrap();
-    let deed = semel_core::records::data::Deed::BackupMade;
+    let deed = semel_records::data::Deed::BackupMade;
     node.consensus.note(deed, "ops", &semel_core::json::Json::Null).await.unwrap();
     assert!(node.consensus.records().read().load(&record(2)).is_none(), "nothing of it was decided");
     node.disk.set_capacity(None);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use semel_core::records::data::{DoubtEnded, Globals, OwnerAction, OwnerCommand, WritesEnded};
+use semel_records::data::{DoubtEnded, Globals, OwnerAction, OwnerCommand, WritesEnded};
 use semel_storage::{
     store::{dump, engine::Row},
     wal::{self, Identity},
@@ -40,7 +40,7 @@ fn suspend(key: u64, fence: Fence) -> Arc<Command> {
 
 pub(super) fn is_in_doubt(applied: &Applied) -> bool {
     matches!(&applied.answer, Ok(Answer::Claim(ClaimAnswer::Indeterminate { reason, .. }))
-        if reason.tag == semel_core::records::data::ReasonTag::Restored)
+        if reason.tag == semel_records::data::ReasonTag::Restored)
 }
 
 /// A cluster that has worked: key 1 is owned, by the fence that is answered.

@@ -4,16 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use semel_core::{
-    id::{LineageId, Position, Tenant, Time},
-    records::{
-        codec::{
-            self, KeyRow, KeyTable,
-            keys::{META_SEALING, StoreKey},
-        },
-        data::{Closing, Moment, OuterKey, RingEntry, RingState, Sealing, TenantState, Token},
-        rules::closing::no_key,
+use semel_core::id::{LineageId, Position, Tenant, Time};
+use semel_records::{
+    codec::{
+        self, KeyRow, KeyTable,
+        keys::{META_SEALING, StoreKey},
     },
+    data::{Closing, Moment, OuterKey, RingEntry, RingState, Sealing, TenantState, Token},
+    rules::admin::closing::no_key,
 };
 
 use super::ring::{Ring, RingError};

@@ -26,10 +26,8 @@ mod tests;
 
 use std::path::{Path, PathBuf};
 
-use semel_core::{
-    id::{ClusterId, LineageId, Position, Time},
-    records::codec::CodecError,
-};
+use semel_core::id::{ClusterId, LineageId, Position, Time};
+use semel_records::codec::CodecError;
 pub use verify::{Verified, verify};
 
 use crate::{

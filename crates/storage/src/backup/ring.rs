@@ -5,10 +5,10 @@
 use semel_core::{
     id::{LineageId, Position, Tenant, Time},
     limits,
-    records::{
-        codec::KeyTable,
-        data::{Blob, RingEntry as StoredEntry, RingState, Wrapped},
-    },
+};
+use semel_records::{
+    codec::KeyTable,
+    data::{Blob, RingEntry as StoredEntry, RingState, Wrapped},
 };
 use sha2::{Digest, Sha256};
 

@@ -3,12 +3,10 @@
 use std::{path::Path, sync::Arc};
 
 use bytes::Bytes;
-use semel_core::{
-    limits,
-    records::codec::{
-        KeyRow, KeyTable,
-        keys::{KEY_RING, META_ENDED, StoreKey},
-    },
+use semel_core::limits;
+use semel_records::codec::{
+    KeyRow, KeyTable,
+    keys::{KEY_RING, META_ENDED, StoreKey},
 };
 use semel_runtime::work;
 use sha2::{Digest, Sha256};

@@ -6,19 +6,17 @@ use std::{fs, path::Path, sync::Arc};
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use semel_core::{
-    id::Tenant,
-    records::{
-        codec::{
-            keys::StoreKey,
-            packed::{Command, Entry},
-        },
-        data::{Blob, Init, Limits, Policy, Restored, RingState, Sealed, TenantOpened, Wrapped, WritesEnded},
-        driver::{MemoryState, apply},
-        rules::State,
-    },
-};
+use semel_core::id::Tenant;
 use semel_fuzz::Target;
+use semel_records::{
+    codec::{
+        keys::StoreKey,
+        packed::{Command, Entry},
+    },
+    data::{Blob, Init, Limits, Policy, Restored, RingState, Sealed, TenantOpened, Wrapped, WritesEnded},
+    driver::{MemoryState, apply},
+    rules::State,
+};
 
 use super::{
     manifest::{FORMAT, MANIFEST, Manifest, parse_time, part_name, time_text},

@@ -6,14 +6,14 @@ use std::{path::Path, sync::Arc};
 use semel_core::{
     id::{ClusterId, LineageId, Position, Time},
     limits,
-    records::{
-        codec::{
-            self,
-            keys::{META_ENDED, META_GLOBALS, StoreKey},
-        },
-        data::Globals,
-        driver::check::readable,
+};
+use semel_records::{
+    codec::{
+        self,
+        keys::{META_ENDED, META_GLOBALS, StoreKey},
     },
+    data::Globals,
+    driver::check::readable,
 };
 use sha2::{Digest, Sha256};
 

@@ -2,10 +2,8 @@
 //! of three. [`Cipher::open`] opens a bundle as any of the three fields. See FORMAT.md.
 
 use bincode::{BorrowDecode, Encode, config};
-use semel_core::{
-    id::{self, RecordId, Tenant, Uuid},
-    records::data::Sealed,
-};
+use semel_core::id::{self, RecordId, Tenant, Uuid};
+use semel_records::data::Sealed;
 
 use super::{Cipher, Field, Subject};
 

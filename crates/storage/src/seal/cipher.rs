@@ -11,10 +11,8 @@ use std::{
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use chacha20poly1305::{AeadInOut, KeyInit, XChaCha20Poly1305, XNonce, aead::inout::InOutBuf};
-use semel_core::{
-    id::{self, Fence, KeyedHash, LineageId, Tenant},
-    records::data::{Blob, Sealed, Wrapped},
-};
+use semel_core::id::{self, Fence, KeyedHash, LineageId, Tenant};
+use semel_records::data::{Blob, Sealed, Wrapped};
 use semel_runtime::entropy;
 
 use super::{Field, SealError, bundle, key::Key};

@@ -14,14 +14,14 @@ use parking_lot::Mutex;
 use semel_core::{
     id::{ClusterId, LineageId, Tenant},
     limits,
-    records::{
-        codec::packed::Command,
-        data::{
-            DataKey, DataKeys, Globals, Init, OuterKey, Rewrapped, RingEntry, SealedInit, SealedTenantOpened,
-            SealingEnabled, TenantOpened, Wrapped,
-        },
-        rules::State,
+};
+use semel_records::{
+    codec::packed::Command,
+    data::{
+        DataKey, DataKeys, Globals, Init, OuterKey, Rewrapped, RingEntry, SealedInit, SealedTenantOpened,
+        SealingEnabled, TenantOpened, Wrapped,
     },
+    rules::State,
 };
 
 use super::{
@@ -190,7 +190,7 @@ impl Keychain {
     ///
     /// # Errors
     /// [`SealError`]: a key is missing or another one, or can't be written down.
-    pub fn unlock(&self, globals: &Globals, sealing: &semel_core::records::data::Sealing) -> Result<(), SealError> {
+    pub fn unlock(&self, globals: &Globals, sealing: &semel_records::data::Sealing) -> Result<(), SealError> {
         let Some(formed) = &globals.formed else { return Ok(()) };
         self.judged(&Noted::of(formed.lineage_id, sealing))
     }
@@ -346,7 +346,7 @@ impl Keychain {
         };
         let Some(sealing) = state.key_table().sealing.clone() else {
             let index_key =
-                Wrapped { wrapping_id: 0, bytes: semel_core::records::data::Blob(index.reveal().to_vec().into()) };
+                Wrapped { wrapping_id: 0, bytes: semel_records::data::Blob(index.reveal().to_vec().into()) };
             return Ok(Command::TenantOpened(TenantOpened { tenant: tenant.clone(), index_key }));
         };
         self.unlock(state.globals(), &sealing)?;

@@ -7,8 +7,8 @@ use semel_core::{
     id::{LineageId, hex},
     json::{Fields, Json, Number},
     limits,
-    records::data::{OuterKey, Sealing},
 };
+use semel_records::data::{OuterKey, Sealing};
 
 use super::key_file::KeyFile;
 use crate::disk::{Disk, DiskError, Mode};

@@ -1,15 +1,13 @@
 //! Re-encrypts fields after a data key has been rotated. Each keeps its plaintext and the place that it is bound to.
 
-use semel_core::{
-    id::{Fence, RecordId, Tenant},
-    records::{
-        codec::{bundle::reference, packed, unpack_head},
-        data::{
-            Feature, Head, KEPT_REQUEST, KEPT_REQUEST_FENCE, ORIGIN, ORIGIN_FENCE, Place, RecordRef, Replacement,
-            ResealedRecord, ResealedToken, Row, RowKind, Sealed, Token, WAIT_DATA, WAIT_DATA_FENCE,
-        },
-        rules::{State, reseal},
+use semel_core::id::{Fence, RecordId, Tenant};
+use semel_records::{
+    codec::{bundle::reference, packed, unpack_head},
+    data::{
+        Feature, Head, KEPT_REQUEST, KEPT_REQUEST_FENCE, ORIGIN, ORIGIN_FENCE, Place, RecordRef, Replacement,
+        ResealedRecord, ResealedToken, Row, RowKind, Sealed, Token, WAIT_DATA, WAIT_DATA_FENCE,
     },
+    rules::{State, admin::reseal},
 };
 
 use super::{Cipher, Field, SealError, Subject, bundle};

@@ -1,16 +1,14 @@
 use std::{collections::BTreeMap, fs, os::unix::fs::PermissionsExt, path::PathBuf, sync::Arc, time::Duration};
 
 use proptest::prelude::*;
-use semel_core::{
-    id::{ClusterId, Fence, KeyedHash, LineageId, Tenant, Time, hex},
-    records::{
-        codec::packed::{Command, Entry},
-        data::{Blob, DataKeyAdded, Init, KeyRotated, Limits, OuterKey, Policy, RootsRewrapped, Sealed, Wrapped},
-        driver::{MemoryState, apply},
-        rules::State,
-    },
-};
+use semel_core::id::{ClusterId, Fence, KeyedHash, LineageId, Tenant, Time, hex};
 use semel_fuzz::Target;
+use semel_records::{
+    codec::packed::{Command, Entry},
+    data::{Blob, DataKeyAdded, Init, KeyRotated, Limits, OuterKey, Policy, RootsRewrapped, Sealed, Wrapped},
+    driver::{MemoryState, apply},
+    rules::State,
+};
 
 use super::{
     cipher::{Cipher, Holder, Kind, NONCE_BYTES, Subject, aead, encrypted, field_bound, wrap_bound},

@@ -3,10 +3,8 @@
 
 use std::collections::{BTreeMap, btree_map::Entry};
 
-use semel_core::{
-    id::Time,
-    records::data::{Deadline, RecordRef},
-};
+use semel_core::id::Time;
+use semel_records::data::{Deadline, RecordRef};
 
 use super::layer::{Map, Slot, ascending, put_slot};
 
@@ -47,10 +45,8 @@ impl Deadlines {
 
 #[cfg(test)]
 mod tests {
-    use semel_core::{
-        id::{KeyedHash, Tenant},
-        records::data::DeadlineKind,
-    };
+    use semel_core::id::{KeyedHash, Tenant};
+    use semel_records::data::DeadlineKind;
 
     use super::*;
 

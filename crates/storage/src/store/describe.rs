@@ -5,22 +5,20 @@
 
 use std::fmt::{Display, Write};
 
-use semel_core::{
-    id::{KeyedHash, Position, Time, hex},
-    records::{
-        codec::{
-            self, CodecError,
-            keys::{
-                META_CLOCKS, META_ENABLED, META_ENDED, META_GAP_START, META_GLOBALS, META_LOSS, META_SEALING,
-                POLICY_PREFIX, StoreKey,
-            },
-            packed,
+use semel_core::id::{KeyedHash, Position, Time, hex};
+use semel_records::{
+    codec::{
+        self, CodecError,
+        keys::{
+            META_CLOCKS, META_ENABLED, META_ENDED, META_GAP_START, META_GLOBALS, META_LOSS, META_SEALING,
+            POLICY_PREFIX, StoreKey,
         },
-        data::{
-            AuditRow, BodyPlace, ChainHead, Closing, Completed, Counters, DataKeys, Deadline, Enabled, Ended, Globals,
-            Grant, Head, Indeterminate, Loss, Moment, NameOwner, Overrides, PolicyLevel, Raised, Reading, RecordRef,
-            RecoveryPolicy, RingEntry, Row, Sealed, Sealing, TenantState, Terms, Token,
-        },
+        packed,
+    },
+    data::{
+        AuditRow, BodyPlace, ChainHead, Closing, Completed, Counters, DataKeys, Deadline, Enabled, Ended, Globals,
+        Grant, Head, Indeterminate, Loss, Moment, NameOwner, Overrides, PolicyLevel, Raised, Reading, RecordRef,
+        RecoveryPolicy, RingEntry, Row, Sealed, Sealing, TenantState, Terms, Token,
     },
 };
 

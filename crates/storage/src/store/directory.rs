@@ -11,7 +11,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use semel_core::records::codec::keys::StoreKey;
+use semel_records::codec::keys::StoreKey;
 
 use super::{
     engine::{Engine, EngineCause, EngineError},

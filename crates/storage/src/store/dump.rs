@@ -7,10 +7,8 @@
 use std::io;
 
 use bytes::Bytes;
-use semel_core::{
-    id::{Position, hex},
-    records::codec::keys::StoreKey,
-};
+use semel_core::id::{Position, hex};
+use semel_records::codec::keys::StoreKey;
 use sha2::{Digest, Sha256};
 
 use super::{
@@ -67,7 +65,7 @@ fn line(key: &Bytes, value: &Bytes) -> String {
 
 #[cfg(test)]
 mod tests {
-    use semel_core::records::{
+    use semel_records::{
         codec::{self, keys::META_GLOBALS},
         data::Globals,
     };

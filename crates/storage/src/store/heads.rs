@@ -6,12 +6,10 @@ use std::{collections::HashMap, ops::Range, sync::Arc};
 
 use bytes::Bytes;
 use foldhash::fast::RandomState;
-use semel_core::{
-    limits,
-    records::{
-        codec,
-        data::{Head, RecordRef, Stored, WHILE_OPEN},
-    },
+use semel_core::limits;
+use semel_records::{
+    codec,
+    data::{Head, RecordRef, Stored, WHILE_OPEN},
 };
 
 use super::layer::ENTRY_BYTES;

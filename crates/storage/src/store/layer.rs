@@ -12,10 +12,10 @@ use foldhash::fast::RandomState;
 use semel_core::{
     id::{KeyedHash, Position, Tenant, Time},
     limits,
-    records::{
-        codec::{self, keys::StoreKey},
-        data::{Counters, RecordRef, Row, Sealed, SinceList, Token},
-    },
+};
+use semel_records::{
+    codec::{self, keys::StoreKey},
+    data::{Counters, RecordRef, Row, Sealed, SinceList, Token},
 };
 use semel_runtime::work;
 

@@ -38,5 +38,5 @@ pub enum StoreError {
     NoRoom(#[source] std::io::Error),
     /// The engine holds something that can't be read.
     #[error("the store holds a value that can't be read")]
-    Codec(#[from] semel_core::records::codec::CodecError),
+    Codec(#[from] semel_records::codec::CodecError),
 }

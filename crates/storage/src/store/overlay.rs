@@ -18,21 +18,21 @@ use parking_lot::Mutex;
 use semel_core::{
     id::{KeyedHash, Position, Tenant, Time},
     planted,
-    records::{
-        codec::{
-            self, CodecError, KeyRow, KeyTable, encode_globals,
-            keys::{
-                self, META_CLOCKS, META_ENABLED, META_ENDED, META_GAP_START, META_GLOBALS, META_LOSS, META_SEALING,
-                POLICY_PREFIX, StoreKey, recovery_policy_key, recovery_policy_level,
-            },
-            packed::{self, Applied, Entry},
+};
+use semel_records::{
+    codec::{
+        self, CodecError, KeyRow, KeyTable, encode_globals,
+        keys::{
+            self, META_CLOCKS, META_ENABLED, META_ENDED, META_GAP_START, META_GLOBALS, META_LOSS, META_SEALING,
+            POLICY_PREFIX, StoreKey, recovery_policy_key, recovery_policy_level,
         },
-        data::{
-            AuditRow, Counters, Deadline, Ended, Event, Globals, Head, Loss, PolicyLevel, Reading, RecordRef,
-            RecoveryPolicy, Row, Sealed, SinceList, TenantState, Token,
-        },
-        rules::State,
+        packed::{self, Applied, Entry},
     },
+    data::{
+        AuditRow, Counters, Deadline, Ended, Event, Globals, Head, Loss, PolicyLevel, Reading, RecordRef,
+        RecoveryPolicy, Row, Sealed, SinceList, TenantState, Token,
+    },
+    rules::State,
 };
 use semel_runtime::fatal;
 
@@ -194,7 +194,7 @@ impl Overlay {
     /// Applies an entry.
     pub(super) fn apply(&mut self, entry: &Entry) -> Vec<Applied> {
         self.is_applying = true;
-        let answers = semel_core::records::driver::apply(self, entry);
+        let answers = semel_records::driver::apply(self, entry);
         self.is_applying = false;
         answers
     }

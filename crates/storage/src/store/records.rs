@@ -32,15 +32,15 @@ use prometheus_client::metrics::{counter::Counter, histogram::Histogram};
 use semel_core::{
     id::{Position, Tenant, Time},
     limits, planted,
-    records::{
-        codec::{
-            self,
-            keys::{self, META_GLOBALS, StoreKey},
-            packed::{Applied, Entry},
-        },
-        data::{Blob, Event, Globals, RecordRef, SinceList},
-        rules::{State, audit},
+};
+use semel_records::{
+    codec::{
+        self,
+        keys::{self, META_GLOBALS, StoreKey},
+        packed::{Applied, Entry},
     },
+    data::{Blob, Event, Globals, RecordRef, SinceList},
+    rules::{State, admin::audit},
 };
 use semel_runtime::{fatal, work};
 use tokio::sync::Notify;

@@ -1,6 +1,6 @@
 //! Estimates how far a scan of the whole store is.
 
-use semel_core::records::{
+use semel_records::{
     codec::keys::{DEADLINES, HEADS},
     data::Globals,
 };

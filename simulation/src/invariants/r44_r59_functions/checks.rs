@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use semel_core::records::{
+use semel_records::{
     codec,
     data::{Command, Leads},
 };

@@ -7,9 +7,9 @@ use futures_util::stream;
 use semel_core::{
     fingerprint::Fingerprint,
     id::{ClusterId, Fence, Key, Operation, Position, Principal, RecordId, Tenant, Time, Uuid},
-    records::data::{ExpiredReason, LapseRule, Overrides, Oversize, Phase, Policy, StateWord},
     refusal::{Code, Leader, Refusal},
 };
+use semel_records::data::{ExpiredReason, LapseRule, Overrides, Oversize, Phase, Policy, StateWord};
 
 use crate::{
     auth::Caller,

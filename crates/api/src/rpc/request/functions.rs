@@ -1,11 +1,8 @@
 //! Validates the fields and calls of durable functions.
 
-use semel_core::{
-    id::Operation,
-    records::data::{CallEnding, Runner, Supports},
-    refusal::Refusal,
-};
+use semel_core::{id::Operation, refusal::Refusal};
 use semel_proto::v1;
+use semel_records::data::{CallEnding, Runner, Supports};
 
 use super::{Checked, later, missing, outcome, positive, record, recovery, tenant, time, uuid};
 use crate::service::{

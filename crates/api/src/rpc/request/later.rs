@@ -1,11 +1,8 @@
 //! Validates the fields and requests for delayed outcomes: checks, delays, the data of a wait, `wake` and `result`.
 
-use semel_core::{
-    id::Operation,
-    records::data::{CallEnding, Delay, WAIT_MS_MAX},
-    refusal::Refusal,
-};
+use semel_core::{id::Operation, refusal::Refusal};
 use semel_proto::v1;
+use semel_records::data::{CallEnding, Delay, WAIT_MS_MAX};
 
 use super::{Checked, keys, record, recovery, tenant};
 use crate::service::{

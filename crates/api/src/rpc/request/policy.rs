@@ -1,11 +1,8 @@
 //! A policy's fields, each with what any policy can allow.
 
-use semel_core::{
-    limits,
-    records::data::{ExpiredClaims, LapseRule, LowEntropyKeys, Oversize, Patch, PolicyPatch, RecoveryPatch},
-    refusal::Refusal,
-};
+use semel_core::{limits, refusal::Refusal};
 use semel_proto::v1;
+use semel_records::data::{ExpiredClaims, LapseRule, LowEntropyKeys, Oversize, Patch, PolicyPatch, RecoveryPatch};
 
 type Checked<T> = Result<T, Refusal>;
 

@@ -2,10 +2,10 @@
 
 use semel_core::{
     json::Json,
-    records::data::{Basis, KEPT_REQUEST_BYTES_MAX, OnFailure, SERVICE_BYTES_MAX, SERVICES_MAX},
     refusal::{Code, Refusal},
 };
 use semel_proto::v1;
+use semel_records::data::{Basis, KEPT_REQUEST_BYTES_MAX, OnFailure, SERVICE_BYTES_MAX, SERVICES_MAX};
 
 use crate::service::{
     recovery::{OPEN_KEYS_MAX, OpenKeysRequest},

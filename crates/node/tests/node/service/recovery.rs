@@ -12,7 +12,7 @@ use semel_api::{
         request::*,
     },
 };
-use semel_core::records::data::OnFailure;
+use semel_records::data::OnFailure;
 
 use super::{Running, request};
 

@@ -2,7 +2,7 @@
 
 use futures_util::{StreamExt, future::join_all};
 use semel_api::service::request::{ResolveRequest, Verdict, WatchRequest};
-use semel_core::records::data::StateWord;
+use semel_records::data::StateWord;
 
 use super::*;
 

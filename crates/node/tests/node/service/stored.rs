@@ -6,7 +6,7 @@ use semel_api::service::{
     request::{GetPolicyRequest, ResolveRequest, Verdict},
     upgrade::{PolicyOf, UpgradeStatus},
 };
-use semel_core::records::{
+use semel_records::{
     codec,
     data::{self, LapseRule, OnFailure, StateWord},
 };

@@ -5,9 +5,9 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes};
 use semel_core::{
     id::{ClusterId, DiskId, LineageId, NodeId, Time},
-    records::codec::wire,
     refusal::Refusal,
 };
+use semel_records::codec::wire;
 use semel_runtime::settings::Addresses;
 use semel_storage::wal::Identity;
 

@@ -5,10 +5,8 @@ use bytes::{BufMut, Bytes};
 use openraft::raft::{
     AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
-use semel_core::{
-    id::{ClusterId, DiskId, LineageId, NodeId, Position, Time},
-    records::data::OuterKey,
-};
+use semel_core::id::{ClusterId, DiskId, LineageId, NodeId, Position, Time};
+use semel_records::data::OuterKey;
 
 use super::{
     LogCodecError, Reader, decode_entry, entry_room, put_entry, put_log_id, put_membership, put_text, put_u16, put_u64,

@@ -1,11 +1,9 @@
 use std::path::Path;
 
 use proptest::prelude::*;
-use semel_core::{
-    id::{Time, hex},
-    records::codec::packed,
-};
+use semel_core::id::{Time, hex};
 use semel_fuzz::Target;
+use semel_records::codec::packed;
 
 use super::*;
 

@@ -14,11 +14,11 @@ use bytes::{Buf, Bytes};
 use parking_lot::Mutex;
 use semel_core::{
     limits,
-    records::codec::{
-        self,
-        packed::{Applied, Command},
-    },
     refusal::{Code, Refusal},
+};
+use semel_records::codec::{
+    self,
+    packed::{Applied, Command},
 };
 use tokio::sync::{Notify, oneshot, watch};
 

@@ -1,10 +1,8 @@
 //! What the two ends of the queue promise each other.
 
 use futures_util::FutureExt;
-use semel_core::{
-    id::Tenant,
-    records::data::{Blob, TenantOpened, Wrapped},
-};
+use semel_core::id::Tenant;
+use semel_records::data::{Blob, TenantOpened, Wrapped};
 
 use super::{
     fair::Size,

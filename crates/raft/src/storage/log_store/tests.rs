@@ -6,12 +6,10 @@ use openraft::{
     testing::log::{StoreBuilder, Suite},
     type_config::TypeConfigExt,
 };
-use semel_core::{
-    id::{ClusterId, DiskId, LineageId, Time},
-    records::{
-        codec::packed::{Command, Entry},
-        data::{DoubtEnded, Sealed},
-    },
+use semel_core::id::{ClusterId, DiskId, LineageId, Time};
+use semel_records::{
+    codec::packed::{Command, Entry},
+    data::{DoubtEnded, Sealed},
 };
 use semel_storage::{
     disk::{

@@ -3,7 +3,7 @@
 use std::pin::pin;
 
 use futures_util::{FutureExt, future::join_all};
-use semel_core::records::codec::wire::Answers;
+use semel_records::codec::wire::Answers;
 
 use super::{super::fairness::elsewhere, *};
 use crate::base::codec::message::Told;
@@ -95,7 +95,7 @@ async fn many_tenants_share_messages_and_entries_and_get_their_own_results() {
 async fn an_unsupported_command_does_not_fail_the_rest_of_its_message() {
     let cluster = Cluster::new(1).await;
     let leader = cluster.leader().await.running().unwrap();
-    let commands = vec![vec![250].into(), semel_core::records::codec::encode(&*claim(0)).slice(1..)];
+    let commands = vec![vec![250].into(), semel_records::codec::encode(&*claim(0)).slice(1..)];
     let response = crate::server::forwarded::propose_for(&leader, AT_MOST, commands).await;
     let Ok(Told::Done((_, answers))) = Told::<(u64, Answers)>::decode(&response) else { panic!("all were refused") };
     let codes: Vec<_> = answers.into_iter().map(|answer| answer.err().map(|refusal| refusal.code)).collect();

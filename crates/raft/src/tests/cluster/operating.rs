@@ -2,7 +2,7 @@
 
 use std::sync::atomic::AtomicI64;
 
-use semel_core::records::data::FEATURE_LEVEL;
+use semel_records::data::FEATURE_LEVEL;
 use semel_runtime::clock::Monotonic;
 
 use super::*;

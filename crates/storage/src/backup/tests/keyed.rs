@@ -1,6 +1,6 @@
 //! Sealed backups and their key rings: what fits, what is refused by name, and what is closed.
 
-use semel_core::records::{
+use semel_records::{
     data::{Blob, OuterKey, RingState, SealedInit, SealedTenantOpened, Token},
     driver::check::check,
 };

@@ -4,10 +4,8 @@ use std::sync::{
 };
 
 use proptest::prelude::*;
-use semel_core::{
-    id::{Fence, Operation, Principal, hex},
-    records::data::Blob,
-};
+use semel_core::id::{Fence, Operation, Principal, hex};
+use semel_records::data::Blob;
 
 use super::*;
 use crate::seal::tests::{LINEAGE, bytes, golden, key, record, tenant};

@@ -4,7 +4,7 @@
 //! entering the tree. It is partitioned by key range, so that it can be built without knowing the number of keys.
 
 use bincode::{Decode, Encode};
-use semel_core::records::codec::keys::DEADLINES;
+use semel_records::codec::keys::DEADLINES;
 use xxhash_rust::xxh3::xxh3_128;
 
 /// Fewer than one absent key in 1,000 passes.

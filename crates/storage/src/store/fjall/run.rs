@@ -13,15 +13,13 @@ use lsm_tree::{
     AbstractTree, AnyTree, Cache, CompressionType, Config, DescriptorTable, Guard, SeqNo, Slice,
     config::{BlockSizePolicy, CompressionPolicy, FilterPolicy, FilterPolicyEntry, PinningPolicy},
 };
-use semel_core::{
-    limits,
-    records::{
-        codec::{
-            self,
-            keys::{META_GLOBALS, StoreKey},
-        },
-        data::Globals,
+use semel_core::limits;
+use semel_records::{
+    codec::{
+        self,
+        keys::{META_GLOBALS, StoreKey},
     },
+    data::Globals,
 };
 use semel_runtime::work;
 

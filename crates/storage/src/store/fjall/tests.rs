@@ -2,14 +2,14 @@
 
 use std::{collections::BTreeMap, os::unix::fs::FileExt, path::PathBuf, time::Instant};
 
-use semel_core::records::{
+use semel_fuzz::Target;
+use semel_records::{
     codec::{
         self,
         keys::{META_GLOBALS, StoreKey},
     },
     data::{Blob, Formed, Globals, Wrapped},
 };
-use semel_fuzz::Target;
 
 use super::{manifest::RunInfo, *};
 use crate::store::engine::Row;

@@ -3,13 +3,10 @@
 
 use std::{collections::VecDeque, iter};
 
-use semel_core::{
-    id::Time,
-    limits,
-    records::{
-        codec::keys::{self, StoreKey},
-        data::{Deadline, RecordRef},
-    },
+use semel_core::{id::Time, limits};
+use semel_records::{
+    codec::keys::{self, StoreKey},
+    data::{Deadline, RecordRef},
 };
 
 use super::{Overlay, Stretch, end, ordered::newest};

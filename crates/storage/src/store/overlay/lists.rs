@@ -9,12 +9,10 @@ use std::{
     ops::Bound,
 };
 
-use semel_core::{
-    id::{KeyedHash, Tenant},
-    records::{
-        codec::keys::{self, StoreKey},
-        data::{QUEUE, RecordRef},
-    },
+use semel_core::id::{KeyedHash, Tenant};
+use semel_records::{
+    codec::keys::{self, StoreKey},
+    data::{QUEUE, RecordRef},
 };
 
 use crate::store::{

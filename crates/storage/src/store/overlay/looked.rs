@@ -5,12 +5,10 @@
 
 use std::sync::Arc;
 
-use semel_core::{
-    limits,
-    records::{
-        codec::size,
-        data::{Head, RecordRef},
-    },
+use semel_core::limits;
+use semel_records::{
+    codec::size,
+    data::{Head, RecordRef},
 };
 
 /// A head, or that there is none.

@@ -5,14 +5,14 @@ use std::{iter, sync::Arc};
 use semel_core::{
     id::{KeyedHash, Position, Tenant, Time},
     limits,
-    records::{
-        codec::{
-            keys::{self, StoreKey},
-            pack_head, packed,
-        },
-        data::{Head, RecordRef, SinceList},
-        rules::State,
+};
+use semel_records::{
+    codec::{
+        keys::{self, StoreKey},
+        pack_head, packed,
     },
+    data::{Head, RecordRef, SinceList},
+    rules::State,
 };
 
 use super::{Overlay, decoded, decoded_key, lists::LISTS, read};

@@ -3,13 +3,11 @@
 
 use std::{ops::Bound, sync::Arc};
 
-use semel_core::{
-    id::Time,
-    records::{
-        codec::packed::Head,
-        data::{RecordRef, SinceList},
-        rules::State,
-    },
+use semel_core::id::Time;
+use semel_records::{
+    codec::packed::Head,
+    data::{RecordRef, SinceList},
+    rules::State,
 };
 
 use super::{Overlay, Stretch};

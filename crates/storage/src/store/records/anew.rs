@@ -48,7 +48,7 @@ impl Records {
 
     /// Whether rows of a tenant that is closed are still to be deleted.
     pub fn has_rows_to_delete(&self) -> bool {
-        use semel_core::records::rules::State;
+        use semel_records::rules::State;
         self.read().key_table().closings.values().any(|closing| closing.emptied.is_none())
     }
 }

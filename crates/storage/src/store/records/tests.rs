@@ -10,18 +10,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::FutureExt;
 use proptest::prelude::*;
-use semel_core::{
-    id::{ClusterId, Fence, KeyedHash, LineageId, Tenant, Uuid},
-    records::{
-        codec::packed::Command,
-        data::{
-            Claim, Fingerprints, Init, Limits, OuterKey, OwnerAction, OwnerCommand, Policy, ProposedOutcome,
-            ProposedPoint, Reconciler, Resolve, Sealed, SealedInit, SealedTenantOpened, TenantClosed,
-            TenantKeysDestroyed, TenantOpened, Verdict, Wrapped,
-        },
-        driver::{MemoryState, check::check},
-        rules::audit,
+use semel_core::id::{ClusterId, Fence, KeyedHash, LineageId, Tenant, Uuid};
+use semel_records::{
+    codec::packed::Command,
+    data::{
+        Claim, Fingerprints, Init, Limits, OuterKey, OwnerAction, OwnerCommand, Policy, ProposedOutcome, ProposedPoint,
+        Reconciler, Resolve, Sealed, SealedInit, SealedTenantOpened, TenantClosed, TenantKeysDestroyed, TenantOpened,
+        Verdict, Wrapped,
     },
+    driver::{MemoryState, check::check},
+    rules::admin::audit,
 };
 
 use super::*;
@@ -288,7 +286,7 @@ fn run(steps: Vec<Step>) {
     let mut apply = |store: &Records, plain: &mut MemoryState, entry: Entry| {
         index += 1;
         let mark = Mark { index, term: 1, node: 1, membership: Bytes::from_static(b"members") };
-        assert_eq!(store.apply(mark, Some(&entry)), semel_core::records::driver::apply(plain, &entry));
+        assert_eq!(store.apply(mark, Some(&entry)), semel_records::driver::apply(plain, &entry));
     };
     apply(&store, &mut plain, opening());
     for step in steps {
@@ -471,7 +469,7 @@ fn lists_merge_the_overlay_with_the_engine() {
     };
     assert_eq!((seen(1), seen(2), seen(100)), (vec![1, 2, 3, 4, 5], vec![1, 2, 3, 4, 5], vec![1, 2, 3, 4, 5]));
     let state = store.read();
-    let list = semel_core::records::data::SinceList::InProgress;
+    let list = semel_records::data::SinceList::InProgress;
     let first = state.since(&tenant, list, None, 3);
     let rest = state.since(&tenant, list, first.reached.as_ref(), 100);
     let order: Vec<u8> = first.found.iter().chain(&rest.found).map(|((_, record), _)| record.record.0[0]).collect();
@@ -487,7 +485,7 @@ fn a_removed_deadline_hides_the_engines_whatever_the_lengths_of_names() {
         index += 1;
         let entry = Entry { time: Time(time), commands: commands.into_iter().map(Arc::new).collect() };
         let answers = store.apply(Mark { index, ..Mark::default() }, Some(&entry));
-        assert_eq!(answers, semel_core::records::driver::apply(&mut plain, &entry));
+        assert_eq!(answers, semel_records::driver::apply(&mut plain, &entry));
     };
     let claim = |n: u8| claim_of(record(n), n, Some(1000));
     apply(1_000_000, opening().commands.iter().map(|command| (**command).clone()).collect());

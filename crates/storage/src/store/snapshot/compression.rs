@@ -3,10 +3,8 @@
 use std::io;
 
 use bytes::Bytes;
-use semel_core::{
-    limits::SNAPSHOT_FRAME_BYTES_MAX,
-    records::data::{Feature, Globals},
-};
+use semel_core::limits::SNAPSHOT_FRAME_BYTES_MAX;
+use semel_records::data::{Feature, Globals};
 
 use super::format::{self, Damage, FrameKind};
 

@@ -4,10 +4,10 @@ use openraft::raft::AppendError;
 use proptest::prelude::*;
 use semel_core::{
     id::hex,
-    records::codec::wire::Answers,
     refusal::{Code, Refusal},
 };
 use semel_fuzz::Target;
+use semel_records::codec::wire::Answers;
 use semel_runtime::settings::Addresses;
 
 use super::*;

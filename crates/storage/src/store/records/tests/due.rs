@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use semel_core::records::data::{Deadline, DeadlineKind};
+use semel_records::data::{Deadline, DeadlineKind};
 
 use super::*;
 use crate::store::directory::{self, EngineKind};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use semel_core::records::data::{Counters, Head, QUEUE};
+use semel_records::data::{Counters, Head, QUEUE};
 
 use super::{removed::with_one_claim, *};
 use crate::store::directory::{self, EngineKind};

@@ -1,8 +1,8 @@
 //! What a look at a claim reads of the engine.
 
-use semel_core::records::{
+use semel_records::{
     data::Request,
-    rules::claim::{decide, would_change},
+    rules::key::claim::{decide, would_change},
 };
 
 use super::*;

@@ -1,6 +1,6 @@
 //! Feature level 4 on the overlay: expiry, migration and the end of a quarantine give the bytes of the plain state.
 
-use semel_core::records::data::{DoubtEnded, FeatureRaised, Restored};
+use semel_records::data::{DoubtEnded, FeatureRaised, Restored};
 
 use super::*;
 

@@ -1,0 +1,91 @@
+//! An outcome, as it is proposed and as it is stored.
+
+use bincode::{Decode, Encode};
+use semel_core::id::{Fence, Time};
+
+use super::{
+    encoding::tagged_values,
+    fields::{KeyedDigest, Moment, Sealed},
+};
+
+/// An outcome as it is proposed.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct ProposedOutcome {
+    /// Status, headers, content type and valid-until, sealed.
+    pub meta: Sealed,
+    /// The body, sealed.
+    pub body: Sealed,
+    /// Keyed digest over all of it.
+    pub digest: KeyedDigest,
+    /// Plaintext length of the body, bytes.
+    pub body_bytes: u32,
+}
+
+tagged_values! {
+    /// Where an outcome's body stands.
+    BodyPlace {
+        /// In the head.
+        Inline(Sealed) = 1,
+        /// Under the body's own key; its stored length, bytes.
+        Separate(u32) = 2,
+        /// Nowhere: larger than the policy allowed.
+        NotStored(()) = 3,
+    }
+}
+
+/// An outcome as stored.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Outcome {
+    /// Status, headers, content type and valid-until, sealed.
+    pub meta: Sealed,
+    /// The body.
+    pub body: BodyPlace,
+    /// The fence that meta and body are sealed with.
+    pub fence: Fence,
+}
+
+/// What a completed (or expired) record holds beside its grant.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Completed {
+    /// When.
+    pub completed: Moment,
+    /// When the lease ran out, if it did before.
+    pub lapsed_at: Option<Time>,
+    /// Whether a verdict or an earlier attempt completed it, not the owner.
+    pub by_verdict: bool,
+    /// What is replayed; none once forgotten, or swept after the replay window.
+    pub outcome: Option<Outcome>,
+    /// Keyed digest of the outcome: outlives it.
+    pub digest: KeyedDigest,
+    /// Plaintext length of the body, bytes.
+    pub body_bytes: u32,
+    /// End of the replay window.
+    pub replay_until: Time,
+    /// End of the evidence window.
+    pub evidence_until: Time,
+    /// When it was first forgotten. Only a compact record notes a forget after the replay window.
+    pub forgotten: Option<Time>,
+}
+
+impl Completed {
+    /// Whether a forget cut the replay window short.
+    pub(crate) fn was_forgotten_early(&self) -> bool {
+        self.forgotten.is_some_and(|at| at < self.replay_until)
+    }
+}
+
+/// The start of a keyed hash of a text that finds a record.
+pub type SearchTerm = [u8; 10];
+
+/// What comes with an outcome, which the state machine can't read.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct OutcomeDetails {
+    /// The record's labels from now on, if they change.
+    pub labels: Option<Sealed>,
+    /// The search terms to add.
+    pub search: Vec<SearchTerm>,
+    /// R42: the fence of the attempt that committed the receipt with this outcome.
+    pub receipt: Option<Fence>,
+    /// R41: the outcome has an error status. For a verdict (R19): it declines a step.
+    pub is_refusal: bool,
+}

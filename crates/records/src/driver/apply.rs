@@ -1,0 +1,135 @@
+//! Applies a committed log entry: decodes each command, checks that it may run, and passes it to its rule.
+
+use semel_core::{
+    id::{Position, Time},
+    refusal::{Code, Refusal},
+};
+
+use crate::{
+    codec::{
+        self,
+        packed::{self, Applied, Entry},
+    },
+    data::{Answer, Command, Moment},
+    rules::{
+        State,
+        admin::{clocks, closing, cluster, policy, rekey, reseal, sealing, tenant, token},
+        call::{call_schedule, optional, reads, steer, wait_events},
+        index::sweep,
+        key::{cancel, claim, forget, late_report, owner, reconcile},
+        restore,
+    },
+};
+
+/// Applies a committed entry: first sweeps what is due, and then runs each command at the next position.
+pub fn apply(state: &mut impl State, entry: &Entry) -> Vec<Applied> {
+    let now = entry.time.max(state.globals().time);
+    let position = advance(state, now);
+    sweep::sweep(state, position, now);
+    let mut answers = Vec::with_capacity(entry.commands.len());
+    for logged in &entry.commands {
+        let moment = Moment { position: advance(state, now), at: now };
+        let token = if let packed::Command::ByToken(by) = &**logged { Some(&by.token) } else { None };
+        let command = codec::unpack(logged);
+        let request = call_schedule::affected_by(state, &command);
+        let refused = optional::refused_by(state, &command, now);
+        let answer = run(state, &command, token, moment);
+        refused.iter().for_each(|record| optional::supersede(state, record, now));
+        request.iter().for_each(|request| call_schedule::update(state, request, now));
+        // A restore moves the position.
+        let index = state.globals().position;
+        let answer = answer.map(codec::pack_answer).map_err(|refusal| Refusal { index: Some(index), ..refusal });
+        answers.push(Applied { index, now, answer });
+    }
+    answers
+}
+
+fn advance(state: &mut impl State, time: Time) -> Position {
+    let globals = state.globals_mut();
+    (globals.position, globals.time) = (Position(globals.position.0 + 1), time);
+    globals.position
+}
+
+fn run(
+    state: &mut impl State,
+    command: &Command<'_>,
+    token: Option<&[u8; 10]>,
+    moment: Moment,
+) -> Result<Answer, Refusal> {
+    let Moment { position: at, at: now } = moment;
+    check_writable(state, command)?;
+    rekey::admit_command(state, command)?;
+    if let Some(id) = token {
+        token::judge(state, id, now)?;
+    }
+    match command {
+        Command::Claim(read) if let Some(result) = &read.options.result => {
+            reads::apply(state, read, result, moment).map(Answer::Claim)
+        }
+        Command::Claim(request) => claim::apply(state, request, moment).map(Answer::Claim),
+        Command::Cancel(request, by) => cancel::apply(state, request, by, moment),
+        Command::LateReport(request, report) => late_report::apply(state, request, report, moment),
+        Command::Owner(command, option) => owner::apply(state, command, option.as_ref(), moment),
+        Command::Investigate(command, options) => reconcile::investigate(state, command, options, moment),
+        Command::Resolve(command, options, labels) => {
+            reconcile::resolve(state, command, options, labels.as_ref(), moment)
+        }
+        Command::Steer(command, steering) => steer::apply(state, command, *steering, moment),
+        Command::Wake(call) => wait_events::wake(state, call, now),
+        Command::Forget(command) => forget::apply(state, command, moment),
+        Command::PolicySet(set, patch) => policy::set(state, set, patch, at, now),
+        Command::Restored(restored, gap_start) => restore::apply(state, restored, *gap_start, at, now),
+        Command::Moved(restored, gap_start) => restore::apply_move(state, restored, *gap_start, at, now),
+        Command::ReceiptsTrusted(noted) => restore::trust_receipts(state, noted, at, now),
+        Command::AllRecorded(noted) => restore::note_all_recorded(state, noted, at, now),
+        Command::DoubtEnded(ended) => restore::end_quarantine(state, ended, at, now),
+        Command::ClocksRead(leads) => Ok(clocks::note(state, *leads, now)),
+        Command::Init(init) => cluster::form(state, init, at, now),
+        Command::SealedInit(sealed) => sealing::form(state, sealed, at, now),
+        Command::TenantOpened(_) if state.key_table().sealing.is_some() => {
+            Err(Refusal::new(Code::Unavailable, "encryption at rest was just enabled; retry the request"))
+        }
+        Command::TenantOpened(opened) => tenant::open(state, opened, at, now),
+        Command::SealedTenantOpened(sealed) => sealing::open(state, sealed, at, now),
+        Command::TenantClosed(closed) => closing::close(state, closed, at, now),
+        Command::TenantKeysDestroyed(destroyed) => closing::destroy(state, destroyed, at, now),
+        Command::NodeRetired(retired) => Ok(cluster::retire(state, retired)),
+        Command::FeatureRaised(raised) => Ok(cluster::raise_level(state, raised.level, now)),
+        Command::WritesEnded(ended) => cluster::end_writes(state, ended, at, now),
+        Command::Noted(noted) => cluster::note(state, noted, at, now),
+        Command::TokenCreated(created) => token::create(state, created, at, now),
+        Command::TokenRevoked(revoked) => token::revoke(state, revoked, at, now),
+        Command::TokensDropped(dropped) => token::drop_ended(state, dropped, now),
+        Command::SealingEnabled(enabled) => rekey::enable(state, enabled, at, now),
+        Command::KeyRotated(rotated) => rekey::rotate(state, rotated, at, now),
+        Command::RootsRewrapped(rewrapped) => rekey::rewrap(state, rewrapped),
+        Command::DataKeyAdded(added) => rekey::add(state, added, at, now),
+        Command::Resealed(resealed) => reseal::reseal(state, resealed, now),
+        Command::DataKeyRemoved(removed) => rekey::remove(state, removed, at, now),
+    }
+}
+
+/// Refuses a command before the cluster is initialized, and after it has become read-only.
+fn check_writable(state: &impl State, command: &Command<'_>) -> Result<(), Refusal> {
+    if state.globals().formed.is_none() && !matches!(command, Command::Init(_) | Command::SealedInit(_)) {
+        return Err(Refusal::new(Code::Unavailable, "the cluster is not initialized; run `semel cluster init`"));
+    }
+    // A read-only cluster still manages its members, and can be restored.
+    let is_exempt = matches!(
+        command,
+        Command::Restored(..)
+            | Command::Moved(..)
+            | Command::ReceiptsTrusted(_)
+            | Command::AllRecorded(_)
+            | Command::WritesEnded(_)
+            | Command::NodeRetired(_)
+            | Command::FeatureRaised(_)
+            | Command::Noted(_)
+            | Command::ClocksRead(_)
+    );
+    if state.ended().is_some() && !is_exempt {
+        let detail = "this cluster is read-only since its final backup; use the cluster restored from that backup";
+        return Err(Refusal::new(Code::Unavailable, detail));
+    }
+    Ok(())
+}

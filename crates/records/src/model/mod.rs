@@ -1,0 +1,352 @@
+//! The reference model: the rules once more, with each record as a plain value in a map, and without indexes, encodings
+//! or a sweep. It shares the core's types but none of its decisions, so a bug in one shows as a difference.
+//!
+//! The core's tests compare every answer with it, and so does the simulation's witness. It leaves open only what it
+//! does not count: bytes, labels, tokens, encryption keys, and quotas while the sweep may be behind. There it follows the core.
+
+mod cancel;
+mod checks;
+mod claim;
+mod functions;
+mod late;
+mod links;
+mod names;
+mod optional;
+mod owner;
+mod path;
+mod policy;
+mod progress;
+mod receipts;
+mod reconcile;
+mod record;
+mod repeat;
+mod restores;
+mod said;
+mod steps;
+mod waits;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+pub use record::{Done, Event, Grant, Record, State, Word};
+pub use said::Said;
+
+use semel_core::{
+    id::{ClusterId, KeyedHash, Tenant, Time},
+    refusal::Code,
+};
+
+use crate::{
+    codec::{self, packed::Command},
+    data::{self, Leads, Limits, OwnerOption, Policy, RecordRef, Restored},
+    rules::admin::clocks::TOLERANCE_MS,
+};
+
+/// The number of clock readings beyond which two are merged.
+const READINGS_MAX: usize = 32;
+
+/// A quarantine.
+#[derive(Clone, Copy, Debug)]
+pub struct Doubt {
+    /// Grants below this position come from the backup.
+    first: u64,
+    since: u64,
+    gap_start: Option<u64>,
+    gap_end: Option<u64>,
+}
+
+/// All records. Times are cluster times in ms.
+#[derive(Clone, Debug, Default)]
+pub struct Model {
+    /// The time of the last entry.
+    pub now: u64,
+    /// The position of the last command or entry.
+    pub position: u64,
+    /// The records, including some that are over.
+    pub records: BTreeMap<RecordRef, Record>,
+    /// The cluster's limits.
+    pub limits: Limits,
+    /// Set it if everything that is due is swept before each command. Quotas are then exact.
+    pub is_always_swept: bool,
+    /// The records in which a report may be waiting.
+    waiting: BTreeSet<RecordRef>,
+    reservations: BTreeMap<RecordRef, names::Reservation>,
+    /// Until when each operation counts as being renamed.
+    renamed: BTreeMap<(Tenant, KeyedHash), u64>,
+    /// From when on the members' clocks had which leads.
+    readings: Vec<(u64, Leads)>,
+    tenants: BTreeSet<Tenant>,
+    /// The tenants whose data key was replaced, which refuses the commands that are on their way.
+    rotated: BTreeSet<Tenant>,
+    policies: BTreeMap<(Tenant, Option<KeyedHash>), policy::Level>,
+    default_policy: Policy,
+    is_formed: bool,
+    cluster_id: ClusterId,
+    is_encrypted: bool,
+    level: u32,
+    has_ended: bool,
+    doubt: Option<Doubt>,
+    /// Fences below it allow nothing but a report.
+    floor: u64,
+    loss: receipts::Loss,
+    /// The last position before the current entry.
+    before_entry: u64,
+    /// Until when each transaction counts as one that starts beside another step.
+    concurrent: BTreeMap<(Tenant, KeyedHash), u64>,
+    /// Until when each function counts as one whose calls a restore would hold halfway.
+    held_halfway: BTreeMap<(Tenant, KeyedHash), u64>,
+    /// The start of the last restore's gap, which outlasts its quarantine.
+    gap_start: Option<u64>,
+    /// Whether the command that is being applied brings a refusal.
+    is_refusal: bool,
+}
+
+impl Model {
+    /// Starts an entry with this time.
+    pub fn begin_entry(&mut self, time: u64) {
+        (self.now, self.before_entry) = (self.now.max(time), self.position);
+        self.complete_waiting();
+        self.expire_reservations();
+    }
+
+    /// Ends an entry at this position.
+    pub fn end_entry(&mut self, position: u64) {
+        self.position = position;
+        self.complete_waiting();
+    }
+
+    /// Applies a command, and returns the answer that it must get. `actual` counts only where that is left open.
+    pub fn apply(&mut self, command: &Command, position: u64, actual: &Said) -> Said {
+        self.position = position;
+        let unavailable = Said::Refused(Code::Unavailable);
+        let goes_on = matches!(
+            command,
+            Command::Restored(_)
+                | Command::WritesEnded(_)
+                | Command::NodeRetired(_)
+                | Command::FeatureRaised(_)
+                | Command::Noted(_)
+        );
+        let forms = matches!(command, Command::Init(_) | Command::SealedInit(_));
+        if (!self.is_formed && !forms) || (self.has_ended && !goes_on) {
+            return unavailable;
+        }
+        let set_for = if let Command::PolicySet(set) = command { Some(&set.tenant) } else { None };
+        if let Some(tenant) = record_of(command).map(|record| &record.tenant).or(set_for) {
+            if self.rotated.contains(tenant) && *actual == unavailable {
+                return unavailable;
+            }
+            if !self.tenants.contains(tenant) {
+                return Said::Refused(Code::Forbidden);
+            }
+        }
+        if let Some(record) = record_of(command) {
+            self.complete_waiting();
+            if self.records.get(record).is_some_and(|record| record.is_over(self.now)) {
+                self.records.remove(record);
+            }
+        }
+        if let Command::ByToken(_) = command {
+            return actual.clone();
+        }
+        let unpacked = codec::unpack(command);
+        let details = match &unpacked {
+            data::Command::Owner(_, Some(OwnerOption::Details(details)))
+            | data::Command::Resolve(.., Some(details)) => Some(details),
+            _ => None,
+        };
+        self.is_refusal = details.is_some_and(|details| details.is_refusal)
+            || matches!(&unpacked, data::Command::Owner(_, Some(OwnerOption::Checked(true))))
+            || matches!(&unpacked, data::Command::Claim(read) if read.options.call.is_refusal)
+            || matches!(&unpacked, data::Command::LateReport(_, report) if report.is_refusal);
+        let receipt = record_of(command).zip(details.and_then(|details| details.receipt));
+        let before = receipt.and_then(|(of, _)| self.read(of)).map(|(_, record)| record.clone());
+        let request = self.concerned(&unpacked);
+        let refused = record_of(command).filter(|of| self.is_refusal && !self.has_result(of));
+        let said = self.run(&unpacked, actual);
+        refused.into_iter().for_each(|of| self.supersede(of));
+        if let Some(((of, fence), before)) = receipt.zip(before) {
+            self.read_receipt(of, &before, fence.0);
+        }
+        request.iter().for_each(|request| self.end_if_done(request));
+        said
+    }
+
+    fn run(&mut self, command: &data::Command<'_>, actual: &Said) -> Said {
+        use data::Command;
+        match command {
+            Command::Claim(read) if let Some(result) = &read.options.result => {
+                return self.bring_read(read, result, actual);
+            }
+            Command::Claim(request) => return self.noted_claim(request, actual),
+            Command::LateReport(request, report) => {
+                return self.claim(&request.claim, &request.options, Some(report), actual);
+            }
+            Command::Cancel(request, _) => return self.cancel(&request.claim, &request.options, actual),
+            Command::Owner(owner, option) => return self.owner(owner, option.as_ref(), actual),
+            Command::Investigate(investigate, resolver) => return self.investigate(investigate, resolver),
+            Command::Resolve(resolve, resolver, details) => {
+                let has_receipt = details.as_ref().is_some_and(|details| details.receipt.is_some());
+                return self.once(resolve, |model| model.resolve(resolve, resolver, has_receipt));
+            }
+            Command::Steer(steer, steering) => return self.once(steer, |model| model.steer(steer, *steering)),
+            Command::Wake(call) => return self.wake(call),
+            Command::Forget(forget) => return self.forget(forget),
+            Command::PolicySet(set, patch) => return self.set_policy(set, patch, actual),
+            Command::Init(_) if self.is_formed => return Said::Refused(Code::WrongState),
+            Command::Init(init) => {
+                (self.is_formed, self.cluster_id, self.level) = (true, init.cluster_id, init.feature_level);
+                (self.default_policy, self.limits) = (init.policy.clone(), init.limits.clone());
+            }
+            Command::SealedInit(sealed) => {
+                self.is_encrypted = true;
+                return self.run(&Command::Init(&sealed.init), actual);
+            }
+            // It was proposed by a node that had not yet applied the first command or the restored state.
+            Command::TenantOpened(_) if self.is_encrypted => return Said::Refused(Code::Unavailable),
+            Command::TenantOpened(opened) => {
+                if !self.tenants.contains(&opened.tenant) && self.tenants.len() >= self.limits.tenants_max as usize {
+                    return Said::Refused(Code::QuotaExceeded);
+                }
+                self.tenants.insert(opened.tenant.clone());
+            }
+            // The position of a restore is checked against positions, which the model is only told.
+            Command::Restored(..) | Command::Moved(..) if *actual == Said::Refused(Code::WrongState) => {
+                return actual.clone();
+            }
+            Command::Restored(restored, gap_start) => {
+                let kept = if self.doubt.is_some() { self.loss.kept } else { self.before_entry };
+                self.restore(restored, *gap_start);
+                let (kept, start) = if self.level >= 7 {
+                    (kept, self.doubt.and_then(|doubt| doubt.gap_start))
+                } else {
+                    (self.floor, None)
+                };
+                self.loss = receipts::Loss { kept, floor: self.floor, start, ..Default::default() };
+            }
+            Command::Moved(restored, gap_start) => self.restore(restored, *gap_start),
+            Command::ReceiptsTrusted(_) if self.loss.floor == 0 => return Said::Refused(Code::WrongState),
+            Command::ReceiptsTrusted(_) => self.loss.is_trusted = true,
+            Command::AllRecorded(_) if self.loss.floor == 0 || self.doubt.is_some() => {
+                return Said::Refused(Code::WrongState);
+            }
+            Command::AllRecorded(_) => self.loss.is_all_recorded = true,
+            Command::DoubtEnded(_) => self.end_doubt(),
+            Command::WritesEnded(_) => self.has_ended = true,
+            Command::FeatureRaised(raised) => self.level = self.level.max(raised.level),
+            Command::ClocksRead(leads) => self.note_clocks(*leads),
+            Command::Noted(_) | Command::NodeRetired(_) => {}
+            Command::SealedTenantOpened(sealed) if *actual == Said::Done => {
+                self.tenants.insert(sealed.opened.tenant.clone());
+            }
+            Command::DataKeyAdded(added) if *actual == Said::Done => self.rotated.extend(added.of.clone()),
+            // Keys and tokens change no record.
+            _ => return actual.clone(),
+        }
+        if self.level >= 6 && self.readings.is_empty() {
+            self.readings.push((self.now, Leads::default()));
+        }
+        Said::Done
+    }
+
+    /// How a record reads now. None if it is absent.
+    pub fn read(&self, of: &RecordRef) -> Option<(Word, &Record)> {
+        let record = self.records.get(of).filter(|record| !record.is_over(self.now))?;
+        Some((record.word(self.now, self.doubt)?, record))
+    }
+
+    /// Whether this name was ever reserved, which leaves its history open.
+    pub fn was_reserved(&self, of: &RecordRef) -> bool {
+        self.reservations.contains_key(of)
+    }
+
+    fn restore(&mut self, restored: &Restored, gap_start: Option<Time>) {
+        (self.position, self.floor) = (restored.first_position.0, restored.first_position.0);
+        // From level 4, a cluster that quarantines itself stays read-only.
+        self.has_ended &= self.level >= 4 && self.cluster_id == restored.cluster_id;
+        self.cluster_id = restored.cluster_id;
+        let mut gap_start = gap_start.map(|at| at.0.min(self.now));
+        let mut gap_end = restored.gap_end.map(|end| end.0);
+        if let Some((earlier, end)) = self.doubt.zip(self.gap_end()) {
+            gap_start = gap_start.zip(earlier.gap_start).map(|(own, earlier)| own.min(earlier));
+            gap_end = Some(gap_end.unwrap_or(self.now).max(end));
+        }
+        self.gap_start = gap_start;
+        self.doubt = Some(Doubt { first: self.floor, since: self.now, gap_start, gap_end });
+    }
+
+    /// From level 5, every quarantine has a time by which the lost cluster had stopped.
+    fn gap_end(&self) -> Option<u64> {
+        self.doubt.filter(|_| self.level >= 5).map(|doubt| doubt.gap_end.unwrap_or(doubt.since))
+    }
+
+    /// From level 4, no record of the backup returns to `in_progress`, unless the restore had no gap.
+    fn end_doubt(&mut self) {
+        let Some(doubt) = self.doubt else { return };
+        if self.level >= 4 && self.position != doubt.first + 1 {
+            self.complete_waiting();
+            for record in self.records.values_mut().filter(|record| !record.is_over(self.now)) {
+                if let (Some(Word::Doubtful(doubtful)), Some(Word::Owned { .. })) =
+                    (record.word(self.now, Some(doubt)), record.word(self.now, None))
+                {
+                    record.state = State::Doubtful(doubtful);
+                }
+            }
+            self.loss.ended = Some(doubt).filter(|_| self.level >= 7);
+        }
+        self.doubt = None;
+    }
+
+    fn note_clocks(&mut self, new: Leads) {
+        let (_, old) = self.leads_now();
+        if old.least_ms.abs_diff(new.least_ms) <= TOLERANCE_MS && old.most_ms.abs_diff(new.most_ms) <= TOLERANCE_MS {
+            return;
+        }
+        self.readings.push((self.now, new));
+        if self.readings.len() > READINGS_MAX {
+            let pairs = self.readings[..READINGS_MAX].windows(2).map(widest).enumerate();
+            let (at, merged) = pairs.min_by_key(|(_, one)| one.most_ms - one.least_ms).expect("there are pairs");
+            self.readings[at].1 = merged;
+            self.readings.remove(at + 1);
+        }
+    }
+
+    /// The last reading, with its time.
+    fn leads_now(&self) -> (u64, Leads) {
+        self.readings.last().copied().unwrap_or_default()
+    }
+
+    /// How much longer an evidence window is because cluster time may be late.
+    fn evidence_lag_ms(&self) -> u64 {
+        let (_, leads) = self.leads_now();
+        at_least_zero(leads.least_ms.max(if self.level >= 7 { leads.most_ms.min(86_400_000) } else { 0 }))
+    }
+
+    /// The widest leads that any clock had from `then` until now.
+    fn leads_since(&self, then: u64) -> Leads {
+        let all = [&[(0, Leads::default())], &self.readings[..]].concat();
+        widest(&all[all.iter().rposition(|(since, _)| *since <= then).unwrap_or(0)..])
+    }
+}
+
+fn widest(readings: &[(u64, Leads)]) -> Leads {
+    Leads {
+        least_ms: readings.iter().map(|(_, leads)| leads.least_ms).min().unwrap_or(0),
+        most_ms: readings.iter().map(|(_, leads)| leads.most_ms).max().unwrap_or(0),
+    }
+}
+
+fn at_least_zero(ms: i64) -> u64 {
+    ms.max(0).unsigned_abs()
+}
+
+/// The record that a command is about.
+pub fn record_of(command: &Command) -> Option<&RecordRef> {
+    match command {
+        Command::Claim(claim) => Some(&claim.record),
+        Command::Owner(owner) => Some(&owner.record),
+        Command::Investigate(investigate) => Some(&investigate.record),
+        Command::Resolve(resolve) => Some(&resolve.record),
+        Command::Forget(forget) => Some(&forget.record),
+        _ => None,
+    }
+}

@@ -1,0 +1,31 @@
+//! Optional steps that must not run late (R64).
+
+use super::{Grant, Model};
+use crate::data::RecordRef;
+
+impl Model {
+    /// A command has brought a refusal for a record that had no result.
+    pub(super) fn supersede(&mut self, of: &RecordRef) {
+        let Some(record) = self.records.get(of).filter(|_| self.level >= 8 && self.has_result(of)) else { return };
+        let call = record.grant.step_of.clone().unwrap_or(of.clone());
+        let Some(grant) = self.records.get(&call).map(|record| &record.grant) else { return };
+        let Some(steps) = grant.steps.as_ref().filter(|_| grant.call().is_some_and(|it| it.attempts.is_some())) else {
+            return;
+        };
+        let may_be_undone = |step: &RecordRef| {
+            steps.started.contains(&(step.clone(), true))
+                && if call == *of {
+                    steps.started.last().is_some_and(|(last, _)| last != step)
+                } else {
+                    steps.has(of) && !steps.started.contains(&(of.clone(), true))
+                }
+        };
+        let open: Vec<_> = self.unfinished(grant).map(|(step, _)| step.clone()).filter(may_be_undone).collect();
+        self.call_mut(&call).expect("it was just read").superseded.extend(open);
+    }
+
+    pub(super) fn is_superseded(&self, step: &RecordRef, grant: &Grant) -> bool {
+        let call = grant.step_of.as_ref().and_then(|call| self.records.get(call)?.grant.call());
+        call.is_some_and(|call| call.superseded.contains(step))
+    }
+}

@@ -1,0 +1,200 @@
+//! Updates a call of a durable function as its attempts start and end, and says when the next one may run (R44 to R62).
+//!
+//! | Module | What it says about a call |
+//! | --- | --- |
+//! | `calls` | How an attempt takes it over, when it may, and what its result leaves |
+//! | `call_path` | Which steps an attempt must reach before a new step or a result |
+//! | `call_schedule`, `queue` | When it is due for a worker, or why it is held |
+//! | `attempts` | How lapses and failures are counted |
+//! | `links` | How it waits for the calls inside it |
+//! | `order` | In which order its steps have ended |
+//! | `notes` | What it remembers of a claim that is not granted |
+//! | `reads` | How a `retry` step is recorded without a claim |
+//! | `optional` | When an optional step must not run late |
+//! | `first_effect` | Whether it waits for its first effect after a restore |
+//! | `checks` | How it settles its own steps by asking their providers |
+//! | `waits`, `wait_events` | How it waits for an outcome, and is woken |
+//!
+//! They build on `steps`, `reach` and `losses`, which unqueued requests share.
+
+use std::mem::replace;
+
+use semel_core::{
+    id::{Tenant, Time},
+    planted,
+};
+
+use super::{call_path, path, steps};
+use crate::{
+    data::{
+        Attempt, FAILURES_WITHOUT_BACKOFF, Function, Grant, Head, Held, Moment, Name, Progress, RecordRef, Reread,
+        Runner, Standing, Started, StepOf, Stored, Terms, WHILE_OPEN, Waits,
+    },
+    rules::{
+        index::change::amend,
+        restore::{first_effect, losses},
+        state::State,
+    },
+};
+
+/// Passes a record's terms to a new attempt at a call. `grant` is the last attempt's, and `new` is what a first one gets.
+pub(crate) fn take_over(state: &impl State, terms: &mut Terms, grant: &Grant, new: Function) {
+    terms.function = Some(match terms.function.take() {
+        Some(Function { since, reads, reread, wanted, .. }) => {
+            // What an operator has accepted doesn't cover a later restore.
+            let is_outdated = reread == Reread::Accepted && grant.granted.position < losses::loss(state).floor;
+            let wanted = if new.runner == Runner::Worker { wanted } else { new.wanted };
+            Function { since, reads, reread: if is_outdated { Reread::No } else { reread }, wanted, ..new }
+        }
+        None => {
+            // The request becomes a durable function, which needs its arguments in place of what was kept.
+            terms.request = None;
+            new
+        }
+    });
+}
+
+/// When this runner may take over a call whose steps are ready at the given time.
+pub(crate) fn turn(
+    state: &impl State,
+    tenant: &Tenant,
+    head: &Head,
+    function: &Function,
+    runner: Option<Runner>,
+    ready_at: Time,
+    now: Time,
+) -> Result<Time, Held> {
+    let is_worker = runner == Some(Runner::Worker);
+    // R51. The lost cluster may have freed or cancelled the key, unless a step had acted or waited by then.
+    if is_worker
+        && function.wanted < losses::loss(state).floor
+        && !head.terms.has_waited()
+        && !steps::has_finished_one(state, tenant, &head.terms, now)
+        && !planted!(RestoredCallResumed)
+    {
+        return Err(Held::Restored);
+    }
+    if is_worker && first_effect::awaits_statement(state, &head.terms) {
+        return Err(Held::Restored);
+    }
+    let waits = is_worker || head.grant().is_some_and(|grant| grant.attempt > FAILURES_WITHOUT_BACKOFF);
+    Ok(if waits { ready_at.max(function.next_attempt_at()) } else { ready_at })
+}
+
+/// Adds the reasons to hold a call to those of its steps.
+pub(crate) fn unless_held(function: &Function, ready_at: Result<Time, Held>, now: Time) -> Result<Time, Held> {
+    match ready_at {
+        _ if function.progress.is_contradicted => Err(Held::Contradicted),
+        _ if function.is_stopped && !planted!(StopIgnored) => Err(Held::Stopped),
+        Ok(_) if function.is_overdue(now) => Err(Held::Overdue),
+        _ => ready_at,
+    }
+}
+
+/// Why the path that a call has taken keeps further attempts from ending it.
+pub(crate) fn stuck(state: &impl State, call: &Terms, function: &Function) -> Option<Held> {
+    if call.path.diverged.is_empty() {
+        let is_restored =
+            call_path::may_have_lost_path(state, call, function) && !first_effect::is_released(state, call);
+        return is_restored.then_some(Held::Restored).or(function.progress.is_refused.then_some(Held::Code));
+    }
+    // A step that a restore has lost looks like a new one, so the code may not have changed.
+    let may_lack_steps = call.steps.iter().any(|steps| steps.is_incomplete);
+    Some(if may_lack_steps { Held::Restored } else { Held::Diverged })
+}
+
+/// Why a call still needs a person while an attempt at it runs.
+pub(crate) fn held_while_tried(state: &impl State, call: &Head) -> Option<Held> {
+    let (function, grant) = call.terms.function.as_ref().zip(call.grant())?;
+    let is_retried = matches!(call.stored, Stored::InProgress(_)) && grant.attempt > 1;
+    let was_refused = function.progress.was_refused && function.progress.attempt == Some(Attempt::Unreported);
+    is_retried.then(|| stuck(state, &call.terms, function)).flatten().or(was_refused.then_some(Held::Code))
+}
+
+/// R44 and R53: whether a call stays after a failure even if no step may have acted. A worker has no caller to tell of one.
+pub(crate) fn outlasts_failure(function: &Function) -> bool {
+    function.is_stopped
+        || (function.progress.is_promised && !planted!(PromiseBroken))
+        || (function.runner == Runner::Worker && !planted!(WorkerFreesKey))
+}
+
+/// R50: lets a call go on, as an operator has decided.
+pub(crate) fn go_on(function: &mut Function, moment: Moment) {
+    function.start_anew(moment.at);
+    (function.wanted, function.is_stopped) = (moment.position, false);
+    function.progress.is_contradicted = false;
+    if function.progress.attempt == Some(Attempt::Waiting) {
+        function.progress.waits.woken_at.get_or_insert(moment.at);
+    }
+    if function.reread == Reread::Maybe {
+        function.reread = Reread::Accepted;
+    }
+}
+
+/// R46: adds a required `retry` step to its call.
+pub(crate) fn enlist_read(state: &mut impl State, of: &StepOf, step: &RecordRef, now: Time) {
+    path::note_start(state, of, step, now);
+    amend(state, &of.request.within(&step.tenant), now, |head| {
+        head.terms.edit(|terms| {
+            let Some(function) = &mut terms.function else { return };
+            if !function.reads.contains(&Name::of(step)) {
+                function.reads.push(Name::of(step));
+            }
+            if terms.steps.as_ref().is_some_and(|steps| steps.is_incomplete) {
+                function.note_reread();
+            }
+        });
+    });
+}
+
+/// Lists a call's `retry` steps like its others in its completed `head`. R48: while an optional step is open, it keeps
+/// everything. `before` and `function` are from before the result.
+pub(crate) fn complete(
+    state: &impl State,
+    tenant: &Tenant,
+    before: &Terms,
+    function: &Function,
+    head: &mut Head,
+    now: Time,
+) {
+    let reads = function.reads.iter().map(|name| Started { name: *name, is_optional: false });
+    let started = reads.chain(before.started().iter().copied()).collect();
+    head.terms.edit(|terms| terms.steps.get_or_insert_default().started = started);
+    if steps::open_ones(state, tenant, before, now).is_empty() || planted!(OptionalStepDropped) {
+        return;
+    }
+    let windows = head.edit_completion(|done| {
+        (replace(&mut done.replay_until, WHILE_OPEN), replace(&mut done.evidence_until, WHILE_OPEN))
+    });
+    let progress = before.progress().map_or_else(Progress::default, |progress| Progress {
+        attempt: Some(Attempt::Unreported),
+        waiters: Vec::new(),
+        was_refused: false,
+        // R62: labels may have come with the result.
+        waits: Waits { data: None, has_new_label: true, ..progress.waits.clone() },
+        ..progress.clone()
+    });
+    let mut function =
+        Function { taken_at: now, reads: Vec::new(), reread: Reread::No, windows, progress, ..*function };
+    function.start_anew(now);
+    head.terms.edit(|terms| (terms.function, terms.request) = (Some(function), before.request.clone()));
+}
+
+/// Whether a record is a step of a call that has work left.
+pub(crate) fn is_step_of_call(state: &impl State, step: &RecordRef, terms: &Terms, now: Time) -> bool {
+    steps::open_request(state, step, terms, now)
+        .is_some_and(|request| request.terms.is_call() && request.terms.has_step(Name::of(step)))
+}
+
+/// Changes a request without a new version, if it is a call of a durable function.
+pub(crate) fn edit(state: &mut impl State, request: &RecordRef, now: Time, edit: impl FnOnce(&mut Function)) {
+    amend(state, request, now, |head| head.terms.edit(|terms| terms.function.as_mut().map_or((), edit)));
+}
+
+/// R36 and R61: whether a call can be cancelled, because none of its steps may have acted or has waited.
+pub(crate) fn is_idle(state: &impl State, standing: Standing<'_>) -> bool {
+    let Some((head, grant)) = standing.present().filter(|_| standing.is_open()) else { return false };
+    head.terms.is_call()
+        && !head.terms.has_waited()
+        && head.terms.steps.iter().any(|steps| !losses::may_have_acted(state, steps, grant))
+}

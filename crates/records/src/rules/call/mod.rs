@@ -1,0 +1,28 @@
+//! Calls of durable functions, and their steps. Start at `calls` and `steps`.
+//!
+//! | Modules | Job |
+//! | --- | --- |
+//! | `calls`, `attempts`, `notes`, `steer` | How an attempt starts and ends, and what an operator can change |
+//! | `steps`, `reads`, `checks`, `links`, `optional`, `late_step` | When each kind of step may run |
+//! | `call_path`, `reach`, `order` | Keeping every attempt on the path of the earlier ones |
+//! | `call_schedule`, `waits`, `wait_events` | When a call is due |
+//! | `path`, `held` | The choice between a call and an unqueued request, by the record's [role](crate::data::Role) |
+
+pub mod attempts;
+pub(super) mod call_path;
+pub mod call_schedule;
+pub(super) mod calls;
+pub(super) mod checks;
+pub mod held;
+pub(super) mod late_step;
+pub mod links;
+pub(super) mod notes;
+pub(crate) mod optional;
+pub mod order;
+pub mod path;
+pub(super) mod reach;
+pub mod reads;
+pub mod steer;
+pub mod steps;
+pub(crate) mod wait_events;
+pub(super) mod waits;

@@ -1,0 +1,70 @@
+//! The order in which a call's steps first ended, which every later attempt replays (R54).
+//!
+//! Most steps end with their result, whose record has that moment. So the call stores only the exceptions, and one that
+//! never fails stores nothing.
+
+use semel_core::{
+    id::{Tenant, Time},
+    planted,
+};
+
+use crate::{
+    data::{Head, Moment, Name, RecordRef, Stored, Terms},
+    rules::{index::change::amend, key::read, replay::fallbacks, state::State},
+};
+
+/// The steps that have ended, without the links inside other steps. A waived step stays, because code may still reach it.
+pub fn of(state: &impl State, tenant: &Tenant, call: &Terms, now: Time) -> Vec<Name> {
+    let Some(progress) = call.progress() else { return Vec::new() };
+    let is_asked_for = |step: &Name| call.link(*step).is_none_or(|link| link.inside.is_none());
+    let end = |step: Name| {
+        let noted = progress.end_of(step).filter(|_| !planted!(OptionalStepMoves));
+        Some((noted.or_else(|| read::completion(state, &step.within(tenant), now))?, step))
+    };
+    let mut ends: Vec<_> = call.all_steps().filter(is_asked_for).filter_map(end).collect();
+    // A report that has waited for a lapse has the time of that lapse, but an earlier position (R25).
+    ends.sort_by_key(|(end, _)| (end.at, end.position));
+    ends.into_iter().map(|(_, step)| step).collect()
+}
+
+/// Whether a step is an optional one that the function has not gone past yet.
+pub(crate) fn lacks_end(call: &Terms, step: Name) -> bool {
+    fallbacks::is_optional(call, step) && call.progress().is_some_and(|progress| progress.end_of(step).is_none())
+}
+
+/// Gives a listed step its place.
+pub(crate) fn note_end(state: &mut impl State, call: &RecordRef, step: Name, moment: Moment) {
+    amend(state, call, moment.at, |head| {
+        let Some(progress) = head.terms.progress() else { return };
+        let others = progress.ends.iter().filter(|(name, _)| *name != step);
+        let ends = others.copied().chain([(step, moment)]).collect();
+        head.terms.edit(|terms| terms.function.as_mut().map(|function| function.progress.ends = ends));
+    });
+}
+
+/// Takes note that the owner of a record has reported a failure, which ends an optional step. It doesn't once a later
+/// attempt at the call has begun, because that has been told the order already.
+pub(crate) fn note_failure(state: &mut impl State, step: &RecordRef, moment: Moment) {
+    let Some(own) = state.load(step) else { return };
+    let fence = |head: &Head| head.grant().map(|grant| grant.fence());
+    if let Some(call) = own.terms.step_of.map(|call| call.within(&step.tenant))
+        && state.load(&call).is_some_and(|head| lacks_end(&head.terms, Name::of(step)) && fence(&head) < fence(&own))
+    {
+        note_end(state, &call, Name::of(step), moment);
+    }
+}
+
+/// Places the optional steps of a call from level 7 that did not succeed at once. Nothing tells when the function went
+/// past one, so it gets the earliest moment in its history, which is before the steps that follow it.
+pub(crate) fn estimated_ends(state: &impl State, tenant: &Tenant, call: &Terms, now: Time) -> Vec<(Name, Moment)> {
+    let estimate = |name: Name| {
+        let step = name.within(tenant);
+        let head = read::head(state, &step, now)?;
+        if head.rows == 0 && matches!(&head.stored, Stored::Completed(_, done) if done.lapsed_at.is_none()) {
+            return None;
+        }
+        let rows = (0..head.rows).filter_map(|slot| Some(state.row(&step, slot)?.moment));
+        Some((name, rows.chain([head.grant()?.granted]).min_by_key(|moment| moment.position)?))
+    };
+    call.started().iter().filter(|step| step.is_optional).filter_map(|step| estimate(step.name)).collect()
+}

@@ -1,0 +1,96 @@
+//! Applies an operator's `stop` of a call, and `continue` of a call or an unqueued request (R50).
+
+use semel_core::refusal::Refusal;
+
+use super::{call_schedule, calls, path, steps, wait_events};
+use crate::{
+    data::{
+        Answer, Feature, Head, Moment, Obstacle, RecordRef, Request, Resolve, Role, Row, RowKind, Standing, Steering,
+        Terms,
+    },
+    rules::{
+        admin::tenant::open_tenant,
+        answers::{not_found, wrong_state},
+        index::{change::load_for_update, history::add_row},
+        key::{claim, reconcile},
+        restore::other_names,
+        state::State,
+    },
+};
+
+/// Applies the decision. It names no version, because workers change that all the time.
+pub(crate) fn apply(
+    state: &mut impl State,
+    command: &Resolve,
+    steering: Steering,
+    moment: Moment,
+) -> Result<Answer, Refusal> {
+    let (record, now) = (&command.record, moment.at);
+    open_tenant(state, &record.tenant)?;
+    if let Some(first) = reconcile::known_request(state, command, now) {
+        return Ok(Answer::Changed(first));
+    }
+    let old = load_for_update(state, record, now).ok_or_else(not_found)?;
+    let standing = Standing::of(Some(&old), now, state.globals());
+    let (_, grant) = standing.present().ok_or_else(not_found)?;
+    match old.terms.role() {
+        Role::Call(_) => {}
+        _ if !matches!(standing, Standing::Indeterminate { .. }) => return Err(wrong_state(standing.word())),
+        Role::Request(_) if steering != Steering::Stop => {}
+        Role::Request(_) | Role::Step | Role::Key => {
+            return Err(Refusal::invalid(
+                "only a call of a durable function can be stopped, and only a request with steps can be continued; \
+                 for a step, name its request",
+            ));
+        }
+    }
+    if steering == Steering::Continue && !path::skipped_effects(&old.terms).is_empty() {
+        return Err(Obstacle::SkipsEffects.into());
+    }
+    let mut new = Head { version: moment.position, ..(*old).clone() };
+    new.terms.edit(|terms| match (steering, &mut terms.function) {
+        (Steering::Stop, Some(function)) => function.is_stopped = true,
+        _ => go_on(terms, moment),
+    });
+    if steering != Steering::Stop && Feature::SafeRestores.is_on(state.globals()) {
+        new.terms.edit(|terms| terms.function.iter_mut().for_each(|call| call.progress.continued = moment.position));
+    }
+    // R29: the operator confirms that the settled steps ran under this name.
+    if steering != Steering::Stop
+        && other_names::may_have_run_elsewhere(state, record, &old, true, now)
+        && steps::has_finished_one(state, &record.tenant, &old.terms, now)
+    {
+        new.cleared = moment.position;
+    }
+    let row = Row::new(RowKind::Resolved, moment, grant.fence(), Some(&command.by.actor), Some(&command.evidence));
+    add_row(state, record, &mut new, row);
+    let answer = reconcile::store_decision(state, command, &old, new, true, moment);
+    wait_events::end_quiet(state, record, now);
+    Ok(answer)
+}
+
+/// Repeats a later stop in a state that is being restored, and returns whether the call is stopped then. `lost` is a claim
+/// of the call, which is stored if the state lacks that.
+pub fn carry_stop_forward(state: &mut impl State, call: &RecordRef, lost: Option<&Request<'_>>) -> bool {
+    let moment = Moment { position: state.globals().position, at: state.globals().time };
+    let old = state.load(call);
+    if let Some(lost) = lost.filter(|_| Standing::of(old.as_deref(), moment.at, state.globals()).present().is_none())
+        && claim::store_lost_call(state, lost, old.as_ref(), moment).is_err()
+    {
+        return false;
+    }
+    calls::edit(state, call, moment.at, |function| function.is_stopped = true);
+    wait_events::end_quiet(state, call, moment.at);
+    call_schedule::schedule(state, call, moment.at);
+    state.load(call).is_some_and(|head| head.terms.is_call())
+}
+
+fn go_on(request: &mut Terms, moment: Moment) {
+    let mut skipped = path::skipped(request);
+    request.path.diverged.clear();
+    request.function.iter_mut().for_each(|function| calls::go_on(function, moment));
+    request.path.unreached.retain(|name| !skipped.contains(name));
+    request.path.failed.retain(|one| !skipped.contains(&one.name));
+    skipped.retain(|name| request.has_step(*name));
+    request.path.waived.extend(skipped);
+}

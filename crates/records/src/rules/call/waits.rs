@@ -1,0 +1,60 @@
+//! Says when the delays that a call's steps have asked for are over (R61 and R62). `wait_events` stores them.
+
+use std::sync::Arc;
+
+use semel_core::{
+    id::{Tenant, Time},
+    planted,
+};
+
+use super::links;
+use crate::{
+    data::{Attempt, Delayed, Head, Name, Progress, Standing, Terms, WHILE_OPEN},
+    rules::{key::read, restore::losses::loss, state::State},
+};
+
+/// R62: the end of a delay. A wait is cut short by a wake, and wherever one may have been missed.
+fn end(state: &impl State, progress: &Progress, delayed: &Delayed) -> Time {
+    let is_labelled = progress.waits.has_new_label && !planted!(EarlyWakeLost);
+    let is_restored = delayed.reported < loss(state).floor && !planted!(RestoredWaitKept);
+    let cut_at = if is_labelled || is_restored { Some(Time(0)) } else { progress.waits.woken_at };
+    cut_at.filter(|_| delayed.is_wait).map_or(delayed.until, |at| at.min(delayed.until))
+}
+
+/// When the first of an open call's waiting steps can go on. None unless its last attempt has ended with a wait.
+pub(crate) fn first_end(state: &impl State, tenant: &Tenant, call: &Terms, now: Time) -> Option<Time> {
+    let progress = call.progress().filter(|progress| progress.attempt == Some(Attempt::Waiting))?;
+    // A call that was steered has left its quiet state. Only an attempt brings that back, also if it waits for an inner call.
+    if let Some(woken_at) = progress.waits.woken_at.filter(|_| call.waits_until.is_none()) {
+        return Some(woken_at);
+    }
+    let since =
+        |head: Option<Arc<Head>>| Standing::of(head.as_deref(), now, state.globals()).since().unwrap_or(Time(0));
+    let end_of = |one: &Delayed| match one.until {
+        _ if read::completion(state, &one.step.within(tenant), now).is_some() => {
+            Some(since(state.load(&one.step.within(tenant))))
+        }
+        // The step around a link goes on with that link.
+        WHILE_OPEN => {
+            let link = call.link(one.step)?;
+            let ended_at = || since(links::inner(state, tenant, &link, now).map(|(_, inner)| inner));
+            Some(links::awaited_by(state, tenant, call, (one.step, link), now).map_or_else(ended_at, |_| WHILE_OPEN))
+        }
+        _ => Some(end(state, progress, one)),
+    };
+    progress.waits.waiting().filter_map(end_of).min()
+}
+
+/// The end of the longest pause that the provider of a required step has asked for.
+pub(crate) fn pause_end(call: &Terms) -> Option<Time> {
+    let is_optional = |step: Name| call.started().iter().any(|one| one.is_optional && one.name == step);
+    let pauses = call.progress()?.waits.delayed.iter().filter(|one| !one.is_wait && !is_optional(one.step));
+    pauses.map(|one| one.until).max()
+}
+
+/// R48: the end of an optional step's delay.
+pub(crate) fn end_of_step(state: &impl State, call: &Terms, step: Name) -> Option<Time> {
+    let progress = call.progress()?;
+    let delayed = progress.waits.delayed.iter().find(|one| one.step == step && one.until < WHILE_OPEN)?;
+    Some(end(state, progress, delayed))
+}

@@ -1,0 +1,644 @@
+//! Decides a claim and grants it. Deciding only reads, so the service asks first, and keeps a claim that would change
+//! nothing out of the log.
+
+use std::sync::Arc;
+
+use semel_core::{
+    id::{Position, Time},
+    planted,
+    refusal::{Code, Refusal},
+};
+
+use super::{
+    in_flight::last_sent,
+    method::Declared,
+    names::{self, Relation},
+    quota, read,
+    repeat::Sender,
+};
+use crate::{
+    codec::bundle,
+    data::{
+        Attempt, Claim, ClaimAnswer, ClaimOptions, Completed, EARLIER_FENCES_MAX, Effective, ExpiredClaims,
+        ExpiredReason, Feature, Fingerprints, Function, Globals, Grant, Head, Held, Identities, Indeterminate,
+        LapseRule, Moment, Name, Obstacle, OnFailure, Path, Progress, Reason, ReasonTag, RecordRef, Recovery, Replay,
+        Request, Role, Runner, Standing, StateWord, Steps, Stored, Terms,
+    },
+    rules::{
+        admin::{
+            policy::{self, effective},
+            tenant::open_tenant,
+        },
+        call::{attempts, call_path, call_schedule, calls, checks, links, notes::Note, path, reach, steps},
+        index::{
+            change::{amend, change, load_for_update},
+            history::{self, add_row},
+            search,
+        },
+        restore::{
+            first_effect, losses, other_names,
+            quarantine::{self, Gap},
+        },
+        state::State,
+    },
+};
+
+/// What a claim would do.
+#[derive(Debug)]
+pub enum Decision {
+    /// It changes nothing and gets this answer.
+    Answer(ClaimAnswer),
+    /// It is granted, or recorded as in doubt: only the log can say.
+    Propose,
+}
+
+/// What a claim that changes the record makes of it.
+enum Change {
+    /// A first owner.
+    Fresh,
+    /// The next owner of a record that lapsed.
+    Takeover,
+    /// The next owner of an indeterminate record, as its `on_failure` allows.
+    Recovery,
+    /// A first owner again, over an expired record or one that was held in vain.
+    Again,
+}
+
+enum Decided<'a> {
+    Answer(ClaimAnswer),
+    /// Its answer is made by whoever wants it ([`replay`]): the body may be large, and in the store.
+    Replay(&'a Head, &'a Completed),
+    /// With the method that the new attempt declares.
+    Change(Change, Option<Declared>),
+    /// The claim's names are reserved for this record before it is answered.
+    Link(&'a Grant),
+    /// The record becomes a step of the claim's request before it is answered.
+    Adopt,
+    /// The claim's request gets this path before the claim is answered.
+    Reach(Name, Path),
+    /// A call takes note of the claim before it is answered.
+    Note(Note),
+    /// R48: a worker runs the optional steps of a completed call.
+    Resume(&'a Arc<Head>),
+}
+
+/// Applies a claim.
+pub(crate) fn apply(state: &mut impl State, request: &Request<'_>, moment: Moment) -> Result<ClaimAnswer, Refusal> {
+    let (claim, options, now) = (&*request.claim, &request.options, moment.at);
+    open_tenant(state, &claim.record.tenant)?;
+    let policy = &effective(state, &claim.record);
+    let mut head = load_for_update(state, &claim.record, now);
+    let mut may_link = true;
+    let (change, declared) = loop {
+        match decided(state, request, head.as_ref(), policy, now, may_link)? {
+            Decided::Answer(answer) => return Ok(answer),
+            Decided::Replay(head, done) => return replay(state, claim, head, done),
+            Decided::Change(change, declared) => break (change, declared),
+            Decided::Link(grant) => {
+                quota::admit_link(state, request, grant, policy, now)?;
+                names::reserve(state, &options.identities, claim, head.as_ref(), grant, moment);
+            }
+            Decided::Reach(request, new) => {
+                reach::store(state, &request.within(&claim.record.tenant), new, now);
+                continue;
+            }
+            Decided::Note(note) => {
+                note.store(state, request, moment);
+                head = state.load(&claim.record);
+                continue;
+            }
+            Decided::Resume(head) => {
+                let progress = attempts::begin(state, &claim.record.tenant, head, options.call.supports, now);
+                calls::edit(state, &claim.record, now, |function| {
+                    (function.taken_at, function.progress) = (now, progress)
+                });
+                let head = state.load(&claim.record).unwrap_or_else(|| head.clone());
+                return Ok(ClaimAnswer::New { head, repeated: true });
+            }
+            Decided::Adopt => {
+                options.step_of.iter().for_each(|of| steps::adopt(state, of, &claim.record, moment));
+                links::enlist(state, request, now);
+                head = state.load(&claim.record);
+            }
+        }
+        may_link = false;
+    };
+    let gap = match &options.step_of {
+        Some(of) => steps::gap(state, of, &claim.record.tenant, head.as_deref(), now),
+        None => quarantine::gap_for(state, request, head.as_deref(), now),
+    };
+    let is_read = options.step_of.is_some_and(|of| call_path::is_read(state, &of, request));
+    let gap = gap.filter(|_| !matches!(change, Change::Recovery) && !is_read && options.call.link.is_none());
+    let head = quota::admit(state, request, head, policy, moment)?;
+    let head = NewAttempt { request, policy, declared, change, moment }.store(state, head.as_ref(), gap)?;
+    match &options.step_of {
+        Some(of) if is_read => calls::enlist_read(state, of, &claim.record, now),
+        Some(of) => steps::enlist(state, of, &claim.record, moment),
+        None => {}
+    }
+    links::enlist(state, request, now);
+    checks::enlist(state, &claim.record, &head, now);
+    first_effect::note_step(state, request, is_read, moment);
+    match gap {
+        None => Ok(ClaimAnswer::New { head, repeated: false }),
+        // R21: the record now stands for the attempt that may have been lost, and the claim is decided against it.
+        Some(_) if declared.is_some() => apply(state, request, moment),
+        Some(_) => Ok(ClaimAnswer::Indeterminate {
+            since: now,
+            reason: Reason { tag: ReasonTag::Restored, text: None },
+            retry_after_ms: indeterminate_retry_after_ms(state, None, now),
+        }),
+    }
+}
+
+/// Decides the claim at `now` without changing anything.
+pub fn decide(state: &impl State, request: &Request<'_>, now: Time) -> Result<Decision, Refusal> {
+    let record = &request.claim.record;
+    open_tenant(state, &record.tenant)?;
+    let head = read::head(state, record, now);
+    Ok(match decided(state, request, head.as_ref(), &effective(state, record), now, true)? {
+        Decided::Answer(answer) => Decision::Answer(answer),
+        Decided::Replay(head, done) => Decision::Answer(replay(state, &request.claim, head, done)?),
+        _ => Decision::Propose,
+    })
+}
+
+/// Whether [`decide`] would leave it to the log. No outcome is read for that.
+pub fn would_change(state: &impl State, request: &Request<'_>, now: Time) -> bool {
+    let record = &request.claim.record;
+    let (head, policy) = (read::head(state, record, now), effective(state, record));
+    decided(state, request, head.as_ref(), &policy, now, true)
+        .is_ok_and(|decided| !matches!(decided, Decided::Answer(_) | Decided::Replay(..)))
+        && open_tenant(state, &record.tenant).is_ok()
+}
+
+/// The record that the claim must be addressed to at `now`.
+pub fn holder(state: &impl State, request: &Request<'_>, now: Time) -> RecordRef {
+    let own = read::head(state, &request.claim.record, now);
+    locate(state, request, &request.options.identities, own.as_ref(), now).0.within(&request.claim.record.tenant)
+}
+
+/// Why the claim may not take over the addressed record, whose attempt has failed.
+pub fn held_because(state: &impl State, request: &Request<'_>, now: Time) -> Option<Held> {
+    let head = state.load(&request.claim.record)?;
+    let sender = Sender::of_claim(state, request, &effective(state, &request.claim.record)).ok()?;
+    sender.decide(state, &head, now).runs_at.err()
+}
+
+/// The record that answers for some of a request's names, and what it is to the request. `own` is the addressed head.
+pub(crate) fn locate(
+    state: &impl State,
+    request: &Request<'_>,
+    names: &Identities,
+    own: Option<&Arc<Head>>,
+    now: Time,
+) -> (Name, Relation) {
+    let Request { claim, options, .. } = request;
+    let (name, relation) = names::locate(state, names, claim, own, now);
+    if matches!(relation, Relation::Same | Relation::Duplicate) && names::is_foreign_step(state, request, name, now) {
+        return (name, Relation::Conflict);
+    }
+    let is_listed = || options.step_of.is_some_and(|of| steps::is_listed(state, &of, &claim.record, now));
+    (name, if relation == Relation::Conflict && is_listed() { Relation::Same } else { relation })
+}
+
+/// The next thing to do for a claim.
+fn decided<'a>(
+    state: &impl State,
+    request: &Request<'_>,
+    head: Option<&'a Arc<Head>>,
+    policy: &Effective,
+    now: Time,
+    may_link: bool,
+) -> Result<Decided<'a>, Refusal> {
+    let decided = by_precedence(state, request, head, policy, now, may_link);
+    let note = match &decided {
+        Ok(Decided::Answer(answer)) => Note::of_step(state, request, Ok(answer), now),
+        Err(refusal) => Note::of_step(state, request, Err(refusal), now),
+        Ok(_) => None,
+    };
+    note.map_or(decided, |note| Ok(Decided::Note(note)))
+}
+
+/// The answers, in their order of precedence.
+fn by_precedence<'a>(
+    state: &impl State,
+    request: &Request<'_>,
+    head: Option<&'a Arc<Head>>,
+    policy: &Effective,
+    now: Time,
+    may_link: bool,
+) -> Result<Decided<'a>, Refusal> {
+    let (claim, options) = (&*request.claim, &request.options);
+    if claim.not_after.is_some_and(|not_after| now > not_after) {
+        return Err(Refusal::new(
+            Code::Unavailable,
+            "ttl_ms passed before the claim could be applied; send it again if it is still wanted",
+        ));
+    }
+    let standing = Standing::of(head.map(|head| &**head), now, state.globals());
+    let (holder, relation) = locate(state, request, &options.identities, head, now);
+    if holder != Name::of(&claim.record) {
+        return Err(Obstacle::Moved.into());
+    }
+    if let Some(of) = &options.step_of
+        && let Ok(running) = steps::running_request(state, of, &claim.record.tenant, now)
+    {
+        if let Some(new) = path::after_claim(state, of, request, &running.terms, now) {
+            return Ok(Decided::Reach(of.request, new));
+        }
+        path::check_known(state, &running.terms, request, now)?;
+    }
+    let resumed = head.filter(|head| head.terms.is_call() && options.runner == Some(Runner::Worker));
+    if options.runner == Some(Runner::Worker) && resumed.is_none() {
+        // R49: the call has ended since it was listed, and its caller may have been told that nothing has happened.
+        return Ok(too_old());
+    }
+    match (relation, head.zip(standing.present())) {
+        (_, Some((_, (_, grant)))) if may_link && names::must_link(&options.identities, relation) => {
+            return Ok(Decided::Link(grant));
+        }
+        (Relation::Enclosing, Some((head, _))) => {
+            check_enclosing(options, &head.terms)?;
+            return Ok(Decided::Answer(ClaimAnswer::New { head: head.clone(), repeated: true }));
+        }
+        // R37. A cancellation doesn't know its key's request, so it can neither replay to this one nor call it another.
+        (Relation::Conflict, Some((head, _))) if head.terms.is_barred && !has_steps(state, head, now) => {
+            if let Standing::Completed { done, .. } = standing {
+                let (completed_at, evidence_until) = (Some(done.completed.at), Some(done.evidence_until));
+                let reason = ExpiredReason::Forgotten;
+                return Ok(Decided::Answer(ClaimAnswer::Expired { reason, completed_at, evidence_until }));
+            }
+        }
+        (Relation::Conflict, Some((head, _))) if head.terms.is_inferred => {}
+        (Relation::Vacant, _) if names::is_crowded(state, &options.identities, claim, head, now) => {
+            return Ok(Decided::Answer(ClaimAnswer::Conflict { state: StateWord::Indeterminate, since: now }));
+        }
+        (Relation::Conflict, _) => {
+            let since = standing.since().unwrap_or(now);
+            return Ok(Decided::Answer(ClaimAnswer::Conflict { state: standing.word(), since }));
+        }
+        (_, Some(_)) if options.step_of.is_some_and(|of| may_link && steps::must_adopt(state, &of, request, now)) => {
+            return Ok(Decided::Adopt);
+        }
+        _ if let Some(note) = Note::of_call(request, standing) => return Ok(Decided::Note(note)),
+        _ => {}
+    }
+    let declared = || Declared::of(state, request, claim.record.operation, policy);
+    let decided = match standing {
+        Standing::InProgress { head: owned, grant, lapsed: false } => {
+            let floor = state.globals().fence_floor;
+            if planted!(AttemptIdIgnored) && grant.attempt_id == claim.attempt_id {
+                return Ok(Decided::Change(Change::Takeover, declared()?));
+            }
+            if grant.attempt_id == claim.attempt_id && grant.granted.position >= floor {
+                let head = head.cloned().unwrap_or_else(|| Arc::new(owned.clone()));
+                Decided::Answer(ClaimAnswer::New { head, repeated: true })
+            } else {
+                // Wrong settings are refused now, and not after the wait.
+                declared()?;
+                let remaining = grant.deadline.since_ms(now).min(u64::from(grant.lease_ms));
+                in_progress(state, grant, remaining)
+            }
+        }
+        Standing::InProgress { grant, .. } if options.identities.read_only => {
+            in_progress(state, grant, grant.lease_ms.into())
+        }
+        Standing::InProgress { grant, .. } if !grant.ever_begun() => Decided::Change(Change::Takeover, declared()?),
+        Standing::InProgress { head, grant, .. } | Standing::Indeterminate { head, grant, .. } => {
+            let (change, since, tag, stored) = match standing {
+                Standing::Indeterminate { since, tag, stored, .. } => (Change::Recovery, since, tag, stored),
+                _ => (Change::Takeover, grant.deadline, ReasonTag::LeaseLapsed, None),
+            };
+            let change = if steps::is_held_in_vain(state, &claim.record, head, now) { Change::Again } else { change };
+            let sender = Sender::of_claim(state, request, policy)?;
+            match sender.decide(state, head, now).runs_at.ok().filter(|_| !options.identities.read_only) {
+                Some(at) if now >= at => Decided::Change(change, sender.declared),
+                Some(at) => in_progress(state, grant, at.since_ms(now)),
+                None => {
+                    let reason = Reason { tag, text: stored.and_then(|stored| stored.reason.clone()) };
+                    let retry_after_ms = indeterminate_retry_after_ms(state, stored, now);
+                    Decided::Answer(ClaimAnswer::Indeterminate { since, reason, retry_after_ms })
+                }
+            }
+        }
+        Standing::Completed { head, done, .. }
+            if resumed.is_some() && !head.terms.is_supported_by(options.call.supports) =>
+        {
+            let reason = Reason { tag: ReasonTag::Owner, text: None };
+            let retry_after_ms = indeterminate_retry_after_ms(state, None, now);
+            Decided::Answer(ClaimAnswer::Indeterminate { since: done.completed.at, reason, retry_after_ms })
+        }
+        Standing::Completed { grant, .. } if let Some(head) = resumed => {
+            match call_schedule::due_at(state, &claim.record, head, now) {
+                Some(at) if now >= at && !options.identities.read_only => Decided::Resume(head),
+                _ => in_progress(state, grant, 0),
+            }
+        }
+        Standing::Cancelled { until, .. } => Decided::Answer(ClaimAnswer::Cancelled { until }),
+        Standing::Completed { head, done, expired_since: None, .. } => Decided::Replay(head, done),
+        Standing::Completed { done, expired_since: Some(_), .. } => {
+            // A forgotten record never runs again before its original replay window is over.
+            let may_run = policy.policy.expired_claims == ExpiredClaims::RunAsNew && now >= done.replay_until;
+            if !may_run {
+                let reason =
+                    if done.was_forgotten_early() { ExpiredReason::Forgotten } else { ExpiredReason::ReplayOver };
+                Decided::Answer(ClaimAnswer::Expired {
+                    reason,
+                    completed_at: Some(done.completed.at),
+                    evidence_until: Some(done.evidence_until),
+                })
+            } else if is_too_old(claim, policy, now) {
+                too_old()
+            } else {
+                Decided::Change(Change::Again, declared()?)
+            }
+        }
+        Standing::Absent { .. } if is_too_old(claim, policy, now) => too_old(),
+        Standing::Absent { .. } => Decided::Change(Change::Fresh, declared()?),
+    };
+    if let (Decided::Change(..), Some(of)) = (&decided, &options.step_of) {
+        steps::check_start(state, of, request, now)?;
+    }
+    Ok(decided)
+}
+
+/// Whether a record was claimed with steps. The sweep drops them after its replay window, and an answer must not depend on when.
+fn has_steps(state: &impl State, head: &Head, now: Time) -> bool {
+    let is_over = matches!(&head.stored, Stored::Completed(_, done) if now >= done.replay_until);
+    head.terms.has_steps() && !head.terms.is_inferred && !(is_over && Feature::WholeCancellation.is_on(state.globals()))
+}
+
+/// R17: the enclosing attempt's method decides what is repeated, so it must not be one that this claim rules out.
+fn check_enclosing(options: &ClaimOptions, terms: &Terms) -> Result<(), Refusal> {
+    if options.has_steps != terms.has_steps() {
+        return Err(Refusal::invalid(
+            "a request with steps must be claimed in one place only; leave this route out of the proxy or the \
+                 other middleware",
+        ));
+    }
+    let outer = terms.recovery.map_or(OnFailure::Hold, |recovery| recovery.on_failure);
+    match options.on_failure {
+        Some(own) if outer != own && outer != OnFailure::Hold => Err(Refusal::invalid(format!(
+            "on_failure is {own} here, but {outer} at the proxy in front; set the same on_failure and resend_for_s in both"
+        ))),
+        _ => Ok(()),
+    }
+}
+
+fn replay(state: &impl State, claim: &Claim, head: &Head, done: &Completed) -> Result<ClaimAnswer, Refusal> {
+    let outcome =
+        done.outcome.clone().ok_or_else(|| Refusal::new(Code::Internal, "the recorded outcome is missing"))?;
+    let body = if head.has_body() { state.body(&claim.record) } else { None };
+    Ok(ClaimAnswer::Completed(Box::new(Replay { outcome, body, completed_at: done.completed.at })))
+}
+
+fn in_progress(state: &impl State, grant: &Grant, remaining_ms: u64) -> Decided<'static> {
+    let least = state.globals().formed.as_ref().map_or(0, |formed| formed.limits.retry_after_ms_min);
+    let retry_after_ms = remaining_ms.max(u64::from(least));
+    Decided::Answer(ClaimAnswer::InProgress { retry_after_ms, since: grant.granted.at })
+}
+
+fn too_old() -> Decided<'static> {
+    let reason = ExpiredReason::TooOld;
+    Decided::Answer(ClaimAnswer::Expired { reason, completed_at: None, evidence_until: None })
+}
+
+fn is_too_old(claim: &Claim, policy: &Effective, now: Time) -> bool {
+    claim.first_sent_at.is_some_and(|first_sent_at| {
+        let (_, wanted_s) = policy.windows_s(claim.replay_s, claim.evidence_s);
+        let evidence_s = if claim.evidence_s.is_some() { wanted_s } else { u32::MAX };
+        let evidence_s = evidence_s.min(policy.evidence_s_at(first_sent_at));
+        first_sent_at.plus_s(evidence_s) < now
+    })
+}
+
+fn indeterminate_retry_after_ms(state: &impl State, stored: Option<&Indeterminate>, now: Time) -> u64 {
+    let Some(formed) = &state.globals().formed else { return 0 };
+    let limits = &formed.limits;
+    match stored.and_then(|stored| stored.check_again_at) {
+        Some(at) => at.since_ms(now).clamp(u64::from(limits.retry_after_ms_min), u64::from(limits.retry_after_ms_max)),
+        None => u64::from(limits.retry_after_ms_indeterminate),
+    }
+}
+
+/// R25: stores the record of an attempt that a restore has lost, in the place of `old`.
+pub(crate) fn store_lost(
+    state: &mut impl State,
+    request: &Request<'_>,
+    old: Option<&Arc<Head>>,
+    moment: Moment,
+) -> Result<Arc<Head>, Refusal> {
+    let policy = &effective(state, &request.claim.record);
+    let gap = Gap { start: None, end: moment.at, new_after: None };
+    NewAttempt { request, policy, declared: None, change: Change::Fresh, moment }.store(state, old, Some(gap))
+}
+
+/// Stores a call that the restore of this state is about to lose, in the place of `old`.
+pub(crate) fn store_lost_call(
+    state: &mut impl State,
+    request: &Request<'_>,
+    old: Option<&Arc<Head>>,
+    moment: Moment,
+) -> Result<Arc<Head>, Refusal> {
+    let policy = &effective(state, &request.claim.record);
+    let declared = Declared::of(state, request, request.claim.record.operation, policy)?;
+    let start = Gap::of(state).map_or(Some(moment.at), |earlier| earlier.start);
+    let gap = Gap { start, end: moment.at, new_after: None };
+    NewAttempt { request, policy, declared, change: Change::Fresh, moment }.store(state, old, Some(gap))
+}
+
+/// R40: stores a lost request of which only a step or a refusal is known, in the place of `old`. Its retry finishes it.
+pub(crate) fn store_inferred(
+    state: &mut impl State,
+    claim: &Claim,
+    old: Option<&Arc<Head>>,
+    service: Option<String>,
+    moment: Moment,
+) -> Result<(), Refusal> {
+    let options = ClaimOptions { on_failure: Some(OnFailure::Retry), has_steps: true, service, ..Default::default() };
+    let (request, policy) = (&Request::new(claim.clone(), options), &effective(state, &claim.record));
+    let declared = Declared::of(state, request, claim.record.operation, policy)?;
+    let gap = Gap::of(state).unwrap_or(Gap { start: Some(moment.at), end: moment.at, new_after: None });
+    NewAttempt { request, policy, declared, change: Change::Fresh, moment }.store(state, old, Some(gap))?;
+    amend(state, &claim.record, moment.at, |head| head.terms.edit(|terms| terms.is_inferred = true));
+    Ok(())
+}
+
+/// An attempt that is about to be granted.
+struct NewAttempt<'a> {
+    request: &'a Request<'a>,
+    policy: &'a Effective,
+    declared: Option<Declared>,
+    change: Change,
+    moment: Moment,
+}
+
+impl NewAttempt<'_> {
+    /// Stores its grant in the place of `old`, and reserves its other names. With a gap, it is a lost attempt.
+    fn store(&self, state: &mut impl State, old: Option<&Arc<Head>>, gap: Option<Gap>) -> Result<Arc<Head>, Refusal> {
+        let (claim, Moment { position: at, at: now }) = (&*self.request.claim, self.moment);
+        let taken_over = old.filter(|_| matches!(self.change, Change::Takeover | Change::Recovery));
+        let before = taken_over.and_then(|head| head.grant()).map(|grant| &**grant);
+        let acted = before.filter(|grant| grant.ever_begun() || matches!(self.change, Change::Recovery));
+        let grant = Arc::new(self.grant(state, before, acted, taken_over.is_some_and(|head| head.terms.is_inferred)));
+        let mut new = Head::new(claim.id.clone(), at, at, Stored::InProgress(grant.clone()));
+        new.terms = match taken_over.zip(acted) {
+            Some((head, grant)) => self.terms_after(state, head, grant).into(),
+            None => {
+                Terms { check: checks::of_attempt(state, self.request, None, now), ..self.first_terms(state.globals()) }
+                    .into()
+            }
+        };
+        // R29: running a job again doesn't tell what a lost attempt has done under another key.
+        if let Some(head) = taken_over.filter(|_| new.terms.role() == Role::Key)
+            && Feature::KeptOtherNames.is_on(state.globals())
+            && other_names::may_have_run_elsewhere(state, &claim.record, head, new.terms.has_other_names, now)
+        {
+            new.cleared = head.cleared;
+        }
+        let past = history::inherit(state, &claim.record, old.map(|old| &**old), &mut new, now);
+        if let Some(row) = past.filter(|past| !past.is_cancelled()).and_then(|past| history::past_attempt(past, now)) {
+            add_row(state, &claim.record, &mut new, row);
+        }
+        names::reserve(state, &self.request.options.identities, claim, old, &grant, self.moment);
+        if let Some(gap) = gap {
+            new.cleared = past.map_or(Position(0), |head| head.cleared);
+            mark_lost(state.globals(), &mut new, &grant, gap, now);
+        }
+        let stored = change(state, &claim.record, old, Some(new), now);
+        stored.ok_or_else(|| Refusal::new(Code::Internal, "the claim was not recorded"))
+    }
+
+    /// `before` is the grant that it takes over, and `acted` is the same if that may have had an effect.
+    fn grant(&self, state: &impl State, before: Option<&Grant>, acted: Option<&Grant>, is_inferred: bool) -> Grant {
+        let Self { request, policy, declared, moment, .. } = *self;
+        let (claim, options) = (&*request.claim, &request.options);
+        let lease_ms =
+            declared.map_or_else(|| policy::lease_ms(state, policy, claim.lease_ms), |declared| declared.lease_ms);
+        // R16: a further attempt is never staged, because a staged claim frees its key when its lease lapses.
+        let recovered = acted.filter(|_| declared.is_some());
+        let (replay_s, evidence_s) = policy.windows_s(claim.replay_s, claim.evidence_s);
+        let (promised_replay_s, promised_evidence_s) =
+            recovered.map_or((0, 0), |grant| (grant.replay_s, grant.evidence_s));
+        let holds = declared.is_some() || options.never_retake;
+        // R28: reservations know the record by its fingerprints, so a retry that matched a former one doesn't replace them.
+        let matched_former = |grant: &&Grant| {
+            Feature::NameOwners.is_on(state.globals()) && !grant.fingerprints.matches(&claim.fingerprints)
+        };
+        let first = recovered.or(acted.filter(matched_former)).filter(|_| !is_inferred);
+        let Fingerprints { keyed, sealed } = first.map_or(&claim.fingerprints, |grant| &grant.fingerprints);
+        Grant {
+            granted: before.filter(|_| planted!(FenceReused)).map_or(moment, |grant| grant.granted),
+            attempt: before.map_or(1, |grant| grant.attempt.saturating_add(1)),
+            attempt_id: claim.attempt_id,
+            fingerprints: Fingerprints { keyed: keyed.clone(), sealed: bundle::resolve(sealed, &claim.id).clone() },
+            labels: claim.labels.clone().or_else(|| recovered?.labels.clone()),
+            lease_ms,
+            deadline: moment.at.plus_ms(u64::from(lease_ms)),
+            on_lapse: if holds { LapseRule::Hold } else { claim.on_lapse.unwrap_or(policy.policy.on_lapse) },
+            replay_s_wanted: claim.replay_s,
+            evidence_s_wanted: claim.evidence_s,
+            replay_s: replay_s.max(promised_replay_s),
+            evidence_s: evidence_s.max(promised_evidence_s),
+            begun: (!(claim.staged || options.has_steps) || options.runner.is_some() || recovered.is_some())
+                .then_some(moment),
+            begun_before: acted.is_some(),
+            checkpoint: before.filter(|_| !planted!(CheckpointLost)).and_then(|grant| grant.checkpoint.clone()),
+            actor: bundle::resolve(&claim.actor, &claim.id).clone(),
+        }
+    }
+
+    /// The terms of a record in which nothing has acted yet.
+    fn first_terms(&self, globals: &Globals) -> Terms {
+        let (Request { claim, options, .. }, declared) = (self.request, self.declared);
+        let progress = || Progress {
+            attempt: Feature::CallProgress.is_on(globals).then_some(Attempt::Unreported),
+            supports: options.call.supports,
+            origin: options.call.origin.clone(),
+            ..Progress::default()
+        };
+        Terms {
+            service: options.service.clone(),
+            recovery: declared.map(|declared| declared.first_attempt(self.moment.at)),
+            request: options.request.clone(),
+            owner: options.identities.owner_of(Name::of(&claim.record)),
+            has_other_names: options.identities.has_other_names() && Feature::OtherNames.is_on(globals),
+            has_own_window: declared.is_some_and(|it| it.has_own_window) && Feature::StrictRepeats.is_on(globals),
+            steps: options.has_steps.then(Steps::default),
+            step_of: options.step_of.map(|of| of.request),
+            search: options.search.clone(),
+            function: options
+                .runner
+                .filter(|_| declared.is_some())
+                .map(|runner| Function { progress: progress(), ..Function::new(runner, self.moment) }),
+            ..Terms::default()
+        }
+    }
+
+    /// The terms after taking over a head whose grant may have acted.
+    fn terms_after(&self, state: &impl State, head: &Head, grant: &Grant) -> Terms {
+        let globals = state.globals();
+        let (first, mut before) = (self.first_terms(globals), Terms::clone(&head.terms));
+        search::extend(&mut before.search, &first.search);
+        let now = self.moment.at;
+        let check = checks::of_attempt(state, self.request, Some(head), now);
+        let recovery = self.declared.map(|declared| {
+            let so_far = before.recovery.unwrap_or(declared.first_attempt(grant.granted.at));
+            let sent = if check.is_some() { checks::last_acted(state, head, now) } else { last_sent(state, head, now) };
+            let first_at =
+                if steps::is_unsent(state, &self.request.claim.record, head, now) { now } else { so_far.first_at };
+            Recovery { first_at, ..declared.next_attempt(so_far, sent) }
+        });
+        if let Some(steps) = &mut before.steps {
+            steps.is_incomplete = losses::may_lack_steps(state, steps, grant);
+            // The steps may be another request's. Their own claims tell that, and list them again.
+            if before.is_inferred && !grant.fingerprints.matches(&self.request.claim.fingerprints) {
+                steps.started.clear();
+            }
+        }
+        if let Some(mut new) = first.function {
+            if before.is_call() {
+                let tenant = &self.request.claim.record.tenant;
+                new.progress = attempts::begin(state, tenant, head, new.progress.supports, now);
+            }
+            calls::take_over(state, &mut before, grant, new);
+            first_effect::decide(state, &self.request.claim.record, &mut before, self.moment);
+        }
+        let path = if Feature::Functions.is_on(globals) { path::restarted(&before) } else { Path::default() };
+        let mut earlier_fences = before.earlier_fences;
+        earlier_fences.extend((Feature::LateReports.is_on(globals) && grant.attempt > 0).then(|| grant.fence()));
+        earlier_fences.drain(..earlier_fences.len().saturating_sub(EARLIER_FENCES_MAX));
+        Terms {
+            service: before.service,
+            recovery: if planted!(ResendWindowRestarted) { first.recovery } else { recovery },
+            request: before.request.or(first.request),
+            owner: if before.is_inferred { first.owner } else { before.owner },
+            has_other_names: before.has_other_names || first.has_other_names,
+            has_own_window: first.has_own_window && (before.has_own_window || before.recovery.is_none()),
+            earlier_fences,
+            waiting: None,
+            steps: before.steps.or(first.steps),
+            step_of: first.step_of.or(before.step_of),
+            search: before.search,
+            is_barred: false,
+            no_receipt_before: before.no_receipt_before,
+            is_inferred: false,
+            function: before.function,
+            path,
+            check,
+            waits_until: None,
+        }
+    }
+}
+
+/// R21: makes a new head that of an attempt that the gap may hide. It began as early, and kept its lease as long, as it
+/// could have.
+fn mark_lost(globals: &Globals, head: &mut Head, grant: &Grant, gap: Gap, now: Time) {
+    let counts_from_gap = Feature::LostAttempts.is_on(globals);
+    let deadline = if counts_from_gap { gap.end.plus_ms(u64::from(grant.lease_ms)) } else { grant.deadline };
+    let first_at = if planted!(ResendWindowRestarted) { grant.granted.at } else { gap.start.unwrap_or(Time(0)) };
+    let grant = Grant { attempt: 0, deadline, ..grant.clone() };
+    head.stored = Stored::Indeterminate(grant.into(), Indeterminate::new(now, ReasonTag::Restored).into());
+    head.terms.edit_recovery(|lost| lost.first_at = first_at);
+}

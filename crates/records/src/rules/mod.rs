@@ -1,0 +1,23 @@
+//! The rules: what each command does to the [`State`].
+//!
+//! | Folder | Subject |
+//! | --- | --- |
+//! | [`key`] | One record: its claim, its owner's commands, verdicts and cancellation |
+//! | [`call`] | Calls of durable functions, and their steps |
+//! | [`restore`] | What a restore may have lost, and the quarantine |
+//! | [`admin`] | The cluster, tenants, policies, tokens, encryption keys and the audit log |
+//! | [`index`] | Writing a record with its indexes, and the expiry sweep |
+//! | `replay` | What only earlier releases reach |
+//!
+//! The folders are subjects, not layers: a claim asks all of them. No files import each other in a cycle.
+
+pub mod admin;
+mod answers;
+pub mod call;
+pub mod index;
+pub mod key;
+mod replay;
+pub mod restore;
+mod state;
+
+pub use state::{State, unpacked};

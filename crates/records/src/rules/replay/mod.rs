@@ -1,0 +1,8 @@
+//! Rules that only earlier releases reach. They must keep deciding as they did, so new rules don't go here.
+//!
+//! `request_outcome`, `request_path` and `fallbacks` are for unqueued requests, which old logs contain and 0.6.0's SDKs
+//! still send.
+
+pub(super) mod fallbacks;
+pub(super) mod request_outcome;
+pub(super) mod request_path;

@@ -1,0 +1,61 @@
+//! Makes a call wait before its first effect after a restore, if it would otherwise be held halfway (R65).
+//!
+//! In a quarantine, a new call looks like a lost one. Such a call can run a transaction, a `resend` step and a step with
+//! a check. It is held at any other `once` step, and after a read. The store can't see a call's later steps, so it
+//! remembers for each function whether it has had one of those.
+
+use super::{losses::loss, marks::Mark};
+use crate::{
+    data::{Feature, Function, Moment, OnFailure, RecordRef, Request, Reread, Terms},
+    rules::state::State,
+};
+
+/// Takes note of a step that is being granted or held.
+pub(crate) fn note_step(state: &mut impl State, step: &Request<'_>, is_read: bool, moment: Moment) {
+    let (options, tenant) = (&step.options, &step.claim.record.tenant);
+    let Some(of) = options.step_of.filter(|of| !of.is_optional) else { return };
+    let holds_its_call = match &options.call.link {
+        Some(link) => link.call.is_some_and(|inner| Mark::HeldHalfway.is_set(state, &inner.within(tenant), moment.at)),
+        None => {
+            let is_once = options.on_failure.is_none_or(|method| method == OnFailure::Hold);
+            is_read || (is_once && options.call.settles_after_ms.is_none())
+        }
+    };
+    let call = of.request.within(tenant);
+    if holds_its_call
+        && Feature::SafeRestores.is_on(state.globals())
+        && state.load(&call).is_some_and(|head| head.terms.is_call())
+    {
+        Mark::HeldHalfway.set(state, &call, moment);
+    }
+}
+
+/// Whether a call may have been lost, has started no step that can act, and has not been continued since. An operator
+/// continues a call that was lost, so that its steps are looked up.
+fn is_undecided(state: &impl State, call: &Terms) -> bool {
+    call.steps.as_ref().zip(call.function.as_ref()).is_some_and(|(steps, function)| {
+        (steps.is_incomplete && steps.started.is_empty() && Feature::SafeRestores.is_on(state.globals()))
+            && (function.progress.continued < loss(state).floor && function.reread != Reread::Accepted)
+    })
+}
+
+/// Whether the operator's statement makes such a call a new one, from its next attempt on.
+pub(crate) fn is_released(state: &impl State, call: &Terms) -> bool {
+    is_undecided(state, call) && loss(state).is_all_recorded
+}
+
+/// Whether such a call waits, and no statement could let an attempt go on. Workers then leave it alone.
+pub(crate) fn awaits_statement(state: &impl State, call: &Terms) -> bool {
+    let (waits, loss) = (call.function.as_ref().is_some_and(|it| it.reread == Reread::Maybe), loss(state));
+    waits && is_undecided(state, call) && !loss.are_receipts_trusted && !loss.is_all_recorded
+}
+
+/// Decides it for a further attempt at a record, which has these terms. The wait is that of R51, so the same evidence ends it.
+pub(crate) fn decide(state: &impl State, record: &RecordRef, terms: &mut Terms, moment: Moment) {
+    if is_released(state, terms) {
+        terms.steps.iter_mut().for_each(|steps| steps.is_incomplete = false);
+        terms.function.iter_mut().for_each(|function| function.reread = Reread::No);
+    } else if is_undecided(state, terms) && Mark::HeldHalfway.is_set(state, record, moment.at) {
+        terms.function.iter_mut().for_each(Function::note_reread);
+    }
+}

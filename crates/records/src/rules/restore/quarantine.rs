@@ -1,0 +1,129 @@
+//! The quarantine after a restore or a disk rollback: which writes may be lost, and which requests that affects (R21 and R66).
+
+pub use super::losses::loss;
+use semel_core::{id::Time, planted};
+
+use super::marks::Mark;
+use crate::{
+    data::{Doubt, Feature, Globals, Head, ReasonTag, Request, Standing},
+    rules::{admin::clocks::Clocks, state::State},
+};
+
+/// How far a request's time may be ahead of cluster time and still prove that it is new, ms. Replicas must agree on it.
+const AHEAD_MS_MAX: u64 = 5_000;
+
+/// R66: for how long after a gap's end a lost request is taken to be retried, whatever the operator has said, s.
+const RETRIED_FOR_S: u32 = 24 * 3600;
+
+/// The period whose writes may be lost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Gap {
+    /// The time of the last write that is certainly not lost, if that is known.
+    pub start: Option<Time>,
+    /// When the lost cluster had stopped.
+    pub end: Time,
+    /// A request that was created after this time is new. None: no time proves that.
+    pub new_after: Option<Time>,
+}
+
+impl Gap {
+    /// None outside a quarantine.
+    pub fn of(state: &impl State) -> Option<Self> {
+        Some(Self::of_quarantine(state, state.globals().doubt?))
+    }
+
+    /// R66: the gap of the last quarantine, if that has ended.
+    pub fn ended(state: &impl State) -> Option<Self> {
+        Some(Self::of_quarantine(state, ended(state)?))
+    }
+
+    /// R66: until when an unknown request is held if it is being renamed.
+    pub fn retried_until(self) -> Time {
+        self.end.plus_s(RETRIED_FOR_S)
+    }
+
+    fn of_quarantine(state: &impl State, doubt: Doubt) -> Self {
+        let globals = state.globals();
+        let end = doubt.gap_end.unwrap_or(doubt.since);
+        let skew_ms = globals.formed.as_ref().map_or(0, |formed| u64::from(formed.limits.gap_skew_ms));
+        let takes_proof = doubt.gap_end.is_some() || Feature::LostAttempts.is_on(globals);
+        // R27: requests are dated by real clocks, and the gap's end may have been dated by a late one.
+        let new_after = end.plus_ms(skew_ms).plus_ms(Clocks::of(state).possible_lag_ms(doubt.since));
+        Self { start: state.gap_start(), end, new_after: takes_proof.then_some(new_after) }
+    }
+}
+
+fn ended(state: &impl State) -> Option<Doubt> {
+    let globals = state.globals();
+    state.last_loss()?.quarantine.filter(|_| globals.doubt.is_none() && Feature::SafeRestores.is_on(globals))
+}
+
+/// Whether lost requests are still expected: in a quarantine, and for a day after its gap. No receipt is cleaned up meanwhile.
+pub fn is_recent(state: &impl State, now: Time) -> bool {
+    state.globals().doubt.is_some() || Gap::ended(state).is_some_and(|gap| now < gap.retried_until())
+}
+
+/// The gap, if it may hide an attempt at this claim's request.
+pub(crate) fn gap_for(state: &impl State, request: &Request<'_>, head: Option<&Head>, now: Time) -> Option<Gap> {
+    let globals = state.globals();
+    let doubt = globals.doubt.or_else(|| ended(state))?;
+    let gap = Gap::of_quarantine(state, doubt);
+    let cleared = match Standing::of(head, now, globals) {
+        Standing::Absent { trace } => trace.map(|head| head.cleared),
+        standing => standing.present().map(|(head, _)| head.cleared),
+    };
+    let is_known = cleared >= Some(doubt.first_position);
+    let created_at = request.claim.first_sent_at.into_iter().chain(request.options.created_at).min();
+    let ahead_ms = if Feature::LostAttempts.is_on(globals) { AHEAD_MS_MAX } else { 0 };
+    let latest = now.plus_ms(ahead_ms).plus_ms(Clocks::of(state).certain_lag_ms());
+    // R29: within its duplicate window, a new request may still repeat a lost one.
+    let windows = request.options.identities.all.iter().filter_map(|identity| identity.window_s);
+    let window_s = windows.max().filter(|_| Feature::OtherNames.is_on(globals)).unwrap_or(0);
+    let is_new = created_at.zip(gap.new_after).is_some_and(|(at, after)| after.plus_s(window_s) < at && at <= latest);
+    let may_be_duplicate = window_s > 0 && gap.new_after.is_some_and(|after| now <= after.plus_s(window_s));
+    let is_held = globals.doubt.is_some()
+        || (may_be_duplicate && !planted!(DuplicateAfterQuarantine))
+        || (now < gap.retried_until() && may_have_had_other_name(state, request, now));
+    (is_held && !is_known && !is_new).then_some(gap)
+}
+
+/// R66: whether a lost attempt at a request may have had a former or a future name, and no record under it.
+fn may_have_had_other_name(state: &impl State, request: &Request<'_>, now: Time) -> bool {
+    if planted!(RenamedAfterQuarantine) {
+        false
+    } else if request.options.identities.all.iter().any(|identity| identity.is_renamed) {
+        !loss(state).is_all_recorded
+    } else {
+        // Old code wouldn't find a record that the operator has made under the new name.
+        Mark::Renamed.is_set(state, &request.claim.record, now)
+    }
+}
+
+/// Whether a record is indeterminate, and a restore may have lost what became of it.
+pub(crate) fn may_hide_writes(globals: &Globals, head: &Head, now: Time) -> bool {
+    let Standing::Indeterminate { grant, tag, .. } = Standing::of(Some(head), now, globals) else { return false };
+    grant.attempt == 0 || tag == ReasonTag::Restored || restored_at(globals, globals.doubt, head).is_some()
+}
+
+/// Why a record is indeterminate, as people are told. A lease that was still running at the last write before a restore
+/// did not lapse by its owner's fault. A backup that doesn't tell its last write leaves the reason as it is.
+pub fn shown_reason(state: &impl State, head: &Head, now: Time) -> Option<ReasonTag> {
+    let globals = state.globals();
+    let Standing::Indeterminate { grant, tag, .. } = Standing::of(Some(head), now, globals) else { return None };
+    let was_running = state.gap_start().is_some_and(|start| start < grant.deadline);
+    let is_restored = tag == ReasonTag::LeaseLapsed && grant.granted.position < globals.fence_floor && was_running;
+    Some(if is_restored { ReasonTag::Restored } else { tag })
+}
+
+/// The quarantine whose lost owners may have run this record. Ending it doesn't stop them.
+pub(crate) fn of_lost_owners(state: &impl State, head: &Head) -> Option<Doubt> {
+    state.globals().doubt.or_else(|| loss(state).quarantine.filter(|ended| head.cleared < ended.first_position))
+}
+
+/// The time of the quarantine's restore, if this head comes from its backup.
+pub(crate) fn restored_at(globals: &Globals, quarantine: Option<Doubt>, head: &Head) -> Option<Time> {
+    let doubt = quarantine?;
+    let is_from_backup = head.grant()?.granted.position < doubt.first_position;
+    (is_from_backup && Feature::StrictQuarantine.is_on(globals)).then_some(doubt.since)
+}
