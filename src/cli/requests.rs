@@ -8,7 +8,7 @@ use std::{
 };
 
 use semel_api::{
-    service::{search::AUTOMATIC_LABELS, steps},
+    service::{step_names, terms::AUTOMATIC_LABELS},
     settle::parse_time,
 };
 use semel_core::json::Json;
@@ -115,7 +115,7 @@ pub(super) fn steps_of(request: &Json) -> &[Json] {
 
 /// What `--step` takes.
 pub(super) fn step_name(step: &Json) -> String {
-    steps::step_name(&member(step, "record.operation"), &member(step, "record.key"))
+    step_names::step_name(&member(step, "record.operation"), &member(step, "record.key"))
 }
 
 /// When a call or a step that waits for an outcome runs again without a wake. None once it only waits for a worker.
@@ -129,7 +129,7 @@ pub(super) fn waiting_steps(record: &Json) -> Vec<String> {
     let Some(Json::Array(steps)) = record.member("waiting").and_then(|waiting| waiting.member("steps")) else {
         return Vec::new();
     };
-    steps.iter().map(|step| steps::step_name(&member(step, "operation"), &member(step, "key"))).collect()
+    steps.iter().map(|step| step_names::step_name(&member(step, "operation"), &member(step, "key"))).collect()
 }
 
 /// The labels that the application has chosen, as NAME=VALUE.

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     auth::Method,
-    service::{answer::Record, request::Verdict, search::downstream_uuid, triage::Action},
+    service::{answer::Record, request::Verdict, terms::downstream_uuid, triage::Action},
 };
 
 /// A record that takes a verdict: the request, or one of its steps.

@@ -5,7 +5,10 @@ use maud::{Markup, html};
 use semel_core::{json::Json, limits};
 
 use super::{html::fact, units};
-use crate::service::{answer::Outcome, outcome::DECLINED, request::Headers};
+use crate::service::{
+    answer::Outcome,
+    request::{DECLINED, Headers},
+};
 
 pub(super) const HIDDEN: &str = "Hidden: requires the read_outcomes permission";
 /// JSON up to this length stays on one line.

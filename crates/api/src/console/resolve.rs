@@ -60,7 +60,7 @@ impl Decision {
             "confirm" => return Ok(Self::Confirm),
             "completed" if form.has("result") => Verdict::Completed(step_result(form)?),
             "declined" => Verdict::Completed(Outcome {
-                headers: Headers::parse([(crate::service::outcome::DECLINED.to_owned(), "true".to_owned())].into())?,
+                headers: Headers::parse([(crate::service::request::DECLINED.to_owned(), "true".to_owned())].into())?,
                 ..json_outcome(422, form.given("refusal").unwrap_or("null"))?
             }),
             "completed" => Verdict::Completed(outcome(form)?),

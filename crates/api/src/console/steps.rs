@@ -16,9 +16,9 @@ use super::{
     recovery::next_step,
 };
 use crate::service::{
-    answer::Record,
-    search::STEP_ID_LABEL,
-    steps::{Step, step_name},
+    answer::{Record, Step},
+    step_names::step_name,
+    terms::STEP_ID_LABEL,
 };
 
 /// The most steps that a row names.

@@ -20,8 +20,7 @@ use crate::{
     http::admin::Observed,
     service::{
         Calls, Changes, Seen,
-        answer::{Outcome, *},
-        recovery::RecordRecovery,
+        answer::{Outcome, RecordRecovery, *},
         request::*,
         triage::{Action, Triage, WaitsFor},
     },

@@ -15,13 +15,10 @@ use semel_records::data::{
 use crate::{
     auth::Permissions,
     service::{
-        answer::*,
+        answer::{CANCELLED, OpenKeysAnswer, RecordRecovery, Step, Waiting, *},
         due::DueAnswer,
-        key_status::{CANCELLED, KeyState, StatusAnswer},
-        recovery::{OpenKeysAnswer, RecordRecovery},
+        key_status::{KeyState, StatusAnswer},
         request::{Checkpoint, OwnerKind},
-        steps::Step,
-        waiting::Waiting,
         wake::WakeAnswer,
     },
 };

@@ -24,7 +24,10 @@ use super::{
 };
 use crate::{
     auth::Caller,
-    service::{Calls, progress::is_traceparent, request::ClaimRequest},
+    service::{
+        Calls,
+        request::{ClaimRequest, is_traceparent},
+    },
 };
 
 type ClaimCodec = RequestCodec<v1::ClaimAnswer, v1::ClaimRequest>;

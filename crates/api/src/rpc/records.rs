@@ -19,8 +19,15 @@ use super::{
 use crate::{
     auth::Caller,
     service::{
-        Calls, answer::ListAnswer, detached::ResultRequest, due::DueRequest, functions::SteerRequest,
-        key_status::KeyRequest, recovery::OpenKeysRequest, request::*, search::FindRequest, wake::WakeRequest,
+        Calls,
+        answer::ListAnswer,
+        detached::ResultRequest,
+        due::DueRequest,
+        functions::SteerRequest,
+        key_status::KeyRequest,
+        request::{OpenKeysRequest, *},
+        search::FindRequest,
+        wake::WakeRequest,
     },
 };
 

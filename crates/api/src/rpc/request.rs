@@ -15,12 +15,7 @@ use semel_records::data::{LapseRule, ResolverOptions, StateWord};
 
 use crate::{
     admission::work::in_steps,
-    service::{
-        former::Former,
-        recovery::{ClaimRecovery, ProvenClaim},
-        request::*,
-        steps::RequestOfStep,
-    },
+    service::request::{ClaimRecovery, Former, ProvenClaim, RequestOfStep, *},
 };
 
 mod functions;

@@ -15,8 +15,7 @@ use super::{
     batch::Batch,
     claim::Claims,
     replica::Replica,
-    request::{BatchRequest, ClaimRequest, Command, OwnerAction, OwnerRequest, RecordName},
-    steps::StepRead,
+    request::{BatchRequest, ClaimRequest, Command, OwnerAction, OwnerRequest, RecordName, StepRead},
 };
 use crate::{
     admission::{
@@ -63,15 +62,6 @@ fn over_limit() -> Refusal {
     let detail = "this tenant is being throttled and its queue is full (limits.flood_requests_per_s in \
          the node's configuration); send fewer requests at once";
     Refusal::new(Code::RateLimited, detail).retry_after_ms(limits::RETRY_AFTER_UNAVAILABLE_MS)
-}
-
-impl ClaimRequest {
-    /// Deducts time spent waiting for admission from the claim's time limits.
-    pub(super) fn has_waited(&mut self, waited: Duration) {
-        let ms = u32::try_from(waited.as_millis()).unwrap_or(u32::MAX);
-        self.ttl_ms = self.ttl_ms.map(|ttl_ms| ttl_ms.saturating_sub(ms));
-        self.wait_ms = self.wait_ms.saturating_sub(ms);
-    }
 }
 
 /// Delays the requests of a tenant that floods the node.

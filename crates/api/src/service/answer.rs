@@ -1,20 +1,31 @@
 //! The service's response types: one plain struct for each call, decrypted and independent of the wire format.
 
-use std::fmt;
+use std::{fmt, pin::Pin};
 
 use bytes::Bytes;
+use futures_util::Stream;
 use semel_core::{
     fingerprint::Fingerprint,
     id::{Fence, KeyedHash, Position, RecordId, Tenant, Time, Uuid},
     refusal::Refusal,
 };
-use semel_records::data::{
-    AuditKind, ExpiredReason, LapseRule, Overrides, Phase, Policy, RecoveryPolicy, StateWord, Wrapped,
+use semel_records::{
+    data::{
+        AuditKind, ExpiredReason, Head, LapseRule, OnFailure, Overrides, Phase, Policy, RecordRef, RecoveryPolicy,
+        Sealed, StateWord, Turn, WAIT_DATA_FENCE, Wrapped,
+    },
+    rules::{
+        State,
+        key::{in_flight, repeat::Outlook},
+    },
 };
+use semel_storage::seal::Field;
 
 use super::{
-    recovery::{AnswerRecovery, RecordRecovery},
+    freeing::Freeing,
+    names::Names,
     request::{Checkpoint, Headers, Labels, OwnerKind, Payload, RecordName},
+    triage::Triage,
 };
 use crate::auth::{Permissions, TokenText};
 
@@ -29,6 +40,78 @@ pub struct ClaimAnswer {
     pub found: Found,
     /// What it says about other attempts.
     pub recovery: AnswerRecovery,
+}
+
+/// What a claim's answer says about earlier and enclosing attempts.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct AnswerRecovery {
+    /// The record that answered, if the claim named another.
+    pub record: Option<Box<RecordId>>,
+    /// The grant belongs to the attempt that the caller runs inside of.
+    pub nested: bool,
+    /// Why the recovery method did not let the claim run.
+    pub held: Option<&'static str>,
+    /// The method of a grant that has one.
+    pub on_failure: Option<OnFailure>,
+    /// An earlier attempt may have acted.
+    pub recovering: bool,
+    /// The proof of a grant of the claim's own.
+    pub proof: Option<String>,
+    /// The grant's request may have steps.
+    pub has_steps: bool,
+    /// The step that holds the request.
+    pub step: Option<Box<RecordId>>,
+    /// The required steps that earlier attempts have started.
+    pub earlier_steps: Vec<RecordId>,
+    /// The key has expired because it was cancelled.
+    pub is_cancelled: bool,
+    /// The owner should report the fence in the step's receipt.
+    pub wants_receipt_fence: bool,
+    /// The grant is for a durable function.
+    pub is_durable: bool,
+    /// Every node accepts a step's result and labels with the request's next write.
+    pub follows_path: bool,
+    /// The attempt may run `retry` steps without a claim.
+    pub takes_reads: bool,
+    /// The feature level of a call's grant or promise, from 8 on.
+    pub feature_level: Option<u32>,
+    /// What a further attempt at a call runs on.
+    pub stored: Option<Box<StoredCall>>,
+    /// Set if the step's check must run first.
+    pub check: Option<Check>,
+    /// Set if the call waits for an outcome.
+    pub waiting: Option<Box<Waiting>>,
+}
+
+/// What the check of a step may conclude. The fields are described in `records.proto`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Check {
+    pub(crate) settles_in_ms: u64,
+    pub(crate) may_send: bool,
+}
+
+impl Check {
+    /// None unless the step's attempt is granted for its check.
+    pub(super) fn of(state: &impl State, step: &Head) -> Option<Self> {
+        let turn = Some(step.terms.turn()).filter(|turn| *turn != Turn::Run)?;
+        Some(Self { settles_in_ms: in_flight::settles_in_ms(state, step), may_send: turn == Turn::AskOrSend })
+    }
+}
+
+/// What a further attempt at a call runs on. The fields are described in `records.proto`.
+#[derive(Clone, PartialEq, Eq)]
+pub struct StoredCall {
+    pub(crate) arguments: Option<String>,
+    pub(crate) context: Option<String>,
+    pub(crate) traceparent: Option<String>,
+    pub(crate) order: Vec<RecordId>,
+}
+
+// The arguments and the context must not reach a log.
+impl std::fmt::Debug for StoredCall {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("StoredCall").finish_non_exhaustive()
+    }
 }
 
 /// What a claim found.
@@ -81,6 +164,9 @@ impl fmt::Debug for Reason {
         write!(f, "Reason({} bytes)", self.0.len())
     }
 }
+
+/// The `reason` of a cancelled record, and of the answer to a claim on it.
+pub const CANCELLED: &str = "cancelled";
 
 /// A grant, or the repeat of one.
 #[derive(Clone, Debug, PartialEq)]
@@ -156,7 +242,7 @@ pub struct OwnerAnswer {
     /// Why a call needs a person, now that its attempt has ended.
     pub held: Option<&'static str>,
     /// What that call waits for instead.
-    pub waiting: Option<Box<super::waiting::Waiting>>,
+    pub waiting: Option<Box<Waiting>>,
     /// The position that the answer reflects.
     pub index: Position,
 }
@@ -212,6 +298,75 @@ pub struct Record {
     pub recovery: RecordRecovery,
 }
 
+/// What a record shows about recovery.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct RecordRecovery {
+    /// The service that owns the record.
+    pub service: Option<String>,
+    /// What happens next, if the record is open and declared a method.
+    pub outlook: Option<Outlook>,
+    /// Whether a request is kept.
+    pub has_kept_request: bool,
+    /// The kept request, if the call and the caller's permissions show it.
+    pub kept_request: Option<Payload>,
+    /// For how long the investigating resolver may send the request again, ms.
+    pub resend_ms_left: Option<u64>,
+    /// Whether its effects are steps.
+    pub has_steps: bool,
+    /// Those steps, where the call shows them.
+    pub steps: Vec<Step>,
+    /// The request that it is a step of, where the call shows it.
+    pub step_of: Option<RecordId>,
+    /// That request's labels.
+    pub request_labels: Labels,
+    /// For a step: how many steps with its operation its request has.
+    pub step_count: Option<u32>,
+    /// The investigating resolver should report the fence in the step's receipt.
+    pub wants_receipt_fence: bool,
+    /// Whether it is a call of a durable function that has work left.
+    pub is_durable: bool,
+    /// Why a request with steps needs a person.
+    pub held: Option<&'static str>,
+    /// For a call: the attempts in a row that have lapsed without a new result.
+    pub lapses: Option<u32>,
+    /// Set for a call or a step that waits for an outcome.
+    pub waiting: Option<Waiting>,
+    pub(crate) freeing: Freeing,
+    pub(crate) triage: Triage,
+}
+
+/// A step as its request shows it.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Step {
+    /// Its record, without the outcome.
+    pub record: Record,
+    /// Whether the request may finish without it.
+    pub is_optional: bool,
+    /// Whether the request's last attempt, or the one that diverged, did not get to it.
+    pub(crate) is_unreached: bool,
+    /// For a link: the inner call.
+    pub call: Option<RecordId>,
+}
+
+/// The fields are described in `records.proto`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Waiting {
+    /// When it runs again without a wake.
+    pub until: Time,
+    /// The steps that wait, where the call shows them.
+    pub steps: Vec<RecordId>,
+    /// What the attempt has left for callers.
+    pub data: Option<Payload>,
+}
+
+impl Waiting {
+    /// Without its steps.
+    pub(super) fn new(names: &Names, of: &RecordRef, until: Time, data: Option<&Sealed>) -> Result<Self, Refusal> {
+        let open = |sealed| names.open_fenced(Field::OutcomeBody, of, WAIT_DATA_FENCE, sealed).map(Payload);
+        Ok(Self { until, steps: Vec::new(), data: data.map(open).transpose()? })
+    }
+}
+
 /// Who looks into an indeterminate record.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Investigation {
@@ -262,6 +417,15 @@ pub struct ListAnswer {
     pub gap_start: Option<Time>,
     /// With `needs_person`: how many of the tenant's requests do, if the caller may see all.
     pub held_requests: Option<u64>,
+}
+
+/// The downstream keys that belong to an open record.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OpenKeysAnswer {
+    /// In the order of the request.
+    pub open: Vec<String>,
+    /// The position at which the scan started.
+    pub index: Position,
 }
 
 /// A page of a record's history, oldest first.
@@ -329,6 +493,9 @@ pub struct WatchAnswer {
     /// More of the same position follows.
     pub more: bool,
 }
+
+/// Changes of the indeterminate records, until the caller stops listening. A refusal is the last item.
+pub type Changes = Pin<Box<dyn Stream<Item = Result<WatchAnswer, Refusal>> + Send>>;
 
 /// A policy.
 #[derive(Clone, Debug, PartialEq)]

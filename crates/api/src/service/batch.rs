@@ -19,9 +19,12 @@ use super::{
     Log,
     answer::{BatchAnswer, ItemAnswer},
     claim::{Address, Claims, Decided, Look},
-    owner::{changed, no_record, owner_command},
+    links::authorize_record,
+    obstacle::explain_obstacle,
+    owner_command::{changed, owner_command},
+    progress::with_held,
     read,
-    replica::{Passed, Target, at},
+    replica::{Passed, Target, at, no_record},
     request::{BatchRequest, ClaimRequest, Command, OwnerKind},
 };
 use crate::auth::{Caller, Method, caller::unauthenticated};
@@ -174,7 +177,7 @@ impl<'a, L: Log> Batch<'a, L> {
     /// An owner's command of a batch: proposed even where nothing is recorded yet, since an item before it may claim.
     async fn owner_item(&self, request: Box<super::request::OwnerRequest>) -> Result<Step, Refusal> {
         let kind = request.action.kind();
-        let id = self.claims.replica.authorize_record(self.caller, kind.method(), request.record.clone()).await?;
+        let id = authorize_record(&self.claims.replica, self.caller, kind.method(), request.record.clone()).await?;
         let Some(target) = self.claims.replica.known_target(id).await? else {
             return Err(at(self.claims.replica.position(), no_record()));
         };
@@ -211,9 +214,9 @@ impl<'a, L: Log> Batch<'a, L> {
             }
             Item::Owner(kind, target) => match applied.and_then(changed) {
                 Ok(answer) => {
-                    Ok(ItemAnswer::Owner(kind, self.claims.replica.with_held(self.caller, &target, answer).await))
+                    Ok(ItemAnswer::Owner(kind, with_held(&self.claims.replica, self.caller, &target, answer).await))
                 }
-                Err(refusal) => Err(self.claims.replica.explain_obstacle(self.caller, &target, refusal)),
+                Err(refusal) => Err(explain_obstacle(&self.claims.replica, self.caller, &target, refusal)),
             },
         }
     }

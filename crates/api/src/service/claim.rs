@@ -23,16 +23,22 @@ use tokio::time::Instant;
 
 use super::{
     Log, Seen,
-    answer::{ClaimAnswer, Found, New, Reason, Replay},
+    answer::{AnswerRecovery, Check, ClaimAnswer, Found, New, Reason, Replay},
+    created_at::created_at,
     draft::Draft,
-    progress::{Check, is_resumed},
-    recovery::{AnswerRecovery, wants_receipt_fence},
+    former::identities,
+    late_reports::wait_for_late_report,
+    links::link,
+    obstacle::obstacle_answer,
+    progress::{held_call, is_promised, is_resumed, stored_call},
     replica::{Passed, Replica, Target, at, mismatch},
     request::{Checkpoint, ClaimRequest},
-    steps::naming_step,
+    step_names::{naming_step, step_of},
+    steps::{add_earlier_steps, step_id, wants_receipt_fence},
     users::User,
     view,
     waiters::{Waiter, Waiters},
+    waiting::waiting,
 };
 use crate::{admission::rate::RateLimiter, auth::Caller};
 
@@ -195,11 +201,11 @@ impl<L: Log> Claims<L> {
             None => None,
         };
         let (target, identities) =
-            self.replica.identities(caller, request).await.map_err(|refusal| naming_step(request, refusal))?;
-        let created_at = self.replica.created_at(&target.record, request);
+            identities(&self.replica, caller, request).await.map_err(|refusal| naming_step(request, refusal))?;
+        let created_at = created_at(&self.replica, &target.record, request);
         let mut claim = Draft::of(&target, identities, request, not_after, created_at);
-        claim.step_of(self.replica.step_of(caller, request, &target)?);
-        claim.add_call_options(self.replica.link(caller, request, &target)?);
+        claim.step_of(step_of(&self.replica, caller, request, &target)?);
+        claim.add_call_options(link(&self.replica, caller, request, &target)?);
         if to == Address::Holder {
             return Box::pin(self.address_to_holder(caller, target, claim)).await;
         }
@@ -211,7 +217,7 @@ impl<L: Log> Claims<L> {
             return Err(refusal);
         }
         self.check_claim_rate(&target.record, &policy)?;
-        self.replica.wait_for_late_report(&target.record).await?;
+        wait_for_late_report(&self.replica, &target.record).await?;
         Ok((target, claim))
     }
 
@@ -234,7 +240,7 @@ impl<L: Log> Claims<L> {
         let Some(head) = head.filter(|_| holder != named.record) else { return Ok((named, claim)) };
         let target = Target::under(named.names.clone(), named.names.opened_id(&holder, &head.id)?);
         claim.address(caller, &target);
-        self.replica.wait_for_late_report(&target.record).await?;
+        wait_for_late_report(&self.replica, &target.record).await?;
         Ok((target, claim))
     }
 
@@ -471,7 +477,7 @@ impl<L: Log> Claims<L> {
         decided: Result<Decided, Refusal>,
     ) -> Result<ClaimAnswer, Refusal> {
         if let Err(refusal) = &decided
-            && let Some(answer) = self.replica.obstacle_answer(caller, request, target, attempt_id, refusal)
+            && let Some(answer) = obstacle_answer(&self.replica, caller, request, target, attempt_id, refusal)
         {
             return Ok(answer);
         }
@@ -493,7 +499,7 @@ impl<L: Log> Claims<L> {
             let mut recovery = AnswerRecovery { record, ..AnswerRecovery::default() };
             if request.recovery.call.promises
                 && matches!(answer, data::ClaimAnswer::InProgress { .. } | data::ClaimAnswer::Indeterminate { .. })
-                && self.replica.is_promised(target)
+                && is_promised(&self.replica, target)
             {
                 recovery.feature_level = Some(Feature::CallProgress.level());
             }
@@ -502,7 +508,7 @@ impl<L: Log> Claims<L> {
                 && !is_other_user
                 && caller.allows(&id.operation)
             {
-                recovery.waiting = self.replica.waiting(caller, target);
+                recovery.waiting = waiting(&self.replica, caller, target);
             }
             match &mut answer {
                 data::ClaimAnswer::Completed(replay) if is_other_user => {
@@ -512,11 +518,11 @@ impl<L: Log> Claims<L> {
                 data::ClaimAnswer::Indeterminate { .. } if !is_moved || request.recovery.follows_answer() => {
                     recovery.held = held.and_then(Held::word);
                     if let Some(Held::Step(step)) = held {
-                        recovery.step = self.replica.step_id(caller, target, step).map(Box::new);
+                        recovery.step = step_id(&self.replica, caller, target, step).map(Box::new);
                     }
                 }
                 data::ClaimAnswer::InProgress { .. } if request.recovery.call.supports.calls && !is_other_user => {
-                    recovery.held = self.replica.held_call(target);
+                    recovery.held = held_call(&self.replica, target);
                 }
                 data::ClaimAnswer::Cancelled { .. } => recovery.is_cancelled = true,
                 data::ClaimAnswer::New { head, repeated } => {
@@ -528,12 +534,12 @@ impl<L: Log> Claims<L> {
                         recovery.is_durable = request.recovery.runner.is_some();
                         recovery.follows_path = true;
                         recovery.takes_reads = recovery.is_durable && !recovery.nested && reads::are_taken(head);
-                        self.replica.add_earlier_steps(caller, target, head, &mut recovery);
+                        add_earlier_steps(&self.replica, caller, target, head, &mut recovery);
                     }
                     if recovery.is_durable && head.terms.progress().is_some() {
                         recovery.feature_level = Some(Feature::CallProgress.level());
                         if is_resumed(head) && !is_other_user && caller.allows(&id.operation) {
-                            recovery.stored = Some(self.replica.stored_call(caller, target, head)?.into());
+                            recovery.stored = Some(stored_call(&self.replica, caller, target, head)?.into());
                         }
                     }
                     if request.recovery.step_of.is_some() {
@@ -557,7 +563,7 @@ impl<L: Log> Claims<L> {
 
     /// Why the claim's `on_failure` did not let it take the record over.
     async fn held_because(&self, caller: &Caller, request: &ClaimRequest, holder: &Target) -> Option<Held> {
-        let (named, identities) = self.replica.identities(caller, request).await.ok()?;
+        let (named, identities) = identities(&self.replica, caller, request).await.ok()?;
         let mut claim = Draft::of(&named, identities, request, None, None);
         claim.address(caller, holder);
         claim.add_call_options(None);

@@ -10,13 +10,11 @@ const ULID_LENGTH: usize = 26;
 /// Both formats are 128 bits that start with 48 bits of Unix time in ms.
 const BITS_AFTER_TIME: u32 = 80;
 
-impl<L: Log> Replica<L> {
-    /// The earlier of the claim's `created_at` and, by policy, the time in its key.
-    pub(super) fn created_at(&self, record: &RecordRef, request: &ClaimRequest) -> Option<Time> {
-        let policy = effective_recovery(&*self.records.read(), &record.tenant, Some(record.operation));
-        let of_key = if policy.key_time == Some(true) { key_time(request.record.key.as_str()) } else { None };
-        request.recovery.created_at.into_iter().chain(of_key).min()
-    }
+/// The earlier of the claim's `created_at` and, by policy, the time in its key.
+pub(super) fn created_at(replica: &Replica<impl Log>, record: &RecordRef, request: &ClaimRequest) -> Option<Time> {
+    let policy = effective_recovery(&*replica.records.read(), &record.tenant, Some(record.operation));
+    let of_key = if policy.key_time == Some(true) { key_time(request.record.key.as_str()) } else { None };
+    request.recovery.created_at.into_iter().chain(of_key).min()
 }
 
 /// The time in a key that is a UUIDv7 (RFC 9562) or a ULID.

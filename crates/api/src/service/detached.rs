@@ -15,13 +15,16 @@ use tokio::time::Instant;
 
 use super::{
     Log,
-    answer::{ClaimAnswer, Found, Reason, Record, Replay},
+    answer::{AnswerRecovery, CANCELLED, ClaimAnswer, Found, Reason, Record, Replay},
     claim::Claims,
-    key_status::CANCELLED,
-    owner, read,
-    recovery::AnswerRecovery,
+    links::authorize_record,
+    owner,
+    progress::is_promised,
+    read,
     replica::{Passed, Target},
     request::{ClaimRequest, OwnerAction, OwnerRequest, RecordName},
+    resolution::reserved_for,
+    steps::step_id,
     users::is_form_of,
 };
 use crate::auth::{Caller, Method};
@@ -106,7 +109,7 @@ impl<L: Log> Claims<L> {
             if planted!(ResultOfOtherUser) {
                 name.principal = Principal::parse("").unwrap_or(name.principal);
             }
-            let id = self.replica.authorize_record(caller, Method::Claim, name).await?;
+            let id = authorize_record(&self.replica, caller, Method::Claim, name).await?;
             let Some(named) = self.replica.known_target(id).await? else { break };
             let is_present = {
                 let state = self.replica.records.read();
@@ -114,7 +117,7 @@ impl<L: Log> Claims<L> {
                 let head = state.load(&named.record).filter(|head| head.terms.owner != NameOwner::Readable);
                 Standing::of(head.as_deref(), state.globals().time, state.globals()).present().is_some()
             };
-            if let Some(call) = if is_present { Some(named) } else { self.replica.reserved_for(caller, &named)? } {
+            if let Some(call) = if is_present { Some(named) } else { reserved_for(&self.replica, caller, &named)? } {
                 return Ok(Some(call));
             }
         }
@@ -153,7 +156,7 @@ impl<L: Log> Claims<L> {
             _ if record.recovery.held.is_some() => {
                 recovery.held = record.recovery.held;
                 recovery.step =
-                    self.held_step(call).and_then(|step| self.replica.step_id(caller, call, step)).map(Box::new);
+                    self.held_step(call).and_then(|step| step_id(&self.replica, caller, call, step)).map(Box::new);
                 Found::Indeterminate { since, reason: record.reason.unwrap_or(Reason(String::new())), retry_after_ms }
             }
             _ => {
@@ -161,7 +164,7 @@ impl<L: Log> Claims<L> {
                 Found::InProgress { retry_after_ms, since }
             }
         };
-        recovery.feature_level = self.replica.is_promised(call).then(|| Feature::CallProgress.level());
+        recovery.feature_level = is_promised(&self.replica, call).then(|| Feature::CallProgress.level());
         Ok(ClaimAnswer { attempt_id: Uuid([0; 16]), index, found, recovery })
     }
 

@@ -9,8 +9,8 @@ use semel_core::{
 use semel_records::{
     codec::{self, bundle::reference},
     data::{
-        CallOptions, Claim, ClaimAnswer, ClaimOptions, Fingerprints, Held, Identities, Identity, Link, Name, Obstacle,
-        Reason, ReasonTag, RecordRef, Request, Sealed, Standing, StepOf,
+        Blob, CallOptions, Claim, ClaimAnswer, ClaimOptions, Fingerprints, Held, Identities, Identity, Link, Name,
+        ORIGIN_FENCE, Obstacle, Origin, Reason, ReasonTag, RecordRef, Request, Sealed, Standing, StepOf,
     },
     rules::{
         State,
@@ -26,8 +26,8 @@ use semel_storage::seal::{Field, Subject, bundle};
 
 use super::{
     replica::Target,
-    request::{ClaimRequest, Outcome},
-    search::claim_terms,
+    request::{CallRequest, ClaimRequest, Outcome},
+    terms::claim_terms,
     users::User,
 };
 use crate::auth::Caller;
@@ -245,7 +245,7 @@ impl<'a> Draft<'a> {
         let kept = request.recovery.kept_request.as_ref().map(|text| names.kept_request(record, text));
         unsealed.options.request = kept.filter(|_| !is_late_report);
         if has_call_options {
-            unsealed.options.call.origin = request.recovery.call.origin(target);
+            unsealed.options.call.origin = origin(&request.recovery.call, target);
         }
         *unsealed
     }
@@ -260,4 +260,15 @@ fn kept_fingerprints(request: &ClaimRequest) -> Vec<Fingerprint> {
     kept.dedup_by_key(|one| one.scheme());
     kept.truncate(limits::FINGERPRINTS_MAX.saturating_sub(request.fingerprints.len()));
     kept
+}
+
+/// The context and the trace, encrypted for this record.
+pub(super) fn origin(request: &CallRequest, call: &Target) -> Option<Box<Origin>> {
+    let has_context = request.context.is_some();
+    (has_context || request.traceparent.is_some()).then(|| {
+        let plain = codec::encode(&(request.context.as_ref().map(|text| Blob(text.0.clone())), &request.traceparent));
+        let subject = Subject::Record(call.record.record);
+        let sealed = call.names.cipher().seal_fenced(Field::OutcomeBody, subject, ORIGIN_FENCE, plain);
+        Box::new(Origin { sealed, has_context })
+    })
 }

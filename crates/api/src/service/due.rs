@@ -27,10 +27,9 @@ use tokio::time::Instant;
 
 use super::{
     Log,
-    answer::Record,
+    answer::{Record, RecordRecovery},
     names::Names,
     probes::{self, Function, Probes},
-    recovery::RecordRecovery,
     replica::Replica,
     request::Labels,
     view,

@@ -19,13 +19,14 @@ use semel_storage::seal::Field;
 
 use super::{
     Log,
-    answer::Record,
+    answer::{CANCELLED, Record},
+    created_at::created_at,
     draft::Draft,
+    late_reports::wait_for_late_report,
     read,
-    recovery::ClaimRecovery,
     replica::{Passed, Replica, Target},
-    request::{ClaimRequest, Labels, Statement},
-    resolution::is_cancellation,
+    request::{ClaimRecovery, ClaimRequest, Labels, Statement},
+    resolution::{is_cancellation, resolve_name},
     users::{has_hashed_id, has_hashing_scheme, hash},
     wrong_names::{Sample, Unused, as_guest, check_not_a_pattern, route, window_s},
 };
@@ -33,8 +34,6 @@ use crate::auth::{Caller, Method};
 
 /// The most former operations of one request.
 pub const FORMERLY_MAX: usize = 4;
-/// The `reason` of a cancelled record, and of the answer to a claim on it.
-pub const CANCELLED: &str = "cancelled";
 /// The refusal of a key that another user has sent.
 #[doc(hidden)]
 pub const OTHER_PRINCIPAL: &str = "this key belongs to another principal; give the id of the user who sent it";
@@ -196,7 +195,7 @@ impl<'a, L: Log> Named<'a, L> {
     fn own_names(&self) -> Result<Vec<Target>, Refusal> {
         let (mut names, mut holders) = (Vec::new(), Vec::new());
         for name in &self.names {
-            let mut found = self.replica.resolve_name(self.request.principal.as_deref().unwrap_or_default(), name)?;
+            let mut found = resolve_name(self.replica, self.request.principal.as_deref().unwrap_or_default(), name)?;
             found.has_others |= self.has_id_as_hash(name) || found.holders.iter().any(|one| self.has_id_as_hash(one));
             found.holders.retain(|one| !self.has_id_as_hash(one));
             names.extend((!found.has_others || planted!(StatusOfOtherUser)).then(|| name.clone()));
@@ -251,7 +250,7 @@ impl<'a, L: Log> Named<'a, L> {
 
     async fn draft<'c>(&self, names: &[Target], claim: &'c ClaimRequest) -> Result<Draft<'c>, Refusal> {
         let all = names.iter().map(|target| Identity::current(&target.record)).collect();
-        let created_at = self.replica.created_at(&names[0].record, claim);
+        let created_at = created_at(self.replica, &names[0].record, claim);
         Ok(Draft::of(&names[0], all, claim, None, created_at))
     }
 
@@ -271,7 +270,7 @@ impl<'a, L: Log> Named<'a, L> {
         let (replica, mut passed) = (self.replica, Passed::default());
         for name in &self.names {
             replica.settle(&name.record, &mut passed).await?;
-            replica.wait_for_late_report(&name.record).await?;
+            wait_for_late_report(replica, &name.record).await?;
         }
         let names = self.own_names()?;
         let draft = self.draft(&names, &self.claim).await?;

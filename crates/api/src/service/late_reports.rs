@@ -19,26 +19,23 @@ use crate::admission::delay;
 const GRACE: Duration = Duration::from_secs(3);
 const POLL: Duration = Duration::from_millis(50);
 
-impl<L: Log> Replica<L> {
-    /// If the record's lease had expired when an outage ended, waits for its owner until [`GRACE`] after that.
-    pub(super) async fn wait_for_late_report(&self, record: &RecordRef) -> Result<(), Refusal> {
-        let since_outage = || self.log.since_outage().filter(|since| *since < GRACE);
-        let lease_end = || match &self.records.read().load(record)?.stored {
-            Stored::InProgress(grant) if grant.begun.is_some() => Some(grant.deadline),
-            _ => None,
-        };
-        if since_outage().is_none() || lease_end().is_none() {
-            return Ok(());
-        }
-        // The outage may not be over yet. Boxed to keep the future of every other call small.
-        let now = Box::pin(self.log.barrier()).await?;
-        let Some(since) = since_outage() else { return Ok(()) };
-        let until = Instant::now() + (GRACE - since);
-        while Instant::now() < until && lease_end().is_some_and(|end| Duration::from_millis(now.since_ms(end)) > since)
-        {
-            delay::announce(GRACE)?;
-            Box::pin(sleep(POLL)).await;
-        }
-        Ok(())
+/// If the record's lease had expired when an outage ended, waits for its owner until [`GRACE`] after that.
+pub(super) async fn wait_for_late_report(replica: &Replica<impl Log>, record: &RecordRef) -> Result<(), Refusal> {
+    let since_outage = || replica.log.since_outage().filter(|since| *since < GRACE);
+    let lease_end = || match &replica.records.read().load(record)?.stored {
+        Stored::InProgress(grant) if grant.begun.is_some() => Some(grant.deadline),
+        _ => None,
+    };
+    if since_outage().is_none() || lease_end().is_none() {
+        return Ok(());
     }
+    // The outage may not be over yet. Boxed to keep the future of every other call small.
+    let now = Box::pin(replica.log.barrier()).await?;
+    let Some(since) = since_outage() else { return Ok(()) };
+    let until = Instant::now() + (GRACE - since);
+    while Instant::now() < until && lease_end().is_some_and(|end| Duration::from_millis(now.since_ms(end)) > since) {
+        delay::announce(GRACE)?;
+        Box::pin(sleep(POLL)).await;
+    }
+    Ok(())
 }

@@ -21,6 +21,7 @@ use super::{
     names::Names,
     replica::Replica,
     request::ListRequest,
+    steps::add_request,
     users,
     view::{self, Loaded},
 };
@@ -137,7 +138,7 @@ async fn page(
             let shown = view::record(&globals, of, &head, globals.time, globals.position, false, None)?;
             let Some(mut shown) = shown.filter(|shown| question.fits(shown)) else { continue };
             if let Some(request) = head.terms().step_of {
-                replica.add_request(caller, of, request, &mut shown)?;
+                add_request(replica, caller, of, request, &mut shown)?;
             }
             records.push(shown);
         }

@@ -18,6 +18,7 @@ use super::{
     Log,
     names::Names,
     replica::{Replica, Target},
+    resolution::reserved_for,
 };
 use crate::{
     admission::work,
@@ -81,7 +82,7 @@ pub(super) async fn used(
             continue;
         }
         let named = Target::under(names.clone(), id);
-        let Target { id, record, .. } = replica.reserved_for(caller, &named)?.unwrap_or(named);
+        let Target { id, record, .. } = reserved_for(replica, caller, &named)?.unwrap_or(named);
         if has_history(replica, &record) && !found.contains(&id) {
             found.push(id);
         }

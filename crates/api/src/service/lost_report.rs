@@ -16,10 +16,12 @@ use super::{
     answer::OwnerAnswer,
     claim::{Claims, MOVES_MAX},
     draft::Draft,
-    owner::{self, changed},
-    recovery::ProvenClaim,
+    former::identities,
+    owner,
+    owner_command::changed,
     replica::Target,
-    request::{ClaimRequest, Outcome, OwnerAction, OwnerRequest},
+    request::{ClaimRequest, Outcome, OwnerAction, OwnerRequest, ProvenClaim},
+    step_names::step_of,
 };
 use crate::auth::{Caller, Method};
 
@@ -65,11 +67,11 @@ impl<L: Log> Claims<L> {
     ) -> Result<OwnerAnswer, Refusal> {
         let mut moves = 0;
         loop {
-            let (named, identities) = self.replica.identities(caller, request).await?;
+            let (named, identities) = identities(&self.replica, caller, request).await?;
             let mut claim = Draft::of(&named, identities, request, None, None).for_late_report();
             let mut lost = None;
             if let Some(of) = &request.recovery.step_of {
-                claim.step_of(self.replica.step_of(caller, request, &named)?);
+                claim.step_of(step_of(&self.replica, caller, request, &named)?);
                 let id = self.replica.authorize(caller, Method::Claim, of.record.clone())?;
                 lost = Some(claim_of_request(caller, &Target::under(named.names.clone(), id), request));
             }

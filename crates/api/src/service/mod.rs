@@ -1,16 +1,14 @@
 //! The service layer behind the gRPC and HTTP APIs: its requests ([`request`]), its responses ([`answer`]) and its
 //! methods ([`Calls`]).
 
-use std::pin::Pin;
-
-use futures_util::Stream;
-
 mod admit;
+pub mod advice;
 pub mod answer;
 #[doc(hidden)]
 pub mod attention;
 mod audit;
 mod batch;
+mod calls;
 mod claim;
 mod created_at;
 mod cursor;
@@ -34,9 +32,10 @@ mod misspelling;
 mod names;
 mod near_keys;
 mod node;
+mod obstacle;
 mod open_keys;
-pub(crate) mod outcome;
 mod owner;
+mod owner_command;
 mod path;
 mod piggyback;
 mod policy;
@@ -44,15 +43,16 @@ mod probes;
 pub(crate) mod progress;
 mod read;
 mod reconcile;
-pub mod recovery;
 mod replica;
 pub mod request;
 mod resolution;
 pub mod search;
 mod seen;
+pub mod step_names;
 pub mod steps;
 mod streams;
 mod tenants;
+pub mod terms;
 #[cfg(test)]
 mod tests;
 #[doc(hidden)]
@@ -68,256 +68,17 @@ mod watch;
 mod webhooks;
 mod wrong_names;
 
-use answer::*;
+pub use answer::Changes;
 #[cfg(any(test, feature = "test-util"))]
 pub(crate) use audit::plain_event as audit_event;
 #[doc(hidden)]
 pub use audit::sealed_as;
-use detached::ResultRequest;
-use due::{DueAnswer, DueRequest};
-use functions::SteerRequest;
-use key_status::{KeyRequest, StatusAnswer};
+pub use calls::{Calls, no_tokens};
 pub use log::Log;
 #[doc(hidden)]
 pub use lookup::KeyQuery;
 pub use node::Service;
-use recovery::{OpenKeysAnswer, OpenKeysRequest};
-use request::*;
-use search::FindRequest;
 pub use seen::{Conflict, Seen};
-use semel_core::{
-    id::{ClusterId, LineageId, Position, RecordId},
-    refusal::{Code, Refusal},
-};
 pub use streams::{StreamPlace, Streams};
-use wake::{WakeAnswer, WakeRequest};
 
 pub use crate::admission::{delay::goes_alone, shedding::Admitted};
-use crate::auth::Caller;
-
-/// Changes of the indeterminate records, until the caller stops listening. A refusal is the last item.
-pub type Changes = Pin<Box<dyn Stream<Item = Result<WatchAnswer, Refusal>> + Send>>;
-
-/// Everything that a client can ask for. Both doors are written against this, so that they can't differ in what they
-/// call.
-///
-/// What is proposed outlives its caller: a future that is dropped stops waiting for the answer and nothing else. Only a
-/// claim that still waits proposes nothing once it is dropped.
-pub trait Calls: Send + Sync + 'static {
-    /// Asks to own a record. The request is boxed, or the future of each layer would keep room for it, in thousands that wait.
-    fn claim(
-        &self,
-        caller: &Caller,
-        request: Box<ClaimRequest>,
-    ) -> impl Future<Output = Result<ClaimAnswer, Refusal>> + Send;
-    /// The same for a claim that came as a call of its own: under overload it waits in line, or is shed.
-    fn claim_in_line(
-        &self,
-        caller: &Caller,
-        request: Box<ClaimRequest>,
-    ) -> impl Future<Output = Result<ClaimAnswer, Refusal>> + Send {
-        self.claim(caller, request)
-    }
-    /// A command of an owner.
-    fn owner(
-        &self,
-        caller: &Caller,
-        request: Box<OwnerRequest>,
-    ) -> impl Future<Output = Result<OwnerAnswer, Refusal>> + Send;
-    /// Reads a record.
-    fn get(&self, caller: &Caller, request: GetRequest) -> impl Future<Output = Result<Record, Refusal>> + Send;
-    /// Several commands, in order, each as it would be alone.
-    fn batch(
-        &self,
-        caller: &Caller,
-        request: BatchRequest,
-    ) -> impl Future<Output = Result<BatchAnswer, Refusal>> + Send;
-    /// A page of a listing.
-    fn list(&self, caller: &Caller, request: ListRequest) -> impl Future<Output = Result<ListAnswer, Refusal>> + Send;
-    /// The records with exactly this key, including freed ones that still have a history. This is a shortcut for the
-    /// console's search, which also scans, so an implementation may find none.
-    #[doc(hidden)]
-    fn find_key(
-        &self,
-        _caller: &Caller,
-        _query: KeyQuery,
-    ) -> impl Future<Output = Result<Vec<RecordId>, Refusal>> + Send {
-        std::future::ready(Ok(Vec::new()))
-    }
-    /// Takes up an indeterminate record.
-    fn investigate(
-        &self,
-        caller: &Caller,
-        request: InvestigateRequest,
-    ) -> impl Future<Output = Result<Record, Refusal>> + Send;
-    /// Like [`investigate`](Self::investigate), and also returns for how many more ms the owner may act, if known. A
-    /// reconciler needs this because "it did not happen" only counts if it was checked after that time.
-    fn investigate_with_wait(
-        &self,
-        caller: &Caller,
-        request: InvestigateRequest,
-    ) -> impl Future<Output = Result<(Record, Option<u64>), Refusal>> + Send {
-        async move { Ok((self.investigate(caller, request).await?, None)) }
-    }
-    /// Settles an indeterminate record.
-    fn resolve(
-        &self,
-        caller: &Caller,
-        request: ResolveRequest,
-    ) -> impl Future<Output = Result<OwnerAnswer, Refusal>> + Send;
-    /// Which downstream keys may belong to an open record.
-    fn open_keys(
-        &self,
-        _caller: &Caller,
-        _request: OpenKeysRequest,
-    ) -> impl Future<Output = Result<OpenKeysAnswer, Refusal>> + Send {
-        std::future::ready(Err(Refusal::new(Code::NotFound, "this server cannot list open keys")))
-    }
-    /// What has become of a key.
-    fn key_status(
-        &self,
-        _caller: &Caller,
-        _request: KeyRequest,
-    ) -> impl Future<Output = Result<StatusAnswer, Refusal>> + Send {
-        std::future::ready(Err(search::unsupported()))
-    }
-    /// Cancels a key, or tells what has already happened.
-    fn cancel(
-        &self,
-        _caller: &Caller,
-        _request: KeyRequest,
-    ) -> impl Future<Output = Result<StatusAnswer, Refusal>> + Send {
-        std::future::ready(Err(search::unsupported()))
-    }
-    /// The records that a text names.
-    fn find(
-        &self,
-        _caller: &Caller,
-        _request: FindRequest,
-    ) -> impl Future<Output = Result<ListAnswer, Refusal>> + Send {
-        std::future::ready(Err(search::unsupported()))
-    }
-    /// The calls of durable functions that a worker should go on with.
-    fn due(&self, _caller: &Caller, _request: DueRequest) -> impl Future<Output = Result<DueAnswer, Refusal>> + Send {
-        std::future::ready(Err(functions::unsupported()))
-    }
-    /// Lets a request with steps go on that was stopped, is overdue or has diverged.
-    fn continue_request(
-        &self,
-        _caller: &Caller,
-        _request: SteerRequest,
-    ) -> impl Future<Output = Result<OwnerAnswer, Refusal>> + Send {
-        std::future::ready(Err(functions::unsupported()))
-    }
-    /// Holds a call of a durable function.
-    fn stop_request(
-        &self,
-        _caller: &Caller,
-        _request: SteerRequest,
-    ) -> impl Future<Output = Result<OwnerAnswer, Refusal>> + Send {
-        std::future::ready(Err(functions::unsupported()))
-    }
-    /// Makes waiting calls due.
-    fn wake(
-        &self,
-        _caller: &Caller,
-        _request: WakeRequest,
-    ) -> impl Future<Output = Result<WakeAnswer, Refusal>> + Send {
-        std::future::ready(Err(functions::unsupported()))
-    }
-    /// What has become of a call, by its key alone.
-    fn result(
-        &self,
-        _caller: &Caller,
-        _request: ResultRequest,
-    ) -> impl Future<Output = Result<ClaimAnswer, Refusal>> + Send {
-        std::future::ready(Err(functions::unsupported()))
-    }
-    /// Erases an outcome early.
-    fn forget(
-        &self,
-        caller: &Caller,
-        request: ForgetRequest,
-    ) -> impl Future<Output = Result<OwnerAnswer, Refusal>> + Send;
-    /// A page of a record's history.
-    fn history(
-        &self,
-        caller: &Caller,
-        request: HistoryRequest,
-    ) -> impl Future<Output = Result<HistoryAnswer, Refusal>> + Send;
-    /// The indeterminate records and every change of that set.
-    fn watch(&self, caller: &Caller, request: WatchRequest) -> impl Future<Output = Result<Changes, Refusal>> + Send;
-    /// Reads a policy.
-    fn get_policy(
-        &self,
-        caller: &Caller,
-        request: GetPolicyRequest,
-    ) -> impl Future<Output = Result<PolicyAnswer, Refusal>> + Send;
-    /// Changes a policy.
-    fn set_policy(
-        &self,
-        caller: &Caller,
-        request: SetPolicyRequest,
-    ) -> impl Future<Output = Result<PolicyAnswer, Refusal>> + Send;
-    /// Makes a token.
-    fn create_token(
-        &self,
-        _caller: &Caller,
-        _request: CreateTokenRequest,
-    ) -> impl Future<Output = Result<TokenAnswer, Refusal>> + Send {
-        std::future::ready(Err(no_tokens()))
-    }
-    /// A page of tokens.
-    fn list_tokens(
-        &self,
-        _caller: &Caller,
-        _request: ListTokensRequest,
-    ) -> impl Future<Output = Result<ListTokensAnswer, Refusal>> + Send {
-        std::future::ready(Err(no_tokens()))
-    }
-    /// Ends a token.
-    fn revoke_token(
-        &self,
-        _caller: &Caller,
-        _request: RevokeTokenRequest,
-    ) -> impl Future<Output = Result<TokenAnswer, Refusal>> + Send {
-        std::future::ready(Err(no_tokens()))
-    }
-    /// A page of an audit chain.
-    fn audit(
-        &self,
-        _caller: &Caller,
-        _request: AuditRequest,
-    ) -> impl Future<Output = Result<AuditAnswer, Refusal>> + Send {
-        std::future::ready(Err(Refusal::new(Code::Unavailable, "this server has no audit log")))
-    }
-    /// Ends all waiting, now and later: waiting claims are answered as things stand. For a node that stops.
-    fn end_waits(&self) {}
-    /// A place for a stream of this caller, held while it is open; none where it needs none.
-    ///
-    /// # Errors
-    /// `rate_limited`.
-    fn stream(&self, _caller: &Caller) -> Result<Option<StreamPlace>, Refusal> {
-        Ok(None)
-    }
-    /// So many sessions were opened; fewer than none were closed.
-    fn sessions(&self, _opened: i64) {}
-    /// Refuses, naming who leads where that is known, unless this node does: for callers that want no forwarding.
-    ///
-    /// # Errors
-    /// `unavailable`.
-    fn leading(&self) -> Result<(), Refusal> {
-        Ok(())
-    }
-    /// The cluster that answers; none while it isn't formed.
-    fn cluster_id(&self) -> Option<ClusterId>;
-    /// Its lineage, and the fence floor, which every restore raises.
-    fn lineage(&self) -> Option<(LineageId, Position)> {
-        None
-    }
-}
-
-/// What keeps no tokens answers so.
-pub fn no_tokens() -> Refusal {
-    Refusal::new(Code::Unavailable, "this server does not manage tokens")
-}

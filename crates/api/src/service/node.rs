@@ -7,7 +7,10 @@ use std::{
     time::Duration,
 };
 
-use semel_core::id::{Position, Tenant, Time};
+use semel_core::{
+    id::{ClusterId, LineageId, Position, RecordId, Tenant, Time},
+    refusal::Refusal,
+};
 use semel_records::{
     codec::packed::Entry,
     data::{CallEnding, Event, RecordRef},
@@ -23,23 +26,40 @@ use semel_storage::{
 use tokio::time::Instant;
 
 use super::{
+    KeyQuery, Log, Seen, StreamPlace, Streams,
     admit::Throttle,
+    answer::*,
     attention::{Attention, HeldRequests},
+    audit,
+    calls::Calls,
     claim::Claims,
     detached::ResultRequest,
+    due::{self, DueAnswer, DueRequest},
     events::Events,
+    functions::{self, SteerRequest},
+    key_status::{self, KeyRequest, StatusAnswer},
+    list, lookup, open_keys,
     open_keys::ReceiptTables,
+    owner, policy,
     probes::Probes,
+    progress::is_with_worker,
+    read, reconcile,
     replica::{Passed, Replica},
+    request::*,
+    search::{self, FindRequest},
     tenants::Tenants,
+    token,
     upgrade::{self, UpgradeStatus},
     waiters::Waiters,
     wake::{self, WakeAnswer, WakeRequest},
-    *,
+    watch,
 };
 use crate::{
-    admission::{rate::RateLimiter, shedding::Shedder},
-    auth::{Method, RequestRates},
+    admission::{
+        rate::RateLimiter,
+        shedding::{Admitted, Shedder},
+    },
+    auth::{Caller, Method, RequestRates},
 };
 
 /// How much work on the list of held requests one measurement does.
@@ -158,7 +178,7 @@ impl<L: Log> Service<L> {
         let target =
             || self.replica.target(self.replica.authorize(caller, method, request.record.clone()).ok()?).ok()?;
         let waits = request.ending == Some(CallEnding::Wait) || request.delay.is_some_and(|delay| delay.is_wait);
-        method == Method::Suspend && !waits && !target().is_some_and(|target| self.replica.is_with_worker(&target))
+        method == Method::Suspend && !waits && !target().is_some_and(|target| is_with_worker(&self.replica, &target))
     }
 
     /// How many requests the throttle has delayed since the last call.

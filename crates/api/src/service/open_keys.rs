@@ -26,12 +26,7 @@ use semel_records::{
 use semel_storage::store::overlay::Overlay;
 use tokio::time::{Instant, timeout};
 
-use super::{
-    Log,
-    events::Events,
-    recovery::{OpenKeysAnswer, OpenKeysRequest},
-    replica::Replica,
-};
+use super::{Log, answer::OpenKeysAnswer, events::Events, replica::Replica, request::OpenKeysRequest};
 use crate::{
     admission::work,
     auth::{Caller, Method, Scope},

@@ -23,41 +23,14 @@ use super::{
     Log,
     claim::{Claims, Decided},
     draft::Draft,
-    owner::{changed, owner_command},
+    links::authorize_record,
+    owner_command::{changed, owner_command},
     replica::{Replica, Target},
-    request::{ClaimRequest, Labels, OwnerKind, OwnerRequest},
-    steps::{StepRead, forbidden_step, is_step_name},
+    request::{ClaimRequest, Labels, OwnerRequest, StepRead},
+    step_names::{forbidden_step, is_step_name, request_target},
+    terms::early_labels,
 };
 use crate::auth::{Caller, Method, caller::unauthenticated};
-
-impl ClaimRequest {
-    /// The completion that travels with this claim.
-    pub(super) fn after(&self) -> Option<&OwnerRequest> {
-        self.recovery.step_of.as_ref()?.after.as_deref()
-    }
-
-    pub(super) fn reads(&self) -> &[StepRead] {
-        self.recovery.step_of.as_ref().map_or(&[], |of| &of.reads)
-    }
-
-    pub(super) fn has_piggyback(&self) -> bool {
-        self.recovery
-            .step_of
-            .as_ref()
-            .is_some_and(|of| of.after.is_some() || !of.reads.is_empty() || !of.labels.is_empty())
-    }
-}
-
-impl OwnerRequest {
-    /// A completion stores its labels itself.
-    fn early_labels(&self) -> Option<&Labels> {
-        Some(&self.labels).filter(|labels| !labels.is_empty() && self.action.kind() == OwnerKind::Suspend)
-    }
-
-    pub(super) fn has_piggyback(&self) -> bool {
-        self.after.is_some() || !self.reads.is_empty() || self.early_labels().is_some()
-    }
-}
 
 /// The commands that go ahead of a call's own.
 #[derive(Default)]
@@ -97,7 +70,7 @@ impl Piggyback {
     ) -> Result<Self, Refusal> {
         let mut piggyback = Self::default();
         if let Some(labels) = labels.filter(|labels| !labels.is_empty())
-            && let Some(details) = replica.early_labels(request, labels, fence.0).await?
+            && let Some(details) = early_labels(replica, request, labels, fence.0).await?
         {
             let actor = request.names.text(Field::Actor, &request.record, caller.actor(None));
             let renew =
@@ -106,7 +79,7 @@ impl Piggyback {
                 Some(codec::pack(data::Command::Owner(Cow::Owned(renew), Some(OwnerOption::Details(details)))));
         }
         let Some(after) = after else { return Ok(piggyback) };
-        let id = replica.authorize_record(caller, Method::Complete, after.record.clone()).await?;
+        let id = authorize_record(replica, caller, Method::Complete, after.record.clone()).await?;
         if !is_step_name(&request.names, &request.id, &id) {
             return Err(Refusal::invalid(
                 "after must name a step of the same request; complete other records separately",
@@ -193,7 +166,7 @@ impl<L: Log> Claims<L> {
     ) -> Result<Decided, Refusal> {
         let piggyback = match &call.recovery.step_of {
             Some(of) => {
-                let request = (&of.target(step), of.fence);
+                let request = (&request_target(of, step), of.fence);
                 let mut piggyback =
                     Piggyback::prepare(&self.replica, caller, request, call.after(), Some(&of.labels)).await?;
                 of.reads.iter().try_for_each(|read| piggyback.add_read(&self.replica, caller, request, read))?;

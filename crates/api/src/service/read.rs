@@ -14,8 +14,11 @@ use super::{
     Log,
     answer::{HistoryAnswer, HistoryEvent, Record},
     cursor::{Cursor, Place},
+    links::authorize_record,
     replica::{Passed, Replica, Target, not_found},
     request::{GetRequest, HistoryRequest},
+    resolution::reserved_for,
+    steps::add_steps,
     triage, view,
 };
 use crate::auth::{Caller, Method};
@@ -28,7 +31,7 @@ async fn settled(
     passed: &mut Passed,
 ) -> Result<Target, Refusal> {
     replica.settle(&named.record, passed).await?;
-    let Some(holder) = replica.reserved_for(caller, &named)? else { return Ok(named) };
+    let Some(holder) = reserved_for(replica, caller, &named)? else { return Ok(named) };
     replica.settle(&holder.record, passed).await?;
     Ok(holder)
 }
@@ -41,7 +44,7 @@ pub(super) async fn get(
     passed: &mut Passed,
 ) -> Result<Record, Refusal> {
     let GetRequest { record, with_outcome } = request;
-    let id = replica.authorize_record(caller, Method::Get, record).await?;
+    let id = authorize_record(replica, caller, Method::Get, record).await?;
     if with_outcome {
         caller.permit(Method::GetOutcome)?;
     }
@@ -79,7 +82,7 @@ pub(super) async fn record(
     let (names, of, body) = (&target.names, &target.record, body.as_ref());
     let record = view::record(&globals, (names, of), &head, now, index, with_outcome, body)?;
     let mut record = record.ok_or_else(|| not_found(index))?;
-    replica.add_steps(caller, target, &mut record)?;
+    add_steps(replica, caller, target, &mut record)?;
     Ok(record)
 }
 
@@ -88,7 +91,7 @@ pub(super) async fn history(
     caller: &Caller,
     request: HistoryRequest,
 ) -> Result<HistoryAnswer, Refusal> {
-    let id = replica.authorize_record(caller, Method::History, request.record).await?;
+    let id = authorize_record(replica, caller, Method::History, request.record).await?;
     let Some(target) = replica.known_target(id).await? else {
         return Ok(HistoryAnswer { events: Vec::new(), cursor: None, index: replica.position() });
     };

@@ -4,11 +4,12 @@ use std::{borrow::Cow, sync::Arc};
 
 use semel_core::{
     id::{Fence, Position, Time},
-    refusal::Refusal,
+    json::Json,
+    refusal::{Code, Refusal},
 };
 use semel_records::{
     codec::{self, packed::Answer},
-    data::{self, Command, Forget, Investigate, Resolve, ResolverOptions},
+    data::{self, Command, Forget, Investigate, Resolve, ResolverOptions, Standing, Started},
     rules::{State, key::in_flight::owner_may_act_ms},
 };
 use semel_runtime::entropy;
@@ -16,11 +17,15 @@ use semel_storage::seal::Field;
 
 use super::{
     Log,
+    advice::settling_order,
     answer::{OwnerAnswer, Record},
-    owner::changed,
-    recovery::wants_receipt_fence,
+    late_reports::wait_for_late_report,
+    links::authorize_record,
+    owner_command::{changed, outcome_details},
     replica::{Replica, Target, mismatch, not_found},
-    request::{ForgetRequest, InvestigateRequest, Labels, ResolveRequest, Verdict},
+    request::{ForgetRequest, InvestigateRequest, Labels, Outcome, ResolveRequest, Verdict},
+    resolution::reserved_for,
+    steps::{add_request, step_id, wants_receipt_fence},
     view,
 };
 use crate::auth::{Caller, Method, Scope};
@@ -48,7 +53,7 @@ pub(super) async fn known(
     if replica.records.read().load(&named.record).is_none_or(|head| head.grant().is_none()) {
         Box::pin(replica.log.barrier()).await?;
     }
-    Ok(replica.reserved_for(caller, &named)?.unwrap_or(named))
+    Ok(reserved_for(replica, caller, &named)?.unwrap_or(named))
 }
 
 pub(super) async fn investigate(
@@ -56,11 +61,11 @@ pub(super) async fn investigate(
     caller: &Caller,
     request: InvestigateRequest,
 ) -> Result<(Record, u64), Refusal> {
-    let id = replica.authorize_record(caller, Method::Investigate, request.record).await?;
+    let id = authorize_record(replica, caller, Method::Investigate, request.record).await?;
     let target = known(replica, caller, id).await?;
     let actor = caller.actor(request.actor.as_ref().map(|actor| actor.as_str()));
     let (may_resend, options) = (request.resolver.resend, request.resolver);
-    replica.wait_for_late_report(&target.record).await?;
+    wait_for_late_report(replica, &target.record).await?;
     let investigate = Investigate {
         record: target.record.clone(),
         lease_ms: request.lease_ms,
@@ -87,7 +92,7 @@ pub(super) async fn investigate(
     record.recovery.resend_ms_left = resend_ms_left(&record, sent_until, now);
     record.recovery.wants_receipt_fence = wants_fence;
     if let Some(request) = step_of {
-        replica.add_request(caller, (&target.names, &target.record), request, &mut record)?;
+        add_request(replica, caller, (&target.names, &target.record), request, &mut record)?;
     }
     Ok((record, wait_ms))
 }
@@ -97,7 +102,7 @@ pub(super) async fn resolve(
     caller: &Caller,
     request: ResolveRequest,
 ) -> Result<OwnerAnswer, Refusal> {
-    let id = replica.authorize_record(caller, Method::Resolve, request.record).await?;
+    let id = authorize_record(replica, caller, Method::Resolve, request.record).await?;
     let target = known(replica, caller, id).await?;
     let named = request.actor.as_ref().map(|actor| actor.as_str());
     // With a credential the actor is the caller, and what it calls itself is a note beside the evidence.
@@ -107,7 +112,7 @@ pub(super) async fn resolve(
     };
     let verdict = match &request.verdict {
         Verdict::Completed(outcome) => {
-            replica.check_step_result(&target, outcome)?;
+            check_step_result(replica, &target, outcome)?;
             let fence = fence_at(replica, &target, request.version).await?;
             data::Verdict::Completed(target.names.outcome(&target.record, fence, outcome))
         }
@@ -119,7 +124,7 @@ pub(super) async fn resolve(
     let by = reconciler(&target, caller.actor(named));
     let labels = match &request.verdict {
         Verdict::Completed(outcome) => {
-            replica.outcome_details(&target, outcome, &Labels::default(), 0, request.receipt_fence).await?
+            outcome_details(replica, &target, outcome, &Labels::default(), 0, request.receipt_fence).await?
         }
         _ => None,
     };
@@ -132,7 +137,7 @@ pub(super) async fn resolve(
         request_id: request.request_id.unwrap_or_else(entropy::uuid),
     };
     changed(replica.propose_by(caller, codec::pack(Command::Resolve(Cow::Owned(resolve), options, labels))).await?)
-        .map_err(|refusal| replica.explain_open_step(caller, &target, refusal))
+        .map_err(|refusal| explain_open_step(replica, caller, &target, refusal))
 }
 
 pub(super) async fn forget(
@@ -162,4 +167,42 @@ async fn fence_at(replica: &Replica<impl Log>, target: &Target, version: Positio
     }
     replica.log.barrier().await?;
     Ok(at_version().unwrap_or(Fence(0)))
+}
+
+/// A handler goes on with a step's verdict, which can't be changed. So mistyped JSON must not pass as text.
+pub(super) fn check_step_result(
+    replica: &Replica<impl Log>,
+    target: &Target,
+    outcome: &Outcome,
+) -> Result<(), Refusal> {
+    let head = replica.records.read().load(&target.record);
+    let is_step = head.is_some_and(|head| head.terms.is_step());
+    let is_json = outcome.content_type.as_ref().is_none_or(|kind| kind.to_ascii_lowercase().contains("json"));
+    if is_step && is_json && !outcome.body.0.is_empty() && Json::parse(&outcome.body.0).is_err() {
+        return Err(Refusal::invalid(
+            "a step's result must be JSON, in which text has double quotes, as in \"ch_1\"; correct it, and resolve the \
+                 step again",
+        ));
+    }
+    Ok(())
+}
+
+/// Names the open step for which a verdict on a durable function was refused, if there is one.
+pub(super) fn explain_open_step(
+    replica: &Replica<impl Log>,
+    caller: &Caller,
+    request: &Target,
+    refusal: Refusal,
+) -> Refusal {
+    let state = replica.records.read();
+    let is_open = |step: &&Started| {
+        let head = state.load(&step.name.within(&request.record.tenant));
+        !step.is_optional && Standing::of(head.as_deref(), state.globals().time, state.globals()).is_open()
+    };
+    let head = state.load(&request.record).filter(|head| head.terms.is_call() && refusal.code == Code::WrongState);
+    let open = head.and_then(|head| head.terms.started().iter().find(is_open).map(|step| step.name));
+    drop(state);
+    let Some(step) = open.and_then(|name| step_id(replica, caller, request, name)) else { return refusal };
+    let order = settling_order(step.operation.as_str(), step.key.as_str());
+    Refusal { detail: format!("the call can't be resolved yet, because {order}").into(), ..refusal }
 }

@@ -9,7 +9,7 @@ use semel_core::{
 };
 use semel_records::{
     codec::packed::{Answer, Applied, Command},
-    data::{Effective, RecordRef},
+    data::{Effective, Name, RecordRef},
     rules::{
         State,
         admin::{closing::is_closed, policy::effective_of},
@@ -207,6 +207,21 @@ impl<L: Log> Replica<L> {
     pub(super) fn applied_time(&self) -> Time {
         self.records.read().globals().time
     }
+
+    /// The identity of another record of the target's tenant, even if that was freed.
+    pub(super) fn id_of(&self, target: &Target, other: Name) -> Option<RecordId> {
+        let other = other.within(&target.record.tenant);
+        let head = self.records.read().load(&other).filter(|head| head.holders().is_none())?;
+        target.names.opened_id(&other, &head.id).ok()
+    }
+
+    /// Waits until this node has applied a command. A follower that is far behind gets the answer before that.
+    pub(super) async fn catch_up(&self, index: Position) -> Result<(), Refusal> {
+        if self.position() >= index || Box::pin(self.log.barrier()).await.is_ok() {
+            return Ok(());
+        }
+        Err(Refusal::new(Code::ResultUnknown, "this node is behind its cluster; send the same request again"))
+    }
 }
 
 /// What a command of another kind than this call's can't answer.
@@ -222,4 +237,10 @@ pub(super) fn at(index: Position, refusal: Refusal) -> Refusal {
 
 pub(super) fn not_found(index: Position) -> Refusal {
     at(index, Refusal::new(Code::NotFound, "record not found; check the tenant, principal, operation and key"))
+}
+
+/// The refusal of a fence where nothing is recorded at all.
+pub(super) fn no_record() -> Refusal {
+    let detail = "the fence is stale because the record does not exist; check the tenant, principal, operation and key";
+    Refusal::new(Code::StaleFence, detail)
 }

@@ -1,18 +1,20 @@
 //! The service's request types: one plain struct for each call, independent of the wire format. Every value of these
 //! types has been validated for lengths, characters, ranges, and which fields go together.
 
-use std::{collections::BTreeMap, fmt};
+use std::{collections::BTreeMap, fmt, time::Duration};
 
 use bytes::Bytes;
 use semel_core::{
     fingerprint::Fingerprint,
     id::{Fence, Key, Operation, Position, Principal, RecordId, Tenant, Time, Uuid},
-    limits,
+    limits, planted,
     refusal::Refusal,
 };
-use semel_records::data::{CallEnding, Delay, LapseRule, PolicyPatch, RecoveryPatch, ResolverOptions, StateWord};
+use semel_records::data::{
+    CallEnding, ClaimOptions, Delay, LapseRule, OnFailure, PolicyPatch, RecoveryPatch, ResolverOptions, Runner,
+    StateWord, Supports,
+};
 
-use super::recovery::{ClaimRecovery, ProvenClaim};
 use crate::auth::{Method, Permissions, TokenText, caller::Operations};
 
 /// Names a record as a request does: the tenant may be left to the credential.
@@ -244,6 +246,16 @@ impl fmt::Debug for Outcome {
     }
 }
 
+impl Outcome {
+    /// R41: whether it has an HTTP error status.
+    pub(super) fn is_refusal(&self) -> bool {
+        (400..600).contains(&self.status)
+    }
+}
+
+/// The header of an outcome that the SDKs raise as `Declined`.
+pub(crate) const DECLINED: &str = "semel-declined";
+
 /// Asks to own a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClaimRequest {
@@ -273,6 +285,165 @@ pub struct ClaimRequest {
     pub ttl_ms: Option<u32>,
     /// How the key recovers from a failure.
     pub recovery: ClaimRecovery,
+}
+
+impl ClaimRequest {
+    /// The completion that travels with this claim.
+    pub(super) fn after(&self) -> Option<&OwnerRequest> {
+        self.recovery.step_of.as_ref()?.after.as_deref()
+    }
+
+    pub(super) fn reads(&self) -> &[StepRead] {
+        self.recovery.step_of.as_ref().map_or(&[], |of| &of.reads)
+    }
+
+    pub(super) fn has_piggyback(&self) -> bool {
+        self.recovery
+            .step_of
+            .as_ref()
+            .is_some_and(|of| of.after.is_some() || !of.reads.is_empty() || !of.labels.is_empty())
+    }
+
+    /// Deducts time spent waiting for admission from the claim's time limits.
+    pub(super) fn has_waited(&mut self, waited: Duration) {
+        let ms = u32::try_from(waited.as_millis()).unwrap_or(u32::MAX);
+        self.ttl_ms = self.ttl_ms.map(|ttl_ms| ttl_ms.saturating_sub(ms));
+        self.wait_ms = self.wait_ms.saturating_sub(ms);
+    }
+
+    /// Keeps the trace that a caller's claim of a durable function came with.
+    pub(crate) fn set_traceparent(&mut self, text: Option<&str>) {
+        let is_caller = self.recovery.runner == Some(Runner::Caller);
+        self.recovery.call.traceparent = text.filter(|text| is_caller && is_traceparent(text)).map(str::to_owned);
+    }
+}
+
+/// What a claim says about recovery and about other attempts at its request.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ClaimRecovery {
+    /// The method. None: the policy's.
+    pub on_failure: Option<OnFailure>,
+    /// How long the provider remembers a key, s.
+    pub resend_for_s: Option<u32>,
+    /// The service that owns the record.
+    pub service: Option<String>,
+    /// JSON text to keep for a resolver.
+    pub kept_request: Option<Payload>,
+    /// The request's other identities.
+    pub formerly: Vec<Former>,
+    /// The attempt that the caller runs inside of.
+    pub within: Option<Uuid>,
+    /// Whether the caller has sent `never_retake`, and so accepts an answer that names another record.
+    pub accepts_other_record: bool,
+    /// When its sender created the request.
+    pub created_at: Option<Time>,
+    /// Whether its effects are steps.
+    pub has_steps: bool,
+    /// The request that it is a step of.
+    pub step_of: Option<Box<RequestOfStep>>,
+    /// For a durable function: who runs the attempt.
+    pub runner: Option<Runner>,
+    /// For a durable function: its context, and what its attempt supports.
+    pub call: CallRequest,
+    /// The feature level whose rules the caller relies on, or 0.
+    pub needs_level: u32,
+}
+
+impl ClaimRecovery {
+    /// The options that need neither hashing nor encryption.
+    pub(super) fn options(&self) -> ClaimOptions {
+        let Self { on_failure, resend_for_s, has_steps, runner, .. } = *self;
+        let on_failure = if has_steps { Some(OnFailure::Retry) } else { on_failure };
+        ClaimOptions {
+            on_failure,
+            resend_for_s,
+            // Only the log knows the policy and the record that the claim will meet, so every claim rules a retake out.
+            never_retake: !planted!(HoldRetaken),
+            has_steps,
+            runner,
+            service: self.service.clone(),
+            ..Default::default()
+        }
+    }
+
+    /// Whether it is a worker's claim.
+    pub(super) fn resumes(&self) -> bool {
+        self.runner == Some(Runner::Worker)
+    }
+
+    /// Whether the caller expects that an answer may name another record.
+    pub(super) fn follows_answer(&self) -> bool {
+        !self.formerly.is_empty() || self.accepts_other_record
+    }
+}
+
+/// Another identity of a claim's request. The fields are described in `records.proto`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Former {
+    pub(crate) record: RecordName,
+    pub(crate) fingerprints: Vec<Fingerprint>,
+    pub(crate) reserve: bool,
+    pub(crate) keep_fingerprints: bool,
+    pub(crate) shared: bool,
+    pub(crate) optional: bool,
+    pub(crate) window_s: Option<u32>,
+}
+
+/// The request that a claim is a step of. The fields are described in `records.proto`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RequestOfStep {
+    pub(crate) record: RecordName,
+    pub(crate) fence: Fence,
+    pub(crate) is_optional: bool,
+    pub(crate) labels: Labels,
+    pub(crate) after: Option<Box<OwnerRequest>>,
+    pub(crate) reads: Vec<StepRead>,
+    pub(crate) link: Option<LinkRequest>,
+}
+
+/// The most reads that travel with one call.
+pub(crate) const READS_MAX: usize = 16;
+
+/// A `retry` step that has run without a claim.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StepRead {
+    pub(crate) claim: ClaimRequest,
+    pub(crate) outcome: Outcome,
+}
+
+/// The fields are described in `records.proto`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct LinkRequest {
+    pub call: Option<RecordName>,
+    pub inside: Option<RecordName>,
+}
+
+/// Whether this is the operation of links.
+pub(crate) fn is_link(operation: &Operation) -> bool {
+    operation.as_str() == "semel.call"
+}
+
+/// The longest context of a call, bytes.
+pub(crate) const CONTEXT_BYTES_MAX: usize = 8 << 10;
+
+/// The most words in `supports`.
+pub(crate) const SUPPORTS_MAX: usize = 16;
+
+/// The fields are described in `records.proto`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CallRequest {
+    pub(crate) supports: Supports,
+    pub(crate) context: Option<Payload>,
+    pub(crate) traceparent: Option<String>,
+    pub(crate) promises: bool,
+    pub(crate) starts: bool,
+    pub(crate) settles_after_ms: Option<u32>,
+}
+
+/// Whether a text has the form of a W3C `traceparent`.
+pub(crate) fn is_traceparent(text: &str) -> bool {
+    text.split('-').map(str::len).eq([2, 32, 16, 2])
+        && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f' | b'-'))
 }
 
 /// What an owner does with its record.
@@ -391,7 +562,7 @@ pub struct OwnerRequest {
     /// With the completion of a request: that of its last step.
     pub after: Option<Box<OwnerRequest>>,
     /// With the completion of a durable function: its last `retry` steps.
-    pub reads: Vec<super::steps::StepRead>,
+    pub reads: Vec<StepRead>,
 }
 
 impl OwnerRequest {
@@ -414,7 +585,28 @@ impl OwnerRequest {
             reads: Vec::new(),
         }
     }
+
+    /// A completion stores its labels itself.
+    pub(super) fn early_labels(&self) -> Option<&Labels> {
+        Some(&self.labels).filter(|labels| !labels.is_empty() && self.action.kind() == OwnerKind::Suspend)
+    }
+
+    pub(super) fn has_piggyback(&self) -> bool {
+        self.after.is_some() || !self.reads.is_empty() || self.early_labels().is_some()
+    }
 }
+
+/// The claim of an attempt that reports its outcome, for a cluster that may have lost it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ProvenClaim {
+    /// The claim.
+    pub request: ClaimRequest,
+    /// The proof from its answer.
+    pub proof: String,
+}
+
+/// The longest data of a wait, bytes.
+pub(crate) const DATA_BYTES_MAX: usize = 16 << 10;
 
 /// Reads a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -500,6 +692,13 @@ pub struct InvestigateRequest {
     /// What an automatic resolver adds.
     pub resolver: ResolverOptions,
 }
+
+/// Most downstream keys in one request.
+pub const OPEN_KEYS_MAX: usize = 1000;
+
+/// Asks which of these downstream keys belong to an open record.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OpenKeysRequest(pub Vec<String>);
 
 /// What a reconciler found out.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -26,36 +26,42 @@ pub(super) struct Resolution {
     pub has_others: bool,
 }
 
-impl<L: Log> Replica<L> {
-    /// Resolves a name for the user who gave `principal`. The name may have another form of that id.
-    pub(super) fn resolve_name(&self, principal: &str, named: &Target) -> Result<Resolution, Refusal> {
-        let state = self.records.read();
-        let (now, mut found) = (state.globals().time, Resolution::default());
-        let Some(head) = state.load(&named.record) else { return Ok(found) };
-        // This user's hashed id is somebody else's readable one.
-        let is_lookalike = |id: &RecordId, head: &Head| {
-            head.terms.owner == NameOwner::Readable && id.principal.as_str() == hash(principal)
-        };
-        found.has_others =
-            is_lookalike(&named.id, &head) && Standing::of(Some(&head), now, state.globals()).present().is_some();
-        let holders = read::holders(&*state, &named.record.tenant, &head, now);
-        drop(state);
-        for (record, head) in holders {
-            let id = named.names.opened_id(&record, &head.id)?;
-            if is_lookalike(&id, &head) || User::named(named.id.principal.as_str()).is_other(id.principal.as_str()) {
-                found.has_others |= !is_cancellation(&head);
-            } else if found.holders.iter().all(|known| known.id != id) {
-                found.holders.push(Target::under(named.names.clone(), id));
-            }
+/// Resolves a name for the user who gave `principal`. The name may have another form of that id.
+pub(super) fn resolve_name(
+    replica: &Replica<impl Log>,
+    principal: &str,
+    named: &Target,
+) -> Result<Resolution, Refusal> {
+    let state = replica.records.read();
+    let (now, mut found) = (state.globals().time, Resolution::default());
+    let Some(head) = state.load(&named.record) else { return Ok(found) };
+    // This user's hashed id is somebody else's readable one.
+    let is_lookalike = |id: &RecordId, head: &Head| {
+        head.terms.owner == NameOwner::Readable && id.principal.as_str() == hash(principal)
+    };
+    found.has_others =
+        is_lookalike(&named.id, &head) && Standing::of(Some(&head), now, state.globals()).present().is_some();
+    let holders = read::holders(&*state, &named.record.tenant, &head, now);
+    drop(state);
+    for (record, head) in holders {
+        let id = named.names.opened_id(&record, &head.id)?;
+        if is_lookalike(&id, &head) || User::named(named.id.principal.as_str()).is_other(id.principal.as_str()) {
+            found.has_others |= !is_cancellation(&head);
+        } else if found.holders.iter().all(|known| known.id != id) {
+            found.holders.push(Target::under(named.names.clone(), id));
         }
-        Ok(found)
     }
+    Ok(found)
+}
 
-    /// The one record that this name is reserved for, if the caller may use it.
-    pub(super) fn reserved_for(&self, caller: &Caller, named: &Target) -> Result<Option<Target>, Refusal> {
-        let Resolution { mut holders, has_others } = self.resolve_name(named.id.principal.as_str(), named)?;
-        Ok(holders.pop().filter(|only| holders.is_empty() && !has_others && caller.allows(&only.id.operation)))
-    }
+/// The one record that this name is reserved for, if the caller may use it.
+pub(super) fn reserved_for(
+    replica: &Replica<impl Log>,
+    caller: &Caller,
+    named: &Target,
+) -> Result<Option<Target>, Refusal> {
+    let Resolution { mut holders, has_others } = resolve_name(replica, named.id.principal.as_str(), named)?;
+    Ok(holders.pop().filter(|only| holders.is_empty() && !has_others && caller.allows(&only.id.operation)))
 }
 
 /// Whether a cancellation has made this record. It blocks its names for every user.

@@ -12,9 +12,8 @@ use semel_storage::seal::{self, Cipher, Field};
 use super::{
     draft::Draft,
     names::Names,
-    recovery::ClaimRecovery,
     replica::Target,
-    request::{ClaimRequest, Labels, Payload, RecordName},
+    request::{ClaimRecovery, ClaimRequest, Labels, Payload, RecordName},
 };
 use crate::auth::Caller;
 

@@ -26,14 +26,12 @@ use semel_records::{
 use semel_storage::seal::Field;
 
 use super::{
-    answer::{Investigation, Outcome, Reason, Record},
+    answer::{CANCELLED, Investigation, Outcome, Reason, Record, RecordRecovery, Waiting},
     freeing::Freeing,
-    key_status::CANCELLED,
     names::{self, Names, OutcomeMeta},
-    recovery::RecordRecovery,
     request::{Checkpoint, CheckpointName, Payload},
     triage::Triage,
-    waiting::{self, Waiting},
+    waiting,
 };
 
 /// What [`record()`] needs from the state, so that it can decrypt without holding the state's lock.

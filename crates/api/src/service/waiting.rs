@@ -1,9 +1,6 @@
 //! Shows what a call or a step waits for, and until when (R61).
 
-use semel_core::{
-    id::{RecordId, Time},
-    refusal::Refusal,
-};
+use semel_core::id::{RecordId, Time};
 use semel_records::{
     data::{Head, RecordRef, Sealed, Standing, WAIT_DATA_FENCE, WHILE_OPEN},
     rules::{
@@ -16,35 +13,15 @@ use semel_storage::seal::{Field, Subject};
 
 use super::{
     Log,
-    names::Names,
+    answer::Waiting,
     replica::{Replica, Target},
     request::Payload,
+    step_names::known_step,
 };
 use crate::auth::Caller;
 
-/// The longest data of a wait, bytes.
-pub(crate) const DATA_BYTES_MAX: usize = 16 << 10;
 /// How many calls inside calls are read to find the end of a wait.
 const INNER_CALLS_MAX: usize = 16;
-
-/// The fields are described in `records.proto`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Waiting {
-    /// When it runs again without a wake.
-    pub until: Time,
-    /// The steps that wait, where the call shows them.
-    pub steps: Vec<RecordId>,
-    /// What the attempt has left for callers.
-    pub data: Option<Payload>,
-}
-
-impl Waiting {
-    /// Without its steps.
-    pub(super) fn new(names: &Names, of: &RecordRef, until: Time, data: Option<&Sealed>) -> Result<Self, Refusal> {
-        let open = |sealed| names.open_fenced(Field::OutcomeBody, of, WAIT_DATA_FENCE, sealed).map(Payload);
-        Ok(Self { until, steps: Vec::new(), data: data.map(open).transpose()? })
-    }
-}
 
 /// The data of a call's wait, encrypted.
 pub(super) fn sealed_data(call: &Target, data: Payload) -> Sealed {
@@ -79,20 +56,18 @@ pub(super) fn until(state: &impl State, record: &RecordRef, head: &Head, now: Ti
     Some(ends.into_iter().min().unwrap_or(now))
 }
 
-impl<L: Log> Replica<L> {
-    /// What a call waits for, as its own callers see it.
-    pub(super) fn waiting(&self, caller: &Caller, call: &Target) -> Option<Box<Waiting>> {
-        let state = self.records.read();
-        let head = state.load(&call.record).filter(|head| head.terms.is_call())?;
-        let until = until(&*state, &call.record, &head, state.globals().time)?;
-        drop(state);
-        let waiting = Waiting::new(&call.names, &call.record, until, data_of(&head)).ok()?;
-        Some(Box::new(Waiting { steps: self.waiting_steps(caller, call, &head), ..waiting }))
-    }
+/// What a call waits for, as its own callers see it.
+pub(super) fn waiting(replica: &Replica<impl Log>, caller: &Caller, call: &Target) -> Option<Box<Waiting>> {
+    let state = replica.records.read();
+    let head = state.load(&call.record).filter(|head| head.terms.is_call())?;
+    let until = until(&*state, &call.record, &head, state.globals().time)?;
+    drop(state);
+    let waiting = Waiting::new(&call.names, &call.record, until, data_of(&head)).ok()?;
+    Some(Box::new(Waiting { steps: waiting_steps(replica, caller, call, &head), ..waiting }))
+}
 
-    /// The steps of a call that wait, if the caller may see them.
-    pub(super) fn waiting_steps(&self, caller: &Caller, call: &Target, head: &Head) -> Vec<RecordId> {
-        let waiting = head.terms.progress().into_iter().flat_map(|progress| progress.waits.waiting());
-        waiting.filter_map(|one| self.known_step(caller, call, one.step)).collect()
-    }
+/// The steps of a call that wait, if the caller may see them.
+pub(super) fn waiting_steps(replica: &Replica<impl Log>, caller: &Caller, call: &Target, head: &Head) -> Vec<RecordId> {
+    let waiting = head.terms.progress().into_iter().flat_map(|progress| progress.waits.waiting());
+    waiting.filter_map(|one| known_step(replica, caller, call, one.step)).collect()
 }

@@ -15,7 +15,7 @@ use crate::service::{
     answer::Record,
     freeing::Freeing,
     key_status::NO_REQUEST,
-    search::{AUTOMATIC_LABELS, downstream_uuid},
+    terms::{AUTOMATIC_LABELS, downstream_uuid},
     triage::Action,
 };
 

@@ -3,10 +3,8 @@
 use semel_api::{
     auth::Permission,
     service::{
-        due::OPERATIONS_MAX,
-        key_status::FORMERLY_MAX,
-        recovery::OPEN_KEYS_MAX,
-        search::{AUTOMATIC_LABELS, FIND_BYTES_MAX},
+        due::OPERATIONS_MAX, key_status::FORMERLY_MAX, request::OPEN_KEYS_MAX, search::FIND_BYTES_MAX,
+        terms::AUTOMATIC_LABELS,
     },
 };
 use semel_core::limits::*;

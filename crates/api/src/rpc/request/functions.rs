@@ -8,10 +8,10 @@ use super::{Checked, later, missing, outcome, positive, record, recovery, tenant
 use crate::service::{
     due::{DueRequest, LIMIT_DEFAULT, LIMIT_MAX, OPERATIONS_MAX},
     functions::SteerRequest,
-    links::{self, LinkRequest},
-    progress::{CONTEXT_BYTES_MAX, CallRequest, SUPPORTS_MAX},
-    request::{ClaimRequest, OwnerRequest, RecordName, Statement},
-    steps::{READS_MAX, StepRead},
+    request::{
+        CONTEXT_BYTES_MAX, CallRequest, ClaimRequest, LinkRequest, OwnerRequest, READS_MAX, RecordName, SUPPORTS_MAX,
+        Statement, StepRead, is_link,
+    },
 };
 
 /// Who runs the attempt, if the claim is for a durable function.
@@ -75,7 +75,7 @@ pub(super) fn ending(word: &str) -> Checked<CallEnding> {
 }
 
 pub(super) fn link(m: v1::Link, step: &RecordName, method: v1::OnFailure, is_optional: bool) -> Checked<LinkRequest> {
-    if !links::is_link(&step.operation) || method != v1::OnFailure::Retry || is_optional {
+    if !is_link(&step.operation) || method != v1::OnFailure::Retry || is_optional {
         return Err(Refusal::invalid(
             "step_of.link needs a required step with the operation semel.call and on_failure=retry",
         ));

@@ -7,9 +7,8 @@ use semel_records::data::{CallEnding, Delay, WAIT_MS_MAX};
 use super::{Checked, keys, record, recovery, tenant};
 use crate::service::{
     detached::ResultRequest,
-    request::{Labels, Payload},
-    search::AUTOMATIC_LABELS,
-    waiting::DATA_BYTES_MAX,
+    request::{DATA_BYTES_MAX, Labels, Payload},
+    terms::AUTOMATIC_LABELS,
     wake::WakeRequest,
 };
 

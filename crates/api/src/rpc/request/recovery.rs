@@ -7,10 +7,7 @@ use semel_core::{
 use semel_proto::v1;
 use semel_records::data::{Basis, KEPT_REQUEST_BYTES_MAX, OnFailure, SERVICE_BYTES_MAX, SERVICES_MAX};
 
-use crate::service::{
-    recovery::{OPEN_KEYS_MAX, OpenKeysRequest},
-    request::Payload,
-};
+use crate::service::request::{OPEN_KEYS_MAX, OpenKeysRequest, Payload};
 
 pub(super) fn on_failure(value: Option<i32>) -> Result<Option<OnFailure>, Refusal> {
     match value.unwrap_or_default().try_into() {

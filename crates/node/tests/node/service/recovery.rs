@@ -8,8 +8,7 @@ use semel_api::{
     service::{
         Calls,
         answer::{Found, New},
-        recovery::OpenKeysRequest,
-        request::*,
+        request::{OpenKeysRequest, *},
     },
 };
 use semel_records::data::OnFailure;
