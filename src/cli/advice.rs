@@ -1,6 +1,6 @@
 //! Spells the server's `actions` for a request as commands that a person can paste.
 
-use semel_api::service::advice::way_out;
+use semel_api::service::view::advice::way_out;
 use semel_core::json::Json;
 
 use super::{

@@ -8,7 +8,7 @@ use std::{
 };
 
 use semel_api::{
-    service::{step_names, terms::AUTOMATIC_LABELS},
+    service::{command::terms::AUTOMATIC_LABELS, identity::step_names},
     settle::parse_time,
 };
 use semel_core::json::Json;

@@ -1,7 +1,7 @@
 //! `semel continue` and `semel stop`: an operator's decisions on a request with steps.
 
 use clap::Args;
-use semel_api::service::advice::way_out;
+use semel_api::service::view::advice::way_out;
 use semel_core::json::Json;
 use semel_runtime::entropy;
 

@@ -2,7 +2,7 @@
 
 use anyhow::anyhow;
 use clap::Args;
-use semel_api::service::search::FOUND_MAX;
+use semel_api::service::read::search::FOUND_MAX;
 use semel_core::json::Json;
 
 use super::{

@@ -2,7 +2,7 @@
 
 use anyhow::anyhow;
 use clap::Args;
-use semel_api::service::{advice::settling_order, search::FOUND_MAX};
+use semel_api::service::{read::search::FOUND_MAX, view::advice::settling_order};
 use semel_core::json::Json;
 
 use super::{

@@ -14,14 +14,16 @@ use semel_api::{
     service::{
         Calls, Changes, KeyQuery, Log, Service, StreamPlace,
         answer::{OpenKeysAnswer, *},
-        detached::ResultRequest,
-        due::{DueAnswer, DueRequest},
-        functions::SteerRequest,
+        cancel::key_status::{KeyRequest, StatusAnswer},
+        durable::{
+            detached::ResultRequest,
+            due::{DueAnswer, DueRequest},
+            wake::{WakeAnswer, WakeRequest},
+        },
         goes_alone,
-        key_status::{KeyRequest, StatusAnswer},
+        read::search::FindRequest,
+        reconcile::steer::SteerRequest,
         request::{Command as Item, OpenKeysRequest, *},
-        search::FindRequest,
-        wake::{WakeAnswer, WakeRequest},
     },
 };
 use semel_core::{

@@ -8,7 +8,7 @@ use semel_api::{
         Authenticator, LogTokens,
         token::{ID_BYTES, TokenKey},
     },
-    service::token::token_key,
+    service::admin::token::token_key,
 };
 use semel_core::{
     id::{Tenant, Time},

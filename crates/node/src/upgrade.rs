@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use semel_api::service::upgrade::{PolicyOf, RequestGroup};
+use semel_api::service::admin::upgrade::{PolicyOf, RequestGroup};
 use semel_core::{id::Tenant, json::Json, limits, refusal::Refusal};
 
 use super::calls::NodeCalls;

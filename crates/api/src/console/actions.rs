@@ -1,4 +1,4 @@
-//! The forms on a request's page. They offer what [`crate::service::triage`] says will work.
+//! The forms on a request's page. They offer what [`crate::service::held::triage`] says will work.
 
 use maud::{Markup, html};
 use semel_core::{id::Time, limits};
@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     auth::Method,
-    service::{answer::Record, request::Verdict, terms::downstream_uuid, triage::Action},
+    service::{answer::Record, command::terms::downstream_uuid, held::triage::Action, request::Verdict},
 };
 
 /// A record that takes a verdict: the request, or one of its steps.

@@ -16,7 +16,7 @@ use crate::{
     http::admin::Observed,
     service::{
         Calls,
-        key_status::{KeyRequest, KeyState},
+        cancel::key_status::{KeyRequest, KeyState},
         request::Statement,
     },
 };

@@ -5,7 +5,9 @@ use semel_core::id::{Operation, RecordId, Time};
 use semel_records::data::StateWord;
 
 use super::{form::address, units};
-use crate::service::{answer::Record, terms::AUTOMATIC_LABELS, triage::WaitsFor, users::looks_hashed};
+use crate::service::{
+    answer::Record, command::terms::AUTOMATIC_LABELS, held::triage::WaitsFor, identity::users::looks_hashed,
+};
 
 /// Replaces control and bidirectional formatting characters, which could make a page read differently than it is.
 pub(super) fn without_controls(page: &str) -> String {

@@ -31,7 +31,7 @@ use crate::{
     service::{
         Calls,
         answer::Record,
-        triage::{Action, WaitsFor},
+        held::triage::{Action, WaitsFor},
     },
     settle::Held,
 };

@@ -25,7 +25,7 @@ use super::{
 use crate::{
     auth::{Caller, Method},
     http::admin::Observed,
-    service::{Calls, key_status::KeyRequest},
+    service::{Calls, cancel::key_status::KeyRequest},
     settle::{Entry, LOST_SHOWN_MAX, Lost, Outcome, Plan, Recording},
 };
 

@@ -31,8 +31,8 @@ use crate::{
     service::{
         Calls,
         answer::{HistoryEvent, Record},
+        held::triage::{Action, WaitsFor},
         request::{HistoryRequest, ListRequest},
-        triage::{Action, WaitsFor},
     },
 };
 

@@ -4,7 +4,7 @@ use semel_core::id::Time;
 use semel_records::data::{OnFailure, StateWord, WHILE_OPEN};
 
 use super::{resolve::is_abandoned, units::relative};
-use crate::service::{answer::Record, triage::WaitsFor};
+use crate::service::{answer::Record, held::triage::WaitsFor};
 
 /// Workers ask for due calls every second, so one that waits this long has none, ms.
 const WORKER_WAIT_MS: u64 = 300_000;

@@ -16,9 +16,9 @@ use crate::{
     service::{
         Calls,
         answer::Record,
+        held::triage::WaitsFor,
+        identity::users::is_form_of,
         request::{GetRequest, ListRequest},
-        triage::WaitsFor,
-        users::is_form_of,
     },
     settle::Held,
 };

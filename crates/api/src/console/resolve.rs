@@ -28,7 +28,7 @@ use crate::{
     service::{
         Calls,
         answer::Record,
-        functions::SteerRequest,
+        reconcile::steer::SteerRequest,
         request::{GetRequest, Headers, InvestigateRequest, Outcome, Payload, ResolveRequest, Statement, Verdict},
     },
     settle::Entry,

@@ -16,9 +16,9 @@ use crate::{
     service::{
         Calls, KeyQuery,
         answer::Record,
+        identity::users::looks_hashed,
+        read::search::{FIND_BYTES_MAX, FindRequest},
         request::{GetRequest, ListRequest},
-        search::{FIND_BYTES_MAX, FindRequest},
-        users::looks_hashed,
     },
 };
 

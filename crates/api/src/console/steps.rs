@@ -17,8 +17,8 @@ use super::{
 };
 use crate::service::{
     answer::{Record, Step},
-    step_names::step_name,
-    terms::STEP_ID_LABEL,
+    command::terms::STEP_ID_LABEL,
+    identity::step_names::step_name,
 };
 
 /// The most steps that a row names.

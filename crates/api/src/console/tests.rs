@@ -21,8 +21,8 @@ use crate::{
     service::{
         Calls, Changes, Seen,
         answer::{Outcome, RecordRecovery, *},
+        held::triage::{Action, Triage, WaitsFor},
         request::*,
-        triage::{Action, Triage, WaitsFor},
     },
 };
 

@@ -16,10 +16,9 @@ use crate::{
     auth::Permissions,
     service::{
         answer::{CANCELLED, OpenKeysAnswer, RecordRecovery, Step, Waiting, *},
-        due::DueAnswer,
-        key_status::{KeyState, StatusAnswer},
+        cancel::key_status::{KeyState, StatusAnswer},
+        durable::{due::DueAnswer, wake::WakeAnswer},
         request::{Checkpoint, OwnerKind},
-        wake::WakeAnswer,
     },
 };
 

@@ -21,13 +21,11 @@ use crate::{
     service::{
         Calls,
         answer::ListAnswer,
-        detached::ResultRequest,
-        due::DueRequest,
-        functions::SteerRequest,
-        key_status::KeyRequest,
+        cancel::key_status::KeyRequest,
+        durable::{detached::ResultRequest, due::DueRequest, wake::WakeRequest},
+        read::search::FindRequest,
+        reconcile::steer::SteerRequest,
         request::{OpenKeysRequest, *},
-        search::FindRequest,
-        wake::WakeRequest,
     },
 };
 

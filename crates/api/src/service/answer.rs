@@ -22,10 +22,9 @@ use semel_records::{
 use semel_storage::seal::Field;
 
 use super::{
-    freeing::Freeing,
-    names::Names,
+    held::{freeing::Freeing, triage::Triage},
+    replica::names::Names,
     request::{Checkpoint, Headers, Labels, OwnerKind, Payload, RecordName},
-    triage::Triage,
 };
 use crate::auth::{Permissions, TokenText};
 

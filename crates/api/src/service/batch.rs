@@ -16,16 +16,14 @@ use semel_records::{
 use tokio::{task::yield_now, time::Instant};
 
 use super::{
-    Log,
     answer::{BatchAnswer, ItemAnswer},
     claim::{Address, Claims, Decided, Look},
-    links::authorize_record,
-    obstacle::explain_obstacle,
-    owner_command::{changed, owner_command},
-    progress::with_held,
+    command::owner_command::{changed, owner_command},
+    identity::links::authorize_record,
     read,
-    replica::{Passed, Target, at, no_record},
+    replica::{Passed, Target, at, log::Log, no_record},
     request::{BatchRequest, ClaimRequest, Command, OwnerKind},
+    view::{call::with_held, obstacle::explain_obstacle},
 };
 use crate::auth::{Caller, Method, caller::unauthenticated};
 

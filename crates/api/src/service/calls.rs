@@ -7,15 +7,16 @@ use semel_core::{
 
 use super::{
     answer::*,
-    detached::ResultRequest,
-    due::{DueAnswer, DueRequest},
-    functions::SteerRequest,
-    key_status::{KeyRequest, StatusAnswer},
-    lookup::KeyQuery,
+    cancel::key_status::{KeyRequest, StatusAnswer},
+    durable::{
+        detached::ResultRequest,
+        due::{DueAnswer, DueRequest},
+        wake::{WakeAnswer, WakeRequest},
+    },
+    read::{lookup::KeyQuery, search::FindRequest},
+    reconcile::steer::SteerRequest,
     request::*,
-    search::FindRequest,
     streams::StreamPlace,
-    wake::{WakeAnswer, WakeRequest},
 };
 use crate::auth::Caller;
 

@@ -1,84 +1,63 @@
 //! The service layer behind the gRPC and HTTP APIs: its requests ([`request`]), its responses ([`answer`]) and its
 //! methods ([`Calls`]).
+//!
+//! Each module imports only those listed before it, and no files import each other in a cycle. `tests/tidy.rs` checks both.
+//!
+//! | Shared by all calls | Job |
+//! | --- | --- |
+//! | `held` | Which records need a person |
+//! | `request`, `answer` | The types of the calls |
+//! | `replica` | This node's state, its log and the tenants' keys |
+//! | `identity` | Which record a request names, and for which user |
+//! | `view` | Stored records as a caller sees them |
+//! | `command` | Requests as commands for the log |
+//!
+//! | Family | Calls |
+//! | --- | --- |
+//! | `read` | `get`, `history`, `list`, `find`, `watch`, `open_keys` |
+//! | `claim` | `claim` |
+//! | `owner` | `begin`, `renew`, `checkpoint`, `complete`, `release`, `suspend` |
+//! | `cancel` | `key_status`, `cancel` |
+//! | `reconcile` | `investigate`, `resolve`, `forget`, `stop`, `continue` |
+//! | `durable` | `start`, `result`, `due`, `wake` |
+//! | `admin` | Policies, tokens and the audit log |
+//! | `batch` | Several claims, owners' commands and reads in one call |
+//!
+//! `throttle` and `streams` limit each tenant, `calls` is the trait, and `node` implements it.
 
-mod admit;
-pub mod advice;
+pub mod admin;
 pub mod answer;
-#[doc(hidden)]
-pub mod attention;
-mod audit;
 mod batch;
 mod calls;
+pub mod cancel;
 mod claim;
-mod created_at;
-mod cursor;
-pub mod detached;
-mod draft;
-pub mod due;
-mod events;
-pub(crate) mod former;
-pub(crate) mod freeing;
-pub mod functions;
-mod guessable;
-pub mod key_status;
-mod late_reports;
-pub(crate) mod links;
-mod list;
-mod log;
-mod lookup;
-mod lost_report;
-mod mac;
-mod misspelling;
-mod names;
-mod near_keys;
+pub mod command;
+pub mod durable;
+pub mod held;
+pub mod identity;
 mod node;
-mod obstacle;
-mod open_keys;
 mod owner;
-mod owner_command;
-mod path;
-mod piggyback;
-mod policy;
-mod probes;
-pub(crate) mod progress;
-mod read;
-mod reconcile;
+pub mod read;
+pub mod reconcile;
 mod replica;
 pub mod request;
-mod resolution;
-pub mod search;
-mod seen;
-pub mod step_names;
-pub mod steps;
 mod streams;
-mod tenants;
-pub mod terms;
 #[cfg(test)]
 mod tests;
-#[doc(hidden)]
-pub mod token;
-pub mod triage;
-pub mod upgrade;
-pub(crate) mod users;
-mod view;
-mod waiters;
-pub mod waiting;
-pub mod wake;
-mod watch;
-mod webhooks;
-mod wrong_names;
+mod throttle;
+pub mod view;
 
-pub use answer::Changes;
 #[cfg(any(test, feature = "test-util"))]
-pub(crate) use audit::plain_event as audit_event;
+pub(crate) use admin::audit::plain_event as audit_event;
 #[doc(hidden)]
-pub use audit::sealed_as;
+pub use admin::audit::sealed_as;
+pub use answer::Changes;
 pub use calls::{Calls, no_tokens};
-pub use log::Log;
-#[doc(hidden)]
-pub use lookup::KeyQuery;
+pub use claim::seen::{Conflict, Seen};
 pub use node::Service;
-pub use seen::{Conflict, Seen};
+#[doc(hidden)]
+pub use read::lookup::KeyQuery;
+pub use replica::log::Log;
 pub use streams::{StreamPlace, Streams};
 
 pub use crate::admission::{delay::goes_alone, shedding::Admitted};

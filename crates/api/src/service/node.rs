@@ -26,33 +26,38 @@ use semel_storage::{
 use tokio::time::Instant;
 
 use super::{
-    KeyQuery, Log, Seen, StreamPlace, Streams,
-    admit::Throttle,
+    admin::{
+        audit, policy, token,
+        upgrade::{self, UpgradeStatus},
+    },
     answer::*,
-    attention::{Attention, HeldRequests},
-    audit,
     calls::Calls,
-    claim::Claims,
-    detached::ResultRequest,
-    due::{self, DueAnswer, DueRequest},
-    events::Events,
-    functions::{self, SteerRequest},
-    key_status::{self, KeyRequest, StatusAnswer},
-    list, lookup, open_keys,
-    open_keys::ReceiptTables,
-    owner, policy,
-    probes::Probes,
-    progress::is_with_worker,
-    read, reconcile,
-    replica::{Passed, Replica},
+    cancel::key_status::{self, KeyRequest, StatusAnswer},
+    claim::{Claims, seen::Seen, waiters::Waiters},
+    durable::{
+        detached::ResultRequest,
+        due::{self, DueAnswer, DueRequest},
+        probes::Probes,
+        wake::{self, WakeAnswer, WakeRequest},
+    },
+    held::attention::{Attention, HeldRequests},
+    owner,
+    read::{
+        self, list,
+        lookup::{self, KeyQuery},
+        open_keys::{self, ReceiptTables},
+        search::{self, FindRequest},
+        watch,
+    },
+    reconcile::{
+        self,
+        steer::{self, SteerRequest},
+    },
+    replica::{Passed, Replica, events::Events, log::Log, tenants::Tenants},
     request::*,
-    search::{self, FindRequest},
-    tenants::Tenants,
-    token,
-    upgrade::{self, UpgradeStatus},
-    waiters::Waiters,
-    wake::{self, WakeAnswer, WakeRequest},
-    watch,
+    streams::{StreamPlace, Streams},
+    throttle::Throttle,
+    view::call::is_with_worker,
 };
 use crate::{
     admission::{
@@ -284,8 +289,8 @@ impl<L: Log> Calls for Service<L> {
         search::find(FindRequest) -> ListAnswer;
         lookup::find_key(KeyQuery) -> Vec<RecordId>;
         reconcile::resolve(ResolveRequest) -> OwnerAnswer, throttled by record;
-        functions::continue_request(SteerRequest) -> OwnerAnswer, throttled by record;
-        functions::stop_request(SteerRequest) -> OwnerAnswer, throttled by record;
+        steer::continue_request(SteerRequest) -> OwnerAnswer, throttled by record;
+        steer::stop_request(SteerRequest) -> OwnerAnswer, throttled by record;
         reconcile::forget(ForgetRequest) -> OwnerAnswer, throttled by record;
         read::history(HistoryRequest) -> HistoryAnswer, throttled by record;
         token::create_token(CreateTokenRequest) -> TokenAnswer;

@@ -10,9 +10,8 @@ use semel_records::{codec, data};
 use semel_storage::seal::{self, Cipher, Field};
 
 use super::{
-    draft::Draft,
-    names::Names,
-    replica::Target,
+    command::draft::Draft,
+    replica::{Target, names::Names},
     request::{ClaimRecovery, ClaimRequest, Labels, Payload, RecordName},
 };
 use crate::auth::Caller;

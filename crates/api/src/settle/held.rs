@@ -13,10 +13,9 @@ use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use super::{Error, fail};
 use crate::service::{
     answer::Record,
-    freeing::Freeing,
-    key_status::NO_REQUEST,
-    terms::{AUTOMATIC_LABELS, downstream_uuid},
-    triage::Action,
+    cancel::key_status::NO_REQUEST,
+    command::terms::{AUTOMATIC_LABELS, downstream_uuid},
+    held::{freeing::Freeing, triage::Action},
 };
 
 /// A listed record.

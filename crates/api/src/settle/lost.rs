@@ -18,8 +18,8 @@ use super::{
     table::Row,
 };
 use crate::service::{
-    key_status::{KeyState, StatusAnswer},
-    users::is_form_of,
+    cancel::key_status::{KeyState, StatusAnswer},
+    identity::users::is_form_of,
 };
 
 /// Pages of records that are searched for the rows that can't be looked up by key.

@@ -14,7 +14,7 @@ use super::{
     source::{Claim, Field},
     table::Row,
 };
-use crate::service::users::{hash, is_form_of};
+use crate::service::identity::users::{hash, is_form_of};
 
 /// Problems that are kept with their text.
 const PROBLEMS_MAX: usize = 100;

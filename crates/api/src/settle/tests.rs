@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use semel_core::id::{Key, Operation, Position, Principal, RecordId, Tenant, Time};
 
 use super::*;
-use crate::service::freeing::Freeing;
+use crate::service::held::freeing::Freeing;
 
 fn held(number: usize, key: &str) -> Held {
     Held {

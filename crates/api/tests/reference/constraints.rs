@@ -3,8 +3,8 @@
 use semel_api::{
     auth::Permission,
     service::{
-        due::OPERATIONS_MAX, key_status::FORMERLY_MAX, request::OPEN_KEYS_MAX, search::FIND_BYTES_MAX,
-        terms::AUTOMATIC_LABELS,
+        cancel::key_status::FORMERLY_MAX, command::terms::AUTOMATIC_LABELS, durable::due::OPERATIONS_MAX,
+        read::search::FIND_BYTES_MAX, request::OPEN_KEYS_MAX,
     },
 };
 use semel_core::limits::*;

@@ -6,8 +6,8 @@ use semel_records::data::{CallEnding, Runner, Supports};
 
 use super::{Checked, later, missing, outcome, positive, record, recovery, tenant, time, uuid};
 use crate::service::{
-    due::{DueRequest, LIMIT_DEFAULT, LIMIT_MAX, OPERATIONS_MAX},
-    functions::SteerRequest,
+    durable::due::{DueRequest, LIMIT_DEFAULT, LIMIT_MAX, OPERATIONS_MAX},
+    reconcile::steer::SteerRequest,
     request::{
         CONTEXT_BYTES_MAX, CallRequest, ClaimRequest, LinkRequest, OwnerRequest, READS_MAX, RecordName, SUPPORTS_MAX,
         Statement, StepRead, is_link,

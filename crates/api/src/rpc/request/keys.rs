@@ -5,8 +5,8 @@ use semel_proto::v1;
 
 use super::{Checked, bad_id, cursor, filled, missing, reason, tenant};
 use crate::service::{
-    key_status::{FORMERLY_MAX, KeyRequest},
-    search::{FIND_BYTES_MAX, FindRequest},
+    cancel::key_status::{FORMERLY_MAX, KeyRequest},
+    read::search::{FIND_BYTES_MAX, FindRequest},
 };
 
 /// A route's path and a user's id may be longer than a record's operation and principal, which hold their digests.

@@ -6,10 +6,9 @@ use semel_records::data::{CallEnding, Delay, WAIT_MS_MAX};
 
 use super::{Checked, keys, record, recovery, tenant};
 use crate::service::{
-    detached::ResultRequest,
+    command::terms::AUTOMATIC_LABELS,
+    durable::{detached::ResultRequest, wake::WakeRequest},
     request::{DATA_BYTES_MAX, Labels, Payload},
-    terms::AUTOMATIC_LABELS,
-    wake::WakeRequest,
 };
 
 fn within_limit(field: &str, ms: u32) -> Checked<u32> {

@@ -3,8 +3,8 @@
 use std::borrow::Cow;
 
 use semel_api::service::{
+    admin::upgrade::{PolicyOf, UpgradeStatus},
     request::{GetPolicyRequest, ResolveRequest, Verdict},
-    upgrade::{PolicyOf, UpgradeStatus},
 };
 use semel_records::{
     codec,

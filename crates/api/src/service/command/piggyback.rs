@@ -1,0 +1,185 @@
+//! Writes that travel with another call of their request: the completion of a step (`after`), `reads` and new labels.
+//!
+//! They are queued together with the call's own command and ahead of it, so they share a log entry unless that is full.
+//! Only their order matters, because the state machine checks what each command depends on.
+
+use std::{borrow::Cow, sync::Arc};
+
+use semel_core::{
+    id::Fence,
+    refusal::{Code, Refusal},
+};
+use semel_records::{
+    codec::{
+        self,
+        packed::{Applied, Command},
+    },
+    data::{self, Name, OwnerCommand, OwnerOption, StepOf, Stored},
+    rules::State,
+};
+use semel_storage::seal::Field;
+
+use super::{
+    draft::Draft,
+    owner_command::{changed, owner_command},
+    terms::early_labels,
+};
+use crate::{
+    auth::{Caller, Method, caller::unauthenticated},
+    service::{
+        claim::{Claims, Decided},
+        identity::{
+            links::authorize_record,
+            step_names::{forbidden_step, is_step_name, request_target},
+        },
+        replica::{Replica, Target, log::Log},
+        request::{ClaimRequest, Labels, OwnerRequest, StepRead},
+    },
+};
+
+/// The commands that go ahead of a call's own.
+#[derive(Default)]
+pub(crate) struct Piggyback {
+    /// The completion and the reads, in their order.
+    results: Vec<Command>,
+    /// How many of them fail the call if they are refused. No effect follows the reads of a result.
+    required: usize,
+    /// The name and fence of the last one, which the next command depends on.
+    last: Option<(Name, Fence)>,
+    labels: Option<Command>,
+}
+
+impl Piggyback {
+    pub(crate) async fn of_owner(
+        replica: &Replica<impl Log>,
+        caller: &Caller,
+        request: &Target,
+        call: &OwnerRequest,
+    ) -> Result<Self, Refusal> {
+        let request = (request, call.fence);
+        let mut piggyback = Self::prepare(replica, caller, request, call.after.as_deref(), call.early_labels()).await?;
+        piggyback.required = piggyback.results.len();
+        match call.reads.iter().try_for_each(|read| piggyback.add_read(replica, caller, request, read)) {
+            // An SDK would queue a forbidden result until its token changes. This code ends the attempt with the reason.
+            Err(refusal) if refusal.code == Code::Forbidden => Err(Refusal::new(Code::WrongState, refusal.detail)),
+            added => added.map(|()| piggyback),
+        }
+    }
+
+    async fn prepare(
+        replica: &Replica<impl Log>,
+        caller: &Caller,
+        (request, fence): (&Target, Fence),
+        after: Option<&OwnerRequest>,
+        labels: Option<&Labels>,
+    ) -> Result<Self, Refusal> {
+        let mut piggyback = Self::default();
+        if let Some(labels) = labels.filter(|labels| !labels.is_empty())
+            && let Some(details) = early_labels(replica, request, labels, fence.0).await?
+        {
+            let actor = request.names.text(Field::Actor, &request.record, caller.actor(None));
+            let renew =
+                OwnerCommand { record: request.record.clone(), fence, action: data::OwnerAction::Renew(None), actor };
+            piggyback.labels =
+                Some(codec::pack(data::Command::Owner(Cow::Owned(renew), Some(OwnerOption::Details(details)))));
+        }
+        let Some(after) = after else { return Ok(piggyback) };
+        let id = authorize_record(replica, caller, Method::Complete, after.record.clone()).await?;
+        if !is_step_name(&request.names, &request.id, &id) {
+            return Err(Refusal::invalid(
+                "after must name a step of the same request; complete other records separately",
+            ));
+        }
+        let step = Target::under(request.names.clone(), id);
+        let command = owner_command(replica, caller, &step, after.clone()).await?;
+        if is_running(replica, &step, after.fence) {
+            piggyback.results.push(command);
+            piggyback.last = Some((Name::of(&step.record), after.fence));
+        } else {
+            // A verdict may have given the step another result. The call's own command must not be applied then.
+            changed(replica.propose_by(caller, command).await?)?;
+        }
+        Ok(piggyback)
+    }
+
+    fn add_read(
+        &mut self,
+        replica: &Replica<impl Log>,
+        caller: &Caller,
+        (request, fence): (&Target, Fence),
+        read: &StepRead,
+    ) -> Result<(), Refusal> {
+        caller.permit(Method::Complete)?;
+        let id = replica.authorize(caller, Method::Claim, read.claim.record.clone());
+        let id = id.map_err(|refusal| forbidden_step(&read.claim, refusal))?;
+        if !is_step_name(&request.names, &request.id, &id) {
+            return Err(Refusal::invalid("reads must name steps of the same request; claim other records separately"));
+        }
+        let step = Target::under(request.names.clone(), id);
+        let mut draft = Draft::of(&step, Vec::new(), &read.claim, None, None);
+        draft.step_of(Some(StepOf { request: Name::of(&request.record), fence, is_optional: false }));
+        draft.after(self.last.replace((Name::of(&step.record), fence)));
+        let mut claim = draft.sealed(caller, &step);
+        claim.options.result = Some(step.names.outcome(&step.record, fence, &read.outcome).into());
+        claim.options.call.is_refusal = read.outcome.is_refusal();
+        claim.options.service =
+            replica.records.read().load(&request.record).and_then(|head| head.terms.service.clone());
+        self.results.push(codec::pack(data::Command::Claim(claim)));
+        Ok(())
+    }
+
+    /// Proposes them and then `command`. Refused labels don't fail the call.
+    pub(crate) async fn propose(
+        self,
+        replica: &Replica<impl Log>,
+        caller: &Caller,
+        command: Command,
+    ) -> Result<Applied, Refusal> {
+        let commands = self.results.into_iter().chain(self.labels).chain([command]);
+        let commands = commands.map(|command| Arc::new(caller.commands(command))).collect();
+        let mut results = replica.log.propose(commands).await.into_iter().map(|result| match result {
+            Ok(Applied { answer: Err(refusal), .. }) if refusal.code == Code::Unauthenticated => Err(unauthenticated()),
+            result => result,
+        });
+        // The call's own failure comes first, because it tells whether the call may have been applied.
+        let own = results
+            .next_back()
+            .unwrap_or_else(|| Err(Refusal::new(Code::Internal, "the replicated log returned no result")))?;
+        for result in results.take(self.required) {
+            result?.answer?;
+        }
+        Ok(own)
+    }
+}
+
+/// Whether this fence owns the step and its lease runs, as far as this node knows.
+fn is_running(replica: &Replica<impl Log>, step: &Target, fence: Fence) -> bool {
+    let (now, head) = (replica.log.now(), replica.records.read().load(&step.record));
+    head.is_some_and(
+        |head| matches!(&head.stored, Stored::InProgress(grant) if grant.fence() == fence && now < grant.deadline),
+    )
+}
+
+impl<L: Log> Claims<L> {
+    /// Decides a step's claim in the log, behind what travels with it.
+    pub(crate) async fn claim_with_piggyback(
+        &self,
+        caller: &Caller,
+        call: &ClaimRequest,
+        step: &Target,
+        mut claim: Draft<'_>,
+    ) -> Result<Decided, Refusal> {
+        let piggyback = match &call.recovery.step_of {
+            Some(of) => {
+                let request = (&request_target(of, step), of.fence);
+                let mut piggyback =
+                    Piggyback::prepare(&self.replica, caller, request, call.after(), Some(&of.labels)).await?;
+                of.reads.iter().try_for_each(|read| piggyback.add_read(&self.replica, caller, request, read))?;
+                Piggyback { required: piggyback.results.len(), ..piggyback }
+            }
+            None => Piggyback::default(),
+        };
+        claim.after(piggyback.last);
+        Decided::of(piggyback.propose(&self.replica, caller, self.command(caller, step, claim)).await?)
+    }
+}

@@ -1,0 +1,6 @@
+//! Serves what only durable functions use: `start`, `result`, `due` and `wake`.
+
+pub mod detached;
+pub mod due;
+pub(super) mod probes;
+pub mod wake;

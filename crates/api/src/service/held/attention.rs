@@ -1,0 +1,293 @@
+//! Keeps the list of the records that need a person, so that nobody has to scan for them.
+//!
+//! [`triage`] decides, and this index remembers its answers. It is derived from the replicated state, and each node keeps
+//! its own in memory. A request is judged again with all its steps when one of them is written, and at the time when a
+//! resend window or the wait for a retry ends. After a start, and after a command that concerns many records, such as a
+//! new policy, the open records are read once more. The tenants' limits on open records bound its size.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Bound,
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use semel_core::{
+    id::{Tenant, Time},
+    refusal::{Code, Refusal},
+};
+use semel_records::{
+    codec::{
+        self,
+        packed::{self, Entry},
+    },
+    data::{Command, Event, RecordRef, SinceList, Stored},
+    rules::{State, admin::closing::is_closed, restore::marks},
+};
+use semel_storage::store::{overlay::Overlay, records::Records};
+use tokio::time::Instant;
+
+use super::triage::{self, Judgement};
+use crate::admission::work;
+
+/// The requests that are judged at once. Commands are applied in between.
+const STEP_REQUESTS: usize = 16;
+/// With more changes than this waiting, the open records are read again instead.
+const CHANGED_MAX: usize = 65_536;
+/// How long a reader waits for the index.
+const WAIT_MAX: Duration = Duration::from_secs(5);
+/// What was judged at a time that is later than the reader's by more than this is judged again, ms.
+const TIME_STEP_MS_MAX: u64 = 5_000;
+
+/// The requests of all tenants that need a person. A request and its steps count once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct HeldRequests {
+    /// How many there are.
+    pub count: usize,
+    /// Since when the oldest does.
+    pub oldest: Option<Time>,
+    /// Whether the open records are being read again, so that both may be wrong.
+    pub is_recounting: bool,
+}
+
+/// A place in a tenant's list: since when a record needs a person, and the record.
+pub(crate) type Place = (Time, RecordRef);
+
+pub(crate) struct Attention(Mutex<Index>);
+
+#[derive(Default)]
+struct Index {
+    /// The requests that need a person, or that may come to need one without a write that would show it.
+    known: BTreeMap<RecordRef, Judgement>,
+    tenants: BTreeMap<Tenant, List>,
+    timers: BTreeSet<Place>,
+    changed: BTreeSet<RecordRef>,
+    recount: Option<Recount>,
+    judged_at: Time,
+}
+
+#[derive(Default)]
+struct List {
+    records: BTreeSet<Place>,
+    requests: usize,
+}
+
+/// How far the open records have been read again.
+enum Recount {
+    /// First the requests that the index knows, after this one.
+    Known(Option<RecordRef>),
+    /// Then these lists, the last one first, and that after this place.
+    Open(Vec<(Tenant, SinceList)>, Option<Place>),
+}
+
+impl Default for Attention {
+    fn default() -> Self {
+        Self(Mutex::new(Index { recount: Some(Recount::Known(None)), ..Index::default() }))
+    }
+}
+
+impl Attention {
+    /// Takes note of what an entry has changed.
+    pub(crate) fn note<'a>(&self, state: &Overlay, written: &[RecordRef], events: impl Iterator<Item = &'a Event>) {
+        let mut index = self.0.lock();
+        for event in events {
+            match event {
+                // A lease lapses without a write.
+                Event::Indeterminate(record) => drop(index.changed.insert(record.clone())),
+                Event::DoubtEnded | Event::Closed(_) => index.start_recount(),
+                Event::Gone(..) | Event::Rekeyed(_) => {}
+            }
+        }
+        for record in written {
+            if marks::is_of_renaming(record) {
+                index.start_recount();
+            } else if index.may_concern(state, record) {
+                index.changed.insert(record.clone());
+            }
+        }
+        if index.changed.len() > CHANGED_MAX {
+            index.changed.clear();
+            index.start_recount();
+        }
+    }
+
+    /// Takes note of the commands that change how many records are judged, without writing them.
+    pub(crate) fn note_commands(&self, entry: &Entry) {
+        let concerns_all = |command: &packed::Command| {
+            !matches!(command, packed::Command::Claim(_) | packed::Command::Owner(_))
+                && matches!(
+                    codec::unpack(command),
+                    Command::PolicySet(..)
+                        | Command::Restored(..)
+                        | Command::Moved(..)
+                        | Command::ReceiptsTrusted(_)
+                        | Command::AllRecorded(_)
+                        | Command::FeatureRaised(_)
+                        | Command::ClocksRead(_)
+                )
+        };
+        if entry.commands.iter().any(|command| concerns_all(command)) {
+            self.start_recount();
+        }
+    }
+
+    pub(crate) fn start_recount(&self) {
+        self.0.lock().start_recount();
+    }
+
+    /// Does a small part of the work that is left, and returns whether the index is up to date then.
+    pub(crate) fn advance(&self, records: &Records, now: Time) -> bool {
+        // The state's lock comes first, as it does for whoever applies commands.
+        let state = records.read();
+        self.0.lock().advance(&state, now.max(state.globals().time))
+    }
+
+    /// Brings the index up to date.
+    pub(crate) async fn catch_up(&self, records: &Records, now: Time) -> Result<(), Refusal> {
+        let started = Instant::now();
+        while started.elapsed() < WAIT_MAX {
+            let _turn = work::exclusive().await;
+            if self.advance(records, now) {
+                return Ok(());
+            }
+        }
+        Err(Refusal::new(
+            Code::Unavailable,
+            "this node is still counting the requests that need a person; retry shortly",
+        ))
+    }
+
+    pub(crate) fn total(&self) -> HeldRequests {
+        let index = self.0.lock();
+        let lists = || index.tenants.values();
+        HeldRequests {
+            count: lists().map(|list| list.requests).sum(),
+            oldest: lists().filter_map(|list| Some(list.records.first()?.0)).min(),
+            is_recounting: index.recount.is_some(),
+        }
+    }
+
+    /// How many of a tenant's requests need a person.
+    pub(crate) fn count(&self, tenant: &Tenant) -> usize {
+        self.0.lock().tenants.get(tenant).map_or(0, |list| list.requests)
+    }
+
+    /// The next records of a tenant that need a person, the oldest first.
+    pub(crate) fn page(&self, tenant: &Tenant, after: Option<&Place>, max: usize) -> Vec<Place> {
+        let (index, range) = (self.0.lock(), (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
+        let list = index.tenants.get(tenant);
+        list.into_iter().flat_map(|list| list.records.range::<Place, _>(range)).take(max).cloned().collect()
+    }
+}
+
+impl Index {
+    fn start_recount(&mut self) {
+        self.recount = Some(Recount::Known(None));
+    }
+
+    /// Whether a write can have changed who must act. None of a request that has never failed can, unless its lease
+    /// would lapse without an event.
+    fn may_concern(&self, state: &Overlay, record: &RecordRef) -> bool {
+        self.known.contains_key(record)
+            || state.written(record).is_some_and(|head| {
+                let is_first_attempt = matches!(&head.stored, Stored::InProgress(grant) if !grant.begun_before);
+                matches!(head.stored, Stored::Indeterminate(..))
+                    || (head.terms.is_call() && !is_first_attempt)
+                    || triage::retake_lease_end(head).is_some()
+                    || head
+                        .terms
+                        .step_of
+                        .is_some_and(|request| self.known.contains_key(&request.within(&record.tenant)))
+            })
+    }
+
+    fn advance(&mut self, state: &Overlay, now: Time) -> bool {
+        if self.judged_at.since_ms(now) > TIME_STEP_MS_MAX {
+            self.judged_at = now;
+            self.start_recount();
+        }
+        self.judged_at = self.judged_at.max(now);
+        for _ in 0..STEP_REQUESTS {
+            let due = self.timers.first().filter(|(at, _)| *at <= now).map(|(_, request)| request.clone());
+            let Some(record) = self.changed.pop_first().or(due) else {
+                let Some(recount) = self.recount.take() else { return true };
+                self.recount = self.read_on(state, recount);
+                return self.recount.is_none() && self.changed.is_empty();
+            };
+            self.judge(state, record, now);
+        }
+        false
+    }
+
+    /// Marks the next records of a recount as changed.
+    fn read_on(&mut self, state: &Overlay, recount: Recount) -> Option<Recount> {
+        match recount {
+            Recount::Known(after) => {
+                let rest = self.known.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
+                let page: Vec<_> = rest.take(STEP_REQUESTS).map(|(request, _)| request.clone()).collect();
+                let next = page.last().cloned().map(|last| Recount::Known(Some(last)));
+                self.changed.extend(page);
+                let lists = |(tenant, _): (&Tenant, _)| {
+                    [SinceList::Indeterminate, SinceList::InProgress].map(|list| (tenant.clone(), list))
+                };
+                next.or_else(|| Some(Recount::Open(state.tenants().flat_map(lists).collect(), None)))
+            }
+            Recount::Open(mut lists, after) => {
+                let (tenant, list) = lists.last()?;
+                let page = state.since(tenant, *list, after.as_ref(), STEP_REQUESTS);
+                self.changed.extend(page.found.into_iter().map(|((_, record), _)| record));
+                if page.reached.is_none() {
+                    lists.pop();
+                }
+                Some(Recount::Open(lists, page.reached))
+            }
+        }
+    }
+
+    /// Judges a record's request, and the calls that wait for that.
+    fn judge(&mut self, state: &Overlay, record: RecordRef, now: Time) {
+        let (mut left, mut seen) = (vec![record], BTreeSet::new());
+        while let Some(record) = left.pop() {
+            if !seen.insert(record.clone()) {
+                continue;
+            }
+            // It may have become a step, or have lost some.
+            left.extend(self.forget(&record).into_iter().flat_map(|old| old.held).map(|(_, member)| member));
+            let request = triage::request_of(state, &record, now);
+            if request != record {
+                left.push(request);
+            } else if let Some(head) = state.load(&record).filter(|_| !is_closed(state, &record.tenant)) {
+                let outer = head.terms.function.iter().flat_map(|call| &call.progress.waiters);
+                left.extend(outer.map(|call| call.within(&record.tenant)));
+                self.remember(request, triage::judge(state, &record, now));
+            }
+        }
+    }
+
+    fn forget(&mut self, request: &RecordRef) -> Option<Judgement> {
+        let old = self.known.remove(request)?;
+        if let Some(at) = old.changes_at {
+            self.timers.remove(&(at, request.clone()));
+        }
+        if let Some(list) = self.tenants.get_mut(&request.tenant).filter(|_| !old.held.is_empty()) {
+            list.requests -= 1;
+            for place in &old.held {
+                list.records.remove(place);
+            }
+        }
+        Some(old)
+    }
+
+    fn remember(&mut self, request: RecordRef, judgement: Judgement) {
+        self.timers.extend(judgement.changes_at.map(|at| (at, request.clone())));
+        if !judgement.held.is_empty() {
+            let list = self.tenants.entry(request.tenant.clone()).or_default();
+            list.requests += 1;
+            list.records.extend(judgement.held.iter().cloned());
+        }
+        if judgement != Judgement::default() {
+            self.known.insert(request, judgement);
+        }
+    }
+}

@@ -1,0 +1,304 @@
+//! Decides whether a record needs a person, and which actions will work. The console, the command line and the metrics
+//! all show this decision, which [`attention`](super::attention) remembers.
+//!
+//! A request needs a person if it or one of its steps does.
+
+use std::sync::Arc;
+
+use semel_core::id::Time;
+use semel_records::{
+    data::{Function, Head, Held, LapseRule, Name, RecordRef, Role, Standing, Stored, WHILE_OPEN},
+    rules::{
+        State,
+        call::{attempts, held, links, steps},
+        key::{in_flight::owner_may_act_ms, read, repeat},
+        restore::other_names,
+    },
+};
+
+/// A record that only a caller's retry can finish needs a person if none has come for this long, ms.
+const RETRY_WAIT_MS: u64 = 15 * 60_000;
+
+/// How often a call is judged if the calls inside it may change without notice, ms.
+const INNER_CALLS_RECHECK_MS: u64 = 30_000;
+
+/// Who must act before a record can finish.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WaitsFor {
+    Worker,
+    Retry,
+    Person { since: Time },
+}
+
+impl WaitsFor {
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Worker => "worker",
+            Self::Retry => "retry",
+            Self::Person { .. } => "person",
+        }
+    }
+
+    fn held_since(self) -> Option<Time> {
+        if let Self::Person { since } = self { Some(since) } else { None }
+    }
+}
+
+/// What a person can do. The words are described in `records.proto`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Action {
+    Completed,
+    NoEffect,
+    Declined,
+    Continue,
+    SkipSteps,
+    Stop,
+}
+
+impl Action {
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Completed => "completed",
+            Self::NoEffect => "no_effect",
+            Self::Declined => "declined",
+            Self::Continue => "continue",
+            Self::SkipSteps => "skip_steps",
+            Self::Stop => "stop",
+        }
+    }
+}
+
+/// The decision on one record.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Triage {
+    /// None once it has finished, and while it is running unless it is held too.
+    pub waits_for: Option<WaitsFor>,
+    pub actions: Vec<Action>,
+    /// When `no_effect` joins the actions, if it only waits for a request that may be in flight.
+    pub no_effect_at: Option<Time>,
+}
+
+impl Triage {
+    pub(crate) fn of(state: &impl State, record: &RecordRef, head: &Head, now: Time) -> Self {
+        let subject = Subject { state, record, head, now };
+        let mut triage = Self { waits_for: subject.waits_for(), ..Self::default() };
+        if triage.waits_for.is_some() && subject.takes_verdict() {
+            subject.add_verdicts(&mut triage);
+        }
+        subject.add_steering(&mut triage.actions);
+        triage
+    }
+
+    pub(crate) fn needs_person(&self) -> bool {
+        matches!(self.waits_for, Some(WaitsFor::Person { .. }))
+    }
+
+    pub(crate) fn offers(&self, action: Action) -> bool {
+        self.actions.contains(&action)
+    }
+}
+
+/// The decision on a request and its steps.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Judgement {
+    /// Those of its records that need a person, each with the time since when.
+    pub held: Vec<(Time, RecordRef)>,
+    /// When that may change without a write.
+    pub changes_at: Option<Time>,
+}
+
+/// The request that a record is or belongs to.
+pub(crate) fn request_of(state: &impl State, record: &RecordRef, now: Time) -> RecordRef {
+    let request = read::head(state, record, now).and_then(|head| Subject { state, record, head: &head, now }.request());
+    request.map_or_else(|| record.clone(), |(request, _)| request)
+}
+
+/// When the decision on a record or one of its open steps may next change without a write.
+pub(crate) fn next_change(state: &impl State, record: &RecordRef) -> Option<Time> {
+    let now = state.globals().time;
+    let head = read::head(state, record, now)?;
+    let subject = Subject { state, record, head: &head, now };
+    let steps = head.terms.started().iter().filter_map(|step| subject.load(step.name));
+    let times = steps.flat_map(|step| subject.other(&step).deadlines()).chain(subject.deadlines());
+    times.flatten().filter(|at| *at > now).min()
+}
+
+/// The end of a lease that an earlier release has granted with `on_lapse = retake`. No event tells of its lapse.
+pub(crate) fn retake_lease_end(head: &Head) -> Option<Time> {
+    let Stored::InProgress(grant) = &head.stored else { return None };
+    (grant.on_lapse == LapseRule::Retake).then_some(grant.deadline)
+}
+
+pub(crate) fn judge(state: &impl State, record: &RecordRef, now: Time) -> Judgement {
+    let Some(head) = read::head(state, record, now) else { return Judgement::default() };
+    let request = Subject { state, record, head: &head, now };
+    let exists = request.standing().present().is_some();
+    let steps = head.terms.all_steps().filter(|_| exists).filter_map(|step| request.load(step));
+    let steps: Vec<_> = steps.filter(|(_, step)| step.terms.step_of == Some(Name::of(record))).collect();
+    let members = || steps.iter().map(|step| request.other(step)).chain([Subject { ..request }]);
+    let held = members().filter_map(|one| Some((one.waits_for()?.held_since()?, one.record.clone())));
+    let held: Vec<_> = held.collect();
+    let is_subscribed = |(_, inner): &(RecordRef, Arc<Head>)| {
+        held.is_empty() && inner.terms.progress().is_some_and(|it| it.waiters.contains(&Name::of(record)))
+    };
+    let may_miss_change = !links::awaited(state, &record.tenant, &head.terms, now).iter().all(is_subscribed);
+    let times = members().flat_map(|one| one.deadlines()).flatten();
+    let changes_at = times.chain(may_miss_change.then(|| now.plus_ms(INNER_CALLS_RECHECK_MS)));
+    Judgement { changes_at: changes_at.filter(|at| *at > now).min(), held }
+}
+
+struct Subject<'a, S> {
+    state: &'a S,
+    record: &'a RecordRef,
+    head: &'a Head,
+    now: Time,
+}
+
+impl<S: State> Subject<'_, S> {
+    fn standing(&self) -> Standing<'_> {
+        Standing::of(Some(self.head), self.now, self.state.globals())
+    }
+
+    fn held(&self) -> Option<Held> {
+        held::shown(self.state, self.record, self.head, self.now)
+    }
+
+    /// R57: whether it is a call that seems to kill its process. Workers still try it.
+    fn keeps_lapsing(&self) -> bool {
+        attempts::lapses(self.state, &self.record.tenant, self.head, self.now) >= attempts::LAPSES_LISTED
+    }
+
+    fn load(&self, name: Name) -> Option<(RecordRef, Arc<Head>)> {
+        let record = name.within(&self.record.tenant);
+        read::head(self.state, &record, self.now).map(|head| (record, head))
+    }
+
+    fn other<'b>(&'b self, (record, head): &'b (RecordRef, Arc<Head>)) -> Subject<'b, S> {
+        Subject { state: self.state, record, head, now: self.now }
+    }
+
+    /// The request of a step. One that doesn't list the step is a later one with the same key.
+    fn request(&self) -> Option<(RecordRef, Arc<Head>)> {
+        let request = self.load(self.head.terms.step_of?)?;
+        let lists_it = request.1.terms.all_steps().any(|step| step == Name::of(self.record));
+        (lists_it && self.other(&request).standing().present().is_some()).then_some(request)
+    }
+
+    /// The times at which a record may come to need a person without a write. What awaits a retry always has one.
+    fn deadlines(&self) -> [Option<Time>; 4] {
+        let Self { state, record, head, now } = *self;
+        let is_failed = matches!(self.standing(), Standing::Indeterminate { .. });
+        let awaits_retry = is_failed && self.own_wait() == Some(WaitsFor::Retry);
+        let retry_at = |since: Time| Some(since.plus_ms(RETRY_WAIT_MS + 1)).filter(|at| *at > now);
+        [
+            self.standing().since().filter(|_| awaits_retry).map(|since| retry_at(since).unwrap_or(WHILE_OPEN)),
+            is_failed.then(|| repeat::outlook(state, record, head, now)?.resend_until).flatten(),
+            head.terms.function.as_ref().and_then(Function::overdue_at),
+            retake_lease_end(head),
+        ]
+    }
+
+    fn waits_for(&self) -> Option<WaitsFor> {
+        // A request that has its result has no required step open.
+        let is_open = self.standing().is_open();
+        let steps = self.head.terms.started().iter().filter(|step| is_open || step.is_optional);
+        let of_steps = steps.filter_map(|step| self.other(&self.load(step.name)?).own_wait());
+        let own = self.own_wait();
+        let since = of_steps.chain(own).filter_map(WaitsFor::held_since).min();
+        since.map(|since| WaitsFor::Person { since }).or(own)
+    }
+
+    /// Leaves out the steps that the record can go on without.
+    fn own_wait(&self) -> Option<WaitsFor> {
+        let (standing, terms) = (self.standing(), &self.head.terms);
+        let since = standing.since()?;
+        if let Standing::InProgress { grant, .. } = standing
+            && self.held().is_none()
+            && !self.keeps_lapsing()
+        {
+            return standing.is_abandoned(self.state.globals()).then_some(WaitsFor::Person { since: grant.deadline });
+        }
+        match (self.held(), terms.role()) {
+            // Workers keep trying these, and every attempt resets the record's own time.
+            (Some(Held::Diverged | Held::Restored | Held::Code), Role::Call(call)) => {
+                return Some(WaitsFor::Person { since: call.since });
+            }
+            (Some(_), _) => return Some(WaitsFor::Person { since }),
+            (None, Role::Call(call)) if self.keeps_lapsing() => return Some(WaitsFor::Person { since: call.since }),
+            (None, Role::Call(_)) => return Some(WaitsFor::Worker),
+            (None, _) if !standing.is_open() => return None,
+            (None, _) => {}
+        }
+        let runs_at = repeat::outlook(self.state, self.record, self.head, self.now).and_then(|next| next.runs_at);
+        let request = self.request();
+        Some(match request.as_ref().map(|request| self.other(request)) {
+            _ if runs_at.is_none() => WaitsFor::Person { since },
+            Some(call) if call.head.terms.is_call() => {
+                // A call that has its result is listed only through its open steps.
+                let is_held = !call.standing().is_open() && (call.held().is_some() || call.keeps_lapsing());
+                if is_held { WaitsFor::Person { since } } else { WaitsFor::Worker }
+            }
+            Some(request) if matches!(request.standing(), Standing::InProgress { .. }) => WaitsFor::Retry,
+            _ if steps::is_passed_over(self.state, self.record, terms, self.now) => WaitsFor::Person { since },
+            None if self.now.since_ms(since) > RETRY_WAIT_MS => WaitsFor::Person { since },
+            _ => WaitsFor::Retry,
+        })
+    }
+
+    /// A verdict on what a worker is about to run would race with it, so such a call must be stopped first.
+    fn takes_verdict(&self) -> bool {
+        let is_open = |name| self.load(name).is_some_and(|step| self.other(&step).standing().is_open());
+        let is_left_alone = match self.own_wait() {
+            Some(WaitsFor::Worker) => self.request().is_some_and(|call| {
+                self.other(&call).held().is_some_and(|held| match held {
+                    Held::Step(step) => step == Name::of(self.record),
+                    held => held != Held::InnerCall,
+                })
+            }),
+            wait => wait.is_some(),
+        };
+        let standing = self.standing();
+        is_left_alone
+            && (matches!(standing, Standing::Indeterminate { .. }) || standing.is_abandoned(self.state.globals()))
+            && !self.head.terms.started().iter().any(|step| !step.is_optional && is_open(step.name))
+            && !other_names::holds_an_open_step(self.state, self.record, self.head, self.now)
+            && !links::awaits_inner_call(self.state, self.record, &self.head.terms, self.now)
+    }
+
+    fn add_verdicts(&self, triage: &mut Triage) {
+        let terms = &self.head.terms;
+        triage.actions.push(Action::Completed);
+        if terms.started().is_empty()
+            && !terms.has_waited()
+            && !steps::is_passed_over(self.state, self.record, terms, self.now)
+            && !links::has_inner_call(self.state, self.record, terms, self.now)
+        {
+            match owner_may_act_ms(self.state, self.record, self.head, self.now) {
+                0 => triage.actions.push(Action::NoEffect),
+                wait_ms => triage.no_effect_at = Some(self.now.plus_ms(wait_ms)),
+            }
+        }
+        // Any other request may be run by code that doesn't know refusals.
+        if terms.is_call() || self.request().is_some_and(|(_, request)| request.terms.is_call()) {
+            triage.actions.push(Action::Declined);
+        }
+    }
+
+    fn add_steering(&self, actions: &mut Vec<Action>) {
+        let terms = &self.head.terms;
+        if !terms.has_steps() {
+            return;
+        }
+        let (held, is_stopped) = (self.held(), terms.function.as_ref().map(|call| call.is_stopped));
+        if is_stopped == Some(true)
+            || matches!(held, Some(Held::Diverged | Held::Overdue | Held::Restored | Held::Code))
+            || (held.is_none() && self.keeps_lapsing())
+        {
+            let skips = held == Some(Held::Diverged) || !terms.path.diverged.is_empty();
+            actions.push(if skips { Action::SkipSteps } else { Action::Continue });
+        }
+        if is_stopped == Some(false) {
+            actions.push(Action::Stop);
+        }
+    }
+}

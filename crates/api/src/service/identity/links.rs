@@ -1,0 +1,89 @@
+//! Names and authorizes the steps that stand for calls inside calls. The rules are in
+//! [`semel_records::rules::call::links`].
+//!
+//! No credential lists the operation of links. One that covers the outer call covers its links.
+
+use semel_core::{id::RecordId, refusal::Refusal};
+use semel_records::{
+    data::{Link, Name},
+    rules::State,
+};
+
+use super::step_names::{is_step_name, request_target};
+use crate::{
+    auth::{Caller, Method, caller::forbidden},
+    service::{
+        replica::{Replica, Target, at, log::Log, no_record},
+        request::{ClaimRequest, RecordName, is_link},
+    },
+};
+
+/// Authorizes a claim's own name. [`Replica::step_of`] checks that a link's key belongs to the call that it names.
+pub(crate) fn authorize_claim(caller: &Caller, claim: &ClaimRequest) -> Result<RecordId, Refusal> {
+    let outer = claim.recovery.step_of.as_ref().filter(|of| of.link.is_some());
+    let operation = outer.map_or(&claim.record.operation, |of| &of.record.operation);
+    Ok(claim.record.clone().within(caller.authorize(Method::Claim, claim.record.tenant.as_ref(), operation)?))
+}
+
+/// Like [`Replica::authorize`], for a record that may be a link.
+pub(crate) async fn authorize_record(
+    replica: &Replica<impl Log>,
+    caller: &Caller,
+    method: Method,
+    name: RecordName,
+) -> Result<RecordId, Refusal> {
+    if !is_link(&name.operation) || caller.allows(&name.operation) {
+        return replica.authorize(caller, method, name);
+    }
+    // Boxed to keep the future of every other call small.
+    Box::pin(authorize_link(replica, caller, method, name)).await
+}
+
+async fn authorize_link(
+    replica: &Replica<impl Log>,
+    caller: &Caller,
+    method: Method,
+    name: RecordName,
+) -> Result<RecordId, Refusal> {
+    caller.permit(method)?;
+    let tenant = caller.tenant(name.tenant.as_ref())?;
+    let link = replica.known_target(name.within(tenant)).await?;
+    let outer = |link: &Target| {
+        let request = replica.records.read().load(&link.record)?.terms.step_of?;
+        replica.id_of(link, request)
+    };
+    let mut found = link.as_ref().and_then(outer);
+    if found.is_none() {
+        replica.log.barrier().await?;
+        found = link.as_ref().and_then(outer);
+    }
+    match link.zip(found) {
+        Some((link, outer)) if caller.allows(&outer.operation) => Ok(link.id),
+        // The link was freed or lost. An SDK would keep a forbidden report until its token changes.
+        _ if matches!(method, Method::Renew | Method::Complete | Method::Release | Method::Suspend) => {
+            Err(at(replica.position(), no_record()))
+        }
+        _ => Err(forbidden()),
+    }
+}
+
+/// The link that the claim of this step asks for.
+pub(crate) fn link(
+    replica: &Replica<impl Log>,
+    caller: &Caller,
+    claim: &ClaimRequest,
+    step: &Target,
+) -> Result<Option<Link>, Refusal> {
+    let Some((of, link)) = claim.recovery.step_of.as_ref().and_then(|of| Some((of, of.link.as_ref()?))) else {
+        return Ok(None);
+    };
+    let inside = link.inside.clone().map(|name| name.within(step.id.tenant.clone()));
+    if inside.as_ref().is_some_and(|id| *id == step.id || !is_step_name(&step.names, &request_target(of, step).id, id))
+    {
+        return Err(Refusal::invalid("step_of.link.inside must name another step of the same request"));
+    }
+    // Waiting for a call would tell the caller of it.
+    let call = link.call.clone().and_then(|name| replica.authorize(caller, Method::Claim, name).ok());
+    let name = |id| Name::of(&Target::under(step.names.clone(), id).record);
+    Ok(Some(Link { call: call.filter(|id| id.tenant == step.id.tenant).map(name), inside: inside.map(name) }))
+}

@@ -1,0 +1,100 @@
+//! Records an outcome whose claim a restore has lost (R25).
+//!
+//! The restored cluster has no trace of the grant, so the report brings the claim again, with the proof that the lost
+//! cluster gave for it. A proof is keyed with the secret behind downstream keys, which every restore keeps.
+
+use semel_core::{id::Fence, refusal::Refusal};
+use semel_records::{
+    codec::{self, is_moved},
+    data::{Claim, Command, LostReport},
+    rules::State,
+};
+use subtle::ConstantTimeEq;
+
+use crate::{
+    auth::{Caller, Method},
+    service::{
+        answer::OwnerAnswer,
+        claim::{Claims, MOVES_MAX},
+        command::{draft::Draft, owner_command::changed},
+        identity::{former::identities, step_names::step_of},
+        owner,
+        replica::{Target, log::Log},
+        request::{ClaimRequest, Outcome, OwnerAction, OwnerRequest, ProvenClaim},
+    },
+};
+
+impl<L: Log> Claims<L> {
+    /// Runs a `complete` that brings its claim. Unless its fence is from before a restore, the claim is not needed.
+    pub(crate) async fn complete_with_claim(
+        &self,
+        caller: &Caller,
+        request: Box<OwnerRequest>,
+    ) -> Result<OwnerAnswer, Refusal> {
+        if let (Some(proven), OwnerAction::Complete(outcome)) = (&request.claim, &request.action)
+            && self.is_lost(caller, request.fence, proven).await?
+        {
+            if let Some(completion) = &request.after {
+                owner::owner(&self.replica, caller, completion.clone()).await?;
+            }
+            let claim =
+                ClaimRequest { labels: proven.request.labels.clone().with(&request.labels), ..proven.request.clone() };
+            return self.report(caller, request.fence, &claim, outcome).await;
+        }
+        owner::owner(&self.replica, caller, request).await
+    }
+
+    /// Whether the proof holds, and a restore has come since the grant.
+    async fn is_lost(&self, caller: &Caller, fence: Fence, proven: &ProvenClaim) -> Result<bool, Refusal> {
+        caller.permit(Method::Complete)?;
+        let tenant = caller.tenant(proven.request.record.tenant.as_ref())?;
+        self.replica.log.barrier().await?;
+        if fence.0 >= self.replica.records.read().globals().fence_floor.0 {
+            return Ok(false);
+        }
+        // The tenant may be newer than the backup.
+        let expected = self.replica.names_or_open(&tenant).await?.proof(&proven.request, fence);
+        Ok(expected.as_bytes().ct_eq(proven.proof.as_bytes()).into())
+    }
+
+    async fn report(
+        &self,
+        caller: &Caller,
+        fence: Fence,
+        request: &ClaimRequest,
+        outcome: &Outcome,
+    ) -> Result<OwnerAnswer, Refusal> {
+        let mut moves = 0;
+        loop {
+            let (named, identities) = identities(&self.replica, caller, request).await?;
+            let mut claim = Draft::of(&named, identities, request, None, None).for_late_report();
+            let mut lost = None;
+            if let Some(of) = &request.recovery.step_of {
+                claim.step_of(step_of(&self.replica, caller, request, &named)?);
+                let id = self.replica.authorize(caller, Method::Claim, of.record.clone())?;
+                lost = Some(claim_of_request(caller, &Target::under(named.names.clone(), id), request));
+            }
+            let (target, claim) = self.address_to_holder(caller, named, claim).await?;
+            // The outcome is encrypted for the record that gets it.
+            let report = Box::new(LostReport {
+                fence,
+                outcome: target.names.outcome(&target.record, fence, outcome),
+                is_refusal: outcome.is_refusal(),
+                request: lost,
+            });
+            let claim = claim.searchable(&target, Some(outcome)).sealed(caller, &target);
+            let command = codec::pack(Command::LateReport(claim, report));
+            match changed(self.replica.propose_by(caller, command).await?) {
+                Err(refusal) if is_moved(&refusal) && moves < MOVES_MAX => moves += 1,
+                answer => return answer,
+            }
+        }
+    }
+}
+
+/// R40: stands in for the claim of a step's request. The SDKs give a step its request's fingerprints.
+fn claim_of_request(caller: &Caller, request: &Target, step: &ClaimRequest) -> Claim {
+    let (labels, recovery) = Default::default();
+    let claim = ClaimRequest { labels, recovery, lease_ms: None, replay_s: None, evidence_s: None, ..step.clone() };
+    Draft::of(request, Vec::new(), &claim, None, None).sealed_as(caller, request, false).claim.into_owned()
+}

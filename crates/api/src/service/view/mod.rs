@@ -1,0 +1,230 @@
+//! Converts stored records into their API form: it decrypts their fields, and derives their state at the time of the
+//! read.
+//!
+//! `steps`, `call` and `waiting` add what is shown of a durable function. `obstacle` and `advice` put refusals and holds
+//! into words.
+
+pub mod advice;
+pub(super) mod call;
+pub(super) mod obstacle;
+pub mod steps;
+pub(super) mod waiting;
+
+use std::sync::Arc;
+
+use semel_core::{
+    fingerprint::Fingerprint,
+    id::{Position, Time},
+    refusal::{Code, Refusal},
+};
+use semel_records::{
+    data::{
+        self, Blob, BodyPlace, Ending, Globals, Head, Held, KEPT_REQUEST_FENCE, Phase, Point, ReasonTag, RecordRef,
+        Sealed, Standing, Terms, WHILE_OPEN,
+    },
+    rules::{
+        State,
+        call::{attempts, held},
+        key::{
+            read,
+            repeat::{self, Outlook},
+        },
+        restore::{other_names::may_have_run_elsewhere, quarantine::shown_reason},
+    },
+};
+use semel_storage::seal::Field;
+
+use super::{
+    answer::{CANCELLED, Investigation, Outcome, Reason, Record, RecordRecovery, Waiting},
+    held::{freeing::Freeing, triage::Triage},
+    replica::names::{self, Names, OutcomeMeta},
+    request::{Checkpoint, CheckpointName, Payload},
+};
+
+/// What [`record()`] needs from the state, so that it can decrypt without holding the state's lock.
+pub(crate) struct Loaded {
+    head: Arc<Head>,
+    outlook: Option<Outlook>,
+    has_other_name: bool,
+    reason: Option<ReasonTag>,
+    freeing: Freeing,
+    held: Option<Held>,
+    lapses: u32,
+    waits_until: Option<Time>,
+    triage: Triage,
+}
+
+impl Loaded {
+    pub(crate) fn new(state: &impl State, record: &RecordRef, head: Arc<Head>, now: Time) -> Self {
+        let head = read::as_of(state.globals(), head, now);
+        let has_other_name = may_have_run_elsewhere(state, record, &head, false, now);
+        let outlook = repeat::outlook(state, record, &head, now);
+        Self {
+            outlook,
+            has_other_name,
+            reason: shown_reason(state, &head, now),
+            freeing: Freeing::of(state, record, &head, outlook, now),
+            held: held::shown(state, record, &head, now),
+            lapses: attempts::lapses(state, &record.tenant, &head, now),
+            waits_until: waiting::until(state, record, &head, now),
+            triage: Triage::of(state, record, &head, now),
+            head,
+        }
+    }
+
+    /// What the record stores of its steps and of its request.
+    pub(crate) fn terms(&self) -> &Terms {
+        &self.head.terms
+    }
+
+    /// The record at the applied time.
+    pub(crate) fn read(state: &impl State, record: &RecordRef) -> Option<Self> {
+        Some(Self::new(state, record, state.load(record)?, state.globals().time))
+    }
+}
+
+/// The words for why a record is indeterminate: the owner's, or the tag's.
+pub(crate) fn reason(names: &Names, of: &RecordRef, tag: ReasonTag, text: Option<&Sealed>) -> Result<String, Refusal> {
+    match text {
+        Some(text) => names.opened_text(Field::Reason, of, text),
+        None => Ok(tag.as_str().to_owned()),
+    }
+}
+
+/// A recovery point.
+pub(crate) fn checkpoint(names: &Names, of: &RecordRef, point: &Point) -> Result<Checkpoint, Refusal> {
+    let opened = names.open_fenced(Field::Checkpoint, of, point.fence, &point.sealed)?;
+    let (name, data): (String, Blob) = names::decoded(Field::Checkpoint, &opened)?;
+    Ok(Checkpoint { name: CheckpointName::parse("name", name)?, data: Payload(data.0) })
+}
+
+/// An outcome and its body, wherever that stands.
+pub(crate) fn outcome(
+    names: &Names,
+    of: &RecordRef,
+    stored: &data::Outcome,
+    body: Option<&Sealed>,
+) -> Result<Outcome, Refusal> {
+    let opened = names.open_fenced(Field::OutcomeMeta, of, stored.fence, &stored.meta)?;
+    let meta: OutcomeMeta = names::decoded(Field::OutcomeMeta, &opened)?;
+    let body = match (&stored.body, body) {
+        (BodyPlace::NotStored(()), _) => None,
+        (_, Some(body)) => Some(Payload(names.open_fenced(Field::OutcomeBody, of, stored.fence, body)?)),
+        (_, None) => return Err(Refusal::new(Code::Internal, "the recorded body is missing")),
+    };
+    Ok(Outcome {
+        status: meta.status,
+        headers: names::opened_headers(meta.headers)?,
+        content_type: meta.content_type,
+        body,
+        valid_until: meta.valid_until,
+    })
+}
+
+/// A record as it is read at `now`; none where it is absent then. `separate`: its body, where that stands by itself and is
+/// wanted.
+pub(crate) fn record(
+    globals: &Globals,
+    (names, of): (&Names, &RecordRef),
+    Loaded { head, outlook, has_other_name, reason: shown_tag, freeing, held, lapses, waits_until, triage }: &Loaded,
+    now: Time,
+    index: Position,
+    with_outcome: bool,
+    separate: Option<&Sealed>,
+) -> Result<Option<Record>, Refusal> {
+    let standing = Standing::of(Some(head), now, globals);
+    let (Some((_, grant)), Some(since)) = (standing.present(), standing.since()) else { return Ok(None) };
+    let id = names.opened_id(of, &head.id)?;
+    let shown: Vec<(u32, [u8; 32])> = names.opened(Field::Fingerprints, of, &grant.fingerprints.sealed)?;
+    let labels = names.opened_labels(of, grant.labels.as_ref())?;
+    let terms = &head.terms;
+    let released = terms.recovery.filter(|recovery| recovery.ending == Ending::Released);
+    let (doubt, why) = match standing {
+        Standing::Indeterminate { stored, .. } if *has_other_name => (stored, Some(Reason("other_name".to_owned()))),
+        Standing::Indeterminate { stored, .. } if let Some(recovery) = released => {
+            let is_own_doubt = !terms.has_steps() && (!terms.is_step() || recovery.may_have_acted());
+            (stored, Some(Reason(if is_own_doubt { "earlier_attempt" } else { "unfinished" }.to_owned())))
+        }
+        Standing::Indeterminate { tag, stored, .. } => {
+            let text = stored.and_then(|stored| stored.reason.as_ref());
+            (stored, Some(Reason(reason(names, of, shown_tag.unwrap_or(tag), text)?)))
+        }
+        Standing::Cancelled { .. } => (None, Some(Reason(CANCELLED.to_owned()))),
+        _ if standing.is_abandoned(globals) => (None, Some(Reason("abandoned".to_owned()))),
+        _ => (None, None),
+    };
+    let (done, shown_outcome) = match standing {
+        Standing::Completed { done, expired_since, .. } => {
+            let shown = match &done.outcome {
+                Some(stored) if with_outcome && expired_since.is_none() => {
+                    let body = match &stored.body {
+                        BodyPlace::Inline(body) => Some(body),
+                        BodyPlace::Separate(_) => separate,
+                        BodyPlace::NotStored(()) => None,
+                    };
+                    Some(outcome(names, of, stored, body)?)
+                }
+                _ => None,
+            };
+            (Some(done), shown)
+        }
+        _ => (None, None),
+    };
+    let owned = standing.is_open();
+    let investigation = doubt.and_then(|doubt| doubt.investigation.as_ref()).filter(|running| now < running.deadline);
+    let investigation = investigation.map(|running| {
+        let actor = names.opened_text(Field::Actor, of, &running.by.actor)?;
+        Ok::<_, Refusal>(Investigation { actor, deadline: running.deadline })
+    });
+    let data = waiting::data_of(head).filter(|_| with_outcome);
+    Ok(Some(Record {
+        downstream_key: names.downstream_key(&id),
+        id,
+        state: standing.word(),
+        version: head.version,
+        fence: grant.fence(),
+        attempt: grant.attempt,
+        phase: owned.then_some(if grant.begun.is_some() { Phase::Begun } else { Phase::Staged }),
+        attempt_id: grant.attempt_id,
+        fingerprints: shown.into_iter().map(|(scheme, digest)| Fingerprint::new(scheme, digest)).collect(),
+        lease_deadline: owned.then_some(grant.deadline),
+        since,
+        reason: why,
+        checkpoint: grant.checkpoint.as_ref().map(|point| checkpoint(names, of, point)).transpose()?,
+        labels,
+        outcome: shown_outcome,
+        completed_at: done.map(|done| done.completed.at),
+        replay_until: done.map(|done| done.replay_until).filter(|end| *end < WHILE_OPEN),
+        evidence_until: head.evidence_until().filter(|end| *end < WHILE_OPEN),
+        investigation: investigation.transpose()?,
+        check_again_at: doubt.and_then(|doubt| doubt.check_again_at),
+        on_lapse: owned.then_some(grant.on_lapse),
+        index,
+        recovery: RecordRecovery {
+            freeing: *freeing,
+            triage: triage.clone(),
+            held: held.and_then(Held::word),
+            lapses: Some(*lapses).filter(|count| *count > 0),
+            waiting: waits_until.map(|until| Waiting::new(names, of, until, data)).transpose()?,
+            is_durable: terms.is_call(),
+            ..recovery_of((names, of), terms, *outlook, with_outcome)?
+        },
+    }))
+}
+
+/// A kept request, decrypted.
+pub(crate) fn kept_request(names: &Names, of: &RecordRef, sealed: &Sealed) -> Result<Payload, Refusal> {
+    names.open_fenced(Field::OutcomeBody, of, KEPT_REQUEST_FENCE, sealed).map(Payload)
+}
+
+fn recovery_of(
+    (names, of): (&Names, &RecordRef),
+    Terms { service, request, steps, .. }: &Terms,
+    outlook: Option<Outlook>,
+    with_request: bool,
+) -> Result<RecordRecovery, Refusal> {
+    let open = |sealed| kept_request(names, of, sealed);
+    let kept_request = request.as_ref().filter(|_| with_request).map(open).transpose()?;
+    let (service, has_kept_request, has_steps) = (service.clone(), request.is_some(), steps.is_some());
+    Ok(RecordRecovery { service, outlook, has_kept_request, kept_request, has_steps, ..RecordRecovery::default() })
+}

@@ -1,0 +1,131 @@
+//! Shows a request with its steps. The rules are in [`semel_records::rules::call::steps`].
+
+use semel_core::{id::RecordId, refusal::Refusal};
+use semel_records::{
+    data::{Head, Name, OnFailure, RecordRef, Terms},
+    rules::{State, call::links, restore::losses},
+};
+
+use super::waiting::waiting_steps;
+use crate::{
+    auth::Caller,
+    service::{
+        answer::{AnswerRecovery, Record, Step},
+        identity::step_names::{known_step, may_see},
+        replica::{Replica, Target, log::Log, names::Names},
+        view,
+    },
+};
+
+/// Adds a request's steps, or a step's request, as far as the caller may see their operations.
+pub(crate) fn add_steps(
+    replica: &Replica<impl Log>,
+    caller: &Caller,
+    target: &Target,
+    record: &mut Record,
+) -> Result<(), Refusal> {
+    let head = replica.records.read().load(&target.record);
+    let Some(terms) = head.as_ref().map(|head| &head.terms) else { return Ok(()) };
+    let within = |name: Name| name.within(&target.record.tenant);
+    for step in terms.all_steps() {
+        let shown = related(replica, caller, target, &within(step))?;
+        let is_optional = terms.started().iter().any(|one| one.is_optional && one.name == step);
+        let unreached = if terms.path.diverged.is_empty() { &terms.path.unreached } else { &terms.path.diverged };
+        let is_unreached = unreached.contains(&step);
+        let inner = {
+            let state = replica.records.read();
+            links::inner_call_of(&*state, terms, &within(step), state.globals().time)
+        };
+        let call =
+            inner.and_then(|inner| replica.id_of(target, Name::of(&inner))).filter(|id| caller.allows(&id.operation));
+        record.recovery.steps.extend(shown.map(|record| Step { record, is_optional, is_unreached, call }));
+    }
+    // Reads come first in the store, but the function has got no further than a step that waits.
+    record.recovery.steps.sort_by_key(|step| step.record.recovery.waiting.is_some());
+    if let Some((waiting, head)) = record.recovery.waiting.as_mut().zip(head.as_ref()) {
+        waiting.steps = waiting_steps(replica, caller, target, head);
+    }
+    terms
+        .step_of
+        .map_or(Ok(()), |request| add_request(replica, caller, (&target.names, &target.record), request, record))
+}
+
+/// Adds what a step shows of its request.
+pub(crate) fn add_request(
+    replica: &Replica<impl Log>,
+    caller: &Caller,
+    (names, step): (&Names, &RecordRef),
+    request: Name,
+    record: &mut Record,
+) -> Result<(), Refusal> {
+    let found = read_other(replica, names, &request.within(&step.tenant))?;
+    // A later request with the same key is not this step's.
+    let terms = found.iter().map(|(_, loaded)| loaded.terms());
+    let own = terms.filter(|terms| terms.all_steps().any(|one| one == Name::of(step)));
+    let steps = own.flat_map(|terms| terms.all_steps());
+    let count = steps.filter(|other| other.within(&step.tenant).operation == step.operation).count();
+    record.recovery.step_count = Some(u32::try_from(count).unwrap_or(u32::MAX));
+    if let Some((request, _)) = found.filter(|(request, _)| caller.allows(&request.id.operation)) {
+        (record.recovery.step_of, record.recovery.request_labels) = (Some(request.id), request.labels);
+    }
+    Ok(())
+}
+
+/// The identity of the step that holds a request.
+pub(crate) fn step_id(replica: &Replica<impl Log>, caller: &Caller, request: &Target, step: Name) -> Option<RecordId> {
+    Some(related(replica, caller, request, &step.within(&request.record.tenant)).ok()??.id)
+}
+
+/// Tells a new attempt what the earlier ones have started.
+pub(crate) fn add_earlier_steps(
+    replica: &Replica<impl Log>,
+    caller: &Caller,
+    request: &Target,
+    head: &Head,
+    answer: &mut AnswerRecovery,
+) {
+    let Some(steps) = &head.terms.steps else { return };
+    let required =
+        steps.started.iter().filter(|step| !step.is_optional && !head.terms.path.waived.contains(&step.name));
+    let required = required.filter(|step| head.terms.link(step.name).is_none());
+    answer.earlier_steps = required.filter_map(|step| step_id(replica, caller, request, step.name)).collect();
+    if head.terms.progress().is_some_and(|progress| progress.supports.calls) {
+        answer
+            .earlier_steps
+            .extend(head.terms.links().iter().filter_map(|(step, _)| known_step(replica, caller, request, *step)));
+    }
+    if steps.is_incomplete && !losses::had_no_receipt(&*replica.records.read(), &head.terms) {
+        // A refusal may have seen the effect of a lost step. Under this method, entry points don't record one.
+        answer.on_failure = Some(OnFailure::Resend);
+    }
+}
+
+/// Another record of the target's tenant, if it exists and the caller may see its operation.
+fn related(
+    replica: &Replica<impl Log>,
+    caller: &Caller,
+    target: &Target,
+    other: &RecordRef,
+) -> Result<Option<Record>, Refusal> {
+    let record = read_other(replica, &target.names, other)?.map(|(record, _)| record);
+    Ok(record.filter(|record| may_see(caller, target, &record.id)))
+}
+
+fn read_other(
+    replica: &Replica<impl Log>,
+    names: &Names,
+    other: &RecordRef,
+) -> Result<Option<(Record, view::Loaded)>, Refusal> {
+    let (globals, loaded) = {
+        let state = replica.records.read();
+        (state.globals().clone(), view::Loaded::read(&*state, other))
+    };
+    let Some(loaded) = loaded else { return Ok(None) };
+    let record = view::record(&globals, (names, other), &loaded, globals.time, globals.position, false, None)?;
+    Ok(record.map(|record| (record, loaded)))
+}
+
+/// Whether a record is a transaction step, whose outcome should come with `receipt_fence`.
+pub(crate) fn wants_receipt_fence(terms: &Terms) -> bool {
+    terms.is_step() && terms.recovery.is_some_and(|recovery| recovery.on_failure == OnFailure::Receipt)
+}
