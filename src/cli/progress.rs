@@ -1,19 +1,27 @@
 //! Progress and time left on standard error: one line that is redrawn on a terminal, and occasional lines in a log.
 
 use std::{
-    io::{self, IsTerminal, Write},
-    sync::mpsc::{self, RecvTimeoutError},
+    io::{self, Write},
+    sync::{
+        LazyLock,
+        mpsc::{self, RecvTimeoutError},
+    },
     thread,
     time::{Duration, Instant},
 };
 
+use indicatif::{HumanBytes, HumanDuration, ProgressBar, ProgressStyle};
 use semel_storage::progress::{Job, Progress};
 
 /// How often progress is sampled. A command that ends sooner prints none.
 pub(super) const POLL: Duration = Duration::from_secs(1);
 /// Time between the lines of one step, if standard error is not a terminal.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
-const MIB: f64 = (1 << 20) as f64;
+
+/// The line that is redrawn. It is hidden unless standard error is a terminal.
+static LINE: LazyLock<ProgressBar> = LazyLock::new(|| {
+    ProgressBar::no_length().with_style(ProgressStyle::with_template("{msg}").expect("the template is valid"))
+});
 
 /// Runs `work` and shows the progress that it reports.
 pub(super) fn shown<T>(label: &str, work: impl FnOnce() -> T) -> T {
@@ -36,20 +44,14 @@ pub(super) fn every<T>(interval: Duration, mut tick: impl FnMut() + Send, work: 
 
 /// Prints a message that may interrupt a progress line.
 pub(super) fn note(message: impl std::fmt::Display) {
-    eprintln!("{}{message}", if redraws() { ERASE_LINE } else { "" });
+    status("");
+    eprintln!("{message}");
 }
 
-/// Shows a line on a terminal until the next one replaces it.
+/// Shows a line on a terminal until the next one replaces it. An empty line only erases.
 pub(super) fn status(line: &str) {
-    if redraws() {
-        let _ = write!(io::stderr(), "{ERASE_LINE}{line}");
-    }
-}
-
-const ERASE_LINE: &str = "\r\x1b[K";
-
-fn redraws() -> bool {
-    io::stderr().is_terminal() && std::env::var_os("TERM").is_none_or(|name| name != "dumb")
+    LINE.set_message(line.to_owned());
+    LINE.force_draw();
 }
 
 /// Displays samples of progress. Dropping it erases its line from a terminal.
@@ -75,11 +77,11 @@ impl Meter {
         let step = self.step.get_or_insert_with(new);
         step.last = last;
         let line = format!("semel: {label}: {}", describe(step.first, last, now - step.began));
-        // A closed pipe must not end the work.
-        if redraws() {
-            let _ = write!(io::stderr(), "{ERASE_LINE}{line}");
+        if !LINE.is_hidden() {
+            status(&line);
         } else if now >= step.log_due {
             step.log_due = now + LOG_INTERVAL;
+            // A closed pipe must not end the work.
             let _ = writeln!(io::stderr(), "{line}");
         }
     }
@@ -87,8 +89,8 @@ impl Meter {
 
 impl Drop for Meter {
     fn drop(&mut self) {
-        if self.step.is_some() && redraws() {
-            let _ = write!(io::stderr(), "{ERASE_LINE}");
+        if self.step.is_some() {
+            status("");
         }
     }
 }
@@ -99,18 +101,11 @@ fn describe(first: Progress, last: Progress, elapsed: Duration) -> String {
     let percent = (u128::from(last.done) * 100 / u128::from(last.total.max(1))).min(100);
     let mut text = format!("{} {percent}%", last.step.as_str());
     if last.step.counts_bytes() {
-        text += &match last.total as f64 / MIB {
-            mib @ ..1024.0 => format!(" of {mib:.1} MiB"),
-            mib => format!(" of {:.1} GiB", mib / 1024.0),
-        };
+        text += &format!(" of {}", HumanBytes(last.total));
     }
     if 0 < left && left < before {
         let seconds = (elapsed.as_secs_f64() * left as f64 / (before - left) as f64).ceil();
-        text += &match seconds {
-            ..100.0 => format!(", about {seconds} s left"),
-            ..6000.0 => format!(", about {:.0} min left", seconds / 60.0),
-            _ => format!(", about {:.1} h left", seconds / 3600.0),
-        };
+        text += &format!(", about {} left", HumanDuration(Duration::from_secs((seconds as u32).into())));
     }
     text
 }

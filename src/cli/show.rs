@@ -1,7 +1,10 @@
 //! Human-readable output: two columns for one item, and a table for many. Terminal control characters are escaped.
 
+use std::io::Write;
+
 use base64::{Engine, engine::general_purpose::STANDARD};
 use semel_core::json::Json;
+use tabwriter::TabWriter;
 
 use super::requests;
 
@@ -39,8 +42,14 @@ pub(super) fn json(text: &str) -> String {
 pub(super) fn answer(answer: &Json) -> String {
     let mut rows = Vec::new();
     collect(&mut rows, "", answer);
-    let width = rows.iter().map(|(name, _)| name.chars().count()).max().unwrap_or(0);
-    rows.iter().map(|(name, value)| format!("{name:width$}  {value}\n")).chain([steps(answer)]).collect()
+    aligned(rows.iter().map(|(name, value)| format!("{name}\t{value}"))) + &steps(answer)
+}
+
+/// Aligns the tab-separated cells of these lines. The cells are already [`printable`], so they contain no tab.
+fn aligned(lines: impl Iterator<Item = String>) -> String {
+    let mut writer = TabWriter::new(Vec::new()).minwidth(0).padding(2);
+    lines.for_each(|line| writeln!(writer, "{line}").expect("a vector takes any bytes"));
+    String::from_utf8(writer.into_inner().expect("a vector takes any bytes")).expect("padding keeps text valid")
 }
 
 /// The steps of a record as a table after an empty line, or nothing.
@@ -162,19 +171,8 @@ pub(super) fn table_keeping(whole: &[&str], headings: &[&str], rows: &[Vec<Strin
         }
         cell.chars().take(CELL_CHARS_MAX - 1).chain(['…']).collect()
     };
-    let rows: Vec<Vec<String>> = rows.iter().map(|row| row.iter().zip(headings).map(cut).collect()).collect();
-    let width = |column: usize| {
-        let cells = rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count());
-        cells.chain([headings[column].chars().count()]).max().unwrap_or(0)
-    };
-    let widths: Vec<usize> = (0..headings.len()).map(width).collect();
-    let line = |cells: Vec<&str>| {
-        let padded = cells.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}"));
-        padded.collect::<Vec<_>>().join("  ").trim_end().to_owned() + "\n"
-    };
-    let mut text = line(headings.to_vec());
-    rows.iter().for_each(|row| text += &line(row.iter().map(String::as_str).collect()));
-    text
+    let rows = rows.iter().map(|row| row.iter().zip(headings).map(cut).collect::<Vec<_>>().join("\t"));
+    aligned([headings.join("\t")].into_iter().chain(rows)).lines().flat_map(|line| [line.trim_end(), "\n"]).collect()
 }
 
 /// The text of a member, empty where there is none; members of members with a dot.
@@ -232,5 +230,11 @@ mod tests {
         assert_eq!(lines[0], "KEY           WHY");
         assert!(lines[1].starts_with("k-1           xxx") && lines[1].ends_with('…'));
         assert_eq!(lines[2], "a-longer-key  y");
+    }
+
+    #[test]
+    fn wide_characters_tabs_and_empty_cells_keep_the_columns() {
+        let rows = [["注文-1", "a"], ["a\tb", "b"], ["", "c"], ["k", ""]].map(|row| row.map(str::to_owned).to_vec());
+        assert_eq!(table(&["KEY", "WHY"], &rows), "KEY      WHY\n注文-1   a\na\\u{9}b  b\n         c\nk\n");
     }
 }
