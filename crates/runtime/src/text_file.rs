@@ -1,8 +1,12 @@
 //! Error messages for text files that people edit: wrong encodings, and characters that only look like ASCII.
 
-use std::{fs, io, path::Path};
+use std::{fs, io, iter, path::Path};
 
 use semel_core::text_position::line_and_column;
+use toml_parser::{
+    Source,
+    lexer::{Token, TokenKind},
+};
 
 /// Reads a UTF-8 file.
 ///
@@ -32,9 +36,12 @@ pub fn toml_reason(text: &str, error: &toml::de::Error) -> String {
     if toml::de::DeTable::parse(text).is_err() {
         return lookalike_in_syntax(text, at).map_or(message, str::to_owned);
     }
-    match text[line_start(text, at)..at].split_once('=') {
-        Some((key, _)) if key.trim().chars().all(|c| c.is_ascii_alphanumeric() || "_.".contains(c)) => {
-            format!("{message} for `{}`", key.trim())
+    let mut line = tokens(text, at).filter(|(token, _)| token.kind() != TokenKind::Whitespace).peekable();
+    let is_key = |(token, _): &(Token, _)| matches!(token.kind(), TokenKind::Atom | TokenKind::Dot);
+    let key: String = iter::from_fn(|| line.next_if(is_key)).map(|(_, part)| part).collect();
+    match line.next() {
+        Some((token, _)) if token.kind() == TokenKind::Equals && token.span().end() <= at => {
+            format!("{message} for `{key}`")
         }
         _ => message,
     }
@@ -42,12 +49,18 @@ pub fn toml_reason(text: &str, error: &toml::de::Error) -> String {
 
 /// Describes a lookalike character outside the strings and the comment of the TOML line at this offset.
 pub fn lookalike_in_syntax(text: &str, offset: usize) -> Option<&'static str> {
-    characters(text, offset).filter(|(_, is_quoted)| !is_quoted).find_map(|(c, _)| lookalike(c))
+    tokens(text, offset)
+        .filter(|(token, _)| token.kind().encoding().is_none())
+        .flat_map(|(_, own)| own.chars())
+        .find_map(lookalike)
 }
 
 /// Describes a lookalike character in the strings of the TOML line at this offset.
 pub fn lookalike_in_value(text: &str, offset: usize) -> Option<&'static str> {
-    characters(text, offset).filter(|(_, is_quoted)| *is_quoted).find_map(|(c, _)| lookalike(c))
+    tokens(text, offset)
+        .filter(|(token, _)| token.kind().encoding().is_some())
+        .flat_map(|(_, own)| own.chars())
+        .find_map(lookalike)
 }
 
 /// Describes a character that word processors and web pages put in place of an ASCII one.
@@ -65,24 +78,38 @@ pub fn lookalike(c: char) -> Option<&'static str> {
     }
 }
 
-fn line_start(text: &str, offset: usize) -> usize {
-    let at = text.floor_char_boundary(offset);
-    let after_bom = text.len() - text.strip_prefix('\u{feff}').unwrap_or(text).len();
-    text[..at].rfind('\n').map_or(after_bom.min(at), |newline| newline + 1)
+/// The tokens of the TOML line at this offset, up to its comment, each with its text.
+fn tokens(text: &str, offset: usize) -> impl Iterator<Item = (Token, &str)> {
+    let line = text[..text.floor_char_boundary(offset)].rfind('\n').map_or(0, |newline| newline + 1);
+    let tokens = Source::new(text).lex().skip_while(move |token| token.span().end() <= line);
+    let tokens = tokens.take_while(|token| !matches!(token.kind(), TokenKind::Comment | TokenKind::Newline));
+    tokens.map(|token| (token, &text[token.span().start()..token.span().end()]))
 }
 
-/// The characters of a line up to its comment, each with whether it is in a string.
-fn characters(text: &str, offset: usize) -> impl Iterator<Item = (char, bool)> {
-    let (mut quote, mut is_escaped) = (None, false);
-    text[line_start(text, offset)..].chars().map_while(move |c| {
-        match (quote, c) {
-            (_, '\n') | (None, '#') => return None,
-            _ if is_escaped => is_escaped = false,
-            (Some('"'), '\\') => is_escaped = true,
-            (None, '"' | '\'') => quote = Some(c),
-            _ if quote == Some(c) => quote = None,
-            _ => {}
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    #[test]
+    fn a_lookalike_is_found_on_its_side_of_the_quotes_and_not_in_a_comment() {
+        for (text, in_syntax, in_value) in [
+            ("\u{feff}a = 1 # \u{a0}", false, false),
+            ("a =\u{a0}1", true, false),
+            ("a = \"\\\"#\u{a0}\"", false, true),
+            ("a = '''\nit\u{2019}s'''", false, true),
+            ("a = \u{201c}b\u{201d}\nc = 1", false, false),
+        ] {
+            let found = [lookalike_in_syntax, lookalike_in_value].map(|find| find(text, text.len()).is_some());
+            assert_eq!(found, [in_syntax, in_value], "{text}");
         }
-        Some((c, quote.is_some()))
-    })
+    }
+
+    #[test]
+    fn a_wrong_value_is_named_by_its_key() {
+        let reason = |text| toml_reason(text, &toml::from_str::<BTreeMap<String, u8>>(text).unwrap_err());
+        assert!(reason("a = 1\n  max-size = true").ends_with(" for `max-size`"));
+        assert!(!reason("[a]").contains(" for "));
+    }
 }
