@@ -5,6 +5,9 @@
 
 mod convert;
 pub mod frames;
+#[cfg(feature = "json")]
+#[doc(hidden)]
+pub mod json;
 mod options;
 
 use std::marker::PhantomData;

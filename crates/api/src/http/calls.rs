@@ -1,13 +1,12 @@
 //! `POST /v1/calls`: independent calls that share one request. They run concurrently, and each gets the status and body
 //! that its own route would give. One call a line, so that a malformed call fails alone.
 
-use std::{fmt::Write, sync::Arc};
+use std::sync::Arc;
 
 use axum::body::Body;
 use futures_util::{FutureExt, future::join_all};
 use http::{HeaderName, HeaderValue, Response, header};
 use semel_core::{
-    json::Json,
     limits,
     refusal::{Code, Refusal},
 };
@@ -15,14 +14,12 @@ use semel_proto::v1;
 use semel_runtime::{kept::Account, traces};
 
 use super::{
-    problem,
-    read::{self, Message},
-    write::ToJson,
+    problem, read,
+    write::{self, ToJson},
 };
 use crate::{
     admission::delay,
     auth::{Caller, Method},
-    rpc::request::Suspend,
     service::{Calls, answer::Found, request::*},
 };
 
@@ -36,7 +33,7 @@ const CALL_BYTES_MAX: usize = limits::PARSED_FREELY_BYTES_MAX;
 const CONTENT_TYPE: HeaderValue = HeaderValue::from_static("application/vnd.semel.calls");
 
 /// `None`: nothing was granted or changed, and the client sends the call on its own route.
-type Answer = Result<Option<Json>, Refusal>;
+type Answer = Result<Option<Vec<u8>>, Refusal>;
 
 pub(super) async fn answer(
     service: &impl Calls,
@@ -55,17 +52,17 @@ pub(super) async fn answer(
         }
     }));
     let answers = delay::refusing(answers).await;
-    let mut text = String::with_capacity(answers.len() * limits::JSON_BYTES_USUAL);
+    let mut text = Vec::with_capacity(answers.len() * limits::JSON_BYTES_USUAL);
     for answer in answers {
-        text = match answer {
-            Ok(Some(json)) => json.to_text_in(text + "200 "),
-            Ok(None) => text + "alone",
-            Err(refusal) => {
-                write!(text, "{} ", refusal.code.http()).expect("writing to a string cannot fail");
-                problem::document(&refusal).to_text_in(text)
+        match answer {
+            Ok(Some(json)) => {
+                text.extend(b"200 ");
+                text.extend(json);
             }
-        };
-        text.push('\n');
+            Ok(None) => text.extend(b"alone"),
+            Err(refusal) => text.extend(format!("{} {}", refusal.code.http(), problem::document(&refusal)).as_bytes()),
+        }
+        text.push(b'\n');
     }
     Ok(Response::builder().header(header::CONTENT_TYPE, CONTENT_TYPE).body(text.into()).expect("the header is valid"))
 }
@@ -119,27 +116,23 @@ impl<'a> Call<'a> {
         }
         let request: OwnerRequest = match self.method {
             Method::Claim => {
-                let mut request: Box<ClaimRequest> = Box::new(self.read::<v1::ClaimRequest, _>()?);
+                let mut request = Box::new(read::claim(self.body)?);
                 request.set_traceparent(self.traceparent);
                 return claim(service, caller, request).await;
             }
             Method::Get => {
                 // Boxed to keep the future of every other call small.
-                let record = Box::pin(service.get(caller, self.read::<v1::GetRequest, _>()?)).await?;
+                let record = Box::pin(service.get(caller, read::request::<v1::GetRequest, _>(self.body)?)).await?;
                 return Ok(if_small(&v1::Record::from(record)));
             }
-            Method::Begin => self.read::<v1::BeginRequest, _>()?,
-            Method::Renew => self.read::<v1::RenewRequest, _>()?,
-            Method::Checkpoint => self.read::<v1::CheckpointRequest, _>()?,
-            Method::Complete => self.read::<v1::CompleteRequest, _>()?,
-            Method::Release => self.read::<v1::ReleaseRequest, _>()?,
-            _ => self.read::<Suspend, _>()?,
+            Method::Begin => read::request::<v1::BeginRequest, _>(self.body)?,
+            Method::Renew => read::request::<v1::RenewRequest, _>(self.body)?,
+            Method::Checkpoint => read::request::<v1::CheckpointRequest, _>(self.body)?,
+            Method::Complete => read::request::<v1::CompleteRequest, _>(self.body)?,
+            Method::Release => read::request::<v1::ReleaseRequest, _>(self.body)?,
+            _ => read::suspend(self.body)?,
         };
-        Ok(Some(v1::OwnerAnswer::from(service.owner(caller, Box::new(request)).await?).to_json()))
-    }
-
-    fn read<M: Message, R: TryFrom<M, Error = Refusal>>(&self) -> Result<R, Refusal> {
-        R::try_from(read::message(self.body)?)
+        Ok(Some(v1::OwnerAnswer::from(service.owner(caller, Box::new(request)).await?).to_bytes()))
     }
 }
 
@@ -154,8 +147,8 @@ async fn claim(service: &impl Calls, caller: &Caller, mut request: Box<ClaimRequ
     }
 }
 
-fn if_small(answer: &impl ToJson) -> Option<Json> {
-    (answer.outcome_bytes() <= CALL_BYTES_MAX).then(|| answer.to_json())
+fn if_small(answer: &impl write::Answer) -> Option<Vec<u8>> {
+    (answer.outcome_bytes() <= CALL_BYTES_MAX).then(|| answer.to_bytes())
 }
 
 #[cfg(test)]

@@ -11,7 +11,6 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use semel_core::{
     id::ClusterId,
-    json::Json,
     limits,
     refusal::{Code, Refusal},
 };
@@ -22,26 +21,23 @@ use semel_runtime::{
     traces,
     unidle::{BoxError, Idle, Unidle},
 };
+use serde::de::DeserializeOwned;
 use tokio::sync::SemaphorePermit;
 use tonic::{Status, service::Routes};
 use tower::Service;
 
 use super::{
     announced::Announced,
-    body, calls, cluster_pin, problem,
-    read::{self, Message},
+    body, calls, cluster_pin, problem, read,
     uploads::Uploads,
     watch,
-    write::ToJson,
+    write::{self, Answer, Investigated, ToJson},
 };
 use crate::{
     admission::work,
     auth::{Caller, Denied, Method, origin, permission::Needs},
-    rpc::{
-        Door, NoForward, OWNER_MAY_ACT_MS, claim, gzip, request::Suspend, server::records_server::RecordsServer,
-        status, told,
-    },
-    service::{Calls, answer::AuditAnswer, request::*},
+    rpc::{Door, NoForward, OWNER_MAY_ACT_MS, claim, gzip, server::records_server::RecordsServer, status, told},
+    service::{Calls, request::*},
 };
 
 /// Carried by every answer: a client that meets another cluster under a known address must notice.
@@ -343,18 +339,18 @@ impl<C: Calls> Clients<C> {
         let body = &*upload.0;
         match method {
             Method::Claim => {
-                let mut request = Box::new(request::<v1::ClaimRequest, ClaimRequest>(body).await?);
+                let mut request = Box::new(parsed(body, read::claim).await?);
                 request.set_traceparent(traceparent.as_deref());
                 // The claim may wait for a long time.
                 drop(upload);
                 answer::<v1::ClaimAnswer>(kept, self.door.judged_claim(caller, request).await?).await
             }
-            Method::Begin => self.owner::<v1::BeginRequest>(caller, body, kept).await,
-            Method::Renew => self.owner::<v1::RenewRequest>(caller, body, kept).await,
-            Method::Checkpoint => self.owner::<v1::CheckpointRequest>(caller, body, kept).await,
-            Method::Complete => self.owner::<v1::CompleteRequest>(caller, body, kept).await,
-            Method::Release => self.owner::<v1::ReleaseRequest>(caller, body, kept).await,
-            Method::Suspend => self.owner::<Suspend>(caller, body, kept).await,
+            Method::Begin => self.owner(caller, body, read::request::<v1::BeginRequest, _>, kept).await,
+            Method::Renew => self.owner(caller, body, read::request::<v1::RenewRequest, _>, kept).await,
+            Method::Checkpoint => self.owner(caller, body, read::request::<v1::CheckpointRequest, _>, kept).await,
+            Method::Complete => self.owner(caller, body, read::request::<v1::CompleteRequest, _>, kept).await,
+            Method::Release => self.owner(caller, body, read::request::<v1::ReleaseRequest, _>, kept).await,
+            Method::Suspend => self.owner(caller, body, read::suspend, kept).await,
             // Boxed: their futures would make that of every claim as large.
             _ => Box::pin(self.other_call(method, caller, body, kept)).await,
         }
@@ -407,7 +403,7 @@ impl<C: Calls> Clients<C> {
                 answer::<v1::PolicyAnswer>(kept, calls.get_policy(caller, request).await?).await
             }
             Method::SetPolicy => {
-                let request = request::<v1::SetPolicyRequest, SetPolicyRequest>(body).await?;
+                let request = parsed(body, read::set_policy).await?;
                 answer::<v1::PolicyAnswer>(kept, calls.set_policy(caller, request).await?).await
             }
             Method::CreateToken => {
@@ -423,10 +419,8 @@ impl<C: Calls> Clients<C> {
                 answer::<v1::TokenAnswer>(kept, calls.revoke_token(caller, request).await?).await
             }
             Method::Audit => {
-                let turn = work::parsing(body.len()).await;
-                let request = read::audit(body)?;
-                drop(turn);
-                answer::<AuditAnswer>(kept, calls.audit(caller, request).await?).await
+                let request = request::<read::Audit, _>(body).await?;
+                Ok(json_response(write::audit(&calls.audit(caller, request).await?).to_text()))
             }
             Method::KeyStatus => {
                 let request = request::<v1::StatusRequest, _>(body).await?;
@@ -469,12 +463,14 @@ impl<C: Calls> Clients<C> {
         }
     }
 
-    async fn owner<M>(&self, caller: &Caller, body: &[u8], kept: &Arc<Account>) -> Result<Response<Body>, Refusal>
-    where
-        M: Message,
-        OwnerRequest: TryFrom<M, Error = Refusal>,
-    {
-        let request = Box::new(request::<M, OwnerRequest>(body).await?);
+    async fn owner(
+        &self,
+        caller: &Caller,
+        body: &[u8],
+        read: Read<OwnerRequest>,
+        kept: &Arc<Account>,
+    ) -> Result<Response<Body>, Refusal> {
+        let request = Box::new(parsed(body, read).await?);
         answer::<v1::OwnerAnswer>(kept, self.door.calls.owner(caller, request).await?).await
     }
 }
@@ -513,19 +509,25 @@ pub fn routes() -> impl Iterator<Item = (Method, &'static str, &'static str)> {
     own.filter_map(|method| method.route().split_once(' ').map(|(verb, path)| (method, verb, path)))
 }
 
-async fn request<M: Message, R: TryFrom<M, Error = Refusal>>(body: &[u8]) -> Result<R, Refusal> {
-    let _turn = work::parsing(body.len()).await;
-    R::try_from(read::message(body)?)
+type Read<R> = fn(&[u8]) -> Result<R, Refusal>;
+
+async fn request<M: DeserializeOwned, R: TryFrom<M, Error = Refusal>>(body: &[u8]) -> Result<R, Refusal> {
+    parsed(body, read::request::<M, R>).await
 }
 
-async fn answer<V: ToJson>(kept: &Arc<Account>, answer: impl Into<V>) -> Result<Response<Body>, Refusal> {
+async fn parsed<R>(body: &[u8], read: Read<R>) -> Result<R, Refusal> {
+    let _turn = work::parsing(body.len()).await;
+    read(body)
+}
+
+async fn answer<V: Answer>(kept: &Arc<Account>, answer: impl Into<V>) -> Result<Response<Body>, Refusal> {
     let answer = answer.into();
     let turn = match answer.outcome_bytes() {
         // It is kept while it waits.
         bytes if bytes > limits::WRITTEN_FREELY_BYTES_MAX => Some((kept.keep(bytes), work::exclusive().await)),
         _ => None,
     };
-    let text = answer.to_json().to_text_in(String::with_capacity(limits::JSON_BYTES_USUAL));
+    let text = answer.to_bytes();
     drop(turn);
     Ok(json_response(text))
 }
@@ -536,17 +538,15 @@ async fn batch_answer(kept: &Arc<Account>, batch: v1::BatchAnswer) -> Result<Res
         return answer::<v1::BatchAnswer>(kept, batch).await;
     }
     let _held = kept.keep(size_of_val(&*batch.items) + batch.outcome_bytes());
-    let items = work::in_steps(batch.items.into_iter().map(|item| Ok(item.to_json().to_text()))).await?;
-    Ok(json_response(format!(r#"{{"items":[{}],"index":"{}"}}"#, items.join(","), batch.index)))
+    let items = work::in_steps(batch.items.into_iter().map(|item| Ok(item.to_bytes()))).await?;
+    let end = format!(r#"],"index":"{}"}}"#, batch.index);
+    Ok(json_response([br#"{"items":["#, &items.join(&b',')[..], end.as_bytes()].concat()))
 }
 
 /// The record, with the time for which its owner may still act as both a member and a header.
 fn investigate_answer(record: v1::Record, wait_ms: Option<u64>) -> Response<Body> {
-    let mut json = record.to_json();
-    if let (Json::Object(members), Some(wait_ms)) = (&mut json, wait_ms) {
-        members.push(("owner_may_act_ms".into(), Json::from(u32::try_from(wait_ms).unwrap_or(u32::MAX))));
-    }
-    let mut response = json_response(json.to_text());
+    let owner_may_act_ms = wait_ms.map(|ms| u32::try_from(ms).unwrap_or(u32::MAX));
+    let mut response = json_response(Investigated { record, owner_may_act_ms }.to_bytes());
     response.headers_mut().extend(wait_ms.map(|ms| (HeaderName::from_static(OWNER_MAY_ACT_MS), ms.into())));
     response
 }

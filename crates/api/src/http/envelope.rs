@@ -104,7 +104,6 @@ fn closing_bracket<'a>(tokens: impl Iterator<Item = (usize, &'a [u8])>) -> Optio
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use semel_proto::v1;
 
     use super::*;
     use crate::{
@@ -127,7 +126,7 @@ mod tests {
     }
 
     fn read_claim(body: &str) -> Option<ClaimRequest> {
-        read::message::<v1::ClaimRequest>(body.as_bytes()).and_then(ClaimRequest::try_from).ok()
+        read::claim(body.as_bytes()).ok()
     }
 
     fn padded(body: &str) -> String {
@@ -156,7 +155,7 @@ mod tests {
     fn only_a_request_may_have_very_many_values() {
         let zeros = format!("[{}0]", "0,".repeat(MESSAGE_ALL_FIELDS_MAX));
         assert!(read_claim(&claim(&zeros)).is_some());
-        let refusal = read::message::<v1::ClaimRequest>(format!(r#"{{"labels":{zeros}}}"#).as_bytes()).unwrap_err();
+        let refusal = read::claim(format!(r#"{{"labels":{zeros}}}"#).as_bytes()).unwrap_err();
         assert!(refusal.detail.contains(&MESSAGE_ALL_FIELDS_MAX.to_string()), "{refusal}");
     }
 }

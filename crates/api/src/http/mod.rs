@@ -12,7 +12,6 @@ mod calls;
 pub mod client;
 mod cluster_pin;
 mod envelope;
-mod moment;
 pub mod operations;
 #[doc(hidden)]
 pub mod problem;
@@ -21,7 +20,6 @@ pub mod serve;
 pub(crate) mod syntax;
 mod uploads;
 mod watch;
-mod words;
 mod write;
 
 pub use body::Lingering;
@@ -31,7 +29,7 @@ pub use write::ToJson;
 /// A time as JSON carries it.
 #[doc(hidden)]
 pub fn moment_text(time: semel_core::id::Time) -> String {
-    moment::write(&crate::rpc::answer::time(time))
+    semel_proto::json::field::Rfc3339::text(&crate::rpc::answer::time(time))
 }
 
 /// A policy as rows: the name of a rule, what is in force, and what was set for exactly this tenant or operation.
@@ -52,8 +50,7 @@ pub(crate) fn policy_rows(answer: crate::service::answer::PolicyAnswer) -> Vec<(
 /// A row of an audit chain as it is exported.
 #[cfg(any(test, feature = "test-util"))]
 pub fn audit_line(seq: u64, row: &semel_records::data::AuditRow) -> String {
-    use write::ToJson;
-    crate::service::audit_event(seq, row).to_json().to_text()
+    write::audit_event(&crate::service::audit_event(seq, row)).to_text()
 }
 
 #[cfg(test)]

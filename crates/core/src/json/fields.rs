@@ -2,10 +2,8 @@
 
 use std::borrow::Cow;
 
-use base64::{Engine as _, engine::general_purpose::STANDARD};
-
-use super::{Json, Number};
-use crate::limits;
+use super::Json;
+use crate::{id::parse_decimal, limits};
 
 /// A field that is absent, of another type, or unknown. The message says where and what is required. The content is never
 /// in it, but for the name of an unknown field, shortened and only where it looks like a name.
@@ -147,17 +145,13 @@ impl Fields {
 
     /// Like [`Fields::u32`], or absent.
     pub fn opt_u32(&mut self, name: &'static str) -> Result<Option<u32>, FieldError> {
-        self.opt_integer(name, U32, |text| if text.starts_with('-') { None } else { text.parse().ok() })
-    }
-
-    /// An integer with a sign if it is negative: no fraction, exponent or quotes.
-    pub fn i32(&mut self, name: &'static str) -> Result<i32, FieldError> {
-        self.opt_i32(name)?.ok_or_else(|| self.missing(name, I32))
-    }
-
-    /// Like [`Fields::i32`], or absent.
-    pub fn opt_i32(&mut self, name: &'static str) -> Result<Option<i32>, FieldError> {
-        self.opt_integer(name, I32, |text| text.parse().ok())
+        match self.take(name) {
+            None => Ok(None),
+            Some(Json::Number(number)) => {
+                number.as_str().parse().map(Some).map_err(|_| self.unfit(name, U32, "that number"))
+            }
+            Some(other) => Err(self.unfit(name, U32, other.kind_name())),
+        }
     }
 
     /// A 64-bit number as a decimal string `0|[1-9][0-9]*`. A JSON number is refused: many writers round it.
@@ -169,38 +163,12 @@ impl Fields {
     pub fn opt_u64_text(&mut self, name: &'static str) -> Result<Option<u64>, FieldError> {
         match self.take(name) {
             None => Ok(None),
-            Some(Json::String(text)) => match parse_u64(&text) {
+            Some(Json::String(text)) => match parse_decimal(&text) {
                 Some(value) => Ok(Some(value)),
                 None => Err(self.unfit(name, U64, "that string")),
             },
             Some(other) => Err(self.unfit(name, U64, other.kind_name())),
         }
-    }
-
-    /// Bytes in standard base64 with padding; nothing else is taken for it. An empty string is no bytes.
-    pub fn opt_bytes(&mut self, name: &'static str) -> Result<Option<Vec<u8>>, FieldError> {
-        match self.take(name) {
-            None => Ok(None),
-            Some(Json::String(text)) => match STANDARD.decode(text) {
-                Ok(bytes) => Ok(Some(bytes)),
-                Err(_) => Err(self.unfit(name, BASE64, "that string")),
-            },
-            Some(other) => Err(self.unfit(name, BASE64, other.kind_name())),
-        }
-    }
-
-    /// One of a closed list of words.
-    pub fn opt_word<T: Copy>(&mut self, name: &'static str, words: &[(&str, T)]) -> Result<Option<T>, FieldError> {
-        let found = match self.take(name) {
-            None => return Ok(None),
-            Some(Json::String(text)) => match words.iter().find(|(word, _)| *word == text) {
-                Some((_, value)) => return Ok(Some(*value)),
-                None => "that string",
-            },
-            Some(other) => other.kind_name(),
-        };
-        let words: Vec<String> = words.iter().map(|(word, _)| format!("\"{word}\"")).collect();
-        Err(self.unfit(name, format!("one of {}", words.join(", ")), found))
     }
 
     /// The fields of an object within.
@@ -214,20 +182,6 @@ impl Fields {
             None => Ok(None),
             Some(value) => Fields::at(self.path_of(name), value).map(Some),
         }
-    }
-
-    /// The names and strings of an object whose names are the caller's own, in their order; empty strings pass.
-    pub fn opt_strings(&mut self, name: &'static str) -> Result<Option<Vec<(String, String)>>, FieldError> {
-        let members = match self.take(name) {
-            None => return Ok(None),
-            Some(Json::Object(members)) => members,
-            Some(other) => return Err(self.unfit(name, STRINGS, other.kind_name())),
-        };
-        let strings = members.into_iter().map(|(own, value)| match value {
-            Json::String(string) => Ok((own, string)),
-            other => Err(self.unfit(name, STRINGS, other.kind_name())),
-        });
-        strings.collect::<Result<_, _>>().map(Some)
     }
 
     /// The items of an array.
@@ -257,12 +211,8 @@ impl Fields {
         match unknown {
             None => Ok(()),
             Some(index) => {
-                let name = &self.members[index].0;
-                let advice = match self.nearest(name) {
-                    Some(known) => format!("did you mean {known}?"),
-                    None => "remove it".to_owned(),
-                };
-                Err(FieldError::Unknown { path: self.path_of(&shown_name(name)), advice })
+                let (name, advice) = unknown_field(&self.members[index].0, &self.known);
+                Err(FieldError::Unknown { path: self.path_of(&name), advice })
             }
         }
     }
@@ -293,58 +243,33 @@ impl Fields {
     fn take(&mut self, name: &'static str) -> Option<Json> {
         self.opt_value(name).filter(|value| !matches!(value, Json::Null))
     }
+}
 
-    fn opt_integer<T>(
-        &mut self,
-        name: &'static str,
-        expected: &'static str,
-        parse: impl Fn(&str) -> Option<T>,
-    ) -> Result<Option<T>, FieldError> {
-        match self.take(name) {
-            None => Ok(None),
-            Some(Json::Number(number)) => match integer(&number).and_then(parse) {
-                Some(value) => Ok(Some(value)),
-                None => Err(self.unfit(name, expected, "that number")),
-            },
-            Some(other) => Err(self.unfit(name, expected, other.kind_name())),
-        }
-    }
+/// The name of an unknown field as a message may show it, and what to do about it.
+#[doc(hidden)]
+pub fn unknown_field(name: &str, known: &[&str]) -> (String, String) {
+    let advice = nearest(name, known).map_or_else(|| "remove it".to_owned(), |known| format!("did you mean {known}?"));
+    (shown_name(name), advice)
+}
 
-    /// The known name that `unknown` was most likely meant to be.
-    fn nearest(&self, unknown: &str) -> Option<&'static str> {
-        if unknown.len() > limits::JSON_HINT_NAME_BYTES_MAX {
-            return None;
-        }
-        let plain = |name: &str| name.replace(['_', '-'], "").to_ascii_lowercase();
-        let wanted = plain(unknown);
-        let distances = self.known.iter().map(|&known| (distance(&wanted, &plain(known)), known));
-        // Two slips of the finger, but never a wholly different short name.
-        let near = distances.filter(|(far, known)| *far <= 2 && *far * 3 <= known.len());
-        near.min_by_key(|(far, _)| *far).map(|(_, known)| known)
+/// The known name that `unknown` was most likely meant to be.
+fn nearest<'a>(unknown: &str, known: &[&'a str]) -> Option<&'a str> {
+    if unknown.len() > limits::JSON_HINT_NAME_BYTES_MAX {
+        return None;
     }
+    let plain = |name: &str| name.replace(['_', '-'], "").to_ascii_lowercase();
+    let wanted = plain(unknown);
+    let distances = known.iter().map(|&known| (distance(&wanted, &plain(known)), known));
+    // Two slips of the finger, but never a wholly different short name.
+    let near = distances.filter(|(far, known)| *far <= 2 && *far * 3 <= known.len());
+    near.min_by_key(|(far, _)| *far).map(|(_, known)| known)
 }
 
 const STRING: &str = "a string";
-const STRINGS: &str = "an object of strings";
 const OBJECT: &str = "an object";
-const BASE64: &str = "a string of standard base64 with padding";
 const U32: &str = "an integer from 0 to 4294967295, without sign, fraction, exponent or quotes,";
-const I32: &str = "an integer from -2147483648 to 2147483647, without fraction, exponent or quotes,";
 const U64: &str =
     "a decimal number in quotes, like \"42\", from 0 to 18446744073709551615, without sign or leading zero,";
-
-/// The text of a number that has neither fraction nor exponent.
-fn integer(number: &Number) -> Option<&str> {
-    let text = number.as_str();
-    text.bytes().all(|byte| byte == b'-' || byte.is_ascii_digit()).then_some(text)
-}
-
-/// A decimal number `0|[1-9][0-9]*` of 64 bits.
-fn parse_u64(text: &str) -> Option<u64> {
-    let digits = text.bytes().all(|byte| byte.is_ascii_digit());
-    let leading_zero = text.len() > 1 && text.starts_with('0');
-    if digits && !leading_zero { text.parse().ok() } else { None }
-}
 
 /// An unknown name as a message may show it: it came from outside, so it may be anything.
 fn shown_name(name: &str) -> String {

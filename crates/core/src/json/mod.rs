@@ -27,7 +27,7 @@ mod write;
 mod tests;
 
 pub use error::{Error, Kind, Location, Step};
-pub use fields::{FieldError, Fields};
+pub use fields::{FieldError, Fields, unknown_field};
 pub use number::Number;
 pub(crate) use parse::Parser;
 pub(crate) use write::write_string;

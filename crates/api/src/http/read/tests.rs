@@ -36,8 +36,8 @@ const WORDS: &[&str] = &[
     "\"",
 ];
 
-fn is_asked<M: Message, R: TryFrom<M, Error = Refusal>>(body: &[u8]) -> bool {
-    message::<M>(body).and_then(R::try_from).is_ok()
+fn is_asked<M: DeserializeOwned, R: TryFrom<M, Error = Refusal>>(body: &[u8]) -> bool {
+    request::<M, R>(body).is_ok()
 }
 
 #[test]
@@ -47,7 +47,8 @@ fn fuzz_http_json() {
         |_| {},
         |body| {
             let all = [
-                is_asked::<v1::ClaimRequest, ClaimRequest>(body),
+                claim(body).is_ok(),
+                suspend(body).is_ok(),
                 is_asked::<v1::BeginRequest, OwnerRequest>(body),
                 is_asked::<v1::CheckpointRequest, OwnerRequest>(body),
                 is_asked::<v1::CompleteRequest, OwnerRequest>(body),
@@ -57,13 +58,23 @@ fn fuzz_http_json() {
                 is_asked::<v1::InvestigateRequest, InvestigateRequest>(body),
                 is_asked::<v1::ResolveRequest, ResolveRequest>(body),
                 is_asked::<v1::HistoryRequest, HistoryRequest>(body),
-                is_asked::<v1::SetPolicyRequest, SetPolicyRequest>(body),
+                set_policy(body).is_ok(),
                 is_asked::<v1::CreateTokenRequest, CreateTokenRequest>(body),
                 is_asked::<v1::RevokeTokenRequest, RevokeTokenRequest>(body),
-                audit(body).is_ok(),
+                is_asked::<Audit, AuditRequest>(body),
                 semel_fuzz::finished(async { crate::rpc::request::batch(batch(body).await?).await }).is_ok(),
             ];
             all.contains(&true)
         },
     );
+}
+
+#[test]
+fn a_suspend_is_in_flight_only_if_it_says_so() {
+    let read = |member: &str| suspend_of(format!("{{{member}}}").parse().unwrap()).map_err(|error| error.to_string());
+    for (member, in_flight) in [("", false), (r#""in_flight":null"#, false), (r#""in_flight":true"#, true)] {
+        assert_eq!(read(member).map(|suspend| suspend.in_flight), Ok(in_flight));
+    }
+    assert_eq!(read(r#""in_flight":1"#).err().unwrap(), "in_flight: true or false is required, not a number");
+    assert_eq!(read(r#""inFlight":true"#).err().unwrap(), "inFlight: unknown field; did you mean in_flight?");
 }

@@ -8,20 +8,11 @@ fn message<T: std::fmt::Debug>(result: Result<T, FieldError>) -> String {
     result.expect_err("the field is to be refused").to_string()
 }
 
-#[derive(Debug, Clone, Copy, PartialEq)]
-enum OnLapse {
-    Hold,
-    Retake,
-}
-
-const WORDS: [(&str, OnLapse); 2] = [("hold", OnLapse::Hold), ("retake", OnLapse::Retake)];
-
 #[test]
 fn a_whole_body_is_read() {
     let mut body = fields(
         r#"{"record":{"tenant":null,"operation":"o","key":"k"},"fence":"18446744073709551615","lease_ms":4294967295,
-        "staged":true,"on_lapse":"retake","labels":{"b":"","a":"1"},"data":"AP8=","status":-5,
-        "items":[{"kind":"x"}],"ignore":["/a"],"request":null,"wait_ms":null}"#,
+        "staged":true,"items":[{"kind":"x"}],"ignore":["/a"],"request":null,"wait_ms":null}"#,
     );
     let mut record = body.object("record").unwrap();
     assert_eq!(record.opt_string("tenant").unwrap(), None);
@@ -31,11 +22,6 @@ fn a_whole_body_is_read() {
     assert_eq!(body.u32("lease_ms").unwrap(), u32::MAX);
     assert_eq!(body.opt_u32("wait_ms").unwrap(), None);
     assert_eq!(body.opt_bool("staged").unwrap(), Some(true));
-    assert_eq!(body.opt_word("on_lapse", &WORDS).unwrap(), Some(OnLapse::Retake));
-    let labels = body.opt_strings("labels").unwrap().unwrap();
-    assert_eq!(labels, [("b".into(), String::new()), ("a".into(), "1".into())]);
-    assert_eq!(body.opt_bytes("data").unwrap(), Some(vec![0, 255]));
-    assert_eq!(body.i32("status").unwrap(), -5);
     let mut items = body.opt_objects("items").unwrap().unwrap();
     assert_eq!(items[0].string("kind").unwrap(), "x");
     assert_eq!(items[0].path_of("y"), "items[0].y");
@@ -58,12 +44,7 @@ fn a_refusal_says_the_path_and_what_is_required() {
     assert_eq!(message(body.opt_objects("items")), "items[1]: an object is required, not a number");
     assert_eq!(message(Fields::new(Json::Array(vec![]))), "the body: an object is required, not an array");
     assert_eq!(message(Fields::new(Json::Null)), "the body: an object is required");
-    let mut body = fields(r#"{"on_lapse":"keep","labels":{"a":1},"staged":"true"}"#);
-    assert_eq!(
-        message(body.opt_word("on_lapse", &WORDS)),
-        r#"on_lapse: one of "hold", "retake" is required, not that string"#
-    );
-    assert_eq!(message(body.opt_strings("labels")), "labels: an object of strings is required, not a number");
+    let mut body = fields(r#"{"staged":"true"}"#);
     assert_eq!(message(body.opt_bool("staged")), "staged: true or false is required, not a string");
 }
 
@@ -75,10 +56,6 @@ fn integers_are_written_as_integers() {
     for bad in ["-1", "-0", "1.0", "1e2", "\"1\"", "4294967296", "0.5", "true", "[]", "99999999999999999999999999"] {
         assert!(fields(&format!(r#"{{"n":{bad}}}"#)).u32("n").is_err(), "{bad}");
     }
-    for bad in ["2147483648", "-2147483649", "1.0", "1e2", "\"1\""] {
-        assert!(fields(&format!(r#"{{"n":{bad}}}"#)).i32("n").is_err(), "{bad}");
-    }
-    assert_eq!(fields(r#"{"n":-2147483648}"#).i32("n"), Ok(i32::MIN));
     assert_eq!(
         message(fields(r#"{"n":1.5}"#).u32("n")),
         "n: an integer from 0 to 4294967295, without sign, fraction, exponent or quotes, is required, not that number"
@@ -111,16 +88,6 @@ fn wide_numbers_are_decimal_strings() {
         "n: a decimal number in quotes, like \"42\", from 0 to 18446744073709551615, without sign or leading zero, \
          is required, not a number"
     );
-}
-
-#[test]
-fn base64_has_one_spelling() {
-    for (good, bytes) in [("", vec![]), ("YQ==", b"a".to_vec()), ("+/+/", vec![0xfb, 0xff, 0xbf])] {
-        assert_eq!(fields(&format!(r#"{{"b":"{good}"}}"#)).opt_bytes("b"), Ok(Some(bytes)));
-    }
-    for bad in ["YQ", "YQ=", "YR==", "-_-_", "YQ==\\n", " YQ==", "Y", "YQ===", "YQ==YQ=="] {
-        assert!(fields(&format!(r#"{{"b":"{bad}"}}"#)).opt_bytes("b").is_err(), "{bad}");
-    }
 }
 
 #[test]
