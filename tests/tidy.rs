@@ -52,6 +52,29 @@ const PROXY_LAYERS: &[&str] = &["protocol", "engine", "server"];
 /// The same for the state machine.
 const RECORDS_LAYERS: &[&str] = &["data", "codec", "rules", "driver"];
 
+/// The same for the service.
+const SERVICE_LAYERS: &[&str] = &[
+    "held",
+    "request",
+    "answer",
+    "replica",
+    "identity",
+    "view",
+    "command",
+    "read",
+    "claim",
+    "owner",
+    "cancel",
+    "reconcile",
+    "durable",
+    "admin",
+    "batch",
+    "throttle",
+    "streams",
+    "calls",
+    "node",
+];
+
 /// All that the state machine imports from `semel-core`.
 const RECORDS_IMPORTS: &[&str] = &["encoded_as", "encoding", "id", "limits", "planted", "refusal", "services"];
 
@@ -122,7 +145,7 @@ fn code(path: &str, text: &str) -> String {
     if path.split('/').any(is_test) {
         return String::new();
     }
-    let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or(text);
+    let text = text.split("]\nmod tests {").next().unwrap_or(text);
     let lines = text.lines().filter(|line| !line.trim_start().starts_with("//"));
     lines.collect::<Vec<_>>().join("\n")
 }
@@ -393,24 +416,41 @@ fn paths_are_found_in_every_form() {
     );
 }
 
+/// Checks the modules below `root`. Each imports only its own layer and earlier ones, and none is in a cycle.
+fn assert_downward(modules: &BTreeMap<String, String>, root: &str, layers: &[&str]) {
+    let rank = |path: &str| {
+        let layer = path.strip_prefix(root)?.split("::").next()?;
+        Some(layers.iter().position(|known| *known == layer).unwrap_or_else(|| panic!("{path} is in no layer")))
+    };
+    for (module, code) in modules {
+        for path in paths_named(module, code).iter().filter(|path| path.starts_with(root)) {
+            assert!(rank(path) <= rank(module), "{module} imports {path}");
+            // Within a layer, an import names its file and no re-export, so the graph is complete.
+            let is_in_file = modules.keys().any(|file| format!("{path}::").starts_with(&format!("{file}::")));
+            assert!(is_in_file || rank(path) < rank(module), "{module} imports {path}");
+        }
+    }
+    assert_no_cycle(import_graph(modules));
+}
+
 #[test]
 fn records_import_downward_and_form_no_cycle() {
     let mut modules = records_modules();
     // The root of a layer only re-exports.
     modules.retain(|module, _| module.contains("::"));
-    let rank = |path: &str| RECORDS_LAYERS.iter().position(|layer| path.split("::").next() == Some(layer));
+    assert_downward(&modules, "", RECORDS_LAYERS);
     for (module, code) in &modules {
-        for path in paths_named(module, code) {
-            assert!(rank(&path).is_some_and(|used| Some(used) <= rank(module)), "{module} imports {path}");
-            // Within a layer, an import names its file and no re-export, so the graph is complete.
-            let is_in_file = modules.keys().any(|file| format!("{path}::").starts_with(&format!("{file}::")));
-            assert!(is_in_file || rank(&path) < rank(module), "{module} imports {path}");
-        }
         for import in names_after("semel_core::", code) {
             assert!(RECORDS_IMPORTS.contains(&import.as_str()), "{module} imports semel_core::{import}");
         }
     }
-    assert_no_cycle(import_graph(&modules));
+}
+
+#[test]
+fn the_service_imports_downward_and_forms_no_cycle() {
+    let mut modules = modules("crates/api/src/", "service");
+    modules.remove("service");
+    assert_downward(&modules, "service::", SERVICE_LAYERS);
 }
 
 /// A change to a rule must not rebuild the crates that only talk to a node.
@@ -424,10 +464,11 @@ fn clients_do_not_depend_on_the_state_machine() {
 
 /// A method in another file would be a dependency that no import shows.
 #[test]
-fn records_keep_each_type_with_its_methods() {
-    for (module, code) in records_modules() {
+fn records_and_the_service_keep_each_type_with_its_methods() {
+    for (module, code) in records_modules().into_iter().chain(modules("crates/api/src/", "service")) {
         for line in code.lines().filter(|line| line.starts_with("impl") && !line.contains(" for ")) {
-            let name = line.trim_end_matches(" {").rsplit(' ').next().and_then(|last| last.split('<').next());
+            let name = line.split_once("> ").filter(|_| line.starts_with("impl<")).or(line.split_once(' '));
+            let name = name.and_then(|(_, rest)| rest.split(['<', ' ']).next());
             let name = name.expect("an impl names a type");
             // The last form is that of the macros for tagged enums.
             let forms = [format!("struct {name}"), format!("enum {name}"), format!("! {{\n    {name} {{")];

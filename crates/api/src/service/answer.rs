@@ -11,19 +11,17 @@ use semel_core::{
 };
 use semel_records::{
     data::{
-        AuditKind, ExpiredReason, Head, LapseRule, OnFailure, Overrides, Phase, Policy, RecordRef, RecoveryPolicy,
-        Sealed, StateWord, Turn, WAIT_DATA_FENCE, Wrapped,
+        AuditKind, ExpiredReason, Head, LapseRule, OnFailure, Overrides, Phase, Policy, RecoveryPolicy, StateWord,
+        Turn, Wrapped,
     },
     rules::{
         State,
         key::{in_flight, repeat::Outlook},
     },
 };
-use semel_storage::seal::Field;
 
 use super::{
     held::{freeing::Freeing, triage::Triage},
-    replica::names::Names,
     request::{Checkpoint, Headers, Labels, OwnerKind, Payload, RecordName},
 };
 use crate::auth::{Permissions, TokenText};
@@ -356,14 +354,6 @@ pub struct Waiting {
     pub steps: Vec<RecordId>,
     /// What the attempt has left for callers.
     pub data: Option<Payload>,
-}
-
-impl Waiting {
-    /// Without its steps.
-    pub(super) fn new(names: &Names, of: &RecordRef, until: Time, data: Option<&Sealed>) -> Result<Self, Refusal> {
-        let open = |sealed| names.open_fenced(Field::OutcomeBody, of, WAIT_DATA_FENCE, sealed).map(Payload);
-        Ok(Self { until, steps: Vec::new(), data: data.map(open).transpose()? })
-    }
 }
 
 /// Who looks into an indeterminate record.

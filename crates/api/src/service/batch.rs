@@ -17,9 +17,15 @@ use tokio::{task::yield_now, time::Instant};
 
 use super::{
     answer::{BatchAnswer, ItemAnswer},
-    claim::{Address, Claims, Decided, Look},
+    claim::{
+        Claims,
+        decide::{Decided, Look},
+        prepare::Address,
+    },
     command::owner_command::{changed, owner_command},
+    durable::detached,
     identity::links::authorize_record,
+    owner::lost_report::complete_with_claim,
     read,
     replica::{Passed, Target, at, log::Log, no_record},
     request::{BatchRequest, ClaimRequest, Command, OwnerKind},
@@ -117,21 +123,21 @@ impl<'a, L: Log> Batch<'a, L> {
                 Ok(Step::Answer(ItemAnswer::Get(Box::new(record))))
             }
             Command::Claim(request) if request.recovery.call.starts => {
-                let answer = Box::pin(self.claims.start(self.caller, &request)).await;
+                let answer = Box::pin(detached::start(self.claims, self.caller, &request)).await;
                 self.passed = Passed::default();
                 Ok(Step::Answer(ItemAnswer::Claim(answer?)))
             }
             Command::Claim(request) if runs_alone => {
-                let (target, draft) = self.claims.prepare_claim(self.caller, &request, Address::AsNamed).await?;
+                let (target, draft) = self.claims.prepare(self.caller, &request, Address::AsNamed).await?;
                 let attempt_id = draft.attempt_id();
-                let decided = Box::pin(self.claims.claim_with_piggyback(self.caller, &request, &target, draft)).await;
+                let decided = Box::pin(self.claims.decider(self.caller).with_piggyback(&request, &target, draft)).await;
                 self.passed = Passed::default();
                 self.claim_answer(&request, &target, attempt_id, decided).await.map(Step::Answer)
             }
             Command::Claim(claim) => self.claim_item(claim).await,
             Command::Owner(owner) if runs_alone => {
                 let kind = owner.action.kind();
-                let answer = Box::pin(self.claims.complete_with_claim(self.caller, owner)).await;
+                let answer = Box::pin(complete_with_claim(&self.claims.replica, self.caller, owner)).await;
                 self.passed = Passed::default();
                 Ok(Step::Answer(ItemAnswer::Owner(kind, answer?)))
             }
@@ -141,14 +147,14 @@ impl<'a, L: Log> Batch<'a, L> {
 
     /// A claim of a batch: answered from the state where it changes nothing, and no item before it is still to.
     async fn claim_item(&mut self, request: Box<ClaimRequest>) -> Result<Step, Refusal> {
-        let (target, draft) = self.claims.prepare_claim(self.caller, &request, Address::AsNamed).await?;
+        let (target, draft) = self.claims.prepare(self.caller, &request, Address::AsNamed).await?;
         let attempt_id = draft.attempt_id();
-        let is_read = self.waiting.is_empty() && !self.claims.seems_new(&draft);
-        let looked =
-            if is_read { self.claims.look(self.caller, &draft, &mut self.passed).await } else { Ok(Look::Propose) };
+        let decider = self.claims.decider(self.caller);
+        let is_read = self.waiting.is_empty() && !decider.seems_new(&draft);
+        let looked = if is_read { decider.look(&draft, &mut self.passed).await } else { Ok(Look::Propose) };
         let decided = match looked {
             Ok(Look::Propose) => {
-                let command = self.claims.command(self.caller, &target, draft);
+                let command = draft.into_command(self.caller, &target);
                 return Ok(Step::Propose(Item::Claim(request, target, attempt_id), command));
             }
             Ok(Look::Answer(decided)) => Ok(decided),
@@ -169,7 +175,7 @@ impl<'a, L: Log> Batch<'a, L> {
             let request = ClaimRequest { wait_ms: 0, ..request.clone() };
             return Box::pin(self.claims.follow(self.caller, &request, self.began)).await.map(ItemAnswer::Claim);
         }
-        self.claims.claim_answer(self.caller, request, target, attempt_id, decided).await.map(ItemAnswer::Claim)
+        self.claims.reply(self.caller, request, target, attempt_id, decided).await.map(ItemAnswer::Claim)
     }
 
     /// An owner's command of a batch: proposed even where nothing is recorded yet, since an item before it may claim.

@@ -35,13 +35,13 @@ use super::{
     cancel::key_status::{self, KeyRequest, StatusAnswer},
     claim::{Claims, seen::Seen, waiters::Waiters},
     durable::{
-        detached::ResultRequest,
+        detached::{self, ResultRequest},
         due::{self, DueAnswer, DueRequest},
         probes::Probes,
         wake::{self, WakeAnswer, WakeRequest},
     },
     held::attention::{Attention, HeldRequests},
-    owner,
+    owner::{self, lost_report::complete_with_claim},
     read::{
         self, list,
         lookup::{self, KeyQuery},
@@ -196,10 +196,10 @@ impl<L: Log> Service<L> {
     pub async fn is_answered_locally(&self, caller: &Caller, request: &ClaimRequest, seen: Position) -> bool {
         let (_, claim) = self
             .claims
-            .prepare_claim(caller, request, super::claim::Address::AsNamed)
+            .prepare(caller, request, super::claim::prepare::Address::AsNamed)
             .await
             .expect("the test's claim is valid");
-        self.claims.outcome_here(caller, &claim, seen).await.is_some()
+        self.claims.decider(caller).outcome_here(&claim, seen).await.is_some()
     }
 
     /// The last applied position.
@@ -231,13 +231,16 @@ impl<L: Log> Calls for Service<L> {
         if request.after().is_some() || !request.reads().is_empty() {
             Box::pin(self.throttle.carried(caller, &request)).await;
         }
-        self.claims.do_claim(caller, &request).await
+        if request.recovery.call.starts {
+            return Box::pin(detached::start(&self.claims, caller, &request)).await;
+        }
+        self.claims.claim(caller, &request).await
     }
 
     async fn owner(&self, caller: &Caller, request: Box<OwnerRequest>) -> Result<OwnerAnswer, Refusal> {
         self.throttle.owner(caller, &request).await;
         if request.claim.is_some() {
-            return Box::pin(self.claims.complete_with_claim(caller, request)).await;
+            return Box::pin(complete_with_claim(&self.replica, caller, request)).await;
         }
         owner::owner(&self.replica, caller, request).await
     }
@@ -278,7 +281,7 @@ impl<L: Log> Calls for Service<L> {
 
     async fn result(&self, caller: &Caller, request: ResultRequest) -> Result<ClaimAnswer, Refusal> {
         self.throttle.request(caller, &request.record).await?;
-        self.claims.result(caller, &request).await
+        detached::result(&self.claims, caller, &request).await
     }
 
     stateless! {

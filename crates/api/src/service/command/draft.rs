@@ -7,10 +7,10 @@ use semel_core::{
     refusal::Refusal,
 };
 use semel_records::{
-    codec::{self, bundle::reference},
+    codec::{self, bundle::reference, packed},
     data::{
-        Blob, CallOptions, Claim, ClaimAnswer, ClaimOptions, Fingerprints, Held, Identities, Identity, Link, Name,
-        ORIGIN_FENCE, Obstacle, Origin, Reason, ReasonTag, RecordRef, Request, Sealed, Standing, StepOf,
+        Blob, CallOptions, Claim, ClaimAnswer, ClaimOptions, Command, Fingerprints, Held, Identities, Identity, Link,
+        Name, ORIGIN_FENCE, Obstacle, Origin, Reason, ReasonTag, RecordRef, Request, Sealed, Standing, StepOf,
     },
     rules::{
         State,
@@ -33,6 +33,16 @@ use crate::{
         request::{CallRequest, ClaimRequest, Outcome},
     },
 };
+
+/// What the service has worked out about a claim, beyond what its request says.
+#[derive(Default)]
+pub(crate) struct Resolved {
+    pub identities: Vec<Identity>,
+    pub not_after: Option<Time>,
+    pub created_at: Option<Time>,
+    pub step_of: Option<StepOf>,
+    pub link: Option<Link>,
+}
 
 /// A claim whose sealed fields are still empty: nothing is decided by them. The only way to a command is [`Draft::sealed`].
 #[derive(Clone)]
@@ -83,6 +93,23 @@ impl<'a> Draft<'a> {
         }
     }
 
+    /// A claim that asks for a grant, with the options of a call or of one of its steps.
+    pub(crate) fn for_grant(target: &Target, request: &'a ClaimRequest, resolved: Resolved) -> Self {
+        let Resolved { identities, not_after, created_at, step_of, link } = resolved;
+        let mut draft = Self { has_call_options: true, ..Self::of(target, identities, request, not_after, created_at) };
+        let call = &request.recovery.call;
+        draft.unsealed.options.step_of = step_of;
+        draft.unsealed.options.call = CallOptions {
+            supports: call.supports,
+            promises: call.promises,
+            origin: None,
+            link: link.map(Box::new),
+            settles_after_ms: call.settles_after_ms,
+            is_refusal: false,
+        };
+        draft
+    }
+
     /// The record that the claim must be addressed to at `now`.
     pub(crate) fn holder(&self, state: &impl State, now: Time) -> RecordRef {
         if self.is_late_report {
@@ -117,20 +144,6 @@ impl<'a> Draft<'a> {
     /// Makes it a step of a request.
     pub(crate) fn step_of(&mut self, request: Option<StepOf>) {
         self.unsealed.options.step_of = request;
-    }
-
-    /// Adds the options of a call or of one of its steps.
-    pub(crate) fn add_call_options(&mut self, link: Option<Link>) {
-        let call = &self.request.recovery.call;
-        self.unsealed.options.call = CallOptions {
-            supports: call.supports,
-            promises: call.promises,
-            origin: None,
-            link: link.map(Box::new),
-            settles_after_ms: call.settles_after_ms,
-            is_refusal: false,
-        };
-        self.has_call_options = true;
     }
 
     /// Lets it start its step only if that other step is completed with this fence.
@@ -216,6 +229,11 @@ impl<'a> Draft<'a> {
     /// Whether that is to change it.
     pub(crate) fn would_change(&self, state: &impl State) -> bool {
         claim::would_change(state, &self.unsealed, state.globals().time)
+    }
+
+    /// The command that asks the log for the grant.
+    pub(crate) fn into_command(self, caller: &Caller, target: &Target) -> packed::Command {
+        codec::pack(Command::Claim(self.searchable(target, None).sealed(caller, target)))
     }
 
     /// The claim as it is proposed: under the data key of now, however long it has waited.

@@ -27,7 +27,6 @@ use super::{
 use crate::{
     auth::{Caller, Method, caller::unauthenticated},
     service::{
-        claim::{Claims, Decided},
         identity::{
             links::authorize_record,
             step_names::{forbidden_step, is_step_name, request_target},
@@ -64,6 +63,25 @@ impl Piggyback {
             Err(refusal) if refusal.code == Code::Forbidden => Err(Refusal::new(Code::WrongState, refusal.detail)),
             added => added.map(|()| piggyback),
         }
+    }
+
+    /// What travels with the claim of a step.
+    pub(crate) async fn of_step(
+        replica: &Replica<impl Log>,
+        caller: &Caller,
+        step: &Target,
+        claim: &ClaimRequest,
+    ) -> Result<Self, Refusal> {
+        let Some(of) = &claim.recovery.step_of else { return Ok(Self::default()) };
+        let request = (&request_target(of, step), of.fence);
+        let mut piggyback = Self::prepare(replica, caller, request, claim.after(), Some(&of.labels)).await?;
+        of.reads.iter().try_for_each(|read| piggyback.add_read(replica, caller, request, read))?;
+        Ok(Self { required: piggyback.results.len(), ..piggyback })
+    }
+
+    /// The result that the call's own command depends on.
+    pub(crate) fn last(&self) -> Option<(Name, Fence)> {
+        self.last
     }
 
     async fn prepare(
@@ -158,28 +176,4 @@ fn is_running(replica: &Replica<impl Log>, step: &Target, fence: Fence) -> bool 
     head.is_some_and(
         |head| matches!(&head.stored, Stored::InProgress(grant) if grant.fence() == fence && now < grant.deadline),
     )
-}
-
-impl<L: Log> Claims<L> {
-    /// Decides a step's claim in the log, behind what travels with it.
-    pub(crate) async fn claim_with_piggyback(
-        &self,
-        caller: &Caller,
-        call: &ClaimRequest,
-        step: &Target,
-        mut claim: Draft<'_>,
-    ) -> Result<Decided, Refusal> {
-        let piggyback = match &call.recovery.step_of {
-            Some(of) => {
-                let request = (&request_target(of, step), of.fence);
-                let mut piggyback =
-                    Piggyback::prepare(&self.replica, caller, request, call.after(), Some(&of.labels)).await?;
-                of.reads.iter().try_for_each(|read| piggyback.add_read(&self.replica, caller, request, read))?;
-                Piggyback { required: piggyback.results.len(), ..piggyback }
-            }
-            None => Piggyback::default(),
-        };
-        claim.after(piggyback.last);
-        Decided::of(piggyback.propose(&self.replica, caller, self.command(caller, step, claim)).await?)
-    }
 }

@@ -15,79 +15,82 @@ use crate::{
     auth::{Caller, Method},
     service::{
         answer::OwnerAnswer,
-        claim::{Claims, MOVES_MAX},
+        claim::{MOVES_MAX, prepare::address_to_holder},
         command::{draft::Draft, owner_command::changed},
         identity::{former::identities, step_names::step_of},
         owner,
-        replica::{Target, log::Log},
+        replica::{Replica, Target, log::Log},
         request::{ClaimRequest, Outcome, OwnerAction, OwnerRequest, ProvenClaim},
     },
 };
 
-impl<L: Log> Claims<L> {
-    /// Runs a `complete` that brings its claim. Unless its fence is from before a restore, the claim is not needed.
-    pub(crate) async fn complete_with_claim(
-        &self,
-        caller: &Caller,
-        request: Box<OwnerRequest>,
-    ) -> Result<OwnerAnswer, Refusal> {
-        if let (Some(proven), OwnerAction::Complete(outcome)) = (&request.claim, &request.action)
-            && self.is_lost(caller, request.fence, proven).await?
-        {
-            if let Some(completion) = &request.after {
-                owner::owner(&self.replica, caller, completion.clone()).await?;
-            }
-            let claim =
-                ClaimRequest { labels: proven.request.labels.clone().with(&request.labels), ..proven.request.clone() };
-            return self.report(caller, request.fence, &claim, outcome).await;
+/// Runs a `complete` that brings its claim. Unless its fence is from before a restore, the claim is not needed.
+pub(crate) async fn complete_with_claim(
+    replica: &Replica<impl Log>,
+    caller: &Caller,
+    request: Box<OwnerRequest>,
+) -> Result<OwnerAnswer, Refusal> {
+    if let (Some(proven), OwnerAction::Complete(outcome)) = (&request.claim, &request.action)
+        && is_lost(replica, caller, request.fence, proven).await?
+    {
+        if let Some(completion) = &request.after {
+            owner::owner(replica, caller, completion.clone()).await?;
         }
-        owner::owner(&self.replica, caller, request).await
+        let claim =
+            ClaimRequest { labels: proven.request.labels.clone().with(&request.labels), ..proven.request.clone() };
+        return report(replica, caller, request.fence, &claim, outcome).await;
     }
+    owner::owner(replica, caller, request).await
+}
 
-    /// Whether the proof holds, and a restore has come since the grant.
-    async fn is_lost(&self, caller: &Caller, fence: Fence, proven: &ProvenClaim) -> Result<bool, Refusal> {
-        caller.permit(Method::Complete)?;
-        let tenant = caller.tenant(proven.request.record.tenant.as_ref())?;
-        self.replica.log.barrier().await?;
-        if fence.0 >= self.replica.records.read().globals().fence_floor.0 {
-            return Ok(false);
+/// Whether the proof holds, and a restore has come since the grant.
+async fn is_lost(
+    replica: &Replica<impl Log>,
+    caller: &Caller,
+    fence: Fence,
+    proven: &ProvenClaim,
+) -> Result<bool, Refusal> {
+    caller.permit(Method::Complete)?;
+    let tenant = caller.tenant(proven.request.record.tenant.as_ref())?;
+    replica.log.barrier().await?;
+    if fence.0 >= replica.records.read().globals().fence_floor.0 {
+        return Ok(false);
+    }
+    // The tenant may be newer than the backup.
+    let expected = replica.names_or_open(&tenant).await?.proof(&proven.request, fence);
+    Ok(expected.as_bytes().ct_eq(proven.proof.as_bytes()).into())
+}
+
+async fn report(
+    replica: &Replica<impl Log>,
+    caller: &Caller,
+    fence: Fence,
+    request: &ClaimRequest,
+    outcome: &Outcome,
+) -> Result<OwnerAnswer, Refusal> {
+    let mut moves = 0;
+    loop {
+        let (named, identities) = identities(replica, caller, request).await?;
+        let mut claim = Draft::of(&named, identities, request, None, None).for_late_report();
+        let mut lost = None;
+        if let Some(of) = &request.recovery.step_of {
+            claim.step_of(step_of(replica, caller, request, &named)?);
+            let id = replica.authorize(caller, Method::Claim, of.record.clone())?;
+            lost = Some(claim_of_request(caller, &Target::under(named.names.clone(), id), request));
         }
-        // The tenant may be newer than the backup.
-        let expected = self.replica.names_or_open(&tenant).await?.proof(&proven.request, fence);
-        Ok(expected.as_bytes().ct_eq(proven.proof.as_bytes()).into())
-    }
-
-    async fn report(
-        &self,
-        caller: &Caller,
-        fence: Fence,
-        request: &ClaimRequest,
-        outcome: &Outcome,
-    ) -> Result<OwnerAnswer, Refusal> {
-        let mut moves = 0;
-        loop {
-            let (named, identities) = identities(&self.replica, caller, request).await?;
-            let mut claim = Draft::of(&named, identities, request, None, None).for_late_report();
-            let mut lost = None;
-            if let Some(of) = &request.recovery.step_of {
-                claim.step_of(step_of(&self.replica, caller, request, &named)?);
-                let id = self.replica.authorize(caller, Method::Claim, of.record.clone())?;
-                lost = Some(claim_of_request(caller, &Target::under(named.names.clone(), id), request));
-            }
-            let (target, claim) = self.address_to_holder(caller, named, claim).await?;
-            // The outcome is encrypted for the record that gets it.
-            let report = Box::new(LostReport {
-                fence,
-                outcome: target.names.outcome(&target.record, fence, outcome),
-                is_refusal: outcome.is_refusal(),
-                request: lost,
-            });
-            let claim = claim.searchable(&target, Some(outcome)).sealed(caller, &target);
-            let command = codec::pack(Command::LateReport(claim, report));
-            match changed(self.replica.propose_by(caller, command).await?) {
-                Err(refusal) if is_moved(&refusal) && moves < MOVES_MAX => moves += 1,
-                answer => return answer,
-            }
+        let (target, claim) = address_to_holder(replica, caller, named, claim).await?;
+        // The outcome is encrypted for the record that gets it.
+        let report = Box::new(LostReport {
+            fence,
+            outcome: target.names.outcome(&target.record, fence, outcome),
+            is_refusal: outcome.is_refusal(),
+            request: lost,
+        });
+        let claim = claim.searchable(&target, Some(outcome)).sealed(caller, &target);
+        let command = codec::pack(Command::LateReport(claim, report));
+        match changed(replica.propose_by(caller, command).await?) {
+            Err(refusal) if is_moved(&refusal) && moves < MOVES_MAX => moves += 1,
+            answer => return answer,
         }
     }
 }

@@ -185,7 +185,7 @@ pub(crate) fn check_step_result(
     if is_step && is_json && !outcome.body.0.is_empty() && Json::parse(&outcome.body.0).is_err() {
         return Err(Refusal::invalid(
             "a step's result must be JSON, in which text has double quotes, as in \"ch_1\"; correct it, and resolve the \
-                 step again",
+             step again",
         ));
     }
     Ok(())

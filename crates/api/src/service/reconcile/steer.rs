@@ -53,9 +53,9 @@ fn explain_skipped(replica: &Replica<impl Log>, caller: &Caller, request: &Targe
     }
     let detail = format!(
         "{}: {}. If one was only renamed, it would take \
-             effect a second time under its new name, so deploy the old name instead. If one was a fallback, \
-             the step that it replaced may run too. If they were removed on purpose, or if the code is unchanged and a \
-             restore has lost the steps before them, pass --skip-steps (skip_steps)",
+         effect a second time under its new name, so deploy the old name instead. If one was a fallback, \
+         the step that it replaced may run too. If they were removed on purpose, or if the code is unchanged and a \
+         restore has lost the steps before them, pass --skip-steps (skip_steps)",
         refusal.detail,
         names.join(", ")
     );

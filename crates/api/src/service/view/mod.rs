@@ -35,7 +35,7 @@ use semel_records::{
 use semel_storage::seal::Field;
 
 use super::{
-    answer::{CANCELLED, Investigation, Outcome, Reason, Record, RecordRecovery, Waiting},
+    answer::{CANCELLED, Investigation, Outcome, Reason, Record, RecordRecovery},
     held::{freeing::Freeing, triage::Triage},
     replica::names::{self, Names, OutcomeMeta},
     request::{Checkpoint, CheckpointName, Payload},
@@ -205,7 +205,7 @@ pub(crate) fn record(
             triage: triage.clone(),
             held: held.and_then(Held::word),
             lapses: Some(*lapses).filter(|count| *count > 0),
-            waiting: waits_until.map(|until| Waiting::new(names, of, until, data)).transpose()?,
+            waiting: waits_until.map(|until| waiting::opened(names, of, until, data)).transpose()?,
             is_durable: terms.is_call(),
             ..recovery_of((names, of), terms, *outlook, with_outcome)?
         },

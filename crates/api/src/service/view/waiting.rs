@@ -1,6 +1,9 @@
 //! Shows what a call or a step waits for, and until when (R61).
 
-use semel_core::id::{RecordId, Time};
+use semel_core::{
+    id::{RecordId, Time},
+    refusal::Refusal,
+};
 use semel_records::{
     data::{Head, RecordRef, Sealed, Standing, WAIT_DATA_FENCE, WHILE_OPEN},
     rules::{
@@ -16,13 +19,19 @@ use crate::{
     service::{
         answer::Waiting,
         identity::step_names::known_step,
-        replica::{Replica, Target, log::Log},
+        replica::{Replica, Target, log::Log, names::Names},
         request::Payload,
     },
 };
 
 /// How many calls inside calls are read to find the end of a wait.
 const INNER_CALLS_MAX: usize = 16;
+
+/// A wait with its data decrypted, and without its steps.
+pub(super) fn opened(names: &Names, of: &RecordRef, until: Time, data: Option<&Sealed>) -> Result<Waiting, Refusal> {
+    let open = |sealed| names.open_fenced(Field::OutcomeBody, of, WAIT_DATA_FENCE, sealed).map(Payload);
+    Ok(Waiting { until, steps: Vec::new(), data: data.map(open).transpose()? })
+}
 
 /// The data of a call's wait, encrypted.
 pub(crate) fn sealed_data(call: &Target, data: Payload) -> Sealed {
@@ -63,7 +72,7 @@ pub(crate) fn waiting(replica: &Replica<impl Log>, caller: &Caller, call: &Targe
     let head = state.load(&call.record).filter(|head| head.terms.is_call())?;
     let until = until(&*state, &call.record, &head, state.globals().time)?;
     drop(state);
-    let waiting = Waiting::new(&call.names, &call.record, until, data_of(&head)).ok()?;
+    let waiting = opened(&call.names, &call.record, until, data_of(&head)).ok()?;
     Some(Box::new(Waiting { steps: waiting_steps(replica, caller, call, &head), ..waiting }))
 }
 

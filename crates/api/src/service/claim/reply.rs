@@ -1,0 +1,234 @@
+//! The last stage of a claim: turns its decision into the answer, with all that the caller may see decrypted.
+
+use std::sync::Arc;
+
+use semel_core::{
+    id::{Time, Uuid},
+    refusal::{Code, Refusal},
+};
+use semel_records::{
+    data::{self, ExpiredReason, Feature, Grant, Head, Held, Phase, ReasonTag, StateWord, Stored},
+    rules::{State, call::reads, restore::quarantine::shown_reason},
+};
+
+use super::{decide::Decided, seen::Seen};
+use crate::{
+    auth::Caller,
+    service::{
+        answer::{AnswerRecovery, Check, ClaimAnswer, Found, New, Reason, Replay},
+        command::draft::{Draft, Resolved},
+        identity::{former::identities, users::User},
+        replica::{Replica, Target, log::Log},
+        request::{Checkpoint, ClaimRequest},
+        view::{
+            self,
+            call::{held_call, is_promised, is_resumed, stored_call},
+            obstacle::obstacle_answer,
+            steps::{add_earlier_steps, step_id, wants_receipt_fence},
+            waiting::waiting,
+        },
+    },
+};
+
+/// The lease shown to a worker that runs the optional steps of a completed request. It is never renewed.
+const OPTIONAL_STEPS_LEASE_MS: u32 = 5000;
+
+/// A claim that is to be answered, with the record that it went to.
+pub(super) struct Reply<'a, L> {
+    pub replica: &'a Replica<L>,
+    pub seen: &'a Seen,
+    pub caller: &'a Caller,
+    pub request: &'a ClaimRequest,
+    pub target: &'a Target,
+}
+
+impl<L: Log> Reply<'_, L> {
+    /// Opens a decision for the caller.
+    pub(super) async fn answer(
+        self,
+        attempt_id: Uuid,
+        decided: Result<Decided, Refusal>,
+    ) -> Result<ClaimAnswer, Refusal> {
+        let Self { replica, caller, request, target, .. } = self;
+        if let Err(refusal) = &decided
+            && let Some(answer) = obstacle_answer(replica, caller, request, target, attempt_id, refusal)
+        {
+            return Ok(answer);
+        }
+        if let Ok(Decided { answer, index, .. }) = &decided
+            && (request.recovery.call.promises
+                || matches!(answer, data::ClaimAnswer::New { head, .. } if is_resumed(head)))
+        {
+            // R53 and R54: the promise and the order are read from this node's state.
+            let caught_up = replica.catch_up(*index).await;
+            caught_up.map_err(|refusal| Refusal { attempt_id: Some(attempt_id), ..refusal })?;
+        }
+        let is_held = matches!(decided, Ok(Decided { answer: data::ClaimAnswer::Indeterminate { .. }, .. }));
+        let held = if is_held { Box::pin(self.held_because()).await } else { None };
+        let answer = decided.and_then(|Decided { index, now, mut answer }| {
+            let recovery = self.recovery(&mut answer, held)?;
+            Ok(ClaimAnswer { attempt_id, index, recovery, found: self.found(now, answer)? })
+        });
+        answer.map_err(|refusal| match refusal.code {
+            // One body, wherever it was found out.
+            Code::Unauthenticated => refusal,
+            _ => Refusal { attempt_id: Some(attempt_id), ..refusal },
+        })
+    }
+
+    /// What the answer says about other attempts. It also takes out of `answer` what belongs to another user (R39).
+    fn recovery(&self, answer: &mut data::ClaimAnswer, held: Option<Held>) -> Result<AnswerRecovery, Refusal> {
+        let Self { replica, caller, request, target, .. } = *self;
+        let (named, id) = (&request.record, &target.id);
+        let is_moved = (&named.principal, &named.operation, &named.key) != (&id.principal, &id.operation, &id.key);
+        let is_other_user = is_moved && User::of(request).is_other(id.principal.as_str());
+        let may_see = || !is_other_user && caller.allows(&id.operation);
+        let record = (is_moved && may_see()).then(|| Box::new(id.clone()));
+        let mut recovery = AnswerRecovery { record, ..AnswerRecovery::default() };
+        if request.recovery.call.promises
+            && matches!(answer, data::ClaimAnswer::InProgress { .. } | data::ClaimAnswer::Indeterminate { .. })
+            && is_promised(replica, target)
+        {
+            recovery.feature_level = Some(Feature::CallProgress.level());
+        }
+        if matches!(answer, data::ClaimAnswer::InProgress { .. } | data::ClaimAnswer::Indeterminate { .. })
+            && request.recovery.call.supports.later
+            && may_see()
+        {
+            recovery.waiting = waiting(replica, caller, target);
+        }
+        match answer {
+            data::ClaimAnswer::Completed(replay) if is_other_user => {
+                *answer = data::ClaimAnswer::Conflict { state: StateWord::Completed, since: replay.completed_at };
+            }
+            data::ClaimAnswer::Indeterminate { reason, .. } if is_other_user => reason.text = None,
+            data::ClaimAnswer::Indeterminate { .. } if !is_moved || request.recovery.follows_answer() => {
+                recovery.held = held.and_then(Held::word);
+                if let Some(Held::Step(step)) = held {
+                    recovery.step = step_id(replica, caller, target, step).map(Box::new);
+                }
+            }
+            data::ClaimAnswer::InProgress { .. } if request.recovery.call.supports.calls && !is_other_user => {
+                recovery.held = held_call(replica, target);
+            }
+            data::ClaimAnswer::Cancelled { .. } => recovery.is_cancelled = true,
+            data::ClaimAnswer::New { head, repeated } => {
+                self.add_grant(&mut recovery, head, *repeated, is_other_user)?;
+            }
+            _ => {}
+        }
+        Ok(recovery)
+    }
+
+    /// Adds what a granted attempt needs to run.
+    fn add_grant(
+        &self,
+        recovery: &mut AnswerRecovery,
+        head: &Head,
+        repeated: bool,
+        is_other_user: bool,
+    ) -> Result<(), Refusal> {
+        let Self { replica, caller, request, target, .. } = *self;
+        let grant = grant_of(head)?;
+        recovery.nested = repeated && request.recovery.within == Some(grant.attempt_id);
+        recovery.on_failure = head.terms.recovery.map(|recovery| recovery.on_failure);
+        recovery.has_steps = request.recovery.has_steps;
+        if recovery.has_steps {
+            recovery.is_durable = request.recovery.runner.is_some();
+            recovery.follows_path = true;
+            recovery.takes_reads = recovery.is_durable && !recovery.nested && reads::are_taken(head);
+            add_earlier_steps(replica, caller, target, head, recovery);
+        }
+        if recovery.is_durable && head.terms.progress().is_some() {
+            recovery.feature_level = Some(Feature::CallProgress.level());
+            if is_resumed(head) && !is_other_user && caller.allows(&target.id.operation) {
+                recovery.stored = Some(stored_call(replica, caller, target, head)?.into());
+            }
+        }
+        if request.recovery.step_of.is_some() {
+            recovery.check = Check::of(&*replica.records.read(), head);
+            recovery.wants_receipt_fence = wants_receipt_fence(&head.terms);
+        }
+        recovery.recovering = grant.begun_before;
+        recovery.proof = (!recovery.nested).then(|| target.names.proof(request, grant.fence()));
+        recovery.nested |= matches!(head.stored, Stored::Completed(..));
+        Ok(())
+    }
+
+    /// Why the claim's `on_failure` did not let it take the record over.
+    async fn held_because(&self) -> Option<Held> {
+        let Self { replica, caller, request, target, .. } = *self;
+        let (named, identities) = identities(replica, caller, request).await.ok()?;
+        let mut claim = Draft::for_grant(&named, request, Resolved { identities, ..Resolved::default() });
+        claim.address(caller, target);
+        claim.held_because(&*replica.records.read()).filter(|_| request.on_lapse.is_none())
+    }
+
+    fn found(&self, now: Time, answer: data::ClaimAnswer) -> Result<Found, Refusal> {
+        let Self { replica, seen, caller, target, .. } = *self;
+        let Target { names, record, .. } = target;
+        let retry_after_ms = |ms: u64| u32::try_from(ms).unwrap_or(u32::MAX);
+        Ok(match answer {
+            data::ClaimAnswer::New { head, repeated } => Found::New(Box::new(granted(target, &head, repeated, now)?)),
+            // The API reports a cancelled key as expired, and `is_cancelled` replaces this reason.
+            data::ClaimAnswer::Cancelled { until } => {
+                Found::Expired { reason: ExpiredReason::Forgotten, completed_at: None, evidence_until: Some(until) }
+            }
+            data::ClaimAnswer::InProgress { retry_after_ms: ms, since } => {
+                Found::InProgress { retry_after_ms: retry_after_ms(ms), since }
+            }
+            data::ClaimAnswer::Conflict { state, since } => {
+                seen.conflict(target.id.clone(), now, caller.actor(None));
+                Found::Conflict { state, since }
+            }
+            data::ClaimAnswer::Indeterminate { since, reason, retry_after_ms: ms } => {
+                seen.blocked(&target.id);
+                if reason.tag == ReasonTag::Restored {
+                    seen.count_quarantined();
+                }
+                let state = replica.records.read();
+                let shown = state.load(record).and_then(|head| shown_reason(&*state, &head, now));
+                drop(state);
+                let tag = shown.filter(|tag| *tag == ReasonTag::Restored && reason.tag == ReasonTag::LeaseLapsed);
+                let reason = view::reason(names, record, tag.unwrap_or(reason.tag), reason.text.as_ref())?;
+                Found::Indeterminate { since, reason: Reason(reason), retry_after_ms: retry_after_ms(ms) }
+            }
+            data::ClaimAnswer::Completed(replay) => Found::Completed(Box::new(replayed(target, &replay, now)?)),
+            data::ClaimAnswer::Expired { reason, completed_at, evidence_until } => {
+                Found::Expired { reason, completed_at, evidence_until }
+            }
+        })
+    }
+}
+
+fn grant_of(head: &Head) -> Result<&Arc<Grant>, Refusal> {
+    head.grant().ok_or_else(|| Refusal::new(Code::Internal, "the claim was not recorded"))
+}
+
+fn granted(target: &Target, head: &Head, repeated: bool, now: Time) -> Result<New, Refusal> {
+    let grant = grant_of(head)?;
+    let Target { names, record, id, .. } = target;
+    let checkpoint: Option<Checkpoint> =
+        grant.checkpoint.as_ref().map(|point| view::checkpoint(names, record, point)).transpose()?;
+    let (phase, lease_ms, lease_deadline) = match head.stored {
+        Stored::Completed(..) => (Phase::Begun, OPTIONAL_STEPS_LEASE_MS, now.plus_ms(OPTIONAL_STEPS_LEASE_MS.into())),
+        _ => (if grant.begun.is_some() { Phase::Begun } else { Phase::Staged }, grant.lease_ms, grant.deadline),
+    };
+    Ok(New {
+        fence: grant.fence(),
+        attempt: grant.attempt,
+        phase,
+        version: head.version,
+        repeated,
+        lease_ms,
+        lease_deadline,
+        downstream_key: names.downstream_key(id),
+        checkpoint,
+    })
+}
+
+fn replayed(target: &Target, replay: &data::Replay, now: Time) -> Result<Replay, Refusal> {
+    let outcome = view::outcome(&target.names, &target.record, &replay.outcome, replay.sealed_body())?;
+    let stale = outcome.valid_until.is_some_and(|until| now >= until);
+    Ok(Replay { stale, outcome, completed_at: replay.completed_at })
+}
