@@ -37,10 +37,9 @@ const NEVER_IMPORTS: &[(&str, &[&str])] = &[
     ("backup", &["wal"]),
     ("seal", &["store", "wal"]),
     ("auth", &["store", "wal", "service", "rpc", "http"]),
-    ("service", &["wal", "rpc", "http", "console"]),
+    ("service", &["wal", "rpc", "http"]),
     ("rpc", &["store", "wal", "seal"]),
     ("http", &["store", "wal", "seal"]),
-    ("console", &["store", "wal", "seal"]),
 ];
 
 /// The layers of the Raft crate. Each imports only those before it.
@@ -187,7 +186,7 @@ fn modules_import_downward() {
     for (path, text) in sources(&["src", "crates"], &["rs"]) {
         let module = match path.trim_end_matches(".rs").split('/').collect::<Vec<_>>()[..] {
             ["crates", "records", ..] => continue,
-            ["crates", name @ ("archive" | "client" | "crash-test" | "node" | "proxy"), ..]
+            ["crates", name @ ("archive" | "client" | "console" | "crash-test" | "node" | "proxy"), ..]
             | ["crates", _, "src", name, ..]
             | ["src", name, ..] => name,
             _ => continue,

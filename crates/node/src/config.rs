@@ -91,7 +91,7 @@ pub struct Config {
     /// Encryption.
     pub tls: Tls,
     /// The console.
-    pub console: semel_api::console::Options,
+    pub console: semel_console::Options,
     /// Whether metrics tell tenants by name.
     pub tenant_labels: bool,
     /// Where the keys are under which everything is sealed; none: nothing is.

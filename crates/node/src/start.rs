@@ -6,12 +6,12 @@ use axum::Router;
 use futures_util::future::Either;
 use semel_api::{
     auth::{Authenticator, LogTokens},
-    console::Console,
     http::{self, admin, client::Clients, serve},
     rpc::Door,
 };
 #[cfg(feature = "archive")]
 use semel_archive::ContinuousBackup;
+use semel_console::Console;
 use semel_core::limits;
 use semel_raft::{Addresses, Consensus, Inactive, Options, Rejoin};
 use semel_runtime::{

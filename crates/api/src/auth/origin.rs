@@ -36,7 +36,7 @@ pub fn is_of_page(head: &HeaderMap) -> bool {
 ///
 /// # Errors
 /// `forbidden`.
-pub(crate) fn authority<'a>(uri: &'a Uri, head: &'a HeaderMap) -> Result<&'a str, Refusal> {
+pub fn authority<'a>(uri: &'a Uri, head: &'a HeaderMap) -> Result<&'a str, Refusal> {
     let mut hosts = head.get_all(header::HOST).iter();
     match (uri.authority(), hosts.next(), hosts.next()) {
         // HTTP/2 carries it in the target; a Host field beside it must say the same.
@@ -54,7 +54,7 @@ fn same_origin(origin: &[u8], authority: &str) -> bool {
 }
 
 /// The host of `host`, `host:port`, `[v6]` or `[v6]:port`.
-pub(crate) fn host_of(authority: &str) -> &str {
+pub fn host_of(authority: &str) -> &str {
     if let Some(rest) = authority.strip_prefix('[') {
         return rest.split_once(']').map_or("", |(host, _)| host);
     }
@@ -62,7 +62,7 @@ pub(crate) fn host_of(authority: &str) -> &str {
 }
 
 /// `localhost`, or an address in 127.0.0.0/8 or ::1.
-pub(crate) fn is_loopback(host: &str) -> bool {
+pub fn is_loopback(host: &str) -> bool {
     let address = host.parse::<std::net::IpAddr>();
     host.eq_ignore_ascii_case("localhost") || address.is_ok_and(|address| address.is_loopback())
 }

@@ -33,7 +33,7 @@ pub fn moment_text(time: semel_core::id::Time) -> String {
 }
 
 /// A policy as rows: the name of a rule, what is in force, and what was set for exactly this tenant or operation.
-pub(crate) fn policy_rows(answer: crate::service::answer::PolicyAnswer) -> Vec<(String, String, String)> {
+pub fn policy_rows(answer: crate::service::answer::PolicyAnswer) -> Vec<(String, String, String)> {
     use write::ToJson;
     let json = semel_proto::v1::PolicyAnswer::from(answer).to_json();
     let (policy, overrides) = (json.member("policy"), json.member("overrides"));

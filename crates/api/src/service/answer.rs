@@ -328,8 +328,10 @@ pub struct RecordRecovery {
     pub lapses: Option<u32>,
     /// Set for a call or a step that waits for an outcome.
     pub waiting: Option<Waiting>,
-    pub(crate) freeing: Freeing,
-    pub(crate) triage: Triage,
+    /// When it may have taken effect.
+    pub freeing: Freeing,
+    /// Who must act, and what a person can do.
+    pub triage: Triage,
 }
 
 /// A step as its request shows it.
@@ -340,7 +342,7 @@ pub struct Step {
     /// Whether the request may finish without it.
     pub is_optional: bool,
     /// Whether the request's last attempt, or the one that diverged, did not get to it.
-    pub(crate) is_unreached: bool,
+    pub is_unreached: bool,
     /// For a link: the inner call.
     pub call: Option<RecordId>,
 }

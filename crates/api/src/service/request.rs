@@ -254,7 +254,7 @@ impl Outcome {
 }
 
 /// The header of an outcome that the SDKs raise as `Declined`.
-pub(crate) const DECLINED: &str = "semel-declined";
+pub const DECLINED: &str = "semel-declined";
 
 /// Asks to own a record.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -45,6 +45,7 @@ pub use left::Left;
 pub use lost::{Lost, Quarantine, Recording, Status, Unknown};
 pub use outcome::Outcome;
 pub use plan::{Draft, Entry, Page, Plan};
+use semel_core::refusal::Refusal;
 pub use source::{Matching, Options, Source};
 
 /// Largest file, bytes.
@@ -63,6 +64,12 @@ impl Error {
     /// The error for a selection of more than [`RECORDS_MAX`] records.
     pub fn too_many_records() -> Self {
         Self(format!("more than {RECORDS_MAX} records are selected; choose one operation or service at a time"))
+    }
+}
+
+impl From<Error> for Refusal {
+    fn from(error: Error) -> Self {
+        Refusal::invalid(error.to_string())
     }
 }
 

@@ -1,6 +1,6 @@
 //! The table of the console.
 
-use semel_api::console::Options;
+use semel_console::Options;
 use semel_core::limits;
 
 use super::{ConfigError, Source, settings::ConsoleSettings};

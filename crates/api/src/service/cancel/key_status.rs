@@ -45,18 +45,21 @@ const TRIES_MAX: u32 = 8;
 /// No request has this digest, which a cancelled record stores as its fingerprint.
 pub(crate) const NO_REQUEST: [u8; 32] = *b"semel: this key has no request..";
 
-/// Names a key. The fields are described in `records.proto`.
+/// Names a key.
 #[derive(Clone, PartialEq, Eq)]
 pub struct KeyRequest {
-    pub(crate) tenant: Option<Tenant>,
+    /// None: the caller's own.
+    pub tenant: Option<Tenant>,
     /// None if the request left it out, which is not the same as an empty one here.
-    pub(crate) principal: Option<String>,
+    pub principal: Option<String>,
     /// Whether the principal may have been copied from a record, as an operator does.
-    pub(crate) is_stored_principal: bool,
+    pub is_stored_principal: bool,
     /// The current operation, then the former ones.
-    pub(crate) operations: Vec<String>,
-    pub(crate) key: Key,
-    pub(crate) reason: Option<Statement>,
+    pub operations: Vec<String>,
+    /// The key as its sender knows it.
+    pub key: Key,
+    /// Why it is cancelled.
+    pub reason: Option<Statement>,
 }
 
 /// What has become of a key.

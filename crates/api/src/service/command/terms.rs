@@ -17,7 +17,7 @@ use crate::service::{
 pub const AUTOMATIC_LABELS: [&str; 4] = ["method", "path", "request_id", "alias_of"];
 
 /// The label in which a step has its id. It is shown, but not indexed.
-pub(crate) const STEP_ID_LABEL: &str = "id";
+pub const STEP_ID_LABEL: &str = "id";
 
 /// The most labels of a request that is still running. Further names are dropped.
 const EARLY_LABELS_MAX: usize = 2 * limits::LABELS_MAX;
@@ -58,7 +58,7 @@ fn is_url(text: &str) -> bool {
 }
 
 /// The UUID form of a downstream key. `tests/vectors/downstream-uuid.json` pins it.
-pub(crate) fn downstream_uuid(key: &str) -> String {
+pub fn downstream_uuid(key: &str) -> String {
     let mut bytes: [u8; 16] = *Sha256::digest(key).first_chunk().expect("16 of 32 bytes");
     bytes[6] = (bytes[6] & 0x0f) | 0x40;
     bytes[8] = (bytes[8] & 0x3f) | 0x80;

@@ -16,11 +16,14 @@ use semel_records::{
 /// A restore moves the log position to its Unix time in ms, shifted left by this many bits.
 const RESTORE_SHIFT: u32 = 20;
 
-/// The fields are described in `records.proto`. The default knows no time, so it frees nothing.
+/// What limits a verdict of `no_effect`. The default knows no time, so it frees nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Freeing {
+pub struct Freeing {
+    /// The earliest time at which it may have taken effect.
     pub may_act_from: Option<Time>,
+    /// The latest.
     pub may_act_until: Option<Time>,
+    /// Whether the store refuses that verdict at any time.
     pub refuses_no_effect: bool,
 }
 

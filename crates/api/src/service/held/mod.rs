@@ -1,5 +1,5 @@
 //! Which records need a person, and what that person can do.
 
 pub(super) mod attention;
-pub(crate) mod freeing;
+pub mod freeing;
 pub mod triage;

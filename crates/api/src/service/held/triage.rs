@@ -24,10 +24,16 @@ const INNER_CALLS_RECHECK_MS: u64 = 30_000;
 
 /// Who must act before a record can finish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum WaitsFor {
+pub enum WaitsFor {
+    /// A worker takes the call.
     Worker,
+    /// Its caller's retry.
     Retry,
-    Person { since: Time },
+    /// An operator.
+    Person {
+        /// When it began to need one.
+        since: Time,
+    },
 }
 
 impl WaitsFor {
@@ -46,17 +52,24 @@ impl WaitsFor {
 
 /// What a person can do. The words are described in `records.proto`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Action {
+pub enum Action {
+    /// Record that it has happened.
     Completed,
+    /// Record that it has not happened.
     NoEffect,
+    /// Record a refusal.
     Declined,
+    /// Let the call go on.
     Continue,
+    /// Let it go on without the steps that its code no longer reaches.
     SkipSteps,
+    /// Hold the call.
     Stop,
 }
 
 impl Action {
-    pub(crate) fn as_str(self) -> &'static str {
+    /// The word on the wire.
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Completed => "completed",
             Self::NoEffect => "no_effect",
@@ -70,9 +83,10 @@ impl Action {
 
 /// The decision on one record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Triage {
+pub struct Triage {
     /// None once it has finished, and while it is running unless it is held too.
     pub waits_for: Option<WaitsFor>,
+    /// What will work now.
     pub actions: Vec<Action>,
     /// When `no_effect` joins the actions, if it only waits for a request that may be in flight.
     pub no_effect_at: Option<Time>,
@@ -89,11 +103,13 @@ impl Triage {
         triage
     }
 
-    pub(crate) fn needs_person(&self) -> bool {
+    /// Whether it waits for a person.
+    pub fn needs_person(&self) -> bool {
         matches!(self.waits_for, Some(WaitsFor::Person { .. }))
     }
 
-    pub(crate) fn offers(&self, action: Action) -> bool {
+    /// Whether this action will work now.
+    pub fn offers(&self, action: Action) -> bool {
         self.actions.contains(&action)
     }
 }

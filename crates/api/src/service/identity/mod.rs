@@ -5,5 +5,5 @@ pub(super) mod former;
 pub(super) mod links;
 pub(super) mod resolution;
 pub mod step_names;
-pub(crate) mod users;
+pub mod users;
 pub(super) mod webhooks;

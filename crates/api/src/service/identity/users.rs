@@ -79,7 +79,7 @@ pub(crate) fn hash(id: &str) -> String {
 
 /// Whether a stored principal is this id in either form. An id that looks hashed counts only as it is, because its hash
 /// would be another user's.
-pub(crate) fn is_form_of(stored: &str, id: &str) -> bool {
+pub fn is_form_of(stored: &str, id: &str) -> bool {
     stored == id || (looks_hashed(stored) && !looks_hashed(id) && stored == hash(id))
 }
 
@@ -93,6 +93,7 @@ pub(crate) fn has_hashing_scheme(head: &Head) -> bool {
     schemes.any(|(scheme, _)| HASHING_SCHEMES.contains(scheme))
 }
 
-pub(crate) fn looks_hashed(id: &str) -> bool {
+/// Whether an id has the form of a hex SHA-256.
+pub fn looks_hashed(id: &str) -> bool {
     id.len() == 64 && id.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }

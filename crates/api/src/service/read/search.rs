@@ -48,15 +48,19 @@ const KEY_SEARCH: &[u8] = b"find: key";
 /// Records between two looks at the clock.
 const SCAN_PAGE_RECORDS: u32 = 250;
 
-/// Asks for the records that a text names. The fields are described in `records.proto`.
+/// Asks for the records that a text names.
 #[derive(Clone, PartialEq, Eq)]
 pub struct FindRequest {
-    pub(crate) tenant: Option<Tenant>,
-    pub(crate) text: String,
-    pub(crate) principal: Option<String>,
-    pub(crate) cursor: Option<String>,
+    /// None: the caller's own.
+    pub tenant: Option<Tenant>,
+    /// What to look for.
+    pub text: String,
+    /// The user whose key the text may be.
+    pub principal: Option<String>,
+    /// Where an earlier search has stopped.
+    pub cursor: Option<String>,
     /// False for the console, which has a scan of its own.
-    pub(crate) scans: bool,
+    pub scans: bool,
 }
 
 pub(crate) async fn find(

@@ -32,13 +32,17 @@ use crate::{
 /// The most steps that one error names.
 const NAMED_STEPS_MAX: usize = 5;
 
-/// An operator's decision on a request. The fields are described in `records.proto`.
+/// An operator's decision on a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SteerRequest {
-    pub(crate) record: RecordName,
-    pub(crate) reason: Statement,
-    pub(crate) request_id: Option<Uuid>,
-    pub(crate) skip_steps: bool,
+    /// The request.
+    pub record: RecordName,
+    /// Why, for the audit log.
+    pub reason: Statement,
+    /// Makes a repeat of this call change nothing.
+    pub request_id: Option<Uuid>,
+    /// Whether it may go on without the steps that its code no longer reaches.
+    pub skip_steps: bool,
 }
 
 /// Names the steps for which the store has refused to continue a request.

@@ -1,0 +1,232 @@
+//! The forms on a request's page. They offer what [`semel_api::service::held::triage`] says will work.
+
+use maud::{Markup, html};
+use semel_api::{
+    auth::Method,
+    service::{answer::Record, command::terms::downstream_uuid, held::triage::Action, request::Verdict},
+};
+use semel_core::{id::Time, limits};
+use semel_records::data::{OnFailure, StateWord};
+use semel_runtime::entropy;
+
+use super::{
+    content,
+    form::{encoded, identity},
+    html::{hidden, relative, timestamp},
+    pending::Waiting,
+    resolve::{proposal, response_fields, verdict_fields},
+    session::Session,
+    steps::{Names, is_open},
+    typed::Typed,
+    units,
+};
+
+/// A record that takes a verdict: the request, or one of its steps.
+pub(super) struct Question<'a> {
+    pub record: &'a Record,
+    pub is_optional: bool,
+    /// A verdict that needs a second person.
+    pub waiting: Option<Waiting>,
+    /// What this step has returned in another request.
+    pub shape: Option<String>,
+}
+
+/// The forms of one page.
+pub(super) struct Forms<'a> {
+    pub session: &'a Session,
+    pub request: &'a Record,
+    pub names: &'a Names,
+    pub two_person: bool,
+    pub now: Time,
+    pub typed: Typed<'a>,
+}
+
+impl Forms<'_> {
+    pub(super) fn render(&self, questions: &[Question<'_>]) -> Markup {
+        let offers = |action| self.request.recovery.triage.offers(action);
+        let (by_hand, effects): (Vec<_>, Vec<_>) = questions.iter().partition(|one| one.record.recovery.has_steps);
+        html! {
+            @for question in effects { (self.verdict(question)) }
+            @if offers(Action::Continue) {
+                div.card { (self.steer(Action::Continue, "Continue", html! { p { "Let it go on after the steps that are done." } })) }
+            }
+            @if offers(Action::SkipSteps) { div.card { (self.skipping()) } }
+            @if offers(Action::Stop) {
+                details.card id="stop" open[self.typed_reason(Action::Stop).is_some()] {
+                    summary { "Stop this request" }
+                    (self.steer(Action::Stop, "Stop", html! {
+                        p { "No further step starts until you continue it. A running step may still finish, and nothing is undone." }
+                    }))
+                }
+            }
+            @for question in by_hand {
+                details.card id="by-hand" open[question.waiting.is_some() || self.typed_verdict(question.record).is_some()] {
+                    summary { "End this request by hand" }
+                    p { "Once it has a result, its remaining steps never run, and nothing is undone." }
+                    (self.verdict(question))
+                }
+            }
+        }
+    }
+
+    fn typed_verdict(&self, record: &Record) -> Typed<'_> {
+        self.typed.having("evidence").with(&identity(&record.id))
+    }
+
+    fn typed_reason(&self, action: Action) -> Typed<'_> {
+        self.typed.with(&[("decision", action.as_str())])
+    }
+
+    /// The fields that name a record, and the request to return to. A corrected form keeps the version that was checked.
+    fn target(&self, record: &Record, typed: Typed<'_>) -> Markup {
+        html! {
+            (hidden("csrf", &self.session.csrf))
+            @for (name, value) in identity(&record.id) { (hidden(name, value)) }
+            (hidden("version", typed.text_or("version", &record.version.to_string())))
+            (hidden("page", &encoded(&self.request.id)))
+        }
+    }
+
+    fn steer(&self, action: Action, button: &str, explanation: Markup) -> Markup {
+        let typed = self.typed_reason(action);
+        html! {
+            form.steer method="post" action="/console/steer" {
+                (self.target(self.request, typed))
+                (hidden("request_id", &entropy::uuid().hyphenated()))
+                (explanation)
+                label { "Why? (required)" input name="reason" value=(typed.text_or("reason", "")) required maxlength=(limits::STATEMENT_BYTES_MAX); }
+                button name="decision" value=(action.as_str()) { (button) }
+            }
+        }
+    }
+
+    fn skipping(&self) -> Markup {
+        let skipped = self.request.recovery.steps.iter().filter(|step| step.is_unreached);
+        let names: Vec<_> = skipped.map(|step| self.names.get(&step.record)).collect();
+        let warning = html! {
+            p.prose {
+                "The code no longer reaches "
+                @if names.is_empty() { "a step of an earlier attempt" } @else { strong { (names.join(", ")) } }
+                ". Ask a developer why. " strong { "If a step was only renamed, continuing runs it a second time." }
+                " If it was a fallback, the step that it replaced may run too."
+            }
+        };
+        if self.two_person {
+            return html! { (warning) p.hint { "One person alone can't skip steps here. Use " code { "semel continue --skip-steps" } "." } };
+        }
+        let consent = html! { (warning) label { input type="checkbox" name="removed" value="1" required; " It was removed on purpose" } };
+        self.steer(Action::SkipSteps, "Skip and continue", consent)
+    }
+
+    fn verdict(&self, question: &Question<'_>) -> Markup {
+        let (record, user) = (question.record, self.session.caller.actor(None));
+        let typed = self.typed_verdict(record);
+        let subject = if record.id == self.request.id && record.recovery.step_count.is_none() {
+            "the request".to_owned()
+        } else {
+            format!("the step “{}”", self.names.get(record))
+        };
+        if let Some(other) = record.investigation.as_ref().filter(|running| running.actor != user) {
+            return html! { p.card.prose { (other.actor) " is checking " (subject) ". That reservation ends " (relative(other.deadline, self.now)) "." } };
+        }
+        html! {
+            @if let Some(waiting) = &question.waiting {
+                form.card method="post" action="/console/resolve" {
+                    (self.target(record, Typed::default()))
+                    p.prose { "About " (subject) ":" }
+                    (proposal(waiting))
+                    @if let Verdict::Completed(outcome) = &waiting.request.verdict {
+                        @if self.session.caller.permit(Method::GetOutcome).is_ok() { (content::body(&outcome.body.0)) }
+                    }
+                    @if waiting.by == user {
+                        p.hint { "A second person must confirm this verdict." }
+                    } @else {
+                        button name="verdict" value="confirm" { "Confirm" }
+                    }
+                }
+            }
+            @if question.waiting.as_ref().is_none_or(|waiting| waiting.by == user) {
+                form.card.verdict method="post" action="/console/resolve" {
+                    (self.target(record, typed))
+                    (verdict_fields(&subject, self.choices(question, typed), self.two_person, typed))
+                    @if let Some(own) = &record.investigation {
+                        span.hint { " Your reservation ends " (relative(own.deadline, self.now)) "." }
+                    // The store keeps no reservation for an abandoned record.
+                    } @else if record.state == StateWord::Indeterminate {
+                        " "
+                        button.quiet formaction="/console/investigate" formnovalidate
+                            title="Keeps resolvers and other people from changing it while you check" {
+                            "Reserve for " (units::duration(limits::CONSOLE_INVESTIGATION_MS.into()))
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    fn choices(&self, question: &Question<'_>, typed: Typed<'_>) -> Markup {
+        let (record, request) = (question.record, self.request);
+        let (triage, is_step) = (&record.recovery.triage, record.id != request.id);
+        html! {
+            (where_to_look(record))
+            label { (typed.verdict("completed")) " " strong { "It happened." } }
+            @if question.is_optional && (request.recovery.is_durable || !is_open(request)) {
+                // No code will read its result.
+                (hidden("result", "null"))
+            } @else if is_step || record.recovery.is_durable {
+                (result_field(question.shape.as_deref(), typed))
+            } @else {
+                (response_fields(typed))
+            }
+            @if triage.offers(Action::NoEffect) {
+                label {
+                    (typed.verdict("no_effect")) " " strong { "It didn't happen," } " and it never will. "
+                    @if is_step { "The step runs again." } @else { "A retry may run." }
+                }
+            } @else if let Some(at) = triage.no_effect_at {
+                p.notice { "If you can't find it, it may still be on its way. Reload this page " (relative(at.plus_ms(1000), self.now)) ", and then look again." }
+            } @else if !record.recovery.has_steps {
+                p.notice { "Nothing will run this step again. If it didn't happen and is still wanted, do it by hand. In any case, close it with “It happened”." }
+            }
+            @if triage.offers(Action::Declined) && !(is_step && triage.no_effect_at.is_some()) {
+                label {
+                    (typed.verdict("declined")) " " strong { "It was refused" } " for good, like a declined card. "
+                    @if question.is_optional { "The step is dropped." } @else if is_step { "The code handles it." }
+                }
+                div.of { label { "The refusal's data as JSON, if the code or the caller needs any" textarea name="refusal" rows="1" data-checked { (typed.lines("refusal")) } } }
+            }
+        }
+    }
+}
+
+fn result_field(shape: Option<&str>, typed: Typed<'_>) -> Markup {
+    html! {
+        div.of {
+            label { "What did it return? Write it as JSON. It can't be changed later." textarea name="result" rows="2" data-checked { (typed.lines("result")) } }
+            div.hint.prose {
+                @if let Some(shape) = shape {
+                    "In another request, it returned " code.shape { (shape) }
+                    (hidden("shape", shape))
+                    label { (typed.checkbox("other_shape")) " This result has another form" }
+                } @else {
+                    "Text needs double quotes, as in " code { "\"sh_1\"" } ". Write " code { "null" } " only if it returns nothing."
+                }
+            }
+        }
+    }
+}
+
+/// What to search the provider's records for.
+fn where_to_look(record: &Record) -> Markup {
+    html! {
+        @if !record.recovery.has_steps {
+            div.hint.prose {
+                @if let Some(from) = record.recovery.freeing.may_act_from { "Look for it from " (timestamp(from)) " on." }
+                details open[record.recovery.outlook.is_some_and(|next| next.on_failure == OnFailure::Resend)] {
+                    summary { "Its idempotency key at the provider, if it sends one" }
+                    code { (record.downstream_key) } " or " code { (downstream_uuid(&record.downstream_key)) }
+                }
+            }
+        }
+    }
+}

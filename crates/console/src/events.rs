@@ -1,0 +1,125 @@
+//! Guessable keys, conflicts and the audit log.
+
+use maud::{Markup, html};
+use semel_api::{
+    auth::{Caller, Method},
+    http::admin::Observed,
+    service::{
+        Calls, Conflict,
+        answer::{AuditAnswer, AuditEvent},
+        request::AuditRequest,
+    },
+};
+use semel_core::{
+    id::{Operation, Tenant},
+    limits,
+    refusal::Refusal,
+};
+
+use super::{
+    Console,
+    form::Form,
+    html::{hidden, key_link, operation, prose, table, timestamp},
+    page::Page,
+    session::Session,
+    units,
+};
+
+impl<C: Calls, O: Observed> Console<C, O> {
+    pub(super) async fn events(&self, session: &Session, form: &Form, page: &mut Page) -> Result<(), Refusal> {
+        let tenant = Self::tenant(session, form)?;
+        // The newest page: how far the chain reaches is asked first.
+        let rows = limits::CONSOLE_PAGE_ROWS;
+        let ask = |from_seq, page_size| {
+            self.calls.audit(&session.caller, AuditRequest { tenant: tenant.clone(), from_seq, page_size })
+        };
+        session.caller.permit(Method::Audit)?;
+        let end = match form.number("before")? {
+            Some(before) => before,
+            None => ask(u64::MAX, 1).await?.head.map_or(0, |head| head.seq) + 1,
+        };
+        let from: u64 = end.saturating_sub(u64::from(rows)).max(1);
+        let only = form.text("kind");
+        let answer: AuditAnswer = ask(from, rows).await?;
+        page.heading("Events");
+        if let Some(tenant) = &tenant {
+            page.push(guessable(&self.guessable_keys(&session.caller, tenant)));
+            let mut seen = self.seen.conflicts(tenant);
+            seen.retain(|conflict| session.caller.allows(&conflict.record.operation));
+            seen.truncate(rows as usize);
+            page.push(conflicts(&seen));
+        }
+        let wanted = |event: &&AuditEvent| event.seq < end && (only.is_empty() || event.kind.as_str() == only);
+        let events: Vec<_> = answer.events.iter().rev().filter(wanted).map(audit_row).collect();
+        let older = form.link("/console/events", &["tenant", "kind"], &[("before", &from.to_string())]);
+        page.push(html! {
+            h2 { "Audit log" }
+            form.filter {
+                (hidden("tenant", form.text("tenant")))
+                label { "Event type" input name="kind" value=(only) placeholder="stale_fence" data-search; }
+                button { "Filter" }
+            }
+            @if events.is_empty() {
+                p.empty { "No matching events on this page." }
+            } @else {
+                (table(["No.", "Time", "Event", "Actor", "Record hash", "Details"], events))
+            }
+            @if from > 1 { p { a rel="next" href=(older) { "Older events" } } }
+        });
+        Ok(())
+    }
+
+    /// Claims with guessable keys, for the operations that the caller may see.
+    pub(super) fn guessable_keys(&self, caller: &Caller, tenant: &Tenant) -> Vec<(Option<Operation>, u64)> {
+        let mut counts = self.seen.guessable_keys(tenant);
+        counts.retain(|(of, _)| of.as_ref().map_or(caller.allows_every_operation(), |of| caller.allows(of)));
+        counts
+    }
+}
+
+fn guessable(counts: &[(Option<Operation>, u64)]) -> Markup {
+    let rows = counts.iter().map(|(of, count)| {
+        [of.as_ref().map_or_else(|| html! { "Other operations" }, operation), html! { (units::count(*count)) }]
+    });
+    html! {
+        section id="guessable" {
+            h2 { "Guessable keys" }
+            @if counts.is_empty() {
+                p.empty { "None since this node started." }
+            } @else {
+                p.hint {
+                    "Counted since this node started. If untrusted callers share an operation and principal, one can "
+                    "take or replay another's key by guessing it. To reject such keys, run "
+                    code { "semel policy set low_entropy_keys=refuse" } "."
+                }
+                (table(["Operation", "Claims"], rows))
+            }
+        }
+    }
+}
+
+fn conflicts(seen: &[Conflict]) -> Markup {
+    let rows = seen.iter().map(|Conflict { record, at, actor }| {
+        [timestamp(*at), key_link(record), operation(&record.operation), prose(actor)]
+    });
+    html! {
+        h2 { "Conflicts" }
+        @if seen.is_empty() {
+            p.empty { "None since this node started." }
+        } @else {
+            p.hint { "Keys that were reused with a different request, as seen by this node." }
+            (table(["Time", "Key", "Operation", "Actor"], rows))
+        }
+    }
+}
+
+fn audit_row(event: &AuditEvent) -> [Markup; 6] {
+    [
+        html! { (event.seq) },
+        timestamp(event.at),
+        html! { (event.kind.as_str()) },
+        html! { div.actor { (event.actor.as_deref().unwrap_or_default()) } },
+        html! { @if let Some(record) = event.record { code { (record) } } },
+        prose(event.detail.as_deref().unwrap_or_default()),
+    ]
+}

@@ -1,0 +1,390 @@
+//! The plans of dry runs: kept in this node's memory, shown, and applied in the background.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
+use maud::{Markup, html};
+use parking_lot::Mutex;
+use semel_api::{
+    auth::{Caller, Method},
+    http::admin::Observed,
+    service::{Calls, cancel::key_status::KeyRequest},
+    settle::{Entry, LOST_SHOWN_MAX, Lost, Outcome, Plan, Recording},
+};
+use semel_core::{
+    id::{RecordId, Tenant, Uuid},
+    limits,
+    refusal::{Code, Refusal},
+};
+use semel_runtime::entropy;
+use tokio::time::Instant;
+
+use super::{
+    Answer, Console,
+    form::Form,
+    html::{hidden, operation, prose, table, titled_link},
+    page::{Page, error},
+    resolve::{planned, statement},
+    session::Session,
+    to, units,
+};
+
+/// Plans on a node, and of one tenant.
+const PLANS_MAX: [usize; 2] = [16, 4];
+/// How long a plan is kept after it was made or last applied.
+const KEPT: Duration = Duration::from_secs(limits::CONSOLE_PENDING_S);
+/// Verdicts in flight. They share the log's syncs.
+pub(super) const CALLS_MAX: usize = 128;
+/// Records that a list on the page shows.
+const SHOWN_MAX: usize = 20;
+
+struct Kept {
+    id: String,
+    tenant: Tenant,
+    by: String,
+    title: String,
+    plan: Plan,
+    /// The same for every attempt at an entry, so that resuming changes nothing twice.
+    request_ids: Vec<Uuid>,
+    progress: Mutex<Progress>,
+}
+
+#[derive(Clone)]
+struct Progress {
+    used: Instant,
+    is_running: bool,
+    /// The verdicts before this one have their answer. Those on lost requests come last.
+    done: usize,
+    refused: usize,
+    /// Each with its key and operation.
+    first_refusals: Vec<([Markup; 2], Refusal)>,
+    /// Why it ended early.
+    stopped: Option<Refusal>,
+}
+
+/// Oldest first.
+#[derive(Default)]
+pub(super) struct Plans(Mutex<Vec<Arc<Kept>>>);
+
+impl Plans {
+    fn current(&self) -> parking_lot::MutexGuard<'_, Vec<Arc<Kept>>> {
+        let mut all = self.0.lock();
+        all.retain(|kept| {
+            let progress = kept.progress.lock();
+            progress.is_running || progress.used.elapsed() < KEPT
+        });
+        all
+    }
+
+    /// A tenant's new plan displaces only its own oldest.
+    fn add(&self, new: Kept) -> Result<(), Refusal> {
+        let mut all = self.current();
+        let own = all.iter().filter(|kept| kept.tenant == new.tenant).count();
+        if all.len() >= PLANS_MAX[0] || own >= PLANS_MAX[1] {
+            let oldest = all.iter().position(|kept| kept.tenant == new.tenant && !kept.progress.lock().is_running);
+            let full =
+                || Refusal::new(Code::RateLimited, "this node keeps too many plans; use another node or the CLI");
+            all.remove(oldest.ok_or_else(full)?);
+        }
+        all.push(Arc::new(new));
+        Ok(())
+    }
+}
+
+impl Kept {
+    /// A plan shows keys and outcomes, so only someone who could have made it sees it.
+    fn is_for(&self, caller: &Caller) -> bool {
+        let groups = self.plan.groups.keys().map(|group| &group.operation);
+        let mut operations = groups.chain(self.plan.lost.iter().map(|lost| &lost.operation)).peekable();
+        caller.permit(Method::Resolve).is_ok()
+            && caller.tenant(Some(&self.tenant)).is_ok()
+            && (caller.allows_every_operation()
+                || caller.actor(None) == self.by
+                || operations.peek().is_some() && operations.all(|operation| caller.allows(operation)))
+    }
+
+    /// The key and operation of a verdict.
+    fn cells(&self, at: usize) -> [Markup; 2] {
+        match self.plan.entries.get(at) {
+            Some(entry) => [link(&self.plan, &entry.id), operation(&entry.id.operation)],
+            None => lost_cells(&self.plan.lost[at - self.plan.entries.len()]),
+        }
+    }
+
+    fn address(&self) -> String {
+        Form::default().link("/console/plan", &[], &[("tenant", self.tenant.as_str()), ("id", &self.id)])
+    }
+}
+
+impl<C: Calls, O: Observed> Console<C, O> {
+    /// Returns the address of the plan's page.
+    pub(super) fn keep_plan(&self, session: &Session, form: &Form, plan: Plan) -> Result<String, Refusal> {
+        let progress = Progress {
+            used: Instant::now(),
+            is_running: false,
+            done: 0,
+            refused: 0,
+            first_refusals: Vec::new(),
+            stopped: None,
+        };
+        let kept = Kept {
+            id: entropy::uuid().hyphenated(),
+            tenant: session.caller.tenant(Self::tenant(session, form)?.as_ref())?,
+            by: session.caller.actor(None).to_owned(),
+            title: format!("{}: {}", form.file().map_or("", |(name, _)| name), form.text("evidence").trim()),
+            request_ids: (0..plan.verdicts()).map(|_| entropy::uuid()).collect(),
+            plan,
+            progress: Mutex::new(progress),
+        };
+        let address = kept.address();
+        self.plans.add(kept).map(|()| address)
+    }
+
+    fn find_plan(&self, session: &Session, form: &Form) -> Result<Arc<Kept>, Refusal> {
+        let all = self.plans.current();
+        let found = all.iter().find(|kept| kept.id == form.text("id") && kept.is_for(&session.caller));
+        let detail =
+            "this node has no such plan; it keeps one for an hour, and not across a restart. Repeat the dry run";
+        found.cloned().ok_or_else(|| Refusal::new(Code::NotFound, detail))
+    }
+
+    /// The tenant's recent plans, which an operator can confirm or resume.
+    pub(super) fn plan_list(&self, session: &Session, form: &Form) -> Result<Markup, Refusal> {
+        let tenant = Self::tenant(session, form)?;
+        let all = self.plans.current();
+        let own = all.iter().rev().filter(|kept| Some(&kept.tenant) == tenant.as_ref() && kept.is_for(&session.caller));
+        let row = |kept: &Arc<Kept>| {
+            let progress = kept.progress.lock();
+            [
+                html! { div.prose { a href=(kept.address()) { (kept.title) } } },
+                prose(&kept.by),
+                html! { (count(progress.done - progress.refused)) " of " (count(kept.plan.verdicts())) },
+            ]
+        };
+        let rows: Vec<_> = own.map(row).collect();
+        Ok(html! { @if !rows.is_empty() { (table(["Recent plan", "Made by", "Applied"], rows)) } })
+    }
+
+    pub(super) fn show_plan(&self, session: &Session, form: &Form, page: &mut Page) -> Result<(), Refusal> {
+        let kept = self.find_plan(session, form)?;
+        let (progress, total) = (kept.progress.lock().clone(), kept.plan.verdicts());
+        let has_begun = progress.is_running || progress.done > 0 || progress.stopped.is_some();
+        page.heading(if has_begun { "Settling from a file" } else { "Dry run" });
+        page.push(html! { p.hint.prose { (kept.title) " (" (kept.by) ")" } });
+        if progress.is_running {
+            page.refresh(1);
+        }
+        if has_begun {
+            page.push(report(&progress, total));
+        }
+        page.push(summary(&kept.plan));
+        let [completed, no_effect, _] = kept.plan.totals().map(count);
+        page.push(html! {
+            form.inline method="post" action="/console/plan" {
+                (hidden("csrf", &session.csrf))
+                (hidden("id", &kept.id))
+                @if total == 0 {
+                    span.notice { "There is nothing to apply." }
+                } @else if progress.is_running || progress.done == total {
+                } @else if self.two_person && session.caller.actor(None) == kept.by {
+                    span.notice { "A second person must apply this plan. They find it under Settle, on this node, for an hour." }
+                } @else if has_begun {
+                    button { "Resume" }
+                } @else {
+                    button {
+                        "Apply: complete " (completed) " and free " (no_effect)
+                        @if !kept.plan.lost.is_empty() { ", and record " (count(kept.plan.lost.len())) " lost" }
+                    }
+                }
+                a href=(form.link("/console/queue", &["tenant"], &[])) { "Back to the queue" }
+            }
+        });
+        page.push(details(&kept.plan));
+        Ok(())
+    }
+
+    /// Starts or resumes a plan.
+    pub(super) fn apply_plan(self: &Arc<Self>, session: &Session, form: &Form) -> Answer {
+        let kept = self.find_plan(session, form)?;
+        if self.two_person && session.caller.actor(None) == kept.by {
+            return Err(Refusal::new(Code::WrongState, "you cannot apply your own plan; ask a second person"));
+        }
+        let mut progress = kept.progress.lock();
+        if !std::mem::replace(&mut progress.is_running, true) {
+            progress.stopped = None;
+            let (this, kept, caller) = (Arc::clone(self), Arc::clone(&kept), Arc::clone(&session.caller));
+            // It ends with the plan, or at the first call that the node can't serve.
+            tokio::spawn(async move {
+                let stopped = this.run_plan(&kept, &caller).await.err();
+                let mut progress = kept.progress.lock();
+                (progress.is_running, progress.stopped, progress.used) = (false, stopped, Instant::now());
+            });
+        }
+        Ok(to(&kept.address()))
+    }
+
+    async fn run_plan(&self, kept: &Kept, caller: &Caller) -> Result<(), Refusal> {
+        let (first, total) = (kept.progress.lock().done, kept.plan.verdicts());
+        for start in (first..total).step_by(CALLS_MAX) {
+            let (caller, chunk) = (self.auth.judge_again(caller)?, start..total.min(start + CALLS_MAX));
+            let calls: Vec<_> = chunk.clone().map(|at| self.apply_verdict(kept, &caller, at)).collect();
+            let results = join_all(calls).await;
+            let mut progress = kept.progress.lock();
+            for (at, result) in chunk.zip(results) {
+                if let Err(refusal) = result {
+                    if !is_final(&refusal) {
+                        return Err(refusal);
+                    }
+                    progress.refused += 1;
+                    if progress.first_refusals.len() < SHOWN_MAX {
+                        progress.first_refusals.push((kept.cells(at), refusal));
+                    }
+                }
+                progress.done += 1;
+            }
+        }
+        Ok(())
+    }
+
+    async fn apply_verdict(&self, kept: &Kept, caller: &Caller, at: usize) -> Result<(), Refusal> {
+        let by = caller.actor(None);
+        let signed = |evidence: &str| match by == kept.by {
+            true => statement(evidence.to_owned()),
+            false => statement(format!("{evidence} (found by {}) (confirmed by {by})", kept.by)),
+        };
+        let entry = match kept.plan.entries.get(at) {
+            Some(entry) => entry.clone(),
+            None => {
+                let lost = &kept.plan.lost[at - kept.plan.entries.len()];
+                let request = KeyRequest { reason: Some(signed(&lost.evidence)?), ..key_request(&kept.tenant, lost) };
+                let mut next = Recording::Ask;
+                loop {
+                    next = match next {
+                        Recording::Ask => next.after(self.calls.key_status(caller, request.clone()).await?.into()),
+                        Recording::Cancel => next.after(self.calls.cancel(caller, request.clone()).await?.into()),
+                        Recording::Resolve(id, version) => {
+                            let (outcome, evidence) = (Some(Outcome::default()), lost.evidence.clone());
+                            break Entry { id, version, outcome, evidence };
+                        }
+                        Recording::Done => return Ok(()),
+                        Recording::Refused(why) => return Err(Refusal::new(Code::WrongState, why)),
+                    };
+                }
+            }
+        };
+        self.calls.resolve(caller, planned(&entry, signed(&entry.evidence)?, kept.request_ids[at])).await?;
+        self.pending.end(&entry.id, entry.version);
+        Ok(())
+    }
+}
+
+/// Whether a refusal concerns one key, and would not repeat for every other.
+pub(super) fn is_final(refusal: &Refusal) -> bool {
+    !matches!(refusal.code.http(), 401 | 429 | 500..)
+}
+
+pub(super) fn key_request(tenant: &Tenant, lost: &Lost) -> KeyRequest {
+    KeyRequest {
+        tenant: Some(tenant.clone()),
+        principal: Some(lost.principal.clone()),
+        is_stored_principal: true,
+        operations: vec![lost.operation.to_string()],
+        key: lost.key.clone(),
+        reason: None,
+    }
+}
+
+fn lost_cells(lost: &Lost) -> [Markup; 2] {
+    [prose(lost.key.as_str()), operation(&lost.operation)]
+}
+
+fn count(number: usize) -> String {
+    units::count(number as u64)
+}
+
+fn report(progress: &Progress, total: usize) -> Markup {
+    let refusals = progress
+        .first_refusals
+        .iter()
+        .map(|([key, operation], refusal)| [key.clone(), operation.clone(), error(refusal)]);
+    html! {
+        div.card.refused[progress.refused > 0 || progress.stopped.is_some()] role="status" {
+            strong {
+                @if progress.is_running { "Running. " } @else if progress.done < total { "Stopped. " } @else { "Finished. " }
+            }
+            "Applied " (count(progress.done - progress.refused)) " of " (count(total)) " verdicts."
+            @if progress.refused > 0 { " Refused, and not changed: " (count(progress.refused)) "." }
+            @if let Some(refusal) = &progress.stopped { (error(refusal)) }
+            progress value=(progress.done) max=(total) aria-hidden="true" {}
+        }
+        @if progress.refused > 0 { (table(["Key", "Operation", "Refused"], refusals)) }
+    }
+}
+
+fn link(plan: &Plan, id: &RecordId) -> Markup {
+    titled_link(id, plan.title(id))
+}
+
+fn summary(plan: &Plan) -> Markup {
+    let groups = plan.groups.iter().map(|(group, counts)| {
+        let [completed, no_effect, held] = counts.map(|number| html! { (count(number)) });
+        [prose(&group.to_string()), completed, no_effect, held]
+    });
+    let kinds =
+        plan.kinds.iter().map(|(rows, kind, meaning)| [prose(kind), html! { (count(rows)) }, prose(meaning.text())]);
+    html! {
+        @if plan.problem_count > 0 {
+            div.card.refused role="alert" {
+                strong { "No key is freed until these rows are corrected (" (count(plan.problem_count)) ")" }
+                ul { @for (line, problem) in &plan.problems { li.prose { "Line " (line) ": " (problem) } } }
+            }
+        }
+        @if let Some(warning) = &plan.warning { div.card.refused role="alert" { (warning) } }
+        p id="rows" { "Rows: " strong { (count(plan.rows)) } ", of which " strong { (count(plan.unmatched)) } " match no held record." }
+        @if plan.kinds.iter().next().is_some() { div id="kinds" { (table(["Kind of row", "Rows", "Meaning"], kinds)) } }
+        @for note in plan.notes() { p { (note) } }
+        div id="totals" { (table(["Operation", "Completed", "No effect", "Stay held"], groups)) }
+    }
+}
+
+fn details(plan: &Plan) -> Markup {
+    let mut shown: BTreeMap<bool, Vec<&Entry>> = BTreeMap::new();
+    for entry in &plan.entries {
+        let entries = shown.entry(entry.outcome.is_none()).or_default();
+        entries.extend((entries.len() < SHOWN_MAX).then_some(entry));
+    }
+    let [completed, no_effect, _] = plan.totals();
+    let of = |all: usize, shown: usize| {
+        if all > shown { format!(" (the first {shown} of {})", count(all)) } else { String::new() }
+    };
+    let replay = |entry: &&Entry| {
+        let (status, body) = entry.outcome.as_ref().map_or((0, &[][..]), |outcome| (outcome.status, &outcome.body));
+        let body: String = String::from_utf8_lossy(body).chars().take(300).collect();
+        [
+            link(plan, &entry.id),
+            html! { (status) },
+            html! { code.prose { @if body.is_empty() { "(empty)" } @else { (body) } } },
+        ]
+    };
+    html! {
+        @if !plan.left.is_empty() { h2 { "Stay held" } }
+        @for (why, records) in &plan.left {
+            details.card {
+                summary { strong { (count(records.len())) } ": " (why.text()) }
+                @for id in records.iter().take(SHOWN_MAX) { (link(plan, id)) }
+            }
+        }
+        @if let Some(entries) = shown.get(&false) {
+            h2 { "Completed" (of(completed, SHOWN_MAX)) }
+            (table(["Key", "Status", "Body that retries get"], entries.iter().map(replay)))
+        }
+        @if !plan.lost.is_empty() {
+            h2 { "Lost requests" (of(plan.lost.len(), LOST_SHOWN_MAX)) }
+            (table(["Key", "Operation"], plan.lost.iter().take(LOST_SHOWN_MAX).map(lost_cells)))
+        }
+        @if let Some(entries) = shown.get(&true) {
+            h2 { "No effect" (of(no_effect, SHOWN_MAX)) }
+            (table(["Key", "Operation"], entries.iter().map(|entry| [link(plan, &entry.id), operation(&entry.id.operation)])))
+        }
+    }
+}

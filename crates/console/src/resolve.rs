@@ -1,0 +1,321 @@
+//! Reads and applies a person's decision on one record.
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use maud::{Markup, html};
+use semel_api::{
+    auth::{Caller, Method},
+    http::admin::Observed,
+    service::{
+        Calls,
+        answer::Record,
+        reconcile::steer::SteerRequest,
+        request::{GetRequest, Headers, InvestigateRequest, Outcome, Payload, ResolveRequest, Statement, Verdict},
+    },
+    settle::Entry,
+};
+use semel_core::{
+    id::{Position, RecordId, Time, Uuid},
+    json::Json,
+    limits,
+    refusal::Refusal,
+};
+use semel_records::data::StateWord;
+use semel_runtime::entropy;
+
+use super::{
+    Answer, Console, content,
+    form::{Form, identity},
+    html::hidden,
+    page::Page,
+    pending::Waiting,
+    session::Session,
+    to,
+    typed::{Typed, is_correctable},
+    units,
+};
+
+/// For how long a request's page keeps reloading after a decision, ms. Workers try a call at least once a minute.
+const RELOAD_MS: u64 = 70_000;
+
+/// Whether the owner's lease expired on a record that stays in progress. No other record in progress has a reason.
+pub(super) fn is_abandoned(record: &Record) -> bool {
+    record.state == StateWord::InProgress && record.reason.is_some()
+}
+
+/// A submitted verdict form.
+#[derive(Clone)]
+pub(super) enum Decision {
+    /// Confirms the verdict that another person proposed.
+    Confirm,
+    New {
+        verdict: Verdict,
+        evidence: Statement,
+        request_id: Option<Uuid>,
+    },
+}
+
+impl Decision {
+    pub(super) fn parse(form: &Form, now: Time) -> Result<Self, Refusal> {
+        let verdict = match form.text("verdict") {
+            "confirm" => return Ok(Self::Confirm),
+            "completed" if form.has("result") => Verdict::Completed(step_result(form)?),
+            "declined" => Verdict::Completed(Outcome {
+                headers: Headers::parse(
+                    [(semel_api::service::request::DECLINED.to_owned(), "true".to_owned())].into(),
+                )?,
+                ..json_outcome(422, form.given("refusal").unwrap_or("null"))?
+            }),
+            "completed" => Verdict::Completed(outcome(form)?),
+            "no_effect" => Verdict::NoEffect,
+            "unknown" => {
+                let minutes: u64 = form.number("minutes")?.unwrap_or(15);
+                let ms = minutes.saturating_mul(60_000).min(limits::CONSOLE_ASK_AGAIN_MS_MAX);
+                Verdict::Unknown { check_again_at: now.plus_ms(ms) }
+            }
+            _ => return Err(Refusal::invalid("choose a verdict: completed, no_effect, declined or unknown")),
+        };
+        let evidence = statement(form.text("evidence").trim().replace("\r\n", "\n"))?;
+        Ok(Self::New { verdict, evidence, request_id: form.given("request_id").and_then(Uuid::parse_hyphenated) })
+    }
+}
+
+impl<C: Calls, O: Observed> Console<C, O> {
+    /// Handles the verdict form of a record's page.
+    pub(super) async fn settle(&self, session: &Session, form: &Form) -> Answer {
+        let caller = &session.caller;
+        caller.permit(Method::Resolve)?;
+        let name = form.record(Self::tenant(session, form)?)?;
+        let tenant = caller.authorize(Method::Resolve, name.tenant.as_ref(), &name.operation)?;
+        let id = name.within(tenant);
+        let next = self.page_after(form, &id)?;
+        let apply = async { self.apply(caller, &id, form.version()?, Decision::parse(form, self.node.time())?).await };
+        match apply.await {
+            Ok(_) => Ok(to(&next)),
+            Err(refusal) => self.ask_again(session, form, &id, refusal).await,
+        }
+    }
+
+    /// Shows the page again whose form about this record was refused, if a correction can help.
+    async fn ask_again(&self, session: &Session, form: &Form, id: &RecordId, refusal: Refusal) -> Answer {
+        if !is_correctable(&refusal) {
+            return Err(refusal);
+        }
+        let mut page = Page::new(session, "", form);
+        let status = page.rejection(&refusal);
+        let shown = self.request_with(session, form, &Self::sender(form, id)?, Typed::of(form), &mut page).await;
+        shown.map(|()| page.response(status)).map_err(|_| refusal)
+    }
+
+    /// The request whose page has sent a form about this record.
+    fn sender(form: &Form, id: &RecordId) -> Result<RecordId, Refusal> {
+        let request = form.nested("page").next().map(|page| page.record(None)).transpose()?;
+        Ok(request.map_or_else(|| id.clone(), |name| name.within(id.tenant.clone())))
+    }
+
+    /// The address of that page.
+    fn page_after(&self, form: &Form, id: &RecordId) -> Result<String, Refusal> {
+        let request = Self::sender(form, id)?;
+        let until = self.node.time().plus_ms(RELOAD_MS).0.to_string();
+        let fields = [&identity(&request)[..], &[("reload_until", &until)]].concat();
+        Ok(form.link("/console/record", &[], &fields))
+    }
+
+    /// Continues or stops a request.
+    pub(super) async fn steer(&self, session: &Session, form: &Form) -> Answer {
+        let (caller, record) = (&session.caller, form.record(Self::tenant(session, form)?)?);
+        let tenant = caller.authorize(Method::Resolve, record.tenant.as_ref(), &record.operation)?;
+        let id = record.clone().within(tenant);
+        let next = self.page_after(form, &id)?;
+        let reason = match Statement::parse("reason", form.text("reason").trim().to_owned()) {
+            Ok(reason) => reason,
+            Err(refusal) => return self.ask_again(session, form, &id, refusal).await,
+        };
+        let request = SteerRequest {
+            record,
+            reason,
+            request_id: form.given("request_id").and_then(Uuid::parse_hyphenated),
+            skip_steps: form.given("removed").is_some() && !self.two_person,
+        };
+        match form.text("decision") {
+            "stop" => self.calls.stop_request(caller, request).await?,
+            "continue" | "skip_steps" => self.calls.continue_request(caller, request).await?,
+            _ => return Err(Refusal::invalid("choose a decision: continue, skip_steps or stop")),
+        };
+        Ok(to(&next))
+    }
+
+    /// Returns the record's new state, or `None` if the verdict now waits for a second person.
+    pub(super) async fn apply(
+        &self,
+        caller: &Caller,
+        id: &RecordId,
+        version: Position,
+        decision: Decision,
+    ) -> Result<Option<StateWord>, Refusal> {
+        let by = caller.actor(None);
+        let request = match decision {
+            Decision::Confirm => {
+                let request = self.pending.confirm(id, version, by)?.request;
+                let evidence = statement(format!("{} (confirmed by {by})", request.evidence.as_str()))?;
+                ResolveRequest { evidence, ..request }
+            }
+            Decision::New { verdict, evidence, request_id } => {
+                let request = request(id, version, verdict, evidence, request_id);
+                if self.two_person {
+                    // Only records that exist take up room among the pending verdicts.
+                    self.calls.get(caller, GetRequest { record: id.clone().into(), with_outcome: false }).await?;
+                    let evidence = statement(format!("{} (found by {by})", request.evidence.as_str()))?;
+                    self.pending.keep(id.clone(), ResolveRequest { evidence, ..request }, by)?;
+                    return Ok(None);
+                }
+                request
+            }
+        };
+        let answer = self.calls.resolve(caller, request).await?;
+        self.pending.end(id, version);
+        Ok(Some(answer.state))
+    }
+
+    /// Reserves a record for the user.
+    pub(super) async fn reserve(&self, session: &Session, form: &Form) -> Answer {
+        let request = InvestigateRequest {
+            record: form.record(Self::tenant(session, form)?)?,
+            lease_ms: Some(limits::CONSOLE_INVESTIGATION_MS),
+            actor: None,
+            version: Some(form.version()?),
+            resolver: Default::default(),
+        };
+        let record = self.calls.investigate(&session.caller, request).await?;
+        Ok(to(&self.page_after(form, &record.id)?))
+    }
+}
+
+/// The result of a step or of a durable function.
+fn json_outcome(status: i32, text: &str) -> Result<Outcome, Refusal> {
+    check_size(text.as_bytes())?;
+    if Json::parse(text.as_bytes()).is_err() {
+        return Err(Refusal::invalid(
+            "the result is missing or is not JSON; put text in double quotes, as in \"sh_1\", or write null if \
+             there is none",
+        ));
+    }
+    Ok(plain_outcome(status, Some("application/json".to_owned()), text.trim().replace("\r\n", "\n").into_bytes()))
+}
+
+fn check_size(body: &[u8]) -> Result<(), Refusal> {
+    if body.len() > limits::OUTCOME_BYTES_MAX as usize {
+        let limit = units::size(limits::OUTCOME_BYTES_MAX.into());
+        return Err(Refusal::invalid(format!("the body is too large; the limit is {limit}")));
+    }
+    Ok(())
+}
+
+/// A result can't be corrected, and code that expects an object would fail on a text in every attempt.
+fn step_result(form: &Form) -> Result<Outcome, Refusal> {
+    let given = Json::parse(form.text("result").as_bytes()).ok().as_ref().map(content::shape);
+    let usual = form.given("shape").filter(|_| form.given("other_shape").is_none());
+    if let Some((given, usual)) = given.zip(usual)
+        && given.chars().next() != usual.chars().next()
+    {
+        return Err(Refusal::invalid(format!(
+            "this step usually returns {usual}; either correct the result or tick \"This result has another form\""
+        )));
+    }
+    json_outcome(200, form.text("result"))
+}
+
+fn outcome(form: &Form) -> Result<Outcome, Refusal> {
+    let body = match form.given("body_is_base64") {
+        Some(_) => STANDARD
+            .decode(form.text("body").split_whitespace().collect::<String>())
+            .map_err(|_| Refusal::invalid("the body is not valid base64; correct it or clear the base64 checkbox"))?,
+        // A browser sends every line break as CR LF.
+        None => form.text("body").replace("\r\n", "\n").into_bytes(),
+    };
+    check_size(&body)?;
+    if form.text("body").trim().is_empty() != form.given("no_body").is_some() {
+        return Err(Refusal::invalid("either enter the body that retries should get or tick \"It has no body\""));
+    }
+    Ok(plain_outcome(form.number("status")?.unwrap_or(200), form.given("content_type").map(str::to_owned), body))
+}
+
+fn plain_outcome(status: i32, content_type: Option<String>, body: Vec<u8>) -> Outcome {
+    Outcome { status, headers: Headers::default(), content_type, body: Payload(body.into()), valid_until: None }
+}
+
+/// The call for one verdict of a plan.
+pub(super) fn planned(entry: &Entry, evidence: Statement, request_id: Uuid) -> ResolveRequest {
+    let verdict = entry.outcome.clone().map_or(Verdict::NoEffect, |outcome| {
+        Verdict::Completed(plain_outcome(outcome.status, outcome.content_type, outcome.body))
+    });
+    request(&entry.id, entry.version, verdict, evidence, Some(request_id))
+}
+
+fn request(
+    id: &RecordId,
+    version: Position,
+    verdict: Verdict,
+    evidence: Statement,
+    request_id: Option<Uuid>,
+) -> ResolveRequest {
+    ResolveRequest {
+        record: id.clone().into(),
+        version,
+        verdict,
+        actor: None,
+        evidence,
+        request_id,
+        resolver: Default::default(),
+        receipt_fence: None,
+    }
+}
+
+pub(super) fn statement(text: String) -> Result<Statement, Refusal> {
+    Statement::parse("evidence", text)
+}
+
+/// A verdict that waits for confirmation.
+pub(super) fn proposal(waiting: &Waiting) -> Markup {
+    let verdict = match &waiting.request.verdict {
+        Verdict::Completed(outcome) if content::is_refusal(&outcome.headers) => "it was refused".to_owned(),
+        Verdict::Completed(outcome) => format!("it took effect, with status {}", outcome.status),
+        Verdict::NoEffect => "it had no effect".to_owned(),
+        Verdict::Unknown { .. } => "still unknown".to_owned(),
+    };
+    let evidence = waiting.request.evidence.as_str();
+    html! { div.prose { strong { (waiting.by) } " proposes: " (verdict) ". Evidence: " (evidence) } }
+}
+
+/// The fields of the response that retries of a completed request get.
+pub(super) fn response_fields(typed: Typed<'_>) -> Markup {
+    html! {
+        div.of {
+            div.hint { "Retries get this response. It can't be changed later." }
+            label { "Status " input name="status" inputmode="numeric" value=(typed.text_or("status", "200")) size="4"; }
+            label { "Content type " input name="content_type" value=(typed.text_or("content_type", "application/json")) size="16"; }
+            label { "Body " textarea name="body" rows="3" data-checked { (typed.lines("body")) } }
+            label { (typed.checkbox("no_body")) " It has no body" }
+            label { (typed.checkbox("body_is_base64")) " The body is base64" }
+        }
+    }
+}
+
+/// The fields that [`Decision::parse`] reads around the given choices, and the submit button.
+pub(super) fn verdict_fields(subject: &str, choices: Markup, two_person: bool, typed: Typed<'_>) -> Markup {
+    html! {
+        // Submitting the same form twice returns the first result.
+        (hidden("request_id", &entropy::uuid().hyphenated()))
+        fieldset {
+            legend.prose { "Did " (subject) " take effect?" }
+            (choices)
+            label { (typed.verdict("unknown")) " " strong { "I can't tell yet." } " Only add a note." }
+            div.of { label { "Check again in " input name="minutes" inputmode="numeric" value=(typed.text_or("minutes", "15")) size="4"; " minutes" } }
+        }
+        label {
+            "Evidence: what did you check? (required)"
+            textarea name="evidence" rows="2" required maxlength=(limits::STATEMENT_BYTES_MAX) { (typed.lines("evidence")) }
+        }
+        @if two_person { p.hint { "A second person must confirm the verdict." } }
+        button { "Resolve" }
+    }
+}
