@@ -18,7 +18,8 @@ use crate::{
     },
     rules::{
         admin::audit,
-        index::{Indexed, expiry, indexed, queue, search},
+        index::{Indexed, indexed, queue, search},
+        replay::migration::MIGRATION,
     },
 };
 
@@ -160,7 +161,7 @@ impl Whole {
         let audit_s = self.globals.formed.as_ref().map_or(0, |formed| formed.limits.audit_s);
         let chains = self.tenants.iter().filter(|(_, state)| state.audit.has_rows());
         deadlines.extend(chains.map(|(tenant, state)| audit::demanded(tenant, state.audit.oldest, audit_s)));
-        deadlines.extend(self.migration().map(|key| (key.clone(), expiry::MIGRATION)));
+        deadlines.extend(self.migration().map(|key| (key.clone(), MIGRATION)));
         if deadlines != self.deadlines {
             return Err(broken("R12", difference(&deadlines, &self.deadlines)));
         }
@@ -179,7 +180,7 @@ impl Whole {
 
     /// The key of the migration's deadline entry, while it runs.
     fn migration(&self) -> Option<&(Time, RecordRef)> {
-        let (key, _) = self.deadlines.iter().find(|(_, deadline)| **deadline == expiry::MIGRATION)?;
+        let (key, _) = self.deadlines.iter().find(|(_, deadline)| **deadline == MIGRATION)?;
         (Feature::Tombstones.is_on(&self.globals) && key.0 <= self.globals.time).then_some(key)
     }
 

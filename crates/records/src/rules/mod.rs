@@ -16,7 +16,7 @@ mod answers;
 pub mod call;
 pub mod index;
 pub mod key;
-mod replay;
+pub(crate) mod replay;
 pub mod restore;
 mod state;
 

@@ -19,7 +19,7 @@ use crate::{
     },
     data::{DoubtEnded, Sealed},
     driver::{apply, check::check},
-    rules::{State, index::expiry, restore},
+    rules::{State, index::expiry, replay::migration::MIGRATION, restore},
 };
 
 fn run(world: &mut World, lines: &str) {
@@ -114,7 +114,7 @@ fn the_check_finds_a_lost_migration_and_an_outcome_deleted_early() {
     complete(&mut world, 3);
     run(&mut world, "raise level=4");
     let mut dump = world.state.dump();
-    dump.retain(|_, value| *value != codec::encode(&expiry::MIGRATION));
+    dump.retain(|_, value| *value != codec::encode(&MIGRATION));
     assert!(check(dump).unwrap_err().to_string().starts_with("R14"));
 
     let (record, later) = (reference(&Line::parse("get k0"), "k0"), world.time(10_000));

@@ -10,7 +10,7 @@ use semel_core::{
 use super::{audit, clocks};
 use crate::{
     data::{Answer, AuditKind, Deed, Ended, Feature, Formed, Init, NodeRetired, Noted, Token, WritesEnded},
-    rules::{index::expiry, state::State},
+    rules::{replay::migration, state::State},
 };
 
 pub(crate) fn form(state: &mut impl State, init: &Init, at: Position, now: Time) -> Result<Answer, Refusal> {
@@ -43,7 +43,7 @@ pub(crate) fn raise_level(state: &mut impl State, level: u32, now: Time) -> Answ
     let had_tombstones = Feature::Tombstones.is_on(state.globals());
     state.globals_mut().formed = Some(Arc::new(Formed { feature_level: level, ..(*known).clone() }));
     if !had_tombstones && Feature::Tombstones.is_on(state.globals()) {
-        expiry::migrate(state, None, now);
+        migration::migrate(state, None, now);
     }
     clocks::start(state, now);
     Answer::Done

@@ -12,6 +12,7 @@ use crate::{
     rules::{
         admin::{audit, closing},
         call::call_schedule,
+        replay::migration,
         state::State,
     },
 };
@@ -45,7 +46,7 @@ pub(crate) fn sweep(state: &mut impl State, at: Position, now: Time) {
     // After the loop, because both rewrite deadline entries that `found` may hold.
     calls.iter().for_each(|request| call_schedule::schedule(state, request, now));
     if let Some(cursor) = migration {
-        expiry::migrate(state, Some(&cursor), now);
+        migration::migrate(state, Some(&cursor), now);
     }
     audit::trim_cluster(state, now, left);
     closing::empty(state, at, now, left);
