@@ -452,6 +452,21 @@ fn the_service_imports_downward_and_forms_no_cycle() {
     assert_downward(&modules, "service::", SERVICE_LAYERS);
 }
 
+/// Assertions and the simulation cite a rule by its number, so a number has one meaning.
+#[test]
+fn each_numbered_rule_is_stated_once() {
+    let mut homes = BTreeMap::new();
+    for (path, text) in sources(&["crates/records/src"], &["rs"]) {
+        for number in
+            text.lines().filter_map(|line| line.strip_prefix("//! - R")?.split(' ').next()?.parse::<u32>().ok())
+        {
+            let other = homes.insert(number, path.clone());
+            assert!(other.is_none(), "R{number} is stated in {path} and in {other:?}");
+        }
+    }
+    assert!(homes.contains_key(&1), "no rule was found");
+}
+
 /// A change to a rule must not rebuild the crates that only talk to a node.
 #[test]
 fn clients_do_not_depend_on_the_state_machine() {

@@ -1,6 +1,6 @@
 //! The invariants of the contract, a file for each, over what a run left behind: the clients' history, the provider's
-//! ledger, the committed log, and the whole states of all replicas at the end. Their numbers are those of the list in
-//! `crates/records/src/lib.rs`.
+//! ledger, the committed log, and the whole states of all replicas at the end. Their numbers are those of the rules
+//! in `crates/records`.
 //!
 //! None of them asks the product's core what is right: what they need of the contract they say themselves.
 

@@ -1,4 +1,10 @@
 //! Applies a committed log entry: decodes each command, checks that it may run, and passes it to its rule.
+//!
+//! # Rules
+//!
+//! - R2 an acknowledged command is never lost
+//! - R10 replicas at the same position have byte-equal logical dumps
+//! - R11 fences strictly increase; cluster time never decreases
 
 use semel_core::{
     id::{Position, Time},

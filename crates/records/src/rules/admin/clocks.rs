@@ -3,6 +3,12 @@
 //! Cluster time ignores a step of the wall clocks, so it is late after a freeze, and it later catches up. Neither may
 //! cause a second effect. So the leader logs how far the members' clocks lead cluster time whenever that changes. As
 //! long as one of those clocks is right, the real time lies between the slowest and the fastest.
+//!
+//! # Rules
+//!
+//! From feature level 6:
+//!
+//! - R27 a window that must not be exceeded counts the most real time that may have passed, and a wait counts the least
 
 use semel_core::{id::Time, planted};
 

@@ -1,4 +1,8 @@
 //! Creates tenants, and checks that one accepts calls.
+//!
+//! # Rules
+//!
+//! - R9 nothing of one tenant can be seen, probed, changed or counted by another
 
 use std::sync::Arc;
 

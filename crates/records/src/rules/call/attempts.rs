@@ -2,6 +2,18 @@
 //!
 //! An attempt whose process dies reports nothing. One that only lost the store reports its end when the store is back,
 //! which clears the count. So an outage is not taken for a call that kills its process.
+//!
+//! # Rules
+//!
+//! From feature level 8:
+//!
+//! - R53 once a caller may have been told that a call goes on, no failure frees its key. One that is handed over is due
+//!   at once
+//! - R57 attempts that lapse in a row, without a new result or a late report, make a call due ever more rarely, but never
+//!   hold it. Neither this delay nor those of R56 and R61 take more than half of what is left of a resend window
+//! - R58 a call is overdue only after a day of reported failures without a new result, in which no pause counts for more
+//!   than an hour
+//! - R59 a call is held as soon as an attempt ends whose code can't succeed. It stays due, because other code may
 
 use std::sync::Arc;
 

@@ -2,6 +2,16 @@
 //!
 //! An attempt must reach every step of the earlier ones, even one that failed, before it starts a new step or records a
 //! result. A required step's error ends the attempt.
+//!
+//! # Rules
+//!
+//! From feature level 7:
+//!
+//! - R44 after a required step's error, the attempt starts no new step and records no result. The key is freed only if no
+//!   step may have acted and the attempt has a caller
+//! - R45 no new step starts, and no result is recorded, while a step of an earlier attempt is unreached, even one that failed
+//! - R51 after a restore, no worker runs a call that may have been freed, and no new effect or result rests on a read that a
+//!   lost attempt may have made, unless R43 proves the call new or an operator accepts it
 
 use std::sync::Arc;
 

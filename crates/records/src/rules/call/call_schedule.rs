@@ -1,4 +1,11 @@
 //! Says when a call of a durable function is due or why it is held, and keeps its place in the queue (R48, R49, R56 and R61).
+//!
+//! # Rules
+//!
+//! From feature level 7:
+//!
+//! - R49 a call that nobody runs is due, with a backoff and without a limit on attempts, or is held for a stated reason.
+//!   A worker never creates one
 
 use std::{collections::BTreeSet, sync::Arc};
 

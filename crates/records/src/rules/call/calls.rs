@@ -1,21 +1,15 @@
-//! Updates a call of a durable function as its attempts start and end, and says when the next one may run (R44 to R62).
+//! Updates a call of a durable function as its attempts start and end, and says when the next one may run.
 //!
-//! | Module | What it says about a call |
-//! | --- | --- |
-//! | `calls` | How an attempt takes it over, when it may, and what its result leaves |
-//! | `call_path` | Which steps an attempt must reach before a new step or a result |
-//! | `call_schedule`, `queue` | When it is due for a worker, or why it is held |
-//! | `attempts` | How lapses and failures are counted |
-//! | `links` | How it waits for the calls inside it |
-//! | `order` | In which order its steps have ended |
-//! | `notes` | What it remembers of a claim that is not granted |
-//! | `reads` | How a `retry` step is recorded without a claim |
-//! | `optional` | When an optional step must not run late |
-//! | `first_effect` | Whether it waits for its first effect after a restore |
-//! | `checks` | How it settles its own steps by asking their providers |
-//! | `waits`, `wait_events` | How it waits for an outcome, and is woken |
+//! # Rules
 //!
-//! They build on `steps`, `reach` and `losses`, which unqueued requests share.
+//! From feature level 7:
+//!
+//! - R48 a call keeps its arguments and results while an optional step is open. After its result, only such steps run
+//!
+//! From feature level 8:
+//!
+//! - R52 a call keeps the context of its first claim, and is granted only to an attempt that can restore it. Once it has
+//!   had a check or a wait, the attempt must support those too
 
 use std::mem::replace;
 

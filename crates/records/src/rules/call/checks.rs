@@ -2,6 +2,14 @@
 //!
 //! The check runs under a grant of the step. Unless that may send the request again, it counts as no attempt that may
 //! have acted, so asking doesn't put off the time from which a "no" counts. That time is in `in_flight`.
+//!
+//! # Rules
+//!
+//! From feature level 8:
+//!
+//! - R60 a step with a check that may have acted is granted again, but sent again only under R15. A result that the check
+//!   finds counts at once. Its "no" counts only if it began `settles_after` after the last attempt that may have acted,
+//!   and "not found" only outside the resend window. A success that contradicts it stops the call
 
 use std::sync::Arc;
 

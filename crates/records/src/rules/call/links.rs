@@ -2,6 +2,16 @@
 //!
 //! A *link* is a required `retry` step that stands for an inner call. It is listed with the steps that may have acted.
 //! Running it again is safe, because the inner call has a record of its own.
+//!
+//! # Rules
+//!
+//! From feature level 8:
+//!
+//! - R55 a call inside a call is a *link*: a step that counts as an effect, and may always run again. An attempt must reach
+//!   and finish it, unless it doesn't support links, or the step around the link has its result. Neither takes a verdict
+//!   while the inner call is open
+//! - R56 while a link and its inner call are open, the outer call is not due, except for another step's wait, and is held
+//!   if the inner one is. It is due when that one ends
 
 use std::sync::Arc;
 

@@ -2,6 +2,13 @@
 //!
 //! The function can't tell whether such a step has failed, so it answers a refusal by undoing that step too. The store
 //! can't recognize an undo. It therefore holds every optional step that was still open at the refusal.
+//!
+//! # Rules
+//!
+//! From feature level 8:
+//!
+//! - R64 an optional step that is open at a refusal never runs again, because it may have been undone. The call's own
+//!   refusal counts only if another step has started after that one
 
 use semel_core::{id::Time, planted};
 

@@ -2,6 +2,12 @@
 //!
 //! Most steps end with their result, whose record has that moment. So the call stores only the exceptions, and one that
 //! never fails stores nothing.
+//!
+//! # Rules
+//!
+//! From feature level 8:
+//!
+//! - R54 a call's steps are ordered by when each first ended, and none changes its place
 
 use semel_core::{
     id::{Tenant, Time},

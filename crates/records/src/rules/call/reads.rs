@@ -1,6 +1,13 @@
 //! Records a `retry` step that has run without a claim, in one command (R46).
 //!
 //! Its outcome has the fence of its request. The next step names that in `after`, so no effect follows an unrecorded read.
+//!
+//! # Rules
+//!
+//! From feature level 7:
+//!
+//! - R46 a `retry` step may run at any time until it has a result, counts as no effect, and ends with its request. A first
+//!   attempt need not claim it, but starts no later step unless its result is recorded
 
 use semel_core::refusal::{Code, Refusal};
 

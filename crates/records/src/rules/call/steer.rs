@@ -1,4 +1,10 @@
 //! Applies an operator's `stop` of a call, and `continue` of a call or an unqueued request (R50).
+//!
+//! # Rules
+//!
+//! From feature level 7:
+//!
+//! - R50 a stopped call starts no step and records no result, and only an operator lets code skip one
 
 use semel_core::refusal::Refusal;
 

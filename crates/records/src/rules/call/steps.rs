@@ -8,6 +8,23 @@
 //!
 //! These rules apply to calls and to unqueued requests alike, and "request" means both. What differs is in `calls`
 //! and `request_outcome`.
+//!
+//! # Rules
+//!
+//! From feature level 6, for a request with steps:
+//!
+//! - R30 only the request's running attempt starts a step
+//! - R31 the request may run again at once, and only in steps. Once a step may have acted, nothing frees it; while none
+//!   may have, it needs no verdict
+//! - R32 a finished step keeps its result for as long as its request is open
+//! - R33 while a required step is running or held, the request gets no further attempt. An attempt in which one has failed
+//!   starts no new step until that one has a result. From level 7, it must also claim that result, before an outcome too
+//! - R34 the request completes only when no required step is open, and an optional step that it has left behind is not freed.
+//!   While the request is open, an optional step that has only been released may run, under `hold` too
+//!
+//! From feature level 8, for durable functions:
+//!
+//! - R63 a step's resend window begins with its first attempt that may have acted
 
 use std::sync::Arc;
 

@@ -1,6 +1,13 @@
 //! Stores what begins and ends the wait of a call: a step's delay, the end of the attempt, a label and a wake (R61 and R62).
 //!
 //! A waiting call is an indeterminate one that is due later. `waits` says when.
+//!
+//! # Rules
+//!
+//! From feature level 8:
+//!
+//! - R62 after a wake, every waiting step looks once more, also if its attempt was running. So it does after a new label
+//!   and after a restore, which may have missed one. A wake shortens nothing but a wait and a backoff
 
 use semel_core::{id::Time, planted, refusal::Refusal};
 

@@ -1,4 +1,11 @@
 //! Says when the delays that a call's steps have asked for are over (R61 and R62). `wait_events` stores them.
+//!
+//! # Rules
+//!
+//! From feature level 8:
+//!
+//! - R61 a call whose attempt ends with a wait is due when the first of its steps can go on, and doesn't count as
+//!   indeterminate until then. Its key is never freed or cancelled. After 28 days without a new result, it is overdue
 
 use std::sync::Arc;
 

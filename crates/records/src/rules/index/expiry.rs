@@ -1,4 +1,8 @@
 //! Deletes outcomes when their replay window ends (R14). What stays is a tombstone: a compact head without its outcome.
+//!
+//! # Rules
+//!
+//! - R14 from feature level 4, the sweep deletes an outcome when its replay window ends
 
 use std::sync::Arc;
 

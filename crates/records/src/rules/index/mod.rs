@@ -2,6 +2,13 @@
 //! construction. Rules write through `change`, which also updates related records.
 //!
 //! `history`, `search`, `reservation` and `queue` store the rows beside a head. `sweep` and `expiry` act on deadlines.
+//!
+//! # Rules
+//!
+//! - R8 counters equal a recount; admission holds at every position
+//! - R12 every head with a next deadline has exactly one deadline entry, at it: in progress the lease; staged and
+//!   lapsed its evidence end; compact with an outcome its replay end; otherwise completed its evidence end; trace its
+//!   end. Indeterminate and lapsed `retake` heads have none
 
 pub(super) mod change;
 pub(crate) mod expiry;

@@ -3,6 +3,12 @@
 //! A record lists its terms, and each has one entry. An entry is a reservation under a fixed operation hash, so it is
 //! backed up, counted and deleted with its tenant like any other. Its record hash starts with the term, so the entries
 //! of a term are adjacent. The service chooses the terms, because only it sees labels.
+//!
+//! # Rules
+//!
+//! From feature level 6:
+//!
+//! - R38 each search term of a record has an index entry, which goes with the record or when that is forgotten
 
 use std::sync::Arc;
 

@@ -5,6 +5,19 @@
 //!
 //! After a restore, nobody may know. The cancellation is then *pending*: the record is indeterminate and barred from
 //! running again, and the verdict `no_effect` makes it cancelled.
+//!
+//! # Rules
+//!
+//! From feature level 6:
+//!
+//! - R36 a key is cancelled only if nothing may have acted under any of its names, nor been lost by a restore
+//! - R37 within its evidence window, no request is granted or begins under a name of a cancelled key, nor while its
+//!   cancellation is pending
+//!
+//! From feature level 7:
+//!
+//! - R40 after "cancelled" or "no effect", nothing has acted or will act under that answer. If the answer rested on a
+//!   wrong statement, a reported success takes it back, for the step's request too
 
 use std::sync::Arc;
 

@@ -1,5 +1,12 @@
 //! Decides a claim and grants it. Deciding only reads, so the service asks first, and keeps a claim that would change
 //! nothing out of the log.
+//!
+//! # Rules
+//!
+//! - R1 at most one owner (one live fence) per record; under `hold` at most one effect is permitted between two
+//!   statements that none happened (`no_effect`, release)
+//! - R5 within the evidence window, expired never becomes new, unless the policy in force at the claim says `run_as_new`
+//! - R7 another fingerprint is a conflict in every state of a record that exists
 
 use std::sync::Arc;
 

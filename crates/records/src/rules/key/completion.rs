@@ -1,4 +1,9 @@
 //! How an outcome is recorded, whether an owner, an earlier attempt or a verdict brings it.
+//!
+//! # Rules
+//!
+//! - R4 a completed outcome never changes
+//! - R13 a window promised is never shortened
 
 use std::sync::Arc;
 

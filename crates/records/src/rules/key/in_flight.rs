@@ -1,4 +1,11 @@
 //! How long a failed attempt's request may still be on its way to the provider (R19), and when a check is sure to see it (R60).
+//!
+//! # Rules
+//!
+//! From feature level 5, for records that declare `on_failure` or a service:
+//!
+//! - R19 `no_effect` waits `effect_ms_max` for every attempt that may be in flight, even if its handler has ended, and
+//!   for a resolver that may have resent the request. So does a person's refusal of a durable function's step
 
 use semel_core::{id::Time, planted};
 

@@ -2,6 +2,18 @@
 //!
 //! The fence decides who may act, but a true report counts whoever brings it. It completes the record at once, unless
 //! another attempt is running. It then waits in the record, which reads as completed once that attempt fails.
+//!
+//! # Rules
+//!
+//! From feature level 6:
+//!
+//! - R25 the success of an earlier attempt at a record's request completes the record, at once or when the running
+//!   attempt fails, also across a restore; a fence that was never granted for it reports nothing
+//!
+//! From feature level 7:
+//!
+//! - R41 an earlier attempt's refusal, its response to fewer steps, or its result of a required `resend` step is not
+//!   recorded once a later attempt may have acted. From level 8, a restore may have lost that one, if the request has steps
 
 use std::sync::Arc;
 

@@ -3,6 +3,22 @@
 //! One request can be known under several names, for example before and after its operation was renamed. A claim lists
 //! them all. Its fields are encrypted for one record, so a claim that was addressed to another is refused as
 //! [moved](crate::data::Obstacle::Moved), and the service sends it again to the [holder](super::claim::holder).
+//!
+//! # Rules
+//!
+//! From feature level 5, for claims with former identities:
+//!
+//! - R22 a claim starts a new record only if none of its names has or points to one
+//! - R23 a reserved name answers for its record as long as that exists, and blocks nothing afterwards
+//! - R24 a former fingerprint never matches a record that has a higher scheme
+//!
+//! From feature level 6:
+//!
+//! - R28 a name answers only for the user and the request that it was taken for
+//!
+//! From feature level 7:
+//!
+//! - R39 no call shows or ends another user's request, whichever name leads to it
 
 use std::sync::Arc;
 

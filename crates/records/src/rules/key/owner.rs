@@ -1,4 +1,12 @@
 //! The commands of a record's owner. Each is checked in this order: fence, state, sizes, quota.
+//!
+//! # Rules
+//!
+//! - R3 a fence other than the current one changes nothing, except by R25
+//!
+//! From feature level 5, for records that declare `on_failure` or a service:
+//!
+//! - R16 once an attempt or a resolver's resend may have acted, another attempt's release frees nothing
 
 use std::sync::Arc;
 

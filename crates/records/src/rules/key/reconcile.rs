@@ -1,4 +1,12 @@
 //! Investigations and verdicts, by a person or an automatic resolver. Neither blocks an owner.
+//!
+//! # Rules
+//!
+//! - R6 an indeterminate record becomes claimable only by a `no_effect` verdict (or the owner's own release), or by R15
+//!
+//! From feature level 5, for records that declare `on_failure` or a service:
+//!
+//! - R18 a resolver settles only the records of the services that it names
 
 use std::sync::Arc;
 

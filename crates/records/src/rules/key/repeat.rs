@@ -5,6 +5,21 @@
 //! `on_lapse` rule instead, which only the claims of nodes up to 0.6.0 let be `retake`.
 //!
 //! Claims, resolvers and every view of a record ask `Sender::decide`.
+//!
+//! # Rules
+//!
+//! From feature level 5, for records that declare `on_failure` or a service:
+//!
+//! - R15 a further attempt is a takeover: same record, request and checkpoint, and a larger fence. Under `resend` it
+//!   fits into `resend_for` from the first attempt; under `retry` it waits for the handler before it, though not for
+//!   that handler's calls; under `hold` there is none, except by R34
+//! - R17 an attempt is recovered only by the method that it declared, and not by another service;
+//!   a missing receipt frees only `receipt` attempts
+//! - R20 failed attempts are spaced by a backoff, and after `attempts_max` of them the record is held
+//!
+//! From feature level 6:
+//!
+//! - R26 a request is sent again only if the record's settings, the sender's and the policies of both names allow it
 
 use semel_core::{
     id::{KeyedHash, Tenant, Time},

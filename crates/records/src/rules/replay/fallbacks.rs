@@ -1,6 +1,13 @@
 //! Keeps a failed step from running again after the handler has started others that may stand in for it (R47).
 //!
 //! Only an unqueued request can catch a step's error and go on. A call has such a step only if it began as one.
+//!
+//! # Rules
+//!
+//! From feature level 7:
+//!
+//! - R47 in other requests with steps, a failed step runs again only once all that started after its failure are reached,
+//!   and R45 applies to new steps once an attempt has been seen to diverge
 
 use semel_core::{id::Time, planted};
 

@@ -3,6 +3,13 @@
 //! In a quarantine, a new call looks like a lost one. Such a call can run a transaction, a `resend` step and a step with
 //! a check. It is held at any other `once` step, and after a read. The store can't see a call's later steps, so it
 //! remembers for each function whether it has had one of those.
+//!
+//! # Rules
+//!
+//! From feature level 8:
+//!
+//! - R65 a call that may have been lost waits before its first effect, if its function has had a step that would hold it
+//!   later. It goes on as under R51, or as a new call once the operator has stated that every lost request is recorded
 
 use super::{losses::loss, marks::Mark};
 use crate::{

@@ -1,4 +1,10 @@
 //! Which requests may have steps that a restore has lost (R35 and R43). Unlike a quarantine, this does not end.
+//!
+//! # Rules
+//!
+//! From feature level 6, for a request with steps:
+//!
+//! - R35 if a restore may have lost an attempt, each unknown step counts as lost, also after the quarantine
 
 use semel_core::{
     id::{Fence, Time},

@@ -1,4 +1,10 @@
 //! Decides whether an attempt that a restore has lost may have run a request under another name (R29).
+//!
+//! # Rules
+//!
+//! From feature level 6:
+//!
+//! - R29 if a lost attempt may have had another downstream key, nothing that goes by this one repeats or frees the request
 
 use semel_core::{id::Time, planted};
 

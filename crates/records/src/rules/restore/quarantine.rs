@@ -1,4 +1,16 @@
 //! The quarantine after a restore or a disk rollback: which writes may be lost, and which requests that affects (R21 and R66).
+//!
+//! # Rules
+//!
+//! From feature level 5:
+//!
+//! - R21 in quarantine, a key that the backup lacks counts as a failed attempt with the claim's method, which began
+//!   at the gap's start and renewed its lease until the gap's end, unless the request was created after the gap
+//!
+//! From feature level 8:
+//!
+//! - R66 the end of a quarantine doesn't count for an unknown request that may repeat a lost one under another name: within
+//!   its duplicate window after the gap, and for a day if it is being renamed, unless that statement covers its names
 
 pub use super::losses::loss;
 use semel_core::{id::Time, planted};

@@ -2,6 +2,13 @@
 //!
 //! The application's database outlives a restore of the store. A receipt has the fence of the attempt that committed it,
 //! which tells whether that attempt was lost.
+//!
+//! # Rules
+//!
+//! From feature level 7:
+//!
+//! - R42 a receipt whose fence the store doesn't know makes the unknown steps of its request count as lost
+//! - R43 a first step without a receipt proves its request new, only after the operator has stated that none is missing
 
 use semel_core::{
     id::{Fence, Time},
