@@ -167,6 +167,7 @@ impl Command {
             | Command::SealedTenantOpened(_) => 1,
             Command::Noted(noted) => match noted.deed {
                 Deed::AuthenticationRefused | Deed::ConsoleSignedIn => Feature::AccessAudit.level(),
+                Deed::GuardOverridden => Feature::Overrides.level(),
                 _ => 1,
             },
             Command::TenantClosed(_)

@@ -78,6 +78,8 @@ tagged_words! {
         AuthenticationRefused = 30 "authentication_refused",
         /// A console sign-in.
         ConsoleSignedIn = 31 "console_signed_in",
+        /// An operator overrode a guard that blocked the cluster.
+        GuardOverridden = 32 "guard_overridden",
     }
 }
 

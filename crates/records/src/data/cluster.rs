@@ -115,6 +115,8 @@ tagged_words! {
         AuthenticationRefused = 7 "authentication_refused",
         /// A console sign-in.
         ConsoleSignedIn = 8 "console_signed_in",
+        /// An operator overrode a guard that blocked the cluster.
+        GuardOverridden = 9 "guard_overridden",
     }
 }
 

@@ -80,4 +80,6 @@ features! {
     8 CancelWindows     "R40: a cancellation can ask for a longer window than the policy's."
     8 OptionalSteps     "R63 and R64: an optional step is sent late if it never was, but not after a refusal."
     8 SafeRestores      "R41, R65 and R66: a lost refusal, what waits for its first effect, and what outlasts a quarantine."
+
+    9 Overrides         "An operator's override of a guard that blocks the cluster is audited."
 }

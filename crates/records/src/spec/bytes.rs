@@ -194,14 +194,16 @@ fn the_end_of_writes_stays_as_it_is() {
 fn what_was_noted_stays_as_it_is() {
     let mut world = World::new(Sweeps::AsTold, None);
     let before = world.log.len();
-    for deed in Deed::ALL {
+    // Later deeds are in the story of their feature level.
+    let deeds = Deed::ALL.iter().filter(|deed| **deed != Deed::GuardOverridden);
+    for deed in deeds.clone() {
         assert_eq!(world.run(&Line::parse(&format!("note deed={} at=5s", deed.as_str()))), "ok");
     }
     let log = world.log[before..].iter().map(|entry| format!("entry {}", hex(entry)));
     let dump = world.state.dump();
     let rows = dump.iter().filter(|(key, _)| matches!(StoreKey::decode(key), Ok(StoreKey::Audit(None, _))));
     let rows: Vec<String> = rows.map(|(key, value)| format!("{} {}", hex(key), hex(value))).collect();
-    assert_eq!(rows.len(), Deed::ALL.len());
+    assert_eq!(rows.len(), deeds.count());
     is_golden("noted.hex", &log.chain(rows).collect::<Vec<_>>());
     check::check(&dump).unwrap();
 }

@@ -168,7 +168,7 @@ fn level_8_keeps_its_bytes_and_stops_older_releases() {
 /// Writes every value of level 9.
 fn story_of_level_9() -> World {
     let mut world = World::new(Sweeps::AsTold, None);
-    let lines = ["raise level=9", "claim plain"];
+    let lines = ["raise level=9", "claim plain", "note deed=guard_overridden"];
     lines.iter().for_each(|line| drop(world.run(&Line::parse(line))));
     world
 }

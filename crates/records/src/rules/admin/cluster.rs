@@ -75,6 +75,7 @@ pub(crate) fn note(state: &mut impl State, noted: &Noted, at: Position, now: Tim
         Deed::BackupMade => AuditKind::BackupMade,
         Deed::AuthenticationRefused => AuditKind::AuthenticationRefused,
         Deed::ConsoleSignedIn => AuditKind::ConsoleSignedIn,
+        Deed::GuardOverridden => AuditKind::GuardOverridden,
     };
     let note = audit::Note { kind, record: None, actor: Some(&noted.actor), detail: Some(&noted.detail) };
     audit::append(state, None, at, now, note);
