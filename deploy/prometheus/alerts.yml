@@ -169,6 +169,13 @@ groups:
           summary: "{{ $labels.job }}: the wall clock jumped"
           runbook: "docs/operations/runbook.md#semelclockstep: check the clock before you restart any node."
 
+      - alert: SemelTimeUnconfirmed
+        expr: max by (job) (semel_time_unconfirmed) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.job }}: the cluster refuses all calls because its clocks show a long stop"
+          runbook: "docs/operations/runbook.md#semeltimeunconfirmed: correct the clocks, or confirm the time."
+
       - alert: SemelClusterTimeSlow
         expr: max by (job) (semel_cluster_time_rate) > 0 and max by (job) (semel_cluster_time_rate) < 1
         for: 15m

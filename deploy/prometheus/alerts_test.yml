@@ -300,6 +300,18 @@ tests:
           - { labels: '{alertname="SemelBackupDiverged", job="reverted"}', value: 1 }
           - { labels: '{alertname="SemelClusterInactive", job="old"}', value: 1 }
 
+  - name: a leader that waits for a confirmation of the time
+    interval: 1m
+    input_series:
+      - { series: 'semel_time_unconfirmed{job="semel", instance="a"}', values: "1 1 0" }
+      - { series: 'semel_time_unconfirmed{job="semel", instance="b"}', values: "0 0 0" }
+    promql_expr_test:
+      - expr: 'sum by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 1m
+        exp_samples:
+          - { labels: '{alertname="SemelTimeUnconfirmed"}', value: 1 }
+      - { expr: "count(ALERTS)", eval_time: 2m, exp_samples: [] }
+
   - name: what a node counted once is not forgotten when it dies
     interval: 1m
     input_series:

@@ -15,6 +15,7 @@ use clap::{Args, Subcommand};
 use joining::Joining;
 pub(super) use joining::{check_founders, refuse_replaced_tokens};
 use semel_core::{
+    id::Time,
     json::{Json, Number},
     limits,
 };
@@ -159,6 +160,18 @@ Start the nodes at their new addresses first. If a majority has moved, name them
         #[command(flatten)]
         connection: AdminConnection,
     },
+    /// Confirm that the nodes' clocks are right after a long stop, so that the cluster serves again.
+    ///
+    /// Check the date first. Every lease and window that has ended by that time ends for good, and its key can run again.
+    /// If the clocks are wrong, correct them instead: the cluster then serves with all of its keys.
+    #[command(after_help = "Example: semel cluster confirm-time 2026-01-31T09:30:00Z")]
+    ConfirmTime {
+        /// The current time (RFC 3339). It must be within 15 minutes of the nodes' clocks.
+        #[arg(value_name = "TIME", value_parser = super::restore::moment)]
+        time: Time,
+        #[command(flatten)]
+        connection: AdminConnection,
+    },
     /// Take and verify a snapshot, then compact the log.
     ///
     /// Requests have priority, so millions of records take minutes on a busy node. The snapshot continues if you
@@ -293,6 +306,11 @@ impl ClusterCommand {
             }
             ClusterCommand::TrustReceipts { connection } => {
                 change(&connection.connection(), "trust_receipts", Members::default(), 0)
+            }
+            ClusterCommand::ConfirmTime { time, connection } => {
+                let mut members = Members::default();
+                members.text("time", &time.text());
+                change(&connection.connection(), "confirm_time", members, 0)
             }
             ClusterCommand::Snapshot { id, connection } => snapshot(id, &connection.connection()),
         }

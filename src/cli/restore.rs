@@ -96,6 +96,9 @@ pub(super) struct Restore {
     /// A time by which the old cluster had certainly stopped (RFC 3339).
     #[arg(long, value_name = "TIME", value_parser = moment)]
     gap_end: Option<Time>,
+    /// The current time (RFC 3339). An old backup needs it, because a clock that is ahead would expire its keys.
+    #[arg(long, value_name = "TIME", value_parser = moment)]
+    confirm_time: Option<Time>,
     /// Make the statement of `semel cluster trust-receipts` before the first request arrives. Read its help first.
     #[arg(long, conflicts_with = "no_gap")]
     trust_receipts: bool,
@@ -117,7 +120,7 @@ pub(super) struct Restore {
     replaced_tokens: Vec<String>,
 }
 
-fn moment(text: &str) -> Result<Time, String> {
+pub(super) fn moment(text: &str) -> Result<Time, String> {
     parse_time(text).ok_or_else(|| "expected an RFC 3339 time, such as 2026-01-31T09:30:00Z".to_owned())
 }
 
@@ -132,7 +135,7 @@ impl From<RestoreError> for Failure {
 
 impl Restore {
     pub(super) fn run(mut self) -> Result<(), Failure> {
-        let held = self.held_keys()?;
+        let (held, clock) = (self.held_keys()?, SystemClock::default());
         let _scratch = progress::shown("backup", || self.fetch())?;
         let verified = progress::shown("backup", || backup::verify(&self.dir, &mut |_| {}))?;
         let ring = self
@@ -141,7 +144,9 @@ impl Restore {
             .map(|ring| self.source.ring(ring, verified.manifest.origin.cluster_id))
             .transpose()?;
         // Judged before anything is touched, wherever it is restored to.
-        let wall = SystemClock::default().wall();
+        let wall = clock.wall();
+        // The download may have taken hours.
+        self.confirm_time = self.confirm_time.map(|time| time.plus_ms(clock.monotonic().as_millis() as u64));
         let lineage_id = verified.manifest.origin.lineage_id;
         let joining = match Joining::of(&verified.keys, lineage_id, ring.as_ref(), &held, self.close_missing, wall) {
             // A node that runs may have the key, and judges for itself.
@@ -165,6 +170,7 @@ impl Restore {
         let first = if is_trusted { first.trusting_receipts(Sealed::plain(restore::RECEIPTS_TRUSTED)) } else { first };
         match &self.data_dir {
             Some(data_dir) => {
+                first.check_time(&verified.globals, verified.window_s, self.confirm_time)?;
                 let owner = owner::Owner::of(data_dir).with_context(|| data_dir.display().to_string())?;
                 let restored = self.offline(data_dir, &verified, first, &joining);
                 // Also after a failure, which leaves the lock file behind.
@@ -376,6 +382,7 @@ impl Restore {
         head.text("bytes", &manifest.bytes.to_string());
         head.text("sha256", &semel_core::id::hex(&manifest.sha256));
         head.opt_text("gap_end", self.gap_end.map(time_text).as_deref());
+        head.opt_text("confirm_time", self.confirm_time.map(time_text).as_deref());
         head.flag("no_gap", self.no_gap);
         let ring = ring.map(Ring::encode).unwrap_or_default();
         if !ring.is_empty() {

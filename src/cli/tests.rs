@@ -393,6 +393,7 @@ fn every_change_of_a_cluster_says_what_it_wants() {
         (&["transfer", "4"], "transfer", r#"{"id":4}"#),
         (&["end-quarantine"], "end_doubt", "{}"),
         (&["end-doubt"], "end_doubt", "{}"),
+        (&["confirm-time", "2026-01-31T10:30:00+01:00"], "confirm_time", r#"{"time":"2026-01-31T09:30:00.000Z"}"#),
         (&["snapshot"], "snapshot", "{}"),
     ] {
         let (endpoint, posts) = ready_node(r#"{"id":4,"role":"learner"}"#);

@@ -25,7 +25,7 @@ def outputs(folder: Path, commands: Iterable[str]) -> dict[str, Output]:
     directory = json.loads((folder / "expected.json").read_text())["fixtures"]["fjall"]
     env = clock(unix_s(directory["made_at"]) + AGE_S)
     with scratch(folder / "fjall.tar.xz") as root, Sandbox(root) as box:
-        node = start_dev(box, *directory["flags"], name="data", env=env)
+        node = start_dev(box, *directory["flags"], name="data", env=env, confirms_time=True)
         # A write moves the cluster's time to that of the clock.
         node.complete("tick")
         env |= {"SEMEL_ENDPOINT": node.url, "SEMEL_ADMIN_ENDPOINT": f"http://{node.admin}", "SEMEL_TENANT": "acme"}

@@ -32,6 +32,7 @@ def refusal(node, key):
     """Waits until the node refuses a claim because another cluster is the active one. A grant fails the test."""
 
     def refused():
+        node.is_ready()  # It confirms the time.
         answer = node.post("claim", {"record": {"operation": "pay", "key": key}, "request": {}}).json()
         assert "answer" not in answer, answer
         return node.is_alive() and node.metric("semel_cluster_inactive") == 1 and answer
@@ -68,7 +69,7 @@ def resolve(node, key, verdict, **fields):
 
 def fixed_nodes(box):
     """Three nodes whose peer ports never change, because their data names them."""
-    nodes = [Node(box, number) for number in (1, 2, 3)]
+    nodes = [Node(box, number, confirms_time=True) for number in (1, 2, 3)]
     for node in nodes:
         node.ports["peer"] = PEER_PORT + node.id
     return nodes

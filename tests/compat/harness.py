@@ -22,6 +22,7 @@ HERE = pathlib.Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parent))
 import kit  # noqa: E402
 from kit import SEMEL, Sandbox, until  # noqa: E402
+from kit.nodes import confirm_if_asked  # noqa: E402
 
 DAY_S = 24 * 3600
 WINDOW_S = 20 * 366 * DAY_S  # the longest that a policy allows
@@ -80,6 +81,11 @@ def clock(at_s):
     """The environment of a process whose clock starts at this Unix time."""
     library = kit.need(next(pathlib.Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None), "libfaketime")
     return {"LD_PRELOAD": str(library), "FAKETIME": f"{at_s - time.time():+.0f}", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+
+
+def confirm_now():
+    """The flag that the restore of an old backup needs."""
+    return f"--confirm-time={datetime.datetime.now(datetime.UTC).isoformat()}"
 
 
 # ---- processes
@@ -163,11 +169,18 @@ class Running:
         pages += [(self.proxy_metrics, "/metrics")] if self.argv[0] == "proxy" else []
         self.process = self.box.spawn("semel", SEMEL, *self.argv, start_new_session=True)
         try:
-            self.process.until(lambda: all(request(port, "GET", path)[0] == 200 for port, path in pages), "readiness")
+            self.process.until(lambda: all(self.is_up(port, path) for port, path in pages), "readiness")
         except BaseException:
             self.box.close()
             raise
         return self
+
+    def is_up(self, port, path):
+        """A fixture was written long ago, so its node may ask for the time."""
+        status, _, body = request(port, "GET", path)
+        token = self.root / "data/admin.token"
+        confirm_if_asked(f"127.0.0.1:{port}", body.decode(), token.read_text().strip() if token.exists() else "")
+        return status == 200
 
     def __exit__(self, *_):
         self.box.close()

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
-from harness import HERE, cli
+from harness import HERE, cli, confirm_now
 from kit import Node, Sandbox, start_dev
 from kit.releases import COMMITS
 from names import STEM, Json, Store
@@ -62,7 +62,7 @@ class Nodes:
             box = self._box.enter_context(Sandbox(Path(tempfile.mkdtemp(dir=self._box.dir))))
             with tarfile.open(recording.archive) as tar:
                 tar.extractall(box.dir, filter="tar")
-            cli("restore", "backup", "--data-dir", "data", "--no-gap", cwd=box.dir)
+            cli("restore", "backup", "--data-dir", "data", "--no-gap", confirm_now(), cwd=box.dir)
             self._nodes[recording.archive] = start_dev(box, name="data")
         return self._nodes[recording.archive]
 

@@ -33,7 +33,8 @@ class Shop:
     def __init__(self, box, release, sdk, age):
         self.is_overdue = (release, age) == (OVERDUE_BY_TIME, "year")
         made_at = unix_s((box.dir / "keys/made-at").read_text())
-        self.node, database = start_dev(box, name="data", env=clock(made_at + AGES_S[age])), Postgres(box)
+        self.node = start_dev(box, name="data", env=clock(made_at + AGES_S[age]), confirms_time=True)
+        database = Postgres(box)
         database.load(box.dir / "keys/receipts.sql")
         self.checkout, self.is_late = Checkout(box, sdk, ROOT / "clients", self.node, database.url), age == "year"
         self.cases = json.loads((box.dir / "keys/cases.json").read_text())

@@ -5,6 +5,7 @@ import json
 import re
 import shutil
 from contextlib import ExitStack
+from datetime import UTC, datetime
 
 import pytest
 import tomllib
@@ -22,7 +23,7 @@ from clusters import (
     refusal,
     step_claim,
 )
-from harness import DAY_S, b64, clock, scratch, unix_s, within
+from harness import DAY_S, b64, clock, confirm_now, scratch, unix_s, within
 from kit import Node, Sandbox, until, write_tokens
 from writing import good, stamp
 
@@ -51,7 +52,7 @@ def unpack(archive, extracted, box):
 
 
 def serve(box, name, config=""):
-    return Node(box, name=name, config=config).start().wait_ready()
+    return Node(box, name=name, config=config, confirms_time=True).start().wait_ready()
 
 
 def assert_replays(node, *keys):
@@ -104,7 +105,7 @@ def test_an_inactive_cluster_refuses_claims(unpack, name, source):
     box, _ = unpack("superseded")
     if source == "backup":
         (box.dir / name / "inactive").unlink()
-    node = Node(box, name=name, config=CONTINUOUS if source == "backup" else "").start()
+    node = Node(box, name=name, config=CONTINUOUS if source == "backup" else "", confirms_time=True).start()
     assert refusal(node, "of-the-successor")["code"] == "unavailable"
 
 
@@ -120,7 +121,7 @@ def test_a_successor_notices_its_predecessors_later_write(unpack):
 @having("superseded")
 def test_a_restore_takes_the_active_cluster(unpack):
     box, _ = unpack("superseded")
-    box.run("restore", "continuous", "--data-dir=restored")
+    box.run("restore", "continuous", "--data-dir=restored", confirm_now())
     assert_replays(serve(box, "restored"), "backed-up", "uploaded", "of-the-successor")
 
 
@@ -133,7 +134,7 @@ def test_a_rollback_is_remembered_and_gets_no_second_quarantine(unpack):
     assert_held(node, "lost")
     node.complete("new")
     node.stop()
-    box.run("restore", "continuous", "--data-dir=restored")
+    box.run("restore", "continuous", "--data-dir=restored", confirm_now())
     assert_replays(serve(box, "restored"), "lost")
 
 
@@ -163,7 +164,7 @@ def test_holds_outlast_a_quarantine_until_their_time(unpack, name, held):
     def held_after(age_s):
         """Each time with new keys, because one that was held stays held."""
         env = clock(unix_s(expected["made_at"]) + age_s)
-        node = Node(box, name=name, env=env).start().wait_ready()
+        node = Node(box, name=name, env=env, confirms_time=True).start().wait_ready()
         claims = {
             "plain": {},
             "window": {"formerly": [{"operation": "pay", "key": f"same-content-{age_s}", "window_s": 3600}]},
@@ -186,7 +187,7 @@ def test_holds_outlast_a_quarantine_until_their_time(unpack, name, held):
 def test_a_stop_and_a_cancellation_come_back_from_the_backup(unpack, name):
     box, expected = unpack("lost_stops")
     if name == "restored-today":
-        box.run("restore", "continuous", f"--to={expected['before']}", f"--data-dir={name}")
+        box.run("restore", "continuous", f"--to={expected['before']}", f"--data-dir={name}", confirm_now())
     node = serve(box, name, CONTINUOUS if name == "rolled-back" else "")
     within({"answer": "indeterminate", "held": "stopped"}, node.api("claim", call_claim("stopped")))
     # This method lets a lost request run again, unless it was cancelled.
@@ -202,7 +203,7 @@ def test_a_node_that_has_cut_its_log_waits_for_the_other_voters(fixed_ports, unp
     second.launch().process.until(lambda: is_waiting_for_voters(second), "the wait")
     for node in (first, third):
         node.launch()
-    assert_replays(second, "before-the-cut")
+    assert_replays(second.wait_ready(), "before-the-cut")
     until(lambda: not (second.data / "wal/cut").exists(), "the node to catch up")
 
 
@@ -211,7 +212,7 @@ def test_an_audit_export_is_read_and_continued(unpack):
     box, expected = unpack("maintained")
     # The daily work is due again, and no audit row is old enough to be deleted.
     later = clock(unix_s(expected["made_at"]) + 2 * DAY_S)
-    node = Node(box, name="original", config=SEALED_CONTINUOUS, env=later).start().wait_ready()
+    node = Node(box, name="original", config=SEALED_CONTINUOUS, env=later, confirms_time=True).start().wait_ready()
     files = export_audit(node, "of today", **later)
     keys = ["--keys=seal.keys", f"--keyring={max(box.dir.glob('ring/*/*.ring'))}"]
     released, current = (box.run("audit", "decrypt", file, *keys).stdout for file in files)
@@ -239,6 +240,8 @@ def test_a_setup_directory_serves(unpack, renew):
             changed.remove("tokens.toml")
         assert not [name for name in changed if name.endswith((".token", ".keys", ".toml", "-ca.pem"))]
     node = SetupNode(box, name="data").launch()
+    confirm = ["cluster", "confirm-time", datetime.now(UTC).isoformat(), "--token=@cluster/admin.token"]
+    until(lambda: node.operate(*confirm), "the confirmation", tolerate=AssertionError)
     assert_replays(node, "encrypted")
     node.complete("new")
     node.operate("cluster", "snapshot", "--token=@cluster/admin.token")

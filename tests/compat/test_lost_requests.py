@@ -26,7 +26,7 @@ def node(request):
         if variant == "without_store":
             [store] = (path for path in box.dir.glob("restored/store*") if path.is_dir())
             shutil.rmtree(store)
-        yield Node(box, name="restored").start().wait_ready()
+        yield Node(box, name="restored", confirms_time=True).start().wait_ready()
 
 
 @pytest.mark.parametrize("kind", ["open", "retried", "unknown"])

@@ -72,7 +72,8 @@ class Shop:
     """Today's server on a release's store and receipts."""
 
     def __init__(self, box, sdk):
-        self.box, self.sdk, self.node, self.database = box, sdk, start_dev(box, name="data"), Postgres(box)
+        self.box, self.sdk, self.database = box, sdk, Postgres(box)
+        self.node = start_dev(box, name="data", confirms_time=True)
         self.database.load(box.dir / "keys/receipts.sql")
         cases = json.loads((box.dir / "keys/cases.json").read_text())
         self.free, self.cases = [*filter(is_free, cases)], [case for case in cases if not is_free(case)]

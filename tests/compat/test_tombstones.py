@@ -13,7 +13,7 @@ import time
 import uuid
 
 import pytest
-from harness import HERE, OTHER_REQUEST, Running, b64, cli, digested, request, scratch
+from harness import HERE, OTHER_REQUEST, Running, b64, cli, confirm_now, digested, request, scratch
 from kit import until
 
 BODY_BYTES = 300
@@ -96,7 +96,7 @@ def test_records_of_the_first_release_are_migrated(fixture):
 
     with scratch(HERE / f"bcc8ebc/{fixture}.tar.xz") as root:
         if fixture == "backup":
-            cli("restore", "backup", "--data-dir", "data", cwd=root)
+            cli("restore", "backup", "--data-dir", "data", confirm_now(), cwd=root)
         before = completed_heads(root / "data")
         assert expired_outcomes(before) > 0 and all(" lease_ms=" in head for head in before)
         with Running(root, flags) as node:

@@ -46,7 +46,7 @@ def set_up(host, backup=S3_BACKUP, name=None, **env):
 
 
 def test_a_year_without_chores(network):
-    """The clock jumps a fortnight at a time. The node restarts for that, since a running one distrusts such a jump."""
+    """The clock jumps a fortnight at a time. The node follows such a jump only after a restart and a confirmation."""
     library = need(next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None), "libfaketime")
     [host] = create_hosts(network, 1)
     run_start(host, set_up(host, LOCAL_BACKUP))
@@ -60,6 +60,10 @@ def test_a_year_without_chores(network):
         clock = f"LD_PRELOAD={library} FAKETIME=+{day}d DONT_FAKE_MONOTONIC=1"
         host.program("semel", f'exec env {clock} /var/lib/binary "$@"')
 
+    def confirm(day):
+        command = ADMIN + f"semel cluster confirm-time $(date -u -d '+{day} days' +%FT%TZ)"
+        until(lambda: host.sh(command), "the confirmation", tolerate=AssertionError)
+
     messages = {}
     for day in range(0, 379, 14):
         host.stop()
@@ -68,6 +72,7 @@ def test_a_year_without_chores(network):
         # The renewal is broken for ten weeks, as by a typing error in the directory.
         if not 200 < day < 270:
             host.run_unit("semel-renew")
+        confirm(day)
         order = as_app + f"semel run order {day} -- head -c 9 /proc/sys/kernel/random/uuid"
         outcome = host.sh(order).stdout
         if day == 140:
@@ -103,6 +108,7 @@ def test_a_year_without_chores(network):
     host.start()
     assert "Renew the certificates" in host.sh(ADMIN + "semel doctor", status=3).stdout
     host.run_unit("semel-renew")
+    confirm(500)
     until(lambda: host.sh(ADMIN + "semel health --ready"), "the new certificates", tolerate=AssertionError)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import functools
 import json
+import re
 import secrets
 import uuid
 from collections.abc import Sequence
@@ -36,6 +37,13 @@ def write_tokens(box: Sandbox, *tenants: str, permissions: str = "claim reconcil
     box.file("tokens.toml", "".join(f'[[token]]\ntoken = "{token(name)}"\n{grants[name]}\n' for name in grants))
 
 
+def confirm_if_asked(admin: str, refusal: str, admin_token: str) -> None:
+    """Confirms the time that a node's refusal names, if it names one."""
+    if asked := re.search(r"semel cluster confirm-time ([^`]+)`", refusal):
+        answer = request(f"{admin}/v1/admin/confirm_time", {"time": asked[1]}, admin_token)
+        assert answer.status in (200, 503, 504), answer.text
+
+
 @dataclass(eq=False)
 class Node:
     """`semel serve`. A change to a field takes effect at the next start."""
@@ -54,6 +62,8 @@ class Node:
     #: The client address that the cluster announces, such as a relay's.
     advertise: str = ""
     wal_segment_bytes: int = 1 << 20
+    #: Whether `is_ready` confirms the time after a long stop, as an operator would.
+    confirms_time: bool = False
 
     def __post_init__(self) -> None:
         self.name = self.name or f"node-{self.id}"
@@ -127,7 +137,10 @@ class Node:
         return self.get("/healthz").status == 200
 
     def is_ready(self) -> bool:
-        return self.get("/readyz").status == 200
+        ready = self.get("/readyz")
+        if self.confirms_time:
+            confirm_if_asked(self.admin, ready.text, self.token("admin"))
+        return ready.status == 200
 
     def status(self) -> Any:
         return self.get("/v1/status").json()

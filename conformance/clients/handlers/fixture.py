@@ -48,7 +48,9 @@ class Fixture(AsyncExitStack):
     async def start(self) -> None:
         self._address = await self.relay.listen()
         self.callback(self.relay.close)
-        self._node = await asyncio.to_thread(kit.start_dev, self._box, f"--advertise={self._address}", name=self.name)
+        # The data directory may be a release's fixture.
+        flag = f"--advertise={self._address}"
+        self._node = await asyncio.to_thread(kit.start_dev, self._box, flag, name=self.name, confirms_time=True)
         self.callback(self._node.kill)
         self.relay.node_port = self._node.ports["client"]
         self._db = self.enter_context(psycopg.connect(self._database, autocommit=True))

@@ -429,8 +429,9 @@ impl NodeCalls {
         self.check_cluster()
     }
 
-    /// The level comes first, because a quarantine may be waiting for it.
+    /// The gate comes last, because a quarantine may be waiting for the time or the level.
     fn check_cluster(&self) -> Result<(), Refusal> {
+        self.consensus.check_time()?;
         self.consensus.check_level()?;
         self.consensus.check_gate()
     }

@@ -73,6 +73,7 @@ impl Observing {
         metrics.applied.set(shown(status.applied));
         metrics.purged.set(shown(status.purged));
         metrics.clock_offset_seconds.set(status.clock_offset_ms as f64 / 1000.0);
+        metrics.time_unconfirmed.set(self.consensus.check_time().is_err().into());
         metrics.time_rate.set(self.consensus.time_rate().unwrap_or(0) as f64 / 1000.0);
         self.refresh_members(&status);
         let causes = [&metrics.claim_failures, &metrics.claim_rejections];

@@ -87,6 +87,10 @@ impl Operating {
             }
             Operation::Transfer(node) => consensus.transfer(node, by, at_most).await.map(|()| is_now(node, "leader")),
             Operation::EndDoubt => quarantine_end::end(&self.consensus, caller.actor(None), false).await,
+            Operation::ConfirmTime(time) => {
+                let now = consensus.confirm_time(time, by).await?;
+                Ok(Json::object([("cluster_time", Json::String(now.text()))]))
+            }
             Operation::Snapshot(node) => self.snapshot(node).await,
             Operation::KeysStatus => self.keys.status().await,
             Operation::RotateKeys(to) => self.keys.rotate(caller, to).await,

@@ -22,7 +22,10 @@ use semel_records::{
     driver::MemoryState,
     rules::State,
 };
-use semel_runtime::{clock::Clock, entropy, work};
+use semel_runtime::{
+    clock::{Clock, Monotonic},
+    entropy, work,
+};
 use semel_storage::{
     backup::{
         BackupError,
@@ -58,6 +61,7 @@ struct Head {
     bytes: u64,
     sha256: [u8; 32],
     gap: Gap,
+    confirmed_time: Option<Time>,
     ring_bytes: u64,
     close_missing: bool,
     trust_receipts: bool,
@@ -79,6 +83,9 @@ impl Head {
         let ring_bytes = fields.opt_u64_text("keyring_bytes").map_err(|error| invalid(&error))?.unwrap_or(0);
         let close_missing = fields.opt_bool("close_missing").map_err(|error| invalid(&error))?.unwrap_or(false);
         let trust_receipts = fields.opt_bool("trust_receipts").map_err(|error| invalid(&error))?.unwrap_or(false);
+        let confirmed_time = fields.opt_string("confirm_time").map_err(|error| invalid(&error))?;
+        let time = |text: String| parse_time(&text).ok_or_else(|| invalid(&"confirm_time must be an RFC 3339 time"));
+        let confirmed_time = confirmed_time.map(time).transpose()?;
         fields.finish().map_err(|error| invalid(&error))?;
         if ring_bytes > limits::KEY_RING_BYTES_MAX {
             return Err(Refusal::invalid("keyring_bytes is too large for a key ring"));
@@ -95,7 +102,7 @@ impl Head {
                 Gap::EndedBy(end.ok_or_else(|| Refusal::invalid("gap_end must be an RFC 3339 time"))?)
             }
         };
-        Ok(Self { nodes, bytes, sha256, gap, ring_bytes, close_missing, trust_receipts, ring: None })
+        Ok(Self { nodes, bytes, sha256, gap, confirmed_time, ring_bytes, close_missing, trust_receipts, ring: None })
     }
 }
 
@@ -127,6 +134,7 @@ impl Restores {
         if self.consensus.has_log() {
             return self.resumed(body).await;
         }
+        let began = self.clock.monotonic();
         let head = match self.taken_in(body).await {
             Ok(head) => head,
             Err(refusal) => {
@@ -137,7 +145,7 @@ impl Restores {
         let (this, actor) = (Arc::clone(self), actor.to_owned());
         let forming = tokio::spawn(async move {
             let _alone = alone;
-            let formed = this.form(head, &actor, senders_clock).await;
+            let formed = this.form(head, began, &actor, senders_clock).await;
             if formed.is_err() {
                 this.clear().await?;
             }
@@ -182,7 +190,13 @@ impl Restores {
     }
 
     /// Reads what was sent to its end, and forms the cluster from it.
-    async fn form(&self, head: Head, actor: &str, senders_clock: Option<Time>) -> Result<Json, Refusal> {
+    async fn form(
+        &self,
+        head: Head,
+        began: Monotonic,
+        actor: &str,
+        senders_clock: Option<Time>,
+    ) -> Result<Json, Refusal> {
         let (disk, path) = (Arc::clone(&self.disk), restore::incoming(&self.dir));
         let job = semel_raft::jobs(&self.consensus).start(Jobs::RESTORE);
         let checked = blocking(move || {
@@ -190,7 +204,7 @@ impl Restores {
             let checked = job.run(|| check_rows(Arc::clone(&file), &mut |_| {}))?;
             Ok::<_, BackupError>((checked, file))
         });
-        let (Content { origin, globals, keys }, file) = checked.await?.map_err(|error| match error {
+        let (Content { origin, globals, keys, window_s }, file) = checked.await?.map_err(|error| match error {
             BackupError::Damaged { offset, flaw, .. } => {
                 Refusal::invalid(format!("the backup is damaged at byte {offset}: {flaw}"))
             }
@@ -219,7 +233,11 @@ impl Restores {
         let rows = SnapshotRows::of(file).map_err(|error| failed(&error))?;
         let rows = rows.map(|row| row.map_err(|error| EngineError::Source(EngineCause::new(error))));
         let rows = joining.rows(rows);
-        let incoming = Incoming { cluster_id: ClusterId(entropy::bytes()), globals, first, rows };
+        // The upload may have taken hours.
+        let took_ms = self.clock.monotonic().saturating_sub(began).as_millis() as u64;
+        let confirmed_time = head.confirmed_time.map(|time| time.plus_ms(took_ms));
+        let cluster_id = ClusterId(entropy::bytes());
+        let incoming = Incoming { cluster_id, globals, first, window_s, confirmed_time, rows };
         let formed = self.consensus.init_restored(head.nodes, incoming).await;
         let formed = formed.map_err(|error| match error {
             FormError::Refused(refusal) => refusal,

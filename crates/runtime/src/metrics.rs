@@ -273,6 +273,8 @@ declare_metrics! {
         "semel_clock_offset_seconds", "This node's wall clock minus cluster time";
     clock_steps: Counter = Counter::default(),
         "semel_clock_steps_total", "Wall clock steps that this node, as leader, kept out of cluster time";
+    time_unconfirmed: Gauge = Gauge::default(),
+        "semel_time_unconfirmed", "1 on a leader that refuses all calls because the clocks show a long stop";
     time_rate: Decimal = Gauge::default(),
         "semel_cluster_time_rate", "Speed of cluster time relative to the leader's monotonic clock: 1 normally, 0.5 to 1.05 while adjusting; 0 on followers";
 

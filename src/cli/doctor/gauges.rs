@@ -115,7 +115,20 @@ fn quarantine(survey: &Survey) -> Finding {
     Finding::new(Warning, what, advice.trim_end().to_owned())
 }
 
+/// What the leader says while it waits for a confirmation of the time.
+pub(super) fn unconfirmed_time(survey: &Survey) -> Option<String> {
+    let waits = |metrics| is_set(metrics, "semel_time_unconfirmed");
+    let leader = survey.nodes.iter().find(|node| node.metrics.as_ref().is_ok_and(waits))?;
+    let problem = Some(leader.field("problem")).filter(|problem| !problem.is_empty());
+    problem.or_else(|| leader.ready.clone().err())
+}
+
 pub(super) fn clocks(survey: &Survey) -> Vec<Finding> {
+    if let Some(why) = unconfirmed_time(survey) {
+        let advice = "Check the date against another machine first: a confirmed time can't be taken back \
+                      (docs/operations/runbook.md#semeltimeunconfirmed).";
+        return vec![Finding::new(Critical, why, advice)];
+    }
     if !survey.has_quorum() {
         return vec![Finding::blocked("cluster time needs a ready node")];
     }
@@ -124,7 +137,8 @@ pub(super) fn clocks(survey: &Survey) -> Vec<Finding> {
             let offset = metrics.get("semel_clock_offset_seconds")?;
             if offset.abs() > CLOCK_OFFSET_S_MAX {
                 let direction = if offset > 0.0 { "ahead of" } else { "behind" };
-                let advice = "Fix NTP before you restart any node: a restart trusts the clock, and can expire records.";
+                let advice =
+                    "Fix NTP before you restart any node: a restart can follow the clock, and expire records early.";
                 found.push(Finding::new(
                     Warning,
                     format!("{node} is {} {direction} cluster time", span(offset)),

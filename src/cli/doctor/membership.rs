@@ -10,7 +10,7 @@ use super::{
         Status::{Critical, Unknown, Warning},
         or_ok,
     },
-    gauges::is_set,
+    gauges::{is_set, unconfirmed_time},
     survey::{Probe, Survey},
 };
 use crate::cli::show::member;
@@ -78,6 +78,13 @@ pub(super) fn quorum(survey: &Survey) -> Finding {
     if clusters.len() > 1 {
         let advice = "Check --admin-endpoint and the data directories. A request sent to two clusters runs twice.";
         return Finding::new(Critical, format!("these nodes belong to {} different clusters", clusters.len()), advice);
+    }
+    if unconfirmed_time(survey).is_some() {
+        return Finding::new(
+            Critical,
+            "the cluster refuses all calls because of its clocks",
+            "See the `clocks` check.",
+        );
     }
     let voters: Vec<_> = survey.members.iter().filter(|one| member(one, "role") != "learner").collect();
     let (total, needed) = (voters.len(), voters.len() / 2 + 1);
@@ -168,6 +175,9 @@ fn problem(survey: &Survey, node: &Probe) -> Option<Finding> {
             "On every node, set admin_listen = \"0.0.0.0:7173\" and [tls.admin], as `semel setup` does.",
         ),
         (_, Err(why)) if !node.responds => Finding::new(Unknown, format!("{name} was not checked: {why}"), LIST_ALL),
+        (_, Err(_)) if unconfirmed_time(survey).is_some() => {
+            Finding::blocked(&format!("{name} waits for a confirmation of the time"))
+        }
         _ if is_checking(node) => Finding::blocked(&format!("{name} is checking its backup")),
         (_, Err(why)) => Finding::new(
             Critical,

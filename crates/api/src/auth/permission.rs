@@ -235,6 +235,7 @@ methods! {
     SetAddress "" "POST /v1/admin/set_address" any(&[K]);
     TransferLeadership "" "POST /v1/admin/transfer" any(&[K]);
     EndDoubt "" "POST /v1/admin/end_doubt" any(&[K]);
+    ConfirmTime "" "POST /v1/admin/confirm_time" any(&[K]);
     Snapshot "" "POST /v1/admin/snapshot" any(&[K]);
     KeysStatus "" "POST /v1/admin/keys/status" any(&[K]);
     RotateKeys "" "POST /v1/admin/keys/rotate" any(&[K]);
@@ -346,7 +347,7 @@ mod tests {
             ("ak", "CreateToken ListTokens RevokeToken Audit"),
             (
                 "k",
-                "AddMember PromoteMember RemoveMember ReplaceMember SetAddress TransferLeadership EndDoubt Snapshot KeysStatus RotateKeys EnableKeys ShredTenant TenantStatus UpgradeStatus Backup ConsoleNodes TenantMetrics",
+                "AddMember PromoteMember RemoveMember ReplaceMember SetAddress TransferLeadership EndDoubt ConfirmTime Snapshot KeysStatus RotateKeys EnableKeys ShredTenant TenantStatus UpgradeStatus Backup ConsoleNodes TenantMetrics",
             ),
             ("Credential", "Batch Session Reflection ReflectionAlpha ConsoleLive"),
             ("FirstContact", "Init Restore Status"),

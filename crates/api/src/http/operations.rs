@@ -11,7 +11,7 @@ use axum::{
 };
 use http::{HeaderValue, Response, header};
 use semel_core::{
-    id::{NodeId, Tenant, Uuid, parse_decimal},
+    id::{NodeId, Tenant, Time, Uuid, parse_decimal},
     json::{Fields, Json},
     limits,
     refusal::{Code, Refusal},
@@ -20,6 +20,7 @@ use semel_runtime::{
     net::{Shown, is_wildcard},
     settings::Addresses,
 };
+use semel_storage::backup::manifest::parse_time;
 
 use super::{client, problem};
 use crate::auth::{Authenticator, Caller, Method, TokenText, origin, permission::Needs};
@@ -82,6 +83,8 @@ pub enum Operation {
     Transfer(NodeId),
     /// The doubt of a restore is over.
     EndDoubt,
+    /// The clocks are right after a long stop, and this is the current time.
+    ConfirmTime(Time),
     /// A snapshot, now; of this node, where none is named.
     Snapshot(Option<NodeId>),
     /// Which keys there are, and what still hangs on older ones.
@@ -125,6 +128,7 @@ impl Operation {
             Operation::Replace { .. } => Method::ReplaceMember,
             Operation::Transfer(_) => Method::TransferLeadership,
             Operation::EndDoubt => Method::EndDoubt,
+            Operation::ConfirmTime(_) => Method::ConfirmTime,
             Operation::Snapshot(_) => Method::Snapshot,
             Operation::KeysStatus => Method::KeysStatus,
             Operation::RotateKeys(_) | Operation::RotateDataKeys(_) => Method::RotateKeys,
@@ -172,6 +176,10 @@ impl Operation {
             Method::ReplaceMember => replacement(&mut fields)?,
             Method::TransferLeadership => Operation::Transfer(node_id(&mut fields, "id")?),
             Method::EndDoubt => Operation::EndDoubt,
+            Method::ConfirmTime => {
+                let time = parse_time(&fields.string("time").map_err(invalid)?);
+                Operation::ConfirmTime(time.ok_or_else(|| Refusal::invalid("time must be an RFC 3339 time"))?)
+            }
             Method::Snapshot => Operation::Snapshot(opt_node_id(&mut fields, "id")?),
             Method::KeysStatus => Operation::KeysStatus,
             Method::RotateKeys => rotation(&mut fields)?,
@@ -204,7 +212,7 @@ impl<O> Clone for Operators<O> {
 }
 
 /// Everything that can be asked for.
-const METHODS: [Method; 15] = [
+const METHODS: [Method; 16] = [
     Method::Init,
     Method::AddMember,
     Method::PromoteMember,
@@ -213,6 +221,7 @@ const METHODS: [Method; 15] = [
     Method::SetAddress,
     Method::TransferLeadership,
     Method::EndDoubt,
+    Method::ConfirmTime,
     Method::Snapshot,
     Method::KeysStatus,
     Method::RotateKeys,
@@ -487,6 +496,8 @@ mod tests {
             (Method::RemoveMember, r#"{"id":1,"force":1}"#, "force"),
             (Method::ReplaceMember, r#"{"id":2,"node":{"id":3,"peer":"a:1","client":"a:2"}}"#, "node.id"),
             (Method::EndDoubt, "[]", "object"),
+            (Method::ConfirmTime, "{}", "time"),
+            (Method::ConfirmTime, r#"{"time":"now"}"#, "RFC 3339"),
             (Method::RotateKeys, r#"{"to":0}"#, "to"),
             (Method::RotateKeys, r#"{"to":2,"data":true}"#, "data"),
             (Method::RotateKeys, r#"{"tenant":"acme"}"#, "tenant"),

@@ -73,6 +73,7 @@ const NOTHING: &[(&str, &str)] = &[
     ("semel_backup_damaged", "continuous backup is off"),
     ("semel_backup_corrupt_objects_total", "continuous backup is off"),
     ("semel_backup_maintenance_failing", "continuous backup is off"),
+    ("semel_time_unconfirmed", "the cluster was not stopped"),
     ("semel_cluster_inactive", "continuous backup is off"),
     ("semel_backup_failures_total", "continuous backup is off"),
     ("semel_backup_uploaded_bytes_total", "continuous backup is off"),

@@ -14,7 +14,7 @@ use semel_storage::{
     wal::WalError,
 };
 
-use super::types::POSITION_BITS;
+use super::{long_stop::Unconfirmed, types::POSITION_BITS};
 
 /// Why a node can't take part.
 #[derive(Debug, thiserror::Error)]
@@ -189,6 +189,9 @@ pub enum RestoreError {
         /// The lowest position there may be.
         least: Position,
     },
+    /// The backup is old, or the clock is ahead.
+    #[error("{0}. If they are right, restore with --confirm-time {time}", time = .0.time_text())]
+    TimeUnconfirmed(Unconfirmed),
     /// Nothing is missing only where nothing could be written any more.
     #[error("the backup was not made with --final, so it may be missing operations and a gap cannot be ruled out")]
     NotFinal,
@@ -212,9 +215,10 @@ pub enum RestoreError {
 impl From<RestoreError> for Refusal {
     fn from(error: RestoreError) -> Self {
         match &error {
-            RestoreError::Occupied | RestoreError::ClockBehind { .. } | RestoreError::NotFinal => {
-                Refusal::new(Code::WrongState, error.to_string())
-            }
+            RestoreError::Occupied
+            | RestoreError::ClockBehind { .. }
+            | RestoreError::TimeUnconfirmed(_)
+            | RestoreError::NotFinal => Refusal::new(Code::WrongState, error.to_string()),
             RestoreError::GapEndsEarly { .. } | RestoreError::Unformed => Refusal::invalid(error.to_string()),
             _ => failed(&error),
         }

@@ -24,6 +24,10 @@ impl Consensus {
         if !self.gate().may_be_copy() || !self.shared.is_restored() {
             return Ok(());
         }
+        // The check needs a barrier too, and only the barrier's error says what keeps it from passing.
+        if self.gate().is_checking() {
+            Box::pin(self.read_barrier()).await?;
+        }
         self.gate().wait_for_check().await;
         self.check_gate()
     }

@@ -11,7 +11,7 @@ use semel_core::{
     id::{ClusterId, DiskId, NodeId, Time},
     limits,
 };
-use semel_records::rules::State;
+use semel_records::{data::Feature, rules::State};
 use semel_runtime::{fatal, net::without_wildcard};
 use semel_storage::wal::Identity;
 
@@ -22,6 +22,7 @@ use crate::{
             self,
             message::{End, Envelope, Extension, Hello, NodeState, PEER_VERSION},
         },
+        long_stop::Measured,
         types::{StoredMembership, Vote},
     },
     cluster::{level::awaited_voters, preference, shared::Shared, vouch::Unvouched},
@@ -97,9 +98,18 @@ impl Shared {
         let is_eligible = self.running.load().as_deref().is_some_and(preference::is_eligible);
         let is_receiver_retired = self.records.read().globals().retired.contains(&to);
         let tokens_digest = self.peers.static_tokens.lock().as_ref().map(|tokens| tokens.digest.clone());
+        let measured = self.running.load().as_ref().and_then(|running| running.leadership.measured.now());
         let candidacy = self.peers.candidacy.lock();
         let (zone, priority) = (candidacy.placement.zone.clone(), candidacy.placement.priority());
-        Extension { zone, priority, is_eligible, pinned: candidacy.pinned(), is_receiver_retired, tokens_digest }
+        Extension {
+            zone,
+            priority,
+            is_eligible,
+            pinned: candidacy.pinned(),
+            is_receiver_retired,
+            tokens_digest,
+            measured,
+        }
     }
 
     /// Another cluster has this node as a member: whoever looks after it is told, once.
@@ -185,6 +195,7 @@ impl Shared {
                     self.peers.roster.note_answer(node, round_trip, hello.wall);
                     if hello.cluster_time != Time::default() {
                         running.leadership.hear(hello.cluster_time);
+                        measured_by(&hello).into_iter().for_each(|measured| running.leadership.copy_measured(measured));
                     }
                     self.peers.roster.told_of(&hello.membership);
                     self.peers.roster.told(envelope.from, &hello);
@@ -205,6 +216,13 @@ impl Shared {
             Err(error) => tracing::debug!(node, %error, "a member can't be reached"),
         }
     }
+}
+
+/// A leader's measured time. A release before 0.7.0 has none, and has already followed its clocks.
+fn measured_by(leader: &Hello) -> Option<Measured> {
+    let is_older = leader.feature_level < Feature::Overrides.level();
+    let measured = leader.extension.as_ref().and_then(|extension| extension.measured);
+    measured.or(is_older.then_some(Measured::at(leader.cluster_time)))
 }
 
 /// Whether what this member says means that this node was removed.

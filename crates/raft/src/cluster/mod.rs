@@ -2,6 +2,7 @@
 
 mod admission;
 pub(crate) mod committed;
+mod confirmation;
 pub(crate) mod cut;
 pub(crate) mod erasing;
 pub(crate) mod forming;

@@ -13,7 +13,12 @@ use tokio::{
 
 use crate::{
     base::codec::message::Asked,
-    pipeline::{forward::Forward, leadership::Lead, propose::unavailable, read_index},
+    pipeline::{
+        forward::Forward,
+        leadership::{Lead, is_time_unconfirmed},
+        propose::unavailable,
+        read_index,
+    },
 };
 
 /// How long one barrier takes at most.
@@ -132,7 +137,7 @@ async fn pass(forward: Arc<Forward>) -> Result<u64, Refusal> {
             Lead::There(_) => pass_there(forward, left).await,
         };
         match passed {
-            Err(_) if until > Instant::now() => {
+            Err(refusal) if until > Instant::now() && !is_time_unconfirmed(&refusal) => {
                 tokio::time::sleep(Duration::from_millis(limits::FORWARD_PAUSE_MS)).await;
             }
             passed => return passed,
@@ -146,7 +151,8 @@ async fn pass_here(forward: &Forward, at_most: Duration) -> Result<u64, Refusal>
     let linearizer = read_index::confirmed(forward, AT_MOST).await.ok_or_else(|| unavailable(not_sure))?;
     let index = linearizer.read_log_id().index();
     let ready = linearizer.try_await_ready(raft, Some(at_most)).await.map_err(|_| unavailable(not_sure))?;
-    ready.map(|_| index).map_err(|_| unavailable("this node has not applied all committed entries yet; retry"))
+    ready.map_err(|_| unavailable("this node has not applied all committed entries yet; retry"))?;
+    forward.leadership.check_read(raft).map(|()| index)
 }
 
 async fn pass_there(forward: &Forward, at_most: Duration) -> Result<u64, Refusal> {

@@ -26,7 +26,7 @@ use crate::{
         types::Member,
     },
     pipeline::{
-        leadership::{Lead, Leadership},
+        leadership::{Lead, Leadership, is_time_unconfirmed},
         propose::{unavailable, unknown},
     },
     storage::state_machine::Raft,
@@ -139,12 +139,16 @@ impl Forward {
                 let (body, at_most) = (asked.encode(left(until)), left(until));
                 let told = match asked {
                     Asked::Barrier => client.barrier(body, at_most.min(self.election_max)).await,
-                    Asked::Tick { .. } | Asked::PauseClaims => client.tick(body, at_most).await,
+                    Asked::Tick { .. } | Asked::PauseClaims | Asked::ConfirmTime { .. } => {
+                        client.tick(body, at_most).await
+                    }
                     Asked::Change { .. } => client.change(body, at_most).await,
                 };
                 match told.map(|told| Told::<Reached>::decode(&told)) {
                     Ok(Ok(Told::Done(reached))) => return Ok(Some(reached)),
-                    Ok(Ok(Told::Refused(refused))) if !is_repeatable || refused.code != Code::Unavailable => {
+                    Ok(Ok(Told::Refused(refused)))
+                        if !is_repeatable || refused.code != Code::Unavailable || is_time_unconfirmed(&refused) =>
+                    {
                         return Err(refused);
                     }
                     Ok(Ok(Told::Refused(refused))) => refusal = refused,

@@ -23,9 +23,13 @@ use semel_runtime::{
 use tokio::sync::watch;
 
 use crate::{
-    base::types::LeaderId,
+    base::{
+        long_stop::{Measured, Unconfirmed},
+        types::LeaderId,
+    },
     pipeline::{
         cluster_time::{ClusterTime, Comparison, ReferenceClock, quorum_time},
+        measured_time::MeasuredTime,
         propose::unavailable,
     },
     storage::{log_store::Progress, state_machine::Raft},
@@ -54,6 +58,8 @@ pub(crate) enum Lead {
 struct Term {
     leader: LeaderId,
     time: ClusterTime,
+    /// Why the last comparison was discarded (T5).
+    unconfirmed: Option<Unconfirmed>,
 }
 
 /// Follows who leads, and keeps cluster time while this node does.
@@ -61,6 +67,7 @@ pub(crate) struct Leadership {
     node_id: NodeId,
     clock: Arc<dyn Clock>,
     reference: ReferenceClock,
+    pub measured: Arc<MeasuredTime>,
     metrics: Arc<Metrics>,
     progress: Arc<Progress>,
     peers: Arc<Peers>,
@@ -83,6 +90,7 @@ impl Leadership {
     pub(crate) fn new(
         node_id: NodeId,
         clock: Arc<dyn Clock>,
+        measured: Arc<MeasuredTime>,
         progress: Arc<Progress>,
         peers: Arc<Peers>,
         metrics: Arc<Metrics>,
@@ -90,6 +98,7 @@ impl Leadership {
         Self {
             node_id,
             reference: ReferenceClock { wall: clock.wall(), at: clock.monotonic(), uptime: clock.uptime() },
+            measured,
             metrics,
             clock,
             progress,
@@ -130,7 +139,9 @@ impl Leadership {
     pub(crate) fn leads(&self) -> Option<Leads> {
         let leader = self.role().leading?;
         let (at, wall) = (self.clock.monotonic(), self.clock.wall());
-        let now = self.term.lock().as_ref().filter(|term| term.leader == leader)?.time.now(at);
+        // Clocks that are in question are not logged: R27 would count what they show even after they are corrected.
+        let keeps_time = |term: &&Term| term.leader == leader && term.unconfirmed.is_none();
+        let now = self.term.lock().as_ref().filter(keeps_time)?.time.now(at);
         let (slowest, fastest) = self.peers.roster.wall_bounds(wall);
         Some(Leads { least_ms: ahead_ms(slowest, now), most_ms: ahead_ms(fastest, now) })
     }
@@ -240,17 +251,49 @@ impl Leadership {
         }
         let (at, wall) = (self.clock.monotonic(), self.clock.wall());
         let mut term = self.term.lock();
-        let Some(Term { time, .. }) = term.as_mut() else { return Err(unavailable("this node is not the leader")) };
-        time.applied(self.progress.applied_time());
-        if time.wants_comparison(at, wall) {
-            self.compare(time, at, wall, quorum_time(&self.voters_clocks(raft, wall)));
+        let Some(term) = term.as_mut() else { return Err(unavailable("this node is not the leader")) };
+        term.time.applied(self.progress.applied_time());
+        if term.time.wants_comparison(at, wall) {
+            self.compare(term, at, wall, quorum_time(&self.voters_clocks(raft, wall)));
         }
-        Ok((leader, if planted!(LeaderStampsWallClock) { wall } else { time.now(at) }))
+        Ok((leader, if planted!(LeaderStampsWallClock) { wall } else { term.time.now(at) }))
+    }
+
+    /// The time that waits for a confirmation, while this node leads. Only [`Self::stamp`] changes that.
+    pub(crate) fn unconfirmed(&self) -> Option<Unconfirmed> {
+        let leader = self.role().leading?;
+        self.term.lock().as_ref().filter(|term| term.leader == leader)?.unconfirmed
+    }
+
+    /// Refuses a read on the leader while the time waits for a confirmation, or may be about to (T5).
+    pub(crate) fn check_read(&self, raft: &Raft) -> Result<(), Refusal> {
+        let leader = self.role().leading;
+        match self.term.lock().as_ref().filter(|term| Some(term.leader) == leader) {
+            Some(Term { unconfirmed: Some(unconfirmed), .. }) => return Err(time_unconfirmed(*unconfirmed)),
+            Some(term) if !term.time.is_fresh() => return Ok(()),
+            _ => {}
+        }
+        let wall = self.clock.wall();
+        let quorum = quorum_time(&self.voters_clocks(raft, wall));
+        let shown = if quorum == Time::default() { wall } else { quorum };
+        let followed = self.measured.follow(self.progress.applied_time(), shown);
+        followed.map(drop).map_err(|_| unavailable("the new leader has not compared the clocks yet; retry"))
+    }
+
+    /// A leader has told its measured time.
+    pub(crate) fn copy_measured(&self, measured: Measured) {
+        if self.role().leading.is_none() {
+            self.measured.set(measured);
+        }
     }
 
     /// Adjusts cluster time to the quorum's wall clocks, and reports jumps and steps.
-    fn compare(&self, time: &mut ClusterTime, at: Monotonic, wall: Time, quorum: Time) {
-        let is_first = time.is_fresh();
+    fn compare(&self, term: &mut Term, at: Monotonic, wall: Time, quorum: Time) {
+        let has_quorum = quorum != Time::default();
+        if !has_quorum && term.unconfirmed.is_some() {
+            return;
+        }
+        let (mut time, before, is_first) = (term.time.clone(), term.time.now(at), term.time.is_fresh());
         let own = self.reference.now(at, self.clock.uptime());
         let reference = match self.last_heard() {
             _ if planted!(ClockStepFollowed) => quorum,
@@ -261,8 +304,25 @@ impl Leadership {
         };
         let comparison = time.compare(at, wall, quorum, reference);
         let now = time.now(at);
-        if quorum != Time::default() {
-            self.hear(now);
+        // Without a quorum's clocks, only its own can show a new leader that its grants would be dated far too early.
+        match self.measured.follow(before, if is_first && !has_quorum { wall } else { now }) {
+            Err(unconfirmed) => {
+                if term.unconfirmed.replace(unconfirmed).is_none() {
+                    tracing::error!("{}", time_unconfirmed(unconfirmed).detail);
+                }
+                // Like a new leader's time, it wants a comparison before every entry.
+                term.time = ClusterTime::new(before, at);
+                return;
+            }
+            Ok(measured) if has_quorum => {
+                self.measured.set(measured);
+                self.hear(now);
+            }
+            Ok(_) => {}
+        }
+        term.time = time;
+        if term.unconfirmed.take().is_some() {
+            tracing::info!(cluster_time = %now.text(), "the time is confirmed or the clocks are corrected; serving again");
         }
         match comparison {
             Comparison::Runs => {}
@@ -300,7 +360,7 @@ impl Leadership {
         ready.map_err(|_| not_yet(()))?;
         self.hear_clocks(raft).await;
         let time = ClusterTime::new(self.progress.applied_time(), self.clock.monotonic());
-        *self.term.lock() = Some(Term { leader, time });
+        *self.term.lock() = Some(Term { leader, time, unconfirmed: None });
         Ok(())
     }
 
@@ -328,6 +388,18 @@ impl Leadership {
         };
         membership.membership().get_joint_config().iter().map(|set| set.iter().map(clock).collect()).collect()
     }
+}
+
+/// The error for every call while the time waits for a confirmation.
+pub(crate) fn time_unconfirmed(unconfirmed: Unconfirmed) -> Refusal {
+    let time = unconfirmed.time_text();
+    let detail = format!("{unconfirmed}. If they are right, run `semel cluster confirm-time {time}`");
+    Refusal { detail: detail.into(), ..unavailable("") }
+}
+
+/// Whether this is that error. It lasts, so nodes pass it on instead of retrying.
+pub(crate) fn is_time_unconfirmed(refusal: &Refusal) -> bool {
+    refusal.detail.starts_with(Unconfirmed::PREFIX)
 }
 
 fn ahead_ms(wall: Time, of: Time) -> i64 {

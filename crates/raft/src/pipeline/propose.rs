@@ -46,7 +46,11 @@ use tokio::{sync::watch, task::yield_now, time::timeout};
 
 use crate::{
     base::types::{OnDone, Proposal, Types},
-    pipeline::{forward::Forward, leadership::Leadership, room::Room},
+    pipeline::{
+        forward::Forward,
+        leadership::{Leadership, time_unconfirmed},
+        room::Room,
+    },
     storage::state_machine::Raft,
 };
 
@@ -180,7 +184,10 @@ impl Proposer {
             for queued in std::mem::take(&mut batch.commands) {
                 match gate.admit(self.forward.identity.cluster_id, &queued.command) {
                     Ok(()) => batch.commands.push(queued),
-                    Err(refusal) => refuse([queued.reply], &refusal),
+                    // The check of the backup waits for a confirmation of the time, so that is the better reason.
+                    Err(refusal) => {
+                        refuse([queued.reply], &self.leadership.unconfirmed().map_or(refusal, time_unconfirmed))
+                    }
                 }
             }
         }
@@ -203,6 +210,14 @@ impl Proposer {
                 return refuse(batch.ticks, &refusal);
             }
         };
+        if let Some(refusal) = self.leadership.unconfirmed().map(time_unconfirmed) {
+            let refused = batch.commands.extract_if(.., |queued| depends_on_time(&queued.command));
+            refuse(refused.map(|queued| queued.reply), &refusal);
+            refuse(std::mem::take(&mut batch.ticks), &refusal);
+            if batch.commands.is_empty() {
+                return;
+            }
+        }
         let Batch { commands, ticks, in_flight } = batch;
         let (mut commands, mut encoded, replies): (Vec<_>, Vec<_>, Vec<_>) =
             commands.into_iter().map(|queued| (queued.command, queued.bytes, queued.reply)).collect();
@@ -273,6 +288,11 @@ impl Proposer {
             }
         });
     }
+}
+
+/// Whether a command must wait for a confirmation of the time (T5). An upgrade, a change of members and an audit row don't.
+fn depends_on_time(command: &Command) -> bool {
+    !matches!(command, Command::Noted(_) | Command::FeatureRaised(_) | Command::NodeRetired(_))
 }
 
 fn reply<T>(replies: impl IntoIterator<Item = Reply<T>>, results: impl IntoIterator<Item = Result<T, Refusal>>) {

@@ -31,6 +31,7 @@ use crate::{
         barrier::Barrier,
         forward::Forward,
         leadership::{Lead, Leadership},
+        measured_time::{self, MeasuredTime},
         propose::{Proposer, unavailable},
         room::Room,
     },
@@ -94,6 +95,8 @@ impl Running {
         opened: Opened,
         peers: &Arc<Peers>,
     ) -> Result<Self, StartError> {
+        let file = measured_time::File::new(Arc::clone(&options.disk), &options.dir, identity.cluster_id);
+        let measured = MeasuredTime::load(file, Arc::clone(&options.clock), Arc::clone(&opened.state.records)).await;
         let raft = options.core(&opened, identity, peers).await?;
         let Opened { wal, state, log } = opened;
         let records = Arc::clone(&state.records);
@@ -101,6 +104,7 @@ impl Running {
         let leadership = Arc::new(Leadership::new(
             options.node_id,
             clock,
+            Arc::clone(&measured),
             progress,
             Arc::clone(peers),
             Arc::clone(&options.metrics),
@@ -156,6 +160,7 @@ impl Running {
             spawn("the read barrier", barrier_task),
             spawn("compaction", Arc::clone(&compaction).run()),
             spawn("cleanup", cleanup::Cleanup::new(options, &state, &wal, &compaction, &forward, &queue).run()),
+            spawn("the measured time", measured.keep_saved()),
             spawn("the scrub", scrubber.run()),
             spawn("the ticker", tick(Arc::clone(&records), Arc::clone(&leadership), queue.clone())),
         ];

@@ -16,7 +16,7 @@ use semel_core::{
 };
 use semel_records::{
     codec::{self, packed::Command, wire::Answers},
-    data::{Deed, FeatureRaised, NodeRetired, Noted, Restored},
+    data::{Deed, Feature, FeatureRaised, NodeRetired, Noted, Restored},
     rules::{State, restore},
 };
 use semel_storage::{
@@ -29,10 +29,12 @@ use crate::{
     base::{
         codec::message::{Asked, End, Told, encode_propose},
         gate::is_gated,
+        long_stop::{Measured, confirms},
     },
     pipeline::{
         barrier::Barrier,
         forward::{Forward, left},
+        leadership::is_time_unconfirmed,
         propose::{Queue, unavailable, unknown, wrong_state},
     },
     running::members::Members,
@@ -201,6 +203,36 @@ impl Proposals {
                 Err(_) => sleep(Duration::from_millis(limits::FORM_AGAIN_MS)).await,
             }
         }
+    }
+
+    /// Audits that an operator overrides a guard which blocks the cluster. Until an upgrade has reached every voter, the
+    /// row has the older kind `leader_transferred`, because the override must work then too.
+    pub(crate) async fn note_override(&self, guard: &str, actor: &str, detail: Json) -> Result<(), Refusal> {
+        self.raise_feature_level().await;
+        let has_kind = self.feature_level() >= Feature::Overrides.level();
+        let deed = if has_kind { Deed::GuardOverridden } else { Deed::LeaderTransferred };
+        self.note(deed, actor, &Json::object([("guard", guard.into()), ("detail", detail)])).await
+    }
+
+    /// On the leader: audits an operator's statement of the current time, and lets cluster time follow the clocks to it.
+    pub(crate) async fn confirm_time(&self, stated: Time, actor: &str) -> Result<(), Refusal> {
+        let leadership = &self.forward.leadership;
+        // A tick compares the clocks.
+        match self.queue.tick(self.timeout).await {
+            Err(refusal) if !is_time_unconfirmed(&refusal) => return Err(refusal),
+            _ => {}
+        }
+        let shown = leadership.unconfirmed().map_or_else(|| leadership.now(), |unconfirmed| unconfirmed.shown);
+        if !confirms(stated, shown) {
+            return Err(wrong_state(format!(
+                "nothing was confirmed: the nodes' time is {}, not {}. Give the current time, or correct their clocks",
+                shown.text(),
+                stated.text()
+            )));
+        }
+        self.note_override("clock", actor, Json::object([("time", Json::String(shown.text()))])).await?;
+        leadership.measured.set(Measured::at(shown));
+        self.queue.tick(self.timeout).await
     }
 
     /// Sends a command straight to `leader`, past this node's stalled queue.

@@ -115,6 +115,7 @@ pub(crate) async fn answer(running: &Running, at_most: Duration, asked: Asked) -
             ticked.map(applied)
         }
         Asked::PauseClaims => running.proposals.pause_claims().await.map(applied),
+        Asked::ConfirmTime { time, actor } => running.proposals.confirm_time(time, &actor).await.map(applied),
         Asked::Change { change, actor } => running.changes.change_here(change, &actor, at_most).await.map(applied),
     };
     reached.map_or_else(Told::Refused, Told::Done)

@@ -47,6 +47,7 @@ use crate::{
     base::{
         codec,
         error::RestoreError,
+        long_stop::{Measured, confirms},
         types::{
             LeaderId, LogEntry, LogId, Member, Membership, POSITION_BITS, Payload, Proposal, StoredMembership, Vote,
             log_id,
@@ -141,6 +142,20 @@ impl FirstCommand {
             return Err(RestoreError::ClockBehind { at: wall, first_position, least });
         }
         Ok(())
+    }
+
+    /// Checks that the time since the backup is no [long stop](crate::base::long_stop), or that the operator has `stated`
+    /// the current time. `window_s` is the shortest evidence window of the backup's policies.
+    ///
+    /// # Errors
+    /// [`RestoreError::TimeUnconfirmed`].
+    #[doc(hidden)]
+    pub fn check_time(&self, backup: &Globals, window_s: u32, stated: Option<Time>) -> Result<(), RestoreError> {
+        if stated.is_some_and(|stated| confirms(stated, self.time)) {
+            return Ok(());
+        }
+        let followed = Measured::at(backup.time).follow(backup.time, self.time, || window_s);
+        followed.map(drop).map_err(RestoreError::TimeUnconfirmed)
     }
 
     /// Extends the gap to what another machine's clock shows (T4). Cluster time stays, because that clock may be the wrong

@@ -226,6 +226,8 @@ pub(crate) enum Asked {
     Change { change: Change, actor: String },
     /// A pause of claims, before a final backup. Requires feature level 5.
     PauseClaims,
+    /// An operator's statement of the current time. Releases before 0.7.0 don't know it.
+    ConfirmTime { time: Time, actor: String },
 }
 
 /// A change of the membership.
@@ -256,6 +258,11 @@ impl Asked {
                 bytes.push(2);
                 put_u64(&mut bytes, to.0);
             }
+            Asked::ConfirmTime { time, actor } => {
+                bytes.push(5);
+                put_u64(&mut bytes, time.0);
+                put_text(&mut bytes, actor);
+            }
             Asked::Change { change, actor } => {
                 bytes.push(3);
                 change.put(&mut bytes);
@@ -273,6 +280,7 @@ impl Asked {
             2 => Asked::Tick { to: Time(reader.u64()?) },
             3 => Asked::Change { change: Change::read(&mut reader)?, actor: reader.text()? },
             4 => Asked::PauseClaims,
+            5 => Asked::ConfirmTime { time: Time(reader.u64()?), actor: reader.text()? },
             _ => return Err(reader.wrong()),
         };
         reader.end()?;

@@ -11,7 +11,10 @@ use semel_records::data::OuterKey;
 use super::{
     LogCodecError, Reader, decode_entry, entry_room, put_entry, put_log_id, put_membership, put_text, put_u16, put_u64,
 };
-use crate::base::types::{LogId, Membership, StoredMembership, Types, Vote, log_id};
+use crate::base::{
+    long_stop::Measured,
+    types::{LogId, Membership, StoredMembership, Types, Vote, log_id},
+};
 
 /// The version of the messages that this release sends.
 pub(crate) const PEER_VERSION: u8 = 1;
@@ -390,6 +393,8 @@ pub(crate) struct Extension {
     pub is_receiver_retired: bool,
     /// The digest of the sender's token file. None from release 0.3.0.
     pub tokens_digest: Option<String>,
+    /// The sender's measured time. It is sent only after a digest, and by releases since 0.7.0.
+    pub measured: Option<Measured>,
 }
 
 /// Most commit points that a node keeps and reports.
@@ -495,6 +500,9 @@ impl Hello {
             bytes.push(extension.is_receiver_retired.into());
             if let Some(digest) = &extension.tokens_digest {
                 put_text(&mut bytes, digest);
+                let measured = extension.measured.unwrap_or_default();
+                put_u64(&mut bytes, measured.time.0);
+                put_u64(&mut bytes, measured.skipped_ms);
             }
         }
         bytes.into()
@@ -573,7 +581,12 @@ impl Reader<'_> {
             pinned: Some(self.u64()?).filter(|node| *node != 0),
             is_receiver_retired: self.flag()?,
             tokens_digest: self.text().ok(),
+            measured: self.measured().ok().filter(|measured| *measured != Measured::default()),
         })
+    }
+
+    fn measured(&mut self) -> Result<Measured, LogCodecError> {
+        Ok(Measured { time: Time(self.u64()?), skipped_ms: self.u64()? })
     }
 
     fn vote(&mut self) -> Result<Vote, LogCodecError> {

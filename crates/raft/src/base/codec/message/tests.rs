@@ -325,6 +325,12 @@ fn a_hello_extension_is_appended_and_read_whole_or_not_at_all() {
         assert_eq!(Hello::decode(&bytes[..length]).unwrap(), old);
     }
     let newer = Hello { extension: Some(Extension { tokens_digest: Some("ab".to_owned()), ..extension }), ..old };
-    assert_eq!(newer.encode(), [&bytes[..], b"\x02\0ab"].concat());
+    let bytes = [&bytes[..], b"\x02\0ab"].concat();
+    assert_eq!(Hello::decode(&bytes).unwrap(), newer);
+    assert_eq!(newer.encode(), [&bytes[..], &[0; 16]].concat());
     assert_eq!(Hello::decode(&newer.encode()).unwrap(), newer);
+    let mut newest = newer.clone();
+    newest.extension.as_mut().unwrap().measured = Some(Measured { time: Time(5), skipped_ms: 6 });
+    assert_eq!(newest.encode(), [&bytes[..], &5_u64.to_le_bytes(), &6_u64.to_le_bytes()].concat());
+    assert_eq!(Hello::decode(&newest.encode()).unwrap(), newest);
 }

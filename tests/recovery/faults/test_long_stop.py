@@ -1,0 +1,278 @@
+"""Starts with clocks that are ahead. A wrong clock must forget no key, and a real stop must still end every window."""
+
+import json
+import os
+import re
+import time
+import uuid
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import pytest
+from kit import Ledger, Node, leader_of, need, request, start_cluster, start_dev, start_proxy, token, until
+from kit.releases import release_binary
+
+HOUR_S, DAY_S = 3600, 24 * 3600
+YEAR_S = 365 * DAY_S
+ASKS = "the time needs confirmation"
+BACKUP = '[backup]\nurl = "log"'
+
+
+def faketime():
+    library = need(next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None), "libfaketime")
+    return {"LD_PRELOAD": str(library), "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+
+
+def clock(offset_s):
+    return faketime() | {"FAKETIME": f"{offset_s:+}"} if offset_s else {}
+
+
+def settable_clock(box, name, offset_s):
+    """Sets the clock of the processes that run with the returned environment."""
+    os.replace(box.file("clock.new", f"{offset_s:+}"), box.dir / name)
+    return faketime() | {"FAKETIME_TIMESTAMP_FILE": str(box.dir / name), "FAKETIME_NO_CACHE": "1"}
+
+
+def moment(offset_s):
+    return (datetime.now(UTC) + timedelta(seconds=offset_s)).isoformat()
+
+
+def restart(nodes, *offsets_s):
+    for node in nodes:
+        node.kill()
+    for node, offset_s in zip(nodes, offsets_s, strict=True):
+        node.start(**clock(offset_s))
+
+
+def asks(node):
+    """Waits until the node is ready or asks for the time."""
+
+    def decided():
+        ready = node.get("/readyz")
+        return ready if ready.status == 200 or ASKS in ready.text else None
+
+    return ASKS in node.process.until(decided, "a decision about the time").text
+
+
+def asks_at_a_write(node):
+    """A running leader compares the clocks before it writes."""
+    claim = {"record": {"operation": "pay", "key": str(uuid.uuid4())}, "request": {}}
+    return ASKS in node.post("claim", claim).text
+
+
+def confirm(node, offset_s, **options):
+    return node.box.run("cluster", "confirm-time", moment(offset_s), *node.admin_flags(), **options)
+
+
+def overrides(node):
+    rows = node.box.run("audit", "export", f"--endpoint={node.url}", f"--token={token('admin')}").stdout
+    return [row for row in map(json.loads, rows.splitlines()) if "clock" in json.dumps(row.get("detail"))]
+
+
+class Shop:
+    """A proxy in front of a service that counts its shipments."""
+
+    def __init__(self, box, nodes):
+        self.ledger, self.key = Ledger(box), str(uuid.uuid4())
+        endpoints = ",".join(node.url for node in nodes)
+        self.url = start_proxy(box, endpoints, self.ledger.url, SEMEL_TOKEN=token("acme"))
+
+    def order(self):
+        return request(f"{self.url}/ship", {}, "ann", headers={"Idempotency-Key": self.key}).status
+
+    def shipments(self):
+        until(lambda: self.order() == 201, "the order")
+        return self.ledger.counts()["/ship"]
+
+
+@pytest.mark.parametrize("years", [[1], [1, 1, 0], [1, 1, 1]], ids=["alone", "majority", "all"])
+def test_a_start_a_year_ahead_forgets_no_key(box, years):
+    nodes = start_cluster(box, len(years), BACKUP)
+    shop = Shop(box, nodes)
+    assert shop.shipments() == 1
+    resend = {"on_failure": "resend", "resend_for_s": HOUR_S}
+    fence = nodes[0].claim("charge", **resend)["fence"]
+    assert nodes[0].call("suspend", "charge", fence=fence, reason="timeout")["state"] == "indeterminate"
+    for _ in range(2):
+        box.run("backup", "--now", *nodes[0].admin_flags())
+    stored = {path for path in box.dir.glob("log/*/*/**/*") if path.is_file()}
+
+    restart(nodes, *(count * YEAR_S for count in years))
+    assert all(map(asks, nodes))
+    assert shop.order() == 503
+    for node in nodes:
+        # The clean-up of receipts deletes nothing without `open_keys`.
+        for verb, body in [
+            ("claim", {"record": {"operation": "pay", "key": "new"}, "request": {}}),
+            ("get", {"record": {"operation": "pay", "key": "charge"}}),
+            ("open-keys", {"downstream_keys": [str(uuid.uuid4())]}),
+            ("policy/set", {"policy": {"replay_s": 60}}),
+        ]:
+            refusal = node.post(verb, body).json()
+            assert refusal["code"] == "unavailable" and "semel cluster confirm-time" in refusal["detail"], verb
+    doctor = box.run("doctor", *nodes[-1].admin_flags(), status=1).stdout
+    assert re.search(r"clocks\s.*needs confirmation", doctor) and "confirm-time" in doctor, doctor
+    assert "nothing was confirmed" in confirm(nodes[-1], 0, status=1).stderr
+    assert stored and all(path.exists() for path in stored)
+
+    restart(nodes, *(0 for _ in nodes))
+    assert not any(map(asks, nodes))
+    assert shop.shipments() == 1
+    assert until(lambda: nodes[0].claim("charge", **resend)["answer"] == "new", "the resend, inside its window")
+    assert abs(leader_of(nodes).status()["clock_offset_ms"]) < 5000 and not overrides(nodes[0])
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_a_confirmed_stop_counts_in_full(box, size):
+    nodes = start_cluster(box, size)
+    resend = {"on_failure": "resend", "resend_for_s": 4 * DAY_S, "lease_ms": DAY_S * 1000}
+    nodes[0].complete("kept")
+    nodes[0].complete("forgotten", evidence_s=4 * DAY_S)
+    assert nodes[0].claim("charge", **resend)["answer"] == "new"
+    restart(nodes, *(5 * DAY_S for _ in nodes))
+    assert all(map(asks, nodes))
+    node = next((node for node in nodes if node is not leader_of(nodes)), nodes[0])
+    assert request(f"{node.admin}/v1/admin/confirm_time", {"time": moment(5 * DAY_S)}, token("acme")).status == 403
+    confirm(node, 5 * DAY_S)
+    answers = [node.claim("kept"), node.claim("forgotten"), node.claim("charge", **resend)]
+    assert [answer["answer"] for answer in answers] == ["expired", "new", "indeterminate"]
+    assert [row["kind"] for row in overrides(node)] == ["guard_overridden"]
+    restart(nodes, *(5 * DAY_S for _ in nodes))
+    assert not any(map(asks, nodes))
+
+
+def test_a_rolling_restart_with_wrong_clocks_asks_until_they_are_corrected(box):
+    nodes = start_cluster(box)
+    nodes[0].complete("order")
+    for node in sorted(nodes, key=lambda node: node is leader_of(nodes)):
+        node.stop().start(**settable_clock(box, "clock", YEAR_S))
+        asks(node)
+    until(lambda: asks_at_a_write(nodes[0]), "the clocks to be noticed")
+    assert all(map(asks, nodes))
+    settable_clock(box, "clock", 0)
+    assert all(node.wait_ready().claim("order")["answer"] == "completed" for node in nodes)
+
+
+def test_a_wrong_node_that_leads_later_follows_no_second_wrong_clock(box):
+    first, second, third = nodes = start_cluster(box)
+    first.complete("order")
+    restart([first], YEAR_S)
+    box.run("cluster", "transfer", first.wait_ready().id, *third.admin_flags())
+    assert first.claim("order")["answer"] == "completed"
+    restart([second], YEAR_S)
+    until(lambda: asks_at_a_write(third), "the second clock to be noticed")
+    restart([second], 0)
+    assert all(node.wait_ready().claim("order")["answer"] == "completed" for node in nodes)
+
+
+@pytest.mark.parametrize(
+    ("source", "window_s", "limit_s"),
+    [
+        ("policy", 30 * DAY_S, 3 * DAY_S),
+        ("policy", 10 * HOUR_S, HOUR_S),
+        ("claim", 10 * HOUR_S, HOUR_S),
+        ("claim", 900, 300),
+    ],
+)
+def test_the_limit_follows_the_shortest_window(box, source, window_s, limit_s):
+    [node] = start_cluster(box, 1)
+    windows = {"replay_s": window_s, "evidence_s": window_s}
+    node.complete("order", **windows if source == "claim" else {})
+    if source == "policy":
+        assert "code" not in node.api("policy/set", {"operation": "refund", "policy": windows})
+    restart([node], limit_s + 10)
+    assert asks(node)
+    restart([node], limit_s - 100)
+    assert not asks(node) and node.claim("order")["answer"] in ("completed", "expired")
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_starts_below_the_limit_add_up(box, size):
+    nodes = start_cluster(box, size)
+    nodes[0].complete("order")
+    restart(nodes, *(2 * DAY_S for _ in nodes))
+    assert not any(map(asks, nodes))
+    for node in nodes:
+        until(lambda node=node: skipped_s(node) > DAY_S, "the stop to be saved")
+    # The leader that has seen the first stop is not needed.
+    leader = leader_of(nodes).kill()
+    rest = [node for node in nodes if node is not leader] or nodes
+    restart(rest, *(4 * DAY_S for _ in rest))
+    assert all(map(asks, rest))
+
+
+def skipped_s(node):
+    fields = (node.data / "measured-time").read_text().split()
+    return int(fields[2]) / 1000 if fields else 0
+
+
+def test_idle_time_is_no_stop(box):
+    [node] = start_cluster(box, 1)
+    node.complete("order", replay_s=3000, evidence_s=3000)
+    began = time.time()
+    # Both clocks run faster, and nothing is written.
+    node.kill().start(LD_PRELOAD=faketime()["LD_PRELOAD"], FAKETIME="+0 x60")
+    measured_s = lambda: int((node.data / "measured-time").read_text().split()[1]) / 1000  # noqa: E731
+    until(lambda: measured_s() > began + 400, "more than the limit to pass")
+    restart([node], round(measured_s() - time.time()) + 100)
+    assert not asks(node)
+    assert node.claim("order")["answer"] == "completed"
+
+
+def test_a_restored_cluster_with_a_backup_names_the_clock_as_the_cause(box):
+    [old] = start_cluster(box, 1, name="old")
+    box.run("backup", "--out=full", *old.admin_flags())
+    box.run("restore", "full", "--data-dir=new")
+    node = Node(box, config=BACKUP, name="new").start().wait_ready()
+    restart([node], YEAR_S)
+    assert asks(node) and asks_at_a_write(node)
+
+
+def test_dev_after_a_holiday_prints_the_command(box):
+    node = start_dev(box)
+    node.complete("order")
+    node.kill().start(**clock(14 * DAY_S))
+    command = until(lambda: re.search(r"14 days.*`semel (cluster confirm-time \S+)`", node.log.read_text()), "the hint")
+    box.run(*command[1].split(), f"--admin-endpoint=http://{node.admin}")
+    assert node.wait_ready().claim("order")["answer"] == "expired"
+
+
+@pytest.mark.parametrize("place", ["offline", "online"])
+def test_a_restore_on_a_clock_that_is_ahead_is_refused(box, place):
+    [old] = start_cluster(box, 1, name="old")
+    old.complete("order")
+    assert "code" not in old.api(
+        "policy/set", {"operation": "refund", "policy": {"replay_s": 60, "evidence_s": 36_000}}
+    )
+    box.run("backup", "--out=full", "--final", *old.admin_flags())
+    old.kill()
+    node = Node(box, name="new")
+
+    def restore(offset_s, *flags, status=0):
+        if place == "offline":
+            return box.run("restore", "full", "--no-gap", "--data-dir=new", *flags, status=status, **clock(offset_s))
+        node.start(**clock(offset_s))
+        done = box.run(
+            "restore", "full", "--no-gap", f"--node={node.member}", *node.admin_flags(), *flags, status=status
+        )
+        node.kill()
+        return done
+
+    for offset_s, flags in [(YEAR_S, []), (2 * HOUR_S, []), (YEAR_S, [f"--confirm-time={moment(0)}"])]:
+        assert "restore with --confirm-time" in restore(offset_s, *flags, status=1).stderr
+    restore(2 * HOUR_S, f"--confirm-time={moment(2 * HOUR_S)}")
+    assert node.start(**clock(2 * HOUR_S)).wait_ready().claim("order")["answer"] == "completed"
+
+
+@pytest.mark.slow
+def test_the_guard_and_its_override_work_during_an_upgrade(box):
+    nodes = start_cluster(box, binary=release_binary("0.6.0"))
+    nodes[0].complete("order")
+    upgraded = [node.kill() for node in nodes][:2]
+    for node in upgraded:
+        node.binary = Node.binary
+    restart(upgraded, 5 * DAY_S, 5 * DAY_S)
+    assert all(map(asks, upgraded))
+    confirm(upgraded[0], 5 * DAY_S)
+    assert [row["kind"] for row in overrides(upgraded[0])] == ["leader_transferred"]
+    assert nodes[2].start(**clock(5 * DAY_S)).wait_ready().claim("order")["answer"] == "expired"
