@@ -183,6 +183,7 @@ fn options_for(bug: Bug, seed: u64) -> Options {
         Bug::LateClockTrusted | Bug::CatchUpShortensWait => (SHOP, "handler_failure:800,freeze:6"),
         Bug::RestoredCallResumed | Bug::RestoredWaitKept => (FUNCTIONS, "restore:30"),
         Bug::OptionalStepAfterUndo => (FUNCTIONS, "none"),
+        Bug::LongStopTrusted => ("operations=1 reconcilers=0 duration_ms=60000 functions=0", "crash:20,clock_jump:30"),
         Bug::IdleTimeCounts => (FUNCTIONS, "none idle_hours=25"),
         _ if (Bug::ResendWindowRestarted..Bug::ErrorCaught).contains(&bug) => (SHOP, "handler_failure:800"),
         _ if (Bug::ErrorCaught..=Bug::ResultOfOtherUser).contains(&bug) => (FUNCTIONS, "none"),

@@ -443,6 +443,7 @@ impl<'a> Run<'a> {
         self.faults.end(&mut self.sim, now);
         if self.options.idle_hours > 0 {
             self.faults.idle(&mut self.sim, now, self.options.idle_hours);
+            self.watched.idle_ms = self.faults.idle_ms;
         }
         self.phase.set(Phase::Healed);
         let until = self.now() + HEALED_MS;

@@ -3,16 +3,20 @@
 use std::time::Duration;
 
 use rand::{Rng, seq::IndexedRandom};
+use semel_core::id::Time;
 use semel_records::data::Feature;
 use semel_storage::disk::fault::Crash;
 use turmoil::Sim;
 
 use super::{
     clock::DRIFT_PPM_MAX,
-    faults::{Faults, Undo},
+    faults::{Asked, Faults, Undo},
     host::name,
+    interpose,
 };
 use crate::fault::FaultKind;
+
+const CONFIRM_TIME: &str = "POST /v1/admin/confirm_time";
 
 impl Faults {
     /// A node's clock jumps, drifts or strobes.
@@ -59,9 +63,20 @@ impl Faults {
 
     /// All nodes are switched off, and start again so much later. Only their wall clocks show that.
     pub(super) fn idle(&mut self, sim: &mut Sim<'_>, now: u64, hours: u8) {
+        self.idle_ms = u64::from(hours) * 3_600_000;
         for node in self.members.ids().collect::<Vec<_>>() {
             self.crash(sim, now, node, Crash::KeepUnsynced);
-            self.slot(node).clock.jump(i64::from(hours) * 3_600_000);
+            self.slot(node).clock.jump(self.idle_ms.cast_signed());
+        }
+    }
+
+    /// The operator confirms that stop until cluster time has followed it. Nobody confirms a wrong clock.
+    pub(super) fn confirm_time(&mut self, now: u64) {
+        let date = interpose::date_ms(now);
+        if self.idle_ms > 0 && self.log.time() < date + self.idle_ms / 2 {
+            let body = format!(r#"{{"time":"{}"}}"#, Time(date + self.idle_ms).text());
+            let running = self.members.ids().find(|node| !self.down.contains(node));
+            self.asked.extend(running.map(|node| Asked::of(node, CONFIRM_TIME, body)));
         }
     }
 

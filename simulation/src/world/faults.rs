@@ -112,6 +112,8 @@ pub struct Faults {
     pub(super) restores: Restores,
     pub(super) log: Log,
     pub(super) keeps_right_clocks: bool,
+    /// For how long all nodes were really switched off, ms.
+    pub idle_ms: u64,
 }
 
 impl Faults {
@@ -140,6 +142,7 @@ impl Faults {
             restores: Restores::new(options, shelf, log.clone()),
             log,
             keeps_right_clocks: options.keeps_right_clocks(),
+            idle_ms: 0,
         }
     }
 
@@ -191,6 +194,7 @@ impl Faults {
         self.strike(sim, now, answered);
         if now.is_multiple_of(LOOK_MS) {
             self.look_restores(sim, now);
+            self.confirm_time(now);
             self.asked.extend(self.wounds.look(&self.slots, now));
             let (asked, duty) = self.members.look(&self.slots, now, &mut self.rng);
             self.asked.extend(asked);

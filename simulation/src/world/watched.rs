@@ -8,6 +8,7 @@ use std::{
 
 use semel_core::id::DiskId;
 use semel_raft::RoleWord;
+use semel_records::rules::{State, admin::policy::effective_of};
 use semel_runtime::clock::Clock as _;
 
 use super::{host::Slot, interpose};
@@ -23,6 +24,10 @@ const AHEAD_MS: u64 = 500;
 const REMEMBERED_MS: u64 = 6_000;
 /// Cluster time may be ahead by so much where no quorum's clocks were: a leader's clock may run fast, and be found out, ms.
 const LEEWAY_MS: u64 = 3_000;
+/// The most that wrong clocks may gain under a short window, ms: the limit of 5 minutes, and stops too brief to be questioned.
+const UNCONFIRMED_MS_MAX: u64 = 600_000;
+/// Up to this evidence window, the limit is those 5 minutes, s.
+const SHORT_WINDOW_S_MAX: u32 = 3_000;
 
 /// Within this time all that can be reached know what a disk has acknowledged: so late the model has it noted, ms.
 const TOLD_MS: u64 = 1_000;
@@ -59,6 +64,12 @@ pub struct Watched {
     is_excused: bool,
     /// The most that any clock was ahead, ms. Cluster time may then follow that far.
     most_ahead_ms: u64,
+    /// How far cluster time may be ahead by now, ms.
+    allowed_ms: u64,
+    /// Whether a policy had a short window when a formed node was last seen.
+    has_short_window: bool,
+    /// For how long the cluster was really stopped, ms. The operator confirms that.
+    pub idle_ms: u64,
 }
 
 impl Watched {
@@ -127,8 +138,28 @@ impl Watched {
         // A single node trusts its wall clock only when it starts.
         let has_just_started = slots[0].lives.get() > 1 && now < slots[0].started_ms.get() + REMEMBERED_MS;
         self.is_excused |= ahead.len() > founders / 2 && (founders > 1 || has_just_started);
+        if self.is_excused {
+            let unasked_ms = if self.has_short_window { UNCONFIRMED_MS_MAX + self.idle_ms } else { u64::MAX };
+            self.allowed_ms = self.allowed_ms.max(self.most_ahead_ms.min(unasked_ms));
+        }
+        let windows = slots.iter().filter_map(|slot| has_short_window(slot));
+        self.has_short_window = windows.max().unwrap_or(self.has_short_window);
         let by = log.time().saturating_sub(date);
-        (by > LEEWAY_MS + if self.is_excused { self.most_ahead_ms } else { 0 })
+        (by > LEEWAY_MS + self.allowed_ms)
             .then(|| format!("cluster time is {by} ms ahead, and only the clocks of {ahead:?} were of late"))
     }
+}
+
+/// Whether a policy in this node's state has a short window. None unless the node runs and is formed.
+fn has_short_window(slot: &Slot) -> Option<bool> {
+    let records = slot.records()?;
+    let state = records.read();
+    state.globals().formed.as_ref()?;
+    let is_short = |tenant| {
+        let mut levels = state.policies_of(tenant, usize::MAX).into_iter();
+        levels.any(|level| {
+            (1..=SHORT_WINDOW_S_MAX).contains(&effective_of(&*state, tenant, level).policy.key_lifetime_s())
+        })
+    };
+    Some(state.tenants().any(|(tenant, of)| !of.closed && is_short(tenant)))
 }
