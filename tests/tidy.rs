@@ -186,7 +186,7 @@ fn modules_import_downward() {
     for (path, text) in sources(&["src", "crates"], &["rs"]) {
         let module = match path.trim_end_matches(".rs").split('/').collect::<Vec<_>>()[..] {
             ["crates", "records", ..] => continue,
-            ["crates", name @ ("archive" | "client" | "console" | "crash-test" | "node" | "proxy"), ..]
+            ["crates", name @ ("archive" | "client" | "console" | "crash-test" | "node" | "proto" | "proxy"), ..]
             | ["crates", _, "src", name, ..]
             | ["src", name, ..] => name,
             _ => continue,
