@@ -7,6 +7,8 @@ use tonic_prost_build::Config;
 
 /// The fields of `ClaimAnswer` up to this number depend on the kind of answer, and `json::claim` writes them.
 const CLAIM_KIND_FIELDS: u32 = 22;
+/// Later fields that releases have sent even when unset, so clients may rely on them.
+const ALWAYS_SENT: [&str; 3] = ["semel.v1.Step.waits_for", "semel.v1.Step.actions", "semel.v1.Step.downstream_key"];
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=proto");
@@ -118,6 +120,7 @@ fn omission(field: &FieldDescriptor) -> Option<String> {
     let locations = &file.file_descriptor_proto().source_code_info.as_ref()?.location;
     let comment = locations.iter().find(|location| location.path == field.path())?.leading_comments();
     let is_unset = match field {
+        _ if ALWAYS_SENT.contains(&field.full_name()) => return None,
         _ if field.is_map() => "std::collections::BTreeMap::is_empty",
         _ if field.is_list() => "Vec::is_empty",
         _ if field.supports_presence() => "Option::is_none",

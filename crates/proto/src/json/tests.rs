@@ -99,3 +99,8 @@ fn a_later_member_is_left_out_unless_it_is_set() {
     answer.activity = Some("queued".into());
     assert!(text(&answer).ends_with(r#""index":"7","activity":"queued"}"#));
 }
+
+#[test]
+fn a_step_always_says_what_it_waits_for_and_what_can_be_done() {
+    assert!(text(&v1::Step::default()).ends_with(r#""waits_for":null,"actions":[],"downstream_key":null}"#));
+}
