@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use super::Json;
-use crate::{id::parse_decimal, limits};
+use crate::limits;
 
 /// A field that is absent, of another type, or unknown. The message says where and what is required. The content is never
 /// in it, but for the name of an unknown field, shortened and only where it looks like a name.
@@ -163,7 +163,7 @@ impl Fields {
     pub fn opt_u64_text(&mut self, name: &'static str) -> Result<Option<u64>, FieldError> {
         match self.take(name) {
             None => Ok(None),
-            Some(Json::String(text)) => match parse_decimal(&text) {
+            Some(Json::String(text)) => match parse_u64(&text) {
                 Some(value) => Ok(Some(value)),
                 None => Err(self.unfit(name, U64, "that string")),
             },
@@ -270,6 +270,13 @@ const OBJECT: &str = "an object";
 const U32: &str = "an integer from 0 to 4294967295, without sign, fraction, exponent or quotes,";
 const U64: &str =
     "a decimal number in quotes, like \"42\", from 0 to 18446744073709551615, without sign or leading zero,";
+
+/// A decimal number `0|[1-9][0-9]*` of 64 bits.
+fn parse_u64(text: &str) -> Option<u64> {
+    let digits = text.bytes().all(|byte| byte.is_ascii_digit());
+    let leading_zero = text.len() > 1 && text.starts_with('0');
+    if digits && !leading_zero { text.parse().ok() } else { None }
+}
 
 /// An unknown name as a message may show it: it came from outside, so it may be anything.
 fn shown_name(name: &str) -> String {
