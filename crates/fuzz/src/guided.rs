@@ -10,7 +10,7 @@ use std::{
     ptr,
 };
 
-use crate::{INPUT_SECONDS_MAX, Target};
+use crate::Target;
 
 type Feed<'a> = &'a mut dyn FnMut(&[u8]);
 
@@ -59,7 +59,6 @@ pub(crate) fn run(
         target.name.to_owned(),
         format!("-seed={}", crate::seed() as u32),
         format!("-max_total_time={}", variable("SEMEL_FUZZ_S")),
-        format!("-timeout={INPUT_SECONDS_MAX}"),
         format!("-dict={}", dictionary.display()),
         format!("-artifact_prefix={}-", corpus.display()),
         "-verbosity=0".to_owned(),
