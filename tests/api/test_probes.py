@@ -79,14 +79,17 @@ def test_first_retries_are_paced_only_while_nearly_all_of_them_fail(box: Sandbox
     # Calls that are only handed out cost nothing.
     until(lambda: len(due()) == 32, "the first retries")
     assert [len(due()) for _ in range(3)] == [32] * 3
-    began, retries = time.monotonic(), 0
-    while keys := due():
+    # Time forgives a miss in each interval. So the second answer straddles the limit by as much as it can, which keeps
+    # the function down for more than a minute.
+    began, retries, keys = time.monotonic(), 0, set(list(due())[: MISSES_MAX - 1])
+    while keys:
         for call in map(calls.__getitem__, keys):
             call.attempt(resumes=True, kept_request=None)
             call.fail()
         retries += len(keys)
-        # One answer may straddle the limit.
         assert retries <= MISSES_MAX + 32 + BURST + 2 * (1 + (time.monotonic() - began) / INTERVAL_S)
+        keys = due()
+    assert retries >= MISSES_MAX - 1 + 32
 
     # Neither a call that has not failed nor a resend window waits for a token.
     urgent.fail()
