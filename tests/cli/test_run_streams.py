@@ -56,11 +56,23 @@ def test_an_idle_pipe_is_no_input(cli):
     assert cli.bash("mkfifo idle; exec <> idle; $RUN -- echo a; $RUN -- echo a") == (0, "a\na\n")
 
 
-def test_an_open_pipe_that_the_job_does_not_read_is_no_input(cli):
-    assert cli.bash("mkfifo script; exec <> script; echo rest > script; $RUN -- echo a; $RUN -- echo a") == (
-        0,
-        "a\na\n",
-    )
+#: Redirections of standard input, whose writers stay until the shell ends.
+OPEN_PIPES = {
+    "idle": "rm -f pipe; mkfifo pipe; <> pipe",
+    "with a line": "rm -f pipe; mkfifo pipe; exec 5<> pipe; echo b >&5; <&5",
+}
+#: Its writer waits for the job to start.
+LATE_WRITER = "{ until [ -e paid ]; do sleep 0.05; done; echo a; } |"
+
+
+@pytest.mark.parametrize("replay", ["1h", "0s"])
+@pytest.mark.parametrize("repeat", OPEN_PIPES)
+@pytest.mark.parametrize("first", ["< /dev/null", "echo a |", LATE_WRITER, *OPEN_PIPES])
+def test_a_repeat_with_an_open_pipe_succeeds_only_if_both_are_known_to_be_idle(cli, first, repeat, replay):
+    line = f"$RUN --replay {replay} -- sh -c 'echo ran >> paid; [ -e pipe ] || cat'"
+    statuses = [cli.bash(f"{OPEN_PIPES.get(source, source)} {line}")[0] for source in (first, repeat)]
+    assert statuses == [0, 0 if (first, repeat, replay) == ("idle", "idle", "1h") else 65]
+    assert cli.read("paid") == "ran\n"
 
 
 def test_an_identity_stands_for_the_input(cli):

@@ -260,7 +260,8 @@ class Page:
             return []
         assert self.shell.stdin and self.shell.stdout
         end = f"--- {os.urandom(8).hex()}"
-        self.shell.stdin.write(f"{self.actual(command)}\nprintf '\\n%s\\n' \"{end} $?\"\n")
+        # As at a terminal, the lines that follow are no input of the command.
+        self.shell.stdin.write(f"{{ {self.actual(command)}\n}} </dev/null\nprintf '\\n%s\\n' \"{end} $?\"\n")
         self.shell.stdin.flush()
         lines = []
         watchdog = threading.Timer(2 * LONG_S, self.shell.kill)

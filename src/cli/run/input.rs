@@ -1,8 +1,8 @@
 //! Looks at standard input without consuming it, which would take it away from the job or from a `while read` loop.
 //!
 //! A file, or on Linux a pipe whose writer has finished, has a digest that goes into the run's fingerprint. Any other
-//! stream can't be compared. Under ssh or CI it is often a pipe that has nothing to do with the job, so a run notes
-//! whether it consumed any.
+//! stream can't be compared. Under ssh or CI it is often an idle pipe, which is open and empty. A late writer's pipe
+//! looks the same, so it counts as no input only if the job has once succeeded without waiting for that writer.
 
 use std::{
     fs::File,
@@ -20,16 +20,13 @@ use tokio::time::{Instant, sleep};
 
 use super::sys;
 
-/// Marks the outcome of a run that consumed input.
+/// Marks the outcome of a run whose input was an idle pipe before and after the job.
+const IDLE_HEADER: &str = "semel-stdin-idle";
+/// With this, releases up to 0.6.0 marked a run that consumed input, which is not in their fingerprints.
 const CONSUMED_HEADER: &str = "semel-stdin-consumed";
-/// Its values, for input that is in the fingerprint and for input that is not.
-const COMPARED: &str = "compared";
-const NOT_COMPARED: &str = "true";
 /// How long a pipe's writer gets to finish, and how often it is checked.
 const WRITER_WAIT: Duration = Duration::from_millis(200);
 const WRITER_POLL: Duration = Duration::from_millis(5);
-/// The capacity of the smallest pipe. A writer with more than this may be unable to finish.
-const PIPE_BYTES: u64 = 16 << 10;
 const CHUNK_BYTES: usize = 64 << 10;
 
 /// How much is left to read. A terminal counts as empty.
@@ -42,6 +39,10 @@ struct Rest {
 impl Rest {
     fn now() -> Self {
         Self::inspect().unwrap_or_default()
+    }
+
+    fn is_idle(self) -> bool {
+        self.has_writer && self.bytes == 0
     }
 
     fn inspect() -> io::Result<Self> {
@@ -75,21 +76,17 @@ impl Input {
         Self { rest, digest: (rest.bytes > 0 && !rest.has_writer).then(|| digest(rest.bytes).ok()).flatten() }
     }
 
-    /// Marks the outcome if the input has shrunk or ended since.
+    /// Marks the outcome if the input has stayed idle.
     pub(super) fn mark(self, outcome: Outcome) -> Outcome {
-        let now = Rest::now();
-        let is_consumed = now.bytes < self.rest.bytes || self.rest.has_writer && !now.has_writer;
-        let value = if self.digest.is_some() { COMPARED } else { NOT_COMPARED };
-        if is_consumed { outcome.header(CONSUMED_HEADER, value) } else { outcome }
+        if self.rest.is_idle() && Rest::now().is_idle() { outcome.header(IDLE_HEADER, "true") } else { outcome }
     }
 
-    /// Whether this run may have other input than the earlier one, although their fingerprints match. An open pipe may
-    /// only carry the calling script, so it counts if it is full, or unless the earlier run is known to have read none.
+    /// Whether this run may have other input than the earlier one, although their fingerprints match.
     pub(super) fn may_differ(self, earlier: Option<&Outcome>) -> bool {
-        let consumed = earlier.and_then(|outcome| outcome.headers.get(CONSUMED_HEADER));
+        let has = |header| earlier.is_some_and(|outcome| outcome.headers.contains_key(header));
         match self.digest {
-            Some(_) => consumed.is_some_and(|value| value == NOT_COMPARED),
-            None if self.rest.has_writer && earlier.is_some() => consumed.is_some() || self.rest.bytes >= PIPE_BYTES,
+            Some(_) => has(CONSUMED_HEADER),
+            None if self.rest.is_idle() => !has(IDLE_HEADER),
             None => self.rest.bytes > 0,
         }
     }
