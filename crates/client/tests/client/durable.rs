@@ -402,6 +402,41 @@ async fn a_transaction_step_has_its_receipt_deleted_once_that_is_old() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/with-postgres"]
+async fn old_receipts_are_deleted_every_hour_where_steps_run_or_the_table_is_named() {
+    let shop = Shop::open().await;
+    let check = async |runs_steps: bool| {
+        let (client, db) = (shop.single.client().await, Url(shop.url.clone()));
+        if runs_steps {
+            let function = client.durable("f", async move |steps, (): ()| {
+                Ok(steps.transaction_in("order", &Receipts::default(), &db, async |_| Ok(())).await?)
+            });
+            function.unwrap().call("k", "ann", ()).await.unwrap();
+        } else {
+            Receipts::default().keep_clean(&client, &db);
+        }
+        for _ in 0..2 {
+            let old = "INSERT INTO semel_receipts VALUES (repeat('a', 64), 1, NULL, NULL, now() - interval '31 days')";
+            shop.db.batch_execute(old).await.unwrap();
+            let mut hours = 0..60;
+            while shop.count("semel_receipts WHERE id = repeat('a', 64)").await > 0 {
+                hours.next().expect("the old receipt is deleted");
+                tokio::time::pause();
+                tokio::time::advance(Duration::from_hours(1)).await;
+                tokio::time::resume();
+                tokio::time::sleep(Duration::from_millis(500)).await;
+            }
+        }
+        assert_eq!(shop.count("semel_receipts").await, 1, "the step's receipt is recent");
+    };
+    for runs_steps in [true, false] {
+        // The client has a runtime of its own, so that the node's clock doesn't jump.
+        let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        tokio::task::block_in_place(|| runtime().block_on(check(runs_steps)));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs scripts/with-postgres"]
 async fn a_lock_on_the_whole_receipts_table_times_out() {
     let shop = Shop::open().await;
     let migration = connect(&shop.url).await;
