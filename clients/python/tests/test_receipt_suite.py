@@ -145,6 +145,9 @@ class Suite:
         layer_with = functools.cache(functools.partial(self.connect, self.url))
         for case in self.cases("transactions"):
             self.layer = layer_with(case.get("isolation"))
+            if self.database == "postgresql" and "guard" not in self.kind.has and ["sql", "ROLLBACK"] in case["do"]:
+                self.check_lending(case["do"])  # No hook sees the statement, so the call is held.
+                continue
             for mode in case.get("modes", ["bare", "receipt", "durable"]):
                 with self.subTest(case["name"], mode=mode):
                     self.check_transaction(case, mode)
@@ -182,6 +185,13 @@ class Suite:
             if ["sql", "ROLLBACK"] in case["do"] and ["insert", "b"] in case["do"]:
                 with self.subTest(case["name"]), contextlib.closing(self.kind(self.client, self.url)) as self.layer:
                     self.check_lending(case["do"])
+        if "guard" in self.kind.has:  # An ORM refuses it, so not even a crash can repeat a later write.
+            self.layer = self.connect(self.url)
+            for rollback in ("ROLLBACK", " rollback transaction;"):
+                self.reset()
+                with pytest.raises(semel.ConfigurationError, match="must not send ROLLBACK"):
+                    self.call("receipt", [["sql", rollback], ["insert", "b"], ["sql", "COMMIT"]], "first")
+                assert self.rows() == []
 
     def check_lending(self, actions):
         def outcome(actions, value):

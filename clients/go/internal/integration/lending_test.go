@@ -3,6 +3,7 @@ package integration
 // The cases of conformance/receipts/lending.json, and others in which a step's function ends its transaction.
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,8 +12,11 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
 	semel "github.com/semel-db/semel/clients/go"
 	"github.com/semel-db/semel/clients/go/internal/test"
+	"github.com/semel-db/semel/clients/go/semelpgx"
 	"github.com/semel-db/semel/clients/go/semelsql"
 )
 
@@ -84,6 +88,36 @@ func TestDurableStepThatWritesAfterAnUnseenRollbackIsHeld(t *testing.T) {
 		caller := semel.Caller{Key: ending, Principal: "ann"}
 		test.HasCode(t, errOf(f.Call(t.Context(), caller, ending)), semel.CodePending)
 		test.Equal(t, []any{ending, isHeldForCode(errOf(f.Call(t.Context(), caller, ending))), s.count("orders")}, []any{ending, true, i + 1})
+	}
+}
+
+func TestWritesAfterARollbackThroughConnAreNotRepeated(t *testing.T) {
+	s := newShop(t)
+	config := test.Must(pgxpool.ParseConfig(""))
+	config.ConnConfig = s.config
+	receipts := &semelpgx.Receipts{Client: test.DirectClient(t), Pool: test.Must(pgxpool.NewWithConfig(t.Context(), config))}
+	defer receipts.Pool.Close()
+	for i, ending := range []string{"returns", "fails", "panics", "is canceled"} {
+		s.params.Key = ending
+		for range 3 {
+			ctx, cancel := context.WithCancel(t.Context())
+			func() {
+				defer func() { _ = recover() }()
+				_, _ = semelpgx.Run(ctx, receipts, s.params, func(ctx context.Context, tx pgx.Tx) (int, error) {
+					test.Must(tx.Conn().Exec(ctx, "ROLLBACK"))
+					test.Must(tx.Exec(ctx, "INSERT INTO orders VALUES (DEFAULT)"))
+					switch ending {
+					case "panics":
+						panic("a bug")
+					case "is canceled":
+						cancel()
+					}
+					return 0, cmp.Or(ctx.Err(), map[string]error{"fails": io.EOF}[ending])
+				})
+			}()
+			cancel()
+		}
+		test.Equal(t, []any{ending, s.count("orders")}, []any{ending, i + 1})
 	}
 }
 

@@ -20,6 +20,8 @@ func (a *attempt[T]) callHandler(ctx context.Context, guard *Guard, claim *call.
 	hasReturned := false
 	defer func() {
 		if !hasReturned && a.mayWriteUnseen(guard.table) {
+			ctx, cancel := UndoContext(ctx)
+			defer cancel()
 			// Its own transaction would see the provisional receipt.
 			if row, err := guard.table.read(ctx, readSQL, claim.DownstreamKey); row.outcome == nil && (err == nil || errors.Is(err, sql.ErrNoRows)) {
 				_ = a.commitProvisional(ctx, guard.tx, guard.table, claim) // The panic is what gets reported.
@@ -36,12 +38,12 @@ func (a *attempt[T]) callHandler(ctx context.Context, guard *Guard, claim *call.
 	return errors.Is(err, ErrDeclined) || a.refusal != nil, err
 }
 
-// mayWriteUnseen reports whether the handler is a step's that can send ROLLBACK past the guard and write on, as through a
-// Session or pgx's Conn. In MySQL autocommit is off, and in SQLite the guard sees every statement.
-func (a *attempt[T]) mayWriteUnseen(t table) bool { return a.isStep && t.dialect == Postgres }
+// mayWriteUnseen reports whether the handler can send ROLLBACK past the guard of its own transaction and write on, as through
+// a Session or pgx's Conn. In MySQL autocommit is off, and in SQLite the guard sees every statement.
+func (a *attempt[T]) mayWriteUnseen(t table) bool { return a.joined == nil && t.dialect == Postgres }
 
-// commitProvisional leaves the receipt that an early COMMIT would have left, for a step whose transaction has ended inside
-// its handler. The writes after a ROLLBACK have committed by themselves, so the step must not run again.
+// commitProvisional leaves the receipt that an early COMMIT would have left, for a transaction that has ended inside
+// its handler. The writes after a ROLLBACK have committed by themselves, so the handler must not run again.
 func (a *attempt[T]) commitProvisional(ctx context.Context, lost Tx, t table, claim *call.Grant) error {
 	if !a.mayWriteUnseen(t) {
 		return nil
@@ -85,6 +87,8 @@ func (a *attempt[T]) runWithoutSavepoint(ctx context.Context, guard *Guard, clai
 
 // endedEarly reports whether a handler that failed had ended its PostgreSQL transaction. It may roll back.
 func (r *Receipts) endedEarly(ctx context.Context, tx Tx, txID int64) (hasEnded bool, err error) {
+	ctx, cancel := UndoContext(ctx)
+	defer cancel()
 	err = tx.QueryRow(ctx, "SELECT txid_current() <> $1", txID).Scan(&hasEnded)
 	if sqlState(err) == failedTransaction { // The one that has failed may be a later one, as after COMMIT AND CHAIN.
 		rollBack(ctx, tx)
@@ -102,6 +106,9 @@ func (a *attempt[T]) runInSavepoint(ctx context.Context, guard *Guard, claim *ca
 	declines, err := a.callHandler(ctx, guard, claim)
 	end := "RELEASE "
 	if err != nil {
+		var cancel context.CancelFunc
+		ctx, cancel = UndoContext(ctx)
+		defer cancel()
 		end = "ROLLBACK TO "
 	}
 	endErr := guard.table.exec(ctx, end+savepoint)

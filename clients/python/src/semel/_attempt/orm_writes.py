@@ -32,8 +32,9 @@ _WRITE = re.compile(
     r"|^\s*(explain|analyze|set\s+statement)\b.*\b(insert|update|delete|execute)\b",
     re.DOTALL,
 )
+_ROLLBACK = re.compile(r"\s*(rollback|abort)(\s+(work|transaction))?(\s+and\b|\s*(;|$))", re.IGNORECASE)
 
-_observers: ContextVar[tuple[Observer, ...]] = ContextVar("semel.write_observers", default=())
+_observers: ContextVar[tuple[tuple[Observer, Observer | None], ...]] = ContextVar("semel.write_observers", default=())
 #: The `Commits` of each enclosing middleware.
 watchers: ContextVar[tuple[Any, ...]] = ContextVar("semel.commits", default=())
 _lock = threading.Lock()
@@ -53,10 +54,10 @@ _parse_once = functools.lru_cache(CACHED_STATEMENTS_MAX)(_parse)
 
 
 @contextmanager
-def observing(observer: Observer) -> Iterator[None]:
+def observing(on_write: Observer, on_rollback: Observer | None = None) -> Iterator[None]:
     """Has no effect until `hook` has been called."""
     outer = _observers.get()
-    _observers.set((*outer, observer))
+    _observers.set((*outer, (on_write, on_rollback)))
     try:
         yield
     finally:
@@ -107,6 +108,10 @@ def _before_execute(connection: Any, cursor: object, sql: Any, *_: object) -> No
 def _notify(connection: Any, cursor: object, sql: Any, dialect: str) -> None:
     if observers := _observers.get():
         text = sql.as_string(cursor) if hasattr(sql, "as_string") else sql  # Composed with psycopg.
-        if is_write(text.decode("latin-1") if isinstance(text, bytes) else str(text), dialect):
-            for observer in observers:
-                observer(connection)
+        text = text.decode("latin-1") if isinstance(text, bytes) else str(text)
+        for _, on_rollback in observers:
+            if on_rollback and _ROLLBACK.match(text):
+                on_rollback(connection)
+        if is_write(text, dialect):
+            for on_write, _ in observers:
+                on_write(connection)

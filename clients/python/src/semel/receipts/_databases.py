@@ -113,10 +113,6 @@ class Database(abc.ABC, Generic[Tx]):
         """As `writes` reports it."""
         return tx
 
-    async def _has_left(self, tx: Tx) -> bool:
-        """Whether the handler has ended the transaction on a connection that then commits each statement."""
-        return commits_each_statement(tx)
-
     def _lending(self, tx: Tx) -> AbstractContextManager[None]:
         """Surrounds a handler, which must not commit by itself."""
         return nullcontext()
@@ -128,7 +124,13 @@ class Database(abc.ABC, Generic[Tx]):
 
 @contextmanager
 def only_writer(tx: object, connection: Any, *, is_guarded: bool) -> Iterator[None]:
-    """If the block `is_guarded`, a write of an ORM on another connection raises."""
+    """If the block `is_guarded`, a write of an ORM on another connection raises. Its `ROLLBACK` always does."""
+
+    def refuse_rollback(other: Any) -> None:
+        if current and _writer.get() is current and other is connection:
+            raise ConfigurationError(
+                "the handler must not send ROLLBACK; raise an error to roll back, or use a savepoint"
+            )
 
     def check(other: Any) -> None:
         if not current or _writer.get() is not current:
@@ -144,7 +146,7 @@ def only_writer(tx: object, connection: Any, *, is_guarded: bool) -> Iterator[No
     previous, current = _writer.get(), [tx, connection, is_guarded]
     _writer.set(current)
     try:
-        with writes.observing(check):
+        with writes.observing(check, refuse_rollback):
             yield
     finally:
         current.clear()  # Tasks that the handler started have a copy of the context.
@@ -171,15 +173,6 @@ def refuse_nested(in_transaction: object) -> None:
             "or in a Django migration set atomic = False "
             "(`run` and `commit` can join Django's atomic() or a SQLAlchemy session)"
         )
-
-
-def commits_each_statement(driver: Any) -> bool:
-    """For a connection of asyncpg, or of psycopg in autocommit mode, that is outside a transaction."""
-    if hasattr(type(driver), "is_in_transaction"):
-        with suppress(Exception):  # It has gone back to its pool.
-            return not (driver.is_closed() or driver.is_in_transaction())
-    status = getattr(getattr(driver, "info", None), "transaction_status", None)
-    return getattr(driver, "autocommit", None) is True and getattr(status, "name", None) == "IDLE"
 
 
 def unsynced_file(driver: Any) -> str:

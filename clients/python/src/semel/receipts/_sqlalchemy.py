@@ -6,7 +6,7 @@ import functools
 import sys
 import weakref
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager, suppress
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
@@ -27,7 +27,6 @@ from ._databases import (
     Rows,
     Settle,
     Tx,
-    commits_each_statement,
     guarded_writer,
     numbered,
     other_write,
@@ -100,14 +99,6 @@ class _Sessions(Database[Tx]):
 
     async def _connection_of(self, tx: Any) -> object:
         return await _in_session(tx, lambda session: session.connection())
-
-    async def _has_left(self, tx: Any) -> bool:
-        def look(session: Session) -> bool:
-            return commits_each_statement(session.connection().connection.driver_connection)
-
-        with suppress(Exception):  # The session has failed or is closed, and writes no more.
-            return self._engine.driver == "asyncpg" and bool(await _in_session(tx, look))
-        return False
 
     async def _result_of(self, tx: Any, value: Any) -> Done:
         def flushed(session: Session) -> Done:

@@ -7,6 +7,7 @@ import json
 import re
 import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from .._attempt import orm_writes as writes
@@ -132,17 +133,18 @@ class Table(Generic[Tx]):
             if not (allowed := [one for one in attempts if one.id not in stopped]):
                 return stopped
             writes.hook()
-            with only_writer(tx, await self._database._connection_of(tx), is_guarded=not self._allow_other_writes):
-                try:
+            try:
+                with only_writer(tx, await self._database._connection_of(tx), is_guarded=not self._allow_other_writes):
                     outcome = await work(tx, allowed)
-                finally:
-                    # The handler's writes since then have committed, so a receipt without a result must stop a retry.
-                    has_left = await self._database._has_left(tx)
-                    if has_left and len(await self._take_over(tx, allowed)) < len(allowed):
-                        raise rolled_back()
-            # The provisional receipt is gone after a rollback, such as MySQL's for a deadlock that the handler caught.
-            if await self._replace_provisional(tx, [one.id for one in allowed], _serialize(outcome)) != len(allowed):
-                raise rolled_back()
+                # The provisional receipt is gone after a rollback, such as MySQL's for a deadlock that was caught.
+                if await self._replace_provisional(tx, [one.id for one in allowed], _serialize(outcome)) != len(
+                    allowed
+                ):
+                    raise rolled_back()
+            except BaseException:
+                if self._postgres and joined is None and await self._has_left(tx, allowed[0]):
+                    await self._hold(tx, allowed)
+                raise
             return stopped
 
         if joined is None:
@@ -183,6 +185,20 @@ class Table(Generic[Tx]):
                 deleted += await self._transact(delete)
             after = page[-1]
         return deleted
+
+    async def _has_left(self, tx: Tx, attempt: Attempt) -> bool:
+        """In PostgreSQL, a transaction that works but lacks its provisional receipt follows the handler's ROLLBACK."""
+        sql = f"SELECT 1 FROM {self.name} WHERE id = ? AND outcome IS NOT NULL"
+        with suppress(Exception):
+            return not await self._execute(tx, sql, [attempt.id])
+        return False
+
+    async def _hold(self, tx: Tx, attempts: Sequence[Attempt]) -> None:
+        """Commits only the provisional receipts, because writes after a ROLLBACK may have committed."""
+        await self._execute(tx, "ROLLBACK")
+        await self._execute(tx, "BEGIN")
+        await self._take_over(tx, attempts)
+        await self._execute(tx, "COMMIT")
 
     async def _insert_new(self, tx: Tx, attempt: Attempt, *, with_settings: bool) -> bool:
         """Writes the provisional receipt in one statement, unless the key has a row. Returns whether it did."""

@@ -219,7 +219,7 @@ final class DurableStep<T> {
             Throwables.provesNoEffect(e);
             Optional<Outcome> halfDone = hasWritten ? receipts.committedBy(grant) : Optional.empty();
             if (halfDone.isPresent()) {
-                Log.warn("The step '" + name + "' has sent COMMIT, and then failed. Leave the commit to Semel.", e);
+                Log.warn("The step '" + name + "' has sent COMMIT or ROLLBACK. Leave both to Semel.", e);
                 return lane.endWith(halfDone.get());
             }
             lane.error = !(Throwables.unwrap(e) instanceof LaterException) ? e : new ConfigurationException(

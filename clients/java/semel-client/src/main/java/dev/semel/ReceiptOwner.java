@@ -135,7 +135,7 @@ final class ReceiptOwner {
         if (recorded.isEmpty() && claim.isRecovering() && claim.hasEmptyFields()) {
             recorded = readRecord();
         }
-        String digest = recorded.isEmpty() || recorded.contains(fingerprint) ? fingerprint : recorded.get(0);
+        String digest = digest();
         boolean isNew;
         ReceiptTable.Row row;
         try {
@@ -161,6 +161,10 @@ final class ReceiptOwner {
         }
         claim.receiptFence = claim.fence;
         return null;
+    }
+
+    private String digest() {
+        return recorded.isEmpty() || recorded.contains(fingerprint) ? fingerprint : recorded.get(0);
     }
 
     /** A record keeps the digests of its first attempt, and is settled only by a receipt with one of them. */
@@ -205,6 +209,8 @@ final class ReceiptOwner {
         final Outcome earlier;
         private final Runnable endWatch;
         private final ReceiptScope scope;
+        /** From then on, the transaction's manager may have rolled it back. */
+        private boolean hasBegunCommit;
         private boolean hasSentCommit;
 
         private OpenReceipt(Transaction transaction, Outcome earlier) throws SQLException {
@@ -217,16 +223,26 @@ final class ReceiptOwner {
             }
         }
 
+        private void holdIfLeft() {
+            receipts.table().holdIfLeft(transaction.connection(), owner(), digest());
+        }
+
         /** Returns what a hook has thrown after the commit, or null. */
         RuntimeException commit(Outcome outcome) throws SQLException {
             scope.requireNoRestart();
             scope.end();
+            hasBegunCommit = true;
             RuntimeException hookError = null;
             try {
                 transaction.commit(() -> {
                     transaction.flush();
                     endWatch.run();
-                    receipts.table().writeFinal(transaction.connection(), owner(), outcome);
+                    try {
+                        receipts.table().writeFinal(transaction.connection(), owner(), outcome);
+                    } catch (SQLException e) {
+                        holdIfLeft();
+                        throw e;
+                    }
                     hasSentCommit = true;
                 });
             } catch (SQLException | RuntimeException e) {
@@ -249,6 +265,9 @@ final class ReceiptOwner {
             scope.end();
             isolation = scope.neededIsolation() > 0 ? scope.neededIsolation() : isolation;
             endWatch.run();
+            if (earlier == null && !hasBegunCommit) {
+                holdIfLeft();
+            }
             transaction.close();
         }
     }

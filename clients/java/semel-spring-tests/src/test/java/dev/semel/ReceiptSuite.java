@@ -120,6 +120,10 @@ final class ReceiptSuite {
     }
 
     private void compare(JsonNode test) throws SQLException {
+        if (hidesRollback(test)) {
+            lend(test);
+            return;
+        }
         Throwable bare = null;
         for (String mode : MODES.stream().filter(one -> lists(test, "modes", one)).toList()) {
             ObjectNode expected = test.get("expect").deepCopy();
@@ -162,15 +166,20 @@ final class ReceiptSuite {
             assertThat(actions).doesNotContain("fail");
             assertThat(rows).isEqualTo(actions.contains("\"b\"") ? List.of("a", "b") : List.of("a"));
             assertThat(call("durable", db -> insert(db, "retry"))).isEqualTo("done");
-        } else if (!rows.isEmpty()) {
-            assertThat(actions).contains("[\"sql\",\"COMMIT\"]");
+        } else if (!rows.isEmpty() || hidesRollback(test)) {
+            assertThat(actions.contains("[\"sql\",\"COMMIT\"]") || hidesRollback(test)).isTrue();
             assertThat(error).isInstanceOf(PendingException.class);
             assertThat(assertThrows(PendingException.class, () -> call("durable", db -> insert(db, "retry"))).held())
                     .contains("code");
         } else {
             call("durable", db -> insert(db, "retry"));
         }
-        assertThat(rows()).isEqualTo(rows.isEmpty() ? List.of("retry") : rows);
+        assertThat(rows()).isEqualTo(rows.isEmpty() && !hidesRollback(test) ? List.of("retry") : rows);
+    }
+
+    /** Whether the SDK must assume that writes after the case's ROLLBACK have committed. */
+    private boolean hidesRollback(JsonNode test) {
+        return database.equals("postgresql") && test.get("do").toString().contains("[\"sql\",\"ROLLBACK\"]");
     }
 
     /** Java refuses only the second connection's commit. Without one, its statement is part of the step. */
@@ -205,8 +214,13 @@ final class ReceiptSuite {
             layer.sql(db, "ROLLBACK");
             return insert(db, "late");
         }));
-        call("durable", db -> insert(db, "retry"));
-        assertThat(rows()).containsExactly("retry");
+        if (database.equals("postgresql")) {
+            assertThrows(PendingException.class, () -> call("durable", db -> insert(db, "retry")));
+            assertThat(rows()).isEmpty();
+        } else {
+            call("durable", db -> insert(db, "retry"));
+            assertThat(rows()).containsExactly("retry");
+        }
     }
 
     private void raisedLevel() throws SQLException {

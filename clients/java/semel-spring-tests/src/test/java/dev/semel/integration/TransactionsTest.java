@@ -149,9 +149,14 @@ class TransactionsTest extends ShopFixture {
     }
 
     @Test
-    void aHandlerThatEndsTheTransactionItselfHasAtMostOneEffect() {
-        assertThatThrownBy(() -> saveWith(receipts, () -> sql.execute("ROLLBACK"))).hasMessageContaining("rolled back");
+    void aHandlerThatRollsBackItselfNeverRunsAgain() {
+        assertThrows(NotStoredException.class, () -> saveWith(receipts, () -> sql.execute("ROLLBACK")));
+        assertThrows(NotStoredException.class, () -> saveWith(receipts, NOTHING));
         assertThat(rows()).isZero();
+    }
+
+    @Test
+    void aHandlerThatCommitsItselfHasAtMostOneEffect() {
         assertThrows(NumberFormatException.class, () -> saveWith(receipts, () -> {
             sql.execute("COMMIT");
             FAIL.run();

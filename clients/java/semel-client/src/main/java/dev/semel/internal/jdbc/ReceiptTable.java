@@ -176,6 +176,24 @@ public final class ReceiptTable {
         }
     }
 
+    /**
+     * In PostgreSQL, a transaction that works but lacks its provisional receipt follows the handler's ROLLBACK. Writes
+     * after that may have committed, so this commits the provisional receipt alone.
+     */
+    public void holdIfLeft(Connection db, Owner claim, String fingerprint) {
+        try {
+            if (dialect(db) == Dialect.POSTGRES && !db.getAutoCommit() && read(db, claim.id).outcome() == null) {
+                db.rollback();
+                if (lock(db, claim.id).outcome() == null) {
+                    writeProvisional(db, claim, fingerprint);
+                }
+                db.commit();
+            }
+        } catch (SQLException e) {
+            // The transaction has failed or its connection is lost, which the handler's own error reports.
+        }
+    }
+
     /** Throws if the provisional receipt is gone, as after a MySQL deadlock that the handler swallowed. */
     public void writeFinal(Connection db, Owner claim, Outcome outcome) throws SQLException {
         String set = " SET outcome = ?, touched_at = " + now(db);
