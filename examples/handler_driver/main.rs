@@ -24,7 +24,9 @@ const SUPPORTS: [&str; 10] =
 tokio::task_local!(static CONTEXT: Option<String>);
 
 fn register(client: &Client, lanes: &'static Lanes) -> Result<Durable<Input, String>, semel::client::Error> {
-    client.durable_with("durable", move |steps, input: Input| lanes.function(steps, input.argument))
+    client
+        .durable_with("durable", move |steps, input: Input| lanes.function(steps, input.argument))?
+        .formerly("earlier")
 }
 
 async fn perform(client: Client, lanes: &'static Lanes, command: Value) -> Result<String, Failure> {

@@ -129,7 +129,7 @@ class Driver:
         def blocking(steps: semel.Steps, argument: str) -> str:
             return run_blocking(self._function(steps, argument))
 
-        return self._client.durable("durable")(self._function if IS_ASYNC else blocking)
+        return self._client.durable("durable", formerly=["earlier"])(self._function if IS_ASYNC else blocking)
 
     def _deployed(self, function: Message) -> tuple[Any, Any]:
         """One version of a typed function, and the client that has only this function."""

@@ -212,7 +212,7 @@ async function follow(steps: Steps, lane: Id, first: object): Promise<string> {
 
 const handler = (steps: Steps, { argument }: Input) =>
   follow(steps, randomUUID(), { event: 'enter', argument, context: context.getStore() });
-const durable: DurableFunction<Input, string> = semel.durable('durable', handler);
+const durable: DurableFunction<Input, string> = semel.durable('durable', handler, { formerly: ['earlier'] });
 
 const commands = {
   durable({ id, key, principal, argument }: Command): Promise<string> {

@@ -169,7 +169,11 @@ class Script:
     async def _step_beside(self, statement: Statement) -> None:
         if statement.words[0] in KINDS:
             return await self._step(self._beside, statement)
+        if statement.words[0] == "rethrow":
+            return self._beside.end("rethrow")
+        own = dict(self.last)
         answer = self._answer(statement.words[1], statement, self._beside_kind)
+        self.last |= own  # The function's own ending stands.
         if statement.words[0] == "ends":
             return self._check(await self._order(self._beside, **answer), statement)
         await asyncio.wait([self._acting, self._call], return_when=asyncio.FIRST_COMPLETED)

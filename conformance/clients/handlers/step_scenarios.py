@@ -41,7 +41,7 @@ async def steps_have_the_published_keys(f: Fixture) -> None:
 
 
 async def a_call_under_a_former_name_keeps_its_steps(f: Fixture) -> None:
-    """A driver's function has no `formerly`, but the name with the readable principal is a former one too."""
+    """The name with the readable principal is a former one too."""
 
     async def claim(record: Json, **members: object) -> Json:
         answer = await f.api("claim", record=record, fingerprints=fingerprints, attempt_id=str(uuid.uuid4()), **members)
@@ -65,6 +65,13 @@ async def a_call_under_a_former_name_keeps_its_steps(f: Fixture) -> None:
     await ends(call, "ok")
     steps = (await f.api("get", record=name))["steps"]
     expect("the steps under the former name", [one["record"]["operation"] for one in steps], ["once", "resend"])
+
+
+async def a_status_by_the_functions_name_finds_a_call_under_its_former_name(f: Fixture) -> None:
+    name = {"operation": "earlier", "key": (key := f.new_key()), "principal": PRINCIPAL}
+    grant = await f.api("claim", record=name, request=1, steps=True, durable=True, kept_request="{}", lease_ms=300_000)
+    expect("the activity", await ends(f.call(key, "status"), "ok"), "running")
+    await f.api("complete", record=name, fence=grant["fence"], outcome={"status": 200})
 
 
 async def a_step_that_is_resolved_without_a_body_gives_no_value(f: Fixture) -> None:
@@ -134,6 +141,7 @@ OVER_HTTP = (an_unanswered_claim_of_a_step_is_withdrawn, an_older_node_grants_no
 SCENARIOS = (
     steps_have_the_published_keys,
     a_call_under_a_former_name_keeps_its_steps,
+    a_status_by_the_functions_name_finds_a_call_under_its_former_name,
     a_step_that_is_resolved_without_a_body_gives_no_value,
     *OVER_HTTP,
 )

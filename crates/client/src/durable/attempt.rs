@@ -169,6 +169,17 @@ impl State {
         self.machine.protocol.failure().is_some()
     }
 
+    /// Takes back a success that came before this step's refusal. Returns whether there was one.
+    fn refuse_unseen(&mut self, id: Id) -> bool {
+        let is_open = !self.lanes[id].is_dropped && !self.has_failed();
+        let has_succeeded = self.call.outcome.take_if(|outcome| is_open && !outcome.is_declined()).is_some();
+        if has_succeeded {
+            let problem = "it was declined after its function had returned; await its task, or use steps.map";
+            self.call.error = Some(StepError::misuse(self.lanes[id].name(), problem));
+        }
+        has_succeeded
+    }
+
     /// The error that has ended the attempt.
     pub(super) fn failure(&self) -> Option<StepError> {
         let (cause, subject) = self.machine.protocol.failure()?;
@@ -377,6 +388,10 @@ impl Attempt {
                         let lane = &mut state.lanes[id];
                         lane.later.take_if(|_| given != Given::Error);
                         lane.push(Turn::Give(given));
+                        // The protocol waits a moment after its last step, so the call is still open.
+                        if given == Given::Refusal && !self.call.grant.nested() && state.refuse_unseen(id) {
+                            events.extend([Event::Failed, Event::Returned(Return::Code)]);
+                        }
                     }
                     Action::Reject(_, why) => rejection = Some(why),
                     Action::Settle => {

@@ -73,7 +73,7 @@ func main() {
 	d.receipts = &semelsql.Receipts{Client: d.client, DB: must(sql.Open("pgx", os.Getenv("SEMEL_TEST_POSTGRES")))}
 	d.receipts.DB.SetMaxOpenConns(poolSize)
 	d.receipts.DB.SetMaxIdleConns(poolSize)
-	d.durable = must(semel.NewDurable(d.client, "durable", d.function))
+	d.durable = must(semel.NewDurable(d.client, "durable", d.function, "earlier"))
 	d.print(event{"event": "ready", "hang_up": true, "supports": []string{"map", "calls", "later", "endings", "record", "context"}})
 	for input := json.NewDecoder(os.Stdin); input.More(); {
 		var m message

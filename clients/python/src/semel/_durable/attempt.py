@@ -15,6 +15,7 @@ from .._attempt.answers import describe, has_ended, is_cancelled, proves_no_effe
 from .._attempt.driver import Clock, Driver
 from .._attempt.protocol import CALL, Action, Kind, Protocol
 from .._attempt.reports import is_final, log_fields
+from .._stored.results import DECLINED
 from .._transport.bridge import running_loop
 from .._transport.telemetry import code_of
 from .._values.former import located
@@ -79,6 +80,8 @@ def _is_refusal_group(error: BaseException) -> bool:
 class Attempt(Driver):
     _loop: asyncio.AbstractEventLoop | None = None
     _turns = 0
+    #: Whether a blocking function has returned a value. An async one waits for its tasks' refusals before that.
+    _has_succeeded = False
     #: The first error, and the step that had it.
     _failure: tuple[Exception, str | None] | None = None
 
@@ -178,6 +181,8 @@ class Attempt(Driver):
                     routed.append((next(waiting, CALL), action))
                 else:
                     routed.append((action.step, action))
+                if action.do == "give" and action.what == "refusal" and self._has_succeeded and not protocol.failure:
+                    self._hold_for_unseen_refusal(self._lanes[action.step].record["operation"])
             if protocol.failure and protocol.failure[0] != "misuse":
                 self._first_error()
         for id, action in routed:
@@ -188,6 +193,13 @@ class Attempt(Driver):
             else:
                 self._lanes[id].tell(action)
         return own
+
+    def _hold_for_unseen_refusal(self, name: str) -> None:
+        """Needs the lock. The protocol waits a moment after its last step, so the call is still open."""
+        text = f"the step {name!r} was declined after its function had returned; wait for its thread, or use steps.map"
+        self._failure = (ConfigurationError(text), name)
+        self.protocol.failed()
+        self.protocol.returned("code")
 
     async def _follow(self, lane: Lane, is_detached: bool = False) -> str:
         """Carries out a lane's actions, and returns what it is given."""
@@ -250,6 +262,8 @@ class Attempt(Driver):
             end = "code" if is_lasting or _is_refusal_group(first) else "error"
         else:
             end = "result"
+            is_value = call.outcome is not None and DECLINED not in call.outcome.headers
+            self._has_succeeded = is_value and not (self._loop or call.grant.get("nested"))
         self._tell(Protocol.returned, end)
 
     async def _run_step(self, lane: Lane) -> None:

@@ -116,7 +116,7 @@ public final class HandlerDriver {
 
     private DurableFunction<Input, String> register() {
         return functions.register(
-                "durable", Input.class, String.class, (steps, input) -> function(steps, input.argument()));
+                "durable", Input.class, String.class, (steps, input) -> function(steps, input.argument()), "earlier");
     }
 
     private void receive(JsonNode message) {
