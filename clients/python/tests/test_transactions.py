@@ -335,7 +335,7 @@ class DjangoOnPostgres(Django, OnServer, ClientTest):
         with self.transaction():
             self.order(lease_s=3)
             self.plain("plain", lease_s=3)
-            with mock.patch("semel._attempt.after_commit.TRANSACTION_S_MAX", 0):
+            with mock.patch("semel._attempt.ambient.TRANSACTION_S_MAX", 0):
                 self.order(key="endless", lease_s=4)
             self.wait_for("indeterminate", "endless")
             self.assertEqual((self.state(), self.state("plain")), ("in_progress", "in_progress"))
