@@ -137,13 +137,13 @@ def test_a_check_may_deny_an_effect_only_after_settles_after(api: Api) -> None:
 
 @pytest.mark.parametrize("route", ["__call__", "shared", "batched"])
 def test_start_leaves_a_call_to_a_worker_and_result_waits_for_it(api: Api, route: str) -> None:
-    record = {"operation": "checkout", "principal": "ann", "key": "k"}
+    record = {"operation": "checkout", "principal": "ann", "key": str(uuid.uuid4())}
     claim = {"record": record, "fingerprints": PRINTS, "steps": True, "durable": True, "supports": LATER}
     assert api("result", record=record)["code"] == "not_found"
     for _ in range(2):
         started = getattr(api, route)("claim", **claim, kept_request=ARGUMENTS, start=True)
         assert (started["answer"], started["feature_level"]) == ("in_progress", 8)
-    assert due(api) == ["k"]
+    assert due(api) == [record["key"]]
     assert api("result", record=record)["answer"] == "in_progress"
     with ThreadPoolExecutor() as pool:
         result = pool.submit(api, "result", record=record, wait_ms=20_000)
@@ -169,7 +169,7 @@ def test_wake_and_result_answer_over_grpc(api: Api) -> None:
 
 
 def test_result_does_not_show_the_outcome_of_a_plain_key(api: Api) -> None:
-    record = {"operation": "charge", "key": "k"}
+    record = {"operation": "charge", "key": str(uuid.uuid4())}
     api("complete", record=record, fence=api("claim", record=record, request=1)["fence"], outcome=outcome("card"))
     assert api("result", record=record)["code"] == "not_found"
 
@@ -243,6 +243,12 @@ def test_a_result_without_a_user_needs_a_key_that_cannot_be_guessed(api: Api) ->
     def code(principal: str, key: str) -> str:
         return str(api("result", record={"operation": "checkout", "principal": principal, "key": key})["code"])
 
-    for guest in ["anonymous", hashlib.sha256(b"anonymous").hexdigest()]:
+    for guest in ["", "anonymous", hashlib.sha256(b"anonymous").hexdigest()]:
         assert [code(guest, "order-1"), code(guest, str(uuid.uuid4()))] == ["invalid_argument", "not_found"]
     assert code("ann", "order-1") == "not_found"
+
+    record = {"operation": "checkout", "key": "order-2"}
+    fence = api("claim", record=record, fingerprints=PRINTS, steps=True)["fence"]
+    assert api("complete", record=record, fence=fence, outcome=outcome("address"))["state"] == "completed"
+    answer = api("result", record=record)
+    assert (answer.get("code"), answer.get("outcome")) == ("invalid_argument", None)

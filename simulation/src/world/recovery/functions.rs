@@ -178,7 +178,8 @@ impl Functions {
         let catches_errors = if is_careless { !is_durable || !has_restores } else { shop.one_in(3) };
         let has_links = !is_careless && !is_inner && !has_restores && shop.one_in(2);
         let handler = handlers::generate(&mut shop.rng.borrow_mut(), self.may_trust_receipts(), has_links);
-        let name = FUNCTION.record(format!("call-{argument}"));
+        // Without a user, `result` refuses a key that can be guessed.
+        let name = FUNCTION.record(format!("call-{argument}-{}", &super::users::hash(&argument.to_string())[..32]));
         let losses_before = self.shelf.backups_left.borrow().len();
         let began_in_quarantine = losses_before > 0 && !self.shelf.is_sure.get();
         let case = Rc::new(Case {

@@ -77,7 +77,7 @@ pub(crate) async fn result(
     let replica = &*claims.replica;
     let (received, principal) = (Instant::now(), request.record.principal.as_str());
     // No request is compared here, so without a user only the key keeps one guest's result from another.
-    if is_form_of(principal, ANONYMOUS) && is_guessable_key(request.record.key.as_str()) {
+    if (principal.is_empty() || is_form_of(principal, ANONYMOUS)) && is_guessable_key(request.record.key.as_str()) {
         return Err(Refusal::invalid(
             "without a user, `result` needs a key that can't be guessed, such as a UUID; pass the user's id as the \
              principal, or repeat the call with its arguments",
