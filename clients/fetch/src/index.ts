@@ -136,7 +136,9 @@ export function createIntents({ user, login, storage, timeoutMs = 30_000, maxAge
         let obstacle: string | undefined;
         const intent = await step((stored) => {
           obstacle = stored.spent ? 'key_expired' : isFresh(stored) ? undefined : 'too_old';
-          if (!obstacle) stored.unknown++;
+          if (obstacle) return;
+          // After a 401, the request can be corrected only until its next attempt.
+          if (stored.unknown++ === 0) delete stored.invalid;
         });
         if (!intent) return { state: 'pending', key, reason: 'forgotten' };
         if (obstacle) return { state: 'pending', key, reason: obstacle };
@@ -203,10 +205,13 @@ function settle(intents: Intent[], intent: Intent, now: Attempt): void {
   if (kind === 'repeated_refusal') intent.unknown -= 2;
   // A cancel succeeds only if no attempt has begun. So if one is known to have, it ran for another principal or route.
   const isVoid = kind === 'repeated_refusal' && isCancelled(now) && !intent.used;
-  const isRefused = kind === 'replayed_refusal' || isVoid || (intent.unknown === 0 && !retry);
+  const hadNoEffect = intent.unknown === 0 && !retry;
+  // A 401 refuses the login and not the request, which stays pending so that it is resumed with the next login.
+  const needsLogin = response?.status === 401;
+  const isRefused = kind === 'replayed_refusal' || isVoid || (hadNoEffect && !needsLogin);
   if ((reason === 'key_expired' && kind !== 'refusal') || (isRefused && recorded)) intent.spent = true;
   const isInvalid = kind === 'repeated_refusal' && reason === 'status' && [400, 422].includes(response?.status ?? 0);
-  if (isInvalid && !isRefused) intent.invalid = true;
+  if ((isInvalid || hadNoEffect) && !isRefused) intent.invalid = true;
   if (kind !== 'success' && !isRefused) return;
   intent.state = isRefused ? 'refused' : 'done';
   if (kind === 'success' || kind === 'replayed_refusal') intent.replayable = true;

@@ -21,7 +21,7 @@ export interface Intent {
   spent?: boolean;
   /** A response has shown that the key was used, so a cancellation does not prove that nothing happened. */
   used?: boolean;
-  /** The application rejects the request as invalid, but an earlier attempt is unknown. A correction keeps the key. */
+  /** The request is invalid but an earlier attempt is unknown, or all attempts got 401. A correction keeps the key. */
   invalid?: boolean;
   /** It ended with a response that the server has recorded, so another call can ask for the replay. */
   replayable?: boolean;

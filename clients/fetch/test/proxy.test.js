@@ -135,7 +135,31 @@ describe('through the proxy', { concurrency: true }, () => {
     assert.deepEqual([route.keys().length, route.calls.length], [2, 2]);
   });
 
-  for (const status of [400, 401, 403, 404]) {
+  test('after an expired token, the intent is pending and is resumed to one effect', async () => {
+    const route = servers.route({ faults: times(2, [401]) });
+    const intents = open();
+    assert.deepEqual(outcome(await intents.send('a', route.url, tea)), ['pending', 'status', 401]);
+    const [intent] = await intents.pending();
+    assert.equal((await intents.resume(intent)).state, 'done');
+    assert.deepEqual([route.keys().length, route.calls.length], [1, 1]);
+  });
+
+  test('after a 401, a request can change only while no attempt may have acted', async () => {
+    for (const [faults, reason] of [
+      [[], undefined],
+      [['lose', GIVE_UP], 'request_changed'],
+    ]) {
+      const route = servers.route({ faults: [...times(2, [401]), ...faults] });
+      const intents = open();
+      const first = await intents.send('a', route.url, tea);
+      if (reason) assert.equal((await intents.resume(first)).state, 'pending');
+      const changed = await intents.send('a', route.url, { body: 'coffee' });
+      assert.deepEqual([changed.state, changed.reason], [reason ? 'pending' : 'done', reason]);
+      assert.deepEqual([route.keys().length, route.calls.length], [1, 1]);
+    }
+  });
+
+  for (const status of [400, 403, 404]) {
     test(`a gateway's ${status} is a refusal only if nothing is unknown`, async () => {
       const storage = asyncStorage();
       const route = servers.route({ faults: [...times(2, [status]), 'lose', GIVE_UP, ...times(2, [status])] });
