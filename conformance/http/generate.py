@@ -14,7 +14,7 @@ from emitters.model import sections
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 #: Stored names and digests depend on the frozen sections. A change would run keys again or refuse their retries.
-FROZEN_DIGEST = "13301cf38d58996b"
+FROZEN_DIGEST = "b610a2137a64875c"
 
 
 def frozen_digest(rules: dict[str, Any]) -> str:

@@ -61,7 +61,7 @@ def test_only_the_same_credentials_get_the_replay(proxy, gunicorn, key, header):
 
 
 def test_a_hashed_principal_separates_users_without_storing_their_tokens(proxy, gunicorn, store, key):
-    url = proxy(gunicorn.url, 'principal = { header = "Authorization", hash = true }')
+    url = proxy(gunicorn.url, 'principal = { header = "Authorization", secret = true }')
     gunicorn.script(reply(body={"id": "x"}), reply(body={"id": "y"}))
     for user in "xyxy":
         assert post(f"{url}/private", key, {"Authorization": f"Bearer {user * 300}"}).json() == {"id": user}

@@ -55,6 +55,10 @@ class Entry:
         self.name, self.url, self.effects, self.profiles = name, url, effects, profiles
         self._idle: defaultdict[str, list[tuple[HTTPConnection, float]]] = defaultdict(list)
 
+    @property
+    def is_last_release(self) -> bool:
+        return "@" in self.name
+
     def url_for(self, profile: str) -> str:
         return self.url
 

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 
 from kit import until
 
+from .allowances import ADAPTERS
 from .entries import Entry
 from .messages import FORM, KEY, Answer, Request
 from .trial import Trial
@@ -388,7 +389,8 @@ def a_login_expires_before_the_retry(t: Trial, a: Entry, b: Entry) -> None:
         for guest in (ORDER, ORDER.header("Cookie", "session=expired")):
             t.expect(b, guest, "key_reused")
         t.expect(b, user, "replayed")
-        t.expect(b, OTHER, "key_reused")
+        if not a.is_last_release:  # That release reserved a user's key only against the same request.
+            t.expect(b, OTHER, "key_reused")
         t.first(a, ORDER)
         t.expect(b, user, "key_reused")
         t.expect(b, ORDER, "replayed")
@@ -529,6 +531,51 @@ def a_named_credential_keeps_callers_apart(t: Trial, a: Entry, b: Entry) -> None
     t.first(a, ORDER.header("X-Remote-Uid", "ann"))
     t.expect(b, ORDER.header("X-Remote-Uid", "bob"), "key_reused")
     t.expect(b, ORDER.header("X-Remote-Uid", "ann"), "replayed")
+
+
+@scenario("guests", "cases mixed")
+def a_listed_login_tells_only_guests_apart(t: Trial, a: Entry, b: Entry) -> None:
+    # Release 0.6.0 compares a user's listed login too, so it refuses a renewed one, and today's records.
+    same = "key_reused" if b.is_last_release else "replayed"
+    renewed = "key_reused" if a.is_last_release else same
+    for name in ("Authorization", "Cookie", "X-Auth-Token"):
+        ann = ORDER.header("X-User", "ann").header("X-Api-Key", "shop-1").header(name, "id=old")
+        t.first(a, ann)
+        t.expect(b, ann, same)
+        t.expect(b, ann.header(name, "id=renewed"), renewed)
+        t.expect(b, ann.header("X-Api-Key", "shop-2"), "key_reused")
+        t.expect(b, ann.header("X-User", "bob"), "ran")
+        if not (a.is_proxy or b.is_proxy):  # The proxy refuses every request without a principal.
+            t.first(a, guest := ORDER.header(name, "id=a"))
+            t.expect(b, ORDER.header(name, "id=b"), "key_reused")
+            t.expect(b, guest, "replayed")
+
+
+@scenario("user guests user-window guests-window webhook listed-webhook", "cases mixed")
+def listing_a_login_changes_no_record(t: Trial, a: Entry, b: Entry) -> None:
+    request = KEYLESS.header("X-User", "42").header("Authorization", "Bearer old")
+    for plain, listed, sent in [
+        ("user", "guests", request.header("Idempotency-Key", KEY)),
+        ("user-window", "guests-window", request),
+        ("webhook", "listed-webhook", request),
+    ]:
+        t.profile = listed if b.is_last_release else plain
+        t.first(a, sent)
+        t.profile = plain if b.is_last_release else listed
+        t.expect(b, sent.header("Authorization", "Bearer renewed"), "replayed")
+
+
+@scenario("guests-window listed-webhook", "cases mixed")
+def a_record_with_a_listed_login_is_found(t: Trial, a: Entry, b: Entry) -> None:
+    if b.is_last_release:  # It knows only the records that it made with the header.
+        return
+    request = KEYLESS.header("X-User", "42").header("Authorization", "Bearer a")
+    for t.profile in ("guests-window", "listed-webhook"):
+        t.first(a, request)
+        # An adapter has stored scheme 3 for a webhook, and only an adapter can derive that with the header.
+        changes_entry = a.name.startswith("fastapi-route@") and b.name not in ADAPTERS.split()
+        t.expect(b, request, "key_reused" if changes_entry and t.profile == "listed-webhook" else "replayed")
+    t.expect(b, request.header("Authorization", "Bearer b"), "key_reused" if a.is_last_release else "replayed")
 
 
 @scenario(parts="cases mixed")

@@ -16,6 +16,7 @@ func (s *Settings) Bind(r *Request, scope Scope, id Identity) Identity {
 	if s.IdentifiesCallers {
 		id = s.bindCaller(r, scope, id)
 	}
+	id.Formerly = append(id.Formerly, s.withLogins(r, scope, id)...)
 	if scope.Principal != "" {
 		// The route may have had no principal, and a retry whose login has expired has none. A record under that name may be
 		// another caller's, so no older fingerprint is listed for it: the key conflicts, and neither runs nor replays.
@@ -25,9 +26,32 @@ func (s *Settings) Bind(r *Request, scope Scope, id Identity) Identity {
 	return id
 }
 
-func (s *Settings) bindCaller(r *Request, scope Scope, id Identity) Identity {
+// withLogins looks for the records of releases up to 0.6.0, where a listed login header counted for users and webhooks too.
+func (s *Settings) withLogins(r *Request, scope Scope, id Identity) []Former {
+	isSentLogin := func(name string) bool { return slices.Contains(LoginHeaderNames, name) && r.Headers.has(name) }
+	if scope.Principal == "" && !s.isWebhook() || !slices.ContainsFunc(s.CredentialHeaders, isSentLogin) {
+		return nil
+	}
+	old := *s
+	old.countsLogins = true
+	digest := id.digestWith(old.credentials(r, scope))
+	fingerprints := []fingerprint.Fingerprint{{Scheme: scheme, Digest: digest}}
+	if s.IdentifiesCallers {
+		fingerprints = append(fingerprints, old.scheme3(r, scope, digest))
+	}
+	found := []Former{{Name: id.Name, Fingerprints: fingerprints, Optional: true}}
+	for _, one := range id.Formerly {
+		if one.WindowS != 0 {
+			one.Key = old.contentKey(r, scope, digest)
+			return append(found, Former{Name: one.Name, Fingerprints: fingerprints, Optional: true, WindowS: one.WindowS})
+		}
+	}
+	return found
+}
+
+func (s *Settings) scheme3(r *Request, scope Scope, digest fingerprint.Digest) fingerprint.Fingerprint {
 	isPlaceholder := slices.Contains(CallerPlaceholders, lower(scope.Principal))
-	bound := preimage{}.digest(id.Fingerprint.Digest)
+	bound := preimage{}.digest(digest)
 	switch {
 	case scope.Principal == "":
 		bound = bound.value("guest")
@@ -36,7 +60,11 @@ func (s *Settings) bindCaller(r *Request, scope Scope, id Identity) Identity {
 	default:
 		bound = bound.value("user").headers(r.Headers, s.accountHeaders(r))
 	}
-	id.Bound = []fingerprint.Fingerprint{{Scheme: callerScheme, Digest: bound.sum('c')}}
+	return fingerprint.Fingerprint{Scheme: callerScheme, Digest: bound.sum('c')}
+}
+
+func (s *Settings) bindCaller(r *Request, scope Scope, id Identity) Identity {
+	id.Bound = []fingerprint.Fingerprint{s.scheme3(r, scope, id.Fingerprint.Digest)}
 	// Records and instances of earlier releases know only scheme 2.
 	id.Formerly = append([]Former{{Name: id.Name, Reserve: true, KeepFingerprints: true, Optional: true}}, id.Formerly...)
 	for i, former := range id.Formerly {

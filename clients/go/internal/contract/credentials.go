@@ -52,18 +52,23 @@ func (s *Settings) credentialsBy(rule CredentialRule, r *Request, scope Scope) (
 func (s *Settings) accountHeaders(r *Request) (names []string) {
 	for name := range r.Headers {
 		namesAccount := IsCredential(name) && !isRotating(name) && s.headerCounts(name, s.identifiesCaller)
-		if r.Headers.has(name) && (namesAccount || slices.Contains(s.CredentialHeaders, name)) {
+		if r.Headers.has(name) && (namesAccount || s.countsForAll(name)) {
 			names = append(names, name)
 		}
 	}
 	return names
 }
 
+// countsForAll reports whether a header is listed and may name an account. A login header is renewed, so it names none.
+func (s *Settings) countsForAll(name string) bool {
+	return slices.Contains(s.CredentialHeaders, name) && (s.countsLogins || !slices.Contains(LoginHeaderNames, name))
+}
+
 func (s *Settings) headerCounts(name string, rule func(string) bool) bool {
 	switch {
 	case name == "cookie":
 		return false
-	case slices.Contains(s.CredentialHeaders, name):
+	case slices.Contains(s.CredentialHeaders, name) && (!s.isWebhook() || s.countsForAll(name)):
 		return true
 	case in(s.KeyHeaders, s.uncounted("header"))(name):
 		return false

@@ -116,7 +116,7 @@ func (s *Settings) currentIdentity(r *Request, key string, scope Scope, digest f
 		id.Formerly = append(id.Formerly, Former{Name: derived, Reserve: true, Optional: true})
 	}
 	if s.DuplicateWindow != nil && s.lists(r.Method) {
-		contentKey := NameContentKeyPrefix + digest.String() + s.accountSuffix(r, scope)
+		contentKey := s.contentKey(r, scope, digest)
 		for _, operation := range append([]string{name.Operation}, s.Formerly...) {
 			content := Name{operation, name.Principal, contentKey}
 			id.Formerly = append(id.Formerly, Former{Name: content, Reserve: true, WindowS: *s.DuplicateWindow})
@@ -143,10 +143,11 @@ func (s *Settings) derivedOperations(r *Request, current string) (derived []stri
 	return derived
 }
 
-func (s *Settings) accountSuffix(r *Request, scope Scope) string {
-	names := s.accountHeaders(r)
+// contentKey returns the key that duplicates share.
+func (s *Settings) contentKey(r *Request, scope Scope, digest fingerprint.Digest) string {
+	key, names := NameContentKeyPrefix+digest.String(), s.accountHeaders(r)
 	if s.bindsCredentials(scope) || len(names) == 0 {
-		return ""
+		return key
 	}
-	return "@" + preimage{}.headers(r.Headers, names).sum('s').String()[:NameSubscriberDigestDigits]
+	return key + "@" + preimage{}.headers(r.Headers, names).sum('s').String()[:NameSubscriberDigestDigits]
 }

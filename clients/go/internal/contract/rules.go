@@ -103,6 +103,12 @@ const CallerGuestKeyPrefix = "guest:"
 const CallerUserKeyPrefix = "user:"
 const CallerRedirectKeySuffix = ":redirected"
 
+// Headers that a login renews. Listed in `credential_headers`, they tell only guests apart. Frozen.
+
+var LoginHeaderNames = []string{
+	"authorization", "cookie", "x-access-token", "x-auth-token", "x-session-token",
+}
+
 // Fields that change whenever a page is rendered: CSRF tokens and the answers of CAPTCHAs. Frozen.
 
 var FormTokens = []string{

@@ -44,6 +44,8 @@ type Settings struct {
 	preset  Preset
 	sources []Source // every place besides the key headers that may hold the key
 	spreads bool     // a key header counts in every unsafe method, because Methods was not given
+
+	countsLogins bool // a listed login header counts for users and webhooks too; set only to find the records of 0.6.0
 }
 
 // Defaults returns the defaults that depend on no other option.

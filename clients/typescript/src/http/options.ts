@@ -124,12 +124,6 @@ export function routeOptions<Context>(
   if (overrides.principal && overrides.principal !== 'anonymous' && typeof overrides.principal !== 'function') {
     inherited.credentialHeaders = inherited.ignoreCookies = undefined;
   }
-  if (overrides.preset || typeof overrides.principal === 'function') {
-    // These two count for guests anyway. Listed, they would make a retry with a renewed token a conflict.
-    inherited.credentialHeaders = inherited.credentialHeaders?.filter(
-      (name) => !/^(authorization|cookie)$/i.test(name),
-    );
-  }
   if ((overrides.fingerprint ?? (overrides.preset && 'none')) === 'none') {
     inherited.fingerprintHeaders = inherited.ignore = inherited.duplicateWindowSeconds = undefined;
   }

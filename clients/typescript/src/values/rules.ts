@@ -92,6 +92,11 @@ export const CALLER_GUEST_KEY_PREFIX: string = "guest:";
 export const CALLER_USER_KEY_PREFIX: string = "user:";
 export const CALLER_REDIRECT_KEY_SUFFIX: string = ":redirected";
 
+// Headers that a login renews. Listed in `credential_headers`, they tell only guests apart. Frozen.
+export const LOGIN_HEADER_NAMES: ReadonlyArray<string> = [
+  "authorization", "cookie", "x-access-token", "x-auth-token", "x-session-token",
+];
+
 // Fields that change whenever a page is rendered: CSRF tokens and the answers of CAPTCHAs. Frozen.
 export const FORM_TOKENS: ReadonlyArray<string> = [
   "__RequestVerificationToken", "_csrf", "_csrf_token", "_token", "_xsrf", "authenticity_token",

@@ -9,7 +9,7 @@ use semel_runtime::entropy;
 
 use crate::protocol::{
     body::{self, Body, Spooled},
-    bounds, browser,
+    bounds, browser, callers,
     fingerprint::Fingerprints,
     json_rpc,
     key::{self, Key},
@@ -74,6 +74,10 @@ impl Intent<'_> {
     /// A request without a key gets another random one from each call.
     pub(crate) fn key(&self) -> Key {
         self.keyed.key.clone().unwrap_or_else(|| key::fit(entropy::uuid().hyphenated().as_bytes()))
+    }
+
+    pub(crate) fn with_scheme_3(&self, found: Fingerprints) -> Fingerprints {
+        Fingerprints { bound: callers::bound(self.head, self.route, &self.keyed, found.comparable), ..found }
     }
 
     pub(crate) fn names(&self, key: &Key, fingerprints: &Fingerprints) -> Names {

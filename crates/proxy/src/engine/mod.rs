@@ -58,7 +58,7 @@ use crate::{
     protocol::{
         answer,
         body::{Body, Spooled},
-        bounds, callers, claim,
+        bounds, claim,
         credentials::Credentials,
         encoding::{Accepted, Content},
         fingerprint::{self, BodyDigests, Fingerprints},
@@ -422,13 +422,21 @@ impl Door {
             names.add_earlier(old_names, unmounted);
         }
         names.bind(&intent.keyed, &fingerprints);
+        if let Some(keyed) = intent.keyed.counting_logins(intent.head, intent.binds_credentials()) {
+            let (who, onward, bytes) = (intent.who.clone(), intent.onward.clone(), intent.body.bytes.clone());
+            let old = Box::new(Intent { keyed, who, onward, body: Spooled { bytes }, ..*intent });
+            // Scheme 2 has no credentials of a user, so the body is not hashed again for one.
+            let found =
+                if old.binds_credentials() { Box::pin(self.scheme_2(&old, tokens)).await? } else { fingerprints };
+            let found = old.with_scheme_3(found);
+            names.add_with_logins(old.names(key, &found), &found);
+        }
         names.reserve_anonymous(self.0.store.has_default_principal());
         Ok((names, fingerprints))
     }
 
     async fn fingerprints(&self, intent: &Intent<'_>, tokens: Tokens) -> Result<Fingerprints, Problem> {
-        let found = self.scheme_2(intent, tokens).await?;
-        Ok(Fingerprints { bound: callers::bound(intent.head, intent.route, &intent.keyed, found.comparable), ..found })
+        Ok(intent.with_scheme_3(self.scheme_2(intent, tokens).await?))
     }
 
     async fn scheme_2(&self, intent: &Intent<'_>, tokens: Tokens) -> Result<Fingerprints, Problem> {

@@ -315,13 +315,12 @@ async fn identity_and_caller() {
                 let principal = wanted["principal"].as_str().or(absent).map(str::to_owned);
                 let name =
                     Name { operation: text(&wanted["operation"]).into(), principal, key: text(&wanted["key"]).into() };
-                let former = names.formerly.iter().find(|former| former.name == name);
-                let known = former
-                    .iter()
+                let entries = || names.formerly.iter().filter(|former| former.name == name);
+                let known = entries()
                     .flat_map(|former| &former.fingerprints)
                     .chain(Some(&fingerprints.current).filter(|_| !is_bound));
                 let known: Vec<_> = known.map(|one| json!(format!("{}:{}", one.scheme(), one.hex()))).collect();
-                let has_flags = former.is_some_and(|former| {
+                let has_flags = entries().next().is_some_and(|former| {
                     former.reserve == (wanted["reserve"] != false)
                         && former.shared == (wanted["shared"] == true)
                         && former.optional == (wanted["optional"] == true || *wanted == &case["expect"])

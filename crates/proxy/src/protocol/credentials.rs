@@ -9,7 +9,7 @@ use crate::protocol::{
     json_rpc::MCP_SESSION,
     replay,
     route_rules::{Rules, Traffic},
-    rules::NAME_SUBSCRIBER_DIGEST_DIGITS,
+    rules::{LOGIN_HEADER_NAMES, NAME_SUBSCRIBER_DIGEST_DIGITS},
     words::Words,
 };
 
@@ -22,11 +22,20 @@ pub(crate) fn cookies(headers: &HeaderMap) -> impl Iterator<Item = (&[u8], &[u8]
     })
 }
 
+pub(crate) fn is_login(name: &HeaderName) -> bool {
+    LOGIN_HEADER_NAMES.contains(&name.as_str())
+}
+
+/// A listed header may name an account, so it counts for every caller. A login header is renewed, so it doesn't.
+fn counts_for_all(name: &HeaderName, rules: &Rules) -> bool {
+    rules.credential_headers.contains(name) && (rules.counts_logins || !is_login(name))
+}
+
 fn names_account(name: &HeaderName, key_headers: &[HeaderName], rules: &Rules) -> bool {
     let words = Words::of(name);
     let is_key = key_headers.contains(name) || rules.is_uncounted_header(name);
     let is_exempt = *name == header::COOKIE || replay::is_own(name) || is_key || words.is_rotating();
-    rules.credential_headers.contains(name) || (words.is_credential() && !is_exempt)
+    counts_for_all(name, rules) || (words.is_credential() && !is_exempt)
 }
 
 /// The headers that name an account: the credentials that are no secrets.
@@ -60,7 +69,7 @@ impl Credentials {
         for (name, value) in head.headers.iter().filter(|(name, _)| *name != header::COOKIE) {
             // An MCP client opens a new session after losing its connection, which is exactly when it retries.
             let is_mcp_session = rules.traffic == Traffic::JsonRpc && name == MCP_SESSION;
-            if rules.credential_headers.contains(name) {
+            if rules.credential_headers.contains(name) && (!is_webhook || counts_for_all(name, rules)) {
                 found.add([true; 2], "header", name.as_ref(), value.as_bytes());
             } else if !key_headers.contains(name) && !rules.is_uncounted_header(name) && !is_mcp_session {
                 let words = Words::of(name);

@@ -17,6 +17,8 @@ pub(crate) struct Rules {
     pub shared: bool,
     /// Credential headers beyond those that are recognized by name.
     pub credential_headers: Vec<HeaderName>,
+    /// Whether a listed login header counts for users and webhooks too. Set only to find the records of release 0.6.0.
+    pub counts_logins: bool,
     /// Cookie names, or their start followed by `*`.
     pub ignore_cookies: Vec<String>,
     /// Overrides the proxy's tenant.
@@ -25,6 +27,9 @@ pub(crate) struct Rules {
     /// Overrides the proxy's principal.
     #[cfg(feature = "server")]
     pub principal: Option<super::who::PrincipalSource>,
+    /// With `auth = false`: the only method and path, as sent, that `auth_url` is not asked about.
+    #[cfg(feature = "server")]
+    pub public: Option<String>,
     pub hash_principal: bool,
     /// Earlier names of the operation.
     pub formerly: Vec<String>,

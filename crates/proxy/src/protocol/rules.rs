@@ -103,6 +103,12 @@ pub(crate) const CALLER_GUEST_KEY_PREFIX: &str = "guest:";
 pub(crate) const CALLER_USER_KEY_PREFIX: &str = "user:";
 pub(crate) const CALLER_REDIRECT_KEY_SUFFIX: &str = ":redirected";
 
+// Headers that a login renews. Listed in `credential_headers`, they tell only guests apart. Frozen.
+#[rustfmt::skip]
+pub(crate) const LOGIN_HEADER_NAMES: &[&str] = &[
+    "authorization", "cookie", "x-access-token", "x-auth-token", "x-session-token",
+];
+
 // Fields that change whenever a page is rendered: CSRF tokens and the answers of CAPTCHAs. Frozen.
 #[rustfmt::skip]
 pub(crate) const FORM_TOKENS: &[&str] = &[

@@ -65,7 +65,7 @@ impl PrincipalSource {
         match self {
             Self::None | Self::Shared => false,
             Self::Plain(source) | Self::Hashed(HashedSource::Of(source)) => !matches!(source, Source::Fixed(_)),
-            Self::Hashed(HashedSource::Cookie(_)) => true,
+            Self::Hashed(HashedSource::Secret(_) | HashedSource::Cookie(_)) => true,
         }
     }
 }
@@ -103,7 +103,6 @@ impl Sources {
     /// The headers from which a route takes its tenant and principal. Anybody can write them, so only a gateway may.
     pub(crate) fn gateway_headers(&self, server: &ServerSettings, rules: &Rules) -> impl Iterator<Item = HeaderName> {
         let principal = match self.principal_of(server, rules) {
-            PrincipalSource::Hashed(HashedSource::Of(Source::Header(name))) if is_secret(&name) => None,
             PrincipalSource::Plain(source) | PrincipalSource::Hashed(HashedSource::Of(source)) => Some(source),
             _ => None,
         };
@@ -148,7 +147,7 @@ impl Sources {
             match source.find(head) {
                 Some(tenant) if Tenant::parse(&tenant).is_ok() => found.who.tenant = Some(tenant),
                 None if is_webhook && rules.tenant.is_none() => {}
-                _ => return Err(unidentified("tenant", source)),
+                _ => return Err(source.unidentified("tenant")),
             }
         }
         let is_optional = is_webhook && rules.principal.is_none();
@@ -162,7 +161,7 @@ impl Sources {
                     found.is_known |= matches!(source, Source::Header(_));
                 }
                 None if is_optional => {}
-                _ => return Err(unidentified("principal", source)),
+                _ => return Err(source.unidentified("principal")),
             },
             PrincipalSource::Hashed(source) => match source.principal(head) {
                 Ok((secret, unhashed)) => {
@@ -181,31 +180,32 @@ impl Sources {
     }
 }
 
-/// Whether the header holds a secret, which only its owner can send. Any other name is taken for a user's id.
-fn is_secret(name: &HeaderName) -> bool {
-    ["authorization", "api-key", "apikey", "token", "secret"].iter().any(|end| name.as_str().ends_with(end))
-}
-
-fn unidentified(what: &str, source: &impl fmt::Display) -> Problem {
+/// `is_login`: the client sends the source itself, so a 401 tells it to sign in and retry.
+fn unidentified(what: &str, source: &impl fmt::Display, is_login: bool) -> Problem {
     let detail = format!("the {what} comes from {source}, which is missing, repeated, too long or invalid");
-    Problem::new(Code::InvalidArgument, detail)
+    let problem = Problem::new(Code::InvalidArgument, detail);
+    if is_login { problem.with_status(401).advising("sign in, and retry with the same key") } else { problem }
 }
 
-/// A principal that is a secret, so only its digest is stored.
+/// A principal of which only the digest is stored.
 #[derive(Clone, Debug)]
 pub(crate) enum HashedSource {
     Of(Source),
+    /// A header with `secret = true`. Only its owner knows its value, so it needs no gateway.
+    Secret(HeaderName),
     Cookie(String),
 }
 
 impl HashedSource {
     /// The secret, and the principal that the same source gives without `hash = true`.
     pub(crate) fn principal(&self, head: &request::Parts) -> Result<(Vec<u8>, Option<String>), Problem> {
+        let of = |source: &Source| {
+            let found = source.find(head);
+            (found.clone().map(String::into_bytes), found.filter(|name| Principal::parse(name).is_ok()))
+        };
         let (secret, unhashed) = match self {
-            Self::Of(source) => {
-                let found = source.find(head);
-                (found.clone().map(String::into_bytes), found.filter(|name| Principal::parse(name).is_ok()))
-            }
+            Self::Of(source) => of(source),
+            Self::Secret(name) => of(&Source::Header(name.clone())),
             Self::Cookie(name) => {
                 let mut named = credentials::cookies(&head.headers).filter(|cookie| cookie.0 == name.as_bytes());
                 // Servers disagree on which of two cookies with one name counts.
@@ -213,7 +213,10 @@ impl HashedSource {
                 (only.map(|(_, value)| value.to_vec()), None)
             }
         };
-        let secret = secret.filter(|secret| !secret.is_empty()).ok_or_else(|| unidentified("principal", self))?;
+        let secret = secret.filter(|secret| !secret.is_empty()).ok_or_else(|| match self {
+            Self::Of(source) => source.unidentified("principal"),
+            Self::Secret(_) | Self::Cookie(_) => unidentified("principal", self, true),
+        })?;
         Ok((secret, unhashed))
     }
 }
@@ -222,6 +225,7 @@ impl fmt::Display for HashedSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Of(source) => source.fmt(f),
+            Self::Secret(name) => Source::Header(name.clone()).fmt(f),
             Self::Cookie(name) => write!(f, "the cookie {name}"),
         }
     }
@@ -239,6 +243,10 @@ impl fmt::Display for Source {
 }
 
 impl Source {
+    fn unidentified(&self, what: &str) -> Problem {
+        unidentified(what, self, matches!(self, Self::JwtClaim(_)))
+    }
+
     fn find(&self, head: &request::Parts) -> Option<String> {
         match self {
             Source::Fixed(name) => Some(name.clone()),

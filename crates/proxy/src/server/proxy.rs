@@ -34,7 +34,7 @@ use crate::{
         call::Call,
         grpc, path,
         problem::Problem,
-        route::Route,
+        route_rules::Rules,
         router::Routes,
         selection::{HeadKey, Selection},
         server_settings::UpstreamHost,
@@ -105,7 +105,7 @@ impl Proxy {
                     Box::pin(self.buffered(&selection, None, call.as_mut(), (head, from), onward, incoming)).await
                 }
                 Ok((HeadKey::Absent, onward)) => {
-                    (self.without_key(selection.route, head, onward, body::boxed(incoming)).await, false)
+                    (self.without_key(&selection, head, onward, body::boxed(incoming)).await, false)
                 }
                 Err(problem) => (self.unread(&problem, incoming, is_http_1, waits), false),
             };
@@ -129,8 +129,11 @@ impl Proxy {
     }
 
     /// Asks the authorizer, then applies the upstream's host and path prefix. Returns the response if the request stops here.
-    async fn clear_for_upstream(&self, onward: &mut request::Parts) -> Option<Response<Body>> {
-        if let Some(refused) = self.refused(onward).await {
+    async fn clear_for_upstream(&self, rules: &Rules, onward: &mut request::Parts) -> Option<Response<Body>> {
+        // A route also matches other spellings, which the upstream could take for another path.
+        let is_public =
+            rules.public.as_ref().is_some_and(|one| *one == format!("{} {}", onward.method, onward.uri.path()));
+        if !is_public && let Some(refused) = self.refused(onward).await {
             return Some(refused);
         }
         let host = match &self.routes.server.upstream_host {
@@ -199,7 +202,7 @@ impl Proxy {
         };
         let (keyed, who, body) = match (read, identified) {
             (Ok((None, body)), _) => {
-                return (self.without_key(route, head, onward, body::full(body.bytes)).await, false);
+                return (self.without_key(selection, head, onward, body::full(body.bytes)).await, false);
             }
             (Err(problem), _) if !has_key && problem.status < 500 => {
                 return (self.unread(&problem, incoming, is_http_1, waits), false);
@@ -214,7 +217,7 @@ impl Proxy {
                 (Keyed { unhashed_principal, is_hashed, is_authenticated, caller_kind, ..keyed }, who, body)
             }
         };
-        if let Some(refused) = self.clear_for_upstream(&mut onward).await {
+        if let Some(refused) = self.clear_for_upstream(rules, &mut onward).await {
             // That the authorizer turns a caller away is the application's decision.
             if refused.status().is_server_error() {
                 self.door.results().count_keyed(&refused);
@@ -228,27 +231,27 @@ impl Proxy {
 
     async fn without_key(
         &self,
-        route: &Route,
+        selection: &Selection<'_>,
         head: request::Parts,
         onward: request::Parts,
         incoming: Body,
     ) -> Response<Body> {
-        let response = self.pass(route, head, onward, incoming).await;
+        let response = self.pass(selection, head, onward, incoming).await;
         self.door.results().count_keyless(&response);
         response
     }
 
     async fn pass(
         &self,
-        route: &Route,
+        selection: &Selection<'_>,
         mut head: request::Parts,
         mut onward: request::Parts,
         incoming: Body,
     ) -> Response<Body> {
-        let is_http_1 = head.version < Version::HTTP_2;
+        let (route, is_http_1) = (selection.route, head.version < Version::HTTP_2);
         let upgrade =
             forward::asks_for_upgrade(&head).then(|| head.extensions.remove::<upgrade::OnUpgrade>()).flatten();
-        if let Some(refused) = self.clear_for_upstream(&mut onward).await {
+        if let Some(refused) = self.clear_for_upstream(selection.rules, &mut onward).await {
             return refused;
         }
         onward.headers.remove(header::EXPECT);

@@ -79,7 +79,7 @@ async fn with_a_principal_a_renewed_token_gets_the_replay() {
 
 #[tokio::test]
 async fn a_secret_principal_is_stored_as_a_digest() {
-    for (source, name) in [("header = 'Authorization', hash = true", "Authorization"), ("cookie = 'sid'", "Cookie")] {
+    for (source, name) in [("header = 'Authorization', secret = true", "Authorization"), ("cookie = 'sid'", "Cookie")] {
         let setting = Setting::with(&format!("[proxy]\nprincipal = {{ {source} }}"), Upstream::counting().await).await;
         let order = |token: &str, noise| {
             setting.ask(Asked::order("k").line(name, &format!("sid={token}")).line("Cookie", noise))
@@ -88,11 +88,23 @@ async fn a_secret_principal_is_stored_as_a_digest() {
         assert_eq!(order(&long, "xsid=1").await.text(), "order 1");
         assert_eq!(order("secret", "xsid=1").await.text(), "order 2");
         assert_eq!(order(&long, "xsid=2").await.text(), "order 1");
-        assert_eq!(setting.order("k").await.status, 400);
-        assert_eq!(setting.ask(Asked::order("k").line(name, "sid=secret").line(name, "sid=b")).await.status, 400);
+        assert_eq!(setting.order("k").await.status, 401);
+        assert_eq!(setting.ask(Asked::order("k").line(name, "sid=secret").line(name, "sid=b")).await.status, 401);
         let records = setting.client.list(v1::ListRequest::default()).next_page().await.unwrap().unwrap().records;
         assert_eq!(records.len(), 2);
         assert!(records.iter().all(|one| !one.record.as_ref().unwrap().principal().contains("secret")));
+    }
+}
+
+#[tokio::test]
+async fn a_secret_header_has_the_name_of_a_hashed_one() {
+    // The SHA-256 of "a".
+    let hashed = "ca978112ca1bbdcafac231b39a23dc4da786eff8147c4e72b9807785afee48bb";
+    for flags in ["hash = true", "secret = true", "hash = true, secret = true"] {
+        let config = format!("[proxy]\nprincipal = {{ header = 'X-Badge', {flags} }}");
+        let setting = Setting::with(&config, Upstream::counting().await).await;
+        assert_eq!(setting.ask(Asked::order("k").line("X-Badge", "a")).await.status, 201);
+        assert!(setting.record_as("default", hashed, "k").await.is_some(), "{flags}");
     }
 }
 
@@ -114,7 +126,8 @@ async fn only_a_trusted_proxy_names_the_caller() {
         ("principal.header = 'X-User'", 403),
         ("principal = { header = 'X-User', hash = true }", 403),
         ("tenant.header = 'X-User'", 403),
-        ("principal = { header = 'Authorization', hash = true }", 201),
+        ("principal = { header = 'Authorization', hash = true }", 403),
+        ("principal = { header = 'Authorization', secret = true }", 201),
     ] {
         let config = format!("[proxy]\ntrusted_proxies = ['192.0.2.1']\n{setting}");
         let proxy = Setting::with(&config, Upstream::counting().await).await;

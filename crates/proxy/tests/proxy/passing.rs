@@ -202,6 +202,28 @@ async fn whoever_authorizes_is_asked_for_replays_too() {
 }
 
 #[tokio::test]
+async fn a_client_without_a_token_gets_401_and_can_sign_in() {
+    let auth = Upstream::always(Answer::of(401, "", "sign in")).await;
+    let config = format!(
+        "[proxy]\nauth_url = 'http://{}/auth'\nprincipal.jwt_claim = 'sub'\nroute = [
+            {{ match = 'POST /login', key = 'ignore', auth = false }},
+            {{ match = 'POST /logout', key = 'ignore' }},
+        ]",
+        auth.address()
+    );
+    let setting = Setting::with(&config, Upstream::counting().await).await;
+    for token in ["", "Authorization: Bearer x", "Authorization: Basic eA=="] {
+        assert_eq!(setting.ask(Asked::order("k").headers(token)).await.status, 401, "{token}");
+    }
+    for path in ["/logout", "/Login", "/login/", "//login", "/login;a", "/login.json", "/orders/../login", "/%6cogin"] {
+        assert_eq!(setting.ask(Asked::post(path)).await.status, 401, "{path}");
+    }
+    assert_eq!(setting.ask(Asked::new("GET", "/login")).await.status, 401);
+    assert_eq!(setting.upstream.calls(), 0);
+    assert_eq!(setting.ask(Asked::post("/login?next=a")).await.status, 201);
+}
+
+#[tokio::test]
 async fn a_browser_asks_before_it_sends_and_is_answered_by_the_service() {
     let lines = "Access-Control-Allow-Origin: https://a.example\r\nAccess-Control-Allow-Headers: Idempotency-Key\r\n";
     let config = "[[proxy.route]]\nmatch = \"POST /orders\"\nkey = \"required\"\n";

@@ -18,8 +18,8 @@
 {{- if not (regexMatch "release\\s*=|--release" $given) }}
 {{- fail "proxy.config must list the statuses that always come before any effect: under [proxy], add release = [403, 429] or release = []" }}
 {{- end }}
-{{- if and (regexMatch "(principal|tenant)\\s*(=\\s*\\{|\\.)\\s*header\\s*=\\s*[^\\s,}]+\\s*(\\}|\\n|$)" $given) (not (contains "trusted_proxies" $given)) }}
-{{- fail "proxy.config takes callers from a header, which only your gateway may send: under [proxy], add trusted_proxies = [\"CIDR\"] with its addresses" }}
+{{- if and (regexMatch "(principal|tenant)\\s*(=\\s*\\{|\\.)\\s*header\\s*=" $given) (not (regexMatch "trusted_proxies|secret\\s*=\\s*true" $given)) }}
+{{- fail "proxy.config takes callers from a header, which only your gateway may send: under [proxy], add trusted_proxies = [\"CIDR\"] with its addresses. If a principal's header is a token or an API key, add secret = true to it instead" }}
 {{- end }}
 {{- end }}
 ---

@@ -31,7 +31,7 @@ _PYTHON_NAMES = {
     "duplicate_window": "duplicate_window_s",
     "wait_ms_max": "wait_s_max",
 }
-_KNOWN = {_PYTHON_NAMES.get(one.name, one.name) for one in fields(Settings)} - {"shared", "spreads"}
+_KNOWN = {_PYTHON_NAMES.get(one.name, one.name) for one in fields(Settings)} - {"shared", "spreads", "counts_logins"}
 _WAIT_S_MAX = rules.LIMIT_WAIT_MS // 1000
 
 

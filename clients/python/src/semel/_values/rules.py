@@ -97,6 +97,11 @@ CALLER_GUEST_KEY_PREFIX: Final[str] = "guest:"
 CALLER_USER_KEY_PREFIX: Final[str] = "user:"
 CALLER_REDIRECT_KEY_SUFFIX: Final[str] = ":redirected"
 
+# Headers that a login renews. Listed in `credential_headers`, they tell only guests apart. Frozen.
+LOGIN_HEADER_NAMES: Final[Sequence[str]] = [
+    "authorization", "cookie", "x-access-token", "x-auth-token", "x-session-token",
+]
+
 # Fields that change whenever a page is rendered: CSRF tokens and the answers of CAPTCHAs. Frozen.
 FORM_TOKENS: Final[Sequence[str]] = [
     "__RequestVerificationToken", "_csrf", "_csrf_token", "_token", "_xsrf", "authenticity_token",

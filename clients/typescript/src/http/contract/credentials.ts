@@ -37,14 +37,19 @@ export function credentials(
 export function accountHeaders(settings: Settings, request: HttpRequest): string[] {
   return [...request.headers.byName.keys()].filter(
     (name) =>
-      settings.credentialHeaders.includes(name) ||
+      countsForAll(settings, name) ||
       (isScheme2Credential(name) && !isRotating(name) && headerCounts(settings, name, isCallersHeader)),
   );
 }
 
+/** A listed header may name an account, so it counts for every caller. A login header is renewed, so it doesn't. */
+function countsForAll({ credentialHeaders, countsLogins }: Settings, name: string): boolean {
+  return credentialHeaders.includes(name) && (countsLogins || !rules.LOGIN_HEADER_NAMES.includes(name));
+}
+
 function headerCounts(settings: Settings, name: string, counts: Choice['header']): boolean {
   if (name === 'cookie') return false;
-  if (settings.credentialHeaders.includes(name)) return true;
+  if (settings.credentialHeaders.includes(name) && (!settings.preset || countsForAll(settings, name))) return true;
   if (settings.keyHeaders.includes(name) || uncounted(settings, 'header').includes(name)) return false;
   return counts(name, settings);
 }

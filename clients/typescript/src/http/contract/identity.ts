@@ -109,8 +109,7 @@ export function identify(
     formerly.push({ ...canonical, operation, optional: true });
   }
   if (settings.duplicateWindowSeconds && coversMethod(settings, request.method)) {
-    const account = binds ? '' : accountSuffix(settings, request);
-    const content = { ...canonical, key: rules.NAME_CONTENT_KEY_PREFIX + fingerprint.digest + account };
+    const content = { ...canonical, key: contentKey(settings, request, resolved, fingerprint) };
     for (const operation of [name.operation, ...settings.formerly]) {
       formerly.push({ ...content, operation, window_s: settings.duplicateWindowSeconds });
     }
@@ -127,9 +126,11 @@ function derivedOperations({ formerly }: Settings, request: HttpRequest, current
   return [...new Set(derived)].filter((name) => name !== current && !formerly.includes(name));
 }
 
-function accountSuffix(settings: Settings, request: HttpRequest): string {
-  const names = accountHeaders(settings, request);
-  if (names.length === 0) return '';
+/** The key that duplicates share. */
+export function contentKey(settings: Settings, request: HttpRequest, resolved: Resolved, of: WireFingerprint): string {
+  const key = rules.NAME_CONTENT_KEY_PREFIX + of.digest;
+  const names = bindsCredentials(settings, resolved) ? [] : accountHeaders(settings, request);
+  if (names.length === 0) return key;
   const account = toBuffer(digest('s', headerFields(request.headers, names)));
-  return `@${account.toString('hex').slice(0, rules.NAME_SUBSCRIBER_DIGEST_DIGITS)}`;
+  return `${key}@${account.toString('hex').slice(0, rules.NAME_SUBSCRIBER_DIGEST_DIGITS)}`;
 }

@@ -9,7 +9,7 @@ import { keySources, type Settings, type Source, uncounted, withDefaults } from 
 
 /** Returns a value in its normal form, or throws `ConfigurationError`. */
 type Parser<T> = (value: unknown, option: string) => T;
-type Parsers = { [Option in Exclude<keyof Settings, 'spreads'>]: Parser<Settings[Option]> };
+type Parsers = { [Option in Exclude<keyof Settings, 'spreads' | 'countsLogins'>]: Parser<Settings[Option]> };
 type Conflict = [option: keyof Settings, reason: string];
 
 export const TENANT = new RegExp(`^[a-z0-9._-]{1,${rules.LIMIT_TENANT_BYTES}}$`);

@@ -36,6 +36,8 @@ export interface Settings {
   fingerprintHeaders: readonly string[];
   ignore: readonly string[];
   credentialHeaders: readonly string[];
+  /** Whether a listed login header counts for users and webhooks too. Set only to find the records of release 0.6.0. */
+  countsLogins?: boolean;
   ignoreCookies: readonly string[];
   release: readonly number[];
   recordStatuses: readonly number[];

@@ -1,13 +1,16 @@
 //! The names under which earlier releases may have recorded a request.
 
+use std::sync::Arc;
+
 use http::{Uri, request};
 use semel_core::fingerprint::Fingerprint;
 
 use crate::protocol::{
+    credentials,
     fingerprint::{Fingerprints, Hasher, SCHEME},
     identity,
     names::{Former, Name, Names},
-    route_rules::Traffic,
+    route_rules::{Rules, Traffic},
     selection::{Keyed, Who},
 };
 
@@ -18,7 +21,29 @@ pub(crate) struct Earlier {
     pub who: Who,
 }
 
+impl Keyed {
+    /// The request as releases up to 0.6.0 saw it, if that differs: a listed login header counted for users and webhooks too.
+    pub(crate) fn counting_logins(&self, head: &request::Parts, binds_credentials: bool) -> Option<Self> {
+        let mut logins = self.rules.credential_headers.iter().filter(|name| credentials::is_login(name));
+        let ignores_logins = !binds_credentials || self.rules.traffic == Traffic::Webhook;
+        (ignores_logins && logins.any(|name| head.headers.contains_key(name))).then(|| Self {
+            rules: Arc::new(Rules { counts_logins: true, ..Rules::clone(&self.rules) }),
+            ..self.clone()
+        })
+    }
+}
+
 impl Names {
+    /// Looks under the record's name, its canonical one and the first name with a window, as [`Keyed::counting_logins`] gives them.
+    pub(crate) fn add_with_logins(&mut self, old: Self, its: &Fingerprints) {
+        let fingerprints: Vec<_> = [its.current].into_iter().chain(its.bound).collect();
+        let window = old.formerly.into_iter().find(|former| former.window.is_some());
+        let canonical = (old.canonical != old.own).then_some(old.canonical);
+        for former in [old.own].into_iter().chain(canonical).map(Former::optional).chain(window) {
+            self.formerly.push(Former { fingerprints: fingerprints.clone(), reserve: false, optional: true, ..former });
+        }
+    }
+
     /// Adds what releases 0.1.0 and 0.2.0 would have recorded under each name so far.
     pub(crate) fn add_released(&mut self, head: &request::Parts, keyed: &Keyed, fingerprints: &Fingerprints) {
         let shared = keyed.rules.traffic == Traffic::Webhook;

@@ -27,11 +27,17 @@ impl Verifiers {
             PrincipalSource::Shared | PrincipalSource::Plain(Source::Fixed(_)) => {
                 options.refuse_credential_options()?
             }
-            PrincipalSource::Hashed(HashedSource::Of(Source::Header(name))) => secrets.push(name.clone()),
+            PrincipalSource::Hashed(HashedSource::Of(Source::Header(name)) | HashedSource::Secret(name)) => {
+                secrets.push(name.clone())
+            }
             _ => {}
         }
         let contradicts = matches!(principal, PrincipalSource::Hashed(_)) && options.hash_principal == Some(false);
-        refuse_if(contradicts, "hash_principal", "can't be false if `principal` is a cookie or has hash = true")?;
+        refuse_if(
+            contradicts,
+            "hash_principal",
+            "can't be false if `principal` is a cookie, a secret or has hash = true",
+        )?;
         rules.recovery.check(&secrets)?;
         let knows_callers =
             self.has_auth_url || self.has_ca || matches!(principal, PrincipalSource::Plain(Source::Header(_)));
@@ -52,7 +58,7 @@ impl Verifiers {
 
     pub(super) fn principal(&self, value: &Value) -> Result<PrincipalSource, String> {
         let identity = self.identity(value)?.ok_or_else(|| {
-            format!(r#"must be one of "shared", "none", {{ header = "NAME", hash = true }}, {{ cookie = "NAME" }}, {SOURCES}"#)
+            format!(r#"must be one of "shared", "none", {{ header = "NAME", hash = true }}, {{ header = "NAME", secret = true }}, {{ cookie = "NAME" }}, {SOURCES}"#)
         })?;
         if let PrincipalSource::Plain(Source::Fixed(name)) = &identity {
             Principal::parse(name).map_err(|error| format!("is invalid: {error}"))?;
@@ -69,10 +75,15 @@ impl Verifiers {
                 _ => None,
             });
         };
-        let hash = table.get("hash").and_then(Value::as_bool);
-        let mut entries = table.iter().filter(|(name, _)| *name != "hash" || hash.is_none());
+        let [hash, secret] = ["hash", "secret"].map(|flag| table.get(flag).and_then(Value::as_bool));
+        let mut entries =
+            table.iter().filter(|(name, value)| !(matches!(name.as_str(), "hash" | "secret") && value.is_bool()));
         let (Some((kind, value)), None) = (entries.next(), entries.next()) else { return Ok(None) };
         let source = match (kind.as_str(), value) {
+            ("header", Value::String(name)) if secret == Some(true) && hash != Some(false) => {
+                return Ok(Some(PrincipalSource::Hashed(HashedSource::Secret(header_name(name)?))));
+            }
+            _ if secret == Some(true) || (secret.is_some() && kind != "header") => return Ok(None),
             ("cookie", Value::String(name)) if hash != Some(false) && name.parse::<HeaderName>().is_ok() => {
                 return Ok(Some(PrincipalSource::Hashed(HashedSource::Cookie(name.clone()))));
             }

@@ -92,7 +92,7 @@ fn route_warnings(config: &Config, route: &Route, rules: &Rules) -> Vec<String> 
             && (SECRETS.iter().any(|word| name.as_str().contains(word)) || name.as_str().ends_with("auth"))
         {
             warnings.push(format!(
-                "`{key}` stores the credential header {name} in clear text; use principal = {{ header = \"{name}\", hash = true }}"
+                "`{key}` stores the credential header {name} in clear text; use principal = {{ header = \"{name}\", secret = true }}"
             ));
         }
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use http::{HeaderName, header};
+use http::HeaderName;
 use semel_client::resolver::Secret;
 use semel_runtime::duration::Unit;
 use serde::Deserialize;
@@ -21,7 +21,6 @@ use crate::protocol::{
     rules::HEADER_RENAMED_KEYS,
     server_settings::{ResolverEndpoint, ServerSettings},
     who::{PrincipalSource, Sources},
-    words::Words,
 };
 
 const STEPS_REMOVED: &str = "was removed: only durable functions have steps. Write a durable function with `formerly`; \
@@ -206,6 +205,7 @@ route_table! {
     evidence_s: u64,
     record_headers: Vec<String>,
     expired_status: u64,
+    auth: bool,
 }
 
 impl RouteTable {
@@ -223,7 +223,6 @@ impl RouteTable {
             return Err(wrong(secret, "resolver_secret", "needs a `resolver_url` in the same route"));
         }
         let (own, options) = (self.inheritable(), self.options()?);
-        let is_default_by_credentials = matches!(who.principal_of(server, &rules), PrincipalSource::None);
         options.apply(&mut route, &mut rules).map_err(|invalid| self.place(invalid))?;
         self.apply_calls(&mut rules).map_err(|invalid| self.place(invalid))?;
         rules.upstream_key_header = own.upstream_key_header()?.or(rules.upstream_key_header);
@@ -233,16 +232,18 @@ impl RouteTable {
             let reason = "must write parameters as {id} or {*rest} in a route with key = \"ignore\"";
             return Err(wrong(&self.r#match, "match", reason));
         }
+        if let Some(auth) = self.auth.as_ref().filter(|auth| !auth.get_ref()) {
+            // A claim would trust an unverified token, and a parameter could hide a path that the upstream protects.
+            if route.key != KeyRule::Ignore || self.r#match.get_ref().contains(['{', '*']) {
+                return Err(wrong(auth, "auth", "= false needs key = \"ignore\" and a `match` without parameters"));
+            }
+            rules.public = Some(self.r#match.get_ref().split_whitespace().collect::<Vec<_>>().join(" "));
+        }
         route.pattern = Some(pattern);
         rules.tenant = parsed("tenant", own.tenant, |value| verifiers.tenant(value))?;
         rules.principal = parsed("principal", own.principal, |value| verifiers.principal(value))?;
         let principal = who.principal_of(server, &rules);
         rules.shared = matches!(principal, PrincipalSource::Shared);
-        let has_other_callers = rules.traffic == Traffic::Webhook || !matches!(principal, PrincipalSource::None);
-        if has_other_callers && is_default_by_credentials && options.credential_headers.is_none() {
-            // `[proxy]` names these for its own callers. Here they would make a renewed token another caller.
-            rules.credential_headers.retain(|name| name != header::COOKIE && !Words::of(name).is_credential_header());
-        }
         verifiers.check(&principal, &options, &rules).map_err(|invalid| self.place(invalid))?;
         Ok((route, rules))
     }

@@ -125,6 +125,13 @@ fn what_is_wrong_is_said_with_its_line_and_key() {
         (top("tenant = { fixed = 'A B' }"), "`tenant` is invalid"),
         (top("principal = 'Authorization'"), "must be one of \"shared\""),
         (top("principal = { header = 'a', hash = 'yes' }"), "hash = true"),
+        (top("principal = { header = 'a', secret = 'yes' }"), "secret = true"),
+        (top("principal = { header = 'a', secret = true, hash = false }"), "secret = true"),
+        (top("principal = { header = 'a', secret = true }\nhash_principal = false"), "a secret"),
+        (top("principal = { fixed = 'a', secret = true }"), "secret = true"),
+        (top("tenant = { header = 'a', secret = true }"), "must be one of"),
+        (top("route = [{ match = 'POST /login', auth = false }]"), "needs key = \"ignore\""),
+        (top("route = [{ match = 'POST /a/{*rest}', key = 'ignore', auth = false }]"), "without parameters"),
         (top("trusted_proxies = ['10.0.0.0/33']"), "CIDR"),
         (top("cors_origins = ['example.com']"), "https://app.example.com"),
         (top("upstream_host = 'http://a'"), "\"preserve\""),
@@ -146,11 +153,11 @@ fn files_from_windows_and_every_table_syntax_are_read() {
 #[test]
 fn doubtful_settings_are_warned_about() {
     let warnings = |text: &str| review::warnings(&parse(&format!("[proxy]\n{text}")).unwrap()).concat();
-    assert!(warnings("principal = { header = 'X-Api-Key' }").contains("hash = true"));
+    assert!(warnings("principal = { header = 'X-Api-Key' }").contains("secret = true"));
     assert!(warnings("route = [{ match = 'PSOT /a' }]").contains("unusual method"));
     assert!(warnings("route = [{ match = 'POST /{*rest}' }, { match = 'POST /a' }]").contains("hidden"));
     assert!(warnings("on_failure = 'retry'\nupstream_timeout_s = 90").contains("effect_ms_max"));
-    assert!(warnings("route = [{ match = 'POST /a', principal.header = 'X-Api-Key' }]").contains("hash = true"));
+    assert!(warnings("route = [{ match = 'POST /a', principal.header = 'X-Api-Key' }]").contains("secret = true"));
     assert!(warnings("on_failure = 'resend'\nresend_for = '65s'").contains("may take 65 s"));
     assert!(warnings("route = [{ match = 'POST /a', preset = 'twilio' }]").contains("nothing settles"));
     assert_eq!(
@@ -193,12 +200,27 @@ fn each_missing_statement_is_asked_for() {
             "trusted_proxies",
         ),
         ("release = []\nprincipal.header = 'X-User'\ntrusted_proxies = ['::1']", ""),
-        ("release = [403]\nprincipal = { header = 'Authorization', hash = true }", ""),
+        ("release = []\nprincipal = { header = 'X-Token', hash = true, secret = false }", "trusted_proxies"),
+        (
+            "release = []\nprincipal = { header = 'X-Badge', secret = true }\ntenant.header = 'X-Shop'",
+            "trusted_proxies",
+        ),
+        ("release = [403]\nprincipal = { header = 'X-Badge', secret = true }", ""),
     ] {
         let said = missing(text, &Flags::default());
         let asked = ["credential_headers", "release", "trusted_proxies"].into_iter();
         let asked: Vec<_> = asked.filter(|key| said.contains(&format!("\n    {key} = "))).collect();
         assert_eq!(asked.join(" "), wanted, "{text}\n{said}");
+    }
+}
+
+proptest! {
+    #[test]
+    fn no_name_makes_a_header_a_secret(name in "([a-z]{1,6}-)?(authorization|api-key|apikey|token|secret|user|[a-z]{1,6})") {
+        let said = |flag| missing(&format!("release = []\nprincipal = {{ header = '{name}', {flag} = true }}"), &Flags::default());
+        let advice = format!("principal = {{ header = \"{name}\", secret = true }}");
+        assert!(said("hash").contains("trusted_proxies = ") && said("hash").contains(&advice), "{}", said("hash"));
+        assert_eq!(said("secret"), "");
     }
 }
 
@@ -231,5 +253,5 @@ fn a_route_inherits_the_statements_that_fit_it() {
     );
     let config = config.unwrap();
     let found = config.routes.iter().map(|(route, rules)| (route.release.clone(), rules.credential_headers.len()));
-    assert_eq!(Vec::from_iter(found), [(vec![403, 429], 3), (vec![], 1), (vec![429], 1), (vec![403, 429], 3)]);
+    assert_eq!(Vec::from_iter(found), [(vec![403, 429], 3), (vec![], 3), (vec![429], 3), (vec![403, 429], 3)]);
 }

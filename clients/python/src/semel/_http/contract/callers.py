@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from ..._values import rules
 from ...fingerprint import Fingerprint
 from .credentials import account_headers, credentials
-from .identity import Former, Identity, Resolved
+from .identity import Former, Identity, Resolved, binds_credentials, content_key
 from .message import Request
 from .operations import principal_text
 from .scheme2 import digest, fields, header_fields, values
@@ -22,15 +24,9 @@ def bind(settings: Settings, request: Request, resolved: Resolved, identity: Ide
     # The route may have had no principal, and a retry whose login has expired has none. A record under that name may be
     # another caller's, so no older fingerprint is listed for it: the key conflicts, and neither runs nor replays.
     unknown = [Former(identity.name._replace(principal=None), shared=True, optional=True)] if principal else []
+    last = [*_with_logins(settings, request, resolved, identity), *unknown]
     if not callable(settings.principal):
-        return identity._replace(formerly=[*identity.formerly, *unknown])
-    is_placeholder = principal.lower().decode("latin-1") in rules.CALLER_PLACEHOLDERS
-    if not principal:
-        caller = _GUEST
-    elif is_placeholder:
-        caller = values(b"placeholder") + fields(credentials(settings, request))
-    else:
-        caller = values(b"user") + header_fields(request.headers, account_headers(settings, request))
+        return identity._replace(formerly=[*identity.formerly, *last])
     name, older = identity.name, [identity.fingerprint]
     # Records and instances of earlier releases know only scheme 2.
     formerly = [Former(name, older, keep_fingerprints=True, optional=True)]
@@ -41,7 +37,32 @@ def bind(settings: Settings, request: Request, resolved: Resolved, identity: Ide
         guest, user = (prefix + suffix for prefix in (rules.CALLER_GUEST_KEY_PREFIX, rules.CALLER_USER_KEY_PREFIX))
         formerly.append(Former(name._replace(key=guest), shared=True, optional=True))
         formerly.append(Former(name._replace(key=user), reserve=False, optional=True))
-    return identity._replace(formerly=[*formerly, *unknown], bound=_bound(identity.fingerprint, caller))
+    bound = _bound(identity.fingerprint, _caller(settings, request, principal))
+    return identity._replace(formerly=[*formerly, *last], bound=bound)
+
+
+def _with_logins(settings: Settings, request: Request, resolved: Resolved, identity: Identity) -> list[Former]:
+    """Looks for the records of releases up to 0.6.0, where a listed login header counted for users and webhooks too."""
+    principal = principal_text(resolved.principal)
+    logins = (name for name in settings.credential_headers if name in rules.LOGIN_HEADER_NAMES)
+    if not (principal or settings.preset) or not any(name in request.headers for name in logins):
+        return []
+    old = replace(settings, counts_logins=True)
+    digests = [identity.fingerprint_with(credentials(old, request) if binds_credentials(old, resolved) else [])]
+    if callable(settings.principal):
+        digests.append(_bound(digests[0], _caller(old, request, principal)))
+    found = [Former(identity.name)]
+    if window := next((one for one in identity.formerly if one.window_s), None):
+        found.append(window._replace(name=window.name._replace(key=content_key(old, request, resolved, digests[0]))))
+    return [one._replace(fingerprints=digests, reserve=False, optional=True) for one in found]
+
+
+def _caller(settings: Settings, request: Request, principal: bytes) -> bytes:
+    if not principal:
+        return _GUEST
+    if principal.lower().decode("latin-1") in rules.CALLER_PLACEHOLDERS:
+        return values(b"placeholder") + fields(credentials(settings, request))
+    return values(b"user") + header_fields(request.headers, account_headers(settings, request))
 
 
 def bound_to_guest(fingerprint: Fingerprint) -> Fingerprint:

@@ -32,15 +32,20 @@ def account_headers(settings: Settings, request: Request) -> list[str]:
     return [
         name
         for name in request.headers.by_name
-        if name in settings.credential_headers
+        if _counts_for_all(settings, name)
         or (names.is_credential(name) and not names.is_rotating(name) and _header_counts(settings, name, False))
     ]
+
+
+def _counts_for_all(settings: Settings, name: str) -> bool:
+    """A listed header may name an account, so it counts for every caller. A login header is renewed, so it doesn't."""
+    return name in settings.credential_headers and (settings.counts_logins or name not in rules.LOGIN_HEADER_NAMES)
 
 
 def _header_counts(settings: Settings, name: str, released: bool) -> bool:
     if name == "cookie":
         return False
-    if name in settings.credential_headers:
+    if name in settings.credential_headers and (not settings.preset or _counts_for_all(settings, name)):
         return True
     if name in settings.key_headers or name in settings.uncounted("header"):
         return False

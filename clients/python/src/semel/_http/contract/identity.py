@@ -98,8 +98,7 @@ def identify(
     for derived in _derived_operations(settings, request, name.operation):
         formerly.append(Former(canonical._replace(operation=derived), optional=True))
     if settings.duplicate_window and request.method.upper() in settings.methods:
-        account = "" if binds else _account_suffix(settings, request)
-        content = canonical._replace(key=rules.NAME_CONTENT_KEY_PREFIX + fingerprint.hex + account)
+        content = canonical._replace(key=content_key(settings, request, resolved, fingerprint))
         for each in (name.operation, *settings.formerly):
             formerly.append(Former(content._replace(operation=each), window_s=settings.duplicate_window))
 
@@ -128,8 +127,9 @@ def _derived_operations(settings: Settings, request: Request, current: str) -> l
     return derived
 
 
-def _account_suffix(settings: Settings, request: Request) -> str:
-    names = account_headers(settings, request)
-    if not names:
-        return ""
-    return "@" + digest(b"s", header_fields(request.headers, names)).hex()[: rules.NAME_SUBSCRIBER_DIGEST_DIGITS]
+def content_key(settings: Settings, request: Request, resolved: Resolved, fingerprint: Fingerprint) -> str:
+    """The key that duplicates share."""
+    key = rules.NAME_CONTENT_KEY_PREFIX + fingerprint.hex
+    if binds_credentials(settings, resolved) or not (names := account_headers(settings, request)):
+        return key
+    return f"{key}@" + digest(b"s", header_fields(request.headers, names)).hex()[: rules.NAME_SUBSCRIBER_DIGEST_DIGITS]

@@ -53,6 +53,8 @@ class Settings:
     fingerprint_headers: Sequence[str] = ()
     fingerprint_without: Sequence[str] = ()
     credential_headers: Sequence[str] = ()
+    #: Whether a listed login header counts for users and webhooks too. Set only to find the records of release 0.6.0.
+    counts_logins: bool = False
     ignore_cookies: Sequence[str] = ()
     release: Sequence[int] = ()
     record_statuses: Sequence[int] = ()

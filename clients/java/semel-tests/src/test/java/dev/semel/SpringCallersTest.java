@@ -48,7 +48,7 @@ class SpringCallersTest {
         context = SpringApplication.run(new Class<?>[] {Routes.class, DurableRoutesTest.Servlets.class}, new String[] {
             "--server.address=127.0.0.1", "--server.port=0", "--server.tomcat.basedir=" + directory,
             "--server.shutdown=immediate", "--spring.autoconfigure.exclude=", "--semel.receipts.create-table=true",
-            "--semel.http.credential-headers=X-Remote-Uid",
+            "--semel.http.credential-headers=X-Remote-Uid,Authorization",
             "--semel.endpoint=" + Fixtures.KIT.endpoint(), "--semel.api-call-timeout=1m"});
     }
 
@@ -66,6 +66,16 @@ class SpringCallersTest {
         Caller.assertProblem(caller.post("/fixed/v2", "", "X-User", "ann"), 422, "key_reused");
         Caller.assertReplay(first, caller.post("/fixed/v2", "", MERCHANT));
         assertThat(caller.post("/fixed/v2", "", "X-User", "bob").body()).hasSize(38).isNotEqualTo(first.body());
+    }
+
+    @Test
+    void aUserWithARenewedTokenGetsTheReplayAndAGuestDoesNot() throws Exception {
+        HttpResponse<String> first = caller.post("/pay", "", "X-User", "ann", "Authorization", "Bearer old");
+        Caller.assertReplay(first, caller.post("/pay", "", "X-User", "ann", "Authorization", "Bearer new"));
+
+        Caller guest = new Caller(caller.port());
+        assertThat(guest.post("/pay", "", "Authorization", "Bearer a").statusCode()).isEqualTo(200);
+        Caller.assertProblem(guest.post("/pay", "", "Authorization", "Bearer b"), 422, "key_reused");
     }
 
     @Test

@@ -176,11 +176,14 @@ final class ClaimDraft {
         Identity id = body.parse(
                 () -> Identity.of(settings, sent, counted, key, chosen, readsOld ? released(sentKey) : List.of()));
         Stream<ObjectNode> alias = chosen.operation() == null ? handlerAlias(id.canonical()) : Stream.empty();
+        List<ObjectNode> logins = overrides.fingerprint().isPresent()
+                ? List.of() : Logins.formerly(settings, sent, chosen, id, usesScheme3());
         List<ObjectNode> formerly =
-                Stream.concat(alias, id.formerly().stream()).limit(room - Scheme3.ADDED_NAMES).toList();
+                Stream.concat(alias, id.formerly().stream()).limit(room - Scheme3.ADDED_NAMES - logins.size()).toList();
+        List<ObjectNode> listed = usesScheme3() ? Scheme3.formerly(settings, id, formerly) : formerly;
         Identity.Digest compared = usesScheme3() ? Scheme3.digest(settings, sent, chosen, id) : id.fingerprint();
         return new FormTokens.Variant(id, compared, id.withNameWithoutPrincipal(
-                usesScheme3() ? Scheme3.formerly(settings, id, formerly) : formerly,
+                Stream.concat(listed.stream(), logins.stream()).toList(),
                 readsOld ? fingerprintsBeforeLogin(key, counted) : List.of()));
     }
 

@@ -46,16 +46,22 @@ final class Credentials {
     /** The headers that name an account and don't rotate. Equal requests for two accounts are no duplicates. */
     static List<String> accountHeaders(Settings settings, RequestHead request) {
         return request.headers().names().stream()
-                .filter(name -> settings.credentialHeaders.contains(name)
+                .filter(name -> countsForAll(settings, name)
                         || Names.isCredential(name) && !Names.isRotating(name) && headerCounts(settings, name, false))
                 .toList();
+    }
+
+    /** A listed header may name an account, so it counts for everybody. A login header is renewed, so it doesn't. */
+    private static boolean countsForAll(Settings settings, String name) {
+        return settings.credentialHeaders.contains(name)
+                && (settings.countsLogins || !Rules.LOGIN_HEADER_NAMES.contains(name));
     }
 
     private static boolean headerCounts(Settings settings, String name, boolean released) {
         if (name.equals("cookie")) {
             return false;
         }
-        if (settings.credentialHeaders.contains(name)) {
+        if (settings.credentialHeaders.contains(name) && (!settings.isWebhook() || countsForAll(settings, name))) {
             return true;
         }
         if (settings.keyHeaders.contains(name) || settings.uncounted(KeySource.Kind.HEADER).contains(name)) {

@@ -223,7 +223,10 @@ public final class IdempotencyFilter implements Filter {
             return this;
         }
 
-        /** Every header that identifies a caller. A retry needs the same values, and the same usual credentials. */
+        /**
+         * Every header that identifies a caller. A retry needs the same values, and the same usual credentials. With a
+         * principal, login headers such as Authorization and Cookie may change.
+         */
         public Builder credentialHeaders(String... names) {
             settings.credentialHeaders = Options.headers("credentialHeaders", names);
             return this;

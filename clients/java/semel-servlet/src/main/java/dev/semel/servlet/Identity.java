@@ -12,10 +12,11 @@ import java.util.stream.Stream;
 /**
  * A record's name and fingerprint, and the other names under which the same request may have run.
  *
- * @param content the fingerprint without any credentials
+ * @param fingerprinter gives the fingerprint with other credentials, and does not read the body again
  * @param formerly in the API's form, the most important first
  */
-record Identity(Name name, Name canonical, Digest fingerprint, Digest content, List<ObjectNode> formerly) {
+record Identity(Name name, Name canonical, Digest fingerprint, Function<List<Field>, Digest> fingerprinter,
+        List<ObjectNode> formerly) {
     record Name(String operation, String principal, String key) {
         Name withOperation(String other) {
             return new Name(other, principal, key);
@@ -74,8 +75,7 @@ record Identity(Name name, Name canonical, Digest fingerprint, Digest content, L
             formerly.add(canonical.withOperation(derived).toJson().put("optional", true));
         }
         if (settings.duplicateWindow != null && settings.protects(request.method())) {
-            String account = scope.bindsCredentials() ? "" : accountSuffix(settings, request);
-            Name content = canonical.withKey(Rules.NAME_CONTENT_KEY_PREFIX + fingerprint.hex() + account);
+            Name content = canonical.withKey(contentKey(settings, request, scope, fingerprint));
             Stream.concat(Stream.of(content), settings.formerly.stream().map(content::withOperation))
                     .forEach(each -> formerly.add(each.toJson().put("window_s", settings.duplicateWindow.toSeconds())));
         }
@@ -90,7 +90,12 @@ record Identity(Name name, Name canonical, Digest fingerprint, Digest content, L
             }
             old.forEach(one -> formerly.add(one.toJson()));
         }
-        return new Identity(name, canonical, fingerprint, fingerprinter.apply(List.of()), formerly);
+        return new Identity(name, canonical, fingerprint, fingerprinter, formerly);
+    }
+
+    /** The fingerprint without any credentials. */
+    Digest content() {
+        return fingerprinter.apply(List.of());
     }
 
     /**
@@ -125,12 +130,14 @@ record Identity(Name name, Name canonical, Digest fingerprint, Digest content, L
                 .toList();
     }
 
-    private static String accountSuffix(Settings settings, RequestHead request) {
+    /** The key that duplicates share. */
+    static String contentKey(Settings settings, RequestHead request, Scope scope, Digest fingerprint) {
+        String key = Rules.NAME_CONTENT_KEY_PREFIX + fingerprint.hex();
         List<String> names = Credentials.accountHeaders(settings, request);
-        if (names.isEmpty()) {
-            return "";
+        if (scope.bindsCredentials() || names.isEmpty()) {
+            return key;
         }
         String account = Scheme2.digest('s', Scheme2.headerFields(request.headers(), names));
-        return "@" + Bytes.hex(account).substring(0, Rules.NAME_SUBSCRIBER_DIGEST_DIGITS);
+        return key + "@" + Bytes.hex(account).substring(0, Rules.NAME_SUBSCRIBER_DIGEST_DIGITS);
     }
 }

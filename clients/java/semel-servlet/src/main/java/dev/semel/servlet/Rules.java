@@ -79,6 +79,10 @@ final class Rules {
     static final String CALLER_USER_KEY_PREFIX = "user:";
     static final String CALLER_REDIRECT_KEY_SUFFIX = ":redirected";
 
+    // Headers that a login renews. Listed in `credential_headers`, they tell only guests apart. Frozen.
+    static final List<String> LOGIN_HEADER_NAMES = List.of(
+        "authorization", "cookie", "x-access-token", "x-auth-token", "x-session-token");
+
     // Fields that change whenever a page is rendered: CSRF tokens and the answers of CAPTCHAs. Frozen.
     static final List<String> FORM_TOKENS = List.of(
         "__RequestVerificationToken", "_csrf", "_csrf_token", "_token", "_xsrf", "authenticity_token",

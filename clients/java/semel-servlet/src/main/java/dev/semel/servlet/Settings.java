@@ -30,6 +30,8 @@ final class Settings implements Cloneable {
     List<String> fingerprintHeaders = List.of();
     List<String> ignore = List.of();
     List<String> credentialHeaders = List.of();
+    /** Whether a listed login header counts for users and webhooks too. See {@link #countingLogins}. */
+    boolean countsLogins;
     List<String> ignoreCookies = List.of();
     List<Integer> releaseOn = List.of();
     List<Integer> recordStatuses = List.of();
@@ -64,15 +66,26 @@ final class Settings implements Cloneable {
 
     /** A copy with all defaults. Throws IllegalArgumentException if options contradict each other. */
     Settings validated() {
+        Settings copy = copy();
+        copy.applyPreset();
+        copy.applyDefaults();
+        copy.checkKey();
+        copy.checkFingerprint();
+        copy.checkResponses();
+        copy.checkRecovery();
+        return copy;
+    }
+
+    /** A copy that names and fingerprints a request as release 0.6.0 did. */
+    Settings countingLogins() {
+        Settings copy = copy();
+        copy.countsLogins = true;
+        return copy;
+    }
+
+    private Settings copy() {
         try {
-            Settings copy = (Settings) clone();
-            copy.applyPreset();
-            copy.applyDefaults();
-            copy.checkKey();
-            copy.checkFingerprint();
-            copy.checkResponses();
-            copy.checkRecovery();
-            return copy;
+            return (Settings) clone();
         } catch (CloneNotSupportedException e) {
             throw new AssertionError(e);
         }
@@ -139,10 +152,6 @@ final class Settings implements Cloneable {
     private void applyPreset() {
         if (!isWebhook()) {
             return;
-        }
-        if (hasImplicitPrincipal) {
-            // The starter has one list for all handlers, and a webhook's token changes between deliveries.
-            credentialHeaders = credentialHeaders.stream().filter(name -> !name.equals("authorization")).toList();
         }
         alternatives = parse(preset.keyFrom());
         formerAlternatives = parse(preset.formerKeyFrom());

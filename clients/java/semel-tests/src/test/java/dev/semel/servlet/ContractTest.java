@@ -261,6 +261,8 @@ class ContractTest {
                 formerly = new FormTokens.Variant(identity, null, own).withDerived(sent).formerly();
             }
             if (withCaller) {
+                formerly = new ArrayList<>(formerly);
+                formerly.addAll(Logins.formerly(settings, request, scope, identity, isBound));
                 formerly = identity.withNameWithoutPrincipal(formerly, List.of());
             }
             for (ObjectNode former : formerly) {
