@@ -1,5 +1,5 @@
 //! Decides whether a record needs a person, and which actions will work. The console, the command line and the metrics
-//! all show this decision, which [`attention`](super::attention) remembers.
+//! all show this decision, which `attention` remembers.
 //!
 //! A request needs a person if it or one of its steps does.
 

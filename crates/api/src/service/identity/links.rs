@@ -18,7 +18,7 @@ use crate::{
     },
 };
 
-/// Authorizes a claim's own name. [`Replica::step_of`] checks that a link's key belongs to the call that it names.
+/// Authorizes a claim's own name. `step_of` checks that a link's key belongs to the call that it names.
 pub(crate) fn authorize_claim(caller: &Caller, claim: &ClaimRequest) -> Result<RecordId, Refusal> {
     let outer = claim.recovery.step_of.as_ref().filter(|of| of.link.is_some());
     let operation = outer.map_or(&claim.record.operation, |of| &of.record.operation);

@@ -79,7 +79,7 @@ pub(crate) fn known_step(
     replica.id_of(request, step).filter(|id| may_see(caller, request, id))
 }
 
-/// The request, once [`Replica::step_of`] has accepted the claim of this step.
+/// The request, once [`step_of`] has accepted the claim of this step.
 pub(crate) fn request_target(of: &RequestOfStep, step: &Target) -> Target {
     Target::under(step.names.clone(), of.record.clone().within(step.id.tenant.clone()))
 }
