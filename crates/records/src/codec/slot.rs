@@ -55,6 +55,8 @@ const DELAYED: u8 = 28;
 const CHECKED: u8 = 29;
 const WAKE: u8 = 30;
 const ALL_RECORDED: u8 = 31;
+/// Stands before the tag of a claim.
+const WITH_HASHED_IDS: u8 = 32;
 
 /// What a slot holds beside the field's usual content.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -126,6 +128,7 @@ pub(super) fn level(field: &Sealed) -> Option<u32> {
         CLAIM..=LABELS => 6,
         DETAILS..=CLAIM_WITH_RESULT => 7,
         CLAIM_OF_LEVEL_8..=ALL_RECORDED => 8,
+        WITH_HASHED_IDS => 9,
         // A tag without a level never enters the log.
         _ => u32::MAX,
     })
@@ -171,7 +174,8 @@ impl Encode for Extension<'_> {
 
 impl<C> Decode<C> for Extension<'static> {
     fn decode<D: Decoder<Context = C>>(from: &mut D) -> Result<Self, DecodeError> {
-        Ok(match u8::decode(from)? {
+        let tag = u8::decode(from)?;
+        Ok(match if tag == WITH_HASHED_IDS { u8::decode(from)? } else { tag } {
             tag @ (CLAIM_OF_LEVEL_5 | CLAIM | REPORT_WITH_DETAILS | CLAIM_OF_FUNCTION | CLAIM_WITH_RESULT
             | CLAIM_OF_LEVEL_8) => decode_claim(tag, from)?,
             tag @ (TERMS_OF_LEVEL_5 | TERMS | TERMS_WITH_SEARCH | TERMS_WITH_EVIDENCE | TERMS_WITH_PATH
@@ -231,6 +235,9 @@ fn encode_claim<E: Encoder>(
         result,
         call,
     } = options;
+    if identities.tell_hashes() {
+        WITH_HASHED_IDS.encode(to)?;
+    }
     let needs_level_8 = *call != CallOptions::default();
     let is_of_function = needs_level_8 || runner.is_some() || after.is_some() || result.is_some();
     let settings = (on_failure, resend_for_s, service, request, never_retake);

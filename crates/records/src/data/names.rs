@@ -35,6 +35,23 @@ pub enum NameOwner {
     Readable,
     /// The name has another principal or none, so other users may list it too. This is a keyed hash of the caller.
     User([u8; 8]),
+    /// The principal is the hash of the caller's id, and so not the user who has that hash as an id. Needs level 9.
+    Hashed,
+    /// The principal is the hash of one that may be a hashed id already. If it is not, the caller's cancellations are
+    /// stored under this name. Nothing else counts here, so this value is never stored. Needs level 9.
+    Rehashed,
+}
+
+impl NameOwner {
+    /// Whether the name is the caller's alone.
+    pub(crate) fn is_exclusive(self) -> bool {
+        matches!(self, Self::Named | Self::Hashed)
+    }
+
+    /// R39: whether what `maker` has put under a name is certainly another user's.
+    pub fn disowns(self, maker: Self) -> bool {
+        (self, maker) == (Self::Readable, Self::Hashed)
+    }
 }
 
 /// One name of a request.
@@ -90,6 +107,11 @@ impl Identities {
     /// Whose the name of a record is, as the claim lists it.
     pub(crate) fn owner_of(&self, name: Name) -> NameOwner {
         self.all.iter().find(|identity| identity.name == name).map_or(NameOwner::Named, |identity| identity.owner)
+    }
+
+    /// Whether a name has an owner of feature level 9.
+    pub(crate) fn tell_hashes(&self) -> bool {
+        self.all.iter().any(|identity| matches!(identity.owner, NameOwner::Hashed | NameOwner::Rehashed))
     }
 
     /// R29: whether the request has a duplicate window or a former name, so that it may run under another downstream key.

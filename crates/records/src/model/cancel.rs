@@ -5,11 +5,25 @@ use semel_core::refusal::Code;
 use super::{Done, Grant, Model, Record, Said, State, Word, claim::OVER_QUOTA, names::names, record::Doubtful};
 use crate::data::{Claim, ClaimOptions, Identity, NameOwner, ProposedOutcome, ReasonTag, RecordRef};
 
+fn owner_of(options: &ClaimOptions, name: &RecordRef) -> NameOwner {
+    let listed = options.identities.all.iter().find(|one| one.name.within(&name.tenant) == *name);
+    listed.map_or(NameOwner::Named, |one| one.owner)
+}
+
+fn stored_owner(options: &ClaimOptions, name: &RecordRef) -> NameOwner {
+    if owner_of(options, name) == NameOwner::Hashed { NameOwner::Hashed } else { NameOwner::Named }
+}
+
 impl Model {
     pub(super) fn cancel(&mut self, claim: &Claim, options: &ClaimOptions, actual: &Said) -> Said {
         let own = &claim.record;
         let mut all: Vec<_> = names(claim, options).iter().map(|one| one.name.within(&own.tenant)).collect();
-        let found: Vec<_> = all.iter().flat_map(|name| self.records_under(name)).collect();
+        let is_id = |name: &RecordRef| owner_of(options, name) == NameOwner::Readable;
+        let under = |name| if is_id(name) { self.records_under_id(name) } else { self.records_under(name) };
+        let found: Vec<_> = all.iter().flat_map(under).collect();
+        let tells_hashes =
+            options.identities.all.iter().any(|one| matches!(one.owner, NameOwner::Hashed | NameOwner::Rehashed));
+        let is_blocked = |name: &RecordRef| !(tells_hashes && is_id(name) && name != own);
         if self.level >= 7 && all.iter().flat_map(|name| self.linked_for_others(name)).any(|of| !all.contains(&of)) {
             return Said::Done;
         }
@@ -29,7 +43,8 @@ impl Model {
                 }
             }
         }
-        let is_covered = staged.is_empty() && all.iter().all(|name| !self.records_under(name).is_empty());
+        let is_covered =
+            staged.is_empty() && all.iter().all(|name| !is_blocked(name) || !self.records_under(name).is_empty());
         let cleared = |name| self.records.get(name).filter(|old| !old.is_over(self.now)).map_or(0, |old| old.cleared);
         let is_lost = found.is_empty() && all.iter().all(|name| self.may_be_lost(claim, options, cleared(name)));
         if is_covered || all.iter().any(|name| self.is_crowded(name)) {
@@ -45,6 +60,7 @@ impl Model {
         }
         let freed =
             all.iter().filter_map(|name| self.returned(name)).find(|record| record.grant.steps.is_none() && !is_lost);
+        all.retain(is_blocked);
         for of in staged.into_iter().filter(|of| of != own) {
             if self.read(&of).is_some() {
                 self.free(&of, self.records[&of].clone(), None, false);
@@ -56,7 +72,8 @@ impl Model {
             record.grant.earlier = freed.grant.earlier.into_iter().chain([freed.grant.fence]).collect();
         }
         let mut listed = ClaimOptions::default();
-        listed.identities.all = all.iter().map(Identity::current).collect();
+        listed.identities.all =
+            all.iter().map(|name| Identity { owner: stored_owner(options, name), ..Identity::current(name) }).collect();
         self.reserve(claim, &listed, &claim.fingerprints.keyed, until);
         Said::Done
     }
@@ -130,7 +147,7 @@ impl Model {
             replay_ms: evidence_ms,
             evidence_ms,
             service: None,
-            owner: NameOwner::Named,
+            owner: stored_owner(options, &claim.record),
             has_other_names: is_lost,
             steps: None,
             step_of: None,

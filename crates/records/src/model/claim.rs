@@ -258,6 +258,7 @@ impl Model {
         if report.fence.0 >= self.floor || (found == Found::Conflict && !gives_way) || options.identities.read_only {
             return stale;
         }
+        let is_lost_call = self.level >= 9 && options.runner.is_some() && report.fence.0 < self.loss.floor;
         let is_overruled = |grant: &Grant| {
             self.level >= 7
                 && grant.is_cancelled
@@ -266,10 +267,17 @@ impl Model {
         };
         if self.read(of).is_some_and(|(_, record)| !is_overruled(&record.grant)) && found != Found::Conflict {
             self.reserve_for_record(claim, options);
+            if is_lost_call && self.read(of).is_some_and(|(word, _)| super::steps::is_open(&word)) {
+                return stale;
+            }
         } else if self.level >= 8 && report.is_refusal && options.has_steps && report.fence.0 < self.loss.floor {
             if self.read(of).is_none() {
                 self.infer(claim, options.service.clone());
             }
+            return stale;
+        } else if is_lost_call {
+            self.infer(claim, options.service.clone());
+            self.reserve_for_record(claim, options);
             return stale;
         } else {
             self.grant(claim, options, None, Start::Reported);

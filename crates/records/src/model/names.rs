@@ -74,10 +74,11 @@ impl Model {
 
     fn candidates(&self, claim: &Claim, options: &ClaimOptions, names: &[Identity]) -> Vec<(RecordRef, Found)> {
         let mut all = Vec::new();
-        for name in names {
+        for (place, name) in names.iter().enumerate() {
             let of = name.name.within(&claim.record.tenant);
             let links = self.links(&of).filter(|(link, _)| match (name.owner, link.owner) {
                 (NameOwner::User(caller), NameOwner::User(maker)) if caller != maker => false,
+                (NameOwner::User(_), NameOwner::Named) if self.level >= 9 && link.request.is_some() => true,
                 _ => !name.shared,
             });
             let direct = self.read(&of).map(|(_, record)| (of.clone(), record.grant.owner));
@@ -85,8 +86,15 @@ impl Model {
                 let Some((word, record)) = self.read(&to).filter(|(_, record)| self.is_in_window(name, record)) else {
                     continue;
                 };
+                let is_others = name.owner == NameOwner::Readable && maker == NameOwner::Hashed;
+                let is_lookup = name.owner == NameOwner::Rehashed;
+                if (is_others && place > 0) || (is_lookup && !record.grant.is_barred) {
+                    continue;
+                }
                 let is_running = matches!(word, Word::Owned { lapsed: false }) && record.grant.begun_at.is_some();
-                let is_same = is_same_request(claim, options, name, &to, record)
+                let is_same = !is_others
+                    && !is_lookup
+                    && is_same_request(claim, options, name, &to, record)
                     && (is_same_user(claim, options, name.owner, maker, record)
                         || (maker != NameOwner::Readable
                             && self.readings.first().is_none_or(|(at, _)| record.grant.since < *at)));
@@ -121,7 +129,8 @@ impl Model {
             if is_same {
                 return Some((link, link.to.clone()));
             }
-            let mut further = all(&link.to).filter(|next| next.owner == NameOwner::Named).chain([link]);
+            let mut further =
+                all(&link.to).filter(|next| matches!(next.owner, NameOwner::Named | NameOwner::Hashed)).chain([link]);
             let is_barred =
                 |to| self.read(to).is_some_and(|(_, Record { grant, .. })| grant.is_barred && grant.attempt == 0);
             further.find(|next| self.level >= 7 && is_barred(&next.to)).map(|next| (link, next.to.clone()))
@@ -130,7 +139,16 @@ impl Model {
 
     /// The records that a name points to for users who may not be the name's.
     pub(super) fn linked_for_others(&self, of: &RecordRef) -> impl Iterator<Item = RecordRef> {
-        self.links(of).filter(|(link, _)| link.owner != NameOwner::Named).map(|(_, to)| to)
+        self.links(of)
+            .filter(|(link, _)| matches!(link.owner, NameOwner::Readable | NameOwner::User(_)))
+            .map(|(_, to)| to)
+    }
+
+    /// The records that a name has or points to, without those that have it as a hashed id.
+    pub(super) fn records_under_id(&self, of: &RecordRef) -> Vec<RecordRef> {
+        let own = self.read(of).map(|(_, record)| (record.grant.owner, of.clone()));
+        let all = self.links(of).map(|(link, to)| (link.owner, to)).chain(own);
+        all.filter(|(owner, _)| *owner != NameOwner::Hashed).map(|(_, to)| to).collect()
     }
 
     pub(super) fn is_crowded(&self, of: &RecordRef) -> bool {

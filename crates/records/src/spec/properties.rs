@@ -63,6 +63,17 @@ const NAMES: [&str; 14] = [
     " names=KEY,c readable=c",
 ];
 
+/// These need level 9. A cancellation may have the first three.
+const HASHED_NAMES: [&str; 7] = [
+    " names=KEY hashed=KEY",
+    " names=KEY,c hashed=c",
+    " names=KEY,c hashed=KEY readable=c",
+    " names=b,c hashed=b readable=c",
+    " names=c,b hashed=b readable=c",
+    " names=c,b rehashed=b",
+    " names=KEY,b shared user=ann",
+];
+
 struct Writer {
     now: i64,
     commands: u64,
@@ -129,7 +140,8 @@ impl Writer {
             14 if self.level >= 8 && self.restores && more[0] > 200 => "all-recorded".into(),
             14 | 27 if self.level >= 7 && self.restores && more[0] > 127 => "trust-receipts".into(),
             9 | 10 if self.level >= 6 && !["s", "t"].contains(&key) => {
-                let names = if self.names { pick(more[1], &NAMES[..4]) } else { "" };
+                let all = if self.level >= 9 && more[2] > 127 { &HASHED_NAMES[..3] } else { &NAMES[..4] };
+                let names = if self.names { pick(more[1], all) } else { "" };
                 format!("claim {key}{} fp=none cancel", names.replace("KEY", key))
             }
             0..=10 => self.claim(key, more),
@@ -194,10 +206,11 @@ impl Writer {
             5.. if more[3] > 80 => pick(more[3], &METHODS),
             _ => pick(more[3], &["", "", " staged", " on_lapse=retake", " on_lapse=retake staged", " on_lapse=hold"]),
         };
-        let names = if self.names && !["s", "t"].contains(&key) {
-            pick(more[5] / 12, &NAMES[..if self.level >= 6 { NAMES.len() } else { 9 }])
-        } else {
-            ""
+        let names = match self.level {
+            _ if !self.names || ["s", "t"].contains(&key) => "",
+            9.. if more[6] > 170 => pick(more[5] / 12, &HASHED_NAMES),
+            6.. => pick(more[5] / 12, &NAMES),
+            _ => pick(more[5] / 12, &NAMES[..9]),
         };
         [
             format!("claim {key}{}", names.replace("KEY", key)),

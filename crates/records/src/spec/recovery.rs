@@ -168,7 +168,14 @@ fn level_8_keeps_its_bytes_and_stops_older_releases() {
 /// Writes every value of level 9.
 fn story_of_level_9() -> World {
     let mut world = World::new(Sweeps::AsTold, None);
-    let lines = ["raise level=9", "claim plain", "note deed=guard_overridden"];
+    let lines = [
+        "raise level=9",
+        "claim plain",
+        "note deed=guard_overridden",
+        "claim hash names=hash hashed=hash",
+        "claim hash2 names=hash2,hash hashed=hash2 readable=hash cancel",
+        "claim other names=other,other2 rehashed=other2",
+    ];
     lines.iter().for_each(|line| drop(world.run(&Line::parse(line))));
     world
 }
@@ -182,7 +189,7 @@ fn level_9_keeps_its_bytes_and_stops_older_releases() {
     let commands = world.log.iter().flat_map(|entry| codec::decode::<Entry>(entry).unwrap().commands);
     let levels: Vec<_> =
         commands.filter(|command| codec::encode(command)[1] == 33).map(|command| command.feature_level()).collect();
-    assert_eq!(levels, [1], "the raise, and the commands that need it");
+    assert_eq!(levels, [1, 9, 9, 9], "the raise, and the commands that need it");
     assert_eq!(world.state.dump()[b"\x0aglobals".as_slice()][0], 6, "a version that 0.6.0 rejects");
 }
 

@@ -700,18 +700,20 @@ fn terms(line: &Line) -> Vec<SearchTerm> {
 }
 
 /// `names=new,old` lists keys, each of the line's operation or as `OPERATION/KEY`. The other settings apply to all but the
-/// first, `former_fp` to the last, and `readable` to the key that it names.
+/// first, `former_fp` to the last, and `readable`, `hashed` and `rehashed` to the key that each names.
 fn identities(line: &Line) -> Identities {
     let identity = |(place, key): (usize, &str)| Identity {
         fingerprints: line
             .value("former_fp")
             .filter(|_| line.value("names").is_some_and(|keys| keys.ends_with(key)))
             .map_or_else(Vec::new, |text| fingerprints(text).keyed),
-        reserve: place == 0 || !line.flag("unreserved"),
+        reserve: place == 0 || !(line.flag("unreserved") || line.value("rehashed") == Some(key)),
         shared: place > 0 && line.flag("shared"),
         window_s: line.length_s("window").filter(|_| place > 0),
         owner: match line.value("user").filter(|_| place > 0) {
             _ if line.value("readable") == Some(key) => NameOwner::Readable,
+            _ if line.value("hashed") == Some(key) => NameOwner::Hashed,
+            _ if line.value("rehashed") == Some(key) => NameOwner::Rehashed,
             Some(user) => NameOwner::User(*hash(user).0.first_chunk().expect("8 of 16 bytes")),
             None => NameOwner::Named,
         },

@@ -4,7 +4,8 @@
 //!
 //! From feature level 7:
 //!
-//! - R48 a call keeps its arguments and results while an optional step is open. After its result, only such steps run
+//! - R48 a call keeps its arguments and results while an optional step is open. After its result, only such steps run.
+//!   From level 9, its result is not recorded if a restore may have lost such a step
 //!
 //! From feature level 8:
 //!

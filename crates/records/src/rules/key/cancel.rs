@@ -76,13 +76,22 @@ fn all_names(request: &Request<'_>) -> impl Iterator<Item = RecordRef> {
     std::iter::once(own.clone()).chain(others.filter(move |name| name != own))
 }
 
-/// The records that the names have or point to.
+/// R39: whether a name is only read. It has an id that looks like a hash, so it may be another user's name too. The
+/// caller's own claims find the cancellation under the hash of that id.
+fn is_only_read(request: &Request<'_>, name: &RecordRef) -> bool {
+    let names = &request.options.identities;
+    names.tell_hashes() && names.owner_of(Name::of(name)) == NameOwner::Readable && *name != request.claim.record
+}
+
+/// The records that the names have or point to, except those that are certainly another user's.
 fn records(state: &impl State, request: &Request<'_>, now: Time) -> Vec<(RecordRef, Arc<Head>)> {
     let mut all: Vec<(RecordRef, Arc<Head>)> = Vec::new();
     for name in all_names(request) {
         let Some(head) = read::head(state, &name, now) else { continue };
-        let holders = read::holders(state, &name.tenant, &head, now);
-        for (record, head) in holders.into_iter().chain([(name, head)]) {
+        let owner = request.options.identities.owner_of(Name::of(&name));
+        let holders = read::holders_for(state, &name.tenant, &head, owner, now);
+        let own = (!owner.disowns(head.terms.owner)).then_some((name, head));
+        for (record, head) in holders.into_iter().chain(own) {
             let exists = Standing::of(Some(&head), now, state.globals()).present().is_some();
             if exists && all.iter().all(|(known, _)| *known != record) {
                 all.push((record, head));
@@ -119,7 +128,7 @@ pub fn fate(state: &impl State, request: &Request<'_>, now: Time) -> Fate {
 
 /// Whether every name is blocked already. An earlier cancellation may have listed fewer.
 fn covers_all_names(state: &impl State, request: &Request<'_>, now: Time) -> bool {
-    all_names(request).all(|name| {
+    all_names(request).filter(|name| !is_only_read(request, name)).all(|name| {
         read::head(state, &name, now).is_some_and(|head| match head.holders() {
             Some(_) => !read::holders(state, &name.tenant, &head, now).is_empty(),
             None => Standing::of(Some(&head), now, state.globals()).present().is_some(),
@@ -132,7 +141,7 @@ fn covers_all_names(state: &impl State, request: &Request<'_>, now: Time) -> boo
 fn may_reach_other_user(state: &impl State, request: &Request<'_>, now: Time) -> bool {
     let tenant = &request.claim.record.tenant;
     all_names(request).filter_map(|name| state.load(&name)).any(|head| {
-        let shared = head.holders().unwrap_or_default().iter().filter(|holder| holder.owner != NameOwner::Named);
+        let shared = head.holders().unwrap_or_default().iter().filter(|holder| !holder.owner.is_exclusive());
         let mut found = shared.filter_map(|holder| read::holder(state, tenant, holder, now));
         found.any(|(holder, _)| all_names(request).all(|name| Name::of(&name) != holder))
     })
@@ -370,7 +379,14 @@ impl<'a> Cancelling<'a> {
     }
 
     fn identities(&self) -> Vec<Identity> {
-        all_names(self.request).map(|name| Identity::current(&name)).collect()
+        let blocked = all_names(self.request).filter(|name| !is_only_read(self.request, name));
+        blocked.map(|name| Identity { owner: self.owner_of(&name), ..Identity::current(&name) }).collect()
+    }
+
+    /// A name is blocked for everybody, unless it is known to have a hashed id.
+    fn owner_of(&self, name: &RecordRef) -> NameOwner {
+        let owner = self.request.options.identities.owner_of(Name::of(name));
+        if owner == NameOwner::Hashed { owner } else { NameOwner::Named }
     }
 
     fn reserve(&self, state: &mut impl State, all: Vec<Identity>, grant: &Grant) {
@@ -422,7 +438,7 @@ impl<'a> Cancelling<'a> {
     fn store(&self, state: &mut impl State, stored: Stored, terms: Terms, cleared: Position, row: Row) {
         let (Claim { record, id, .. }, Moment { position: version, at: now }) = (&*self.request.claim, self.moment);
         let mut new = Head::new(id.clone(), version, cleared, stored);
-        new.terms = Terms { is_barred: true, ..terms }.into();
+        new.terms = Terms { is_barred: true, owner: self.owner_of(record), ..terms }.into();
         let old = state.load(record);
         let past = history::inherit(state, record, old.as_deref(), &mut new, now);
         let staged = past.filter(|past| matches!(past.stored, Stored::InProgress(_)) || past.terms.is_call());

@@ -455,7 +455,7 @@ pub(crate) fn store_lost_call(
     NewAttempt { request, policy, declared, change: Change::Fresh, moment }.store(state, old, Some(gap))
 }
 
-/// R40: stores a lost request of which only a step or a refusal is known, in the place of `old`. Its retry finishes it.
+/// R40: stores a lost request of which only a step or an outcome is known, in the place of `old`. Its retry finishes it.
 pub(crate) fn store_inferred(
     state: &mut impl State,
     claim: &Claim,

@@ -85,9 +85,15 @@ pub(crate) fn apply(
     if !is_lost || is_taken || options.identities.read_only || planted!(LostReportDropped) {
         return Err(stale());
     }
+    // R48: an optional step may have been left open, and only another attempt can list it again.
+    let may_lack_steps =
+        options.runner.is_some() && report.fence.0 < loss(state).floor.0 && Feature::LostCalls.is_on(state.globals());
     let head = match (&head, standing.present().filter(|_| relation != Relation::Conflict && !is_overruled)) {
         (Some(head), Some((_, grant))) => {
             names::reserve(state, &options.identities, claim, Some(head), grant, moment);
+            if may_lack_steps && standing.is_open() {
+                return Err(stale());
+            }
             head.clone()
         }
         // R41: the refusal is not recorded, but it shows that the key was used.
@@ -97,6 +103,14 @@ pub(crate) fn apply(
         {
             if standing.present().is_none() {
                 claim::store_inferred(state, claim, head.as_ref(), options.service.clone(), moment)?;
+            }
+            return Err(stale());
+        }
+        _ if may_lack_steps => {
+            claim::store_inferred(state, claim, head.as_ref(), options.service.clone(), moment)?;
+            let stored = state.load(&claim.record);
+            if let Some(grant) = stored.as_ref().and_then(|head| head.grant()) {
+                names::reserve(state, &options.identities, claim, stored.as_ref(), grant, moment);
             }
             return Err(stale());
         }

@@ -9,7 +9,8 @@
 //! From feature level 5, for claims with former identities:
 //!
 //! - R22 a claim starts a new record only if none of its names has or points to one
-//! - R23 a reserved name answers for its record as long as that exists, and blocks nothing afterwards
+//! - R23 a reserved name answers for its record as long as that exists, and blocks nothing afterwards. From level 9,
+//!   a guest's reservation answers a user's claim even if users share that name
 //! - R24 a former fingerprint never matches a record that has a higher scheme
 //!
 //! From feature level 6:
@@ -18,7 +19,8 @@
 //!
 //! From feature level 7:
 //!
-//! - R39 no call shows or ends another user's request, whichever name leads to it
+//! - R39 no call shows or ends another user's request, whichever name leads to it. From level 9, what is stored under a
+//!   hashed id doesn't count for the user who has that hash as an id, unless a new record would displace it
 
 use std::sync::Arc;
 
@@ -128,13 +130,19 @@ fn visit(
     }
     let (only, tenant) = ([Identity::current(&claim.record)], &claim.record.tenant);
     let all = if names.all.is_empty() || planted!(FormerIgnored) { &only[..] } else { &names.all };
-    for identity in all {
+    for (place, identity) in all.iter().enumerate() {
         let record = identity.name.within(tenant);
         let head = if record == claim.record { own.cloned() } else { read::head(state, &record, now) };
         let Some(head) = head else { continue };
-        let holders = head.holders().unwrap_or_default().iter().filter(|holder| follows(identity, holder));
+        let holders = head.holders().unwrap_or_default().iter().filter(|holder| follows(state, identity, holder));
         let holders = holders.filter_map(|one| Some((read::holder(state, tenant, one, now)?, one.owner)));
         for ((name, head), owner) in holders.chain([((identity.name, head.clone()), head.terms.owner)]) {
+            // R39. Under the first name, a new record would displace what the other user has there.
+            if (place > 0 && identity.owner.disowns(owner) && !planted!(HashedIdShared))
+                || (identity.owner == NameOwner::Rehashed && !head.terms.is_barred)
+            {
+                continue;
+            }
             let standing = Standing::of(Some(&head), now, state.globals());
             let Some(grant) = finds(identity, standing, now) else { continue };
             let is_running = matches!(standing, Standing::InProgress { lapsed: false, .. }) && grant.begun.is_some();
@@ -190,6 +198,7 @@ fn is_same_user(
     };
     match (via.owner == NameOwner::Readable, owner == NameOwner::Readable) {
         _ if planted!(HashedIdShared) => true,
+        _ if via.owner == NameOwner::Rehashed || via.owner.disowns(owner) => false,
         // A record of an older release doesn't say whose it is, and must keep answering its retries.
         (true, false) => is_older() || Clocks::of(state).started_after(grant.granted.at),
         (caller, maker) => caller == maker,
@@ -272,9 +281,16 @@ pub(crate) fn reserve(
 }
 
 /// Whether a reservation of this name counts for the caller.
-fn follows(identity: &Identity, holder: &Holder) -> bool {
-    let is_other_user = matches!((identity.owner, holder.owner), (NameOwner::User(a), NameOwner::User(b)) if a != b);
-    !identity.shared && (!is_other_user || planted!(ReservationShared))
+fn follows(state: &impl State, identity: &Identity, holder: &Holder) -> bool {
+    match (identity.owner, holder.owner) {
+        (NameOwner::User(caller), NameOwner::User(maker)) if caller != maker && !planted!(ReservationShared) => false,
+        // A guest's record counts under a name that users share, so its reservation does too. It may be this user's
+        // request from before the route had a principal. Below level 6, a user's reservation looks like a guest's.
+        (NameOwner::User(_), NameOwner::Named) if identity.shared && !holder.is_unbound() => {
+            Feature::GuestNames.is_on(state.globals())
+        }
+        _ => !identity.shared,
+    }
 }
 
 /// The grant of a record, if this name still finds it.

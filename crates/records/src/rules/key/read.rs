@@ -78,7 +78,7 @@ pub(crate) fn holder(state: &impl State, tenant: &Tenant, holder: &Holder, now: 
     if !Feature::WholeCancellation.is_on(state.globals()) || planted!(DuplicateUncancelled) {
         return None;
     }
-    let further = found.holders().unwrap_or_default().iter().filter(|next| next.owner == NameOwner::Named);
+    let further = found.holders().unwrap_or_default().iter().filter(|next| next.owner.is_exclusive());
     let further = further.filter_map(|next| Some((next.name, head(state, &next.name.within(tenant), now)?)));
     let is_cancellation = |head: &Head| head.terms.is_barred && grant(head).is_some_and(|grant| grant.attempt == 0);
     further.chain([(holder.name, found.clone())]).find(|(_, head)| is_cancellation(head))
@@ -86,6 +86,17 @@ pub(crate) fn holder(state: &impl State, tenant: &Tenant, holder: &Holder, now: 
 
 /// The records that a head points to at `now`. There are none unless it is that of a reserved name.
 pub fn holders(state: &impl State, tenant: &Tenant, head: &Head, now: Time) -> Vec<(RecordRef, Arc<Head>)> {
+    holders_for(state, tenant, head, NameOwner::Named, now)
+}
+
+/// R39: the same, without the records that are certainly not those of a caller who has the name as this `owner`.
+pub fn holders_for(
+    state: &impl State,
+    tenant: &Tenant,
+    head: &Head,
+    owner: NameOwner,
+    now: Time,
+) -> Vec<(RecordRef, Arc<Head>)> {
     let found = |one: &Holder| holder(state, tenant, one, now).map(|(name, head)| (name.within(tenant), head));
-    head.holders().unwrap_or_default().iter().filter_map(found).collect()
+    head.holders().unwrap_or_default().iter().filter(|one| !owner.disowns(one.owner)).filter_map(found).collect()
 }

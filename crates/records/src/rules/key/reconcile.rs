@@ -304,8 +304,13 @@ fn check_no_effect(
     if head.terms.steps.as_ref().is_some_and(|steps| !steps.started.is_empty() || options.is_automatic())
         && !planted!(StepsResolvedAway)
     {
-        let detail = "a step of this request may have taken effect, so the key can't be freed; resolve its open \
-                      steps, and then let it finish or resolve it as completed";
+        let detail = if head.terms.is_call() || head.terms.is_inferred {
+            "a step of this request may have taken effect, so the key can't be freed; resolve its open steps, and then \
+             let it finish or resolve it as completed"
+        } else {
+            "a step of this request may have taken effect, so the key can't be freed; resolve its open steps, do the \
+             rest by hand and resolve it as completed, because only the SDKs of 0.6.0 can finish it"
+        };
         return Err(Refusal::new(Code::WrongState, detail));
     }
     // R61. Its caller may have acted on the wait's data.

@@ -11,8 +11,15 @@ use self::{sites::Check, story::Story};
 use crate::data::test_hook::Asked;
 
 /// Each release, with the feature levels at which it served records.
-const RELEASES: &[(&str, RangeInclusive<u32>)] =
-    &[("0.1.0", 1..=2), ("0.2.0", 1..=4), ("0.3.0", 1..=5), ("0.4.0", 1..=6), ("0.5.0", 1..=7), ("0.6.0", 1..=8)];
+const RELEASES: &[(&str, RangeInclusive<u32>)] = &[
+    ("0.1.0", 1..=2),
+    ("0.2.0", 1..=4),
+    ("0.3.0", 1..=5),
+    ("0.4.0", 1..=6),
+    ("0.5.0", 1..=7),
+    ("0.6.0", 1..=8),
+    ("0.6.0-2", 8..=8),
+];
 
 /// The answers that a check can be given without changing a hash.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -35,6 +42,9 @@ const EXEMPT: &[(&str, Unnoticed)] = &[
     ("rules/call/optional.rs refused_by OptionalSteps", Unnoticed::On),
     // Redundant: without a progress, only the options of level 8's commands would change anything.
     ("rules/call/attempts.rs note_end CallProgress", Unnoticed::On),
+    // No release has a log of level 9.
+    ("rules/key/names.rs follows GuestNames", Unnoticed::Off),
+    ("rules/key/late_report.rs apply LostCalls", Unnoticed::Off),
     // These store the level and choose its version byte, and both are in the hash of the state.
     ("rules/admin/cluster.rs form level", Unnoticed::Both),
     ("rules/admin/cluster.rs raise_level level", Unnoticed::Both),
