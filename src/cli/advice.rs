@@ -6,7 +6,7 @@ use semel_core::json::Json;
 use super::{
     args::Connection,
     records::note,
-    requests::{Part, step_name, steps_of, waiting_steps},
+    requests::{Part, needs_older_sdk, step_name, steps_of, waiting_steps},
     show::{self, member},
     subject::{arguments, quoted},
 };
@@ -67,7 +67,12 @@ pub(super) fn print(connection: &Connection, request: &Json, tenant: Option<&str
         note_way_out(connection, &held);
     }
     if held.is_empty() && member(request, "next") == "retry" && questions.is_empty() {
-        note(connection, "No retry has come. Have its caller send it again, or finish it by hand and resolve it.");
+        let advice = if needs_older_sdk(request) {
+            "Only the SDKs of 0.6.0 can run its remaining steps. Use one, or finish it by hand and resolve it."
+        } else {
+            "No retry has come. Have its caller send it again, or finish it by hand and resolve it."
+        };
+        note(connection, advice);
     }
     if offers(request, "continue") {
         line(

@@ -7,7 +7,7 @@ use semel_core::json::Json;
 use super::{
     args::{Members, duration_s},
     failure::Failure,
-    requests::{Part, steps_of, waits_until},
+    requests::{Part, needs_older_sdk, steps_of, waits_until},
     show,
 };
 
@@ -70,6 +70,7 @@ pub(super) fn next_step(record: &Json) -> String {
             "waits for a call inside it".to_owned()
         }
         _ if let Some(until) = waits_until(record) => format!("waits until {until}"),
+        (_, "retry") if needs_older_sdk(record) => "finish by hand or with 0.6.0's SDK".to_owned(),
         (_, "retry") if member("waits_for") == "person" => "held: no retry has come".to_owned(),
         ("completed", _) if member("durable") == "true" => "a worker runs a step".to_owned(),
         (_, "retry") if member("durable") == "true" => format!("a worker from {}", member("next_at")),

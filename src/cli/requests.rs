@@ -113,6 +113,14 @@ pub(super) fn steps_of(request: &Json) -> &[Json] {
     }
 }
 
+/// Whether it has steps outside a durable function, which only the SDKs of 0.6.0 can run. What a restore has left of a call
+/// looks the same, but any retry finishes that.
+pub(super) fn needs_older_sdk(request: &Json) -> bool {
+    member(request, "has_steps") == "true"
+        && member(request, "durable") != "true"
+        && member(request, "reason") != "restored"
+}
+
 /// What `--step` takes.
 pub(super) fn step_name(step: &Json) -> String {
     step_names::step_name(&member(step, "record.operation"), &member(step, "record.key"))

@@ -50,6 +50,8 @@ impl Wake {
         if let Some((operation, key)) = operation.zip(key) {
             members.value("record", RecordName { operation, key, tenant, principal }.json());
             members.texts("formerly", &formerly);
+            // A person may have copied a hashed id from a record.
+            members.flag("stored_principal", true);
         } else {
             members.opt_text("tenant", tenant.as_deref());
             members.pairs("labels", label.as_slice())?;

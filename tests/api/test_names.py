@@ -188,12 +188,12 @@ def test_a_cancellation_that_omits_a_former_name_hides_no_record(post):
     retry = {"record": {**early, "operation": "buy"}, "formerly": [early], "fingerprints": PRINTS}
     assert post("claim", retry)["answer"] == "completed"
     Order(post, "guest", "renamed", "completed")
-    assert "add order as" in post("cancel", {"record": {**late, "operation": "buy"}}).get("detail", "")
+    assert post("cancel", {"record": {**late, "operation": "buy"}}).get("state") == "completed"
     assert post("cancel", {"record": {**late, "operation": "refund"}})["state"] == "cancelled"
 
 
 @pytest.mark.parametrize("user", ["hashed", "readable", "hashed lookalike", "readable lookalike"])
-def test_the_hash_of_an_id_is_not_that_user_unless_it_is_given_as_stored(post, user):
+def test_a_record_that_may_have_a_hashed_id_is_refused_unless_that_is_given_as_stored(post, user):
     for alias, state in itertools.product(ALIASES, STATES):
         order = Order(post, user, alias, state)
         before = order.read()
@@ -205,17 +205,64 @@ def test_the_hash_of_an_id_is_not_that_user_unless_it_is_given_as_stored(post, u
         assert {post("key-status", {"record": name, "stored_principal": True})["state"] for name in names} == {state}
 
 
-@pytest.mark.parametrize("user", ["ann", hashed("bob")])
-def test_the_hash_of_an_id_does_not_show_that_users_cancellation(post, user):
-    name = {"principal": user, "operation": "checkout", "key": str(uuid.uuid4())}
-    assert post("cancel", {"record": name})["record"]["record"]["principal"] == user
-    hashed_name = {**name, "principal": hashed(user)}
-    for call in ["key-status", "cancel"]:
-        # An attempt that has lost its claim asks like this, and needs the state.
-        answer = post(call, {"record": hashed_name})
-        assert answer.get("state") == "cancelled", (call, answer)
-        assert user not in json.dumps(answer), (call, answer)
-        assert post("key-status", {"record": name})["state"] == "cancelled"
+def sent_by(user, form, key):
+    """The claim of an entry point that stores a user's id in this form."""
+    name = {"operation": f"pay-{form}", "key": key}
+    readable, digest = ({**name, "principal": text} for text in (user, hashed(user)))
+    return {
+        "fingerprints": PRINTS,
+        **{
+            "middleware": {"record": digest, "hashed_principal": True},
+            "function": {
+                "record": digest,
+                "formerly": [readable | {"optional": True, "shared": True, "reserve": False}],
+            },
+            "readable route": {"record": readable, "formerly": [digest | {"optional": True}]},
+            "run": {"record": readable, "fingerprints": [{**PRINTS[0], "scheme": 1}]},
+        }[form],
+    }
+
+
+@pytest.mark.parametrize("form", ["middleware", "function", "readable route", "run"])
+def test_a_user_whose_id_is_the_hash_of_another_is_another_user(post, form):
+    ann, twin = "ann", hashed("ann")
+    for events in itertools.permutations(itertools.product([ann, twin], ["claim", "cancel"])):
+        key, states = str(uuid.uuid4()), {ann: "not_started", twin: "not_started"}
+        names = {user: {"record": {"operation": f"pay-{form}", "key": key, "principal": user}} for user in states}
+        for user, verb in events:
+            is_first = states[user] == "not_started"
+            answer = post(verb, sent_by(user, form, key) if verb == "claim" else names[user])
+            if verb == "claim" and user == twin and form in ("readable route", "run"):
+                # That record has the name of Ann's hashed id, so the two may collide. But no cancellation is broken.
+                assert is_first or answer["answer"] != "new", (events, answer)
+                break
+            if is_first:
+                states[user] = "in_progress" if verb == "claim" else "cancelled"
+            if verb == "claim":
+                assert answer.get("reason", answer["answer"]) == ("new" if is_first else "cancelled"), (events, answer)
+            else:
+                assert answer.get("state") == states[user], (events, user, answer)
+            for asker, name in names.items():
+                assert post("key-status", name).get("state") == states[asker], (events, user, verb, asker)
+
+
+def test_a_cancellation_stops_a_claim_that_does_not_say_whether_its_id_is_hashed(post):
+    for user in ["ann", hashed("ann")]:
+        name = {"operation": "pay", "key": str(uuid.uuid4()), "principal": user}
+        assert post("cancel", {"record": name})["state"] == "cancelled"
+        unsaid = {"record": name | {"principal": hashed("ann")}}
+        assert post("claim", unsaid | {"fingerprints": PRINTS}).get("reason") == "cancelled", user
+        # An attempt that has lost its claim asks like this.
+        assert post("key-status", unsaid | {"stored_principal": True})["state"] == "cancelled"
+
+
+def test_wake_and_result_of_a_user_whose_id_is_a_hash_miss_the_other_users_call(post):
+    call = sent_by("ann", "function", "k") | {"steps": True, "durable": True, "kept_request": "1"}
+    assert post("claim", call)["answer"] == "new"
+    for user, is_stored, woken in [("ann", None, 1), (hashed("ann"), None, 0), (hashed("ann"), True, 1)]:
+        name = call["record"] | {"principal": user}
+        assert post("wake", {"record": name, "stored_principal": is_stored}).get("woken") == woken, (user, is_stored)
+    assert post("result", {"record": call["record"] | {"principal": hashed(hashed("ann"))}})["code"] == "not_found"
 
 
 @pytest.mark.parametrize("schemes", [[2], [3], [2, 3], [6]], ids=str)

@@ -114,6 +114,18 @@ def test_an_optional_step_that_never_ran_waits_for_a_retry_until_its_request_com
     assert "Needs a resolver or a person" in shown() and "(held)" in shown()
 
 
+def test_nobody_is_advised_to_retry_a_request_with_steps_that_only_an_older_sdk_can_finish(cli, node):
+    order = {"operation": cli.operation, "key": "k"}
+    owner = {"record": order, "fence": node.api("claim", {"record": order, "request": {}, "steps": True})["fence"]}
+    charge = {"operation": f"charge-{uuid.uuid4()}", "key": node.api("get", {"record": order})["downstream_key"]}
+    grant = node.api("claim", {"record": charge, "request": {}, "on_failure": "hold", "step_of": owner})
+    node.api("complete", {"record": charge, "fence": grant["fence"], "outcome": {"status": 200}})
+    node.api("suspend", owner)
+    assert "finish by hand or with 0.6.0's SDK" in cli.box.run("list", "--operation", cli.operation).stdout
+    refused = cli.box.run("resolve", cli.operation, "k", "--no-effect", "--evidence=none", status=1)
+    assert "only the SDKs of 0.6.0 can finish it" in " ".join(refused.stderr.split())
+
+
 def test_a_missing_receipt_frees_a_record_of_the_named_service(cli):
     cli("suspend", "--in-flight", "--fence", cli.json("claim", "--on-failure=receipt", "--service=shop")["fence"])
     verdict = ["--no-effect", "--basis=receipt", "--evidence=no row"]

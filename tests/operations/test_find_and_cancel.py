@@ -122,13 +122,13 @@ def test_a_mistake_in_the_name_is_not_reported_as_a_cancellation(node):
     assert "belong to users" in cancel("POST /invoices/77/pay", key)
     assert cancel("POST /invoices/77/pay", key, principal="ann") == "cancelled"
     for slip in ["POST  /shop/orders", "POST shop/orders", "shop.orders"]:
-        assert "some have `POST /shop/orders`" in cancel(slip, "new", principal="ann")
+        assert "`POST /shop/orders`" in cancel(slip, key, principal="ann")
     for slip in ["POST /shop/ordres", "POST /api/shop/orders"]:
         assert "`POST /shop/orders`" in cancel(slip, key, principal="ann")
     for number, operation in enumerate(["POST /buy", "POST /carts/abcd/pay", *["POST /v1/refunds"] * 4]):
         node.api("claim", {"record": {"operation": operation, "key": f"k{number}", "principal": "ann"}, "request": 1})
-    for slip in ["POST /biy", "POST /v1/refund"]:
-        assert "check its spelling" in cancel(slip, "new", principal="ann")
+    for slip, used, meant in [("POST /biy", "k0", "POST /buy"), ("POST /v1/refund", "k2", "POST /v1/refunds")]:
+        assert f"`{meant}`" in cancel(slip, used, principal="ann")
     for other in ["DELETE /shop/orders", "POST /shop/refunds", "POST /invoices/78/pay", "POST /carts/abce/pay"]:
         assert cancel(other, "new", principal="ann") == "cancelled"
 

@@ -582,8 +582,7 @@ def a_record_with_a_listed_login_is_found(t: Trial, a: Entry, b: Entry) -> None:
 def a_route_gains_a_principal(t: Trial, a: Entry, b: Entry) -> None:
     if b.is_last_release:  # Only today's release finds the keys from before its principal.
         return
-    # The proxy only reserves a folded path, and a claim doesn't follow the reservations of a name without a principal.
-    for request in (ORDER,) if a.is_proxy and not b.is_proxy else (ORDER, PAY):
+    for request in (ORDER, PAY):
         ann, bob = (request.header("X-Remote-Uid", name) for name in ("ann", "bob"))
         t.profile = "default"
         t.first(a, ann)

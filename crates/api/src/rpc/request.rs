@@ -260,6 +260,7 @@ impl TryFrom<v1::ClaimRequest> for ClaimRequest {
                 runner,
                 call,
                 needs_level,
+                has_hashed_id: m.hashed_principal == Some(true),
             },
             // Last, because it is the dear one.
             fingerprints: fingerprints(m.fingerprints, m.request, &m.ignore)?,

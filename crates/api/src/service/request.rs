@@ -347,6 +347,8 @@ pub struct ClaimRecovery {
     pub call: CallRequest,
     /// The feature level whose rules the caller relies on, or 0.
     pub needs_level: u32,
+    /// Whether the caller says that the principal is the hash of its user's id.
+    pub has_hashed_id: bool,
 }
 
 impl ClaimRecovery {

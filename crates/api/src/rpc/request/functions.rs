@@ -124,7 +124,8 @@ pub(super) fn reads(given: Vec<v1::StepRead>) -> Checked<Vec<StepRead>> {
 /// The claim in a `complete`. It starts no attempt, so what only an attempt needs is dropped.
 pub(super) fn reported_claim(mut claim: v1::ClaimRequest) -> Checked<ClaimRequest> {
     claim.step_of.iter_mut().for_each(|of| of.labels.clear());
-    v1::ClaimRequest {
+    let runner = claim.durable().then_some(Runner::Caller);
+    let mut request = ClaimRequest::try_from(v1::ClaimRequest {
         durable: None,
         resumes: None,
         context: None,
@@ -134,8 +135,9 @@ pub(super) fn reported_claim(mut claim: v1::ClaimRequest) -> Checked<ClaimReques
         after: None,
         reads: Vec::new(),
         ..claim
-    }
-    .try_into()
+    })?;
+    request.recovery.runner = runner.filter(|_| request.recovery.has_steps);
+    Ok(request)
 }
 
 impl TryFrom<v1::DueRequest> for DueRequest {

@@ -27,7 +27,11 @@ pub(super) fn check_formerly(formerly: &[String]) -> Checked<()> {
     Ok(())
 }
 
-pub(super) fn key_request(record: Option<v1::RecordId>, formerly: Vec<String>) -> Checked<KeyRequest> {
+pub(super) fn key_request(
+    record: Option<v1::RecordId>,
+    formerly: Vec<String>,
+    is_stored: Option<bool>,
+) -> Checked<KeyRequest> {
     let record = record.ok_or_else(|| missing("record"))?;
     check_formerly(&formerly)?;
     let operations: Vec<_> = std::iter::once(record.operation).chain(formerly).collect();
@@ -35,14 +39,14 @@ pub(super) fn key_request(record: Option<v1::RecordId>, formerly: Vec<String>) -
     bounded("record.principal", record.principal.as_deref().unwrap_or_default(), NAME_BYTES_MAX)?;
     let key = Key::parse(&record.key).map_err(bad_id)?;
     let (tenant, principal) = (tenant(record.tenant)?, record.principal);
-    Ok(KeyRequest { tenant, principal, is_stored_principal: true, operations, key, reason: None })
+    Ok(KeyRequest { tenant, principal, is_stored_principal: is_stored == Some(true), operations, key, reason: None })
 }
 
 impl TryFrom<v1::StatusRequest> for KeyRequest {
     type Error = Refusal;
 
     fn try_from(m: v1::StatusRequest) -> Checked<Self> {
-        Ok(Self { is_stored_principal: m.stored_principal(), ..key_request(m.record, m.formerly)? })
+        key_request(m.record, m.formerly, m.stored_principal)
     }
 }
 
@@ -50,8 +54,7 @@ impl TryFrom<v1::CancelRequest> for KeyRequest {
     type Error = Refusal;
 
     fn try_from(m: v1::CancelRequest) -> Checked<Self> {
-        let is_stored_principal = m.stored_principal();
-        Ok(Self { is_stored_principal, reason: reason(m.reason)?, ..key_request(m.record, m.formerly)? })
+        Ok(Self { reason: reason(m.reason)?, ..key_request(m.record, m.formerly, m.stored_principal)? })
     }
 }
 

@@ -63,7 +63,9 @@ impl TryFrom<v1::WakeRequest> for WakeRequest {
         let labels = Labels::parse(m.labels)?;
         let mut all = labels.as_map().iter();
         match (&m.record, all.next(), all.next()) {
-            (Some(_), None, _) if m.tenant.is_none() => keys::key_request(m.record, m.formerly).map(Self::Key),
+            (Some(_), None, _) if m.tenant.is_none() => {
+                keys::key_request(m.record, m.formerly, m.stored_principal).map(Self::Key)
+            }
             (None, Some((name, _)), None) if AUTOMATIC_LABELS.contains(&name.as_str()) => Err(Refusal::invalid(
                 format!("the label {name} is not indexed; give the call's label another name, or wake it by its key"),
             )),

@@ -3,6 +3,8 @@
 //! The caller names the key as its application knows it. The proxy and the middleware store a folded path and a hashed
 //! principal, so those spellings are derived here and count too.
 
+use std::sync::Arc;
+
 use semel_core::{
     fingerprint::Fingerprint,
     id::{Key, Operation, Position, Principal, RecordId, Tenant, Uuid},
@@ -12,12 +14,12 @@ use semel_core::{
 };
 use semel_records::{
     codec,
-    data::{Cancellation, Command, Identity, Policy, RecordRef, Standing, StateWord},
+    data::{Cancellation, Command, Feature, Head, Identity, NameOwner, Policy, RecordRef, Standing, StateWord},
     rules::{State, admin::policy::effective, key::cancel::Fate},
 };
 use semel_storage::seal::Field;
 
-use super::wrong_names::{Sample, Unused, as_guest, check_not_a_pattern, route, window_s};
+use super::wrong_names::{Sample, Unused, as_guest, check_not_a_pattern, omitted_former_names, route, window_s};
 use crate::{
     auth::{Caller, Method},
     service::{
@@ -27,7 +29,7 @@ use crate::{
         identity::{
             created_at::created_at,
             resolution::{is_cancellation, resolve_name},
-            users::{has_hashed_id, has_hashing_scheme, hash},
+            users::{has_hashing_scheme, hash, looks_hashed, may_have_hashed_id},
         },
         read,
         replica::{Passed, Replica, Target, log::Log},
@@ -52,7 +54,7 @@ pub struct KeyRequest {
     pub tenant: Option<Tenant>,
     /// None if the request left it out, which is not the same as an empty one here.
     pub principal: Option<String>,
-    /// Whether the principal may have been copied from a record, as an operator does.
+    /// Whether the name comes from a record or from an operator, so that the principal may be a hashed id.
     pub is_stored_principal: bool,
     /// The current operation, then the former ones.
     pub operations: Vec<String>,
@@ -89,8 +91,8 @@ pub struct StatusAnswer {
 }
 
 impl KeyRequest {
-    /// Every name of the key, the one that was given first.
-    fn names(&self, tenant: &Tenant) -> Result<Vec<RecordId>, Refusal> {
+    /// Every name of the key, the one that was given first. `formerly` has further operations.
+    fn names(&self, tenant: &Tenant, formerly: &[Operation]) -> Result<Vec<RecordId>, Refusal> {
         let mut operations = Vec::new();
         for given in &self.operations {
             let folded = route(given).map(|(method, path)| routes::canonical_operation(method, path));
@@ -101,6 +103,7 @@ impl KeyRequest {
             }
             operations.extend(valid);
         }
+        operations.extend_from_slice(formerly);
         let id = self.principal.as_deref().unwrap_or_default();
         let principals = [Some(id.to_owned()), (!id.is_empty()).then(|| hash(id))];
         let principals: Vec<_> = principals.iter().flatten().filter_map(|text| Principal::parse(text).ok()).collect();
@@ -136,6 +139,8 @@ struct Named<'a, L> {
     /// The claim that carries the names.
     claim: ClaimRequest,
     sample: Sample,
+    /// Whether the cluster stores which names have a hashed id.
+    tells_hashes: bool,
 }
 
 impl<'a, L: Log> Named<'a, L> {
@@ -148,21 +153,29 @@ impl<'a, L: Log> Named<'a, L> {
     ) -> Result<Option<Self>, Refusal> {
         caller.permit(method)?;
         let tenant = caller.tenant(request.tenant.as_ref())?;
-        let ids = request.names(&tenant)?;
+        let ids = request.names(&tenant, &[])?;
         let first = ids.iter().find(|id| caller.allows(&id.operation)).unwrap_or(&ids[0]);
         caller.authorize(method, request.tenant.as_ref(), &first.operation)?;
         replica.log.barrier().await?;
         replica.judge(caller, Some(&tenant))?;
         let keys = if opens { Some(replica.names_or_open(&tenant).await?) } else { replica.names_of(&tenant)? };
         let Some(keys) = keys else { return Ok(None) };
-        let mut names = Vec::new();
-        for target in ids.into_iter().map(|id| Target::under(keys.clone(), id)) {
-            if caller.allows(&target.id.operation) {
-                names.push(target);
-            } else if replica.records.read().counters(&tenant, Some(target.record.operation)).bytes > 0 {
-                // An answer without this spelling could be wrong.
-                caller.authorize(method, request.tenant.as_ref(), &target.id.operation)?;
+        let allowed = |ids: Vec<RecordId>| {
+            let mut names = Vec::new();
+            for target in ids.into_iter().map(|id| Target::under(keys.clone(), id)) {
+                if caller.allows(&target.id.operation) {
+                    names.push(target);
+                } else if replica.records.read().counters(&tenant, Some(target.record.operation)).bytes > 0 {
+                    // An answer without this spelling could be wrong.
+                    caller.authorize(method, request.tenant.as_ref(), &target.id.operation)?;
+                }
             }
+            Ok::<_, Refusal>(names)
+        };
+        let mut names = allowed(ids)?;
+        let formerly = omitted_former_names(replica, caller, &names).await?;
+        if !formerly.is_empty() {
+            names = allowed(request.names(&tenant, &formerly[..formerly.len().min(FORMERLY_MAX)])?)?;
         }
         let sample = Sample::of(replica, &names)?;
         if sample.has_only_guests() {
@@ -188,31 +201,53 @@ impl<'a, L: Log> Named<'a, L> {
             ttl_ms: None,
             recovery: ClaimRecovery::default(),
         };
-        Ok(Some(Self { replica, caller, request, names, claim, sample }))
+        let tells_hashes = Feature::HashedIds.is_on(replica.records.read().globals());
+        Ok(Some(Self { replica, caller, request, names, claim, sample, tells_hashes }))
     }
 
     fn unused(&self) -> Unused<'_, L> {
         let Self { replica, caller, request, sample, .. } = *self;
         let (operation, principal) = (&request.operations[0], request.principal.as_deref());
-        Unused { replica, caller, names: &self.names, operation, principal, sample }
+        let (has_formerly, is_by_operator) = (request.operations.len() > 1, request.is_stored_principal);
+        Unused { replica, caller, names: &self.names, operation, principal, sample, has_formerly, is_by_operator }
+    }
+
+    /// R39: which form of the user's id a name has, where that keeps two users apart.
+    fn owner(&self, name: &Target) -> NameOwner {
+        let principal = name.id.principal.as_str();
+        match self.request.principal.as_deref().filter(|_| self.tells_hashes) {
+            Some(given) if principal == hash(given) => NameOwner::Hashed,
+            Some(_) if self.user_id() == Some(principal) && looks_hashed(principal) => NameOwner::Readable,
+            _ => NameOwner::Named,
+        }
+    }
+
+    /// The record that a name has, unless it is certainly another user's.
+    fn head(&self, name: &Target) -> Option<Arc<Head>> {
+        let state = self.replica.records.read();
+        state.load(&name.record).filter(|head| {
+            Standing::of(Some(head), state.globals().time, state.globals()).present().is_some()
+                && !self.owner(name).disowns(head.terms.owner)
+        })
     }
 
     /// R39: the names that are not another user's, and then the records that they lead to. Never empty.
     fn own_names(&self) -> Result<Vec<Target>, Refusal> {
+        self.names_without(|name| self.may_have_id_as_hash(name))
+    }
+
+    fn names_without(&self, is_suspect: impl Fn(&Target) -> bool) -> Result<Vec<Target>, Refusal> {
         let (mut names, mut holders) = (Vec::new(), Vec::new());
         for name in &self.names {
-            let mut found = resolve_name(self.replica, self.request.principal.as_deref().unwrap_or_default(), name)?;
-            found.has_others |= self.has_id_as_hash(name) || found.holders.iter().any(|one| self.has_id_as_hash(one));
-            found.holders.retain(|one| !self.has_id_as_hash(one));
+            let given = self.request.principal.as_deref().unwrap_or_default();
+            let mut found = resolve_name(self.replica, given, name, self.owner(name))?;
+            found.has_others |= is_suspect(name) || found.holders.iter().any(&is_suspect);
+            found.holders.retain(|one| !is_suspect(one));
             names.extend((!found.has_others || planted!(StatusOfOtherUser)).then(|| name.clone()));
             holders.extend(found.holders);
         }
-        let has_record = |name: &Target| {
-            let state = self.replica.records.read();
-            Standing::of(state.load(&name.record).as_deref(), state.globals().time, state.globals()).present().is_some()
-        };
         // The caller may have meant that user, so "nothing has happened" could be false.
-        if names.len() < self.names.len() && holders.is_empty() && !names.iter().any(has_record) {
+        if names.len() < self.names.len() && holders.is_empty() && names.iter().all(|name| self.head(name).is_none()) {
             return Err(Refusal::invalid(OTHER_PRINCIPAL));
         }
         for holder in holders {
@@ -220,6 +255,8 @@ impl<'a, L: Log> Named<'a, L> {
                 names.push(holder);
             }
         }
+        // A cancellation is stored under the first name, which must be this user's alone.
+        names.sort_by_key(|name| self.owner(name) == NameOwner::Readable);
         Ok(names)
     }
 
@@ -228,34 +265,22 @@ impl<'a, L: Log> Named<'a, L> {
         self.request.principal.as_deref().filter(|_| !self.request.is_stored_principal)
     }
 
-    /// R39: whether a name has the request of a user whose hashed id is the caller's own id. That request may have either
-    /// form of its user's id, because one with the readable id reserves the hashed one.
-    fn has_id_as_hash(&self, name: &Target) -> bool {
-        let (principal, state) = (name.id.principal.as_str(), self.replica.records.read());
-        let head = state.load(&name.record).filter(|head| !is_cancellation(head));
-        let (Some(given), Some(head)) = (self.user_id(), head) else { return false };
+    /// R39: whether a record that doesn't say so may be that of a user whose hashed id is the caller's own id. It may have
+    /// either form of that user's id, because one with the readable id reserves the hashed one.
+    fn may_have_id_as_hash(&self, name: &Target) -> bool {
+        let (Some(given), Some(head)) = (self.user_id(), self.head(name)) else { return false };
+        let principal = name.id.principal.as_str();
         let is_hash = if principal == given {
-            has_hashed_id(principal, &head)
+            may_have_hashed_id(principal, &head)
         } else {
-            has_hashing_scheme(&head) && hash(principal) == given
+            (has_hashing_scheme(&head) || is_cancellation(&head)) && hash(principal) == given
         };
-        let standing = Standing::of(Some(&head), state.globals().time, state.globals());
-        is_hash && standing.present().is_some() && !planted!(HashTakenForId)
-    }
-
-    /// R39: leaves out the record of such a user's cancellation. The state stays, because an attempt asks under its stored
-    /// principal whether it has lost to a cancellation.
-    fn without_foreign_record(&self, mut answer: StatusAnswer) -> StatusAnswer {
-        answer.record.take_if(|record| {
-            let name = || Target::under(self.names[0].names.clone(), record.id.clone()).record;
-            self.user_id().is_some_and(|given| hash(record.id.principal.as_str()) == given)
-                && self.replica.records.read().load(&name()).is_none_or(|head| is_cancellation(&head))
-        });
-        answer
+        is_hash && !planted!(HashTakenForId)
     }
 
     async fn draft<'c>(&self, names: &[Target], claim: &'c ClaimRequest) -> Result<Draft<'c>, Refusal> {
-        let all = names.iter().map(|target| Identity::current(&target.record)).collect();
+        let all =
+            names.iter().map(|one| Identity { owner: self.owner(one), ..Identity::current(&one.record) }).collect();
         let created_at = created_at(self.replica, &names[0].record, claim);
         Ok(Draft::of(&names[0], all, claim, None, created_at))
     }
@@ -369,7 +394,7 @@ pub(crate) async fn key_status(
             if is_unknown {
                 named.unused().check_plausible().await?;
             }
-            return Ok(named.without_foreign_record(answer));
+            return Ok(answer);
         }
     }
     Err(unsteady())
@@ -383,9 +408,9 @@ pub(crate) async fn records(
     method: Method,
 ) -> Result<Vec<RecordRef>, Refusal> {
     let Some(named) = Named::of(replica, caller, request, (method, false)).await? else { return Ok(Vec::new()) };
-    let allowed = named.own_names()?.into_iter().filter(|name| caller.allows(&name.id.operation));
-    let found: Vec<_> =
-        allowed.map(|name| name.record).filter(|one| replica.records.read().load(one).is_some()).collect();
+    // A wake does no harm, so a record counts unless it is certainly another user's.
+    let allowed = named.names_without(|_| false)?.into_iter().filter(|name| caller.allows(&name.id.operation));
+    let found: Vec<_> = allowed.filter(|name| named.head(name).is_some()).map(|name| name.record).collect();
     if found.is_empty() {
         named.unused().check_plausible().await?;
     }
@@ -405,7 +430,7 @@ pub(crate) async fn cancel(
             named.unused().check_not_an_event()?;
         }
         match found {
-            Some((answer, false)) => return Ok(named.without_foreign_record(answer)),
+            Some((answer, false)) => return Ok(answer),
             Some((answer, true)) => {
                 let is_unused = answer.record.is_none();
                 let similar = if is_unused { named.unused().check_plausible().await? } else { named.sample };

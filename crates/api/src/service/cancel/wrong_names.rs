@@ -26,7 +26,7 @@ use crate::{
             webhooks,
         },
         read::{lookup, search},
-        replica::{Replica, Target, log::Log},
+        replica::{Replica, Target, log::Log, names::DOWNSTREAM_KEY_PREFIX},
     },
 };
 
@@ -63,8 +63,13 @@ pub(crate) fn as_guest(id: &RecordId) -> RecordId {
 pub(crate) struct Sample {
     sampled: usize,
     with_principal: usize,
+    /// Without a principal, and not a step or what remains of one.
+    guests: usize,
+    /// Calls of a durable function, which always have a principal.
+    calls: usize,
     anonymous: usize,
     of_webhooks: usize,
+    /// Steps of another operation's requests.
     steps: usize,
     uuids: usize,
     /// The longest evidence window of a request, s.
@@ -82,9 +87,13 @@ impl Sample {
                 sample.sampled += 1;
                 sample.longest_window_s = sample.longest_window_s.max(window_s(head));
                 sample.uuids += usize::from(Uuid::parse_hyphenated(&id.key.as_str().to_ascii_lowercase()).is_some());
-                sample.with_principal += usize::from(!id.principal.as_str().is_empty());
+                let has_principal = !id.principal.as_str().is_empty();
+                sample.with_principal += usize::from(has_principal);
+                sample.guests += usize::from(!has_principal && !is_downstream_key(&id.key));
+                sample.calls += usize::from(has_principal && head.terms.has_steps());
                 sample.anonymous += usize::from(is_form_of(id.principal.as_str(), ANONYMOUS));
-                sample.steps += usize::from(head.terms.is_step());
+                let request = head.terms.step_of.map(|request| request.within(&record.tenant));
+                sample.steps += usize::from(request.is_some_and(|request| request.operation != operation));
                 sample.of_webhooks += usize::from(webhooks::event_of(&id.key).is_some());
             }
         }
@@ -112,6 +121,10 @@ pub(crate) struct Unused<'a, L> {
     /// None if the request left it out.
     pub principal: Option<&'a str>,
     pub sample: Sample,
+    /// Whether the caller has listed former names, and so vouches for the operation.
+    pub has_formerly: bool,
+    /// An operator doesn't know what a deploy has renamed.
+    pub is_by_operator: bool,
 }
 
 impl<L: Log> Unused<'_, L> {
@@ -141,12 +154,13 @@ impl<L: Log> Unused<'_, L> {
         if !planted!(LabelTakenForKey) {
             self.check_not_a_label().await?;
         }
-        self.check_not_renamed().await?;
         if ![planted!(NearKeyCancelled), planted!(KeyCaseMatters)].contains(&true) {
             self.check_no_near_key()?;
         }
         let sample = if self.sample.sampled == 0 { self.check_unused(given).await? } else { self.sample };
-        if self.principal.is_none() && sample.sampled > 0 && sample.with_principal == sample.sampled {
+        // An application may use a downstream key as the key of a request without a user.
+        let may_be_guests = sample.guests > 0 || is_downstream_key(&self.names[0].id.key);
+        if self.principal.is_none() && (sample.calls > 0 || !(sample.is_empty() || may_be_guests)) {
             return Err(Refusal::invalid(
                 "keys like this one belong to users; give the user's id as principal. Give an empty one only if a guest \
                  sent the request",
@@ -190,12 +204,19 @@ impl<L: Log> Unused<'_, L> {
             };
             let is_same_route = same_operation(&own.id.operation, &operation);
             let has_key = || self.names.iter().any(|name| has_run(replica, &under(name)));
-            if let Some(records) = misspelling::records_to_suspect(given, operation.as_str()).filter(|_| !is_same_route)
-                && (Sample::of(replica, &[under(own)])?.sampled >= records || has_key())
-            {
+            let suspect_from = misspelling::records_to_suspect(given, operation.as_str()).filter(|_| !is_same_route);
+            // A restore may have lost the key's record, and then only the spelling is left to go by.
+            let may_be_lost = replica.records.read().globals().doubt.is_some();
+            let is_meant = match suspect_from {
+                _ if self.has_formerly => false,
+                Some(records) => has_key() || (may_be_lost && Sample::of(replica, &[under(own)])?.sampled >= records),
+                None => self.is_by_operator && has_key(),
+            };
+            if is_meant {
+                let other = operation.as_str();
                 return Err(Refusal::invalid(format!(
-                    "no record has this operation, but some have `{}`; check its spelling",
-                    operation.as_str()
+                    "no record has this operation, but the key may belong to `{other}`. If you meant that, or if it is \
+                     a former name, give it as the operation or as `formerly`; otherwise repeat the operation as `formerly`"
                 )));
             }
             let Some(path) = &path else { continue };
@@ -252,7 +273,7 @@ impl<L: Log> Unused<'_, L> {
                 &Target::under(name.names.clone(), RecordId { principal: principal.clone(), ..name.id.clone() }),
             )
         };
-        let has_no_other_guests = self.sample.anonymous > 0 && self.sample.with_principal == self.sample.sampled;
+        let has_no_other_guests = self.sample.anonymous > 0 && self.sample.guests == 0;
         if self.principal.is_none_or(str::is_empty) && (has_no_other_guests || self.names.iter().any(has_key)) {
             return Err(Refusal::invalid(
                 "this operation's guests have the principal `anonymous`; give that, or the user's id",
@@ -342,37 +363,50 @@ impl<L: Log> Unused<'_, L> {
         }
         Ok(())
     }
+}
 
-    /// Refuses a key that has run under a former name of its operation, which the caller has left out.
-    async fn check_not_renamed(&self) -> Result<(), Refusal> {
-        let (replica, own) = (self.replica, &self.names[0]);
-        let is_own = |record: &RecordRef| self.names.iter().any(|name| name.record.operation == record.operation);
-        let leads_here = |name: &RecordRef| {
-            let state = replica.records.read();
-            let heads = state.scan_heads(&name.tenant, Some(name.operation), None, SAMPLE_RECORDS).found;
-            let mut holders = heads.iter().flat_map(|(_, head)| head.holders().unwrap_or_default());
-            holders.any(|holder| is_own(&holder.name.within(&name.tenant)))
-        };
-        for operation in lookup::operations(replica, &own.id.tenant, &own.names).await? {
-            let _turn = work::exclusive().await;
-            let under = |name: &Target| {
-                Target::under(own.names.clone(), RecordId { operation: operation.clone(), ..name.id.clone() })
-            };
-            let former = under(own).record;
-            let is_renamed = names::is_renamed(&*replica.records.read(), &former);
-            if is_renamed
-                && !is_own(&former)
-                && self.names.iter().any(|name| has_run(replica, &under(name)))
-                && leads_here(&former)
-            {
-                let shown = if self.caller.allows(&operation) { operation.as_str() } else { "its former name" };
-                return Err(Refusal::invalid(format!(
-                    "this key has a record from before its operation was renamed; add {shown} as `formerly`"
-                )));
-            }
-        }
-        Ok(())
+/// The former names of a key's operation that its caller has left out, as the records of both show them. There are none
+/// if the key has run under one of its `names`.
+pub(super) async fn omitted_former_names(
+    replica: &Replica<impl Log>,
+    caller: &Caller,
+    names: &[Target],
+) -> Result<Vec<Operation>, Refusal> {
+    let (own, mut found) = (&names[0], Vec::new());
+    if names.iter().any(|name| has_run(replica, name)) {
+        return Ok(found);
     }
+    let is_own = |record: &RecordRef| names.iter().any(|name| name.record.operation == record.operation);
+    let sample =
+        |of: &RecordRef| replica.records.read().scan_heads(&of.tenant, Some(of.operation), None, SAMPLE_RECORDS).found;
+    let leads_here = |head: &Head| {
+        head.holders().unwrap_or_default().iter().any(|holder| is_own(&holder.name.within(&own.record.tenant)))
+    };
+    for operation in lookup::operations(replica, &own.id.tenant, &own.names).await? {
+        let _turn = work::exclusive().await;
+        let under =
+            |id: &RecordId| Target::under(own.names.clone(), RecordId { operation: operation.clone(), ..id.clone() });
+        let former = under(&own.id).record;
+        if is_own(&former) || !names::is_renamed(&*replica.records.read(), &former) {
+            continue;
+        }
+        // Each request of the new code has reserved the former name. A sample of either operation may have none of them.
+        let mut is_former = sample(&former).iter().any(|(_, head)| leads_here(head));
+        for (record, head) in sample(&own.record).iter().filter(|(_, head)| is_request(head)) {
+            let reserved = under(&own.names.opened_id(record, &head.id)?).record;
+            is_former |= replica.records.read().load(&reserved).is_some_and(|head| leads_here(&head));
+        }
+        // A caller whose credential lacks the name is refused only if the answer would be wrong without it.
+        if is_former && (caller.allows(&operation) || names.iter().any(|name| has_run(replica, &under(&name.id)))) {
+            found.push(operation);
+        }
+    }
+    Ok(found)
+}
+
+/// Whether a key starts like a downstream key, as that of every step does.
+fn is_downstream_key(key: &Key) -> bool {
+    key.as_str().starts_with(DOWNSTREAM_KEY_PREFIX)
 }
 
 fn with_key(name: &Target, key: &Key) -> Target {

@@ -10,7 +10,8 @@ use semel_records::{
     codec::{self, bundle::reference, packed},
     data::{
         Blob, CallOptions, Claim, ClaimAnswer, ClaimOptions, Command, Fingerprints, Held, Identities, Identity, Link,
-        Name, ORIGIN_FENCE, Obstacle, Origin, Reason, ReasonTag, RecordRef, Request, Sealed, Standing, StepOf,
+        Name, NameOwner, ORIGIN_FENCE, Obstacle, Origin, Reason, ReasonTag, RecordRef, Request, Sealed, Standing,
+        StepOf,
     },
     rules::{
         State,
@@ -122,6 +123,8 @@ impl<'a> Draft<'a> {
     /// Makes it the request of a late report, which asks for no grant.
     pub(crate) fn for_late_report(mut self) -> Self {
         (self.is_late_report, self.unsealed.options.identities.within) = (true, None);
+        // R40: a success is recorded under its own name, whichever user the cancellation there belongs to.
+        self.unsealed.options.identities.all.retain(|one| one.owner != NameOwner::Rehashed);
         self
     }
 

@@ -3,11 +3,15 @@
 
 use semel_core::{id::RecordId, refusal::Refusal};
 use semel_records::{
-    data::{Identity, OnFailure},
+    data::{Feature, Identity, NameOwner, OnFailure},
     rules::State,
 };
 
-use super::{links::authorize_claim, users::User, webhooks};
+use super::{
+    links::authorize_claim,
+    users::{self, User},
+    webhooks,
+};
 use crate::{
     auth::{Caller, Method},
     service::{
@@ -37,7 +41,14 @@ pub(crate) async fn identities(
     let id = authorize_claim(caller, request).or_else(|refusal| fallback.map(|(id, _)| id.clone()).ok_or(refusal))?;
     let mut first = replica.target_or_open(id).await?;
     let event = webhooks::event_of(&first.id.key);
-    if allowed.is_empty() && event.is_none() {
+    let tells_hashes = Feature::HashedIds.is_on(replica.records.read().globals());
+    let hashed_id = users::hashed_id(request).filter(|_| tells_hashes);
+    // R39: it may be an id, whose user's cancellations are stored under its hash alone.
+    let may_be_id = tells_hashes
+        && hashed_id.is_none()
+        && !request.recovery.resumes()
+        && users::looks_hashed(first.id.principal.as_str());
+    if allowed.is_empty() && event.is_none() && hashed_id.is_none() && !may_be_id {
         return Ok((first, Vec::new()));
     }
     let has_policy =
@@ -53,12 +64,15 @@ pub(crate) async fn identities(
     };
     let (user, own) = (User::of(request), first.record.clone());
     let identity = |of: &Target| Identity {
-        owner: user.owner(&of.names, of.id.principal.as_str()),
+        owner: user.owner(&of.names, of.id.principal.as_str(), hashed_id),
         ..Identity::current(&of.record)
     };
     let mut all = vec![identity(&first)];
     let ids = std::iter::once(&first.id).chain(allowed.iter().map(|(id, _)| id)).filter(|id| id.key == first.id.key);
     let events: Vec<_> = ids.filter_map(|id| Some(RecordId { key: event.clone()?, ..id.clone() })).collect();
+    let ids = std::iter::once(&first.id).chain(allowed.iter().map(|(id, _)| id)).chain(&events);
+    let ids = ids.filter(|id| may_be_id && id.principal == first.id.principal);
+    let rehashed: Vec<_> = ids.map(users::with_hashed_id).collect();
     for (id, former) in allowed {
         // The proxy and the middleware repeat the current name to give its earlier fingerprints.
         let target = if id == first.id { first.clone() } else { Target::under(first.names.clone(), id) };
@@ -80,6 +94,12 @@ pub(crate) async fn identities(
     }
     for id in events {
         webhooks::list_event(&*replica.records.read(), &Target::under(first.names.clone(), id).record, &mut all);
+    }
+    for id in rehashed {
+        let name = Identity::current(&Target::under(first.names.clone(), id).record);
+        if all.iter().all(|known| known.name != name.name) {
+            all.push(Identity { owner: NameOwner::Rehashed, reserve: false, ..name });
+        }
     }
     Ok((first, all))
 }

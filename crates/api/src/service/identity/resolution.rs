@@ -25,11 +25,12 @@ pub(crate) struct Resolution {
     pub has_others: bool,
 }
 
-/// Resolves a name for the user who gave `principal`. The name may have another form of that id.
+/// Resolves a name for the user who gave `principal`. The name may have another form of that id, which `owner` tells.
 pub(crate) fn resolve_name(
     replica: &Replica<impl Log>,
     principal: &str,
     named: &Target,
+    owner: NameOwner,
 ) -> Result<Resolution, Refusal> {
     let state = replica.records.read();
     let (now, mut found) = (state.globals().time, Resolution::default());
@@ -40,7 +41,7 @@ pub(crate) fn resolve_name(
     };
     found.has_others =
         is_lookalike(&named.id, &head) && Standing::of(Some(&head), now, state.globals()).present().is_some();
-    let holders = read::holders(&*state, &named.record.tenant, &head, now);
+    let holders = read::holders_for(&*state, &named.record.tenant, &head, owner, now);
     drop(state);
     for (record, head) in holders {
         let id = named.names.opened_id(&record, &head.id)?;
@@ -59,7 +60,8 @@ pub(crate) fn reserved_for(
     caller: &Caller,
     named: &Target,
 ) -> Result<Option<Target>, Refusal> {
-    let Resolution { mut holders, has_others } = resolve_name(replica, named.id.principal.as_str(), named)?;
+    let Resolution { mut holders, has_others } =
+        resolve_name(replica, named.id.principal.as_str(), named, NameOwner::Named)?;
     Ok(holders.pop().filter(|only| holders.is_empty() && !has_others && caller.allows(&only.id.operation)))
 }
 

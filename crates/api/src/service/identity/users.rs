@@ -1,10 +1,11 @@
 //! Decides which user each name in a request belongs to (R28). The state machine sees only hashes, so principals are
 //! compared here.
 //!
-//! HTTP entry points store a user's id either readable or as its hex SHA-256, and list both where they know both. A
-//! readable id that looks like a hash can therefore be another user's hashed id.
+//! Entry points store a user's id either readable or as its hex SHA-256. A readable id that looks like a hash can therefore
+//! be another user's hashed id. From feature level 9, a claim says which of its names are hashed, and they are stored as
+//! such. A name without that statement may be either user's, so it is blocked for both.
 
-use semel_core::id::hex;
+use semel_core::id::{Principal, RecordId, hex};
 use semel_records::data::{Head, NameOwner};
 use sha2::{Digest, Sha256};
 
@@ -37,14 +38,18 @@ impl<'a> User<'a> {
         user
     }
 
-    /// Whose a listed name with this principal is.
-    pub(crate) fn owner(&self, names: &Names, principal: &str) -> NameOwner {
+    /// Whose a listed name with this principal is. `hashed_id` is the principal that is known to be hashed.
+    pub(crate) fn owner(&self, names: &Names, principal: &str, hashed_id: Option<&str>) -> NameOwner {
         if self.is_foreign(principal) {
             // Two forms of one user's id count as two users here. They meet under their own names.
             return NameOwner::User(names.user(self.own));
         }
         let is_lookalike = !self.others.is_empty() && looks_hashed(principal) && self.lists(&hash(principal));
-        if is_lookalike { NameOwner::Readable } else { NameOwner::Named }
+        match hashed_id {
+            _ if is_lookalike => NameOwner::Readable,
+            Some(hashed) if hashed == principal => NameOwner::Hashed,
+            _ => NameOwner::Named,
+        }
     }
 
     /// Whether a principal is neither form of this user's id.
@@ -73,8 +78,26 @@ impl<'a> User<'a> {
     }
 }
 
+/// The principal that a claim declares to be its user's hashed id, or has derived from the id that it lists too. A former
+/// name that is not optional comes from the application, which may use that hash as the id.
+pub(crate) fn hashed_id(request: &ClaimRequest) -> Option<&str> {
+    let own = Some(request.record.principal.as_str()).filter(|own| !own.is_empty())?;
+    if request.recovery.has_hashed_id {
+        return Some(own);
+    }
+    let derived = request.recovery.formerly.iter().filter(|former| former.optional);
+    let mut others = derived.map(|former| former.record.principal.as_str()).filter(|id| !["", own].contains(id));
+    others.find_map(|other| (hash(other) == own).then_some(own).or_else(|| (hash(own) == other).then_some(other)))
+}
+
 pub(crate) fn hash(id: &str) -> String {
     hex(&Sha256::digest(id))
+}
+
+/// The same name with the hash of its principal.
+pub(super) fn with_hashed_id(id: &RecordId) -> RecordId {
+    let principal = Principal::parse(&hash(id.principal.as_str())).expect("a hash is a principal");
+    RecordId { principal, ..id.clone() }
 }
 
 /// Whether a stored principal is this id in either form. An id that looks hashed counts only as it is, because its hash
@@ -83,8 +106,8 @@ pub fn is_form_of(stored: &str, id: &str) -> bool {
     stored == id || (looks_hashed(stored) && !looks_hashed(id) && stored == hash(id))
 }
 
-/// Whether this record's principal is the hash of its user's id. A route marks a readable id that only looks like one.
-pub(crate) fn has_hashed_id(principal: &str, head: &Head) -> bool {
+/// Whether a record's principal may be the hash of its user's id, if its claim did not say. This is only a reason to refuse.
+pub(crate) fn may_have_hashed_id(principal: &str, head: &Head) -> bool {
     looks_hashed(principal) && head.terms.owner != NameOwner::Readable && has_hashing_scheme(head)
 }
 

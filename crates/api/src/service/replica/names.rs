@@ -21,6 +21,9 @@ use semel_storage::seal::{Cipher, Field, Subject};
 use super::mac::KeyedMac;
 use crate::service::request::{self, Headers, Labels};
 
+/// How every downstream key starts.
+pub(crate) const DOWNSTREAM_KEY_PREFIX: &str = "sml_";
+
 /// How many of a tenant's operations have their hash cached.
 const OPERATIONS_CACHED_MAX: usize = 16;
 
@@ -202,7 +205,7 @@ impl Names {
     /// The provider's idempotency key: the same for every attempt and every life of an identity.
     pub(crate) fn downstream_key(&self, of: &RecordId) -> String {
         let digest = self.downstream.digest(&[&of.joined()]);
-        ["sml_", &base32(&digest[..25])].concat()
+        [DOWNSTREAM_KEY_PREFIX, &base32(&digest[..25])].concat()
     }
 
     /// A field of a record, sealed.
