@@ -6,7 +6,6 @@ import (
 	"cmp"
 	"context"
 	"maps"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -74,12 +73,12 @@ func (w *worker) register(f *function) error {
 	return nil
 }
 
-// otherNames returns the other names of the function that has this one, if there is such a function.
-func (w *worker) otherNames(name string) []string {
+// namesOf returns all names of the function that has this one, if there is such a function.
+func (w *worker) namesOf(name string) []string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if f := w.functions[name]; f != nil {
-		return slices.DeleteFunc(slices.Clone(f.names), func(other string) bool { return other == name })
+		return f.names
 	}
 	return nil
 }

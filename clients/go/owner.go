@@ -159,7 +159,7 @@ func (o *owner) indeterminate(cause error) *Error {
 func (o *owner) lostToCancel(refusal error) bool {
 	if slices.Contains([]Code{"stale_fence", "wrong_state", CodeNotFound}, ErrorCode(refusal)) {
 		var answer keyAnswer
-		request := keyRequest{Record: keyName{o.id(), &o.Record.Principal}}
+		request := keyRequest{Record: keyName{o.id(), &o.Record.Principal}, IsStored: true}
 		if o.client.store.Transport.Post(o.Ctx, transport.AttemptTimeout, "key-status", request, &answer) == nil && answer.State == KeyCancelled {
 			o.cancelled.Store(true)
 		}

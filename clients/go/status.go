@@ -100,7 +100,7 @@ type keyRequest struct {
 	Record   keyName  `json:"record"`
 	Formerly []string `json:"formerly,omitempty"`
 	Reason   string   `json:"reason,omitempty"`
-	IsHashed bool     `json:"stored_principal,omitempty"`
+	IsStored bool     `json:"stored_principal,omitempty"`
 }
 
 // A keyName is a RecordID whose principal can be empty as well as absent.
@@ -157,7 +157,7 @@ func (c *Client) callWithKey(ctx context.Context, verb string, key KeyParams, re
 	if err != nil {
 		return none, err
 	}
-	request.Reason, request.IsHashed = reason, !utf8.ValidString(key.Principal)
+	request.Reason, request.IsStored = reason, !utf8.ValidString(key.Principal)
 	var answer keyAnswer
 	switch err := c.call(ctx, verb, request, &answer); {
 	case err != nil:
@@ -179,7 +179,7 @@ func (c *Client) keyRequest(key KeyParams) (request keyRequest, err error) {
 	case key.Guest && key.Principal != "":
 		return request, invalid("set either Principal or Guest")
 	}
-	given := slices.Concat([]string{key.Operation}, key.Formerly, c.worker.otherNames(key.Operation),
+	given := slices.Concat([]string{key.Operation}, key.Formerly, c.worker.namesOf(key.Operation),
 		c.Formerly(key.Operation), c.Formerly(contract.Stored(key.Operation)))
 	operations, err := contract.Spellings(given)
 	if err != nil {
@@ -187,6 +187,9 @@ func (c *Client) keyRequest(key KeyParams) (request keyRequest, err error) {
 	}
 	request.Record.RecordID = RecordID{Tenant: cmp.Or(key.Tenant, c.tenant), Operation: operations[0], Key: key.Key}
 	request.Formerly = operations[1:]
+	if len(operations) == 1 && len(given) > 1 { // That tells the store that the name is not misspelled.
+		request.Formerly = operations
+	}
 	if !utf8.ValidString(key.Principal) { // JSON would change it, so the server would derive another digest.
 		key.Principal = contract.HashPrincipal(key.Principal)
 	}

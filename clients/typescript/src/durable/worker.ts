@@ -48,12 +48,16 @@ export class Worker {
     for (const name of names) this.#functions.set(name, durable);
   }
 
-  /** Adds the other names of the function that `params` names. A call may be recorded under any of them. */
+  /**
+   * Adds the other names of the function that `params` names. A call may be recorded under any of them. A function
+   * with one name lists that, which tells the store that it is not misspelled.
+   */
   withOtherNames<Params extends { operation: string; formerly?: readonly string[] }>(params: Params): Params {
     const { operation, formerly = [] } = params;
     const names = this.#functions.get(operation)?.names;
     if (!names || !Array.isArray(formerly)) return params;
-    return { ...params, formerly: [...new Set([...formerly, ...names])].filter((name) => name !== operation) };
+    const others = [...new Set([...formerly, ...names])].filter((name) => name !== operation);
+    return { ...params, formerly: others.length > 0 ? others : [operation] };
   }
 
   start(): void {

@@ -126,7 +126,7 @@ export function isDisowned(error: unknown): boolean {
 export async function lostToCancel(transport: Transport, record: RecordId, error: unknown): Promise<boolean> {
   if (!isDisowned(error)) return false;
   try {
-    const command = { record: { ...record, principal: record.principal ?? '' } };
+    const command = { record: { ...record, principal: record.principal ?? '' }, stored_principal: true };
     return (await askKey(transport, 'key-status', command, {})).state === 'cancelled';
   } catch (failure) {
     if (failure instanceof SemelError) return false;

@@ -54,7 +54,9 @@ impl<I: Serialize + DeserializeOwned + PartialEq, O: DeserializeOwned> Durable<I
             Ok(async move { running.await.map(outcome_of).map_err(E::into_failure) }.boxed())
         });
         client.link.functions().add(name, &body)?;
-        Ok(Self { client: client.clone(), names: [name.to_owned()].into(), body, types: PhantomData })
+        let names: Arc<[String]> = [name.to_owned()].into();
+        super::lock(&client.link.function_names).push(Arc::clone(&names));
+        Ok(Self { client: client.clone(), names, body, types: PhantomData })
     }
 
     /// Adds a former name of the function, or the route that it replaces, such as `POST /checkout`. A key that has run
@@ -78,7 +80,7 @@ impl<I: Serialize + DeserializeOwned + PartialEq, O: DeserializeOwned> Durable<I
             self.client.link.functions().add(name, &self.body)?;
         }
         self.names = self.names.iter().cloned().chain([name.to_owned()]).collect();
-        super::lock(&self.client.link.renamed).push(Arc::clone(&self.names));
+        super::lock(&self.client.link.function_names).push(Arc::clone(&self.names));
         Ok(self)
     }
 
@@ -168,7 +170,8 @@ impl<I: Serialize + DeserializeOwned + PartialEq, O: DeserializeOwned> Durable<I
         let mut record =
             Some(v1::RecordId { tenant: None, operation: self.names[0].clone(), principal: Some(principal), key });
         self.client.link.options.name(&mut record);
-        (record, self.names[1..].to_vec())
+        // A function with one name lists that, which tells the store that it is not misspelled.
+        (record, self.names[usize::from(self.names.len() > 1)..].to_vec())
     }
 
     fn claim(&self, key: &[u8], principal: &str, input: &I) -> Result<v1::ClaimRequest, CallError> {

@@ -291,18 +291,29 @@ impl Operation {
         client.cancel(v1::CancelRequest { record, formerly, reason, stored_principal: None }).await
     }
 
-    /// With the other names of this client's durable function, because its call may be recorded under any of them.
+    /// With the other names of this client's durable function, because its call may be recorded under any of them. A
+    /// function with one name lists that, which tells the store that it is not misspelled.
     fn former_operations(&self) -> Vec<String> {
         let mut names: Vec<_> = self.request.formerly.iter().map(|former| former.operation.clone()).collect();
         let (client, own) = (self.client(), self.request.record.as_ref().map(|record| &record.operation));
-        let renamed = client.link.renamed.lock().expect("nothing panics under this lock");
-        let functions = renamed.iter().filter(|all| own.is_some_and(|own| all.contains(own)));
-        for name in functions.flat_map(|all| all.iter()) {
+        let known = client.link.function_names.lock().expect("nothing panics under this lock");
+        let functions = || known.iter().filter(|all| own.is_some_and(|own| all.contains(own)));
+        for name in functions().flat_map(|all| all.iter()) {
             if Some(name) != own && !names.contains(name) {
                 names.push(name.clone());
             }
         }
+        if names.is_empty() && functions().next().is_some() {
+            names.extend(own.cloned());
+        }
         names
+    }
+
+    /// Tells the store that the principal is the hash of the user's id.
+    #[doc(hidden)]
+    pub fn hashed_principal(mut self) -> Self {
+        self.request.hashed_principal = Some(true);
+        self
     }
 
     /// Like [`claim`](Self::claim), and also returns the record that answered.

@@ -73,7 +73,7 @@ pub(crate) fn identify(names: &[String], key: &[u8], user: &str, nobody: &str) -
     }
     let v1::FormerIdentity { operation, principal, key, .. } = formerly.remove(0);
     let record = Some(v1::RecordId { tenant: None, operation, principal, key });
-    Ok(v1::ClaimRequest { record, formerly, ..Default::default() })
+    Ok(v1::ClaimRequest { record, formerly, hashed_principal: Some(true), ..Default::default() })
 }
 
 /// Reads what follows the opening quote of an RFC 9651 string.

@@ -45,8 +45,8 @@ pub(crate) struct Link {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) reports: ReportQueue,
     pub(crate) outage: Arc<Outage>,
-    /// The names of each durable function that has several.
-    pub(crate) renamed: std::sync::Mutex<Vec<Arc<[String]>>>,
+    /// The names of each durable function.
+    pub(crate) function_names: std::sync::Mutex<Vec<Arc<[String]>>>,
     /// The client's durable functions, whose type only that layer knows.
     #[cfg(feature = "serde")]
     pub(crate) functions: std::sync::OnceLock<Box<dyn std::any::Any + Send + Sync>>,
@@ -69,7 +69,7 @@ impl Link {
             outage,
             #[cfg(feature = "serde")]
             functions: Default::default(),
-            renamed: Default::default(),
+            function_names: Default::default(),
             budget: Budget::full(),
             session,
             waits: Waits::new(),

@@ -53,7 +53,8 @@ pub(crate) async fn explain_loss(link: &Arc<Link>, record: Option<&v1::RecordId>
         record.principal.get_or_insert_default();
     }
     let client = Client { link: Arc::clone(link) };
-    let status = Box::pin(client.key_status(v1::StatusRequest { record, ..Default::default() })).await;
+    let request = v1::StatusRequest { record, formerly: Vec::new(), stored_principal: Some(true) };
+    let status = Box::pin(client.key_status(request)).await;
     if matches!(status, Ok(KeyStatus::Cancelled)) { Error::Cancelled } else { refusal }
 }
 

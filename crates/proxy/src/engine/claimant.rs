@@ -93,6 +93,9 @@ impl Claimant<'_> {
         let operation = self.intent.operation(self.store, &self.names.own).fingerprint(self.fingerprint);
         let operation = operation.labels(claim::labels(head));
         let mut operation = self.names.formerly.iter().map(former).fold(operation, Operation::formerly);
+        if self.intent.keyed.is_hashed && self.names.own.principal.is_some() {
+            operation = operation.hashed_principal();
+        }
         if let Some(at) = first_sent::created_at(&head.headers) {
             operation = operation.created_at(at);
         }

@@ -84,7 +84,8 @@ def outcome_without_body(error: NotStored) -> Outcome:
 async def is_cancelled(records: Commands[Any], record: Answer) -> bool:
     """For an owner that has lost this record. False if the store does not say."""
     try:
-        answer = await resolved(records.call("/v1/key-status", {"record": records._client.named(record)}))
+        body = {"record": records._client.named(record), "stored_principal": True}
+        answer = await resolved(records.call("/v1/key-status", body))
     except SemelError:
         return False
     return bool(answer.get("state") == "cancelled")

@@ -80,10 +80,14 @@ class Worker:
         return register
 
     def other_names(self, operation: str | None, formerly: Sequence[str]) -> list[str]:
-        """`formerly`, and the other names of this client's function. A call may be recorded under any of them."""
+        """`formerly`, and the other names of this client's function. A call may be recorded under any of them.
+
+        A function with one name lists that, which tells the store that it is not misspelled.
+        """
         function = self._functions.get(operation or "")
         own = [name for name, one in self._functions.items() if one is function and name != operation]
-        return list(dict.fromkeys([*former_names(formerly), *own]))
+        names = list(dict.fromkeys([*former_names(formerly), *own]))
+        return names or ([operation] if operation and function else [])
 
     def start(self) -> None:
         self._host.blocking.check_open()

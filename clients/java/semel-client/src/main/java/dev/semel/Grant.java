@@ -84,7 +84,7 @@ final class Grant {
 
     /** The store refuses the owner of a cancelled key like any earlier owner, so this asks which of the two it is. */
     boolean askWhetherCancelled() {
-        ObjectNode query = id.command();
+        ObjectNode query = id.command().put("stored_principal", true);
         query.withObject("/record").put("principal", Objects.requireNonNullElse(id.principal(), ""));
         AtomicBoolean isCancelled = new AtomicBoolean();
         Background.bestEffort(() -> isCancelled.set(KeyStatus.fromAnswer(api.once("key-status", query)).isCancelled()));

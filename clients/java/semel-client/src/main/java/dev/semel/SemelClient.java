@@ -187,8 +187,12 @@ public final class SemelClient implements AutoCloseable {
         List<String> given = request.operations();
         operationCheck.accept(given);
         // A call may be recorded under any name of its function.
-        Optional.ofNullable(worker.get()).ifPresent(own -> own.namesOf(given.get(0)).stream()
-                .filter(name -> !given.contains(name)).forEach(body.withArray("formerly")::add));
+        List<String> names = Optional.ofNullable(worker.get()).map(own -> own.namesOf(given.get(0))).orElse(List.of());
+        names.stream().filter(name -> !given.contains(name)).forEach(body.withArray("formerly")::add);
+        if (!names.isEmpty() && body.withArray("formerly").isEmpty()) {
+            // That tells the store that the name is not misspelled.
+            body.withArray("formerly").add(given.get(0));
+        }
         return api.call(verb, body);
     }
 
