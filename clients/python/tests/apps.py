@@ -107,7 +107,7 @@ def fastapi_route_app():
     outer = fastapi_app()
     app = FastAPI(exception_handlers=outer.exception_handlers, dependencies=[Depends(resource)])
     install(app)
-    app.post("/{path:path}")(idempotent(**OPTIONS)(outer.routes[-1].endpoint))
+    app.post("/{path:path}")(idempotent(credential_headers=["Authorization"], **OPTIONS)(outer.routes[-1].endpoint))
     return app
 
 
