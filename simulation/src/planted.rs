@@ -179,6 +179,10 @@ fn options_for(bug: Bug, seed: u64) -> Options {
         | Bug::DuplicateAfterQuarantine
         | Bug::RenamedAfterQuarantine
         | Bug::ReceiptsTrustedUnasked => (SHOP, "handler_failure:800,restore:4"),
+        Bug::LostCancellationIgnored | Bug::LostStopIgnored | Bug::MissingRevocationsIgnored | Bug::GateOpensEarly => {
+            let line = format!("seed={seed} nodes=3 clients=1 operations=1 reconcilers=0 duration_ms=2000 functions=0");
+            return format!("{line} latency_ms=10-12 faults=key_rotation:4").parse().expect("these options are valid");
+        }
         Bug::CheckpointLost => (SHOP, "handler_failure:800"),
         Bug::LateClockTrusted | Bug::CatchUpShortensWait => (SHOP, "handler_failure:800,freeze:6"),
         Bug::RestoredCallResumed | Bug::RestoredWaitKept => (FUNCTIONS, "restore:30"),

@@ -16,6 +16,7 @@ mod recovery;
 mod regions;
 mod releases;
 mod restores;
+mod revocations;
 mod rollback;
 pub mod trace;
 mod watched;

@@ -152,6 +152,15 @@ Start the nodes at their new addresses first. If a majority has moved, name them
         #[command(flatten)]
         connection: AdminConnection,
     },
+    /// Let claims run although the nodes could not read their backup, or could not repeat a lost cancellation.
+    ///
+    /// `semel doctor` says why claims wait. If a disk is an old copy, the requests that it lacks can run again, and so can
+    /// a key whose cancellation you have not repeated. The audit log records this decision.
+    #[command(after_help = "Example: semel cluster resume-claims")]
+    ResumeClaims {
+        #[command(flatten)]
+        connection: AdminConnection,
+    },
     /// Make a superseded or copied cluster the active one. The other cluster at its `backup.url` stops serving.
     ///
     /// This cluster lacks the other's writes, so it goes into quarantine. Nothing changes if it is already active.
@@ -311,6 +320,9 @@ impl ClusterCommand {
                 let mut members = Members::default();
                 members.text("time", &time.text());
                 change(&connection.connection(), "confirm_time", members, 0)
+            }
+            ClusterCommand::ResumeClaims { connection } => {
+                change(&connection.connection(), "resume_claims", Members::default(), 0)
             }
             ClusterCommand::Snapshot { id, connection } => snapshot(id, &connection.connection()),
         }

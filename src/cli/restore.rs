@@ -20,6 +20,7 @@ use semel_raft::{
     Member as RaftMember, restore,
     restore::{FirstCommand, Gap, RestoreError, Restoring},
 };
+use semel_records::data::Revocation;
 use semel_records::data::{Feature, OuterKey, Sealed};
 use semel_runtime::{
     clock::{Clock, SystemClock},
@@ -264,20 +265,7 @@ impl Restore {
                     FirstCommand::check_clock(SystemClock::default().wall(), last_write, gap)?;
                     let (cluster, time) = (catalog.cluster_id, time_text(records.figures().time));
                     note(format!("semel: restoring cluster {cluster} as of {time}"));
-                    let revocations::Carried { tokens, outcomes, cancellations, stops } =
-                        revocations::carry_forward(&catalog, &records, to.is_some(), warn)?;
-                    for id in &tokens {
-                        note(format!("semel: token {} was revoked later, and stays revoked", id_text(id)));
-                    }
-                    if outcomes > 0 {
-                        note(format!("semel: outcomes that were erased later, and stay erased: {outcomes}"));
-                    }
-                    if cancellations > 0 {
-                        note(format!("semel: keys that were cancelled later, and will not run: {cancellations}"));
-                    }
-                    if stops > 0 {
-                        note(format!("semel: calls that were stopped later, and stay stopped: {stops}"));
-                    }
+                    report_carried(&revocations::carry_forward(&catalog, &records, to.is_some(), warn)?);
                     Ok(snapshot::upload(store, records.snapshot()?)?.0)
                 })
             }
@@ -400,6 +388,24 @@ impl Restore {
         print(&connection, &answer);
         Ok(answer.json.member("created") == Some(&Json::Bool(true)))
     }
+}
+
+fn report_carried(carried: &[Revocation]) {
+    let mut counts = BTreeMap::<_, usize>::new();
+    for revocation in carried {
+        let kind = match revocation {
+            Revocation::Token { id, .. } => {
+                note(format!("semel: token {} was revoked later, and stays revoked", id_text(id)));
+                continue;
+            }
+            Revocation::Outcome(..) => "outcomes that were erased later, and stay erased",
+            Revocation::Key { .. } => "keys that were cancelled later, and will not run",
+            Revocation::Call(..) => "calls that were stopped later, and stay stopped",
+            Revocation::Unknown => continue,
+        };
+        *counts.entry(kind).or_default() += 1;
+    }
+    counts.iter().for_each(|(kind, count)| note(format!("semel: {kind}: {count}")));
 }
 
 /// The cluster that answers where clients of a new member are to connect.

@@ -111,6 +111,11 @@ pub(super) fn log_end(store: &Store) -> Result<Option<EntryId>> {
     Ok(log_names(store, head)?.last().map(|name| name.last).max(head))
 }
 
+/// The last entry of the newest snapshot, even if its upload is unfinished.
+pub(super) fn snapshot_end(store: &Store) -> Result<Option<EntryId>> {
+    Ok(store.child(SNAPSHOTS).children()?.iter().filter_map(|name| Some(SnapshotName::parse(name)?.last)).max())
+}
+
 /// A listing of one cluster's continuous backup. All lists are oldest first.
 pub struct Catalog {
     /// The cluster that wrote the backup.

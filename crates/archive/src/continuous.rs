@@ -42,6 +42,8 @@ pub(super) const POLL: Duration = Duration::from_millis(200);
 pub(super) const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 /// Time allowed for a read barrier or a proposal.
 pub(super) const CONSENSUS_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a look at the backup may take before the gate reports it. On a hung mount it never ends.
+const LOOK_PATIENCE: Duration = Duration::from_secs(5);
 /// How long a stopping node waits for its last upload.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -71,7 +73,7 @@ pub struct ContinuousBackup {
 }
 
 impl ContinuousBackup {
-    /// Starts the threads, and closes the claim gate until they have checked the backup. Only a leader uploads.
+    /// Starts the threads, which end the claim gate's wait once they have checked the backup. Only a leader uploads.
     /// `inactive` is what `data_dir` holds.
     pub fn start(
         config: Settings,
@@ -81,7 +83,6 @@ impl ContinuousBackup {
         inactive: Option<Inactive>,
     ) -> io::Result<Self> {
         metrics.backup_enabled.set(1);
-        consensus.gate().set_checking(true);
         consensus.gate().set_backup(config.url.digest());
         let (cancel, cancelled) = watch::channel(());
         let (stop, stopped) = mpsc::sync_channel(1);
@@ -91,8 +92,8 @@ impl ContinuousBackup {
             snapshot_taken: None,
             checked: None,
             looked_at: Instant::now(),
+            looks_since: None,
             is_reachable: false,
-            must_check: false,
             owes_upload: false,
         });
         let shared = Arc::new(Shared {
@@ -101,7 +102,7 @@ impl ContinuousBackup {
             metrics,
             cancelled,
             progress,
-            succession: Mutex::new(Succession::new(data_dir, inactive)),
+            succession: Mutex::new(Succession::new(data_dir.clone(), inactive)),
             rollback: Mutex::default(),
             requested_snapshot: Mutex::default(),
         });
@@ -110,11 +111,10 @@ impl ContinuousBackup {
         let ended = [
             spawn("backup-log", move || shipper.run(&stopped))?,
             spawn("backup-snapshot", move || snapshotter.run())?,
-            spawn("backup-monitor", move || monitor::run(&monitored))?,
+            spawn("backup-monitor", move || monitor::run(&monitored, &data_dir))?,
         ];
         let mut tasks = JoinSet::new();
         tasks.spawn(Arc::clone(&shared).update_gauges());
-        tasks.spawn(monitor::bound_start(Arc::clone(&shared)));
         Ok(Self { stop, cancel, ended, control: Control(shared), _tasks: tasks })
     }
 
@@ -181,10 +181,10 @@ pub(super) struct Progress {
     pub checked: Option<ClusterId>,
     /// When the monitor last completed a look.
     pub looked_at: Instant,
+    /// When it began the one that is running.
+    pub looks_since: Option<Instant>,
     /// Whether the storage has responded since the monitor's last error.
     pub is_reachable: bool,
-    /// Whether it has found another cluster active, and not yet accounted for that one's writes.
-    pub must_check: bool,
     /// Whether it was just superseded. Its successor learns from the rest of its log how long it served.
     pub owes_upload: bool,
 }
@@ -226,6 +226,10 @@ impl Shared {
         if has_begun { Ok(()) } else { Ok(proposed?) }
     }
 
+    pub(super) fn position(&self) -> Position {
+        self.consensus.records().read().globals().position
+    }
+
     /// The id of a committed entry; none if it was purged.
     pub(super) fn entry_id(&self, index: u64) -> Result<Option<EntryId>> {
         let Some(entries) = self.consensus.read_committed(index..index + 1, 0)? else { return Ok(None) };
@@ -262,6 +266,9 @@ impl Shared {
             tokio::time::sleep(POLL).await;
             let (leads, now) = (self.consensus.leads(), self.consensus.now());
             let mut progress = self.progress.lock();
+            if progress.looks_since.take_if(|since| since.elapsed() > LOOK_PATIENCE).is_some() {
+                self.consensus.gate().set_failure(Some(format!("reading {} is slow, or hangs", self.config.url)));
+            }
             if !leads {
                 (progress.complete_at, progress.snapshot_taken) = (Instant::now(), None);
                 self.metrics.backup_damaged.set(0);

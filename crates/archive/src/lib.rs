@@ -9,13 +9,13 @@
 //! - A1. Only committed entries are uploaded, under names derived from their content, so a deposed leader is harmless.
 //! - A2. A cluster deletes only below its own id, and writes only there and to its lineage's markers.
 //! - A3. No root key is stored at the backup URL. The key ring is exported before anything that needs it.
-//! - A4. The node waits for the backup only at its start, for a bounded time, or after it found another cluster active.
-//!   It keeps no log for it and queues nothing.
+//! - A4. A node waits for the backup only if no member has stayed up, or if it has found writes there that the cluster
+//!   lacks. It keeps no log for it and queues nothing.
 //! - A5. A replay applies an unbroken sequence of entries of one history, or fails.
 //! - A6. Of the clusters of one lineage that reach a URL, only the active one grants claims. One that is superseded
 //!   uploads the rest of its log, and nothing more.
 //! - A7. A cluster that finds lost writes in its backup grants nothing until it is in quarantine, and has repeated
-//!   the cancellations and stops that it can read there.
+//!   their cancellations and stops. Only an operator can waive those that it can't read.
 //! - A8. The active cluster's gap reaches past every write that the clusters it superseded have uploaded.
 #![warn(unreachable_pub)]
 
@@ -34,6 +34,7 @@ mod rollback;
 mod s3;
 mod scratch;
 mod scrub;
+mod seen;
 mod segment;
 mod shipper;
 pub mod snapshot;

@@ -2,54 +2,36 @@
 //! predecessor's late writes.
 
 use std::{
-    sync::Arc,
+    path::Path,
     time::{Duration, Instant},
 };
 
 use anyhow::Result;
 use semel_core::id::ClusterId;
+use semel_raft::Wait;
 
 use super::{
     Location, Store,
     continuous::{POLL, REPORT_INTERVAL, Shared},
     predecessors::Predecessors,
+    seen,
     succession::Role,
 };
 
-/// Longest wait for storage that does not respond or fails, from when a starting node has a leader.
-const START_WAIT: Duration = Duration::from_secs(3);
-/// The same for storage that responds.
-const START_WAIT_REACHABLE: Duration = Duration::from_secs(15);
 /// Time between looks for a successor or a probe.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Opens the gate if the first check takes too long (A4). A task of its own, because the thread may hang.
-pub(super) async fn bound_start(shared: Arc<Shared>) {
-    while shared.consensus.read_barrier().await.is_err() || shared.consensus.applied_cluster_id().is_none() {
-        tokio::time::sleep(POLL).await;
-    }
-    let began = Instant::now();
-    tokio::time::sleep(START_WAIT).await;
-    while shared.progress.lock().is_reachable && began.elapsed() < START_WAIT_REACHABLE {
-        tokio::time::sleep(POLL).await;
-    }
-    let progress = shared.progress.lock();
-    if progress.must_check {
-        return;
-    }
-    if progress.checked.is_none() && !shared.consensus.is_inactive() {
-        tracing::warn!("continuous backup: could not check for a rollback or a successor; serving without the check");
-    }
-    shared.consensus.gate().set_checking(false);
-}
-
-pub(super) fn run(shared: &Shared) {
+pub(super) fn run(shared: &Shared, data_dir: &Path) {
     let (mut root, mut due, mut reported) = (None, Instant::now(), None::<Instant>);
     let mut predecessors = Predecessors::default();
     while !shared.is_cancelled() {
         if let Some(cluster_id) = shared.consensus.applied_cluster_id().filter(|_| Instant::now() >= due) {
             due = Instant::now() + LOOK_INTERVAL;
-            match look(shared, &mut root, &mut predecessors, cluster_id) {
+            shared.progress.lock().looks_since = Some(Instant::now());
+            let looked = look(shared, &mut root, &mut predecessors, cluster_id, data_dir);
+            shared.progress.lock().looks_since = None;
+            shared.consensus.gate().set_failure(looked.as_ref().err().map(|error| format!("{error:#}")));
+            match looked {
                 Ok(true) => shared.progress.lock().looked_at = Instant::now(),
                 Ok(false) => due = Instant::now() + POLL,
                 Err(_) if shared.is_cancelled() => return,
@@ -69,39 +51,48 @@ pub(super) fn run(shared: &Shared) {
     }
 }
 
-/// Returns false while it waits for a leader or for the answer to a probe.
+/// Returns false while it waits for a leader or for the answer to a probe, or must look again to open the gate.
 fn look(
     shared: &Shared,
     root: &mut Option<Store>,
     predecessors: &mut Predecessors,
     cluster_id: ClusterId,
+    data_dir: &Path,
 ) -> Result<bool> {
+    let gate = shared.consensus.gate();
     let root = match root {
         // A directory is opened again, to notice a missing mount.
         Some(root) if matches!(shared.config.url, Location::S3 { .. }) => root,
         _ => root.insert(shared.open(&shared.config.url)?),
     };
+    if gate.wait() == Some(Wait::Check) {
+        seen::check_still_there(data_dir, &shared.config.url, root, cluster_id)?;
+    }
     let role = shared.succession.lock().poll(shared, root);
-    let is_checked = shared.progress.lock().checked == Some(cluster_id);
+    let is_first = shared.progress.lock().checked != Some(cluster_id) || gate.wait().is_some();
     // Also if the poll failed: storage that takes no writes can still show a rollback.
     let is_readable = role.is_err() && shared.progress.lock().is_reachable;
     let is_pending = shared.rollback.try_lock().is_some_and(|rollback| rollback.is_pending());
-    if is_pending || (!is_checked && (is_readable || matches!(role, Ok(Role::Active)))) {
+    let mut began_at = None;
+    if is_pending || (is_first && (is_readable || matches!(role, Ok(Role::Active)))) {
         if shared.barrier(root).is_err() {
             return Ok(false);
         }
+        // Not the position afterwards: another node may meanwhile find writes that this one has missed.
+        began_at = Some(shared.position());
         shared.rollback.lock().check(shared, root, cluster_id)?;
     }
     let role = role?;
-    let covered = if role == Role::Active { predecessors.check(shared, root, !is_checked) } else { Ok(()) };
-    if covered.is_ok() {
-        let mut progress = shared.progress.lock();
-        progress.checked = (role == Role::Active).then_some(cluster_id);
-        progress.must_check = role != Role::Active;
-        shared.consensus.gate().set_checking(progress.must_check);
+    if role != Role::Active {
+        shared.progress.lock().checked = None;
+        return Ok(role == Role::Inactive);
     }
-    if role == Role::Active {
-        shared.succession.lock().answer_probe(shared, root)?;
+    let covered = predecessors.check(shared, root, is_first);
+    if let Ok(found_at) = &covered {
+        shared.progress.lock().checked = Some(cluster_id);
+        began_at.max(*found_at).into_iter().for_each(|position| gate.account(position));
     }
-    covered.map(|()| role != Role::Candidate)
+    shared.succession.lock().answer_probe(shared, root)?;
+    seen::note(data_dir, &shared.config.url, root, cluster_id)?;
+    covered.map(|_| gate.wait().is_none())
 }

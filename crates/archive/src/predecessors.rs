@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::Result;
 use semel_core::id::{ClusterId, LineageId, Position, Time};
-use semel_raft::{Gate, restore::POSITION_BITS};
+use semel_raft::{Gate, Wait, restore::POSITION_BITS};
 use semel_records::rules::restore::quarantine::Gap;
 
 use super::{
@@ -15,7 +15,7 @@ use super::{
     catalog::{self, LOG, LogName},
     continuous::Shared,
     lineage::{self, Lineage, Marker},
-    revocations::{online::repeat_lost, snapshot_before},
+    revocations::{self, snapshot_before},
     rollback::clock_position,
     segment::{SEGMENT_BYTES_MAX, Segment},
     succession::identity,
@@ -72,13 +72,18 @@ pub(super) struct Predecessors {
     covered: Covered,
     /// None while a check is unfinished.
     listed_at: Option<Instant>,
+    /// The position at which writes were found that are not accounted for yet.
+    found_at: Option<Position>,
+    /// The end of each log for which the gap was last extended. A repair that is tried again must not extend it again.
+    extended: HashMap<ClusterId, u64>,
 }
 
 impl Predecessors {
     /// Acts on what the predecessors have uploaded. Every node does so before it serves, and the leader from then on.
-    pub(super) fn check(&mut self, shared: &Shared, root: &Store, is_first: bool) -> Result<()> {
+    /// If there was anything, it closes the gate and returns the position that opens it.
+    pub(super) fn check(&mut self, shared: &Shared, root: &Store, is_first: bool) -> Result<Option<Position>> {
         if !is_first && !self.is_due(shared, root)? {
-            return Ok(());
+            return Ok(None);
         }
         self.listed_at = None;
         let (lineage_id, own) = identity(shared)?;
@@ -87,16 +92,19 @@ impl Predecessors {
         let before = covered.indexes.clone();
         for (&id, index) in &mut covered.indexes {
             if catalog::log_end(&root.child(id))?.is_some_and(|end| end.index > *index) {
-                *index = cover(shared, root, id, *index, covered.until)?;
+                shared.barrier(root)?;
+                // Above every position that is accounted for, and the same in each try, so that an override lasts.
+                let found_at = *self.found_at.get_or_insert(Position(shared.position().0 + 1));
+                let extended = self.extended.entry(id).or_default();
+                *index = cover(shared, root, id, *index, covered.until, (found_at, extended))?;
             }
         }
-        shared.consensus.gate().set_lacks_writes(false);
         if covered.indexes != before {
             covered.until = current_gap(shared).map_or(covered.until, |gap| gap.end);
             covered.store(&lineage, own.cluster_id)?;
         }
-        *self = Self { covered, listed_at: Some(Instant::now()) };
-        Ok(())
+        (self.covered, self.listed_at) = (covered, Some(Instant::now()));
+        Ok(self.found_at.take())
     }
 
     fn is_due(&self, shared: &Shared, root: &Store) -> Result<bool> {
@@ -114,20 +122,26 @@ impl Predecessors {
 }
 
 /// Accounts for a predecessor's log after entry `examined`, and returns the index of its end.
-fn cover(shared: &Shared, root: &Store, id: ClusterId, examined: u64, last_gap_end: Time) -> Result<u64> {
-    shared.barrier(root)?;
+fn cover(
+    shared: &Shared,
+    root: &Store,
+    id: ClusterId,
+    examined: u64,
+    last_gap_end: Time,
+    (found_at, extended): (Position, &mut u64),
+) -> Result<u64> {
+    let gate = shared.consensus.gate();
+    gate.begin_wait(Wait::Repair(found_at));
     let gap = current_gap(shared);
     let (start, end) = gap.map_or((Some(last_gap_end), last_gap_end), |gap| (gap.start, gap.end));
     let mut catalog = Catalog::read_recent(root, id)?;
     if catalog.snapshots.last().is_some_and(|name| Some(name.time) > start && name.last.index > examined) {
         catalog = Catalog::read(root, id)?;
     }
-    let has_served = may_have_served(&catalog, examined, end)?;
-    if has_served {
-        shared.consensus.gate().set_lacks_writes(true);
-    }
     // Another node may have been faster.
-    if has_served && current_gap(shared).is_none_or(|now| now.end <= end) {
+    if may_have_served(&catalog, examined.max(*extended), end)? && current_gap(shared).is_none_or(|now| now.end <= end)
+    {
+        gate.begin_wait(Wait::Quarantine);
         tracing::error!(
             predecessor = %id,
             "continuous backup: a superseded cluster served after {}; extending the quarantine to now. A request that \
@@ -136,16 +150,11 @@ fn cover(shared: &Shared, root: &Store, id: ClusterId, examined: u64, last_gap_e
         );
         shared.quarantine(root, clock_position().max(identity(shared)?.1.position), start)?;
     }
-    let repeat_after = match start {
-        // The restore carried over all revocations of a cluster that had stopped. The current gap can't tell whether it
-        // had, because an earlier attempt or another node may have widened it.
-        Some(start) if examined == 0 => {
-            index_before(&catalog, if may_have_served(&catalog, 0, last_gap_end)? { start } else { last_gap_end })
-        }
-        _ => examined,
-    };
-    // After the quarantine has begun, which keeps a cancellation pending. The log doesn't say whether it had won.
-    repeat_lost(shared, &catalog, repeat_after)?;
+    *extended = catalog.end();
+    let (floor, start) = (identity(shared)?.1.position, start.unwrap_or_default());
+    gate.begin_wait(Wait::Repair(found_at.max(floor)));
+    let index = if examined == 0 { index_before(&catalog, start) } else { examined };
+    revocations::repeat(shared, &catalog, (index, start), floor)?;
     Ok(catalog.end())
 }
 

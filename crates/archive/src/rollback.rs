@@ -2,6 +2,7 @@
 
 use anyhow::Result;
 use semel_core::id::{ClusterId, Position, Time};
+use semel_raft::Wait;
 use semel_records::rules::State;
 use semel_runtime::clock::{Clock, SystemClock};
 
@@ -10,7 +11,7 @@ use super::{
     catalog::{self, DIVERGED_MARKER},
     continuous::Shared,
     lineage::{MARKER_BYTES_MAX, Marker},
-    revocations::online::repeat_lost,
+    revocations,
     segment::EntryId,
 };
 
@@ -52,12 +53,15 @@ fn compare(shared: &Shared, root: &Store, cluster_id: ClusterId) -> Result<Compa
             _ => Comparison::Diverged,
         })
     };
+    let snapshot = catalog::snapshot_end(&store)?;
     match with(catalog::log_end(&store)?)? {
         // `head` has no checksum, so the name of an object has to confirm it.
         Comparison::Diverged => {
             let catalog = Catalog::read_recent(root, cluster_id)?;
             with(catalog.log.last().map(|name| name.last).max(catalog.snapshots.last().map(|name| name.last)))
         }
+        // The newest segments may be missing, and `head` lags behind them.
+        _ if snapshot.map(|end| contains(shared, end)).transpose()? == Some(Some(false)) => Ok(Comparison::Diverged),
         found => Ok(found),
     }
 }
@@ -76,7 +80,7 @@ impl Rollback {
         self.lost.is_some() && !self.is_handled
     }
 
-    /// Returns `Diverged` only once the quarantine has begun. From the detection until then, the gate is closed.
+    /// Closes the gate if it finds one, and returns `Diverged` only once the lost revocations are repeated.
     pub(super) fn check(&mut self, shared: &Shared, root: &Store, cluster_id: ClusterId) -> Result<Comparison> {
         let lost = match self.lost.filter(|lost| lost.cluster_id == cluster_id) {
             Some(lost) => lost,
@@ -97,7 +101,7 @@ impl Rollback {
 
     /// The marker keeps a restart from starting the quarantine again. Without it, the node errs towards another one.
     fn record(&mut self, shared: &Shared, root: &Store, cluster_id: ClusterId) -> Marker {
-        shared.consensus.gate().set_rolled_back(true);
+        shared.consensus.gate().begin_wait(Wait::Quarantine);
         shared.metrics.backup_diverged.set(1);
         tracing::error!("continuous backup: {DIVERGED}");
         let store = root.child(cluster_id);
@@ -124,13 +128,14 @@ fn respond(shared: &Shared, root: &Store, lost: Marker) -> Result<()> {
         // The clock, because the same disks may be rolled back again, after an earlier quarantine.
         shared.quarantine(root, lost.position.max(clock_position()), fork.map(|(_, time)| time))?;
     }
-    let is_in_doubt = globals().doubt.is_some();
-    // Before the gate opens, because a quarantine lets a resend run although its key was cancelled in a lost write.
-    if is_in_doubt && let Ok(catalog) = &catalog {
-        repeat_lost(shared, catalog, fork.map_or(0, |(index, _)| index))?;
+    let (floor, is_in_quarantine) = (globals().fence_floor, globals().doubt.is_some());
+    // A quarantine alone lets a resend run although its key was cancelled in a lost write.
+    shared.consensus.gate().begin_wait(Wait::Repair(floor));
+    if !is_in_quarantine {
+        return Ok(());
     }
-    shared.consensus.gate().set_rolled_back(false);
-    if is_in_doubt { catalog.map(drop) } else { Ok(()) }
+    let (index, time) = fork.unwrap_or_default();
+    revocations::repeat(shared, &catalog?, (index, time), lost.position)
 }
 
 /// The index of an entry that both histories have, and a time that no lost write precedes. None if the backup or the

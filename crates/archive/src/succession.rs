@@ -8,7 +8,7 @@ use std::{
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use semel_core::id::{ClusterId, LineageId, Position};
-use semel_raft::Inactive;
+use semel_raft::{Inactive, Wait};
 use semel_records::{codec::packed::Command, rules::State};
 
 use super::{
@@ -85,7 +85,7 @@ impl Succession {
         shared.progress.lock().is_reachable = true;
         let known = self.inactive.filter(|known| known.cluster_id == own.cluster_id);
         let predecessors = match active {
-            Some(active) if active.cluster_id == own.cluster_id => return self.set(shared, None),
+            Some(active) if active.cluster_id == own.cluster_id => return self.set_active(shared, active),
             _ if known.is_some_and(|known| !known.is_copy) => return Ok(Role::Inactive),
             Some(active) if active.position >= own.position => {
                 let inactive = Inactive { cluster_id: own.cluster_id, active: active.cluster_id, is_copy: false };
@@ -120,7 +120,7 @@ impl Succession {
         shared.barrier(root)?;
         check_not_full_backup(root)?;
         lineage.activate(own)?;
-        self.set(shared, None)
+        self.set_active(shared, own)
     }
 
     /// None until the probe is answered or has timed out.
@@ -185,18 +185,21 @@ impl Succession {
         let own = identity(shared)?.1;
         predecessors::record(shared, root, lineage_id, own)?;
         lineage.activate(own)?;
-        self.set(shared, None)?;
+        self.set_active(shared, own)?;
         Ok(true)
+    }
+
+    fn set_active(&mut self, shared: &Shared, active: Marker) -> Result<Role> {
+        if self.inactive.is_some() {
+            // After a take-over, the other cluster's cancellations and stops must come before the first claim.
+            shared.progress.lock().checked = None;
+            shared.consensus.gate().begin_wait(Wait::Repair(active.position));
+        }
+        self.set(shared, None)
     }
 
     fn set(&mut self, shared: &Shared, inactive: Option<Inactive>) -> Result<Role> {
         self.probe = None;
-        if inactive.is_none() && self.inactive.is_some() {
-            // After a take-over, the other cluster's cancellations and stops must come before the first claim.
-            let mut progress = shared.progress.lock();
-            (progress.checked, progress.must_check) = (None, true);
-            shared.consensus.gate().set_checking(true);
-        }
         shared.consensus.gate().set_inactive(inactive);
         if inactive != self.inactive {
             Inactive::store(&self.data_dir, inactive)?;

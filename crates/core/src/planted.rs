@@ -152,6 +152,10 @@ bugs! {
     DuplicateAfterQuarantine = "duplicate_after_quarantine": "The end of a quarantine lets a lost request's duplicate run.";
     RenamedAfterQuarantine = "renamed_after_quarantine": "The end of a quarantine lets a lost request run under another name.";
     ReceiptsTrustedUnasked = "receipts_trusted_unasked": "A missing receipt counts without the operator's statement.";
+    LostCancellationIgnored = "lost_cancellation_ignored": "A key that was cancelled in lost writes runs.";
+    LostStopIgnored = "lost_stop_ignored": "A call that began and was stopped in lost writes goes on.";
+    MissingRevocationsIgnored = "missing_revocations_ignored": "Claims are granted although a lost cancellation can't be applied.";
+    GateOpensEarly = "gate_opens_early": "A node takes a member that has just started for one that has read the backup.";
     StepTakenForRequest = "step_taken_for_request": "A function that is named like its step returns another user's step.";
     HashTakenForId = "hash_taken_for_id": "Status and cancel take a user's hashed id for that user.";
     NearKeyCancelled = "near_key_cancelled": "A shortened or recased key is cancelled as if it were unused.";

@@ -58,7 +58,12 @@ pub(crate) async fn form(
         policy: Policy::default(),
         first_token: founding.first_token.as_ref().map(|token| cluster_token(token, secret.reveal())),
     };
-    consensus.init_by(members, ids, |ids| Ok(consensus.keys().founding(ids, init, &secret)?)).await
+    let formed = consensus.init_by(members, ids, |ids| Ok(consensus.keys().founding(ids, init, &secret)?)).await?;
+    if formed.created {
+        // No backup has writes that a new cluster lacks.
+        consensus.gate().account(Position(0));
+    }
+    Ok(formed)
 }
 
 /// Finishes what an earlier start may have broken off between creating the log and the cluster's first command.

@@ -128,7 +128,12 @@ pub struct World {
     pub observer: Option<Arc<dyn Observer>>,
     /// The highest feature level that the node understands: that of this release, or of an older one whose part it plays.
     pub feature_level: u32,
+    /// What runs in the place of a continuous backup's monitor.
+    pub backup_check: Option<BackupCheck>,
 }
+
+/// A task that ends the wait of a node's claim gate.
+pub type BackupCheck = Arc<dyn Fn(Consensus) -> BoxFuture<'static, ()> + Send + Sync>;
 
 impl World {
     /// The machine that this process runs on.
@@ -140,6 +145,7 @@ impl World {
             engines: None,
             observer: None,
             feature_level: FEATURE_LEVEL,
+            backup_check: None,
         }
     }
 }

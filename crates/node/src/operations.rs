@@ -43,6 +43,11 @@ pub(super) fn routes(operations: Arc<Operations>) -> Router {
         let operations = Arc::clone(&ending);
         async move { answered(operations.all_recorded(request).await.map(response)) }
     };
+    let resuming = Arc::clone(&operations);
+    let resume_claims = move |request: Request| {
+        let operations = Arc::clone(&resuming);
+        async move { answered(operations.resume_claims(request).await.map(response)) }
+    };
     let (backing_up, restoring) = (Arc::clone(&operations), operations);
     let back_up = move |request: Request| {
         let operations = Arc::clone(&backing_up);
@@ -57,6 +62,7 @@ pub(super) fn routes(operations: Arc<Operations>) -> Router {
         .route("/v1/admin/restore", post(restore).fallback(only_post))
         .route("/v1/admin/trust_receipts", post(trust_receipts).fallback(only_post))
         .route("/v1/admin/all_recorded", post(all_recorded).fallback(only_post))
+        .route("/v1/admin/resume_claims", post(resume_claims).fallback(only_post))
 }
 
 fn answered(answer: Result<Response<Body>, Refusal>) -> Response<Body> {
@@ -108,6 +114,11 @@ impl Operations {
 
     async fn all_recorded(&self, request: Request) -> Result<Json, Refusal> {
         quarantine_end::end(&self.actions.consensus, self.statement(request).await?.actor(None), true).await
+    }
+
+    async fn resume_claims(&self, request: Request) -> Result<Json, Refusal> {
+        let reason = self.actions.consensus.resume_claims(self.statement(request).await?.actor(None)).await?;
+        Ok(Json::object([("overridden", Json::String(reason))]))
     }
 
     /// Checks the request for an operator's statement after a restore, and returns its caller.

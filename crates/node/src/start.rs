@@ -12,8 +12,8 @@ use semel_api::{
 #[cfg(feature = "archive")]
 use semel_archive::ContinuousBackup;
 use semel_console::Console;
-use semel_core::limits;
-use semel_raft::{Addresses, Consensus, Inactive, Options, Rejoin};
+use semel_core::{id::Position, limits};
+use semel_raft::{Addresses, Consensus, Inactive, Options, Rejoin, Wait};
 use semel_runtime::{
     clock::Clock,
     metrics::Metrics,
@@ -75,6 +75,11 @@ pub(crate) async fn assemble(config: Config, world: World, console_ports: Consol
 
     // Before the listeners open. A copy without [backup] is an ordinary drill.
     consensus.gate().set_inactive(inactive.filter(|inactive| !inactive.is_copy || config.backup.is_some()));
+    let backup_check = world.backup_check.as_ref().map(|check| check(consensus.clone()));
+    match config.backup.is_some() || backup_check.is_some() {
+        true => consensus.gate().begin_wait(Wait::Check),
+        false => consensus.gate().account(Position(0)),
+    }
     let parts = Parts { config, world, consensus, calls, auth, secure, console_ports };
     #[cfg(feature = "archive")]
     let backup = parts.start_backup(inactive)?;
@@ -112,7 +117,7 @@ pub(crate) async fn assemble(config: Config, world: World, console_ports: Consol
         tokio::spawn(keeper.keep()),
         tokio::spawn(consensus.serve_peers(peers, ended.subscribe())),
     ];
-    others.extend(forming);
+    others.extend(forming.into_iter().chain(backup_check.map(tokio::spawn)));
     Ok(Node {
         _kept: Kept(consensus.clone()),
         consensus,

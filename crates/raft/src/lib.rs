@@ -83,7 +83,7 @@ pub use crate::{
     base::{
         codec::LogCodecError,
         error::{FormError, StartError},
-        gate::Gate,
+        gate::{Gate, Wait},
         inactive::Inactive,
         placement::Placement,
         types::{Member, StaticTokens},
@@ -266,8 +266,7 @@ impl Consensus {
                     "this cluster is read-only since its final backup; use the cluster restored from that backup",
                 ));
             }
-            let waits = self.gate().is_checking() && !commands.iter().all(|command| self.gate().is_exempt(command));
-            if waits && running.leadership.role().leading.is_some() {
+            if self.gate().is_checking() && running.leadership.role().leading.is_some() {
                 self.gate().wait_for_check().await;
             }
         }

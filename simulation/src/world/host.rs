@@ -145,6 +145,8 @@ pub struct Slot {
     pub is_member: Cell<bool>,
     /// Whether it waits for all voters at its next start.
     pub is_strict: Cell<bool>,
+    /// What stands in for its continuous backup.
+    pub backup_check: RefCell<Option<semel_node::BackupCheck>>,
     /// How often it has started.
     pub lives: Cell<u64>,
     /// When it has started last, ms.
@@ -223,6 +225,7 @@ impl Slot {
             has_damaged_tail: Cell::default(),
             is_member: Cell::default(),
             is_strict: Cell::default(),
+            backup_check: RefCell::default(),
             lives: Cell::default(),
             started_ms: Cell::default(),
             absent_ms: Cell::new(0),
@@ -356,6 +359,7 @@ impl Slot {
             engines: Some(self.engines.clone()),
             observer: Some(self.log.of_node(self.id)),
             feature_level: self.release.get(),
+            backup_check: self.backup_check.borrow().clone(),
         };
         self.lives.set(self.lives.get() + 1);
         self.started_ms.set(interpose::now() / 1_000_000);

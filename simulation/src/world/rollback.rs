@@ -33,23 +33,24 @@ use super::{
     net::SimNet,
     operator,
     restores::END_DOUBT,
-    trace, wounds,
+    revocations, trace, wounds,
 };
 use crate::fault::FaultKind;
 
 /// Time for nodes to start, exchange their status and sync their commit history, ms.
-const SETTLE_MS: u64 = 3_000;
+pub(super) const SETTLE_MS: u64 = 3_000;
 const RETRY_PAUSE: Duration = Duration::from_millis(150);
 /// The number of the key that the rollback loses.
 const LOST_KEY: u8 = 1;
 
 type Nodes = [Rc<Slot>];
 
-struct Scenario<'r, 'a> {
+/// A script that runs after the ordinary phases, one request at a time.
+pub(super) struct Scenario<'r, 'a> {
     run: &'r mut Run<'a>,
-    /// Address, request line and body, for a client that repeats each until it succeeds.
-    requests: mpsc::Sender<(String, &'static str, String)>,
-    response: Rc<RefCell<Option<operator::Answer>>>,
+    /// Address, request line, body, and whether the client repeats it until it succeeds.
+    requests: mpsc::Sender<(String, &'static str, String, bool)>,
+    response: Rc<RefCell<Option<Option<operator::Answer>>>>,
 }
 
 pub(super) fn run(run: &mut Run<'_>) -> Result<(), Broken> {
@@ -57,7 +58,7 @@ pub(super) fn run(run: &mut Run<'_>) -> Result<(), Broken> {
     let (has_old, has_rot) = (run.options.has(FaultKind::OldDisk), run.options.has(FaultKind::RottenCrash));
     // Undiscovered damage would take one more node away.
     if !(has_old || has_rot) || nodes.len() < 3 || !run.faults.wounds.is_open() {
-        return Ok(());
+        return revocations::run(run);
     }
     let mut rng = run.options.rng("rollback");
     nodes.shuffle(&mut rng);
@@ -175,20 +176,23 @@ fn after_rejoin(
 }
 
 impl<'r, 'a> Scenario<'r, 'a> {
-    fn new(run: &'r mut Run<'a>) -> Self {
-        let (requests, mut queued) = mpsc::channel::<(String, &'static str, String)>(1);
+    pub(super) fn new(run: &'r mut Run<'a>) -> Self {
+        let (requests, mut queued) = mpsc::channel::<(String, &'static str, String, bool)>(1);
         let response = Rc::new(RefCell::new(None));
         let (net, latest) = (SimNet { host: 300, links: Arc::clone(&run.slots[0].links) }, Rc::clone(&response));
         run.sim.client("rollback", async move {
-            while let Some((address, request, body)) = queued.recv().await {
+            while let Some((address, request, body, repeats)) = queued.recv().await {
                 loop {
                     let answer = operator::ask(&net, &address, request, &body).await;
                     trace::tell(|| format!("rollback: {request} at {address}: {answer:?}"));
-                    if let Some(answer) = answer.ok().filter(operator::Answer::is_ok) {
+                    let answer = answer.ok().filter(operator::Answer::is_ok);
+                    if answer.is_none() {
+                        tokio::time::sleep(RETRY_PAUSE).await;
+                    }
+                    if answer.is_some() || !repeats {
                         latest.replace(Some(answer));
                         break;
                     }
-                    tokio::time::sleep(RETRY_PAUSE).await;
                 }
             }
             Ok(())
@@ -202,7 +206,7 @@ impl<'r, 'a> Scenario<'r, 'a> {
         PANIC.lock().unwrap_or_else(PoisonError::into_inner).take().map_or(Ok(()), |panic| Err(("panic", panic)))
     }
 
-    fn pass(&mut self, ms: u64) -> Result<(), Broken> {
+    pub(super) fn pass(&mut self, ms: u64) -> Result<(), Broken> {
         let end = self.run.now() + ms;
         while self.run.now() < end {
             self.step()?;
@@ -224,11 +228,38 @@ impl<'r, 'a> Scenario<'r, 'a> {
         Ok(())
     }
 
-    fn ask(&mut self, node: &Slot, port: u16, request: &'static str, body: String) -> Result<Json, Broken> {
-        self.requests.try_send((format!("{}:{port}", name(node.id)), request, body)).expect("one request at a time");
+    pub(super) fn now(&self) -> u64 {
+        self.run.now()
+    }
+
+    pub(super) fn ask(&mut self, node: &Slot, port: u16, request: &'static str, body: String) -> Result<Json, Broken> {
+        Ok(self.send(node, port, request, body, true)?.expect("it was repeated until it succeeded"))
+    }
+
+    /// None if it is refused.
+    pub(super) fn ask_once(
+        &mut self,
+        node: &Slot,
+        port: u16,
+        request: &'static str,
+        body: String,
+    ) -> Result<Option<Json>, Broken> {
+        self.send(node, port, request, body, false)
+    }
+
+    fn send(
+        &mut self,
+        node: &Slot,
+        port: u16,
+        request: &'static str,
+        body: String,
+        repeats: bool,
+    ) -> Result<Option<Json>, Broken> {
+        let address = format!("{}:{port}", name(node.id));
+        self.requests.try_send((address, request, body, repeats)).expect("one request at a time");
         let response = Rc::clone(&self.response);
         self.until(request, || response.borrow().is_some())?;
-        Ok(Json::parse(response.take().expect("it has arrived").body.as_bytes()).expect("nodes answer in JSON"))
+        Ok(response.take().flatten().map(|answer| Json::parse(answer.body.as_bytes()).expect("nodes answer in JSON")))
     }
 
     fn claim(&mut self, node: &Slot, key: u8, attempt: u8) -> Result<Json, Broken> {
@@ -238,12 +269,12 @@ impl<'r, 'a> Scenario<'r, 'a> {
     }
 
     /// They stay down until [`Self::start`], because no scheduled fault runs in this phase.
-    fn kill(&mut self, nodes: &Nodes, how: Crash) {
+    pub(super) fn kill(&mut self, nodes: &Nodes, how: Crash) {
         let now = self.run.now();
         nodes.iter().for_each(|slot| self.run.faults.crash(&mut self.run.sim, now, slot.id, how));
     }
 
-    fn start(&mut self, nodes: &Nodes) {
+    pub(super) fn start(&mut self, nodes: &Nodes) {
         nodes.iter().for_each(|slot| self.run.faults.start(&mut self.run.sim, slot.id));
     }
 }
@@ -256,6 +287,6 @@ fn record(key: u8) -> String {
     format!(r#"{{"tenant":"plain","operation":"rollback","key":"key-{key}"}}"#)
 }
 
-fn text(json: &Json, field: &str) -> String {
+pub(super) fn text(json: &Json, field: &str) -> String {
     json.member(field).and_then(Json::as_str).unwrap_or_default().to_owned()
 }

@@ -57,6 +57,12 @@ fn is_checking(node: &Probe) -> bool {
     node.ready.as_ref().is_err_and(|why| why.contains(Gate::CHECKING))
 }
 
+/// Why a node's claims wait for its backup, with what to do.
+fn waits_for_backup(node: &Probe) -> Option<&str> {
+    let why = node.ready.as_ref().err()?;
+    why.find(Gate::WAITING).map(|start| &why[start..])
+}
+
 pub(super) fn quorum(survey: &Survey) -> Finding {
     let responding: Vec<&Probe> = survey.nodes.iter().filter(|node| node.responds).collect();
     if responding.is_empty() {
@@ -88,6 +94,9 @@ pub(super) fn quorum(survey: &Survey) -> Finding {
     }
     let voters: Vec<_> = survey.members.iter().filter(|one| member(one, "role") != "learner").collect();
     let (total, needed) = (voters.len(), voters.len() / 2 + 1);
+    if let Some(why) = survey.nodes.iter().find_map(waits_for_backup).filter(|_| !survey.has_quorum()) {
+        return Finding::new(Critical, "the cluster grants no claim", format!("Its {why}."));
+    }
     if !survey.has_quorum() && survey.nodes.iter().any(is_checking) {
         let advice = "Try again shortly, or search the log for `continuous backup`.";
         return Finding::new(Unknown, "the cluster is checking its backup before it serves", advice);
@@ -177,6 +186,9 @@ fn problem(survey: &Survey, node: &Probe) -> Option<Finding> {
         (_, Err(why)) if !node.responds => Finding::new(Unknown, format!("{name} was not checked: {why}"), LIST_ALL),
         (_, Err(_)) if unconfirmed_time(survey).is_some() => {
             Finding::blocked(&format!("{name} waits for a confirmation of the time"))
+        }
+        _ if waits_for_backup(node).is_some() && !survey.has_quorum() => {
+            Finding::blocked(&format!("{name} waits for its backup"))
         }
         _ if is_checking(node) => Finding::blocked(&format!("{name} is checking its backup")),
         (_, Err(why)) => Finding::new(

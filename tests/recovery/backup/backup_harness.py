@@ -37,10 +37,10 @@ class Site:
     def cluster(self, config: str = "", size: int = 1, form: str = "cluster init") -> list[Node]:
         return kit.form([Node(self, number + 1, config).start() for number in range(size)], form)
 
-    def restore(self, arguments: str, config: str = "") -> Node:
+    def restore(self, arguments: str, config: str = "", wait: bool = True) -> Node:
         node = Node(self, 1, config)
         self.run(f"restore {arguments} --data-dir {node.name}")
-        return node.start().wait_ready()
+        return node.start().wait_ready() if wait else node.start()
 
 
 class Node(kit.Node):

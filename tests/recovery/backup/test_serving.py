@@ -119,21 +119,6 @@ def test_a_damaged_head_is_not_taken_for_a_rollback(site):
 
 
 @pytest.mark.slow
-def test_a_hanging_bucket_delays_only_the_detection(site, relay):
-    url = "s3://backups/hanging"
-    [node] = site.cluster(backup_config(url, endpoint=relay.url))
-    restart([node], save_disk)
-    backed_up(site, url, node.complete("lost"))
-    relay.flowing.clear()
-    restart([node], revert_disk)
-    node.wait_ready().complete("unchecked")
-    assert "has not checked the backup" in node.run("doctor --max-backup-age 1s", None).stdout
-    relay.flowing.set()
-    until(lambda: node.metric("semel_in_doubt"), "the quarantine")
-    assert node.answers(["lost"]) == ["indeterminate"]
-
-
-@pytest.mark.slow
 def test_a_superseded_cluster_refuses_until_it_takes_over(site, relay):
     url = "s3://backups/superseded"
     config = backup_config(url, endpoint=relay.url)
@@ -225,8 +210,7 @@ def test_a_restore_to_an_earlier_time_keeps_later_cancellations(site):
     restored = site.restore(f"archive --keyring rings --to {early}", SEAL)
     answers = [restored.claim(key, **resend)["answer"] for key in ("staged", "unknown", "other")]
     assert answers == ["indeterminate", "indeterminate", "new"]
-    history = restored.call("history", "unknown")["events"]
-    assert "unknown: cancelled" in [event.get("detail") for event in history], history
+    assert restored.call("key-status", "unknown")["state"] == "indeterminate"
     assert restored.metric("semel_unreadable_fields_total") == 0
 
 

@@ -34,10 +34,11 @@ def test_a_standby_extends_its_gap_over_later_writes(site, relay, is_bucket_down
     old.kill()
 
     relay.drops = is_bucket_down
-    new.start().wait_ready()
+    new.start()
     if is_bucket_down:
+        refuses(new, "until the backup is read")
         relay.drops = False
-        until(lambda: gap(new, "end") > lost_at, "the wider gap", wait_s=30)
+    new.wait_ready()
     assert gap(new, "end") > lost_at and gap(new, "start") == datetime.fromisoformat(start)
     # The gate is closed from the wider gap until the lost revocations are repeated.
     assert new.claim("given-up", **RESEND)["answer"] == "indeterminate"

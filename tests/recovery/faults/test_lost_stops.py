@@ -66,7 +66,7 @@ def take_over(node):
 def cases():
     quick = [(rollback, "after", "resend"), (take_over, "before", "once")]
     every = [(d, b, f) for d in (rollback, standby, take_over) for b in ("before", "after") for f in ("once", "resend")]
-    every.append((standby_without_the_log, "before", "once"))
+    every += [(standby_without_the_log, began, "once") for began in ("before", "after")]
     return [pytest.param(*case, marks=() if case in quick else pytest.mark.slow) for case in every]
 
 
@@ -109,7 +109,6 @@ def test_no_step_runs_after_a_lost_stop(box: Sandbox, disaster: Disaster, began:
     assert node.metric("semel_in_doubt")
     # A repeat that had to wait for the gate would race with the first claims.
     assert "could not check the backup" not in node.log.read_text()
-    assert "can't hold" not in node.log.read_text()
 
     def listed() -> list[str]:
         return [one["held"] for one in needing_a_person(node) if one["record"]["key"] == CALL["key"]]

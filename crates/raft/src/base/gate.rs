@@ -1,18 +1,23 @@
 //! Refuses claims for reasons that are not in the replicated state: what the backup shows, or a drain.
+//!
+//! A node with a continuous backup waits until somebody has *accounted* for that backup: it has read it, and repaired
+//! what the cluster lacks. That is the node itself, a member that has stayed up, or an operator who overrides the wait.
+//! Members tell each other the highest position at which that was done, and a wait ends once that reaches its own.
 
-use std::{
-    ptr,
-    sync::{Arc, OnceLock, Weak},
-    time::Duration,
-};
+use std::{sync::OnceLock, time::Duration};
 
-use parking_lot::Mutex;
 use semel_core::{
-    id::{ClusterId, LineageId},
+    id::{ClusterId, LineageId, Position},
     limits,
     refusal::{Code, Refusal},
 };
-use semel_records::codec::packed::{CallerCommand, Command};
+use semel_records::{
+    codec::{
+        self,
+        packed::{CallerCommand, Command},
+    },
+    data::{self, Steering},
+};
 use tokio::{sync::watch, time::Instant};
 
 use crate::base::inactive::Inactive;
@@ -22,19 +27,45 @@ const PAUSE: Duration = Duration::from_secs(5);
 /// How long a command waits for the start-up check before it is refused.
 const CHECK_WAIT: Duration = Duration::from_secs(1);
 
-#[derive(Default, PartialEq)]
+/// What a node waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Wait {
+    /// The first reading of the backup.
+    Check,
+    /// The start of a quarantine for writes that the backup has and the cluster lacks. Nobody can override this.
+    Quarantine,
+    /// The repeat of those writes' cancellations and stops, which were found at this position.
+    Repair(Position),
+}
+
+impl Wait {
+    fn is_over(self, accounted: Option<Position>) -> bool {
+        match self {
+            Self::Check => accounted.is_some(),
+            Self::Quarantine => false,
+            Self::Repair(since) => accounted >= Some(since),
+        }
+    }
+}
+
+#[derive(Default)]
 struct Reasons {
-    is_checking: bool,
-    is_rolled_back: bool,
-    lacks_writes: bool,
+    wait: Option<Wait>,
+    accounted: Option<Position>,
+    /// Why the last attempt to end the wait has failed.
+    failure: Option<String>,
     inactive: Option<Inactive>,
     paused_until: Option<Instant>,
 }
 
 impl Reasons {
-    /// An inactive cluster's check may never end.
+    fn wait(&self) -> Option<Wait> {
+        self.wait.filter(|wait| !wait.is_over(self.accounted))
+    }
+
+    /// An inactive cluster's check never ends, and one that has failed may not.
     fn awaits_check(&self) -> bool {
-        self.is_checking && self.inactive.is_none()
+        self.wait() == Some(Wait::Check) && self.inactive.is_none() && self.failure.is_none()
     }
 }
 
@@ -43,12 +74,13 @@ impl Reasons {
 pub struct Gate {
     reasons: watch::Sender<Reasons>,
     backup: OnceLock<[u8; 16]>,
-    exempt: Mutex<Vec<Weak<Command>>>,
 }
 
 impl Gate {
     /// The reason that a node gives during its start-up check.
     pub const CHECKING: &str = "the node is checking its backup; retry shortly";
+    /// How every reason begins that may last until an operator acts.
+    pub const WAITING: &str = "claims wait";
 
     /// Whether a closed gate refuses this command.
     pub fn guards(command: &Command) -> bool {
@@ -69,36 +101,38 @@ impl Gate {
         self.backup.get().map_or(lineage, |digest| LineageId(std::array::from_fn(|at| lineage.0[at] ^ digest[at])))
     }
 
-    /// Closed while the node has not looked at its backup since it started or its cluster became the active one.
-    pub fn set_checking(&self, is_checking: bool) {
-        self.reasons.send_modify(|reasons| reasons.is_checking = is_checking);
+    /// Closes the gate until this wait is over, or is replaced.
+    pub fn begin_wait(&self, wait: Wait) {
+        self.reasons.send_modify(|reasons| reasons.wait = Some(wait));
     }
 
-    /// Closed from the detection of a rollback until the quarantine has begun, and the lost cancellations are repeated.
-    pub fn set_rolled_back(&self, is_rolled_back: bool) {
-        self.reasons.send_modify(|reasons| reasons.is_rolled_back = is_rolled_back);
+    /// What the node waits for.
+    pub fn wait(&self) -> Option<Wait> {
+        self.reasons.borrow().wait()
     }
 
-    /// Closed from the discovery of a predecessor's late writes until the quarantine covers them.
-    pub fn set_lacks_writes(&self, lacks_writes: bool) {
-        self.reasons.send_modify(|reasons| reasons.lacks_writes = lacks_writes);
+    /// Notes why the backup could not be checked, or that it could.
+    pub fn set_failure(&self, failure: Option<String>) {
+        self.reasons.send_modify(|reasons| reasons.failure = failure);
+    }
+
+    /// Notes that somebody has accounted for the backup at this position.
+    pub fn account(&self, position: Position) {
+        self.reasons.send_if_modified(|reasons| {
+            let before = reasons.accounted;
+            reasons.accounted = before.max(Some(position));
+            reasons.accounted != before
+        });
+    }
+
+    /// The highest such position that this node knows of.
+    pub fn accounted(&self) -> Option<Position> {
+        self.reasons.borrow().accounted
     }
 
     /// Closed while another cluster of the lineage is active.
     pub fn set_inactive(&self, inactive: Option<Inactive>) {
         self.reasons.send_modify(|reasons| reasons.inactive = inactive);
-    }
-
-    /// Lets this command pass while the node checks or repairs its state, so that a lost cancellation or stop is repeated
-    /// before any claim. The exemption stays on this node, so a follower must try again once the leader's gate is open.
-    pub fn exempt(&self, command: &Arc<Command>) {
-        let mut exempt = self.exempt.lock();
-        exempt.retain(|one| one.strong_count() > 0);
-        exempt.push(Arc::downgrade(command));
-    }
-
-    pub(crate) fn is_exempt(&self, command: &Command) -> bool {
-        self.exempt.lock().iter().any(|one| ptr::eq(one.as_ptr(), command))
     }
 
     /// Whether a drain is holding claims back.
@@ -111,13 +145,14 @@ impl Gate {
     }
 
     pub(crate) fn is_open(&self) -> bool {
-        *self.reasons.borrow() == Reasons::default()
+        let reasons = self.reasons.borrow();
+        reasons.wait().is_none() && reasons.inactive.is_none() && reasons.paused_until.is_none()
     }
 
     /// Whether a restored cluster is a copy, or may turn out to be one.
     pub(crate) fn may_be_copy(&self) -> bool {
         let reasons = self.reasons.borrow();
-        reasons.inactive.map_or(reasons.is_checking, |inactive| inactive.is_copy)
+        reasons.inactive.map_or(reasons.wait() == Some(Wait::Check), |inactive| inactive.is_copy)
     }
 
     pub(crate) fn is_checking(&self) -> bool {
@@ -143,22 +178,38 @@ impl Gate {
     /// A pause does not count, because owners must still reach the node.
     pub(crate) fn check_ready(&self, cluster_id: ClusterId) -> Result<(), Refusal> {
         self.check_active(cluster_id)?;
-        match *self.reasons.borrow() {
-            Reasons { is_rolled_back: true, .. } => refuse("the disks were rolled back; the quarantine is starting"),
-            Reasons { lacks_writes: true, .. } => {
-                refuse("a superseded cluster has later writes; the quarantine is starting")
+        let reasons = self.reasons.borrow();
+        match (reasons.wait(), &reasons.failure) {
+            (None, _) => Ok(()),
+            (Some(Wait::Check), None) => refuse(Self::CHECKING),
+            (Some(Wait::Check), Some(failure)) => refuse(&format!(
+                "{} until the backup is read, because no node has stayed up, and only the backup can show that the \
+                 disks are not old copies: {failure}. Make it reachable. If you are sure of the disks, run `semel \
+                 cluster resume-claims`",
+                Self::WAITING
+            )),
+            (Some(Wait::Repair(_)), Some(failure)) => refuse(&format!(
+                "{} until the cancellations and stops of lost writes are repeated: {failure}. Mend that, or repeat \
+                 every `cancel` and `stop` since the gap's start and then run `semel cluster resume-claims`",
+                Self::WAITING
+            )),
+            (Some(Wait::Quarantine | Wait::Repair(_)), _) => {
+                refuse("the backup has writes that this cluster lacks; retry once it has accounted for them")
             }
-            Reasons { is_checking: true, .. } => refuse(Self::CHECKING),
-            _ => Ok(()),
         }
     }
 
     pub(crate) fn admit(&self, cluster_id: ClusterId, command: &Command) -> Result<(), Refusal> {
-        if self.is_exempt(command) {
-            return self.check_active(cluster_id);
-        }
-        if is_gated(command) {
-            self.check_ready(cluster_id)?;
+        let is_repairing = matches!(self.wait(), Some(Wait::Repair(_)));
+        match codec::unpack(command) {
+            // An operator repeats by hand what the backup doesn't yield.
+            data::Command::Cancel(..) | data::Command::Steer(_, Steering::Stop) if is_repairing => {
+                return self.check_active(cluster_id);
+            }
+            // A node that starts after the quarantine has ended repairs nothing.
+            data::Command::DoubtEnded(_) if is_repairing => self.check_ready(cluster_id)?,
+            _ if is_gated(command) => self.check_ready(cluster_id)?,
+            _ => {}
         }
         if is_claim(command) && self.reasons.borrow().paused_until.is_some_and(|until| Instant::now() < until) {
             return refuse("the cluster takes no new claims while it prepares its final backup");

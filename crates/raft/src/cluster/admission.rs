@@ -1,11 +1,22 @@
-//! The node's access to the claim gate.
+//! The node's access to the claim gate, and what opens it after lost writes.
 
-use semel_core::refusal::Refusal;
+use std::sync::Arc;
+
+use semel_core::{id::Position, json::Json, refusal::Refusal};
+use semel_records::{
+    codec,
+    data::{Command, Revocation, RevocationsRepeated},
+    rules::{State, restore::revocation},
+};
 
 use crate::{
     base::{codec::message::Asked, gate::Gate},
     cluster::shared::Consensus,
+    pipeline::propose::wrong_state,
 };
+
+/// Each has a few names of 32 bytes, so a command stays far below the limit of an entry.
+const REVOCATIONS_PER_COMMAND: usize = 128;
 
 #[doc(hidden)]
 impl Consensus {
@@ -14,9 +25,39 @@ impl Consensus {
         &self.shared.peers.gate
     }
 
-    /// Refuses with the reason why the gate is closed.
+    /// Refuses with the reason why the gate is closed, or why the state grants no claim.
     pub fn check_gate(&self) -> Result<(), Refusal> {
-        self.gate().check_ready(self.running()?.identity.cluster_id)
+        self.gate().check_ready(self.running()?.identity.cluster_id)?;
+        revocation::check_none_missing(&*self.shared.records.read())
+    }
+
+    /// Repeats what a lost history has revoked. What this cluster has done from position `floor` on came after the loss.
+    pub async fn repeat_revocations(&self, floor: Position, all: &[Revocation]) -> Result<(), Refusal> {
+        for batch in all.chunks(REVOCATIONS_PER_COMMAND) {
+            let repeated = RevocationsRepeated { floor, all: batch.to_vec() };
+            self.propose(Arc::new(codec::pack(Command::RevocationsRepeated(&repeated)))).await?.answer?;
+        }
+        Ok(())
+    }
+
+    /// Ends the wait for the backup, and for revocations that are missing. Returns the reason that claims had to wait.
+    pub async fn resume_claims(&self, actor: &str) -> Result<String, Refusal> {
+        self.read_barrier().await?;
+        self.gate().check_active(self.running()?.identity.cluster_id)?;
+        let reason = match self.check_gate() {
+            Err(refusal) if refusal.detail.starts_with(Gate::WAITING) => refusal.detail.to_string(),
+            Err(refusal) => return Err(refusal),
+            Ok(()) => return Err(wrong_state("claims don't wait on this node; `semel doctor` shows every node")),
+        };
+        self.note_override("backup", actor, Json::String(reason.clone())).await?;
+        if revocation::check_none_missing(&*self.shared.records.read()).is_err() {
+            self.propose(Arc::new(codec::pack(Command::ClaimsResumed(&())))).await?.answer?;
+        }
+        self.gate().account(self.shared.records.read().globals().position);
+        // The other members learn it from the next status poll.
+        self.shared.peers.roster.wanted.notify_one();
+        tracing::warn!(actor, reason, "an operator has resumed claims");
+        Ok(reason)
     }
 
     /// Refuses while this cluster may be a copy. Clients follow a restore at its first successful answer, even a read.
@@ -29,7 +70,7 @@ impl Consensus {
             Box::pin(self.read_barrier()).await?;
         }
         self.gate().wait_for_check().await;
-        self.check_gate()
+        if self.gate().may_be_copy() { self.check_gate() } else { Ok(()) }
     }
 
     /// Whether another cluster of this lineage is known to be the active one.

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use openraft::async_runtime::WatchReceiver;
 use semel_core::{
     id::{ClusterId, DiskId, NodeId, Time},
-    limits,
+    limits, planted,
 };
 use semel_records::{data::Feature, rules::State};
 use semel_runtime::{fatal, net::without_wildcard};
@@ -109,6 +109,7 @@ impl Shared {
             is_receiver_retired,
             tokens_digest,
             measured,
+            accounted: self.peers.gate.accounted(),
         }
     }
 
@@ -147,8 +148,16 @@ impl Shared {
         if is_member && self.running.load().is_some() {
             self.peers.book.understands(envelope.from.node_id, hello.peer_version);
             self.peers.roster.told(envelope.from, &hello);
+            self.learn_accounted(&hello);
             let one_way = self.peers.roster.round_trip(envelope.from.node_id).unwrap_or_default() / 2;
             self.peers.roster.note(self.options.clock.monotonic().saturating_sub(one_way), envelope, hello);
+        }
+    }
+
+    fn learn_accounted(&self, member: &Hello) {
+        let accounted = member.extension.as_ref().and_then(|extension| extension.accounted);
+        if let Some(position) = accounted.or(planted!(GateOpensEarly).then_some(member.position)) {
+            self.peers.gate.account(position);
         }
     }
 
@@ -199,6 +208,7 @@ impl Shared {
                     }
                     self.peers.roster.told_of(&hello.membership);
                     self.peers.roster.told(envelope.from, &hello);
+                    self.learn_accounted(&hello);
                     self.peers.roster.note(at, &envelope, hello);
                 }
                 Ok(hello) => {

@@ -66,6 +66,8 @@ fn is_of_client(command: &Command) -> bool {
         Command::Init(_)
         | Command::SealedInit(_)
         | Command::Restored(_)
+        | Command::RevocationsRepeated(_)
+        | Command::ClaimsResumed(_)
         | Command::DoubtEnded(_)
         | Command::NodeRetired(_)
         | Command::FeatureRaised(_)

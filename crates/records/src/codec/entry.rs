@@ -8,9 +8,9 @@ use semel_core::id::{Tenant, Time};
 use super::{bundle, slot};
 use crate::data::{
     Claim, DataKeyAdded, DataKeyRemoved, Deed, DoubtEnded, Feature, FeatureRaised, Forget, Init, Investigate,
-    KeyRotated, NodeRetired, Noted, OwnerAction, OwnerCommand, PolicySet, Resealed, Resolve, Restored, RootsRewrapped,
-    Sealed, SealedInit, SealedTenantOpened, SealingEnabled, TenantClosed, TenantKeysDestroyed, TenantOpened,
-    TokenCreated, TokenRevoked, TokensDropped, WritesEnded, tagged_values,
+    KeyRotated, NodeRetired, Noted, OwnerAction, OwnerCommand, PolicySet, Resealed, Resolve, Restored,
+    RevocationsRepeated, RootsRewrapped, Sealed, SealedInit, SealedTenantOpened, SealingEnabled, TenantClosed,
+    TenantKeysDestroyed, TenantOpened, TokenCreated, TokenRevoked, TokensDropped, WritesEnded, tagged_values,
 };
 
 tagged_values! {
@@ -72,6 +72,10 @@ tagged_values! {
         DataKeyRemoved(DataKeyRemoved) = 27,
         /// Seals a cluster that was formed without keys.
         SealingEnabled(Box<SealingEnabled>) = 28,
+        /// Repeats what a lost history has revoked.
+        RevocationsRepeated(RevocationsRepeated) = 34,
+        /// Grants claims again, although some of that may be missing.
+        ClaimsResumed(()) = 35,
     }
     // An older release must stop at an extended command, not apply it without its extension.
     prefix 29..=33 in prefix
@@ -178,6 +182,7 @@ impl Command {
             | Command::Resealed(_)
             | Command::DataKeyRemoved(_)
             | Command::SealingEnabled(_) => Feature::KeyManagement.level(),
+            Command::RevocationsRepeated(_) | Command::ClaimsResumed(_) => Feature::LostRevocations.level(),
         }
     }
 
@@ -223,7 +228,9 @@ impl Command {
             | Command::RootsRewrapped(_)
             | Command::DataKeyAdded(_)
             | Command::DataKeyRemoved(_)
-            | Command::SealingEnabled(_) => None,
+            | Command::SealingEnabled(_)
+            | Command::RevocationsRepeated(_)
+            | Command::ClaimsResumed(_) => None,
         }
     }
 }

@@ -19,6 +19,7 @@ use super::{
     reconcile::{Forget, Investigate, Resolve, ResolverOptions},
     recovery::RecoveryPatch,
     reseal::Resealed,
+    revocation::RevocationsRepeated,
     token::{TokenCreated, TokenRevoked, TokensDropped},
 };
 
@@ -53,6 +54,10 @@ pub enum Command<'a> {
     ReceiptsTrusted(Cow<'a, Noted>),
     /// R65: states that every request which the last gap has lost is recorded. The note's deed is ignored.
     AllRecorded(Cow<'a, Noted>),
+    /// R70: repeats what a lost history has revoked.
+    RevocationsRepeated(&'a RevocationsRepeated),
+    /// R71: grants claims again, although some of that may be missing.
+    ClaimsResumed(&'a ()),
     /// Ends the quarantine.
     DoubtEnded(&'a DoubtEnded),
     /// R27: records what the members' clocks show.

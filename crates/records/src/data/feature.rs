@@ -85,4 +85,5 @@ features! {
     9 HashedIds         "R39: a claim or a cancellation says which of its names have a hashed id."
     9 GuestNames        "R23: a user's claim follows a guest's reservation of a name that users share."
     9 LostCalls         "R48: the result of a call whose steps a restore has lost is not recorded."
+    9 LostRevocations   "R70 and R71: a lost cancellation or stop is repeated without its keys, or claims wait."
 }

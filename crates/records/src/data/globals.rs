@@ -15,6 +15,7 @@ use super::{
     fields::Wrapped,
     index::Counters,
     policy::{Limits, Policy},
+    revocation::LostRevocations,
 };
 
 /// The doubt after a restore.
@@ -44,19 +45,26 @@ pub struct Loss {
     pub quarantine: Option<Doubt>,
     /// R65: whether the operator has stated that every lost request is recorded.
     pub is_all_recorded: bool,
+    /// R70 and R71. They include those of earlier losses.
+    pub revocations: LostRevocations,
 }
 
 impl Loss {
     pub(crate) fn new(kept: Position, floor: Position, start: Option<Time>) -> Self {
-        Self { kept, floor, start, are_receipts_trusted: false, quarantine: None, is_all_recorded: false }
+        let revocations = LostRevocations::default();
+        Self { kept, floor, start, are_receipts_trusted: false, quarantine: None, is_all_recorded: false, revocations }
     }
 }
 
-// The last member is stored only if it is set, so that a value without it is that of feature level 7.
+// The last two members are stored only if they are set, behind the bytes 1 and 2, so that a value without them is that
+// of feature level 7.
 impl Encode for Loss {
     fn encode<E: Encoder>(&self, to: &mut E) -> Result<(), EncodeError> {
         (self.kept, self.floor, self.start, self.are_receipts_trusted, self.quarantine).encode(to)?;
-        if self.is_all_recorded { true.encode(to) } else { Ok(()) }
+        if self.is_all_recorded {
+            true.encode(to)?;
+        }
+        if self.revocations == LostRevocations::default() { Ok(()) } else { (2_u8, self.revocations).encode(to) }
     }
 }
 
@@ -64,7 +72,9 @@ impl<C> Decode<C> for Loss {
     fn decode<D: Decoder<Context = C>>(from: &mut D) -> Result<Self, DecodeError> {
         let (kept, floor, start, are_receipts_trusted, quarantine) = Decode::decode(from)?;
         let is_all_recorded = from.reader().peek_read(1) == Some(&[1]) && bool::decode(from)?;
-        Ok(Self { kept, floor, start, are_receipts_trusted, quarantine, is_all_recorded })
+        let has_revocations = from.reader().peek_read(1) == Some(&[2]);
+        let (_, revocations): (u8, _) = if has_revocations { Decode::decode(from)? } else { Default::default() };
+        Ok(Self { kept, floor, start, are_receipts_trusted, quarantine, is_all_recorded, revocations })
     }
 }
 

@@ -17,6 +17,7 @@ use crate::{
         packed::{self, Applied, Entry},
     },
     data::{Answer, Command, Moment},
+    rules::restore::revocation,
     rules::{
         State,
         admin::{clocks, closing, cluster, policy, rekey, reseal, sealing, tenant, token},
@@ -88,6 +89,8 @@ fn run(
         Command::Moved(restored, gap_start) => restore::apply_move(state, restored, *gap_start, at, now),
         Command::ReceiptsTrusted(noted) => restore::trust_receipts(state, noted, at, now),
         Command::AllRecorded(noted) => restore::note_all_recorded(state, noted, at, now),
+        Command::RevocationsRepeated(repeated) => Ok(revocation::apply(state, repeated, moment)),
+        Command::ClaimsResumed(()) => Ok(revocation::resume_claims(state)),
         Command::DoubtEnded(ended) => restore::end_quarantine(state, ended, at, now),
         Command::ClocksRead(leads) => Ok(clocks::note(state, *leads, now)),
         Command::Init(init) => cluster::form(state, init, at, now),

@@ -3,7 +3,8 @@
 //!
 //! In reading order: `line` the language · `world` runs lines · `answer` puts answers into words · `compare` asks the model ·
 //! `scripts` the scenario files of `testscripts/` · `properties` random lines · `bytes` the formats · `tombstones` what
-//! feature level 4 stores · `recovery` what levels 5 and 6 store · `replay` the logs of earlier releases.
+//! feature level 4 stores · `recovery` what levels 5 and 6 store · `revocations` what a lost history has revoked ·
+//! `replay` the logs of earlier releases.
 
 mod answer;
 mod audit;
@@ -13,6 +14,7 @@ mod line;
 mod properties;
 mod recovery;
 mod replay;
+mod revocations;
 mod scripts;
 mod tombstones;
 mod world;

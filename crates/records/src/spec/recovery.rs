@@ -13,8 +13,8 @@ use crate::{
         keys::{recovery_policy_key, recovery_policy_level},
         packed::Entry,
     },
-    data::{Blob, Sealed},
-    rules::State,
+    data::{Blob, Revocation, Sealed},
+    rules::{State, restore::revocation},
 };
 
 /// Commands with every kind of extension.
@@ -175,6 +175,12 @@ fn story_of_level_9() -> World {
         "claim hash names=hash hashed=hash",
         "claim hash2 names=hash2,hash hashed=hash2 readable=hash cancel",
         "claim other names=other,other2 rehashed=other2",
+        "restored kept=0s",
+        "claim a cancel repeated names=a,b",
+        "stop c repeated",
+        "forget plain repeated",
+        "unreadable",
+        "resume-claims",
     ];
     lines.iter().for_each(|line| drop(world.run(&Line::parse(line))));
     world
@@ -200,10 +206,8 @@ fn an_erasure_that_a_restore_repeats_reaches_a_waiting_report() {
     let is_stored =
         |world: &World| world.state.dump().values().any(|value| value.windows(5).any(|text| text == b"waits"));
     assert!(is_stored(&world));
-    assert!(crate::rules::key::forget::erase_outcome(
-        &mut world.state,
-        &super::world::reference(&Line::parse("get a"), "a")
-    ));
+    let erasure = Revocation::Outcome(super::world::reference(&Line::parse("get a"), "a"), world.state.globals().time);
+    assert!(revocation::carry_forward(&mut world.state, &erasure));
     assert!(!is_stored(&world));
     crate::driver::check::check(world.state.dump()).unwrap();
 }

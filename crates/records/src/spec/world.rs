@@ -172,7 +172,7 @@ impl World {
             return lines.iter().map(|line| self.read(line)).collect();
         }
         let first = self.commands.len();
-        let commands = lines.iter().enumerate().map(|(index, line)| self.command(line, first + index + 1)).collect();
+        let commands = lines.iter().enumerate().map(|(index, line)| self.logged(line, first + index + 1, at)).collect();
         let applied = self.entry(at, commands);
         self.check();
         for (line, applied) in lines.iter().zip(&applied) {
@@ -185,6 +185,20 @@ impl World {
             }
         }
         applied.iter().map(|applied| answer::of(self, applied)).collect()
+    }
+
+    /// With the flag `repeated`, the line's command was lost, and is repeated from the backup. The model has no bars.
+    fn logged(&mut self, line: &Line, number: usize, at: Time) -> Command {
+        let all = match line.verb.as_str() {
+            "resume-claims" => return Command::ClaimsResumed(()),
+            "unreadable" => vec![data::Revocation::Unknown],
+            _ if line.flag("repeated") => {
+                crate::rules::restore::revocation::of_command(codec::unpack(&self.command(line, number)), at)
+            }
+            _ => return self.command(line, number),
+        };
+        self.model = None;
+        Command::RevocationsRepeated(data::RevocationsRepeated { floor: self.state.globals().fence_floor, all })
     }
 
     fn sweep_eagerly(&mut self, at: Time) {
@@ -575,7 +589,9 @@ fn token() -> Token {
 
 /// Whether a line is proposed, not read.
 pub(crate) fn is_command(line: &Line) -> bool {
-    const VERBS: [&str; 11] = [
+    const VERBS: [&str; 13] = [
+        "resume-claims",
+        "unreadable",
         "all-recorded",
         "clocks",
         "trust-receipts",

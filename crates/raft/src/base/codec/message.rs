@@ -395,6 +395,8 @@ pub(crate) struct Extension {
     pub tokens_digest: Option<String>,
     /// The sender's measured time. It is sent only after a digest, and by releases since 0.7.0.
     pub measured: Option<Measured>,
+    /// The position at which the backup was last [accounted for](crate::base::gate). None before release 0.7.0.
+    pub accounted: Option<Position>,
 }
 
 /// Most commit points that a node keeps and reports.
@@ -503,6 +505,7 @@ impl Hello {
                 let measured = extension.measured.unwrap_or_default();
                 put_u64(&mut bytes, measured.time.0);
                 put_u64(&mut bytes, measured.skipped_ms);
+                extension.accounted.iter().for_each(|position| put_u64(&mut bytes, position.0));
             }
         }
         bytes.into()
@@ -582,6 +585,7 @@ impl Reader<'_> {
             is_receiver_retired: self.flag()?,
             tokens_digest: self.text().ok(),
             measured: self.measured().ok().filter(|measured| *measured != Measured::default()),
+            accounted: self.u64().ok().map(Position),
         })
     }
 

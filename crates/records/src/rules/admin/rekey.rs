@@ -224,6 +224,8 @@ pub(crate) fn admit_command(state: &impl State, command: &Command<'_>) -> Result
         | Command::Moved(..)
         | Command::ReceiptsTrusted(_)
         | Command::AllRecorded(_)
+        | Command::RevocationsRepeated(_)
+        | Command::ClaimsResumed(_)
         | Command::DoubtEnded(_)
         | Command::ClocksRead(_)
         | Command::Init(_)

@@ -8,17 +8,14 @@
 
 use semel_core::refusal::Refusal;
 
-use super::{call_schedule, calls, path, steps, wait_events};
+use super::{calls, path, steps, wait_events};
 use crate::{
-    data::{
-        Answer, Feature, Head, Moment, Obstacle, RecordRef, Request, Resolve, Role, Row, RowKind, Standing, Steering,
-        Terms,
-    },
+    data::{Answer, Feature, Head, Moment, Obstacle, Resolve, Role, Row, RowKind, Standing, Steering, Terms},
     rules::{
         admin::tenant::open_tenant,
         answers::{not_found, wrong_state},
         index::{change::load_for_update, history::add_row},
-        key::{claim, reconcile},
+        key::reconcile,
         restore::other_names,
         state::State,
     },
@@ -73,22 +70,6 @@ pub(crate) fn apply(
     let answer = reconcile::store_decision(state, command, &old, new, true, moment);
     wait_events::end_quiet(state, record, now);
     Ok(answer)
-}
-
-/// Repeats a later stop in a state that is being restored, and returns whether the call is stopped then. `lost` is a claim
-/// of the call, which is stored if the state lacks that.
-pub fn carry_stop_forward(state: &mut impl State, call: &RecordRef, lost: Option<&Request<'_>>) -> bool {
-    let moment = Moment { position: state.globals().position, at: state.globals().time };
-    let old = state.load(call);
-    if let Some(lost) = lost.filter(|_| Standing::of(old.as_deref(), moment.at, state.globals()).present().is_none())
-        && claim::store_lost_call(state, lost, old.as_ref(), moment).is_err()
-    {
-        return false;
-    }
-    calls::edit(state, call, moment.at, |function| function.is_stopped = true);
-    wait_events::end_quiet(state, call, moment.at);
-    call_schedule::schedule(state, call, moment.at);
-    state.load(call).is_some_and(|head| head.terms.is_call())
 }
 
 fn go_on(request: &mut Terms, moment: Moment) {

@@ -78,7 +78,7 @@ fn all_names(request: &Request<'_>) -> impl Iterator<Item = RecordRef> {
 
 /// R39: whether a name is only read. It has an id that looks like a hash, so it may be another user's name too. The
 /// caller's own claims find the cancellation under the hash of that id.
-fn is_only_read(request: &Request<'_>, name: &RecordRef) -> bool {
+pub(crate) fn is_only_read(request: &Request<'_>, name: &RecordRef) -> bool {
     let names = &request.options.identities;
     names.tell_hashes() && names.owner_of(Name::of(name)) == NameOwner::Readable && *name != request.claim.record
 }
@@ -158,19 +158,18 @@ enum Plan {
     Bar(Vec<RecordRef>),
 }
 
-/// `is_gap_ahead`: the state is about to be restored, so what it lacks or has open may have gone on unseen.
-fn plan(state: &impl State, request: &Request<'_>, is_gap_ahead: bool, now: Time) -> Plan {
+fn plan(state: &impl State, request: &Request<'_>, now: Time) -> Plan {
     if Feature::WholeCancellation.is_on(state.globals()) && may_reach_other_user(state, request, now) {
         return Plan::Nothing;
     }
     match fate(state, request, now) {
         Fate::Crowded => return Plan::Nothing,
-        Fate::Unknown | Fate::Staged(_) if !is_gap_ahead => return Plan::Cancel,
-        Fate::Unknown | Fate::Lost => return Plan::Hold,
+        Fate::Unknown | Fate::Staged(_) => return Plan::Cancel,
+        Fate::Lost => return Plan::Hold,
         Fate::Recorded(record) if state.load(&record).is_some_and(|head| head.is_cancelled()) => {
             return if covers_all_names(state, request, now) { Plan::Nothing } else { Plan::Cancel };
         }
-        Fate::Staged(_) | Fate::Recorded(_) => {}
+        Fate::Recorded(_) => {}
     }
     let may_bar = |(record, head): &(RecordRef, Arc<Head>)| {
         let (Stored::InProgress(grant) | Stored::Indeterminate(grant, _)) = &head.stored else { return false };
@@ -178,18 +177,21 @@ fn plan(state: &impl State, request: &Request<'_>, is_gap_ahead: bool, now: Time
         let is_held = matches!(Standing::of(Some(head), now, globals), Standing::Indeterminate { .. });
         let lacks_steps =
             is_held && terms.steps.as_ref().is_some_and(|steps| losses::may_lack_steps(state, steps, grant));
-        let is_uncertain = is_gap_ahead || lacks_steps || quarantine::may_hide_writes(globals, head, now);
-        // A request that is known to have acted must be able to finish, and so must its steps.
-        let has_acted = terms.waiting.is_some() || steps::has_finished_one(state, &record.tenant, terms, now);
-        is_uncertain && !has_acted && !terms.is_step() && !terms.is_barred
+        (lacks_steps || quarantine::may_hide_writes(globals, head, now)) && can_bar(state, record, terms, now)
     };
     let open: Vec<_> = records(state, request, now).into_iter().filter(may_bar).map(|(record, _)| record).collect();
     if open.is_empty() { Plan::Nothing } else { Plan::Bar(open) }
 }
 
+/// A request that is known to have acted must be able to finish, and so must its steps.
+fn can_bar(state: &impl State, record: &RecordRef, terms: &Terms, now: Time) -> bool {
+    let has_acted = terms.waiting.is_some() || steps::has_finished_one(state, &record.tenant, terms, now);
+    !has_acted && !terms.is_step() && !terms.is_barred
+}
+
 /// Whether a cancellation would change anything.
 pub fn would_change(state: &impl State, request: &Request<'_>, now: Time) -> bool {
-    !matches!(plan(state, request, false, now), Plan::Nothing)
+    !matches!(plan(state, request, now), Plan::Nothing)
 }
 
 /// Cancels the key, unless something has or may have acted under it. The caller reads its fate afterwards.
@@ -201,7 +203,7 @@ pub(crate) fn apply(
 ) -> Result<Answer, Refusal> {
     let (own, now) = (&request.claim.record, moment.at);
     open_tenant(state, &own.tenant)?;
-    let (plan, cancelling) = (plan(state, request, false, now), Cancelling::new(state, request, by, moment));
+    let (plan, cancelling) = (plan(state, request, now), Cancelling::new(state, request, by, moment));
     match plan {
         Plan::Nothing => return Ok(Answer::Done),
         Plan::Bar(_) => {}
@@ -226,25 +228,51 @@ pub(crate) fn apply(
     Ok(Answer::Done)
 }
 
-/// Whether a state can store a cancellation that it has lost. It can't if it has also lost the keys that this needs.
-pub fn can_repeat(state: &impl State, claim: &Claim) -> bool {
-    let (tenant, key_id) = (&claim.record.tenant, claim.id.key_id);
-    let table = state.key_table();
-    let has_key = match table.data.get(&Some(tenant.clone())) {
-        Some(keys) => keys.current == key_id,
-        None => key_id == 0,
-    };
-    has_key && open_tenant(state, tenant).is_ok() && Feature::Cancellation.is_on(state.globals())
+/// R70: makes a lost cancellation pending for the open records that a name has or points to.
+pub(crate) fn bar_open(state: &mut impl State, name: &RecordRef, moment: Moment) {
+    let Some(own) = load_for_update(state, name, moment.at) else { return };
+    // R39: the other holders may be other users'.
+    let holders = own.holders().unwrap_or_default().iter().filter(|holder| holder.owner.is_exclusive());
+    let holders = holders.filter_map(|holder| read::holder(state, &name.tenant, holder, moment.at));
+    let mut all: Vec<_> = holders.map(|(holder, head)| (holder.within(&name.tenant), head)).collect();
+    all.push((name.clone(), own));
+    for (record, head) in all {
+        if can_bar(state, &record, &head.terms, moment.at) {
+            bar(state, &record, None, moment);
+        }
+    }
 }
 
-/// Repeats a later cancellation in a state that is being restored, and returns whether that changed anything. The log
-/// doesn't say whether it won, so it becomes pending.
-pub fn carry_forward(state: &mut impl State, request: &Request<'_>, by: &Cancellation) -> bool {
-    let moment = Moment { position: state.globals().position, at: state.globals().time };
-    let plan = plan(state, request, true, moment.at);
-    let has_effect = !matches!(plan, Plan::Nothing);
-    Cancelling::new(state, request, by, moment).carry_out(state, plan);
-    has_effect
+/// Makes a cancellation pending for a record, if that is open.
+fn bar(state: &mut impl State, record: &RecordRef, by: Option<&Cancellation>, moment: Moment) {
+    let now = moment.at;
+    let Some(old) = state.load(record) else { return };
+    let (grant, why) = match Standing::of(Some(&old), now, state.globals()) {
+        Standing::Indeterminate { grant, since, tag, stored, .. } => {
+            (grant, stored.cloned().unwrap_or(Indeterminate::new(since, tag)))
+        }
+        Standing::InProgress { grant, .. } => (grant, Indeterminate::new(now, ReasonTag::Restored)),
+        Standing::Absent { .. } | Standing::Completed { .. } | Standing::Cancelled { .. } => return,
+    };
+    let mut new = old.moved_to(moment.position, Stored::Indeterminate(grant.clone(), Box::new(why)));
+    new.terms.edit(|terms| terms.is_barred = true);
+    add_row(state, record, &mut new, row(by, Some(grant), moment));
+    change(state, record, Some(&old), Some(new), now);
+    call_schedule::schedule(state, record, now);
+}
+
+/// With the fence of a `pending` grant, it reads like a person's note, which a resolver's rows don't replace.
+fn row(by: Option<&Cancellation>, pending: Option<&Grant>, moment: Moment) -> Row {
+    Row {
+        kind: RowKind::Resolved,
+        moment,
+        fence: pending.map(Grant::fence),
+        actor: by.map(|by| by.actor.clone()),
+        detail: by.map(|by| by.evidence.clone()),
+        count: 1,
+        verdict: Some(if pending.is_some() { VerdictWord::Unknown } else { VerdictWord::NoEffect }),
+        attempt: None,
+    }
 }
 
 /// Ends a pending cancellation after the verdict that its key had no effect. `freed` is the head that this verdict left.
@@ -306,7 +334,12 @@ impl<'a> Cancelling<'a> {
             Plan::Nothing => {}
             Plan::Cancel => self.cancel(state),
             Plan::Hold => self.hold(state),
-            Plan::Bar(records) => records.iter().for_each(|record| self.bar(state, record)),
+            Plan::Bar(records) => {
+                for record in &records {
+                    // The actor and the evidence are encrypted for the addressed record alone.
+                    bar(state, record, (*record == self.request.claim.record).then_some(self.by), self.moment);
+                }
+            }
         }
     }
 
@@ -358,26 +391,6 @@ impl<'a> Cancelling<'a> {
         self.reserve(state, self.identities(), &grant);
     }
 
-    fn bar(&self, state: &mut impl State, record: &RecordRef) {
-        let now = self.moment.at;
-        let Some(old) = state.load(record) else { return };
-        let (grant, why) = match Standing::of(Some(&old), now, state.globals()) {
-            Standing::Indeterminate { grant, since, tag, stored, .. } => {
-                (grant, stored.cloned().unwrap_or(Indeterminate::new(since, tag)))
-            }
-            Standing::InProgress { grant, .. } => (grant, Indeterminate::new(now, ReasonTag::Restored)),
-            Standing::Absent { .. } | Standing::Completed { .. } | Standing::Cancelled { .. } => return,
-        };
-        let row = self.row(Some(grant));
-        let mut new = old.moved_to(self.moment.position, Stored::Indeterminate(grant.clone(), Box::new(why)));
-        new.terms.edit(|terms| terms.is_barred = true);
-        // The actor and the evidence are encrypted for the addressed record alone.
-        let is_own = *record == self.request.claim.record;
-        add_row(state, record, &mut new, if is_own { row } else { Row { actor: None, detail: None, ..row } });
-        change(state, record, Some(&old), Some(new), now);
-        call_schedule::schedule(state, record, now);
-    }
-
     fn identities(&self) -> Vec<Identity> {
         let blocked = all_names(self.request).filter(|name| !is_only_read(self.request, name));
         blocked.map(|name| Identity { owner: self.owner_of(&name), ..Identity::current(&name) }).collect()
@@ -396,18 +409,8 @@ impl<'a> Cancelling<'a> {
         }
     }
 
-    /// With the fence of a `pending` grant, it reads like a person's note, which a resolver's rows don't replace.
     fn row(&self, pending: Option<&Grant>) -> Row {
-        Row {
-            kind: RowKind::Resolved,
-            moment: self.moment,
-            fence: pending.map(Grant::fence),
-            actor: Some(self.by.actor.clone()),
-            detail: Some(self.by.evidence.clone()),
-            count: 1,
-            verdict: Some(if pending.is_some() { VerdictWord::Unknown } else { VerdictWord::NoEffect }),
-            attempt: None,
-        }
+        row(Some(self.by), pending, self.moment)
     }
 
     /// A grant to nobody: its attempt is 0, so no fence matches it.

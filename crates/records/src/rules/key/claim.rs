@@ -31,6 +31,7 @@ use crate::{
         LapseRule, Moment, Name, Obstacle, OnFailure, Path, Progress, Reason, ReasonTag, RecordRef, Recovery, Replay,
         Request, Role, Runner, Standing, StateWord, Steps, Stored, Terms,
     },
+    rules::restore::revocation::{self, Bar},
     rules::{
         admin::{
             policy::{self, effective},
@@ -130,7 +131,11 @@ pub(crate) fn apply(state: &mut impl State, request: &Request<'_>, moment: Momen
         }
         may_link = false;
     };
+    revocation::check_none_missing(state)?;
+    // R37: a request that is known to have acted may finish although it was cancelled.
+    let bar = Bar::of(state, request, now).filter(|bar| *bar == Bar::Stopped || !matches!(change, Change::Recovery));
     let gap = match &options.step_of {
+        _ if bar.is_some() => Some(revocation::gap(state, now)),
         Some(of) => steps::gap(state, of, &claim.record.tenant, head.as_deref(), now),
         None => quarantine::gap_for(state, request, head.as_deref(), now),
     };
@@ -146,6 +151,7 @@ pub(crate) fn apply(state: &mut impl State, request: &Request<'_>, moment: Momen
     links::enlist(state, request, now);
     checks::enlist(state, &claim.record, &head, now);
     first_effect::note_step(state, request, is_read, moment);
+    bar.iter().for_each(|bar| bar.enforce(state, request, moment));
     match gap {
         None => Ok(ClaimAnswer::New { head, repeated: false }),
         // R21: the record now stands for the attempt that may have been lost, and the claim is decided against it.
@@ -439,20 +445,6 @@ pub(crate) fn store_lost(
     let policy = &effective(state, &request.claim.record);
     let gap = Gap { start: None, end: moment.at, new_after: None };
     NewAttempt { request, policy, declared: None, change: Change::Fresh, moment }.store(state, old, Some(gap))
-}
-
-/// Stores a call that the restore of this state is about to lose, in the place of `old`.
-pub(crate) fn store_lost_call(
-    state: &mut impl State,
-    request: &Request<'_>,
-    old: Option<&Arc<Head>>,
-    moment: Moment,
-) -> Result<Arc<Head>, Refusal> {
-    let policy = &effective(state, &request.claim.record);
-    let declared = Declared::of(state, request, request.claim.record.operation, policy)?;
-    let start = Gap::of(state).map_or(Some(moment.at), |earlier| earlier.start);
-    let gap = Gap { start, end: moment.at, new_after: None };
-    NewAttempt { request, policy, declared, change: Change::Fresh, moment }.store(state, old, Some(gap))
 }
 
 /// R40: stores a lost request of which only a step or an outcome is known, in the place of `old`. Its retry finishes it.

@@ -7,7 +7,7 @@ use semel_core::{
 
 use super::read;
 use crate::{
-    data::{Answer, AuditKind, Feature, Forget, Head, Moment, RecordRef, Row, RowKind, Standing, WHILE_OPEN},
+    data::{Answer, AuditKind, Feature, Forget, Head, Moment, RecordRef, Row, RowKind, Standing, Stored, WHILE_OPEN},
     rules::{
         admin::{audit, tenant::open_tenant},
         answers::{changed, not_found, wrong_state},
@@ -67,14 +67,15 @@ pub(crate) fn apply(state: &mut impl State, command: &Forget, moment: Moment) ->
     Ok(Answer::Changed(changed(head.as_deref(), now, state)))
 }
 
-/// Erases an outcome in a state that is being restored, and returns whether there was one. Unlike [`Forget`] it needs
-/// no keys, because it writes no history or audit row.
-pub fn erase_outcome(state: &mut impl State, record: &RecordRef) -> bool {
+/// Repeats an erasure that was made at `at` and then lost, and returns whether there was an outcome. Unlike [`Forget`]
+/// it needs no keys, because it writes no history.
+pub(crate) fn erase_again(state: &mut impl State, record: &RecordRef, at: Time) -> bool {
     let (now, Some(old)) = (state.globals().time, state.load(record)) else { return false };
     // The erased outcome may be one that still waits in this state.
     let waited = read::completed_by_waiting(state.globals(), &old, Moment { position: old.version, at: now });
     let head = waited.as_ref().unwrap_or(&old);
-    if head.evidence_until().is_none() || (head.outcome().is_none() && head.terms.search.is_empty()) {
+    let is_later = matches!(&head.stored, Stored::Completed(_, done) if done.completed.at > at);
+    if is_later || head.evidence_until().is_none() || (head.outcome().is_none() && head.terms.search.is_empty()) {
         return false;
     }
     change(state, record, Some(&old), Some(erased(&head.without_function(now), Some(now))), now);

@@ -1,7 +1,7 @@
 //! The commands that start a quarantine after a restore or a disk rollback, and that end it.
 //!
 //! `quarantine` and `losses` say what may be lost, `other_names`, `first_effect` and `receipts` what follows for a request,
-//! and `marks` remembers what they need to know.
+//! and `marks` remembers what they need to know. `revocation` repeats what lost writes have revoked.
 
 pub(super) mod first_effect;
 pub mod losses;
@@ -9,6 +9,7 @@ pub mod marks;
 pub mod other_names;
 pub mod quarantine;
 pub(super) mod receipts;
+pub mod revocation;
 
 use std::{borrow::Cow, sync::Arc};
 
@@ -51,7 +52,8 @@ pub(crate) fn apply(
     let kept = if state.globals().doubt.is_some() { loss(state).kept } else { Position(at.0.saturating_sub(2)) };
     start_anew(state, restored, gap_start, at, now)?;
     if Feature::ReceiptEvidence.is_on(state.globals()) {
-        state.put_last_loss(Loss::new(kept, restored.first_position, state.gap_start()));
+        let revocations = revocation::after_loss(loss(state).revocations);
+        state.put_last_loss(Loss { revocations, ..Loss::new(kept, restored.first_position, state.gap_start()) });
     }
     Ok(Answer::Done)
 }

@@ -34,7 +34,6 @@ const EXEMPT: &[(&str, Unnoticed)] = &[
     // `apply` doesn't call these. They validate a state, or decide what a node proposes or a restore carries over.
     ("driver/check.rs migration Tombstones", Unnoticed::Both),
     ("driver/check.rs outcomes Tombstones", Unnoticed::Both),
-    ("rules/key/cancel.rs can_repeat Cancellation", Unnoticed::Both),
     ("rules/admin/clocks.rs command ClockReadings", Unnoticed::Both),
     ("rules/restore/mod.rs command LostAttempts", Unnoticed::Both),
     // Redundant: below level 8, no call has a progress, and `order::note_end` and `optional::supersede` need one.
