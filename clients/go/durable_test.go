@@ -78,8 +78,8 @@ func TestDurableCallIsFinishedAfterAPanicWithItsFirstRead(t *testing.T) {
 	finishOneDue(t, client)
 	test.Equal(t, []int64{test.Must(f.Call(t.Context(), ann, "tea")), charges.Load(), attempts.Load()}, []int64{1, 1, 2})
 	test.Equal(t, test.Must(f.Call(t.Context(), semel.Caller{Key: "k", Principal: "bob"}, "tea")), 2)
-	_, err = f.Call(t.Context(), semel.Caller{Key: "k", Principal: annsCall.Principal}, "tea")
-	test.HasCode(t, err, semel.CodeConflict) // An id that equals another user's hash must not get that user's result.
+	// An id that equals another user's hash is a third user.
+	test.Equal(t, test.Must(f.Call(t.Context(), semel.Caller{Key: "k", Principal: annsCall.Principal}, "tea")), 3)
 }
 
 func TestDurableWorkerSendsAnOptionalMailLater(t *testing.T) {

@@ -74,8 +74,7 @@ def test_users_with_one_key_do_not_meet(client, formerly):
     whose = client.durable("whose", formerly=formerly)(lambda steps: next(numbers))
     users = [lookalike, "ann", "anonymous", *range(18)]
     assert [whose(key="k", principal=user) for user in users * 2] == [*range(21)] * 2
-    whose(key="first", principal="ann")
-    fails(semel.Conflict, whose, key="first", principal=lookalike)
+    assert [whose(key="first", principal=user) for user in ["ann", lookalike] * 2] == [21, 22] * 2
 
 
 def test_a_stop_loses_no_optional_step(client):
