@@ -105,7 +105,7 @@ func (d *Durable[In, Out]) invoke(ctx context.Context, caller Caller, input In, 
 	}
 	kept, digest, err := keepInput(input)
 	request := d.function.claimRequest(id, []fingerprint.Fingerprint{digest})
-	request.Formerly, request.KeptRequest, request.Start = formerly, kept, isStart
+	request.Formerly, request.KeptRequest, request.Start, request.IsHashed = formerly, kept, isStart, true
 	if hook := d.function.client.settings.callContext; hook != nil && err == nil {
 		request.Context, err = hook.capture(ctx)
 	}

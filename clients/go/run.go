@@ -169,7 +169,7 @@ func (c *Client) claimRequest(p Params, options call.Options) (claimRequest, err
 	}
 	if h := options.HTTP; h != nil {
 		request.Formerly, request.Within, request.KeptRequest = h.Formerly, h.Within, h.KeptRequest
-		request.NeverRetake, request.Staged = true, false
+		request.NeverRetake, request.Staged, request.IsHashed = true, false, h.IsHashed
 		if h.Compared != nil {
 			request.Fingerprints = h.Compared
 		}

@@ -157,7 +157,7 @@ func (c *Client) callWithKey(ctx context.Context, verb string, key KeyParams, re
 	if err != nil {
 		return none, err
 	}
-	request.Reason, request.IsStored = reason, !utf8.ValidString(key.Principal)
+	request.Reason = reason
 	var answer keyAnswer
 	switch err := c.call(ctx, verb, request, &answer); {
 	case err != nil:
@@ -191,7 +191,7 @@ func (c *Client) keyRequest(key KeyParams) (request keyRequest, err error) {
 		request.Formerly = operations
 	}
 	if !utf8.ValidString(key.Principal) { // JSON would change it, so the server would derive another digest.
-		key.Principal = contract.HashPrincipal(key.Principal)
+		key.Principal, request.IsStored = contract.HashPrincipal(key.Principal), true
 	}
 	if key.Principal != "" || key.Guest {
 		request.Record.Principal = &key.Principal

@@ -45,6 +45,7 @@ type claimRequest struct {
 	Formerly     []contract.Former         `json:"formerly,omitempty"`
 	Within       string                    `json:"within,omitempty"`
 	NeverRetake  bool                      `json:"never_retake,omitempty"` // The answer may then name another record.
+	IsHashed     bool                      `json:"hashed_principal,omitempty"`
 	Steps        bool                      `json:"steps,omitempty"`
 	StepOf       *stepOf                   `json:"step_of,omitempty"`
 	Durable      bool                      `json:"durable,omitempty"`

@@ -103,6 +103,7 @@ func (x *exchange) ask(option func(*http.Request) string) string {
 func (x *exchange) prepare(head *contract.Request, id contract.Identity) (_ semel.Params, p *problem) {
 	settings := x.settings
 	x.extras.Formerly, x.extras.Compared = id.Formerly, id.Bound
+	x.extras.IsHashed = settings.HashPrincipal && id.Principal != ""
 	x.extras.KeptRequest, p = settings.KeptRequest(x.head, x.body, x.scope)
 	return semel.Params{
 		Tenant:         x.scope.Tenant,

@@ -65,6 +65,17 @@ def principals(t: Trial, a: Entry, b: Entry) -> None:
     t.check("distinct downstream keys", len({effect.downstream_key for effect in first.effects + other.effects}), 2)
 
 
+@scenario("user")
+def a_user_whose_id_is_the_hash_of_another_cancels_only_their_own_key(t: Trial, a: Entry, b: Entry) -> None:
+    twin = hashlib.sha256(b"42").hexdigest()
+    name = {"record": {"operation": "POST /orders", "key": t.key, "principal": twin}}
+    t.check("the cancellation", t.node.api("cancel", name).get("state"), "cancelled")
+    t.expect(a, ORDER.header("X-User", "42"), "ran")
+    t.check("the status", t.node.api("key-status", name).get("state"), "cancelled")
+    t.expect(b, ORDER.header("X-User", twin), "key_expired")
+    t.expect(b, ORDER.header("X-User", "42"), "replayed")
+
+
 @scenario(parts="pairs behind")
 def released_then_failed(t: Trial, a: Entry, b: Entry) -> None:
     t.first(b, PAY.responds(401))

@@ -62,6 +62,8 @@ type Options struct {
 type HTTP struct {
 	Formerly            []contract.Former
 	Within, KeptRequest string
+	// IsHashed says that the principal is the hash of the user's id.
+	IsHashed bool
 	// Compared, if set, is sent in place of the fingerprints that the handler and its receipts get.
 	Compared []fingerprint.Fingerprint
 	// Nested is set before the handler is called, if the attempt in Within owns the key.

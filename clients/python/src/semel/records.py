@@ -152,6 +152,7 @@ class Commands(Generic[R]):
         within: Optional[str] = None,
         created_at: Union[datetime, float, str, None] = None,
         _follows_answer: bool = False,
+        _is_hashed: bool = False,
         _send: Optional[Callable[[Answer, int], Coroutine[Any, Any, Answer]]] = None,
         **unknown: Any,
     ) -> R:
@@ -175,6 +176,7 @@ class Commands(Generic[R]):
             formerly=list(formerly) or None,
             within=within,
             never_retake=_follows_answer or None,
+            hashed_principal=_is_hashed or None,
             labels=None if labels is None else dict(labels),
             first_sent_at=first_sent_at,
             created_at=creation_time(created_at),

@@ -93,6 +93,7 @@ export class Definition {
       const { kept, fingerprint } = keepInput(input);
       refuseInTransaction('a durable function');
       claim = this.#newClaim({ record: host.records.identify(record), fingerprints: [fingerprint], formerly, start });
+      claim.hashed_principal = true;
       claim.kept_request = kept;
       claim.context = host.capture();
     } catch (error) {

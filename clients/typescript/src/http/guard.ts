@@ -146,6 +146,7 @@ export class Guard<Context> {
       within: within(request),
       created_at: firstSent(request),
       never_retake: true,
+      hashed_principal: (settings.hashPrincipal && Boolean(identity.record.principal)) || undefined,
       attempt_id: randomUUID(),
       staged: false,
       labels: labels(request),

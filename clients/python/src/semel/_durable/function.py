@@ -112,7 +112,7 @@ class Function:
                     "call it outside atomic(), and mark the view non_atomic_requests"
                 )
             claim = calls.new_claim(host, client.named(record), prints(fingerprint))
-            claim.update(steps=True, durable=True, kept_request=kept, formerly=formerly)
+            claim.update(steps=True, durable=True, kept_request=kept, formerly=formerly, hashed_principal=True)
             if client._context and (text := context.captured(client._context)):
                 claim["context"] = text
             if is_start:

@@ -319,6 +319,7 @@ class Engine:
             [_to_wire(former, client.principal) for former in identity.formerly],
             begun=True,
             _follows_answer=True,
+            _is_hashed=settings.hash_principal and bool(name.principal),
             within=within,
             created_at=claims.created_at(request),
             labels=claims.labels(request),

@@ -82,9 +82,7 @@ async def ask(
     reason: str | None = None,
 ) -> KeyStatus:
     body = given(
-        **_naming(records, operation, key, principal, tenant, formerly),
-        reason=statement(reason or "") or None,
-        stored_principal=_is_sent_hashed(principal) or None,
+        **_naming(records, operation, key, principal, tenant, formerly), reason=statement(reason or "") or None
     )
     answer = await resolved(records.call(f"/v1/{verb}", body, owner=verb == "cancel"))
     status = _status_of(answer)
@@ -125,7 +123,11 @@ def _naming(
     # The server takes the quotes off a header's value, which a digest would hide.
     text = key if isinstance(key, str) and key.startswith('"') and key.isascii() else message_key(key)
     record = record_id(name, text, _principal(principal, records), _tenant(tenant))
-    return given(record=records._client.named(record), formerly=[*others, *former_names(formerly)] or None)
+    return given(
+        record=records._client.named(record),
+        formerly=[*others, *former_names(formerly)] or None,
+        stored_principal=_is_sent_hashed(principal) or None,
+    )
 
 
 def _operations(operation: str) -> list[str]:

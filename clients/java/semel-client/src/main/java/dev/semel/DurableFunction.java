@@ -156,6 +156,7 @@ public final class DurableFunction<I, O> {
     private Outcome submit(I input, Object key, Object principal, boolean isStart) {
         ObjectNode claim = names.identify(key, client.principalText(principal));
         claim.put("kept_request", inputType.keep(input)).put("steps", true).put("durable", true);
+        claim.put("hashed_principal", true);
         calls.newClaim(claim, claim.arrayNode().add(inputType.fingerprint(input)));
         DurableAttempt.Place outer = DurableAttempt.current();
         if (OptionalLibraries.SPRING_TX && AmbientTransaction.isActive()) {

@@ -212,6 +212,9 @@ final class ClaimDraft {
         }
         details.within().ifPresent(attempt -> claim.put("within", attempt));
         claim.withObject("/record").putNull("principal").setAll(identity.name().toJson());
+        if (settings.hashPrincipal && identity.name().principal() != null) {
+            claim.put("hashed_principal", true);
+        }
         if (overrides.fingerprint().isEmpty()) {
             claim.putArray("fingerprints").add(variant.compared().toJson());
         }
