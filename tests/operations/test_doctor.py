@@ -115,8 +115,8 @@ def test_disks_and_clocks(box):
     finds(box, ["clocks warning node 1 is 5h behind"])
     node.kill().start(SEMEL_LIMITS_DISK_RESERVE_BYTES=str(free * 4))
     finds(box, ["disks critical node 1 has a full disk"])
-    node.kill().start(SEMEL_LIMITS_DISK_RESERVE_BYTES=str(free // 2), **faketime("+2d"))
-    finds(box, ["clocks warning cluster time is 2d ahead of this machine"])
+    node.kill().start(SEMEL_LIMITS_DISK_RESERVE_BYTES=str(free // 2), **faketime("+1d"))
+    finds(box, ["clocks warning cluster time is 24h ahead of this machine"])
 
 
 def test_backups_and_restores(box):

@@ -201,6 +201,20 @@ def test_starts_below_the_limit_add_up(box, size):
     assert all(map(asks, rest))
 
 
+@pytest.mark.parametrize("stop_s", [2 * DAY_S, 5 * DAY_S], ids=["unasked", "confirmed"])
+def test_every_node_sweeps_what_has_ended_during_a_stop(box, stop_s):
+    nodes = start_cluster(box, confirms_time=True)
+    nodes[0].complete("order")
+    assert nodes[0].claim("lapses", lease_ms=DAY_S * 1000)["answer"] == "new"
+    restart(nodes, *(stop_s for _ in nodes))
+    for node in nodes:
+        node.wait_ready()
+    until(lambda: any(node.metric("semel_indeterminate") for node in nodes), "the sweep")
+    applied = int(leader_of(nodes).status()["applied"])
+    until(lambda: all(int(node.status()["applied"]) >= applied for node in nodes), "the followers")
+    assert [node.metric("semel_indeterminate") for node in nodes] == [1, 1, 1]
+
+
 def skipped_s(node):
     fields = (node.data / "measured-time").read_text().split()
     return int(fields[2]) / 1000 if fields else 0

@@ -108,7 +108,7 @@ impl MeasuredTime {
             let levels = state.policies_of(tenant, usize::MAX).into_iter().chain([None]);
             levels.map(|operation| effective_of(&*state, tenant, operation).policy.key_lifetime_s())
         });
-        let nearest = state.due(Time(u64::MAX), RECORDS_EXAMINED_MAX);
+        let nearest = state.nearest_deadlines(RECORDS_EXAMINED_MAX);
         let of_records = nearest.iter().filter_map(|(_, record, _)| match &state.load(record)?.stored {
             Stored::Completed(_, done) => u32::try_from(done.evidence_until.since_ms(done.completed.at) / 1000).ok(),
             _ => None,
