@@ -41,6 +41,7 @@ class Cluster:
         for node in self.nodes:
             node.kill()
             if later_s:
+                node.confirms_time = True
                 library = need(next(Path("/usr/lib").glob("*/faketime/libfaketime.so.1"), None), "libfaketime")
                 node.env = {
                     "LD_PRELOAD": str(library),
