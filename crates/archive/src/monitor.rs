@@ -8,7 +8,6 @@ use std::{
 
 use anyhow::Result;
 use semel_core::id::ClusterId;
-use semel_raft::Wait;
 
 use super::{
     Location, Store,
@@ -65,7 +64,8 @@ fn look(
         Some(root) if matches!(shared.config.url, Location::S3 { .. }) => root,
         _ => root.insert(shared.open(&shared.config.url)?),
     };
-    if gate.wait() == Some(Wait::Check) {
+    // Also once the gate is open: uploads to an empty mount point would hide the real backup, and spoil it when it is back.
+    if shared.progress.lock().checked != Some(cluster_id) {
         seen::check_still_there(data_dir, &shared.config.url, root, cluster_id)?;
     }
     let role = shared.succession.lock().poll(shared, root);

@@ -34,9 +34,12 @@ pub(super) fn note(data_dir: &Path, url: &Location, root: &Store, cluster_id: Cl
     write().with_context(|| format!("can't write {}", path.display()))
 }
 
-/// Refuses a URL that no longer has the backup which this node has seen there.
+/// Refuses a URL that is empty, although this node has seen the backup there.
 pub(super) fn check_still_there(data_dir: &Path, url: &Location, root: &Store, cluster_id: ClusterId) -> Result<()> {
-    let is_gone = is_noted(data_dir, url, cluster_id) && !clusters(root)?.contains(&cluster_id);
-    ensure!(!is_gone, "{root} no longer has this cluster's backup, so it may not be mounted");
+    let is_gone = is_noted(data_dir, url, cluster_id) && clusters(root)?.is_empty();
+    ensure!(
+        !is_gone,
+        "{root} is empty, so it may not be mounted (if the backup is gone for good, `semel backup --now` begins a new one)"
+    );
     Ok(())
 }

@@ -169,6 +169,32 @@ def test_an_old_disk_grants_nothing_while_its_backup_is_not_mounted(site, left):
     assert node.claim("shipped")["answer"] == "indeterminate"
 
 
+@pytest.mark.parametrize("then", ["mounted", pytest.param("begun anew", marks=pytest.mark.slow)])
+def test_resumed_claims_upload_nothing_to_an_empty_mount_point(site, then):
+    [node], _ = start(site)
+    assert cancel(node, "given-up") == "cancelled"
+    backed_up(site, "mount/archive", node.complete("shipped"))
+    archive = site.root / "mount/archive"
+    node.kill()
+    archive.rename(site.root / "volume")
+    restart([node], revert_disk)
+    refuses(node, UNREAD)
+    node.run("cluster resume-claims")
+    node.complete("unchecked")
+    failures = node.metric("semel_backup_failures_total")
+    until(lambda: node.metric("semel_backup_failures_total") > failures + 1, "two more looks at the backup")
+    assert not list(archive.iterdir())
+
+    if then == "mounted":
+        (site.root / "volume").rename(archive)
+        until(lambda: node.metric("semel_in_doubt"), "the quarantine")
+        assert node.claim("given-up", **RESEND)["answer"] == "indeterminate"
+        assert site.restore("mount/archive --keyring rings", SEAL).answers(["shipped"]) == ["completed"]
+    else:
+        node.run("backup --now")
+        backed_up(site, "mount/archive", node.complete("later"))
+
+
 @pytest.mark.slow
 def test_a_member_that_has_stayed_up_ends_the_wait_and_so_does_an_operator(site, relay):
     url = f"s3://backups/hanging-{uuid.uuid4()}"
