@@ -155,11 +155,12 @@ pub(super) fn repeat(shared: &Shared, catalog: &Catalog, after: (u64, Time), flo
     let repeated = catalog.store.wait(TRANSFER_TIMEOUT, shared.consensus.repeat_revocations(floor, &found))?;
     repeated.context("could not repeat lost revocations")?;
     let is_waived = loss(&*shared.consensus.records().read()).revocations.are_waived;
-    match unreadable {
-        Some(error) if !is_waived && matches!(shared.consensus.gate().wait(), Some(Wait::Repair(_))) => Err(error),
-        Some(error) => Ok(tracing::warn!("continuous backup: some lost revocations were not repeated: {error:#}")),
-        None => Ok(()),
+    let Some(error) = unreadable else { return Ok(()) };
+    if !is_waived && matches!(shared.consensus.gate().wait(), Some(Wait::Repair(_))) {
+        return Err(error);
     }
+    tracing::warn!("continuous backup: some lost revocations were not repeated: {error:#}");
+    Ok(())
 }
 
 /// Repeats in a rebuilt state what its cluster, or another of its lineage, has revoked later, and returns what changed

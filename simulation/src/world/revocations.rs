@@ -180,7 +180,7 @@ impl Phase<'_, '_> {
         let attempt_id = format!("00000000-0000-4000-8000-{:012}", self.attempts);
         let mut claim = json!({"record": key.record(), "request": {}, "attempt_id": attempt_id, "lease_ms": 60_000});
         let options = match key.is_call {
-            true => json!({"steps": true, "durable": true, "kept_request": "e30="}),
+            true => json!({"steps": true, "durable": true, "kept_request": "[]"}),
             false => json!({"on_failure": "resend", "resend_for_s": 86_400, "staged": true}),
         };
         options.as_object().into_iter().flatten().for_each(|(name, value)| claim[name] = value.clone());
