@@ -256,10 +256,10 @@ def test_a_cancellation_stops_a_claim_that_does_not_say_whether_its_id_is_hashed
         assert post("key-status", unsaid | {"stored_principal": True})["state"] == "cancelled"
 
 
-def test_wake_and_result_of_a_user_whose_id_is_a_hash_miss_the_other_users_call(post):
+def test_a_records_principal_wakes_its_call_and_a_user_with_that_id_gets_no_result(post):
     call = sent_by("ann", "function", "k") | {"steps": True, "durable": True, "kept_request": "1"}
     assert post("claim", call)["answer"] == "new"
-    for user, is_stored, woken in [("ann", None, 1), (hashed("ann"), None, 0), (hashed("ann"), True, 1)]:
+    for user, is_stored, woken in [("ann", None, 1), (hashed("ann"), None, 1), ("bob", True, 0)]:
         name = call["record"] | {"principal": user}
         assert post("wake", {"record": name, "stored_principal": is_stored}).get("woken") == woken, (user, is_stored)
     assert post("result", {"record": call["record"] | {"principal": hashed(hashed("ann"))}})["code"] == "not_found"

@@ -407,12 +407,13 @@ pub(crate) async fn records(
     request: &KeyRequest,
     method: Method,
 ) -> Result<Vec<RecordRef>, Refusal> {
-    let Some(named) = Named::of(replica, caller, request, (method, false)).await? else { return Ok(Vec::new()) };
-    // A wake does no harm, so a record counts unless it is certainly another user's.
+    // A wake does no harm, so its principal may always be a record's, as that of a test kit is.
+    let stored = KeyRequest { is_stored_principal: true, ..request.clone() };
+    let Some(named) = Named::of(replica, caller, &stored, (method, false)).await? else { return Ok(Vec::new()) };
     let allowed = named.names_without(|_| false)?.into_iter().filter(|name| caller.allows(&name.id.operation));
     let found: Vec<_> = allowed.filter(|name| named.head(name).is_some()).map(|name| name.record).collect();
     if found.is_empty() {
-        named.unused().check_plausible().await?;
+        Unused { is_by_operator: request.is_stored_principal, ..named.unused() }.check_plausible().await?;
     }
     Ok(found)
 }

@@ -23,7 +23,10 @@ use crate::{
         admin::{audit, closing, cluster, policy::effective},
         call::{call_schedule, calls, wait_events},
         index::reservation,
-        key::{cancel, forget},
+        key::{
+            cancel::{self, is_only_read},
+            forget,
+        },
         state::State,
     },
 };
@@ -112,9 +115,7 @@ pub fn of_command(command: Command<'_>, at: Time) -> Vec<Revocation> {
             let others = request.options.identities.all.iter().filter(|one| one.window_s.is_none());
             let names = others
                 .map(|one| one.name)
-                .filter(|name| {
-                    *name != Name::of(&record) && !cancel::is_only_read(&request, &name.within(&record.tenant))
-                })
+                .filter(|name| *name != Name::of(&record) && !is_only_read(&request, &name.within(&record.tenant)))
                 .collect();
             Revocation::Key { record, names, evidence_s, at }
         }
