@@ -241,12 +241,16 @@ class WatchedSteps(AsyncSteps):
 
     async def _check_refusals(self) -> None:
         """Waits for the steps in tasks that the function has left behind, and raises if nobody has seen a refusal."""
-        protocol, turns = self._attempt.protocol, 0
+        protocol, turns, in_time = self._attempt.protocol, 0, len(self._declined)
         while protocol.is_parallel and (protocol.steps or (turns := turns + 1) <= TURNS):
             turns = 0 if protocol.steps else turns
             await asyncio.sleep(POLL_S if protocol.steps else 0)
-        for name, task in self._declined:
-            if task and has_unseen_error(task) and isinstance(task.exception(), Declined):
+        for place, (name, task) in enumerate(self._declined):
+            if task is None:
+                continue
+            # A task that goes on after a late refusal can no longer tell the function.
+            is_too_late = place >= in_time and not task.done()
+            if is_too_late or (has_unseen_error(task) and isinstance(task.exception(), Declined)):
                 raise ConfigurationError(f"the step {name!r} was declined in a task that nobody awaits; await it")
 
     async def _check_awaited(self) -> None:
