@@ -87,7 +87,7 @@ def test_every_route_succeeds_as_documented(node: str) -> None:
     assert call("key-status", record=record)["state"] == "indeterminate"
     assert call("cancel", record=record)["state"] == "indeterminate"
     assert call("find", text=new["downstream_key"])["records"]
-    record = {"operation": "checkout", "key": "durable"}
+    record = {"principal": "ann", "operation": "checkout", "key": "durable"}
     call("claim", record=record, request=1, steps=True, durable=True, kept_request="[]", lease_ms=1000)
     call("stop", record=record, reason="test")
     call("continue", record=record, reason="test")

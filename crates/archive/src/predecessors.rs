@@ -102,6 +102,7 @@ impl Predecessors {
         if covered.indexes != before {
             covered.until = current_gap(shared).map_or(covered.until, |gap| gap.end);
             covered.store(&lineage, own.cluster_id)?;
+            tracing::info!("continuous backup: accounted for the log of a superseded cluster");
         }
         (self.covered, self.listed_at) = (covered, Some(Instant::now()));
         Ok(self.found_at.take())

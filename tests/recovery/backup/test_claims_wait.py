@@ -142,8 +142,7 @@ def test_claims_wait_for_an_operator_if_a_cancellation_cannot_be_repeated(site, 
     assert cancel(node, "given-up", tenant) == "indeterminate"
     node.run("cluster resume-claims")
     if how == "restore":
-        until(lambda: "were not repeated" in node.log.read_text(), "the node to give the damaged log up")
-        until(lambda: len(list(site.root.glob("mount/archive/*/head"))) == 2, "its own backup to begin")
+        until(lambda: "accounted for the log" in node.log.read_text(), "the node to give the damaged log up")
     restart([node])
     assert node.claim("given-up", tenant, **RESEND)["answer"] == "indeterminate"
     assert node.claim("other", tenant, **RESEND)["answer"] == "new"

@@ -111,7 +111,9 @@ def test_damage_is_reported_and_a_gap_is_repaired(site):
     max(site.root.glob("archive/*/log/*.log")).unlink()
     error = site.run("restore archive --data-dir x", 1).stderr
     assert "gap" in error
-    partial = site.restore("archive " + re.search(r"--to \S+", error)[0])
+    partial = site.restore("archive " + re.search(r"--to \S+", error)[0], wait=False)
+    until(lambda: "a cancellation or a stop may be lost" in partial.get("/readyz").text, "claims to wait")
+    partial.run("cluster resume-claims")
     assert partial.answers("abc") == ["completed", "completed", "indeterminate"]
     node.start()
     until(lambda: len(list(site.root.glob("archive/*/snapshots/*/data/manifest.json"))) == 2, "a new snapshot")

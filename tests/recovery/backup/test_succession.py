@@ -64,7 +64,9 @@ def test_a_predecessor_that_served_on_brings_one_more_quarantine(site, relay, th
     until(lambda: new.metric("semel_in_doubt"), "the quarantine", wait_s=30)
     if then != "reconnects":
         refuses(new, "lacks log entry")
+        before = new.log.read_text().count("accounted for the log")
         new.run("cluster resume-claims")
+        until(lambda: new.log.read_text().count("accounted for the log") > before, "the node to give that log up")
     assert new.answers(["lost"]) == ["indeterminate"] and gap(new, "start") < lost_at < gap(new, "end")
     if then == "reconnects":
         assert [new.claim(key, **RESEND)["answer"] for key in ("given-up", "lost")] == ["indeterminate"] * 2
