@@ -26,6 +26,7 @@ BEYOND_THE_SCHEMA = re.compile(
             # Concerns the JSON inside a string.
             "(kept_request|context|data) must be a string that holds JSON",
             # Compares values with each other.
+            "without a user, `result` needs a key that can't be guessed",
             "on_failure replaces on_lapse",
             "steps cannot be combined with",
             "step_of needs on_failure",
