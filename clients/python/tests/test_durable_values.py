@@ -16,8 +16,9 @@ import pytest
 import semel
 from semel import ConfigurationError
 from semel._attempt.answers import outcome_of_refusal, replayed_outcome
-from semel._durable import names
+from semel._durable import calls, names
 from semel._durable.arguments import Arguments
+from semel._http.contract.failures import note_result_error
 from semel._values.declared import from_json
 from semel.errors import _InvalidCall
 
@@ -144,13 +145,16 @@ def failure(case):
     with pytest.raises(semel.SemelError) as raised:
         raise {
             "declined": lambda: semel.Declined(error["data"]),
-            "pending": lambda: semel.Pending("private", error.get("held"), error.get("retry_after_ms")),
+            "pending": lambda: calls.pending("private", error["answer"]),
             "invalid": lambda: _InvalidCall(error["code"], "private"),
-            "no_effect": lambda: semel.NoEffect("private"),
+            "no_effect": lambda: semel.NoEffect("private", retry_after=error.get("retry_after_ms", 0) / 1000),
             "answer": lambda: replayed_outcome(error),
             "store": lambda: semel.Refused({**error, "detail": "private"}),
+            "result": lambda: semel.Refused({**error, "detail": "private"}),
         }[error["kind"]]()
-    status, headers, body = semel.http_answer(raised.value)
+    if error["kind"] == "result":
+        note_result_error(raised.value)
+    status, headers, body = semel.http_answer(raised.value, allow_202=case.get("allow_202", False))
     return {"status": status, "headers": headers, "json": json.loads(body), "grpc": [*semel.grpc_status(raised.value)]}
 
 
@@ -178,15 +182,19 @@ def test_vectors():
         assert runners[case["function"]](case) == case["expect"], case["name"]
 
 
-def test_the_error_behind_a_server_error_is_logged_unless_the_call_waits(caplog):
+def test_the_error_behind_a_server_error_is_logged_unless_the_call_is_on_its_way(caplog):
     for case in (one for one in load("durable") if one["function"] == "failure"):
         caplog.clear()
-        levels = {500: ["ERROR"], 503: ["WARNING"]}.get(failure(case)["status"], [])
+        answer = failure(case)
+        levels = {500: ["ERROR"], 503: ["WARNING"]}.get(answer["status"], [])
+        if answer["json"].get("state") in ("queued", "running", "waiting"):
+            levels = []
         assert [one.levelname for one in caplog.records if one.exc_info] == levels * 2, case["name"]
-    waiting = semel.Pending("it waits")
-    waiting.waits_until = "2027-01-01T00:00:00Z"
+    failed = calls.pending("a step has failed", {"activity": "queued", "accepted": True})
+    failed.__cause__ = OSError()
     caplog.clear()
-    assert (semel.http_answer(waiting).status, caplog.records) == (503, [])
+    assert semel.http_answer(failed, allow_202=True).status == 202
+    assert [one.levelname for one in caplog.records] == ["WARNING"]
 
 
 def test_no_sdk_patches_or_inspects_other_code():

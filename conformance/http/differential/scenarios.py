@@ -377,6 +377,16 @@ def a_relayed_error_frees_no_key(t: Trial, a: Entry, b: Entry) -> None:
         t.expect(b, ORDER, "outcome_indeterminate")
 
 
+@scenario(parts="cases mixed behind")
+def the_202_of_a_pending_call_is_neither_recorded_nor_held(t: Trial, a: Entry, b: Entry) -> None:
+    pending = ORDER.responds(202, ("semel-error", "pending"), ("semel-effect", "unknown"))
+    for answer in (t.first(a, pending), t.expect(b, pending, "ran")):
+        marks = answer.status, answer.headers.get("semel-error"), answer.headers.get("semel-effect")
+        t.check("the answer", marks, (202, "pending", "unknown"))
+    t.expect(a, ORDER, "ran")
+    t.expect(b, ORDER, "replayed")
+
+
 @scenario("user", "cases mixed behind")
 def one_user_with_two_accounts(t: Trial, a: Entry, b: Entry) -> None:
     platform = ORDER.header("X-User", "42")

@@ -25,7 +25,7 @@ def literal(kind: str, value: Any) -> str:
 
 
 def exported(name: str) -> str:
-    return pascal(name).replace("Json", "JSON").replace("Rpc", "RPC").replace("Ids", "IDs")
+    return pascal(name).replace("Json", "JSON").replace("Rpc", "RPC").replace("Ids", "IDs").replace("Uri", "URI")
 
 
 def emit(sections: list[Section]) -> Iterator[str]:

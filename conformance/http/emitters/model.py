@@ -17,6 +17,19 @@ RECORDS = {
         "stripe_code": "str",
     },
     "ProblemText": {"code": "str", "status": "status", "effect": "str", "detail": "str"},
+    "CallAnswer": {
+        "name": "str",
+        "type_uri": "str",
+        "title": "str",
+        "status": "status",
+        "detail": "str",
+        "code": "str",
+        "retryable": "bool",
+        "effect": "str",
+        "state": "str",
+        "grpc": "int",
+        "log": "str",
+    },
     "Preset": {
         "name": "str",
         "key": "str",
@@ -25,6 +38,11 @@ RECORDS = {
         "subscriber_headers": "[]str",
     },
 }
+
+#: gRPC codes by HTTP status. Any other refusal is ALREADY_EXISTS, or UNAVAILABLE if a retry can help.
+GRPC_CODES = {400: 3, 401: 16, 404: 5, 413: 3, 429: 8, 500: 13, 503: 14}
+GRPC_ALREADY_EXISTS, GRPC_UNAVAILABLE = 6, 14
+LOG_LEVELS = {500: "error", 503: "warning"}
 
 
 class Constant(NamedTuple):
@@ -49,12 +67,32 @@ def sections(rules: dict[str, Any]) -> list[Section]:
     tables = {
         "codes": Section("Error codes.", table("codes", "ErrorCode")),
         "problems": Section("Errors. A detail may have the placeholder `{value}`.", problems),
+        "call_answers": Section(
+            "What the caller of a durable function is told. `log` is the level at which to log the error, if any.",
+            [Constant("call_answers", "[]CallAnswer", [_call_answer(rules, name) for name in rules["call_answers"]])],
+        ),
         "presets": Section(
             "Webhook presets. `key_from` lists alternatives: a source (`kind:name`) and an optional qualifier.",
             table("presets", "Preset"),
         ),
     }
     return [tables.get(name) or _plain(name, section) for name, section in rules.items()]
+
+
+def _call_answer(rules: dict[str, Any], name: str) -> dict[str, Any]:
+    """A row takes what it leaves out from the problem that it is `like`, and then from its code."""
+    own = rules["call_answers"][name]
+    row = {**(rules["problems"][own["like"]] if "like" in own else {}), **own}
+    row = {**rules["codes"].get(row["code"], {}), **row}
+    kind = f"call_{row['state']}" if "state" in row else row["code"]
+    return {
+        "name": name,
+        "type_uri": rules["default"]["problem_base"] + kind.replace("_", "-"),
+        "state": "",
+        "grpc": GRPC_CODES.get(row["status"], GRPC_UNAVAILABLE if row["retryable"] else GRPC_ALREADY_EXISTS),
+        "log": LOG_LEVELS.get(row["status"], ""),
+        **row,
+    }
 
 
 def _plain(prefix: str, section: dict[str, Any]) -> Section:

@@ -25,7 +25,12 @@ def literal(kind: str, value: Any) -> str:
 def emit(sections: list[Section]) -> Iterator[str]:
     yield f"//! The HTTP contract's constants.\n// {NOTICE}"
     yield '#![allow(dead_code, reason = "some apply to middleware alone")]'
-    for record, fields in RECORDS.items():
+    yield from items([one for one in sections if one.constants[0].name != "call_answers"])
+
+
+def items(sections: list[Section]) -> Iterator[str]:
+    used = {constant.kind.lstrip("[]") for one in sections for constant in one.constants}
+    for record, fields in (one for one in RECORDS.items() if one[0] in used):
         yield f"\n#[derive(Clone, Copy, Debug, PartialEq, Eq)]\npub(crate) struct {record} {{"
         yield from (f"    pub {name}: {type_of(kind)}," for name, kind in fields.items())
         yield "}"

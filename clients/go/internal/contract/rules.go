@@ -19,6 +19,20 @@ type ProblemText struct {
 	Detail string
 }
 
+type CallAnswer struct {
+	Name      string
+	TypeURI   string
+	Title     string
+	Status    int
+	Detail    string
+	Code      string
+	Retryable bool
+	Effect    string
+	State     string
+	Grpc      int
+	Log       string
+}
+
 type Preset struct {
 	Name              string
 	Key               string
@@ -259,7 +273,7 @@ const DefaultWaitMsMax = 30000
 const DefaultBodyBytesMax = 16777216
 const DefaultBufferBytesMax = 67108864
 const DefaultOutcomeBytesMax = 1048576
-const DefaultProblemBase = "https://docs.rs/semel/latest/semel/problems/#"
+const DefaultProblemBase = "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#"
 const DefaultWebhookWaitS = 2
 const DefaultWebhookReplayS = 604800
 const DefaultRetryAfterMs = 1000
@@ -294,6 +308,16 @@ const HeldStep = "the request waits for its step `{value}`, which may have taken
 // Stripe's SDKs raise their IdempotencyError only for this status.
 
 const StripeKeyReusedStatus = 400
+
+// Answers to the errors of durable functions. A response with the accepted status and code frees a route's key.
+
+const CallAcceptedStatus = 202
+const CallAcceptedCode = "pending"
+
+var CallAcceptedStates = []string{"queued", "running", "waiting"}
+
+const CallAcceptedExposed = "Retry-After, Stripe-Should-Retry, X-Should-Retry, Semel-Error, Semel-Effect"
+const CallGrpcDataBytesMax = 7680
 
 // Error codes.
 
@@ -489,6 +513,153 @@ var ProblemTenantInvalid = ProblemText{
 var ProblemBufferFull = ProblemText{
 	"unavailable", 503, "none",
 	"the memory for buffered bodies is in use (buffer_bytes_max); retry shortly",
+}
+
+// What the caller of a durable function is told. `log` is the level at which to log the error, if any.
+
+var CallAnswers = []CallAnswer{
+	{
+		"declined", "https://docs.rs/semel/latest/semel/problems/#declined", "The request was declined", 422,
+		"", "declined", false, "", "", 9, "",
+	},
+	{
+		"queued", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#call-queued", "The request is queued", 503,
+		"the request is waiting for its next attempt; ask again with the same key", "outcome_indeterminate",
+		true, "unknown", "queued", 14, "",
+	},
+	{
+		"running", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#call-running", "The request is running",
+		503, "an attempt of the request is running; ask again with the same key", "outcome_indeterminate",
+		true, "unknown", "running", 14, "",
+	},
+	{
+		"waiting", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#call-waiting", "The request is waiting",
+		503, "the request is waiting for an outcome that comes later; ask again with the same key",
+		"outcome_indeterminate", true, "unknown", "waiting", 14, "",
+	},
+	{
+		"held", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#call-held", "The request is held", 503,
+		"the request may have taken effect, and goes on only once a person has looked at it; another key could repeat its effect",
+		"outcome_indeterminate", false, "unknown", "held", 14, "warning",
+	},
+	{
+		"unfinished", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#outcome-indeterminate",
+		"The outcome is not known", 503,
+		"the request has not finished all its steps; retry it with the same key", "outcome_indeterminate",
+		true, "unknown", "", 14, "warning",
+	},
+	{
+		"key_missing", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#key-missing",
+		"Idempotency-Key is missing", 400, "this request needs an idempotency key", "key_missing", false,
+		"none", "", 3, "",
+	},
+	{
+		"key_invalid", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#key-invalid",
+		"Idempotency-Key is not valid", 400, "send a key of 1 to 255 printable ASCII characters",
+		"key_invalid", false, "none", "", 3, "",
+	},
+	{
+		"principal_missing", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#invalid-argument",
+		"The request is malformed", 401,
+		"this route needs to know its caller; sign in, and retry with the same key", "invalid_argument",
+		false, "none", "", 16, "",
+	},
+	{
+		"arguments_too_large", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#body-too-large",
+		"The request's body is too large", 413, "the request is too large to be stored", "body_too_large",
+		false, "none", "", 3, "",
+	},
+	{
+		"invalid_input", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#invalid-argument",
+		"The request is malformed", 400, "the request cannot be stored", "invalid_argument", false, "none",
+		"", 3, "",
+	},
+	{
+		"not_found", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#not-found",
+		"Idempotency-Key is not known", 404, "no request of this user has this key", "not_found", false,
+		"none", "", 5, "",
+	},
+	{
+		"conflict", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#key-reused",
+		"Idempotency-Key is already used", 422,
+		"this key was already used for a different request, which may have taken effect; to retry it, send it unchanged, and use another key only for a request that should take effect as well",
+		"key_reused", false, "none", "", 6, "",
+	},
+	{
+		"in_progress", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#in-progress",
+		"A request is outstanding for this Idempotency-Key", 409,
+		"a request with this key is still in progress or has just failed; retry it later with the same key",
+		"in_progress", true, "unknown", "", 14, "",
+	},
+	{
+		"indeterminate", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#outcome-indeterminate",
+		"The outcome is not known", 409,
+		"the first request with this key may have taken effect; it is not sent again until its outcome is resolved, and another key could repeat its effect",
+		"outcome_indeterminate", false, "unknown", "", 14, "",
+	},
+	{
+		"expired", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#key-expired",
+		"Idempotency-Key has expired", 410,
+		"the request already ran, too long ago for its response to be replayed", "key_expired", false,
+		"unknown", "", 6, "",
+	},
+	{
+		"too_old", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#key-expired",
+		"Idempotency-Key has expired", 410, "the request was first sent too long ago to know whether it ran",
+		"key_expired", false, "unknown", "", 6, "",
+	},
+	{
+		"forgotten", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#key-expired",
+		"Idempotency-Key has expired", 410, "the request already ran, and its response was erased",
+		"key_expired", false, "unknown", "", 6, "",
+	},
+	{
+		"cancelled", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#key-expired",
+		"Idempotency-Key has expired", 410, "this key was cancelled; its request has not run and never will",
+		"key_expired", false, "none", "", 6, "",
+	},
+	{
+		"not_stored", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#outcome-not-stored",
+		"The outcome was not stored", 409, "the request already ran, but its response could not be stored",
+		"outcome_not_stored", false, "unknown", "", 6, "",
+	},
+	{
+		"no_effect", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#unavailable", "Service unavailable", 503,
+		"the request has had no effect; retry it", "unavailable", true, "none", "", 14, "warning",
+	},
+	{
+		"failed", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#unavailable", "Service unavailable", 500,
+		"the request has had no effect; retry it", "unavailable", true, "none", "", 13, "error",
+	},
+	{
+		"invalid_argument", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#invalid-argument",
+		"The request is malformed", 400, "The request is malformed", "invalid_argument", false, "none", "",
+		3, "",
+	},
+	{
+		"quota_exceeded", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#quota-exceeded", "Quota exceeded",
+		429, "Quota exceeded", "quota_exceeded", true, "none", "", 8, "",
+	},
+	{
+		"rate_limited", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#rate-limited", "Too many requests",
+		429, "Too many requests", "rate_limited", true, "none", "", 8, "",
+	},
+	{
+		"store_down", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#store-unavailable",
+		"The idempotency store is unavailable", 503,
+		"the idempotency store is unavailable, so the request was not forwarded; retry it",
+		"store_unavailable", true, "none", "", 14, "warning",
+	},
+	{
+		"misconfigured", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#internal", "Internal error", 500,
+		"the request has had no effect, because of a fault in the server's setup or code", "internal", false,
+		"none", "", 13, "error",
+	},
+	{
+		"interrupted", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#outcome-indeterminate",
+		"The outcome is not known", 500, "the request was interrupted and may have taken effect",
+		"outcome_indeterminate", false, "unknown", "", 13, "error",
+	},
 }
 
 // Webhook presets. `key_from` lists alternatives: a source (`kind:name`) and an optional qualifier.

@@ -12,11 +12,13 @@ from typing import Any
 from asgiref.sync import async_to_sync, iscoroutinefunction, markcoroutinefunction, sync_to_async
 from django.conf import settings
 from django.http import HttpResponse
+from django.utils.log import log_response
 from django.utils.module_loading import import_string
 
 from ._attempt import orm_writes as writes
 from ._http import rest
 from ._http.adapters import response_to
+from ._http.contract.failures import is_routine
 from ._http.contract.identity import Resolved
 from ._http.contract.problems import Problem
 from ._http.django_body import read_body
@@ -97,8 +99,12 @@ class IdempotencyMiddleware:
 
     def process_exception(self, request: Any, error: Exception) -> Any:
         """Answers `Declined` and the errors of durable functions."""
-        response = response_to(error)
-        return response and _to_django(response)
+        if (answer := response_to(error)) is None:
+            return None
+        response = _to_django(answer)
+        if is_routine(error):  # Django would log the 503 as an error, and mail it to the admins.
+            log_response("%s: %s", "Pending", request.path, response=response, request=request, level="info")
+        return response
 
     def __call__(self, request: Any) -> Any:
         return self._handle(request) if self._is_async else run_blocking(self._handle(request))

@@ -342,12 +342,15 @@ class Pending(SemelError):
     #: If the call is waiting: the data of its `Later`, and when it is due, in RFC 3339.
     data: Any = None
     waits_until: Optional[str] = None
+    #: `queued`, `running`, `waiting` or `held`. None if the store has not said.
+    state: Optional[str] = None
 
     def __init__(self, reason: str, held: Optional[str] = None, retry_after_ms: Optional[int] = None, *, accepted: bool = False) -> None:
         #: Whether the store has promised that the call finishes or is held, even if nobody retries.
         self.accepted = accepted
         #: Why the call needs a person, if the store has said so: `step`, `diverged`, `stopped` or `overdue`, for example.
         self.held = held
+        self.state = "held" if held else None
         self.retry_after_ms = retry_after_ms or rules.DEFAULT_RETRY_AFTER_MS
         usual = "a worker goes on if the store has the call, and only a retry with the same key makes sure"
         advice = f"it is held ({held}), see `semel get`" if held else "a worker goes on" if accepted else usual

@@ -18,6 +18,20 @@ export interface ProblemText {
   readonly detail: string;
 }
 
+export interface CallAnswer {
+  readonly name: string;
+  readonly typeUri: string;
+  readonly title: string;
+  readonly status: number;
+  readonly detail: string;
+  readonly code: string;
+  readonly retryable: boolean;
+  readonly effect: string;
+  readonly state: string;
+  readonly grpc: number;
+  readonly log: string;
+}
+
 export interface Preset {
   readonly name: string;
   readonly key: string;
@@ -227,7 +241,7 @@ export const DEFAULT_WAIT_MS_MAX: number = 30000;
 export const DEFAULT_BODY_BYTES_MAX: number = 16777216;
 export const DEFAULT_BUFFER_BYTES_MAX: number = 67108864;
 export const DEFAULT_OUTCOME_BYTES_MAX: number = 1048576;
-export const DEFAULT_PROBLEM_BASE: string = "https://docs.rs/semel/latest/semel/problems/#";
+export const DEFAULT_PROBLEM_BASE: string = "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#";
 export const DEFAULT_WEBHOOK_WAIT_S: number = 2;
 export const DEFAULT_WEBHOOK_REPLAY_S: number = 604800;
 export const DEFAULT_RETRY_AFTER_MS: number = 1000;
@@ -258,6 +272,13 @@ export const HELD_STEP: string = "the request waits for its step `{value}`, whic
 
 // Stripe's SDKs raise their IdempotencyError only for this status.
 export const STRIPE_KEY_REUSED_STATUS: number = 400;
+
+// Answers to the errors of durable functions. A response with the accepted status and code frees a route's key.
+export const CALL_ACCEPTED_STATUS: number = 202;
+export const CALL_ACCEPTED_CODE: string = "pending";
+export const CALL_ACCEPTED_STATES: ReadonlyArray<string> = ["queued", "running", "waiting"];
+export const CALL_ACCEPTED_EXPOSED: string = "Retry-After, Stripe-Should-Retry, X-Should-Retry, Semel-Error, Semel-Effect";
+export const CALL_GRPC_DATA_BYTES_MAX: number = 7680;
 
 // Error codes.
 export const CODES: ReadonlyArray<ErrorCode> = [
@@ -474,6 +495,175 @@ export const PROBLEM_BUFFER_FULL: ProblemText = {
   code: "unavailable", status: 503, effect: "none",
   detail: "the memory for buffered bodies is in use (buffer_bytes_max); retry shortly",
 };
+
+// What the caller of a durable function is told. `log` is the level at which to log the error, if any.
+export const CALL_ANSWERS: ReadonlyArray<CallAnswer> = [
+  {
+    name: "declined", typeUri: "https://docs.rs/semel/latest/semel/problems/#declined",
+    title: "The request was declined", status: 422, detail: "", code: "declined", retryable: false,
+    effect: "", state: "", grpc: 9, log: "",
+  },
+  {
+    name: "queued", typeUri: "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#call-queued",
+    title: "The request is queued", status: 503,
+    detail: "the request is waiting for its next attempt; ask again with the same key",
+    code: "outcome_indeterminate", retryable: true, effect: "unknown", state: "queued", grpc: 14,
+    log: "",
+  },
+  {
+    name: "running", typeUri: "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#call-running",
+    title: "The request is running", status: 503,
+    detail: "an attempt of the request is running; ask again with the same key",
+    code: "outcome_indeterminate", retryable: true, effect: "unknown", state: "running", grpc: 14,
+    log: "",
+  },
+  {
+    name: "waiting", typeUri: "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#call-waiting",
+    title: "The request is waiting", status: 503,
+    detail: "the request is waiting for an outcome that comes later; ask again with the same key",
+    code: "outcome_indeterminate", retryable: true, effect: "unknown", state: "waiting", grpc: 14,
+    log: "",
+  },
+  {
+    name: "held", typeUri: "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#call-held",
+    title: "The request is held", status: 503,
+    detail: "the request may have taken effect, and goes on only once a person has looked at it; another key could repeat its effect",
+    code: "outcome_indeterminate", retryable: false, effect: "unknown", state: "held", grpc: 14,
+    log: "warning",
+  },
+  {
+    name: "unfinished", typeUri: "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#outcome-indeterminate",
+    title: "The outcome is not known", status: 503,
+    detail: "the request has not finished all its steps; retry it with the same key",
+    code: "outcome_indeterminate", retryable: true, effect: "unknown", state: "", grpc: 14,
+    log: "warning",
+  },
+  {
+    name: "key_missing", typeUri: "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#key-missing",
+    title: "Idempotency-Key is missing", status: 400, detail: "this request needs an idempotency key",
+    code: "key_missing", retryable: false, effect: "none", state: "", grpc: 3, log: "",
+  },
+  {
+    name: "key_invalid", typeUri: "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#key-invalid",
+    title: "Idempotency-Key is not valid", status: 400,
+    detail: "send a key of 1 to 255 printable ASCII characters", code: "key_invalid", retryable: false,
+    effect: "none", state: "", grpc: 3, log: "",
+  },
+  {
+    name: "principal_missing", typeUri: "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#invalid-argument",
+    title: "The request is malformed", status: 401,
+    detail: "this route needs to know its caller; sign in, and retry with the same key",
+    code: "invalid_argument", retryable: false, effect: "none", state: "", grpc: 16, log: "",
+  },
+  {
+    name: "arguments_too_large", typeUri: "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#body-too-large",
+    title: "The request's body is too large", status: 413,
+    detail: "the request is too large to be stored", code: "body_too_large", retryable: false,
+    effect: "none", state: "", grpc: 3, log: "",
+  },
+  {
+    name: "invalid_input", typeUri: "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#invalid-argument",
+    title: "The request is malformed", status: 400, detail: "the request cannot be stored",
+    code: "invalid_argument", retryable: false, effect: "none", state: "", grpc: 3, log: "",
+  },
+  {
+    name: "not_found", typeUri: "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#not-found",
+    title: "Idempotency-Key is not known", status: 404, detail: "no request of this user has this key",
+    code: "not_found", retryable: false, effect: "none", state: "", grpc: 5, log: "",
+  },
+  {
+    name: "conflict", typeUri: "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#key-reused",
+    title: "Idempotency-Key is already used", status: 422,
+    detail: "this key was already used for a different request, which may have taken effect; to retry it, send it unchanged, and use another key only for a request that should take effect as well",
+    code: "key_reused", retryable: false, effect: "none", state: "", grpc: 6, log: "",
+  },
+  {
+    name: "in_progress", typeUri: "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#in-progress",
+    title: "A request is outstanding for this Idempotency-Key", status: 409,
+    detail: "a request with this key is still in progress or has just failed; retry it later with the same key",
+    code: "in_progress", retryable: true, effect: "unknown", state: "", grpc: 14, log: "",
+  },
+  {
+    name: "indeterminate",
+    typeUri: "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#outcome-indeterminate",
+    title: "The outcome is not known", status: 409,
+    detail: "the first request with this key may have taken effect; it is not sent again until its outcome is resolved, and another key could repeat its effect",
+    code: "outcome_indeterminate", retryable: false, effect: "unknown", state: "", grpc: 14, log: "",
+  },
+  {
+    name: "expired", typeUri: "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#key-expired",
+    title: "Idempotency-Key has expired", status: 410,
+    detail: "the request already ran, too long ago for its response to be replayed", code: "key_expired",
+    retryable: false, effect: "unknown", state: "", grpc: 6, log: "",
+  },
+  {
+    name: "too_old", typeUri: "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#key-expired",
+    title: "Idempotency-Key has expired", status: 410,
+    detail: "the request was first sent too long ago to know whether it ran", code: "key_expired",
+    retryable: false, effect: "unknown", state: "", grpc: 6, log: "",
+  },
+  {
+    name: "forgotten", typeUri: "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#key-expired",
+    title: "Idempotency-Key has expired", status: 410,
+    detail: "the request already ran, and its response was erased", code: "key_expired",
+    retryable: false, effect: "unknown", state: "", grpc: 6, log: "",
+  },
+  {
+    name: "cancelled", typeUri: "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#key-expired",
+    title: "Idempotency-Key has expired", status: 410,
+    detail: "this key was cancelled; its request has not run and never will", code: "key_expired",
+    retryable: false, effect: "none", state: "", grpc: 6, log: "",
+  },
+  {
+    name: "not_stored", typeUri: "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#outcome-not-stored",
+    title: "The outcome was not stored", status: 409,
+    detail: "the request already ran, but its response could not be stored", code: "outcome_not_stored",
+    retryable: false, effect: "unknown", state: "", grpc: 6, log: "",
+  },
+  {
+    name: "no_effect", typeUri: "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#unavailable",
+    title: "Service unavailable", status: 503, detail: "the request has had no effect; retry it",
+    code: "unavailable", retryable: true, effect: "none", state: "", grpc: 14, log: "warning",
+  },
+  {
+    name: "failed", typeUri: "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#unavailable",
+    title: "Service unavailable", status: 500, detail: "the request has had no effect; retry it",
+    code: "unavailable", retryable: true, effect: "none", state: "", grpc: 13, log: "error",
+  },
+  {
+    name: "invalid_argument", typeUri: "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#invalid-argument",
+    title: "The request is malformed", status: 400, detail: "The request is malformed",
+    code: "invalid_argument", retryable: false, effect: "none", state: "", grpc: 3, log: "",
+  },
+  {
+    name: "quota_exceeded", typeUri: "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#quota-exceeded",
+    title: "Quota exceeded", status: 429, detail: "Quota exceeded", code: "quota_exceeded",
+    retryable: true, effect: "none", state: "", grpc: 8, log: "",
+  },
+  {
+    name: "rate_limited", typeUri: "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#rate-limited",
+    title: "Too many requests", status: 429, detail: "Too many requests", code: "rate_limited",
+    retryable: true, effect: "none", state: "", grpc: 8, log: "",
+  },
+  {
+    name: "store_down", typeUri: "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#store-unavailable",
+    title: "The idempotency store is unavailable", status: 503,
+    detail: "the idempotency store is unavailable, so the request was not forwarded; retry it",
+    code: "store_unavailable", retryable: true, effect: "none", state: "", grpc: 14, log: "warning",
+  },
+  {
+    name: "misconfigured", typeUri: "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#internal",
+    title: "Internal error", status: 500,
+    detail: "the request has had no effect, because of a fault in the server's setup or code",
+    code: "internal", retryable: false, effect: "none", state: "", grpc: 13, log: "error",
+  },
+  {
+    name: "interrupted", typeUri: "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#outcome-indeterminate",
+    title: "The outcome is not known", status: 500,
+    detail: "the request was interrupted and may have taken effect", code: "outcome_indeterminate",
+    retryable: false, effect: "unknown", state: "", grpc: 13, log: "error",
+  },
+];
 
 // Webhook presets. `key_from` lists alternatives: a source (`kind:name`) and an optional qualifier.
 export const PRESETS: ReadonlyArray<Preset> = [

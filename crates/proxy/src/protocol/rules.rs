@@ -258,7 +258,7 @@ pub(crate) const DEFAULT_WAIT_MS_MAX: u64 = 30_000;
 pub(crate) const DEFAULT_BODY_BYTES_MAX: usize = 16_777_216;
 pub(crate) const DEFAULT_BUFFER_BYTES_MAX: usize = 67_108_864;
 pub(crate) const DEFAULT_OUTCOME_BYTES_MAX: usize = 1_048_576;
-pub(crate) const DEFAULT_PROBLEM_BASE: &str = "https://docs.rs/semel/latest/semel/problems/#";
+pub(crate) const DEFAULT_PROBLEM_BASE: &str = "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#";
 pub(crate) const DEFAULT_WEBHOOK_WAIT_S: u64 = 2;
 pub(crate) const DEFAULT_WEBHOOK_REPLAY_S: u64 = 604_800;
 pub(crate) const DEFAULT_RETRY_AFTER_MS: u64 = 1_000;
@@ -293,6 +293,14 @@ pub(crate) const HELD_STEP: &str = "the request waits for its step `{value}`, wh
 
 // Stripe's SDKs raise their IdempotencyError only for this status.
 pub(crate) const STRIPE_KEY_REUSED_STATUS: u16 = 400;
+
+// Answers to the errors of durable functions. A response with the accepted status and code frees a route's key.
+pub(crate) const CALL_ACCEPTED_STATUS: u16 = 202;
+pub(crate) const CALL_ACCEPTED_CODE: &str = "pending";
+pub(crate) const CALL_ACCEPTED_STATES: &[&str] = &["queued", "running", "waiting"];
+#[rustfmt::skip]
+pub(crate) const CALL_ACCEPTED_EXPOSED: &str = "Retry-After, Stripe-Should-Retry, X-Should-Retry, Semel-Error, Semel-Effect";
+pub(crate) const CALL_GRPC_DATA_BYTES_MAX: usize = 7_680;
 
 // Error codes.
 #[rustfmt::skip]

@@ -198,7 +198,11 @@ impl Classifier {
 
     fn http(&self, status: u16, headers: &HeaderMap) -> Verdict {
         if headers.contains_key(rules::HEADER_ERROR) {
-            return if self.is_proven_refusal(headers) { Verdict::Released } else { Verdict::InFlight };
+            // A pending call has its own record, and only the handler can ask for its result.
+            let is_accepted_call = status == rules::CALL_ACCEPTED_STATUS
+                && only_line(headers, rules::HEADER_ERROR) == Some(rules::CALL_ACCEPTED_CODE);
+            let is_free = is_accepted_call || self.is_proven_refusal(headers);
+            return if is_free { Verdict::Released } else { Verdict::InFlight };
         }
         let asks_for_retry = rules::HEADER_SHOULD_RETRY
             .iter()

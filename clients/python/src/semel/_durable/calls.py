@@ -17,6 +17,13 @@ from .host import Host
 #: The least time between two questions for a result, if the node does not wait.
 RESULT_PAUSE_S = 0.2
 
+_STATES: dict[str | None, str] = {
+    "queued": "it is queued, and no attempt is running",
+    "running": "another attempt is running",
+    "waiting": "it waits for an outcome",
+    "held": "it needs a person",
+}
+
 
 def new_claim(host: Host, record: Answer, fingerprints: list[Answer]) -> Answer:
     """The members that the claims of a call and of its steps share."""
@@ -62,13 +69,19 @@ async def result(host: Host, query: Answer, wait_ms: int) -> Answer:
         await host.sleep(max(0.0, asked_at + min(wait_s, RESULT_PAUSE_S) - time.monotonic()))
 
 
-def pending(reason: str, answer: Answer, is_accepted: bool, retry_after_ms: int | None = None) -> Pending:
-    """Says what the store's answer says: that the call is held, or waits."""
+def pending(reason: str | None, answer: Answer, is_accepted: bool = False) -> Pending:
+    """Says what the store's answer says about an open call. `reason` is why this caller's attempt has ended."""
     held, waiting = answer.get("held"), answer.get("waiting")
-    if not waiting:
-        return Pending(reason, held, retry_after_ms, accepted=is_accepted or bool(held))
-    error = Pending(f"it waits until {waiting['until']}, or for a wake", held, accepted=True)
-    error.waits_until, error.data = waiting["until"], json.loads(waiting.get("data") or "null")
+    state = "held" if held else "waiting" if waiting else answer.get("activity")
+    if waiting:
+        reason = f"it waits until {waiting['until']}, or for a wake"
+    # While an attempt runs, the store's hint is the rest of its lease, and most attempts end far sooner.
+    due_ms = answer.get("retry_after_ms") if state in ("queued", "waiting") else None
+    is_accepted = is_accepted or bool(answer.get("accepted") or held or waiting)
+    error = Pending(reason or _STATES.get(state, "it is open"), held, due_ms, accepted=is_accepted)
+    error.state = state if state in _STATES else None
+    if waiting:
+        error.waits_until, error.data = waiting["until"], json.loads(waiting.get("data") or "null")
     return error
 
 

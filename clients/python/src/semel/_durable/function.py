@@ -156,7 +156,7 @@ class Function:
             for wait_ms, keep in ((0, False), (WAIT_MS, False), (0, True)):
                 clock = Clock()
                 answer = await calls.claim(host, claim, wait_ms, keep=keep)
-                if not (is_known := answer["answer"] == "in_progress") or "start" in claim or "waiting" in answer:
+                if not (is_known := answer["answer"] == "in_progress") or "start" in claim or _is_resting(answer):
                     break
         except SemelError as error:
             if error.effect == NONE and not is_known:
@@ -191,14 +191,19 @@ class Function:
         return await attempt.run(body)
 
 
+def _is_resting(answer: Answer) -> bool:
+    """Whether the store keeps a call whose next attempt is too far off to wait for."""
+    is_paused = answer.get("activity") == "queued" and answer.get("retry_after_ms", 0) > WAIT_MS
+    return "waiting" in answer or (is_paused and answer.get("accepted") is True)
+
+
 def _outcome_in(answer: Answer) -> Outcome:
     """Raises `Pending` for a call that is open."""
     try:
         return replayed_outcome(answer)
     except NotStored as error:
         return outcome_without_body(error)
-    except InProgress as error:
-        reason = "another attempt is running, or has just failed"
-        raise calls.pending(reason, answer, "feature_level" in answer) from error
+    except InProgress:
+        raise calls.pending(None, answer, "feature_level" in answer) from None
     except Indeterminate as error:
-        raise calls.pending(error.reason, answer, False, error.retry_after_ms) from error
+        raise calls.pending(error.reason, answer) from error

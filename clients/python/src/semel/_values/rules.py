@@ -23,6 +23,20 @@ class ProblemText(NamedTuple):
     detail: str
 
 
+class CallAnswer(NamedTuple):
+    name: str
+    type_uri: str
+    title: str
+    status: int
+    detail: str
+    code: str
+    retryable: bool
+    effect: str
+    state: str
+    grpc: int
+    log: str
+
+
 class Preset(NamedTuple):
     name: str
     key: str
@@ -232,7 +246,7 @@ DEFAULT_WAIT_MS_MAX: Final[int] = 30000
 DEFAULT_BODY_BYTES_MAX: Final[int] = 16777216
 DEFAULT_BUFFER_BYTES_MAX: Final[int] = 67108864
 DEFAULT_OUTCOME_BYTES_MAX: Final[int] = 1048576
-DEFAULT_PROBLEM_BASE: Final[str] = "https://docs.rs/semel/latest/semel/problems/#"
+DEFAULT_PROBLEM_BASE: Final[str] = "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#"
 DEFAULT_WEBHOOK_WAIT_S: Final[int] = 2
 DEFAULT_WEBHOOK_REPLAY_S: Final[int] = 604800
 DEFAULT_RETRY_AFTER_MS: Final[int] = 1000
@@ -263,6 +277,13 @@ HELD_STEP: Final[str] = "the request waits for its step `{value}`, which may hav
 
 # Stripe's SDKs raise their IdempotencyError only for this status.
 STRIPE_KEY_REUSED_STATUS: Final[int] = 400
+
+# Answers to the errors of durable functions. A response with the accepted status and code frees a route's key.
+CALL_ACCEPTED_STATUS: Final[int] = 202
+CALL_ACCEPTED_CODE: Final[str] = "pending"
+CALL_ACCEPTED_STATES: Final[Sequence[str]] = ["queued", "running", "waiting"]
+CALL_ACCEPTED_EXPOSED: Final[str] = "Retry-After, Stripe-Should-Retry, X-Should-Retry, Semel-Error, Semel-Effect"
+CALL_GRPC_DATA_BYTES_MAX: Final[int] = 7680
 
 # Error codes.
 CODES: Final[Sequence[ErrorCode]] = [
@@ -457,6 +478,152 @@ PROBLEM_BUFFER_FULL: Final[ProblemText] = ProblemText(
     "unavailable", 503, "none",
     "the memory for buffered bodies is in use (buffer_bytes_max); retry shortly",
 )
+
+# What the caller of a durable function is told. `log` is the level at which to log the error, if any.
+CALL_ANSWERS: Final[Sequence[CallAnswer]] = [
+    CallAnswer(
+        "declined", "https://docs.rs/semel/latest/semel/problems/#declined", "The request was declined", 422,
+        "", "declined", False, "", "", 9, "",
+    ),
+    CallAnswer(
+        "queued", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#call-queued", "The request is queued", 503,
+        "the request is waiting for its next attempt; ask again with the same key", "outcome_indeterminate",
+        True, "unknown", "queued", 14, "",
+    ),
+    CallAnswer(
+        "running", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#call-running", "The request is running",
+        503, "an attempt of the request is running; ask again with the same key", "outcome_indeterminate",
+        True, "unknown", "running", 14, "",
+    ),
+    CallAnswer(
+        "waiting", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#call-waiting", "The request is waiting",
+        503, "the request is waiting for an outcome that comes later; ask again with the same key",
+        "outcome_indeterminate", True, "unknown", "waiting", 14, "",
+    ),
+    CallAnswer(
+        "held", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#call-held", "The request is held", 503,
+        "the request may have taken effect, and goes on only once a person has looked at it; another key could repeat its effect",
+        "outcome_indeterminate", False, "unknown", "held", 14, "warning",
+    ),
+    CallAnswer(
+        "unfinished", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#outcome-indeterminate",
+        "The outcome is not known", 503,
+        "the request has not finished all its steps; retry it with the same key", "outcome_indeterminate",
+        True, "unknown", "", 14, "warning",
+    ),
+    CallAnswer(
+        "key_missing", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#key-missing",
+        "Idempotency-Key is missing", 400, "this request needs an idempotency key", "key_missing", False,
+        "none", "", 3, "",
+    ),
+    CallAnswer(
+        "key_invalid", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#key-invalid",
+        "Idempotency-Key is not valid", 400, "send a key of 1 to 255 printable ASCII characters",
+        "key_invalid", False, "none", "", 3, "",
+    ),
+    CallAnswer(
+        "principal_missing", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#invalid-argument",
+        "The request is malformed", 401,
+        "this route needs to know its caller; sign in, and retry with the same key", "invalid_argument",
+        False, "none", "", 16, "",
+    ),
+    CallAnswer(
+        "arguments_too_large", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#body-too-large",
+        "The request's body is too large", 413, "the request is too large to be stored", "body_too_large",
+        False, "none", "", 3, "",
+    ),
+    CallAnswer(
+        "invalid_input", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#invalid-argument",
+        "The request is malformed", 400, "the request cannot be stored", "invalid_argument", False, "none",
+        "", 3, "",
+    ),
+    CallAnswer(
+        "not_found", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#not-found",
+        "Idempotency-Key is not known", 404, "no request of this user has this key", "not_found", False,
+        "none", "", 5, "",
+    ),
+    CallAnswer(
+        "conflict", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#key-reused",
+        "Idempotency-Key is already used", 422,
+        "this key was already used for a different request, which may have taken effect; to retry it, send it unchanged, and use another key only for a request that should take effect as well",
+        "key_reused", False, "none", "", 6, "",
+    ),
+    CallAnswer(
+        "in_progress", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#in-progress",
+        "A request is outstanding for this Idempotency-Key", 409,
+        "a request with this key is still in progress or has just failed; retry it later with the same key",
+        "in_progress", True, "unknown", "", 14, "",
+    ),
+    CallAnswer(
+        "indeterminate", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#outcome-indeterminate",
+        "The outcome is not known", 409,
+        "the first request with this key may have taken effect; it is not sent again until its outcome is resolved, and another key could repeat its effect",
+        "outcome_indeterminate", False, "unknown", "", 14, "",
+    ),
+    CallAnswer(
+        "expired", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#key-expired",
+        "Idempotency-Key has expired", 410,
+        "the request already ran, too long ago for its response to be replayed", "key_expired", False,
+        "unknown", "", 6, "",
+    ),
+    CallAnswer(
+        "too_old", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#key-expired",
+        "Idempotency-Key has expired", 410, "the request was first sent too long ago to know whether it ran",
+        "key_expired", False, "unknown", "", 6, "",
+    ),
+    CallAnswer(
+        "forgotten", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#key-expired",
+        "Idempotency-Key has expired", 410, "the request already ran, and its response was erased",
+        "key_expired", False, "unknown", "", 6, "",
+    ),
+    CallAnswer(
+        "cancelled", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#key-expired",
+        "Idempotency-Key has expired", 410, "this key was cancelled; its request has not run and never will",
+        "key_expired", False, "none", "", 6, "",
+    ),
+    CallAnswer(
+        "not_stored", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#outcome-not-stored",
+        "The outcome was not stored", 409, "the request already ran, but its response could not be stored",
+        "outcome_not_stored", False, "unknown", "", 6, "",
+    ),
+    CallAnswer(
+        "no_effect", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#unavailable", "Service unavailable", 503,
+        "the request has had no effect; retry it", "unavailable", True, "none", "", 14, "warning",
+    ),
+    CallAnswer(
+        "failed", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#unavailable", "Service unavailable", 500,
+        "the request has had no effect; retry it", "unavailable", True, "none", "", 13, "error",
+    ),
+    CallAnswer(
+        "invalid_argument", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#invalid-argument",
+        "The request is malformed", 400, "The request is malformed", "invalid_argument", False, "none", "",
+        3, "",
+    ),
+    CallAnswer(
+        "quota_exceeded", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#quota-exceeded", "Quota exceeded",
+        429, "Quota exceeded", "quota_exceeded", True, "none", "", 8, "",
+    ),
+    CallAnswer(
+        "rate_limited", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#rate-limited", "Too many requests",
+        429, "Too many requests", "rate_limited", True, "none", "", 8, "",
+    ),
+    CallAnswer(
+        "store_down", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#store-unavailable",
+        "The idempotency store is unavailable", 503,
+        "the idempotency store is unavailable, so the request was not forwarded; retry it",
+        "store_unavailable", True, "none", "", 14, "warning",
+    ),
+    CallAnswer(
+        "misconfigured", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#internal", "Internal error", 500,
+        "the request has had no effect, because of a fault in the server's setup or code", "internal", False,
+        "none", "", 13, "error",
+    ),
+    CallAnswer(
+        "interrupted", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#outcome-indeterminate",
+        "The outcome is not known", 500, "the request was interrupted and may have taken effect",
+        "outcome_indeterminate", False, "unknown", "", 13, "error",
+    ),
+]
 
 # Webhook presets. `key_from` lists alternatives: a source (`kind:name`) and an optional qualifier.
 PRESETS: Final[Sequence[Preset]] = [

@@ -32,6 +32,8 @@ class Decision(NamedTuple):
 
 
 def decide(settings: Settings, request: Request, status: int, headers: Headers, attempt: Attempt) -> Decision:
+    if _is_accepted_call(status, headers):
+        return Decision("released")  # The call has its own record, and only the handler can ask for its result.
     verdict = _classify(settings, request, status, headers)
     if verdict == "completed" and attempt.is_guest and _asks_for_login(settings, request, status, headers):
         return Decision("released")
@@ -60,6 +62,11 @@ def instructions(
     if "origin" in request.headers:
         lines.append((EXPOSE_HEADERS, rules.REPLAY_EXPOSED))
     return lines
+
+
+def _is_accepted_call(status: int, headers: Headers) -> bool:
+    codes = headers.lines(rules.HEADER_ERROR)
+    return status == rules.CALL_ACCEPTED_STATUS and codes == [rules.CALL_ACCEPTED_CODE.encode()]
 
 
 def _classify(settings: Settings, request: Request, status: int, headers: Headers) -> Verdict:

@@ -14,6 +14,11 @@ final class Rules {
         String code, int status, String effect, String detail) {
     }
 
+    record CallAnswer(
+        String name, String typeUri, String title, int status, String detail, String code, boolean retryable,
+        String effect, String state, int grpc, String log) {
+    }
+
     record Preset(
         String name, String key, List<List<String>> keyFrom, List<List<String>> formerKeyFrom,
         List<String> subscriberHeaders) {
@@ -210,7 +215,7 @@ final class Rules {
     static final int DEFAULT_BODY_BYTES_MAX = 16777216;
     static final int DEFAULT_BUFFER_BYTES_MAX = 67108864;
     static final int DEFAULT_OUTCOME_BYTES_MAX = 1048576;
-    static final String DEFAULT_PROBLEM_BASE = "https://docs.rs/semel/latest/semel/problems/#";
+    static final String DEFAULT_PROBLEM_BASE = "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#";
     static final int DEFAULT_WEBHOOK_WAIT_S = 2;
     static final int DEFAULT_WEBHOOK_REPLAY_S = 604800;
     static final int DEFAULT_RETRY_AFTER_MS = 1000;
@@ -244,6 +249,14 @@ final class Rules {
 
     // Stripe's SDKs raise their IdempotencyError only for this status.
     static final int STRIPE_KEY_REUSED_STATUS = 400;
+
+    // Answers to the errors of durable functions. A response with the accepted status and code frees a route's key.
+    static final int CALL_ACCEPTED_STATUS = 202;
+    static final String CALL_ACCEPTED_CODE = "pending";
+    static final List<String> CALL_ACCEPTED_STATES = List.of("queued", "running", "waiting");
+    static final String CALL_ACCEPTED_EXPOSED = "Retry-After, Stripe-Should-Retry, X-Should-Retry, Semel-Error, Semel-"
+        + "Effect";
+    static final int CALL_GRPC_DATA_BYTES_MAX = 7680;
 
     // Error codes.
     static final List<ErrorCode> CODES = List.of(
@@ -403,6 +416,135 @@ final class Rules {
         "unavailable", 503, "none",
         "the memory for buffered bodies is in use (buffer_bytes_max); retry "
             + "shortly");
+
+    // What the caller of a durable function is told. `log` is the level at which to log the error, if any.
+    static final List<CallAnswer> CALL_ANSWERS = List.of(
+        new CallAnswer(
+            "declined", "https://docs.rs/semel/latest/semel/problems/#declined", "The request was declined", 422,
+            "", "declined", false, "", "", 9, ""),
+        new CallAnswer(
+            "queued", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#call-queued", "The request is queued", 503,
+            "the request is waiting for its next attempt; ask again with the same "
+                + "key",
+            "outcome_indeterminate", true, "unknown", "queued", 14, ""),
+        new CallAnswer(
+            "running", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#call-running", "The request is running",
+            503, "an attempt of the request is running; ask again with the same key", "outcome_indeterminate",
+            true, "unknown", "running", 14, ""),
+        new CallAnswer(
+            "waiting", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#call-waiting", "The request is waiting",
+            503,
+            "the request is waiting for an outcome that comes later; ask again with"
+                + " the same key",
+            "outcome_indeterminate", true, "unknown", "waiting", 14, ""),
+        new CallAnswer(
+            "held", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#call-held", "The request is held", 503,
+            "the request may have taken effect, and goes on only once a person has "
+                + "looked at it; another key could repeat its effect",
+            "outcome_indeterminate", false, "unknown", "held", 14, "warning"),
+        new CallAnswer(
+            "unfinished", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#outcome-indeterminate",
+            "The outcome is not known", 503,
+            "the request has not finished all its steps; retry it with the same key", "outcome_indeterminate",
+            true, "unknown", "", 14, "warning"),
+        new CallAnswer(
+            "key_missing", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#key-missing",
+            "Idempotency-Key is missing", 400, "this request needs an idempotency key", "key_missing", false,
+            "none", "", 3, ""),
+        new CallAnswer(
+            "key_invalid", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#key-invalid",
+            "Idempotency-Key is not valid", 400, "send a key of 1 to 255 printable ASCII characters",
+            "key_invalid", false, "none", "", 3, ""),
+        new CallAnswer(
+            "principal_missing", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#invalid-argument",
+            "The request is malformed", 401,
+            "this route needs to know its caller; sign in, and retry with the same "
+                + "key",
+            "invalid_argument", false, "none", "", 16, ""),
+        new CallAnswer(
+            "arguments_too_large", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#body-too-large",
+            "The request's body is too large", 413, "the request is too large to be stored", "body_too_large",
+            false, "none", "", 3, ""),
+        new CallAnswer(
+            "invalid_input", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#invalid-argument",
+            "The request is malformed", 400, "the request cannot be stored", "invalid_argument", false, "none",
+            "", 3, ""),
+        new CallAnswer(
+            "not_found", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#not-found",
+            "Idempotency-Key is not known", 404, "no request of this user has this key", "not_found", false,
+            "none", "", 5, ""),
+        new CallAnswer(
+            "conflict", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#key-reused",
+            "Idempotency-Key is already used", 422,
+            "this key was already used for a different request, which may have "
+                + "taken effect; to retry it, send it unchanged, and use another key only"
+                + " for a request that should take effect as well",
+            "key_reused", false, "none", "", 6, ""),
+        new CallAnswer(
+            "in_progress", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#in-progress",
+            "A request is outstanding for this Idempotency-Key", 409,
+            "a request with this key is still in progress or has just failed; retry"
+                + " it later with the same key",
+            "in_progress", true, "unknown", "", 14, ""),
+        new CallAnswer(
+            "indeterminate", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#outcome-indeterminate",
+            "The outcome is not known", 409,
+            "the first request with this key may have taken effect; it is not sent "
+                + "again until its outcome is resolved, and another key could repeat its "
+                + "effect",
+            "outcome_indeterminate", false, "unknown", "", 14, ""),
+        new CallAnswer(
+            "expired", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#key-expired",
+            "Idempotency-Key has expired", 410,
+            "the request already ran, too long ago for its response to be replayed", "key_expired", false,
+            "unknown", "", 6, ""),
+        new CallAnswer(
+            "too_old", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#key-expired",
+            "Idempotency-Key has expired", 410, "the request was first sent too long ago to know whether it ran",
+            "key_expired", false, "unknown", "", 6, ""),
+        new CallAnswer(
+            "forgotten", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#key-expired",
+            "Idempotency-Key has expired", 410, "the request already ran, and its response was erased",
+            "key_expired", false, "unknown", "", 6, ""),
+        new CallAnswer(
+            "cancelled", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#key-expired",
+            "Idempotency-Key has expired", 410, "this key was cancelled; its request has not run and never will",
+            "key_expired", false, "none", "", 6, ""),
+        new CallAnswer(
+            "not_stored", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#outcome-not-stored",
+            "The outcome was not stored", 409, "the request already ran, but its response could not be stored",
+            "outcome_not_stored", false, "unknown", "", 6, ""),
+        new CallAnswer(
+            "no_effect", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#unavailable", "Service unavailable", 503,
+            "the request has had no effect; retry it", "unavailable", true, "none", "", 14, "warning"),
+        new CallAnswer(
+            "failed", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#unavailable", "Service unavailable", 500,
+            "the request has had no effect; retry it", "unavailable", true, "none", "", 13, "error"),
+        new CallAnswer(
+            "invalid_argument", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#invalid-argument",
+            "The request is malformed", 400, "The request is malformed", "invalid_argument", false, "none", "",
+            3, ""),
+        new CallAnswer(
+            "quota_exceeded", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#quota-exceeded", "Quota exceeded",
+            429, "Quota exceeded", "quota_exceeded", true, "none", "", 8, ""),
+        new CallAnswer(
+            "rate_limited", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#rate-limited", "Too many requests",
+            429, "Too many requests", "rate_limited", true, "none", "", 8, ""),
+        new CallAnswer(
+            "store_down", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#store-unavailable",
+            "The idempotency store is unavailable", 503,
+            "the idempotency store is unavailable, so the request was not "
+                + "forwarded; retry it",
+            "store_unavailable", true, "none", "", 14, "warning"),
+        new CallAnswer(
+            "misconfigured", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#internal", "Internal error", 500,
+            "the request has had no effect, because of a fault in the server's "
+                + "setup or code",
+            "internal", false, "none", "", 13, "error"),
+        new CallAnswer(
+            "interrupted", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#outcome-indeterminate",
+            "The outcome is not known", 500, "the request was interrupted and may have taken effect",
+            "outcome_indeterminate", false, "unknown", "", 13, "error"));
 
     // Webhook presets. `key_from` lists alternatives: a source (`kind:name`) and an optional qualifier.
     static final List<Preset> PRESETS = List.of(
