@@ -1,6 +1,7 @@
-"""Serves PaymentIntents on loopback, by the rules that Stripe documents for API v1.
+"""Serves PaymentIntents and full refunds on loopback, by the rules that Stripe documents for API v1.
 
 https://docs.stripe.com/api/idempotent_requests
+https://docs.stripe.com/api/refunds/create
 https://docs.stripe.com/error-low-level
 https://docs.stripe.com/payments/paymentintents/lifecycle
 https://docs.stripe.com/payments/3d-secure/authentication-flow
@@ -20,6 +21,8 @@ from urllib.parse import parse_qsl, urlsplit
 KEY_LIFE_S = 24 * 3600
 WEBHOOK_SECRET = "whsec_fake"
 OPEN = ("requires_payment_method", "requires_confirmation", "requires_action")
+#: The customer to whom each saved card is attached.
+SAVED_CARDS = {"pm_saved": "cus_ann"}
 Response = tuple[int, dict[str, Any]]
 Fault = Literal["lost request", "lost response", "still running", "429", "500 before", "500 after"]
 
@@ -45,11 +48,13 @@ class Key:
 class FakeStripe(ThreadingHTTPServer):
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), Handler)
-        #: What happens to the next `create`, `confirm` or `cancel`, and what happens just before it.
+        #: What happens to the next `create`, `confirm`, `cancel` or `refunds`, and what happens just before it.
         self.faults: dict[str, Fault] = {}
         self.before: dict[str, Callable[[], object]] = {}
         self.posts = 0
         self.intents: dict[str, dict[str, Any]] = {}
+        #: The intent of each refund.
+        self.refunds: list[str] = []
         #: The bodies of the webhooks. The test delivers them, because Stripe promises no time, order or number.
         self.events: list[bytes] = []
         self.lock = threading.Lock()
@@ -75,6 +80,8 @@ class FakeStripe(ThreadingHTTPServer):
             return error(429, "invalid_request_error", "rate_limit")
         if action == "create" and int(parameters["amount"]) < 1:
             return error(400, "invalid_request_error", "parameter_invalid_integer")
+        if (owner := SAVED_CARDS.get(parameters.get("payment_method", ""))) and owner != parameters.get("customer"):
+            return error(400, "invalid_request_error")
         if (known := self.keys.get(key)) and known.age_s < KEY_LIFE_S:
             if known.request != (path, parameters):
                 return error(400, "idempotency_error")
@@ -99,16 +106,20 @@ class FakeStripe(ThreadingHTTPServer):
     def _execute(self, path: str, parameters: dict[str, str]) -> Response:
         if not path:
             return self._create(parameters)
+        if path == "/v1/refunds":
+            return self._refund(parameters["payment_intent"])
         _, name, action = path.split("/")
         if (intent := self.intents[name])["status"] not in OPEN:
             return error(400, "invalid_request_error", "payment_intent_unexpected_state")
+        intent["payment_method"] = parameters.get("payment_method", intent["payment_method"])
         if action == "cancel":
             self._move(intent, "canceled", cancellation_reason=parameters.get("cancellation_reason"))
         elif intent["payment_method"] == "pm_declined":
             self.decide(name, is_paid=False)
             return error(402, "card_error", "card_declined")
         elif intent["payment_method"] == "pm_3ds":
-            to = {"url": f"http://127.0.0.1:{self.server_port}/bank/{name}", "return_url": parameters["return_url"]}
+            url = f"http://127.0.0.1:{self.server_port}/bank/{name}?secret={intent['client_secret']}"
+            to = {"url": url, "return_url": parameters["return_url"]}
             self._move(intent, "requires_action", next_action={"type": "redirect_to_url", "redirect_to_url": to})
         else:
             self._move(intent, "processing" if intent["payment_method"] == "pm_slow" else "succeeded")
@@ -119,6 +130,7 @@ class FakeStripe(ThreadingHTTPServer):
         self.intents[name] = {
             "object": "payment_intent",
             "id": name,
+            "client_secret": f"{name}_secret_fake",
             "amount": int(parameters["amount"]),
             "payment_method": parameters["payment_method"],
             "created": int(time.time()),
@@ -126,6 +138,14 @@ class FakeStripe(ThreadingHTTPServer):
         }
         self._move(self.intents[name], "requires_confirmation")
         return 200, dict(self.intents[name])
+
+    def _refund(self, name: str) -> Response:
+        if self.intents[name]["status"] != "succeeded":
+            return error(400, "invalid_request_error")
+        if name in self.refunds:
+            return error(400, "invalid_request_error", "charge_already_refunded")
+        self.refunds.append(name)
+        return 200, {"object": "refund", "id": f"re_{len(self.refunds)}", "status": "succeeded"}
 
     def _move(self, intent: dict[str, Any], status: str, **fields: object) -> None:
         intent.update({"status": status, "next_action": None, **fields})
@@ -145,7 +165,7 @@ class Handler(BaseHTTPRequestHandler):
                 self._send(*response)
 
     def do_GET(self) -> None:
-        """Serves an intent, or the bank's page, which authenticates the customer unless the query is `fail`."""
+        """Serves an intent, or the bank's page, which authenticates the customer unless the query has `fail`."""
         url = urlsplit(self.path)
         directory, _, name = url.path.rpartition("/")
         with self.server.lock:
@@ -154,7 +174,7 @@ class Handler(BaseHTTPRequestHandler):
                 return self._send(200, intent)
             if not (action := intent["next_action"]):
                 return self._send(410, {})
-            self.server.decide(name, is_paid=url.query != "fail")
+            self.server.decide(name, is_paid="fail" not in url.query.split("&"))
         self.send_response_only(302)
         self.send_header("Location", f"{action['redirect_to_url']['return_url']}?payment_intent={name}")
         self.end_headers()

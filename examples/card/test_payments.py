@@ -4,6 +4,7 @@ import importlib
 import os
 import re
 import threading
+import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -60,7 +61,7 @@ class Shop:
 
     def redirect(self):
         """Pays with 3-D Secure, and returns the bank's URL once the call is no longer due."""
-        url = self.pending("pm_3ds").data["redirect"]
+        url = self.code.bank_url(self.pending("pm_3ds").data["authenticate"])
         self.rest()
         return url
 
@@ -97,6 +98,11 @@ class Shop:
 
     def statuses(self):
         return [one["status"] for one in self.stripe.intents.values()]
+
+    def assert_starts_nothing(self, card):
+        posts = self.stripe.posts
+        self.pending(card)
+        assert self.stripe.posts == posts
 
     def assert_paid_once(self, declines=0):
         (paid,) = [one for one in self.stripe.intents.values() if one["status"] == "succeeded"]
@@ -149,8 +155,8 @@ def test_two_tabs_with_two_cards_charge_once(shop):
     with ThreadPoolExecutor() as pool:
         with shop.stripe.lock:  # The tab that gets the key waits here, so the other one ends first.
             tabs = [pool.submit(shop.pay, card) for card in ("pm_visa", "pm_other")]
-            (refused,) = until(lambda: [tab for tab in tabs if tab.done()], "a refused tab")
-        assert isinstance(refused.exception(), semel.Conflict)
+            (second,) = until(lambda: [tab for tab in tabs if tab.done()], "the second tab")
+        assert isinstance(second.exception(), semel.Pending)
     shop.assert_paid_once()
 
 
@@ -158,7 +164,7 @@ def test_two_tabs_with_two_cards_charge_once(shop):
 @pytest.mark.parametrize("fault", ["lost request", "lost response", "429"])
 def test_only_the_same_card_finishes_an_open_payment(shop, action, fault):
     shop.pending(**{action: fault})
-    pytest.raises(semel.Conflict, shop.pay, "pm_other")
+    shop.assert_starts_nothing("pm_other")
     shop.pay()
     shop.assert_paid_once()
 
@@ -166,7 +172,7 @@ def test_only_the_same_card_finishes_an_open_payment(shop, action, fault):
 def test_a_database_error_after_the_charge(shop):
     shop.sql("ALTER TABLE orders ADD CONSTRAINT broken CHECK (payment_intent IS NULL)")
     assert isinstance(shop.pending().__cause__, psycopg.Error)
-    pytest.raises(semel.Conflict, shop.pay, "pm_other")
+    shop.assert_starts_nothing("pm_other")
     shop.sql("ALTER TABLE orders DROP CONSTRAINT broken")
     shop.pay()
     shop.assert_paid_once()
@@ -174,19 +180,59 @@ def test_a_database_error_after_the_charge(shop):
 
 def test_another_card_pays_once_the_first_is_known_to_be_declined(shop):
     shop.pending("pm_declined", confirm="lost response")
-    pytest.raises(semel.Conflict, shop.pay)
+    shop.assert_starts_nothing("pm_visa")
     assert [shop.pay("pm_declined"), shop.pay("pm_declined"), shop.pay()] == ["declined", "declined", "paid"]
     assert shop.statuses() == ["canceled", "canceled", "succeeded"]
     shop.assert_paid_once(declines=2)
 
 
-def test_an_order_can_be_paid_after_an_invalid_request_and_a_stored_500_at_creation(shop):
+def test_an_order_can_be_paid_after_an_invalid_request_and_a_stored_500_at_creation(shop, caplog):
     shop.sql("UPDATE orders SET cents = 0")
     assert shop.pay() == "declined"
     shop.sql("UPDATE orders SET cents = 4200")
     shop.stripe.faults["create"] = "500 after"
     assert [shop.pay(), shop.pay()] == ["declined", "paid"]
     shop.assert_paid_once(declines=2)
+    assert [one.exc_info[1].http_status for one in caplog.records if one.name == "payments"] == [400, 500]
+
+
+@pytest.mark.parametrize(("customer", "result"), [("cus_ann", "paid"), ("cus_bob", "declined"), (None, "declined")])
+def test_a_saved_card_pays_only_for_its_customer(shop, customer, result):
+    shop.sql("UPDATE orders SET customer = %s", [customer])
+    assert shop.pay("pm_saved") == result
+
+
+def test_a_card_that_is_entered_again_gets_the_open_redirect(shop):
+    url = shop.redirect()
+    assert shop.code.bank_url(shop.pending("pm_with_a_new_id").data["authenticate"]) == url
+    visit(url)
+    assert shop.code.bank_url("pi_1") is None
+    shop.webhook()
+    assert shop.finish() == "paid"
+    shop.assert_paid_once()
+
+
+def test_the_client_secret_is_neither_stored_nor_logged(shop, caplog):
+    secret = "pi_1_secret"
+    assert secret in shop.redirect()
+    stored = str(pytest.raises(semel.Pending, shop.code.pay.result, key="1:0", principal="shop").value.data)
+    assert "pi_1" in stored and secret not in stored + caplog.text
+
+
+@pytest.mark.parametrize("fault", [None, "lost request", "lost response", "500 before", "500 after"])
+def test_an_order_that_is_cancelled_while_its_payment_settles_is_refunded_once(shop, fault):
+    shop.pending("pm_slow", refunds=fault)
+    shop.sql("UPDATE orders SET state = 'cancelled'")
+    shop.stripe.decide("pi_1")
+    shop.webhook()
+    assert (shop.finish(), shop.order()[0], shop.stripe.refunds) == ("refunded", "cancelled", ["pi_1"])
+
+
+def test_an_abandoned_payment_leaves_an_order_that_was_paid_another_way(shop):
+    shop.redirect()
+    shop.sql("UPDATE orders SET state = 'paid'")
+    shop.advance(shop.code.AUTHENTICATE_S)
+    assert (shop.finish(), shop.order()[0], shop.stripe.refunds) == ("cancelled", "paid", [])
 
 
 def test_key_in_use_is_no_outcome(shop):
@@ -231,7 +277,7 @@ def test_nothing_is_resent_after_the_window(shop):
 
 def test_only_a_signed_webhook_ends_the_wait_for_3d_secure(shop):
     url = shop.redirect()
-    pytest.raises(semel.Conflict, shop.pay, "pm_other")
+    shop.assert_starts_nothing("pm_other")
     visit(url)
     body = shop.stripe.events[-1]
     for signature in (None, sign(body, "whsec_other"), sign(body, age_s=3600), sign(body + b" ")):
@@ -251,7 +297,7 @@ def test_an_early_or_stale_webhook_decides_nothing(shop):
     assert (shop.redirect(), shop.order()) == (url, ("open", 0, None))
 
 
-@pytest.mark.parametrize(("query", "result", "status"), [("", "paid", "succeeded"), ("?fail", "declined", "canceled")])
+@pytest.mark.parametrize(("query", "result", "status"), [("", "paid", "succeeded"), ("&fail", "declined", "canceled")])
 def test_a_customer_who_returns_needs_no_webhook(shop, query, result, status):
     def page():
         with suppress(semel.Pending):
@@ -292,3 +338,58 @@ def test_a_payment_that_is_processing_outlasts_the_deadline(shop):
     shop.webhook()
     assert shop.finish() == "paid"
     shop.assert_paid_once()
+
+
+class LaterGuide:
+    """The checkout of the guide to late outcomes, in which the customer's browser confirms the payment."""
+
+    def __init__(self, shop):
+        self.shop, self.parcels, intents = shop, [], shop.code.intents
+        parameters = {"amount": 4200, "currency": "eur", "payment_method": "pm_declined"}
+        self.names = {
+            **{"semel": semel, "time": time, "timedelta": timedelta, "Cart": str},
+            **{"client": shop.code.client, "receipts": shop.code.receipts, "provider": intents},
+            "insert_order": lambda *_: 1,
+            "create_payment": lambda _, key: intents.create(parameters, {"idempotency_key": key}).id,
+            "book": self.parcels.append,
+        }
+        for block in re.findall("```py\n(.*?)```", (ROOT / "docs/guides/later.md").read_text(), re.S):
+            if re.search(r"^def (checkout|confirmed)\(", block, re.M):
+                exec(block, self.names)
+
+    def look(self):
+        """Runs the call as far as it goes."""
+        self.shop.code.client.wake(payment="pi_1")
+        try:
+            self.names["checkout"]("ann", "tea", key="cart-1", principal="ann")
+        except (semel.Pending, semel.Declined) as error:
+            return type(error).__name__
+        return "shipped"
+
+    def enter(self, card):
+        with suppress(stripe.CardError, stripe.InvalidRequestError):
+            self.shop.code.intents.confirm("pi_1", {"payment_method": card, "return_url": "https://shop.example"})
+
+
+@pytest.mark.parametrize("first", ["pm_declined", "pm_3ds", "pm_slow"])
+@pytest.mark.parametrize("second", ["in time", "during the cancellation", "too late"])
+def test_the_guide_to_late_outcomes_ships_exactly_what_is_paid(shop, first, second):
+    def pay():
+        guide.enter("pm_visa")
+        if shop.statuses() == ["processing"]:
+            shop.stripe.decide("pi_1")
+
+    guide = LaterGuide(shop)
+    assert guide.look() == "Pending"
+    guide.enter(first)
+    assert guide.look() == "Pending"
+    if second == "during the cancellation":
+        shop.stripe.before["cancel"] = lambda: shop.stripe.decide("pi_1")
+    if second != "in time":
+        shop.stripe.advance(3600)
+        guide.look()
+    pay()
+    is_paid = second != "too late" or first == "pm_slow"
+    ending = until(lambda: {guide.look()} - {"Pending"}, "the end of the call").pop()
+    expected = ("shipped", ["succeeded"], [1]) if is_paid else ("Declined", ["canceled"], [])
+    assert (ending, shop.statuses(), guide.parcels) == expected
