@@ -173,10 +173,10 @@ impl Server {
         }
     }
 
-    async fn drive(&self, door: &str, callers: usize, asked: &Asked) -> Seen {
+    async fn drive(&self, interface: &str, callers: usize, asked: &Asked) -> Seen {
         let pids = self.pids();
         let warm_up = WARM_UP.min(asked.time);
-        match (self, door) {
+        match (self, interface) {
             (Self::Semel(semel), "grpc") => drive(semel.plain(callers).await, &pids, warm_up, asked.time).await,
             (Self::Semel(semel), "http") => drive(semel.http(callers).await, &pids, warm_up, asked.time).await,
             (Self::Semel(semel), "calls") => drive(semel.calls(callers).await, &pids, warm_up, asked.time).await,
@@ -234,21 +234,21 @@ async fn measure(asked: &Asked, dir: &Path) {
                 floor.extend(floor::writes(dir, asked.time).expect("the directory can be written"));
             }
             for name in &asked.names {
-                let (server, door) = name.split_once(' ').unwrap_or((name, ""));
+                let (server, interface) = name.split_once(' ').unwrap_or((name, ""));
                 let (_, server) = servers.iter().find(|(name, _)| *name == server).expect("it was started");
-                if let (Server::Semel(semel), "calls") = (server, door)
+                if let (Server::Semel(semel), "calls") = (server, interface)
                     && !semel.has_calls().await
                 {
                     eprintln!("skipping {name}: this build has no /v1/calls");
                     continue;
                 }
-                if let (Server::Semel(semel), "session") = (server, door)
+                if let (Server::Semel(semel), "session") = (server, interface)
                     && !semel.serves_client().await
                 {
                     eprintln!("skipping {name}: this build is older than the Rust client");
                     continue;
                 }
-                let seen = server.drive(door, *concurrent, asked).await;
+                let seen = server.drive(interface, *concurrent, asked).await;
                 let rate = seen.cycles as f64 / seen.seconds;
                 eprintln!("round {round}, {concurrent:>4} callers, {name:<27} {rate:>9.0} cycles/s");
                 table.add(*concurrent, name, seen, processes::resident_mib(&server.pids()));

@@ -1,4 +1,4 @@
-//! Semel: nodes as operators run them (`semel serve`), called through each of its doors.
+//! Semel: nodes as operators run them (`semel serve`), called through each of its APIs.
 
 use std::{
     path::{Path, PathBuf},

@@ -208,7 +208,7 @@ impl Evidence {
             .filter(|(.., step)| step.position >= restored)
             .filter(|(_, applied, _)| applied.index.0 < later);
         since.any(|(command, ..)| match command {
-            Command::DoubtEnded(_) => true,
+            Command::QuarantineEnded(_) => true,
             Command::Restored(restored) => restored.gap_end.is_some(),
             _ => false,
         })

@@ -21,7 +21,7 @@ const MODULES: &[(&str, &str, &str)] = &[
     (
         "semel::raft",
         "semel_raft::cluster",
-        "erasing forming hello keeping membership moving promise quarantine restore vouch",
+        "erasing forming hello keeping membership moving promise damage restore vouch",
     ),
 ];
 

@@ -189,7 +189,7 @@ impl Restore {
         if !self.no_gap {
             self.explain_gap(verified.globals.time, wall);
             // The gap of a backup that was taken in quarantine starts earlier.
-            self.explain_receipts(verified.globals.doubt.is_none().then_some(verified.globals.time), is_trusted);
+            self.explain_receipts(verified.globals.quarantine.is_none().then_some(verified.globals.time), is_trusted);
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! The published cases, tried on the door; and on a service without one, which must not pass.
+//! The published cases, tried on the proxy; and on a service without one, which must not pass.
 
 use std::{
     process::{Command, Output},
@@ -42,7 +42,7 @@ fn said(output: &Output) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_door_holds_all_that_is_asked() {
+async fn the_proxy_holds_all_that_is_asked() {
     let config = "[[proxy.route]]\nmatch = \"POST /wanting\"\nkey = \"required\"\n";
     let setting = Setting::with(config, Upstream::counting().await).await;
     holds(setting.serving.listen()).await;
@@ -74,7 +74,7 @@ async fn so_does_the_layer() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_service_without_a_door_does_not() {
+async fn a_service_without_a_proxy_does_not() {
     let upstream = Upstream::counting().await;
     let output = tried(format!("http://{}/orders", upstream.address()), &["--json"]).await;
     let text = said(&output);

@@ -76,9 +76,9 @@ impl Process {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_door_of_a_process_is_encrypted_on_both_sides() {
+async fn the_proxy_of_a_process_is_encrypted_on_both_sides() {
     let set = Set::new();
-    set.certify("door", &["127.0.0.1"], None);
+    set.certify("proxy", &["127.0.0.1"], None);
     set.certify("acme", &[], Some("semel://semel/client/acme"));
     let upstream = Upstream::new(|call| match call {
         1 => semel_testkit::Answer::of(201, "", "order 1"),
@@ -87,22 +87,22 @@ async fn the_door_of_a_process_is_encrypted_on_both_sides() {
     .await;
     let service = set.before(upstream.address()).await;
     let dir = tempfile::tempdir().unwrap();
-    let config = dir.path().join("door.toml");
+    let config = dir.path().join("proxy.toml");
     let text = "[proxy]\ntenant = { client_certificate = true }\n".to_owned() + &set.table();
     std::fs::write(&config, text).unwrap();
     let (url, ca) = (format!("https://localhost:{}", service.port()), set.path("ca.pem"));
     let arguments = ["--upstream", &url, "--upstream-ca", &ca, "--config", config.to_str().unwrap()];
     let (process, rest) = tokio::task::block_in_place(|| Process::start(&dir, &arguments, "semel proxy: https://"));
-    let door = rest.split(' ').next().unwrap().parse().unwrap();
+    let front = rest.split(' ').next().unwrap().parse().unwrap();
     let trust = set.trust(Some("acme"));
     for is_replay in [false, true] {
-        let mut stream = connect(&trust, door, b"http/1.1").await.unwrap();
+        let mut stream = connect(&trust, front, b"http/1.1").await.unwrap();
         let asked = Asked::order("k").line("Expect", "100-continue");
         let reply = asked.over(&mut stream).await;
         assert_eq!((reply.status, reply.body.as_slice(), reply.is_replay()), (201, &b"order 1"[..], is_replay));
     }
     // Another protocol passes.
-    let mut stream = connect(&trust, door, b"http/1.1").await.unwrap();
+    let mut stream = connect(&trust, front, b"http/1.1").await.unwrap();
     let asked = b"GET /chat HTTP/1.1\r\nHost: shop\r\nUpgrade: echo\r\nConnection: Upgrade\r\n\r\n";
     stream.write_all(asked).await.unwrap();
     let reply = Reply::read_switched(&mut stream).await;

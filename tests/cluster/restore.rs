@@ -59,8 +59,8 @@ async fn what_was_completed_before_the_backup_replays_after_the_restore() {
     let late = caller.post(node, "/v1/renew", &renewal, WITHIN).await.unwrap();
     assert_eq!(late.word(), "stale_fence", "{late:?}");
     for key in ["owned", "never-seen"] {
-        let doubtful = caller.post(node, "/v1/claim", &claim(key, 1), WITHIN).await.unwrap();
-        assert_eq!(doubtful.word(), "indeterminate", "{key}: {doubtful:?}");
+        let unsettled = caller.post(node, "/v1/claim", &claim(key, 1), WITHIN).await.unwrap();
+        assert_eq!(unsettled.word(), "indeterminate", "{key}: {unsettled:?}");
     }
     let ended = restored.operate(1, &["end-quarantine"]).await;
     assert!(ended.status.success(), "{}", String::from_utf8_lossy(&ended.stderr));

@@ -101,8 +101,8 @@ pub async fn live(cluster: &Cluster, last: usize) -> Value {
     let of_two = owner("planted-key-two", &two["fence"]);
     ok(cluster, 0, "/v1/begin", of_two.clone()).await;
     ok(cluster, 0, "/v1/suspend", with(of_two, "reason", json!("planted-reason"))).await;
-    let doubtful = ok(cluster, last, "/v1/claim", claim("planted-key-two")).await;
-    assert_eq!((&doubtful["answer"], &doubtful["reason"]), (&json!("indeterminate"), &json!("planted-reason")));
+    let unsettled = ok(cluster, last, "/v1/claim", claim("planted-key-two")).await;
+    assert_eq!((&unsettled["answer"], &unsettled["reason"]), (&json!("indeterminate"), &json!("planted-reason")));
     let listed = ok(cluster, last, "/v1/list", json!({"state": "indeterminate"})).await;
     assert_eq!(listed["records"][0]["record"]["key"], "planted-key-two", "{listed}");
     let held = json!({"record": record("planted-key-two"), "actor": "planted-actor"});

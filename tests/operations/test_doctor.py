@@ -136,7 +136,7 @@ def test_backups_and_restores(box):
     assert "backup unknown node 1 has not confirmed" in doctor(box, "--max-backup-age=1h")
     box.run("restore", "manual", "--data-dir=restored")
     node.kill().start(SEMEL_DATA_DIR="restored")
-    finds(box, ["recovery warning the cluster is in doubt"])
+    finds(box, ["recovery warning the cluster is in quarantine"])
 
 
 def test_an_identity_provider_that_is_down(box):

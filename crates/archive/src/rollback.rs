@@ -128,7 +128,7 @@ fn respond(shared: &Shared, root: &Store, lost: Marker) -> Result<()> {
         // The clock, because the same disks may be rolled back again, after an earlier quarantine.
         shared.quarantine(root, lost.position.max(clock_position()), fork.map(|(_, time)| time))?;
     }
-    let (floor, is_in_quarantine) = (globals().fence_floor, globals().doubt.is_some());
+    let (floor, is_in_quarantine) = (globals().fence_floor, globals().quarantine.is_some());
     // A quarantine alone lets a resend run although its key was cancelled in a lost write.
     shared.consensus.gate().begin_wait(Wait::Repair(floor));
     if !is_in_quarantine {

@@ -109,8 +109,8 @@ impl<C: Calls, O: Observed> Console<C, O> {
         };
         let has_all_waiting = has_all_held && self.scan(caller, all, queue::COUNT_TIME_MAX, take_other).await?;
         // In a quarantine, the attempts that the restore has cut off come after those that wait.
-        let is_in_doubt = self.node.status().await.member("in_doubt") == Some(&Json::Bool(true));
-        let is_whole = has_all_waiting || (ends_waiting && !is_in_doubt);
+        let is_in_quarantine = self.node.status().await.member("in_doubt") == Some(&Json::Bool(true));
+        let is_whole = has_all_waiting || (ends_waiting && !is_in_quarantine);
         let is_filtered =
             queue::FILTERS[1..].iter().chain(&["older_than_ms", "step_of"]).any(|it| form.given(it).is_some());
         let counted = match has_all_held || is_filtered {

@@ -10,7 +10,7 @@ pub use console::*;
 mod backups;
 mod client;
 mod command_line;
-mod door;
+mod proxy;
 mod requests;
 mod sealing;
 mod storage;
@@ -20,7 +20,7 @@ use std::ops::RangeInclusive;
 pub use backups::*;
 pub use client::*;
 pub use command_line::*;
-pub use door::*;
+pub use proxy::*;
 pub use requests::*;
 pub use sealing::*;
 pub use storage::*;
@@ -370,7 +370,7 @@ pub const VOUCH_TRIES_MAX: u32 = 4;
 /// How often a node that nobody vouches for says so, ms.
 pub const VOUCH_SAY_MS: u64 = 10_000;
 /// How many directories that were put aside are kept, the newest.
-pub const QUARANTINES_KEPT: usize = 2;
+pub const SET_ASIDE_DIRS_KEPT: usize = 2;
 /// Between two times that a node with a new disk asks to be healed, ms.
 pub const HEAL_AGAIN_MS: u64 = 1000;
 /// How long one such try may take, ms: a snapshot may have to be sent.
@@ -462,7 +462,7 @@ pub const NOTE_MS: u64 = 5000;
 /// How long a node may take to find out whether it is ready, ms.
 pub const READY_MS: u64 = 2500;
 
-// ---- Doors ----
+// ---- Listeners ----
 
 /// Commands of a session that wait for their answers; more are not read before some are answered.
 pub const SESSION_UNANSWERED_MAX: usize = 8192;

@@ -105,7 +105,7 @@ bugs! {
     TimeoutIsNotDone = "timeout_is_not_done": "The client reports an effect that timed out as one that did not happen.";
     ResendWindowRestarted = "resend_window_restarted": "The resend window counts from the last attempt, not the first.";
     RetryOverlaps = "retry_overlaps": "Under `retry`, the next attempt starts while the last may still be running.";
-    DoubtReleased = "doubt_released": "A further attempt's release frees a key on which an earlier attempt may have acted.";
+    UnknownReleased = "doubt_released": "A further attempt's release frees a key on which an earlier attempt may have acted.";
     MethodLoosened = "method_loosened": "A failed attempt is recovered by the method of the next claim.";
     ReceiptAssumed = "receipt_assumed": "A missing receipt frees an attempt that promised none.";
     ServiceIgnored = "service_ignored": "A resolver settles the records of another service.";

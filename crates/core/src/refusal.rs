@@ -112,7 +112,7 @@ table! {
     /// A fault of the service.
     Internal "internal" Internal 500 false Unknown "Internal error";
 
-    // The Idempotency-Key door's own.
+    // The proxy's own.
 
     /// The route wants a key, and there is none.
     KeyMissing "key_missing" InvalidArgument 400 false None "Idempotency-Key is missing";

@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_number_is_found_and_anything_doubtful_is_refused() {
+    fn one_number_is_found_and_anything_ambiguous_is_refused() {
         for output in ["3\n", "      3 outbox2.txt\r\n", "(integer) 3", "\"3\"", "count(*)\n3\n", "3.0", "3e0", "| 3 |"]
         {
             assert_eq!(parse(output).unwrap(), 3_000_000, "{output}");

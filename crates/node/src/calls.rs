@@ -244,7 +244,7 @@ macro_rules! counted {
         $(async fn $call(&self, caller: &Caller, request: $Request) -> Result<$Answer, Refusal> {
             let began = Instant::now();
             let answer = match self.$admit(caller).await {
-                // Boxed: a door's future is as large as that of its largest call.
+                // Boxed: an API's future is as large as that of its largest call.
                 Ok(()) => Box::pin(self.service.$call(caller, request)).await,
                 Err(refusal) => Err(refusal),
             };

@@ -1,6 +1,6 @@
 //! The composition root: what a node consists of, in which order it starts, and in which it stops.
 //!
-//! Start: the directory's lock → the addresses → the log, the store and consensus → (`dev`) the cluster → the doors.
+//! Start: the directory's lock → the addresses → the log, the store and consensus → (`dev`) the cluster → the listeners.
 //! Stop: not ready → another node leads → no new connections → what is in flight is answered → consensus stops, the store
 //! is flushed, the log closed → the lock is given back.
 #![warn(unreachable_pub)]
@@ -157,7 +157,7 @@ pub struct Node {
     stopping: watch::Sender<bool>,
     /// Ends what other nodes are answered with.
     ended: watch::Sender<bool>,
-    doors: Vec<JoinHandle<()>>,
+    listeners: Vec<JoinHandle<()>>,
     others: Vec<JoinHandle<()>>,
     listen: SocketAddr,
     admin_listen: SocketAddr,
@@ -265,9 +265,9 @@ impl Node {
         self.consensus.resign().await;
         self.stopping.send_replace(true);
         self.calls.end_waits();
-        for door in self.doors {
-            // A door that failed has nothing left to answer.
-            let _ = door.await;
+        for listener in self.listeners {
+            // A listener that failed has nothing left to answer.
+            let _ = listener.await;
         }
         #[cfg(feature = "archive")]
         if let Some(backup) = self.backup {

@@ -106,7 +106,7 @@ impl Observing {
         metrics.disk_is_full.set(i64::from(room.is_full));
         let state = records.read();
         let globals = state.globals();
-        metrics.in_doubt.set(i64::from(globals.doubt.is_some()));
+        metrics.in_quarantine.set(i64::from(globals.quarantine.is_some()));
         let gap = Gap::of(&*state);
         metrics.quarantine_gap_seconds.set(gap.map_or(0.0, |gap| quarantine::seconds(gap).unwrap_or(-1.0)));
         metrics.quarantine_held_claims.inner().store(self.calls.service.seen.quarantined_total(), Ordering::Relaxed);
@@ -311,7 +311,7 @@ pub(super) fn among_all(routes: Router) -> Router {
     }))
 }
 
-/// A router as a door serves it, with bodies that may pause for so long.
+/// A router as a listener serves it, with bodies that may pause for so long.
 pub(super) fn answer(
     router: Router,
     calls: Arc<NodeCalls>,

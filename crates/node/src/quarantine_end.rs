@@ -6,7 +6,7 @@ use semel_core::{id::Time, json::Json, refusal::Refusal};
 use semel_raft::Consensus;
 use semel_records::{
     codec::pack,
-    data::{Command, Deed, DoubtEnded, Noted},
+    data::{Command, Deed, Noted, QuarantineEnded},
     rules::{
         State,
         restore::quarantine::{Gap, loss},
@@ -22,8 +22,8 @@ pub(super) async fn end(consensus: &Consensus, actor: &str, is_all_recorded: boo
     let records = consensus.records();
     let cipher = consensus.keys().cipher(&*records.read(), None)?;
     let actor = cipher.seal(Field::AuditActor, Subject::Audit, actor.as_bytes().to_vec());
-    let ended = DoubtEnded { actor: actor.clone() };
-    let mut applied = consensus.propose(Arc::new(pack(Command::DoubtEnded(&ended)))).await?;
+    let ended = QuarantineEnded { actor: actor.clone() };
+    let mut applied = consensus.propose(Arc::new(pack(Command::QuarantineEnded(&ended)))).await?;
     if is_all_recorded && applied.answer.is_ok() {
         let detail = cipher.seal(Field::AuditDetail, Subject::Audit, br#"{"all_recorded":true}"#.to_vec());
         // The command ignores the deed.

@@ -36,9 +36,9 @@ impl Secure {
 
     pub(crate) fn read(config: &Config, clock: &Arc<dyn Clock>) -> Result<Self, TlsError> {
         let tls = &config.tls;
-        for door in [&tls.client, &tls.admin].into_iter().flatten() {
+        for listener in [&tls.client, &tls.admin].into_iter().flatten() {
             if let Some(peer) = &tls.peer {
-                TlsFiles::check_apart(door, peer)?;
+                TlsFiles::check_apart(listener, peer)?;
             }
         }
         let read = |files: &Option<TlsFiles>, role: Role| {
@@ -46,9 +46,9 @@ impl Secure {
         };
         let node = Role::Peer { cluster_name: config.cluster_name.clone(), node: config.node_id };
         Ok(Self {
-            client: read(&tls.client, Role::Door)?,
+            client: read(&tls.client, Role::Api)?,
             peer: read(&tls.peer, node)?,
-            admin: read(&tls.admin, Role::Door)?,
+            admin: read(&tls.admin, Role::Api)?,
             clock: Arc::clone(clock),
             bounds: Bounds {
                 handshake: tls.handshake,

@@ -7,7 +7,7 @@ use futures_util::future::Either;
 use semel_api::{
     auth::{Authenticator, LogTokens},
     http::{self, admin, client::Clients, serve},
-    rpc::Door,
+    rpc::Api,
 };
 #[cfg(feature = "archive")]
 use semel_archive::ContinuousBackup;
@@ -95,7 +95,7 @@ pub(crate) async fn assemble(config: Config, world: World, console_ports: Consol
     let aside = Aside::begin("operators").map_err(NodeError::Thread)?;
     ports.open(&aside)?;
     let (stopping, _) = watch::channel(false);
-    let doors = vec![
+    let listeners = vec![
         tokio::spawn(parts.serve_clients(ports.clients, console, &stopping)),
         aside.spawn(parts.serve_admins(ports.admins, admin_routes, &stopping)),
     ];
@@ -123,7 +123,7 @@ pub(crate) async fn assemble(config: Config, world: World, console_ports: Consol
         consensus,
         stopping,
         ended,
-        doors,
+        listeners,
         others,
         listen,
         admin_listen,
@@ -282,8 +282,9 @@ impl Parts {
         stopping: &watch::Sender<bool>,
     ) -> impl Future<Output = ()> + use<> {
         let Self { config, calls, auth, secure, .. } = self;
-        let door = Door { calls: Arc::clone(calls), auth: Arc::clone(auth), stopping: stopping.subscribe() };
-        let api = Clients::new(door, port.address.ip().is_loopback()).with_body_idle(config.limits.requests.body_idle);
+        let listener = Api { calls: Arc::clone(calls), auth: Arc::clone(auth), stopping: stopping.subscribe() };
+        let api =
+            Clients::new(listener, port.address.ip().is_loopback()).with_body_idle(config.limits.requests.body_idle);
         let failures = &calls.results.failures;
         let api = Arc::new(api.with_failures(Arc::clone(failures)).with_readiness(NodeCalls::can_serve));
         let guard =

@@ -88,7 +88,7 @@ type Named = dyn Fn(&request::Parts) -> Option<String> + Send + Sync;
 /// Middleware that runs each request once for its `Idempotency-Key`. Clones share their client and their limits.
 #[derive(Clone)]
 pub struct IdempotencyLayer {
-    door: Door,
+    engine: Door,
     routes: Arc<Routes>,
     who: Option<Arc<Asked>>,
     operation: Option<Arc<Named>>,
@@ -110,19 +110,19 @@ impl IdempotencyLayer {
 
     /// The layer's client, for calls of your own.
     pub fn client(&self) -> &Client {
-        self.door.store()
+        self.engine.store()
     }
 
     /// Waits at shutdown, for at most `timeout`, until running handlers have ended and their outcomes are recorded.
     /// Returns whether they have.
     pub async fn drain(&self, timeout: Duration) -> bool {
-        self.door.drain(timeout).await
+        self.engine.drain(timeout).await
     }
 
     /// Like [`connect`](Self::connect), for a [`Door`] with other [`Settings`].
-    pub fn new(door: Door) -> Self {
+    pub fn new(engine: Door) -> Self {
         Self {
-            door,
+            engine,
             routes: Arc::default(),
             who: None,
             operation: None,
@@ -251,7 +251,7 @@ impl IdempotencyLayer {
             HeadKey::Found(keyed) => (Some(*keyed), Some(identify()?)),
             HeadKey::LookInBody => (None, None),
         };
-        let (keyed, body) = self.door.read(selection, head, keyed, &mut body).await?;
+        let (keyed, body) = self.engine.read(selection, head, keyed, &mut body).await?;
         let Some(mut keyed) = keyed else { return Ok(Admitted::Unkeyed(body::full(body.bytes))) };
         keyed.shared |= self.shared;
         let mut who = who.map_or_else(identify, Ok)?;
@@ -322,7 +322,7 @@ impl<S> Layer<S> for IdempotencyLayer {
     }
 }
 
-/// A service behind a door.
+/// A service behind the layer.
 #[derive(Clone)]
 pub struct Idempotent<S> {
     layer: IdempotencyLayer,
@@ -355,17 +355,17 @@ where
             let (head, body) = request.into_parts();
             let (selection, mounted) = (layer.routes.select(&head), mounted(&head));
             let (response, is_own) = match layer.admit(&selection, &head, mounted.as_ref(), body::boxed(body)).await {
-                Ok(Admitted::Keyed(intent)) => (layer.door.answer(*intent, InProcess(inner)).await, true),
+                Ok(Admitted::Keyed(intent)) => (layer.engine.answer(*intent, InProcess(inner)).await, true),
                 Ok(Admitted::Unkeyed(body)) => {
                     poll_fn(|context| inner.poll_ready(context)).await?;
                     (inner.call(Request::from_parts(onward(&head), body)).await?.map(body::boxed), false)
                 }
-                Err(problem) => (layer.door.tell(&problem), true),
+                Err(problem) => (layer.engine.tell(&problem), true),
             };
             let (cross_origin, is_grpc) = (CrossOrigin::of(&head), grpc::is_grpc(&head.headers));
             let wants_page = is_own && browser::wants_page(&head.headers);
             let mut response =
-                layer.door.present(response, selection.rules, cross_origin.as_ref(), is_grpc, wants_page);
+                layer.engine.present(response, selection.rules, cross_origin.as_ref(), is_grpc, wants_page);
             // An error that the handler of a keyed request has relayed says that its effect is unknown by now.
             if is_own {
                 claim::prove_refusal(mounted.as_ref().unwrap_or(&head), response.headers_mut());
@@ -380,14 +380,14 @@ enum Admitted<'a> {
     Unkeyed(Body),
 }
 
-/// The same head without what only the door may say.
+/// The same head without what only the layer may say.
 fn onward(head: &request::Parts) -> request::Parts {
     let mut onward = head.clone();
     replay::drop_own(&mut onward.headers);
     onward
 }
 
-/// A service as the door knows it: ready before anything begins, called once.
+/// A service as the layer knows it: ready before anything begins, called once.
 struct InProcess<S>(S);
 
 impl<S, R> Upstream for InProcess<S>

@@ -11,7 +11,7 @@
 //! 3. `transport`: connections to other members, and what is known about them.
 //! 4. `pipeline`: proposals, read barriers, leadership and cluster time.
 //! 5. `running`: the running Raft core, with its members, proposals, membership changes, handover and tasks.
-//! 6. `cluster`: bootstrap, operator calls, the rejoin check, quarantine and status.
+//! 6. `cluster`: bootstrap, operator calls, the rejoin check, recovery from damage and status.
 //! 7. `server`: the peer port: checks and answers the messages of other members.
 //!
 //! # Invariants
@@ -67,13 +67,13 @@ use tokio::{
 
 use crate::{
     base::{blocking::blocking, codec::message::NodeState},
-    cluster::{erasing, found::Found, handover, hello, moving, promise::Standing, quarantine, shared::Shared},
+    cluster::{damage, erasing, found::Found, handover, hello, moving, promise::Standing, shared::Shared},
     pipeline::{
         leadership::Lead,
         propose::{Ticket, unavailable},
     },
     running::Running,
-    server::door::Door,
+    server::service::PeerService,
     transport::{
         peer::member::Book,
         roster::{Peers, Roster},
@@ -148,8 +148,8 @@ impl Consensus {
         });
         let rounds = tokio::spawn(hello::rounds(Arc::downgrade(&shared)));
         let marks = tokio::spawn(hello::marks(Arc::downgrade(&shared)));
-        let damages = tokio::spawn(quarantine::damages(Arc::downgrade(&shared)));
-        let healing = tokio::spawn(quarantine::healing(Arc::downgrade(&shared)));
+        let damages = tokio::spawn(damage::damages(Arc::downgrade(&shared)));
+        let healing = tokio::spawn(damage::healing(Arc::downgrade(&shared)));
         let moves = tokio::spawn(moving::follow_addresses(Arc::downgrade(&shared)));
         let room = tokio::spawn(handover::watch(Arc::downgrade(&shared)));
         let erasing = tokio::spawn(erasing::erase(Arc::downgrade(&shared)));
@@ -175,7 +175,7 @@ impl Consensus {
         listener: Box<dyn Listener>,
         stopping: watch::Receiver<bool>,
     ) -> impl Future<Output = ()> + Send + 'static {
-        server::serve::serve(listener, Door(Arc::clone(&self.shared)), stopping)
+        server::serve::serve(listener, PeerService(Arc::clone(&self.shared)), stopping)
     }
 
     /// The keys that sealed fields are opened with.
@@ -361,7 +361,7 @@ impl Consensus {
                 let role = match self.shared.state() {
                     NodeState::Unvouched => return self.shared.unvouched_status(),
                     NodeState::WaitingForReplace => RoleWord::WaitingForReplace,
-                    NodeState::Quarantined => RoleWord::Quarantined,
+                    NodeState::Damaged => RoleWord::Damaged,
                     _ => RoleWord::Unformed,
                 };
                 Status::outside(self.shared.options.node_id, role)
@@ -464,8 +464,8 @@ impl Consensus {
             NodeState::WaitingForReplace => {
                 unavailable("this node is a cluster member with a different disk; run `semel cluster replace`")
             }
-            NodeState::Quarantined => {
-                unavailable("this node has quarantined its data directory and is waiting to be rebuilt from the leader")
+            NodeState::Damaged => {
+                unavailable("this node has set its damaged files aside and is waiting to be rebuilt from the leader")
             }
             _ => unavailable("the cluster is not initialized; run `semel cluster init`"),
         })

@@ -293,7 +293,7 @@ declare_metrics! {
         "semel_members_with_other_secrets", "Reachable members whose static tokens or encryption keys differ from this node's";
     diverged_members: Gauge = Gauge::default(),
         "semel_diverged_members", "Members whose committed log contradicts this node's, because a disk was rolled back";
-    in_doubt: Gauge = Gauge::default(),
+    in_quarantine: Gauge = Gauge::default(),
         "semel_in_doubt", "1 during the quarantine after a restore or a disk rollback, otherwise 0";
     quarantine_gap_seconds: Decimal = Decimal::default(),
         "semel_quarantine_gap_seconds", "Length of the period whose writes may be lost; -1 if unknown, 0 outside a quarantine";

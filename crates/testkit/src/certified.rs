@@ -59,9 +59,9 @@ impl Set {
         Trust::new(self.ca.as_bytes(), shown.as_ref().map(|(cert, key)| (&cert[..], &key[..]))).unwrap()
     }
 
-    /// `[proxy.tls]` with the certificate `door`, which asks for those of this authority.
+    /// `[proxy.tls]` with the certificate `proxy`, which asks for those of this authority.
     pub fn table(&self) -> String {
-        let [cert, key, ca] = ["door.pem", "door-key.pem", "ca.pem"].map(|name| self.path(name));
+        let [cert, key, ca] = ["proxy.pem", "proxy-key.pem", "ca.pem"].map(|name| self.path(name));
         format!("[proxy.tls]\ncert = {cert:?}\nkey = {key:?}\nca = {ca:?}\n")
     }
 

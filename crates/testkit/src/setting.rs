@@ -64,7 +64,7 @@ impl Setting {
         let options = Options {
             listener: net.listen("127.0.0.1:0".parse().unwrap()).await.unwrap(),
             store,
-            config: Config::parse(Path::new("door.toml"), config).unwrap(),
+            config: Config::parse(Path::new("proxy.toml"), config).unwrap(),
             upstream: url.to_owned(),
             trust,
             net: Arc::new(UpstreamNet),

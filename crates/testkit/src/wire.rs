@@ -1,4 +1,4 @@
-//! Requests and answers as bytes: nothing between the test and the door tidies up.
+//! Requests and answers as bytes: nothing between the test and the proxy tidies up.
 
 use std::{net::SocketAddr, time::Duration};
 

@@ -188,7 +188,7 @@ mod tests {
         // As if nobody had been asked.
         made.evidence.steps.retain(|step| !step.commands.iter().any(|(one, _)| matches!(**one, Command::Resolve(_))));
         assert!(checked(&made).is_err());
-        made.run(Command::DoubtEnded(semel_records::data::DoubtEnded { actor: made::sealed("ops") }));
+        made.run(Command::QuarantineEnded(semel_records::data::QuarantineEnded { actor: made::sealed("ops") }));
         assert!(checked(&made).is_err(), "the quarantine ended only after the second grant");
     }
 
@@ -200,7 +200,7 @@ mod tests {
         let lost = made.claim(made::claim(&name, 1, 1), &name).expect("it is new");
         made.effect(&name, lost);
         made.restore(&dump);
-        made.run(Command::DoubtEnded(semel_records::data::DoubtEnded { actor: made::sealed("ops") }));
+        made.run(Command::QuarantineEnded(semel_records::data::QuarantineEnded { actor: made::sealed("ops") }));
         let second = made.claim(made::claim(&name, 2, 1), &name).expect("the quarantine is over");
         made.effect(&name, second);
         assert_eq!(checked(&made), Ok(()));

@@ -10,7 +10,7 @@ use semel_records::{
 };
 
 use super::{
-    Broken, Checked, Evidence, Names, changed, granted, r07_conflicts::is_recorded_doubt, record_of, shown_outcome,
+    Broken, Checked, Evidence, Names, changed, granted, r07_conflicts::is_recorded_hold, record_of, shown_outcome,
 };
 use crate::{history::Name, told::agrees_with_body};
 
@@ -46,7 +46,7 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
         if granted(applied).is_some() {
             of.insert(index, None);
             fences.insert((name, index));
-        } else if is_recorded_doubt(applied) {
+        } else if is_recorded_hold(applied) {
             // In quarantine, the claim of a key whose record has expired creates a held record instead of a grant.
             of.insert(index, None);
         } else if let (Command::Owner(owner), Some(outcome), Err(_)) = (command, reported, &applied.answer) {

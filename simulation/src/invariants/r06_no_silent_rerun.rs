@@ -12,7 +12,7 @@ use semel_records::{
 };
 
 use super::{
-    Broken, Checked, Evidence, Names, changed, granted, is_recovery, r07_conflicts::is_recorded_doubt, record_of,
+    Broken, Checked, Evidence, Names, changed, granted, is_recovery, r07_conflicts::is_recorded_hold, record_of,
 };
 use crate::history::{Answered, Name};
 
@@ -29,7 +29,7 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
             told.entry(index).or_default().push(&operation.name);
         }
     }
-    let mut doubtful: BTreeMap<&Name, u64> = BTreeMap::new();
+    let mut unsettled: BTreeMap<&Name, u64> = BTreeMap::new();
     // What the log has in progress, and of that what the last restore has brought.
     let (mut owned, mut restored) = (BTreeSet::new(), BTreeSet::new());
     // R15 allows takeovers in the recovery workload.
@@ -38,22 +38,22 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
         if let Command::Restored(_) = command {
             // What was told before is of a cluster that is lost.
             told = told.split_off(&index);
-            doubtful.clear();
+            unsettled.clear();
             restored.clone_from(&owned);
         }
         // What was told of positions before this one.
         while let Some(entry) = told.first_entry().filter(|entry| *entry.key() < index) {
             let (at, names) = entry.remove_entry();
-            doubtful.extend(names.into_iter().map(|name| (name, at)));
+            unsettled.extend(names.into_iter().map(|name| (name, at)));
         }
-        if let Command::DoubtEnded(_) = command {
-            doubtful.retain(|name, _| !restored.contains(name));
+        if let Command::QuarantineEnded(_) = command {
+            unsettled.retain(|name, _| !restored.contains(name));
             restored.clear();
         }
         let Some(name) = record_of(command).and_then(|record| names.name(record)) else { continue };
         // An abandoned record stays in progress while it is investigated.
         let is_reserved = matches!(&applied.answer, Ok(Answer::Investigated(head)) if matches!(head.stored, Stored::Indeterminate(_)));
-        let is_marked = is_recorded_doubt(applied) || is_reserved;
+        let is_marked = is_recorded_hold(applied) || is_reserved;
         let has_ended = is_marked || changed(applied).is_some_and(|left| left.state != StateWord::InProgress);
         if has_ended || granted(applied).is_some() {
             restored.remove(name);
@@ -64,7 +64,7 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
             }
         }
         if granted(applied).is_some() {
-            if let Some(since) = doubtful.get(name) {
+            if let Some(since) = unsettled.get(name) {
                 let detail =
                     format!("granted at position {index}, although indeterminate since position {since} at the latest");
                 return Err(Broken::of("R6", Some(name), detail));
@@ -72,15 +72,15 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
             continue;
         }
         if is_reserved || matches!(applied.answer, Ok(Answer::Claim(ClaimAnswer::Indeterminate { .. }))) {
-            doubtful.insert(name, index);
+            unsettled.insert(name, index);
         }
         match changed(applied).map(|left| left.state) {
             Some(StateWord::Indeterminate) => {
-                doubtful.insert(name, index);
+                unsettled.insert(name, index);
             }
             // Absent by a release or a verdict, or settled for good.
             Some(StateWord::Absent | StateWord::Completed | StateWord::Expired) => {
-                doubtful.remove(name);
+                unsettled.remove(name);
             }
             _ => {}
         }
@@ -90,7 +90,7 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
 
 #[cfg(test)]
 mod tests {
-    use semel_records::data::{Claim, DoubtEnded, Verdict};
+    use semel_records::data::{Claim, QuarantineEnded, Verdict};
 
     use super::*;
     use crate::made::{self, Made};
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_a_doubt_frees_what_was_only_in_progress() {
+    fn the_end_of_a_quarantine_frees_what_was_only_in_progress() {
         let run = |is_marked| {
             let (mut made, name) = (Made::new(), made::name("a"));
             made.claim(Claim { staged: true, ..made::claim(&name, 1, 1) }, &name).expect("it is new");
@@ -123,7 +123,7 @@ mod tests {
             if is_marked {
                 made.investigate(&name);
             }
-            made.run(Command::DoubtEnded(DoubtEnded { actor: made::sealed("ops") }));
+            made.run(Command::QuarantineEnded(QuarantineEnded { actor: made::sealed("ops") }));
             made.claim(made::claim(&name, 3, 1), &name);
             made.evidence()
         };
@@ -132,7 +132,7 @@ mod tests {
         marked.steps.extend(untouched.steps.last().cloned());
         assert!(checked(&marked).is_err(), "what is marked stays");
         untouched.steps.remove(untouched.steps.len() - 2);
-        assert!(checked(&untouched).is_err(), "while the doubt is on");
+        assert!(checked(&untouched).is_err(), "while the quarantine is on");
     }
 
     #[test]

@@ -31,22 +31,22 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
             ClaimAnswer::Expired { reason: ExpiredReason::TooOld, .. } => false,
             // Attempt 1 begins a life: nothing was there to differ from.
             ClaimAnswer::New(new) => new.repeated || new.attempt > 1,
-            // The doubt of a restore binds the record to the claim that it records.
-            ClaimAnswer::Indeterminate { .. } => !is_recorded_doubt(applied),
+            // The quarantine after a restore binds the record to the claim that it records.
+            ClaimAnswer::Indeterminate { .. } => !is_recorded_hold(applied),
             _ => true,
         };
         if needs_match && !matches {
             let detail = format!("a claim of another request was answered {answer:?} at position {}", applied.index.0);
             return Err(Broken::of("R7", names.name(&claim.record), detail));
         }
-        if new.is_some() || is_recorded_doubt(applied) {
+        if new.is_some() || is_recorded_hold(applied) {
             bound.insert(&claim.record, &claim.fingerprints);
         }
     }
     Ok(())
 }
 
-pub(super) fn is_recorded_doubt(applied: &semel_records::codec::packed::Applied) -> bool {
+pub(super) fn is_recorded_hold(applied: &semel_records::codec::packed::Applied) -> bool {
     matches!(&applied.answer, Ok(Answer::Claim(ClaimAnswer::Indeterminate { since, reason, .. }))
         if *since == applied.now && reason.tag == semel_records::data::ReasonTag::Restored)
 }

@@ -37,7 +37,7 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
     let mut released = BTreeSet::new();
     for entry @ (command, applied, _) in evidence.commands() {
         let is_relevant = match command {
-            Command::Restored(_) | Command::DoubtEnded(_) => true,
+            Command::Restored(_) | Command::QuarantineEnded(_) => true,
             Command::PolicySet(set) => set.tenant.as_str() == TENANT,
             // A repeated release gets the same answer, but frees nothing.
             Command::Owner(owner) if frees(applied) => is_recovery(command) && released.insert(owner.fence.0),
@@ -109,7 +109,7 @@ fn restore_voids_at(evidence: &Evidence, order: &Order, has_other_names: bool, t
     let mut is_known = false;
     for (command, applied, _) in timeline.iter().filter(|(_, applied, _)| applied.index.0 > restored) {
         match command {
-            Command::DoubtEnded(_) if !is_known && !has_other_names => return applied.index.0,
+            Command::QuarantineEnded(_) if !is_known && !has_other_names => return applied.index.0,
             Command::Restored(_) => is_known = false,
             _ => is_known |= changed(applied).is_some_and(|left| left.state == StateWord::Completed),
         }

@@ -28,7 +28,7 @@ enum State {
     #[default]
     Absent,
     Owned,
-    Doubtful,
+    Unsettled,
     Completed,
     Expired,
 }
@@ -46,7 +46,7 @@ impl Model {
         let Call::Complete(request) = call else { return Vec::new() };
         let is_freed = self.is_freed && self.state == State::Absent && request.outcome.is_some();
         let Some(known) = self.with_fence(request.fence()).filter(|_| is_freed) else { return Vec::new() };
-        let after = Model { state: State::Doubtful, ..known }.after_call(call, answered);
+        let after = Model { state: State::Unsettled, ..known }.after_call(call, answered);
         after.into_iter().filter(|one| one.state == State::Completed).collect()
     }
 
@@ -81,14 +81,14 @@ impl Model {
     fn read(&self) -> Vec<Model> {
         let mut ways = vec![self.clone()];
         if self.state == State::Owned && self.begun {
-            ways.push(Model { state: State::Doubtful, ..self.clone() });
+            ways.push(Model { state: State::Unsettled, ..self.clone() });
         }
         ways
     }
 
     /// The record as a reconciler may find it: indeterminate.
     fn unsettled(&self) -> Option<Model> {
-        self.read().into_iter().find(|one| one.state == State::Doubtful)
+        self.read().into_iter().find(|one| one.state == State::Unsettled)
     }
 
     fn may_grant(&self, request: &v1::ClaimRequest) -> bool {
@@ -131,7 +131,7 @@ impl Model {
             v1::Answer::InProgress if self.state == State::Owned && same => next.push(self.clone()),
             v1::Answer::Conflict if self.state != State::Absent && !same => next.push(self.clone()),
             v1::Answer::Indeterminate if same => {
-                next.extend(self.read().into_iter().filter(|one| one.state == State::Doubtful));
+                next.extend(self.read().into_iter().filter(|one| one.state == State::Unsettled));
             }
             v1::Answer::Completed if self.state == State::Completed && same => {
                 let body = answer.outcome.as_ref().and_then(|outcome| outcome.body.clone());
@@ -149,7 +149,7 @@ impl Model {
     fn is_shown_as(&self, record: &v1::Record) -> bool {
         let state = match record.state() {
             v1::State::InProgress => State::Owned,
-            v1::State::Indeterminate => State::Doubtful,
+            v1::State::Indeterminate => State::Unsettled,
             v1::State::Completed => State::Completed,
             v1::State::Expired => State::Expired,
             _ => return false,
@@ -179,7 +179,7 @@ impl Model {
                 let next = self.done(call).filter(|next| match answer.state() {
                     v1::State::Absent => next.state == State::Absent,
                     v1::State::InProgress => next.state == State::Owned,
-                    v1::State::Indeterminate => next.state == State::Doubtful,
+                    v1::State::Indeterminate => next.state == State::Unsettled,
                     v1::State::Completed => next.state == State::Completed,
                     v1::State::Expired => next.state == State::Expired,
                     v1::State::Unspecified => false,
@@ -206,12 +206,12 @@ impl Model {
         let current = learnt.is_some();
         let known = learnt.unwrap_or_default();
         let owned = self.state == State::Owned && current;
-        let open = current && matches!(self.state, State::Owned | State::Doubtful);
+        let open = current && matches!(self.state, State::Owned | State::Unsettled);
         let to = |state| Some(Model { state, ..known.clone() });
         match call {
             Call::Begin(_) | Call::Checkpoint(_) => owned.then(|| Model { begun: true, ..known.clone() }),
             Call::Renew(_) => owned.then(|| known.clone()),
-            Call::Suspend(_) | Call::SuspendInFlight(_) if open => to(State::Doubtful),
+            Call::Suspend(_) | Call::SuspendInFlight(_) if open => to(State::Unsettled),
             Call::Release(_) if open => to(State::Absent),
             // The same statement again.
             Call::Release(_) if current && self.state == State::Absent && self.fence.is_some() => to(State::Absent),
@@ -231,14 +231,14 @@ impl Model {
     }
 
     fn resolved(&self, request: &v1::ResolveRequest) -> Option<Model> {
-        let doubtful = self.unsettled()?;
+        let unsettled = self.unsettled()?;
         Some(match request.verdict() {
             v1::Verdict::Completed => {
                 let body = request.outcome.as_ref().map(|outcome| outcome.body.clone().unwrap_or_default());
-                Model { state: State::Completed, body, ..doubtful }
+                Model { state: State::Completed, body, ..unsettled }
             }
-            v1::Verdict::NoEffect => Model { state: State::Absent, is_freed: true, ..doubtful },
-            _ => doubtful,
+            v1::Verdict::NoEffect => Model { state: State::Absent, is_freed: true, ..unsettled },
+            _ => unsettled,
         })
     }
 }

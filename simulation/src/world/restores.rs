@@ -37,8 +37,8 @@ use crate::{fault::FaultKind, log::Log, options::Options};
 pub const BACK_UP: &str = "POST /v1/admin/backup";
 /// What asks for a restore; its body is the line in front.
 pub const RESTORE: &str = "POST /v1/admin/restore";
-/// What ends a restore's doubt.
-pub const END_DOUBT: &str = "POST /v1/admin/end_doubt";
+/// What ends a quarantine.
+pub const END_QUARANTINE: &str = "POST /v1/admin/end_doubt";
 
 /// How long an operator waits before asking again, ms.
 const AGAIN_MS: u64 = 2_000;
@@ -46,8 +46,8 @@ const AGAIN_MS: u64 = 2_000;
 const LOSES_MS: (u64, u64) = (200, 6_000);
 /// A backup that was not had within this time is given up, ms.
 const TAKING_MS: u64 = 15_000;
-/// How long a doubt lasts that somebody ends, ms.
-const DOUBT_MS: (u64, u64) = (500, 8_000);
+/// How long a quarantine lasts that somebody ends, ms.
+const QUARANTINE_MS: (u64, u64) = (500, 8_000);
 /// An operator restores on a machine whose clock is right to so many ms.
 const CLOCK_MS: u64 = 400;
 /// How far behind the clock is when an operator first tries a restore without checking it, ms.
@@ -74,7 +74,7 @@ pub struct Shelf {
     pub is_prepared: Cell<bool>,
     /// A node has said that it is done.
     pub is_restored: Cell<bool>,
-    /// A node has said that the doubt is over.
+    /// A node has said that the quarantine is over.
     pub is_sure: Cell<bool>,
     /// All was lost, and is not restored.
     pub is_waiting: Cell<bool>,
@@ -106,7 +106,7 @@ impl Shelf {
             _ => {
                 let answer = operator::ask(net, &address, request, &body).await;
                 trace::tell(|| format!("{request} {body}: {answer:?}"));
-                let is_sure = request == END_DOUBT && answer.is_ok_and(|answer| answer.is_ok());
+                let is_sure = request == END_QUARANTINE && answer.is_ok_and(|answer| answer.is_ok());
                 self.is_sure.set(self.is_sure.get() || is_sure && self.losses.get() == losses);
             }
         }
@@ -130,8 +130,8 @@ enum Phase {
         head: Option<String>,
         gap_end: Option<u64>,
     },
-    /// It is restored, and the doubt is ended then, if at all.
-    Doubting {
+    /// It is restored, and the quarantine is ended then, if at all.
+    Quarantined {
         ends: u64,
     },
 }
@@ -178,7 +178,7 @@ impl Faults {
     /// A backup is taken, after which all will be lost.
     pub(super) fn begin_restore(&mut self, now: u64) {
         let restores = &mut self.restores;
-        let is_idle = matches!(restores.phase, Phase::Quiet | Phase::Doubting { .. });
+        let is_idle = matches!(restores.phase, Phase::Quiet | Phase::Quarantined { .. });
         if is_idle && restores.shelf.is_prepared.get() {
             restores.shelf.backup.take();
             restores.phase = Phase::Taking { until: now + TAKING_MS };
@@ -206,17 +206,17 @@ impl Faults {
                 self.correct_clock();
                 shelf.is_waiting.set(false);
                 trace::tell(|| "the cluster is restored".to_owned());
-                // Half of the time nobody ever says that the doubt is over.
-                let after = self.restores.rng.random_range(DOUBT_MS.0..=DOUBT_MS.1);
+                // Half of the time nobody ever says that the quarantine is over.
+                let after = self.restores.rng.random_range(QUARANTINE_MS.0..=QUARANTINE_MS.1);
                 let ends = if self.restores.rng.random() { now + after } else { u64::MAX };
-                self.restores.phase = Phase::Doubting { ends };
+                self.restores.phase = Phase::Quarantined { ends };
             }
             Phase::Restoring { node, head, gap_end } if now.is_multiple_of(AGAIN_MS) => {
                 self.ask_restore(node, head, gap_end);
             }
-            Phase::Doubting { ends } if ends <= now && !shelf.is_sure.get() && now.is_multiple_of(AGAIN_MS) => {
+            Phase::Quarantined { ends } if ends <= now && !shelf.is_sure.get() && now.is_multiple_of(AGAIN_MS) => {
                 if let Some(node) = self.members.ids().choose(&mut self.restores.rng) {
-                    self.asked.push(Asked::of(node, END_DOUBT, "{}".to_owned()));
+                    self.asked.push(Asked::of(node, END_QUARANTINE, "{}".to_owned()));
                 }
             }
             _ => {}

@@ -30,7 +30,7 @@ use super::{
     Broken, LIVENESS_MS, Run,
     disk::SimDisk,
     host::{ADMIN_PORT, CLIENT_PORT, Slot},
-    restores::END_DOUBT,
+    restores::END_QUARANTINE,
     rollback::{SETTLE_MS, Scenario},
     trace,
 };
@@ -115,7 +115,7 @@ pub(super) fn run(run: &mut Run<'_>) -> Result<(), Broken> {
     trace::tell(|| format!("all disks will be rolled back; the tenant is lost too: {loses_tenant}"));
 
     phase.scenario.pass(SETTLE_MS)?;
-    phase.ask(ADMIN_PORT, END_DOUBT, &json!({}))?;
+    phase.ask(ADMIN_PORT, END_QUARANTINE, &json!({}))?;
     revoked[..2].iter().try_for_each(|key| phase.claim(*key).map(drop))?;
     phase.scenario.pass(SETTLE_MS)?;
     let copies: Vec<_> = nodes.iter().map(|slot| slot.disk.borrow().inner().copy()).collect();
@@ -155,7 +155,7 @@ pub(super) fn run(run: &mut Run<'_>) -> Result<(), Broken> {
         require(answer != "new", "R70", || format!("{key:?} was revoked in lost writes, and is granted"))?;
         if place == 2 {
             // Neither the end of the quarantine nor a second repair changes anything.
-            phase.ask(ADMIN_PORT, END_DOUBT, &json!({}))?;
+            phase.ask(ADMIN_PORT, END_QUARANTINE, &json!({}))?;
             phase.scenario.kill(&nodes[..1], Crash::LoseUnsynced);
             phase.scenario.start(&nodes[..1]);
         }

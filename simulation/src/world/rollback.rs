@@ -32,7 +32,7 @@ use super::{
     interpose,
     net::SimNet,
     operator,
-    restores::END_DOUBT,
+    restores::END_QUARANTINE,
     revocations, trace, wounds,
 };
 use crate::fault::FaultKind;
@@ -81,7 +81,7 @@ pub(super) fn run(run: &mut Run<'_>) -> Result<(), Broken> {
 
     let mut scenario = Scenario::new(run);
     scenario.pass(SETTLE_MS)?;
-    scenario.ask(&nodes[0], ADMIN_PORT, END_DOUBT, "{}".to_owned())?;
+    scenario.ask(&nodes[0], ADMIN_PORT, END_QUARANTINE, "{}".to_owned())?;
     scenario.kill(absent, Crash::LoseUnsynced);
     let copies: Vec<_> = rolled_back.iter().map(|slot| slot.disk.borrow().inner().copy()).collect();
     if reelects {

@@ -136,7 +136,7 @@ fn formed(nodes: &[Looked]) -> Forming {
     let token = first.way.first_token.as_ref().map(|token| ("token", Json::String(token.reveal())));
     let founders = ("nodes", Json::object(nodes.iter().map(member)));
     let request = Json::object([founders, ("allow_unencrypted", Json::Bool(true))].into_iter().chain(token));
-    match door(first).and_then(|door| door.post("/v1/admin/init", &request, limits::CLUSTER_CHANGE_MS)) {
+    match admin_of(first).and_then(|admin_of| admin_of.post("/v1/admin/init", &request, limits::CLUSTER_CHANGE_MS)) {
         Ok(answer) => {
             let created = answer.json.member("created") == Some(&Json::Bool(true));
             Forming::Done(Seen::Formed { id: text(&answer.json, "cluster_id"), created })
@@ -150,14 +150,14 @@ fn formed(nodes: &[Looked]) -> Forming {
 }
 
 fn is_ready(node: &Looked) -> bool {
-    door(node).is_ok_and(|door| door.is_ready())
+    admin_of(node).is_ok_and(|admin_of| admin_of.is_ready())
 }
 
 fn ask(node: &Looked, path: &str) -> Option<Json> {
-    door(node).and_then(|door| door.get(path)).ok().map(|answer| answer.json)
+    admin_of(node).and_then(|admin_of| admin_of.get(path)).ok().map(|answer| answer.json)
 }
 
-fn door(Looked { node, way: Way { ca, first_token } }: &Looked) -> Result<call::Node, Failure> {
+fn admin_of(Looked { node, way: Way { ca, first_token } }: &Looked) -> Result<call::Node, Failure> {
     let scheme = if ca.is_some() { "https" } else { "http" };
     let endpoint = format!("{scheme}://{}", node.admin_listen);
     call::Node::plain(

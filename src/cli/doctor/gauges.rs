@@ -102,7 +102,7 @@ pub(super) fn recovery(survey: &Survey) -> Vec<Finding> {
 }
 
 fn quarantine(survey: &Survey) -> Finding {
-    let what = "the cluster is in doubt after a restore or rollback";
+    let what = "the cluster is in quarantine after a restore or rollback";
     let mut shown = survey.nodes.iter().filter_map(|node| node.status.as_ref().ok()?.member("quarantine"));
     let Some(details) = shown.find(|details| **details != Json::Null) else {
         let advice = "Reconcile the writes that may be missing (docs/operations/restore.md), then run `semel cluster end-quarantine`.";

@@ -112,8 +112,8 @@ impl Server {
             })
         };
         let bounds = Bounds {
-            connections_max: limits::DOOR_METRICS_CONNECTIONS_MAX,
-            per_address_max: limits::DOOR_METRICS_CONNECTIONS_MAX,
+            connections_max: limits::PROXY_METRICS_CONNECTIONS_MAX,
+            per_address_max: limits::PROXY_METRICS_CONNECTIONS_MAX,
             heads: Default::default(),
             idle: Duration::from_secs(limits::IDLE_TIMEOUT_S_DEFAULT),
             strangers: Strangers::Welcome,

@@ -10,7 +10,7 @@ use std::{
 use semel_node::config::Forming;
 use semel_testkit::TestNode;
 
-use super::{super::call::Node as Door, *};
+use super::{super::call::Node as Admin, *};
 
 struct Running {
     node: TestNode,
@@ -46,7 +46,7 @@ impl Running {
     }
 
     fn post(&self, path: &str, body: &str) -> Result<Json, u8> {
-        let node = door(&format!("http://{}", self.node.listen()));
+        let node = admin_of(&format!("http://{}", self.node.listen()));
         node.post(path, &Json::parse(body.as_bytes()).unwrap(), 0).map(|answer| answer.json).map_err(|f| f.status())
     }
 
@@ -60,7 +60,7 @@ impl Running {
     }
 }
 
-fn door(endpoint: &str) -> Door {
+fn admin_of(endpoint: &str) -> Admin {
     let connection = Connection {
         endpoint: endpoint.to_owned(),
         token: None,
@@ -71,7 +71,7 @@ fn door(endpoint: &str) -> Door {
         timeout: 2000,
         json: true,
     };
-    Door::of(&connection).unwrap()
+    Admin::of(&connection).unwrap()
 }
 
 fn text<'a>(json: &'a Json, name: &str) -> &'a str {
@@ -100,7 +100,7 @@ fn backed_up(count: usize, flags: &str) -> (tempfile::TempDir, PathBuf, String) 
 }
 
 #[test]
-fn a_cluster_comes_back_from_its_backup_in_doubt_of_what_it_can_not_know() {
+fn a_cluster_comes_back_from_its_backup_in_quarantine() {
     let (temporary, backup, fence) = backed_up(40, "");
     assert_eq!(run(&format!("verify {}", backup.display())), 0);
     let (again, new) = (format!("backup --out {}", backup.display()), temporary.path().join("new"));
@@ -122,8 +122,8 @@ fn a_cluster_comes_back_from_its_backup_in_doubt_of_what_it_can_not_know() {
         let renewal = format!(r#"{{"record":{{"operation":"pay","key":"busy"}},"fence":"{fence}"}}"#);
         assert_eq!(restored.post("/v1/renew", &renewal), Err(1), "stale_fence");
         for key in ["busy", "never-seen"] {
-            let doubted = restored.claim(key, 1);
-            assert_eq!((text(&doubted, "answer"), text(&doubted, "reason")), ("indeterminate", "restored"));
+            let held = restored.claim(key, 1);
+            assert_eq!((text(&held, "answer"), text(&held, "reason")), ("indeterminate", "restored"));
         }
         restored.stop();
     }
@@ -217,7 +217,7 @@ fn a_backup_that_broke_off_goes_on_or_begins_anew() {
     let partial = temporary.path().join("b.partial");
     let line = format!("backup --out {} --admin-endpoint {}", out.display(), node.admin());
     // As a command that was killed has left it: the node holds a backup, and the first 1,000 bytes of it are here.
-    let admin = door(&node.admin());
+    let admin = admin_of(&node.admin());
     let held = admin.post("/v1/admin/backup", &Json::parse(b"{}").unwrap(), 0).unwrap().json;
     assert_eq!(text(&held, "state"), "ready");
     fs::create_dir(&partial).unwrap();

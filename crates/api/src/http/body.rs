@@ -58,7 +58,7 @@ pub(super) async fn read<'a>(
     }
 }
 
-/// What a body that stopped arriving is refused with, at both doors.
+/// What a body that stopped arriving is refused with, at both APIs.
 pub(super) fn stopped() -> Refusal {
     Refusal::invalid("timed out waiting for the rest of the request body")
 }

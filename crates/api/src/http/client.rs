@@ -36,7 +36,7 @@ use super::{
 use crate::{
     admission::work,
     auth::{Caller, Denied, Method, origin, permission::Needs},
-    rpc::{Door, NoForward, OWNER_MAY_ACT_MS, claim, gzip, server::records_server::RecordsServer, status, told},
+    rpc::{Api, NoForward, OWNER_MAY_ACT_MS, claim, gzip, server::records_server::RecordsServer, status, told},
     service::{Calls, request::*},
 };
 
@@ -76,10 +76,10 @@ pub fn identify(response: &mut Response<Body>, calls: &impl Calls) {
 
 /// The clients' port of a node.
 pub struct Clients<C> {
-    door: Door<C>,
+    api: Api<C>,
     grpc: Routes,
     /// Among those too. Nearly all calls are for it, and are spared the router.
-    records: RecordsServer<Door<C>>,
+    records: RecordsServer<Api<C>>,
     /// Whether requests must name loopback and come from no other web origin.
     guard_origin: bool,
     /// How long a body may pause.
@@ -90,16 +90,16 @@ pub struct Clients<C> {
 }
 
 impl<C: Calls> Clients<C> {
-    /// Both doors. An open node that listens on loopback guards the origin of requests: its credential is that the
+    /// Both APIs. An open node that listens on loopback guards the origin of requests: its credential is that the
     /// request comes from this machine, and a web page can send one from here too.
-    pub fn new(door: Door<C>, listens_on_loopback: bool) -> Self {
-        let guard_origin = door.auth.is_open() && listens_on_loopback;
+    pub fn new(api: Api<C>, listens_on_loopback: bool) -> Self {
+        let guard_origin = api.auth.is_open() && listens_on_loopback;
         let body_idle = Duration::from_millis(limits::BODY_IDLE_MS);
-        let (grpc, records) = (door.routes(), door.records());
+        let (grpc, records) = (api.routes(), api.records());
         Self {
             grpc,
             records,
-            door,
+            api,
             guard_origin,
             body_idle,
             uploads: Uploads::new(),
@@ -156,7 +156,7 @@ impl<C: Calls> Clients<C> {
     }
 
     fn named(&self, mut response: Response<Body>) -> Response<Body> {
-        identify(&mut response, &*self.door.calls);
+        identify(&mut response, &*self.api.calls);
         response
     }
 
@@ -188,7 +188,7 @@ impl<C: Calls> Clients<C> {
         if method.is_some_and(|method| method.needs() == Needs::Nothing) {
             return Ok(None);
         }
-        let caller = self.door.auth.admit_or_explain(&head.headers, &head.extensions);
+        let caller = self.api.auth.admit_or_explain(&head.headers, &head.extensions);
         let caller = caller.map_err(|denied| self.deny(method, *denied))?;
         let forbidden = |refusal| self.deny(method, Denied::other(refusal, Cause::Forbidden));
         match method {
@@ -197,12 +197,12 @@ impl<C: Calls> Clients<C> {
             Some(method) => caller.permit(method).map_err(forbidden)?,
             None => {}
         }
-        if let Err(refusal) = cluster_pin::check(&head.headers, &*self.door.calls) {
+        if let Err(refusal) = cluster_pin::check(&head.headers, &*self.api.calls) {
             let cause = if self.is_misdirected(head) { Cause::ClusterChanged } else { Cause::Unavailable };
             return Err(self.deny(method, Denied::other(refusal, cause)));
         }
         if Self::stays_here(head, method)
-            && let Err(refusal) = self.door.calls.leading()
+            && let Err(refusal) = self.api.calls.leading()
         {
             // To be sent on to the leader is no failure.
             if let (Some(failures), None) = (self.failures_of(method), &refusal.leader) {
@@ -215,7 +215,7 @@ impl<C: Calls> Clients<C> {
 
     /// Whether this node could serve, but the request is meant for another cluster.
     fn is_misdirected(&self, head: &Parts) -> bool {
-        let calls = &*self.door.calls;
+        let calls = &*self.api.calls;
         calls.cluster_id().is_some() && cluster_pin::check(&head.headers, calls).is_err() && (self.can_serve)(calls)
     }
 
@@ -243,7 +243,7 @@ impl<C: Calls> Clients<C> {
             if method == Some(Method::Claim) && claim::is_plain(&head.headers) {
                 let with_options = head.uri.path() != Method::Claim.grpc();
                 let trace = claim::traceparent(&head.headers);
-                return self.door.clone().claim_call(caller, account, body, with_options, trace).map(Ok).boxed();
+                return self.api.clone().claim_call(caller, account, body, with_options, trace).map(Ok).boxed();
             }
             head.extensions.insert(caller);
         }
@@ -287,7 +287,7 @@ impl<C: Calls> Clients<C> {
             return refused_unread(&refusal, body, http_1, waits);
         }
         if method == Method::WatchIndeterminate {
-            let watch = Box::pin(watch::open(&self.door, caller, &head));
+            let watch = Box::pin(watch::open(&self.api, caller, &head));
             return watch.await.unwrap_or_else(|refusal| problem::problem(&refusal));
         }
         let kept = account(&head);
@@ -304,7 +304,7 @@ impl<C: Calls> Clients<C> {
                         self.deny(Some(method), Denied::other(refusal.clone(), Cause::Forbidden));
                     }
                 }
-                let answer = Box::pin(calls::answer(&*self.door.calls, &caller, &body.0, &kept)).await;
+                let answer = Box::pin(calls::answer(&*self.api.calls, &caller, &body.0, &kept)).await;
                 answer.unwrap_or_else(|refusal| problem::problem(&refusal))
             }
             Ok(body) => self
@@ -343,7 +343,7 @@ impl<C: Calls> Clients<C> {
                 request.set_traceparent(traceparent.as_deref());
                 // The claim may wait for a long time.
                 drop(upload);
-                answer::<v1::ClaimAnswer>(kept, self.door.judged_claim(caller, request).await?).await
+                answer::<v1::ClaimAnswer>(kept, self.api.judged_claim(caller, request).await?).await
             }
             Method::Begin => self.owner(caller, body, read::request::<v1::BeginRequest, _>, kept).await,
             Method::Renew => self.owner(caller, body, read::request::<v1::RenewRequest, _>, kept).await,
@@ -363,7 +363,7 @@ impl<C: Calls> Clients<C> {
         body: &[u8],
         kept: &Arc<Account>,
     ) -> Result<Response<Body>, Refusal> {
-        let calls = &*self.door.calls;
+        let calls = &*self.api.calls;
         match method {
             Method::Get => {
                 let request = request::<v1::GetRequest, GetRequest>(body).await?;
@@ -471,7 +471,7 @@ impl<C: Calls> Clients<C> {
         kept: &Arc<Account>,
     ) -> Result<Response<Body>, Refusal> {
         let request = Box::new(parsed(body, read).await?);
-        answer::<v1::OwnerAnswer>(kept, self.door.calls.owner(caller, request).await?).await
+        answer::<v1::OwnerAnswer>(kept, self.api.calls.owner(caller, request).await?).await
     }
 }
 
@@ -497,7 +497,7 @@ fn broken(error: BoxError) -> BoxError {
     if error.is::<Idle>() { status::status(body::stopped()).into() } else { error }
 }
 
-/// Whether the JSON door of this port serves the method.
+/// Whether the JSON API of this port serves the method.
 pub fn served(method: Method) -> bool {
     let path = method.route().split_once(' ').map_or("", |(_, path)| path);
     path.starts_with("/v1/") && !path.starts_with("/v1/admin/") && method != Method::Status

@@ -1,8 +1,8 @@
-//! The HTTP door: JSON over the same calls as the gRPC door, on one port with it; and the operators' port.
+//! The HTTP API: JSON over the same calls as the gRPC API, on one port with it; and the operators' port.
 //!
 //! [`client`] is the clients' port, [`admin`] and [`operations`] the operators', [`serve`] accepts connections for either,
 //! `announced` knows what is to come.
-//! A body is read within bounds (`body`), its JSON becomes a message (`read`), the message is judged and asked as at the gRPC door, the
+//! A body is read within bounds (`body`), its JSON becomes a message (`read`), the message is judged and asked as at the gRPC API, the
 //! answer becomes JSON (`write`), a refusal a problem (`problem`).
 
 pub mod admin;

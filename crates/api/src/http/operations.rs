@@ -81,7 +81,7 @@ pub enum Operation {
     },
     /// Another member leads.
     Transfer(NodeId),
-    /// The doubt of a restore is over.
+    /// The quarantine after a restore is over.
     EndDoubt,
     /// The clocks are right after a long stop, and this is the current time.
     ConfirmTime(Time),
@@ -516,7 +516,7 @@ mod tests {
     #[test]
     fn every_verb_of_the_table_can_be_asked_for() {
         let verbs = Method::ALL.iter().filter(|method| method.route().starts_with("POST /v1/admin/"));
-        // These two are streams, and have a door of their own.
+        // These two are streams, and have routes of their own.
         for method in verbs.filter(|method| !matches!(method, Method::Backup | Method::Restore)) {
             assert!(METHODS.contains(method), "{method:?}");
         }

@@ -17,18 +17,14 @@ use tokio_stream::wrappers::IntervalStream;
 use super::write::ToJson;
 use crate::{
     auth::Caller,
-    rpc::Door,
+    rpc::Api,
     service::{Calls, request::WatchRequest},
 };
 
 /// Opens the stream.
-pub(super) async fn open<C: Calls>(
-    door: &Door<C>,
-    caller: Arc<Caller>,
-    head: &Parts,
-) -> Result<Response<Body>, Refusal> {
+pub(super) async fn open<C: Calls>(api: &Api<C>, caller: Arc<Caller>, head: &Parts) -> Result<Response<Body>, Refusal> {
     let request = WatchRequest::try_from(query(head)?)?;
-    let changes = door.watch(caller, request).await?;
+    let changes = api.watch(caller, request).await?;
     let events =
         changes.map(|change| Some(change.map_or_else(|refusal| refused(&refusal), |change| text(&change.into()))));
     // A line that says nothing, so that a connection that is gone is noticed at both ends. The stream's own end ends it.

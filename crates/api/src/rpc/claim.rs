@@ -16,7 +16,7 @@ use tonic::{
 };
 
 use super::{
-    Door,
+    Api,
     codec::RequestCodec,
     documents::{Documents, in_turn},
     request::needs_method,
@@ -42,7 +42,7 @@ pub(crate) fn traceparent(head: &HeaderMap) -> Option<Box<str>> {
     head.get("traceparent")?.to_str().ok().filter(|text| is_traceparent(text)).map(Box::from)
 }
 
-impl<C: Calls> Door<C> {
+impl<C: Calls> Api<C> {
     /// Answers any of the three methods that claim with this body, which [`is_plain`].
     pub(crate) async fn claim_call(
         self,

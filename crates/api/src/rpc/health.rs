@@ -10,18 +10,18 @@ use tonic_health::pb::{
     HealthCheckRequest, HealthCheckResponse, health_check_response::ServingStatus, health_server::Health,
 };
 
-use super::Door;
+use super::Api;
 use crate::service::Calls;
 
 /// The services whose health can be asked for; the empty name is the node as a whole.
 const SERVICES: [&str; 3] = ["", "semel.v1.Records", "semel.v1.Policies"];
 
 /// The health of one node.
-pub(super) struct NodeHealth<C>(pub(super) Door<C>);
+pub(super) struct NodeHealth<C>(pub(super) Api<C>);
 
 impl<C: Calls> NodeHealth<C> {
-    fn status(door: &Door<C>) -> ServingStatus {
-        let serves = !door.stops() && door.calls.cluster_id().is_some();
+    fn status(api: &Api<C>) -> ServingStatus {
+        let serves = !api.stops() && api.calls.cluster_id().is_some();
         if serves { ServingStatus::Serving } else { ServingStatus::NotServing }
     }
 }
@@ -47,14 +47,14 @@ impl<C: Calls> Health for NodeHealth<C> {
             return Ok(Response::new(Box::pin(unknown)));
         }
         // Told at once, then at every change; a node that stops says so and ends the stream.
-        let changes = stream::unfold((self.0.clone(), None), |(door, told)| async move {
-            if told.is_some() && door.stops() {
+        let changes = stream::unfold((self.0.clone(), None), |(api, told)| async move {
+            if told.is_some() && api.stops() {
                 return None;
             }
             loop {
-                let status = Self::status(&door);
+                let status = Self::status(&api);
                 if told != Some(status) {
-                    return Some((Ok(response(status)), (door, Some(status))));
+                    return Some((Ok(response(status)), (api, Some(status))));
                 }
                 sleep(Duration::from_millis(limits::STREAM_JUDGED_MS)).await;
             }

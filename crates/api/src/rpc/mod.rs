@@ -1,6 +1,6 @@
-//! The gRPC door, and what both doors share: [`request`] judges the shape of a request, [`answer`] makes the messages.
+//! The gRPC API, and what both APIs share: [`request`] judges the shape of a request, [`answer`] makes the messages.
 //!
-//! A message that came by JSON goes through the same two: the doors differ in spelling alone.
+//! A message that came by JSON goes through the same two: the APIs differ in spelling alone.
 
 pub mod answer;
 pub(crate) mod claim;
@@ -56,8 +56,8 @@ use crate::{
 /// Response header of `Investigate`: ms until the owner can no longer act and `no_effect` is accepted.
 pub(crate) const OWNER_MAY_ACT_MS: &str = "semel-owner-may-act-ms";
 
-/// What a door needs: the calls behind it, who may make them, and whether the node stops.
-pub struct Door<C> {
+/// What an API needs: the calls behind it, who may make them, and whether the node stops.
+pub struct Api<C> {
     /// The calls.
     pub calls: Arc<C>,
     /// Judges credentials.
@@ -71,13 +71,13 @@ pub struct Door<C> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NoForward;
 
-impl<C> Clone for Door<C> {
+impl<C> Clone for Api<C> {
     fn clone(&self) -> Self {
         Self { calls: self.calls.clone(), auth: self.auth.clone(), stopping: self.stopping.clone() }
     }
 }
 
-impl<C: Calls> Door<C> {
+impl<C: Calls> Api<C> {
     /// The caller as its credential stands now.
     pub(crate) fn judge_again(&self, caller: &Arc<Caller>) -> Result<Arc<Caller>, Refusal> {
         self.auth.judge_again(caller).map(Arc::new)
@@ -116,7 +116,7 @@ impl<C: Calls> Door<C> {
         let changes = self.calls.watch(&caller, request).await?;
         let mut judged = interval(Duration::from_millis(limits::STREAM_JUDGED_MS));
         judged.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let open = Open { door: self.clone(), caller, changes, judged, _place: place };
+        let open = Open { api: self.clone(), caller, changes, judged, _place: place };
         Ok(stream::unfold(Some(open), |open| async {
             let mut open = open?;
             let item = open.next().await;
@@ -156,7 +156,7 @@ static REFLECTION: LazyLock<Routes> = LazyLock::new(|| {
 
 /// A watch that is open.
 struct Open<C> {
-    door: Door<C>,
+    api: Api<C>,
     caller: Arc<Caller>,
     changes: Changes,
     judged: Interval,
@@ -173,12 +173,12 @@ impl<C: Calls> Open<C> {
                     return change.unwrap_or_else(|| Err(Refusal::new(Code::Unavailable, "the watch was interrupted; resume it from the last index received")));
                 }
                 _ = self.judged.tick() => {
-                    if self.door.stops() {
+                    if self.api.stops() {
                         let detail = "the node is stopping; resume the watch on another node from the last index received";
                         return Err(Refusal::new(Code::Unavailable, detail));
                     }
-                    self.caller = self.door.judge_again(&self.caller)?;
-                    if self.caller.token_id().is_some() && self.door.auth.is_cut_off() {
+                    self.caller = self.api.judge_again(&self.caller)?;
+                    if self.caller.token_id().is_some() && self.api.auth.is_cut_off() {
                         let detail = "this node has lost contact with its cluster; resume the watch on another node";
                         return Err(Refusal::new(Code::Unavailable, detail));
                     }
@@ -206,7 +206,7 @@ fn no_message() -> Status {
     status::status(Refusal::invalid("the call has no message"))
 }
 
-/// What a request over the limit is refused with, at both doors.
+/// What a request over the limit is refused with, at both APIs.
 pub(crate) fn too_large() -> Refusal {
     let max = limits::REQUEST_BYTES_MAX;
     Refusal::new(Code::RequestTooLarge, format!("the request is larger than {max} bytes; send less at once"))

@@ -3,14 +3,14 @@
 use semel_proto::v1;
 use tonic::{Request, Response, Status};
 
-use super::{Door, records::parts, request::needs_method, server::policies_server::Policies, status::status};
+use super::{Api, records::parts, request::needs_method, server::policies_server::Policies, status::status};
 use crate::service::{
     Calls,
     request::{GetPolicyRequest, SetPolicyRequest},
 };
 
 #[tonic::async_trait]
-impl<C: Calls> Policies for Door<C> {
+impl<C: Calls> Policies for Api<C> {
     async fn get(&self, request: Request<v1::GetPolicyRequest>) -> Result<Response<v1::PolicyAnswer>, Status> {
         let (caller, message) = parts(request)?;
         let request = GetPolicyRequest::try_from(message).map_err(status)?;

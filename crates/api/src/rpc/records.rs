@@ -9,7 +9,7 @@ use semel_runtime::{kept::Account, net::Retires};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
-    Door, NoForward, OWNER_MAY_ACT_MS, claim,
+    Api, NoForward, OWNER_MAY_ACT_MS, claim,
     documents::{Documents, in_turn},
     request::{Suspend, needs_method, whole_batch},
     server::records_server::Records,
@@ -34,10 +34,10 @@ type Messages<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// Answers one call: the message becomes a request, is asked, and the answer becomes a message.
 macro_rules! answer {
-    ($door:expr, $request:expr, $Request:ty, $call:ident) => {{
+    ($api:expr, $request:expr, $Request:ty, $call:ident) => {{
         let (caller, message) = parts($request)?;
         let request = <$Request>::try_from(message).map_err(status)?;
-        let answer = $door.calls.$call(&caller, request.into()).await.map_err(status)?;
+        let answer = $api.calls.$call(&caller, request.into()).await.map_err(status)?;
         Ok(Response::new(answer.into()))
     }};
 }
@@ -55,7 +55,7 @@ pub(super) fn parts<M>(request: Request<M>) -> Result<(Arc<Caller>, M), Status> 
 }
 
 #[tonic::async_trait]
-impl<C: Calls> Records for Door<C> {
+impl<C: Calls> Records for Api<C> {
     type SessionStream = Messages<frames::Answers>;
     type ListStream = Messages<v1::ListAnswer>;
     type WatchIndeterminateStream = Messages<v1::WatchAnswer>;
@@ -233,7 +233,7 @@ impl<C: Calls> Records for Door<C> {
     }
 }
 
-impl<C: Calls> Door<C> {
+impl<C: Calls> Api<C> {
     /// The pages after the first, each asked for when the one before was taken.
     fn pages(
         self,
@@ -242,12 +242,12 @@ impl<C: Calls> Door<C> {
         first: &ListAnswer,
     ) -> impl Stream<Item = Result<ListAnswer, Refusal>> + Send + use<C> {
         stream::unfold(first.cursor.clone(), move |cursor| {
-            let (door, caller, cursor) = (self.clone(), caller.clone(), cursor.clone());
+            let (api, caller, cursor) = (self.clone(), caller.clone(), cursor.clone());
             let request = ListRequest { cursor: cursor.clone(), ..request.clone() };
             async move {
                 cursor?;
-                let page = match door.judge_again(&caller) {
-                    Ok(caller) => door.calls.list(&caller, request).await,
+                let page = match api.judge_again(&caller) {
+                    Ok(caller) => api.calls.list(&caller, request).await,
                     Err(refusal) => Err(refusal),
                 };
                 let next = page.as_ref().ok().and_then(|page| page.cursor.clone());

@@ -36,7 +36,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
 use super::{
-    Door, answer, codec,
+    Api, answer, codec,
     documents::Documents,
     order::{Order, Sender},
     status::status,
@@ -106,25 +106,25 @@ impl Future for Running {
 /// # Errors
 /// `rate_limited` where the caller's tenant has too many streams.
 pub(super) fn open<C: Calls>(
-    door: Door<C>,
+    api: Api<C>,
     caller: Arc<Caller>,
     forwards: bool,
     (retires, account): (Option<Retires>, Arc<Account>),
     frames: Streaming<frames::Commands>,
 ) -> Result<Pin<Box<dyn Stream<Item = Frame> + Send>>, Refusal> {
-    let place = door.calls.stream(&caller)?;
+    let place = api.calls.stream(&caller)?;
     let (out, answers) = mpsc::channel(limits::SESSION_FRAMES_MAX);
-    door.calls.sessions(1);
+    api.calls.sessions(1);
     let (running, waiting, turns) = (FuturesUnordered::new(), JoinSet::new(), HashMap::default());
     let session =
-        Session { door, caller, forwards, retires, account, running, waiting, turns, queued: 0, _place: place };
+        Session { api, caller, forwards, retires, account, running, waiting, turns, queued: 0, _place: place };
     // Ends by itself once `answers` is dropped, which is when the stream to the client is.
     tokio::spawn(async move { session.run(frames, out).await });
     Ok(Box::pin(ReceiverStream::new(answers).map(|(frame, _share)| frame)))
 }
 
 struct Session<C: Calls> {
-    door: Door<C>,
+    api: Api<C>,
     caller: Arc<Caller>,
     /// Whether this node may forward where it does not lead.
     forwards: bool,
@@ -148,7 +148,7 @@ struct Session<C: Calls> {
 
 impl<C: Calls> Drop for Session<C> {
     fn drop(&mut self) {
-        self.door.calls.sessions(-1);
+        self.api.calls.sessions(-1);
     }
 }
 
@@ -181,7 +181,7 @@ impl<C: Calls> Session<C> {
                     Err(broken) => Some(Err(super::told(broken))),
                 },
                 _ = judged.tick() => {
-                    reading = reading && !self.door.stops() && self.retires.is_none_or(|Retires(at)| at > Instant::now());
+                    reading = reading && !self.api.stops() && self.retires.is_none_or(|Retires(at)| at > Instant::now());
                     self.judge().err().map(|refusal| Err(status(refusal)))
                 }
                 () = out.closed() => return,
@@ -205,7 +205,7 @@ impl<C: Calls> Session<C> {
     async fn take(&mut self, frame: frames::Commands) -> Result<(), Refusal> {
         self.judge()?;
         // The leader that the stream was opened at may lead no more.
-        let leading = if self.forwards { Ok(()) } else { self.door.calls.leading() };
+        let leading = if self.forwards { Ok(()) } else { self.api.calls.leading() };
         let _held = self.account.keep(frame.encoded_len() + size_of_val(&*frame.items));
         for frames::Command { id, item, traceparent } in frame.items {
             let parent = traces::named(traceparent.as_deref());
@@ -231,7 +231,7 @@ impl<C: Calls> Session<C> {
     }
 
     fn judge(&mut self) -> Result<(), Refusal> {
-        self.caller = self.door.judge_again(&self.caller)?;
+        self.caller = self.api.judge_again(&self.caller)?;
         Ok(())
     }
 
@@ -247,7 +247,7 @@ impl<C: Calls> Session<C> {
 
     fn start(&mut self, turn: Turn, Sent { id, command, parent, share }: Sent) {
         let (method, sender) = (command.method().as_str(), sender_of(&command));
-        let (calls, caller) = (Arc::clone(&self.door.calls), Arc::clone(&self.caller));
+        let (calls, caller) = (Arc::clone(&self.api.calls), Arc::clone(&self.caller));
         let answered = move |turn, answer| {
             drop(share);
             Step::Answered { id, turn: Some((turn, sender)), answer }
@@ -284,7 +284,7 @@ impl<C: Calls> Session<C> {
     }
 
     fn wait(&mut self, id: u64, claim: Box<ClaimRequest>) {
-        let (calls, caller) = (Arc::clone(&self.door.calls), Arc::clone(&self.caller));
+        let (calls, caller) = (Arc::clone(&self.api.calls), Arc::clone(&self.caller));
         self.waiting.spawn(async move {
             let answer = calls.claim(&caller, claim).await.map(ItemAnswer::Claim);
             Step::Answered { id, turn: None, answer }

@@ -3,14 +3,14 @@
 use semel_proto::v1;
 use tonic::{Request, Response, Status};
 
-use super::{Door, records::parts, server::tokens_server::Tokens, status::status};
+use super::{Api, records::parts, server::tokens_server::Tokens, status::status};
 use crate::service::{
     Calls,
     request::{CreateTokenRequest, ListTokensRequest, RevokeTokenRequest},
 };
 
 #[tonic::async_trait]
-impl<C: Calls> Tokens for Door<C> {
+impl<C: Calls> Tokens for Api<C> {
     async fn create(&self, request: Request<v1::CreateTokenRequest>) -> Result<Response<v1::TokenAnswer>, Status> {
         let (caller, message) = parts(request)?;
         let request = CreateTokenRequest::try_from(message).map_err(status)?;

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::auth::Caller;
 
-/// Everything that a client can ask for. Both doors are written against this, so that they can't differ in what they
+/// Everything that a client can ask for. Both APIs are written against this, so that they can't differ in what they
 /// call.
 ///
 /// What is proposed outlives its caller: a future that is dropped stops waiting for the answer and nothing else. Only a

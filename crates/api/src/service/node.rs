@@ -351,7 +351,7 @@ impl Listener for Hearing {
                 Event::Rekeyed(of) => {
                     self.tenants.upgrade().into_iter().for_each(|tenants| tenants.rekeyed(state, of.as_ref()));
                 }
-                Event::Indeterminate(_) | Event::Gone(..) | Event::DoubtEnded => {}
+                Event::Indeterminate(_) | Event::Gone(..) | Event::QuarantineEnded => {}
             }
         }
         self.events.add(events, state.globals().position);

@@ -11,7 +11,7 @@ pub enum Left {
     NoVerdict,
     /// Its rows have another status than success.
     Status,
-    /// A row says that it ran, but the file also puts that in doubt.
+    /// A row says that it ran, but the file also suggests otherwise.
     Reversed,
     /// No row names it, but one has the letters and digits of its name.
     Mentioned,

@@ -456,7 +456,7 @@ impl Search {
 
     /// Makes a problem of each lost request whose key may be a damaged one: it is unlike the other keys, or its row
     /// resembles a held record, even one outside the selection. A line is named once.
-    pub(super) fn doubt(&mut self, lines: &HashSet<usize>, problems: &mut Problems) {
+    pub(super) fn suspect(&mut self, lines: &HashSet<usize>, problems: &mut Problems) {
         let resembling = self.lost.extract_if(.., |(line, _)| lines.contains(line)).map(|(line, lost)| {
             let key = quoted(lost.key.as_str());
             (line, Error(format!("{key} has no record, but its row may mean a held one; correct the row")))

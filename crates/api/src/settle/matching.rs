@@ -1,4 +1,4 @@
-//! Finds each row's record, and every reason to doubt that a record is really absent from the file (S1).
+//! Finds each row's record, and every reason to question that a record is really absent from the file (S1).
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -284,7 +284,7 @@ impl<'a> Matcher<'a> {
                 finding.rows.push((at, claim));
                 checked
             }
-            // They all stay held, but the row is no reason to doubt the others.
+            // They all stay held, but the row is no reason to suspect the others.
             _ if self.are_steps_of_one_request(&found) => {
                 for step in found {
                     let rows = &mut self.matches.findings[step].rows;

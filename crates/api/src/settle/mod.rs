@@ -4,7 +4,7 @@
 //! more records and keys. The resulting [`Plan`] is shown, and later applied as ordinary `Resolve` calls, and a
 //! [`Recording`] for each lost request.
 //!
-//! A wrong "did not happen" runs a request twice, so whatever is in doubt stays held:
+//! A wrong "did not happen" runs a request twice, so whatever is uncertain stays held:
 //!
 //! - S1 a row that is unreadable or ambiguous, or that resembles a record without matching it, stops every `no_effect`
 //! - S2 `no_effect` needs evidence that is younger than the last moment at which the request could have taken effect

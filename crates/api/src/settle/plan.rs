@@ -20,7 +20,7 @@ const PROOF_PAGES_MAX: [usize; 2] = [50, 200];
 /// The bodies of all outcomes of a plan, bytes.
 const OUTCOMES_BYTES_MAX: usize = 64 << 20;
 /// The most reversed or mentioned requests that a dry run explains.
-const DOUBTS_SHOWN_MAX: usize = 100;
+const SUSPICIONS_SHOWN_MAX: usize = 100;
 
 /// One verdict.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,7 +53,7 @@ pub struct Plan {
     /// What its rows mean.
     pub kinds: Counts,
     /// Why the first records are [`Left::Reversed`] or [`Left::Mentioned`].
-    doubts: Vec<String>,
+    suspicions: Vec<String>,
     /// The values that `--ran` says nothing about, in the rows that complete a request.
     other_columns: Vec<String>,
     titles: HashMap<RecordId, String>,
@@ -97,7 +97,7 @@ impl Plan {
         let none = (self.titles.is_empty() && self.lost.is_empty())
             .then(|| "No held record is selected; check the filters.".to_owned());
         let period = [none, start, end, gap].into_iter().flatten();
-        self.doubts
+        self.suspicions
             .iter()
             .chain(&self.other_columns)
             .cloned()
@@ -266,8 +266,8 @@ impl Draft {
         }
         let (rows, unmatched) = (self.source.table.rows.len(), self.matches.unmatched);
         let unlisted = self.matches.findings.iter().filter(|found| found.rows.is_empty());
-        let doubted_lines = unlisted.filter_map(|found| Some(found.resembles.as_ref()?.0)).collect();
-        search.doubt(&doubted_lines, &mut problems);
+        let suspect_lines = unlisted.filter_map(|found| Some(found.resembles.as_ref()?.0)).collect();
+        search.suspect(&suspect_lines, &mut problems);
         let (lost, unknown) = search.finish(&self.source, !self.covered.is_empty());
         let is_useless = unmatched == rows && self.covered.is_empty() && lost.is_empty();
         if is_useless && !decisions.is_empty() && problems.count == 0 {
@@ -286,7 +286,7 @@ impl Draft {
             rows,
             unmatched,
             kinds: self.matches.kinds.clone(),
-            doubts: planner.doubts,
+            suspicions: planner.suspicions,
             other_columns: self.source.kinds.other_columns(&self.source.table, self.source.column, &planner.successes),
             conclusive_at: planner.conclusive_at,
             start_by: planner.start_by,
@@ -333,7 +333,7 @@ struct Planner<'a> {
     start_by: Option<Time>,
     /// The operations that replay the user's template.
     templated: BTreeSet<&'a Operation>,
-    doubts: Vec<String>,
+    suspicions: Vec<String>,
     /// The rows of a provider's export that complete a record.
     successes: Vec<&'a Row>,
     outcome_bytes: usize,
@@ -354,7 +354,7 @@ impl<'a> Planner<'a> {
             conclusive_at: None,
             start_by: None,
             templated: BTreeSet::new(),
-            doubts: Vec::new(),
+            suspicions: Vec::new(),
             successes: Vec::new(),
             outcome_bytes: 0,
             lacks_outcome: false,
@@ -406,9 +406,11 @@ impl<'a> Planner<'a> {
             }
             let decision = self.decide_absent(record).map_err(|error| (source.table.headings.line, error))?;
             return Ok(match (decision, finding.mentioned_at) {
-                (Decision::Verdict(_), Some(line)) => {
-                    self.doubt(record, Left::Mentioned, &format!("line {line} has the letters and digits of its name"))
-                }
+                (Decision::Verdict(_), Some(line)) => self.suspect(
+                    record,
+                    Left::Mentioned,
+                    &format!("line {line} has the letters and digits of its name"),
+                ),
                 (decision, _) => decision,
             });
         }
@@ -424,9 +426,9 @@ impl<'a> Planner<'a> {
         // A lost request must not run again even if it was reversed, and it replays nothing.
         if is_export
             && !record.lacks_request
-            && let Some(why) = self.draft.matches.reversals.doubt(source, &finding.rows)
+            && let Some(why) = self.draft.matches.reversals.suspect(source, &finding.rows)
         {
-            return Ok(self.doubt(record, Left::Reversed, &why));
+            return Ok(self.suspect(record, Left::Reversed, &why));
         }
         let mut first: Option<(usize, Decision)> = None;
         for (at, claim) in finding.rows.iter().filter(|(_, claim)| *claim != Claim::Open) {
@@ -447,9 +449,9 @@ impl<'a> Planner<'a> {
         Ok(first.map_or(Decision::Left(Left::Status), |(_, decision)| decision))
     }
 
-    fn doubt(&mut self, record: &Held, left: Left, why: &str) -> Decision {
-        if self.doubts.len() < DOUBTS_SHOWN_MAX {
-            self.doubts.push(format!("{} stays held: {why}.", record.title()));
+    fn suspect(&mut self, record: &Held, left: Left, why: &str) -> Decision {
+        if self.suspicions.len() < SUSPICIONS_SHOWN_MAX {
+            self.suspicions.push(format!("{} stays held: {why}.", record.title()));
         }
         Decision::Left(left)
     }

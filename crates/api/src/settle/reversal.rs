@@ -61,7 +61,7 @@ impl Reversals {
     }
 
     /// Why a record's rows don't prove that its effect stands, although one of them is a success.
-    pub(super) fn doubt(&self, source: &Source, found: &[(usize, Claim)]) -> Option<String> {
+    pub(super) fn suspect(&self, source: &Source, found: &[(usize, Claim)]) -> Option<String> {
         let (table, kinds) = (&source.table, &source.kinds);
         found.iter().find(|(_, claim)| *claim == Claim::Completed)?;
         let says = |row: &Row| format!("line {} has {}", row.line, kinds.name(table, row));

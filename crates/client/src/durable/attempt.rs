@@ -111,7 +111,7 @@ pub(super) struct Lane {
     pub(super) result: Option<&'static str>,
     pub(super) receipt_fence: Option<u64>,
     pub(super) is_fenced: bool,
-    /// Its future answers [`Turn::Doubt`].
+    /// Its future answers [`Turn::Unknown`].
     pub(super) reads_receipts: bool,
     pub(super) turns: VecDeque<Turn>,
     waker: Option<Waker>,
@@ -122,7 +122,7 @@ pub(super) enum Turn {
     Run,
     /// The step is held, and its receipt may settle that. Dropping the sender says that this was tried.
     #[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "only a transaction has a receipt"))]
-    Doubt(v1::RecordId, oneshot::Sender<()>),
+    Unknown(v1::RecordId, oneshot::Sender<()>),
     Give(Given),
     Finish(Finish),
 }

@@ -1,4 +1,4 @@
-//! A step's check, which asks the provider about an attempt that is in doubt.
+//! A step's check, which asks the provider about an attempt whose outcome is unknown.
 
 use std::{fmt, future::Ready, time::Duration};
 
@@ -89,10 +89,11 @@ impl Step<'_> {
                 };
                 self.enclose(asking).await
             }
-            None => {
-                Err(StepError::misuse(self.name, "it is in doubt, and this code has no check for it; restore that")
-                    .into())
-            }
+            None => Err(StepError::misuse(
+                self.name,
+                "its outcome is unknown, and this code has no check for it; restore that",
+            )
+            .into()),
         };
         let (finding, outcome, later, error) = match answer {
             Ok(Some(refusal)) if refusal.is_declined() => (Finding::Refused, Some(refusal), too_early, None),

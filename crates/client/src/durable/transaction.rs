@@ -30,7 +30,7 @@ impl Attempt {
         let mut step = self.begin(name, self.step_claim(name, key, OnFailure::Receipt), Kind::Transaction)?;
         step.with(|lane| lane.reads_receipts = true);
         let mut turn = step.next().await;
-        if let Turn::Doubt(record, tried) = turn {
+        if let Turn::Unknown(record, tried) = turn {
             let client = Client { link: Arc::clone(&self.link) };
             if let Err(error) = Box::pin(receipts.settle_held(&client, None, record, db)).await {
                 tracing::warn!(%error, "could not settle an indeterminate record from its receipt");

@@ -61,9 +61,9 @@ impl Attempt {
                 }
             })?;
             let record = answering_record(&answer).or(request.record.clone());
-            let is_in_doubt = answer.answer() == v1::Answer::Indeterminate
+            let is_indeterminate = answer.answer() == v1::Answer::Indeterminate
                 && !matches!(answer.held(), "diverged" | "passed" | "stopped" | "overdue");
-            if is_in_doubt && let Some(tried) = { self.lock().lanes[id].ask_receipt(&record) } {
+            if is_indeterminate && let Some(tried) = { self.lock().lanes[id].ask_receipt(&record) } {
                 drop(tried.await);
                 continue;
             }
@@ -231,7 +231,7 @@ impl Lane {
     fn ask_receipt(&mut self, record: &Option<v1::RecordId>) -> Option<oneshot::Receiver<()>> {
         std::mem::take(&mut self.reads_receipts).then(|| {
             let (sender, tried) = oneshot::channel();
-            self.push(Turn::Doubt(record.clone().unwrap_or_default(), sender));
+            self.push(Turn::Unknown(record.clone().unwrap_or_default(), sender));
             tried
         })
     }

@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_doubtful_answer_is_no_verdict() {
+    fn an_unclear_answer_is_no_verdict() {
         for (answer, hint) in [
             ("", "not valid JSON"),
             (r#""no_effect""#, "must be an object"),

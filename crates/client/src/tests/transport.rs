@@ -53,7 +53,7 @@ async fn commands_beyond_the_queue_wait_for_room() {
 }
 
 #[tokio::test]
-async fn an_answer_that_cannot_be_read_leaves_its_own_command_in_doubt_and_no_other() {
+async fn an_answer_that_cannot_be_read_leaves_its_own_command_indeterminate_and_no_other() {
     let server = serve(|call, before| if before == 0 { Reply::Garbled } else { usual(call) }).await;
     let client = server.client().await;
     let (garbled, other) = tokio::join!(biased; client.get(get("one")), client.get(get("other")));

@@ -22,7 +22,7 @@ fn told(claim: &v1::ClaimRequest, answer: v1::Answer, index: u64) -> v1::ClaimAn
     v1::ClaimAnswer { answer: answer.into(), index, attempt_id: claim.attempt_id().to_owned(), ..Default::default() }
 }
 
-/// So many claims of the session find an owner, later ones a doubt. Those that wait get what `waited` says.
+/// So many claims of the session find an owner, later ones an indeterminate record. Those that wait get what `waited` says.
 async fn owned_for(claims: usize, waited: fn(&v1::ClaimRequest, usize) -> Reply) -> Running {
     serve(move |call, before| match call {
         Call::Item(Command::ClaimAtLevel(claim)) => {

@@ -126,7 +126,7 @@ impl Link {
         F: Future<Output = Result<T, Error>>,
     {
         let mut backoff = Backoff::default();
-        let mut doubt = None;
+        let mut ambiguous = None;
         let (mut redirects, mut failures, mut older_nodes) = (0, 0, 0);
         loop {
             #[cfg(feature = "testing")]
@@ -148,11 +148,11 @@ impl Link {
                 if older_nodes < self.nodes.len() {
                     continue;
                 }
-                return Err(error.after(doubt));
+                return Err(error.after(ambiguous));
             }
             failures += usize::from(self.outage.note(&error, started));
             if !error.repeats_by_itself() {
-                return Err(error.after(doubt));
+                return Err(error.after(ambiguous));
             }
             if error.leader().is_some() && redirects < limits::CLIENT_REDIRECTS_MAX && Instant::now() < give_up {
                 // Nothing was proposed, and who leads is known now: no retry of a service in trouble.
@@ -173,11 +173,11 @@ impl Link {
             };
             if !goes_on || Instant::now() + least >= give_up {
                 // An attempt before this one may have been applied: "effect none" would speak for the last one alone.
-                return Err(doubt.filter(|_| error.effect() == Effect::None).unwrap_or(error));
+                return Err(ambiguous.filter(|_| error.effect() == Effect::None).unwrap_or(error));
             }
             tracing::debug!(call = name, error = error.label(), "repeating a call");
             if error.effect() == Effect::Unknown {
-                doubt.get_or_insert(error);
+                ambiguous.get_or_insert(error);
             }
         }
     }

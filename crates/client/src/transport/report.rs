@@ -209,7 +209,7 @@ async fn release_of_grant(
     let get = Command::Get(v1::GetRequest { record: named.clone(), with_outcome: None });
     match link.item(kind, get, give_up).await {
         Ok(item_answer::Answer::Get(found)) => {
-            // Attempt 0 was never granted: it records a claim that a restore left in doubt.
+            // Attempt 0 was never granted: it records a claim that a restore left indeterminate.
             let is_own = found.attempt_id == request.attempt_id && found.attempt > 0;
             let is_open = matches!(found.state(), v1::State::InProgress | v1::State::Indeterminate);
             let id = found.record.clone().or(named);

@@ -65,7 +65,7 @@ async fn every_node_answers_for_the_cluster() {
     cluster.stop().await;
 }
 
-/// By a follower's own HTTP door, which forwards: the same answers, with the leader's name where forwarding is not wanted.
+/// By a follower's own HTTP API, which forwards: the same answers, with the leader's name where forwarding is not wanted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_forwards_and_says_who_leads() {
     let cluster = TestCluster::start().await;
@@ -90,7 +90,7 @@ async fn a_follower_forwards_and_says_who_leads() {
     let expected = format!(r#"{{"id":{},"endpoint":"{}"}}"#, leader + 1, cluster.endpoint(leader));
     assert_eq!(problem.member("leader").unwrap().to_text(), expected);
     assert_eq!(no_forward(leader).await.unwrap().status(), 200);
-    // The other door says the same.
+    // The other API says the same.
     for at in [follower, leader] {
         let channel = Endpoint::from_shared(cluster.endpoint(at)).unwrap().connect().await.unwrap();
         let mut request = Request::new(claim("by-grpc", 0));

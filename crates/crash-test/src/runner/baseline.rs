@@ -40,7 +40,7 @@ pub(super) struct Baseline {
     /// How long after the first response a call that waits has ended.
     pub tail: Duration,
     /// The last difference from the plain runs that another plain run was made for.
-    doubted: String,
+    suspect: String,
     pub has_late_calls: bool,
     /// How often a client has to send the request.
     pub tries: usize,
@@ -119,7 +119,7 @@ impl Runner<'_> {
 
     /// Makes another plain run, now and in this process, unless one was just made for the same `difference`.
     pub(super) async fn learn_again(&mut self, difference: &str) -> Result<bool> {
-        if std::mem::replace(&mut self.baseline.doubted, difference.to_owned()) == difference {
+        if std::mem::replace(&mut self.baseline.suspect, difference.to_owned()) == difference {
             return Ok(false);
         }
         self.scenario = Scenario::Plain;

@@ -18,14 +18,14 @@ const WAIT: Duration = Duration::from_secs(30);
 
 /// Certificates of node 1: for its client and admin ports from one authority, and for its peer port from another.
 fn certify(tls: &mut Tls, clients: &Set, peers: &Set) {
-    clients.certify("door", &["127.0.0.1", "localhost"], None);
+    clients.certify("server", &["127.0.0.1", "localhost"], None);
     peers.certify("node", &[], Some("semel://semel/node/1"));
     let files = |set: &Set, name: &str, ca: Option<&str>| {
         let at = |name: &str| set.path(&format!("{name}.pem")).into();
         let (cert, key) = (at(name), at(&format!("{name}-key")));
         Some(TlsFiles { cert, key, ca: ca.map(at), crl: None, asked: Asked::Required })
     };
-    (tls.client, tls.admin) = (files(clients, "door", None), files(clients, "door", None));
+    (tls.client, tls.admin) = (files(clients, "server", None), files(clients, "server", None));
     tls.peer = files(peers, "node", Some("ca"));
 }
 
@@ -77,8 +77,8 @@ async fn a_client_with_a_token_speaks_to_an_encrypted_node_alone() {
     timeout(WAIT, told).await.expect("the node answers");
     // Whom the client does not trust it does not speak to; nor unencrypted, to a port that is.
     let others = fs::read(peers.path("ca.pem")).unwrap();
-    let doubtful = Client::builder().endpoint(&endpoint).ca(others).connect().await;
-    assert!(matches!(doubtful, Err(Error::Unreachable { .. })), "{doubtful:?}");
+    let unsettled = Client::builder().endpoint(&endpoint).ca(others).connect().await;
+    assert!(matches!(unsettled, Err(Error::Unreachable { .. })), "{unsettled:?}");
     let unnamed = Client::builder().endpoint(&endpoint).connect().await;
     // Without a CA the system's roots apply, and they don't include the test's.
     assert!(

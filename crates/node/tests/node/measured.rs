@@ -38,7 +38,7 @@ const NOTHING: &[(&str, &str)] = &[
     ("semel_tenant_record_bytes", "no tenant is told by name"),
     ("semel_tenant_in_progress", "no tenant is told by name"),
     ("semel_tenant_indeterminate", "no tenant is told by name"),
-    ("semel_in_progress", "everything is completed or in doubt"),
+    ("semel_in_progress", "everything is completed or indeterminate"),
     ("semel_disk_is_full", "there is room"),
     ("semel_overlay_bytes", "a flush may just have been"),
     ("semel_scrubbed_bytes_total", "a scrub comes once in hours"),
@@ -101,8 +101,8 @@ async fn every_metric_is_set_by_somebody() {
     let claim = r#"{"record":{"operation":"op","key":"k"},"request":1,"staged":false}"#;
     let (_, new) = running.post("/v1/claim", claim).await;
     let fence = new.member("fence").and_then(semel_core::json::Json::as_str).unwrap().to_owned();
-    let doubt = format!(r#"{{"record":{{"operation":"op","key":"k"}},"fence":"{fence}"}}"#);
-    assert_eq!(running.post("/v1/suspend", &doubt).await.0, 200);
+    let indeterminate = format!(r#"{{"record":{{"operation":"op","key":"k"}},"fence":"{fence}"}}"#);
+    assert_eq!(running.post("/v1/suspend", &indeterminate).await.0, 200);
     // Another claim of the held key counts as a rejection.
     assert_eq!(running.post("/v1/claim", claim).await.0, 200);
     // A session and a watch stay open until the metrics are read.

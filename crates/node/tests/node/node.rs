@@ -1,4 +1,4 @@
-//! Both doors of a real node: one record's life, told alike.
+//! Both APIs of a real node: one record's life, told alike.
 
 use std::time::Duration;
 
@@ -68,7 +68,7 @@ fn still(json: &Json) -> Json {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_records_life_at_both_doors() {
+async fn a_records_life_at_both_apis() {
     let running = Running::start().await;
     let mut grpc = running.records.clone();
     let attempt = "00112233-4455-6677-8899-aabbccddeeff";

@@ -1,4 +1,4 @@
-//! Rates of requests at the doors of a real node: who is refused for one, and what never is.
+//! Rates of requests at the APIs of a real node: who is refused for one, and what never is.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use super::tokens::{Guarded, text};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn calls_beyond_a_rate_are_refused_alike_at_every_door() {
+async fn calls_beyond_a_rate_are_refused_alike_at_every_api() {
     let rates = RequestRates { token_per_s: Some(1), tenant_per_s: Some(100), flood_per_s: None };
     let guarded = Guarded::with(|config| config.limits.requests.rates = rates).await;
     let claim = r#""record":{"operation":"op","key":"k"},"request":1"#;

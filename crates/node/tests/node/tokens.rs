@@ -1,4 +1,4 @@
-//! Tokens of the log at both doors and at the operators' port of a real node: who may do what.
+//! Tokens of the log at both APIs and at the operators' port of a real node: who may do what.
 
 use std::{net::SocketAddr, time::Duration};
 

@@ -110,7 +110,7 @@ impl Stream {
     }
 }
 
-/// Reports that a record is free or in doubt, and gives the caller its answer once that is known; or soon, because it is true
+/// Reports that a record is free or indeterminate, and gives the caller its answer once that is known; or soon, because it is true
 /// all the same: what isn't reported becomes indeterminate by itself. If the key turns out to be cancelled, the caller gets
 /// the response `cancelled` instead.
 pub(crate) async fn settle(
@@ -119,7 +119,7 @@ pub(crate) async fn settle(
     cancelled: impl FnOnce() -> Response<Body>,
 ) {
     // The client queues a report that fails or is dropped, and logs one that is refused.
-    match timeout(Duration::from_millis(limits::DOOR_SETTLE_MS), report).await {
+    match timeout(Duration::from_millis(limits::PROXY_SETTLE_MS), report).await {
         Ok(Err(Error::Cancelled)) => caller.refuse(cancelled()),
         _ => caller.give().await,
     }
@@ -140,7 +140,7 @@ const WHOLE: Bytes = Bytes::new();
 
 impl Streamed {
     fn new() -> (Pieces, Self) {
-        let (feed, pieces) = mpsc::channel(limits::DOOR_PIECES_MAX);
+        let (feed, pieces) = mpsc::channel(limits::PROXY_PIECES_MAX);
         (feed, Self { pieces, ended: false })
     }
 

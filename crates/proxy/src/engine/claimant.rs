@@ -49,7 +49,7 @@ impl Claimant<'_> {
     pub(crate) async fn claim_for(&mut self, upstream: &mut impl Upstream) -> Result<Claimed, Error> {
         // A short lease could lapse while a claim whose answer was lost is being retried.
         let may_lapse =
-            self.intent.route.lease.is_some_and(|lease| lease <= Duration::from_millis(limits::DOOR_STORE_MS));
+            self.intent.route.lease.is_some_and(|lease| lease <= Duration::from_millis(limits::PROXY_STORE_MS));
         if !may_lapse && upstream.reserve() {
             match self.claim_as(Operation::begun).await? {
                 // A waiting claim is staged, because it can be granted after this proxy has crashed.

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::protocol::verdict::Verdict;
 
-/// Counts since the door was made.
+/// Counts since the proxy was made.
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
     completed: AtomicU64,
@@ -14,7 +14,7 @@ pub(crate) struct Counts {
     pub guessable_keys: AtomicU64,
 }
 
-/// What a door has done and is doing.
+/// What a proxy has done and is doing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Doings {
     /// Requests with a key whose answer was recorded.
@@ -49,7 +49,7 @@ impl Counts {
         self.unkept.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// All of them, and nothing of what the door knows otherwise.
+    /// All of them, and nothing of what the proxy knows otherwise.
     pub(crate) fn doings(&self) -> Doings {
         let of = |count: &AtomicU64| count.load(Ordering::Relaxed);
         Doings {

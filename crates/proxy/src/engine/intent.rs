@@ -33,7 +33,7 @@ pub struct Intent<'a> {
     pub who: Who,
     /// Its head as received: what is hashed.
     pub head: &'a request::Parts,
-    /// Its head as it goes to the upstream, but for what the door adds.
+    /// Its head as it goes to the upstream, but for what the proxy adds.
     pub onward: request::Parts,
     /// Its body.
     pub body: Spooled,

@@ -75,7 +75,7 @@ use crate::{
     },
 };
 
-/// What holds for all requests of a door.
+/// What holds for all requests of a proxy.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// How problems are named.
@@ -90,7 +90,7 @@ impl Default for Settings {
     }
 }
 
-/// The engine of a door. Cloning it is cheap; clones are one door.
+/// The engine of the proxy and the tower layer. Clones are cheap, and share their state.
 #[derive(Clone)]
 pub struct Door(Arc<Inner>);
 
@@ -125,7 +125,7 @@ impl Inner {
         Self {
             store,
             settings,
-            works: Arc::new(Semaphore::new(limits::DOOR_WORKS_MAX)),
+            works: Arc::new(Semaphore::new(limits::PROXY_WORKS_MAX)),
             budget: Arc::new(Budget::new(buffer_bytes)),
             parsers: Parsers::new(),
             cors: Cors::default(),
@@ -138,17 +138,17 @@ impl Inner {
     }
 }
 
-/// Sets a store's client up as a door needs it: callers are told soon that there is no store, and outcomes are reported for
+/// Sets a store's client up as a proxy needs it: callers are told soon that there is no store, and outcomes are reported for
 /// long.
 pub fn patience(store: Builder) -> Builder {
     store
-        .deadline(Duration::from_millis(limits::DOOR_STORE_MS))
-        .attempt_deadline(Duration::from_millis(limits::DOOR_STORE_ATTEMPT_MS))
-        .report_deadline(Duration::from_millis(limits::DOOR_REPORT_MS))
+        .deadline(Duration::from_millis(limits::PROXY_STORE_MS))
+        .attempt_deadline(Duration::from_millis(limits::PROXY_STORE_ATTEMPT_MS))
+        .report_deadline(Duration::from_millis(limits::PROXY_REPORT_MS))
 }
 
 impl Door {
-    /// A door before this store. The client should have a door's [`patience`].
+    /// A proxy before this store. The client should have a proxy's [`patience`].
     pub fn new(store: Client, settings: Settings) -> Self {
         Self::with_buffer_bytes_max(store, settings, rules::DEFAULT_BUFFER_BYTES_MAX)
     }
@@ -177,7 +177,7 @@ impl Door {
     /// What it has done, and is doing.
     #[cfg_attr(not(feature = "server"), allow(dead_code, reason = "only the standalone proxy uses it"))]
     pub(crate) fn doings(&self) -> Doings {
-        let at_work = limits::DOOR_WORKS_MAX - self.0.works.available_permits();
+        let at_work = limits::PROXY_WORKS_MAX - self.0.works.available_permits();
         let (counted, backlog) = (self.0.counts.doings(), self.0.store.backlog());
         Doings {
             completed: counted.completed + backlog.outcomes_recorded,
@@ -278,12 +278,12 @@ impl Door {
     /// Waits this long for running requests and queued reports, and logs each report that is left. The last reports get
     /// up to 5 s more. Returns whether everything has finished.
     pub async fn drain(&self, at_most: Duration) -> bool {
-        let all = u32::try_from(limits::DOOR_WORKS_MAX).expect("the limit is small");
+        let all = u32::try_from(limits::PROXY_WORKS_MAX).expect("the limit is small");
         let began = Instant::now();
         self.0.is_draining.send_replace(true);
         let drained = timeout(at_most, self.0.works.acquire_many(all)).await.is_ok();
         self.0.resolvers.iter().for_each(|resolvers| resolvers.stop());
-        let least = at_most.min(Duration::from_millis(limits::DOOR_SETTLE_MS));
+        let least = at_most.min(Duration::from_millis(limits::PROXY_SETTLE_MS));
         self.0.store.close_within(at_most.saturating_sub(began.elapsed()).max(least)).await && drained
     }
 
@@ -316,7 +316,7 @@ impl Door {
 
     async fn find<U: Upstream>(&self, intent: Intent<'_>, mut upstream: U) -> Result<Answer, Problem> {
         let slot = Arc::clone(&self.0.works).try_acquire_owned().map_err(|_| {
-            let limit = limits::DOOR_WORKS_MAX;
+            let limit = limits::PROXY_WORKS_MAX;
             Problem::new(
                 Code::Unavailable,
                 format!("the limit of {limit} concurrent requests with a key is reached; retry shortly"),

@@ -97,13 +97,13 @@ fn config(options: &Value) -> Result<Config, ConfigError> {
     Config::parse(Path::new(""), &format!("proxy = {}", toml::Value::try_from(top).unwrap()))
 }
 
-fn door(settings: Settings) -> Door {
+fn engine(settings: Settings) -> Door {
     Door::new(Client::builder().endpoint("http://127.0.0.1:1").connect_lazy().unwrap(), settings)
 }
 
 struct Run<'a> {
     case: &'a Value,
-    door: Door,
+    engine: Door,
     route: Route,
     rules: Arc<Rules>,
     head: request::Parts,
@@ -131,8 +131,8 @@ impl<'a> Run<'a> {
             not_after: id::Time(1),
         }));
         let naming = config.problem_base.clone().map(|base| Naming { base, help: None }).unwrap_or_default();
-        let door = door(Settings { naming, outcome_bytes_max: config.outcome_bytes_max });
-        Self { case, door, route: Route { pattern: None, ..route }, rules: Arc::new(rules), head }
+        let engine = engine(Settings { naming, outcome_bytes_max: config.outcome_bytes_max });
+        Self { case, engine, route: Route { pattern: None, ..route }, rules: Arc::new(rules), head }
     }
 
     fn selection(&self) -> Selection<'_> {
@@ -145,7 +145,7 @@ impl<'a> Run<'a> {
         match self.selection().head_key(&self.head)? {
             HeadKey::Absent => Ok(None),
             HeadKey::Found(keyed) => Ok(Some(*keyed)),
-            HeadKey::LookInBody => Ok(self.door.read(&self.selection(), &self.head, None, &mut body).await?.0),
+            HeadKey::LookInBody => Ok(self.engine.read(&self.selection(), &self.head, None, &mut body).await?.0),
         }
     }
 
@@ -167,7 +167,7 @@ impl<'a> Run<'a> {
         }
         keyed.identify(&mut who, false)?;
         keyed.operation = self.resolved("operation").map(|name| identity::fit_operation("", &name));
-        let body = self.door.spool(&self.route, &mut body::full(body_of(&self.case["request"]))).await?;
+        let body = self.engine.spool(&self.route, &mut body::full(body_of(&self.case["request"]))).await?;
         Ok(Intent { route: &self.route, keyed, who, head: &self.head, onward: self.head.clone(), body })
     }
 
@@ -219,10 +219,10 @@ async fn options() {
             Err(_) if case["options"].as_object().unwrap().len() == 1 => return Ok(json!({"refused": refused})),
             _ => {}
         }
-        let Run { route, rules, door, .. } = Run::new(case);
+        let Run { route, rules, engine, .. } = Run::new(case);
         let method = rules.recovery.on_failure.filter(|method| *method == OnFailure::Receipt);
         if let Err(Error::Configuration { option, .. }) =
-            IdempotencyLayer::new(door.clone()).recovery(Recovery { on_failure: method, ..Recovery::default() })
+            IdempotencyLayer::new(engine.clone()).recovery(Recovery { on_failure: method, ..Recovery::default() })
         {
             return Ok(json!({"refused": option}));
         }
@@ -238,7 +238,7 @@ async fn options() {
             "wait_ms_max": route.wait_max.as_millis(),
             "replay_s": route.replay.map(|replay| replay.as_secs()),
             "body_bytes_max": route.body_bytes_max,
-            "outcome_bytes_max": door.settings().outcome_bytes_max,
+            "outcome_bytes_max": engine.settings().outcome_bytes_max,
             "expired_status": route.expired_status,
         });
         Ok(some_of(&all, &case["expect"]))
@@ -253,7 +253,7 @@ async fn startup() {
         options.credential_headers = serde_json::from_value(given["credential_headers"].clone()).unwrap();
         options.ignore_cookies = serde_json::from_value(given["ignore_cookies"].clone()).unwrap();
         options.preset = given["preset"].as_str().map(str::to_owned);
-        let mut layer = IdempotencyLayer::new(door(Settings::default())).options(options).unwrap();
+        let mut layer = IdempotencyLayer::new(engine(Settings::default())).options(options).unwrap();
         if given["principal"] == "shared" {
             layer = layer.shared();
         } else if given["principal"].is_object() {
@@ -288,7 +288,7 @@ async fn fingerprint() {
     let has_user = |case: &Value| items(&case["request"]["peer"]).iter().any(|pair| pair[0] == "user:name");
     check(load("fingerprint").into_iter().filter(|case| !has_user(case)), async |case| {
         let run = Run::new(case);
-        Ok(run.door.fingerprints(&run.intent().await?, &[]).await?.current.hex().into())
+        Ok(run.engine.fingerprints(&run.intent().await?, &[]).await?.current.hex().into())
     })
     .await;
 }
@@ -301,11 +301,11 @@ async fn identity_and_caller() {
         async |case| {
             let run = Run::new(case);
             let intent = run.intent().await?;
-            let mut fingerprints = run.door.fingerprints(&intent, &[]).await?;
+            let mut fingerprints = run.engine.fingerprints(&intent, &[]).await?;
             let mut names = intent.names(&intent.key(), &fingerprints);
             let is_bound = case["expect"].get("bound").is_some();
             if is_bound {
-                (names, fingerprints) = run.door.identify(&intent).await?.0;
+                (names, fingerprints) = run.engine.identify(&intent).await?.0;
             }
             let is_listed = |wanted: &&Value| {
                 let is_guest_name = [rules::CALLER_GUEST_KEY_PREFIX, rules::CALLER_USER_KEY_PREFIX]
@@ -406,7 +406,8 @@ async fn redirect() {
 async fn outcome() {
     check(load("outcome"), async |case| {
         let run = Run::new(case);
-        let body = Some(body_of(&case["response"])).filter(|body| body.len() <= run.door.settings().outcome_bytes_max);
+        let body =
+            Some(body_of(&case["response"])).filter(|body| body.len() <= run.engine.settings().outcome_bytes_max);
         let stored = replay::Recording::new(&run.route, &run.head.headers).outcome(&run.response(), body, None);
         let head = json!({
             "status": stored.status,
@@ -437,7 +438,7 @@ async fn answer() {
         let [age, after] =
             ["age_ms", "retry_after_ms"].map(|name| Duration::from_millis(given[name].as_u64().unwrap_or(0)));
         let found = match text(&given["kind"]) {
-            "completed" => run.door.replay(&intent, stored_outcome(&given["outcome"]), None).await,
+            "completed" => run.engine.replay(&intent, stored_outcome(&given["outcome"]), None).await,
             "expired" => intent.unreplayable(answer::expired(reason)),
             "conflict" => Err(intent.conflict()),
             "in_progress" => Err(answer::in_progress(age, after)),
@@ -449,11 +450,11 @@ async fn answer() {
                 Err(unclaimed(&Error::Refused(refusal)))
             }
         };
-        let response = run.door.respond(found.map(Answer::Again), intent.preferred_wait());
+        let response = run.engine.respond(found.map(Answer::Again), intent.preferred_wait());
         // The vectors leave it to the application to allow an origin.
         let options = Rules { cors_origins: Some(Vec::new()), ..Rules::clone(&run.rules) };
         let (mut head, body) = run
-            .door
+            .engine
             .present(
                 response,
                 &options,

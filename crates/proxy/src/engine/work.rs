@@ -93,7 +93,7 @@ pub(crate) fn request(
 }
 
 pub(crate) struct Work {
-    door: Door,
+    engine: Door,
     record: v1::RecordId,
     timeout: Duration,
     expired_status: u16,
@@ -114,13 +114,13 @@ enum End {
 }
 
 impl Work {
-    pub(crate) fn new(door: Door, intent: &Intent<'_>, claim: &Claim, slot: OwnedSemaphorePermit) -> Self {
+    pub(crate) fn new(engine: Door, intent: &Intent<'_>, claim: &Claim, slot: OwnedSemaphorePermit) -> Self {
         let (route, rules, headers) = (intent.route, &intent.keyed.rules, &intent.head.headers);
         let record = claim.record();
-        let ownership = door.ownership().filter(|_| rules.resolver.is_some() && rules.recovery.service.is_none());
+        let ownership = engine.ownership().filter(|_| rules.resolver.is_some() && rules.recovery.service.is_none());
         Self {
             endpoint: ownership.map(|ownership| Endpoint::new(&ownership.mark(intent.head), route, &record.operation)),
-            door,
+            engine,
             record,
             timeout: route.upstream_timeout,
             expired_status: route.expired_status,
@@ -160,7 +160,7 @@ impl Work {
             request.extensions_mut().insert(ResponseDue(due));
             self.classifier.note_forwarded(claim.attempt_id(), request.method(), request.uri());
         }
-        let bytes_max = self.door.settings().outcome_bytes_max;
+        let bytes_max = self.engine.settings().outcome_bytes_max;
         let mut exchange = Box::pin(async {
             Received::read(send(&claim, &mut upstream, way, request).await?, is_head, bytes_max).await
         });
@@ -183,7 +183,7 @@ impl Work {
             }
             Err(Failure::Lost(why)) => {
                 let end = End::Broken(why);
-                let caller = Caller::waits(told, self.door.tell(&end.problem(&claim, &self.rules)));
+                let caller = Caller::waits(told, self.engine.tell(&end.problem(&claim, &self.rules)));
                 self.suspend(claim, Verdict::InFlight, end.reason(), caller).await;
             }
         }
@@ -193,7 +193,7 @@ impl Work {
     async fn time_out(&self, told: Told, claim: &Claim) {
         let reason = End::TooLate.reason();
         self.note_indeterminate(claim, Verdict::InFlight, &reason);
-        let caller = Caller::waits(told, self.door.tell(&End::TooLate.problem(claim, &self.rules)));
+        let caller = Caller::waits(told, self.engine.tell(&End::TooLate.problem(claim, &self.rules)));
         settle(claim.suspend_and_keep(&reason), caller, || self.cancelled()).await;
     }
 
@@ -203,7 +203,7 @@ impl Work {
         exchange: Option<impl Future<Output = Result<Received, Failure>>>,
     ) -> Option<(Decision, Outcome)> {
         let (least, most) = bounds::LATE_RESPONSE_WAIT;
-        let bytes_max = self.door.settings().outcome_bytes_max;
+        let bytes_max = self.engine.settings().outcome_bytes_max;
         let read = async {
             let mut received = exchange?.await.ok()?;
             let fits = received.read_to_end(bytes_max).await.ok()?;
@@ -211,7 +211,7 @@ impl Work {
         };
         let (Received { head, body, trailers, .. }, fits) = tokio::select! {
             late = timeout(self.timeout.clamp(least, most), read) => late.ok().flatten()?,
-            () = self.door.draining() => return None,
+            () = self.engine.draining() => return None,
         };
         self.classifier.note_overlap();
         let has_body = !fits || !body.is_empty();
@@ -223,7 +223,7 @@ impl Work {
     /// The response if a cancel has won since the claim. It is the one that a retry gets.
     fn cancelled(&self) -> Response<Body> {
         intent::unreplayable(&self.rules, self.expired_status, rules::PROBLEM_CANCELLED)
-            .unwrap_or_else(|problem| self.door.tell(&problem))
+            .unwrap_or_else(|problem| self.engine.tell(&problem))
     }
 
     async fn unsent(&self, told: Told, claim: Claim, why: &str, problem: &Problem) {
@@ -234,17 +234,17 @@ impl Work {
     /// Tells the client that this attempt did nothing, which says nothing about earlier ones.
     fn refused(&self, told: Told, claim: &Claim, problem: &Problem) -> Caller {
         let effect = if claim.recovering() { Effect::Unknown } else { problem.effect() };
-        Caller::waits(told, self.door.tell(&problem.clone().with_effect(effect)))
+        Caller::waits(told, self.engine.tell(&problem.clone().with_effect(effect)))
     }
 
     fn note_left_open(&self, claim: &Claim) {
-        if let (Some(ownership), Some(_)) = (self.door.ownership(), &self.endpoint) {
+        if let (Some(ownership), Some(_)) = (self.engine.ownership(), &self.endpoint) {
             ownership.note_left_open(claim.fence());
         }
     }
 
     async fn release(&self, claim: Claim, evidence: String, caller: Caller) {
-        self.door.counts().ended(Verdict::Released);
+        self.engine.counts().ended(Verdict::Released);
         if claim.recovering() {
             self.note_left_open(&claim);
         }
@@ -261,7 +261,7 @@ impl Work {
     }
 
     fn note_indeterminate(&self, claim: &Claim, verdict: Verdict, reason: &str) {
-        self.door.counts().ended(verdict);
+        self.engine.counts().ended(verdict);
         self.note_left_open(claim);
         let next_step = match self.rules.resolver {
             _ if attempt(claim).may_run_again() => "a retry can be sent again",
@@ -309,7 +309,7 @@ impl Work {
         let (mut recorded, mut data, mut last) = (Some(BytesMut::new()), held.freeze(), Bytes::new());
         let began = Instant::now();
         let end = loop {
-            recorded.take_if(|recorded| recorded.len() + data.len() > self.door.settings().outcome_bytes_max);
+            recorded.take_if(|recorded| recorded.len() + data.len() > self.engine.settings().outcome_bytes_max);
             if let Some(recorded) = &mut recorded {
                 recorded.extend_from_slice(&data);
             }
@@ -334,7 +334,7 @@ impl Work {
             return self.suspend(claim, Verdict::InFlight, end.reason(), Caller::Aborts(stream)).await;
         }
         if recorded.is_none() {
-            self.door.counts().unkept();
+            self.engine.counts().unkept();
         }
         let mut outcome = self.recording.outcome(&head, recorded.map(BytesMut::freeze), stream.trailers.as_ref());
         let decision = self.decide(&head, stream.trailers.as_ref(), true, &mut outcome).await;
@@ -360,7 +360,7 @@ impl Work {
     ) -> Decision {
         let decision = self.classifier.classify(head, trailers, has_body);
         let Some(reader) = &self.reader else { return decision };
-        let reading = reader.read(self.door.parsers(), &head.headers, outcome).await;
+        let reading = reader.read(self.engine.parsers(), &head.headers, outcome).await;
         self.classifier.refine(decision, head.status.as_u16(), reading)
     }
 
@@ -375,7 +375,7 @@ impl Work {
         let said = || format!("the upstream answered {status}");
         let is_success =
             verdict == Verdict::Completed && (200..300).contains(&outcome.status) && !status.ends_with("UNIMPLEMENTED");
-        if let (Some(ownership), Some(endpoint)) = (self.door.ownership(), self.endpoint.take_if(|_| is_success)) {
+        if let (Some(ownership), Some(endpoint)) = (self.engine.ownership(), self.endpoint.take_if(|_| is_success)) {
             ownership.note_served(endpoint);
         }
         match verdict {
@@ -388,23 +388,23 @@ impl Work {
     /// The caller gets its answer once it is durable, and never before. Where it isn't by the end of the lease, the caller is
     /// told so, and the report goes on in the client's queue.
     async fn complete(&self, claim: Claim, outcome: Outcome, mut caller: Caller) {
-        let patience = claim.time_left().max(Duration::from_millis(limits::DOOR_SETTLE_MS));
+        let patience = claim.time_left().max(Duration::from_millis(limits::PROXY_SETTLE_MS));
         // If the tenant's policy stores less than the proxy would, the fact is recorded without the body.
         let without_body =
             || v1::Outcome { headers: replay::not_stored(), body: Some(Bytes::new()), ..v1::Outcome::default() };
         let problem = match timeout(patience, claim.complete_or(outcome, without_body)).await {
             Ok(Ok(_)) => {
-                self.door.counts().ended(Verdict::Completed);
+                self.engine.counts().ended(Verdict::Completed);
                 return caller.give().await;
             }
             Ok(Err(Error::Cancelled)) => return caller.refuse(self.cancelled()),
             Ok(Err(error)) if !error.is_queued() => {
-                self.door.counts().ended(Verdict::Failed);
+                self.engine.counts().ended(Verdict::Failed);
                 rules::PROBLEM_NOT_RECORDED
             }
             _ => rules::PROBLEM_NOT_RECORDED_YET,
         };
-        caller.refuse(self.door.tell(&Problem::of(problem).because(Cause::Unavailable, problem.detail)));
+        caller.refuse(self.engine.tell(&Problem::of(problem).because(Cause::Unavailable, problem.detail)));
     }
 }
 

@@ -1,4 +1,4 @@
-//! Bodies on their way through the door: held whole within limits, or passed on as they come.
+//! Bodies on their way through the proxy: held whole within limits, or passed on as they come.
 
 use std::{
     pin::Pin,

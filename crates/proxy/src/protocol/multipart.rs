@@ -68,7 +68,7 @@ fn split<'a>(content_type: &[u8], body: &'a [u8], is_lenient: bool) -> Option<Ve
     let mut parts = Vec::new();
     loop {
         let (end, after) = next_delimiter(rest, &boundary)?;
-        if parts.len() == limits::DOOR_PARTS_MAX {
+        if parts.len() == limits::PROXY_PARTS_MAX {
             return None;
         }
         parts.push(part(&rest[..end], is_lenient)?);
@@ -83,7 +83,7 @@ fn boundary(content_type: &[u8]) -> Option<Vec<u8>> {
     let at = content_type.iter().position(|byte| *byte == b';')?;
     let params = params(&content_type[at..])?;
     let mut found = params.into_iter().filter(|(name, _)| name == "boundary").map(|(_, value)| value);
-    let boundary = found.next().filter(|boundary| (1..=limits::DOOR_BOUNDARY_BYTES_MAX).contains(&boundary.len()))?;
+    let boundary = found.next().filter(|boundary| (1..=limits::PROXY_BOUNDARY_BYTES_MAX).contains(&boundary.len()))?;
     found.next().is_none().then_some(boundary)
 }
 

@@ -254,7 +254,7 @@ impl Options {
         set(&mut route.wait_max, self.wait_max);
         set(
             &mut route.upstream_timeout,
-            seconds("upstream_timeout_s", self.upstream_timeout, 1..=semel_core::limits::DOOR_TIME_S_LIMIT)?,
+            seconds("upstream_timeout_s", self.upstream_timeout, 1..=semel_core::limits::PROXY_TIME_S_LIMIT)?,
         );
         rules.wait = seconds("wait_s", self.wait, 0..=rules::LIMIT_WAIT_MS / 1000)?.or(rules.wait);
         route.lease = seconds("lease_s", self.lease, 1..=rules::LIMIT_LEASE_S)?.or(route.lease);

@@ -1,4 +1,4 @@
-//! What the door itself answers: a problem of the one table, as HTTP tells it (RFC 9457).
+//! What the proxy itself answers: a problem of the one table, as HTTP tells it (RFC 9457).
 
 use std::{borrow::Cow, fmt::Display, sync::Arc, time::Duration};
 
@@ -30,7 +30,7 @@ impl Default for Naming {
     }
 }
 
-/// An answer of the door's own. What the table says of its code holds where nothing else is said.
+/// An answer of the proxy's own. What the table says of its code holds where nothing else is said.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
     pub(crate) code: Code,

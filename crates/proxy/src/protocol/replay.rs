@@ -24,7 +24,7 @@ use crate::protocol::{
 pub const IDEMPOTENT_REPLAYED: HeaderName = HeaderName::from_static(rules::HEADER_REPLAYED);
 /// Says when.
 pub const COMPLETED_AT: HeaderName = HeaderName::from_static(rules::HEADER_COMPLETED_AT);
-/// What begins so is the door's own: clients can't send it, and of outcomes it is what no caller is shown.
+/// What begins so is the proxy's own: clients can't send it, and of outcomes it is what no caller is shown.
 pub const OWN_PREFIX: &str = rules::HEADER_OWN_PREFIX;
 
 /// CGI-style servers read `Semel_Fence` as `Semel-Fence`.

@@ -76,7 +76,7 @@ impl Default for Route {
             lease: None,
             replay: None,
             evidence: None,
-            upstream_timeout: Duration::from_secs(limits::DOOR_UPSTREAM_TIMEOUT_S_DEFAULT),
+            upstream_timeout: Duration::from_secs(limits::PROXY_UPSTREAM_TIMEOUT_S_DEFAULT),
             record_headers: Vec::new(),
             body_bytes_max: rules::DEFAULT_BODY_BYTES_MAX,
             wait_max: Duration::from_millis(rules::DEFAULT_WAIT_MS_MAX),

@@ -27,7 +27,7 @@ use crate::protocol::{
 pub enum Source {
     /// The same for everybody.
     Fixed(String),
-    /// A field, set by whoever stands before the door.
+    /// A field, set by whoever stands before the proxy.
     Header(HeaderName),
     /// A claim of the bearer's token. Its signature is not looked at here: whoever authorizes does.
     JwtClaim(String),

@@ -47,7 +47,7 @@ impl Authorizer {
         headers.insert(FORWARDED_METHOD, own(onward.method.as_str())?);
         headers.insert(FORWARDED_URI, own(&onward.uri.to_string())?);
         let asked =
-            timeout(Duration::from_millis(limits::DOOR_CONNECT_MS), self.server.pass_in(Protocol::Http1, request));
+            timeout(Duration::from_millis(limits::PROXY_CONNECT_MS), self.server.pass_in(Protocol::Http1, request));
         match asked.await {
             Ok(Ok(response)) => Ok((!response.status().is_success()).then_some(response)),
             Ok(Err(Failure::NeverSent(why) | Failure::Untaken(why) | Failure::Lost(why))) => Err(why),

@@ -30,14 +30,14 @@ enum BodyKey {
 
 /// Like [`Door::read`]. It completes `call` even if the request is refused, so that the error can refer to it.
 pub(super) async fn read(
-    door: &Door,
+    engine: &Door,
     selection: &Selection<'_>,
     head: &request::Parts,
     keyed: Option<Keyed>,
     incoming: &mut Incoming,
     call: &mut Call,
 ) -> Result<(Option<Keyed>, Spooled), Problem> {
-    let body = door.spool(selection.route, incoming).await?;
+    let body = engine.spool(selection.route, incoming).await?;
     let (rules, headers, uri) = (Arc::clone(selection.rules), head.headers.clone(), head.uri.clone());
     let (from_head, has_key) = (call.clone(), keyed.is_some());
     let parse = move |content: Content<'_>| {
@@ -52,7 +52,7 @@ pub(super) async fn read(
         Ok((call, found))
     };
     let found;
-    (*call, found) = door.parsers().run(&head.headers, &body.bytes, selection.route.body_bytes_max, parse).await?;
+    (*call, found) = engine.parsers().run(&head.headers, &body.bytes, selection.route.body_bytes_max, parse).await?;
     let with = |sent| selection.keyed(&head.method, &head.headers, sent);
     let keyed = match found? {
         BodyKey::NotNeeded => keyed,

@@ -42,7 +42,7 @@ pub struct Config {
     pub outcome_bytes_max: usize,
     /// What stands before a problem's name in its `type`.
     pub problem_base: Option<String>,
-    /// The certificates of the door's own port; none: it isn't encrypted.
+    /// The certificates of the proxy's own port; none: it isn't encrypted.
     pub tls: Option<TlsFiles>,
     /// How long what runs may go on after a signal to end.
     pub drain_timeout: Duration,
@@ -62,7 +62,7 @@ pub enum ConfigError {
         source: io::Error,
     },
     /// Larger than any configuration.
-    #[error("{}: larger than {} bytes", path.display(), limits::DOOR_CONFIG_BYTES_MAX)]
+    #[error("{}: larger than {} bytes", path.display(), limits::PROXY_CONFIG_BYTES_MAX)]
     TooLarge {
         /// The file.
         path: PathBuf,
@@ -105,7 +105,7 @@ impl Config {
 
     fn read(path: &Path) -> Result<String, ConfigError> {
         let unreadable = |source| ConfigError::Read { path: path.to_owned(), source };
-        if fs::metadata(path).map_err(unreadable)?.len() > limits::DOOR_CONFIG_BYTES_MAX {
+        if fs::metadata(path).map_err(unreadable)?.len() > limits::PROXY_CONFIG_BYTES_MAX {
             return Err(ConfigError::TooLarge { path: path.to_owned() });
         }
         text_file::read(path).map_err(unreadable)

@@ -87,7 +87,7 @@ struct Idle {
 
 impl Idle {
     fn is_usable(&self) -> bool {
-        self.since.elapsed() < Duration::from_millis(limits::DOOR_IDLE_MS)
+        self.since.elapsed() < Duration::from_millis(limits::PROXY_IDLE_MS)
             && self.sender.is_ready()
             && !self.sender.is_closed()
     }
@@ -224,9 +224,9 @@ impl Server {
         let (mut idle, now) = (self.idle.lock(), Instant::now());
         // The oldest come first, except that a reserved connection returns with its age. `warm` checks each one.
         let expired =
-            idle.iter().take_while(|one| now - one.since >= Duration::from_millis(limits::DOOR_IDLE_MS)).count();
+            idle.iter().take_while(|one| now - one.since >= Duration::from_millis(limits::PROXY_IDLE_MS)).count();
         idle.drain(..expired);
-        if idle.len() < limits::DOOR_IDLE_MAX && !connection.sender.is_closed() {
+        if idle.len() < limits::PROXY_IDLE_MAX && !connection.sender.is_closed() {
             idle.push(connection);
         }
     }
@@ -249,7 +249,7 @@ impl Server {
                 Protocol::Http2 => Sender::Http2(self.shared.begin(stream).await?),
             })
         });
-        match timeout(Duration::from_millis(limits::DOOR_CONNECT_MS), connecting).await {
+        match timeout(Duration::from_millis(limits::PROXY_CONNECT_MS), connecting).await {
             Ok(sender) => sender.map(|sender| self.with(sender)),
             Err(_) => Err("timed out".to_owned()),
         }
@@ -366,7 +366,7 @@ impl Way for Connection {
     }
 }
 
-/// A server as the door knows it: where one request goes.
+/// A server as the proxy knows it: where one request goes.
 pub(crate) struct ServerUpstream {
     server: Arc<Server>,
     protocol: Protocol,

@@ -138,7 +138,7 @@ fn takes_trailers(headers: &HeaderMap) -> bool {
         .any(|coding| coding.split(';').next().is_some_and(|coding| coding.trim().eq_ignore_ascii_case("trailers")))
 }
 
-/// A body whose trailers carry nothing that counts before it: no key, nothing of the door's own, nothing of one hop.
+/// A body whose trailers carry nothing that counts before it: no key, nothing of the proxy's own, nothing of one hop.
 pub(crate) fn behind<B>(body: B, keys: &[HeaderName]) -> Body
 where
     B: hyper::body::Body<Data = bytes::Bytes> + Send + 'static,

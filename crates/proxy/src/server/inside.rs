@@ -1,4 +1,4 @@
-//! A network inside this process: the door's own node listens on it, and nobody else can reach it.
+//! A network inside this process: the proxy's own node listens on it, and nobody else can reach it.
 
 use std::{collections::HashMap, io, net::SocketAddr, sync::Arc};
 

@@ -49,7 +49,7 @@ fn seconds() -> Histogram {
 }
 
 semel_runtime::declare_metrics! {
-    "All metrics of a proxy" DoorMetrics;
+    "All metrics of a proxy" ProxyMetrics;
 
     requests: Family<Answered, Counter> = Family::default(),
         "semel_door_requests_total", "Requests by result: first, replayed, passed, upgraded, unauthorized, or an error code";
@@ -93,7 +93,7 @@ semel_runtime::declare_metrics! {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Unauthorized;
 
-impl DoorMetrics {
+impl ProxyMetrics {
     /// Counts an answer, to a request with a key or without.
     pub(crate) fn answered(&self, response: &Response<Body>, has_key: bool, after: Duration) {
         let extensions = response.extensions();
@@ -115,10 +115,15 @@ impl DoorMetrics {
     }
 
     /// Takes over what the engine has counted, and how many tunnels are open.
-    pub(crate) fn take(&self, door: &Door, tunnels: usize) {
-        let doings = door.doings();
-        export_failures(&door.results().keyed.report(), &self.keyed, [&self.failures, &self.rejections], &self.recent);
-        self.guessable_keys.inner().store(door.counts().guessable_keys.load(Ordering::Relaxed), Ordering::Relaxed);
+    pub(crate) fn take(&self, engine: &Door, tunnels: usize) {
+        let doings = engine.doings();
+        export_failures(
+            &engine.results().keyed.report(),
+            &self.keyed,
+            [&self.failures, &self.rejections],
+            &self.recent,
+        );
+        self.guessable_keys.inner().store(engine.counts().guessable_keys.load(Ordering::Relaxed), Ordering::Relaxed);
         let records =
             [("completed", doings.completed), ("released", doings.released), ("indeterminate", doings.indeterminate)];
         for (record, count) in records {
@@ -126,7 +131,7 @@ impl DoorMetrics {
         }
         self.unkept.inner().store(doings.unkept, Ordering::Relaxed);
         self.late.set(gauge_value(doings.late));
-        let backlog = door.store().backlog();
+        let backlog = engine.store().backlog();
         self.refused.inner().store(backlog.outcomes_refused, Ordering::Relaxed);
         self.reports.set(gauge_value(backlog.reports as u64));
         self.report_bytes.set(gauge_value(backlog.bytes as u64));

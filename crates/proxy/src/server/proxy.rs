@@ -46,7 +46,7 @@ use crate::{
         connect::{Protocol, Server, ServerUpstream},
         forward,
         forwarded::Peer,
-        metrics::{DoorMetrics, Unauthorized},
+        metrics::{ProxyMetrics, Unauthorized},
     },
 };
 
@@ -56,7 +56,7 @@ const LINGER: Duration = Duration::from_secs(30);
 /// What a proxy is made of.
 pub struct Proxy {
     /// The engine.
-    pub door: Door,
+    pub engine: Door,
     /// What of a request is looked at.
     pub routes: Routes,
     /// Where requests go.
@@ -65,10 +65,10 @@ pub struct Proxy {
     pub who: Sources,
     /// Who says whether they may.
     pub authorizer: Option<Authorizer>,
-    /// `http`, or `https` where the door's own port is encrypted.
+    /// `http`, or `https` where the proxy's own port is encrypted.
     pub scheme: &'static str,
     /// How they were answered.
-    pub metrics: Arc<DoorMetrics>,
+    pub metrics: Arc<ProxyMetrics>,
     /// Connections that were upgraded.
     pub tunnels: Arc<Semaphore>,
     /// True once what runs must end.
@@ -78,8 +78,8 @@ pub struct Proxy {
 impl Proxy {
     /// All metrics as they are now, as text.
     pub fn measured(&self) -> String {
-        let tunnels = limits::DOOR_TUNNELS_MAX - self.tunnels.available_permits();
-        self.metrics.take(&self.door, tunnels);
+        let tunnels = limits::PROXY_TUNNELS_MAX - self.tunnels.available_permits();
+        self.metrics.take(&self.engine, tunnels);
         self.metrics.encode()
     }
 
@@ -114,9 +114,9 @@ impl Proxy {
         };
         let mut response = traces::within("door", parent, answered).await;
         if let Some(call) = call {
-            call.present(&mut response, &self.door.settings().naming);
+            call.present(&mut response, &self.engine.settings().naming);
         }
-        self.door.present(response, selection.rules, cross_origin.as_ref(), is_grpc, wants_page).map(Answered::new)
+        self.engine.present(response, selection.rules, cross_origin.as_ref(), is_grpc, wants_page).map(Answered::new)
     }
 
     /// Checks the request line and headers, and returns them as they are forwarded.
@@ -157,7 +157,7 @@ impl Proxy {
                 return None;
             }
         };
-        Some(self.door.tell(&Problem::new(Code::InvalidArgument, detail)))
+        Some(self.engine.tell(&Problem::new(Code::InvalidArgument, detail)))
     }
 
     /// Refuses a request without its body, and closes: what is still under way is not the next request.
@@ -166,7 +166,7 @@ impl Proxy {
         if !waits {
             linger(body);
         }
-        let mut response = self.door.tell(problem);
+        let mut response = self.engine.tell(problem);
         if is_http_1 {
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
@@ -190,15 +190,15 @@ impl Proxy {
         let identified =
             self.who.check_peer(server, rules, &head, from.ip()).and_then(|()| self.who.identify(server, rules, &head));
         if let (Some(_), Err(problem)) = (&keyed, &identified) {
-            self.door.results().count_problem(problem);
+            self.engine.results().count_problem(problem);
             return (self.unread(problem, incoming, is_http_1, waits), false);
         }
         // A body that is declared too large is refused without a 100 Continue.
         let waits = waits && incoming.size_hint().lower() > route.body_bytes_max as u64;
         let has_key = keyed.is_some();
         let read = match call {
-            Some(call) => calls::read(&self.door, selection, &head, keyed, &mut incoming, call).await,
-            None => self.door.read(selection, &head, keyed, &mut incoming).await,
+            Some(call) => calls::read(&self.engine, selection, &head, keyed, &mut incoming, call).await,
+            None => self.engine.read(selection, &head, keyed, &mut incoming).await,
         };
         let (keyed, who, body) = match (read, identified) {
             (Ok((None, body)), _) => {
@@ -208,7 +208,7 @@ impl Proxy {
                 return (self.unread(&problem, incoming, is_http_1, waits), false);
             }
             (Err(problem), _) | (_, Err(problem)) => {
-                self.door.results().count_problem(&problem);
+                self.engine.results().count_problem(&problem);
                 return (self.unread(&problem, incoming, is_http_1, waits), false);
             }
             (Ok((Some(keyed), body)), Ok(identified)) => {
@@ -220,13 +220,13 @@ impl Proxy {
         if let Some(refused) = self.clear_for_upstream(rules, &mut onward).await {
             // That the authorizer turns a caller away is the application's decision.
             if refused.status().is_server_error() {
-                self.door.results().count_keyed(&refused);
+                self.engine.results().count_keyed(&refused);
             }
             return (refused, false);
         }
         let upstream = ServerUpstream::new(Arc::clone(&self.server), &onward.headers);
         let intent = Intent { route, keyed, who, head: &head, onward, body };
-        (self.door.answer(intent, upstream).await, true)
+        (self.engine.answer(intent, upstream).await, true)
     }
 
     async fn without_key(
@@ -237,7 +237,7 @@ impl Proxy {
         incoming: Body,
     ) -> Response<Body> {
         let response = self.pass(selection, head, onward, incoming).await;
-        self.door.results().count_keyless(&response);
+        self.engine.results().count_keyless(&response);
         response
     }
 
@@ -270,19 +270,19 @@ impl Proxy {
         };
         let sent = self.server.pass(Request::from_parts(onward, body));
         let Ok(result) = timeout(route.upstream_timeout, sent).await else {
-            return self.door.tell(&upstream::timed_out().without_retry());
+            return self.engine.tell(&upstream::timed_out().without_retry());
         };
         match (result, broken.and_then(|broken| broken.get().copied())) {
             (Ok(response), _) => forward::back(response),
             // The client aborted the body, so the upstream can't have received all of it.
             (Err(Failure::Lost(_)), Some(how)) => {
-                let mut response = self.door.tell(&body::broken(how));
+                let mut response = self.engine.tell(&body::broken(how));
                 if is_http_1 {
                     response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
                 }
                 response
             }
-            (Err(failure), _) => self.door.tell(&failed(&failure)),
+            (Err(failure), _) => self.engine.tell(&failed(&failure)),
         }
     }
 
@@ -299,7 +299,7 @@ impl Proxy {
                 let detail = "the authorization service is unavailable, so the request was not forwarded; retry it";
                 let problem = Problem::new(Code::UpstreamUnreachable, detail);
                 let why = format!("could not reach auth_url: {why}");
-                Some(self.door.tell(&problem.because(Cause::UpstreamUnreachable, why)))
+                Some(self.engine.tell(&problem.because(Cause::UpstreamUnreachable, why)))
             }
         }
     }
@@ -313,9 +313,9 @@ impl Proxy {
         client: upgrade::OnUpgrade,
     ) -> Response<Body> {
         let Ok(place) = Arc::clone(&self.tunnels).try_acquire_owned() else {
-            return self.door.tell(&Problem::new(
+            return self.engine.tell(&Problem::new(
                 Code::Unavailable,
-                format!("the limit of {} upgraded connections is reached", limits::DOOR_TUNNELS_MAX),
+                format!("the limit of {} upgraded connections is reached", limits::PROXY_TUNNELS_MAX),
             ));
         };
         onward.headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
@@ -325,11 +325,11 @@ impl Proxy {
         }
         let connection = match self.server.connect(Protocol::Http1).await {
             Ok(connection) => connection,
-            Err(why) => return self.door.tell(&failed(&Failure::NeverSent(why))),
+            Err(why) => return self.engine.tell(&failed(&Failure::NeverSent(why))),
         };
         let mut response = match connection.try_send(Request::from_parts(onward, body)).await {
             Ok(response) => response,
-            Err((failure, _)) => return self.door.tell(&failed(&failure)),
+            Err((failure, _)) => return self.engine.tell(&failed(&failure)),
         };
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
             return forward::back(response);
@@ -337,7 +337,7 @@ impl Proxy {
         let server = upgrade::on(&mut response);
         let protocol = response.headers().get(header::UPGRADE).cloned();
         let mut ending = self.ending.clone();
-        // Ends with either side, or with the door.
+        // Ends with either side, or with the proxy.
         tokio::spawn(async move {
             let _place = place;
             let joined = async {

@@ -23,7 +23,7 @@ use tokio::{
 use crate::{
     engine::{Resolve, ownership::Ownership},
     protocol::{fingerprint, route::Route, route_rules::Rules, router::Routes},
-    server::metrics::DoorMetrics,
+    server::metrics::ProxyMetrics,
     server::throttle::Throttle,
 };
 
@@ -40,7 +40,7 @@ pub(crate) struct Resolvers {
     endpoints: Vec<Arc<HttpResolver>>,
     scopes: BTreeSet<Scope>,
     ownership: Arc<Ownership>,
-    metrics: Arc<DoorMetrics>,
+    metrics: Arc<ProxyMetrics>,
     running: Mutex<Running>,
 }
 
@@ -63,7 +63,7 @@ impl Resolvers {
         routes: &Routes,
         ownership: Ownership,
         trust: Option<&Trust>,
-        metrics: Arc<DoorMetrics>,
+        metrics: Arc<ProxyMetrics>,
     ) -> Result<Self, String> {
         let endpoints = routes.server.resolvers.iter();
         let endpoints =
@@ -166,7 +166,7 @@ fn route_of<'a>(routes: &'a Routes, record: &Unresolved) -> Option<(&'a Route, &
             if let Some(first) = named.next() {
                 return named.all(|(_, other)| scope(other) == scope(first.1)).then_some(first);
             }
-            let is_shortened = |path: &str| path.as_bytes().get(limits::DOOR_OPERATION_PATH_BYTES) == Some(&b'~');
+            let is_shortened = |path: &str| path.as_bytes().get(limits::PROXY_OPERATION_PATH_BYTES) == Some(&b'~');
             operation.split_once(' ').filter(|(_, path)| !is_shortened(path))?
         }
     };

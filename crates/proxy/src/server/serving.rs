@@ -86,9 +86,9 @@ fn handshakes() -> tls::Bounds {
 /// The status and text of `/readyz`. A load balancer acts on the status, so trouble with the store leaves it at 200 where
 /// requests without a key would otherwise be cut off, and shows in the text.
 async fn readiness(proxy: &Proxy) -> (StatusCode, String) {
-    let error = match proxy.door.store().probe(READY_CHECK).await {
+    let error = match proxy.engine.store().probe(READY_CHECK).await {
         Ok(None) => {
-            let failing = proxy.door.results().prevailing_cause();
+            let failing = proxy.engine.results().prevailing_cause();
             let text = failing.map(|cause| format!("most requests with a key fail ({})\n", cause.as_str()));
             return (StatusCode::OK, text.unwrap_or_else(|| "ok\n".to_owned()));
         }
@@ -96,8 +96,8 @@ async fn readiness(proxy: &Proxy) -> (StatusCode, String) {
         Err(refused) => return (StatusCode::SERVICE_UNAVAILABLE, format!("{refused}\n")),
     };
     let cause = store_cause(&error);
-    let is_useless =
-        matches!(cause, Cause::Unauthenticated | Cause::Forbidden) && proxy.door.results().keyless.report().served == 0;
+    let is_useless = matches!(cause, Cause::Unauthenticated | Cause::Forbidden)
+        && proxy.engine.results().keyless.report().served == 0;
     let status = if is_useless { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK };
     (status, format!("requests with a key fail ({}): {error}\n", cause.as_str()))
 }
@@ -134,7 +134,7 @@ async fn keep_fresh(certificates: Arc<Certificates>) {
 /// A proxy that runs.
 pub struct Serving {
     listen: SocketAddr,
-    door: Door,
+    engine: Door,
     stopping: watch::Sender<bool>,
     ending: watch::Sender<bool>,
     port: JoinHandle<()>,
@@ -172,7 +172,8 @@ impl Serving {
             }
         }
         let sizes = &config.routes.server;
-        let door = Door::for_proxy(store, settings, sizes.buffer_bytes_max, resolvers.ownership(), Box::new(resolvers));
+        let engine =
+            Door::for_proxy(store, settings, sizes.buffer_bytes_max, resolvers.ownership(), Box::new(resolvers));
         let heads = semel_runtime::listener::Heads {
             bytes_max: sizes.header_bytes_max,
             fields_max: sizes.header_count_max,
@@ -191,14 +192,14 @@ impl Serving {
         let (stopping, stopped) = watch::channel(false);
         let (ending, ends) = watch::channel(false);
         let proxy = Arc::new(Proxy {
-            door: door.clone(),
+            engine: engine.clone(),
             routes: config.routes,
             server: Arc::new(server),
             who: config.who,
             authorizer: authorizer.transpose().map_err(StartError::AuthUrl)?,
             scheme,
             metrics: counters,
-            tunnels: Arc::new(Semaphore::new(limits::DOOR_TUNNELS_MAX)),
+            tunnels: Arc::new(Semaphore::new(limits::PROXY_TUNNELS_MAX)),
             ending: ends,
         });
         let (measured, shown_certificates) = (Arc::clone(&proxy), certificates.clone());
@@ -223,13 +224,13 @@ impl Serving {
                 let (proxy, certificates) = (Arc::clone(&measured), shown_certificates.clone());
                 async move { shown(&proxy, certificates.as_deref(), &request).await }
             };
-            let bounds = Bounds { connections_max: limits::DOOR_METRICS_CONNECTIONS_MAX, ..bounds };
+            let bounds = Bounds { connections_max: limits::PROXY_METRICS_CONNECTIONS_MAX, ..bounds };
             Ok((address, tokio::spawn(listener::serve::<(), _, _>(listener, bounds, None, show, stopped.clone()))))
         });
         let metrics = metrics.transpose()?;
         let port = tokio::spawn(listener::serve::<(), _, _>(listener, bounds, None, answer, stopped));
         let fresh = certificates.clone().map(|certificates| tokio::spawn(keep_fresh(certificates)));
-        Ok(Self { listen, door, stopping, ending, port, metrics, fresh, certificates, drain: config.drain_timeout })
+        Ok(Self { listen, engine, stopping, ending, port, metrics, fresh, certificates, drain: config.drain_timeout })
     }
 
     /// Where it listens.
@@ -266,8 +267,8 @@ impl Serving {
         if let Some(fresh) = &self.fresh {
             fresh.abort();
         }
-        self.door
-            .drain(self.drain.saturating_sub(began.elapsed()).max(Duration::from_millis(limits::DOOR_SETTLE_MS)))
+        self.engine
+            .drain(self.drain.saturating_sub(began.elapsed()).max(Duration::from_millis(limits::PROXY_SETTLE_MS)))
             .await
     }
 }

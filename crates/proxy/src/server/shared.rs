@@ -99,7 +99,7 @@ impl Shared {
 
     /// The turn to connect. Nobody waits longer for those before than for an end that doesn't answer.
     pub(crate) async fn turn(&self) -> Option<MutexGuard<'_, ()>> {
-        timeout(Duration::from_millis(limits::DOOR_CONNECT_MS), self.turn.lock()).await.ok()
+        timeout(Duration::from_millis(limits::PROXY_CONNECT_MS), self.turn.lock()).await.ok()
     }
 
     /// Begins HTTP/2 on this stream, and returns with the first place once the other end has, too.
@@ -108,16 +108,16 @@ impl Shared {
         let (sender, mut connection) = http2::Builder::new(tasks.clone())
             .timer(TokioTimer::new())
             .initial_stream_window_size(limits::HTTP2_STREAM_WINDOW_BYTES)
-            .initial_connection_window_size(limits::DOOR_HTTP2_CONNECTION_WINDOW_BYTES)
+            .initial_connection_window_size(limits::PROXY_HTTP2_CONNECTION_WINDOW_BYTES)
             .initial_max_send_streams(0)
-            .max_header_list_size(limits::DOOR_ANSWER_HEAD_BYTES_MAX)
+            .max_header_list_size(limits::PROXY_ANSWER_HEAD_BYTES_MAX)
             .keep_alive_interval(Duration::from_secs(limits::HTTP2_PING_S))
             .keep_alive_timeout(Duration::from_secs(limits::HTTP2_PING_TIMEOUT_S))
             .handshake(TokioIo::new(stream))
             .await
             .map_err(|error| error.to_string())?;
         // Nothing wakes whoever waits for the other end's settings, so it is looked for them.
-        let look = Duration::from_millis(limits::DOOR_SETTINGS_LOOK_MS);
+        let look = Duration::from_millis(limits::PROXY_SETTINGS_LOOK_MS);
         while connection.current_max_send_streams() == 0 {
             if let Ok(ended) = timeout(look, &mut connection).await {
                 tracing::debug!(
@@ -152,12 +152,12 @@ impl Shared {
 impl Multiplexed {
     fn is_good(&self) -> bool {
         let is_idle = self.used.load(Ordering::Acquire) == 0
-            && self.left.lock().elapsed() >= Duration::from_millis(limits::DOOR_IDLE_MS);
+            && self.left.lock().elapsed() >= Duration::from_millis(limits::PROXY_IDLE_MS);
         !is_idle && !self.is_tired.load(Ordering::Acquire) && !self.sender.is_closed()
     }
 
     fn place(self: &Arc<Self>) -> Option<Place> {
-        let most = self.allowed.load(Ordering::Acquire).min(limits::DOOR_STREAMS_MAX);
+        let most = self.allowed.load(Ordering::Acquire).min(limits::PROXY_STREAMS_MAX);
         let more = |used: usize| (used < most).then_some(used + 1);
         self.used.fetch_update(Ordering::AcqRel, Ordering::Acquire, more).ok()?;
         Some(Place { connection: Arc::clone(self), is_sent: false })
@@ -167,7 +167,8 @@ impl Multiplexed {
 impl Place {
     /// Whether the connection has just shown that it works.
     pub(crate) fn is_usable(&self) -> bool {
-        self.connection.is_good() && self.connection.left.lock().elapsed() < Duration::from_millis(limits::DOOR_IDLE_MS)
+        self.connection.is_good()
+            && self.connection.left.lock().elapsed() < Duration::from_millis(limits::PROXY_IDLE_MS)
     }
 
     pub(crate) fn is_closed(&self) -> bool {

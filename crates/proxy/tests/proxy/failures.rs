@@ -1,4 +1,4 @@
-//! Upstreams that fail, and what is known of it: the table of the door, row by row.
+//! Upstreams that fail, and what is known of it: the table of the proxy, row by row.
 
 use std::sync::Arc;
 

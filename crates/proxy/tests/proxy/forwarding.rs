@@ -70,12 +70,13 @@ async fn the_upstream_may_have_a_path_prefix_and_its_own_host() {
 #[tokio::test]
 async fn tls_1_2_works_on_both_sides_of_the_proxy_but_not_for_nodes() {
     let (set, upstream) = (Set::new(), Upstream::counting().await);
-    set.certify("door", &["127.0.0.1"], None);
+    set.certify("proxy", &["127.0.0.1"], None);
     let certificate = |name| CertificateDer::from_pem_file(set.path(name)).unwrap();
-    let key = PrivateKeyDer::from_pem_file(set.path("door-key.pem")).unwrap();
+    let key = PrivateKeyDer::from_pem_file(set.path("proxy-key.pem")).unwrap();
     let server = rustls::ServerConfig::builder_with_protocol_versions(&[&TLS12]).with_no_client_auth();
-    let acceptor =
-        tokio_rustls::TlsAcceptor::from(Arc::new(server.with_single_cert(vec![certificate("door.pem")], key).unwrap()));
+    let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(
+        server.with_single_cert(vec![certificate("proxy.pem")], key).unwrap(),
+    ));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (url, behind) = (format!("https://{}", listener.local_addr().unwrap()), upstream.address());
     tokio::spawn(async move {

@@ -1,5 +1,5 @@
 //! Calls of gRPC through the proxy: HTTP/2 on both sides, the status behind the body, replayed with it; and a client of
-//! gRPC that has never heard of doors.
+//! gRPC that has never heard of the proxy.
 
 use std::{
     net::SocketAddr,
@@ -175,11 +175,11 @@ async fn a_call_to_a_service_without_http_2_is_refused_and_its_key_stays_free() 
         assert!(!setting.upstream.last().contains("shop.Orders"), "it never saw the call");
     }
     let is_free = async || setting.record_of("POST /shop.Orders/Make", "k").await.is_none();
-    until("the key is free: nothing is done, nor in doubt", is_free).await;
+    until("the key is free: nothing is done, nor indeterminate", is_free).await;
 }
 
 #[tokio::test]
-async fn an_answer_that_is_none_of_grpc_leaves_a_call_in_doubt() {
+async fn an_answer_that_is_none_of_grpc_leaves_a_call_indeterminate() {
     let bare = Bare::default();
     let url = format!("http://{}", bare.clone().serve().await);
     let setting = Setting::at("", Upstream::counting().await, &url).await;
@@ -190,7 +190,7 @@ async fn an_answer_that_is_none_of_grpc_leaves_a_call_in_doubt() {
         // It gets what the service said, whatever that is; and then ABORTED: nobody knows.
         assert_eq!(status.as_deref(), (call == 2).then_some("10"));
         let _ = said.into_body().collect().await;
-        until("it is in doubt", async || {
+        until("it is indeterminate", async || {
             let record = setting.record_of("POST /shop.Orders/Browse", "k").await;
             record.is_some_and(|record| record.state() != State::InProgress)
         })
@@ -204,7 +204,7 @@ async fn an_answer_that_is_none_of_grpc_leaves_a_call_in_doubt() {
 #[tokio::test]
 async fn calls_go_encrypted_on_both_sides() {
     let (set, bare) = (Set::new(), Bare::default());
-    set.certify("door", &["127.0.0.1"], None);
+    set.certify("proxy", &["127.0.0.1"], None);
     let service = set.before(bare.clone().serve().await).await;
     let url = format!("https://127.0.0.1:{}", service.port());
     let setting = Setting::trusting(&set.table(), Upstream::counting().await, &url, Some(set.trust(None))).await;
@@ -245,7 +245,7 @@ async fn without_a_connection_a_call_says_so_as_grpc_does() {
 }
 
 #[tokio::test]
-async fn a_whole_client_of_grpc_works_through_the_door() {
+async fn a_whole_client_of_grpc_works_through_the_proxy() {
     // Streams both ways, deadlines, unary calls: the client of the store itself, in front of a node.
     let behind = Setting::before(Upstream::counting().await).await;
     let setting = Setting::at("", Upstream::counting().await, &behind.endpoint()).await;

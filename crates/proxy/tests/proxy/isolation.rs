@@ -49,7 +49,7 @@ async fn headers_that_change_with_each_attempt_are_not_credentials() {
 #[tokio::test]
 async fn client_certificates_are_credentials() {
     let set = Set::new();
-    set.certify("door", &["127.0.0.1"], None);
+    set.certify("proxy", &["127.0.0.1"], None);
     set.certify("named", &["billing.test"], None);
     set.certify("subject-1", &[], None);
     set.certify("subject-2", &[], None);

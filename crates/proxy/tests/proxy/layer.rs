@@ -1,4 +1,4 @@
-//! The door before services of the same process: the same keys, the same answers, over both protocols.
+//! The layer before services of the same process: the same keys, the same answers, over both protocols.
 
 use std::{
     convert::Infallible,
@@ -24,7 +24,7 @@ use tokio::{io::AsyncWriteExt, net::TcpStream, sync::Notify};
 /// A service behind the layer, over a real port, before the node of a setting.
 struct Service {
     address: SocketAddr,
-    door: Door,
+    engine: Door,
     calls: Arc<AtomicUsize>,
     held: Arc<Notify>,
     setting: Setting,
@@ -38,7 +38,7 @@ impl Service {
     async fn with(recovery: Recovery) -> Self {
         let setting = Setting::before(Upstream::counting().await).await;
         let store = engine::patience(Client::builder().endpoint(setting.endpoint()).tenant("default"));
-        let door = Door::new(store.connect_lazy().unwrap(), Settings::default());
+        let engine = Door::new(store.connect_lazy().unwrap(), Settings::default());
         let (calls, held) = (Arc::<AtomicUsize>::default(), Arc::<Notify>::default());
         let (count, wait) = (calls.clone(), held.clone());
         let order = async |headers: HeaderMap, body: String, count: Arc<AtomicUsize>, wait: Arc<Notify>| {
@@ -56,11 +56,11 @@ impl Service {
         let orders = move |headers, body| order(headers, body, count.clone(), wait.clone());
         let app = Router::new()
             .route("/orders", post(orders))
-            .layer(IdempotencyLayer::new(door.clone()).shared().recovery(recovery).unwrap());
+            .layer(IdempotencyLayer::new(engine.clone()).shared().recovery(recovery).unwrap());
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         tokio::spawn(async move { axum::serve(listener, app).await });
-        Self { address, door, calls, held, setting }
+        Self { address, engine, calls, held, setting }
     }
 
     async fn order(&self, key: &str, body: &str) -> semel_testkit::Reply {
@@ -84,7 +84,7 @@ async fn a_handler_runs_once_for_each_key() {
     assert_eq!(service.order("a,b", "pizza").await.refusal(), (400, "key_invalid".to_owned()));
     let plain = Asked::post("/orders").body("pizza").send(service.address).await;
     assert_eq!((plain.body.as_slice(), service.calls()), (&b"order 2"[..], 2));
-    assert!(service.door.drain(Duration::from_secs(20)).await);
+    assert!(service.engine.drain(Duration::from_secs(20)).await);
 }
 
 #[tokio::test]
@@ -144,7 +144,7 @@ async fn calls_of_grpc_are_replayed_with_their_status() {
 
     let service = Service::start().await;
     let bare = Bare::default();
-    let layered = IdempotencyLayer::new(service.door.clone()).shared().layer(bare.clone());
+    let layered = IdempotencyLayer::new(service.engine.clone()).shared().layer(bare.clone());
     let call = async |path: &str, key: &str, message: &'static [u8]| {
         let request = http::Request::post(path)
             .header("content-type", "application/grpc")
@@ -175,7 +175,7 @@ async fn callers_are_isolated_unless_the_layer_is_shared_or_knows_their_principa
 
     let service = Service::start().await;
     let options = semel_proxy::layer::Options::default().credential_headers(["Authorization"]);
-    let plain = IdempotencyLayer::new(service.door.clone());
+    let plain = IdempotencyLayer::new(service.engine.clone());
     let layer = plain.clone().options(options).unwrap();
     let by_principal = plain.clone().who(|_| Ok(engine::Who { tenant: None, principal: Some("user-1".into()) }));
     let by_tenant = layer.clone().who(|_| Ok(engine::Who { tenant: Some("acme".into()), principal: None }));
@@ -201,5 +201,5 @@ async fn a_handler_that_is_safe_to_repeat_runs_again_after_an_error_or_a_panic()
     }
     assert_eq!(service.calls(), 4);
     let keeps_secret = Recovery::default().keep_request(true).keep_headers([header::COOKIE]);
-    assert!(IdempotencyLayer::new(service.door).recovery(keeps_secret).is_err());
+    assert!(IdempotencyLayer::new(service.engine).recovery(keeps_secret).is_err());
 }

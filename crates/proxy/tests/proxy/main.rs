@@ -1,4 +1,4 @@
-//! The Idempotency-Key door as its callers and its upstreams see it: the proxy in this process, over real ports, before
+//! The proxy as its callers and its upstreams see it: the proxy in this process, over real ports, before
 //! upstreams that answer, refuse, reset, cut off, talk nonsense and hang.
 #![allow(clippy::unwrap_used, reason = "the lint knows test functions alone, and this is what they share")]
 

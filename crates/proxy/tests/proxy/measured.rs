@@ -51,6 +51,6 @@ async fn requests_are_counted_by_how_they_were_answered() {
     assert_eq!(count, Some(1));
     let elsewhere = Asked::new("GET", "/orders").send(setting.serving.metrics_listen().unwrap()).await;
     assert_eq!(elsewhere.status, 404);
-    // The door's own port has no such page of its own.
+    // The proxy's own port has no such page of its own.
     assert_eq!(setting.upstream.calls(), 5);
 }

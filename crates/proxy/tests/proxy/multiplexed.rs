@@ -156,7 +156,7 @@ async fn a_service_that_ends_a_connection_on_which_others_run_costs_nobody_their
 }
 
 #[tokio::test]
-async fn a_stream_that_is_reset_leaves_its_own_request_in_doubt_and_no_other() {
+async fn a_stream_that_is_reset_leaves_its_own_request_indeterminate_and_no_other() {
     let service = Service::allowing(100).await;
     let setting = service.setting().await;
     let beside = order(&setting, "beside");

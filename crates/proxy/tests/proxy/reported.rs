@@ -1,4 +1,4 @@
-//! What has gone wrong at others' doors, as their users reported it: each kind of fault, tried on this one.
+//! What has gone wrong at others' proxies, as their users reported it: each kind of fault, tried on this one.
 
 use semel_proto::v1::State;
 use semel_testkit::{Answer, Asked, Reply, Setting, Upstream, until};
@@ -24,7 +24,7 @@ async fn a_refusal_that_is_replayed_shows_that_it_is_and_from_when() {
         assert_eq!((again.status, &again.body, again.is_replay()), (422, &first.body, true));
         assert_eq!(again.field("semel-completed-at"), Some(at.as_str()), "of the first, not of the replay");
     }
-    // The door's own refusal has the same status, and is another kind of document.
+    // The proxy's own refusal has the same status, and is another kind of document.
     let own = order(&setting, "{\"other\":1}").await;
     assert_eq!((own.refusal(), own.is_replay()), (conflict(), false));
     assert_eq!(own.field("content-type"), Some("application/problem+json"));
@@ -43,7 +43,7 @@ async fn what_was_refused_before_anything_happened_can_be_corrected_under_its_ke
 
 #[tokio::test]
 async fn another_request_is_a_conflict_whatever_became_of_the_first() {
-    // In doubt.
+    // Indeterminate.
     let setting = Setting::before(Upstream::always(Answer::Reset(Vec::new())).await).await;
     assert_eq!(order(&setting, "{\"amount\":1}").await.status, 502);
     setting.becomes("k", State::Indeterminate).await;
@@ -143,7 +143,7 @@ async fn whoever_must_send_a_key_gets_none_made_up() {
 }
 
 #[tokio::test]
-async fn an_endless_answer_is_in_doubt_and_its_half_is_never_replayed() {
+async fn an_endless_answer_is_indeterminate_and_its_half_is_never_replayed() {
     let config = "[[proxy.route]]\nmatch = \"POST /orders\"\nupstream_timeout_s = 1\n";
     let events =
         "HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n\r\n9\r\ndata: 1\n\n\r\n";

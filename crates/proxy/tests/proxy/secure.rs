@@ -1,4 +1,4 @@
-//! Encryption on both sides of the door, and whom a certificate names.
+//! Encryption on both sides of the proxy, and whom a certificate names.
 
 use http_body_util::{BodyExt, Full};
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -38,17 +38,17 @@ async fn an_encrypted_service_is_reached_and_must_be_the_one_that_is_meant() {
 #[tokio::test]
 async fn the_own_port_speaks_both_protocols_encrypted() {
     let set = Set::new();
-    set.certify("door", &["127.0.0.1"], None);
+    set.certify("proxy", &["127.0.0.1"], None);
     let setting = Setting::with(&set.table(), Upstream::counting().await).await;
-    let (trust, door) = (set.trust(None), setting.serving.listen());
+    let (trust, front) = (set.trust(None), setting.serving.listen());
     assert_eq!(setting.serving.scheme(), "https");
 
-    let mut stream = connect(&trust, door, b"http/1.1").await.unwrap();
+    let mut stream = connect(&trust, front, b"http/1.1").await.unwrap();
     let first = Asked::order("k").over(&mut stream).await;
     assert_eq!((first.status, first.is_replay()), (201, false));
     assert_eq!(setting.upstream.last_fields("x-forwarded-proto"), ["https"]);
 
-    let stream = connect(&trust, door, b"h2").await.unwrap();
+    let stream = connect(&trust, front, b"h2").await.unwrap();
     assert_eq!(stream.get_ref().1.alpn_protocol(), Some(&b"h2"[..]));
     let (mut sender, connection) =
         hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
@@ -66,7 +66,7 @@ async fn the_own_port_speaks_both_protocols_encrypted() {
     assert_eq!(again.into_body().collect().await.unwrap().to_bytes(), first.body);
 
     // Whoever doesn't encrypt gets nowhere.
-    let plain = semel_testkit::wire::raw(door, &Asked::order("plain").bytes()).await;
+    let plain = semel_testkit::wire::raw(front, &Asked::order("plain").bytes()).await;
     assert!(!plain.starts_with(b"HTTP/"), "{}", String::from_utf8_lossy(&plain));
     assert_eq!(setting.upstream.calls(), 1);
 }
@@ -74,7 +74,7 @@ async fn the_own_port_speaks_both_protocols_encrypted() {
 #[tokio::test]
 async fn a_certificate_says_whose_a_request_is() {
     let set = Set::new();
-    set.certify("door", &["127.0.0.1"], None);
+    set.certify("proxy", &["127.0.0.1"], None);
     set.certify("acme", &["acme"], None);
     set.certify("other", &[], Some("semel://semel/client/other"));
     let config = "[proxy]\ntenant = { client_certificate = true }\nprincipal = { client_certificate = true }\n"

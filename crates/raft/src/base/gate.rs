@@ -207,7 +207,7 @@ impl Gate {
                 return self.check_active(cluster_id);
             }
             // A node that starts after the quarantine has ended repairs nothing.
-            data::Command::DoubtEnded(_) if is_repairing => self.check_ready(cluster_id)?,
+            data::Command::QuarantineEnded(_) if is_repairing => self.check_ready(cluster_id)?,
             _ if is_gated(command) => self.check_ready(cluster_id)?,
             _ => {}
         }

@@ -150,7 +150,7 @@ impl Shared {
         let (records, engines) = (Arc::clone(&running.records), Arc::clone(&running.state.engines));
         blocking(move || records.write_anew(&*engines)).await.map_err(io::Error::other)?;
         let options = self.options.clone();
-        blocking(move || options.remove_quarantines(0)).await.map_err(io::Error::other)?;
+        blocking(move || options.remove_set_aside(0)).await.map_err(io::Error::other)?;
         blocking(erase_freed).await.map_err(io::Error::other)?;
         running.wal.reuse_freed();
         wait_out(running, "an old copy of the store still exists", || !running.state.engines.keeps_others()).await?;

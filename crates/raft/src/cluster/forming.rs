@@ -405,7 +405,7 @@ impl Shared {
                             by,
                             "this node's log is missing, but another member recorded acknowledgements from it"
                         );
-                        this.quarantine(promise.identity(), &StoredMembership::default()).await;
+                        this.set_aside(promise.identity(), &StoredMembership::default()).await;
                         return Ok(None);
                     }
                     Err(None) => return Ok(None),

@@ -1,4 +1,4 @@
-//! Inspects the data directory at start-up, and quarantines one that is damaged.
+//! Inspects the data directory at start-up, and sets a damaged one aside.
 
 use std::sync::Arc;
 

@@ -1,9 +1,10 @@
-//! Bootstrap, operator calls, the rejoin check, quarantine and status.
+//! Bootstrap, operator calls, the rejoin check, recovery from damage and status.
 
 mod admission;
 pub(crate) mod committed;
 mod confirmation;
 pub(crate) mod cut;
+pub(crate) mod damage;
 pub(crate) mod erasing;
 pub(crate) mod forming;
 pub(crate) mod found;
@@ -17,7 +18,6 @@ pub(crate) mod moving;
 mod predecessor;
 pub(crate) mod preference;
 pub(crate) mod promise;
-pub(crate) mod quarantine;
 pub(crate) mod restore;
 pub(crate) mod rollback;
 pub(crate) mod secrets;

@@ -37,7 +37,7 @@ pub(crate) struct Standing {
     pub unvouched: Option<Unvouched>,
     /// The voters that it waits for because it has cut its log.
     pub awaited: Vec<NodeId>,
-    /// Old quarantines were cleared away, since this node takes part.
+    /// Old directories that were set aside were cleared away, since this node takes part.
     pub is_tidy: bool,
 }
 
@@ -111,7 +111,7 @@ impl Shared {
         match &standing.promise {
             _ if standing.unvouched.is_some() => NodeState::Unvouched,
             _ if standing.is_waiting => NodeState::WaitingForReplace,
-            Some(promise) if promise.healing.is_some() => NodeState::Quarantined,
+            Some(promise) if promise.healing.is_some() => NodeState::Damaged,
             Some(_) => NodeState::Promised,
             None => NodeState::Unformed,
         }

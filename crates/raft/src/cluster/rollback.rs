@@ -3,9 +3,9 @@
 //! Both sides follow the same rules, so they need not agree on who is right:
 //!
 //! - D1. They exchange only status messages, so neither overwrites the other's log.
-//! - D2. A node accepts no command until its cluster is in doubt, with positions above all of the other side's. Only the
+//! - D2. A node accepts no command until its cluster is in quarantine, with positions above all of the other side's. Only the
 //!   side with a quorum gets there.
-//! - D3. The doubt can't be ended until the other side's members are replaced or removed.
+//! - D3. The quarantine can't be ended until the other side's members are replaced or removed.
 
 use std::{sync::Weak, time::Duration};
 
@@ -56,7 +56,7 @@ impl Consensus {
             let state = running.records.read();
             state.ended().is_none() && state.globals().fence_floor <= lost
         };
-        running.proposals.enter_doubt(&running.barrier, lost, kept_until, is_needed).await
+        running.proposals.enter_quarantine(&running.barrier, lost, kept_until, is_needed).await
     }
 }
 
@@ -73,7 +73,7 @@ async fn fork_time(running: &Running) -> Option<Time> {
     None
 }
 
-/// Reports diverged members and puts the cluster in doubt, until the node is gone.
+/// Reports diverged members and puts the cluster in quarantine, until the node is gone.
 pub(crate) async fn watch(shared: Weak<Shared>) {
     let mut reported = Vec::new();
     loop {
@@ -90,12 +90,14 @@ pub(crate) async fn watch(shared: Weak<Shared>) {
         }
         reported = members;
         if let Some(running) = running
-            && let Some(lost) = running.proposals.undoubted_position()
+            && let Some(lost) = running.proposals.unquarantined_position()
         {
             let kept_until = fork_time(&running).await;
-            let is_needed = || running.proposals.undoubted_position().is_some();
-            if let Err(refusal) = running.proposals.enter_doubt(&running.barrier, lost, kept_until, is_needed).await {
-                tracing::debug!(%refusal, "could not put the cluster in doubt");
+            let is_needed = || running.proposals.unquarantined_position().is_some();
+            if let Err(refusal) =
+                running.proposals.enter_quarantine(&running.barrier, lost, kept_until, is_needed).await
+            {
+                tracing::debug!(%refusal, "could not put the cluster in quarantine");
             }
         }
     }

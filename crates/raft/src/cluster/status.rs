@@ -30,7 +30,7 @@ pub enum RoleWord {
     /// It is in no cluster yet.
     Unformed,
     /// Its directory was put aside, and it waits to be healed.
-    Quarantined,
+    Damaged,
     /// A cluster knows it by a disk that is not here: an operator has to say what becomes of it.
     WaitingForReplace,
 }
@@ -44,7 +44,7 @@ impl RoleWord {
             RoleWord::Candidate => "candidate",
             RoleWord::Learner => "learner",
             RoleWord::Unformed => "unformed",
-            RoleWord::Quarantined => "quarantined",
+            RoleWord::Damaged => "quarantined",
             RoleWord::WaitingForReplace => "waiting_for_replace",
         }
     }
@@ -242,7 +242,7 @@ pub(crate) fn status(running: &Running) -> Status {
 fn instead(running: &Running, node: NodeId) -> Option<RoleWord> {
     match running.forward.peers.roster.stranger(node)? {
         NodeState::WaitingForReplace => Some(RoleWord::WaitingForReplace),
-        NodeState::Quarantined => Some(RoleWord::Quarantined),
+        NodeState::Damaged => Some(RoleWord::Damaged),
         _ => None,
     }
 }

@@ -254,7 +254,7 @@ impl Shared {
             Verdict::Regressed(by) => {
                 tracing::error!(by, "this node is missing log entries that it had acknowledged to another member");
                 close(opened).await;
-                self.quarantine(unvouched.identity, &unvouched.membership).await;
+                self.set_aside(unvouched.identity, &unvouched.membership).await;
             }
             Verdict::Replaced => {
                 tracing::error!("the cluster expects a different disk for this node; run `semel cluster replace`");
@@ -291,7 +291,7 @@ impl Shared {
             Some(damage) if unvouched.has_others() => {
                 tracing::error!(%damage, "this node's log is damaged");
                 wal.closed().await;
-                self.quarantine(unvouched.identity, &unvouched.membership).await;
+                self.set_aside(unvouched.identity, &unvouched.membership).await;
             }
             _ => fatal::end(format!("this node cannot join the cluster: {error}")),
         }

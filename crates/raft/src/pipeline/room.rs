@@ -68,7 +68,7 @@ fn is_of_client(command: &Command) -> bool {
         | Command::Restored(_)
         | Command::RevocationsRepeated(_)
         | Command::ClaimsResumed(_)
-        | Command::DoubtEnded(_)
+        | Command::QuarantineEnded(_)
         | Command::NodeRetired(_)
         | Command::FeatureRaised(_)
         | Command::WritesEnded(_)

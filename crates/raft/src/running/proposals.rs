@@ -127,28 +127,29 @@ impl Proposals {
         }
     }
 
-    /// The highest position on the other side, unless the cluster is already in doubt about it.
-    pub(crate) fn undoubted_position(&self) -> Option<Position> {
+    /// The highest position on the other side, unless the cluster is already in quarantine for it.
+    pub(crate) fn unquarantined_position(&self) -> Option<Position> {
         let lost = self.members.diverged().into_iter().map(|(_, position)| position).max()?;
         let state = self.records.read();
-        // After a final backup nothing is granted, and entering doubt would allow writes again.
-        let is_safe = state.ended().is_some() || state.globals().doubt.is_some_and(|doubt| doubt.first_position > lost);
+        // After a final backup nothing is granted, and starting a quarantine would allow writes again.
+        let is_safe = state.ended().is_some()
+            || state.globals().quarantine.is_some_and(|quarantine| quarantine.first_position > lost);
         (!is_safe).then_some(lost)
     }
 
     /// Enforces D2 and D3.
     pub(crate) fn check_divergence(&self, commands: &[Arc<Command>]) -> Result<(), Refusal> {
         let Some((End { node_id, .. }, _)) = self.members.diverged().pop() else { return Ok(()) };
-        if commands.iter().any(|command| matches!(**command, Command::DoubtEnded(_))) {
+        if commands.iter().any(|command| matches!(**command, Command::QuarantineEnded(_))) {
             return Err(holds_lost_writes(node_id));
         }
-        let enters_doubt = commands.first().is_some_and(|command| matches!(**command, Command::Restored(_)));
-        if !enters_doubt && self.undoubted_position().is_some() { Err(diverged()) } else { Ok(()) }
+        let enters_quarantine = commands.first().is_some_and(|command| matches!(**command, Command::Restored(_)));
+        if !enters_quarantine && self.unquarantined_position().is_some() { Err(diverged()) } else { Ok(()) }
     }
 
     /// Starts the same quarantine as a restore does, under the same cluster id. Followers propose it too, because the leader
     /// may not reach the other side. A duplicate is rejected, since its position is no longer far enough ahead.
-    pub(crate) async fn enter_doubt(
+    pub(crate) async fn enter_quarantine(
         &self,
         barrier: &Barrier,
         lost: Position,
@@ -156,7 +157,7 @@ impl Proposals {
         is_needed: impl FnOnce() -> bool,
     ) -> Result<(), Refusal> {
         barrier.pass().await?;
-        // Read first: if the doubt begins after the check, this position makes the command a duplicate.
+        // Read first: if the quarantine begins after the check, this position makes the command a duplicate.
         let globals = self.records.read().globals().clone();
         let Some(formed) = globals.formed.as_ref().filter(|_| is_needed()) else { return Ok(()) };
         let cipher = self.keys.cipher(&*self.records.read(), None)?;
@@ -175,7 +176,7 @@ impl Proposals {
         for ticket in self.queue.push(commands.map(Arc::new).collect())? {
             ticket.answer(Duration::from_millis(limits::NOTE_MS)).await?.answer?;
         }
-        tracing::error!("the cluster is now in doubt: unknown keys may have run, and earlier fences are stale");
+        tracing::error!("the cluster is now in quarantine: unknown keys may have run, and earlier fences are stale");
         Ok(())
     }
 

@@ -12,12 +12,12 @@ use tokio::{
 };
 use tower::Service;
 
-use crate::{server::door::Door, transport::peer::generated::peer_server::PeerServer};
+use crate::{server::service::PeerService, transport::peer::generated::peer_server::PeerServer};
 
 /// Answers other nodes on this listener until `stopping` is true. Connections are cut then: whoever waits on one learns of it
 /// at once.
-pub(crate) async fn serve(listener: Box<dyn Listener>, door: Door, mut stopping: watch::Receiver<bool>) {
-    let service = PeerServer::new(door)
+pub(crate) async fn serve(listener: Box<dyn Listener>, service: PeerService, mut stopping: watch::Receiver<bool>) {
+    let service = PeerServer::new(service)
         .max_decoding_message_size(limits::PEER_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(limits::PEER_MESSAGE_BYTES_MAX);
     let slots = Arc::new(Semaphore::new(limits::PEER_CONNECTIONS_MAX));

@@ -17,7 +17,7 @@ use semel_storage::{
 use tokio::{sync::OwnedMutexGuard, time::timeout};
 use tonic::{Status, Streaming};
 
-use super::door::{apart, stopped};
+use super::service::{apart, stopped};
 use crate::{
     base::{
         blocking::blocking,

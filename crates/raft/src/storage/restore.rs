@@ -31,7 +31,7 @@ use semel_records::{
         pack,
         packed::{Command, Entry},
     },
-    data::{self, Deed, DoubtEnded, Feature, Globals, Noted, Restored, Sealed},
+    data::{self, Deed, Feature, Globals, Noted, QuarantineEnded, Restored, Sealed},
 };
 use semel_storage::{
     disk::{Disk, DiskError, Mode},
@@ -64,7 +64,7 @@ const BASE_TERM: u64 = 1;
 /// What is known of the time between the backup and the old cluster's end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Gap {
-    /// Nothing: the doubt lasts until somebody ends it.
+    /// Nothing: the quarantine lasts until somebody ends it.
     Unknown,
     /// The old cluster was surely dead then.
     EndedBy(Time),
@@ -86,7 +86,7 @@ pub struct FirstCommand {
     ends_now: bool,
     actor: Sealed,
     /// Follows the restore if nothing was lost.
-    ended: Option<DoubtEnded>,
+    ended: Option<QuarantineEnded>,
     /// Whether nothing was lost, and the backup's feature level can record that.
     is_move: bool,
     /// The operator's statement about receipts.
@@ -120,11 +120,12 @@ impl FirstCommand {
         }
         let gap_end = match gap {
             Gap::EndedBy(end) => Some(end),
-            Gap::None if globals.doubt.is_some() => Some(globals.time),
+            Gap::None if globals.verify_again.is_some() => Some(globals.time),
             Gap::Unknown | Gap::None => None,
         };
         // A final backup that was taken in quarantine still lacks what was lost before.
-        let ended = (gap == Gap::None && globals.doubt.is_none()).then(|| DoubtEnded { actor: actor.clone() });
+        let ended =
+            (gap == Gap::None && globals.verify_again.is_none()).then(|| QuarantineEnded { actor: actor.clone() });
         let gap_start = Feature::LostAttempts.is_on(globals).then_some(globals.time);
         let (ends_now, is_move) = (gap == Gap::Unknown, ended.is_some() && Feature::Moves.is_on(globals));
         Ok(Self { time: wall, first_position, gap_start, gap_end, ends_now, actor, ended, is_move, statement: None })
@@ -202,7 +203,7 @@ impl FirstCommand {
         };
         let command = if self.is_move { data::Command::Moved } else { data::Command::Restored };
         let restored = pack(command(Cow::Owned(restored), self.gap_start));
-        let commands = [restored].into_iter().chain(self.ended.map(Command::DoubtEnded)).chain(self.statement);
+        let commands = [restored].into_iter().chain(self.ended.map(Command::QuarantineEnded)).chain(self.statement);
         let commands = commands.map(Arc::new).collect();
         Entry { time: self.time, commands }
     }

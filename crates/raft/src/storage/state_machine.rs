@@ -83,8 +83,8 @@ impl SnapshotFile {
     }
 
     /// A member could make nothing of what it was sent: the file is read again, and is sent no more where it is bad.
-    pub(crate) fn doubt(&self) -> Result<(), SnapshotError> {
-        self.store.doubt(&self.file)
+    pub(crate) fn verify_again(&self) -> Result<(), SnapshotError> {
+        self.store.verify_again(&self.file)
     }
 }
 

@@ -8,7 +8,7 @@ use tonic::{Code, Request};
 use super::*;
 use crate::{
     base::codec::message::{End, PEER_VERSION},
-    server::door::Door,
+    server::service::PeerService,
     transport::peer::{frame, generated::peer_server::Peer},
 };
 
@@ -23,7 +23,7 @@ async fn said(node: &Node, from: NodeId, certified: Option<NodeId>) -> Code {
     if let Some(certified) = certified {
         request.extensions_mut().insert(CertifiedNode(certified));
     }
-    Door(Arc::clone(&node.consensus.shared)).barrier(request).await.expect_err("there is nothing in it").code()
+    PeerService(Arc::clone(&node.consensus.shared)).barrier(request).await.expect_err("there is nothing in it").code()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

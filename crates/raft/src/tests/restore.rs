@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use semel_records::data::{DoubtEnded, Globals, OwnerAction, OwnerCommand, WritesEnded};
+use semel_records::data::{Globals, OwnerAction, OwnerCommand, QuarantineEnded, WritesEnded};
 use semel_storage::{
     store::{dump, engine::Row},
     wal::{self, Identity},
@@ -38,7 +38,7 @@ fn suspend(key: u64, fence: Fence) -> Arc<Command> {
     })))
 }
 
-pub(super) fn is_in_doubt(applied: &Applied) -> bool {
+pub(super) fn is_indeterminate(applied: &Applied) -> bool {
     matches!(&applied.answer, Ok(Answer::Claim(ClaimAnswer::Indeterminate { reason, .. }))
         if reason.tag == semel_records::data::ReasonTag::Restored)
 }
@@ -70,7 +70,7 @@ async fn restored(gap: Gap) -> (Node, Fence) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restored_cluster_goes_on_in_doubt_under_a_new_id() {
+async fn a_restored_cluster_goes_on_in_quarantine_under_a_new_id() {
     let (mut node, old_fence) = restored(Gap::Unknown).await;
     for _ in 0..2 {
         let formed = node.consensus.records().read().globals().formed.clone().unwrap();
@@ -79,14 +79,14 @@ async fn a_restored_cluster_goes_on_in_doubt_under_a_new_id() {
         let stale = node.consensus.propose(suspend(1, old_fence)).await.unwrap();
         assert_eq!(stale.answer.unwrap_err().code, Code::StaleFence, "every older fence is refused");
         assert!(stale.index.0 > 1 << 60, "positions go on from the restore's time");
-        assert!(is_in_doubt(&node.claim(1).await) && is_in_doubt(&node.claim(2).await));
+        assert!(is_indeterminate(&node.claim(1).await) && is_indeterminate(&node.claim(2).await));
         node = node.crash(false).await.unwrap();
         node.consensus.read_barrier().await.unwrap();
     }
-    let ended = DoubtEnded { actor: Sealed::plain(&b"ops"[..]) };
-    node.consensus.propose(Arc::new(Command::DoubtEnded(ended))).await.unwrap().answer.unwrap();
+    let ended = QuarantineEnded { actor: Sealed::plain(&b"ops"[..]) };
+    node.consensus.propose(Arc::new(Command::QuarantineEnded(ended))).await.unwrap().answer.unwrap();
     assert!(fence(&node.claim(3).await).0 > 1 << 60);
-    assert!(is_in_doubt(&node.claim(2).await), "what was marked stays");
+    assert!(is_indeterminate(&node.claim(2).await), "what was marked stays");
     node.consensus.snapshot_now().await.unwrap();
     let again = node.consensus.init_single(addresses(), init()).await.unwrap();
     assert!(!again.created && again.cluster_id == NEW);
@@ -94,7 +94,7 @@ async fn a_restored_cluster_goes_on_in_doubt_under_a_new_id() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_gap_there_is_no_doubt_and_old_fences_are_stale_all_the_same() {
+async fn without_a_gap_there_is_no_quarantine_and_old_fences_are_stale_all_the_same() {
     let (node, old_fence) = restored(Gap::None).await;
     assert!(fence(&node.claim(2).await).0 > 1 << 60);
     assert!(is_in_progress(&node.claim(1).await));
@@ -228,7 +228,7 @@ async fn a_broken_off_restore_can_be_repeated() {
         if nth % 16 == 0 {
             let consensus = start(&disk, &Arc::default()).await.unwrap();
             consensus.read_barrier().await.unwrap();
-            assert!(consensus.records().read().globals().doubt.is_some(), "call {nth}");
+            assert!(consensus.records().read().globals().quarantine.is_some(), "call {nth}");
             consensus.shutdown().await;
         }
         nth += 1;

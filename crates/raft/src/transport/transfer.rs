@@ -119,7 +119,7 @@ impl Sender {
     async fn suspect(&mut self, cause: LinkError) -> LinkError {
         self.is_resumable = false;
         let file = self.file.clone();
-        if let Err(error) = blocking(move || file.doubt()).await {
+        if let Err(error) = blocking(move || file.verify_again()).await {
             tracing::error!(%error, index = self.file.index(), "could not verify a snapshot file");
         }
         cause

@@ -62,7 +62,7 @@ macro_rules! conversions {
 }
 
 conversions! {
-    Forget DoubtEnded Init SealedInit TenantOpened SealedTenantOpened TenantClosed TenantKeysDestroyed NodeRetired
+    Forget QuarantineEnded Init SealedInit TenantOpened SealedTenantOpened TenantClosed TenantKeysDestroyed NodeRetired
     FeatureRaised WritesEnded TokenCreated TokenRevoked TokensDropped SealingEnabled KeyRotated RootsRewrapped
     DataKeyAdded Resealed DataKeyRemoved RevocationsRepeated ClaimsResumed
 }

@@ -7,8 +7,8 @@ use semel_core::id::{Tenant, Time};
 
 use super::{bundle, slot};
 use crate::data::{
-    Claim, DataKeyAdded, DataKeyRemoved, Deed, DoubtEnded, Feature, FeatureRaised, Forget, Init, Investigate,
-    KeyRotated, NodeRetired, Noted, OwnerAction, OwnerCommand, PolicySet, Resealed, Resolve, Restored,
+    Claim, DataKeyAdded, DataKeyRemoved, Deed, Feature, FeatureRaised, Forget, Init, Investigate, KeyRotated,
+    NodeRetired, Noted, OwnerAction, OwnerCommand, PolicySet, QuarantineEnded, Resealed, Resolve, Restored,
     RevocationsRepeated, RootsRewrapped, Sealed, SealedInit, SealedTenantOpened, SealingEnabled, TenantClosed,
     TenantKeysDestroyed, TenantOpened, TokenCreated, TokenRevoked, TokensDropped, WritesEnded, tagged_values,
 };
@@ -32,10 +32,10 @@ tagged_values! {
         Resolve(Box<Resolve>) = 7,
         /// Erases an outcome.
         Forget(Box<Forget>) = 8,
-        /// Turns a restore's doubt on.
+        /// Starts the quarantine.
         Restored(Box<Restored>) = 9,
         /// Turns it off.
-        DoubtEnded(DoubtEnded) = 10,
+        QuarantineEnded(QuarantineEnded) = 10,
         /// Remembers the id of a removed node.
         NodeRetired(NodeRetired) = 11,
         /// Raises the feature level.
@@ -159,7 +159,7 @@ impl Command {
             | Command::Resolve(_)
             | Command::Forget(_)
             | Command::Restored(_)
-            | Command::DoubtEnded(_)
+            | Command::QuarantineEnded(_)
             | Command::NodeRetired(_)
             | Command::FeatureRaised(_)
             | Command::WritesEnded(_)
@@ -216,7 +216,7 @@ impl Command {
             Command::Init(_)
             | Command::SealedInit(_)
             | Command::Restored(_)
-            | Command::DoubtEnded(_)
+            | Command::QuarantineEnded(_)
             | Command::NodeRetired(_)
             | Command::FeatureRaised(_)
             | Command::WritesEnded(_)

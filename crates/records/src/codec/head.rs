@@ -40,7 +40,7 @@ pub struct Head {
     pub id: Sealed,
     /// Position of the last visible change.
     pub version: Position,
-    /// Position of the last grant, verdict or release: what a restore's doubt looks at.
+    /// Position of the last grant, verdict or release: what a quarantine looks at.
     pub cleared: Position,
     /// Slots of history rows in use: rows 0..rows.
     pub rows: u8,

@@ -40,8 +40,8 @@ tagged_words! {
         PolicySet = 5 "policy_set",
         /// A restore.
         Restored = 6 "restored",
-        /// Its doubt ended.
-        DoubtEnded = 7 "doubt_ended",
+        /// Its quarantine ended.
+        QuarantineEnded = 7 "doubt_ended",
         /// A tenant opened.
         TenantOpened = 8 "tenant_opened",
         /// A completed record was reported with another outcome.

@@ -1,4 +1,4 @@
-//! What a step and its call keep of the step's check, which asks the provider about an attempt that is in doubt (R60).
+//! What a step and its call keep of the step's check, which asks the provider about an attempt whose outcome is unknown (R60).
 
 use bincode::{Decode, Encode};
 

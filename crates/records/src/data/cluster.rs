@@ -55,7 +55,7 @@ pub struct PolicySet {
     pub detail: Sealed,
 }
 
-/// The first command after a restore: turns the doubt on.
+/// The first command after a restore: starts the quarantine.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Restored {
     /// The new incarnation, or the current one to quarantine a running cluster.
@@ -68,9 +68,9 @@ pub struct Restored {
     pub actor: Sealed,
 }
 
-/// Turns the doubt of a restore off.
+/// Ends the quarantine.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct DoubtEnded {
+pub struct QuarantineEnded {
     /// Who, sealed.
     pub actor: Sealed,
 }

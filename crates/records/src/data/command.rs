@@ -8,7 +8,9 @@ use super::{
     claim::{Cancellation, LostReport, Request},
     clocks::Leads,
     closing::{TenantClosed, TenantKeysDestroyed},
-    cluster::{DoubtEnded, FeatureRaised, Init, NodeRetired, Noted, PolicySet, Restored, TenantOpened, WritesEnded},
+    cluster::{
+        FeatureRaised, Init, NodeRetired, Noted, PolicySet, QuarantineEnded, Restored, TenantOpened, WritesEnded,
+    },
     encryption::{
         DataKeyAdded, DataKeyRemoved, KeyRotated, RootsRewrapped, SealedInit, SealedTenantOpened, SealingEnabled,
     },
@@ -48,7 +50,7 @@ pub enum Command<'a> {
     PolicySet(Cow<'a, PolicySet>, RecoveryPatch),
     /// Starts a quarantine. The time is that of the last write that is certainly not lost.
     Restored(Cow<'a, Restored>, Option<Time>),
-    /// The same for a restore that has lost nothing. `DoubtEnded` must follow it.
+    /// The same for a restore that has lost nothing. `QuarantineEnded` must follow it.
     Moved(Cow<'a, Restored>, Option<Time>),
     /// R43: states that no receipt from the last gap is missing. The note's deed is ignored.
     ReceiptsTrusted(Cow<'a, Noted>),
@@ -59,7 +61,7 @@ pub enum Command<'a> {
     /// R71: grants claims again, although some of that may be missing.
     ClaimsResumed(&'a ()),
     /// Ends the quarantine.
-    DoubtEnded(&'a DoubtEnded),
+    QuarantineEnded(&'a QuarantineEnded),
     /// R27: records what the members' clocks show.
     ClocksRead(Leads),
     /// Initializes the cluster.

@@ -11,8 +11,8 @@ pub enum Event {
     Indeterminate(RecordRef),
     /// A record is no longer indeterminate: its id, which may be gone with it, and what it is now.
     Gone(RecordRef, Sealed, StateWord),
-    /// The doubt of a restore ended: what it left indeterminate is so no more.
-    DoubtEnded,
+    /// The quarantine after a restore ended: what it left indeterminate is so no more.
+    QuarantineEnded,
     /// A tenant was closed, or its keys destroyed.
     Closed(Tenant),
     /// A tenant's fields (the cluster's own: none) are sealed by another key from now on.

@@ -139,7 +139,7 @@ tagged_words! {
         Absent = 1 "absent",
         /// Owned.
         InProgress = 2 "in_progress",
-        /// In doubt.
+        /// Indeterminate.
         Indeterminate = 3 "indeterminate",
         /// Done, and replayed.
         Completed = 4 "completed",

@@ -18,9 +18,9 @@ use super::{
     revocation::LostRevocations,
 };
 
-/// The doubt after a restore.
+/// The quarantine after a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Doubt {
+pub struct Quarantine {
     /// The restore's first position.
     pub first_position: Position,
     /// When it was turned on.
@@ -42,7 +42,7 @@ pub struct Loss {
     /// R43: whether the operator has stated that the applications' databases have every receipt since then.
     pub are_receipts_trusted: bool,
     /// Its quarantine, once that has ended. The wait for lost owners (R21) may outlast it.
-    pub quarantine: Option<Doubt>,
+    pub quarantine: Option<Quarantine>,
     /// R65: whether the operator has stated that every lost request is recorded.
     pub is_all_recorded: bool,
     /// R70 and R71. They include those of earlier losses.
@@ -117,8 +117,8 @@ pub struct Globals {
     pub formed: Option<Arc<Formed>>,
     /// Every fence below it is stale: the first position of the last restore.
     pub fence_floor: Position,
-    /// The doubt of a restore, while it is on.
-    pub doubt: Option<Doubt>,
+    /// The quarantine after a restore, while it is on.
+    pub quarantine: Option<Quarantine>,
     /// Counters over all tenants.
     pub total: Counters,
     /// Tenants ever opened.

@@ -23,7 +23,7 @@ pub struct Point {
 pub struct Grant {
     /// Its position and time. The position is the fence.
     pub granted: Moment,
-    /// 1 for the first owner; 0 where a restore's doubt recorded the claim and nobody was granted it.
+    /// 1 for the first owner; 0 where a quarantine recorded the claim and nobody was granted it.
     pub attempt: u32,
     /// This run of the owner's handler.
     pub attempt_id: Uuid,

@@ -27,7 +27,7 @@ tagged_words! {
         Owner = 1 "owner",
         /// Its lease ran out after it was begun.
         LeaseLapsed = 2 "lease_lapsed",
-        /// A restore leaves it in doubt.
+        /// A restore leaves it indeterminate.
         Restored = 3 "restored",
         /// Its owner gave up on a request that may still take effect.
         InFlight = 4 "in_flight",
@@ -157,7 +157,7 @@ pub struct Head {
     pub id: Sealed,
     /// Position of the last visible change.
     pub version: Position,
-    /// Position of the last grant, verdict or release: what a restore's doubt looks at. A job that may have run under
+    /// Position of the last grant, verdict or release: what a quarantine looks at. A job that may have run under
     /// another name keeps its earlier position when it is granted again (R29).
     pub cleared: Position,
     /// Slots of history rows in use: rows 0..rows.

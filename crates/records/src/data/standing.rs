@@ -30,7 +30,7 @@ pub enum Standing<'a> {
         /// Whether the lease has run out (then it is staged, or begun with `retake`).
         lapsed: bool,
     },
-    /// In doubt.
+    /// Indeterminate.
     Indeterminate {
         /// The head.
         head: &'a Head,
@@ -99,10 +99,10 @@ impl<'a> Standing<'a> {
             return Standing::Absent { trace: None };
         }
         let held = lapsed && grant.begun.is_some() && grant.on_lapse == LapseRule::Hold && !planted!(HoldRetaken);
-        let doubted = globals.doubt.filter(|doubt| grant.granted.position < doubt.first_position);
-        match doubted {
-            Some(doubt) if !(held && grant.deadline <= doubt.since) => {
-                Standing::Indeterminate { head, grant, since: doubt.since, tag: ReasonTag::Restored, stored: None }
+        let restored = globals.quarantine.filter(|quarantine| grant.granted.position < quarantine.first_position);
+        match restored {
+            Some(quarantine) if !(held && grant.deadline <= quarantine.since) => {
+                Standing::Indeterminate { head, grant, since: quarantine.since, tag: ReasonTag::Restored, stored: None }
             }
             _ if held => Standing::Indeterminate {
                 head,
@@ -177,7 +177,7 @@ impl<'a> Standing<'a> {
             }
             Standing::Indeterminate { grant, stored, .. } => {
                 let looked_at = stored.and_then(|stored| stored.investigation.as_ref()).map(|looked| looked.deadline);
-                // Of a staged claim that a restore leaves in doubt, the evidence still ends.
+                // Of a staged claim that a restore leaves indeterminate, the evidence still ends.
                 let staged = stored.is_none() && grant.begun.is_none();
                 (looked_at, staged.then(|| grant.staged_evidence_end()))
             }

@@ -91,7 +91,7 @@ fn run(
         Command::AllRecorded(noted) => restore::note_all_recorded(state, noted, at, now),
         Command::RevocationsRepeated(repeated) => Ok(revocation::apply(state, repeated, moment)),
         Command::ClaimsResumed(()) => Ok(revocation::resume_claims(state)),
-        Command::DoubtEnded(ended) => restore::end_quarantine(state, ended, at, now),
+        Command::QuarantineEnded(ended) => restore::end_quarantine(state, ended, at, now),
         Command::ClocksRead(leads) => Ok(clocks::note(state, *leads, now)),
         Command::Init(init) => cluster::form(state, init, at, now),
         Command::SealedInit(sealed) => sealing::form(state, sealed, at, now),

@@ -2,7 +2,7 @@
 
 use semel_core::refusal::Code;
 
-use super::{Done, Grant, Model, Record, Said, State, Word, claim::OVER_QUOTA, names::names, record::Doubtful};
+use super::{Done, Grant, Model, Record, Said, State, Word, claim::OVER_QUOTA, names::names, record::Unsettled};
 use crate::data::{Claim, ClaimOptions, Identity, NameOwner, ProposedOutcome, ReasonTag, RecordRef};
 
 fn owner_of(options: &ClaimOptions, name: &RecordRef) -> NameOwner {
@@ -31,7 +31,7 @@ impl Model {
         for of in &found {
             match self.read(of) {
                 Some((Word::Owned { .. }, record)) if !record.grant.ever_begun() => staged.push(of.clone()),
-                Some((Word::Owned { .. } | Word::Doubtful(_), Record { grant, .. }))
+                Some((Word::Owned { .. } | Word::Unsettled(_), Record { grant, .. }))
                     if grant.call().is_some_and(|call| !call.has_waited) && !self.has_acted(grant) =>
                 {
                     staged.push(of.clone())
@@ -83,13 +83,13 @@ impl Model {
         self.linked(name).chain(self.read(name).map(|_| name.clone())).collect()
     }
 
-    /// Makes a record that a restore has left in doubt pending.
+    /// Makes a record that a restore has left indeterminate pending.
     fn bar(&mut self, of: &RecordRef) {
-        let Some((Word::Doubtful(doubtful), record)) = self.read(of) else { return };
+        let Some((Word::Unsettled(unsettled), record)) = self.read(of) else { return };
         let grant = &record.grant;
         let is_uncertain = self.may_hide_writes(of) || (grant.steps.is_some() && self.follows_loss(grant));
         if is_uncertain && !self.has_finished_step(grant) && grant.step_of.is_none() && !grant.is_barred {
-            let mut record = Record { state: State::Doubtful(doubtful), ..record.clone() };
+            let mut record = Record { state: State::Unsettled(unsettled), ..record.clone() };
             record.grant.is_barred = true;
             record.note(self.now, "resolved", None);
             self.put(of, record);
@@ -161,7 +161,7 @@ impl Model {
             (old.verdicts, old.events)
         });
         let (cleared, state) = if is_lost {
-            (0, State::Doubtful(Doubtful::new(now, ReasonTag::Restored)))
+            (0, State::Unsettled(Unsettled::new(now, ReasonTag::Restored)))
         } else {
             (position, self.tombstone(evidence_ms))
         };

@@ -1,11 +1,11 @@
-//! Steps that ask their provider about an attempt that is in doubt (R60).
+//! Steps that ask their provider about an attempt whose outcome is unknown (R60).
 
 use super::{
     Grant, Model, Record, Said, State,
     names::names,
     path::WRONG_STATE,
     policy::Declared,
-    record::{Doubtful, Method},
+    record::{Method, Unsettled},
 };
 use crate::data::{Claim, ClaimOptions, Ending, OwnerAction, OwnerCommand, OwnerOption, ReasonTag, RecordRef, Turn};
 
@@ -47,7 +47,7 @@ impl Model {
     /// From when a look-up lags behind a record's last attempt. None if that has sent nothing.
     pub(super) fn last_acted(&self, record: &Record) -> Option<u64> {
         let has_sent = record.grant.turn != Turn::Ask && record.grant.method?.ending != Ending::Released;
-        let ended_at = record.word(self.now, self.doubt).map(|word| record.since(&word));
+        let ended_at = record.word(self.now, self.quarantine).map(|word| record.since(&word));
         self.last_sent(record).or(ended_at.filter(|_| has_sent))
     }
 
@@ -95,7 +95,7 @@ impl Model {
         let (grant, first_at, ending) = (&mut record.grant, self.now, Ending::Released);
         grant.method = grant.method.map(|old| Method { first_at, ending, failures: 0, others_sent_until: None, ..old });
         (grant.turn, grant.is_waiting) = (Turn::Run, false);
-        let state = State::Doubtful(Doubtful::new(self.now, ReasonTag::Owner));
+        let state = State::Unsettled(Unsettled::new(self.now, ReasonTag::Owner));
         self.put(of, Record { cleared: self.position, state, ..record })
     }
 

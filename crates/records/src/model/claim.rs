@@ -7,7 +7,7 @@ use super::{
     names::{Found, names},
     path::WRONG_STATE,
     policy::Declared,
-    record::{Doubtful, Method},
+    record::{Method, Unsettled},
     restores::RETRIED_MS,
     steps::{Steps, is_open},
 };
@@ -130,7 +130,7 @@ impl Model {
                 let declared = declared?;
                 may_start.map(|()| self.grant(claim, options, declared, Start::Takeover))
             }
-            (_, Word::Owned { .. } | Word::Doubtful(_)) => {
+            (_, Word::Owned { .. } | Word::Unsettled(_)) => {
                 let (declared, runs_at) = self.takeover(claim, options, &word, record)?;
                 Ok(match (runs_at.filter(|_| !options.identities.read_only), &word) {
                     (Some(at), _) if at <= self.now => {
@@ -141,13 +141,13 @@ impl Model {
                         may_start.map(|()| self.grant(claim, options, declared, Start::Repeat))?
                     }
                     (Some(at), _) => self.wait(grant, at - self.now),
-                    (None, Word::Doubtful(doubtful)) => self.in_doubt(doubtful),
-                    (None, _) => self.in_doubt(&Doubtful::new(grant.deadline, ReasonTag::LeaseLapsed)),
+                    (None, Word::Unsettled(unsettled)) => self.held(unsettled),
+                    (None, _) => self.held(&Unsettled::new(grant.deadline, ReasonTag::LeaseLapsed)),
                 })
             }
             (_, Word::Completed) if options.runner == Some(Runner::Worker) => {
                 if grant.needs_more_than(options) {
-                    return Ok(self.in_doubt(&Doubtful::new(record.since(&word), ReasonTag::Owner)));
+                    return Ok(self.held(&Unsettled::new(record.since(&word), ReasonTag::Owner)));
                 }
                 Ok(if self.is_due(of) && !options.identities.read_only {
                     self.resume(of, options)
@@ -178,7 +178,7 @@ impl Model {
             (Word::Owned { lapsed: false }, _) => {
                 self.wait(grant, (grant.deadline - self.now).min(grant.lease_ms.into()))
             }
-            (Word::Doubtful(doubtful), _) => self.in_doubt(doubtful),
+            (Word::Unsettled(unsettled), _) => self.held(unsettled),
             (Word::Completed, State::Done(done)) => {
                 let body = done.is_stored.then(|| done.outcome.body.clone());
                 Said::Completed { at: done.at, meta: done.outcome.meta.clone(), body }
@@ -196,13 +196,13 @@ impl Model {
         Said::InProgress { retry_after_ms: for_ms.max(self.limits.retry_after_ms_min.into()), since: grant.since }
     }
 
-    fn in_doubt(&self, doubtful: &Doubtful) -> Said {
+    fn held(&self, unsettled: &Unsettled) -> Said {
         let (least, most) = (self.limits.retry_after_ms_min.into(), self.limits.retry_after_ms_max.into());
-        let retry_after_ms = match doubtful.check_at {
+        let retry_after_ms = match unsettled.check_at {
             Some(at) => at.saturating_sub(self.now).clamp(least, most),
             None => self.limits.retry_after_ms_indeterminate.into(),
         };
-        Said::Indeterminate { since: doubtful.since, tag: doubtful.tag, retry_after_ms }
+        Said::Indeterminate { since: unsettled.since, tag: unsettled.tag, retry_after_ms }
     }
 
     /// A request of which no attempt is known. In a quarantine, one may have been lost (R21).
@@ -228,13 +228,14 @@ impl Model {
     /// Whether the quarantine may hide an attempt at a key that was last cleared at this position.
     pub(super) fn may_be_lost(&self, claim: &Claim, options: &ClaimOptions, cleared: u64) -> bool {
         let (ended, ended_at) = self.ended_gap().unzip();
-        self.doubt.or(ended).is_some_and(|doubt| {
+        self.quarantine.or(ended).is_some_and(|quarantine| {
             let created = claim.first_sent_at.into_iter().chain(options.created_at).min();
-            let skew_ms = u64::from(self.limits.gap_skew_ms) + at_least_zero(self.leads_since(doubt.since).most_ms);
+            let skew_ms =
+                u64::from(self.limits.gap_skew_ms) + at_least_zero(self.leads_since(quarantine.since).most_ms);
             let windows = options.identities.all.iter().filter_map(|name| name.window_s).filter(|_| self.level >= 6);
             let window_ms = u64::from(windows.max().unwrap_or(0)) * 1_000;
             let is_new =
-                created.zip(doubt.gap_end.or(self.gap_end()).or(ended_at)).is_some_and(|(created, gap_end)| {
+                created.zip(quarantine.gap_end.or(self.gap_end()).or(ended_at)).is_some_and(|(created, gap_end)| {
                     let ahead_ms = if self.level >= 5 { 5_000 } else { 0 } + at_least_zero(self.leads_now().1.least_ms);
                     created.0 > gap_end + skew_ms + window_ms && created.0 <= self.now + ahead_ms
                 });
@@ -242,7 +243,7 @@ impl Model {
                 (window_ms > 0 && self.now <= gap_end + skew_ms + window_ms)
                     || (self.now < gap_end + RETRIED_MS && self.may_lack_a_name(claim, options))
             });
-            cleared < doubt.first && !is_new && is_expected
+            cleared < quarantine.first && !is_new && is_expected
         })
     }
 
@@ -252,7 +253,7 @@ impl Model {
         let is_own_name = names(claim, options)[0].name.within(&of.tenant) == *of;
         let gives_way = self.read(of).is_some_and(|(word, Record { grant, .. })| {
             (is_own_name || (grant.attempt == 0 && grant.is_barred))
-                && matches!(word, Word::Doubtful(_))
+                && matches!(word, Word::Unsettled(_))
                 && (grant.attempt == 0 || grant.fence < report.fence.0)
         });
         if report.fence.0 >= self.floor || (found == Found::Conflict && !gives_way) || options.identities.read_only {
@@ -304,7 +305,7 @@ impl Model {
         self.grant(claim, &options, declared, Start::Lost);
         let grant = &mut self.records.get_mut(&claim.record).expect("it was just stored").grant;
         grant.is_inferred = true;
-        if let (None, Some(method)) = (self.doubt, &mut grant.method) {
+        if let (None, Some(method)) = (self.quarantine, &mut grant.method) {
             (method.first_at, grant.deadline) = (self.now, self.now + u64::from(grant.lease_ms));
         }
     }
@@ -364,14 +365,14 @@ impl Model {
         }
         let mut said = granted(&record, false);
         if matches!(start, Start::Lost | Start::Reported) {
-            let (grant, doubtful) = (&mut record.grant, Doubtful::new(self.now, ReasonTag::Restored));
+            let (grant, unsettled) = (&mut record.grant, Unsettled::new(self.now, ReasonTag::Restored));
             let ended_at = self.ended_gap().map(|(_, end)| end).filter(|_| step_of.is_none());
             let gap_end = self.gap_end().or(ended_at).filter(|_| start == Start::Lost);
             (grant.attempt, grant.deadline) = (0, gap_end.unwrap_or(self.now) + u64::from(grant.lease_ms));
             let gap_start = step_lost_since.or(self.gap_start).unwrap_or(0);
             grant.method = grant.method.map(|method| Method { first_at: gap_start, ..method });
-            said = self.in_doubt(&doubtful);
-            (record.cleared, record.state) = (cleared, State::Doubtful(doubtful));
+            said = self.held(&unsettled);
+            (record.cleared, record.state) = (cleared, State::Unsettled(unsettled));
         }
         if let Some(call) = record.grant.lag_ms.and(record.grant.step_of.as_ref()).and_then(|call| self.call_mut(call))
         {

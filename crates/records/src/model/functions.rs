@@ -166,7 +166,7 @@ impl Model {
         let Some((word, record)) = self.read(of) else { return false };
         let Some(call) = record.grant.call() else { return false };
         let may_run = |of, word: &Word| {
-            matches!(word, Word::Doubtful(_)) && self.next_attempt_at(of, word).is_some_and(|at| at <= self.now)
+            matches!(word, Word::Unsettled(_)) && self.next_attempt_at(of, word).is_some_and(|at| at <= self.now)
         };
         if is_open(&word) {
             return may_run(of, &word);
@@ -256,7 +256,7 @@ impl Model {
 
     pub(super) fn steer(&mut self, command: &Resolve, steering: Steering) -> Said {
         let Some((word, record)) = self.read(&command.record) else { return Said::Refused(Code::NotFound) };
-        if record.grant.call().is_none() && !matches!(word, Word::Doubtful(_)) {
+        if record.grant.call().is_none() && !matches!(word, Word::Unsettled(_)) {
             return WRONG_STATE;
         }
         let mut record = record.clone();

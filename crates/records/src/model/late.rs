@@ -2,7 +2,7 @@
 
 use semel_core::id::Fence;
 
-use super::{Grant, Model, Record, Said, State, Word, record::Doubtful, steps::is_open};
+use super::{Grant, Model, Record, Said, State, Word, record::Unsettled, steps::is_open};
 use crate::data::{Claim, Ending, Name, OnFailure, ProposedOutcome, ReasonTag, RecordRef, STEPS_MAX, StepOf};
 
 impl Model {
@@ -36,7 +36,7 @@ impl Model {
         let mut record = self.records.get(of).filter(|record| !record.is_over(self.now))?.clone();
         let State::Gone { may_return: true, .. } = record.state else { return None };
         (record.grant.has_returned, record.grant.point, record.grant.is_waiting) = (true, None, false);
-        Some(Record { state: State::Doubtful(Doubtful::new(self.now, ReasonTag::Owner)), ..record })
+        Some(Record { state: State::Unsettled(Unsettled::new(self.now, ReasonTag::Owner)), ..record })
     }
 
     /// The success of an attempt that a verdict has freed.
@@ -86,8 +86,8 @@ impl Model {
                 .iter()
                 .any(|steps| steps.started.iter().filter(|(one, _)| steps.link(one).is_none()).count() < STEPS_MAX)
         {
-            let is_news =
-                (fence + 1..=grant.fence).contains(&self.loss.floor) && (self.doubt.is_none() || grant.attempt > 0);
+            let is_news = (fence + 1..=grant.fence).contains(&self.loss.floor)
+                && (self.quarantine.is_none() || grant.attempt > 0);
             self.adopt(step, &StepOf { request: Name::of(&request), ..*of });
             if is_news {
                 self.learn_of_loss(&request, fence);
@@ -98,7 +98,7 @@ impl Model {
     pub(super) fn cancellation(&self, name: &RecordRef) -> Option<RecordRef> {
         self.records_under(name).into_iter().find(|one| {
             self.read(one).is_some_and(|(word, Record { grant, .. })| {
-                grant.is_cancelled || (grant.is_barred && grant.method.is_none() && matches!(word, Word::Doubtful(_)))
+                grant.is_cancelled || (grant.is_barred && grant.method.is_none() && matches!(word, Word::Unsettled(_)))
             })
         })
     }
@@ -106,7 +106,7 @@ impl Model {
     pub(super) fn reopen(&mut self, of: &RecordRef) {
         let mut record = self.records[of].clone();
         if record.grant.is_cancelled {
-            record.state = State::Doubtful(Doubtful::new(self.now, ReasonTag::Owner));
+            record.state = State::Unsettled(Unsettled::new(self.now, ReasonTag::Owner));
             let (lease_ms, deadline) = (self.lease_ms(&self.policy(of), None), self.now);
             let (replay_asked, evidence_asked, replay_ms, evidence_ms, is_cancelled) = Default::default();
             record.grant = Grant {

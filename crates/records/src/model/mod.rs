@@ -46,7 +46,7 @@ const READINGS_MAX: usize = 32;
 
 /// A quarantine.
 #[derive(Clone, Copy, Debug)]
-pub struct Doubt {
+pub struct Quarantine {
     /// Grants below this position come from the backup.
     first: u64,
     since: u64,
@@ -84,7 +84,7 @@ pub struct Model {
     is_encrypted: bool,
     level: u32,
     has_ended: bool,
-    doubt: Option<Doubt>,
+    quarantine: Option<Quarantine>,
     /// Fences below it allow nothing but a report.
     floor: u64,
     loss: receipts::Loss,
@@ -214,10 +214,10 @@ impl Model {
                 return actual.clone();
             }
             Command::Restored(restored, gap_start) => {
-                let kept = if self.doubt.is_some() { self.loss.kept } else { self.before_entry };
+                let kept = if self.quarantine.is_some() { self.loss.kept } else { self.before_entry };
                 self.restore(restored, *gap_start);
                 let (kept, start) = if self.level >= 7 {
-                    (kept, self.doubt.and_then(|doubt| doubt.gap_start))
+                    (kept, self.quarantine.and_then(|quarantine| quarantine.gap_start))
                 } else {
                     (self.floor, None)
                 };
@@ -226,11 +226,11 @@ impl Model {
             Command::Moved(restored, gap_start) => self.restore(restored, *gap_start),
             Command::ReceiptsTrusted(_) if self.loss.floor == 0 => return Said::Refused(Code::WrongState),
             Command::ReceiptsTrusted(_) => self.loss.is_trusted = true,
-            Command::AllRecorded(_) if self.loss.floor == 0 || self.doubt.is_some() => {
+            Command::AllRecorded(_) if self.loss.floor == 0 || self.quarantine.is_some() => {
                 return Said::Refused(Code::WrongState);
             }
             Command::AllRecorded(_) => self.loss.is_all_recorded = true,
-            Command::DoubtEnded(_) => self.end_doubt(),
+            Command::QuarantineEnded(_) => self.end_quarantine(),
             Command::WritesEnded(_) => self.has_ended = true,
             Command::FeatureRaised(raised) => self.level = self.level.max(raised.level),
             Command::ClocksRead(leads) => self.note_clocks(*leads),
@@ -251,7 +251,7 @@ impl Model {
     /// How a record reads now. None if it is absent.
     pub fn read(&self, of: &RecordRef) -> Option<(Word, &Record)> {
         let record = self.records.get(of).filter(|record| !record.is_over(self.now))?;
-        Some((record.word(self.now, self.doubt)?, record))
+        Some((record.word(self.now, self.quarantine)?, record))
     }
 
     /// Whether this name was ever reserved, which leaves its history open.
@@ -266,34 +266,34 @@ impl Model {
         self.cluster_id = restored.cluster_id;
         let mut gap_start = gap_start.map(|at| at.0.min(self.now));
         let mut gap_end = restored.gap_end.map(|end| end.0);
-        if let Some((earlier, end)) = self.doubt.zip(self.gap_end()) {
+        if let Some((earlier, end)) = self.quarantine.zip(self.gap_end()) {
             gap_start = gap_start.zip(earlier.gap_start).map(|(own, earlier)| own.min(earlier));
             gap_end = Some(gap_end.unwrap_or(self.now).max(end));
         }
         self.gap_start = gap_start;
-        self.doubt = Some(Doubt { first: self.floor, since: self.now, gap_start, gap_end });
+        self.quarantine = Some(Quarantine { first: self.floor, since: self.now, gap_start, gap_end });
     }
 
     /// From level 5, every quarantine has a time by which the lost cluster had stopped.
     fn gap_end(&self) -> Option<u64> {
-        self.doubt.filter(|_| self.level >= 5).map(|doubt| doubt.gap_end.unwrap_or(doubt.since))
+        self.quarantine.filter(|_| self.level >= 5).map(|quarantine| quarantine.gap_end.unwrap_or(quarantine.since))
     }
 
     /// From level 4, no record of the backup returns to `in_progress`, unless the restore had no gap.
-    fn end_doubt(&mut self) {
-        let Some(doubt) = self.doubt else { return };
-        if self.level >= 4 && self.position != doubt.first + 1 {
+    fn end_quarantine(&mut self) {
+        let Some(quarantine) = self.quarantine else { return };
+        if self.level >= 4 && self.position != quarantine.first + 1 {
             self.complete_waiting();
             for record in self.records.values_mut().filter(|record| !record.is_over(self.now)) {
-                if let (Some(Word::Doubtful(doubtful)), Some(Word::Owned { .. })) =
-                    (record.word(self.now, Some(doubt)), record.word(self.now, None))
+                if let (Some(Word::Unsettled(unsettled)), Some(Word::Owned { .. })) =
+                    (record.word(self.now, Some(quarantine)), record.word(self.now, None))
                 {
-                    record.state = State::Doubtful(doubtful);
+                    record.state = State::Unsettled(unsettled);
                 }
             }
-            self.loss.ended = Some(doubt).filter(|_| self.level >= 7);
+            self.loss.ended = Some(quarantine).filter(|_| self.level >= 7);
         }
-        self.doubt = None;
+        self.quarantine = None;
     }
 
     fn note_clocks(&mut self, new: Leads) {

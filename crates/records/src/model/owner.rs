@@ -4,7 +4,7 @@ use semel_core::refusal::Code;
 
 use super::{
     Done, Grant, Model, Record, Said, State, Word, at_least_zero,
-    record::{Doubtful, Method},
+    record::{Method, Unsettled},
 };
 use crate::data::{
     CallEnding, Ending, OnFailure, Oversize, OwnerAction, OwnerCommand, OwnerOption, ProposedOutcome, ReasonTag,
@@ -48,7 +48,7 @@ impl Model {
         }
         let Some(mut record) = self.records.get(of).cloned() else { return Said::Refused(Code::StaleFence) };
         let is_last = record.grant.fence == fence && record.grant.attempt > 0;
-        let Some(word) = record.word(self.now, self.doubt).filter(|_| is_last && fence >= self.floor) else {
+        let Some(word) = record.word(self.now, self.quarantine).filter(|_| is_last && fence >= self.floor) else {
             return self.stale(command, &record, is_last);
         };
         if let Some(said) = self.find(command, option, &record) {
@@ -76,7 +76,9 @@ impl Model {
             (OwnerAction::Complete(outcome), _) => self.complete(of, record, fence, outcome),
             (OwnerAction::Begin(_) | OwnerAction::Renew(_) | OwnerAction::Checkpoint(_), _) => match word {
                 Word::Owned { lapsed: false } => self.go_on(of, action, record, actual),
-                Word::Doubtful(doubtful) if doubtful.tag != ReasonTag::LeaseLapsed => Said::Refused(Code::WrongState),
+                Word::Unsettled(unsettled) if unsettled.tag != ReasonTag::LeaseLapsed => {
+                    Said::Refused(Code::WrongState)
+                }
                 _ => Said::Refused(Code::LeaseLapsed),
             },
             // R25: this attempt has failed, so the report that waited for that counts.
@@ -88,12 +90,12 @@ impl Model {
             (action, state) => {
                 let tag =
                     if matches!(action, OwnerAction::Suspend(_)) { ReasonTag::Owner } else { ReasonTag::InFlight };
-                let doubtful = match state {
-                    State::Doubtful(before) if [tag, ReasonTag::InFlight].contains(&before.tag) => {
+                let unsettled = match state {
+                    State::Unsettled(before) if [tag, ReasonTag::InFlight].contains(&before.tag) => {
                         return self.changed(&record);
                     }
-                    State::Doubtful(before) => Doubtful { since: self.now, tag, ..before },
-                    _ => Doubtful::new(self.now, tag),
+                    State::Unsettled(before) => Unsettled { since: self.now, tag, ..before },
+                    _ => Unsettled::new(self.now, tag),
                 };
                 let ending = if has_ended { Ending::Ended } else { Ending::Unknown };
                 record.grant.method = record.grant.method.map(|method| Method { ending, ..method });
@@ -103,7 +105,7 @@ impl Model {
                     steps.path.missed = steps.missing();
                 }
                 record.note(self.now, "suspended", None);
-                self.put(of, Record { state: State::Doubtful(doubtful), ..record })
+                self.put(of, Record { state: State::Unsettled(unsettled), ..record })
             }
         }
     }
@@ -171,10 +173,10 @@ impl Model {
 
     /// Completes the records whose running attempt has lapsed or was restored while a report waited.
     pub(super) fn complete_waiting(&mut self) {
-        let Self { waiting, records, now, doubt, .. } = self;
+        let Self { waiting, records, now, quarantine, .. } = self;
         waiting.retain(|of| {
             let Some(record @ Record { state: State::Owned(Some(_)), .. }) = records.get_mut(of) else { return false };
-            let is_running = matches!(record.word(*now, *doubt), Some(Word::Owned { lapsed: false }));
+            let is_running = matches!(record.word(*now, *quarantine), Some(Word::Owned { lapsed: false }));
             if let (false, State::Owned(Some(done))) = (is_running, record.state.clone()) {
                 record.state = State::Done(waited_until(done, record.grant.deadline, true));
             }
@@ -259,7 +261,7 @@ impl Model {
             grant.method = Some(Method { ending: Ending::Released, ..method });
             record.note(self.now, "released", None);
             return self
-                .put(of, Record { state: State::Doubtful(Doubtful::new(self.now, ReasonTag::Owner)), ..record });
+                .put(of, Record { state: State::Unsettled(Unsettled::new(self.now, ReasonTag::Owner)), ..record });
         }
         if grant.ever_begun() && grant.call().is_none() && !has_evidence {
             return Said::Refused(Code::InvalidArgument);
@@ -330,7 +332,7 @@ impl Model {
 
     /// What a command answers of the record as it is now.
     pub(super) fn changed(&self, record: &Record) -> Said {
-        let word = record.word(self.now, self.doubt).filter(|_| !record.is_over(self.now));
+        let word = record.word(self.now, self.quarantine).filter(|_| !record.is_over(self.now));
         let Some(state) = word.map(|word| word.state()) else { return Said::absent() };
         let owned = state == StateWord::InProgress;
         Said::Changed {

@@ -154,7 +154,7 @@ impl Model {
                     && !steps.path.owed.contains(step)
                     && !steps.path.excused.contains(step)
                     && !self.may_omit(steps, step)
-                    && matches!(self.read(step), None | Some((Word::Doubtful(_), _)))
+                    && matches!(self.read(step), None | Some((Word::Unsettled(_), _)))
             },
         )
     }
@@ -174,15 +174,15 @@ impl Model {
 
     /// A step is about to run or to be listed.
     pub(super) fn note_start(&mut self, step: &RecordRef, request: &RecordRef) {
-        let in_doubt: Vec<_> = self
+        let indeterminate: Vec<_> = self
             .steps_of(&self.records[request].grant)
-            .filter(|(_, is_optional, word)| self.level >= 7 && *is_optional && matches!(word, Word::Doubtful(_)))
+            .filter(|(_, is_optional, word)| self.level >= 7 && *is_optional && matches!(word, Word::Unsettled(_)))
             .map(|(other, ..)| other.clone())
             .collect();
         let steps = self.steps_mut(request);
         if steps.call.is_none() && !steps.has(step) {
             steps.path.has_strayed |= steps.is_new(step) && !steps.missing().is_empty();
-            for other in in_doubt.into_iter().filter(|other| !steps.path.owed.contains(other)) {
+            for other in indeterminate.into_iter().filter(|other| !steps.path.owed.contains(other)) {
                 steps.path.failed.entry(other).or_insert(Some(BTreeSet::new()));
             }
         }

@@ -179,7 +179,7 @@ impl Model {
             let (mut records, mut indeterminate) = (0, 0);
             for record in self.records_in(&of.tenant, operation) {
                 records += u64::from(is_lenient || !record.is_over(self.now));
-                let is_stored = matches!(record.state, State::Doubtful(_)) && !record.grant.is_waiting;
+                let is_stored = matches!(record.state, State::Unsettled(_)) && !record.grant.is_waiting;
                 indeterminate += u64::from(is_stored || ((is_lenient || self.is_always_swept) && self.is_held(record)));
             }
             records_max.is_some_and(|max| records >= max)
@@ -202,7 +202,7 @@ impl Model {
             counts[0] += 1;
             match record.state {
                 State::Owned(_) if !self.is_held(record) => counts[1] += 1,
-                State::Owned(_) | State::Doubtful(_) => counts[2] += u64::from(!record.grant.is_waiting),
+                State::Owned(_) | State::Unsettled(_) => counts[2] += u64::from(!record.grant.is_waiting),
                 State::Done(_) | State::Gone { .. } => {}
             }
         }

@@ -80,7 +80,7 @@ impl Model {
         let leased = if is_open(&word) { vec![(of, word)] } else { self.unfinished(&record.grant).collect() };
         let lapsed = leased
             .into_iter()
-            .filter(|(_, word)| matches!(word, Word::Doubtful(why) if why.tag == ReasonTag::LeaseLapsed));
+            .filter(|(_, word)| matches!(word, Word::Unsettled(why) if why.tag == ReasonTag::LeaseLapsed));
         let own = lapsed.map(|(one, _)| &self.records[one].grant).filter(|grant| grant.since >= call.tried_at);
         own.map(|grant| grant.deadline).max().filter(|at| *at > call.since)
     }
@@ -106,13 +106,13 @@ impl Model {
     pub(super) fn left_alone_until(&self, of: &RecordRef) -> u64 {
         let Some((word, record)) = self.read(of) else { return 0 };
         let (from, until) = match (word, self.died_at(of), self.lapses(of)) {
-            (Word::Doubtful(why), ..) if let Some(until) = self.wait_ends(&record.grant) => (why.since, until),
-            (Word::Doubtful(why), ..) if self.waits_for_inner_call(&record.grant) => (why.since, WHILE_OPEN.0),
+            (Word::Unsettled(why), ..) if let Some(until) = self.wait_ends(&record.grant) => (why.since, until),
+            (Word::Unsettled(why), ..) if self.waits_for_inner_call(&record.grant) => (why.since, WHILE_OPEN.0),
             (_, Some(at), count @ 2..) => {
                 let delay_s = [5, 20, 80, 320, 1280].get(count as usize - 2).unwrap_or(&3600);
                 (at, at + delay_s * 1_000 * (512 + u64::from(of.record.0[count as usize % 16])) / 512)
             }
-            (Word::Doubtful(why), ..) if let Some(until) = self.pause_ends(&record.grant) => (why.since, until),
+            (Word::Unsettled(why), ..) if let Some(until) = self.pause_ends(&record.grant) => (why.since, until),
             _ => return 0,
         };
         self.unfinished(&record.grant).fold(until, |until, (step, _)| until.min(self.halfway(step, from)))
@@ -199,7 +199,7 @@ impl Model {
                 self.pass(&call, step);
                 false
             }
-            (Said::Indeterminate { .. }, Some((word @ Word::Doubtful(_), _))) => {
+            (Said::Indeterminate { .. }, Some((word @ Word::Unsettled(_), _))) => {
                 self.next_attempt_at(step, &word).is_some()
             }
             (Said::Refused(Code::WrongState), _) => self.records[&call].grant.steps.iter().any(|steps| {

@@ -1,6 +1,6 @@
 //! Receipts as evidence of lost attempts (R42 and R43).
 
-use super::{Doubt, Grant, Model, Record, State, names::mark, restores::RETRIED_MS, steps::is_open};
+use super::{Grant, Model, Quarantine, Record, State, names::mark, restores::RETRIED_MS, steps::is_open};
 use crate::data::{EARLIER_FENCES_MAX, OnFailure, RecordRef};
 
 /// The last restore with a gap. It may have lost the positions between `kept` and `floor`.
@@ -12,7 +12,7 @@ pub(super) struct Loss {
     pub is_trusted: bool,
     pub is_all_recorded: bool,
     /// From level 7: its quarantine, once that has ended.
-    pub ended: Option<Doubt>,
+    pub ended: Option<Quarantine>,
 }
 
 fn is_transaction(grant: &Grant) -> bool {
@@ -46,7 +46,8 @@ impl Model {
         let Some(request) = self.request_of_transaction(step, grant) else { return };
         let is_alone =
             self.concurrent.get(&(step.tenant.clone(), step.operation)).is_none_or(|until| *until <= self.now);
-        let is_recent = self.doubt.is_some() || self.ended_gap().is_some_and(|(_, end)| self.now < end + RETRIED_MS);
+        let is_recent =
+            self.quarantine.is_some() || self.ended_gap().is_some_and(|(_, end)| self.now < end + RETRIED_MS);
         let Grant { steps: Some(steps), attempt, .. } = &mut self.records.get_mut(&request).expect("it is open").grant
         else {
             return;

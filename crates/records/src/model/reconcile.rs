@@ -4,7 +4,7 @@ use semel_core::{refusal::Code, services::selects};
 
 use super::{
     Model, Record, Said, State, Word,
-    record::{Doubtful, Method},
+    record::{Method, Unsettled},
 };
 use crate::data::{
     Basis, Forget, Investigate, KeyedDigest, OnFailure, ReasonTag, RecordRef, Resolve, ResolverOptions, StateWord,
@@ -13,30 +13,30 @@ use crate::data::{
 
 impl Model {
     /// The record, if it is unsettled, nobody else investigates it, and it is of the resolver's service.
-    fn doubtful(
+    fn unsettled(
         &self,
         of: &RecordRef,
         by: &KeyedDigest,
         resolver: &ResolverOptions,
-    ) -> Result<(Record, Doubtful), Code> {
+    ) -> Result<(Record, Unsettled), Code> {
         let (word, record) = self.read(of).ok_or(Code::NotFound)?;
-        let doubtful = match word {
-            Word::Doubtful(doubtful) => doubtful,
+        let unsettled = match word {
+            Word::Unsettled(unsettled) => unsettled,
             Word::Owned { lapsed: true } if record.grant.ever_begun() && self.level >= 3 => {
-                Doubtful::new(record.grant.deadline, ReasonTag::LeaseLapsed)
+                Unsettled::new(record.grant.deadline, ReasonTag::LeaseLapsed)
             }
             _ => return Err(Code::WrongState),
         };
-        let is_taken = doubtful.looking.is_some_and(|(other, until)| other != *by && self.now < until);
+        let is_taken = unsettled.looking.is_some_and(|(other, until)| other != *by && self.now < until);
         if is_taken || !selects(&resolver.services, record.grant.service.as_deref()) {
             return Err(Code::WrongState);
         }
-        Ok((record.clone(), doubtful))
+        Ok((record.clone(), unsettled))
     }
 
     pub(super) fn investigate(&mut self, command: &Investigate, resolver: &ResolverOptions) -> Said {
         let of = &command.record;
-        let (mut record, mut doubtful) = match self.doubtful(of, &command.by.digest, resolver) {
+        let (mut record, mut unsettled) = match self.unsettled(of, &command.by.digest, resolver) {
             Ok(found) => found,
             Err(code) => return Said::Refused(code),
         };
@@ -44,15 +44,15 @@ impl Model {
             return Said::Refused(Code::VersionChanged);
         }
         let until = self.now + u64::from(self.lease_ms(&self.policy(of), command.lease_ms));
-        let until = doubtful.looking.map_or(until, |(_, running)| running.max(until));
-        doubtful.looking = Some((command.by.digest, until));
+        let until = unsettled.looking.map_or(until, |(_, running)| running.max(until));
+        unsettled.looking = Some((command.by.digest, until));
         if resolver.resend && self.may_resend(of, &record.grant) {
             let sent =
                 |method: Method| Method { others_sent_until: method.others_sent_until.max(Some(until)), ..method };
             record.grant.method = record.grant.method.map(sent);
         }
         record.note(self.now, "investigated", merged(resolver));
-        self.leave_unsettled(of, record, doubtful);
+        self.leave_unsettled(of, record, unsettled);
         Said::Investigated { version: self.position }
     }
 
@@ -75,7 +75,7 @@ impl Model {
 
     pub(super) fn resolve(&mut self, command: &Resolve, resolver: &ResolverOptions, has_receipt: bool) -> Said {
         let of = &command.record;
-        let (mut record, doubtful) = match self.doubtful(of, &command.by.digest, resolver) {
+        let (mut record, unsettled) = match self.unsettled(of, &command.by.digest, resolver) {
             Ok(found) => found,
             Err(code) => return Said::Refused(code),
         };
@@ -84,7 +84,7 @@ impl Model {
         }
         let is_of_call = self.is_of_call(of, &record.grant);
         let is_held =
-            matches!(self.read(of), Some((word @ Word::Doubtful(_), _)) if self.next_attempt_at(of, &word).is_none());
+            matches!(self.read(of), Some((word @ Word::Unsettled(_), _)) if self.next_attempt_at(of, &word).is_none());
         let held_call = record.grant.step_of.clone().filter(|_| is_of_call && is_held);
         let is_question = matches!(command.verdict, Verdict::Unknown(_));
         record.note(self.now, "resolved", merged(resolver).filter(|_| is_question));
@@ -108,13 +108,13 @@ impl Model {
                 None => {
                     let grant = &record.grant;
                     let may_report =
-                        grant.attempt > 0 && (doubtful.tag != ReasonTag::Owner || !grant.earlier.is_empty());
+                        grant.attempt > 0 && (unsettled.tag != ReasonTag::Owner || !grant.earlier.is_empty());
                     let may_return = self.level >= 7 && may_report && resolver.basis.is_none() && grant.steps.is_none();
                     self.free(of, record, None, may_return)
                 }
             },
             Verdict::Unknown(check_at) => {
-                self.leave_unsettled(of, record, Doubtful { check_at: Some(check_at.0), looking: None, ..doubtful })
+                self.leave_unsettled(of, record, Unsettled { check_at: Some(check_at.0), looking: None, ..unsettled })
             }
         };
         if let Some(request) = held_call.filter(|_| !is_question && matches!(said, Said::Changed { .. })) {
@@ -127,7 +127,7 @@ impl Model {
     /// R48: whether a step without effect is left to a worker.
     fn stays_queued(&self, of: &RecordRef, record: &Record) -> bool {
         let is_in_question = |call| {
-            matches!(self.read(call), Some((Word::Doubtful(_), Record { grant, .. }))
+            matches!(self.read(call), Some((Word::Unsettled(_), Record { grant, .. }))
                 if (grant.is_barred || self.may_have_run_elsewhere(call, false)) && !self.has_finished_step(grant)
                     && self.steps_of(grant).last().is_some_and(|(last, ..)| last == of))
         };
@@ -153,7 +153,7 @@ impl Model {
             return refused;
         }
         let runs_it = request.is_some_and(|(word, Record { grant, .. })| {
-            (matches!(word, Word::Doubtful(_)) || grant.call().is_some())
+            (matches!(word, Word::Unsettled(_)) || grant.call().is_some())
                 && grant.steps.iter().all(|steps| steps.substitutes(of).is_empty())
         });
         if (self.is_optional(of, &record.grant) && !runs_it) || self.is_superseded(of, &record.grant) {
@@ -185,9 +185,9 @@ impl Model {
     }
 
     /// Gives the record a new version. An abandoned one stays open to retries.
-    fn leave_unsettled(&mut self, of: &RecordRef, record: Record, doubtful: Doubtful) -> Said {
-        let is_abandoned = matches!(record.word(self.now, self.doubt), Some(Word::Owned { .. }));
-        self.put(of, if is_abandoned { record } else { Record { state: State::Doubtful(doubtful), ..record } })
+    fn leave_unsettled(&mut self, of: &RecordRef, record: Record, unsettled: Unsettled) -> Said {
+        let is_abandoned = matches!(record.word(self.now, self.quarantine), Some(Word::Owned { .. }));
+        self.put(of, if is_abandoned { record } else { Record { state: State::Unsettled(unsettled), ..record } })
     }
 
     pub(super) fn forget(&mut self, command: &Forget) -> Said {

@@ -3,7 +3,7 @@
 
 use semel_core::id::Uuid;
 
-use super::{Doubt, steps::Steps};
+use super::{Quarantine, steps::Steps};
 use crate::data::{Ending, KeyedDigest, NameOwner, OnFailure, ProposedOutcome, ReasonTag, RecordRef, StateWord, Turn};
 
 /// The current or last attempt.
@@ -69,7 +69,7 @@ pub struct Method {
 }
 
 #[derive(Clone, Debug)]
-pub struct Doubtful {
+pub struct Unsettled {
     pub since: u64,
     pub tag: ReasonTag,
     pub check_at: Option<u64>,
@@ -77,7 +77,7 @@ pub struct Doubtful {
     pub looking: Option<(KeyedDigest, u64)>,
 }
 
-impl Doubtful {
+impl Unsettled {
     pub(super) fn new(since: u64, tag: ReasonTag) -> Self {
         Self { since, tag, check_at: None, looking: None }
     }
@@ -104,7 +104,7 @@ pub struct Done {
 pub enum State {
     /// With the report that waits for the owner to fail.
     Owned(Option<Done>),
-    Doubtful(Doubtful),
+    Unsettled(Unsettled),
     Done(Done),
     /// Absent, with a history until then, and the fence of the owner who released it.
     Gone {
@@ -135,7 +135,7 @@ pub struct Record {
 #[derive(Clone, Debug)]
 pub enum Word {
     Owned { lapsed: bool },
-    Doubtful(Doubtful),
+    Unsettled(Unsettled),
     Completed,
     Expired { since: u64 },
 }
@@ -144,7 +144,7 @@ impl Word {
     pub fn state(&self) -> StateWord {
         match self {
             Word::Owned { .. } => StateWord::InProgress,
-            Word::Doubtful(_) => StateWord::Indeterminate,
+            Word::Unsettled(_) => StateWord::Indeterminate,
             Word::Completed => StateWord::Completed,
             Word::Expired { .. } => StateWord::Expired,
         }
@@ -156,18 +156,18 @@ impl Record {
     pub fn is_over(&self, now: u64) -> bool {
         match &self.state {
             State::Owned(_) => self.grant.begun_at.is_none() && now >= self.grant.deadline + self.grant.evidence_ms,
-            State::Doubtful(_) => false,
+            State::Unsettled(_) => false,
             State::Done(done) => now >= done.evidence_until,
             State::Gone { until, .. } => now >= *until,
         }
     }
 
     /// How it reads. None if it is absent but has a history.
-    pub(super) fn word(&self, now: u64, doubt: Option<Doubt>) -> Option<Word> {
+    pub(super) fn word(&self, now: u64, quarantine: Option<Quarantine>) -> Option<Word> {
         let grant = &self.grant;
         Some(match &self.state {
             State::Gone { .. } => return None,
-            State::Doubtful(doubtful) => Word::Doubtful(doubtful.clone()),
+            State::Unsettled(unsettled) => Word::Unsettled(unsettled.clone()),
             State::Done(done) => match done.forgotten {
                 Some(forgotten) => Word::Expired { since: forgotten.min(done.replay_until) },
                 None if now >= done.replay_until => Word::Expired { since: done.replay_until },
@@ -176,11 +176,11 @@ impl Record {
             State::Owned(_) => {
                 let lapsed = now >= grant.deadline;
                 let held = lapsed && grant.begun_at.is_some() && grant.hold;
-                match doubt.filter(|doubt| grant.fence < doubt.first) {
-                    Some(doubt) if !(held && grant.deadline <= doubt.since) => {
-                        Word::Doubtful(Doubtful::new(doubt.since, ReasonTag::Restored))
+                match quarantine.filter(|quarantine| grant.fence < quarantine.first) {
+                    Some(quarantine) if !(held && grant.deadline <= quarantine.since) => {
+                        Word::Unsettled(Unsettled::new(quarantine.since, ReasonTag::Restored))
                     }
-                    _ if held => Word::Doubtful(Doubtful::new(grant.deadline, ReasonTag::LeaseLapsed)),
+                    _ if held => Word::Unsettled(Unsettled::new(grant.deadline, ReasonTag::LeaseLapsed)),
                     _ => Word::Owned { lapsed },
                 }
             }
@@ -190,7 +190,7 @@ impl Record {
     /// Since when it reads so.
     pub fn since(&self, word: &Word) -> u64 {
         match (word, &self.state) {
-            (Word::Doubtful(doubtful), _) => doubtful.since,
+            (Word::Unsettled(unsettled), _) => unsettled.since,
             (Word::Expired { since }, _) => *since,
             (Word::Completed, State::Done(done)) => done.at,
             _ => self.grant.since,
@@ -201,7 +201,7 @@ impl Record {
     pub(super) fn has_lapsed(&self, now: u64) -> bool {
         let stopped = match &self.state {
             State::Done(done) => return done.has_lapsed,
-            State::Doubtful(doubtful) if doubtful.tag != ReasonTag::Restored => doubtful.since,
+            State::Unsettled(unsettled) if unsettled.tag != ReasonTag::Restored => unsettled.since,
             _ => now,
         };
         self.grant.attempt > 0 && stopped >= self.grant.deadline

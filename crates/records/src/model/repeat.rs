@@ -2,7 +2,9 @@
 
 use semel_core::{id::KeyedHash, services};
 
-use super::{Doubt, Grant, Model, Record, Said, Word, at_least_zero, names::names, policy::Declared, record::Method};
+use super::{
+    Grant, Model, Quarantine, Record, Said, Word, at_least_zero, names::names, policy::Declared, record::Method,
+};
 use crate::data::{Claim, ClaimOptions, Ending, LapseRule, OnFailure, ReasonTag, RecordRef, Runner, Turn};
 
 const ATTEMPTS_MAX_DEFAULT: u32 = 50;
@@ -53,7 +55,8 @@ impl Model {
 
         let is_used = |operation| operation != of.operation && self.counters(&of.tenant, Some(operation))[0] > 0;
         let has_other_names = names.iter().any(|name| {
-            let is_upgraded = self.doubt.is_some() && name.reserve && is_used(name.name.within(&of.tenant).operation);
+            let is_upgraded =
+                self.quarantine.is_some() && name.reserve && is_used(name.name.within(&of.tenant).operation);
             name.is_renamed || name.window_s.is_some() || is_upgraded
         });
         if new.on_failure != old.on_failure
@@ -111,7 +114,7 @@ impl Model {
         }
 
         let (mut at, is_restored) = match word {
-            Word::Doubtful(doubtful) => (doubtful.since, doubtful.tag == ReasonTag::Restored),
+            Word::Unsettled(unsettled) => (unsettled.since, unsettled.tag == ReasonTag::Restored),
             _ => (grant.deadline, false),
         };
         let may_be_running = method.ending == Ending::Unknown || is_restored || self.lost_owners(record).0.is_some();
@@ -172,7 +175,7 @@ impl Model {
 
     /// R29: whether a lost attempt may have had another downstream key.
     pub(super) fn may_have_run_elsewhere(&self, of: &RecordRef, has_other_names: bool) -> bool {
-        let Some((Word::Doubtful(_), Record { grant, cleared, .. })) = self.read(of) else { return false };
+        let Some((Word::Unsettled(_), Record { grant, cleared, .. })) = self.read(of) else { return false };
         let is_uncertain = self.may_hide_writes(of) || (self.level >= 7 && *cleared < self.loss.floor);
         let is_renamed = self.renamed.get(&(of.tenant.clone(), of.operation)).is_some_and(|until| self.now < *until);
         let is_held =
@@ -199,19 +202,21 @@ impl Model {
     }
 
     pub(super) fn may_hide_writes(&self, of: &RecordRef) -> bool {
-        let Some((Word::Doubtful(doubtful), Record { grant, .. })) = self.read(of) else { return false };
-        grant.attempt == 0 || doubtful.tag == ReasonTag::Restored || self.restored_at(grant).is_some()
+        let Some((Word::Unsettled(unsettled), Record { grant, .. })) = self.read(of) else { return false };
+        grant.attempt == 0 || unsettled.tag == ReasonTag::Restored || self.restored_at(grant).is_some()
     }
 
     /// From level 4: the time of the restore, if the grant is from its backup. The lost cluster may have run it again.
     fn restored_at(&self, grant: &Grant) -> Option<u64> {
-        self.doubt.filter(|doubt| self.level >= 4 && grant.fence < doubt.first).map(|doubt| doubt.since)
+        self.quarantine
+            .filter(|quarantine| self.level >= 4 && grant.fence < quarantine.first)
+            .map(|quarantine| quarantine.since)
     }
 
     /// The times from which a record waits for lost owners: the restore, and the end of the gap.
     fn lost_owners(&self, record: &Record) -> (Option<u64>, Option<u64>) {
-        match self.loss.ended.filter(|ended| self.doubt.is_none() && record.cleared < ended.first) {
-            Some(Doubt { first, since, gap_end, .. }) => {
+        match self.loss.ended.filter(|ended| self.quarantine.is_none() && record.cleared < ended.first) {
+            Some(Quarantine { first, since, gap_end, .. }) => {
                 ((record.grant.fence < first).then_some(since), gap_end.or(Some(since)))
             }
             None => (self.restored_at(&record.grant), self.gap_end()),
@@ -221,15 +226,17 @@ impl Model {
     /// The last time at which the record's owner may have sent something. None if it has said that nothing is in flight.
     pub(super) fn last_sent(&self, record: &Record) -> Option<u64> {
         let (grant, (restored_at, gap_end)) = (&record.grant, self.lost_owners(record));
-        let last = match record.word(self.now, self.doubt)? {
+        let last = match record.word(self.now, self.quarantine)? {
             _ if grant.turn == Turn::Ask && restored_at.is_none() => return None,
-            Word::Doubtful(doubtful) => match doubtful.tag {
+            Word::Unsettled(unsettled) => match unsettled.tag {
                 ReasonTag::Owner if restored_at.is_none() => return None,
-                ReasonTag::Owner | ReasonTag::InFlight => doubtful.since,
+                ReasonTag::Owner | ReasonTag::InFlight => unsettled.since,
                 ReasonTag::LeaseLapsed => grant.deadline,
                 ReasonTag::Restored if grant.attempt == 0 && self.level >= 5 => grant.deadline,
-                ReasonTag::Restored if grant.attempt == 0 => doubtful.since,
-                ReasonTag::Restored => grant.deadline.max(self.doubt.map_or(doubtful.since, |doubt| doubt.since)),
+                ReasonTag::Restored if grant.attempt == 0 => unsettled.since,
+                ReasonTag::Restored => {
+                    grant.deadline.max(self.quarantine.map_or(unsettled.since, |quarantine| quarantine.since))
+                }
             },
             _ => grant.deadline,
         };

@@ -1,7 +1,7 @@
 //! What waits for its first effect after a restore, and what outlasts a quarantine (R65 and R66).
 
 use super::{
-    Doubt, Model,
+    Model, Quarantine,
     names::{mark, names},
     steps::Steps,
 };
@@ -11,8 +11,8 @@ pub(super) const RETRIED_MS: u64 = 86_400_000;
 
 impl Model {
     /// From level 8: the last quarantine and the end of its gap, once it has ended.
-    pub(super) fn ended_gap(&self) -> Option<(Doubt, u64)> {
-        let ended = self.loss.ended.filter(|_| self.level >= 8 && self.doubt.is_none())?;
+    pub(super) fn ended_gap(&self) -> Option<(Quarantine, u64)> {
+        let ended = self.loss.ended.filter(|_| self.level >= 8 && self.quarantine.is_none())?;
         Some((ended, ended.gap_end.unwrap_or(ended.since)))
     }
 

@@ -40,7 +40,7 @@ impl Model {
             _ if record.grant.fence != of.fence.0 || of.fence.0 < self.floor => Err(Code::StaleFence),
             Word::Owned { lapsed: false } if record.grant.steps.is_some() => Ok(&record.grant),
             Word::Owned { lapsed: false } => Err(Code::InvalidArgument),
-            Word::Owned { .. } | Word::Doubtful(_) => Err(Code::LeaseLapsed),
+            Word::Owned { .. } | Word::Unsettled(_) => Err(Code::LeaseLapsed),
             Word::Completed | Word::Expired { .. } => Err(Code::StaleFence),
         }
     }
@@ -75,7 +75,7 @@ impl Model {
         let grant = self.running_request(step, of).map_err(Said::Refused)?;
         let has_failed = self.steps_of(grant).any(|(other, is_optional, word)| {
             !is_optional
-                && matches!(word, Word::Doubtful(_))
+                && matches!(word, Word::Unsettled(_))
                 && self.records[other].grant.fence > grant.fence
                 && !grant.steps.iter().any(|steps| self.may_omit(steps, other))
         });
@@ -179,7 +179,7 @@ impl Model {
         let mut required = self.steps_of(grant).filter(|(_, is_optional, _)| !is_optional);
         required.try_fold(0, |ready_at, (step, _, word)| match word {
             Word::Owned { lapsed: false } => Some(ready_at.max(self.records[step].grant.deadline)),
-            Word::Doubtful(_) => Some(ready_at.max(self.next_attempt_at(step, &word)?)),
+            Word::Unsettled(_) => Some(ready_at.max(self.next_attempt_at(step, &word)?)),
             _ => Some(ready_at),
         })
     }
@@ -236,7 +236,7 @@ impl Model {
 }
 
 pub(super) fn is_open(word: &Word) -> bool {
-    matches!(word, Word::Owned { .. } | Word::Doubtful(_))
+    matches!(word, Word::Owned { .. } | Word::Unsettled(_))
 }
 
 /// A step's result, whether it is recorded or waits.

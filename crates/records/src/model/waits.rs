@@ -58,7 +58,7 @@ impl Model {
                 (until, attempts.has_waited_too_long) = (until.min(limit), self.now >= limit);
             }
             delays.waits.insert(step.clone(), (self.position, until));
-            let runs_again = matches!(self.read(step), Some((word @ Word::Doubtful(_), _)) if self.next_attempt_at(step, &word).is_some());
+            let runs_again = matches!(self.read(step), Some((word @ Word::Unsettled(_), _)) if self.next_attempt_at(step, &word).is_some());
             let is_waiting = runs_again && !attempts.has_waited_too_long;
             self.records.entry(step.clone()).and_modify(|record| record.grant.is_waiting |= is_waiting);
         }
@@ -87,7 +87,7 @@ impl Model {
     /// How many of a tenant's calls wait for an outcome.
     pub fn waiting_calls(&self, tenant: &Tenant) -> u64 {
         let waits = |Record { grant, state, .. }: &Record| {
-            grant.is_waiting && grant.call().is_some() && matches!(state, State::Doubtful(_))
+            grant.is_waiting && grant.call().is_some() && matches!(state, State::Unsettled(_))
         };
         self.records.iter().filter(|(of, record)| of.tenant == *tenant && waits(record)).count() as u64
     }

@@ -228,7 +228,7 @@ pub(crate) fn view(world: &World, head: Option<&Head>, record: &RecordRef, now: 
         Standing::Indeterminate { tag, stored, .. } => {
             let owner = stored.and_then(|stored| stored.reason.as_ref());
             let _ = write!(words, " reason={}", owner.map_or(tag.as_str().to_owned(), text));
-            stored.into_iter().for_each(|stored| doubt(&mut words, stored, now));
+            stored.into_iter().for_each(|stored| indeterminate(&mut words, stored, now));
         }
         Standing::Completed { done, expired_since, .. } => self::done(world, &mut words, done, expired_since, record),
         Standing::Cancelled { until, .. } => {
@@ -240,7 +240,7 @@ pub(crate) fn view(world: &World, head: Option<&Head>, record: &RecordRef, now: 
     words
 }
 
-fn doubt(words: &mut String, stored: &Indeterminate, now: Time) {
+fn indeterminate(words: &mut String, stored: &Indeterminate, now: Time) {
     if let Some(at) = stored.check_again_at {
         let _ = write!(words, " check_at={}", ms(at));
     }
@@ -323,7 +323,7 @@ pub(crate) fn events(world: &World, from: usize) -> String {
         Event::Gone(record, _, word) => {
             format!("gone:{}:{}", world.names.keys[&record.record], StateWord::as_str(*word))
         }
-        Event::DoubtEnded => "doubt-ended".to_owned(),
+        Event::QuarantineEnded => "doubt-ended".to_owned(),
         Event::Closed(tenant) => format!("closed:{}", tenant.as_str()),
         Event::Rekeyed(of) => format!("rekeyed:{}", of.as_ref().map_or("", |tenant| tenant.as_str())),
     });

@@ -17,7 +17,7 @@ use crate::{
         self, keys,
         packed::{Command, Entry},
     },
-    data::{DoubtEnded, Sealed},
+    data::{QuarantineEnded, Sealed},
     driver::{apply, check::check},
     rules::{State, index::expiry, replay::migration::MIGRATION, restore},
 };
@@ -130,7 +130,7 @@ fn a_running_cluster_in_quarantine_keeps_its_retired_nodes_and_stays_read_only()
     let mut restored = world.state.clone();
     run(&mut world, "restored");
     let globals = world.state.globals();
-    assert!(globals.doubt.is_some() && globals.retired.contains(&9) && world.state.ended().is_some());
+    assert!(globals.quarantine.is_some() && globals.retired.contains(&9) && world.state.ended().is_some());
 
     let mut entry: Entry = codec::decode(world.log.last().unwrap()).unwrap();
     let Command::Restored(command) = Arc::make_mut(&mut entry.commands[0]) else { panic!("not a restore") };
@@ -154,10 +154,10 @@ fn the_quarantine_ends_only_when_every_record_of_the_backup_is_marked() {
     let Command::Restored(command) = Arc::make_mut(&mut restore.commands[0]) else { panic!("not a restore") };
     command.first_position.0 += state.globals().position.0;
     apply(&mut state, &restore);
-    let commands = vec![Arc::new(Command::DoubtEnded(DoubtEnded { actor: Sealed::default() }))];
+    let commands = vec![Arc::new(Command::QuarantineEnded(QuarantineEnded { actor: Sealed::default() }))];
     let end = Entry { time: restore.time, commands };
     assert_eq!(apply(&mut state, &end).remove(0).answer.unwrap_err().code, Code::Unavailable);
-    assert_eq!((state.globals().total.in_progress, state.globals().doubt.is_some()), (1, true));
+    assert_eq!((state.globals().total.in_progress, state.globals().quarantine.is_some()), (1, true));
     apply(&mut state, &end).remove(0).answer.unwrap();
-    assert_eq!((state.globals().total.in_progress, state.globals().doubt), (0, None));
+    assert_eq!((state.globals().total.in_progress, state.globals().quarantine), (0, None));
 }

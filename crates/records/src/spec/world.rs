@@ -14,10 +14,10 @@ use crate::{
         packed::{Answer, Applied, ClaimAnswer, Command, Entry},
     },
     data::{
-        self, Basis, Blob, Cancellation, Claim, ClaimOptions, Deed, DoubtEnded, ExpiredClaims, FeatureRaised,
-        Fingerprints, Forget, Identities, Identity, Init, Investigate, KeyedDigest, LapseRule, Leads, Limits,
-        LostReport, LowEntropyKeys, Name, NameOwner, NodeRetired, Noted, OnFailure, OutcomeDetails, Oversize,
-        OwnerAction, OwnerCommand, OwnerOption, Patch, Policy, PolicyPatch, PolicySet, ProposedOutcome, ProposedPoint,
+        self, Basis, Blob, Cancellation, Claim, ClaimOptions, Deed, ExpiredClaims, FeatureRaised, Fingerprints, Forget,
+        Identities, Identity, Init, Investigate, KeyedDigest, LapseRule, Leads, Limits, LostReport, LowEntropyKeys,
+        Name, NameOwner, NodeRetired, Noted, OnFailure, OutcomeDetails, Oversize, OwnerAction, OwnerCommand,
+        OwnerOption, Patch, Policy, PolicyPatch, PolicySet, ProposedOutcome, ProposedPoint, QuarantineEnded,
         Reconciler, RecordRef, RecoveryPatch, Request, Resolve, ResolverOptions, Restored, Sealed, SearchTerm, StepOf,
         TenantOpened, Token, Verdict, Wrapped, WritesEnded,
     },
@@ -356,7 +356,7 @@ impl World {
                 }
                 codec::pack(restore::command(self.state.globals(), restored, line.ms("kept").map(|ms| self.time(ms))))
             }
-            "end-doubt" => Command::DoubtEnded(DoubtEnded { actor: actor(line) }),
+            "end-doubt" => Command::QuarantineEnded(QuarantineEnded { actor: actor(line) }),
             "retire" => {
                 let node_id = line.number("node").expect("a node's id");
                 Command::NodeRetired(NodeRetired { node_id })

@@ -62,7 +62,7 @@ impl Default for Heads {
     }
 }
 
-/// How many connections a door has, and how long they may do nothing.
+/// How many connections a listener has, and how long they may do nothing.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
     /// Connections at once.
@@ -80,7 +80,7 @@ pub struct Bounds {
     pub kept_bytes_max: usize,
     /// Whether a client that has ended its side is answered all the same. Otherwise that is how it is known to be gone.
     pub answers_half_closed: bool,
-    /// How long what runs may go on once the door is to stop.
+    /// How long what runs may go on once the listener is to stop.
     pub drain: Duration,
 }
 
@@ -169,7 +169,7 @@ async fn stopped(stopping: &mut watch::Receiver<bool>) {
     let _ = stopping.wait_for(|stopping| *stopping).await;
 }
 
-/// Serves one connection until its client, its age, its idleness or the end of the door ends it.
+/// Serves one connection until its client, its age, its idleness or the end of the listener ends it.
 async fn connection<S, A, F>(
     server: auto::Builder<TokioExecutor>,
     accepted: Accepted,

@@ -63,7 +63,7 @@ struct Loaded {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Role {
     /// Clients and operators: HTTP/1.1 or HTTP/2, a certificate only where it is asked for.
-    Door,
+    Listener,
     /// Other nodes: HTTP/2, certificates of both ends.
     Peer {
         /// The cluster's name.
@@ -190,7 +190,7 @@ impl Certificates {
     /// As [`read`](Self::read).
     #[doc(hidden)]
     pub fn read_for_proxy(files: TlsFiles, clock: Arc<dyn Clock>) -> Result<Arc<Self>, TlsError> {
-        Self::open(files, Role::Door, true, clock)
+        Self::open(files, Role::Listener, true, clock)
     }
 
     fn open(files: TlsFiles, role: Role, is_for_proxy: bool, clock: Arc<dyn Clock>) -> Result<Arc<Self>, TlsError> {
@@ -331,7 +331,7 @@ fn load(
     server.send_tls13_tickets = 0;
     server.max_early_data_size = 0;
     server.alpn_protocols = match role {
-        Role::Door => vec![b"h2".to_vec(), b"http/1.1".to_vec()],
+        Role::Listener => vec![b"h2".to_vec(), b"http/1.1".to_vec()],
         Role::Peer { .. } => vec![b"h2".to_vec()],
     };
     let client = match (role, &verifier) {

@@ -1,4 +1,4 @@
-//! A listener whose connections are encrypted. Handshakes go on beside each other, bounded in number and time; a door gets
+//! A listener whose connections are encrypted. Handshakes go on beside each other, bounded in number and time; a server gets
 //! to see a connection only when its handshake is done.
 
 use std::{
@@ -166,7 +166,7 @@ async fn handshake(
         Some(Arc::new(certificates.shown(&chain).map_err(|_| "certificate_unreadable")?))
     };
     let node = match certificates.role() {
-        Role::Door => None,
+        Role::Listener => None,
         Role::Peer { cluster_name, .. } => {
             let node = shown.as_deref().and_then(|shown| identity::node_of(shown, cluster_name));
             if node.is_none() {

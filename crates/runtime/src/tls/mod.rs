@@ -1,7 +1,7 @@
 //! TLS 1.3, on every port of a node and in every client; no early data, no resumption. The proxy also speaks TLS 1.2.
 //!
 //! `dial` a client's side: whom it trusts and what it shows · `files` a listener's certificates, read again while it runs ·
-//! `identity` whom a certificate names · `listener`, `peers` what stands under the doors instead of plain TCP: who uses
+//! `identity` whom a certificate names · `listener`, `peers` what stands under the servers instead of plain TCP: who uses
 //! [`Listener`](crate::net::Listener) and [`Net`](crate::net::Net) notices no difference · `issue` certificates of a set of
 //! one's own (`semel certs`).
 

@@ -80,9 +80,9 @@ impl Set {
         TlsFiles { cert, key, ca: ca.map(|ca| self.path(ca)), crl: None, asked }
     }
 
-    fn door(&self, hosts: &[&str]) -> Issued {
+    fn server(&self, hosts: &[&str]) -> Issued {
         let subject =
-            Subject { name: "door".into(), uri: None, hosts: hosts.iter().map(|&host| host.to_owned()).collect() };
+            Subject { name: "server".into(), uri: None, hosts: hosts.iter().map(|&host| host.to_owned()).collect() };
         self.clients.certify(&subject, self.now(), DAY).unwrap()
     }
 
@@ -134,13 +134,13 @@ async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
 }
 
 #[tokio::test]
-async fn a_client_meets_a_door_whose_name_and_authority_fit() {
+async fn a_client_meets_a_listener_whose_name_and_authority_fit() {
     // Clients judge by the machine's own date.
     let set = Set::at(crate::clock::SystemClock::default().wall());
     let ca = fs::read(set.path("clients-ca.pem")).unwrap();
-    let issued = set.door(&["localhost", "127.0.0.1"]);
-    let files = set.files("door", &issued, Some("clients-ca.pem"), Asked::Optional);
-    let certificates = Certificates::read(files, Role::Door, set.clock.clone()).unwrap();
+    let issued = set.server(&["localhost", "127.0.0.1"]);
+    let files = set.files("server", &issued, Some("clients-ca.pem"), Asked::Optional);
+    let certificates = Certificates::read(files, Role::Listener, set.clock.clone()).unwrap();
     let (listener, address, metrics) = listen(&certificates, BOUNDS).await;
     let trust = Trust::new(&ca, None).unwrap().speaking(&[b"h2"]);
     for host in ["localhost", "127.0.0.1"] {
@@ -166,8 +166,8 @@ async fn a_client_meets_a_door_whose_name_and_authority_fit() {
     // Another name, another authority: the client goes away. A client of another authority is sent away.
     assert!(trust.connect("other.example", TcpStream::connect(address).await.unwrap()).await.is_err());
     let others = fs::read(set.path("peers-ca.pem")).unwrap();
-    let doubts = Trust::new(&others, None).unwrap();
-    assert!(doubts.connect("localhost", TcpStream::connect(address).await.unwrap()).await.is_err());
+    let others = Trust::new(&others, None).unwrap();
+    assert!(others.connect("localhost", TcpStream::connect(address).await.unwrap()).await.is_err());
     let own = set.peers.certify(&subject, set.now(), DAY).unwrap();
     let shows = Trust::new(&ca, Some((own.cert.as_bytes(), own.key.as_bytes()))).unwrap();
     let refused = async {
@@ -176,15 +176,15 @@ async fn a_client_meets_a_door_whose_name_and_authority_fit() {
     };
     assert!(refused.await.is_err());
     until("three handshakes are counted", || metrics.encode().contains("reason=\"handshake_failed\"} 3")).await;
-    assert!(!going_on.is_finished(), "none of them reached the door");
+    assert!(!going_on.is_finished(), "none of them reached the listener");
     going_on.abort();
 }
 
 #[tokio::test]
 async fn nothing_older_than_tls_1_3_is_spoken() {
     let set = Set::new();
-    let files = set.files("door", &set.door(&["localhost"]), None, Asked::Optional);
-    let certificates = Certificates::read(files, Role::Door, set.clock.clone()).unwrap();
+    let files = set.files("server", &set.server(&["localhost"]), None, Asked::Optional);
+    let certificates = Certificates::read(files, Role::Listener, set.clock.clone()).unwrap();
     let (listener, address, _) = listen(&certificates, BOUNDS).await;
     let accepted = accept(&listener);
     // A hello of TLS 1.2: ECDHE suites, named groups, signature algorithms, and no list of versions.
@@ -255,7 +255,7 @@ async fn nodes_know_each_other_by_their_certificates() {
     assert!(tried(impostor).await.is_err(), "an authority that node 1 does not know");
     let old = node_of(&set.peers, "semel", 2, Time(NOW.0 - 3 * 24 * 3600 * 1000));
     assert!(tried(set.peer(2, &old)).await.is_err(), "a certificate that has ended");
-    assert!(!going_on.is_finished(), "a stranger reached the door");
+    assert!(!going_on.is_finished(), "a stranger reached the listener");
     going_on.abort();
     // What can't be a node's certificate doesn't let the node start.
     let files = set.files("wrong", &set.node(7), Some("peers-ca.pem"), Asked::Required);
@@ -399,8 +399,8 @@ async fn what_is_taken_back_is_refused() {
 #[tokio::test]
 async fn handshakes_are_bounded_in_number_and_time_and_connections_in_age() {
     let set = Set::at(crate::clock::SystemClock::default().wall());
-    let files = set.files("door", &set.door(&["localhost"]), None, Asked::Optional);
-    let certificates = Certificates::read(files, Role::Door, set.clock.clone()).unwrap();
+    let files = set.files("server", &set.server(&["localhost"]), None, Asked::Optional);
+    let certificates = Certificates::read(files, Role::Listener, set.clock.clone()).unwrap();
     let bounds = Bounds { handshakes_max: 4, ..BOUNDS };
     let (listener, address, metrics) = listen(&certificates, bounds).await;
     let accepted = accept(&listener);
@@ -435,20 +435,20 @@ async fn handshakes_are_bounded_in_number_and_time_and_connections_in_age() {
 #[test]
 fn clients_and_peers_have_authorities_of_their_own() {
     let set = Set::new();
-    let door = set.files("door", &set.door(&["localhost"]), Some("clients-ca.pem"), Asked::Optional);
+    let server = set.files("server", &set.server(&["localhost"]), Some("clients-ca.pem"), Asked::Optional);
     let peer = set.files("node-1", &set.node(1), Some("peers-ca.pem"), Asked::Required);
-    TlsFiles::check_apart(&door, &peer).unwrap();
+    TlsFiles::check_apart(&server, &peer).unwrap();
     let both = fs::read_to_string(set.path("peers-ca.pem")).unwrap()
         + &fs::read_to_string(set.path("clients-ca.pem")).unwrap();
     put(&set.path("peers-ca.pem"), &both);
-    assert!(matches!(TlsFiles::check_apart(&door, &peer), Err(TlsError::SharedAuthority { .. })));
+    assert!(matches!(TlsFiles::check_apart(&server, &peer), Err(TlsError::SharedAuthority { .. })));
 }
 
 #[test]
 fn what_is_wrong_with_a_file_is_told_without_its_content() {
     let set = Set::new();
-    let read = |files: TlsFiles| Certificates::read(files, Role::Door, set.clock.clone()).unwrap_err().to_string();
-    let files = set.files("door", &set.door(&["localhost"]), Some("clients-ca.pem"), Asked::Optional);
+    let read = |files: TlsFiles| Certificates::read(files, Role::Listener, set.clock.clone()).unwrap_err().to_string();
+    let files = set.files("server", &set.server(&["localhost"]), Some("clients-ca.pem"), Asked::Optional);
     let missing = TlsFiles { cert: set.path("none.pem"), ..files.clone() };
     assert!(read(missing).contains("none.pem"));
     let swapped = TlsFiles { cert: files.key.clone(), ..files.clone() };
@@ -456,6 +456,6 @@ fn what_is_wrong_with_a_file_is_told_without_its_content() {
     put(&files.key, "-----BEGIN PRIVATE KEY-----\nc2VjcmV0\n-----END PRIVATE KEY-----\n");
     let refused = read(files.clone());
     assert!(!refused.contains("c2Vjcm") && !refused.contains("secret"), "{refused}");
-    put(&files.key, &set.door(&["localhost"]).key);
-    assert!(read(files).contains("door.pem"), "a key of another certificate");
+    put(&files.key, &set.server(&["localhost"]).key);
+    assert!(read(files).contains("server.pem"), "a key of another certificate");
 }

@@ -100,7 +100,7 @@ pub fn answered(word: &'static str) {
 mod tests {
     use super::*;
 
-    /// A door's span, a node's below it: each names itself to whoever it asks, within the one trace of the caller.
+    /// A proxy's span, a node's below it: each names itself to whoever it asks, within the one trace of the caller.
     #[test]
     fn spans_are_linked_from_one_to_the_next() {
         use futures_util::{FutureExt, future::ready};
@@ -113,9 +113,9 @@ mod tests {
         tracing::subscriber::with_default(tracing_subscriber::registry().with(layer), || {
             assert_eq!(own(), None);
             let ask = |parent: Parent| part_of(parent, "call", async { own() }.boxed()).now_or_never().unwrap();
-            let door = ask(named(Some(caller))).unwrap();
-            let node = ask(named(Some(&door))).unwrap();
-            for (one, other) in [(caller, &door), (door.as_str(), &node)] {
+            let server = ask(named(Some(caller))).unwrap();
+            let node = ask(named(Some(&server))).unwrap();
+            for (one, other) in [(caller, &server), (server.as_str(), &node)] {
                 assert_eq!((&one[..36], &one[52..]), (&other[..36], &other[52..]), "one trace");
                 assert_ne!(one[36..52], other[36..52], "another span");
             }

@@ -209,11 +209,11 @@ fn globals(words: Words, globals: &Globals) -> Words {
     let words = words.word("tenants", globals.tenants).chain("audit", globals.audit.as_ref());
     let retired: Vec<String> = globals.retired.iter().map(ToString::to_string).collect();
     let words = words.opt("retired", (!retired.is_empty()).then(|| retired.join(",")));
-    let words = match &globals.doubt {
-        Some(doubt) => words
-            .word("doubt", doubt.first_position)
-            .ms("doubt_since", doubt.since)
-            .opt_ms("doubt_gap_end", doubt.gap_end),
+    let words = match &globals.quarantine {
+        Some(quarantine) => words
+            .word("doubt", quarantine.first_position)
+            .ms("doubt_since", quarantine.since)
+            .opt_ms("doubt_gap_end", quarantine.gap_end),
         None => words,
     };
     match &globals.formed {
@@ -281,10 +281,10 @@ fn lease_terms(words: Words, grant: &Grant) -> Words {
     words.moment("begun", grant.begun).word("begun_before", grant.begun_before)
 }
 
-fn indeterminate(words: Words, doubt: &Indeterminate) -> Words {
-    let words = words.ms("since", doubt.since).word("reason", doubt.tag.as_str());
-    let words = words.sealed("reason_text", doubt.reason.as_ref()).opt_ms("check_again_at", doubt.check_again_at);
-    let held = doubt.investigation.as_ref();
+fn indeterminate(words: Words, stored: &Indeterminate) -> Words {
+    let words = words.ms("since", stored.since).word("reason", stored.tag.as_str());
+    let words = words.sealed("reason_text", stored.reason.as_ref()).opt_ms("check_again_at", stored.check_again_at);
+    let held = stored.investigation.as_ref();
     let words = words.opt("investigator", held.map(|held| hex(&held.by.digest)));
     words.opt_ms("investigated_until", held.map(|held| held.deadline))
 }

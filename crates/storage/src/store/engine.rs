@@ -36,7 +36,7 @@ pub trait Engine: Send + Sync + 'static {
     ///
     /// Weaker than a read view: a key that no batch touches while the scan runs is returned exactly once; one that a
     /// batch touches meanwhile may be returned as it was before or after that batch. Whoever merges a scan with newer
-    /// values in memory takes those first and the scan second; then the newer values shadow all that is in doubt.
+    /// values in memory takes those first and the scan second; then the newer values shadow whatever the scan may have missed.
     ///
     /// # Errors
     /// When the engine cannot read: final (E4). An error in the middle is an item, and the last one.

@@ -28,7 +28,7 @@ fn with(key: &str, rest: &str) -> String {
     format!(r#"{{"record":{{"tenant":"acme","operation":"POST /v1/charges","key":"{key}"}}{comma}{rest}}}"#)
 }
 
-/// What a door answered, without the spelling.
+/// What an API answered, without the spelling.
 #[derive(Debug, PartialEq)]
 enum Said {
     Answer(Json),
@@ -86,7 +86,7 @@ async fn by_http(server: &Server, path: &str, body: &str) -> Said {
     Said::Refused { code, detail, retry_after_ms, index, attempt }
 }
 
-/// Asks both doors and checks that they asked the service the same and said the same. Gives what was asked and said.
+/// Asks both APIs and checks that they asked the service the same and said the same. Gives what was asked and said.
 macro_rules! alike {
     ($server:expr, $path:literal, $json:expr, $client:ident . $call:ident ( $message:expr )) => {{
         let json: String = $json.into();
@@ -451,7 +451,7 @@ async fn every_refusal_of_the_table() {
     let server = Server::start().await;
     for code in Code::ALL {
         let key = code.as_str();
-        // A method that isn't allowed is no answer of the service, and `in_progress` as a refusal is the Idempotency-Key door's.
+        // A method that isn't allowed is no answer of the service, and `in_progress` as a refusal is the proxy's.
         if matches!(code, Code::MethodNotAllowed | Code::InProgress) {
             continue;
         }

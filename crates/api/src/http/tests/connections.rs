@@ -93,7 +93,7 @@ async fn an_idle_connection_is_closed_in_the_end() {
 
 /// Of as many values as fit, and together more than may be parsed at once: they take their turns, and each is answered.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn bodies_of_many_values_are_answered_at_both_doors() {
+async fn bodies_of_many_values_are_answered_at_both_apis() {
     let server = Server::start().await;
     let zeros = |bytes: usize| format!("[{}0]", "0,".repeat(bytes / 2 - 2));
     let room = limits::PARSED_AT_ONCE_BYTES_MAX / 8;

@@ -35,7 +35,7 @@ fn named(status: &Status) -> (Option<String>, Option<String>) {
 }
 
 #[tokio::test]
-async fn a_follower_that_may_not_forward_names_the_leader_at_both_doors() {
+async fn a_follower_that_may_not_forward_names_the_leader_at_both_apis() {
     let server = Server::start().await;
     server.calls.set_leader(Some(second()));
     for (path, body) in [("/v1/claim", CLAIM), ("/v1/batch", r#"{"items":[]}"#), ("/v1/policy/get", "{}")] {

@@ -1,4 +1,4 @@
-//! Both doors over a real port, and a scripted service behind them: a case must be asked and answered alike.
+//! Both APIs over a real port, and a scripted service behind them: a case must be asked and answered alike.
 
 mod alike;
 mod connections;
@@ -25,9 +25,9 @@ use super::{
     client::Clients,
     serve::{Bounds, Strangers, serve},
 };
-use crate::{auth::Authenticator, rpc::Door};
+use crate::{auth::Authenticator, rpc::Api};
 
-/// A server, and a client of each door.
+/// A server, and a client of each API.
 struct Server {
     address: SocketAddr,
     calls: Arc<Scripted>,
@@ -103,8 +103,8 @@ impl Server {
         let address = listener.local_addr().unwrap();
         let (stop, stopping) = watch::channel(false);
         let calls = Arc::new(Scripted::default());
-        let door = Door { calls: calls.clone(), auth: Arc::new(auth), stopping: stopping.clone() };
-        let clients = Arc::new(Clients::new(door, true).with_body_idle(body_idle));
+        let api = Api { calls: calls.clone(), auth: Arc::new(auth), stopping: stopping.clone() };
+        let clients = Arc::new(Clients::new(api, true).with_body_idle(body_idle));
         let answer = move |request, _| clients.clone().answer(request);
         let served = tokio::spawn(serve(Box::new(listener), bounds, None, answer, stopping));
         let channel = Channel::from_shared(format!("http://{address}")).unwrap().connect_lazy();

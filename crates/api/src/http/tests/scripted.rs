@@ -72,7 +72,7 @@ pub(crate) fn refusal(code: Code) -> Refusal {
     }
 }
 
-/// What the Idempotency-Key door calls a refusal is an answer here.
+/// What the proxy calls a refusal is an answer here.
 fn refused(name: &RecordName) -> Result<(), Refusal> {
     let code = Code::parse(name.key.as_str()).filter(|code| *code != Code::InProgress);
     code.map_or(Ok(()), |code| Err(refusal(code)))

@@ -377,7 +377,7 @@ pub(crate) async fn key_status(
     request: KeyRequest,
 ) -> Result<StatusAnswer, Refusal> {
     let Some(named) = Named::of(replica, caller, &request, (Method::Get, false)).await? else {
-        let may_be_lost = replica.records.read().globals().doubt.is_some();
+        let may_be_lost = replica.records.read().globals().quarantine.is_some();
         if may_be_lost {
             check_not_a_pattern(&request.operations[0])?;
         }

@@ -206,7 +206,7 @@ impl<L: Log> Unused<'_, L> {
             let has_key = || self.names.iter().any(|name| has_run(replica, &under(name)));
             let suspect_from = misspelling::records_to_suspect(given, operation.as_str()).filter(|_| !is_same_route);
             // A restore may have lost the key's record, and then only the spelling is left to go by.
-            let may_be_lost = replica.records.read().globals().doubt.is_some();
+            let may_be_lost = replica.records.read().globals().quarantine.is_some();
             let is_meant = match suspect_from {
                 _ if self.has_formerly => false,
                 Some(records) => has_key() || (may_be_lost && Sample::of(replica, &[under(own)])?.sampled >= records),

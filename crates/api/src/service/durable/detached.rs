@@ -134,7 +134,7 @@ async fn find_call(
 
 /// R21: in a quarantine, the lost cluster may have had the call.
 fn unknown_call(replica: &Replica<impl Log>) -> Result<ClaimAnswer, Refusal> {
-    let since = replica.records.read().globals().doubt.ok_or_else(no_call)?.since;
+    let since = replica.records.read().globals().quarantine.ok_or_else(no_call)?.since;
     let found = Found::Indeterminate { since, reason: Reason("restored".to_owned()), retry_after_ms: RETRY_AFTER_MS };
     Ok(ClaimAnswer { attempt_id: Uuid([0; 16]), index: replica.position(), found, recovery: Default::default() })
 }

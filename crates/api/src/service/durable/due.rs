@@ -371,9 +371,9 @@ impl<L: Log> Scan<'_, L> {
     /// The last restore, unless every wait from before it is over.
     fn recent_restore(&self) -> Option<Wanted> {
         let state = self.replica.records.read();
-        let (loss, doubt) = (state.last_loss()?, state.globals().doubt);
-        let is_recent = self.now.since_ms(doubt.or(loss.quarantine)?.since) < WAIT_MS_MAX.into();
-        is_recent.then_some(Wanted::Restored(loss.floor, doubt.is_some()))
+        let (loss, quarantine) = (state.last_loss()?, state.globals().quarantine);
+        let is_recent = self.now.since_ms(quarantine.or(loss.quarantine)?.since) < WAIT_MS_MAX.into();
+        is_recent.then_some(Wanted::Restored(loss.floor, quarantine.is_some()))
     }
 
     /// When a call is due, if it is for this worker.

@@ -95,7 +95,7 @@ impl Attention {
             match event {
                 // A lease lapses without a write.
                 Event::Indeterminate(record) => drop(index.changed.insert(record.clone())),
-                Event::DoubtEnded | Event::Closed(_) => index.start_recount(),
+                Event::QuarantineEnded | Event::Closed(_) => index.start_recount(),
                 Event::Gone(..) | Event::Rekeyed(_) => {}
             }
         }

@@ -85,7 +85,7 @@ pub(crate) async fn list(
 
 /// Whether the cluster is in quarantine, and the start of its gap.
 fn quarantine(state: &impl State) -> (bool, Option<Time>) {
-    let is_on = state.globals().doubt.is_some();
+    let is_on = state.globals().quarantine.is_some();
     (is_on, state.gap_start().filter(|_| is_on))
 }
 
@@ -268,8 +268,8 @@ fn examine_held(
 /// The lists of the since index that hold every record of a state; none where only the heads do.
 pub(crate) fn lists(state: Option<StateWord>, globals: &Globals) -> Vec<SinceList> {
     match state {
-        // In a restore's doubt, records in progress may read as indeterminate.
-        Some(StateWord::Indeterminate) if globals.doubt.is_some() => {
+        // In a quarantine, records in progress may read as indeterminate.
+        Some(StateWord::Indeterminate) if globals.quarantine.is_some() => {
             vec![SinceList::Indeterminate, SinceList::InProgress]
         }
         Some(StateWord::Indeterminate) => vec![SinceList::Indeterminate],

@@ -48,7 +48,7 @@ impl Events {
             let (record, gone) = match event {
                 Event::Indeterminate(record) => (record, None),
                 Event::Gone(record, id, to) => (record, Some((id, to))),
-                Event::DoubtEnded => {
+                Event::QuarantineEnded => {
                     // Of many records at once: whoever watches gets the whole set anew.
                     ring.changes.clear();
                     ring.forgotten_to = Some(at);

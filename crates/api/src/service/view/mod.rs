@@ -139,11 +139,11 @@ pub(crate) fn record(
     let labels = names.opened_labels(of, grant.labels.as_ref())?;
     let terms = &head.terms;
     let released = terms.recovery.filter(|recovery| recovery.ending == Ending::Released);
-    let (doubt, why) = match standing {
+    let (indeterminate, why) = match standing {
         Standing::Indeterminate { stored, .. } if *has_other_name => (stored, Some(Reason("other_name".to_owned()))),
         Standing::Indeterminate { stored, .. } if let Some(recovery) = released => {
-            let is_own_doubt = !terms.has_steps() && (!terms.is_step() || recovery.may_have_acted());
-            (stored, Some(Reason(if is_own_doubt { "earlier_attempt" } else { "unfinished" }.to_owned())))
+            let is_own_attempt = !terms.has_steps() && (!terms.is_step() || recovery.may_have_acted());
+            (stored, Some(Reason(if is_own_attempt { "earlier_attempt" } else { "unfinished" }.to_owned())))
         }
         Standing::Indeterminate { tag, stored, .. } => {
             let text = stored.and_then(|stored| stored.reason.as_ref());
@@ -171,7 +171,9 @@ pub(crate) fn record(
         _ => (None, None),
     };
     let owned = standing.is_open();
-    let investigation = doubt.and_then(|doubt| doubt.investigation.as_ref()).filter(|running| now < running.deadline);
+    let investigation = indeterminate
+        .and_then(|indeterminate| indeterminate.investigation.as_ref())
+        .filter(|running| now < running.deadline);
     let investigation = investigation.map(|running| {
         let actor = names.opened_text(Field::Actor, of, &running.by.actor)?;
         Ok::<_, Refusal>(Investigation { actor, deadline: running.deadline })
@@ -197,7 +199,7 @@ pub(crate) fn record(
         replay_until: done.map(|done| done.replay_until).filter(|end| *end < WHILE_OPEN),
         evidence_until: head.evidence_until().filter(|end| *end < WHILE_OPEN),
         investigation: investigation.transpose()?,
-        check_again_at: doubt.and_then(|doubt| doubt.check_again_at),
+        check_again_at: indeterminate.and_then(|indeterminate| indeterminate.check_again_at),
         on_lapse: owned.then_some(grant.on_lapse),
         index,
         recovery: RecordRecovery {

@@ -90,7 +90,7 @@ fn what_does_not_fit_is_not_kept_and_says_so() {
 }
 
 #[test]
-fn cookies_and_the_doors_own_can_not_be_recorded() {
+fn cookies_and_the_proxys_own_can_not_be_recorded() {
     for name in ["set-cookie", "content-type", "semel-fence", "date", "connection", "idempotent-replayed"] {
         assert!(!is_recordable(&name.parse().unwrap()), "{name}");
     }

@@ -44,7 +44,7 @@ impl Pattern {
         let (method, path) = text.trim().split_once(' ').ok_or(PatternError("needs both a method and a path"))?;
         let no_method = PatternError("must start with one method in upper case");
         let is_method = method.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'-');
-        if !is_method || method.len() > limits::DOOR_METHOD_BYTES_MAX || ["CONNECT", "ANY", "ALL"].contains(&method) {
+        if !is_method || method.len() > limits::PROXY_METHOD_BYTES_MAX || ["CONNECT", "ANY", "ALL"].contains(&method) {
             return Err(no_method);
         }
         let method = method.parse().map_err(|_| no_method)?;

@@ -71,7 +71,7 @@ impl ProxyTable {
             Some(PrincipalSource::None) | None => rules.shared = flags.shared,
         }
         let outcome = within("outcome_bytes_max", &self.outcome_bytes_max, 1..=limits::OUTCOME_BYTES_MAX.into())?;
-        let drain = seconds("drain_timeout_s", &self.drain_timeout_s, limits::DOOR_TIME_S_LIMIT)?;
+        let drain = seconds("drain_timeout_s", &self.drain_timeout_s, limits::PROXY_TIME_S_LIMIT)?;
         let routes = self.routes(&who, rules, server, flags)?;
         let longest_request = routes.iter().map(|(route, _)| route.upstream_timeout).max().unwrap_or_default();
         Ok(Config {
@@ -80,9 +80,9 @@ impl ProxyTable {
             tls: self.tls.map(TlsTable::check).transpose()?,
             auth_url: self.auth_url,
             upstream: if self.upstream_http2 == Some(true) { Protocol::Http2 } else { Protocol::Http1 },
-            outcome_bytes_max: outcome.unwrap_or(limits::DOOR_OUTCOME_BYTES_MAX_DEFAULT),
+            outcome_bytes_max: outcome.unwrap_or(limits::PROXY_OUTCOME_BYTES_MAX_DEFAULT),
             problem_base: self.problem_base,
-            drain_timeout: drain.unwrap_or(longest_request + Duration::from_secs(limits::DOOR_DRAIN_S_DEFAULT)),
+            drain_timeout: drain.unwrap_or(longest_request + Duration::from_secs(limits::PROXY_DRAIN_S_DEFAULT)),
         })
     }
 
@@ -120,8 +120,8 @@ impl ProxyTable {
         mut server: ServerSettings,
         flags: &Flags,
     ) -> Result<Routes, Wrong> {
-        if let Some(route) = self.route.get(limits::DOOR_ROUTES_MAX) {
-            return Err(wrong(route, "route", format!("appears more than {} times", limits::DOOR_ROUTES_MAX)));
+        if let Some(route) = self.route.get(limits::PROXY_ROUTES_MAX) {
+            return Err(wrong(route, "route", format!("appears more than {} times", limits::PROXY_ROUTES_MAX)));
         }
         let (top, mut default) = (self.inheritable(), Route::default());
         let verifiers = self.verifiers();

@@ -7,7 +7,7 @@ use super::*;
 use crate::protocol::{route::KeyRule, who::Source};
 
 fn parse(text: &str) -> Result<Config, ConfigError> {
-    Config::parse(Path::new("door.toml"), text)
+    Config::parse(Path::new("proxy.toml"), text)
 }
 
 const WHOLE: &str = r#"
@@ -83,8 +83,8 @@ fn what_is_wrong_is_said_with_its_line_and_key() {
     let route = |line: &str| format!("[[proxy.route]]\nmatch = \"POST /a\"\n{line}\n");
     let top = |line: &str| format!("[proxy]\n{line}\n");
     for (text, wanted) in [
-        (top("listen = 1"), "door.toml, line 2, column 1: unknown field `listen`"),
-        ("[proxi]".to_owned(), "door.toml, line 1, column 2: unknown field"),
+        (top("listen = 1"), "proxy.toml, line 2, column 1: unknown field `listen`"),
+        ("[proxi]".to_owned(), "proxy.toml, line 1, column 2: unknown field"),
         ("[[proxy.route]]\nkey = \"required\"".to_owned(), "missing field `match`"),
         (route("key = 'always'"), "line 3, column 7: `key` must be \"required\""),
         (route("release = [200]"), "line 3, column 11: `release` has a status"),
@@ -151,7 +151,7 @@ fn files_from_windows_and_every_table_syntax_are_read() {
 }
 
 #[test]
-fn doubtful_settings_are_warned_about() {
+fn risky_settings_are_warned_about() {
     let warnings = |text: &str| review::warnings(&parse(&format!("[proxy]\n{text}")).unwrap()).concat();
     assert!(warnings("principal = { header = 'X-Api-Key' }").contains("secret = true"));
     assert!(warnings("route = [{ match = 'PSOT /a' }]").contains("unusual method"));

@@ -260,7 +260,7 @@ pub(crate) enum NodeState {
     /// Its directory isn't the one that the others know: an operator has to say what becomes of it.
     WaitingForReplace,
     /// Its directory was put aside, and it waits to be healed.
-    Quarantined,
+    Damaged,
 }
 
 impl NodeState {
@@ -270,7 +270,7 @@ impl NodeState {
         (Self::Unvouched, 3),
         (Self::Taking, 4),
         (Self::WaitingForReplace, 5),
-        (Self::Quarantined, 6),
+        (Self::Damaged, 6),
     ];
 
     fn tag(self) -> u8 {

@@ -74,7 +74,7 @@ fn strangers_and_nodes_without_a_log_vouch_for_nobody() {
     let mut elsewhere = said(2, None);
     elsewhere.cluster_id = ClusterId([9; 16]);
     assert_eq!(judge([(2, elsewhere)]), Verdict::Wait, "another cluster");
-    for state in [NodeState::Unformed, NodeState::Promised, NodeState::Quarantined, NodeState::WaitingForReplace] {
+    for state in [NodeState::Unformed, NodeState::Promised, NodeState::Damaged, NodeState::WaitingForReplace] {
         let mut without = said(2, None);
         without.hello.state = state;
         assert_eq!(judge([(2, without)]), Verdict::Wait, "{state:?}");

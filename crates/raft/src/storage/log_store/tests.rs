@@ -9,7 +9,7 @@ use openraft::{
 use semel_core::id::{ClusterId, DiskId, LineageId, Time};
 use semel_records::{
     codec::packed::{Command, Entry},
-    data::{DoubtEnded, Sealed},
+    data::{QuarantineEnded, Sealed},
 };
 use semel_storage::{
     disk::{
@@ -104,8 +104,8 @@ fn entry(term: u64, index: u64, bytes: usize) -> LogEntry {
     let payload = match bytes {
         0 => Payload::Blank,
         bytes => {
-            let ended = DoubtEnded { actor: Sealed::plain(vec![7; bytes]) };
-            let commands = vec![Arc::new(Command::DoubtEnded(ended))];
+            let ended = QuarantineEnded { actor: Sealed::plain(vec![7; bytes]) };
+            let commands = vec![Arc::new(Command::QuarantineEnded(ended))];
             Payload::Normal(Proposal::new(Entry { time: Time(index), commands }))
         }
     };

@@ -98,7 +98,7 @@ async fn a_disk_of_yesterday_is_put_aside_and_healed() {
     };
     wait_long(is_settled).await;
     cluster.agree().await;
-    assert!(cluster.quarantines(id), "what was there is kept");
+    assert!(cluster.has_set_aside(id), "what was there is kept");
     let replaced = format!("member_replaced node:{id} ");
     let is_audited = || {
         let rows = audited(cluster.live().next()?.consensus());
@@ -136,7 +136,7 @@ async fn a_leaders_disk_of_yesterday_is_put_aside_though_only_one_member_can_tel
     let member = cluster.member(leader);
     member.disk = yesterday;
     member.start().await;
-    wait_long(|| cluster.quarantines(leader).then_some(())).await;
+    wait_long(|| cluster.has_set_aside(leader).then_some(())).await;
     // Nothing that was decided is missing once the third is back.
     cluster.member(others[1]).start().await;
     for key in 1..20 {
@@ -155,7 +155,7 @@ fn member_disk(cluster: &Cluster, id: NodeId) -> FaultDisk {
 
 impl Cluster {
     /// Whether a node has put something aside.
-    pub(super) fn quarantines(&self, id: NodeId) -> bool {
+    pub(super) fn has_set_aside(&self, id: NodeId) -> bool {
         let member = self.members.iter().find(|member| member.id == id).expect("a node of this id");
         member.disk.paths().iter().any(|path| path.to_string_lossy().contains("quarantine-"))
     }
@@ -181,7 +181,7 @@ async fn a_bit_flipped_in_a_sealed_segment_of_one_node_is_found_and_healed() {
     wait_long(|| (cluster.node(id).status().role == RoleWord::Follower).then_some(())).await;
     cluster.claim(1).await;
     cluster.agree().await;
-    assert!(cluster.quarantines(id));
+    assert!(cluster.has_set_aside(id));
 }
 
 /// Opening the log checks only the footers of full segments, but a starting node also reads the entries that its store
@@ -253,7 +253,7 @@ async fn what_is_meant_for_the_old_disk_is_not_heard_by_the_new_one() {
     assert!(futures_util::poll!(&mut late).is_pending());
     running.shutdown().await;
     drop(running);
-    shared.quarantine(identity, &membership).await;
+    shared.set_aside(identity, &membership).await;
     drop(alone);
     let refused = late.await.err().expect("the disk it was meant for is gone");
     assert!(refused.message().contains("disk"), "{refused}");
@@ -325,7 +325,7 @@ async fn a_bit_flipped_in_a_node_that_is_alone_ends_it_with_a_line() {
     member.start().await;
     let line = wait_long(|| said.lock().iter().find(|line| line.contains("the log is damaged")).cloned()).await;
     assert!(line.contains(&sealed.display().to_string()) && line.contains("backup"), "{line}");
-    assert!(!cluster.quarantines(1), "a node alone puts nothing aside");
+    assert!(!cluster.has_set_aside(1), "a node alone puts nothing aside");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -353,7 +353,7 @@ async fn what_another_cluster_left_is_put_aside_only_when_an_operator_says_so() 
     assert_eq!(cluster.node(1).propose(claim(1)).await.unwrap_err().code, Code::Unavailable);
     assert_eq!(cluster.node(1).read_barrier().await.unwrap_err().code, Code::Unavailable);
     // Earlier tries of the replacement get this far before they time out.
-    for _ in 0..=semel_core::limits::QUARANTINES_KEPT {
+    for _ in 0..=semel_core::limits::SET_ASIDE_DIRS_KEPT {
         cluster.node(1).shared.put_aside_for(ClusterId([2; 16]), DiskId::default()).await.unwrap();
     }
     done(|| cluster.node(id).replace(1, None, true, BY, AT_MOST)).await;
@@ -361,7 +361,7 @@ async fn what_another_cluster_left_is_put_aside_only_when_an_operator_says_so() 
     cluster.claim(2).await;
     cluster.agree().await;
     wait_long(|| cluster.node(1).shared.standing.lock().is_tidy.then_some(())).await;
-    assert!(cluster.quarantines(1));
+    assert!(cluster.has_set_aside(1));
 }
 
 /// The log is gone and the promise is not: whoever remembers the disk tells that there was one.
@@ -441,7 +441,7 @@ async fn an_init_that_broke_off_before_the_first_entry_goes_on_after_a_restart()
 
 /// The newest two of what was put aside stay; older ones go once the node votes again, not before.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn old_quarantines_go_once_the_node_is_healed() {
+async fn old_set_aside_dirs_go_once_the_node_is_healed() {
     let mut cluster = Cluster::new(3).await;
     cluster.claim(1).await;
     let id = cluster.follower().await.status().node_id;

@@ -36,7 +36,7 @@ async fn what_several_others_left_is_told_and_can_be_replaced() {
     done(|| leader.replace(id, None, true, BY, AT_MOST)).await;
     cluster.claim(2).await;
     cluster.agree().await;
-    assert!(cluster.quarantines(id));
+    assert!(cluster.has_set_aside(id));
 }
 
 /// Whoever was to see to it may be gone after the first step: then the node itself asks until it votes.

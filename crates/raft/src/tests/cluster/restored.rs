@@ -4,7 +4,7 @@ use semel_core::id::DiskId;
 use semel_storage::store::snapshot::{SnapshotOwner, store::SnapshotStore};
 
 use super::{
-    super::restore::{NEW, first, is_in_doubt, rows},
+    super::restore::{NEW, first, is_indeterminate, rows},
     *,
 };
 use crate::{
@@ -37,7 +37,7 @@ async fn a_backup_forms_a_cluster_of_three() {
     begin(&cluster.members[0].disk, Path::new(DIR)).unwrap();
     let formed = cluster.node(1).init_restored(cluster.addresses(), incoming).await.unwrap();
     assert_eq!(formed, Forming { cluster_id: NEW, created: true });
-    assert!(is_in_doubt(&cluster.claim(1).await) && is_in_doubt(&cluster.claim(2).await));
+    assert!(is_indeterminate(&cluster.claim(1).await) && is_indeterminate(&cluster.claim(2).await));
     cluster.agree().await;
     for id in 1..=3 {
         assert_eq!(cluster.node(id).status().cluster_id, Some(NEW), "node {id} holds the restored state");
@@ -45,9 +45,9 @@ async fn a_backup_forms_a_cluster_of_three() {
     }
     // The node that the backup came through is one of three, no more.
     cluster.member(1).kill(false).await;
-    assert!(is_in_doubt(&cluster.claim(3).await));
+    assert!(is_indeterminate(&cluster.claim(3).await));
     cluster.member(1).start().await;
-    assert!(is_in_doubt(&cluster.claim(1).await));
+    assert!(is_indeterminate(&cluster.claim(1).await));
     cluster.agree().await;
 }
 
@@ -124,7 +124,7 @@ impl BrokenOff {
 async fn a_restore_that_broke_off_behind_its_log_is_finished() {
     let BrokenOff { mut cluster, lineage_id, first_position, .. } = BrokenOff::new().await;
     cluster.member(1).start().await;
-    assert!(is_in_doubt(&cluster.claim(1).await));
+    assert!(is_indeterminate(&cluster.claim(1).await));
     cluster.agree().await;
     let addresses = cluster.addresses();
     let restored = cluster.node(1).restored(&addresses).await.unwrap();
@@ -156,6 +156,6 @@ async fn members_that_have_not_got_the_first_command_do_not_go_on_without_it() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     cluster.member(1).start().await;
-    assert!(is_in_doubt(&cluster.claim(1).await));
+    assert!(is_indeterminate(&cluster.claim(1).await));
     cluster.agree().await;
 }

@@ -226,7 +226,7 @@ pub(crate) fn admit_command(state: &impl State, command: &Command<'_>) -> Result
         | Command::AllRecorded(_)
         | Command::RevocationsRepeated(_)
         | Command::ClaimsResumed(_)
-        | Command::DoubtEnded(_)
+        | Command::QuarantineEnded(_)
         | Command::ClocksRead(_)
         | Command::Init(_)
         | Command::SealedInit(_)

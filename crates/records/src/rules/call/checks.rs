@@ -1,4 +1,4 @@
-//! Lets a step's check settle an attempt that is in doubt (R60).
+//! Lets a step's check settle an attempt whose outcome is unknown (R60).
 //!
 //! The check runs under a grant of the step. Unless that may send the request again, it counts as no attempt that may
 //! have acted, so asking doesn't put off the time from which a "no" counts. That time is in `in_flight`.

@@ -67,7 +67,7 @@ pub(crate) fn attach(
         // In a quarantine, and for a request from the backup, the next attempt knows of the loss anyway.
         let loss = loss(state);
         let is_unaware = |grant: &Arc<Grant>| grant.granted.position >= loss.floor && fence.0 < loss.floor.0;
-        let has_gap = state.globals().doubt.is_some();
+        let has_gap = state.globals().quarantine.is_some();
         amend(state, request, now, |head| {
             if head.grant().is_some_and(|grant| is_unaware(grant) && !(has_gap && grant.attempt == 0)) {
                 head.terms.edit(|terms| note_lost_attempt(loss, terms, fence));

@@ -81,8 +81,8 @@ fn write_down(state: &mut impl State, record: &RecordRef, due: Time, deadline: D
             reindex(state, record, owned, Indexed { deadline: Some((deadline.then, then)), ..owned }, None);
         }
         DeadlineKind::StagedEvidence => {
-            // Read as indeterminate until now, where a restore left it in doubt.
-            if state.globals().doubt.is_some()
+            // Read as indeterminate until now, where a restore left it indeterminate.
+            if state.globals().quarantine.is_some()
                 && let Some(head) = state.load(record)
             {
                 state.note(Event::Gone(record.clone(), head.id.clone(), StateWord::Absent));

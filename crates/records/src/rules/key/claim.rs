@@ -56,7 +56,7 @@ use crate::{
 pub enum Decision {
     /// It changes nothing and gets this answer.
     Answer(ClaimAnswer),
-    /// It is granted, or recorded as in doubt: only the log can say.
+    /// It is granted, or recorded as indeterminate: only the log can say.
     Propose,
 }
 

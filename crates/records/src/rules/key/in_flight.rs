@@ -10,7 +10,7 @@
 use semel_core::{id::Time, planted};
 
 use crate::{
-    data::{Doubt, Feature, Globals, Grant, Head, ReasonTag, RecordRef, Standing, Turn},
+    data::{Feature, Globals, Grant, Head, Quarantine, ReasonTag, RecordRef, Standing, Turn},
     rules::{
         admin::{clocks::Clocks, policy::effective},
         restore::quarantine::{of_lost_owners, restored_at},
@@ -55,7 +55,7 @@ pub(crate) fn last_sent(state: &impl State, head: &Head, now: Time) -> Option<Ti
             ReasonTag::Restored if grant.attempt == 0 && Feature::LostAttempts.is_on(globals) => grant.deadline,
             ReasonTag::Restored if grant.attempt == 0 => since,
             // The lease may have been renewed after the backup, up to the restore.
-            ReasonTag::Restored => grant.deadline.max(globals.doubt.map_or(since, |doubt| doubt.since)),
+            ReasonTag::Restored => grant.deadline.max(globals.quarantine.map_or(since, |quarantine| quarantine.since)),
         },
     };
     let last_sent = Some(last_sent).max(restored_at).max(lost_lease_end(globals, quarantine, head))?;
@@ -64,10 +64,10 @@ pub(crate) fn last_sent(state: &impl State, head: &Head, now: Time) -> Option<Ti
 
 /// R21: when the lease of an owner in the lost cluster ends, if this head may have had one. Its lease is taken to be as
 /// long as this one's, and renewed just before the loss.
-fn lost_lease_end(globals: &Globals, quarantine: Option<Doubt>, head: &Head) -> Option<Time> {
-    let (doubt, grant) = (quarantine?, head.grant()?);
-    let may_be_lost = grant.attempt == 0 || grant.granted.position < doubt.first_position;
-    let lease_end = doubt.gap_end.unwrap_or(doubt.since).plus_ms(u64::from(grant.lease_ms));
+fn lost_lease_end(globals: &Globals, quarantine: Option<Quarantine>, head: &Head) -> Option<Time> {
+    let (quarantine, grant) = (quarantine?, head.grant()?);
+    let may_be_lost = grant.attempt == 0 || grant.granted.position < quarantine.first_position;
+    let lease_end = quarantine.gap_end.unwrap_or(quarantine.since).plus_ms(u64::from(grant.lease_ms));
     (may_be_lost && Feature::LostAttempts.is_on(globals)).then_some(lease_end)
 }
 

@@ -211,7 +211,7 @@ pub(crate) fn may_run_elsewhere(state: &impl State, names: &Identities, record: 
     let has_records = |operation| state.counters(&record.tenant, Some(operation)).records > 0;
     let is_used =
         |one: &Identity| one.reserve && one.name.operation != record.operation && has_records(one.name.operation);
-    names.has_other_names() || (state.globals().doubt.is_some() && names.all.iter().any(is_used))
+    names.has_other_names() || (state.globals().quarantine.is_some() && names.all.iter().any(is_used))
 }
 
 /// The most bytes that [`reserve`] adds to the tenant, or to one of its operations, for a record with these

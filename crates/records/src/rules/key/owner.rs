@@ -167,7 +167,7 @@ fn run(
         OwnerAction::Checkpoint(_) if steps().is_some() && !matches!(owner.stored.stored, Stored::Completed(..)) => {
             Err(Refusal::invalid("a request with steps takes no checkpoint; return the value from a step instead"))
         }
-        // R31: without a step, nothing is in doubt.
+        // R31: without a step, no outcome is unknown.
         OwnerAction::Suspend(_) | OwnerAction::SuspendInFlight(_)
             if steps().is_some_and(|(steps, grant)| !owner.must_go_on(state, steps, grant)) =>
         {
@@ -375,7 +375,7 @@ impl CurrentOwner<'_> {
             None if waits && calls::is_step_of_call(state, self.record(), terms, self.now()) => true,
             // The receipts table speaks for every attempt. Kept open, the step would block its request's refusal.
             None if is_fenced && terms.is_step() && recovery.on_failure == OnFailure::Receipt => false,
-            None => (grant.begun_before || recovery.sent_until.is_some()) && !planted!(DoubtReleased),
+            None => (grant.begun_before || recovery.sent_until.is_some()) && !planted!(UnknownReleased),
         };
         if let Some(recovery) = terms.recovery.filter(stays) {
             return match recovery.ending {
@@ -436,14 +436,14 @@ impl CurrentOwner<'_> {
                 return Err(wrong_state(Standing::of(Some(&self.stored), self.now(), state.globals()).word()));
             }
         };
-        let doubt = Indeterminate {
+        let indeterminate = Indeterminate {
             since: self.now(),
             tag,
             reason: reason.cloned(),
             check_again_at: before.and_then(|before| before.check_again_at),
             investigation: before.and_then(|before| before.investigation.clone()),
         };
-        let mut head = self.with(Stored::Indeterminate(grant.clone(), Box::new(doubt)));
+        let mut head = self.with(Stored::Indeterminate(grant.clone(), Box::new(indeterminate)));
         head.terms.edit_recovery(|recovery| recovery.ending = ending);
         if let Some(missing) = request_path::replaced(state, &self.record().tenant, &head.terms, self.now()) {
             head.terms.edit(|terms| terms.path.diverged = missing);

@@ -58,7 +58,7 @@ pub(crate) fn completed_by_waiting(globals: &Globals, head: &Head, Moment { posi
 /// The same where the attempt has failed without a command, by a lapse or a restore. It then ends with its lease.
 pub(crate) fn completed_by_time(globals: &Globals, head: &Head, now: Time) -> Option<Head> {
     let Stored::InProgress(grant) = &head.stored else { return None };
-    let is_restored = globals.doubt.is_some_and(|doubt| grant.granted.position < doubt.first_position);
+    let is_restored = globals.quarantine.is_some_and(|quarantine| grant.granted.position < quarantine.first_position);
     if now < grant.deadline && !is_restored {
         return None;
     }

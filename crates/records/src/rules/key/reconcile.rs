@@ -45,7 +45,7 @@ use crate::{
 struct Found {
     stored: Arc<Head>,
     grant: Arc<Grant>,
-    doubt: Indeterminate,
+    indeterminate: Indeterminate,
     is_abandoned: bool,
 }
 
@@ -55,15 +55,18 @@ impl Found {
     fn may_still_succeed(&self, options: &ResolverOptions) -> bool {
         let terms = &self.stored.terms;
         let is_over =
-            self.grant.attempt == 0 || (self.doubt.tag == ReasonTag::Owner && terms.earlier_fences.is_empty());
+            self.grant.attempt == 0 || (self.indeterminate.tag == ReasonTag::Owner && terms.earlier_fences.is_empty());
         !is_over && options.basis.is_none() && !terms.has_steps() && !planted!(SuccessAfterVerdictDropped)
     }
 
     /// The head at a new version, still unsettled. An abandoned record stays in progress.
-    fn unsettled(&self, at: Position, doubt: Indeterminate) -> Head {
+    fn unsettled(&self, at: Position, indeterminate: Indeterminate) -> Head {
         let grant = self.grant.clone();
-        let stored =
-            if self.is_abandoned { Stored::InProgress(grant) } else { Stored::Indeterminate(grant, Box::new(doubt)) };
+        let stored = if self.is_abandoned {
+            Stored::InProgress(grant)
+        } else {
+            Stored::Indeterminate(grant, Box::new(indeterminate))
+        };
         self.stored.moved_to(at, stored)
     }
 }
@@ -72,7 +75,7 @@ fn unsettled(state: &mut impl State, record: &RecordRef, by: &KeyedDigest, now: 
     let stored = load_for_update(state, record, now).ok_or_else(not_found)?;
     let standing = Standing::of(Some(&stored), now, state.globals());
     let is_abandoned = standing.is_abandoned(state.globals());
-    let (grant, doubt) = match standing {
+    let (grant, indeterminate) = match standing {
         Standing::Absent { .. } => return Err(not_found()),
         Standing::Indeterminate { grant, since, tag, stored, .. } => {
             (grant.clone(), stored.cloned().unwrap_or(Indeterminate::new(since, tag)))
@@ -83,11 +86,11 @@ fn unsettled(state: &mut impl State, record: &RecordRef, by: &KeyedDigest, now: 
         other => return Err(wrong_state(other.word())),
     };
     let holds = |other: &Investigation| now < other.deadline && other.by.digest != *by;
-    if doubt.investigation.as_ref().is_some_and(holds) && !planted!(InvestigationIgnored) {
+    if indeterminate.investigation.as_ref().is_some_and(holds) && !planted!(InvestigationIgnored) {
         let detail = "another actor is investigating the record; retry after that investigation ends";
         return Err(Refusal::new(Code::WrongState, detail));
     }
-    Ok(Found { stored, grant, doubt, is_abandoned })
+    Ok(Found { stored, grant, indeterminate, is_abandoned })
 }
 
 fn same_version(found: &Head, wanted: Position) -> Result<(), Refusal> {
@@ -113,11 +116,11 @@ pub(crate) fn investigate(
         same_version(&found.stored, version)?;
     }
     let lease_ms = policy::lease_ms(state, &effective(state, &command.record), command.lease_ms);
-    let running = found.doubt.investigation.as_ref().map_or(now, |own| own.deadline);
+    let running = found.indeterminate.investigation.as_ref().map_or(now, |own| own.deadline);
     let deadline = running.max(now.plus_ms(u64::from(lease_ms)));
     let row = Row::new(RowKind::Investigated, moment, found.grant.fence(), Some(&command.by.actor), None);
-    found.doubt.investigation = Some(Investigation { by: command.by.clone(), deadline });
-    let mut head = found.unsettled(at, found.doubt.clone());
+    found.indeterminate.investigation = Some(Investigation { by: command.by.clone(), deadline });
+    let mut head = found.unsettled(at, found.indeterminate.clone());
     let resend_until = || repeat::outlook(state, &command.record, &found.stored, now)?.resend_until;
     if options.resend && resend_until().is_some_and(|until| now < until) {
         head.terms.edit_recovery(|recovery| recovery.sent_until = recovery.sent_until.max(Some(deadline)));
@@ -232,9 +235,12 @@ fn store_verdict(
             if terms.is_barred { cancel::finish(state, freed, &found.grant, terms, moment) } else { freed }
         }
         Verdict::Unknown(check_again_at) => {
-            let doubt =
-                Indeterminate { check_again_at: Some(*check_again_at), investigation: None, ..found.doubt.clone() };
-            found.unsettled(at, doubt)
+            let indeterminate = Indeterminate {
+                check_again_at: Some(*check_again_at),
+                investigation: None,
+                ..found.indeterminate.clone()
+            };
+            found.unsettled(at, indeterminate)
         }
     };
     let mut is_repeat = false;

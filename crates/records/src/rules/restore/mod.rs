@@ -27,8 +27,8 @@ use super::{
     state::State,
 };
 use crate::data::{
-    Answer, AuditKind, Command, Doubt, DoubtEnded, Event, Feature, Formed, Globals, Indeterminate, Loss, Noted,
-    ReasonTag, Restored, Standing, Stored,
+    Answer, AuditKind, Command, Event, Feature, Formed, Globals, Indeterminate, Loss, Noted, Quarantine,
+    QuarantineEnded, ReasonTag, Restored, Standing, Stored,
 };
 
 /// Records that one command examines. Part of the format: replicas must agree on it.
@@ -49,7 +49,7 @@ pub(crate) fn apply(
     now: Time,
 ) -> Result<Answer, Refusal> {
     // The entry's sweep and this command have the two positions after the backup's last.
-    let kept = if state.globals().doubt.is_some() { loss(state).kept } else { Position(at.0.saturating_sub(2)) };
+    let kept = if state.globals().quarantine.is_some() { loss(state).kept } else { Position(at.0.saturating_sub(2)) };
     start_anew(state, restored, gap_start, at, now)?;
     if Feature::ReceiptEvidence.is_on(state.globals()) {
         let revocations = revocation::after_loss(loss(state).revocations);
@@ -99,13 +99,19 @@ pub(crate) fn note_all_recorded(
     now: Time,
 ) -> Result<Answer, Refusal> {
     let loss = loss(state);
-    if loss.floor == Position(0) || state.globals().doubt.is_some() {
+    if loss.floor == Position(0) || state.globals().quarantine.is_some() {
         return Err(Refusal::new(Code::WrongState, "no quarantine has ended; run this after a restore"));
     }
     if !loss.is_all_recorded {
         state.put_last_loss(Loss { is_all_recorded: true, ..loss });
         let (actor, detail) = (Some(&noted.actor), Some(&noted.detail));
-        audit::append(state, None, at, now, audit::Note { kind: AuditKind::DoubtEnded, record: None, actor, detail });
+        audit::append(
+            state,
+            None,
+            at,
+            now,
+            audit::Note { kind: AuditKind::QuarantineEnded, record: None, actor, detail },
+        );
     }
     Ok(Answer::Done)
 }
@@ -156,31 +162,31 @@ fn begin(state: &mut impl State, restored: &Restored, gap_start: Option<Time>, n
         }
         state.put_gap_start(start);
     }
-    state.globals_mut().doubt = Some(Doubt { first_position: restored.first_position, since: now, gap_end });
+    state.globals_mut().quarantine = Some(Quarantine { first_position: restored.first_position, since: now, gap_end });
 }
 
 pub(crate) fn end_quarantine(
     state: &mut impl State,
-    ended: &DoubtEnded,
+    ended: &QuarantineEnded,
     at: Position,
     now: Time,
 ) -> Result<Answer, Refusal> {
-    let Some(doubt) = state.globals().doubt else { return Ok(Answer::Done) };
-    // A restore without a gap ends its doubt in the next command of the same entry: nothing ran after its backup.
-    let has_gap = at.0 - 1 != doubt.first_position.0;
+    let Some(quarantine) = state.globals().quarantine else { return Ok(Answer::Done) };
+    // A restore without a gap ends its quarantine in the next command of the same entry: nothing ran after its backup.
+    let has_gap = at.0 - 1 != quarantine.first_position.0;
     if has_gap && Feature::StrictQuarantine.is_on(state.globals()) {
-        keep_indeterminate(state, doubt, now)?;
+        keep_indeterminate(state, quarantine, now)?;
     }
     // The restore can't store this: it runs at the backup's feature level, which may be lower.
     if has_gap && Feature::ReceiptEvidence.is_on(state.globals()) {
-        state.put_last_loss(Loss { quarantine: Some(doubt), ..loss(state) });
+        state.put_last_loss(Loss { quarantine: Some(quarantine), ..loss(state) });
     }
-    state.globals_mut().doubt = None;
+    state.globals_mut().quarantine = None;
     if !Feature::KeptGapStart.is_on(state.globals()) {
         state.put_gap_start(None);
     }
-    state.note(Event::DoubtEnded);
-    let note = audit::Note { kind: AuditKind::DoubtEnded, record: None, actor: Some(&ended.actor), detail: None };
+    state.note(Event::QuarantineEnded);
+    let note = audit::Note { kind: AuditKind::QuarantineEnded, record: None, actor: Some(&ended.actor), detail: None };
     audit::append(state, None, at, now, note);
     Ok(Answer::Done)
 }
@@ -190,15 +196,15 @@ pub(crate) fn end_quarantine(
 ///
 /// # Errors
 /// `unavailable` if there may be more of them. A repeat continues with the rest.
-fn keep_indeterminate(state: &mut impl State, doubt: Doubt, now: Time) -> Result<(), Refusal> {
-    let afterwards = Globals { doubt: None, ..state.globals().clone() };
-    let records = state.in_progress_until(doubt.since, RECORDS_MAX);
+fn keep_indeterminate(state: &mut impl State, quarantine: Quarantine, now: Time) -> Result<(), Refusal> {
+    let afterwards = Globals { quarantine: None, ..state.globals().clone() };
+    let records = state.in_progress_until(quarantine.since, RECORDS_MAX);
     for record in &records {
         let Some(head) = load_for_update(state, record, now) else { continue };
         if let Standing::InProgress { grant, .. } = Standing::of(Some(&head), now, &afterwards)
-            && grant.granted.position < doubt.first_position
+            && grant.granted.position < quarantine.first_position
         {
-            let why = Indeterminate::new(doubt.since, ReasonTag::Restored);
+            let why = Indeterminate::new(quarantine.since, ReasonTag::Restored);
             let new = head.moved_to(head.version, Stored::Indeterminate(grant.clone(), Box::new(why)));
             rewrite(state, record, &head, new, now);
             call_schedule::schedule(state, record, now);

@@ -17,7 +17,7 @@ use semel_core::{id::Time, planted};
 
 use super::marks::Mark;
 use crate::{
-    data::{Doubt, Feature, Globals, Head, ReasonTag, Request, Standing},
+    data::{Feature, Globals, Head, Quarantine, ReasonTag, Request, Standing},
     rules::{admin::clocks::Clocks, state::State},
 };
 
@@ -42,7 +42,7 @@ pub struct Gap {
 impl Gap {
     /// None outside a quarantine.
     pub fn of(state: &impl State) -> Option<Self> {
-        Some(Self::of_quarantine(state, state.globals().doubt?))
+        Some(Self::of_quarantine(state, state.globals().quarantine?))
     }
 
     /// R66: the gap of the last quarantine, if that has ended.
@@ -55,37 +55,37 @@ impl Gap {
         self.end.plus_s(RETRIED_FOR_S)
     }
 
-    fn of_quarantine(state: &impl State, doubt: Doubt) -> Self {
+    fn of_quarantine(state: &impl State, quarantine: Quarantine) -> Self {
         let globals = state.globals();
-        let end = doubt.gap_end.unwrap_or(doubt.since);
+        let end = quarantine.gap_end.unwrap_or(quarantine.since);
         let skew_ms = globals.formed.as_ref().map_or(0, |formed| u64::from(formed.limits.gap_skew_ms));
-        let takes_proof = doubt.gap_end.is_some() || Feature::LostAttempts.is_on(globals);
+        let takes_proof = quarantine.gap_end.is_some() || Feature::LostAttempts.is_on(globals);
         // R27: requests are dated by real clocks, and the gap's end may have been dated by a late one.
-        let new_after = end.plus_ms(skew_ms).plus_ms(Clocks::of(state).possible_lag_ms(doubt.since));
+        let new_after = end.plus_ms(skew_ms).plus_ms(Clocks::of(state).possible_lag_ms(quarantine.since));
         Self { start: state.gap_start(), end, new_after: takes_proof.then_some(new_after) }
     }
 }
 
-fn ended(state: &impl State) -> Option<Doubt> {
+fn ended(state: &impl State) -> Option<Quarantine> {
     let globals = state.globals();
-    state.last_loss()?.quarantine.filter(|_| globals.doubt.is_none() && Feature::SafeRestores.is_on(globals))
+    state.last_loss()?.quarantine.filter(|_| globals.quarantine.is_none() && Feature::SafeRestores.is_on(globals))
 }
 
 /// Whether lost requests are still expected: in a quarantine, and for a day after its gap. No receipt is cleaned up meanwhile.
 pub fn is_recent(state: &impl State, now: Time) -> bool {
-    state.globals().doubt.is_some() || Gap::ended(state).is_some_and(|gap| now < gap.retried_until())
+    state.globals().quarantine.is_some() || Gap::ended(state).is_some_and(|gap| now < gap.retried_until())
 }
 
 /// The gap, if it may hide an attempt at this claim's request.
 pub(crate) fn gap_for(state: &impl State, request: &Request<'_>, head: Option<&Head>, now: Time) -> Option<Gap> {
     let globals = state.globals();
-    let doubt = globals.doubt.or_else(|| ended(state))?;
-    let gap = Gap::of_quarantine(state, doubt);
+    let quarantine = globals.quarantine.or_else(|| ended(state))?;
+    let gap = Gap::of_quarantine(state, quarantine);
     let cleared = match Standing::of(head, now, globals) {
         Standing::Absent { trace } => trace.map(|head| head.cleared),
         standing => standing.present().map(|(head, _)| head.cleared),
     };
-    let is_known = cleared >= Some(doubt.first_position);
+    let is_known = cleared >= Some(quarantine.first_position);
     let created_at = request.claim.first_sent_at.into_iter().chain(request.options.created_at).min();
     let ahead_ms = if Feature::LostAttempts.is_on(globals) { AHEAD_MS_MAX } else { 0 };
     let latest = now.plus_ms(ahead_ms).plus_ms(Clocks::of(state).certain_lag_ms());
@@ -94,7 +94,7 @@ pub(crate) fn gap_for(state: &impl State, request: &Request<'_>, head: Option<&H
     let window_s = windows.max().filter(|_| Feature::OtherNames.is_on(globals)).unwrap_or(0);
     let is_new = created_at.zip(gap.new_after).is_some_and(|(at, after)| after.plus_s(window_s) < at && at <= latest);
     let may_be_duplicate = window_s > 0 && gap.new_after.is_some_and(|after| now <= after.plus_s(window_s));
-    let is_held = globals.doubt.is_some()
+    let is_held = globals.quarantine.is_some()
         || (may_be_duplicate && !planted!(DuplicateAfterQuarantine))
         || (now < gap.retried_until() && may_have_had_other_name(state, request, now));
     (is_held && !is_known && !is_new).then_some(gap)
@@ -115,7 +115,7 @@ fn may_have_had_other_name(state: &impl State, request: &Request<'_>, now: Time)
 /// Whether a record is indeterminate, and a restore may have lost what became of it.
 pub(crate) fn may_hide_writes(globals: &Globals, head: &Head, now: Time) -> bool {
     let Standing::Indeterminate { grant, tag, .. } = Standing::of(Some(head), now, globals) else { return false };
-    grant.attempt == 0 || tag == ReasonTag::Restored || restored_at(globals, globals.doubt, head).is_some()
+    grant.attempt == 0 || tag == ReasonTag::Restored || restored_at(globals, globals.quarantine, head).is_some()
 }
 
 /// Why a record is indeterminate, as people are told. A lease that was still running at the last write before a restore
@@ -129,13 +129,13 @@ pub fn shown_reason(state: &impl State, head: &Head, now: Time) -> Option<Reason
 }
 
 /// The quarantine whose lost owners may have run this record. Ending it doesn't stop them.
-pub(crate) fn of_lost_owners(state: &impl State, head: &Head) -> Option<Doubt> {
-    state.globals().doubt.or_else(|| loss(state).quarantine.filter(|ended| head.cleared < ended.first_position))
+pub(crate) fn of_lost_owners(state: &impl State, head: &Head) -> Option<Quarantine> {
+    state.globals().quarantine.or_else(|| loss(state).quarantine.filter(|ended| head.cleared < ended.first_position))
 }
 
 /// The time of the quarantine's restore, if this head comes from its backup.
-pub(crate) fn restored_at(globals: &Globals, quarantine: Option<Doubt>, head: &Head) -> Option<Time> {
-    let doubt = quarantine?;
-    let is_from_backup = head.grant()?.granted.position < doubt.first_position;
-    (is_from_backup && Feature::StrictQuarantine.is_on(globals)).then_some(doubt.since)
+pub(crate) fn restored_at(globals: &Globals, quarantine: Option<Quarantine>, head: &Head) -> Option<Time> {
+    let quarantine = quarantine?;
+    let is_from_backup = head.grant()?.granted.position < quarantine.first_position;
+    (is_from_backup && Feature::StrictQuarantine.is_on(globals)).then_some(quarantine.since)
 }

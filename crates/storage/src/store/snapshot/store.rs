@@ -269,7 +269,7 @@ impl SnapshotStore {
     ///
     /// # Errors
     /// Those of [`SnapshotStore::verify_all`]; of a file that is damaged or can't be read none: it is passed over from now on.
-    pub fn doubt(&self, snapshot: &Snapshot) -> Result<(), SnapshotError> {
+    pub fn verify_again(&self, snapshot: &Snapshot) -> Result<(), SnapshotError> {
         // Without `checking`: the state machine takes that lock, and would apply nothing until the file is read.
         let name = self.files.lock().known.keys().copied().find(|name| self.path(*name) == snapshot.path);
         let Some(name) = name else { return Ok(()) };

@@ -14,7 +14,7 @@ fn record(tenant: &str, principal: &str, operation: &str, key: &str) -> Option<v
     })
 }
 
-/// Asks both doors for a claim of this record; says whether the service was asked.
+/// Asks both APIs for a claim of this record; says whether the service was asked.
 async fn is_taken(server: &Server, parts: [&str; 4]) -> bool {
     let [tenant, principal, operation, key] = parts.map(|part| Json::from(part).to_text());
     let json = format!(

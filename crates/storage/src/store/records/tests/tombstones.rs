@@ -1,6 +1,6 @@
 //! Feature level 4 on the overlay: expiry, migration and the end of a quarantine give the bytes of the plain state.
 
-use semel_records::data::{DoubtEnded, FeatureRaised, Restored};
+use semel_records::data::{FeatureRaised, QuarantineEnded, Restored};
 
 use super::*;
 
@@ -42,7 +42,7 @@ proptest! {
         let commands = [
             Command::FeatureRaised(FeatureRaised { level: 4 }),
             Command::Restored(Box::new(Restored { cluster_id, first_position, gap_end: None, actor: sealed("ops") })),
-            Command::DoubtEnded(DoubtEnded { actor: sealed("ops") }),
+            Command::QuarantineEnded(QuarantineEnded { actor: sealed("ops") }),
         ];
         let (mut steps, mut commands) = (fill(&windows), commands.into_iter());
         for phase in phases {

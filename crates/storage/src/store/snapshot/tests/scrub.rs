@@ -66,7 +66,7 @@ fn a_start_reads_only_the_file_that_it_may_need() {
     assert_eq!(store.newest_presumed(Some(20)).expect("read"), Some(newest.clone()));
     assert_eq!((store.newest_bytes(), store.older_verified_index()), (newest.bytes, None));
     // A member to which it was sent could not use it.
-    store.doubt(&newest).expect("read");
+    store.verify_again(&newest).expect("read");
     assert!(store.is_one_lost());
     assert_eq!(store.newest_presumed(Some(20)).expect("read"), Some(older));
 }

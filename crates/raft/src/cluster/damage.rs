@@ -47,7 +47,7 @@ const PREFIX: &str = "quarantine-";
 
 impl Options {
     /// When what was put aside and is still here was put aside, the oldest first.
-    fn quarantines(&self) -> Result<Vec<u64>, DiskError> {
+    fn set_aside_dirs(&self) -> Result<Vec<u64>, DiskError> {
         let names = match self.disk.dirs(&self.dir) {
             Err(error) if error.is_not_found() => Vec::new(),
             names => names?,
@@ -59,16 +59,16 @@ impl Options {
 
     /// Keeps the newest `kept_max` directories that hold a log, and as many that don't. Each retry of a replacement
     /// makes one without a log, which must not push out the one with the data.
-    pub(crate) fn remove_quarantines(&self, kept_max: usize) -> Result<(), DiskError> {
+    pub(crate) fn remove_set_aside(&self, kept_max: usize) -> Result<(), DiskError> {
         let (mut with_log, mut without_log) = (0, 0);
-        for at in self.quarantines()?.into_iter().rev() {
+        for at in self.set_aside_dirs()?.into_iter().rev() {
             let dir = self.dir.join(format!("{PREFIX}{at}"));
             let has_log = self.disk.dirs(&dir)?.iter().any(|name| name == "wal");
             let seen = if has_log { &mut with_log } else { &mut without_log };
             *seen += 1;
             if *seen > kept_max {
                 self.disk.remove_dir_all(&dir)?;
-                tracing::info!(dir = %dir.display(), "removed an old quarantine directory");
+                tracing::info!(dir = %dir.display(), "removed an old directory of damaged files");
             }
         }
         Ok(())
@@ -77,7 +77,7 @@ impl Options {
     /// Moves log and snapshots into a directory of their own, if there are any, and answers it.
     fn put_aside(&self) -> Result<PathBuf, DiskError> {
         // The newest has the highest number, whatever the clock says.
-        let at = self.quarantines()?.last().map_or(0, |last| last + 1).max(self.clock.wall().0);
+        let at = self.set_aside_dirs()?.last().map_or(0, |last| last + 1).max(self.clock.wall().0);
         let aside: PathBuf = self.dir.join(format!("{PREFIX}{at}"));
         self.disk.create_dir_all(&aside)?;
         for name in PUT_ASIDE {
@@ -85,7 +85,7 @@ impl Options {
         }
         self.disk.sync_dir(&aside)?;
         self.disk.sync_dir(&self.dir)?;
-        tracing::warn!(aside = %aside.display(), "moved the log and the snapshots to quarantine");
+        tracing::warn!(aside = %aside.display(), "set the log and the snapshots aside");
         Ok(aside)
     }
 
@@ -115,7 +115,7 @@ impl Options {
 
 impl Shared {
     /// Puts aside what is here and waits to be healed. Nothing of it is open any more; the caller holds `forming`.
-    pub(crate) async fn quarantine(&self, identity: Identity, membership: &StoredMembership) {
+    pub(crate) async fn set_aside(&self, identity: Identity, membership: &StoredMembership) {
         let promise = self.standing.lock().promise.clone();
         let heals_anew = promise.as_ref().is_some_and(|promise| promise.healing.is_some());
         let (founders, remembered) = promise.map(|promise| (promise.founders, promise.known)).unwrap_or_default();
@@ -149,7 +149,7 @@ impl Shared {
             Ok::<_, StartError>(())
         });
         if let Err(error) = replaced.await {
-            return fatal::end(format!("could not quarantine the data directory: {error}"));
+            return fatal::end(format!("could not set the damaged files aside: {error}"));
         }
         self.peers.roster.forget_all();
         self.peers.history.close();
@@ -172,9 +172,9 @@ impl Shared {
             return;
         }
         let options = self.options.clone();
-        match blocking(move || options.remove_quarantines(limits::QUARANTINES_KEPT)).await {
+        match blocking(move || options.remove_set_aside(limits::SET_ASIDE_DIRS_KEPT)).await {
             Ok(()) => self.standing.lock().is_tidy = true,
-            Err(error) => tracing::warn!(%error, "could not remove an old quarantine directory"),
+            Err(error) => tracing::warn!(%error, "could not remove an old directory of damaged files"),
         }
     }
 
@@ -199,7 +199,7 @@ impl Shared {
         self.running.store(None);
         running.shutdown().await;
         drop(running);
-        self.quarantine(identity, &membership).await;
+        self.set_aside(identity, &membership).await;
     }
 
     /// An operator has this node's contents put aside for a cluster that has known it by this disk, or by none (Q3).
@@ -324,7 +324,7 @@ impl Shared {
     /// What was put aside was of a disk that the cluster had replaced before. Whether the present one is lost, only an operator knows.
     async fn give_up_healing(&self, promise: &Promise) {
         let _alone = self.promising.lock().await;
-        if self.state() == NodeState::Quarantined && self.ends().1.disk_id == promise.disk_id {
+        if self.state() == NodeState::Damaged && self.ends().1.disk_id == promise.disk_id {
             tracing::error!("the cluster expects a different disk for this node; run `semel cluster replace`");
             self.standing.lock().is_waiting = true;
         }
@@ -363,7 +363,7 @@ pub(crate) async fn healing(shared: Weak<Shared>) {
         let Some(shared) = shared.upgrade() else { return };
         shared.tidy().await;
         // Until the leader has said that all is done: one may have ended in the middle of it.
-        if !matches!(shared.state(), NodeState::Quarantined | NodeState::Taking) {
+        if !matches!(shared.state(), NodeState::Damaged | NodeState::Taking) {
             continue;
         }
         let promise = shared.standing.lock().promise.clone();

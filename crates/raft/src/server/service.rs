@@ -33,7 +33,7 @@ use crate::{
 
 /// This node, as others call it.
 #[derive(Clone)]
-pub(crate) struct Door(pub(crate) Arc<Shared>);
+pub(crate) struct PeerService(pub(crate) Arc<Shared>);
 
 /// The envelope of a message. Where its sender has shown a certificate, it speaks for the node that is named there alone.
 fn envelope(certified: Option<CertifiedNode>, frame: &Frame) -> Result<Envelope, Status> {
@@ -72,7 +72,7 @@ pub(super) async fn apart<T: Send + 'static>(work: impl Future<Output = T> + Sen
     tokio::spawn(work).await.map_err(|_| Status::internal("the peer request failed"))
 }
 
-impl Door {
+impl PeerService {
     async fn admit(&self, request: Request<Frame>) -> Result<(Arc<Running>, Envelope, bytes::Bytes), Status> {
         let certified = certified(&request);
         let frame = request.into_inner();
@@ -186,7 +186,7 @@ fn appends(
 }
 
 #[tonic::async_trait]
-impl Peer for Door {
+impl Peer for PeerService {
     type AppendStream = BoxStream<'static, Result<Frame, Status>>;
 
     async fn append(&self, request: Request<Streaming<Frame>>) -> Result<Response<Self::AppendStream>, Status> {
@@ -319,7 +319,7 @@ impl Peer for Door {
     }
 }
 
-impl Door {
+impl PeerService {
     /// Everything that is asked of a leader and answered with how far it reaches.
     async fn asked(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
         let (running, envelope, body) = self.admit(request).await?;
