@@ -33,6 +33,7 @@ HOSTS = {
     "uvicorn-hook": f"{UVICORN} asgi:blocking",
     "uvicorn-import": f"{UVICORN} asgi:blocking",
     "uvicorn-async-hook": f"{UVICORN} asgi:asynchronous",
+    "uvicorn-django-hook": f"{UVICORN} django_site:create",
     "celery-hook": f"{CELERY} --include celery_hooks",
     "celery-import": CELERY,
     "celery-solo-import": f"{CELERY} --pool solo",

@@ -4,10 +4,12 @@ import { drizzle } from 'drizzle-orm/node-postgres';
 import { boolean, pgTable, serial, text } from 'drizzle-orm/pg-core';
 import { DeclinedError, Semel } from 'semel';
 import { drizzleReceipts } from './receipts';
+import { clients } from './shutdown';
 
 const orders = pgTable('orders', { id: serial().primaryKey(), customer: text(), item: text(), cancelled: boolean() });
 
 export const semel = new Semel();
+clients.push(semel);
 const db = drizzle({ connection: { connectionString: process.env.DATABASE_URL } });
 db.$client.on('error', (error) => console.error(error.message)); // An idle connection may be lost.
 export const receipts = drizzleReceipts(semel, db);

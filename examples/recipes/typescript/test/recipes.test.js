@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { randomUUID } from 'node:crypto';
 import { once } from 'node:events';
-import { createServer } from 'node:http';
+import { createServer, request } from 'node:http';
 import { json } from 'node:stream/consumers';
 import { after, beforeEach, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -19,9 +19,14 @@ const kit = await startTestKit();
 
 /** The key of each request to the provider that was not declined. */
 const sent = [];
+let isRefusing = false;
 const provider = createServer(async (req, res) => {
   const { card } = await json(req);
   if (card !== 'declined') sent.push(req.headers['idempotency-key']);
+  if (card === 'slow') {
+    if (!isRefusing) await once(provider, 'answer');
+    return res.writeHead(isRefusing ? 503 : 201).end('{"status": "succeeded"}');
+  }
   if (card === 'kill' && sent.length === 1) shop.child.kill('SIGKILL');
   else res.writeHead(card === 'declined' ? 402 : 201).end('{"status": "succeeded"}');
 });
@@ -67,16 +72,20 @@ after(async () => {
 /** Loads the form. The returned function submits it, and returns the target of the redirect. */
 async function openForm(path = '/') {
   const html = await (await fetch(shop.url + path)).text();
-  return async (card = 'visa', session = 'a') => {
+  return async (card = 'visa', session = 'a', signal = undefined) => {
     const body = new FormData();
     for (const [, name, value = ''] of html.matchAll(/type="hidden" name="(.*?)"(?: value="(.*?)")?/g))
       body.set(name, value);
     body.set('item', 'tea');
     body.set('card', card);
-    const headers = { cookie: `session=${session}`, origin: shop.url };
-    const response = await fetch(shop.url, { method: 'POST', body, headers, redirect: 'manual' });
-    assert.equal(response.status, 303, shop.log.join(''));
-    return response.headers.get('location');
+    // After an abort, fetch would open a spare connection, which delays the server's exit.
+    const encoded = new Response(body);
+    const headers = { ...Object.fromEntries(encoded.headers), cookie: `session=${session}`, origin: shop.url };
+    const bytes = await encoded.text();
+    const post = request(shop.url, { method: 'POST', headers, signal, agent: false }).end(bytes);
+    const [response] = await once(post, 'response');
+    assert.equal(response.resume().statusCode, 303, shop.log.join(''));
+    return response.headers.location;
   };
 }
 
@@ -126,9 +135,31 @@ test("the worker deletes old receipts, although only the action's copy of the cl
 
 test('the worker finishes an order after a kill, without any request', async () => {
   const submit = await openForm();
-  await assert.rejects(submit('kill'), /fetch failed/);
+  await assert.rejects(submit('kill'), { code: 'ECONNRESET' });
   shop = await start();
   await until(() => sent.length > 1);
   await until(async () => (await submit('kill')) === '/?order=1');
   assert.deepEqual(await effects(), [[null], 1]);
 });
+
+for (const owner of ['a request', 'a request whose caller has left', 'the worker']) {
+  test(`SIGTERM waits for the step of ${owner}`, async () => {
+    const [submit, caller] = [await openForm(), new AbortController()];
+    isRefusing = owner === 'the worker';
+    const response = submit('slow', 'a', caller.signal).catch((error) => error.name);
+    if (isRefusing) await response;
+    isRefusing = false;
+    await until(() => provider.listenerCount('answer'));
+    if (owner.endsWith('left')) caller.abort();
+    const [requests, exit] = [sent.length, once(shop.child, 'exit')];
+    shop.child.kill('SIGTERM');
+    const hasLeftEarly = await Promise.race([exit.then(() => true), sleep(1000, false)]);
+    provider.emit('answer');
+    await exit;
+    shop = await start();
+    assert.equal(hasLeftEarly, false);
+    if (owner === 'a request') assert.equal(await response, '/?order=1');
+    await until(async () => (await submit('slow', 'a', AbortSignal.timeout(10_000))) === '/?order=1');
+    assert.equal(sent.length, requests, 'the charge was sent again');
+  });
+}
