@@ -7,6 +7,7 @@ import socket
 import sys
 import threading
 from pathlib import Path
+from urllib.parse import urljoin
 from uuid import uuid4
 
 import pytest
@@ -17,8 +18,9 @@ from kit import ROOT, WAIT_S, Sandbox, request, start_dev, start_mock, start_red
 PASSWORD, WEBHOOK_SECRET = "correct-horse", "test"
 SET_UP = f"""
 from django.core.management import call_command
-call_command("migrate")
+call_command("migrate", run_syncdb=True)
 User.objects.create_user("a", password="{PASSWORD}")
+User.objects.create_superuser("manager", password="{PASSWORD}")
 """
 SETTINGS = 'from settings import *\nPASSWORD_HASHERS = ["django.contrib.auth.hashers.MD5PasswordHasher"]'
 
@@ -54,6 +56,11 @@ class Shop:
             "--timeout=0",
         )
 
+    def run(self, code, **env):
+        """Runs code in a process of its own, which has no worker."""
+        code = f"from expenses.functions import *\n{code}"
+        return self.box.run("-m", "django", "shell", "-v0", "-c", code, binary=sys.executable, **env).stdout
+
     def charge(self, _):
         self.answering.wait()
         return self.status, json.dumps({"id": "ch_1", "status": self.charge_status})
@@ -70,6 +77,10 @@ class Shop:
 class Browser(requests.Session):
     def submit(self, page, **fields):
         return self.post(page.url, hidden_fields(page) | fields, timeout=WAIT_S)
+
+    def open(self, url, user):
+        self.submit(self.get(urljoin(url, "/login"), timeout=WAIT_S), username=user, password=PASSWORD)
+        return self.get(url, timeout=WAIT_S)
 
     def order(self, page, **fields):
         return self.submit(page, **{"item": "tea", "card": "visa", "password": PASSWORD, **fields})
@@ -193,3 +204,46 @@ def test_a_consumer_survives_a_kill_duplicates_and_bad_messages(shop):
     assert [fields for _, fields in broker.xrange("orders-dead")] == bad
     consumer.terminate()
     assert consumer.wait(WAIT_S) == 0
+
+
+def test_a_timer_outlives_its_process_and_a_wake_does_not_shorten_it(shop):
+    code = """
+print(time.time())
+try:
+    remind("a", 3, key="reminder-1", principal="a")
+except semel.Pending:
+    client.wake("remind", "reminder-1", principal="a")
+"""
+    started = float(shop.run(code))
+    assert until(shop.mails, "the reminder") == ["a: please send in your receipts"]
+    assert shop.mail_server.log.stat().st_mtime >= started + 3
+
+
+def decision_url(shop):
+    return shop.url + until(shop.mails, "the mail to the manager")[0].split()[-1]
+
+
+@pytest.mark.parametrize(("first", "second"), [("approved", "rejected"), ("rejected", "approved")])
+def test_the_first_verdict_stands_and_only_the_employee_sees_its_status(shop, browser, first, second):
+    form = browser.open(f"{shop.url}/expenses", "a")
+    status, again = (browser.submit(form, cents=900) for _ in range(2))
+    assert (again.url, status.headers["Refresh"]) == (status.url, "5")
+    url = decision_url(shop)
+    assert browser.get(url).status_code == 403
+    assert browser.open(status.url, "manager").status_code == 404
+    page = browser.get(url)
+    assert [browser.submit(page, verdict=one).text for one in (first, second)] == [f"The expense is {first}."] * 2
+    browser.open(status.url, "a")
+    until(lambda: browser.get(status.url).text == f"Your expense is {first}.", "the verdict")
+    assert browser.submit(browser.get(form.url), key=hidden_fields(form)["key"], cents=900).url == status.url
+    assert shop.mails()[1:] == ["payroll: pay 1 900 cents"] * (first == "approved")
+
+
+def test_an_approval_after_the_deadline_pays_nothing(shop, browser):
+    key = uuid4()
+    call = f"reimburse('1', 900, key='{key}', principal='1')"
+    shop.run(f"try: {call}\nexcept (semel.Pending, semel.Declined): pass", APPROVAL_S="1")
+    status = browser.open(f"{shop.url}/expenses/{key}", "a")
+    until(lambda: browser.get(status.url).text == "Your expense is expired.", "the deadline")
+    assert browser.submit(browser.open(decision_url(shop), "manager"), verdict="approved").text.endswith("expired.")
+    assert len(shop.mails()) == 1

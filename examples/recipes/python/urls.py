@@ -1,5 +1,6 @@
 from django.contrib.auth.views import LoginView
 from django.urls import path
+from expenses import views
 from form import order, thanks
 from webhook import carrier
 
@@ -8,4 +9,7 @@ urlpatterns = [
     path("order", order),
     path("thanks/<slug:charge>", thanks, name="thanks"),
     path("hooks/carrier", carrier),
+    path("expenses", views.submit),
+    path("expenses/<uuid:key>", views.show_status, name="status"),
+    path("decide/<uuid:expense>", views.decide),
 ]
