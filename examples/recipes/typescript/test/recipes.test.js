@@ -154,6 +154,8 @@ for (const owner of ['a request', 'a request whose caller has left', 'the worker
     const [requests, exit] = [sent.length, once(shop.child, 'exit')];
     shop.child.kill('SIGTERM');
     const hasLeftEarly = await Promise.race([exit.then(() => true), sleep(1000, false)]);
+    // Next.js listens until the drain is over, and a closed client must still serve such a request.
+    if (!hasLeftEarly) assert.equal(await (await openForm())('declined'), '/?notice=declined');
     provider.emit('answer');
     await exit;
     shop = await start();
