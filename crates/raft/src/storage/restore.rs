@@ -120,12 +120,12 @@ impl FirstCommand {
         }
         let gap_end = match gap {
             Gap::EndedBy(end) => Some(end),
-            Gap::None if globals.verify_again.is_some() => Some(globals.time),
+            Gap::None if globals.quarantine.is_some() => Some(globals.time),
             Gap::Unknown | Gap::None => None,
         };
         // A final backup that was taken in quarantine still lacks what was lost before.
         let ended =
-            (gap == Gap::None && globals.verify_again.is_none()).then(|| QuarantineEnded { actor: actor.clone() });
+            (gap == Gap::None && globals.quarantine.is_none()).then(|| QuarantineEnded { actor: actor.clone() });
         let gap_start = Feature::LostAttempts.is_on(globals).then_some(globals.time);
         let (ends_now, is_move) = (gap == Gap::Unknown, ended.is_some() && Feature::Moves.is_on(globals));
         Ok(Self { time: wall, first_position, gap_start, gap_end, ends_now, actor, ended, is_move, statement: None })
