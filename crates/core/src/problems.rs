@@ -2,8 +2,8 @@
 
 use crate::refusal::Code;
 
-/// Where the `type` of every problem lies: this page.
-pub const BASE: &str = "https://docs.rs/semel/latest/semel/problems/#";
+/// How the `type` of every problem starts. It is a UUID, because somebody else could register a domain or a crate.
+pub const BASE: &str = "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#";
 
 const PAGES: &str = include_str!("problems.md");
 

@@ -143,7 +143,7 @@ async fn a_problem_has_the_members_of_rfc_9457_and_ours() {
     let reply = server.post("/v1/claim", format!(r#"{},"request":1}}"#, record("owner_may_act"))).await;
     let body = String::from_utf8(reply.body.to_vec()).unwrap();
     let wanted = format!(
-        r#"{{"type":"https://docs.rs/semel/latest/semel/problems/#owner-may-act","title":"The owner may still act","status":409,"detail":"as the script says","code":"owner_may_act","retryable":true,"effect":"none","retry_after_ms":1001,{ATTEMPT},"index":"18446744073709551615","leader":null}}"#
+        r#"{{"type":"urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#owner-may-act","title":"The owner may still act","status":409,"detail":"as the script says","code":"owner_may_act","retryable":true,"effect":"none","retry_after_ms":1001,{ATTEMPT},"index":"18446744073709551615","leader":null}}"#
     );
     assert_eq!((body, reply.field("retry-after"), reply.field("cache-control")), (wanted, "2", "no-store"));
     let reply = server.post("/v1/claim", "").await;
