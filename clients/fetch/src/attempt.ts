@@ -13,6 +13,8 @@ export interface Attempt {
   /** The server has recorded the refusal, so the key can't be used again. */
   recorded?: boolean;
   reason?: string;
+  /** What a waiting call has left for its caller. */
+  data?: unknown;
   response?: Response;
   error?: unknown;
 }
@@ -45,9 +47,13 @@ export function classify(status: number, headers: Headers, text: string): Attemp
 
   if (status === 422 && !markedUnknown && isDeclined(text))
     return { kind: 'replayed_refusal', retry: false, recorded: true, reason: 'declined' };
-  const error = status >= 400 && semelError(text);
-  if (error) {
+  const error = (status >= 400 || status === 202) && semelError(text);
+  // An application's own 202 may have any body, so only that of a pending call counts.
+  if (error && (status !== 202 || (error.code === 'pending' && error.effect === 'unknown'))) {
     const reason = error.code === 'idempotency_key_in_use' ? 'in_progress' : error.code;
+    // The call may be waiting for the user, as at a bank's page, so no retry would end it.
+    if (error.effect === 'unknown' && error.data != null)
+      return { kind: 'unknown', retry: false, reason, data: error.data };
     // Release 0.3.0 calls a held key retryable in the body.
     const isHeld = status === 409 && reason === 'outcome_indeterminate' && hint !== 'true';
     const retry = mayRetry && !isHeld && (error.retryable ?? (isTransient || reason === 'in_progress')) === true;
@@ -99,7 +105,7 @@ function isDeclined(text: string): boolean {
 }
 
 /** Reads one of Semel's own errors, as a problem document or in Stripe's shape. */
-function semelError(text: string): { code: string; effect: string; retryable?: unknown } | undefined {
+function semelError(text: string): { code: string; effect: string; retryable?: unknown; data?: unknown } | undefined {
   try {
     const body = JSON.parse(text);
     return [body, body.error].find((one) => typeof one?.code === 'string' && ['none', 'unknown'].includes(one.effect));

@@ -37,6 +37,8 @@ export interface Result {
   response?: Response;
   /** Why it isn't done: one of Semel's error codes, or a reason listed in README.md. */
   reason?: string;
+  /** If it is pending: what a waiting call has left for its caller, such as the URL of a bank's page. */
+  data?: unknown;
   /** What `fetch`, `login` or the storage threw. */
   error?: unknown;
 }

@@ -110,8 +110,9 @@ export class Servers {
   }
 
   /**
-   * A new URL. The shop answers with the statuses in `shop`, and then with 201. The gateway takes one item of `faults`
-   * for each request: 'lose' or 'cut' the response, 'drop' the request, or answer by itself with [status, headers].
+   * A new URL. The shop answers with the statuses or `{ status, headers, json }` in `shop`, and then with 201.
+   * The gateway takes one item of `faults` for each request:
+   * 'lose' or 'cut' the response, 'drop' the request, or answer by itself with [status, headers].
    */
   route({ kind = 'orders', path = `/${kind}/${this.#routes.size}`, shop = [], faults = [], hideHeaders } = {}) {
     const route = { url: this.gateway + path, direct: this.proxy + path, shop, faults, hideHeaders };
@@ -125,6 +126,7 @@ export class Servers {
     if (incoming.method !== 'POST') return response.writeHead(200, cors(incoming)).end();
     const call = route.calls.push(await text(incoming));
     const step = route.shop.shift() ?? 201;
+    if (step.json) return response.writeHead(step.status, step.headers).end(JSON.stringify(step.json));
     const status = typeof step === 'function' ? await step() : step;
     const headers = { ...cors(incoming), 'content-type': 'application/json', location: '/login' };
     response.writeHead(status, headers).end(JSON.stringify({ call }));
