@@ -5,6 +5,7 @@ import os
 import signal
 import sys
 import threading
+from unittest import TestCase
 
 import django
 import pytest
@@ -76,6 +77,16 @@ def check_answers():
         assert Client().post(f"{url}?key=d").json()["data"] == "sold out"
 
 
+def check_a_wait_is_not_logged_as_an_error():
+    def waits():
+        raise semel.Later(600)
+
+    wait = client.durable("wait")(lambda steps: steps.retry("paid", waits))
+    urlpatterns.append(path("wait", lambda request: wait(key="k", principal="ann")))
+    with TestCase().assertNoLogs("django.request", "WARNING"):
+        assert Client().post("/wait").json()["state"] == "waiting"
+
+
 def check_async_worker():
     async def main():
         async with semel.AsyncClient(client) as runner:
@@ -116,5 +127,6 @@ def check_a_forked_worker_finishes_a_killed_call():
 urlpatterns = []
 check_refusals()
 check_answers()
+check_a_wait_is_not_logged_as_an_error()
 check_async_worker()
 check_a_forked_worker_finishes_a_killed_call()
