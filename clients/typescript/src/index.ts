@@ -1,7 +1,7 @@
 export type { Checkpoint, Claim } from './attempt/claim.js';
 export type { ClaimParams, Replay, RunParams, RunResult } from './attempt/run.js';
 export { Semel } from './client.js';
-export { grpcStatus, type HttpAnswer, httpAnswer } from './durable/answers.js';
+export { grpcStatus, type HttpAnswer, type HttpAnswerOptions, httpAnswer } from './durable/answers.js';
 export type { Durable, DurableCall, DurableFunction } from './durable/function.js';
 export type { CheckOptions, CheckVerdict, OnceOptions, ResendOptions, StepOptions, Steps } from './durable/steps.js';
 export { type ConsumeParams, consume, type Disposition } from './integrations/consumer.js';

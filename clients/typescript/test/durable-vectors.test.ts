@@ -2,10 +2,10 @@
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { it } from 'node:test';
-import { grpcStatus, httpAnswer } from '../src/durable/answers.js';
+import { grpcStatus, httpAnswer, resultErrors } from '../src/durable/answers.js';
 import { keepInput } from '../src/durable/values.js';
 import { identifyCall } from '../src/stored/call-names.js';
-import { claimError } from '../src/transport/answers.js';
+import { claimError, pendingError } from '../src/transport/answers.js';
 import * as errors from '../src/values/errors.js';
 import { fromValue } from '../src/values/outcome.js';
 import { ROOT } from './server.js';
@@ -16,17 +16,20 @@ const vectors: Json[] = JSON.parse(readFileSync(`${ROOT}conformance/http/vectors
 
 function errorOf(error: Json): errors.SemelError {
   if (error.kind === 'declined') return new errors.DeclinedError(error.data);
-  if (error.kind === 'pending')
-    return new errors.PendingError('secret', { held: error.held, retryAfterMs: error.retry_after_ms });
+  if (error.kind === 'pending') return pendingError('secret', error.answer);
   if (error.kind === 'invalid') return errors.invalidCall(error.code, 'secret');
-  if (error.kind === 'no_effect') return new errors.NoEffectError('secret');
-  if (error.kind === 'store') return errors.fromRefusal(error);
+  if (error.kind === 'no_effect') return new errors.NoEffectError('secret', { retryAfterMs: error.retry_after_ms });
+  if (error.kind === 'store' || error.kind === 'result') {
+    const refusal = errors.fromRefusal(error);
+    if (error.kind === 'result') resultErrors.add(refusal);
+    return refusal;
+  }
   return error.answer === 'completed' ? new errors.NotStoredError() : claimError(error);
 }
 
 const functions: Record<string, (vector: Json) => unknown> = {
-  failure({ error }) {
-    const { body, ...head } = httpAnswer(errorOf(error));
+  failure({ error, allow_202 }) {
+    const { body, ...head } = httpAnswer(errorOf(error), { allow202: allow_202 });
     return { ...head, json: JSON.parse(body), grpc: Object.values(grpcStatus(errorOf(error))) };
   },
   call(vector) {

@@ -1,36 +1,16 @@
 // Turns the error of a call into an HTTP response or a gRPC status. conformance/http/vectors/durable.json pins both.
 
-import { toProblem } from '../http/contract/answers.js';
 import { EXPOSE_HEADERS, mergeHeader } from '../http/contract/outcomes.js';
-import { CODES, Problem, shouldRetryHeaders } from '../http/contract/problems.js';
+import { shouldRetryHeaders } from '../http/contract/problems.js';
 import { shared } from '../values/copies.js';
 import { DeclinedError, ExpiredError, hasCode, PendingError, SemelError } from '../values/errors.js';
 import { fromValue } from '../values/outcome.js';
 import * as rules from '../values/rules.js';
 
-const PROBLEMS = new Map<string, rules.ProblemText>([
-  ['key_missing', { ...rules.PROBLEM_KEY_MISSING, detail: 'this request needs an idempotency key' }],
-  ['key_invalid', { ...rules.PROBLEM_KEY_EMPTY, detail: 'send a key of 1 to 255 printable ASCII characters' }],
-  ['principal_missing', rules.PROBLEM_PRINCIPAL_MISSING],
-  ['arguments_too_large', { ...rules.PROBLEM_KEPT_TOO_LARGE, detail: 'the request is too large to be stored' }],
-  ['invalid_input', { code: 'invalid_argument', status: 400, effect: 'none', detail: 'the request cannot be stored' }],
-  [
-    'no_effect',
-    { code: 'unavailable', status: 503, effect: 'none', detail: 'the request has had no effect; retry it' },
-  ],
-  ['not_stored', rules.PROBLEM_NOT_STORED],
-]);
-const FORMAT = { expiredStatus: rules.DEFAULT_EXPIRED_STATUS, problemBase: rules.DEFAULT_PROBLEM_BASE };
-const [ALREADY_EXISTS, FAILED_PRECONDITION, UNAVAILABLE] = [6, 9, 14];
-const GRPC_BY_STATUS: Record<number, number> = { 400: 3, 401: 16, 404: 5, 413: 3, 429: 8, 500: 13 };
-/** A gRPC client may turn over 8 KiB of trailers into RESOURCE_EXHAUSTED, which looks like a reason to retry. */
-const GRPC_DATA_BYTES_MAX = 7680;
-const NO_CALL = {
-  ...rules.PROBLEM_KEY_EMPTY,
-  code: 'not_found',
-  status: 404,
-  detail: 'no request of this user has this key',
-};
+const ANSWERS = new Map(rules.CALL_ANSWERS.map((answer) => [answer.name, answer]));
+/** The codes that are the names of their answers. */
+const INVALID_CALLS = ['key_missing', 'key_invalid', 'principal_missing', 'arguments_too_large', 'invalid_input'];
+const KEY_STATES = ['conflict', 'in_progress', 'indeterminate', 'expired', 'not_stored', 'no_effect'];
 
 /** The errors that calls of durable functions have thrown. */
 export const callErrors = shared('callErrors', () => new WeakSet<SemelError>());
@@ -43,39 +23,52 @@ export interface HttpAnswer {
   body: string;
 }
 
+export interface HttpAnswerOptions {
+  /**
+   * Answers a `PendingError` with 202 if the store has promised that the call goes on. Set it only if the route's callers
+   * know that a 202 is no success, and the route has no other effect.
+   */
+  allow202?: boolean;
+}
+
 /** The response for an error of a durable function. It shows the error's `data`, and none of its text. */
-export function httpAnswer(error: SemelError): HttpAnswer {
-  if (!(error instanceof DeclinedError)) {
-    const { status, headers, body } = loggedProblemOf(error).toResponse(FORMAT);
-    const data = error instanceof PendingError ? error.data : undefined;
-    return { status, headers, body: data == null ? `${body}` : JSON.stringify({ ...JSON.parse(`${body}`), data }) };
+export function httpAnswer(error: SemelError, { allow202 }: HttpAnswerOptions = {}): HttpAnswer {
+  let { typeUri: type, title, status, detail, code, retryable, effect, state } = loggedAnswerOf(error);
+  const headers: Record<string, string> = { 'cache-control': 'no-store', 'content-type': 'application/problem+json' };
+  Object.assign(headers, shouldRetryHeaders(retryable));
+  if (error instanceof DeclinedError) {
+    // There is no Semel-Error header, because this is an outcome that middleware or a proxy should record.
+    const data = fromValue(error).json();
+    return { status, headers, body: JSON.stringify({ type, title, status, code: error.code, retryable, data }) };
   }
-  // There is no Semel-Error header, because this is an outcome that middleware or a proxy should record.
-  const headers = { 'cache-control': 'no-store', 'content-type': 'application/problem+json' };
-  const problem = { type: `${FORMAT.problemBase}declined`, title: 'The request was declined', status: 422 };
-  const body = JSON.stringify({ ...problem, code: error.code, retryable: false, data: fromValue(error).json() });
-  return { status: problem.status, headers: { ...headers, ...shouldRetryHeaders(false) }, body };
+  const pending = error instanceof PendingError ? error : undefined;
+  if (allow202 && pending?.accepted && rules.CALL_ACCEPTED_STATES.includes(state)) {
+    [status, code] = [rules.CALL_ACCEPTED_STATUS, rules.CALL_ACCEPTED_CODE];
+    // A page on another origin that can't read Semel-Effect would take this for a success.
+    headers[EXPOSE_HEADERS] = rules.CALL_ACCEPTED_EXPOSED;
+  }
+  headers[rules.HEADER_ERROR] = code;
+  if (retryable)
+    headers['retry-after'] = String(Math.ceil((error.retryAfterMs || rules.DEFAULT_RETRY_AFTER_MS) / 1000));
+  if (effect !== 'none') headers[rules.HEADER_EFFECT] = effect;
+  const open = { state: state || undefined, data: pending?.data ?? undefined };
+  return { status, headers, body: JSON.stringify({ type, title, status, detail, code, retryable, effect, ...open }) };
 }
 
 /** The number of a gRPC status code, and a message. Only a `DeclinedError` is FAILED_PRECONDITION, with up to 7.5 KiB of data. */
 export function grpcStatus(error: SemelError): { code: number; message: string } {
-  if (error instanceof DeclinedError) {
-    const data = fromValue(error).text();
-    // gRPC percent-encodes a message, and grpc-js does so with encodeURI.
-    return {
-      code: FAILED_PRECONDITION,
-      message: `declined: ${encodeURI(data).length > GRPC_DATA_BYTES_MAX ? null : data}`,
-    };
-  }
-  const { text, message } = loggedProblemOf(error);
-  const code = GRPC_BY_STATUS[text.status] ?? (CODES.get(text.code)?.retryable ? UNAVAILABLE : ALREADY_EXISTS);
-  return { code, message: `${text.code}: ${message}` };
+  const { grpc, code, detail } = loggedAnswerOf(error);
+  if (!(error instanceof DeclinedError)) return { code: grpc, message: `${code}: ${detail}` };
+  // A client may turn over 8 KiB of trailers into RESOURCE_EXHAUSTED, which looks like a reason to retry.
+  // gRPC percent-encodes a message, and grpc-js does so with encodeURI.
+  const data = fromValue(error).text();
+  return { code: grpc, message: `${code}: ${encodeURI(data).length > rules.CALL_GRPC_DATA_BYTES_MAX ? null : data}` };
 }
 
 /** Whether adapters answer this error. They leave a programming error to the framework, which logs it. */
 export function isAnswerable(error: unknown): error is SemelError {
   if (error instanceof DeclinedError) return true;
-  return error instanceof SemelError && callErrors.has(error) && problemOf(error).text.status !== 500;
+  return error instanceof SemelError && callErrors.has(error) && nameOf(error) !== 'misconfigured';
 }
 
 /** `httpAnswer`, with headers that a page on another origin may read. `header` reads those of the response so far. */
@@ -86,27 +79,20 @@ export function adapterAnswer(error: SemelError, header: (name: string) => unkno
 }
 
 /** The answer hides the error's text, so nobody would learn the cause of a 500. */
-function loggedProblemOf(error: SemelError): Problem {
-  const problem = problemOf(error);
-  if (problem.text.status === 500) console.error('semel: a call is answered with an internal error:', error);
-  return problem;
+function loggedAnswerOf(error: SemelError): rules.CallAnswer {
+  const answer = ANSWERS.get(nameOf(error)) as rules.CallAnswer;
+  if (answer.log === 'error') console.error('semel: a call is answered with an internal error:', error);
+  return answer;
 }
 
-function problemOf(error: SemelError): Problem {
+function nameOf(error: SemelError): string {
   if (!(error instanceof SemelError)) throw new TypeError('Expected a SemelError. Rethrow others.', { cause: error });
-  const { code: kind, retryAfterMs, retryable } = error;
-  const known = resultErrors.has(error) ? NO_CALL : PROBLEMS.get(kind);
-  if (known) return new Problem(known);
-  if (hasCode(error, 'conflict', 'expired', 'in_progress', 'indeterminate')) {
-    return toProblem({ kind, retryAfterMs, reason: error instanceof ExpiredError ? error.reason : '' }, false);
-  }
-  if (error.effect !== 'none') {
-    const needsOperator = error instanceof PendingError && !retryable;
-    return new Problem(rules.PROBLEM_UNFINISHED, undefined, { afterMs: retryAfterMs, needsOperator });
-  }
-  if (hasCode(error, 'invalid_argument', 'quota_exceeded', 'rate_limited')) {
-    return toProblem({ kind, retryAfterMs, reason: CODES.get(kind)?.title }, false);
-  }
-  if (retryable) return new Problem(rules.PROBLEM_STORE_DOWN);
-  return new Problem({ ...rules.PROBLEM_INTERRUPTED, status: 500 }, undefined, { needsOperator: true });
+  if (error instanceof DeclinedError) return 'declined';
+  if (error instanceof PendingError) return error.state ?? 'unfinished';
+  if (error instanceof ExpiredError && ['too_old', 'forgotten', 'cancelled'].includes(error.reason))
+    return error.reason;
+  if (resultErrors.has(error) || hasCode(error, ...INVALID_CALLS, ...KEY_STATES)) return error.code;
+  if (error.effect !== 'none') return 'unfinished';
+  if (hasCode(error, 'invalid_argument', 'quota_exceeded', 'rate_limited')) return error.code;
+  return error.retryable ? 'store_down' : 'misconfigured';
 }

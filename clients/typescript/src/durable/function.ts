@@ -19,7 +19,7 @@ import { checkRange } from '../values/limits.js';
 import type { MessageId } from '../values/message-key.js';
 import { fromValue, isStored, type Jsonified, Outcome } from '../values/outcome.js';
 import { bodyOf, throwIfDeclined } from '../values/step-results.js';
-import type { ClaimAnswer, ClaimCommand, NoGrant, StoredRecord } from '../values/wire.js';
+import type { CallState, ClaimAnswer, ClaimCommand, NoGrant, StoredRecord } from '../values/wire.js';
 import { refuseInTransaction } from './ambient.js';
 import { callErrors, resultErrors } from './answers.js';
 import { Attempt, type Granted } from './attempt.js';
@@ -159,7 +159,7 @@ export class Definition {
       for (const [waitMs, keep] of [[0], [WAIT_MS], [0, true]] as const) {
         clock = new Clock();
         answer = await this.#claim(claim, waitMs, keep);
-        if (answer.answer !== 'in_progress' || claim.start || answer.waiting) break;
+        if (answer.answer !== 'in_progress' || claim.start || isResting(answer)) break;
       }
     } catch (cause) {
       const isFree = !answer && cause instanceof SemelError && cause.effect === 'none';
@@ -235,12 +235,16 @@ function answerable(caller: DurableCall | undefined, work: () => Promise<unknown
   });
 }
 
+/** Whether the store keeps a call whose next attempt is too far off to wait for. */
+function isResting({ waiting, accepted, activity, retry_after_ms = 0 }: CallState): boolean {
+  return Boolean(waiting || (accepted && activity === 'queued' && retry_after_ms > WAIT_MS));
+}
+
 /** Throws `PendingError` for a call that is open. */
 function outcomeIn(answer: NoGrant): Outcome {
   if (answer.answer === 'completed') return replayedOutcome(answer);
-  if (answer.answer === 'in_progress')
-    throw pendingError('another attempt is running, or has just failed', answer, answer.feature_level !== undefined);
+  if (answer.answer === 'in_progress') throw pendingError(undefined, answer, answer.feature_level !== undefined);
   const cause = claimError(answer);
   if (answer.answer !== 'indeterminate') throw cause;
-  throw pendingError(answer.reason, answer, false, { cause, retryAfterMs: answer.retry_after_ms });
+  throw pendingError(answer.reason, answer, false, { cause });
 }

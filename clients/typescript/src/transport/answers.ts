@@ -5,11 +5,17 @@ import {
   IndeterminateError,
   InProgressError,
   PendingError,
-  type PendingOptions,
   SemelError,
 } from '../values/errors.js';
 import { decodeOutcome, notStored, type Outcome } from '../values/outcome.js';
-import type { CallState, ClaimAnswer, WireOutcome } from '../values/wire.js';
+import type { Activity, CallState, ClaimAnswer, WireOutcome } from '../values/wire.js';
+
+const ACTIVITIES: Record<Activity, string> = {
+  queued: 'it is queued, and no attempt is running',
+  running: 'another attempt is running',
+  waiting: 'it waits for an outcome',
+  held: 'it needs a person',
+};
 
 /** Why a claim got neither the key nor an outcome. */
 export function claimError(answer: ClaimAnswer): SemelError {
@@ -43,10 +49,21 @@ export function waitOf({ waiting }: CallState): { waitsUntil?: Date; data?: unkn
     : {};
 }
 
-/** Says what the store's answer says: that the call is held, or waits. */
-export function pendingError(reason: string, state: CallState, isAccepted: boolean, options?: PendingOptions) {
-  const { held, waiting } = state;
-  const accepted = isAccepted || Boolean(held || waiting);
-  const why = waiting ? `it waits until ${waiting.until}, or for a wake` : reason;
-  return new PendingError(why, { ...options, ...waitOf(state), held, accepted });
+/** Says what the store's answer says about an open call. `reason` is why this caller's attempt has ended. */
+export function pendingError(
+  reason: string | undefined,
+  answer: CallState,
+  isAccepted = false,
+  options?: ErrorOptions,
+) {
+  const { held, waiting } = answer;
+  const word = held ? 'held' : waiting ? 'waiting' : (answer.activity ?? '');
+  const state = Object.hasOwn(ACTIVITIES, word) ? (word as Activity) : undefined;
+  // While an attempt runs, the store's hint is the rest of its lease, and most attempts end far sooner.
+  const retryAfterMs = state === 'queued' || state === 'waiting' ? answer.retry_after_ms : undefined;
+  const accepted = isAccepted || Boolean(answer.accepted || held || waiting);
+  const why = waiting
+    ? `it waits until ${waiting.until}, or for a wake`
+    : (reason ?? (state ? ACTIVITIES[state] : 'it is open'));
+  return new PendingError(why, { ...options, ...waitOf(answer), state, held, accepted, retryAfterMs });
 }

@@ -5,7 +5,7 @@ import { addLabel } from '../values/labels.js';
 import { toNote } from '../values/limits.js';
 import { type MessageId, messageKey } from '../values/message-key.js';
 import { decodeOutcome, isStored, type Outcome } from '../values/outcome.js';
-import type { CallState, RecordId, State, StoredRecord } from '../values/wire.js';
+import type { Activity, CallState, RecordId, State, StoredRecord } from '../values/wire.js';
 import { waitOf } from './answers.js';
 import type { CallOptions } from './options.js';
 import type { Call, Transport } from './transport.js';
@@ -39,8 +39,8 @@ export interface KeyStatus {
   readonly state: (typeof STATES)[number];
   /** The result of a `completed` key, if it can be replayed and the token has `read_outcomes`. */
   readonly outcome?: Outcome;
-  /** This and the next members describe an open call of a durable function. It is `running` between attempts too. */
-  readonly activity?: 'running' | 'waiting' | 'held';
+  /** This and the next members describe an open call of a durable function. */
+  readonly activity?: Activity;
   /** Why it needs a person. */
   readonly held?: string;
   /** If it is waiting: when it is due, and the `data` of its `LaterError`. */

@@ -1,7 +1,7 @@
 import { shareClasses, shared } from './copies.js';
 import type { Outcome } from './outcome.js';
 import * as rules from './rules.js';
-import type { RecordId, Refusal } from './wire.js';
+import type { Activity, RecordId, Refusal } from './wire.js';
 
 /** The longest delay of a call, and the most JSON that it shows meanwhile. */
 export const WAIT_MS_MAX = 28 * 86_400_000;
@@ -266,6 +266,7 @@ export class DeclinedError extends SemelError {
 }
 
 export interface PendingOptions extends ErrorOptions {
+  state?: Activity;
   held?: string;
   retryAfterMs?: number;
   accepted?: boolean;
@@ -275,6 +276,8 @@ export interface PendingOptions extends ErrorOptions {
 
 /** A call of a durable function has not finished, and may have had effects. Never report it as a failure. */
 export class PendingError extends SemelError {
+  /** Undefined if the store has not said. */
+  readonly state: Activity | undefined;
   /** Why the call needs a person, if the store has said so: `step`, `diverged`, `stopped` or `overdue`, for example. */
   readonly held: string | undefined;
   /** Whether the store has promised that the call finishes or is held, even if nobody retries. */
@@ -285,7 +288,7 @@ export class PendingError extends SemelError {
 
   constructor(
     reason: string,
-    { held, retryAfterMs, accepted = false, waitsUntil, data, ...options }: PendingOptions = {},
+    { state, held, retryAfterMs, accepted = false, waitsUntil, data, ...options }: PendingOptions = {},
   ) {
     const usual = accepted
       ? 'A worker goes on.'
@@ -293,6 +296,7 @@ export class PendingError extends SemelError {
     const advice = held ? `It is held (${held}); see \`semel get\`.` : usual;
     const details = { ...options, retryable: !held, retryAfterMs: retryAfterMs || rules.DEFAULT_RETRY_AFTER_MS };
     super('pending', `The call has not finished (${reason}). ${advice}`, details);
+    this.state = held ? 'held' : state;
     this.held = held;
     this.accepted = accepted;
     this.waitsUntil = waitsUntil;

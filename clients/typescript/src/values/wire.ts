@@ -47,9 +47,17 @@ export interface StepOf {
   link?: { call?: RecordId; inside?: RecordId };
 }
 
+/** What an open call is doing. A `queued` one waits for its next attempt, and a `waiting` one for an outcome. */
+export type Activity = 'queued' | 'running' | 'waiting' | 'held';
+
 /** What an answer says about an open call of a durable function. */
 export interface CallState {
   state?: string;
+  /** A later release may have further words. */
+  activity?: string;
+  /** The store promises that the call goes on. */
+  accepted?: boolean;
+  retry_after_ms?: number;
   held?: string;
   /** `data` is JSON text. */
   waiting?: { until: string; data?: string };

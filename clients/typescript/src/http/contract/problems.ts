@@ -5,13 +5,6 @@ import type { HttpResponse } from './message.js';
 import type { Settings } from './settings.js';
 
 export const CODES = new Map(rules.CODES.map((code) => [code.name, code]));
-/** Only the result of a durable function can have this code, so it is no part of the HTTP contract. */
-const NOT_FOUND = {
-  title: 'Idempotency-Key is not known',
-  retryable: false,
-  stripeType: 'idempotency_error',
-  stripeCode: 'not_found',
-};
 
 interface RetryAdvice {
   afterMs?: number;
@@ -37,8 +30,7 @@ export class Problem extends Error {
     asPage = false,
   ): HttpResponse {
     const { code, effect } = this.text;
-    const { title, retryable, stripeType, stripeCode } =
-      code === 'not_found' ? NOT_FOUND : (CODES.get(code) as rules.ErrorCode);
+    const { title, retryable, stripeType, stripeCode } = CODES.get(code) as rules.ErrorCode;
     const shouldRetry = retryable && !this.retry.needsOperator;
     const isStripe = settings.errors === 'stripe';
     let status = code === 'key_expired' ? settings.expiredStatus : this.text.status;

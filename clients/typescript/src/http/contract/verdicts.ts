@@ -40,6 +40,9 @@ export function decide(
   headers: HeaderLines,
   { onFailure = 'hold', recovering, raised, isGuest }: Attempt,
 ): Decision {
+  // An open call has its own record, and only the handler can ask for its result.
+  if (status === rules.CALL_ACCEPTED_STATUS && headers.joined(rules.HEADER_ERROR) === rules.CALL_ACCEPTED_CODE)
+    return { verdict: 'released', invitesRetry: false };
   const verdict = classify(settings, request, status, headers);
   if (verdict === 'completed' && isGuest && asksForLogin(settings, request, status, headers))
     return { verdict: 'released', invitesRetry: false };
