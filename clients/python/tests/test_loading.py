@@ -72,3 +72,25 @@ def test_any_public_module_can_be_imported_first():
     for module in pkgutil.iter_modules(semel.__path__):
         if not module.name.startswith("_"):
             run(f"from django.conf import settings; settings.configure(); import semel.{module.name}")
+
+
+def test_django_gets_the_receipts_table_by_a_migration(client, tmp_path):
+    program = """
+import django, semel
+from django.conf import settings
+from django.core.management import call_command
+from semel.receipts import Django, Receipts
+
+databases = {name: {"ENGINE": "django.db.backends.sqlite3", "NAME": name} for name in ("default", "shop")}
+settings.configure(DATABASES=databases, INSTALLED_APPS=["semel.receipts"])
+django.setup()
+for name in databases:
+    call_command("migrate", database=name)
+    assert Receipts(semel.Client(), Django(name)).run(name, "k", lambda *_: 7, request=1).value == 7
+call_command("makemigrations", check=True)
+call_command("migrate", "semel_receipts", "zero")
+call_command("migrate")
+with django.db.connection.cursor() as cursor:
+    assert cursor.execute("SELECT count(*) FROM semel_receipts").fetchone() == (1,)
+"""
+    run(program, tmp_path)

@@ -7,7 +7,13 @@ import dj_database_url
 SECRET_KEY = os.environ["SECRET_KEY"]
 ALLOWED_HOSTS = ["127.0.0.1", "localhost"]
 ROOT_URLCONF = "shop.urls"
-INSTALLED_APPS = ["django.contrib.auth", "django.contrib.contenttypes", "rest_framework.authtoken", "shop"]
+INSTALLED_APPS = [
+    "django.contrib.auth",
+    "django.contrib.contenttypes",
+    "rest_framework.authtoken",
+    "semel.receipts",
+    "shop",
+]
 MIDDLEWARE = ["django.middleware.gzip.GZipMiddleware"]
 DATABASES = {"default": dj_database_url.config(conn_max_age=60)}
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"

@@ -51,7 +51,7 @@ class Receipts(_Receipts[Tx]):
     _is_async = False
 
     def create_table(self) -> None:
-        """Creates the receipts table if it does not exist. In a Django migration, set `atomic = False`."""
+        """Creates the receipts table if it does not exist. In Django, install the app `semel.receipts` instead."""
         run_blocking(self._table.create())
 
     def run(self, operation: str, key: str, handler: Callable[[Tx, Claim], Any], **options: Any) -> Done:
