@@ -91,3 +91,26 @@ def test_the_node_ignores_inherited_settings_and_ends_with_a_killed_test_process
             return probe.connect_ex(("127.0.0.1", node_port)) != 0
 
     until("the node is gone", is_closed)
+
+
+@pytest.mark.parametrize("step", ["price", "charge", "stock", "ship"])
+def test_a_crash_waits_for_the_step_that_it_names(semel_store, step):
+    ran = []
+
+    @semel_store.client.durable("checkout")
+    def checkout(steps):
+        for read, effect in (("price", "charge"), ("stock", "ship")):
+            steps.retry(read, lambda read=read: ran.append(read))
+            steps.resend(effect, lambda _, effect=effect: ran.append(effect), within=3600)
+
+    semel_store.crash_after_effect(step)
+    pytest.raises(semel.Pending, checkout, key="k", principal="ann")
+    assert ran[-1] == step
+    checkout(key="k", principal="ann")
+    assert sorted(ran) == sorted(["price", "charge", "stock", "ship", step])
+
+
+def test_a_crash_at_a_step_that_never_runs_fails_the_test():
+    with pytest.raises(AssertionError, match="tested nothing"), temporary_store() as store:
+        store.crash_after_effect("shipp")
+        run()

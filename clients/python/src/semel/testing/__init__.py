@@ -54,12 +54,15 @@ class Store:
             raise ConfigurationError(f"lose_answer: expected one of {', '.join(_CALLS)}, not {call!r}")
         self._scene.faults.append(call)
 
-    def crash_after_effect(self) -> None:
+    def crash_after_effect(self, step: str | None = None) -> None:
         """The next handler runs, its report is lost for good, and its key is indeterminate as after a crash.
 
         So are the other keys held then, such as an enclosing route's. The caller gets `Unrecorded` or a 502, but
         `Receipts.run` returns. As after a real crash, `on_failure="retry"` waits for the policy's `effect_ms_max`.
+
+        With `step`, the crash waits for the step or the operation of that name. The test fails if that never runs.
         """
+        self._scene.crash_step = step
         self._scene.faults.append("crash")
 
     def make_due(self) -> int:
@@ -97,6 +100,8 @@ def temporary_store() -> Iterator[Store]:
         os.environ["SEMEL_ENDPOINT"] = node.endpoint
         try:
             yield Store(relay.scene, node.endpoint)
+            if (step := relay.scene.crash_step) is not None:
+                raise AssertionError(f"crash_after_effect({step!r}) has tested nothing, because no such step has run")
         finally:
             relay.scene.is_down = False
             drain_all(_DRAIN_S)  # Or they would go to the next test, or to the client's own endpoint.

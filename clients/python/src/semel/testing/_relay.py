@@ -37,6 +37,8 @@ class Scene:
     is_down: bool = False
     #: `crash`, or a call whose answer is to be lost. Each happens once.
     faults: list[str] = field(default_factory=list)
+    #: The operation for which the crash waits.
+    crash_step: str | None = None
     tenants: dict[str, str] = field(default_factory=dict)
     #: The fences that `claim` has granted, and those of them that were granted before a crash.
     granted: set[str] = field(default_factory=set)
@@ -50,7 +52,8 @@ class Scene:
 
     def loses(self, reports: list[Any]) -> bool:
         """A crash ends every claim that is held, such as a route's along with that of a step inside it."""
-        if self.take("crash"):
+        if self.crash_step in (None, *(one["record"]["operation"] for one in reports)) and self.take("crash"):
+            self.crash_step = None
             self.crashed |= self.granted | {report.get("fence") for report in reports}
             return True
         return all(report.get("fence") in self.crashed for report in reports)
@@ -130,6 +133,8 @@ class _Handler(BaseHTTPRequestHandler):
         status, data = self._forward(call, body)
         if call == "claim" and status == 200 and (grant := json.loads(data))["answer"] == "new":
             scene.granted.add(grant["fence"])
+            if scene.crash_step and grant.pop("takes_reads", None):  # A read that nobody reports could not crash.
+                data = json.dumps(grant).encode()
         if any(map(scene.take, {call, *dict(commands)})):
             self.close_connection = True
         else:
