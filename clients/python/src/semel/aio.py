@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Coroutine, Sequence
-from typing import Any, TypeVar
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
 
 from ._attempt.async_keys import AsyncKeys
 from ._attempt.asynchronous import AsyncClaim, AsyncOnce
 from ._attempt.runner import AsyncRecords
-from ._durable.function import Durable
 from ._durable.host import Host
 from ._durable.worker import POLL_S, Worker
 from ._http.key_status import KeyStatus, ask, wake
@@ -28,7 +27,8 @@ CANCEL_S_MAX = 1.0
 #: How long the default client of middleware holds a response that it cannot record. Below web servers' usual time-outs.
 REPORT_S = 10.0
 
-R = TypeVar("R", bound=Coroutine[Any, Any, Any])
+if TYPE_CHECKING:
+    from ._durable.types import AsyncDecorator
 
 
 class AsyncClient(AsyncKeys):
@@ -50,9 +50,10 @@ class AsyncClient(AsyncKeys):
         self._owns_blocking = self.blocking is not endpoints
         self._worker = Worker(Host(self.blocking, self))
 
-    def durable(self, name: str, *, formerly: Sequence[str] = ()) -> Callable[[Callable[..., R]], Durable[R]]:
+    def durable(self, name: str, *, formerly: Sequence[str] = ()) -> AsyncDecorator:
         """See `Client.durable`. The function gets `AsyncSteps`, and goes on if its caller is cancelled."""
-        return self._worker.decorator(name, formerly)
+        decorator: AsyncDecorator = self._worker.decorator(name, formerly)
+        return decorator
 
     def start_worker(self) -> None:
         """Finishes interrupted calls in the running event loop, until `aclose`. See `Client.start_worker`."""

@@ -12,7 +12,7 @@ import uuid
 import warnings
 from contextlib import contextmanager
 from datetime import datetime, timedelta
-from typing import Any, Callable, Dict, Iterable, Iterator, Mapping, Optional, Sequence, Tuple, TypeVar, Union
+from typing import TYPE_CHECKING, Any, Callable, Dict, Iterable, Iterator, Mapping, Optional, Sequence, Tuple, TypeVar, Union
 
 from ._attempt.ambient import uncommitted
 from ._attempt.answers import replay
@@ -24,7 +24,6 @@ from ._stored.kept import identify
 from ._values.signatures import check_plain
 from ._attempt.timers import Renewals
 from ._durable.context import ContextHook, checked
-from ._durable.function import Durable
 from ._durable.host import Host
 from ._durable.worker import Worker
 from ._stored.results import Done
@@ -50,7 +49,8 @@ __all__ = ["Client", "Done"]
 ENDPOINT = "http://127.0.0.1:7171"
 
 F = TypeVar("F", bound=Callable[..., Any])
-R = TypeVar("R")
+if TYPE_CHECKING:
+    from ._durable.types import Decorator
 
 
 class Client:
@@ -324,7 +324,7 @@ class Client:
 
     # Durable functions.
 
-    def durable(self, name: str, *, formerly: Sequence[str] = ()) -> Callable[[Callable[..., R]], Durable[R]]:
+    def durable(self, name: str, *, formerly: Sequence[str] = ()) -> Decorator:
         """A decorator: each call runs once for its key, and is finished by a worker if it is interrupted.
 
         The function's first parameter gets the `Steps`. Put each effect, and each read that a later step uses, in one.

@@ -7,7 +7,7 @@ import functools
 import inspect
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from typing import Any, Protocol, TypeVar
+from typing import Any
 
 from .._attempt.ambient import open_connections
 from .._attempt.answers import outcome_of_refusal, outcome_without_body, replayed_outcome
@@ -41,22 +41,8 @@ from .steps import Steps, WatchedSteps
 
 log = logging.getLogger("semel")
 
-R_co = TypeVar("R_co", covariant=True)
-
 #: How long a second caller, as after a double click, waits for the first one's result.
 WAIT_MS = 5000
-
-
-class Durable(Protocol[R_co]):
-    """Python's types cannot add keywords to a function's own parameters, so those are checked at run time."""
-
-    def __call__(self, *args: Any, key: MessageId | None, principal: object, **kwargs: Any) -> R_co: ...
-
-    def start(self, *args: Any, key: MessageId | None, principal: object, **kwargs: Any) -> Any:
-        """Records the call for a worker, and returns nothing. Await it if the function is async."""
-
-    def result(self, *, key: MessageId | None, principal: object, wait_s: float = 0) -> R_co:
-        """Returns or raises what the call would, without running it. An unknown key is `Refused` as `not_found`."""
 
 
 class Function:

@@ -64,7 +64,7 @@ class Worker:
         self._hand_overs = 0
         self._stopping_since: float | None = None
 
-    def decorator(self, name: str, formerly: Sequence[str]) -> Callable[[Callable[..., Any]], Any]:
+    def decorator(self, name: str, formerly: Sequence[str]) -> Any:
         operations = names.operations(name, formerly)
 
         def register(body: Callable[..., Any]) -> Any:
