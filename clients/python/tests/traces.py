@@ -12,6 +12,9 @@ class Trace:
         words = dict(word.partition("=")[::2] for word in grant.split())
         self.order = [one for one in words.get("order", "").split(",") if one]
         flags = {name: name in words for name in ("is_first", "has_result", "settles", "is_plain", "is_staged")}
+        flags.update(
+            earlier=filter(None, words.get("earlier", "").split(",")), may_lack_steps="may_lack_steps" in words
+        )
         links = [f"l{number}" for number in range(int(words.get("links", 0)))]
         self.protocol, self.lines = Protocol(self.order, links, patience_ms=15_000, **flags), [grant]
 
@@ -31,6 +34,8 @@ class Trace:
             details = ["begin" in details]
         elif name == "begin":
             details = [*details[:2], *(flag in details for flag in ("optional", "beside", "enclosed"))]
+        elif name == "added":
+            details = [details[0], "in_map" in details]
         elif name == "ended":
             details = [*details[:2], "large" not in details]
         elif name == "checked":
@@ -53,11 +58,16 @@ def has_result(write):
 class Walk(Trace):
     """Plays a random function and store, and checks what no attempt may do."""
 
-    def __init__(self, seed):
+    def __init__(self, seed, has_holds=False):
+        """`has_holds` adds `added`, steps that need a person, and invalid writes."""
         self.random = draw = random.Random(seed)
+        self.has_holds, self.is_invalid = has_holds, False
         self.todo = list("abcdefg"[: draw.randint(1, 7)])
         order = "order=" + ",".join(draw.sample(self.todo, draw.randint(1, len(self.todo))))
         kind = draw.choice(["is_first", "is_first", order, order, f"has_result {order}", "order="])
+        if has_holds and kind != "is_first":
+            earlier = {*kind.partition("=")[2].split(","), draw.choice(self.todo)} - {""}
+            kind += f" earlier={','.join(sorted(earlier))}" + " may_lack_steps" * (draw.random() < 0.1)
         super().__init__(f"grant {kind}{draw.choice(['', ' settles'])}")
         self.is_parallel, self.trouble = draw.random() < 0.7, draw.choice([0, 0.03, 0.15])
         self.can_wait = draw.random() < 0.4
@@ -84,15 +94,20 @@ class Walk(Trace):
             events += [f"renewed {step} {draw.choice(['ok', 'ok', 'lost', 'refused'])} {sent_at} 600000"]
         for step in (steps := [one for one in self.running if one != CALL]):
             endings = ["error", "no_effect"] if self.is_unlucky() else ["result"] * 3 + ["refusal", "result large"]
+            endings += ["needs_person"] * (self.has_holds and draw.random() < 0.5)
             events += [f"ended {step} {draw.choice(endings + ['later'] * self.can_wait)}"]
             if self.can_wait and self.protocol.steps[step].kind in ("once", "resend"):
-                finding = draw.choice(["found", "not_found", "refused", "later", "undecided"])
+                finding = draw.choice(
+                    ["found", "not_found", "refused", "later", "undecided"] + ["needs_person"] * self.has_holds
+                )
                 events += [f"checked {step} {finding}{draw.choice(['', ' settled'])}{draw.choice(['', ' may_send'])}"]
         if self.can_wait and self.waiting and draw.random() < 0.1:
             events += [f"abandoned {draw.choice(self.waiting)}"]
         if self.todo and (CALL in self.running or self.waiting) and (self.is_parallel or not self.waiting):
             kinds = ["retry", "retry", "once", "resend", "once optional", "link enclosed" if steps else "link"]
             events += [f"begin {self.todo[0]} {draw.choice(kinds)}{' beside' * self.is_parallel}"] * 2
+        if self.has_holds and CALL in self.running and (not self.waiting or self.is_unlucky()) and draw.random() < 0.3:
+            events += [f"added {self.todo[0] if self.todo and not self.is_unlucky() else 'z'}"]
         if CALL in self.running and not (self.todo or self.waiting):
             events += ["returned result"]
         if CALL in self.running and self.is_unlucky():
@@ -109,7 +124,7 @@ class Walk(Trace):
         is_claim = write.what == "claim"
         if self.is_unlucky():
             more = ["in_progress 100", "in_progress 99000", "held", "result", "ok 3000"] * is_claim
-            return self.random.choice(["lost", "refused", *more])
+            return self.random.choice(["lost", "refused", *more] + ["invalid"] * self.has_holds)
         if is_claim and write.step in self.order:
             return self.random.choice(["result", "result", "refusal"])
         return "ok 600000" if write.what in ("claim", "renew") else "ok"
@@ -117,7 +132,8 @@ class Walk(Trace):
     def tell(self, event, at):
         name, subject, ending, *_ = [*event.split(), None, None]
         if name == "answered":
-            write, subject = self.writes.pop(subject), ending
+            write, subject = self.writes.pop(subject), "refused" if ending == "invalid" else ending
+            self.is_invalid |= ending == "invalid" and not write.after
             recorded = [write.after, *write.reads] * (subject not in ("lost", "refused"))
             if subject in ("result", "refusal") or (write.what == "complete" and subject == "ok"):
                 recorded += [write.step]
@@ -134,7 +150,10 @@ class Walk(Trace):
             if ending in ("result", "refusal") and not self.protocol.steps[subject].is_read:
                 self.results.add(subject)
         for action in self.apply(f"{at} {event}"):
+            if name == "added" and action.do in ("answer", "reject"):
+                continue
             if name == "checked" and action.step == subject:
+                assert (ending, action.do) != ("needs_person", "run"), "a step that needs a person is sent"
                 forbidden = ("send", "release", "checked") if "may_send" in event else ("run", "", None)
                 assert (action.do, action.what, action.ending) != forbidden, "the grant does not allow this"
             self.check(action)
@@ -145,6 +164,7 @@ class Walk(Trace):
             assert step not in self.writes
             assert not (has_result(action) and any(map(has_result, self.writes.values()))), "two results are in flight"
             assert not (failure and (action.what == "claim" or (step, action.what) == (CALL, "complete")))
+            assert not (self.is_invalid and (step, action.what) == (CALL, "suspend")) or action.ending == "hold"
             self.writes[step] = action
         elif action.do == "run":
             if step != CALL and not self.protocol.steps[step].is_read:
@@ -235,6 +255,7 @@ class PlainWalk(Trace):
 def generated(count=60):
     traces = ["\n".join([f"## Seed {seed}", *Walk(seed).lines]) for seed in range(count)]
     traces += ["\n".join([f"## Seed {seed} without steps", *PlainWalk(seed).lines]) for seed in range(count // 2)]
+    traces += ["\n".join([f"## Seed {seed} with holds", *Walk(seed, True).lines]) for seed in range(count // 2)]
     return "\n\n".join(["# Generated by `python3 -m tests.traces` in clients/python.", *traces]) + "\n"
 
 

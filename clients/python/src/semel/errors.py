@@ -29,6 +29,7 @@ __all__ = [
     "Later",
     "LeaseSpent",
     "Lost",
+    "NeedsPerson",
     "NoEffect",
     "NotOwned",
     "NotStored",
@@ -168,7 +169,7 @@ class OwnershipLost(Refused):
 
 
 class _SettingRefused(Refused, ConfigurationError):
-    """The server rejected a recovery option. Unlike other invalid arguments, it is no fault of the request at hand."""
+    """The server rejected a recovery option or a step. Unlike other invalid arguments, it is no fault of the request at hand."""
 
 
 class _OlderNode(Refused):
@@ -314,6 +315,18 @@ class Later(SemelError):
         super().__init__("the step has no outcome yet")
 
 
+class NeedsPerson(SemelError):
+    """Raise it in a step or a check that can't decide, such as after a payment of the wrong amount.
+
+    The call is held at once, until a person resolves the step or continues the call. `reason` is stored for them."""
+
+    code = "needs_person"
+
+    def __init__(self, reason: str) -> None:
+        self.reason = str(reason).strip() or "no reason was given"
+        super().__init__(self.reason)
+
+
 def delay_ms(name: str, delay: float | timedelta) -> int:
     """Rounds up. A delay that was computed from a time in the past is 0."""
     seconds = delay.total_seconds() if isinstance(delay, timedelta) else delay
@@ -355,6 +368,16 @@ class Pending(SemelError):
         usual = "a worker goes on if the store has the call, and only a retry with the same key makes sure"
         advice = f"it is held ({held}), see `semel get`" if held else "a worker goes on" if accepted else usual
         super().__init__(f"the call has not finished ({reason}); {advice}")
+
+
+class _OtherKey(SemelError):
+    """Wraps an answer about another key, such as an inner call's, which a caller would take for that of its own."""
+
+    code = "other_key"
+    effect = NONE
+
+    def __init__(self, error: SemelError) -> None:
+        super().__init__(f"this call has had no effect, because another key that it uses answered `{error.code}`: {error}")
 
 
 class _InvalidCall(ConfigurationError):
@@ -421,7 +444,9 @@ class Indeterminate(NotOwned):
         self.step: Optional[Mapping[str, Any]] = answer.get("step")
         if self.step:
             advice = rules.HELD_STEP.replace("{value}", self.step["operation"])
-        elif self.held in ("diverged", "stopped", "overdue"):
+        elif self.held == "diverged":
+            advice = "the request is held as diverged; restore its steps, and put new ones behind `steps.added`"
+        elif self.held in ("stopped", "overdue"):
             advice = f"the request is held as {self.held}; `semel continue` lets it go on"
         elif self.held:
             advice = f"{_HELD.get(self.held, 'it is held')} ({self.held}), so {advice}"
@@ -474,6 +499,13 @@ def refused(problem: Mapping[str, Any]) -> Refused:
     if problem.get("code") == "invalid_argument" and _REFUSED_OPTION.search(str(problem.get("detail"))):
         return _SettingRefused(problem)
     return OwnershipLost(problem) if problem.get("code") in _OWNERSHIP else Refused(problem)
+
+
+def as_misuse(error: BaseException) -> BaseException:
+    """A step that the store finds invalid is the fault of its code, and not of the function's caller."""
+    if not isinstance(error, Refused):
+        return error
+    return _SettingRefused({"code": error.code, "detail": error.detail, "effect": error.effect})
 
 
 def ends_ownership(error: SemelError) -> bool:

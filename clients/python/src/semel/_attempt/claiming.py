@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 import uuid
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from .._stored.fingerprints import before_added_fields
@@ -23,14 +23,17 @@ from .runner import ClaimSession
 from .withdrawal import Withdrawal
 
 
-async def send_claim(client: ClaimSession, records: Commands[Any], body: Answer, wait_ms: int) -> Answer:
+async def send_claim(
+    client: ClaimSession, records: Commands[Any], body: Answer, wait_ms: int, is_answered: Callable[[], bool] = bool
+) -> Answer:
+    """`is_answered` says whether a copy of this claim has had its answer, whose grant may be in use."""
     tries = Tries()
     try:
         answer = await records._claim(body, wait_ms, tries)
     except BaseException:
         # The caller of a durable function gets `Pending`, so its claim stays for a worker.
         is_call = body.get("durable") and not body.get("resumes")
-        if tries.in_doubt and not is_call:
+        if tries.in_doubt and not is_call and not is_answered():
             client._reports.add(Withdrawal(name_of(body["record"]), "release", body, client._telemetry.trace()))
         raise
     return Granted(answer, body) if "proof" in answer else answer

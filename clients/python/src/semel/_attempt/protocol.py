@@ -30,14 +30,15 @@ RECEIPT_TRIES_MAX = 5
 
 Kind = Literal["retry", "once", "resend", "transaction", "link"]
 #: How a step's function has ended. After `error` or `later`, it may have taken effect. `absent` is a check's verdict.
-Ending = Literal["result", "refusal", "no_effect", "error", "later", "absent"]
-Finding = Literal["found", "not_found", "refused", "later", "undecided"]
+Ending = Literal["result", "refusal", "no_effect", "error", "later", "needs_person", "absent"]
+Finding = Literal["found", "not_found", "refused", "later", "needs_person", "undecided"]
 #: What came of a write. `result` and `refusal` are replays, `refused` is final, and `lost` has no answer.
-Answer = Literal["ok", "freed", "result", "refusal", "in_progress", "held", "refused", "lost"]
+#: `invalid` is a refusal that this code will always get.
+Answer = Literal["ok", "freed", "result", "refusal", "in_progress", "held", "refused", "invalid", "lost"]
 #: How an attempt without steps ends. The first three are its owner's own word, and the others are the SDK's.
 PlainEnding = Literal["result", "no_effect", "unknown", "error", "unstarted"]
 #: Why an attempt can start no further step.
-Cause = Literal["error", "store", "lease", "misuse", "cancelled", "stalled", "order", "hand_over", "later"]
+Cause = Literal["error", "store", "lease", "misuse", "skipped", "cancelled", "stalled", "order", "hand_over", "later"]
 State = Literal[
     "queued",  # It waits for its claim.
     "claiming",
@@ -56,6 +57,7 @@ _UNSETTLED: dict[Finding, Ending] = {
     "not_found": "later",
     "refused": "later",
     "later": "later",
+    "needs_person": "needs_person",
     "undecided": "no_effect",
 }
 _REPORTED = {"complete": "result", "release": "freed", "suspend": "pending"}
@@ -67,14 +69,14 @@ def may_try_again(tries: int) -> bool:
 
 
 class Action(NamedTuple):
-    do: Literal["send", "queue", "renew", "run", "give", "reject", "settle"]
+    do: Literal["send", "queue", "renew", "run", "give", "reject", "answer", "settle"]
     step: str = CALL
-    #: The verb of a write, what is given, or why a step is rejected.
+    #: The verb of a write, what is given or answered, or why a step is rejected.
     what: str = ""
     #: The steps whose results a write carries.
     after: str | None = None
     reads: tuple[str, ...] = ()
-    #: How the call's attempt ends, or `checked` for a step's verdict.
+    #: How the call's attempt ends, or `checked` or `needs_person` in a step's report.
     ending: str | None = None
 
 
@@ -115,6 +117,8 @@ class Step(Lease):
         if self.ending in ("result", "refusal", "absent"):
             verb = "release" if self.ending == "absent" else "complete"
             return Action("send", self.id, verb, ending="checked" if self.is_checked else None)
+        if self.ending == "needs_person":
+            return Action("send", self.id, "suspend", ending=self.ending)
         is_harmless = self.ending == "no_effect" or self.kind == "retry" or self.is_checked
         return Action("send", self.id, "release" if is_harmless else "suspend")
 
@@ -147,6 +151,10 @@ class Protocol:
     _end: str | None = None
     #: Whether a refusal was given beside a waiting step. No step starts then, because it may be an undo.
     _is_barred = False
+    #: The step that must begin next, because `added` has said yes to it.
+    _expected: str | None = None
+    #: Whether the store has found a write invalid, which no further attempt can change.
+    _is_invalid = False
     _has_left_steps = _has_new_result = _has_skipped = _is_stalled = _is_handing_over = False
 
     def __init__(
@@ -154,6 +162,8 @@ class Protocol:
         order: Sequence[str] = (),
         links: Iterable[str] = (),
         *,
+        earlier: Iterable[str] = (),
+        may_lack_steps: bool = False,
         is_first: bool = False,
         has_result: bool = False,
         settles: bool = False,
@@ -163,6 +173,7 @@ class Protocol:
     ) -> None:
         """`order` is the grant's, `links` are those of earlier attempts, and `is_first` is its `takes_reads`.
 
+        `earlier` is its `begun_steps`, which a restore has left incomplete if it `may_lack_steps`.
         With `has_result`, the attempt does not own the key: only optional steps are left, or a proxy reports for it.
         `settles` says that the steps share an event loop. `patience_ms` bounds the wait of a step's claim.
         A plain attempt has no steps. If it `is_staged`, it sends `begin` before its first effect.
@@ -170,6 +181,7 @@ class Protocol:
         self._links, self._is_plain = set(links), is_plain
         self._is_staged, self.may_be_begun = is_staged, not is_staged
         self._order, self._recorded = list(order), set(order)
+        self._earlier, self._may_lack_steps, self._asked = set(earlier), may_lack_steps, set[str]()
         self._is_first, self._has_result = is_first, has_result
         self._settles, self._patience_ms = settles, patience_ms
         self.call = Step(CALL, "retry")
@@ -210,6 +222,9 @@ class Protocol:
             return False
         return id in self._links or not (self._has_result or len(self._links) >= LINKS_MAX)
 
+    def writes_in_flight(self) -> list[Action]:
+        return [write for write, _ in self._writes.copy().values()]
+
     # Events
 
     def start(self, sent_at: float, lease_ms: float) -> None:
@@ -227,8 +242,10 @@ class Protocol:
         if self.is_closed:
             return self._actions.append(Action("reject", id, "closed"))
         if (is_inside := is_enclosed and kind != "link") or id in self.begun:
-            self._fail("misuse", id)
-            return self._actions.append(Action("reject", id, "inside" if is_inside else "repeated"))
+            return self._reject(id, "inside" if is_inside else "repeated")
+        if self._expected not in (None, id):
+            return self._reject(id, "unexpected")
+        self._expected = None
         self.is_parallel |= not is_enclosed and (is_beside or bool(self.steps))
         self._has_left_steps |= self._end is not None
         self.begun.add(id)
@@ -242,6 +259,28 @@ class Protocol:
             if self._now < self.call.last_start_at and not (self.failure or self._is_handing_over):
                 self._run(step)
 
+    def added(self, id: str, is_in_map: bool) -> None:
+        """Answers whether this call takes a step that a deploy has added.
+
+        The answer depends on the steps that have begun so far. The guards make that the same point in every attempt.
+        """
+        if self.is_closed:
+            return self._actions.append(Action("reject", id, "closed"))
+        if is_in_map or any(not one.is_abandoned for one in self.steps.values()):
+            return self._reject(id, "beside")
+        if id in self._asked or id in self.begun:
+            return self._reject(id, "asked")
+        if self._expected:
+            return self._reject(id, "unexpected")
+        self._asked.add(id)
+        if id in self._earlier:
+            self._expected = id
+        elif not self._has_result:
+            if self._may_lack_steps:
+                return self._reject(id, "restored")
+            self._expected = id if self._earlier <= self.begun else None
+        self._actions.append(Action("answer", id, "yes" if self._expected else "no"))
+
     def ended(self, id: str, ending: Ending, can_wait: bool) -> None:
         """`can_wait`: the result is small enough to travel with the next write, and proves nothing about a restore."""
         step, self._moved_at = self.steps[id], self._now
@@ -251,7 +290,7 @@ class Protocol:
                 self._fail("error", id)
         elif ending == "later":
             self._postpone(step)
-        elif can_wait and self._is_first and len(self.steps) == 1 and not self.failure:
+        elif ending != "needs_person" and can_wait and self._is_first and len(self.steps) == 1 and not self.failure:
             if not step.lease_ms and len(self._reads) < READS_MAX:
                 self._reads += (id,)
                 self._make_ready(step)
@@ -279,6 +318,8 @@ class Protocol:
     def answered(self, id: str, answer: Answer, ms: float = 0) -> None:
         """`ms` is the length of a lease, or how long the store says to wait."""
         write, sent_at = self._writes.pop(id)
+        if answer == "invalid":
+            answer, self._is_invalid = "refused", self._is_invalid or not write.after
         step = self.call if id == CALL else self.steps.get(id)
         if step and step.state == "claiming":
             step.state = "queued"
@@ -470,6 +511,8 @@ class Protocol:
             step.state, step.renew_at = "failed", inf
             if answer != "ok":
                 self._fail("store", step.id)
+            elif step.ending == "needs_person":  # Not before, because a read had yet to be claimed.
+                self._fail("error", step.id)
 
     def _call_answered(self, write: Action, answer: Answer) -> None:
         if write.what == "renew":
@@ -605,6 +648,8 @@ class Protocol:
         self.is_closed = True
         if self._end != "result":
             self._fail("error", CALL)
+        elif self._expected:
+            self._fail("skipped", self._expected)
         if self._has_result:
             self._finish("pending" if self.failure else "result")
         elif not self.failure:
@@ -614,8 +659,14 @@ class Protocol:
         else:
             endings = {"hand_over": "hand_over", "stalled": "keep", "order": "keep", "later": "wait"}
             ending = endings.get(self.failure[0], "hold" if self._end == "code" else None)
+            if self._is_invalid or self.failure[0] == "skipped":
+                ending = "hold"
             self._send(Action("send", CALL, "suspend", ending=ending))
         return True
+
+    def _reject(self, id: str, why: str) -> None:
+        self._fail("misuse", id)
+        self._actions.append(Action("reject", id, why))
 
     def _finish(self, what: str) -> None:
         self.is_closed, self.call.state, self.call.renew_at = True, "ready", inf

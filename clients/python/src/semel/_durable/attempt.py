@@ -21,16 +21,21 @@ from .._transport.telemetry import code_of
 from .._values.former import located
 from ..errors import (
     ConfigurationError,
+    Conflict,
     Declined,
     Expired,
     Indeterminate,
     Later,
     LeaseSpent,
+    NeedsPerson,
+    NotOwned,
     NotStored,
     Pending,
     Refused,
     SemelError,
     Unrecorded,
+    _OtherKey,
+    as_misuse,
     ends_ownership,
 )
 from ..outcome import Outcome
@@ -57,17 +62,29 @@ _REJECTED = {
     "closed": "the step {!r} comes after its function has ended; wait for it there",
     "inside": "the step {!r} is inside the step {!r}, or in one of its after-commit hooks; call one after the other",
     "repeated": "the request has two steps {!r}; in a loop, give each item its own id=",
+    "beside": "steps.added({!r}) is asked inside or beside a step, or in steps.map; ask before those start",
+    "asked": "steps.added({!r}) is asked twice, or after its step; ask once, and keep the answer in a variable",
+    "unexpected": "{!r} comes before the step for which steps.added was true; begin that one next",
+    "restored": "steps.added({!r}) has no answer, because a restore may have lost steps of this call; "
+    "check which it has run, and then run `semel continue`",
 }
+_SKIPPED = "steps.added({!r}) was true, but the function has ended without that step; ask only if it comes next"
+#: The errors that every further attempt would have too. The last three are about a step's key or an inner call's.
+_LASTING = (ConfigurationError, Conflict, Expired, NotStored)
 _INTERRUPTED = {
     "hand_over": "this process is shutting down",
     "order": "a step's result arrived from an earlier attempt",
     "stalled": "a refusal has waited too long for a step beside it",
 }
-_RESULTS = {"result": "ran", "refusal": "ran", "no_effect": "no_effect", "error": "failed", "later": "waiting"}
+_RESULTS = {"result": "ran", "refusal": "ran", "no_effect": "no_effect", "later": "waiting"}
 
 
 def step_id(record: Answer) -> str:
     return f"{record['operation']} {record['key']}"
+
+
+def _interruption(cause: str) -> Refused:
+    return Refused({"code": "unavailable", "detail": _INTERRUPTED[cause], "retryable": True, "effect": "none"})
 
 
 def _is_refusal_group(error: BaseException) -> bool:
@@ -96,6 +113,8 @@ class Attempt(Driver):
         self.protocol = Protocol(
             [step_id(one) for one in grant.get("order", ())],
             self.earlier_links,
+            earlier=map(step_id, grant.get("begun_steps", ())),
+            may_lack_steps=grant.get("may_lack_steps") is True,
             is_first=grant.get("takes_reads") is True,
             has_result=grant.get("nested") is True,
             settles=bool(host.runner),
@@ -103,7 +122,7 @@ class Attempt(Driver):
         )
         super().__init__(host.blocking, self.protocol, clock)
         self._lanes = {CALL: call}
-        self.writes = Writes(self._lanes)
+        self.writes = Writes(self._lanes, self._is_answered)
         host.attempts.add(self)
 
     async def run(self, function: Callable[[], Awaitable[Outcome]]) -> Outcome:
@@ -129,18 +148,30 @@ class Attempt(Driver):
         enclosing = self.enclosing()
         is_beside = threading.get_ident() != self.thread or bool(self._task and asyncio.current_task() != self._task)
         self._lanes.setdefault(lane.id, lane)
-        for rejected in self._tell(Protocol.begin, lane.id, kind, is_optional, is_beside, bool(enclosing)):
+        # A link that blocks the event loop can't wait for the steps beside it, just like one inside a step.
+        is_blocking = not enclosing and self.blocks_loop(lane.host) and bool(self.protocol.steps)
+        for rejected in self._tell(
+            Protocol.begin, lane.id, kind, is_optional, is_beside, is_blocking or bool(enclosing)
+        ):
             text = _REJECTED[rejected.what].format(lane.record["operation"], (enclosing or lane).record["operation"])
             self._failure = self._failure or (ConfigurationError(text), lane.record["operation"])
             if lane.id not in self.protocol.begun:
                 self._lanes.pop(lane.id, None)  # The function may catch this, and reach the step again outside.
             raise self._failure[0]
         given = await self._follow(lane)
+        if is_blocking and given == "refusal" and any(one.state == "running" for one in self.protocol.steps.values()):
+            self.fail(_interruption("stalled"), None)  # An undo would overtake that step.
         if lane.later and given != "error":
             lane.later = lane.error = None
         if given == "error" or (lane.error and given != "nothing"):
             raise lane.error if isinstance(lane.error, Exception) else self._first_error()[0]
         return None if given == "nothing" else lane.outcome
+
+    def added(self, step: Answer, is_in_map: bool) -> bool:
+        [action] = self._tell(Protocol.added, step_id(step), is_in_map)
+        if action.do == "reject":
+            raise ConfigurationError(_REJECTED[action.what].format(step["operation"]))
+        return action.what == "yes"
 
     def enclosing(self) -> Lane | None:
         """The step in whose function the running code is."""
@@ -168,13 +199,13 @@ class Attempt(Driver):
 
     # Events and actions
 
-    def _tell(self, event: Callable[..., None], *details: Any) -> list[Action]:
+    def _tell(self, event: Callable[..., Any], *details: Any) -> list[Action]:
         """Reports an event, and passes each action to its lane. Returns those that are for whoever calls this."""
         protocol, own, routed = self.protocol, [], []
         with self._lock:
             for action in self._handle(event, *details):
                 is_flush = action.do == "send" and action.step != CALL and action.step not in protocol.steps
-                if action.do in ("reject", "renew") or (is_flush and event is Protocol.tick):
+                if action.do in ("reject", "answer", "renew") or (is_flush and event is Protocol.tick):
                     own.append(action)
                 elif is_flush:
                     waiting = (one.id for one in protocol.steps.values() if one.state != "running")
@@ -239,8 +270,17 @@ class Attempt(Driver):
             await lane.wait()
         elif self.protocol.is_settling:
             self._tell(Protocol.settled)
+        elif stuck := [one for one in self.protocol.writes_in_flight() if self._lanes[one.step].host.runner]:
+            # Its task can't go on until this lane has. A write can be repeated, and the first answer counts.
+            await self._send(stuck[0], lane.host.records)
         else:
             await lane.wait(POLL_S)
+
+    def _is_answered(self, write: Action) -> bool:
+        return not any(one is write for one in self.protocol.writes_in_flight())
+
+    def _answer(self, write: Action, *answer: Any) -> None:
+        self._tell(lambda protocol: self._is_answered(write) or protocol.answered(write.step, *answer))
 
     async def _run_function(self) -> None:
         call, outer = self.call, current.get()
@@ -252,14 +292,13 @@ class Attempt(Driver):
         except BaseException as error:
             call.error = error
         current.set(outer)
-        if isinstance(call.error, Later) and not self._failure:
-            call.error = ConfigurationError("Later was raised outside a step; raise it inside a `retry` step")
+        if isinstance(call.error, (Later, NeedsPerson)) and not self._failure:
+            name = type(call.error).__name__
+            call.error = ConfigurationError(f"{name} was raised outside a step; raise it inside a `retry` step")
         if call.error and not has_ended(call.error):
             end = "interrupted"
         elif first := self._failure[0] if self._failure else call.error:
-            # A step whose result was not stored fails in every replay too.
-            is_lasting = isinstance(first, (ConfigurationError, NotStored) if self._failure else ConfigurationError)
-            end = "code" if is_lasting or _is_refusal_group(first) else "error"
+            end = "code" if isinstance(first, _LASTING) or _is_refusal_group(first) else "error"
         else:
             end = "result"
             is_value = call.outcome is not None and DECLINED not in call.outcome.headers
@@ -277,7 +316,10 @@ class Attempt(Driver):
             lane.error, ending = error, "no_effect" if proves_no_effect(error, lane.since) else "error"
         finally:
             current.set(outer)
-        lane.count("no_effect" if ending == "error" and lane.claim["on_failure"] == "retry" else _RESULTS[ending])
+        if isinstance(lane.error, NeedsPerson) and ending in ("error", "no_effect"):
+            lane.needs_person, ending = lane.error, "needs_person"
+        result = _RESULTS.get(ending, "failed")
+        lane.count("no_effect" if ending == "error" and lane.claim["on_failure"] == "retry" else result)
         is_small = lane.outcome is not None and len(lane.outcome.body or b"") <= CARRIED_BYTES_MAX
         is_own = lane.receipt_fence is None or lane.receipt_fence == lane.grant["fence"]
         self._tell(Protocol.ended, lane.id, ending, is_small and is_own)
@@ -296,6 +338,8 @@ class Attempt(Driver):
         self._tell(Protocol.checked, lane.id, finding, is_settled, terms.get("may_send") is True)
 
     async def _send(self, write: Action, records: Commands[Any]) -> None:
+        if self._is_answered(write):
+            return
         lane = self._lanes[write.step]
         try:
             if lane is self.call and write.what == "suspend":
@@ -306,12 +350,13 @@ class Attempt(Driver):
                 answer = await self.writes.send(write, records)
         except BaseException as error:
             is_refused = is_final(error)
+            is_invalid = is_refused and code_of(error) == "invalid_argument"
             if write.what in ("release", "suspend"):
                 self.writes.is_lost |= isinstance(error, SemelError) and ends_ownership(error)
-            elif not (write.after and is_refused):
+            elif not ((write.after and is_refused) or self._is_answered(write)):
                 if write.what == "claim":
                     lane.count(code_of(error))
-                lane.error = error
+                lane.error = as_misuse(error) if is_invalid else error
                 if (
                     write.what == "complete"
                     and lane is not self.call
@@ -319,11 +364,11 @@ class Attempt(Driver):
                     and isinstance(error, SemelError)
                 ):
                     lane.error = Unrecorded(lane.outcome, error)
-            self._tell(Protocol.answered, write.step, "refused" if is_refused else "lost")
+            self._answer(write, "invalid" if is_invalid else "refused" if is_refused else "lost")
             if not has_ended(error):
                 raise
         else:
-            self._tell(Protocol.answered, write.step, *answer)
+            self._answer(write, *answer)
 
     def _settle(self, turns: int) -> None:
         assert self._loop
@@ -357,10 +402,10 @@ class Attempt(Driver):
     def _first_error(self) -> tuple[Exception, str | None]:
         if not self._failure:
             cause, id = self.protocol.failure or ("error", CALL)
-            error, name = self._lanes[id].error, None if id == CALL else self._lanes[id].record["operation"]
+            name = None if id == CALL else id.rpartition(" ")[0]
+            error = ConfigurationError(_SKIPPED.format(name)) if cause == "skipped" else self._lanes[id].error
             if cause in _INTERRUPTED:
-                problem = {"code": "unavailable", "detail": _INTERRUPTED[cause], "retryable": True, "effect": "none"}
-                error = Refused(problem)
+                error = _interruption(cause)
             elif not isinstance(error, Exception):
                 what = f"the step {name!r}" if name else "the function"
                 error = LeaseSpent() if cause == "lease" else InterruptedError(f"{what} was cancelled")
@@ -371,11 +416,13 @@ class Attempt(Driver):
         error, name = self._first_error()
         if isinstance(error, Later) or (isinstance(error, Pending) and error.waits_until):
             return f"the step `{name}` waits for its outcome"
+        if isinstance(error, NeedsPerson):
+            return f"the step `{name}` needs a person: {error}"
         if isinstance(error, (Indeterminate, Refused)):
             return error.reason if isinstance(error, Indeterminate) else error.detail
         if not name and _is_refusal_group(error):
             return "the function raised Declined inside an ExceptionGroup; raise it alone, or use steps.map"
-        what = error if isinstance(error, ConfigurationError) else describe(error, self.host.blocking)
+        what = error if isinstance(error, _LASTING) else describe(error, self.host.blocking)
         return f"{f'the step `{name}`' if name else 'the function'} failed: {what}"
 
     async def _raise(self, ending: str) -> NoReturn:
@@ -389,6 +436,8 @@ class Attempt(Driver):
         call.count("unrecorded" if is_unrecorded else "waiting" if self.writes.answer.get("waiting") else "failed")
         if call.error and not has_ended(call.error):
             raise call.error
+        if ending == "freed" and isinstance(error, (NotOwned, Pending)):
+            raise _OtherKey(error) from error
         if ending == "freed":
             raise error
         answer = {"held": error.held if isinstance(error, Indeterminate) else None, **self.writes.answer}

@@ -11,7 +11,7 @@ from typing import Any
 
 from .._attempt.answers import outcome_of_refusal
 from .._attempt.protocol import Finding
-from ..errors import WAIT_S_MAX, ConfigurationError, Declined, Later, delay_ms
+from ..errors import WAIT_S_MAX, ConfigurationError, Declined, Later, NeedsPerson, delay_ms
 from ..outcome import Outcome
 from .lane import Lane
 
@@ -76,7 +76,7 @@ class Check:
                 return "not_found"
             raise ConfigurationError(
                 f"the check of the step {self._name!r} returned a {type(answer).__name__}, which settles nothing; "
-                "return semel.Found(result) or semel.NotFound(), or raise semel.Declined or semel.Later"
+                "return semel.Found(result) or semel.NotFound(), or raise semel.Declined, Later or NeedsPerson"
             )
         except Declined as refusal:
             lane.outcome, lane.error = outcome_of_refusal(refusal), too_early
@@ -84,6 +84,9 @@ class Check:
         except Later as later:
             lane.error = later
             return "later"
+        except NeedsPerson as error:
+            lane.error = lane.needs_person = error
+            return "needs_person"
         except Exception as error:
             log.warning("the check of the step %r has failed: %r", self._name, error)
             lane.error = error

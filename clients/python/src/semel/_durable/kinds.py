@@ -17,13 +17,16 @@ from .._attempt.protocol import Ending, Kind
 from .._stored.results import DECLINED
 from .._stored.step_keys import StepId, step_key, texts_of
 from .._transport.bridge import resolved
+from .._values import rules
 from .._values.labels import VALUE_BYTES_MAX, label_text
 from .._values.plain import EntityError
 from .._values.recovery import resend_seconds
+from .._values.text import is_printable
 from .._values.unusable import Unusable
 from ..errors import ConfigurationError, Declined, Later, Pending
 from ..fingerprint import Fingerprint
 from ..outcome import Outcome
+from ..records import Answer
 from .attempt import Attempt, step_id
 from .calls import new_claim
 from .checks import Check
@@ -40,10 +43,17 @@ INNER_WAIT_S = 60
 _KINDS: dict[str, Kind] = {"retry": "retry", "hold": "once", "resend": "resend"}
 
 
+def step_record(attempt: Attempt, name: str, item: StepId) -> Answer:
+    """Checks the name here, because the store sees that of a read only in a later step's write."""
+    if not (isinstance(name, str) and is_printable(name.encode(), rules.NAME_OPERATION_BYTES_MAX)):
+        raise ConfigurationError(f"name the step {name!a} in 1 to 128 printable ASCII characters")
+    call = attempt.call
+    return {**call.record, "principal": "", "operation": name, "key": step_key(call.grant["downstream_key"], item)}
+
+
 def new_step(attempt: Attempt, host: Host, name: str, item: StepId, on_failure: str, **step_of: Any) -> Lane:
     """`host` is the client through which the step's thread or task reaches the store."""
-    call = attempt.call
-    record = {**call.record, "principal": "", "operation": name, "key": step_key(call.grant["downstream_key"], item)}
+    call, record = attempt.call, step_record(attempt, name, item)
     lane = Lane(host, step_id(record), record)
     lane.claim = new_claim(host, record, call.claim["fingerprints"])
     lane.claim.update(on_failure=on_failure, step_of={"record": call.record, "fence": call.grant["fence"], **step_of})
@@ -72,6 +82,19 @@ class Kinds:
         """Adds a label, such as an order number, by whose value `semel find` finds the call. See `Claim.label`."""
         if not self._attempt.call.grant.get("nested"):
             self._attempt.writes.labels.add(name, value)
+
+    def added(self, name: str, id: StepId = None) -> bool:
+        """Whether this call takes a step that a deploy has added. It is false if the call is already past that place.
+
+        Ask once for each step, while no other runs. If it is true, that step must come next. It stores nothing, so
+        delete the `if` once the older calls have ended. It is never awaited.
+        """
+        try:
+            is_in_map = any(one.steps is self for one in batches.get())
+            return self._attempt.added(step_record(self._attempt, name, id), is_in_map)
+        except Exception as error:
+            self._note(error, name)
+            raise
 
     def _in_context(self) -> AbstractContextManager[object]:
         """The call's context, which a new thread needs too."""

@@ -11,7 +11,7 @@ from typing import Any
 
 from .._attempt.ambient import is_own_thread, return_to_pool
 from .._attempt.protocol import Action, Ending, Finding
-from ..errors import Later
+from ..errors import Later, NeedsPerson
 from ..outcome import Outcome
 from ..records import Answer
 from .host import Host
@@ -35,6 +35,8 @@ class Lane:
     has_links = False
     #: Why it waits. If it is abandoned, its `outcome` is recorded instead.
     later: Later | None = None
+    #: What its function or its check has raised to hold the call.
+    needs_person: NeedsPerson | None = None
     is_counted = False
     _wake: Callable[[], object] | None = None
 

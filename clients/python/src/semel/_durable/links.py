@@ -32,18 +32,13 @@ async def call_as_step(
             return "error" if isinstance(error, Pending) else "no_effect"
         return ending_of(lane.outcome)
 
-    if not (_can_wait(outer, host) and (link := _new_link(outer, host, names, claim))):
+    # A forked child has lost the outer call.
+    if outer.pid != os.getpid() or not (link := _new_link(outer, host, names, claim)):
         return await call()
     link.work, link.is_counted = work, True
     outcome = await outer.step(link, "link")
     assert outcome, "a link is never optional"
     return outcome
-
-
-def _can_wait(outer: Attempt, host: Host) -> bool:
-    """A forked child has lost the outer call, and a blocked event loop would keep the other steps from ending."""
-    is_beside_steps = len(outer.protocol.steps) > bool(outer.enclosing())
-    return outer.pid == os.getpid() and not (outer.blocks_loop(host) and is_beside_steps)
 
 
 def _new_link(outer: Attempt, host: Host, names: Sequence[str], claim: Answer) -> Lane | None:

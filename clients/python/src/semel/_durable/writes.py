@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 import uuid
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from .._attempt import protocol
@@ -33,11 +33,11 @@ class Writes:
     #: Whether the store has refused the report of a failure because the attempt no longer owns the record.
     is_lost = False
 
-    def __init__(self, lanes: Mapping[str, Lane]) -> None:
+    def __init__(self, lanes: Mapping[str, Lane], is_answered: Callable[[Action], bool]) -> None:
         #: The answer to the call's report.
         self.answer: Answer = {}
         self._lanes, self._client = lanes, lanes[CALL].host.blocking
-        self.labels = Labels()
+        self.labels, self._is_answered = Labels(), is_answered
         self.trace: Mapping[str, str] = {}
 
     async def send(self, write: Action, records: Commands[Any]) -> Answered:
@@ -65,6 +65,8 @@ class Writes:
         if checked:
             body["evidence"] = "the step's check has found no effect"
             lane.claim["attempt_id"] = str(uuid.uuid4())  # It is claimed anew.
+        elif lane.needs_person:
+            body.update(reason=statement(lane.needs_person.reason), needs_person=True)
         elif write.what == "release":
             evidence = statement(str(error.evidence)) if isinstance(error, NoEffect) else None
             body.update(evidence=evidence or statement(why), fenced=lane.is_fenced or None)
@@ -87,13 +89,17 @@ class Writes:
             body["step_of"] = {**body["step_of"], "labels": labels}
         lane.error = lane.later
         while True:
-            lane.grant = answer = await send_claim(self._client, records, body, 0)
+            answer = await send_claim(self._client, records, body, 0, lambda: self._is_answered(write))
+            if self._is_answered(write):
+                return "lost", 0
+            lane.grant = answer
             if answer["answer"] == "new":
                 lane.record = located(lane.record, answer)
+                lane.error = lane.needs_person or lane.error
                 self.labels.sent.update(labels)
                 return "ok", answer["lease_ms"]
             is_in_doubt = answer["answer"] == "indeterminate" and answer.get("held") not in _OFF_PATH
-            if not (is_in_doubt and lane.transaction):
+            if not (is_in_doubt and lane.transaction and records is lane.host.records):
                 break
             if not await lane.transaction.settle(records, located(lane.record, answer), self._client.service):
                 break
