@@ -54,7 +54,9 @@ async def run_driver(
     try:
         async with fixture:
             await fixture.start()
-            suite = Suite(fixture, arguments.wait)
+            suite = Suite(fixture, arguments.wait, arguments.seed)
+            if arguments.deploys:
+                return await suite.run_deploys()
             if arguments.endings is not None:
                 return await suite.run_endings(arguments.endings)
             if arguments.form:
@@ -97,6 +99,7 @@ def main() -> int:
         metavar="TEXT",
         help="run only the table of endings, or its rows with this text",
     )
+    parser.add_argument("--deploys", action="store_true", help="run only the deploys with `added`")
     parser.add_argument("--wait", type=float, default=180, metavar="S", help="the wait for progress (default: 180)")
     parser.add_argument("--reduce", action="store_true", help="shrink each handler that fails")
     parser.add_argument("-v", action="store_true", help="print every message to and from a driver")

@@ -30,8 +30,9 @@ from semel.receipts import AsyncPsycopg, AsyncReceipts, Psycopg, Receipts
 
 Message = dict[str, Any]
 IS_ASYNC = "--async" in sys.argv
-SUPPORTS = ["calls", "types", "later", "endings", "record", "context", "map"]
+SUPPORTS = ["calls", "types", "later", "endings", "record", "context", "map", "added", "holds"]
 SUPPORTS += [*handlers_lanes.ASYNCIO_WAYS, "forget"] if IS_ASYNC else []
+PERFORMED = ("step", "fork", "label", "block", "spawn", "forget", "added")
 LINE_BYTES_MAX = 2 << 20
 output = threading.Lock()
 questions: dict[str, Future[Message]] = {}
@@ -76,7 +77,14 @@ def obey(order: Message, declared: Message | None = None) -> Any:
     if order["do"] in ("found", "not_found"):
         return semel.Found(order["value"]) if order["do"] == "found" else semel.NotFound()
     if order["do"] == "later":
-        raise semel.Later(order["ms"] / 1000, order["value"])
+        data = order["value"]
+        for _ in range(order.get("depth", 0)):
+            data = [data]
+        raise semel.Later(order["ms"] / 1000, data)
+    if order["do"] == "needs_person":
+        raise semel.NeedsPerson(order["value"])
+    if order["do"] == "no_effect" and "ms" in order:
+        raise semel.NoEffect(order["value"], retry_after=order["ms"] / 1000)
     errors = {"decline": semel.Declined, "no_effect": semel.NoEffect, "throw": RuntimeError, "panic": AssertionError}
     fail(errors[order["do"]](order["value"]), order)
 
@@ -199,7 +207,7 @@ class Attempt:
         return await self._follow(str(uuid.uuid4()), {"event": "enter", **entry}, declared)
 
     async def _follow(self, lane: str, event: Message, declared: Message | None = None) -> Any:
-        while (order := await ask(lane, event))["do"] in ("step", "fork", "label", "block", "spawn", "forget"):
+        while (order := await ask(lane, event))["do"] in PERFORMED:
             try:
                 event = {"event": "next", **success(await self._perform(order))}
             except Exception as error:
@@ -233,6 +241,8 @@ class Attempt:
             return self._spawn(self._follow(order["lane"], {"event": "next"}))
         if do == "label":
             return self._steps.label(order["name"], order["value"])
+        if do == "added":
+            return "yes" if self._steps.added(order["name"], order["item"] or None) else "no"
         if do == "fork":
             return await self._fork(order["lanes"])
         if do == "call":

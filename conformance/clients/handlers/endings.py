@@ -12,7 +12,7 @@ from runner.waiting import WAIT_S, Failure, eventually
 
 from .fixture import Fixture
 from .scenarios import ends, enter
-from .script import Script
+from .script import LATER_MS, Script
 
 TABLE = Path(__file__).resolve().parents[2] / "endings.json"
 SDKS = ("python", "typescript", "go", "java", "rust")
@@ -30,7 +30,7 @@ def rows_for(sdk: str, supports: frozenset[str]) -> list[Json]:
     """Each row with its column for this SDK applied."""
     rows = []
     for row in json.loads(TABLE.read_text()):
-        if unknown := row.keys() - {"name", "needs", "unless", "do", "gets", "call", *SDKS}:
+        if unknown := row.keys() - {"name", "needs", "unless", "do", "gets", "call", "says", "delayed", *SDKS}:
             raise Failure(f"the row {row['name']!r} has the unknown members {sorted(unknown)}")
         if sdk in row and not row[sdk].get("why"):
             raise Failure(f"the row {row['name']!r} must say why {sdk} differs")
@@ -61,9 +61,16 @@ async def check_rows(fixture: Fixture, rows: list[Json]) -> dict[str, str]:
 async def _check(fixture: Fixture, script: Script, row: Json) -> None:
     done = await script.play(row["do"])
     # The store must have the call's state by the time at which the caller is answered.
-    state = _state(await fixture.status(script.key))
+    state = _state(status := await fixture.status(script.key))
     expect(f"the answer and the call, after {done}", (_kind(done, script), state), (row["gets"], row["call"]))
     expect("the committed rows", fixture.committed(list(script.rows)), {one for one, ok in script.rows.items() if ok})
+    if "says" in row:
+        reason = status["record"].get("reason") or ""
+        words = script.last["needs_person"] if row["says"] == "needs_person" else row["says"]
+        expect(f"whether the reason {reason!r} has {words!r}", words.lower() in reason.lower(), True)
+    if row.get("delayed"):
+        seconds = int((done.get("headers") or {}).get("retry-after", 0))
+        expect(f"whether {done} has the step's delay", 0 <= LATER_MS / 1000 - seconds <= 2 * WAIT_S, True)
     if row["gets"] in ("result", "declined"):
         expect("the value", done.get("value"), script.last["return" if row["gets"] == "result" else "decline"])
     elif row["gets"] == "pending":

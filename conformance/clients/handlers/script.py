@@ -21,6 +21,8 @@ from .scenarios import enter
 LARGE = "x" * ((1 << 20) + 1)
 #: One byte more than an operation may take.
 LONG_NAME = "x" * 129
+#: One level more than the store takes in the data of `Later`.
+DEPTH = 65
 #: Within a `resend` step's window, and beyond the end of any test.
 LATER_MS = 1_800_000
 #: How long a call must stay without an answer while its step runs. A busy machine can only make that pass.
@@ -91,6 +93,11 @@ class Script:
                 order = self._in_block(step, self._answer("return", statement, kind))
                 self.rows = {value: is_kept and "skipped" not in rest for value, is_kept in self.rows.items()}
             self._check(await self._order(self._lane, "block", orders=[order]), statement)
+        elif verb == "added":
+            event = await self._order(self._lane, "added", name=rest[0], item="")
+            expect(f"in {event}", event["value"] if event["result"] == "ok" else event["result"], statement.gives)
+        elif verb == "taken":
+            await self._take_inner_key(rest[0])
         elif verb == "operator":
             await self._operate(rest[0])
         elif verb == "again":
@@ -124,7 +131,8 @@ class Script:
         if kind == "transaction":
             self.rows[value] = do == "return"
         wrap = {"wrap": statement.options["wrap"]} if "wrap" in statement.options else {}
-        return {"do": do, "value": value, **wrap, **({"ms": LATER_MS} if do == "later" else {})}
+        delay = {"ms": LATER_MS} if do == "later" or "delayed" in statement.words else {}
+        return {"do": do, "value": value, **wrap, **delay, **({"depth": DEPTH} if "deep" in statement.words else {})}
 
     def _describe(self, kind: str, statement: Statement, item: str = "") -> Json:
         self._count += 1
@@ -143,7 +151,7 @@ class Script:
         if do == "skipped" and event["event"] == "act":
             raise Failure("the step's function ran")
         if do != "skipped":
-            expect(f"in {event}", event["event"], "act")
+            expect(f"in {event}", event["event"], "check" if "asked" in statement.words else "act")
             if do == "starts":
                 self._beside_kind = kind
                 return
@@ -216,14 +224,25 @@ class Script:
             self._fixture.functions[self.inner_key] = lambda lane: lane.end("return", "inner")
         return self._in_block({"do": "call", "key": self.inner_key, "principal": PRINCIPAL})
 
+    async def _take_inner_key(self, how: str) -> None:
+        """Uses the inner call's key beforehand, so that the inner call gets an answer without a result."""
+        fixture, argument = self._fixture, f"{self.inner_key}:other" if how == "reused" else self.inner_key
+        fixture.functions[argument] = lambda lane: lane.end("return", LARGE if how == "large" else "earlier")
+        await fixture.call(self.inner_key, argument=argument)
+        if how == "expired":
+            record = await fixture.record(self.inner_key)
+            answer = await fixture.api("forget", record=record["record"], reason="a test")
+            expect(f"the error in {answer}", answer.get("code"), None)
+
     async def _operate(self, verb: str) -> None:
         async def are_steps_recorded() -> None:
             records = (await self._fixture.api("list", state="in_progress", page_size=1000))["records"]
             expect("the open steps", [one for one in records if one.get("step_of", {}).get("key") == self.key], [])
 
         await eventually(are_steps_recorded)
-        name = (await self._fixture.record(self.key))["record"]
-        options: Json = {"reason": "a test"} if verb == "stop" else {"stored_principal": True}
+        if not (name := (await self._fixture.record(self.key)).get("record")):
+            raise Failure("the key is free")
+        options: Json = {"stored_principal": True} if verb == "cancel" else {} if verb == "wake" else {"reason": "test"}
         answer = await self._fixture.api(verb, record=name, **options)
         expect(f"the error in {answer}", answer.get("code"), None)
 

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 
 from runner.waiting import WAIT_S, Failure
 
-from . import endings, scenarios, step_scenarios
+from . import deploys, endings, scenarios, step_scenarios
 from .batch import Batch
 from .fixture import Fixture
 from .generator import smaller
@@ -37,8 +37,8 @@ def summarize_failures() -> None:
 
 
 class Suite:
-    def __init__(self, fixture: Fixture, wait_s: float) -> None:
-        self._fixture, self._wait_s = fixture, wait_s
+    def __init__(self, fixture: Fixture, wait_s: float, seed: int) -> None:
+        self._fixture, self._wait_s, self._seed = fixture, wait_s, seed
         self._counts: Counter[str] = Counter()
         self._needs_restart = False
 
@@ -49,6 +49,7 @@ class Suite:
                 # The endings keep a node busy, which would starve a late driver while its writes are counted.
                 await wait_for_others()
                 has_passed &= await self.run_endings()
+                has_passed &= await self.run_deploys()
             name = f"{play.__name__.replace('_', ' ')}: {fixture.name}"
             if reason := self._why_skipped(play):
                 report("skipped", name, reason)
@@ -86,6 +87,19 @@ class Suite:
             report("failed", f"{name}: {fixture.name}", detail)
         summary = f"{len(rows) - len(wrong)} of {len(rows)} endings are as the table says: {fixture.name}"
         report("failed" if wrong else "passed", summary)
+        return not wrong
+
+    async def run_deploys(self) -> bool:
+        name = self._fixture.name
+        if "added" not in self._fixture.process.supports:
+            report("skipped", f"deploys with `added`: {name}", "its driver does not declare support")
+            return True
+        wrong, count, held = await deploys.check(self._fixture, self._seed)
+        command = f"python3 conformance/clients/run_handlers.py {name} --deploys --seed {self._seed}"
+        for deploy, detail in wrong.items():
+            report("failed", f"{deploy}: {name}", f"{detail}\nRepeat it: {command}")
+        summary = f"{count - len(wrong)} of {count} deploys with `added` are right: {name}"
+        report("failed" if wrong else "passed", summary, f"{held} held by a rollback")
         return not wrong
 
     async def run_cases(self, cases: list[Case], reduces: bool) -> bool:
