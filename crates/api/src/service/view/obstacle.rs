@@ -80,7 +80,7 @@ fn divergence(replica: &Replica<impl Log>, caller: &Caller, request: &Target, cl
     };
     format!(
         "diverged: the code reached {reached} without {missing}, which an earlier attempt has started; deploy code \
-         that takes the same steps, or see `semel continue --help`"
+         that takes the same steps, with any new one behind `steps.added`, or see `semel continue --help`"
     )
 }
 
