@@ -3,29 +3,38 @@ package dev.semel;
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
 import dev.semel.exception.PendingException;
+import dev.semel.exception.PendingException.State;
 import dev.semel.internal.Wire;
 import dev.semel.internal.transport.Api;
 import java.time.Duration;
 import java.time.Instant;
+import java.util.Locale;
 import java.util.UUID;
+import java.util.stream.Stream;
 
 /** The requests that start an attempt or a step, and the questions for due calls and for a result. */
 record DurableCalls(SemelClient client) {
     private static final Duration RETRY_DELAY = Duration.ofSeconds(1);
 
-    /** Says what the store's answer says: that the call is held, or waits. */
+    /** Says what the store's answer says about an open call. The reason is why this caller's attempt has ended. */
     static PendingException pending(String reason, JsonNode answer, boolean isAccepted, Throwable cause) {
+        String held = answer.path("held").textValue();
         String until = answer.at("/waiting/until").textValue();
-        Duration delay = answer.path("answer").asText().equals("indeterminate") ? Wire.retryAfter(answer) : RETRY_DELAY;
-        return new PendingException(until == null ? reason : "it waits until " + until + ", or for a wake",
-                answer.path("held").textValue(), delay, cause, isAccepted || until != null,
-                until == null ? null : Instant.parse(until), answer.at("/waiting/data").textValue());
+        State state = held != null ? State.HELD : until != null ? State.WAITING : Stream.of(State.values())
+                .filter(one -> one.name().equalsIgnoreCase(answer.path("activity").asText())).findFirst().orElse(null);
+        // While an attempt runs, the store's hint is the rest of its lease, and most attempts end far sooner.
+        boolean isDue = (state == State.QUEUED || state == State.WAITING) && answer.has("retry_after_ms");
+        String why = until != null ? "it waits until " + until + ", or for a wake" : reason != null ? reason
+                : state == null ? "it is open" : "it is " + state.name().toLowerCase(Locale.ROOT);
+        return new PendingException(why, held, isDue ? Wire.retryAfter(answer) : RETRY_DELAY, cause,
+                isAccepted || until != null || answer.path("accepted").asBoolean(),
+                until == null ? null : Instant.parse(until), answer.at("/waiting/data").textValue(), state);
     }
 
     /** For a claim that was not granted, or a question for a result. Throws unless the call has finished. */
     static Outcome outcomeIn(JsonNode answer) {
         if (is(answer, "in_progress")) {
-            throw pending("another attempt is running, or has just failed", answer, answer.has("feature_level"), null);
+            throw pending(null, answer, answer.has("feature_level"), null);
         }
         if (is(answer, "indeterminate")) {
             throw pending(answer.path("reason").asText(), answer, false, null);

@@ -130,7 +130,7 @@ public final class DurableFunction<I, O> {
         return error.code().equals("not_found") && THROWN.getOrDefault(error, false);
     }
 
-    private static <R> R answerable(boolean isOfResult, Supplier<R> work) {
+    static <R> R answerable(boolean isOfResult, Supplier<R> work) {
         try {
             return work.get();
         } catch (SemelException e) {
@@ -203,8 +203,10 @@ public final class DurableFunction<I, O> {
     }
 
     private static boolean isWorthWaiting(ClaimAnswer claimed) {
-        return claimed.is("in_progress") && !claimed.claim().has("start")
-                && !claimed.json().has("waiting");
+        JsonNode answer = claimed.json();
+        boolean isPaused = answer.path("accepted").asBoolean() && answer.path("activity").asText().equals("queued")
+                && Wire.retryAfter(answer).compareTo(WAIT) > 0;
+        return claimed.is("in_progress") && !claimed.claim().has("start") && !answer.has("waiting") && !isPaused;
     }
 
     /** {@code kept} counts only if the grant has no input from an earlier attempt. */

@@ -39,7 +39,7 @@ public final class KeyStatus {
     }
 
     /** What an open call of a durable function is doing. */
-    public enum Activity { RUNNING, WAITING, HELD }
+    public enum Activity { RUNNING, WAITING, HELD, QUEUED }
 
     /** A step that has started, with the state of its record, such as {@code completed}. */
     public record StepStatus(String name, String state) {

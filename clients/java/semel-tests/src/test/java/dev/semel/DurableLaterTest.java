@@ -40,6 +40,8 @@ class DurableLaterTest extends DurableFixture {
         assertThat(pending.isAccepted()).isTrue();
         assertThat(pending.data(Redirect.class)).contains(new Redirect("/bänk"));
         assertThat(Wire.parse(ErrorAnswer.of(pending).body()).at("/data/url").asText()).isEqualTo("/bänk");
+        assertThat(pending.state()).contains(PendingException.State.WAITING);
+        assertThat(ErrorAnswer.of(pending).allow202().status()).isEqualTo(202);
         KeyStatus status = status("k");
         assertThat(status.activity()).contains(KeyStatus.Activity.WAITING);
         assertThat(status.waitsUntil()).isPresent().isEqualTo(pending.waitsUntil());

@@ -7,7 +7,6 @@ import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
 import dev.semel.exception.DeclinedException;
 import dev.semel.exception.NoEffectException;
-import dev.semel.exception.PendingException;
 import dev.semel.exception.SemelException;
 import dev.semel.internal.Wire;
 import dev.semel.internal.stored.CallNames;
@@ -79,6 +78,7 @@ class DurableVectorsTest {
     void anErrorHasThePublishedAnswers() throws IOException {
         for (JsonNode one : vectors("failure")) {
             ErrorAnswer answer = ErrorAnswer.of(error(one.get("error")));
+            answer = one.path("allow_202").asBoolean() ? answer.allow202() : answer;
             JsonNode actual = Wire.JSON.valueToTree(Map.of("status", answer.status(), "headers", answer.headers(),
                     "json", Wire.parse(answer.body()), "grpc", List.of(answer.grpcCode(), answer.grpcMessage())));
             assertThat(actual).as(one.get("name").asText()).isEqualTo(one.get("expect"));
@@ -104,9 +104,12 @@ class DurableVectorsTest {
     private static SemelException error(JsonNode given) {
         return switch (given.get("kind").asText()) {
             case "declined" -> new DeclinedException(given.get("data"));
-            case "pending" -> new PendingException("why", given.path("held").textValue(), Wire.retryAfter(given), null);
+            case "pending" -> DurableCalls.pending(null, given.get("answer"), false, null);
+            case "result" -> assertThrows(SemelException.class, () -> DurableFunction.answerable(true, () -> {
+                throw Wire.error(given);
+            }));
             case "invalid" -> CallNames.invalid(given.get("code").asText(), "secret");
-            case "no_effect" -> new NoEffectException();
+            case "no_effect" -> new NoEffectException("secret", Wire.retryAfter(given));
             case "answer" -> assertThrows(SemelException.class,
                     () -> Replay.fromAnswer(((ObjectNode) given).put("not_stored", true)));
             default -> Wire.error(given);

@@ -16,6 +16,18 @@ public final class PendingException extends SemelException {
     private final boolean isAccepted;
     private final Instant waitsUntil;
     private final String json;
+    private final State state;
+
+    /** What an open call is doing. */
+    public enum State {
+        /** No attempt is running, and a worker will take it. */
+        QUEUED,
+        RUNNING,
+        /** A step has thrown a {@link LaterException}. */
+        WAITING,
+        /** It needs a person. */
+        HELD
+    }
 
     public PendingException(String reason, Throwable cause) {
         this(reason, null, Duration.ofSeconds(1), cause);
@@ -23,12 +35,12 @@ public final class PendingException extends SemelException {
 
     /** {@code held} is null unless the call needs a person. */
     public PendingException(String reason, String held, Duration retryAfter, Throwable cause) {
-        this(reason, held, retryAfter, cause, false, null, null);
+        this(reason, held, retryAfter, cause, false, null, null, held == null ? null : State.HELD);
     }
 
-    /** {@code waitsUntil} and {@code json} are null unless the call is waiting. */
+    /** {@code waitsUntil} and {@code json} are null unless the call is waiting, and {@code state} if it is unknown. */
     public PendingException(String reason, String held, Duration retryAfter, Throwable cause, boolean isAccepted,
-            Instant waitsUntil, String json) {
+            Instant waitsUntil, String json, State state) {
         super("pending", "The call has not finished (" + reason + "). "
                 + (held != null ? "It is held (" + held + "); see `semel get`." : isAccepted ? "A worker goes on."
                 : "A worker goes on if the store has the call, and only a retry with the same key makes sure."),
@@ -38,6 +50,12 @@ public final class PendingException extends SemelException {
         this.isAccepted = isAccepted || held != null;
         this.waitsUntil = waitsUntil;
         this.json = json;
+        this.state = state;
+    }
+
+    /** Empty if the store has not said. */
+    public Optional<State> state() {
+        return Optional.ofNullable(state);
     }
 
     /** Whether the store has promised that the call finishes or is held, even if nobody retries. */

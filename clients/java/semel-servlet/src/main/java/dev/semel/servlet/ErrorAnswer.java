@@ -1,18 +1,23 @@
 package dev.semel.servlet;
 
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import com.fasterxml.jackson.databind.node.ObjectNode;
+import com.fasterxml.jackson.databind.util.RawValue;
 import dev.semel.MiddlewareSupport;
-import dev.semel.Outcome;
-import dev.semel.internal.values.Refusals;
-import dev.semel.internal.Throwables;
 import dev.semel.exception.DeclinedException;
 import dev.semel.exception.Effect;
 import dev.semel.exception.ExpiredException;
 import dev.semel.exception.PendingException;
 import dev.semel.exception.SemelException;
+import dev.semel.internal.Throwables;
+import dev.semel.internal.Wire;
 import java.time.Duration;
-import java.util.List;
+import java.util.HashMap;
+import java.util.Locale;
 import java.util.Map;
 import java.util.Optional;
+import java.util.stream.Collectors;
 
 /**
  * The HTTP response and the gRPC status for an error of a durable function, as {@code semel-fetch} understands them.
@@ -20,116 +25,127 @@ import java.util.Optional;
  */
 public final class ErrorAnswer {
     private static final int INTERNAL_ERROR = 500;
-    private static final int ALREADY_EXISTS = 6;
-    private static final int FAILED_PRECONDITION = 9;
-    private static final int UNAVAILABLE = 14;
-    /** INVALID_ARGUMENT, UNAUTHENTICATED, NOT_FOUND, RESOURCE_EXHAUSTED and INTERNAL, by HTTP status. */
-    private static final Map<Integer, Integer> GRPC_CODES =
-            Map.of(400, 3, 413, 3, 401, 16, 404, 5, 429, 8, INTERNAL_ERROR, 13);
-    /** A gRPC client may turn over 8 KiB of trailers into RESOURCE_EXHAUSTED, which looks like a reason to retry. */
-    private static final int MAX_GRPC_DATA_BYTES = 7680;
+    private static final Map<String, Rules.CallAnswer> ROWS =
+            Rules.CALL_ANSWERS.stream().collect(Collectors.toUnmodifiableMap(Rules.CallAnswer::name, row -> row));
     private static final System.Logger LOG = System.getLogger(ErrorAnswer.class.getName());
 
-    private final Reply reply;
-    private final int grpcCode;
-    private final String grpcMessage;
+    private final SemelException error;
+    private final Rules.CallAnswer row;
+    private final boolean isAccepted;
 
-    private ErrorAnswer(Reply reply, int grpcCode, String grpcMessage) {
-        this.reply = reply;
-        this.grpcCode = grpcCode;
-        this.grpcMessage = grpcMessage;
+    private ErrorAnswer(SemelException error, boolean allows202) {
+        this.error = error;
+        this.row = ROWS.get(rowOf(error));
+        this.isAccepted = allows202 && error instanceof PendingException pending && pending.isAccepted()
+                && Rules.CALL_ACCEPTED_STATES.contains(row.state());
     }
 
     /** Logs an error that gets a 500, because the answer does not show its cause. */
     public static ErrorAnswer of(SemelException error) {
-        ErrorAnswer answer = unlogged(error);
+        ErrorAnswer answer = new ErrorAnswer(error, false);
         if (answer.status() == INTERNAL_ERROR) {
             LOG.log(System.Logger.Level.ERROR, "a call is answered with an internal error", error);
         }
         return answer;
     }
 
-    private static ErrorAnswer unlogged(SemelException error) {
-        if (error instanceof DeclinedException refusal) {
-            Outcome response = Refusals.response(refusal);
-            Reply reply = new Reply(response.status(), response.headers(), Bytes.of(response.body()))
-                    .withHeader("content-type", response.contentType().orElseThrow());
-            // gRPC percent-encodes its message.
-            int size = Bytes.utf8(refusal.json()).chars().map(one -> one == '%' || one > '~' ? 3 : 1).sum();
-            return new ErrorAnswer(
-                    reply, FAILED_PRECONDITION, "declined: " + (size > MAX_GRPC_DATA_BYTES ? "null" : refusal.json()));
-        }
-        Problem problem = problemOf(error);
-        Reply reply = problem.toReply(new Settings(),
-                new RequestHead("POST", "/", null, Headers.collect(List.of(), name -> List.of()), List.of()));
-        if (error instanceof PendingException pending && pending.json().isPresent()) {
-            String data = Bytes.utf8(",\"data\":" + pending.json().get() + "}");
-            reply = new Reply(reply.status(), reply.headers(), Bytes.withoutSuffix(reply.body(), "}") + data);
-        }
-        int otherCode = problem.errorCode().retryable() ? UNAVAILABLE : ALREADY_EXISTS;
-        return new ErrorAnswer(reply, GRPC_CODES.getOrDefault(reply.status(), otherCode),
-                problem.code() + ": " + problem.getMessage());
-    }
-
     /** What an adapter answers. A programming error is left to the framework, which logs it. */
     static Optional<Reply> forAdapter(Throwable error) {
         return Throwables.unwrap(error) instanceof SemelException own && MiddlewareSupport.isAnswerable(own)
-                ? Optional.of(unlogged(own).reply).filter(reply -> reply.status() != INTERNAL_ERROR)
+                ? Optional.of(new ErrorAnswer(own, false)).filter(answer -> answer.status() != INTERNAL_ERROR)
+                        .map(answer -> new Reply(answer.status(), answer.headers(), Bytes.of(answer.body())))
                 : Optional.empty();
     }
 
+    /**
+     * A copy that answers 202 for a pending call, if the store has promised that it goes on. Use it only if the route's
+     * callers know that a 202 is no success, and the route has no other effect.
+     */
+    public ErrorAnswer allow202() {
+        return new ErrorAnswer(error, true);
+    }
+
     public int status() {
-        return reply.status();
+        return isAccepted ? Rules.CALL_ACCEPTED_STATUS : row.status();
     }
 
     /** By lower-case name, with the content type. */
     public Map<String, String> headers() {
-        return Map.copyOf(reply.headers());
+        Map<String, String> headers =
+                new HashMap<>(Map.of("cache-control", "no-store", "content-type", "application/problem+json"));
+        Rules.HEADER_SHOULD_RETRY.forEach(name -> headers.put(name, Boolean.toString(row.retryable())));
+        // A refusal is an outcome, which a filter or proxy in front should record.
+        if (!(error instanceof DeclinedException)) {
+            headers.put(Rules.HEADER_ERROR, code());
+        }
+        if (row.retryable()) {
+            Duration delay = error.retryAfter().filter(given -> given.compareTo(Duration.ZERO) > 0)
+                    .orElse(Duration.ofMillis(Rules.DEFAULT_RETRY_AFTER_MS));
+            headers.put("retry-after", Long.toString(delay.plusSeconds(1).minusNanos(1).toSeconds()));
+        }
+        if (row.effect().equals("unknown")) {
+            headers.put(Rules.HEADER_EFFECT, row.effect());
+        }
+        if (isAccepted) {
+            // A page on another origin that cannot read Semel-Effect would take this for a success.
+            headers.put(StoredResponse.EXPOSE_HEADERS, Rules.CALL_ACCEPTED_EXPOSED);
+        }
+        return Map.copyOf(headers);
     }
 
     public byte[] body() {
-        return Bytes.toArray(reply.body());
+        ObjectNode body = Wire.object().put("type", row.typeUri()).put("title", row.title()).put("status", status());
+        if (error instanceof DeclinedException refusal) {
+            body.put("code", code()).put("retryable", false).putRawValue("data", new RawValue(refusal.json()));
+        } else {
+            body.put("detail", row.detail()).put("code", code()).put("retryable", row.retryable())
+                    .put("effect", row.effect());
+        }
+        if (!row.state().isEmpty()) {
+            body.put("state", row.state());
+        }
+        if (error instanceof PendingException pending) {
+            pending.json().ifPresent(data -> body.putRawValue("data", new RawValue(data)));
+        }
+        return body.toString().getBytes(UTF_8);
     }
 
     /** For {@code Status.fromCodeValue}. Only a refusal is FAILED_PRECONDITION. */
     public int grpcCode() {
-        return grpcCode;
+        return row.grpc();
     }
 
     public String grpcMessage() {
-        return grpcMessage;
-    }
-
-    private static Problem problemOf(SemelException error) {
-        long after = error.retryAfter().orElse(Duration.ZERO).toMillis();
-        Problem unfinished = new Problem(Rules.PROBLEM_UNFINISHED, Rules.PROBLEM_UNFINISHED.detail(), after);
-        String code = error.code();
-        if (MiddlewareSupport.isUnknownCall(error)) {
-            return new Problem(new Rules.ProblemText("not_found", 404, "none", "no request of this user has this key"));
+        if (!(error instanceof DeclinedException refusal)) {
+            return row.code() + ": " + row.detail();
         }
-        return switch (code) {
-            case "pending" -> error.retryable() ? unfinished : unfinished.needingOperator();
-            case "key_missing" -> new Problem(Rules.PROBLEM_KEY_MISSING, "this request needs an idempotency key", 0);
-            case "key_invalid" ->
-                new Problem(Rules.PROBLEM_KEY_EMPTY, "send a key of 1 to 255 printable ASCII characters", 0);
-            case "principal_missing" -> new Problem(Rules.PROBLEM_PRINCIPAL_MISSING);
-            case "arguments_too_large" ->
-                new Problem(Rules.PROBLEM_KEPT_TOO_LARGE, "the request is too large to be stored", 0);
-            case "not_stored" -> new Problem(Rules.PROBLEM_NOT_STORED);
-            case "no_effect" -> new Problem(
-                    new Rules.ProblemText("unavailable", 503, "none", "the request has had no effect; retry it"));
-            case "conflict", "in_progress", "indeterminate", "expired" -> new StoreAnswer(
-                    code, error instanceof ExpiredException old ? old.reason() : "", after, 0, null).problem(false);
-            case "invalid_argument", "quota_exceeded", "rate_limited" -> error.effect() != Effect.NONE ? unfinished
-                    : new StoreAnswer(code, Problem.CODES.get(code).title(), after, 0, null).problem(false);
-            default -> error.effect() != Effect.NONE ? unfinished
-                    : error.retryable() ? new Problem(Rules.PROBLEM_STORE_DOWN) : internalError();
-        };
+        // gRPC percent-encodes its message, and a client may turn over 8 KiB of trailers into a reason to retry.
+        int size = Bytes.utf8(refusal.json()).chars().map(one -> one == '%' || one > '~' ? 3 : 1).sum();
+        return row.code() + ": " + (size > Rules.CALL_GRPC_DATA_BYTES_MAX ? "null" : refusal.json());
     }
 
-    private static Problem internalError() {
-        Rules.ProblemText text = Rules.PROBLEM_INTERRUPTED;
-        return new Problem(new Rules.ProblemText(text.code(), INTERNAL_ERROR, text.effect(), text.detail()))
-                .needingOperator();
+    private String code() {
+        return isAccepted ? Rules.CALL_ACCEPTED_CODE : row.code();
+    }
+
+    private static String rowOf(SemelException error) {
+        if (error instanceof PendingException pending) {
+            return pending.state().map(state -> state.name().toLowerCase(Locale.ROOT)).orElse("unfinished");
+        }
+        if (error instanceof ExpiredException old
+                && String.valueOf(old.reason()).matches("too_old|forgotten|cancelled")) {
+            return old.reason();
+        }
+        if (error instanceof DeclinedException || MiddlewareSupport.isUnknownCall(error)) {
+            return error.code();
+        }
+        return switch (error.code()) {
+            case "key_missing", "key_invalid", "principal_missing", "arguments_too_large", "no_effect", "conflict",
+                "in_progress", "indeterminate", "expired", "not_stored" -> error.code();
+            case "invalid_argument", "quota_exceeded", "rate_limited" ->
+                error.effect() != Effect.NONE ? "unfinished" : error.code();
+            default -> error.effect() != Effect.NONE ? "unfinished"
+                    : error.retryable() ? "store_down" : "misconfigured";
+        };
     }
 }

@@ -10,14 +10,10 @@ import java.util.stream.Collectors;
 final class Problem extends Exception {
     static final Map<String, Rules.ErrorCode> CODES =
             Rules.CODES.stream().collect(Collectors.toUnmodifiableMap(Rules.ErrorCode::name, code -> code));
-    /** Only a call's result has this code, so the contract of the routes lacks it. */
-    private static final Rules.ErrorCode NO_CALL = new Rules.ErrorCode(
-            "not_found", 404, "Idempotency-Key is not known", false, "none", "idempotency_error", "not_found");
     private static final long serialVersionUID = 1L;
 
     private final transient Rules.ProblemText text;
     private final long retryAfterMillis;
-    private boolean needsOperator;
 
     Problem(Rules.ProblemText text) {
         this(text, text.detail(), 0);
@@ -38,11 +34,6 @@ final class Problem extends Exception {
         return new Problem(text, source + ": " + text.detail(), 0);
     }
 
-    Problem needingOperator() {
-        needsOperator = true;
-        return this;
-    }
-
     String code() {
         return text.code();
     }
@@ -51,12 +42,8 @@ final class Problem extends Exception {
         return text.effect().equals("none");
     }
 
-    Rules.ErrorCode errorCode() {
-        return code().equals(NO_CALL.name()) ? NO_CALL : CODES.get(code());
-    }
-
     Reply toReply(Settings settings, RequestHead request) {
-        Rules.ErrorCode code = errorCode();
+        Rules.ErrorCode code = CODES.get(code());
         int status = code().equals(Rules.PROBLEM_EXPIRED.code()) ? settings.expiredStatus : text.status();
         String url = settings.problemBase + code().replace('_', '-');
         Map<String, String> headers = headers(code);
@@ -91,7 +78,7 @@ final class Problem extends Exception {
 
     /** An SDK's automatic retries come within seconds, which is too soon for a key that waits for an operator. */
     private boolean isRetryable(Rules.ErrorCode code) {
-        return code.retryable() && !needsOperator && !text.equals(Rules.PROBLEM_INDETERMINATE);
+        return code.retryable() && !text.equals(Rules.PROBLEM_INDETERMINATE);
     }
 
     private Map<String, String> headers(Rules.ErrorCode code) {

@@ -3,6 +3,7 @@ package dev.semel.servlet;
 import dev.semel.OnFailure;
 import dev.semel.internal.stored.RouteOperations;
 import java.util.HashMap;
+import java.util.List;
 import java.util.Map;
 
 /** What a response says about its request's effect. Every status that frees a key is decided here. */
@@ -34,8 +35,8 @@ record StatusRules(Settings settings, RequestHead request) {
         Meaning meaning = classify(status, headers);
         if (meaning == Meaning.RELEASED) {
             // Authentication often refuses by throwing. Other statuses may be a provider's, after the handler acted.
-            boolean isRefusal =
-                    Rules.STATUS_RELEASED_AFTER_EXCEPTION.contains(status) || settings.releaseOn.contains(status);
+            boolean isRefusal = Rules.STATUS_RELEASED_AFTER_EXCEPTION.contains(status)
+                    || settings.releaseOn.contains(status) || isAcceptedCall(status, headers);
             return new Decision(attempt.raised() && !isRefusal ? Meaning.FAILED : meaning, false);
         }
         if (meaning == Meaning.COMPLETED) {
@@ -67,6 +68,9 @@ record StatusRules(Settings settings, RequestHead request) {
     }
 
     Meaning classify(int status, Headers headers) {
+        if (isAcceptedCall(status, headers)) {
+            return Meaning.RELEASED;
+        }
         if (headers.has(Rules.HEADER_ERROR)) {
             // The handler may have acted, and then relayed another service's error.
             return Meaning.IN_FLIGHT;
@@ -99,6 +103,12 @@ record StatusRules(Settings settings, RequestHead request) {
         boolean asksForRetry = status >= 400
                 && Rules.HEADER_SHOULD_RETRY.stream().map(headers::first).anyMatch("true"::equalsIgnoreCase);
         return asksForRetry || Rules.STATUS_FAILED.contains(status) ? Meaning.FAILED : Meaning.COMPLETED;
+    }
+
+    /** A pending call's own record guards its effects, and each retry must reach that to learn the result. */
+    private static boolean isAcceptedCall(int status, Headers headers) {
+        return status == Rules.CALL_ACCEPTED_STATUS
+                && headers.lines(Rules.HEADER_ERROR).equals(List.of(Rules.CALL_ACCEPTED_CODE));
     }
 
     private boolean isSameResourceElsewhere(Headers headers) {

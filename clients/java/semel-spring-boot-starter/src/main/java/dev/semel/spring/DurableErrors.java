@@ -69,7 +69,7 @@ record DurableErrors(ApplicationContext context) implements HandlerExceptionReso
         }
         PendingException copy = new PendingException(pending.reason(), pending.held().orElse(null),
                 pending.retryAfter().orElse(null), null, pending.isAccepted(), pending.waitsUntil().orElse(null),
-                pending.json().orElse(null));
+                pending.json().orElse(null), pending.state().orElse(null));
         copy.addSuppressed(pending.getCause());
         return copy;
     }
