@@ -46,9 +46,9 @@ impl Secure {
         };
         let node = Role::Peer { cluster_name: config.cluster_name.clone(), node: config.node_id };
         Ok(Self {
-            client: read(&tls.client, Role::Api)?,
+            client: read(&tls.client, Role::Listener)?,
             peer: read(&tls.peer, node)?,
-            admin: read(&tls.admin, Role::Api)?,
+            admin: read(&tls.admin, Role::Listener)?,
             clock: Arc::clone(clock),
             bounds: Bounds {
                 handshake: tls.handshake,

@@ -70,7 +70,7 @@ impl Set {
         self.certify("service", &["127.0.0.1", "localhost"], None);
         let [cert, key] = ["service.pem", "service-key.pem"].map(|name| self.dir.path().join(name));
         let files = TlsFiles { cert, key, ca: None, crl: None, asked: Asked::Optional };
-        let certificates = Certificates::read(files, Role::Door, Arc::<SystemClock>::default()).unwrap();
+        let certificates = Certificates::read(files, Role::Listener, Arc::<SystemClock>::default()).unwrap();
         let bounds = Bounds {
             handshake: Duration::from_secs(10),
             handshakes_max: 64,

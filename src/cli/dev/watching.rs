@@ -136,7 +136,7 @@ fn formed(nodes: &[Looked]) -> Forming {
     let token = first.way.first_token.as_ref().map(|token| ("token", Json::String(token.reveal())));
     let founders = ("nodes", Json::object(nodes.iter().map(member)));
     let request = Json::object([founders, ("allow_unencrypted", Json::Bool(true))].into_iter().chain(token));
-    match admin_of(first).and_then(|admin_of| admin_of.post("/v1/admin/init", &request, limits::CLUSTER_CHANGE_MS)) {
+    match admin_of(first).and_then(|admin| admin.post("/v1/admin/init", &request, limits::CLUSTER_CHANGE_MS)) {
         Ok(answer) => {
             let created = answer.json.member("created") == Some(&Json::Bool(true));
             Forming::Done(Seen::Formed { id: text(&answer.json, "cluster_id"), created })
@@ -150,11 +150,11 @@ fn formed(nodes: &[Looked]) -> Forming {
 }
 
 fn is_ready(node: &Looked) -> bool {
-    admin_of(node).is_ok_and(|admin_of| admin_of.is_ready())
+    admin_of(node).is_ok_and(|admin| admin.is_ready())
 }
 
 fn ask(node: &Looked, path: &str) -> Option<Json> {
-    admin_of(node).and_then(|admin_of| admin_of.get(path)).ok().map(|answer| answer.json)
+    admin_of(node).and_then(|admin| admin.get(path)).ok().map(|answer| answer.json)
 }
 
 fn admin_of(Looked { node, way: Way { ca, first_token } }: &Looked) -> Result<call::Node, Failure> {
