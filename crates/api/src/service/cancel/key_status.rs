@@ -19,7 +19,9 @@ use semel_records::{
 };
 use semel_storage::seal::Field;
 
-use super::wrong_names::{Sample, Unused, as_guest, check_not_a_pattern, omitted_former_names, route, window_s};
+use super::wrong_names::{
+    Sample, Unused, as_guest, check_not_a_pattern, omitted_former_names, route, was_claimed_and_cancelled, window_s,
+};
 use crate::{
     auth::{Caller, Method},
     service::{
@@ -173,7 +175,9 @@ impl<'a, L: Log> Named<'a, L> {
             Ok::<_, Refusal>(names)
         };
         let mut names = allowed(ids)?;
-        let formerly = omitted_former_names(replica, caller, &names).await?;
+        // The owner of a cancelled key asks for its status, and must not wait for a search of all operations.
+        let is_known = !opens && was_claimed_and_cancelled(replica, &names);
+        let formerly = if is_known { Vec::new() } else { omitted_former_names(replica, caller, &names).await? };
         if !formerly.is_empty() {
             names = allowed(request.names(&tenant, &formerly[..formerly.len().min(FORMERLY_MAX)])?)?;
         }

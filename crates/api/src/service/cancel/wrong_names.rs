@@ -1,6 +1,6 @@
 //! Refuses to say that nothing has happened under a name that is probably a mistake (R40).
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use semel_core::{
     id::{Key, Operation, Principal, RecordId, Uuid, is_guessable_key},
@@ -383,13 +383,13 @@ pub(super) async fn omitted_former_names(
         head.holders().unwrap_or_default().iter().any(|holder| is_own(&holder.name.within(&own.record.tenant)))
     };
     for operation in lookup::operations(replica, &own.id.tenant, &own.names).await? {
-        let _turn = work::exclusive().await;
         let under =
             |id: &RecordId| Target::under(own.names.clone(), RecordId { operation: operation.clone(), ..id.clone() });
         let former = under(&own.id).record;
         if is_own(&former) || !names::is_renamed(&*replica.records.read(), &former) {
             continue;
         }
+        let _turn = work::exclusive().await;
         // Each request of the new code has reserved the former name. A sample of either operation may have none of them.
         let mut is_former = sample(&former).iter().any(|(_, head)| leads_here(head));
         for (record, head) in sample(&own.record).iter().filter(|(_, head)| is_request(head)) {
@@ -402,6 +402,14 @@ pub(super) async fn omitted_former_names(
         }
     }
     Ok(found)
+}
+
+/// Whether a key was cancelled after a claim under one of its `names`. That claim has looked at the former names.
+pub(super) fn was_claimed_and_cancelled(replica: &Replica<impl Log>, names: &[Target]) -> bool {
+    let state = replica.records.read();
+    // The cancellation itself has one row of the history.
+    let is_after_claim = |head: Arc<Head>| matches!(head.stored, Stored::Cancelled { .. }) && head.rows > 1;
+    names.iter().filter_map(|name| state.load(&name.record)).any(is_after_claim)
 }
 
 /// Whether a key starts like a downstream key, as that of every step does.
