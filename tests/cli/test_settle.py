@@ -646,6 +646,29 @@ def test_in_the_console_a_plan_needs_a_second_person(box):
     assert left(queue.rest("key\nran\n", "key", MAIL), "not covered by your token") == [step]
 
 
+def test_a_colleagues_plan_shows_outcomes_only_to_those_who_may_read_them(box):
+    write_tokens(box, "acme")
+    with (box.dir / "tokens.toml").open("a") as file:
+        for name, permissions in {"maker": [], "clerk": [], "reader": ["read_outcomes"]}.items():
+            grant = f'tenant = "acme"\noperations = ["*"]\npermissions = {json.dumps(["reconcile", *permissions])}'
+            file.write(f'[[token]]\ntoken = "{token(name)}"\n{grant}\n')
+    [node] = form([Node(box).start()])
+    ran = Queue(box, node, "acme").hold("ran")
+    maker, clerk, reader = (Console(node, token(name)) for name in ("maker", "clerk", "reader"))
+    fields = {"evidence": "the bank", "field": "downstream_key", "column": "ref", "ran": "all", "status": 201}
+    page = maker.upload(file=f"ref,card\n{ran},card-4242\n", body="paid by {{card}}", **fields).headers["location"]
+
+    def check():
+        assert all("paid by card-4242" in person.get(page).text for person in (maker, reader))
+        assert "card-4242" not in (text := clerk.get(page).text)
+        assert "requires the read_outcomes permission" in text
+
+    check()
+    assert clerk.post("/console/plan", f"csrf={clerk.csrf}&id={page.rpartition('=')[2]}").status == 303
+    until(lambda: "Applied 1 of 1" in clerk.get(page).text, "the plan to be applied")
+    check()
+
+
 class Shop:
     """An application whose effects are counted, and whose cluster is restored from a backup."""
 

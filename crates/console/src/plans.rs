@@ -21,6 +21,7 @@ use tokio::time::Instant;
 
 use super::{
     Answer, Console,
+    content::HIDDEN,
     form::Form,
     html::{hidden, operation, prose, table, titled_link},
     page::{Page, error},
@@ -92,7 +93,7 @@ impl Plans {
 }
 
 impl Kept {
-    /// A plan shows keys and outcomes, so only someone who could have made it sees it.
+    /// A plan shows keys, so only someone who could have made it sees it.
     fn is_for(&self, caller: &Caller) -> bool {
         let groups = self.plan.groups.keys().map(|group| &group.operation);
         let mut operations = groups.chain(self.plan.lost.iter().map(|lost| &lost.operation)).peekable();
@@ -101,6 +102,11 @@ impl Kept {
             && (caller.allows_every_operation()
                 || caller.actor(None) == self.by
                 || operations.peek().is_some() && operations.all(|operation| caller.allows(operation)))
+    }
+
+    /// Whether a caller sees the outcomes, and the values of the file that they are made of.
+    fn shows_contents(&self, caller: &Caller) -> bool {
+        caller.actor(None) == self.by || caller.permit(Method::GetOutcome).is_ok()
     }
 
     /// The key and operation of a verdict.
@@ -177,7 +183,8 @@ impl<C: Calls, O: Observed> Console<C, O> {
         if has_begun {
             page.push(report(&progress, total));
         }
-        page.push(summary(&kept.plan));
+        let shows_contents = kept.shows_contents(&session.caller);
+        page.push(summary(&kept.plan, shows_contents));
         let [completed, no_effect, _] = kept.plan.totals().map(count);
         page.push(html! {
             form.inline method="post" action="/console/plan" {
@@ -199,7 +206,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
                 a href=(form.link("/console/queue", &["tenant"], &[])) { "Back to the queue" }
             }
         });
-        page.push(details(&kept.plan));
+        page.push(details(&kept.plan, shows_contents));
         Ok(())
     }
 
@@ -325,29 +332,34 @@ fn link(plan: &Plan, id: &RecordId) -> Markup {
     titled_link(id, plan.title(id))
 }
 
-fn summary(plan: &Plan) -> Markup {
+fn summary(plan: &Plan, shows_contents: bool) -> Markup {
     let groups = plan.groups.iter().map(|(group, counts)| {
         let [completed, no_effect, held] = counts.map(|number| html! { (count(number)) });
         [prose(&group.to_string()), completed, no_effect, held]
     });
     let kinds =
         plan.kinds.iter().map(|(rows, kind, meaning)| [prose(kind), html! { (count(rows)) }, prose(meaning.text())]);
+    let notes = if shows_contents { plan.notes() } else { plan.general_notes() };
     html! {
         @if plan.problem_count > 0 {
             div.card.refused role="alert" {
                 strong { "No key is freed until these rows are corrected (" (count(plan.problem_count)) ")" }
-                ul { @for (line, problem) in &plan.problems { li.prose { "Line " (line) ": " (problem) } } }
+                ul {
+                    @for (line, problem) in &plan.problems {
+                        li.prose { "Line " (line) ": " (if shows_contents { problem } else { HIDDEN }) }
+                    }
+                }
             }
         }
         @if let Some(warning) = &plan.warning { div.card.refused role="alert" { (warning) } }
         p id="rows" { "Rows: " strong { (count(plan.rows)) } ", of which " strong { (count(plan.unmatched)) } " match no held record." }
         @if plan.kinds.iter().next().is_some() { div id="kinds" { (table(["Kind of row", "Rows", "Meaning"], kinds)) } }
-        @for note in plan.notes() { p { (note) } }
+        @for note in notes { p { (note) } }
         div id="totals" { (table(["Operation", "Completed", "No effect", "Stay held"], groups)) }
     }
 }
 
-fn details(plan: &Plan) -> Markup {
+fn details(plan: &Plan, shows_contents: bool) -> Markup {
     let mut shown: BTreeMap<bool, Vec<&Entry>> = BTreeMap::new();
     for entry in &plan.entries {
         let entries = shown.entry(entry.outcome.is_none()).or_default();
@@ -358,6 +370,9 @@ fn details(plan: &Plan) -> Markup {
         if all > shown { format!(" (the first {shown} of {})", count(all)) } else { String::new() }
     };
     let replay = |entry: &&Entry| {
+        if !shows_contents {
+            return [link(plan, &entry.id), html! {}, html! { span.hint { (HIDDEN) } }];
+        }
         let (status, body) = entry.outcome.as_ref().map_or((0, &[][..]), |outcome| (outcome.status, &outcome.body));
         let body: String = String::from_utf8_lossy(body).chars().take(300).collect();
         [

@@ -76,6 +76,11 @@ pub struct Plan {
 impl Plan {
     /// What the user must know besides the verdicts.
     pub fn notes(&self) -> Vec<String> {
+        self.suspicions.iter().chain(&self.other_columns).cloned().chain(self.general_notes()).collect()
+    }
+
+    /// The notes that quote no value of the file.
+    pub fn general_notes(&self) -> Vec<String> {
         let start = self.start_by.map(|at| {
             format!(
                 "The export and --since must start no later than {}, when a missing request may first have been sent.",
@@ -97,14 +102,7 @@ impl Plan {
         let none = (self.titles.is_empty() && self.lost.is_empty())
             .then(|| "No held record is selected; check the filters.".to_owned());
         let period = [none, start, end, gap].into_iter().flatten();
-        self.suspicions
-            .iter()
-            .chain(&self.other_columns)
-            .cloned()
-            .chain(period)
-            .chain(self.unknown.notes())
-            .chain(lost)
-            .collect()
+        period.chain(self.unknown.notes()).chain(lost).collect()
     }
 
     /// What people know a selected record by, such as its order number.
