@@ -380,7 +380,7 @@ def a_relayed_error_frees_no_key(t: Trial, a: Entry, b: Entry) -> None:
 @scenario(parts="cases mixed behind")
 def the_202_of_a_pending_call_is_neither_recorded_nor_held(t: Trial, a: Entry, b: Entry) -> None:
     pending = ORDER.responds(202, ("semel-error", "pending"), ("semel-effect", "unknown"))
-    if "@" in a.name + b.name:  # Release 0.6.0 may hold the key, but must not record the response.
+    if a.is_last_release or b.is_last_release:  # That release may hold the key, but must not record the response.
         t.first(a, pending)
         t.check("a retry is no replay", t.send(b, ORDER).kind in ("ran", HELD), True)
         return
