@@ -54,7 +54,7 @@ def route(handler):
         body = json.dumps(value).encode()
         headers = [("Content-Type", "application/json"), ("Content-Length", str(len(body)))]
         headers += [("Location", value)] if status == 303 else []
-        start_response(f"{status} {HTTPStatus(status).phrase}", headers)
+        start_response(f"{status} {HTTPStatus(status).phrase}", headers + environ.get("headers", []))
         return [body]
 
     return application

@@ -14,6 +14,13 @@ def test_a_worker_finishes_what_nobody_retries(shop):
     assert report["places"] == {"charges": "in the resend step `charge`", "mails": "in the once step `mail`"}
 
 
+def test_the_202_of_a_pending_call_is_no_result_even_if_the_call_has_just_ended(shop):
+    report = run(shop, "required_mail start", "charges mails", "--only=kill-before-complete", module="functions")
+    assert (report["status"], report["verdicts"]["kill-before-complete"]) == (0, "once")
+    events = [event["event"] for event in report["scenarios"]["kill-before-complete"]["timeline"]]
+    assert [event for event in events if " gets " in event][-1] == "the retry gets 201"
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("function", "scenario", "words"),

@@ -43,8 +43,14 @@ impl Reply {
         }
     }
 
+    /// Whether it is the SDKs' 202 for a call that goes on.
+    pub(super) fn is_pending_call(&self) -> bool {
+        self.status() == 202 && self.header("semel-error") == Some("pending")
+    }
+
     fn is_unfinished(&self) -> bool {
-        self.0.as_ref().is_some_and(|response| response.extensions().get::<Unfinished>().is_some())
+        let is_marked = self.0.as_ref().is_some_and(|response| response.extensions().get::<Unfinished>().is_some());
+        is_marked || self.is_pending_call()
     }
 
     /// 0 without a response.
@@ -144,4 +150,17 @@ fn text_of(page: &str) -> String {
     let is_shown = |(tag, _): &(&str, &str)| !["script", "style"].iter().any(|name| tag.starts_with(name));
     let texts = page.split('<').map(|part| part.split_once('>').unwrap_or(("", part))).filter(is_shown);
     texts.flat_map(|(_, text)| text.split_whitespace()).collect::<Vec<_>>().join(" ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_202_of_a_pending_call_is_retried() {
+        let reply = |name| Reply(Response::builder().status(202).header(name, "pending").body(Bytes::new()).ok());
+        let (pending, own) = (reply("semel-error"), reply("x-state"));
+        assert!(!pending.is_success() && pending.is_retryable() && !pending.is_refusal());
+        assert!(own.is_success() && !own.is_retryable());
+    }
 }

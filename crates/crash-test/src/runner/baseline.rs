@@ -136,7 +136,8 @@ impl Runner<'_> {
     /// If the call waits, returns the answer after its end, or the finding that it doesn't end.
     async fn await_outcome(&mut self, reply: Reply) -> Result<Result<Reply, Finding>> {
         let (calls, since) = (self.store.relay.calls(), Instant::now());
-        if !is_early(&reply, since, &calls) || !(reply.is_success() || Wait::all(&calls).next().is_some()) {
+        let goes_on = is_early(&reply, since, &calls) && (reply.is_success() || Wait::all(&calls).next().is_some());
+        if !goes_on && !reply.is_pending_call() {
             return Ok(Ok(reply));
         }
         self.profile.is_durable = true;
