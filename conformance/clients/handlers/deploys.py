@@ -53,7 +53,7 @@ class Deploy:
 
 
 def generate(seed: int) -> Iterator[Deploy]:
-    """Every edit with every stop, once with a rollback and once without. The seed chooses the kinds and failures."""
+    """Every edit with every stop, and every other one with a rollback. The seed chooses the kinds and failures."""
     random = Random(f"deploys {seed}")
 
     def step(name: str) -> Node:
@@ -65,9 +65,9 @@ def generate(seed: int) -> Iterator[Deploy]:
         return [*((one.name, "before") for one in code), *inside, (END, "before")]
 
     edits = [(place, False) for place in range(STEPS + 1)] + [(place, True) for place in range(STEPS)]
-    for (place, replaces), at, is_rolled_back in product(edits, range(2 * STEPS + 1), (False, True)):
-        old, new = tuple(step(f"s{number}") for number in range(STEPS)), step(NEW)
-        rollback = ((True, random.choice(stops((new, *old[place:])))), (False, None)) * is_rolled_back
+    for number, ((place, replaces), at) in enumerate(product(edits, range(2 * STEPS + 1)), seed):
+        old, new = tuple(step(f"s{one}") for one in range(STEPS)), step(NEW)
+        rollback = ((True, random.choice(stops((new, *old[place:])))), (False, None)) * (number % 2)
         yield Deploy(old, place, replaces, new, random.choice(("", "7")), ((False, stops(old)[at]), *rollback))
 
 

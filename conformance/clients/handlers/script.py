@@ -96,6 +96,11 @@ class Script:
         elif verb == "added":
             event = await self._order(self._lane, "added", name=rest[0], item="")
             expect(f"in {event}", event["value"] if event["result"] == "ok" else event["result"], statement.gives)
+        elif verb == "label":
+            await self._order(self._lane, "label", name="stage", value=f"{self.key}.{rest[0]}")
+        elif verb == "woken":
+            answer = await self._fixture.api("wake", labels={"stage": f"{self.key}.{rest[0]}"})
+            expect(f"the calls in {answer}", int(answer.get("woken", 0)), 1)
         elif verb == "taken":
             await self._take_inner_key(rest[0])
         elif verb == "operator":
@@ -249,7 +254,7 @@ class Script:
     async def _again(self, statement: Statement) -> None:
         done = await self._call
         expect(f"in {done}", done["result"], "pending")
-        self.first, self.last = {}, {do: value for do, value in self.last.items() if do == "decline"}
+        self.first, self.last = {}, {do: value for do, value in self.last.items() if do in ("decline", "needs_person")}
         if "skipped" in statement.words:
             self._call = asyncio.ensure_future(self.repeat(**statement.options))
         else:
