@@ -491,14 +491,10 @@ fn records_and_the_service_keep_each_type_with_its_methods() {
     }
 }
 
-/// The extension slot is private to the codec. This keeps the rules away from the packed values that contain it.
 #[test]
-fn rules_use_typed_values_and_the_feature_table() {
+fn rules_ask_the_feature_table() {
     let rules = records_modules().into_iter().filter(|(module, _)| module.starts_with("rules::"));
-    for (module, code) in rules.filter(|(module, _)| module != "rules::state") {
-        for word in ["packed::", "pack_head", ".head(", ".put_head("] {
-            assert!(!code.contains(word), "{module} names {word}");
-        }
+    for (module, code) in rules {
         assert!(module == "rules::admin::cluster" || !code.contains("feature_level"), "{module} must ask a Feature");
     }
 }

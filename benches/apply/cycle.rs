@@ -1,6 +1,7 @@
 //! Claims and completions of fresh keys, as entries of many commands, and what they are applied to.
 
 use std::{
+    borrow::Cow,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -8,10 +9,10 @@ use std::{
 use bytes::Bytes;
 use semel::id::{Fence, KeyedHash, Position, Tenant, Time, Uuid};
 use semel_records::{
-    codec::packed::{Applied, Command, Entry},
+    codec::{Entry, Logged},
     data::{
-        Blob, Claim, FEATURE_LEVEL, Fingerprints, Init, Limits, OwnerAction, OwnerCommand, Policy, ProposedOutcome,
-        RecordRef, Sealed, TenantOpened, Wrapped,
+        Applied, Blob, Claim, Command, FEATURE_LEVEL, Fingerprints, Init, Limits, OwnerAction, OwnerCommand, Policy,
+        ProposedOutcome, RecordRef, Sealed, TenantOpened, Wrapped,
     },
     driver::{MemoryState, apply},
     rules::State,
@@ -105,8 +106,8 @@ fn wrapped() -> Wrapped {
 }
 
 /// The first command of a cluster.
-pub fn init() -> Command {
-    Command::Init(Box::new(Init {
+pub fn init() -> Logged {
+    Command::Init(&Init {
         lineage_id: Default::default(),
         cluster_id: Default::default(),
         cluster_name: "bench".into(),
@@ -115,7 +116,8 @@ pub fn init() -> Command {
         limits: Limits::default(),
         policy: Policy::default(),
         first_token: None,
-    }))
+    })
+    .into()
 }
 
 /// A state, and what it has been given.
@@ -133,16 +135,16 @@ impl<T: Target> Bench<T> {
         let tenant = Tenant::parse("acme").expect("a good name");
         let mut bench = Self { state, tenant: tenant.clone(), now: Time(1), next_key: 0, flushing: Duration::ZERO };
         bench.apply(vec![init()]);
-        bench.apply(vec![Command::TenantOpened(TenantOpened { tenant, index_key: wrapped() })]);
+        bench.apply(vec![Logged::from(Command::TenantOpened(&TenantOpened { tenant, index_key: wrapped() }))]);
         bench
     }
 
-    fn apply(&mut self, commands: Vec<Command>) {
+    fn apply(&mut self, commands: Vec<Logged>) {
         let entry = self.entry(commands);
         self.state.apply(&entry);
     }
 
-    pub fn entry(&self, commands: Vec<Command>) -> Entry {
+    pub fn entry(&self, commands: Vec<Logged>) -> Entry {
         Entry { time: self.now, commands: commands.into_iter().map(Arc::new).collect() }
     }
 
@@ -150,28 +152,34 @@ impl<T: Target> Bench<T> {
         RecordRef { tenant: self.tenant.clone(), operation: hash(1), record: hash(key) }
     }
 
-    pub fn claim(&self, key: u64, windows_s: Option<u32>) -> Command {
-        Command::Claim(Box::new(Claim {
-            record: self.record(key),
-            id: sealed(60),
-            fingerprints: Fingerprints { keyed: vec![(1, [1; 32])], sealed: sealed(40) },
-            attempt_id: Uuid(hash(key).0),
-            lease_ms: None,
-            staged: false,
-            on_lapse: None,
-            first_sent_at: None,
-            labels: None,
-            replay_s: windows_s,
-            evidence_s: windows_s,
-            not_after: None,
-            actor: sealed(16),
-        }))
+    pub fn claim(&self, key: u64, windows_s: Option<u32>) -> Logged {
+        Logged::from(Command::Claim(
+            Claim {
+                record: self.record(key),
+                id: sealed(60),
+                fingerprints: Fingerprints { keyed: vec![(1, [1; 32])], sealed: sealed(40) },
+                attempt_id: Uuid(hash(key).0),
+                lease_ms: None,
+                staged: false,
+                on_lapse: None,
+                first_sent_at: None,
+                labels: None,
+                replay_s: windows_s,
+                evidence_s: windows_s,
+                not_after: None,
+                actor: sealed(16),
+            }
+            .into(),
+        ))
     }
 
-    pub fn complete(&self, key: u64, fence: Fence) -> Command {
+    pub fn complete(&self, key: u64, fence: Fence) -> Logged {
         let outcome = ProposedOutcome { meta: sealed(60), body: sealed(200), digest: [2; 32], body_bytes: 200 };
         let action = OwnerAction::Complete(outcome);
-        Command::Owner(Box::new(OwnerCommand { record: self.record(key), fence, action, actor: sealed(16) }))
+        Logged::from(Command::Owner(
+            Cow::Owned(OwnerCommand { record: self.record(key), fence, action, actor: sealed(16) }),
+            None,
+        ))
     }
 
     /// Claims and then completes fresh keys; the times that apply took for two entries each. Commands are made outside of

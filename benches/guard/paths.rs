@@ -17,10 +17,8 @@ use semel_api::{
     },
 };
 use semel_records::{
-    codec::{
-        self,
-        packed::{Applied, Command, Entry},
-    },
+    codec::{self, Entry, Logged},
+    data::Applied,
     driver::MemoryState,
     rules::State,
 };
@@ -115,7 +113,7 @@ struct AtOnce {
 }
 
 impl AtOnce {
-    fn apply(&self, commands: Vec<Arc<Command>>) -> Vec<Applied> {
+    fn apply(&self, commands: Vec<Arc<Logged>>) -> Vec<Applied> {
         let index = self.index.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let mark = Mark { index, term: 1, node: 1, membership: Bytes::from_static(b"members") };
         self.records.apply(mark, Some(&Entry { time: Time(index), commands }))
@@ -123,7 +121,7 @@ impl AtOnce {
 }
 
 impl Log for AtOnce {
-    async fn propose(&self, commands: Vec<Arc<Command>>) -> Vec<Result<Applied, Refusal>> {
+    async fn propose(&self, commands: Vec<Arc<Logged>>) -> Vec<Result<Applied, Refusal>> {
         self.apply(commands).into_iter().map(Ok).collect()
     }
 

@@ -27,9 +27,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use semel_core::id::Uuid;
 use semel_records::{
-    codec::packed::{Answer, Applied, ClaimAnswer, Command, New},
-    data::{Changed, RecordRef, Sealed},
-    model::record_of,
+    codec::Logged,
+    data::{Answer, Applied, Changed, ClaimAnswer, Command, Grant, Head, RecordRef, Request, Sealed},
 };
 
 pub use self::r02_nothing_lost::is_same;
@@ -140,7 +139,8 @@ impl Names {
         }
         let mut names = Self::default();
         for (command, _, _) in evidence.commands() {
-            let Command::Claim(claim) = command else { continue };
+            let command = command.command();
+            let Some(Request { claim, .. }) = command.request() else { continue };
             let name = attempts.get(&claim.attempt_id).copied().cloned().or_else(|| parsed(&claim.id));
             let Some(name) = name else { continue };
             let other_name = names.of.insert(claim.record.clone(), name.clone()).filter(|other| *other != name);
@@ -183,7 +183,7 @@ fn parsed(id: &Sealed) -> Option<Name> {
 
 impl Evidence {
     /// Every command of the log with its answer, in order.
-    pub fn commands(&self) -> impl Iterator<Item = (&Command, &Applied, &Step)> {
+    pub fn commands(&self) -> impl Iterator<Item = (&Logged, &Applied, &Step)> {
         self.steps
             .iter()
             .flat_map(|step| step.commands.iter().map(move |(command, applied)| (&**command, applied, step)))
@@ -207,9 +207,9 @@ impl Evidence {
             .commands()
             .filter(|(.., step)| step.position >= restored)
             .filter(|(_, applied, _)| applied.index.0 < later);
-        since.any(|(command, ..)| match command {
-            Command::QuarantineEnded(_) => true,
-            Command::Restored(restored) => restored.gap_end.is_some(),
+        since.any(|(command, ..)| match command.admin_command() {
+            Some(Command::QuarantineEnded(_)) => true,
+            Some(Command::Restored(restored, _) | Command::Moved(restored, _)) => restored.gap_end.is_some(),
             _ => false,
         })
     }
@@ -220,12 +220,17 @@ impl Evidence {
     }
 }
 
-/// The grant of a command, where it is a new one.
-pub fn granted(applied: &Applied) -> Option<&New> {
+/// The record that a command has granted anew.
+pub fn granted_head(applied: &Applied) -> Option<&Head> {
     match &applied.answer {
-        Ok(Answer::Claim(ClaimAnswer::New(new))) if !new.repeated => Some(new),
+        Ok(Answer::Claim(ClaimAnswer::New { head, repeated: false })) => Some(head),
         _ => None,
     }
+}
+
+/// The grant of a command, where it is a new one.
+pub fn granted(applied: &Applied) -> Option<&Grant> {
+    granted_head(applied)?.grant().map(|grant| &**grant)
 }
 
 /// The state that a command left, where it changed the record.

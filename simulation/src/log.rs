@@ -9,8 +9,8 @@ use std::{
 use semel_core::id::Position;
 use semel_raft::Gate;
 use semel_records::{
-    codec::packed::{Applied, Command, Entry},
-    data::SERVED_LEVEL,
+    codec::{Entry, Logged},
+    data::{Applied, Command, SERVED_LEVEL},
 };
 use semel_storage::store::records::Observer;
 
@@ -27,7 +27,7 @@ pub struct Step {
     /// Cluster time as stamped.
     pub time: u64,
     /// Its commands with their answers.
-    pub commands: Vec<(Arc<Command>, Applied)>,
+    pub commands: Vec<(Arc<Logged>, Applied)>,
     /// When some node applied it first, in simulated time.
     pub seen: Micros,
     /// Which node that was.
@@ -99,7 +99,7 @@ impl Log {
             Some(_) => None,
             None => {
                 let positions = step.commands.len() as u64;
-                let is_restore = step.commands.iter().any(|(command, _)| matches!(**command, Command::Restored(_)));
+                let is_restore = step.commands.iter().any(|(command, _)| command.is_restore());
                 if is_restore {
                     let backup = inner.backup;
                     inner.restores.insert(position, backup);
@@ -154,11 +154,11 @@ impl Log {
 
 /// What is wrong with a command that stands in the log before all voters were found to understand it, or before the
 /// cluster may serve it.
-fn too_early(level: &mut u32, command: &Command) -> Option<String> {
-    match command {
-        Command::Init(init) => *level = init.feature_level.max(*level),
-        Command::SealedInit(sealed) => *level = sealed.init.feature_level.max(*level),
-        Command::FeatureRaised(raised) => *level = raised.level.max(*level),
+fn too_early(level: &mut u32, command: &Logged) -> Option<String> {
+    match command.admin_command() {
+        Some(Command::Init(init)) => *level = init.feature_level.max(*level),
+        Some(Command::SealedInit(sealed)) => *level = sealed.init.feature_level.max(*level),
+        Some(Command::FeatureRaised(raised)) => *level = raised.level.max(*level),
         _ => {}
     }
     let of = command.feature_level().max(if Gate::guards(command) { SERVED_LEVEL } else { 0 });
@@ -193,9 +193,9 @@ mod tests {
 
     #[test]
     fn a_command_that_an_older_release_can_not_read_is_found_before_the_level_is_raised() {
-        let raised = |level| Command::FeatureRaised(FeatureRaised { level });
+        let raised = |level| Logged::from(Command::FeatureRaised(&FeatureRaised { level }));
         let actor = Sealed::plain(b"ops".to_vec());
-        let removed = Command::TenantKeysDestroyed(Box::new(TenantKeysDestroyed {
+        let removed = Logged::from(Command::TenantKeysDestroyed(&TenantKeysDestroyed {
             tenant: Tenant::parse("spent").expect("a good tenant"),
             actor: actor.clone(),
             detail: actor,
@@ -209,7 +209,7 @@ mod tests {
 
     #[test]
     fn a_claim_is_found_below_the_level_that_is_served() {
-        let claim = Command::Claim(Box::new(crate::made::claim(&crate::made::name("k"), 1, 1)));
+        let claim = Logged::from(Command::Claim(crate::made::claim(&crate::made::name("k"), 1, 1).into()));
         assert!(too_early(&mut (SERVED_LEVEL - 1), &claim).is_some());
         assert_eq!(too_early(&mut { SERVED_LEVEL }, &claim), None);
     }

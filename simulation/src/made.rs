@@ -1,17 +1,17 @@
 //! Handmade runs for the tests of the checkers: commands go through the product's own core, so that a good run is good, and
 //! what a test spoils afterwards is the only thing that is bad.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use semel_core::id::{ClusterId, Fence, KeyedHash, LineageId, Position, Tenant, Time, Uuid};
 use semel_proto::v1;
 use semel_records::{
-    codec::packed::{Answer, Applied, ClaimAnswer, Command, Entry},
+    codec::{Entry, Logged},
     data::{
-        Blob, Claim, Fingerprints, Forget, Init, Investigate, LapseRule, Limits, OwnerAction, OwnerCommand, Policy,
-        PolicyPatch, PolicySet, ProposedOutcome, ProposedPoint, Reconciler, RecordRef, Resolve, Restored, Sealed,
-        TenantOpened, Verdict, Wrapped,
+        Answer, Applied, Blob, Claim, ClaimAnswer, Command, Fingerprints, Forget, Init, Investigate, LapseRule, Limits,
+        OwnerAction, OwnerCommand, Policy, PolicyPatch, PolicySet, ProposedOutcome, ProposedPoint, Reconciler,
+        RecordRef, Resolve, Restored, Sealed, TenantOpened, Verdict, Wrapped,
     },
     driver::{MemoryState, apply},
     rules::State,
@@ -97,10 +97,10 @@ impl Made {
             policy: Policy::default(),
             first_token: None,
         };
-        made.run(Command::Init(Box::new(init)));
+        made.run(Command::Init(&init).into());
         for tenant in ["acme", "globex"] {
             let tenant = Tenant::parse(tenant).expect("a good tenant");
-            made.run(Command::TenantOpened(TenantOpened { tenant, index_key: wrapped.clone() }));
+            made.run(Command::TenantOpened(&TenantOpened { tenant, index_key: wrapped.clone() }).into());
         }
         made
     }
@@ -112,7 +112,7 @@ impl Made {
     }
 
     /// An entry of one command.
-    pub fn run(&mut self, command: Command) -> Applied {
+    pub fn run(&mut self, command: Logged) -> Applied {
         let entry = Entry { time: Time(self.now_ms), commands: vec![Arc::new(command)] };
         self.entry(entry).remove(0)
     }
@@ -164,7 +164,7 @@ impl Made {
             lease_ms: claim.lease_ms,
             ..v1::ClaimRequest::default()
         };
-        let applied = self.run(Command::Claim(Box::new(claim)));
+        let applied = self.run(Command::Claim(claim.into()).into());
         let (answered, fence) = claim_answered(&applied);
         self.told(name, Call::Claim(Box::new(request)), answered);
         fence
@@ -174,7 +174,7 @@ impl Made {
     pub fn owner(&mut self, name: &Name, fence: u64, action: OwnerAction) -> Applied {
         let call = owner_call(name, fence, &action);
         let command = OwnerCommand { record: reference(name), fence: Fence(fence), action, actor: sealed("caller") };
-        let applied = self.run(Command::Owner(Box::new(command)));
+        let applied = self.run(Command::Owner(Cow::Owned(command), None).into());
         self.told(name, call, changed_answered(&applied));
         applied
     }
@@ -200,23 +200,30 @@ impl Made {
     pub fn investigate(&mut self, name: &Name) -> Applied {
         let investigate =
             Investigate { record: reference(name), lease_ms: Some(1_000), version: None, by: reconciler() };
-        self.run(Command::Investigate(Box::new(investigate)))
+        self.run(Command::Investigate(Cow::Owned(investigate), Default::default()).into())
     }
 
     pub fn resolve(&mut self, name: &Name, verdict: Verdict, request: u8) -> Applied {
         let version = self.state.load(&reference(name)).map_or(Position(0), |head| head.version);
-        self.run(Command::Resolve(Box::new(Resolve {
-            record: reference(name),
-            version,
-            verdict,
-            by: reconciler(),
-            evidence: sealed("books"),
-            request_id: uuid(request),
-        })))
+        self.run(
+            Command::Resolve(
+                Cow::Owned(Resolve {
+                    record: reference(name),
+                    version,
+                    verdict,
+                    by: reconciler(),
+                    evidence: sealed("books"),
+                    request_id: uuid(request),
+                }),
+                Default::default(),
+                None,
+            )
+            .into(),
+        )
     }
 
     pub fn forget(&mut self, name: &Name) -> Applied {
-        self.run(Command::Forget(Box::new(Forget { record: reference(name), actor: sealed("ops"), reason: None })))
+        self.run(Command::Forget(&Forget { record: reference(name), actor: sealed("ops"), reason: None }).into())
     }
 
     /// All since the backup with this dump is lost, and what follows knows of nothing else.
@@ -226,23 +233,35 @@ impl Made {
         let last = self.evidence.steps.last().map_or(0, |step| step.position);
         let first = last + 2 + Limits::default().restore_position_gap;
         self.evidence.restores.insert(first, backup);
-        self.run(Command::Restored(Box::new(Restored {
-            cluster_id: ClusterId([3; 16]),
-            first_position: Position(first),
-            gap_end: None,
-            actor: sealed("ops"),
-        })));
+        self.run(
+            Command::Restored(
+                Cow::Owned(Restored {
+                    cluster_id: ClusterId([3; 16]),
+                    first_position: Position(first),
+                    gap_end: None,
+                    actor: sealed("ops"),
+                }),
+                None,
+            )
+            .into(),
+        );
     }
 
     pub fn set_policy(&mut self, name: &Name, patch: PolicyPatch) -> Applied {
         let reference = reference(name);
-        self.run(Command::PolicySet(Box::new(PolicySet {
-            tenant: reference.tenant,
-            operation: Some(reference.operation),
-            patch,
-            actor: sealed("ops"),
-            detail: sealed("{}"),
-        })))
+        self.run(
+            Command::PolicySet(
+                Cow::Owned(PolicySet {
+                    tenant: reference.tenant,
+                    operation: Some(reference.operation),
+                    patch,
+                    actor: sealed("ops"),
+                    detail: sealed("{}"),
+                }),
+                Default::default(),
+            )
+            .into(),
+        )
     }
 
     /// An effect, now.
@@ -284,13 +303,15 @@ pub fn claim_answered(applied: &Applied) -> (Answered, Option<u64>) {
     let Ok(Answer::Claim(answer)) = &applied.answer else { panic!("no claim's answer: {applied:?}") };
     let mut told = v1::ClaimAnswer { index: applied.index.0, ..v1::ClaimAnswer::default() };
     match answer {
-        ClaimAnswer::New(new) => {
+        ClaimAnswer::Cancelled { .. } => unreachable!("no made run cancels a key"),
+        ClaimAnswer::New { head, repeated } => {
+            let new = head.grant().expect("a granted record has a grant");
             told.set_answer(v1::Answer::New);
-            (told.fence, told.attempt) = (Some(new.fence.0), Some(new.attempt));
-            let begun = new.phase == semel_records::data::Phase::Begun;
+            (told.fence, told.attempt) = (Some(new.fence().0), Some(new.attempt));
+            let begun = new.begun.is_some();
             told.set_phase(if begun { v1::Phase::Begun } else { v1::Phase::Staged });
-            (told.version, told.repeated) = (Some(new.version.0), Some(new.repeated));
-            (told.lease_ms, told.lease_deadline) = (Some(new.lease_ms), Some(time(new.lease_deadline)));
+            (told.version, told.repeated) = (Some(head.version.0), Some(*repeated));
+            (told.lease_ms, told.lease_deadline) = (Some(new.lease_ms), Some(time(new.deadline)));
             told.checkpoint = new.checkpoint.as_ref().map(|_| v1::CheckpointData::default());
         }
         ClaimAnswer::InProgress { retry_after_ms, since } => {

@@ -2,11 +2,8 @@
 //! effects, in simulated time.
 
 use semel_records::{
-    codec::{
-        self,
-        packed::{Answer, ClaimAnswer, Command},
-    },
-    data::{self, OwnerAction, Verdict},
+    codec::Logged,
+    data::{Answer, ClaimAnswer, Command, OwnerAction, Verdict},
 };
 
 use crate::{
@@ -40,7 +37,7 @@ pub fn of(evidence: &Evidence, about: &Name) -> Vec<String> {
     let names = Names::of(evidence).unwrap_or_default();
     let call = evidence.calls.iter().find(|call| call.name == *about);
     for (command, applied, step) in evidence.commands() {
-        let name = semel_records::model::record_of(command).and_then(|record| names.name(record));
+        let name = command.record().and_then(|record| names.name(record));
         let part = call.zip(name).and_then(|(call, name)| call.steps.get(name));
         let Some(name) = name.filter(|name| part.is_some() || old_name(name) == old_name(about)) else { continue };
         let other_name = match part {
@@ -87,18 +84,17 @@ pub fn of(evidence: &Evidence, about: &Name) -> Vec<String> {
     told
 }
 
-fn asked(command: &Command) -> String {
-    match codec::unpack(command) {
-        data::Command::Steer(_, steering) => return steering.as_str().to_owned(),
-        data::Command::Wake(_) => return "wake".to_owned(),
-        data::Command::LateReport(_, report) => return format!("late report fence {}", report.fence),
-        _ => {}
-    }
-    match command {
-        Command::Claim(claim) => {
+fn asked(command: &Logged) -> String {
+    match command.command() {
+        Command::Steer(_, steering) => steering.as_str().to_owned(),
+        Command::Wake(_) => "wake".to_owned(),
+        Command::LateReport(_, report) => format!("late report fence {}", report.fence),
+        Command::Cancel(..) => "cancel".to_owned(),
+        Command::Claim(request) => {
+            let claim = request.claim;
             format!("claim attempt {}{}", claim.attempt_id.hyphenated(), if claim.staged { " staged" } else { "" })
         }
-        Command::Owner(owner) => {
+        Command::Owner(owner, _) => {
             let word = match owner.action {
                 OwnerAction::Begin(_) => "begin",
                 OwnerAction::Renew(_) => "renew",
@@ -110,8 +106,8 @@ fn asked(command: &Command) -> String {
             };
             format!("{word} fence {}", owner.fence.0)
         }
-        Command::Investigate(_) => "investigate".to_owned(),
-        Command::Resolve(resolve) => {
+        Command::Investigate(..) => "investigate".to_owned(),
+        Command::Resolve(resolve, ..) => {
             let verdict = match resolve.verdict {
                 Verdict::Completed(_) => "completed",
                 Verdict::NoEffect(()) => "no_effect",
@@ -128,9 +124,11 @@ fn answered(answer: &Result<Answer, semel_core::refusal::Refusal>) -> String {
     match answer {
         Err(refusal) => format!("refused {}", refusal.code.as_str()),
         Ok(Answer::Claim(claim)) => match claim {
-            ClaimAnswer::New(new) => {
-                let repeated = if new.repeated { " again" } else { "" };
-                format!("new{repeated} fence {} attempt {}", new.fence.0, new.attempt)
+            ClaimAnswer::Cancelled { .. } => "cancelled".to_owned(),
+            ClaimAnswer::New { head, repeated } => {
+                let new = head.grant().expect("a granted record has a grant");
+                let repeated = if *repeated { " again" } else { "" };
+                format!("new{repeated} fence {} attempt {}", new.fence().0, new.attempt)
             }
             ClaimAnswer::InProgress { .. } => "in_progress".to_owned(),
             ClaimAnswer::Conflict { state, .. } => format!("conflict with {}", state.as_str()),

@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 use semel_core::id::Uuid;
 use semel_proto::v1;
 use semel_records::{
-    codec::packed::Command,
+    codec::Logged,
     data::{RecordRef, Standing},
     driver::MemoryState,
-    model::{Model, Said, State, record_of},
+    model::{Model, Said, State},
     rules::{State as _, key::read},
 };
 
@@ -34,7 +34,7 @@ pub fn check(evidence: &Evidence, names: &Names) -> Result<u64, Broken> {
     let mut kept: BTreeMap<u64, Model> = BTreeMap::new();
     let mut before = None;
     for step in &evidence.steps {
-        let is_restore = step.commands.iter().any(|(command, _)| matches!(**command, Command::Restored(_)));
+        let is_restore = step.commands.iter().any(|(command, _)| command.is_restore());
         if let Some(backup) = evidence.restores.get(&step.position) {
             model = kept.range(..=*backup).next_back().map(|(_, model)| model.clone()).unwrap_or_default();
         }
@@ -114,10 +114,10 @@ impl<'a> Witness<'a> {
     fn command(
         &mut self,
         model: &mut Model,
-        command: &Command,
-        applied: &semel_records::codec::packed::Applied,
+        command: &Logged,
+        applied: &semel_records::data::Applied,
     ) -> Result<(), Broken> {
-        let about = record_of(command).and_then(|record| self.names.name(record));
+        let about = command.record().and_then(|record| self.names.name(record));
         let index = applied.index.0;
         let actual = Said::of(&applied.answer);
         let expected = model.apply(command, index, &actual);
@@ -366,14 +366,13 @@ mod tests {
         let mut evidence = good().evidence();
         let conflict = evidence.steps.iter_mut().find(|step| {
             matches!(step.commands.first(), Some((_, applied)) if matches!(&applied.answer,
-                Ok(semel_records::codec::packed::Answer::Claim(semel_records::codec::packed::ClaimAnswer::Conflict { .. }))))
+                Ok(semel_records::data::Answer::Claim(semel_records::data::ClaimAnswer::Conflict { .. }))))
         });
         let applied = &mut conflict.expect("a conflict").commands[0].1;
-        applied.answer =
-            Ok(semel_records::codec::packed::Answer::Claim(semel_records::codec::packed::ClaimAnswer::InProgress {
-                retry_after_ms: 1_000,
-                since: applied.now,
-            }));
+        applied.answer = Ok(semel_records::data::Answer::Claim(semel_records::data::ClaimAnswer::InProgress {
+            retry_after_ms: 1_000,
+            since: applied.now,
+        }));
         assert!(checked(&evidence).is_err_and(|broken| broken.what == "contract"));
     }
 

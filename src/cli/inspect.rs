@@ -1,5 +1,6 @@
 //! What lies on a stopped node's disk, a line a thing. Contents are told by their length alone.
 
+use semel_records::codec::describe::describe;
 use std::{
     io::{self, Write},
     path::{Path, PathBuf},
@@ -17,7 +18,6 @@ use semel_runtime::entropy;
 use semel_storage::{
     disk::{Disk, Lock, OsDisk},
     store::{
-        describe::describe,
         directory,
         directory::{EngineDirectory, EngineKind},
         engine::{Engine, EngineError, KeyRange},

@@ -50,7 +50,7 @@ impl<'a> Scan<'a> {
                 Ok::<Vec<_>, _>(entries) => {
                     scan.bridge(name.first - 1);
                     for entry in entries.into_iter().flatten() {
-                        let commands = entry.commands.iter().map(|command| codec::unpack(command));
+                        let commands = entry.commands.iter().map(|command| command.command());
                         scan.found.extend(commands.flat_map(|command| revocation::of_command(command, entry.time)));
                     }
                     scan.index = scan.index.max(name.last.index);

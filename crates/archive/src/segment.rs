@@ -7,11 +7,8 @@ use bytes::{Buf, BufMut, Bytes};
 use semel_core::limits;
 use semel_raft::CommittedEntry;
 use semel_records::{
-    codec::{
-        self,
-        packed::{Command, Entry},
-    },
-    data::Blob,
+    codec::{self, Entry, Logged},
+    data::{Blob, Command, SealedInit, SealedTenantOpened, SealingEnabled, Wrapped},
 };
 use sha2::{Digest, Sha256};
 
@@ -60,15 +57,8 @@ impl ArchivedEntry {
         if let Some(mut entry) = entry {
             let mut has_keys = false;
             for command in &mut entry.commands {
-                let roots = match Arc::make_mut(command) {
-                    Command::SealedInit(init) => vec![&mut init.root],
-                    Command::SealedTenantOpened(opened) => vec![&mut opened.root],
-                    Command::SealingEnabled(enabled) => vec![&mut enabled.root],
-                    Command::RootsRewrapped(all) => all.roots.iter_mut().map(|one| &mut one.root).collect(),
-                    _ => continue,
-                };
-                roots.into_iter().for_each(|root| root.bytes = Blob::default());
-                has_keys = true;
+                let Some(redacted) = without_roots(command) else { continue };
+                (*command, has_keys) = (Arc::new(redacted), true);
             }
             if has_keys {
                 payload = codec::encode(&entry);
@@ -86,6 +76,28 @@ impl ArchivedEntry {
         let entry = (!self.payload.is_empty()).then(|| codec::decode(&self.payload)).transpose();
         entry.with_context(|| format!("log entry {} can't be read", self.index))
     }
+}
+
+/// The same command with empty root keys, if it has any.
+fn without_roots(command: &Logged) -> Option<Logged> {
+    let empty = |root: &Wrapped| Wrapped { bytes: Blob::default(), ..root.clone() };
+    Some(match command.admin_command()? {
+        Command::SealedInit(init) => {
+            Command::SealedInit(&SealedInit { root: empty(&init.root), ..init.clone() }).into()
+        }
+        Command::SealedTenantOpened(opened) => {
+            Command::SealedTenantOpened(&SealedTenantOpened { root: empty(&opened.root), ..opened.clone() }).into()
+        }
+        Command::SealingEnabled(enabled) => {
+            Command::SealingEnabled(&SealingEnabled { root: empty(&enabled.root), ..enabled.clone() }).into()
+        }
+        Command::RootsRewrapped(all) => {
+            let mut all = all.clone();
+            all.roots.iter_mut().for_each(|one| one.root = empty(&one.root));
+            Command::RootsRewrapped(&all).into()
+        }
+        _ => return None,
+    })
 }
 
 /// Consecutive entries, and the id of the one before them.

@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use bytes::Bytes;
 use semel_core::id::{ClusterId, LineageId, Position};
 use semel_raft::{Inactive, Wait};
-use semel_records::{codec::packed::Command, rules::State};
+use semel_records::{data::Command, rules::State};
 
 use super::{
     Catalog, Store, catalog, clusters,
@@ -65,7 +65,7 @@ fn has_ended_writes(catalog: &Catalog) -> Result<bool> {
     let newest = catalog.log.iter().rev().take(END_SEGMENTS_MAX);
     for archived in newest.flat_map(|name| catalog.segment(*name)).flat_map(|segment| segment.entries) {
         let Some(entry) = archived.decode()? else { continue };
-        if entry.commands.iter().any(|command| matches!(**command, Command::WritesEnded(_))) {
+        if entry.commands.iter().any(|command| matches!(command.admin_command(), Some(Command::WritesEnded(_)))) {
             return Ok(true);
         }
     }

@@ -8,11 +8,8 @@ use semel_core::id::{ClusterId, LineageId, Position, Time};
 use semel_fuzz::Target;
 use semel_raft::CommittedEntry;
 use semel_records::{
-    codec::{
-        self,
-        packed::{Command, Entry},
-    },
-    data::{Blob, OuterKey, Rewrapped, RootsRewrapped, Sealed, SealingEnabled, Wrapped},
+    codec::{self, Entry, Logged},
+    data::{Blob, Command, OuterKey, Rewrapped, RootsRewrapped, Sealed, SealingEnabled, Wrapped},
 };
 use semel_storage::backup::ring::Ring;
 use sha2::{Digest, Sha256};
@@ -115,7 +112,8 @@ fn redaction_removes_root_keys_and_nothing_else() {
             detail: Sealed::default(),
         };
         let rewrapped = RootsRewrapped { roots: vec![Rewrapped { of: None, root: wrapped(root) }] };
-        let commands = [Command::SealingEnabled(Box::new(enabled)), Command::RootsRewrapped(rewrapped)];
+        let commands =
+            [Logged::from(Command::SealingEnabled(&enabled)), Logged::from(Command::RootsRewrapped(&rewrapped))];
         Entry { time: Time(9), commands: commands.map(Arc::new).to_vec() }
     };
     let entry = with_root(b"root");

@@ -32,8 +32,8 @@ use semel_core::{
 };
 use semel_raft::Consensus;
 use semel_records::{
-    codec::packed::Command,
-    data::{Deed, WritesEnded},
+    codec::Logged,
+    data::{Command, Deed, WritesEnded},
     rules::State,
 };
 use semel_runtime::{entropy, work};
@@ -233,7 +233,7 @@ impl Backups {
         if is_final {
             let cipher = self.consensus.keys().cipher(&*self.consensus.records().read(), None)?;
             let actor = cipher.seal(Field::AuditActor, Subject::Audit, actor.as_bytes().to_vec());
-            let ended = Command::WritesEnded(WritesEnded { actor });
+            let ended = Logged::from(Command::WritesEnded(&WritesEnded { actor }));
             self.consensus.propose(Arc::new(ended)).await?.answer?;
         }
         self.consensus.read_barrier().await

@@ -32,10 +32,7 @@ use semel_core::{
     refusal::{Code, Leader, Refusal},
 };
 use semel_raft::{Consensus, Topology};
-use semel_records::{
-    codec::packed::{Applied, Command},
-    rules::State,
-};
+use semel_records::{codec::Logged, data::Applied, rules::State};
 use semel_runtime::{metrics::Metrics, traces};
 
 use super::{claim_results::ClaimResults, touch::Touch};
@@ -74,12 +71,12 @@ impl ConsensusLog {
 }
 
 impl Log for ConsensusLog {
-    async fn propose(&self, commands: Vec<Arc<Command>>) -> Vec<Result<Applied, Refusal>> {
+    async fn propose(&self, commands: Vec<Arc<Logged>>) -> Vec<Result<Applied, Refusal>> {
         self.count_forwarded(commands.len());
         self.consensus.propose_many(commands).await
     }
 
-    fn propose_one(&self, command: Arc<Command>) -> impl Future<Output = Result<Applied, Refusal>> + Send {
+    fn propose_one(&self, command: Arc<Logged>) -> impl Future<Output = Result<Applied, Refusal>> + Send {
         self.count_forwarded(1);
         self.consensus.propose(command)
     }

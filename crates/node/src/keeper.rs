@@ -17,8 +17,8 @@ use semel_core::{
 };
 use semel_raft::Consensus;
 use semel_records::{
-    codec::packed::Command,
-    data::{ChainHead, DataKeyRemoved, RecordRef, Resealed, RootsRewrapped, Sealed, TenantKeysDestroyed},
+    codec::Logged,
+    data::{ChainHead, Command, DataKeyRemoved, RecordRef, Resealed, RootsRewrapped, Sealed, TenantKeysDestroyed},
     rules::State,
 };
 use semel_storage::{
@@ -126,7 +126,7 @@ impl Keeper {
         told(&self.consensus, &format!("node:{}", self.node_id), detail)
     }
 
-    async fn propose(&self, command: Command) -> Result<(), Refusal> {
+    async fn propose(&self, command: Logged) -> Result<(), Refusal> {
         self.consensus.propose(Arc::new(command)).await?.answer.map(|_| ())
     }
 
@@ -140,7 +140,7 @@ impl Keeper {
         for tenant in due {
             let (actor, detail) = self.told(&Json::object([("tenant", tenant.as_str().into())]))?;
             let command = TenantKeysDestroyed { tenant, actor, detail };
-            self.propose(Command::TenantKeysDestroyed(Box::new(command))).await?;
+            self.propose(Command::TenantKeysDestroyed(&command).into()).await?;
         }
         Ok(())
     }
@@ -153,7 +153,7 @@ impl Keeper {
             if roots.is_empty() && records.read().key_table().sealing.as_ref().is_none_or(|all| all.keys.len() <= 1) {
                 return Ok(());
             }
-            self.propose(Command::RootsRewrapped(RootsRewrapped { roots })).await?;
+            self.propose(Command::RootsRewrapped(&RootsRewrapped { roots }).into()).await?;
         }
     }
 
@@ -233,7 +233,7 @@ impl Keeper {
         }
     }
 
-    async fn replace(&self, pass: &mut Pass, commands: Vec<Arc<Command>>) {
+    async fn replace(&self, pass: &mut Pass, commands: Vec<Arc<Logged>>) {
         if commands.is_empty() {
             return;
         }
@@ -242,7 +242,7 @@ impl Keeper {
         pass.is_left |= answers.iter().any(|applied| !matches!(applied, Ok(applied) if applied.answer.is_ok()));
     }
 
-    async fn look_at_records(&self, pass: &mut Pass) -> Result<Vec<Arc<Command>>, Refusal> {
+    async fn look_at_records(&self, pass: &mut Pass) -> Result<Vec<Arc<Logged>>, Refusal> {
         let records = self.consensus.records();
         let Some(tenant) = &pass.of else { return Ok(Vec::new()) };
         let Stretch { found, reached } =
@@ -256,11 +256,11 @@ impl Keeper {
             // The lock was released, so the record and the keys are read again.
             let state = records.read();
             let cipher = self.consensus.keys().cipher(&*state, pass.of.as_ref())?;
-            match state.head(record).map_or(Ok(None), |head| resealing::record(&*state, &cipher, record, &head)) {
+            match state.load(record).map_or(Ok(None), |head| resealing::record(&*state, &cipher, record, &head)) {
                 Ok(None) => {}
                 Ok(Some(resealed)) => {
                     bytes += resealed.fields.iter().map(|one| one.field.len()).sum::<usize>();
-                    commands.push(Arc::new(Command::Resealed(Box::new(Resealed::Record(resealed)))));
+                    commands.push(Arc::new(Logged::from(Command::Resealed(&Resealed::Record(resealed)))));
                 }
                 // Told where it is opened. It stays as it is, and so does its key.
                 Err(_) => pass.is_left = true,
@@ -280,15 +280,16 @@ impl Keeper {
         Ok(commands)
     }
 
-    fn look_at_tokens(&self, pass: &mut Pass) -> Result<Vec<Arc<Command>>, Refusal> {
+    fn look_at_tokens(&self, pass: &mut Pass) -> Result<Vec<Arc<Logged>>, Refusal> {
         let records = self.consensus.records();
         let state = records.read();
         let cipher = self.consensus.keys().cipher(&*state, pass.of.as_ref())?;
         let mut commands = Vec::new();
         for token in state.tokens().filter(|token| token.tenant == pass.of) {
             match resealing::token(&cipher, token) {
-                Ok(resealed) => commands
-                    .extend(resealed.map(|resealed| Arc::new(Command::Resealed(Box::new(Resealed::Token(resealed)))))),
+                Ok(resealed) => commands.extend(
+                    resealed.map(|resealed| Arc::new(Logged::from(Command::Resealed(&Resealed::Token(resealed))))),
+                ),
                 Err(_) => pass.is_left = true,
             }
         }
@@ -334,7 +335,8 @@ impl Keeper {
             let tenant = pass.of.as_ref().map_or(Json::Null, |tenant| tenant.as_str().into());
             let (actor, detail) =
                 self.told(&Json::object([("tenant", tenant), ("data_key", super::keys::number(id))]))?;
-            self.propose(Command::DataKeyRemoved(DataKeyRemoved { of: pass.of.clone(), id, actor, detail })).await?;
+            self.propose(Command::DataKeyRemoved(&DataKeyRemoved { of: pass.of.clone(), id, actor, detail }).into())
+                .await?;
         }
         Ok(())
     }

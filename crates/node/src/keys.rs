@@ -14,11 +14,8 @@ use semel_core::{
 };
 use semel_raft::{Consensus, Keeping};
 use semel_records::{
-    codec::{
-        KeyTable,
-        packed::{Applied, Command},
-    },
-    data::{Closing, DataKeyAdded, KeyRotated, OuterKey, TenantClosed, TenantKeysDestroyed},
+    codec::{KeyTable, Logged},
+    data::{Applied, Closing, Command, DataKeyAdded, KeyRotated, OuterKey, TenantClosed, TenantKeysDestroyed},
     rules::{State, admin::closing::is_closed},
 };
 use semel_runtime::entropy;
@@ -56,7 +53,7 @@ impl Keys {
         Self { consensus, keeper }
     }
 
-    async fn propose(&self, command: Command) -> Result<Applied, Refusal> {
+    async fn propose(&self, command: Logged) -> Result<Applied, Refusal> {
         self.consensus.require_level().await?;
         let applied = self.consensus.propose(Arc::new(command)).await?;
         match applied.answer {
@@ -130,7 +127,7 @@ impl Keys {
         self.held_by_all(outer).await?;
         let detail = Json::object([("key", number(outer.id))]);
         let (actor, detail) = told(&self.consensus, caller.actor(None), &detail)?;
-        let applied = self.propose(Command::KeyRotated(KeyRotated { outer, actor, detail })).await?;
+        let applied = self.propose(Command::KeyRotated(&KeyRotated { outer, actor, detail }).into()).await?;
         Ok(Json::object([("current", number(outer.id)), ("index", index(applied.index))]))
     }
 
@@ -222,7 +219,7 @@ impl Keys {
             let position = self.consensus.records().read().globals().position;
             return Ok(Json::object([("current", number(outer.id)), ("index", index(position))]));
         };
-        let applied = self.propose(Command::SealingEnabled(Box::new(enabling))).await?;
+        let applied = self.propose(Command::SealingEnabled(&enabling).into()).await?;
         Ok(Json::object([("current", number(outer.id)), ("index", index(applied.index))]))
     }
 
@@ -248,7 +245,7 @@ impl Keys {
             let detail = Json::object([("tenant", of_json(&of)), ("data_key", number(key.id))]);
             let (actor, detail) = told(&self.consensus, caller.actor(None), &detail)?;
             let command = DataKeyAdded { of, key, keys_max: limits::DATA_KEYS_MAX, actor, detail };
-            last = self.propose(Command::DataKeyAdded(command)).await?.index;
+            last = self.propose(Command::DataKeyAdded(&command).into()).await?.index;
             added += 1;
         }
         Ok(Json::object([("data_keys", number(added)), ("index", index(last))]))
@@ -264,10 +261,10 @@ impl Keys {
         let detail = Json::object([("tenant", name()), ("reason", reason.as_str().into())]);
         let (actor, detail) = told(&self.consensus, by, &detail)?;
         let closed = TenantClosed { tenant: tenant.clone(), request_id, older_copies_stay, actor, detail };
-        self.propose(Command::TenantClosed(Box::new(closed))).await?;
+        self.propose(Command::TenantClosed(&closed).into()).await?;
         let (actor, detail) = told(&self.consensus, by, &Json::object([("tenant", name())]))?;
         let destroyed = TenantKeysDestroyed { tenant: tenant.clone(), actor, detail };
-        let destroyed = self.propose(Command::TenantKeysDestroyed(Box::new(destroyed))).await;
+        let destroyed = self.propose(Command::TenantKeysDestroyed(&destroyed).into()).await;
         if let Err(refusal) = destroyed {
             // It is closed, and whoever leads destroys its keys.
             tracing::warn!(%refusal, "a tenant is closed, but its keys are not destroyed yet; retrying later");

@@ -5,7 +5,7 @@ use std::{borrow::Cow, sync::Arc};
 use semel_core::{id::Time, json::Json, refusal::Refusal};
 use semel_raft::Consensus;
 use semel_records::{
-    codec::pack,
+    codec::Logged,
     data::{Command, Deed, Noted, QuarantineEnded},
     rules::{
         State,
@@ -23,12 +23,12 @@ pub(super) async fn end(consensus: &Consensus, actor: &str, is_all_recorded: boo
     let cipher = consensus.keys().cipher(&*records.read(), None)?;
     let actor = cipher.seal(Field::AuditActor, Subject::Audit, actor.as_bytes().to_vec());
     let ended = QuarantineEnded { actor: actor.clone() };
-    let mut applied = consensus.propose(Arc::new(pack(Command::QuarantineEnded(&ended)))).await?;
+    let mut applied = consensus.propose(Arc::new(Logged::from(Command::QuarantineEnded(&ended)))).await?;
     if is_all_recorded && applied.answer.is_ok() {
         let detail = cipher.seal(Field::AuditDetail, Subject::Audit, br#"{"all_recorded":true}"#.to_vec());
         // The command ignores the deed.
         let noted = Noted { deed: Deed::BackupMade, actor, detail };
-        applied = consensus.propose(Arc::new(pack(Command::AllRecorded(Cow::Owned(noted))))).await?;
+        applied = consensus.propose(Arc::new(Logged::from(Command::AllRecorded(Cow::Owned(noted))))).await?;
     }
     applied.answer?;
     // The rest is read from the local state, and a follower may be behind.

@@ -16,8 +16,8 @@ use semel_core::{
 };
 use semel_raft::{Consensus, StaticTokens};
 use semel_records::{
-    codec::packed::Command,
-    data::{Token, TokensDropped, Wrapped},
+    codec::Logged,
+    data::{Command, Token, TokensDropped, Wrapped},
     rules::{State, admin::closing::is_closed},
 };
 use semel_storage::seal::Cipher;
@@ -76,7 +76,7 @@ impl StateTokens {
                 ended.take(limits::TOKENS_DROPPED_MAX).map(|token| token.id).collect()
             };
             if !ids.is_empty() {
-                let dropped = Command::TokensDropped(TokensDropped { ids, ended_before });
+                let dropped = Logged::from(Command::TokensDropped(&TokensDropped { ids, ended_before }));
                 // What is not dropped now is dropped an hour later.
                 let _ = self.consensus.propose(Arc::new(dropped)).await;
             }

@@ -53,10 +53,7 @@ use std::{sync::Arc, time::Duration};
 use arc_swap::ArcSwapOption;
 use futures_util::FutureExt;
 use semel_core::{id::Time, limits, refusal::Refusal};
-use semel_records::{
-    codec::packed::{Applied, Command},
-    rules::State,
-};
+use semel_records::{codec::Logged, data::Applied, rules::State};
 use semel_runtime::net::Listener;
 pub use semel_runtime::settings::Addresses;
 use semel_storage::{seal::Keychain, store::records::Records};
@@ -223,7 +220,7 @@ impl Consensus {
     /// # Errors
     /// `unavailable` and `rate_limited`: it was not proposed; `result_unknown`: it may have been, or may yet be, applied. What
     /// the records refuse is in the answer.
-    pub async fn propose(&self, command: Arc<Command>) -> Result<Applied, Refusal> {
+    pub async fn propose(&self, command: Arc<Logged>) -> Result<Applied, Refusal> {
         let running = self.led_for(std::slice::from_ref(&command)).await?;
         let (ticket, at_most) = (running.proposals.queue.push_one(command)?, running.proposals.timeout);
         drop(running);
@@ -232,7 +229,7 @@ impl Consensus {
 
     /// Has commands decided in this order, others perhaps between them. All or none are queued; each has its own answer,
     /// as for [`Consensus::propose`].
-    pub async fn propose_many(&self, commands: Vec<Arc<Command>>) -> Vec<Result<Applied, Refusal>> {
+    pub async fn propose_many(&self, commands: Vec<Arc<Logged>>) -> Vec<Result<Applied, Refusal>> {
         let count = commands.len();
         match self.queue(commands).await {
             Ok((tickets, at_most)) => {
@@ -248,17 +245,17 @@ impl Consensus {
         }
     }
 
-    async fn queue(&self, commands: Vec<Arc<Command>>) -> Result<(Vec<Ticket>, Duration), Refusal> {
+    async fn queue(&self, commands: Vec<Arc<Logged>>) -> Result<(Vec<Ticket>, Duration), Refusal> {
         let running = self.led_for(&commands).await?;
         Ok((running.proposals.queue.push(commands)?, running.proposals.timeout))
     }
 
     /// What runs, once somebody leads to whom these commands can be proposed.
-    async fn led_for(&self, commands: &[Arc<Command>]) -> Result<Arc<Running>, Refusal> {
+    async fn led_for(&self, commands: &[Arc<Logged>]) -> Result<Arc<Running>, Refusal> {
         let running = self.running()?;
         running.proposals.judge_level(commands)?;
         has_leader(&running).await?;
-        if commands.iter().any(|command| base::gate::is_gated(command)) {
+        if commands.iter().any(|command| command.concerns_effect()) {
             self.gate().check_active(running.identity.cluster_id)?;
             // Kept out of the log: a successor would take them for a sign that this cluster still serves.
             if self.gate().has_backup() && running.records.read().ended().is_some() {

@@ -18,8 +18,10 @@ use semel_core::{
     refusal::Code,
 };
 use semel_records::{
-    codec::packed::{Answer, ClaimAnswer},
-    data::{Blob, Claim, FEATURE_LEVEL, Fingerprints, Init, Limits, Policy, RecordRef, Sealed, TenantOpened, Wrapped},
+    data::{
+        Answer, Blob, Claim, ClaimAnswer, Command, FEATURE_LEVEL, Fingerprints, Init, Limits, Policy, RecordRef,
+        Sealed, TenantOpened, Wrapped,
+    },
     rules::State,
 };
 use semel_runtime::{
@@ -177,9 +179,9 @@ fn tenant() -> Tenant {
     Tenant::parse("acme").unwrap()
 }
 
-fn open_tenant() -> Arc<Command> {
+fn open_tenant() -> Arc<Logged> {
     let index_key = Wrapped { wrapping_id: 0, bytes: Blob(vec![3; 32].into()) };
-    Arc::new(Command::TenantOpened(TenantOpened { tenant: tenant(), index_key }))
+    Arc::new(Logged::from(Command::TenantOpened(&TenantOpened { tenant: tenant(), index_key })))
 }
 
 fn record(key: u64) -> RecordRef {
@@ -188,18 +190,22 @@ fn record(key: u64) -> RecordRef {
     RecordRef { tenant: tenant(), operation: KeyedHash([4; 16]), record: KeyedHash(hash) }
 }
 
-fn claim(key: u64) -> Arc<Command> {
-    // Long enough for the slowest machine: these tests are not about leases.
-    leased(key, Some(24 * 3_600_000))
+fn claim(key: u64) -> Arc<Logged> {
+    Arc::new(Command::Claim(claim_of(key).into()).into())
 }
 
-fn leased(key: u64, lease_ms: Option<u32>) -> Arc<Command> {
-    Arc::new(Command::Claim(Box::new(Claim {
+fn leased(key: u64, lease_ms: Option<u32>) -> Arc<Logged> {
+    Arc::new(Command::Claim(Claim { lease_ms, ..claim_of(key) }.into()).into())
+}
+
+fn claim_of(key: u64) -> Claim {
+    Claim {
         record: record(key),
         id: Sealed::plain(vec![5; 40]),
         fingerprints: Fingerprints { keyed: vec![(1, [6; 32])], sealed: Sealed::plain(vec![6; 37]) },
         attempt_id: Uuid(semel_runtime::entropy::bytes()),
-        lease_ms,
+        // Long enough for the slowest machine: these tests are not about leases.
+        lease_ms: Some(24 * 3_600_000),
         staged: false,
         on_lapse: None,
         first_sent_at: None,
@@ -208,12 +214,12 @@ fn leased(key: u64, lease_ms: Option<u32>) -> Arc<Command> {
         evidence_s: None,
         not_after: None,
         actor: Sealed::plain(vec![7; 10]),
-    })))
+    }
 }
 
 fn fence(applied: &Applied) -> Fence {
     match &applied.answer {
-        Ok(Answer::Claim(ClaimAnswer::New(new))) => new.fence,
+        Ok(Answer::Claim(ClaimAnswer::New { head, .. })) => head.grant().unwrap().fence(),
         other => panic!("not a grant: {other:?}"),
     }
 }

@@ -17,7 +17,7 @@
 //! | Layer | Job |
 //! | --- | --- |
 //! | [`data`] | Typed commands, records and answers, and the table of [features](data::Feature) by level |
-//! | [`codec`] | Their stored form (FORMAT.md) |
+//! | [`codec`] | Their stored form (FORMAT.md), which no other layer sees |
 //! | [`rules`] | What each command does, in folders by subject |
 //! | [`driver`] | Applies log entries |
 //!

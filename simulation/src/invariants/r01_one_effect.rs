@@ -5,12 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use semel_records::{
-    codec::packed::Command,
-    data::{OwnerAction, StateWord, Verdict},
-};
+use semel_records::data::{Command, OwnerAction, StateWord, Verdict};
 
-use super::{Broken, Checked, Evidence, Names, changed, granted, record_of};
+use super::{Broken, Checked, Evidence, Names, changed, granted};
 use crate::{
     history::{Micros, Name},
     ledger::Effect,
@@ -89,19 +86,20 @@ enum Kind {
 fn permissions(evidence: &Evidence, names: &Names) -> (Grants, Clear) {
     let (mut grants, mut clear) = (Grants::new(), Clear::new());
     for (command, applied, step) in evidence.commands() {
-        let Some(record) = record_of(command) else { continue };
+        let Some(record) = command.record() else { continue };
         let Some(name) = names.name(record) else { continue };
         let is_taken = changed(applied).is_some();
         let is_done = changed(applied).is_some_and(|left| left.state == StateWord::Completed);
-        let kind = match command {
+        let command = command.command();
+        let kind = match &command {
             Command::Claim(_) => granted(applied).and_then(|new| {
-                grants.insert((name.clone(), new.fence.0));
+                grants.insert((name.clone(), new.fence().0));
                 (new.attempt == 1).then_some(Kind::Granted)
             }),
-            Command::Owner(owner) => {
+            Command::Owner(owner, _) => {
                 (matches!(owner.action, OwnerAction::Release(_)) && is_taken && !is_done).then_some(Kind::Stated)
             }
-            Command::Resolve(resolve) => match resolve.verdict {
+            Command::Resolve(resolve, ..) => match resolve.verdict {
                 Verdict::NoEffect(()) => is_taken.then_some(Kind::Stated),
                 Verdict::Completed(_) => is_taken.then_some(Kind::Settled),
                 Verdict::Unknown(_) => None,
@@ -110,9 +108,9 @@ fn permissions(evidence: &Evidence, names: &Names) -> (Grants, Clear) {
         };
         if let Some(kind) = kind {
             let position = applied.index.0;
-            let of = match command {
-                Command::Owner(owner) => owner.fence.0,
-                Command::Resolve(resolve) => resolve.version.0,
+            let of = match &command {
+                Command::Owner(owner, _) => owner.fence.0,
+                Command::Resolve(resolve, ..) => resolve.version.0,
                 _ => position - 1,
             };
             // Of a record from a backup, it speaks of all that was lost as well.
@@ -186,9 +184,11 @@ mod tests {
         made.effect(&name, second);
         assert_eq!(checked(&made), Ok(()), "what was said is not the cluster's doing");
         // As if nobody had been asked.
-        made.evidence.steps.retain(|step| !step.commands.iter().any(|(one, _)| matches!(**one, Command::Resolve(_))));
+        made.evidence
+            .steps
+            .retain(|step| !step.commands.iter().any(|(one, _)| matches!(one.command(), Command::Resolve(..))));
         assert!(checked(&made).is_err());
-        made.run(Command::QuarantineEnded(semel_records::data::QuarantineEnded { actor: made::sealed("ops") }));
+        made.run(Command::QuarantineEnded(&semel_records::data::QuarantineEnded { actor: made::sealed("ops") }).into());
         assert!(checked(&made).is_err(), "the quarantine ended only after the second grant");
     }
 
@@ -200,7 +200,7 @@ mod tests {
         let lost = made.claim(made::claim(&name, 1, 1), &name).expect("it is new");
         made.effect(&name, lost);
         made.restore(&dump);
-        made.run(Command::QuarantineEnded(semel_records::data::QuarantineEnded { actor: made::sealed("ops") }));
+        made.run(Command::QuarantineEnded(&semel_records::data::QuarantineEnded { actor: made::sealed("ops") }).into());
         let second = made.claim(made::claim(&name, 2, 1), &name).expect("the quarantine is over");
         made.effect(&name, second);
         assert_eq!(checked(&made), Ok(()));

@@ -4,13 +4,18 @@
 use std::collections::BTreeMap;
 
 use semel_core::id::{Position, Uuid};
-use semel_records::{codec::packed::Command, data::OwnerAction, driver::MemoryState, rules::State};
+use semel_records::{
+    codec::Logged,
+    data::{Command, OwnerAction, Request},
+    driver::MemoryState,
+    rules::State,
+};
 
 use super::{Broken, Checked, Evidence, Names, changed};
 use crate::history::{Answered, Call, Operation};
 
 pub fn check(evidence: &Evidence, names: &Names) -> Checked {
-    let log: BTreeMap<u64, &Command> =
+    let log: BTreeMap<u64, &Logged> =
         evidence.commands().map(|(command, applied, _)| (applied.index.0, command)).collect();
     for operation in evidence.answered() {
         let Some(index) = operation.answered.index() else { continue };
@@ -31,12 +36,12 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
 fn in_final_states(evidence: &Evidence, names: &Names) -> Checked {
     let mut completed = BTreeMap::new();
     for (command, applied, _) in evidence.commands() {
-        if let Command::Owner(owner) = command
+        if let Command::Owner(owner, _) = command.command()
             && let OwnerAction::Complete(outcome) = &owner.action
             && !evidence.is_lost(applied.index.0)
             && changed(applied).is_some_and(|left| left.version == Some(applied.index))
         {
-            completed.insert(&owner.record, (applied.index.0, outcome.digest));
+            completed.insert(owner.record.clone(), (applied.index.0, outcome.digest));
         }
     }
     for (node, _, dump) in &evidence.dumps {
@@ -72,17 +77,17 @@ fn is_from_the_log(operation: &Operation) -> bool {
 }
 
 /// Whether a command of the log is the one that was asked for.
-pub fn is_same(operation: &Operation, command: &Command) -> bool {
-    match (&operation.call, command) {
-        (Call::Claim(request), Command::Claim(claim)) => {
+pub fn is_same(operation: &Operation, command: &Logged) -> bool {
+    match (&operation.call, command.command()) {
+        (Call::Claim(request), Command::Claim(Request { claim, .. })) => {
             request.attempt_id.as_deref().and_then(Uuid::parse_hyphenated) == Some(claim.attempt_id)
         }
-        (Call::Resolve(request), Command::Resolve(resolve)) => {
+        (Call::Resolve(request), Command::Resolve(resolve, ..)) => {
             request.request_id.as_deref().and_then(Uuid::parse_hyphenated) == Some(resolve.request_id)
         }
-        (Call::Forget(_), Command::Forget(_)) | (Call::Investigate(_), Command::Investigate(_)) => true,
-        (Call::SetPolicy(_), Command::PolicySet(_)) => true,
-        (call, Command::Owner(owner)) => {
+        (Call::Forget(_), Command::Forget(_)) | (Call::Investigate(_), Command::Investigate(..)) => true,
+        (Call::SetPolicy(_), Command::PolicySet(..)) => true,
+        (call, Command::Owner(owner, _)) => {
             let word = match owner.action {
                 OwnerAction::Begin(_) => "begin",
                 OwnerAction::Renew(_) => "renew",

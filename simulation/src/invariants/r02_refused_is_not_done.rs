@@ -4,8 +4,6 @@
 
 use std::collections::BTreeMap;
 
-use semel_records::codec::packed::Command;
-
 use super::{Broken, Checked, Evidence, Names, changed, granted, is_same};
 use crate::history::{Answered, Call, Operation};
 
@@ -30,8 +28,7 @@ pub fn check(evidence: &Evidence, _: &Names) -> Checked {
     }
     for (command, applied, _) in evidence.commands() {
         let is_done = granted(applied).is_some()
-            || changed(applied).is_some_and(|left| left.version == Some(applied.index))
-                && !matches!(command, Command::Claim(_));
+            || changed(applied).is_some_and(|left| left.version == Some(applied.index)) && !command.has_request();
         if !is_done || evidence.is_lost(applied.index.0) {
             continue;
         }

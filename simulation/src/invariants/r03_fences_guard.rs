@@ -4,27 +4,27 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use semel_core::refusal::Code;
-use semel_records::{codec::packed::Command, data::OwnerAction};
+use semel_records::data::{Command, OwnerAction};
 
-use super::{Broken, Checked, Evidence, Names, granted, record_of};
+use super::{Broken, Checked, Evidence, Names, granted};
 
 pub fn check(evidence: &Evidence, names: &Names) -> Checked {
     let (mut current, mut attempts) = (BTreeMap::new(), BTreeMap::<_, BTreeSet<_>>::new());
     for (command, applied, _) in evidence.commands() {
-        if let Command::Restored(_) = command {
+        if command.is_restore() {
             // Every fence from before is nobody's now.
             current.clear();
         }
-        let Some(record) = record_of(command) else { continue };
+        let Some(record) = command.record() else { continue };
         if let Some(new) = granted(applied) {
-            current.insert(record, new.fence.0);
+            current.insert(record, new.fence().0);
             let fences = attempts.entry(record).or_default();
-            if new.attempt == 1 && !evidence.is_lost(new.fence.0) {
+            if new.attempt == 1 && !evidence.is_lost(new.fence().0) {
                 fences.clear();
             }
-            fences.insert(new.fence);
+            fences.insert(new.fence());
         }
-        let Command::Owner(owner) = command else { continue };
+        let Command::Owner(owner, _) = command.command() else { continue };
         let is_current = current.get(record) == Some(&owner.fence.0);
         let is_refused = matches!(&applied.answer, Err(refusal) if refusal.code == Code::StaleFence
             || refusal.code == Code::Unavailable || refusal.code == Code::Forbidden);
@@ -67,7 +67,7 @@ mod tests {
         let step = evidence.steps.iter_mut().find(|step| {
             step.commands.iter().any(|(command, applied)| {
                 applied.answer.is_err()
-                    && matches!(&**command, Command::Owner(owner) if matches!(owner.action, OwnerAction::Complete(_)))
+                    && matches!(command.command(), Command::Owner(owner, _) if matches!(owner.action, OwnerAction::Complete(_)))
             })
         });
         good.index = step.as_ref().expect("it was refused").commands[0].1.index;

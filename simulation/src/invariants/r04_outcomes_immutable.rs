@@ -4,23 +4,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use semel_records::{
-    codec::packed::Command,
-    data::{OwnerAction, ProposedOutcome, Verdict},
-};
+use semel_records::data::{Command, OwnerAction, ProposedOutcome, Verdict};
 
-use super::{
-    Broken, Checked, Evidence, Names, changed, granted, r07_conflicts::is_recorded_hold, record_of, shown_outcome,
-};
+use super::{Broken, Checked, Evidence, Names, changed, granted, r07_conflicts::is_recorded_hold, shown_outcome};
 use crate::{history::Name, told::agrees_with_body};
 
 pub fn check(evidence: &Evidence, names: &Names) -> Checked {
+    let commands: Vec<_> =
+        evidence.commands().map(|(logged, applied, _)| (logged, logged.command(), applied)).collect();
     // Of each record: from which position on which outcome stands, none while there is none.
     let mut stands: BTreeMap<&Name, BTreeMap<u64, Option<&ProposedOutcome>>> = BTreeMap::new();
     // The fences of each record, and the reports that were refused under them, with their positions.
     let (mut fences, mut waiting) = (BTreeSet::new(), BTreeMap::<_, Vec<_>>::new());
-    for (command, applied, _) in evidence.commands() {
-        if let Command::Restored(_) = command {
+    for &(logged, ref command, applied) in &commands {
+        if logged.is_restore() {
             // What stood at the backup stands again.
             let backup = evidence.restores.get(&applied.index.0).copied().unwrap_or_default();
             for of in stands.values_mut() {
@@ -28,16 +25,16 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
                 of.insert(applied.index.0, stood.flatten());
             }
         }
-        let Some(name) = record_of(command).and_then(|record| names.name(record)) else { continue };
+        let Some(name) = logged.record().and_then(|record| names.name(record)) else { continue };
         let of = stands.entry(name).or_default();
         let index = applied.index.0;
         let now = of.values().next_back().copied().flatten();
         let reported = match command {
-            Command::Owner(owner) => match &owner.action {
+            Command::Owner(owner, _) => match &owner.action {
                 OwnerAction::Complete(outcome) => Some(outcome),
                 _ => None,
             },
-            Command::Resolve(resolve) => match &resolve.verdict {
+            Command::Resolve(resolve, ..) => match &resolve.verdict {
                 Verdict::Completed(outcome) => Some(outcome),
                 _ => None,
             },
@@ -49,7 +46,7 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
         } else if is_recorded_hold(applied) {
             // In quarantine, the claim of a key whose record has expired creates a held record instead of a grant.
             of.insert(index, None);
-        } else if let (Command::Owner(owner), Some(outcome), Err(_)) = (command, reported, &applied.answer) {
+        } else if let (Command::Owner(owner, _), Some(outcome), Err(_)) = (command, reported, &applied.answer) {
             waiting
                 .entry(name)
                 .or_default()
@@ -144,7 +141,7 @@ mod tests {
         let (mut evidence, names) = replayed();
         let refused = evidence.steps.iter_mut().find(|step| step.commands.iter().any(|(_, one)| one.answer.is_err()));
         let applied = &mut refused.expect("the other outcome").commands[0].1;
-        applied.answer = Ok(semel_records::codec::packed::Answer::Changed(semel_records::data::Changed {
+        applied.answer = Ok(semel_records::data::Answer::Changed(semel_records::data::Changed {
             state: semel_records::data::StateWord::Completed,
             phase: None,
             lease_ms: None,

@@ -3,10 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use semel_records::{
-    codec::packed::Command,
-    data::{ExpiredClaims, Patch, PolicySet},
-};
+use semel_records::data::{Command, ExpiredClaims, Patch, PolicySet};
 
 use super::{Broken, Checked, Evidence, Names, granted};
 use crate::{
@@ -30,27 +27,27 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
     }
     let (mut runs_again, mut policies) = (BTreeMap::new(), Vec::new());
     for (command, applied, _) in evidence.commands() {
-        if let Command::PolicySet(set) = command
+        if let Some(Command::PolicySet(set, _)) = command.admin_command()
             && applied.answer.is_ok()
         {
-            note(set, &mut runs_again);
+            note(&set, &mut runs_again);
             policies.push((applied.index.0, set));
         }
-        if let Command::Restored(_) = command {
+        if command.is_restore() {
             policies.retain(|(index, _)| !evidence.is_lost_at(*index, applied.index.0));
             runs_again.clear();
             policies.iter().for_each(|(_, set)| note(set, &mut runs_again));
         }
-        let Command::Claim(claim) = command else { continue };
-        let (Some(new), Some(name)) = (granted(applied), names.name(&claim.record)) else { continue };
-        let chosen = [None, Some(claim.record.operation)]
+        let Some(record) = command.record() else { continue };
+        let (Some(new), Some(name)) = (granted(applied), names.name(record)) else { continue };
+        let chosen = [None, Some(record.operation)]
             .into_iter()
-            .filter_map(|level| runs_again.get(&(claim.record.tenant.clone(), level)).copied().flatten())
+            .filter_map(|level| runs_again.get(&(record.tenant.clone(), level)).copied().flatten())
             .next_back()
             .unwrap_or(false);
         let before = promised
             .get(name)
-            .and_then(|of| of.range(..new.fence.0).rfind(|(index, _)| !evidence.is_lost_at(**index, new.fence.0)));
+            .and_then(|of| of.range(..new.fence().0).rfind(|(index, _)| !evidence.is_lost_at(**index, new.fence().0)));
         if let Some((index, until)) = before
             && applied.now.0 < *until
             && !chosen
@@ -59,7 +56,8 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
             let detail = format!(
                 "granted anew at position {}, cluster time {}: at position {index} somebody was told that it can't run \
                  again before {until}",
-                new.fence.0, applied.now.0
+                new.fence().0,
+                applied.now.0
             );
             return Err(Broken::of("R5", Some(name), detail));
         }

@@ -6,14 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use semel_proto::v1;
-use semel_records::{
-    codec::packed::{Answer, ClaimAnswer, Command, Stored},
-    data::StateWord,
-};
+use semel_records::data::{Answer, ClaimAnswer, Command, StateWord, Stored};
 
-use super::{
-    Broken, Checked, Evidence, Names, changed, granted, is_recovery, r07_conflicts::is_recorded_hold, record_of,
-};
+use super::{Broken, Checked, Evidence, Names, changed, granted, is_recovery, r07_conflicts::is_recorded_hold};
 use crate::history::{Answered, Name};
 
 pub fn check(evidence: &Evidence, names: &Names) -> Checked {
@@ -35,7 +30,7 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
     // R15 allows takeovers in the recovery workload.
     for (command, applied, _) in evidence.commands().filter(|(command, ..)| !is_recovery(command)) {
         let index = applied.index.0;
-        if let Command::Restored(_) = command {
+        if command.is_restore() {
             // What was told before is of a cluster that is lost.
             told = told.split_off(&index);
             unsettled.clear();
@@ -46,13 +41,13 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
             let (at, names) = entry.remove_entry();
             unsettled.extend(names.into_iter().map(|name| (name, at)));
         }
-        if let Command::QuarantineEnded(_) = command {
+        if let Some(Command::QuarantineEnded(_)) = command.admin_command() {
             unsettled.retain(|name, _| !restored.contains(name));
             restored.clear();
         }
-        let Some(name) = record_of(command).and_then(|record| names.name(record)) else { continue };
+        let Some(name) = command.record().and_then(|record| names.name(record)) else { continue };
         // An abandoned record stays in progress while it is investigated.
-        let is_reserved = matches!(&applied.answer, Ok(Answer::Investigated(head)) if matches!(head.stored, Stored::Indeterminate(_)));
+        let is_reserved = matches!(&applied.answer, Ok(Answer::Investigated(head)) if matches!(head.stored, Stored::Indeterminate(..)));
         let is_marked = is_recorded_hold(applied) || is_reserved;
         let has_ended = is_marked || changed(applied).is_some_and(|left| left.state != StateWord::InProgress);
         if has_ended || granted(applied).is_some() {
@@ -109,7 +104,9 @@ mod tests {
         made.claim(made::claim(&name, 2, 1), &name).expect("it is new again");
         let mut evidence = made.evidence();
         assert_eq!(checked(&evidence), Ok(()));
-        evidence.steps.retain(|step| !step.commands.iter().any(|(one, _)| matches!(**one, Command::Resolve(_))));
+        evidence
+            .steps
+            .retain(|step| !step.commands.iter().any(|(one, _)| matches!(one.command(), Command::Resolve(..))));
         assert!(checked(&evidence).is_err());
     }
 
@@ -123,7 +120,7 @@ mod tests {
             if is_marked {
                 made.investigate(&name);
             }
-            made.run(Command::QuarantineEnded(QuarantineEnded { actor: made::sealed("ops") }));
+            made.run(Command::QuarantineEnded(&QuarantineEnded { actor: made::sealed("ops") }).into());
             made.claim(made::claim(&name, 3, 1), &name);
             made.evidence()
         };

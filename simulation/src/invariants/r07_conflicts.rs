@@ -3,21 +3,19 @@
 
 use std::collections::BTreeMap;
 
-use semel_records::{
-    codec::packed::{Answer, ClaimAnswer, Command},
-    data::{ExpiredReason, Fingerprints, RecordRef},
-};
+use semel_records::data::{Answer, ClaimAnswer, ExpiredReason, Fingerprints, RecordRef, Request};
 
 use super::{Broken, Checked, Evidence, Names, granted};
 use crate::orders::old_name;
 
 pub fn check(evidence: &Evidence, names: &Names) -> Checked {
-    let mut bound: BTreeMap<&RecordRef, &Fingerprints> = BTreeMap::new();
+    let mut bound: BTreeMap<RecordRef, Fingerprints> = BTreeMap::new();
     for (command, applied, _) in evidence.commands() {
-        if let Command::Restored(_) = command {
+        if command.is_restore() {
             bound.clear();
         }
-        let Command::Claim(claim) = command else { continue };
+        let command = command.command();
+        let Some(Request { claim, .. }) = command.request() else { continue };
         let Ok(Answer::Claim(answer)) = &applied.answer else { continue };
         // A former fingerprint may match too. The requests of such orders are compared under R24.
         let order = names.name(&claim.record).and_then(|name| evidence.orders.get(&old_name(name)));
@@ -30,7 +28,7 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
             ClaimAnswer::Conflict { .. } => false,
             ClaimAnswer::Expired { reason: ExpiredReason::TooOld, .. } => false,
             // Attempt 1 begins a life: nothing was there to differ from.
-            ClaimAnswer::New(new) => new.repeated || new.attempt > 1,
+            ClaimAnswer::New { .. } => new.is_none_or(|new| new.attempt > 1),
             // The quarantine after a restore binds the record to the claim that it records.
             ClaimAnswer::Indeterminate { .. } => !is_recorded_hold(applied),
             _ => true,
@@ -40,13 +38,13 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
             return Err(Broken::of("R7", names.name(&claim.record), detail));
         }
         if new.is_some() || is_recorded_hold(applied) {
-            bound.insert(&claim.record, &claim.fingerprints);
+            bound.insert(claim.record.clone(), claim.fingerprints.clone());
         }
     }
     Ok(())
 }
 
-pub(super) fn is_recorded_hold(applied: &semel_records::codec::packed::Applied) -> bool {
+pub(super) fn is_recorded_hold(applied: &semel_records::data::Applied) -> bool {
     matches!(&applied.answer, Ok(Answer::Claim(ClaimAnswer::Indeterminate { since, reason, .. }))
         if *since == applied.now && reason.tag == semel_records::data::ReasonTag::Restored)
 }

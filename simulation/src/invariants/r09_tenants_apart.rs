@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use super::{Broken, Checked, Evidence, Names, record_of};
+use super::{Broken, Checked, Evidence, Names};
 use crate::history::{Answered, Call, Name};
 
 pub fn check(evidence: &Evidence, names: &Names) -> Checked {
     for (command, applied, _) in evidence.commands() {
-        let Some(record) = record_of(command) else { continue };
+        let Some(record) = command.record() else { continue };
         if let Some(name) = names.name(record).filter(|name| name.tenant != record.tenant.as_str()) {
             let detail = format!("position {} is of tenant {}", applied.index.0, record.tenant.as_str());
             return Err(Broken::of("R9", Some(name), detail));

@@ -1,16 +1,14 @@
 //! R11: fences strictly increase, across all records and restores, and cluster time never decreases. A fence is the log
 //! position of its grant.
 
-use semel_records::codec::packed::Command;
-
-use super::{Broken, Checked, Evidence, Names, granted, record_of};
+use super::{Broken, Checked, Evidence, Names, granted};
 
 pub fn check(evidence: &Evidence, names: &Names) -> Checked {
     let (mut position, mut now, mut fence) = (0, 0, 0);
     for (command, applied, _) in evidence.commands() {
-        let about = record_of(command).and_then(|record| names.name(record));
+        let about = command.record().and_then(|record| names.name(record));
         let index = applied.index.0;
-        if let Command::Restored(_) = command {
+        if command.is_restore() {
             // The time that a lost cluster had reached is lost with it, but for that of its backup.
             let backup = evidence.restores.get(&index).copied().unwrap_or_default();
             now = evidence.steps.iter().filter(|step| step.position <= backup).map(|step| step.time).max().unwrap_or(0);
@@ -24,11 +22,11 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
         }
         (position, now) = (index, applied.now.0);
         if let Some(new) = granted(applied) {
-            if new.fence.0 != index || new.fence.0 <= fence {
-                let detail = format!("fence {} at position {index}, after fence {fence}", new.fence.0);
+            if new.fence().0 != index || new.fence().0 <= fence {
+                let detail = format!("fence {} at position {index}, after fence {fence}", new.fence().0);
                 return Err(Broken::of("R11", about, detail));
             }
-            fence = new.fence.0;
+            fence = new.fence().0;
         }
     }
     Ok(())

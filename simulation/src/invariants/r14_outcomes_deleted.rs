@@ -2,10 +2,10 @@
 //! that refers to it is found by the recount.
 
 use semel_records::{
-    codec::packed::Command,
-    data::Stored,
+    codec::Logged,
+    data::{Command, Stored},
     driver::MemoryState,
-    rules::{State, unpacked},
+    rules::State,
 };
 
 use super::{Broken, Checked, Evidence, Names};
@@ -19,7 +19,7 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
             .map_err(|error| Broken::of("R14", None, format!("n{node} holds what can't be read: {error}")))?;
         let has_level = state.globals().formed.as_ref().is_some_and(|formed| formed.feature_level >= 4);
         let Some(swept) = swept_until(evidence, *position).filter(|_| has_level) else { continue };
-        for (record, head) in unpacked(state.heads_after(None, usize::MAX)) {
+        for (record, head) in state.heads_after(None, usize::MAX) {
             if let Stored::Completed(_, done) = &head.stored
                 && done.outcome.is_some()
                 && done.replay_until.0 < swept
@@ -34,7 +34,8 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
 
 /// The time up to which a replica at `position` must have swept; none just after an upgrade or a restore.
 fn swept_until(evidence: &Evidence, position: u64) -> Option<u64> {
-    let restarts = |command: &Command| matches!(command, Command::FeatureRaised(_) | Command::Restored(_));
+    let restarts =
+        |command: &Logged| command.is_restore() || matches!(command.admin_command(), Some(Command::FeatureRaised(_)));
     let applied = evidence.steps.iter().rev().filter(|step| step.position <= position);
     let mut recent = applied.take_while(|step| !step.commands.iter().any(|(command, _)| restarts(command)));
     recent.nth(GRACE_ENTRIES).map(|step| step.time)
@@ -50,7 +51,7 @@ mod tests {
     #[test]
     fn an_outcome_that_outlives_its_window_is_found() {
         let (mut made, name) = (Made::new(), made::name("a"));
-        made.run(Command::FeatureRaised(FeatureRaised { level: 4 }));
+        made.run(Command::FeatureRaised(&FeatureRaised { level: 4 }).into());
         let fence = made.claim(Claim { replay_s: Some(5), ..made::claim(&name, 1, 1) }, &name).expect("it is new");
         made.complete(&name, fence, "done");
         let unswept = made.evidence().dumps.remove(0).2;

@@ -6,14 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use semel_core::refusal::Code;
 use semel_records::{
-    codec::{
-        self,
-        packed::{Answer, Applied, ClaimAnswer, Command},
-    },
-    data::{self, OnFailure, OwnerAction, Patch, RecordRef, StateWord},
+    codec::Logged,
+    data::{Answer, Applied, ClaimAnswer, Command, OnFailure, OwnerAction, Patch, RecordRef, StateWord},
 };
 
-use super::{Broken, Checked, Evidence, Names, changed, granted, record_of};
+use super::{Broken, Checked, Evidence, Names, changed, granted, granted_head};
 use crate::{
     log::Step,
     orders::{
@@ -27,7 +24,7 @@ const FAILURES_BEFORE_BACKOFF: usize = 4;
 const BACKOFF_MS: u64 = 250;
 
 /// The commands about one order, with those that affect all orders.
-type Timeline<'a> = [(&'a Command, &'a Applied, &'a Step)];
+type Timeline<'a> = [(&'a Logged, &'a Applied, &'a Step)];
 /// The number of the broken invariant, and how it shows.
 type Judged = Result<(), (&'static str, String)>;
 
@@ -36,16 +33,16 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
     let mut by_record: BTreeMap<_, Vec<_>> = BTreeMap::new();
     let mut released = BTreeSet::new();
     for entry @ (command, applied, _) in evidence.commands() {
-        let is_relevant = match command {
-            Command::Restored(_) | Command::QuarantineEnded(_) => true,
-            Command::PolicySet(set) => set.tenant.as_str() == TENANT,
+        let is_relevant = match command.command() {
+            Command::Restored(..) | Command::Moved(..) | Command::QuarantineEnded(_) => true,
+            Command::PolicySet(set, _) => set.tenant.as_str() == TENANT,
             // A repeated release gets the same answer, but frees nothing.
-            Command::Owner(owner) if frees(applied) => is_recovery(command) && released.insert(owner.fence.0),
+            Command::Owner(owner, _) if frees(applied) => is_recovery(command) && released.insert(owner.fence.0),
             _ => is_recovery(command),
         };
         let is_stale = applied.answer.as_ref().is_err_and(|refusal| refusal.code == Code::StaleFence);
         if is_relevant && (applied.answer.is_ok() || (is_stale && is_report(command))) {
-            by_record.entry(record_of(command)).or_default().push(entry);
+            by_record.entry(command.record()).or_default().push(entry);
         }
     }
     let shared = by_record.remove(&None).unwrap_or_default();
@@ -78,7 +75,7 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
 fn gaps_cover_lost_writes(evidence: &Evidence) -> Checked {
     let mut last_write = 0;
     for (command, applied, step) in evidence.commands() {
-        if let Command::Restored(restored) = command
+        if let Some(restored) = command.admin_command().as_ref().and_then(Command::restored)
             && restored.gap_end.unwrap_or(applied.now).0 + CLOCK_SLACK_MS < last_write
         {
             let detail = format!("the gap of the restore at position {} ends before a lost write", applied.index.0);
@@ -91,8 +88,8 @@ fn gaps_cover_lost_writes(evidence: &Evidence) -> Checked {
 }
 
 /// Whether a command is about a record of the recovery workload.
-pub fn is_recovery(command: &Command) -> bool {
-    record_of(command).is_some_and(|record| record.tenant.as_str() == TENANT)
+pub fn is_recovery(command: &Logged) -> bool {
+    command.record().is_some_and(|record| record.tenant.as_str() == TENANT)
 }
 
 /// Lost attempts are covered only if they had the same method and request, and until an operator ends the quarantine
@@ -108,9 +105,9 @@ fn restore_voids_at(evidence: &Evidence, order: &Order, has_other_names: bool, t
     }
     let mut is_known = false;
     for (command, applied, _) in timeline.iter().filter(|(_, applied, _)| applied.index.0 > restored) {
-        match command {
-            Command::QuarantineEnded(_) if !is_known && !has_other_names => return applied.index.0,
-            Command::Restored(_) => is_known = false,
+        match command.admin_command() {
+            Some(Command::QuarantineEnded(_)) if !is_known && !has_other_names => return applied.index.0,
+            _ if command.is_restore() => is_known = false,
             _ => is_known |= changed(applied).is_some_and(|left| left.state == StateWord::Completed),
         }
     }
@@ -125,7 +122,7 @@ fn forgotten_at(order: &Order, timeline: &Timeline) -> u64 {
 }
 
 fn record_under<'a>(request: &Request, timeline: &Timeline<'a>) -> Option<&'a RecordRef> {
-    record_of(timeline.iter().find(|(_, applied, _)| applied.index.0 == request.position)?.0)
+    timeline.iter().find(|(_, applied, _)| applied.index.0 == request.position)?.0.record()
 }
 
 /// After a request that takes effect, none is sent with the other name's downstream key.
@@ -143,8 +140,8 @@ fn one_record(evidence: &Evidence, order: &Order, timeline: &Timeline, renamed: 
 /// The scheme that tells requests apart under this grant or investigation: the old one only if old code made the record.
 fn scheme_of(applied: &Applied) -> u32 {
     let grant = match &applied.answer {
-        Ok(Answer::Investigated(head)) => head.grant(),
-        _ => granted(applied).and_then(|new| new.head.grant()),
+        Ok(Answer::Investigated(head)) => head.grant().map(|grant| &**grant),
+        _ => granted(applied),
     };
     let is_old = grant.is_some_and(|grant| grant.fingerprints.keyed.iter().all(|(scheme, _)| *scheme == OLD_SCHEME));
     if is_old { OLD_SCHEME } else { NEW_SCHEME }
@@ -159,11 +156,11 @@ fn freed_without_effect(order: &Order, timeline: &Timeline) -> Judged {
     let mut later = timeline.iter().filter(|(_, applied, _)| applied.index.0 > effect.position);
     let freed = later.find(|(_, applied, _)| frees(applied));
     let Some((command, applied, _)) = freed else { return Ok(()) };
-    let (what, by) = match command {
-        Command::Resolve(resolve) => match order.inquiries.get(&resolve.version.0) {
+    let (what, by) = match command.command() {
+        Command::Resolve(resolve, ..) => match order.inquiries.get(&resolve.version.0) {
             Some(inquiry) if inquiry.service != order.service => ("R18", "another service's resolver"),
             Some(inquiry) if inquiry.is_by_receipt => ("R17", "a missing receipt"),
-            _ if record_of(command) != record_under(effect, timeline) => ("R29", "a lookup by another downstream key"),
+            _ if command.record() != record_under(effect, timeline) => ("R29", "a lookup by another downstream key"),
             _ => ("R19", "an early lookup"),
         },
         _ => ("R16", "a release"),
@@ -172,10 +169,10 @@ fn freed_without_effect(order: &Order, timeline: &Timeline) -> Judged {
 }
 
 /// Whether a command brings an attempt's true success.
-fn is_report(command: &Command) -> bool {
-    match command {
-        Command::Owner(owner) => matches!(owner.action, OwnerAction::Complete(_)) && owner.fence.0 != FORGED_FENCE,
-        _ => matches!(codec::unpack(command), data::Command::LateReport(..)),
+fn is_report(command: &Logged) -> bool {
+    match command.command() {
+        Command::Owner(owner, _) => matches!(owner.action, OwnerAction::Complete(_)) && owner.fence.0 != FORGED_FENCE,
+        command => matches!(command, Command::LateReport(..)),
     }
 }
 
@@ -186,32 +183,34 @@ fn outcome_kept(evidence: &Evidence, order: &Order, timeline: &Timeline) -> Judg
         // R41: only the last attempt at a step under `resend` reports. The witness checks the exceptions.
         if let Some(new) = granted(applied)
             && matches!(order.part, Part::Step(_))
-            && codec::unpack_head(&new.head).terms.recovery.is_some_and(|it| it.on_failure == OnFailure::Resend)
+            && granted_head(applied)
+                .and_then(|head| head.terms.recovery)
+                .is_some_and(|it| it.on_failure == OnFailure::Resend)
         {
-            resent = Some(new.fence);
+            resent = Some(new.fence());
         }
         let is_outdated = applied.answer.is_err()
-            && match codec::unpack(command) {
-                data::Command::Owner(owner, _) => Some(owner.fence) < resent,
-                data::Command::LateReport(_, report) => Some(report.fence) < resent,
+            && match command.command() {
+                Command::Owner(owner, _) => Some(owner.fence) < resent,
+                Command::LateReport(_, report) => Some(report.fence) < resent,
                 _ => false,
             };
         let is_open = granted(applied).is_some()
             || changed(applied).is_some_and(|left| [StateWord::Absent, StateWord::Indeterminate].contains(&left.state))
             || matches!(applied.answer, Ok(Answer::Investigated(_) | Answer::Claim(ClaimAnswer::Indeterminate { .. })));
         let is_repeat = changed(applied).is_some_and(|left| left.version != Some(applied.index));
-        if let Some(at) = reported.get(&record_of(command)).filter(|_| is_open && !is_repeat) {
+        if let Some(at) = reported.get(&command.record()).filter(|_| is_open && !is_repeat) {
             return Err((
                 "R25",
                 format!("open at position {}, although a success was reported at {at}", applied.index.0),
             ));
         }
         // After a restore, another request may have the key.
-        let may_be_taken = order.is_reused && matches!(command, Command::Claim(_)) && applied.answer.is_err();
-        if let Command::Restored(_) = command {
+        let may_be_taken = order.is_reused && command.has_request() && applied.answer.is_err();
+        if command.is_restore() {
             reported.retain(|_, at| !evidence.is_lost(*at));
         } else if is_report(command) && !may_be_taken && !is_outdated {
-            reported.entry(record_of(command)).or_insert(applied.index.0);
+            reported.entry(command.record()).or_insert(applied.index.0);
         }
     }
     Ok(())
@@ -221,15 +220,15 @@ fn outcome_kept(evidence: &Evidence, order: &Order, timeline: &Timeline) -> Judg
 fn policy_window(order: &Order, timeline: &Timeline, record: Option<&RecordRef>) -> Judged {
     let (mut window_ms, mut first_sent) = (None, None);
     for (command, applied, _) in timeline {
-        match codec::unpack(command) {
-            data::Command::PolicySet(set, patch) => {
+        match command.command() {
+            Command::PolicySet(set, patch) => {
                 if let (Patch::Set(window_s), true) =
                     (&patch.resend_for_s, set.operation == record.map(|one| one.operation))
                 {
                     window_ms = Some(u64::from(*window_s) * 1_000);
                 }
             }
-            data::Command::Restored(..) => (window_ms, first_sent) = (None, None),
+            Command::Restored(..) => (window_ms, first_sent) = (None, None),
             _ if frees(applied) => first_sent = None,
             _ => {}
         }
@@ -262,19 +261,18 @@ fn no_overlap(order: &Order, evidence: &Evidence) -> Judged {
 
 /// A key that a backup lacks is resent only while the provider would remember a request from right after that backup.
 fn lost_window(evidence: &Evidence, order: &Order, timeline: &Timeline) -> Judged {
-    for new in timeline.iter().filter_map(|(_, applied, _)| granted(applied)) {
-        let Some((_, backup)) = evidence.restores.range(..new.fence.0).next_back() else { continue };
-        let after_lost = new.head.grant().filter(|grant| grant.attempt == 1 && grant.begun_before);
-        let recovery = after_lost.and_then(|_| codec::unpack_head(&new.head).terms.recovery);
+    for (new, head) in timeline.iter().filter_map(|(_, applied, _)| granted(applied).zip(granted_head(applied))) {
+        let Some((_, backup)) = evidence.restores.range(..new.fence().0).next_back() else { continue };
+        let recovery = head.terms.recovery.filter(|_| new.attempt == 1 && new.begun_before);
         if recovery.is_none_or(|recovery| recovery.on_failure != OnFailure::Resend) {
             continue;
         }
         let kept = evidence.steps.iter().filter(|step| step.position <= *backup).map(|step| step.time).max();
         let kept = kept.max(order.created_at);
-        if kept.is_some_and(|kept| new.lease_deadline.0 >= kept + order.key_life_ms()) {
+        if kept.is_some_and(|kept| new.deadline.0 >= kept + order.key_life_ms()) {
             return Err((
                 "R21",
-                format!("fence {} may resend a lost request that the provider has forgotten", new.fence),
+                format!("fence {} may resend a lost request that the provider has forgotten", new.fence()),
             ));
         }
     }
@@ -285,9 +283,9 @@ fn lost_window(evidence: &Evidence, order: &Order, timeline: &Timeline) -> Judge
 fn attempts(order: &Order, timeline: &Timeline) -> Judged {
     let (mut starts, mut amount, mut is_limited) = (Vec::new(), None, false);
     for (command, applied, _) in timeline {
-        match command {
-            Command::PolicySet(set) => is_limited |= set.operation.is_none(),
-            Command::Restored(_) => (starts, amount, is_limited) = (Vec::new(), None, false),
+        match command.admin_command() {
+            Some(Command::PolicySet(set, _)) => is_limited |= set.operation.is_none(),
+            _ if command.is_restore() => (starts, amount, is_limited) = (Vec::new(), None, false),
             _ if frees(applied) => (starts, amount) = (Vec::new(), None),
             _ => {}
         }
@@ -300,7 +298,7 @@ fn attempts(order: &Order, timeline: &Timeline) -> Judged {
             let what = if covered(first, OLD_SCHEME) == covered(request.amount, OLD_SCHEME) { "R24" } else { "R15" };
             return Err((what, format!("another amount was sent under the same record: {request:?}")));
         }
-        if let Command::Claim(_) = command {
+        if command.has_request() {
             let (failures, gap_ms) = (starts.len(), applied.now.0 - starts.last().copied().unwrap_or(0));
             if (is_limited && failures >= ATTEMPTS_MAX) || (failures >= FAILURES_BEFORE_BACKOFF && gap_ms < BACKOFF_MS)
             {

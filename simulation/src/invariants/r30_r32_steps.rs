@@ -3,32 +3,29 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use semel_records::{
-    codec::{self, packed::Command},
-    data::{self, OnFailure, RecordRef, StateWord},
-};
+use semel_records::data::{self, Command, OnFailure, RecordRef, StateWord};
 
-use super::{Broken, Checked, Evidence, Names, changed, granted, record_of};
+use super::{Broken, Checked, Evidence, Names, changed, granted};
 use crate::orders::Part;
 
 pub fn check(evidence: &Evidence, names: &Names) -> Checked {
     one_record_for_each_step(evidence)?;
     let mut requests = BTreeMap::new();
     for (command, applied, _) in evidence.commands() {
-        if let Command::Restored(_) = command {
+        if command.is_restore() {
             // What the backup holds is the witness's to judge.
             requests.clear();
         }
-        let Some(record) = record_of(command) else { continue };
+        let Some(record) = command.record() else { continue };
         let broken = |what, detail: &str| {
             Err(Broken::of(what, names.name(record), format!("{detail} at position {}", applied.index.0)))
         };
-        if let Some(new) = granted(applied).filter(|new| !new.repeated)
-            && let data::Command::Claim(data::Request { options, .. }) = codec::unpack(command)
+        if let Some(new) = granted(applied)
+            && let Command::Claim(data::Request { options, .. }) = command.command()
         {
             if options.has_steps {
                 let request = requests.entry(record.clone()).or_insert_with(Request::default);
-                (request.fence, request.is_durable) = (new.fence.0, options.runner.is_some());
+                (request.fence, request.is_durable) = (new.fence().0, options.runner.is_some());
             } else if let Some(of) = options.step_of
                 && let Some(request) = requests.get_mut(&of.request.within(&record.tenant))
             {
@@ -47,7 +44,7 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
         let is_over = matches!(left, StateWord::Absent | StateWord::Completed);
         if let Some(request) = requests.get_mut(record).filter(|_| is_over) {
             // A repeated release gets the same answer, but frees nothing.
-            let is_own = !matches!(command, Command::Owner(owner) if owner.fence.0 != request.fence);
+            let is_own = !matches!(command.command(), Command::Owner(owner, _) if owner.fence.0 != request.fence);
             if left == StateWord::Absent && is_own {
                 if request.steps.keys().any(|step| !request.reads.contains(step)) {
                     return broken("R31", "a request was freed although a step may have acted");

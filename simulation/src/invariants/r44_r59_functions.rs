@@ -8,13 +8,10 @@ mod paths;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use semel_records::{
-    codec,
-    data::{Command, Runner, StateWord, Steering},
-};
+use semel_records::data::{Command, Runner, StateWord, Steering};
 
 use self::paths::Path;
-use super::{Broken, Checked, Evidence, Names, changed, granted, record_of};
+use super::{Broken, Checked, Evidence, Names, changed, granted};
 use crate::{
     calls::{Call, Run},
     handlers::{Kind, Outcome, Step},
@@ -56,13 +53,12 @@ fn timelines(evidence: &Evidence, names: &Names) -> Vec<Vec<(u64, Event)>> {
     }
     let mut timelines = vec![Vec::new(); evidence.calls.len()];
     for (command, applied, _) in evidence.commands().filter(|(_, applied, _)| applied.answer.is_ok()) {
-        let Some(&(place, step)) = record_of(command).and_then(|record| parts.get(record)) else { continue };
-        let event = match (codec::unpack(command), step, granted(applied), changed(applied)) {
+        let Some(&(place, step)) = command.record().and_then(|record| parts.get(record)) else { continue };
+        let event = match (command.command(), step, granted(applied), changed(applied)) {
             (_, Some(step), Some(_), _) => Event::Started(step),
-            (Command::Claim(claim), None, Some(new), _) => Event::Attempt {
-                by_worker: claim.options.runner == Some(Runner::Worker),
-                is_first: new.head.grant().is_some_and(|grant| !grant.begun_before),
-            },
+            (Command::Claim(claim), None, Some(new), _) => {
+                Event::Attempt { by_worker: claim.options.runner == Some(Runner::Worker), is_first: !new.begun_before }
+            }
             (Command::Owner(owner, _), None, _, Some(left)) if left.state == StateWord::Absent => {
                 Event::Freed(owner.fence.0)
             }

@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, io::Write, rc::Rc, sync::Arc, time::Duration};
 use rand::{Rng, seq::IteratorRandom};
 use semel_core::id::{LineageId, Tenant};
 use semel_records::{
-    codec::packed::Command,
-    data::{Sealed, Wrapped},
+    codec::Logged,
+    data::{Command, Sealed, Wrapped},
 };
 use semel_storage::seal::{
     Cipher, Field, Subject,
@@ -67,12 +67,15 @@ pub fn with_plain_ids(mut steps: Vec<Step>) -> Vec<Step> {
     let commands = steps.iter_mut().flat_map(|step| &mut step.commands);
     for (command, _) in commands.filter(|(_, applied)| applied.answer.is_ok()) {
         keys.learn(command);
-        if matches!(&**command, Command::Claim(claim) if claim.id.key_id != 0)
-            && let Command::Claim(claim) = Arc::make_mut(command)
+        let mut typed = command.command();
+        if let Command::Claim(request) | Command::Cancel(request, _) | Command::LateReport(request, _) = &mut typed
+            && request.claim.id.key_id != 0
         {
+            let claim = request.claim.to_mut();
             let mut ciphers = keys.ciphers[&(claim.record.tenant.clone(), claim.id.key_id)].iter();
             let id = ciphers.find_map(|one| one.open(Field::Id, Subject::Record(claim.record.record), &claim.id).ok());
             claim.id = Sealed::plain(id.expect("a claim is encrypted for the record that it is addressed to"));
+            *command = Arc::new(typed.into());
         }
     }
     steps
@@ -88,7 +91,8 @@ struct LoggedKeys {
 }
 
 impl LoggedKeys {
-    fn learn(&mut self, command: &Command) {
+    fn learn(&mut self, command: &Logged) {
+        let Some(command) = command.admin_command() else { return };
         match command {
             Command::SealedInit(sealed) => self.lineage_id = sealed.init.lineage_id,
             Command::SealedTenantOpened(sealed) => {

@@ -19,7 +19,6 @@ use semel_core::{
 use semel_node::BackupCheck;
 use semel_raft::{Consensus, Wait};
 use semel_records::{
-    codec,
     data::Revocation,
     rules::{State as _, restore::revocation},
 };
@@ -128,7 +127,7 @@ pub(super) fn run(run: &mut Run<'_>) -> Result<(), Broken> {
     revoked.iter().try_for_each(|key| phase.revoke(*key))?;
     let steps = log.steps().split_off(kept_steps);
     let commands = steps.iter().flat_map(|step| step.commands.iter().map(|(command, _)| (command, Time(step.time))));
-    let revocations = commands.flat_map(|(command, at)| revocation::of_command(codec::unpack(command), at)).collect();
+    let revocations = commands.flat_map(|(command, at)| revocation::of_command(command.command(), at)).collect();
     let last = Position(steps.last().map_or(0, |step| step.position));
     let lost = Arc::new(LostLog { revocations, kept_until, last });
 

@@ -11,7 +11,7 @@ use semel_core::{
     limits,
     refusal::{Code, Refusal},
 };
-use semel_records::codec::packed::Entry;
+use semel_records::codec::Entry;
 use semel_runtime::{
     rate::{Bucket, RecentMap},
     settings::RequestRates,
@@ -192,8 +192,8 @@ mod tests {
 
     use semel_core::id::Time;
     use semel_records::{
-        codec::packed::Command,
-        data::{TenantOpened, Wrapped},
+        codec::Logged,
+        data::{Command, TenantOpened, Wrapped},
     };
 
     use super::*;
@@ -251,7 +251,8 @@ mod tests {
         for (commands, is_slowed) in [(1, true), (1000, false)] {
             let (limiter, loud, now) = flooded();
             let index_key = Wrapped { wrapping_id: 0, bytes: Default::default() };
-            let command = Arc::new(Command::TenantOpened(TenantOpened { tenant: tenant("elsewhere"), index_key }));
+            let command =
+                Arc::new(Logged::from(Command::TenantOpened(&TenantOpened { tenant: tenant("elsewhere"), index_key })));
             limiter.logged(&Entry { time: Time(0), commands: vec![command; commands] }, now);
             assert_eq!(limiter.throttle(&loud, 1, now).is_some(), is_slowed);
         }

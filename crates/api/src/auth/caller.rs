@@ -7,7 +7,7 @@ use semel_core::{
     limits,
     refusal::{Code, Refusal},
 };
-use semel_records::{codec::packed::Command, rules::admin::token};
+use semel_records::{codec::Logged, rules::admin::token};
 
 use super::{
     jwks::Key,
@@ -110,7 +110,7 @@ impl Caller {
     }
 
     /// A command in its name: one that counts only while its token does.
-    pub fn commands(&self, command: Command) -> Command {
+    pub fn commands(&self, command: Logged) -> Logged {
         match self.token_id() {
             Some(id) => command.by_token(id),
             None => command,

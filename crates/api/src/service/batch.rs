@@ -11,7 +11,8 @@ use semel_core::{
 };
 use semel_records::{
     self,
-    codec::{is_moved, packed::Applied},
+    codec::{Logged, is_moved},
+    data::Applied,
 };
 use tokio::{task::yield_now, time::Instant};
 
@@ -45,7 +46,7 @@ enum Item {
 #[allow(clippy::large_enum_variant, reason = "one at a time, and taken apart at once")]
 enum Step {
     Answer(ItemAnswer),
-    Propose(Item, semel_records::codec::packed::Command),
+    Propose(Item, Logged),
 }
 
 /// A batch under way.
@@ -56,7 +57,7 @@ pub(super) struct Batch<'a, L> {
     /// Of the items so far; none for those in `waiting`.
     answers: Vec<Option<Result<ItemAnswer, Refusal>>>,
     /// What is to be proposed together, each with its place among the answers.
-    waiting: Vec<(usize, Item, Arc<semel_records::codec::packed::Command>)>,
+    waiting: Vec<(usize, Item, Arc<Logged>)>,
     /// Since it last proposed.
     passed: Passed,
 }

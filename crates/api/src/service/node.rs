@@ -12,7 +12,7 @@ use semel_core::{
     refusal::Refusal,
 };
 use semel_records::{
-    codec::packed::Entry,
+    codec::Entry,
     data::{CallEnding, Event, RecordRef},
     rules::State,
 };

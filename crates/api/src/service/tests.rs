@@ -6,7 +6,10 @@ use semel_core::{
     fingerprint::Fingerprint,
     id::{Key, LineageId, Operation, Principal, Tenant, Uuid},
 };
-use semel_records::{codec, data};
+use semel_records::{
+    codec::{self, Logged},
+    data,
+};
 use semel_storage::seal::{self, Cipher, Field};
 
 use super::{
@@ -52,7 +55,7 @@ fn assert_encrypted(may_bundle: bool) {
     let caller = Caller::open();
     let target = Target::under(Arc::clone(&names), request.record.clone().within(tenant));
     let sealed = Draft::of(&target, Vec::new(), &request, None, None).sealed_as(&caller, &target, may_bundle);
-    let (claim, proposed) = (sealed.claim.clone(), codec::encode(&codec::pack(data::Command::Claim(sealed))));
+    let (claim, proposed) = (sealed.claim.clone(), codec::encode(&Logged::from(data::Command::Claim(sealed))));
     assert!(!String::from_utf8_lossy(&proposed).contains("kept-secret"));
     for (field, sealed, clear) in [
         (Field::Id, &claim.id, &target.joined[..]),

@@ -35,8 +35,8 @@ use semel_core::{
 };
 use semel_raft::{Addresses, Consensus, Options};
 use semel_records::{
-    codec::packed::{Applied, Command},
-    data::{Blob, FEATURE_LEVEL, Init, Limits, Patch, Policy, PolicyPatch, Wrapped},
+    codec::Logged,
+    data::{Applied, Blob, Command, FEATURE_LEVEL, Init, Limits, Patch, Policy, PolicyPatch, Wrapped},
 };
 use semel_runtime::clock::SystemClock;
 use semel_storage::{
@@ -67,8 +67,8 @@ impl Shaken {
 }
 
 impl Log for Shaken {
-    async fn propose(&self, mut commands: Vec<Arc<Command>>) -> Vec<Result<Applied, Refusal>> {
-        if commands.iter().any(|command| matches!(**command, Command::Claim(_))) {
+    async fn propose(&self, mut commands: Vec<Arc<Logged>>) -> Vec<Result<Applied, Refusal>> {
+        if commands.iter().any(|command| command.has_request()) {
             self.claims.fetch_add(1, Ordering::SeqCst);
             if let Err(refusal) = Self::refused(&self.propose) {
                 return vec![Err(refusal); commands.len()];

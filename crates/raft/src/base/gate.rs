@@ -12,11 +12,8 @@ use semel_core::{
     refusal::{Code, Refusal},
 };
 use semel_records::{
-    codec::{
-        self,
-        packed::{CallerCommand, Command},
-    },
-    data::{self, Steering},
+    codec::Logged,
+    data::{Command, Steering},
 };
 use tokio::{sync::watch, time::Instant};
 
@@ -83,8 +80,8 @@ impl Gate {
     pub const WAITING: &str = "claims wait";
 
     /// Whether a closed gate refuses this command.
-    pub fn guards(command: &Command) -> bool {
-        is_gated(command)
+    pub fn guards(command: &Logged) -> bool {
+        command.concerns_effect()
     }
 
     /// Sets the digest of the backup URL at which the lineage's active cluster is decided.
@@ -199,19 +196,19 @@ impl Gate {
         }
     }
 
-    pub(crate) fn admit(&self, cluster_id: ClusterId, command: &Command) -> Result<(), Refusal> {
+    pub(crate) fn admit(&self, cluster_id: ClusterId, command: &Logged) -> Result<(), Refusal> {
         let is_repairing = matches!(self.wait(), Some(Wait::Repair(_)));
-        match codec::unpack(command) {
+        match is_repairing.then(|| command.command()) {
             // An operator repeats by hand what the backup doesn't yield.
-            data::Command::Cancel(..) | data::Command::Steer(_, Steering::Stop) if is_repairing => {
+            Some(Command::Cancel(..) | Command::Steer(_, Steering::Stop)) => {
                 return self.check_active(cluster_id);
             }
             // A node that starts after the quarantine has ended repairs nothing.
-            data::Command::QuarantineEnded(_) if is_repairing => self.check_ready(cluster_id)?,
-            _ if is_gated(command) => self.check_ready(cluster_id)?,
+            Some(Command::QuarantineEnded(_)) => self.check_ready(cluster_id)?,
+            _ if command.concerns_effect() => self.check_ready(cluster_id)?,
             _ => {}
         }
-        if is_claim(command) && self.reasons.borrow().paused_until.is_some_and(|until| Instant::now() < until) {
+        if command.has_request() && self.reasons.borrow().paused_until.is_some_and(|until| Instant::now() < until) {
             return refuse("the cluster takes no new claims while it prepares its final backup");
         }
         Ok(())
@@ -220,21 +217,4 @@ impl Gate {
 
 fn refuse(detail: &str) -> Result<(), Refusal> {
     Err(Refusal::new(Code::Unavailable, detail.to_owned()).retry_after_ms(limits::RETRY_AFTER_UNAVAILABLE_MS))
-}
-
-fn is_claim(command: &Command) -> bool {
-    match command {
-        Command::ByToken(by) => matches!(by.command, CallerCommand::Claim(_)),
-        command => matches!(command, Command::Claim(_)),
-    }
-}
-
-/// Whether a command can start or settle an effect. Administration always passes.
-pub(crate) fn is_gated(command: &Command) -> bool {
-    use CallerCommand::{Claim, Investigate, Owner, Resolve};
-    match command {
-        Command::ByToken(by) => matches!(by.command, Claim(_) | Owner(_) | Investigate(_) | Resolve(_)),
-        Command::Claim(_) | Command::Owner(_) | Command::Investigate(_) | Command::Resolve(_) => true,
-        _ => false,
-    }
 }

@@ -6,10 +6,7 @@ use bytes::Bytes;
 use openraft::{RaftTypeConfig, impls, vote::RaftLeaderId};
 use parking_lot::Mutex;
 use semel_core::id::{DiskId, NodeId};
-use semel_records::{
-    self,
-    codec::packed::{self, Applied},
-};
+use semel_records::{self, codec::Entry, data::Applied};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
 use crate::base::codec;
@@ -65,19 +62,19 @@ pub(crate) fn log_id(term: u64, node: NodeId, index: u64) -> LogId {
 #[derive(Clone)]
 pub(crate) struct Proposal {
     /// The entry, until it is applied.
-    entry: Arc<Mutex<Option<packed::Entry>>>,
+    entry: Arc<Mutex<Option<Entry>>>,
     /// The same in bytes.
     pub bytes: Bytes,
 }
 
 impl Proposal {
     /// A proposal of this entry.
-    pub(crate) fn new(entry: packed::Entry) -> Self {
+    pub(crate) fn new(entry: Entry) -> Self {
         Self::encoded(semel_records::codec::encode(&entry), entry)
     }
 
     /// The same, where its bytes are at hand.
-    pub(crate) fn encoded(bytes: Bytes, entry: packed::Entry) -> Self {
+    pub(crate) fn encoded(bytes: Bytes, entry: Entry) -> Self {
         Self { entry: Arc::new(Mutex::new(Some(entry))), bytes }
     }
 
@@ -97,7 +94,7 @@ impl Proposal {
 
     /// The entry, to be applied. Only its bytes stay, for members that are behind: so its many small parts are freed while the
     /// processor's caches have them, and are the next to be used.
-    pub(crate) fn take_entry(&self) -> packed::Entry {
+    pub(crate) fn take_entry(&self) -> Entry {
         let entry = self.entry.lock().take();
         entry.unwrap_or_else(|| semel_records::codec::decode(&self.bytes).expect("they are the bytes of an entry"))
     }

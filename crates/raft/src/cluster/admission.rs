@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use semel_core::{id::Position, json::Json, refusal::Refusal};
 use semel_records::{
-    codec,
+    codec::Logged,
     data::{Command, Revocation, RevocationsRepeated},
     rules::{State, restore::revocation},
 };
@@ -35,7 +35,7 @@ impl Consensus {
     pub async fn repeat_revocations(&self, floor: Position, all: &[Revocation]) -> Result<(), Refusal> {
         for batch in all.chunks(REVOCATIONS_PER_COMMAND) {
             let repeated = RevocationsRepeated { floor, all: batch.to_vec() };
-            self.propose(Arc::new(codec::pack(Command::RevocationsRepeated(&repeated)))).await?.answer?;
+            self.propose(Arc::new(Logged::from(Command::RevocationsRepeated(&repeated)))).await?.answer?;
         }
         Ok(())
     }
@@ -51,7 +51,7 @@ impl Consensus {
         };
         self.note_override("backup", actor, Json::String(reason.clone())).await?;
         if revocation::check_none_missing(&*self.shared.records.read()).is_err() {
-            self.propose(Arc::new(codec::pack(Command::ClaimsResumed(&())))).await?.answer?;
+            self.propose(Arc::new(Logged::from(Command::ClaimsResumed(&())))).await?.answer?;
         }
         self.gate().account(self.shared.records.read().globals().position);
         // The other members learn it from the next status poll.

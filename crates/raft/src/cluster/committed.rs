@@ -4,7 +4,7 @@ use std::{io, ops::Range};
 
 use bytes::Bytes;
 use semel_core::id::ClusterId;
-use semel_records::{codec::packed::Entry, rules::State};
+use semel_records::{codec::Entry, rules::State};
 use semel_storage::wal::{WalEntry, WalError};
 
 use crate::{

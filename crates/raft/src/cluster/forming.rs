@@ -17,7 +17,10 @@ use semel_core::{
     limits,
     refusal::{Code, Refusal},
 };
-use semel_records::{codec::packed::Command, data::Init};
+use semel_records::{
+    codec::Logged,
+    data::{Command, Init},
+};
 use semel_runtime::{fatal, settings::Addresses};
 use semel_storage::wal::{Identity, Wal, WalError};
 use tokio::time::Instant;
@@ -67,7 +70,7 @@ impl Consensus {
     /// node, is in another cluster or promised to one; what kept the node from starting.
     pub async fn init(&self, members: BTreeMap<NodeId, Addresses>, init: Init) -> Result<Forming, FormError> {
         let ids = (init.lineage_id, init.cluster_id);
-        let first = |(lineage_id, cluster_id)| Ok(Command::Init(Box::new(Init { lineage_id, cluster_id, ..init })));
+        let first = |(lineage_id, cluster_id)| Ok(Command::Init(&Init { lineage_id, cluster_id, ..init }).into());
         self.init_by(members, ids, first).await
     }
 
@@ -80,7 +83,7 @@ impl Consensus {
         &self,
         members: BTreeMap<NodeId, Addresses>,
         ids: (LineageId, ClusterId),
-        first: impl FnOnce((LineageId, ClusterId)) -> Result<Command, Refusal>,
+        first: impl FnOnce((LineageId, ClusterId)) -> Result<Logged, Refusal>,
     ) -> Result<Forming, FormError> {
         let shared = &self.shared;
         let _alone = shared.forming.lock().await;
@@ -160,7 +163,7 @@ impl Consensus {
         &self,
         running: &Arc<Running>,
         founders: Vec<Founder>,
-        first: impl FnOnce((LineageId, ClusterId)) -> Result<Command, Refusal>,
+        first: impl FnOnce((LineageId, ClusterId)) -> Result<Logged, Refusal>,
     ) -> Result<Forming, FormError> {
         let promise = self.shared.standing.lock().promise.clone();
         let named = promise.filter(|promise| promise.cluster_id == running.identity.cluster_id);
@@ -199,7 +202,7 @@ impl Consensus {
     async fn have_first_command(
         &self,
         running: &Running,
-        first: impl FnOnce((LineageId, ClusterId)) -> Result<Command, Refusal>,
+        first: impl FnOnce((LineageId, ClusterId)) -> Result<Logged, Refusal>,
     ) -> Result<Forming, FormError> {
         let Identity { lineage_id, cluster_id, .. } = running.identity;
         let until = Instant::now() + Duration::from_millis(limits::FORM_MS);

@@ -17,7 +17,7 @@ use semel_core::{
     id::{ClusterId, DiskId, NodeId, Position},
     limits, planted,
 };
-use semel_records::{codec::packed::Command, rules::State};
+use semel_records::{data::Command, rules::State};
 use semel_runtime::fatal;
 use semel_storage::wal::Identity;
 use tokio::time::Instant;
@@ -206,7 +206,7 @@ impl Opened {
                         let commands = proposal.take_entry().commands;
                         unapplied += 1 + commands.len() as u64;
                         for command in commands {
-                            if let Command::Restored(restored) = &*command {
+                            if let Some(restored) = command.admin_command().as_ref().and_then(Command::restored) {
                                 position = position.max(restored.first_position.0);
                             }
                         }

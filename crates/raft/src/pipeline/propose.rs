@@ -35,10 +35,8 @@ use semel_core::{
     refusal::{Code, Refusal},
 };
 use semel_records::{
-    codec::{
-        self,
-        packed::{Command, Entry},
-    },
+    codec::{self, Entry, Logged},
+    data::Command,
     rules::admin::clocks,
 };
 use semel_runtime::metrics::Metrics;
@@ -224,7 +222,7 @@ impl Proposer {
         self.metrics.proposals.inc();
         self.metrics.proposed_commands.inc_by(commands.len() as u64);
         let reading = self.leadership.leads().and_then(|leads| clocks::command(&*self.room.records.read(), leads));
-        let reading = reading.map(codec::pack);
+        let reading = reading.map(Logged::from);
         let own = usize::from(reading.is_some());
         if let Some(reading) = reading {
             // R27: it comes before the grants that depend on it, and at a later time than those that don't. Commands
@@ -291,8 +289,18 @@ impl Proposer {
 }
 
 /// Whether a command must wait for a confirmation of the time (T5). An upgrade, a change of members and an audit row don't.
-fn depends_on_time(command: &Command) -> bool {
-    !matches!(command, Command::Noted(_) | Command::FeatureRaised(_) | Command::NodeRetired(_))
+fn depends_on_time(command: &Logged) -> bool {
+    !matches!(
+        command.admin_command(),
+        Some(
+            Command::Noted(_)
+                | Command::ClocksRead(_)
+                | Command::ReceiptsTrusted(_)
+                | Command::AllRecorded(_)
+                | Command::FeatureRaised(_)
+                | Command::NodeRetired(_)
+        )
+    )
 }
 
 fn reply<T>(replies: impl IntoIterator<Item = Reply<T>>, results: impl IntoIterator<Item = Result<T, Refusal>>) {
@@ -304,7 +312,7 @@ fn refuse<T>(replies: impl IntoIterator<Item = Reply<T>>, refusal: &Refusal) {
 }
 
 /// Builds an entry by joining the encodings that the callers made.
-fn proposal(commands: Vec<Arc<Command>>, encoded: &[Bytes], time: Time) -> Proposal {
+fn proposal(commands: Vec<Arc<Logged>>, encoded: &[Bytes], time: Time) -> Proposal {
     let head = codec::encode(&(time, commands.len() as u64));
     let mut bytes = Vec::with_capacity(head.len() + encoded.iter().map(Bytes::len).sum::<usize>());
     bytes.extend_from_slice(&head);

@@ -15,7 +15,7 @@ use semel_core::{
     limits,
     refusal::{Code, Refusal},
 };
-use semel_records::codec::packed::{CallerCommand, Command};
+use semel_records::{codec::Logged, data::Command};
 use semel_storage::{disk::Space, store::records::Records, wal::Wal};
 
 use crate::{
@@ -49,23 +49,23 @@ pub struct DiskRoom {
 }
 
 /// Whether a command is a client's: what isn't, keeps the cluster going.
-fn is_of_client(command: &Command) -> bool {
+fn is_of_client(command: &Logged) -> bool {
+    let Some(command) = command.admin_command() else { return true };
     match command {
         Command::TenantOpened(_)
         | Command::SealedTenantOpened(_)
-        | Command::PolicySet(_)
-        | Command::Claim(_)
-        | Command::Owner(_)
-        | Command::Investigate(_)
-        | Command::Resolve(_)
+        | Command::PolicySet(..)
+        | Command::Claim(_) | Command::Cancel(..) | Command::LateReport(..)
+        | Command::Owner(..)
+        | Command::Investigate(..)
+        | Command::Resolve(..) | Command::Steer(..) | Command::Wake(_)
         | Command::Forget(_)
         | Command::TokenCreated(_)
         // It can wait, and takes room.
         | Command::Resealed(_) => true,
-        Command::ByToken(by) => !matches!(by.command, CallerCommand::TokenRevoked(_)),
         Command::Init(_)
         | Command::SealedInit(_)
-        | Command::Restored(_)
+        | Command::Restored(..) | Command::Moved(..) | Command::ReceiptsTrusted(_) | Command::AllRecorded(_) | Command::ClocksRead(_)
         | Command::RevocationsRepeated(_)
         | Command::ClaimsResumed(_)
         | Command::QuarantineEnded(_)
@@ -132,7 +132,7 @@ impl Room {
     }
 
     /// Whether a command is to be refused with it. Where so many bytes are more than the log has room for, each is.
-    pub(crate) fn refuses(&self, command: &Command) -> bool {
+    pub(crate) fn refuses(&self, command: &Logged) -> bool {
         is_of_client(command) || !self.takes(0)
     }
 

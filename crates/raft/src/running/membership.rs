@@ -23,8 +23,8 @@ use semel_core::{
     refusal::{Code, Refusal},
 };
 use semel_records::{
-    codec::packed::Command,
-    data::{Deed, NodeRetired},
+    codec::Logged,
+    data::{Command, Deed, NodeRetired},
     rules::State,
 };
 use semel_runtime::settings::Addresses;
@@ -368,7 +368,8 @@ impl Changes {
             self.handover.transfer(to, until.saturating_duration_since(Instant::now())).await?;
             return Err(unavailable("leadership moved to another node, which continues the change"));
         }
-        let retired = self.proposals.queue.push(vec![Arc::new(Command::NodeRetired(NodeRetired { node_id }))])?;
+        let retired =
+            self.proposals.queue.push(vec![Arc::new(Logged::from(Command::NodeRetired(&NodeRetired { node_id })))])?;
         for ticket in retired {
             ticket.answer(until.saturating_duration_since(Instant::now())).await?.answer?;
         }

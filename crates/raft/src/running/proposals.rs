@@ -15,8 +15,8 @@ use semel_core::{
     refusal::Refusal,
 };
 use semel_records::{
-    codec::{self, packed::Command, wire::Answers},
-    data::{Deed, Feature, FeatureRaised, NodeRetired, Noted, Restored},
+    codec::{self, Logged, wire::Answers},
+    data::{Command, Deed, Feature, FeatureRaised, NodeRetired, Noted, Restored},
     rules::{State, restore},
 };
 use semel_storage::{
@@ -28,7 +28,6 @@ use tokio::time::{Instant, sleep};
 use crate::{
     base::{
         codec::message::{Asked, End, Told, encode_propose},
-        gate::is_gated,
         long_stop::{Measured, confirms},
     },
     pipeline::{
@@ -82,13 +81,13 @@ impl Proposals {
     }
 
     /// Whether the cluster is ready for these commands. A new kind is proposed only once all voters understand it.
-    pub(crate) fn judge_level(&self, commands: &[Arc<Command>]) -> Result<(), Refusal> {
+    pub(crate) fn judge_level(&self, commands: &[Arc<Logged>]) -> Result<(), Refusal> {
         self.check_divergence(commands)?;
         let level = self.feature_level();
         match commands.iter().all(|command| command.feature_level() <= level) {
             true => Ok(()),
             // The service saw the level before it built these commands, so this node is only behind.
-            false if commands.iter().all(|command| is_gated(command)) => {
+            false if commands.iter().all(|command| command.concerns_effect()) => {
                 Err(unavailable("the leader has not applied the cluster's upgrade yet; retry"))
             }
             false => Err(wrong_state("not every node supports this command yet; finish the upgrade")),
@@ -119,7 +118,7 @@ impl Proposals {
             return;
         }
         tracing::info!(level, "all voters are upgraded; raising the feature level");
-        let raised = Arc::new(Command::FeatureRaised(FeatureRaised { level }));
+        let raised = Arc::new(Logged::from(Command::FeatureRaised(&FeatureRaised { level })));
         for ticket in self.queue.push(vec![raised]).unwrap_or_default() {
             if let Err(refusal) = ticket.answer(self.timeout).await {
                 tracing::info!(%refusal, "could not raise the feature level; will retry");
@@ -138,12 +137,12 @@ impl Proposals {
     }
 
     /// Enforces D2 and D3.
-    pub(crate) fn check_divergence(&self, commands: &[Arc<Command>]) -> Result<(), Refusal> {
+    pub(crate) fn check_divergence(&self, commands: &[Arc<Logged>]) -> Result<(), Refusal> {
         let Some((End { node_id, .. }, _)) = self.members.diverged().pop() else { return Ok(()) };
-        if commands.iter().any(|command| matches!(**command, Command::QuarantineEnded(_))) {
+        if commands.iter().any(|command| matches!(command.admin_command(), Some(Command::QuarantineEnded(_)))) {
             return Err(holds_lost_writes(node_id));
         }
-        let enters_quarantine = commands.first().is_some_and(|command| matches!(**command, Command::Restored(_)));
+        let enters_quarantine = commands.first().is_some_and(|command| command.is_restore());
         if !enters_quarantine && self.unquarantined_position().is_some() { Err(diverged()) } else { Ok(()) }
     }
 
@@ -169,9 +168,10 @@ impl Proposals {
             gap_end: None,
             actor,
         };
-        let restored = codec::pack(restore::command(&globals, restored, kept_until));
+        let restored = Logged::from(restore::command(&globals, restored, kept_until));
         // Below feature level 4, `Restored` clears the ids of removed nodes.
-        let retired = globals.retired.into_iter().map(|node_id| Command::NodeRetired(NodeRetired { node_id }));
+        let retired =
+            globals.retired.into_iter().map(|node_id| Logged::from(Command::NodeRetired(&NodeRetired { node_id })));
         let commands = [restored].into_iter().chain(retired);
         for ticket in self.queue.push(commands.map(Arc::new).collect())? {
             ticket.answer(Duration::from_millis(limits::NOTE_MS)).await?.answer?;
@@ -186,7 +186,7 @@ impl Proposals {
         let cipher = self.keys.cipher(&*self.records.read(), None)?;
         let actor = cipher.seal(Field::AuditActor, Subject::Audit, actor.as_bytes().to_vec());
         let detail = cipher.seal(Field::AuditDetail, Subject::Audit, detail.to_text().into_bytes());
-        let command = Arc::new(Command::Noted(Noted { deed, actor, detail }));
+        let command = Arc::new(Logged::from(Command::Noted(&Noted { deed, actor, detail })));
         self.judge_level(std::slice::from_ref(&command))?;
         if let Some(leader) = self.members.successor_while_stalled() {
             return self.propose_at(leader, &command).await;
@@ -237,7 +237,7 @@ impl Proposals {
     }
 
     /// Sends a command straight to `leader`, past this node's stalled queue.
-    async fn propose_at(&self, leader: NodeId, command: &Command) -> Result<(), Refusal> {
+    async fn propose_at(&self, leader: NodeId, command: &Logged) -> Result<(), Refusal> {
         let failed = || unknown("the new leader did not confirm the command");
         let at_most = Duration::from_millis(limits::NOTE_MS);
         // Forwarded commands have no version byte.

@@ -5,17 +5,13 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use semel_core::{limits, refusal::Refusal};
 use semel_records::codec::{
-    self,
-    packed::Command,
+    self, Logged,
     wire::{self, Answers},
 };
 use tokio::time::Instant;
 
 use crate::{
-    base::{
-        codec::message::{Asked, Reached, Told},
-        gate::is_gated,
-    },
+    base::codec::message::{Asked, Reached, Told},
     pipeline::{
         forward::left,
         leadership::Lead,
@@ -47,7 +43,7 @@ async fn propose_each(running: &Running, at_most: Duration, commands: Vec<Bytes>
         running.proposals.judge_level(std::slice::from_ref(&command)).map(|()| supported.push((command, bytes)))
     };
     let checks: Vec<_> = commands.into_iter().map(check).collect();
-    if supported.iter().any(|(command, _)| is_gated(command)) {
+    if supported.iter().any(|(command, _)| command.concerns_effect()) {
         running.forward.peers.gate.wait_for_check().await;
     }
     let mut tickets = running.proposals.queue.push_forwarded(supported)?.into_iter();
@@ -74,7 +70,7 @@ async fn leads<T>(running: &Running) -> Result<(), Told<T>> {
     }
 }
 
-fn decode_command(bytes: &Bytes) -> Result<Arc<Command>, Refusal> {
+fn decode_command(bytes: &Bytes) -> Result<Arc<Logged>, Refusal> {
     let unreadable =
         |_| unavailable("the leader runs an older release that does not support this command; finish the upgrade");
     codec::decode(&[&[codec::FORMAT_VERSION], &bytes[..]].concat()).map(Arc::new).map_err(unreadable)

@@ -7,10 +7,7 @@ use semel_core::{
     id::{NodeId, Position},
     limits,
 };
-use semel_records::{
-    codec::packed::{Command, Entry},
-    rules::State,
-};
+use semel_records::{codec::Entry, data::Command, rules::State};
 use semel_storage::{
     disk::Disk,
     store::{
@@ -258,7 +255,8 @@ impl Replay {
         }
         let Payload::Normal(proposal) = &entry.payload else { return true };
         let entry = proposal.take_entry();
-        let end = entry.commands.iter().position(|command| matches!(**command, Command::WritesEnded(_)));
+        let end =
+            entry.commands.iter().position(|command| matches!(command.admin_command(), Some(Command::WritesEnded(_))));
         if let Some(count) = end {
             self.records.apply(mark, Some(&first_commands(&entry, count)));
         }
@@ -309,10 +307,11 @@ impl Replay {
         let Some(wanted) = self.wanted else { return Ok(all) };
         let sweep = self.position().0 + 1;
         let within = usize::try_from(wanted.0.saturating_sub(sweep)).unwrap_or(usize::MAX);
-        let restored = entry.commands.iter().enumerate().find_map(|(at, command)| match &**command {
-            Command::Restored(restored) => Some((at, restored.first_position)),
-            _ => None,
-        });
+        let restored = entry
+            .commands
+            .iter()
+            .enumerate()
+            .find_map(|(at, command)| Some((at, command.admin_command()?.restored()?.first_position)));
         match restored {
             Some((at, first_position)) if within > at && wanted < first_position => {
                 Err(ReplayError::Skipped { position: wanted })

@@ -26,12 +26,8 @@ use semel_core::{
     planted,
 };
 use semel_records::{
-    codec::{
-        keys::StoreKey,
-        pack,
-        packed::{Command, Entry},
-    },
-    data::{self, Deed, Feature, Globals, Noted, QuarantineEnded, Restored, Sealed},
+    codec::{Entry, Logged, keys::StoreKey},
+    data::{Command, Deed, Feature, Globals, Noted, QuarantineEnded, Restored, Sealed},
 };
 use semel_storage::{
     disk::{Disk, DiskError, Mode},
@@ -90,7 +86,7 @@ pub struct FirstCommand {
     /// Whether nothing was lost, and the backup's feature level can record that.
     is_move: bool,
     /// The operator's statement about receipts.
-    statement: Option<Command>,
+    statement: Option<Logged>,
 }
 
 impl FirstCommand {
@@ -201,9 +197,12 @@ impl FirstCommand {
             gap_end: self.gap_end,
             actor: self.actor,
         };
-        let command = if self.is_move { data::Command::Moved } else { data::Command::Restored };
-        let restored = pack(command(Cow::Owned(restored), self.gap_start));
-        let commands = [restored].into_iter().chain(self.ended.map(Command::QuarantineEnded)).chain(self.statement);
+        let command = if self.is_move { Command::Moved } else { Command::Restored };
+        let restored = Logged::from(command(Cow::Owned(restored), self.gap_start));
+        let commands = [restored]
+            .into_iter()
+            .chain(self.ended.map(|ended| Command::QuarantineEnded(&ended).into()))
+            .chain(self.statement);
         let commands = commands.map(Arc::new).collect();
         Entry { time: self.time, commands }
     }
@@ -220,9 +219,9 @@ pub const RECEIPTS_TRUSTED: &[u8] = br#"{"receipts_trusted":true}"#;
 
 /// The command that records the operator's statement about receipts.
 #[doc(hidden)]
-pub fn receipts_trusted(actor: Sealed, detail: Sealed) -> Command {
+pub fn receipts_trusted(actor: Sealed, detail: Sealed) -> Logged {
     // The command ignores the deed.
-    pack(data::Command::ReceiptsTrusted(Cow::Owned(Noted { deed: Deed::BackupMade, actor, detail })))
+    Logged::from(Command::ReceiptsTrusted(Cow::Owned(Noted { deed: Deed::BackupMade, actor, detail })))
 }
 
 /// What an operator states with [`receipts_trusted`], as a clause.

@@ -16,7 +16,7 @@ use openraft::{
 };
 use parking_lot::Mutex;
 use semel_core::{id::Time, limits, planted};
-use semel_records::codec::packed::Entry;
+use semel_records::codec::Entry;
 use semel_runtime::{
     fatal,
     metrics::{Metrics, gauge_value},

@@ -15,10 +15,10 @@ const IN_FLIGHT: u64 = (limits::PROPOSALS_IN_FLIGHT_MAX * limits::ENTRY_COMMANDS
 const _: () = assert!(CALLS * AT_ONCE as usize > limits::PROPOSE_QUEUE_MAX / 2 + IN_FLIGHT as usize);
 
 /// A claim of another tenant.
-pub(super) fn elsewhere(name: &str, key: u64) -> Arc<Command> {
-    let Command::Claim(claim) = &*claim(key) else { panic!("a claim") };
+pub(super) fn elsewhere(name: &str, key: u64) -> Arc<Logged> {
+    let claim = claim_of(key);
     let record = RecordRef { tenant: Tenant::parse(name).unwrap(), ..claim.record.clone() };
-    Arc::new(Command::Claim(Box::new(Claim { record, ..(**claim).clone() })))
+    Arc::new(Logged::from(Command::Claim(Claim { record, ..claim }.into())))
 }
 
 /// A node with both tenants that waits for long: how long anything takes is not what is judged.
@@ -32,7 +32,7 @@ async fn patient() -> Consensus {
     consensus.propose(open_tenant()).await.unwrap();
     let index_key = Wrapped { wrapping_id: 0, bytes: Blob(vec![8; 32].into()) };
     let quiet = TenantOpened { tenant: Tenant::parse("quiet").unwrap(), index_key };
-    consensus.propose(Arc::new(Command::TenantOpened(quiet))).await.unwrap().answer.unwrap();
+    consensus.propose(Arc::new(Logged::from(Command::TenantOpened(&quiet)))).await.unwrap().answer.unwrap();
     consensus
 }
 
@@ -56,9 +56,9 @@ async fn overtaken_by(consensus: &Consensus) -> [u64; 5] {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_commands_of_one_tenant_are_few_in_flight() {
     let consensus = patient().await;
-    let Command::Claim(claim) = &*claim(0) else { panic!("a claim") };
+    let claim = claim_of(0);
     let labels = Sealed::plain(vec![1; limits::PROPOSALS_IN_FLIGHT_MAX * limits::ENTRY_BYTES_MAX]);
-    let large = Arc::new(Command::Claim(Box::new(Claim { labels: Some(labels), ..(**claim).clone() })));
+    let large = Arc::new(Logged::from(Command::Claim(Claim { labels: Some(labels), ..claim }.into())));
     let flood: Vec<_> = (0..3 * limits::PROPOSALS_IN_FLIGHT_MAX)
         .map(|_| {
             let (consensus, large) = (consensus.clone(), Arc::clone(&large));

@@ -1,6 +1,6 @@
 //! Tests of restoring a cluster from another's state, and of the quarantine that follows.
 
-use std::collections::BTreeMap;
+use std::{borrow::Cow, collections::BTreeMap};
 
 use semel_records::data::{Globals, OwnerAction, OwnerCommand, QuarantineEnded, WritesEnded};
 use semel_storage::{
@@ -28,14 +28,12 @@ pub(super) fn first(globals: &Globals, gap: Gap) -> FirstCommand {
     FirstCommand::new(globals, true, wall, gap, Sealed::plain(&b"ops"[..])).unwrap()
 }
 
-fn suspend(key: u64, fence: Fence) -> Arc<Command> {
+fn suspend(key: u64, fence: Fence) -> Arc<Logged> {
     let actor = Sealed::plain(&b"owner"[..]);
-    Arc::new(Command::Owner(Box::new(OwnerCommand {
-        record: record(key),
-        fence,
-        action: OwnerAction::Suspend(None),
-        actor,
-    })))
+    Arc::new(Logged::from(Command::Owner(
+        Cow::Owned(OwnerCommand { record: record(key), fence, action: OwnerAction::Suspend(None), actor }),
+        None,
+    )))
 }
 
 pub(super) fn is_indeterminate(applied: &Applied) -> bool {
@@ -84,7 +82,7 @@ async fn a_restored_cluster_goes_on_in_quarantine_under_a_new_id() {
         node.consensus.read_barrier().await.unwrap();
     }
     let ended = QuarantineEnded { actor: Sealed::plain(&b"ops"[..]) };
-    node.consensus.propose(Arc::new(Command::QuarantineEnded(ended))).await.unwrap().answer.unwrap();
+    node.consensus.propose(Arc::new(Logged::from(Command::QuarantineEnded(&ended)))).await.unwrap().answer.unwrap();
     assert!(fence(&node.claim(3).await).0 > 1 << 60);
     assert!(is_indeterminate(&node.claim(2).await), "what was marked stays");
     node.consensus.snapshot_now().await.unwrap();
@@ -107,7 +105,7 @@ async fn without_a_gap_there_is_no_quarantine_and_old_fences_are_stale_all_the_s
 async fn ended_writes_stay_ended_until_a_restore() {
     let (node, _) = worked().await;
     let ended = WritesEnded { actor: Sealed::plain(&b"ops"[..]) };
-    node.consensus.propose(Arc::new(Command::WritesEnded(ended))).await.unwrap().answer.unwrap();
+    node.consensus.propose(Arc::new(Logged::from(Command::WritesEnded(&ended)))).await.unwrap().answer.unwrap();
     assert_eq!(node.claim(2).await.answer.unwrap_err().code, Code::Unavailable);
     let node = node.crash(true).await.unwrap();
     node.consensus.read_barrier().await.unwrap();

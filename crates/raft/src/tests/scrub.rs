@@ -13,10 +13,9 @@ async fn scrubbing(disk: &FaultDisk, engines: &Arc<MemoryEngines>) -> Consensus 
 }
 
 /// A claim of so many bytes.
-fn large(key: u64, bytes: usize) -> Arc<Command> {
-    let command = claim(key);
-    let Command::Claim(claim) = &*command else { panic!("a claim") };
-    Arc::new(Command::Claim(Box::new(Claim { labels: Some(Sealed::plain(vec![9; bytes])), ..(**claim).clone() })))
+fn large(key: u64, bytes: usize) -> Arc<Logged> {
+    let claim = claim_of(key);
+    Arc::new(Logged::from(Command::Claim(Claim { labels: Some(Sealed::plain(vec![9; bytes])), ..claim }.into())))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

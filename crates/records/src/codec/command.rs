@@ -19,7 +19,7 @@ macro_rules! conversions {
     ($($Same:ident)*) => {
         /// Decodes a logged command. The token that it may have been sent with is left out.
         #[inline]
-        pub fn unpack(packed: &entry::Command) -> Command<'_> {
+        pub(super) fn unpack(packed: &entry::Command) -> Command<'_> {
             match packed {
                 entry::Command::Claim(claim) => unpack_claim(claim),
                 entry::Command::Owner(owner) => unpack_owner(owner),
@@ -34,7 +34,7 @@ macro_rules! conversions {
         }
 
         /// The form in which a command is logged. One that uses no option keeps the form of feature level 1.
-        pub fn pack(command: Command<'_>) -> entry::Command {
+        pub(super) fn pack(command: Command<'_>) -> entry::Command {
             match command {
                 Command::Claim(request) => pack_claim(request, None, None),
                 Command::Cancel(request, by) => pack_claim(request, None, Some(by)),

@@ -1,9 +1,7 @@
-//! Log entries, and the packed commands in them.
-
-use std::sync::Arc;
+//! The packed commands of log entries.
 
 use bincode::{Decode, Encode};
-use semel_core::id::{Tenant, Time};
+use semel_core::id::Tenant;
 
 use super::{bundle, slot};
 use crate::data::{
@@ -15,7 +13,7 @@ use crate::data::{
 
 tagged_values! {
     /// A command as the log stores it.
-    Command {
+    Command in super {
         /// Forms the state.
         Init(Box<Init>) = 1,
         /// Opens a tenant.
@@ -83,7 +81,7 @@ tagged_values! {
 
 tagged_values! {
     /// A command that a token can authorize. Tags and values are those of [`Command`].
-    CallerCommand {
+    CallerCommand in super {
         /// Changes a policy.
         PolicySet(Box<PolicySet>) = 3,
         /// Claims a record.
@@ -106,25 +104,16 @@ tagged_values! {
 /// A command in the name of a token: it counts only if the token is good where the command is applied. So nothing that
 /// comes after a revocation takes place, through whichever node it came.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct ByToken {
+pub(super) struct ByToken {
     /// The token's id.
     pub token: [u8; 10],
     /// The command.
     pub command: CallerCommand,
 }
 
-/// What one log entry holds: the leader's time and the commands of many callers. Without commands it is a tick.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Entry {
-    /// Cluster time, stamped by the leader.
-    pub time: Time,
-    /// In this order.
-    pub commands: Vec<Arc<Command>>,
-}
-
 impl Command {
     /// The same in the name of a token; what no caller asks for stays as it is.
-    pub fn by_token(self, token: [u8; 10]) -> Self {
+    pub(super) fn by_token(self, token: [u8; 10]) -> Self {
         let command = match self {
             Command::PolicySet(set) => CallerCommand::PolicySet(set),
             Command::Claim(claim) => CallerCommand::Claim(claim),
@@ -140,7 +129,7 @@ impl Command {
     }
 
     /// The feature level that the cluster must have reached before this may be proposed.
-    pub fn feature_level(&self) -> u32 {
+    pub(super) fn feature_level(&self) -> u32 {
         let is_in_flight = |owner: &OwnerCommand| matches!(owner.action, OwnerAction::SuspendInFlight(_));
         if let Some(level) = extension_level(self) {
             return level;
@@ -187,7 +176,7 @@ impl Command {
     }
 
     /// The tenant that it is about; none where it is the cluster's own.
-    pub fn tenant(&self) -> Option<&Tenant> {
+    pub(super) fn tenant(&self) -> Option<&Tenant> {
         match self {
             Command::TenantOpened(opened) => Some(&opened.tenant),
             Command::SealedTenantOpened(sealed) => Some(&sealed.opened.tenant),

@@ -14,14 +14,14 @@ use bincode::{
 use semel_core::id::{Fence, Position, Time};
 
 use super::{
-    bundle, compact, size,
+    bundle, compact,
     slot::{self, Extension},
 };
 use crate::data::{self, Completed, Grant, Indeterminate, KeyedDigest, Resolved, Sealed, SharedTerms, tagged_values};
 
 tagged_values! {
     /// The state as stored.
-    Stored {
+    Stored in super {
         /// Owned: running or lapsed, staged or begun.
         InProgress(Arc<Grant>) = 1,
         /// Nobody knows whether the effect happened.
@@ -35,7 +35,7 @@ tagged_values! {
 
 /// A record's head as it is stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Head {
+pub(super) struct Head {
     /// The whole identity, sealed.
     pub id: Sealed,
     /// Position of the last visible change.
@@ -52,43 +52,6 @@ pub struct Head {
     pub stored: Stored,
 }
 
-impl Head {
-    /// The same record in another state, visibly changed at `version`.
-    pub fn moved_to(&self, version: Position, stored: Stored) -> Self {
-        Self { version, stored, ..self.clone() }
-    }
-
-    /// The grant, if the record has one.
-    pub fn grant(&self) -> Option<&Arc<Grant>> {
-        match &self.stored {
-            Stored::InProgress(grant) | Stored::Indeterminate((grant, _)) | Stored::Completed((grant, _)) => {
-                Some(grant)
-            }
-            Stored::Trace(_) => None,
-        }
-    }
-
-    /// The bytes that the record counts for.
-    pub fn bytes(&self) -> u64 {
-        size::of_head(&unpack_head(self))
-    }
-
-    /// When the lease ran out, if it did while the record was owned.
-    pub fn lapsed_at(&self, now: Time) -> Option<Time> {
-        unpack_head(self).lapsed_at(now)
-    }
-
-    /// Whether the outcome's body is stored under its own key.
-    pub fn has_body(&self) -> bool {
-        self.separate_body().is_some()
-    }
-
-    /// The length of such a body.
-    pub fn separate_body(&self) -> Option<u32> {
-        unpack_head(self).separate_body()
-    }
-}
-
 fn grant_mut(stored: &mut Stored) -> Option<&mut Arc<Grant>> {
     match stored {
         Stored::InProgress(grant) | Stored::Indeterminate((grant, _)) | Stored::Completed((grant, _)) => Some(grant),
@@ -97,7 +60,7 @@ fn grant_mut(stored: &mut Stored) -> Option<&mut Arc<Grant>> {
 }
 
 /// The form in which a head is stored.
-pub fn pack_head(head: &data::Head) -> Head {
+pub(super) fn pack_head(head: &data::Head) -> Head {
     let mut id = head.id.clone();
     let stored = match &head.stored {
         data::Stored::InProgress(grant) => Stored::InProgress(pack_grant(grant, &head.terms)),
@@ -145,7 +108,7 @@ fn cancellation(grant: &Grant, until: Time) -> Completed {
 }
 
 /// Decodes a packed head. A slot that can't be read stays in its field, so nothing is lost.
-pub fn unpack_head(head: &Head) -> data::Head {
+pub(super) fn unpack_head(head: &Head) -> data::Head {
     unpack_owned(head.clone())
 }
 
@@ -237,3 +200,5 @@ impl<C> Decode<C> for data::Head {
         Head::decode(from).map(unpack_owned)
     }
 }
+
+bincode::impl_borrow_decode!(data::Head);

@@ -1,38 +1,28 @@
 //! Converts between typed values and what is logged, stored or sent to another node. FORMAT.md describes the bytes.
 //!
-//! Commands, heads and answers also have a [`packed`] form, which mirrors their bytes. Only this layer knows how the
-//! features of later releases fit into that form.
+//! Commands and heads have a *packed* form, which mirrors their bytes and fits the features of later releases into the
+//! fields of the first. That form is private to this layer. Others build and read a [`data::Command`](crate::data::Command),
+//! and carry it as an opaque [`Logged`].
 
-mod answer;
 pub mod bundle;
 mod command;
 mod compact;
+pub mod describe;
 mod entry;
 mod head;
 mod key_table;
 pub mod keys;
+mod logged;
 mod obstacle;
 pub mod size;
 mod slot;
+#[cfg(test)]
+mod tests;
 mod value;
 pub mod wire;
 
-pub(crate) use answer::pack_answer;
-pub use answer::{pack_claim_answer, unpack_claim_answer};
-pub use command::{pack, unpack};
 pub(crate) use head::has_unreadable_terms;
-pub use head::{pack_head, unpack_head};
 pub use key_table::{KeyRow, KeyTable};
-pub use obstacle::{is_moved, unpack_obstacle};
-#[cfg(test)]
-pub(crate) use slot::split;
+pub use logged::{Entry, Logged};
+pub use obstacle::{is_moved, obstacle_of};
 pub use value::{CodecError, FORMAT_VERSION, decode, encode, encode_globals, encode_onto};
-
-/// Commands, heads and answers as Raft and the store carry them. Their encodings are stored, so they can't change.
-pub mod packed {
-    pub use super::{
-        answer::{Answer, Applied, ClaimAnswer, New},
-        entry::{ByToken, CallerCommand, Command, Entry},
-        head::{Head, Stored},
-    };
-}

@@ -17,7 +17,7 @@ macro_rules! obstacles {
         }
 
         /// The obstacle that a refusal of the state machine carries, if any.
-        pub fn unpack_obstacle(refusal: &Refusal) -> Option<Obstacle> {
+        pub fn obstacle_of(refusal: &Refusal) -> Option<Obstacle> {
             match (refusal.code, &*refusal.detail) {
                 $((Code::$Code, $detail) => Some(Obstacle::$Obstacle),)*
                 _ => None,
@@ -37,7 +37,7 @@ obstacles! {
 
 /// Whether a refusal carries [`Obstacle::Moved`].
 pub fn is_moved(refusal: &Refusal) -> bool {
-    unpack_obstacle(refusal) == Some(Obstacle::Moved)
+    obstacle_of(refusal) == Some(Obstacle::Moved)
 }
 
 #[cfg(test)]
@@ -69,8 +69,8 @@ mod tests {
         for (obstacle, text) in released {
             let received = decode_refusal(&encode_refusal(&obstacle.into())).unwrap();
             assert_eq!(received.to_string(), text);
-            assert_eq!(unpack_obstacle(&received), Some(obstacle));
-            assert_eq!(unpack_obstacle(&Refusal { code: Code::Internal, ..received }), None);
+            assert_eq!(obstacle_of(&received), Some(obstacle));
+            assert_eq!(obstacle_of(&Refusal { code: Code::Internal, ..received }), None);
         }
     }
 }

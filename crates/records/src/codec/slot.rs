@@ -60,7 +60,7 @@ const WITH_HASHED_IDS: u8 = 32;
 
 /// What a slot holds beside the field's usual content.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Extension<'a> {
+pub(super) enum Extension<'a> {
     /// In a claim's labels.
     Claim(Box<ClaimOptions>, Option<Box<LostReport>>, Option<Box<Cancellation>>),
     /// In a grant's labels.
@@ -101,7 +101,7 @@ pub(crate) enum Extension<'a> {
 
 impl Extension<'_> {
     /// The field that holds this extension and `content`.
-    pub(crate) fn attach(&self, content: Option<&Sealed>) -> Sealed {
+    pub(super) fn attach(&self, content: Option<&Sealed>) -> Sealed {
         Sealed { key_id: KEY_ID, bytes: Blob(value::encode(&(self, content))) }
     }
 
@@ -117,7 +117,7 @@ pub(super) fn is_extended(field: &Sealed) -> bool {
 
 /// The extension and the usual content of an extended field.
 #[inline]
-pub(crate) fn split(field: &Sealed) -> Option<(Extension<'static>, Option<Sealed>)> {
+pub(super) fn split(field: &Sealed) -> Option<(Extension<'static>, Option<Sealed>)> {
     if is_extended(field) { value::decode(&field.bytes.0).ok() } else { None }
 }
 

@@ -8,12 +8,13 @@ use bincode::{
     error::{DecodeError, EncodeError},
 };
 use bytes::Bytes;
-use semel_core::refusal::{Code, Refusal};
-
-use super::{
-    answer::{Answer, Applied, ClaimAnswer},
-    value::{self, CodecError},
+use semel_core::{
+    id::{Fence, Position, Time, Uuid},
+    refusal::{Code, Refusal},
 };
+
+use super::value::{self, CodecError};
+use crate::data::{Answer, Applied, ClaimAnswer, ExpiredReason, Head, Phase, Point};
 
 /// What became of each command, in the order in which they were sent.
 pub type Answers = Vec<Result<Applied, Refusal>>;
@@ -155,9 +156,15 @@ impl<C> Decode<C> for Answer {
 impl Encode for ClaimAnswer {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         match self {
-            ClaimAnswer::New(new) => {
-                1_u8.encode(encoder)?;
-                new.encode(encoder)
+            ClaimAnswer::New { head, repeated } => {
+                let grant = head.grant().expect("a granted record has a grant");
+                let phase = if grant.begun.is_some() { Phase::Begun } else { Phase::Staged };
+                (1_u8, grant.fence(), grant.attempt, grant.attempt_id, phase, head.version, repeated)
+                    .encode(encoder)?;
+                (grant.lease_ms, grant.deadline, &grant.checkpoint, head).encode(encoder)
+            }
+            ClaimAnswer::Cancelled { until } => {
+                (6_u8, ExpiredReason::Forgotten, None::<Time>, Some(until)).encode(encoder)
             }
             ClaimAnswer::InProgress { retry_after_ms, since } => (2_u8, *retry_after_ms, *since).encode(encoder),
             ClaimAnswer::Conflict { state, since } => (3_u8, *state, *since).encode(encoder),
@@ -179,7 +186,15 @@ impl Encode for ClaimAnswer {
 impl<C> Decode<C> for ClaimAnswer {
     fn decode<D: Decoder<Context = C>>(decoder: &mut D) -> Result<Self, DecodeError> {
         Ok(match u8::decode(decoder)? {
-            1 => ClaimAnswer::New(Decode::decode(decoder)?),
+            1 => {
+                // The head has all of these values but one. Nodes up to 0.6.0 read them.
+                let (.., repeated): (Fence, u32, Uuid, Phase, Position, bool) = Decode::decode(decoder)?;
+                let (.., head): (u32, Time, Option<Point>, Head) = Decode::decode(decoder)?;
+                if head.grant().is_none() {
+                    return Err(DecodeError::Other("a granted record has no grant"));
+                }
+                ClaimAnswer::New { head: head.into(), repeated }
+            }
             2 => {
                 let (retry_after_ms, since) = Decode::decode(decoder)?;
                 ClaimAnswer::InProgress { retry_after_ms, since }
@@ -193,10 +208,11 @@ impl<C> Decode<C> for ClaimAnswer {
                 ClaimAnswer::Indeterminate { since, reason: Decode::decode(decoder)?, retry_after_ms }
             }
             5 => ClaimAnswer::Completed(Decode::decode(decoder)?),
-            6 => {
-                let (reason, completed_at, evidence_until) = Decode::decode(decoder)?;
-                ClaimAnswer::Expired { reason, completed_at, evidence_until }
-            }
+            6 => match Decode::decode(decoder)? {
+                // A cancelled key has evidence, but no time of completion.
+                (_, None, Some(until)) => ClaimAnswer::Cancelled { until },
+                (reason, completed_at, evidence_until) => ClaimAnswer::Expired { reason, completed_at, evidence_until },
+            },
             _ => return Err(DecodeError::Other("unknown tag of ClaimAnswer")),
         })
     }

@@ -3,7 +3,10 @@
 use std::sync::Arc;
 
 use bincode::{Decode, Encode};
-use semel_core::id::{Position, Time};
+use semel_core::{
+    id::{Position, Time},
+    refusal::Refusal,
+};
 
 use super::{
     encoding::tagged_words,
@@ -13,6 +16,17 @@ use super::{
     policy::Effective,
     token::Token,
 };
+
+/// A command's answer and the position at which it was decided.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Applied {
+    /// The position of the command.
+    pub index: Position,
+    /// Cluster time as applied.
+    pub now: Time,
+    /// The answer.
+    pub answer: Result<Answer, Refusal>,
+}
 
 /// Answers of all commands.
 #[derive(Clone, Debug, PartialEq)]

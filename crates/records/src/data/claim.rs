@@ -97,6 +97,12 @@ impl Request<'_> {
     }
 }
 
+impl From<Claim> for Request<'_> {
+    fn from(claim: Claim) -> Self {
+        Self::new(claim, ClaimOptions::default())
+    }
+}
+
 /// Who cancels a key, and why.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Cancellation {

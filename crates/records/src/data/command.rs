@@ -103,3 +103,21 @@ pub enum Command<'a> {
     /// Removes a data key that is no longer used.
     DataKeyRemoved(&'a DataKeyRemoved),
 }
+
+impl Command<'_> {
+    /// The request of a claim, a cancellation or a late report.
+    pub fn request(&self) -> Option<&Request<'_>> {
+        match self {
+            Self::Claim(request) | Self::Cancel(request, _) | Self::LateReport(request, _) => Some(request),
+            _ => None,
+        }
+    }
+
+    /// The restore that this starts, whether or not it has lost writes.
+    pub fn restored(&self) -> Option<&Restored> {
+        match self {
+            Self::Restored(restored, _) | Self::Moved(restored, _) => Some(restored),
+            _ => None,
+        }
+    }
+}

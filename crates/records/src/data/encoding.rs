@@ -81,13 +81,14 @@ macro_rules! tagged_words {
 pub(super) use tagged_words;
 
 /// An enum whose variants each hold one value, with explicit one-byte tags. With `prefix TAGS in CHOOSE`, a value gets
-/// the tag that `CHOOSE` returns as a prefix.
+/// the tag that `CHOOSE` returns as a prefix. With `in super`, the enum is private to the parent module.
 macro_rules! tagged_values {
-    ($(#[$doc:meta])* $Name:ident { $($(#[$vdoc:meta])* $Variant:ident($Value:ty) = $tag:literal,)* }
+    ($(#[$doc:meta])* $Name:ident $(in $scope:tt)?
+     { $($(#[$vdoc:meta])* $Variant:ident($Value:ty) = $tag:literal,)* }
      $(prefix $prefixes:pat in $choose:path)?) => {
         $(#[$doc])*
         #[derive(Clone, Debug, PartialEq, Eq)]
-        pub enum $Name { $($(#[$vdoc])* $Variant($Value),)* }
+        pub $(($scope))? enum $Name { $($(#[$vdoc])* $Variant($Value),)* }
 
         impl bincode::Encode for $Name {
             fn encode<E: bincode::enc::Encoder>(&self, encoder: &mut E) -> Result<(), bincode::error::EncodeError> {

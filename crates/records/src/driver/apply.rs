@@ -12,19 +12,15 @@ use semel_core::{
 };
 
 use crate::{
-    codec::{
-        self,
-        packed::{self, Applied, Entry},
-    },
-    data::{Answer, Command, Moment},
-    rules::restore::revocation,
+    codec::Entry,
+    data::{Answer, Applied, Command, Moment},
     rules::{
         State,
         admin::{clocks, closing, cluster, policy, rekey, reseal, sealing, tenant, token},
         call::{call_schedule, optional, reads, steer, wait_events},
         index::sweep,
         key::{cancel, claim, forget, late_report, owner, reconcile},
-        restore,
+        restore::{self, revocation},
     },
 };
 
@@ -36,16 +32,15 @@ pub fn apply(state: &mut impl State, entry: &Entry) -> Vec<Applied> {
     let mut answers = Vec::with_capacity(entry.commands.len());
     for logged in &entry.commands {
         let moment = Moment { position: advance(state, now), at: now };
-        let token = if let packed::Command::ByToken(by) = &**logged { Some(&by.token) } else { None };
-        let command = codec::unpack(logged);
+        let command = logged.command();
         let request = call_schedule::affected_by(state, &command);
         let refused = optional::refused_by(state, &command, now);
-        let answer = run(state, &command, token, moment);
+        let answer = run(state, &command, logged.token(), moment);
         refused.iter().for_each(|record| optional::supersede(state, record, now));
         request.iter().for_each(|request| call_schedule::update(state, request, now));
         // A restore moves the position.
         let index = state.globals().position;
-        let answer = answer.map(codec::pack_answer).map_err(|refusal| Refusal { index: Some(index), ..refusal });
+        let answer = answer.map_err(|refusal| Refusal { index: Some(index), ..refusal });
         answers.push(Applied { index, now, answer });
     }
     answers

@@ -17,7 +17,6 @@ use crate::{
             META_CLOCKS, META_ENDED, META_GAP_START, META_GLOBALS, META_LOSS, POLICY_PREFIX, StoreKey,
             recovery_policy_key, recovery_policy_level,
         },
-        packed,
     },
     data::{
         AuditRow, Counters, Deadline, Ended, Event, Globals, Head, Loss, PolicyLevel, Reading, RecordRef,
@@ -224,25 +223,19 @@ impl State for MemoryState {
     fn put_recovery_policy(&mut self, tenant: &Tenant, operation: Option<KeyedHash>, policy: RecoveryPolicy) {
         put(&mut self.recovery, (tenant.clone(), operation), policy.stored());
     }
-    fn head(&self, record: &RecordRef) -> Option<Arc<packed::Head>> {
-        self.load(record).map(|head| codec::pack_head(&head).into())
-    }
-    fn put_head(&mut self, record: &RecordRef, head: Option<Arc<packed::Head>>) {
-        self.save(record, head.map(|head| codec::unpack_head(&head).into()));
-    }
     fn load(&self, record: &RecordRef) -> Option<Arc<Head>> {
         self.heads.get(record).cloned()
     }
     fn save(&mut self, record: &RecordRef, head: Option<Arc<Head>>) {
         put(&mut self.heads, record.clone(), head);
     }
-    fn records_of(&mut self, tenant: &Tenant, max: usize) -> Vec<(RecordRef, Arc<packed::Head>)> {
+    fn records_of(&mut self, tenant: &Tenant, max: usize) -> Vec<(RecordRef, Arc<Head>)> {
         let own = self.heads.iter().filter(|(record, _)| record.tenant == *tenant).take(max);
-        own.map(|(record, head)| (record.clone(), codec::pack_head(head).into())).collect()
+        own.map(|(record, head)| (record.clone(), head.clone())).collect()
     }
-    fn heads_after(&self, cursor: Option<&RecordRef>, max: usize) -> Vec<(RecordRef, Arc<packed::Head>)> {
+    fn heads_after(&self, cursor: Option<&RecordRef>, max: usize) -> Vec<(RecordRef, Arc<Head>)> {
         let heads = self.heads.range((cursor.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
-        heads.take(max).map(|(record, head)| (record.clone(), codec::pack_head(head).into())).collect()
+        heads.take(max).map(|(record, head)| (record.clone(), head.clone())).collect()
     }
     fn in_progress_until(&self, until: Time, max: usize) -> Vec<RecordRef> {
         let entries = self.since.keys().filter(|(list, at, _)| *list == SinceList::InProgress && *at <= until);

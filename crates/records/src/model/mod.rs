@@ -36,8 +36,8 @@ use semel_core::{
 };
 
 use crate::{
-    codec::{self, packed::Command},
-    data::{self, Leads, Limits, OwnerOption, Policy, RecordRef, Restored},
+    codec::Logged,
+    data::{Command, Leads, Limits, OwnerOption, Policy, RecordRef, Restored},
     rules::admin::clocks::TOLERANCE_MS,
 };
 
@@ -115,23 +115,28 @@ impl Model {
     }
 
     /// Applies a command, and returns the answer that it must get. `actual` counts only where that is left open.
-    pub fn apply(&mut self, command: &Command, position: u64, actual: &Said) -> Said {
+    pub fn apply(&mut self, command: &Logged, position: u64, actual: &Said) -> Said {
         self.position = position;
         let unavailable = Said::Refused(Code::Unavailable);
+        let typed = command.command();
         let goes_on = matches!(
-            command,
-            Command::Restored(_)
+            typed,
+            Command::Restored(..)
+                | Command::Moved(..)
                 | Command::WritesEnded(_)
                 | Command::NodeRetired(_)
                 | Command::FeatureRaised(_)
                 | Command::Noted(_)
+                | Command::ReceiptsTrusted(_)
+                | Command::AllRecorded(_)
+                | Command::ClocksRead(_)
         );
-        let forms = matches!(command, Command::Init(_) | Command::SealedInit(_));
+        let forms = matches!(typed, Command::Init(_) | Command::SealedInit(_));
         if (!self.is_formed && !forms) || (self.has_ended && !goes_on) {
             return unavailable;
         }
-        let set_for = if let Command::PolicySet(set) = command { Some(&set.tenant) } else { None };
-        if let Some(tenant) = record_of(command).map(|record| &record.tenant).or(set_for) {
+        let set_for = if let Command::PolicySet(set, _) = &typed { Some(&set.tenant) } else { None };
+        if let Some(tenant) = command.record().map(|record| &record.tenant).or(set_for) {
             if self.rotated.contains(tenant) && *actual == unavailable {
                 return unavailable;
             }
@@ -139,30 +144,31 @@ impl Model {
                 return Said::Refused(Code::Forbidden);
             }
         }
-        if let Some(record) = record_of(command) {
+        if let Some(record) = command.record() {
             self.complete_waiting();
             if self.records.get(record).is_some_and(|record| record.is_over(self.now)) {
                 self.records.remove(record);
             }
         }
-        if let Command::ByToken(_) = command {
+        if command.token().is_some() {
             return actual.clone();
         }
-        let unpacked = codec::unpack(command);
-        let details = match &unpacked {
-            data::Command::Owner(_, Some(OwnerOption::Details(details)))
-            | data::Command::Resolve(.., Some(details)) => Some(details),
+
+        let details = match &typed {
+            Command::Owner(_, Some(OwnerOption::Details(details))) | Command::Resolve(.., Some(details)) => {
+                Some(details)
+            }
             _ => None,
         };
         self.is_refusal = details.is_some_and(|details| details.is_refusal)
-            || matches!(&unpacked, data::Command::Owner(_, Some(OwnerOption::Checked(true))))
-            || matches!(&unpacked, data::Command::Claim(read) if read.options.call.is_refusal)
-            || matches!(&unpacked, data::Command::LateReport(_, report) if report.is_refusal);
-        let receipt = record_of(command).zip(details.and_then(|details| details.receipt));
+            || matches!(&typed, Command::Owner(_, Some(OwnerOption::Checked(true))))
+            || matches!(&typed, Command::Claim(read) if read.options.call.is_refusal)
+            || matches!(&typed, Command::LateReport(_, report) if report.is_refusal);
+        let receipt = command.record().zip(details.and_then(|details| details.receipt));
         let before = receipt.and_then(|(of, _)| self.read(of)).map(|(_, record)| record.clone());
-        let request = self.concerned(&unpacked);
-        let refused = record_of(command).filter(|of| self.is_refusal && !self.has_result(of));
-        let said = self.run(&unpacked, actual);
+        let request = self.concerned(&typed);
+        let refused = command.record().filter(|of| self.is_refusal && !self.has_result(of));
+        let said = self.run(&typed, actual);
         refused.into_iter().for_each(|of| self.supersede(of));
         if let Some(((of, fence), before)) = receipt.zip(before) {
             self.read_receipt(of, &before, fence.0);
@@ -171,8 +177,7 @@ impl Model {
         said
     }
 
-    fn run(&mut self, command: &data::Command<'_>, actual: &Said) -> Said {
-        use data::Command;
+    fn run(&mut self, command: &Command<'_>, actual: &Said) -> Said {
         match command {
             Command::Claim(read) if let Some(result) = &read.options.result => {
                 return self.bring_read(read, result, actual);
@@ -337,16 +342,4 @@ fn widest(readings: &[(u64, Leads)]) -> Leads {
 
 fn at_least_zero(ms: i64) -> u64 {
     ms.max(0).unsigned_abs()
-}
-
-/// The record that a command is about.
-pub fn record_of(command: &Command) -> Option<&RecordRef> {
-    match command {
-        Command::Claim(claim) => Some(&claim.record),
-        Command::Owner(owner) => Some(&owner.record),
-        Command::Investigate(investigate) => Some(&investigate.record),
-        Command::Resolve(resolve) => Some(&resolve.record),
-        Command::Forget(forget) => Some(&forget.record),
-        _ => None,
-    }
 }

@@ -3,11 +3,8 @@
 use semel_core::refusal::{Code, Refusal};
 
 use crate::{
-    codec::{
-        is_moved,
-        packed::{Answer, ClaimAnswer},
-    },
-    data::{ExpiredReason, KeyedDigest, Phase, ReasonTag, Sealed, StateWord},
+    codec::is_moved,
+    data::{Answer, ClaimAnswer, ExpiredReason, KeyedDigest, Phase, ReasonTag, Sealed, StateWord},
 };
 
 /// An answer. The fields are those of [`Answer`].
@@ -106,16 +103,22 @@ impl Said {
 
     fn of_claim(answer: &ClaimAnswer) -> Self {
         match answer {
-            ClaimAnswer::New(new) => Said::New {
-                fence: new.fence.0,
-                attempt: new.attempt,
-                begun: new.phase == Phase::Begun,
-                version: new.version.0,
-                repeated: new.repeated,
-                lease_ms: new.lease_ms,
-                deadline: new.lease_deadline.0,
-                point: new.checkpoint.as_ref().map(|point| point.digest),
-            },
+            ClaimAnswer::New { head, repeated } => {
+                let grant = head.grant().expect("a granted record has a grant");
+                Said::New {
+                    fence: grant.fence().0,
+                    attempt: grant.attempt,
+                    begun: grant.begun.is_some(),
+                    version: head.version.0,
+                    repeated: *repeated,
+                    lease_ms: grant.lease_ms,
+                    deadline: grant.deadline.0,
+                    point: grant.checkpoint.as_ref().map(|point| point.digest),
+                }
+            }
+            ClaimAnswer::Cancelled { until } => {
+                Said::Expired { reason: ExpiredReason::Forgotten, at: None, until: Some(until.0) }
+            }
             ClaimAnswer::InProgress { retry_after_ms, since } => {
                 Said::InProgress { retry_after_ms: *retry_after_ms, since: since.0 }
             }

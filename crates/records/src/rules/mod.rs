@@ -20,4 +20,4 @@ pub(crate) mod replay;
 pub mod restore;
 mod state;
 
-pub use state::{State, unpacked};
+pub use state::State;

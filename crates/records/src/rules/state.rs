@@ -5,7 +5,7 @@ use std::sync::Arc;
 use semel_core::id::{KeyedHash, Position, Tenant, Time};
 
 use crate::{
-    codec::{self, KeyRow, KeyTable, packed},
+    codec::{KeyRow, KeyTable},
     data::{
         AuditRow, Counters, Deadline, Ended, Event, Globals, Head, Loss, PolicyLevel, Reading, RecordRef,
         RecoveryPolicy, Row, Sealed, SinceList, TenantState, Token,
@@ -48,23 +48,15 @@ pub trait State {
     fn recovery_policy(&self, tenant: &Tenant, operation: Option<KeyedHash>) -> RecoveryPolicy;
     /// Writes them. Empty settings remove the row.
     fn put_recovery_policy(&mut self, tenant: &Tenant, operation: Option<KeyedHash>, policy: RecoveryPolicy);
-    /// A record's head. A state that keeps decoded heads overrides this and [`Self::save`], to avoid the conversions.
-    fn load(&self, record: &RecordRef) -> Option<Arc<Head>> {
-        self.head(record).map(|head| codec::unpack_head(&head).into())
-    }
+    /// A record's head.
+    fn load(&self, record: &RecordRef) -> Option<Arc<Head>>;
     /// Writes or removes a record's head.
-    fn save(&mut self, record: &RecordRef, head: Option<Arc<Head>>) {
-        self.put_head(record, head.map(|head| codec::pack_head(&head).into()));
-    }
-    /// A head in its stored form.
-    fn head(&self, record: &RecordRef) -> Option<Arc<packed::Head>>;
-    /// Writes or removes a head in its stored form.
-    fn put_head(&mut self, record: &RecordRef, head: Option<Arc<packed::Head>>);
+    fn save(&mut self, record: &RecordRef, head: Option<Arc<Head>>);
     /// Up to `max` heads of a tenant that is closed, the first that there are in the order of their keys. Whoever asks removes
     /// all that are answered.
-    fn records_of(&mut self, tenant: &Tenant, max: usize) -> Vec<(RecordRef, Arc<packed::Head>)>;
+    fn records_of(&mut self, tenant: &Tenant, max: usize) -> Vec<(RecordRef, Arc<Head>)>;
     /// The first `max` heads after `cursor` in key order, over all tenants.
-    fn heads_after(&self, cursor: Option<&RecordRef>, max: usize) -> Vec<(RecordRef, Arc<packed::Head>)>;
+    fn heads_after(&self, cursor: Option<&RecordRef>, max: usize) -> Vec<(RecordRef, Arc<Head>)>;
     /// The first `max` records of the in-progress lists that were granted at or before `until`, in key order.
     fn in_progress_until(&self, until: Time, max: usize) -> Vec<RecordRef>;
     /// Up to `max` policy levels of a tenant, its own first.
@@ -110,9 +102,4 @@ pub trait State {
     fn put_key(&mut self, row: KeyRow);
     /// Notes an event of the position that is being applied.
     fn note(&mut self, event: Event);
-}
-
-/// Decodes the heads that a scan of a [`State`] has found.
-pub fn unpacked(found: Vec<(RecordRef, Arc<packed::Head>)>) -> Vec<(RecordRef, Arc<Head>)> {
-    found.into_iter().map(|(record, head)| (record, codec::unpack_head(&head).into())).collect()
 }

@@ -9,13 +9,10 @@ use semel_core::{
 
 use super::world::{START_MS, World};
 use crate::{
-    codec::{
-        packed::{Answer, Applied, ClaimAnswer, New},
-        unpack_head, unpack_obstacle,
-    },
+    codec::obstacle_of,
     data::{
-        BodyPlace, Changed, Completed, Effective, Event, Head, Indeterminate, Obstacle, Point, Reason, RecordRef,
-        Sealed, SinceList, Standing, StateWord, Terms, WHILE_OPEN,
+        Answer, Applied, BodyPlace, Changed, ClaimAnswer, Completed, Effective, Event, Head, Indeterminate, Obstacle,
+        Point, Reason, RecordRef, Sealed, SinceList, Standing, StateWord, Terms, WHILE_OPEN,
     },
     rules::{
         State,
@@ -56,7 +53,7 @@ pub(crate) fn of(world: &World, applied: &Applied) -> String {
                 parts.next().expect("operation"),
                 parts.next().expect("key")
             ));
-            view(world, Some(&unpack_head(head)), &super::world::reference(&line, line.key()), applied.now)
+            view(world, Some(head), &super::world::reference(&line, line.key()), applied.now)
         }
         Ok(Answer::Policy(effective)) => policy(effective),
         Ok(Answer::Token(token)) => format!("token {}", token.permissions),
@@ -88,7 +85,7 @@ pub(super) fn call(world: &World, record: &RecordRef, now: Time) -> String {
 }
 
 fn refused(refusal: &Refusal) -> String {
-    if let Some(obstacle) = unpack_obstacle(refusal).filter(|obstacle| *obstacle != Obstacle::SkipsEffects) {
+    if let Some(obstacle) = obstacle_of(refusal).filter(|obstacle| *obstacle != Obstacle::SkipsEffects) {
         return format!("{obstacle:?}").to_lowercase();
     }
     let mut words = refusal.code.as_str().to_owned();
@@ -103,18 +100,19 @@ fn refused(refusal: &Refusal) -> String {
 
 fn claim(world: &World, answer: &ClaimAnswer, applied: &Applied) -> String {
     match answer {
-        ClaimAnswer::New(new) => {
-            let New { fence, attempt, phase, version, lease_ms, lease_deadline, .. } = &**new;
+        ClaimAnswer::New { head, repeated } => {
+            let grant = head.grant().expect("a granted record has a grant");
+            let (fence, attempt, lease_ms) = (grant.fence(), grant.attempt, grant.lease_ms);
             let mut words = format!(
                 "new fence={} attempt={attempt} phase={} version={} lease={lease_ms}ms deadline={} checkpoint={} id={}",
                 world.label(Position(fence.0)),
-                phase.as_str(),
-                world.label(*version),
-                ms(*lease_deadline),
-                point(world, new.checkpoint.as_ref()),
-                world.names.attempts[&new.attempt_id],
+                if grant.begun.is_some() { "begun" } else { "staged" },
+                world.label(head.version),
+                ms(grant.deadline),
+                point(world, grant.checkpoint.as_ref()),
+                world.names.attempts[&grant.attempt_id],
             );
-            if new.repeated {
+            if *repeated {
                 words.push_str(" repeated");
             } else {
                 assert_eq!(fence.0, applied.index.0, "a fence is the position of its grant");
@@ -132,9 +130,9 @@ fn claim(world: &World, answer: &ClaimAnswer, applied: &Applied) -> String {
             let body = replay.sealed_body().map_or("not_stored".to_owned(), |body| short(text(body)));
             format!("completed body={body} completed_at={}", ms(replay.completed_at))
         }
+        ClaimAnswer::Cancelled { .. } => "expired reason=cancelled".to_owned(),
         ClaimAnswer::Expired { reason, completed_at, evidence_until } => {
-            let is_cancelled = completed_at.is_none() && evidence_until.is_some();
-            let mut words = format!("expired reason={}", if is_cancelled { "cancelled" } else { reason.as_str() });
+            let mut words = format!("expired reason={}", reason.as_str());
             if let (Some(completed_at), Some(until)) = (completed_at, evidence_until) {
                 let _ = write!(words, " completed_at={} evidence_until={}", ms(*completed_at), ms(*until));
             }

@@ -14,13 +14,12 @@ use super::{
 };
 use crate::{
     codec::{
-        self, CodecError,
+        self, CodecError, Entry, Logged,
         keys::{META_ENDED, META_GLOBALS, META_SEALING, StoreKey},
-        packed::{Command, Entry},
     },
     data::{
-        AuditRow, Closing, Counters, DataKeys, Deadline, Deed, Enabled, Ended, Globals, Head, PolicyLevel, RingEntry,
-        Row, Sealing, TenantState, Token,
+        AuditRow, Closing, Command, Counters, DataKeys, Deadline, Deed, Enabled, Ended, Globals, Head, PolicyLevel,
+        RingEntry, Row, Sealing, TenantState, Token,
     },
     driver::{MemoryState, apply, check},
     rules::State,
@@ -168,7 +167,7 @@ fn the_example_in_the_document_decodes() {
     assert_eq!((deadline.kind.as_str(), deadline.since, deadline.bytes), ("lease_hold", Time(1_767_225_600_000), 262));
     let entry: Entry = codec::decode(entry).unwrap();
     let [command] = &entry.commands[..] else { panic!("one command") };
-    let Command::Owner(owner) = &**command else { panic!("an owner's command") };
+    let Command::Owner(owner, _) = command.command() else { panic!("an owner's command") };
     assert_eq!((entry.time, owner.fence.0, &owner.record), (Time(1_767_225_605_000), 6, &record));
 }
 
@@ -246,7 +245,7 @@ fn decode_all(bytes: &[u8]) -> bool {
     let all = [
         StoreKey::decode(bytes).is_ok(),
         codec::decode::<Entry>(bytes).is_ok(),
-        codec::decode::<Command>(bytes).is_ok(),
+        codec::decode::<Logged>(bytes).is_ok(),
         codec::decode::<Head>(bytes).is_ok(),
         codec::decode::<Row>(bytes).is_ok(),
         codec::decode::<Deadline>(bytes).is_ok(),

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use crate::{
-    codec::packed::{Applied, Command, Entry},
-    data::{Head, RecordRef, Standing},
+    codec::{Entry, Logged},
+    data::{Applied, Head, RecordRef, Standing},
     driver::MemoryState,
-    model::{self, Model, Said, record_of},
+    model::{self, Model, Said},
     rules::{
         State,
         call::{attempts, call_schedule, order},
@@ -23,7 +23,7 @@ pub(super) fn entry(model: &mut Model, state: &MemoryState, entry: &Entry, appli
         assert_eq!(actual, model.apply(command, applied.index.0, &actual), "the core and the model, on {command:?}");
     }
     model.end_entry(state.globals().position.0);
-    let named = entry.commands.iter().map(Arc::as_ref).filter_map(|command: &Command| record_of(command));
+    let named = entry.commands.iter().map(Arc::as_ref).filter_map(|command: &Logged| command.record());
     for of in named.chain(model.records.keys()) {
         record(model, state, of);
     }

@@ -8,12 +8,8 @@ use super::{
     world::{Sweeps, World},
 };
 use crate::{
-    codec::{
-        self,
-        keys::{recovery_policy_key, recovery_policy_level},
-        packed::Entry,
-    },
-    data::{Blob, Revocation, Sealed},
+    codec::{self, Entry},
+    data::Revocation,
     rules::{State, restore::revocation},
 };
 
@@ -30,7 +26,7 @@ const EXTENDED: [&str; 9] = [
     "claim new names=new,old fp=1:weak,2:a kept_scheme=1 former_fp=weak shared window=9s never_retake within=outer",
 ];
 
-fn story() -> World {
+pub(crate) fn story() -> World {
     let mut world = World::new(Sweeps::AsTold, None);
     for line in ["raise level=5"].iter().chain(&EXTENDED) {
         world.run(&Line::parse(line));
@@ -59,7 +55,7 @@ const PROVEN: [&str; 17] = [
     "claim late cancel",
 ];
 
-fn story_of_level_6() -> World {
+pub(crate) fn story_of_level_6() -> World {
     let mut world = World::new(Sweeps::AsTold, None);
     PROVEN.iter().for_each(|line| drop(world.run(&Line::parse(line))));
     world
@@ -79,7 +75,7 @@ fn level_6_keeps_its_bytes_and_stops_older_releases() {
 }
 
 /// Writes every value of level 7.
-fn story_of_level_7() -> World {
+pub(crate) fn story_of_level_7() -> World {
     let mut world = World::new(Sweeps::AsTold, None);
     let mut run = |lines: &[&str]| lines.iter().for_each(|line| drop(world.run(&Line::parse(line))));
     run(&["raise level=7", "claim freed", "resolve freed verdict=no_effect version=now at=1h"]);
@@ -112,7 +108,7 @@ fn level_7_keeps_its_bytes_and_stops_older_releases() {
 }
 
 /// Writes every value of level 8.
-fn story_of_level_8() -> World {
+pub(crate) fn story_of_level_8() -> World {
     let mut world = World::new(Sweeps::AsTold, None);
     let lines = [
         "raise level=8",
@@ -166,7 +162,7 @@ fn level_8_keeps_its_bytes_and_stops_older_releases() {
 }
 
 /// Writes every value of level 9.
-fn story_of_level_9() -> World {
+pub(crate) fn story_of_level_9() -> World {
     let mut world = World::new(Sweeps::AsTold, None);
     let lines = [
         "raise level=9",
@@ -255,31 +251,4 @@ fn completion_deletes_the_request_and_expiry_the_service() {
     assert_eq!(stored(&world), [false, true]);
     world.run(&Line::parse("tick at=2d"));
     assert_eq!(stored(&world), [false, false]);
-}
-
-#[test]
-fn fuzz_extensions() {
-    let heads = story().state.heads_after(None, usize::MAX);
-    let field = heads.iter().find_map(|(_, head)| head.grant()?.labels.clone()).unwrap();
-    let reserved = heads.iter().find(|(_, head)| codec::split(&head.id).is_some()).unwrap().1.id.bytes.0.to_vec();
-    let mut good = vec![reserved, field.bytes.0.to_vec(), format!("recovery/acme/{}", "0f".repeat(16)).into_bytes()];
-    for (_, head) in [story_of_level_6(), story_of_level_7(), story_of_level_8(), story_of_level_9()]
-        .iter()
-        .flat_map(|world| world.state.heads_after(None, usize::MAX))
-    {
-        let slot = head.grant().map_or(Some(&head.id), |grant| grant.labels.as_ref());
-        good.extend(slot.filter(|slot| slot.key_id == field.key_id).map(|slot| slot.bytes.0.to_vec()));
-    }
-    semel_fuzz::Target { name: "extensions", good, words: &[], cases: 4000 }.run(
-        |_| {},
-        |bytes| {
-            if let Some((extension, content)) = codec::split(&Sealed { bytes: Blob(bytes.to_vec().into()), ..field }) {
-                assert_eq!(codec::split(&extension.attach(content.as_ref())), Some((extension, content)));
-                return true;
-            }
-            let Ok((tenant, operation)) = recovery_policy_level(&String::from_utf8_lossy(bytes)) else { return false };
-            assert_eq!(&recovery_policy_key(&tenant, operation).encode()[1..], bytes);
-            true
-        },
-    );
 }

@@ -13,11 +13,8 @@ use super::{
     world::{Sweeps, World, reference},
 };
 use crate::{
-    codec::{
-        self, keys,
-        packed::{Command, Entry},
-    },
-    data::{QuarantineEnded, Sealed},
+    codec::{self, Entry, Logged, keys},
+    data::{Command, QuarantineEnded, Restored, Sealed},
     driver::{apply, check::check},
     rules::{State, index::expiry, replay::migration::MIGRATION, restore},
 };
@@ -56,6 +53,12 @@ pub(super) fn upgraded_story() -> World {
     run(&mut world, "complete full fence=own at=11s; claim plain replay=1s; complete plain fence=own");
     assert!(world.run(&Line::parse("forget full at=20s")).starts_with("expired"));
     world
+}
+
+fn change_restore(entry: &mut Entry, change: impl FnOnce(&mut Restored)) {
+    let Command::Restored(mut restored, gap_start) = entry.commands[0].command() else { panic!("not a restore") };
+    change(restored.to_mut());
+    entry.commands[0] = Arc::new(Command::Restored(restored, gap_start).into());
 }
 
 #[test]
@@ -133,8 +136,7 @@ fn a_running_cluster_in_quarantine_keeps_its_retired_nodes_and_stays_read_only()
     assert!(globals.quarantine.is_some() && globals.retired.contains(&9) && world.state.ended().is_some());
 
     let mut entry: Entry = codec::decode(world.log.last().unwrap()).unwrap();
-    let Command::Restored(command) = Arc::make_mut(&mut entry.commands[0]) else { panic!("not a restore") };
-    command.cluster_id.0 = [1; 16];
+    change_restore(&mut entry, |restored| restored.cluster_id.0 = [1; 16]);
     apply(&mut restored, &entry);
     assert!(restored.globals().retired.is_empty() && restored.ended().is_none());
 }
@@ -147,14 +149,15 @@ fn the_quarantine_ends_only_when_every_record_of_the_backup_is_marked() {
     run(&mut world, "restored");
     let [mut claim, mut restore] = [2, 1].map(|n| codec::decode::<Entry>(&world.log[world.log.len() - n]).unwrap());
     for n in 1..=restore::RECORDS_MAX as u128 {
-        let Command::Claim(command) = Arc::make_mut(&mut claim.commands[0]) else { panic!("not a claim") };
-        command.record.record = KeyedHash(n.to_le_bytes());
+        let Command::Claim(mut request) = claim.commands[0].command() else { panic!("not a claim") };
+        request.claim.to_mut().record.record = KeyedHash(n.to_le_bytes());
+        claim.commands[0] = Arc::new(Command::Claim(request).into());
         apply(&mut state, &claim);
     }
-    let Command::Restored(command) = Arc::make_mut(&mut restore.commands[0]) else { panic!("not a restore") };
-    command.first_position.0 += state.globals().position.0;
+    change_restore(&mut restore, |restored| restored.first_position.0 += state.globals().position.0);
     apply(&mut state, &restore);
-    let commands = vec![Arc::new(Command::QuarantineEnded(QuarantineEnded { actor: Sealed::default() }))];
+    let commands =
+        vec![Arc::new(Logged::from(Command::QuarantineEnded(&QuarantineEnded { actor: Sealed::default() })))];
     let end = Entry { time: restore.time, commands };
     assert_eq!(apply(&mut state, &end).remove(0).answer.unwrap_err().code, Code::Unavailable);
     assert_eq!((state.globals().total.in_progress, state.globals().quarantine.is_some()), (1, true));

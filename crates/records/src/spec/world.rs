@@ -9,17 +9,14 @@ use sha2::{Digest, Sha256};
 
 use super::{answer, compare, line::Line};
 use crate::{
-    codec::{
-        self,
-        packed::{Answer, Applied, ClaimAnswer, Command, Entry},
-    },
+    codec::{self, Entry, Logged},
     data::{
-        self, Basis, Blob, Cancellation, Claim, ClaimOptions, Deed, ExpiredClaims, FeatureRaised, Fingerprints, Forget,
-        Identities, Identity, Init, Investigate, KeyedDigest, LapseRule, Leads, Limits, LostReport, LowEntropyKeys,
-        Name, NameOwner, NodeRetired, Noted, OnFailure, OutcomeDetails, Oversize, OwnerAction, OwnerCommand,
-        OwnerOption, Patch, Policy, PolicyPatch, PolicySet, ProposedOutcome, ProposedPoint, QuarantineEnded,
-        Reconciler, RecordRef, RecoveryPatch, Request, Resolve, ResolverOptions, Restored, Sealed, SearchTerm, StepOf,
-        TenantOpened, Token, Verdict, Wrapped, WritesEnded,
+        self, Answer, Applied, Basis, Blob, Cancellation, Claim, ClaimAnswer, ClaimOptions, Command, Deed,
+        ExpiredClaims, FeatureRaised, Fingerprints, Forget, Identities, Identity, Init, Investigate, KeyedDigest,
+        LapseRule, Leads, Limits, LostReport, LowEntropyKeys, Name, NameOwner, NodeRetired, Noted, OnFailure,
+        OutcomeDetails, Oversize, OwnerAction, OwnerCommand, OwnerOption, Patch, Policy, PolicyPatch, PolicySet,
+        ProposedOutcome, ProposedPoint, QuarantineEnded, Reconciler, RecordRef, RecoveryPatch, Request, Resolve,
+        ResolverOptions, Restored, Sealed, SearchTerm, StepOf, TenantOpened, Token, Verdict, Wrapped, WritesEnded,
     },
     driver::{MemoryState, apply, check},
     model::Model,
@@ -27,7 +24,7 @@ use crate::{
         State,
         index::{queue, search},
         key::read,
-        restore, unpacked,
+        restore,
     },
 };
 
@@ -106,13 +103,13 @@ impl World {
             policy: Policy::default(),
             first_token: Some(token()),
         };
-        world.entry(world.time(0), vec![Command::Init(Box::new(init))]);
+        world.entry(world.time(0), vec![Logged::from(Command::Init(&init))]);
         world
     }
 
     /// Raises the feature level. Unlike a line, this opens no tenant.
     pub(crate) fn raise(&mut self, level: u32) {
-        self.entry(self.state.globals().time, vec![Command::FeatureRaised(FeatureRaised { level })]);
+        self.entry(self.state.globals().time, vec![Logged::from(Command::FeatureRaised(&FeatureRaised { level }))]);
     }
 
     /// A time of the scenario as cluster time.
@@ -179,26 +176,31 @@ impl World {
             if line.is_record_command() {
                 self.commands.push(applied.index);
             }
-            if let Ok(Answer::Claim(ClaimAnswer::New(new))) = &applied.answer {
+            if let Ok(Answer::Claim(ClaimAnswer::New { head, .. })) = &applied.answer {
                 let grants = self.own.entry(reference(line, line.key())).or_default();
-                grants.extend(Some(Position(new.fence.0)).filter(|fence| grants.last() != Some(fence)));
+                grants.extend(
+                    head.grant().map(|grant| grant.granted.position).filter(|fence| grants.last() != Some(fence)),
+                );
             }
         }
         applied.iter().map(|applied| answer::of(self, applied)).collect()
     }
 
     /// With the flag `repeated`, the line's command was lost, and is repeated from the backup. The model has no bars.
-    fn logged(&mut self, line: &Line, number: usize, at: Time) -> Command {
+    fn logged(&mut self, line: &Line, number: usize, at: Time) -> Logged {
         let all = match line.verb.as_str() {
-            "resume-claims" => return Command::ClaimsResumed(()),
+            "resume-claims" => return Command::ClaimsResumed(&()).into(),
             "unreadable" => vec![data::Revocation::Unknown],
             _ if line.flag("repeated") => {
-                crate::rules::restore::revocation::of_command(codec::unpack(&self.command(line, number)), at)
+                crate::rules::restore::revocation::of_command(self.command(line, number).command(), at)
             }
             _ => return self.command(line, number),
         };
         self.model = None;
-        Command::RevocationsRepeated(data::RevocationsRepeated { floor: self.state.globals().fence_floor, all })
+        Logged::from(Command::RevocationsRepeated(&data::RevocationsRepeated {
+            floor: self.state.globals().fence_floor,
+            all,
+        }))
     }
 
     fn sweep_eagerly(&mut self, at: Time) {
@@ -217,17 +219,17 @@ impl World {
         let tenant = tenant(line.tenant());
         if line.verb != "open" && self.state.tenant(&tenant).is_none() {
             let opened = TenantOpened { tenant, index_key: wrapped() };
-            self.entry(self.state.globals().time, vec![Command::TenantOpened(opened)]);
+            self.entry(self.state.globals().time, vec![Logged::from(Command::TenantOpened(&opened))]);
         }
     }
 
-    fn entry(&mut self, time: Time, commands: Vec<Command>) -> Vec<Applied> {
+    fn entry(&mut self, time: Time, commands: Vec<Logged>) -> Vec<Applied> {
         let entry = Entry { time, commands: commands.into_iter().map(Arc::new).collect() };
         let bytes = codec::encode(&entry);
         let decoded: Entry = codec::decode(&bytes).expect("an encoded entry decodes");
         assert_eq!(decoded, entry);
         for command in &entry.commands {
-            assert_eq!(codec::pack(codec::unpack(command)), **command, "a command survives its conversions");
+            assert_eq!(Logged::from(command.command()), **command, "a command survives its conversions");
         }
         let before = (self.state.globals().time, self.state.globals().position);
         self.log.push(bytes);
@@ -246,11 +248,10 @@ impl World {
             panic!("{error}");
         }
         for (record, head) in self.state.heads_after(None, usize::MAX) {
-            let loaded = self.state.load(&record).expect("a listed head");
-            if self.checked.insert(record, loaded.clone()).as_ref() == Some(&loaded) {
+            if self.checked.insert(record, head.clone()).as_ref() == Some(&head) {
                 continue;
             }
-            assert_eq!(codec::unpack_head(&head), *loaded, "a head survives packing");
+
             assert_eq!(codec::decode(&codec::encode(&head)).ok(), Some(head), "a head survives its encoding");
         }
     }
@@ -277,7 +278,7 @@ impl World {
             "tick" => "ok".to_owned(),
             "get" => answer::view(self, read::head(&self.state, &record(), now).as_deref(), &record(), now),
             "find" => {
-                let entries = unpacked(self.state.heads_after(None, usize::MAX));
+                let entries = self.state.heads_after(None, usize::MAX);
                 let entries = entries.iter().filter(|(at, _)| at.operation == search::INDEX);
                 let entries = entries.filter(|(at, _)| search::term_of(at) == term(line.key()));
                 let found = entries.flat_map(|(at, head)| search::found(&self.state, at, head, now));
@@ -314,9 +315,9 @@ impl World {
         }
     }
 
-    pub(super) fn command(&mut self, line: &Line, number: usize) -> Command {
+    pub(super) fn command(&mut self, line: &Line, number: usize) -> Logged {
         match line.verb.as_str() {
-            "claim" => codec::pack(self.claim(line, number)),
+            "claim" => Logged::from(self.claim(line, number)),
             "investigate" => {
                 let investigate = Investigate {
                     record: self.record(line),
@@ -324,24 +325,24 @@ impl World {
                     version: self.position(line, "version"),
                     by: reconciler(line),
                 };
-                codec::pack(data::Command::Investigate(Cow::Owned(investigate), resolver(line)))
+                Logged::from(Command::Investigate(Cow::Owned(investigate), resolver(line)))
             }
-            "resolve" => codec::pack(data::Command::Resolve(
+            "resolve" => Logged::from(Command::Resolve(
                 Cow::Owned(self.resolve(line, number)),
                 resolver(line),
                 self.details(line),
             )),
             verb if let Some(steering) = data::Steering::parse(verb) => {
                 let line = Line::parse(&format!("{line} version=other verdict=unknown check_at=0s"));
-                codec::pack(data::Command::Steer(Cow::Owned(self.resolve(&line, number)), steering))
+                Logged::from(Command::Steer(Cow::Owned(self.resolve(&line, number)), steering))
             }
-            "wake" => codec::pack(data::Command::Wake(&self.record(line))),
-            "forget" => Command::Forget(Box::new(Forget {
+            "wake" => Logged::from(Command::Wake(&self.record(line))),
+            "forget" => Logged::from(Command::Forget(&Forget {
                 record: self.record(line),
                 actor: actor(line),
                 reason: line.value("reason").map(sealed),
             })),
-            "policy" => codec::pack(self.policy(line)),
+            "policy" => Logged::from(self.policy(line)),
             "restored" => {
                 let gap = self.state.globals().formed.as_ref().expect("formed").limits.restore_position_gap;
                 let least = self.state.globals().position.0 + 2 + gap;
@@ -352,37 +353,39 @@ impl World {
                     actor: actor(line),
                 };
                 if line.flag("moved") {
-                    return codec::pack(data::Command::Moved(Cow::Owned(restored), None));
+                    return Command::Moved(Cow::Owned(restored), None).into();
                 }
-                codec::pack(restore::command(self.state.globals(), restored, line.ms("kept").map(|ms| self.time(ms))))
+                Logged::from(restore::command(self.state.globals(), restored, line.ms("kept").map(|ms| self.time(ms))))
             }
-            "end-doubt" => Command::QuarantineEnded(QuarantineEnded { actor: actor(line) }),
+            "end-doubt" => Logged::from(Command::QuarantineEnded(&QuarantineEnded { actor: actor(line) })),
             "retire" => {
                 let node_id = line.number("node").expect("a node's id");
-                Command::NodeRetired(NodeRetired { node_id })
+                Logged::from(Command::NodeRetired(&NodeRetired { node_id }))
             }
             "raise" => {
                 let level = line.number("level").and_then(|level| u32::try_from(level).ok());
-                Command::FeatureRaised(FeatureRaised { level: level.expect("a level") })
+                Logged::from(Command::FeatureRaised(&FeatureRaised { level: level.expect("a level") }))
             }
-            "note" => Command::Noted(Noted {
+            "note" => Logged::from(Command::Noted(&Noted {
                 deed: Deed::parse(line.value("deed").expect("a deed")).expect("a deed that there is"),
                 actor: actor(line),
                 detail: sealed("{}"),
-            }),
+            })),
             verb @ ("trust-receipts" | "all-recorded") => {
                 let noted = Cow::Owned(Noted { deed: Deed::BackupMade, actor: actor(line), detail: sealed("{}") });
-                let statement =
-                    if verb == "all-recorded" { data::Command::AllRecorded } else { data::Command::ReceiptsTrusted };
-                codec::pack(statement(noted))
+                let statement = if verb == "all-recorded" { Command::AllRecorded } else { Command::ReceiptsTrusted };
+                Logged::from(statement(noted))
             }
             "clocks" => {
                 let leads =
                     Leads { least_ms: line.ms("least").expect("a lead"), most_ms: line.ms("most").expect("a lead") };
-                codec::pack(data::Command::ClocksRead(leads))
+                Logged::from(Command::ClocksRead(leads))
             }
-            "end-writes" => Command::WritesEnded(WritesEnded { actor: actor(line) }),
-            "open" => Command::TenantOpened(TenantOpened { tenant: tenant(line.tenant()), index_key: wrapped() }),
+            "end-writes" => Logged::from(Command::WritesEnded(&WritesEnded { actor: actor(line) })),
+            "open" => Logged::from(Command::TenantOpened(&TenantOpened {
+                tenant: tenant(line.tenant()),
+                index_key: wrapped(),
+            })),
             _ => {
                 let owner = OwnerCommand {
                     record: self.record(line),
@@ -390,7 +393,7 @@ impl World {
                     action: owner_action(line),
                     actor: actor(line),
                 };
-                codec::pack(data::Command::Owner(Cow::Owned(owner), self.owner_option(line)))
+                Logged::from(Command::Owner(Cow::Owned(owner), self.owner_option(line)))
             }
         }
     }
@@ -425,7 +428,7 @@ impl World {
         record
     }
 
-    fn claim(&mut self, line: &Line, number: usize) -> data::Command<'static> {
+    fn claim(&mut self, line: &Line, number: usize) -> Command<'static> {
         let id = line.value("id").map_or_else(|| format!("drawn-{number}"), str::to_owned);
         self.names.attempts.insert(uuid(&id), id.clone());
         let after = line.value("after").map(|step| (step, step)).or(line.value("after_read").zip(line.value("of")));
@@ -481,11 +484,11 @@ impl World {
                 is_refusal: line.flag("refusal"),
                 request: lost,
             };
-            data::Command::LateReport(request, report.into())
+            Command::LateReport(request, report.into())
         } else if line.flag("cancel") {
-            data::Command::Cancel(request, Cancellation { actor: actor(line), evidence: sealed("cancelled") }.into())
+            Command::Cancel(request, Cancellation { actor: actor(line), evidence: sealed("cancelled") }.into())
         } else {
-            data::Command::Claim(request)
+            Command::Claim(request)
         }
     }
 
@@ -513,7 +516,7 @@ impl World {
         }
     }
 
-    fn policy(&self, line: &Line) -> data::Command<'static> {
+    fn policy(&self, line: &Line) -> Command<'static> {
         let (mut patch, mut recovery) = Default::default();
         for (name, value) in &line.values {
             self.patch(&mut patch, &mut recovery, line, name, value);
@@ -521,7 +524,7 @@ impl World {
         let operation = line.value("op").map(|_| operation(line));
         let set =
             PolicySet { tenant: tenant(line.tenant()), operation, patch, actor: actor(line), detail: sealed("patch") };
-        data::Command::PolicySet(Cow::Owned(set), recovery)
+        Command::PolicySet(Cow::Owned(set), recovery)
     }
 
     fn patch(&self, patch: &mut PolicyPatch, recovery: &mut RecoveryPatch, line: &Line, name: &str, value: &str) {

@@ -2,18 +2,15 @@
 
 mod keyed;
 
-use std::{fs, path::Path, sync::Arc};
+use std::{borrow::Cow, fs, path::Path, sync::Arc};
 
 use bytes::Bytes;
 use proptest::prelude::*;
 use semel_core::id::Tenant;
 use semel_fuzz::Target;
 use semel_records::{
-    codec::{
-        keys::StoreKey,
-        packed::{Command, Entry},
-    },
-    data::{Blob, Init, Limits, Policy, Restored, RingState, Sealed, TenantOpened, Wrapped, WritesEnded},
+    codec::{Entry, Logged, keys::StoreKey},
+    data::{Blob, Command, Init, Limits, Policy, Restored, RingState, Sealed, TenantOpened, Wrapped, WritesEnded},
     driver::{MemoryState, apply},
     rules::State,
 };
@@ -49,10 +46,12 @@ fn state(is_final: bool) -> MemoryState {
         first_token: None,
     };
     let tenant = Tenant::parse("acme").unwrap();
-    let mut commands =
-        vec![Command::Init(Box::new(init)), Command::TenantOpened(TenantOpened { tenant, index_key: wrapped(3) })];
+    let mut commands = vec![
+        Logged::from(Command::Init(&init)),
+        Logged::from(Command::TenantOpened(&TenantOpened { tenant, index_key: wrapped(3) })),
+    ];
     if is_final {
-        commands.push(Command::WritesEnded(WritesEnded { actor: Sealed::plain(&b"ops"[..]) }));
+        commands.push(Logged::from(Command::WritesEnded(&WritesEnded { actor: Sealed::plain(&b"ops"[..]) })));
     }
     let commands = commands.into_iter().map(Arc::new).collect();
     let mut state = MemoryState::default();
@@ -129,8 +128,10 @@ fn a_final_backup_says_so_and_only_a_restore_clears_it() {
         gap_end: None,
         actor: Sealed::plain(&b"ops"[..]),
     };
-    let entry =
-        Entry { time: Time(1_767_225_700_000), commands: vec![Arc::new(Command::Restored(Box::new(restored)))] };
+    let entry = Entry {
+        time: Time(1_767_225_700_000),
+        commands: vec![Arc::new(Logged::from(Command::Restored(Cow::Owned(restored), None)))],
+    };
     assert!(apply(&mut state, &entry)[0].answer.is_ok() && state.ended().is_none());
 }
 

@@ -16,9 +16,9 @@ use semel_core::{
     limits,
 };
 use semel_records::{
-    codec::packed::Command,
+    codec::Logged,
     data::{
-        DataKey, DataKeys, Globals, Init, OuterKey, Rewrapped, RingEntry, SealedInit, SealedTenantOpened,
+        Command, DataKey, DataKeys, Globals, Init, OuterKey, Rewrapped, RingEntry, SealedInit, SealedTenantOpened,
         SealingEnabled, TenantOpened, Wrapped,
     },
     rules::State,
@@ -338,7 +338,7 @@ impl Keychain {
     ///
     /// # Errors
     /// [`SealError`] where keys are not at hand.
-    pub fn opening(&self, state: &impl State, tenant: &Tenant) -> Result<Command, SealError> {
+    pub fn opening(&self, state: &impl State, tenant: &Tenant) -> Result<Logged, SealError> {
         // One that was opened before the cluster was sealed keeps its index key: names are hashed under it.
         let index = match state.tenant(tenant).filter(|opened| opened.index_key.wrapping_id == 0) {
             Some(opened) => Key::of(&opened.index_key.bytes.0).ok_or(SealError::NotAuthentic)?,
@@ -347,18 +347,19 @@ impl Keychain {
         let Some(sealing) = state.key_table().sealing.clone() else {
             let index_key =
                 Wrapped { wrapping_id: 0, bytes: semel_records::data::Blob(index.reveal().to_vec().into()) };
-            return Ok(Command::TenantOpened(TenantOpened { tenant: tenant.clone(), index_key }));
+            return Ok(Command::TenantOpened(&TenantOpened { tenant: tenant.clone(), index_key }).into());
         };
         self.unlock(state.globals(), &sealing)?;
         let lineage_id = state.globals().formed.as_ref().map(|formed| formed.lineage_id).unwrap_or_default();
         let holder = Holder { lineage_id, tenant: Some(tenant) };
         let fresh = self.fresh(holder, sealing.current)?;
         let index_key = holder.wrap(Kind::Index, &index, &fresh.root_key, 1);
-        Ok(Command::SealedTenantOpened(Box::new(SealedTenantOpened {
+        Ok(Command::SealedTenantOpened(&SealedTenantOpened {
             opened: TenantOpened { tenant: tenant.clone(), index_key },
             root: fresh.root,
             data_key: fresh.data_key,
-        })))
+        })
+        .into())
     }
 
     /// What seals a cluster that was formed without keys, under this key. The secret behind downstream keys stays what it is.
@@ -405,10 +406,10 @@ impl Keychain {
         (lineage_id, cluster_id): (LineageId, ClusterId),
         init: Init,
         secret: &Key,
-    ) -> Result<Command, SealError> {
+    ) -> Result<Logged, SealError> {
         let init = Init { lineage_id, cluster_id, ..init };
         let outer = self.outer.load().highest().map(|(id, key)| OuterKey { id, check: key.check() });
-        let Some(outer) = outer else { return Ok(Command::Init(Box::new(init))) };
+        let Some(outer) = outer else { return Ok(Command::Init(&init).into()) };
         self.judged(&Noted { lineage_id, current: outer.id, keys: vec![outer] })?;
         let holder = Holder { lineage_id, tenant: None };
         let fresh = self.fresh(holder, outer.id)?;
@@ -420,7 +421,7 @@ impl Keychain {
         });
         let init = Init { downstream_secret, first_token, ..init };
         let (root, data_key) = (fresh.root, fresh.data_key);
-        Ok(Command::SealedInit(Box::new(SealedInit { init, outer, root, data_key })))
+        Ok(Command::SealedInit(&SealedInit { init, outer, root, data_key }).into())
     }
 }
 

@@ -2,7 +2,7 @@
 
 use semel_core::id::{Fence, RecordId, Tenant};
 use semel_records::{
-    codec::{bundle::reference, packed, unpack_head},
+    codec::bundle::reference,
     data::{
         Feature, Head, KEPT_REQUEST, KEPT_REQUEST_FENCE, ORIGIN, ORIGIN_FENCE, Place, RecordRef, Replacement,
         ResealedRecord, ResealedToken, Row, RowKind, Sealed, Token, WAIT_DATA, WAIT_DATA_FENCE,
@@ -75,9 +75,9 @@ pub fn record(
     state: &impl State,
     cipher: &Cipher,
     record: &RecordRef,
-    head: &packed::Head,
+    head: &Head,
 ) -> Result<Option<ResealedRecord>, SealError> {
-    let (current, head) = (cipher.current(), &unpack_head(head));
+    let current = cipher.current();
     let mut fields = if Feature::Bundles.is_on(state.globals()) { bundled(cipher, record, head)? } else { Vec::new() };
     for (place, old) in reseal::fields(state, record, head) {
         if old.key_id != current && fields.iter().all(|done| done.place != place) {

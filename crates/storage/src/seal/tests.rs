@@ -4,8 +4,8 @@ use proptest::prelude::*;
 use semel_core::id::{ClusterId, Fence, KeyedHash, LineageId, Tenant, Time, hex};
 use semel_fuzz::Target;
 use semel_records::{
-    codec::packed::{Command, Entry},
-    data::{Blob, DataKeyAdded, Init, KeyRotated, Limits, OuterKey, Policy, RootsRewrapped, Sealed, Wrapped},
+    codec::{Entry, Logged},
+    data::{Blob, Command, DataKeyAdded, Init, KeyRotated, Limits, OuterKey, Policy, RootsRewrapped, Sealed, Wrapped},
     driver::{MemoryState, apply},
     rules::State,
 };
@@ -354,7 +354,7 @@ fn init() -> Init {
     }
 }
 
-fn run(state: &mut MemoryState, command: Command) {
+fn run(state: &mut MemoryState, command: Logged) {
     let time = Time(state.globals().time.0 + 1);
     let answers = apply(state, &Entry { time, commands: vec![Arc::new(command)] });
     answers.into_iter().for_each(|applied| drop(applied.answer.unwrap()));
@@ -422,11 +422,11 @@ fn without_keys_nothing_is_sealed() {
     let none = Keychain::default();
     let secret = Key::of(&[9; 32]).unwrap();
     let founding = none.founding((LINEAGE, ClusterId([2; 16])), init(), &secret).unwrap();
-    assert_eq!(founding, Command::Init(Box::new(init())));
+    assert_eq!(founding, Logged::from(Command::Init(&init())));
     run(&mut state, founding);
     let acme = tenant("acme");
     let opening = none.opening(&state, &acme).unwrap();
-    assert!(matches!(opening, Command::TenantOpened(_)));
+    assert!(matches!(opening.command(), Command::TenantOpened(_)));
     run(&mut state, opening);
     let sealed = none.cipher(&state, Some(&acme)).unwrap().seal(Field::Reason, record(1), "why".as_bytes());
     assert_eq!(sealed, Sealed::plain("why".as_bytes()));
@@ -457,12 +457,12 @@ fn root_keys_open_under_another_key_and_say_the_same() {
     let held = both.held();
     assert_eq!(held.iter().map(|key| key.id).collect::<Vec<_>>(), [1, 2]);
     let (actor, detail) = (sealed.clone(), sealed.clone());
-    run(&mut state, Command::KeyRotated(KeyRotated { outer: held[1], actor, detail }));
+    run(&mut state, Command::KeyRotated(&KeyRotated { outer: held[1], actor, detail }).into());
     assert_eq!(both.rewrapped(&state, 1).unwrap().len(), 1);
     assert!(matches!(keychain().rewrapped(&state, 9), Err(SealError::OuterMissing { id: 2 })));
     let roots = both.rewrapped(&state, 9).unwrap();
     assert_eq!(roots.len(), 2);
-    run(&mut state, Command::RootsRewrapped(RootsRewrapped { roots }));
+    run(&mut state, Command::RootsRewrapped(&RootsRewrapped { roots }).into());
     // A node that never had the first key opens what was sealed before.
     let text = format!("[[key]]{}", std::str::from_utf8(TWO_ALONE).unwrap());
     let later = Keychain::of(KeyFile::parse(text.as_bytes()).ok().unwrap());
@@ -483,7 +483,10 @@ fn a_cipher_follows_its_keys() {
     let first = cipher.seal(Field::Reason, record(1), "why".as_bytes());
     let key = keys.next_data_key(&state, Some(&acme)).unwrap();
     let (actor, detail) = (first.clone(), first.clone());
-    run(&mut state, Command::DataKeyAdded(DataKeyAdded { of: Some(acme.clone()), key, keys_max: 9, actor, detail }));
+    run(
+        &mut state,
+        Command::DataKeyAdded(&DataKeyAdded { of: Some(acme.clone()), key, keys_max: 9, actor, detail }).into(),
+    );
     assert_eq!(cipher.current(), 1);
     assert!(Arc::ptr_eq(&cipher, &keys.cipher(&state, Some(&acme)).unwrap()));
     assert_eq!(cipher.current(), 2);

@@ -8,12 +8,14 @@ use std::io;
 
 use bytes::Bytes;
 use semel_core::id::{Position, hex};
-use semel_records::codec::keys::StoreKey;
+use semel_records::codec::{
+    describe::{TEXT_VERSION, describe},
+    keys::StoreKey,
+};
 use sha2::{Digest, Sha256};
 
 use super::{
     StoreError,
-    describe::{TEXT_VERSION, describe},
     engine::{EngineError, Row},
     records::META_MARK,
 };
@@ -86,5 +88,15 @@ mod tests {
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!((lines.len(), lines[0], lines[1]), (3, "position 7", "text 1"));
         assert!(lines[2].starts_with("0a676c6f62616c73 ") && lines[2].contains(" meta globals position=0 "), "{text}");
+    }
+
+    /// The worked example of FORMAT.md.
+    #[test]
+    fn the_example_in_the_document_is_a_line_of_it() {
+        let format = include_str!("FORMAT.md");
+        let example = format.split("```dump\n").nth(1).and_then(|rest| rest.split("```").next()).expect("an example");
+        let text = include_str!("../../../../tests/golden/dump-v1.txt");
+        let line = example.lines().collect::<Vec<_>>().join(" ");
+        assert!(text.lines().any(|known| known == line), "{line}");
     }
 }

@@ -8,7 +8,6 @@
 //! [`snapshot`] is the other half: files that hold a whole state. [`dump`] tells a state as text, the same on every replica; [`describe`] is what it says of each row.
 
 mod deadlines;
-pub mod describe;
 pub mod directory;
 pub mod dump;
 pub mod engine;

@@ -21,15 +21,14 @@ use semel_core::{
 };
 use semel_records::{
     codec::{
-        self, CodecError, KeyRow, KeyTable, encode_globals,
+        self, CodecError, Entry, KeyRow, KeyTable, encode_globals,
         keys::{
             self, META_CLOCKS, META_ENABLED, META_ENDED, META_GAP_START, META_GLOBALS, META_LOSS, META_SEALING,
             POLICY_PREFIX, StoreKey, recovery_policy_key, recovery_policy_level,
         },
-        packed::{self, Applied, Entry},
     },
     data::{
-        AuditRow, Counters, Deadline, Ended, Event, Globals, Head, Loss, PolicyLevel, Reading, RecordRef,
+        Applied, AuditRow, Counters, Deadline, Ended, Event, Globals, Head, Loss, PolicyLevel, Reading, RecordRef,
         RecoveryPolicy, Row, Sealed, SinceList, TenantState, Token,
     },
     rules::State,
@@ -237,11 +236,6 @@ impl Overlay {
         read(self.engine.get(&key.encode())).map(|bytes| decoded(&bytes))
     }
 
-    /// All rows of a record's history, by slot.
-    pub fn rows(&self, record: &RecordRef, head: &packed::Head) -> Vec<Arc<Row>> {
-        (0..head.rows).filter_map(|slot| self.row(record, slot)).collect()
-    }
-
     /// All tokens, in the order of their ids.
     pub fn tokens(&self) -> impl Iterator<Item = &Arc<Token>> {
         self.tokens.values()
@@ -360,14 +354,6 @@ impl State for Overlay {
         };
     }
 
-    fn head(&self, record: &RecordRef) -> Option<Arc<packed::Head>> {
-        self.load(record).map(|head| codec::pack_head(&head).into())
-    }
-
-    fn put_head(&mut self, record: &RecordRef, head: Option<Arc<packed::Head>>) {
-        self.save(record, head.map(|head| codec::unpack_head(&head).into()));
-    }
-
     fn load(&self, record: &RecordRef) -> Option<Arc<Head>> {
         if let Some(head) = self.looked.lock().get(record) {
             return head;
@@ -387,13 +373,13 @@ impl State for Overlay {
         self.active.heads.put(record, head, &mut self.active.bytes);
     }
 
-    fn records_of(&mut self, tenant: &Tenant, max: usize) -> Vec<(RecordRef, Arc<packed::Head>)> {
+    fn records_of(&mut self, tenant: &Tenant, max: usize) -> Vec<(RecordRef, Arc<Head>)> {
         // A tenant that is closed gets no new head: what was removed need not be stepped over again.
         let mut after = self.emptied_to.take().filter(|record| record.tenant == *tenant);
         let mut found = Vec::new();
         // Where a stretch ends differs between replicas, and what is applied must not.
         while found.len() < max {
-            let stretch = self.heads(tenant, None, after.as_ref(), max - found.len());
+            let stretch = self.scan_heads(tenant, None, after.as_ref(), max - found.len());
             found.extend(stretch.found);
             if stretch.reached.is_none() {
                 break;
@@ -404,7 +390,7 @@ impl State for Overlay {
         found
     }
 
-    fn heads_after(&self, cursor: Option<&RecordRef>, max: usize) -> Vec<(RecordRef, Arc<packed::Head>)> {
+    fn heads_after(&self, cursor: Option<&RecordRef>, max: usize) -> Vec<(RecordRef, Arc<Head>)> {
         scans::heads_after(self, cursor, max)
     }
 

@@ -35,11 +35,10 @@ use semel_core::{
 };
 use semel_records::{
     codec::{
-        self,
+        self, Entry,
         keys::{self, META_GLOBALS, StoreKey},
-        packed::{Applied, Entry},
     },
-    data::{Blob, Event, Globals, RecordRef, SinceList},
+    data::{Applied, Blob, Event, Globals, RecordRef, SinceList},
     rules::{State, admin::audit},
 };
 use semel_runtime::{fatal, work};

@@ -3,8 +3,8 @@
 use std::ops::Range;
 
 use semel_records::{
-    codec,
-    data::{Command, Leads},
+    codec::Logged,
+    data::{Applied, Command, Leads},
 };
 
 use super::{Event, Evidence, Judged, Timeline};
@@ -42,7 +42,7 @@ fn is_second_effect(call: &Call, first: &Run, run: &Run) -> bool {
 
 /// The readings of the clocks, by their log positions.
 fn readings(evidence: &Evidence) -> Vec<(u64, Leads)> {
-    let reading = |(command, applied, _): (_, &codec::packed::Applied, _)| match codec::unpack(command) {
+    let reading = |(command, applied, _): (&Logged, &Applied, _)| match command.command() {
         Command::ClocksRead(leads) => Some((applied.index.0, leads)),
         _ => None,
     };

@@ -7,8 +7,7 @@ use semel_core::{
     refusal::{Code, Refusal},
 };
 use semel_records::{
-    codec::{self, packed::Answer},
-    data::{Command, Effective, LapseRule, Overrides, Patch, Policy, PolicySet},
+    data::{Answer, Command, Effective, LapseRule, Overrides, Patch, Policy, PolicySet},
     rules::{State, admin::policy::effective_recovery},
 };
 use semel_storage::seal::{Field, Subject};
@@ -59,8 +58,7 @@ pub(crate) async fn set_policy(
         actor,
         detail: names.cipher().seal(Field::AuditDetail, Subject::Audit, detail.into_bytes()),
     };
-    let applied =
-        replica.propose_by(caller, codec::pack(Command::PolicySet(Cow::Owned(set), request.recovery))).await?;
+    let applied = replica.propose_by(caller, Command::PolicySet(Cow::Owned(set), request.recovery).into()).await?;
     // The answer is read from the local state, and a follower may be behind.
     if applied.answer.is_ok() && replica.position() < applied.index {
         let detail = "the policy was changed but could not be read back; send the request again";

@@ -8,8 +8,8 @@ use semel_core::{
     refusal::{Code, Refusal},
 };
 use semel_records::{
-    codec::packed::{Answer, Command},
-    data::{Token, TokenCreated, TokenRevoked},
+    codec::Logged,
+    data::{Answer, Command, Token, TokenCreated, TokenRevoked},
     rules::{State, admin::closing::is_closed},
 };
 use semel_storage::seal::{Cipher, Field, Keychain, Subject};
@@ -115,7 +115,7 @@ pub(crate) async fn create_token(
         actor: cipher.seal(Field::AuditActor, Subject::Audit, actor.as_bytes().to_vec()),
         detail: cipher.seal(Field::AuditDetail, Subject::Audit, detail.into_bytes()),
     };
-    let (answer, index) = token_answer(replica, caller, Command::TokenCreated(Box::new(created))).await?;
+    let (answer, index) = token_answer(replica, caller, Command::TokenCreated(&created).into()).await?;
     Ok(TokenAnswer { info: answer, token: Some(token), index })
 }
 
@@ -139,7 +139,7 @@ pub(crate) async fn revoke_token(
         actor: cipher.seal(Field::AuditActor, Subject::Audit, caller.actor(None).as_bytes().to_vec()),
         reason: cipher.seal(Field::AuditDetail, Subject::Audit, detail.into_bytes()),
     };
-    let (info, index) = token_answer(replica, caller, Command::TokenRevoked(Box::new(revoked))).await?;
+    let (info, index) = token_answer(replica, caller, Command::TokenRevoked(&revoked).into()).await?;
     Ok(TokenAnswer { info, token: None, index })
 }
 
@@ -155,7 +155,7 @@ async fn known_token(replica: &Replica<impl Log>, id: &[u8; 10]) -> Result<Optio
 async fn token_answer(
     replica: &Replica<impl Log>,
     caller: &Caller,
-    command: Command,
+    command: Logged,
 ) -> Result<(TokenInfo, Position), Refusal> {
     let applied = replica.propose_by(caller, command).await?;
     match applied.answer? {

@@ -13,7 +13,6 @@ use semel_core::{
     routes,
 };
 use semel_records::{
-    codec,
     data::{Cancellation, Command, Feature, Head, Identity, NameOwner, Policy, RecordRef, Standing, StateWord},
     rules::{State, admin::policy::effective, key::cancel::Fate},
 };
@@ -367,7 +366,7 @@ impl<'a, L: Log> Named<'a, L> {
             evidence: own.names.text(Field::Evidence, &own.record, &evidence),
         });
         let command = Command::Cancel(draft.sealed_as(caller, own, false), by);
-        self.replica.propose_by(caller, codec::pack(command)).await?.answer.map(drop)
+        self.replica.propose_by(caller, command.into()).await?.answer.map(drop)
     }
 }
 

@@ -9,12 +9,8 @@ use semel_core::{
     refusal::{Code, Refusal},
 };
 use semel_records::{
-    codec::{
-        self,
-        packed::{Answer, Applied},
-        unpack_obstacle,
-    },
-    data::{self, Obstacle},
+    codec::obstacle_of,
+    data::{self, Answer, Applied, Obstacle},
     rules::{State, key::claim::Decision},
 };
 use tokio::time::{Instant, sleep};
@@ -46,9 +42,7 @@ impl Decided {
     /// What the log has answered.
     pub(crate) fn of(applied: Applied) -> Result<Self, Refusal> {
         match applied.answer? {
-            Answer::Claim(answer) => {
-                Ok(Self { index: applied.index, now: applied.now, answer: codec::unpack_claim_answer(answer) })
-            }
+            Answer::Claim(answer) => Ok(Self { index: applied.index, now: applied.now, answer }),
             other => Err(mismatch(&other)),
         }
     }
@@ -126,7 +120,7 @@ impl<L: Log> Decider<'_, L> {
         claim: &Draft<'_>,
         until: Option<Instant>,
     ) -> Result<Decided, Refusal> {
-        let waits = |refusal: &Refusal| matches!(unpack_obstacle(refusal), Some(Obstacle::Waits));
+        let waits = |refusal: &Refusal| matches!(obstacle_of(refusal), Some(Obstacle::Waits));
         if request.has_piggyback() {
             match self.with_piggyback(request, step, claim.clone()).await {
                 Ok(Decided { answer: data::ClaimAnswer::InProgress { .. }, .. }) if until.is_some() => {}

@@ -7,7 +7,7 @@ use semel_core::{
     refusal::Refusal,
 };
 use semel_records::{
-    codec::{self, bundle::reference, packed},
+    codec::{self, Logged, bundle::reference},
     data::{
         Blob, CallOptions, Claim, ClaimAnswer, ClaimOptions, Command, Fingerprints, Held, Identities, Identity, Link,
         Name, NameOwner, ORIGIN_FENCE, Obstacle, Origin, Reason, ReasonTag, RecordRef, Request, Sealed, Standing,
@@ -158,7 +158,7 @@ impl<'a> Draft<'a> {
     /// applied time. These waits depend on other records, so the addressed one has no deadline for them.
     pub(crate) fn is_outdated(&self, state: &impl State, decision: &Result<Decision, Refusal>, now: Time) -> bool {
         let waits = |decision: &Result<_, _>| {
-            matches!(decision.as_ref().err().and_then(codec::unpack_obstacle), Some(Obstacle::Waits))
+            matches!(decision.as_ref().err().and_then(codec::obstacle_of), Some(Obstacle::Waits))
         };
         if waits(decision) {
             return !waits(&claim::decide(state, &self.unsealed, now));
@@ -235,8 +235,8 @@ impl<'a> Draft<'a> {
     }
 
     /// The command that asks the log for the grant.
-    pub(crate) fn into_command(self, caller: &Caller, target: &Target) -> packed::Command {
-        codec::pack(Command::Claim(self.searchable(target, None).sealed(caller, target)))
+    pub(crate) fn into_command(self, caller: &Caller, target: &Target) -> Logged {
+        Logged::from(Command::Claim(self.searchable(target, None).sealed(caller, target)))
     }
 
     /// The claim as it is proposed: under the data key of now, however long it has waited.

@@ -4,11 +4,8 @@ use std::borrow::Cow;
 
 use semel_core::{id::Fence, planted, refusal::Refusal};
 use semel_records::{
-    codec::{
-        self,
-        packed::{Answer, Applied, Command},
-    },
-    data::{self, Changed, OutcomeDetails, OwnerCommand, OwnerOption},
+    codec::Logged,
+    data::{self, Answer, Applied, Changed, Command, OutcomeDetails, OwnerCommand, OwnerOption},
 };
 use semel_storage::seal::Field;
 
@@ -46,7 +43,7 @@ pub(crate) async fn owner_command(
     caller: &Caller,
     target: &Target,
     OwnerRequest { fence, action, ended, ending, data, delay, is_checked, labels, receipt_fence, .. }: OwnerRequest,
-) -> Result<Command, Refusal> {
+) -> Result<Logged, Refusal> {
     let Target { names, record, .. } = target;
     let actor = names.text(Field::Actor, record, caller.actor(None));
     let option = match &action {
@@ -77,7 +74,7 @@ pub(crate) async fn owner_command(
         }
     };
     let command = OwnerCommand { record: record.clone(), fence, action, actor };
-    Ok(codec::pack(data::Command::Owner(Cow::Owned(command), option)))
+    Ok(Command::Owner(Cow::Owned(command), option).into())
 }
 
 /// An outcome's details, if it has any. `fence` is the reporter's, and 0 for a verdict.

@@ -10,11 +10,8 @@ use semel_core::{
     refusal::{Code, Refusal},
 };
 use semel_records::{
-    codec::{
-        self,
-        packed::{Applied, Command},
-    },
-    data::{self, Name, OwnerCommand, OwnerOption, StepOf, Stored},
+    codec::Logged,
+    data::{self, Applied, Command, Name, OwnerCommand, OwnerOption, StepOf, Stored},
     rules::State,
 };
 use semel_storage::seal::Field;
@@ -40,12 +37,12 @@ use crate::{
 #[derive(Default)]
 pub(crate) struct Piggyback {
     /// The completion and the reads, in their order.
-    results: Vec<Command>,
+    results: Vec<Logged>,
     /// How many of them fail the call if they are refused. No effect follows the reads of a result.
     required: usize,
     /// The name and fence of the last one, which the next command depends on.
     last: Option<(Name, Fence)>,
-    labels: Option<Command>,
+    labels: Option<Logged>,
 }
 
 impl Piggyback {
@@ -99,7 +96,7 @@ impl Piggyback {
             let renew =
                 OwnerCommand { record: request.record.clone(), fence, action: data::OwnerAction::Renew(None), actor };
             piggyback.labels =
-                Some(codec::pack(data::Command::Owner(Cow::Owned(renew), Some(OwnerOption::Details(details)))));
+                Some(Logged::from(Command::Owner(Cow::Owned(renew), Some(OwnerOption::Details(details)))));
         }
         let Some(after) = after else { return Ok(piggyback) };
         let id = authorize_record(replica, caller, Method::Complete, after.record.clone()).await?;
@@ -142,7 +139,7 @@ impl Piggyback {
         claim.options.call.is_refusal = read.outcome.is_refusal();
         claim.options.service =
             replica.records.read().load(&request.record).and_then(|head| head.terms.service.clone());
-        self.results.push(codec::pack(data::Command::Claim(claim)));
+        self.results.push(Logged::from(Command::Claim(claim)));
         Ok(())
     }
 
@@ -151,7 +148,7 @@ impl Piggyback {
         self,
         replica: &Replica<impl Log>,
         caller: &Caller,
-        command: Command,
+        command: Logged,
     ) -> Result<Applied, Refusal> {
         let commands = self.results.into_iter().chain(self.labels).chain([command]);
         let commands = commands.map(|command| Arc::new(caller.commands(command))).collect();

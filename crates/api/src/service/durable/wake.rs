@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use futures_util::future::try_join_all;
 use semel_core::{id::Tenant, refusal::Refusal};
 use semel_records::{
-    codec,
     data::{Command, Head, RecordRef},
     rules::{
         State,
@@ -50,7 +49,7 @@ pub(crate) async fn wake(
         }
     };
     let (count, asleep) = calls_to_wake(&*replica.records.read(), named);
-    let wake = async |call| replica.propose_by(caller, codec::pack(Command::Wake(call))).await?.answer.map(drop);
+    let wake = async |call| replica.propose_by(caller, Command::Wake(call).into()).await?.answer.map(drop);
     try_join_all(asleep.iter().map(wake)).await?;
     Ok(WakeAnswer(count))
 }

@@ -17,10 +17,7 @@ use semel_core::{
     refusal::{Code, Refusal},
 };
 use semel_records::{
-    codec::{
-        self,
-        packed::{self, Entry},
-    },
+    codec::{Entry, Logged},
     data::{Command, Event, RecordRef, SinceList, Stored},
     rules::{State, admin::closing::is_closed, restore::marks},
 };
@@ -114,10 +111,10 @@ impl Attention {
 
     /// Takes note of the commands that change how many records are judged, without writing them.
     pub(crate) fn note_commands(&self, entry: &Entry) {
-        let concerns_all = |command: &packed::Command| {
-            !matches!(command, packed::Command::Claim(_) | packed::Command::Owner(_))
-                && matches!(
-                    codec::unpack(command),
+        let concerns_all = |command: &Logged| {
+            matches!(
+                command.admin_command(),
+                Some(
                     Command::PolicySet(..)
                         | Command::Restored(..)
                         | Command::Moved(..)
@@ -126,6 +123,7 @@ impl Attention {
                         | Command::FeatureRaised(_)
                         | Command::ClocksRead(_)
                 )
+            )
         };
         if entry.commands.iter().any(|command| concerns_all(command)) {
             self.start_recount();

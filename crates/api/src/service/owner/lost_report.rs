@@ -5,7 +5,7 @@
 
 use semel_core::{id::Fence, refusal::Refusal};
 use semel_records::{
-    codec::{self, is_moved},
+    codec::{Logged, is_moved},
     data::{Claim, Command, LostReport},
     rules::State,
 };
@@ -87,7 +87,7 @@ async fn report(
             request: lost,
         });
         let claim = claim.searchable(&target, Some(outcome)).sealed(caller, &target);
-        let command = codec::pack(Command::LateReport(claim, report));
+        let command = Logged::from(Command::LateReport(claim, report));
         match changed(replica.propose_by(caller, command).await?) {
             Err(refusal) if is_moved(&refusal) && moves < MOVES_MAX => moves += 1,
             answer => return answer,

@@ -4,7 +4,7 @@
 
 pub mod steer;
 
-use std::{borrow::Cow, sync::Arc};
+use std::borrow::Cow;
 
 use semel_core::{
     id::{Fence, Position, Time},
@@ -12,8 +12,7 @@ use semel_core::{
     refusal::{Code, Refusal},
 };
 use semel_records::{
-    codec::{self, packed::Answer},
-    data::{self, Command, Forget, Investigate, Resolve, ResolverOptions, Standing, Started},
+    data::{self, Answer, Command, Forget, Investigate, Resolve, ResolverOptions, Standing, Started},
     rules::{State, key::in_flight::owner_may_act_ms},
 };
 use semel_runtime::entropy;
@@ -76,11 +75,10 @@ pub(crate) async fn investigate(
         version: request.version,
         by: reconciler(&target, actor),
     };
-    let applied =
-        replica.propose_by(caller, codec::pack(Command::Investigate(Cow::Owned(investigate), options))).await?;
+    let applied = replica.propose_by(caller, Command::Investigate(Cow::Owned(investigate), options).into()).await?;
     let (index, now) = (applied.index, applied.now);
     let head = match applied.answer? {
-        Answer::Investigated(head) => Arc::new(codec::unpack_head(&head)),
+        Answer::Investigated(head) => head,
         other => return Err(mismatch(&other)),
     };
     let state = replica.records.read();
@@ -140,7 +138,7 @@ pub(crate) async fn resolve(
         evidence: target.names.text(Field::Evidence, &target.record, &evidence),
         request_id: request.request_id.unwrap_or_else(entropy::uuid),
     };
-    changed(replica.propose_by(caller, codec::pack(Command::Resolve(Cow::Owned(resolve), options, labels))).await?)
+    changed(replica.propose_by(caller, Command::Resolve(Cow::Owned(resolve), options, labels).into()).await?)
         .map_err(|refusal| explain_open_step(replica, caller, &target, refusal))
 }
 
@@ -156,7 +154,7 @@ pub(crate) async fn forget(
         actor: target.names.text(Field::Actor, &target.record, caller.actor(None)),
         reason: request.reason.map(|reason| target.names.text(Field::Reason, &target.record, reason.as_str())),
     };
-    changed(replica.propose_by(caller, codec::pack(Command::Forget(&forget))).await?)
+    changed(replica.propose_by(caller, Command::Forget(&forget).into()).await?)
 }
 
 /// The record's fence as it is at a version: a verdict's outcome is sealed with it. At another version the verdict is

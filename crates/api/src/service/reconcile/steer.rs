@@ -47,7 +47,7 @@ pub struct SteerRequest {
 
 /// Names the steps for which the store has refused to continue a request.
 fn explain_skipped(replica: &Replica<impl Log>, caller: &Caller, request: &Target, refusal: Refusal) -> Refusal {
-    let skips_effects = codec::unpack_obstacle(&refusal) == Some(Obstacle::SkipsEffects);
+    let skips_effects = codec::obstacle_of(&refusal) == Some(Obstacle::SkipsEffects);
     let head = replica.records.read().load(&request.record).filter(|_| skips_effects);
     let Some(skipped) = head.map(|head| skipped_effects(&head.terms)) else { return refusal };
     let shown = skipped.iter().take(NAMED_STEPS_MAX).filter_map(|step| step_id(replica, caller, request, *step));
@@ -139,6 +139,6 @@ async fn steer_one(
         evidence: target.names.text(Field::Evidence, &target.record, &evidence),
         request_id,
     };
-    let answer = replica.propose_by(caller, codec::pack(Command::Steer(Cow::Owned(decision), steering))).await;
+    let answer = replica.propose_by(caller, Command::Steer(Cow::Owned(decision), steering).into()).await;
     answer.and_then(changed).map_err(|refusal| explain_skipped(replica, caller, target, refusal))
 }

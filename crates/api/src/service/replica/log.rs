@@ -6,16 +6,16 @@ use semel_core::{
     id::Time,
     refusal::{Code, Refusal},
 };
-use semel_records::codec::packed::{Applied, Command};
+use semel_records::{codec::Logged, data::Applied};
 
 /// The replicated log, as the service uses it. What is proposed outlives its caller: dropping a future stops the waiting
 /// alone.
 pub trait Log: Send + Sync + 'static {
     /// Proposes commands in this order and waits until each is applied.
-    fn propose(&self, commands: Vec<Arc<Command>>) -> impl Future<Output = Vec<Result<Applied, Refusal>>> + Send;
+    fn propose(&self, commands: Vec<Arc<Logged>>) -> impl Future<Output = Vec<Result<Applied, Refusal>>> + Send;
 
     /// The same for one command, which is what nearly every call has.
-    fn propose_one(&self, command: Arc<Command>) -> impl Future<Output = Result<Applied, Refusal>> + Send {
+    fn propose_one(&self, command: Arc<Logged>) -> impl Future<Output = Result<Applied, Refusal>> + Send {
         async {
             let answer = self.propose(vec![command]).await.pop();
             answer.unwrap_or_else(|| Err(Refusal::new(Code::Internal, "the replicated log returned no result")))

@@ -18,8 +18,8 @@ use semel_core::{
     refusal::{Code, Refusal},
 };
 use semel_records::{
-    codec::packed::{Answer, Applied, Command},
-    data::{Effective, Name, RecordRef},
+    codec::Logged,
+    data::{Answer, Applied, Effective, Name, RecordRef},
     rules::{
         State,
         admin::{closing::is_closed, policy::effective_of},
@@ -163,12 +163,12 @@ impl<L: Log> Replica<L> {
     }
 
     /// Proposes one command.
-    pub(crate) fn propose(&self, command: Command) -> impl Future<Output = Result<Applied, Refusal>> + Send {
+    pub(crate) fn propose(&self, command: Logged) -> impl Future<Output = Result<Applied, Refusal>> + Send {
         self.log.propose_one(Arc::new(command))
     }
 
     /// Proposes one command in the name of a caller: it counts only if the caller's token does, where it is applied.
-    pub(crate) async fn propose_by(&self, caller: &Caller, command: Command) -> Result<Applied, Refusal> {
+    pub(crate) async fn propose_by(&self, caller: &Caller, command: Logged) -> Result<Applied, Refusal> {
         let applied = self.propose(caller.commands(command)).await?;
         match &applied.answer {
             // One body for each refusal, wherever it came from.

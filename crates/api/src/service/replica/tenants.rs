@@ -9,7 +9,7 @@ use semel_core::{
     refusal::{Code, Refusal},
 };
 use semel_records::{
-    codec::packed::Command,
+    codec::Logged,
     rules::{State, admin::closing::is_closed},
 };
 use semel_storage::{
@@ -87,7 +87,7 @@ impl Tenants {
     }
 
     /// What opens a tenant at its first use, with fresh keys.
-    pub(crate) fn opening(&self, tenant: &Tenant) -> Result<Command, Refusal> {
+    pub(crate) fn opening(&self, tenant: &Tenant) -> Result<Logged, Refusal> {
         Ok(self.keys.opening(&*self.records.read(), tenant)?)
     }
 

@@ -5,7 +5,7 @@ use semel_core::{
     refusal::Refusal,
 };
 use semel_records::{
-    codec::unpack_obstacle,
+    codec::obstacle_of,
     data::Obstacle,
     rules::{State, call::path},
 };
@@ -43,7 +43,7 @@ pub(crate) fn obstacle_answer(
     let held = |word, reason| {
         (Some(word), Found::Indeterminate { since, reason: Reason(reason), retry_after_ms: HELD_RETRY_AFTER_MS })
     };
-    let (held, found) = match unpack_obstacle(refusal)? {
+    let (held, found) = match obstacle_of(refusal)? {
         Obstacle::Waits => (None, Found::InProgress { retry_after_ms: POLL_MS, since }),
         Obstacle::Diverged => {
             held("diverged", divergence(replica, caller, &request_target(of, step), Some(&step.id.operation)))
@@ -63,7 +63,7 @@ pub(crate) fn explain_obstacle(
     request: &Target,
     refusal: Refusal,
 ) -> Refusal {
-    match unpack_obstacle(&refusal) {
+    match obstacle_of(&refusal) {
         Some(Obstacle::Diverged) => Refusal { detail: divergence(replica, caller, request, None).into(), ..refusal },
         Some(Obstacle::Stopped) => Refusal { detail: STOPPED.into(), ..refusal },
         Some(Obstacle::Moved | Obstacle::Waits | Obstacle::Passed | Obstacle::SkipsEffects) | None => refusal,

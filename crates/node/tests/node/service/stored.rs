@@ -6,19 +6,16 @@ use semel_api::service::{
     admin::upgrade::{PolicyOf, UpgradeStatus},
     request::{GetPolicyRequest, ResolveRequest, Verdict},
 };
-use semel_records::{
-    codec,
-    data::{self, LapseRule, OnFailure, StateWord},
-};
+use semel_records::data::{self, LapseRule, OnFailure, StateWord};
 
 use super::*;
 
 /// A logged claim as a node of 0.6.0 would have proposed it for `on_lapse = retake`.
-pub(super) fn with_retake(command: &Command) -> Command {
-    let data::Command::Claim(mut request) = codec::unpack(command) else { return command.clone() };
+pub(super) fn with_retake(command: &Logged) -> Logged {
+    let Command::Claim(mut request) = command.command() else { return command.clone() };
     request.claim = Cow::Owned(data::Claim { on_lapse: Some(LapseRule::Retake), ..request.claim.into_owned() });
     request.options.never_retake = false;
-    codec::pack(data::Command::Claim(request))
+    Command::Claim(request).into()
 }
 
 impl Running {

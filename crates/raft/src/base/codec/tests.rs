@@ -1,9 +1,9 @@
+use semel_records::codec::Entry;
 use std::path::Path;
 
 use proptest::prelude::*;
 use semel_core::id::{Time, hex};
 use semel_fuzz::Target;
-use semel_records::codec::packed;
 
 use super::*;
 
@@ -23,7 +23,7 @@ fn joint() -> Membership {
 }
 
 fn tick(time: u64) -> Proposal {
-    Proposal::new(packed::Entry { time: Time(time), commands: Vec::new() })
+    Proposal::new(Entry { time: Time(time), commands: Vec::new() })
 }
 
 /// Every format, under the name by which the golden file lists it.

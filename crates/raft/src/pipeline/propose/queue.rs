@@ -16,9 +16,9 @@ use semel_core::{
     limits,
     refusal::{Code, Refusal},
 };
-use semel_records::codec::{
-    self,
-    packed::{Applied, Command},
+use semel_records::{
+    codec::{self, Logged},
+    data::Applied,
 };
 use tokio::sync::{Notify, oneshot, watch};
 
@@ -38,7 +38,7 @@ type LastMessage = Arc<Mutex<Option<watch::Receiver<()>>>>;
 
 /// A command that waits to be proposed.
 pub(super) struct Queued {
-    pub command: Arc<Command>,
+    pub command: Arc<Logged>,
     /// Its encoding without the version byte.
     pub bytes: Bytes,
     pub reply: Reply<Applied>,
@@ -90,22 +90,22 @@ pub(crate) struct Queue(Arc<Shared>);
 
 impl Queue {
     /// Queues commands in order. Those that find their tenant's queue full are refused through their tickets.
-    pub(crate) fn push(&self, commands: Vec<Arc<Command>>) -> Result<Vec<Ticket>, Refusal> {
+    pub(crate) fn push(&self, commands: Vec<Arc<Logged>>) -> Result<Vec<Ticket>, Refusal> {
         self.push_call(commands.into_iter().map(encoded).collect(), false)
     }
 
-    pub(crate) fn push_one(&self, command: Arc<Command>) -> Result<Ticket, Refusal> {
+    pub(crate) fn push_one(&self, command: Arc<Logged>) -> Result<Ticket, Refusal> {
         let (queued, ticket) = ticketed(encoded(command), None)?;
         self.enqueue([queued], false).map(|()| ticket)
     }
 
     /// Queues the commands of a follower's message, with their encodings.
-    pub(crate) fn push_forwarded(&self, commands: Vec<(Arc<Command>, Bytes)>) -> Result<Vec<Ticket>, Refusal> {
+    pub(crate) fn push_forwarded(&self, commands: Vec<(Arc<Logged>, Bytes)>) -> Result<Vec<Ticket>, Refusal> {
         let shared = commands.windows(2).any(|pair| pair[0].0.tenant() != pair[1].0.tenant());
         self.push_call(commands, shared)
     }
 
-    fn push_call(&self, commands: Vec<(Arc<Command>, Bytes)>, shared: bool) -> Result<Vec<Ticket>, Refusal> {
+    fn push_call(&self, commands: Vec<(Arc<Logged>, Bytes)>, shared: bool) -> Result<Vec<Ticket>, Refusal> {
         let last_message = (commands.len() > 1).then(LastMessage::default);
         let (queued, tickets): (Vec<_>, _) =
             commands.into_iter().map(|command| ticketed(command, last_message.clone())).collect::<Result<_, _>>()?;
@@ -227,7 +227,7 @@ impl Drop for InFlight {
 }
 
 fn ticketed(
-    (command, bytes): (Arc<Command>, Bytes),
+    (command, bytes): (Arc<Logged>, Bytes),
     last_message: Option<LastMessage>,
 ) -> Result<(Queued, Ticket), Refusal> {
     if bytes.len() > limits::COMMAND_BYTES_MAX {
@@ -238,7 +238,7 @@ fn ticketed(
 }
 
 /// Pairs a command with its encoding, without the version byte.
-pub(super) fn encoded(command: Arc<Command>) -> (Arc<Command>, Bytes) {
+pub(super) fn encoded(command: Arc<Logged>) -> (Arc<Logged>, Bytes) {
     let mut bytes = Vec::with_capacity(limits::COMMAND_BYTES_USUAL);
     codec::encode_onto(&*command, &mut bytes);
     let mut bytes = Bytes::from(bytes);

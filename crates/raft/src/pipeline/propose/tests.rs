@@ -16,9 +16,9 @@ fn queue(commands: usize) -> (Queue, Receiver) {
     queue::queue(Bounds { queued: Size { commands, ..Bounds::NODE.queued }, ..Bounds::NODE })
 }
 
-fn command(tenant: &str, bytes: usize) -> Arc<Command> {
+fn command(tenant: &str, bytes: usize) -> Arc<Logged> {
     let index_key = Wrapped { wrapping_id: 0, bytes: Blob(vec![7; bytes].into()) };
-    Arc::new(Command::TenantOpened(TenantOpened { tenant: Tenant::parse(tenant).unwrap(), index_key }))
+    Arc::new(Logged::from(Command::TenantOpened(&TenantOpened { tenant: Tenant::parse(tenant).unwrap(), index_key })))
 }
 
 fn push(queue: &Queue, tenant: &str) -> Ticket {

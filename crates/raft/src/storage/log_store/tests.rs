@@ -8,8 +8,8 @@ use openraft::{
 };
 use semel_core::id::{ClusterId, DiskId, LineageId, Time};
 use semel_records::{
-    codec::packed::{Command, Entry},
-    data::{QuarantineEnded, Sealed},
+    codec::{Entry, Logged},
+    data::{Command, QuarantineEnded, Sealed},
 };
 use semel_storage::{
     disk::{
@@ -105,7 +105,7 @@ fn entry(term: u64, index: u64, bytes: usize) -> LogEntry {
         0 => Payload::Blank,
         bytes => {
             let ended = QuarantineEnded { actor: Sealed::plain(vec![7; bytes]) };
-            let commands = vec![Arc::new(Command::QuarantineEnded(ended))];
+            let commands = vec![Arc::new(Logged::from(Command::QuarantineEnded(&ended)))];
             Payload::Normal(Proposal::new(Entry { time: Time(index), commands }))
         }
     };

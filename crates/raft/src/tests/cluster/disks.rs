@@ -12,10 +12,10 @@ use crate::base::{
 };
 
 /// A command that fills a good part of a segment.
-fn large(number: u64) -> Arc<Command> {
+fn large(number: u64) -> Arc<Logged> {
     let index_key = Wrapped { wrapping_id: 0, bytes: Blob(vec![3; 300_000].into()) };
     let tenant = Tenant::parse(&format!("large-{number}")).unwrap();
-    Arc::new(Command::TenantOpened(TenantOpened { tenant, index_key }))
+    Arc::new(Logged::from(Command::TenantOpened(&TenantOpened { tenant, index_key })))
 }
 
 impl Member {
@@ -31,7 +31,7 @@ impl Member {
 }
 
 impl Cluster {
-    async fn propose_on_leader(&self, command: Arc<Command>) {
+    async fn propose_on_leader(&self, command: Arc<Logged>) {
         let until = tokio::time::Instant::now() + AT_MOST;
         while let Err(refusal) = self.leader().await.propose(Arc::clone(&command)).await {
             assert!(tokio::time::Instant::now() < until, "{refusal}");

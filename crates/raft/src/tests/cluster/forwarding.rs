@@ -9,9 +9,9 @@ use super::{super::fairness::elsewhere, *};
 use crate::base::codec::message::Told;
 
 /// A claim of about so many bytes more.
-fn padded(key: u64, bytes: usize) -> Arc<Command> {
-    let Command::Claim(claim) = &*claim(key) else { panic!("a claim") };
-    Arc::new(Command::Claim(Box::new(Claim { labels: Some(Sealed::plain(vec![1; bytes])), ..(**claim).clone() })))
+fn padded(key: u64, bytes: usize) -> Arc<Logged> {
+    let claim = claim_of(key);
+    Arc::new(Logged::from(Command::Claim(Claim { labels: Some(Sealed::plain(vec![1; bytes])), ..claim }.into())))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -29,7 +29,7 @@ async fn commands_of_one_call_keep_their_order_however_many_messages_they_take()
 }
 
 /// Queues a command, and waits until the proposer has left no more than so many.
-async fn sent(follower: &Consensus, command: Arc<Command>, left: usize) {
+async fn sent(follower: &Consensus, command: Arc<Logged>, left: usize) {
     pin!(follower.propose(command)).now_or_never();
     wait_long(|| (follower.queued().0 <= left).then_some(())).await;
 }

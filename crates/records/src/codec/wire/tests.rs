@@ -2,7 +2,7 @@ use semel_core::id::{Fence, Position, Time, Uuid};
 
 use super::*;
 use crate::{
-    codec::{self, packed::Entry},
+    codec::{self, Entry},
     data::{
         BodyPlace, Changed, Effective, ExpiredReason, Outcome, Phase, Policy, Quotas, Raised, Reason, ReasonTag,
         Replay, Sealed, StateWord,
@@ -50,6 +50,7 @@ fn samples() -> Answers {
         applied(Ok(Answer::Claim(ClaimAnswer::Completed(Box::new(replay(BodyPlace::NotStored(()), None)))))),
         applied(Ok(Answer::Claim(expired(ExpiredReason::ReplayOver)))),
         applied(Ok(Answer::Claim(expired(ExpiredReason::TooOld)))),
+        applied(Ok(Answer::Claim(ClaimAnswer::Cancelled { until: Time(2) }))),
         applied(Err(refusal.clone())),
         Err(refusal),
         Err(Refusal::new(Code::Unavailable, "no leader")),
@@ -91,7 +92,7 @@ fn grants_come_back_as_they_were_sent() {
     }
     let grants = answered
         .iter()
-        .filter(|answer| matches!(answer, Ok(Applied { answer: Ok(Answer::Claim(ClaimAnswer::New(_))), .. })));
+        .filter(|answer| matches!(answer, Ok(Applied { answer: Ok(Answer::Claim(ClaimAnswer::New { .. })), .. })));
     assert!(grants.count() > 0, "a claim is granted");
     let investigated =
         |answer: &Result<Applied, Refusal>| matches!(answer, Ok(Applied { answer: Ok(Answer::Investigated(_)), .. }));

@@ -17,7 +17,7 @@ use crate::{
     },
     rules::{
         index::{change::change, history},
-        state::{State, unpacked},
+        state::State,
     },
 };
 
@@ -132,7 +132,7 @@ pub(crate) fn empty(state: &mut impl State, at: Position, now: Time, max: usize)
 }
 
 fn delete_records(state: &mut impl State, tenant: &Tenant, now: Time, max: usize) -> usize {
-    let found = unpacked(state.records_of(tenant, max));
+    let found = state.records_of(tenant, max);
     for (record, head) in &found {
         change(state, record, Some(head), None, now);
         history::delete(state, record, head);

@@ -4,10 +4,7 @@ use semel_core::id::{KeyedHash, Time};
 
 use crate::{
     data::{Deadline, DeadlineKind, RecordRef},
-    rules::{
-        index::expiry::shrink,
-        state::{State, unpacked},
-    },
+    rules::{index::expiry::shrink, state::State},
 };
 
 /// A migration step reads this many times fewer heads than a sweep may, because every entry takes one until the end.
@@ -21,7 +18,7 @@ pub(crate) const MIGRATION: Deadline =
 pub(crate) fn migrate(state: &mut impl State, cursor: Option<&RecordRef>, now: Time) {
     let swept_max = state.globals().formed.as_ref().map_or(0, |formed| formed.limits.swept_per_entry_max);
     let max = (swept_max / MIGRATION_DIVISOR).max(1) as usize;
-    let heads = unpacked(state.heads_after(cursor, max));
+    let heads = state.heads_after(cursor, max);
     for (record, head) in &heads {
         shrink(state, record, head, now);
     }

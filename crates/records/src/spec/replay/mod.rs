@@ -51,6 +51,9 @@ const EXEMPT: &[(&str, Unnoticed)] = &[
     // These choose the tag that stops an older release at `init` and `sealed_init`. No rule sees it.
     ("codec/entry.rs prefix level", Unnoticed::Both),
     ("codec/entry.rs prefix level", Unnoticed::Both),
+    // These only pass a level on, and print one.
+    ("codec/logged.rs feature_level level", Unnoticed::Both),
+    ("codec/describe.rs globals level", Unnoticed::Both),
 ];
 
 struct Replayed {

@@ -12,10 +12,8 @@ use super::{
     story::{self, Entries, Story},
 };
 use crate::{
-    codec::{
-        self,
-        packed::{Command, Entry},
-    },
+    codec::{self, Entry},
+    data::{Command, Init},
     rules::State,
     spec::{
         line::Line,
@@ -140,8 +138,8 @@ fn run(script: &Script, levels: &RangeInclusive<u32>) -> Entries {
     // A single node is initialized at its release's level, and a larger cluster at level 1. Both forms are wanted.
     if entries.len().is_multiple_of(2) {
         let mut entry: Entry = codec::decode(&entries[0]).unwrap();
-        let Command::Init(init) = Arc::make_mut(&mut entry.commands[0]) else { panic!("a log starts with init") };
-        init.feature_level = *levels.start();
+        let Command::Init(init) = entry.commands[0].command() else { panic!("a log starts with init") };
+        entry.commands[0] = Arc::new(Command::Init(&Init { feature_level: *levels.start(), ..init.clone() }).into());
         entries[0] = codec::encode(&entry).to_vec();
     }
     entries

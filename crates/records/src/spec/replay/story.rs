@@ -7,12 +7,11 @@ use semel_core::id::hex;
 use sha2::{Digest, Sha256};
 
 use crate::{
-    codec::{
-        self,
-        packed::{Answer, Applied, ClaimAnswer, Stored},
-        wire,
+    codec::{self, wire},
+    data::{
+        Answer, Applied, ClaimAnswer, Stored,
+        test_hook::{self, Asked, Site},
     },
-    data::test_hook::{self, Asked, Site},
     driver::{MemoryState, apply},
 };
 
@@ -47,8 +46,8 @@ fn answer_bytes(mut applied: Applied) -> Bytes {
         Err(refusal) => refusal.detail = "".into(),
         // The answer ends with a copy of the record. When a worker resumes a completed call, 0.5.0 copied it before
         // the claim had changed it, and later releases do so afterwards. They store the same record.
-        Ok(Answer::Claim(ClaimAnswer::New(new))) if matches!(new.head.stored, Stored::Completed(_)) => {
-            cut = codec::encode(&*new.head).len() - 1;
+        Ok(Answer::Claim(ClaimAnswer::New { head, .. })) if matches!(head.stored, Stored::Completed(..)) => {
+            cut = codec::encode(&**head).len() - 1;
         }
         Ok(_) => {}
     }

@@ -35,11 +35,11 @@ fn sealed(tenants: &[&str]) -> MemoryState {
     };
     let outer = OuterKey { id: 1, check: [1; 8] };
     let init = SealedInit { init, outer, root: wrapped(1, 2), data_key: wrapped(1, 3) };
-    let mut commands = vec![Command::SealedInit(Box::new(init))];
+    let mut commands = vec![Logged::from(Command::SealedInit(&init))];
     commands.extend(tenants.iter().map(|name| {
         let opened = TenantOpened { tenant: tenant(name), index_key: wrapped(1, 4) };
         let keys = SealedTenantOpened { opened, root: wrapped(1, 5), data_key: wrapped(1, 6) };
-        Command::SealedTenantOpened(Box::new(keys))
+        Logged::from(Command::SealedTenantOpened(&keys))
     }));
     let commands = commands.into_iter().map(Arc::new).collect();
     let mut state = MemoryState::default();
@@ -159,7 +159,7 @@ fn what_the_ring_cannot_open_is_closed_before_anything_is_served() {
     for (name, is_open) in [("acme", false), ("b", false), ("never", false), ("later", true)] {
         let opened = TenantOpened { tenant: tenant(name), index_key: wrapped(1, 4) };
         let command = SealedTenantOpened { opened, root: wrapped(1, 5), data_key: wrapped(1, 6) };
-        let commands = vec![Arc::new(Command::SealedTenantOpened(Box::new(command)))];
+        let commands = vec![Arc::new(Logged::from(Command::SealedTenantOpened(&command)))];
         let answer = apply(&mut restored, &Entry { time: NOW, commands }).pop().unwrap().answer;
         assert_eq!(answer.is_ok(), is_open, "{name}");
     }

@@ -7,10 +7,7 @@ use semel_core::{
     limits,
 };
 use semel_records::{
-    codec::{
-        keys::{self, StoreKey},
-        pack_head, packed,
-    },
+    codec::keys::{self, StoreKey},
     data::{Head, RecordRef, SinceList},
     rules::State,
 };
@@ -66,20 +63,6 @@ impl<Place: Ord + Clone, Value> Stretch<Place, Value> {
 
 impl Overlay {
     /// Up to `max` heads of a tenant (of one operation of it) behind `after`, in the order of their keys.
-    pub fn heads(
-        &self,
-        tenant: &Tenant,
-        operation: Option<KeyedHash>,
-        after: Option<&RecordRef>,
-        max: usize,
-    ) -> Stretch<RecordRef, Arc<packed::Head>> {
-        let Stretch { found, reached } = self.scan_heads(tenant, operation, after, max);
-        let found = found.into_iter().map(|(record, head)| (record, pack_head(&head).into())).collect();
-        Stretch { found, reached }
-    }
-
-    /// The same heads, decoded.
-    #[doc(hidden)]
     pub fn scan_heads(
         &self,
         tenant: &Tenant,

@@ -5,8 +5,7 @@ use std::{ops::Bound, sync::Arc};
 
 use semel_core::id::Time;
 use semel_records::{
-    codec::packed::Head,
-    data::{RecordRef, SinceList},
+    data::{Head, RecordRef, SinceList},
     rules::State,
 };
 
@@ -23,7 +22,7 @@ pub(super) fn heads_after(state: &Overlay, cursor: Option<&RecordRef>, max: usiz
             if heads.len() == max {
                 return heads;
             }
-            let Stretch { found, reached } = state.heads(tenant, None, after.as_ref(), max - heads.len());
+            let Stretch { found, reached } = state.scan_heads(tenant, None, after.as_ref(), max - heads.len());
             heads.extend(found);
             after = reached;
             if after.is_none() {

@@ -6,17 +6,20 @@ mod looks;
 mod removed;
 mod tombstones;
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::{
+    borrow::Cow,
+    sync::atomic::{AtomicU64, Ordering},
+};
 
 use futures_util::FutureExt;
 use proptest::prelude::*;
 use semel_core::id::{ClusterId, Fence, KeyedHash, LineageId, Tenant, Uuid};
 use semel_records::{
-    codec::packed::Command,
+    codec::Logged,
     data::{
-        Claim, Fingerprints, Init, Limits, OuterKey, OwnerAction, OwnerCommand, Policy, ProposedOutcome, ProposedPoint,
-        Reconciler, Resolve, Sealed, SealedInit, SealedTenantOpened, TenantClosed, TenantKeysDestroyed, TenantOpened,
-        Verdict, Wrapped,
+        Claim, Command, Fingerprints, Init, Limits, OuterKey, OwnerAction, OwnerCommand, Policy, ProposedOutcome,
+        ProposedPoint, Reconciler, Resolve, Sealed, SealedInit, SealedTenantOpened, TenantClosed, TenantKeysDestroyed,
+        TenantOpened, Verdict, Wrapped,
     },
     driver::{MemoryState, check::check},
     rules::admin::audit,
@@ -48,31 +51,35 @@ fn outcome(n: u8) -> ProposedOutcome {
     ProposedOutcome { meta: sealed("meta"), body, digest: [n; 32], body_bytes }
 }
 
-fn owner(n: u8, fence: u64, action: OwnerAction) -> Command {
-    Command::Owner(Box::new(OwnerCommand { record: record(n), fence: Fence(fence), action, actor: sealed("owner") }))
+fn owner(n: u8, fence: u64, action: OwnerAction) -> Logged {
+    Command::Owner(
+        Cow::Owned(OwnerCommand { record: record(n), fence: Fence(fence), action, actor: sealed("owner") }),
+        None,
+    )
+    .into()
 }
 
 /// A step of the end of a record's tenant.
-fn closing(n: u8, is_last: bool) -> Command {
+fn closing(n: u8, is_last: bool) -> Logged {
     let (tenant, actor, detail) = (record(n).tenant, sealed("operator"), sealed("why"));
     match is_last {
-        false => Command::TenantClosed(Box::new(TenantClosed {
+        false => Logged::from(Command::TenantClosed(&TenantClosed {
             tenant,
             request_id: Uuid([n; 16]),
             older_copies_stay: false,
             actor,
             detail,
         })),
-        true => Command::TenantKeysDestroyed(Box::new(TenantKeysDestroyed { tenant, actor, detail })),
+        true => Logged::from(Command::TenantKeysDestroyed(&TenantKeysDestroyed { tenant, actor, detail })),
     }
 }
 
-fn command() -> impl Strategy<Value = Command> {
+fn command() -> impl Strategy<Value = Logged> {
     let key = 0u8..6;
     let fence = 0u64..60;
     prop_oneof![
         4 => (key.clone(), any::<bool>(), 0u32..3000, 0u32..3, 0u32..4).prop_map(|(n, staged, lease, replay, evidence)| {
-            Command::Claim(Box::new(Claim {
+            Logged::from(Command::Claim(Claim {
                 record: record(n),
                 id: sealed("id"),
                 fingerprints: Fingerprints { keyed: vec![(1, [n; 32])], sealed: sealed("fp") },
@@ -86,7 +93,7 @@ fn command() -> impl Strategy<Value = Command> {
                 evidence_s: Some(evidence),
                 not_after: None,
                 actor: sealed("me"),
-            }))
+            }.into()))
         }),
         1 => (key.clone(), fence.clone()).prop_map(|(n, f)| owner(n, f, OwnerAction::Begin(None))),
         1 => (key.clone(), fence.clone()).prop_map(|(n, f)| owner(n, f, OwnerAction::Renew(Some(2000)))),
@@ -100,20 +107,20 @@ fn command() -> impl Strategy<Value = Command> {
             .prop_map(|(n, f)| owner(n, f, OwnerAction::Release(Some(sealed("evidence"))))),
         1 => (key.clone(), fence.clone()).prop_map(|(n, f)| owner(n, f, OwnerAction::Suspend(None))),
         1 => (key.clone(), any::<bool>()).prop_map(|(n, is_last)| closing(n, is_last)),
-        1 => (key, 0u64..60).prop_map(|(n, version)| Command::Resolve(Box::new(Resolve {
+        1 => (key, 0u64..60).prop_map(|(n, version)| Logged::from(Command::Resolve(Cow::Owned(Resolve {
             record: record(n),
             version: Position(version),
             verdict: Verdict::Completed(outcome(n)),
             by: Reconciler { actor: sealed("ops"), digest: [0; 32] },
             evidence: sealed("ledger"),
             request_id: Uuid([n; 16]),
-        }))),
+        }), Default::default(), None))),
     ]
 }
 
 #[derive(Clone, Debug)]
 enum Step {
-    Apply(u64, Vec<Command>),
+    Apply(u64, Vec<Logged>),
     Flush,
     Reopen,
     Install,
@@ -261,9 +268,9 @@ fn opening() -> Entry {
     let open = |name: &str| {
         let opened = TenantOpened { tenant: Tenant::parse(name).unwrap(), index_key: wrapped.clone() };
         let keys = SealedTenantOpened { opened, root: root.clone(), data_key: data_key.clone() };
-        Arc::new(Command::SealedTenantOpened(Box::new(keys)))
+        Arc::new(Logged::from(Command::SealedTenantOpened(&keys)))
     };
-    let commands = vec![Arc::new(Command::SealedInit(Box::new(init))), open("aa"), open("b")];
+    let commands = vec![Arc::new(Logged::from(Command::SealedInit(&init))), open("aa"), open("b")];
     Entry { time: Time(1_000_000), commands }
 }
 
@@ -411,22 +418,26 @@ fn a_spent_engine_that_can_not_be_read_is_the_end() {
 }
 
 /// A claim of a record, as a process that begins at once sends it.
-fn claim_of(record: RecordRef, n: u8, lease_ms: Option<u32>) -> Command {
-    Command::Claim(Box::new(Claim {
-        record,
-        id: sealed("id"),
-        fingerprints: Fingerprints { keyed: vec![(1, [n; 32])], sealed: sealed("fp") },
-        attempt_id: Uuid([n; 16]),
-        lease_ms,
-        staged: false,
-        on_lapse: None,
-        first_sent_at: None,
-        labels: None,
-        replay_s: None,
-        evidence_s: None,
-        not_after: None,
-        actor: sealed("me"),
-    }))
+fn claim_of(record: RecordRef, n: u8, lease_ms: Option<u32>) -> Logged {
+    Command::Claim(
+        Claim {
+            record,
+            id: sealed("id"),
+            fingerprints: Fingerprints { keyed: vec![(1, [n; 32])], sealed: sealed("fp") },
+            attempt_id: Uuid([n; 16]),
+            lease_ms,
+            staged: false,
+            on_lapse: None,
+            first_sent_at: None,
+            labels: None,
+            replay_s: None,
+            evidence_s: None,
+            not_after: None,
+            actor: sealed("me"),
+        }
+        .into(),
+    )
+    .into()
 }
 
 proptest! {
@@ -442,7 +453,7 @@ proptest! {
 fn lists_merge_the_overlay_with_the_engine() {
     let store = Records::open(Arc::new(MemoryEngine::new())).unwrap();
     let mut index = 0;
-    let mut apply = |commands: Vec<Command>| {
+    let mut apply = |commands: Vec<Logged>| {
         index += 1;
         let time = Time(1_000_000 + index);
         let entry = Entry { time, commands: commands.into_iter().map(Arc::new).collect() };
@@ -481,7 +492,7 @@ fn a_removed_deadline_hides_the_engines_whatever_the_lengths_of_names() {
     let store = Records::open(Arc::new(MemoryEngine::new())).unwrap();
     let mut plain = MemoryState::default();
     let mut index = 0;
-    let mut apply = |time: u64, commands: Vec<Command>| {
+    let mut apply = |time: u64, commands: Vec<Logged>| {
         index += 1;
         let entry = Entry { time: Time(time), commands: commands.into_iter().map(Arc::new).collect() };
         let answers = store.apply(Mark { index, ..Mark::default() }, Some(&entry));
@@ -508,7 +519,7 @@ fn a_backlog_is_swept_at_a_cost_that_does_not_grow_with_what_was_swept() {
     let engine = Arc::new(OnDisk::new(&Arc::default(), 0));
     let store = Records::open(engine.clone()).unwrap();
     let mut index = 0;
-    let mut apply = |time: u64, commands: Vec<Arc<Command>>| {
+    let mut apply = |time: u64, commands: Vec<Arc<Logged>>| {
         index += 1;
         store.apply(Mark { index, ..Mark::default() }, Some(&Entry { time: Time(time), commands }));
     };

@@ -1,11 +1,14 @@
+use std::borrow::Cow;
+
 use semel_core::id::{Fence, KeyedHash, Uuid};
 
 use super::*;
 use crate::{
-    codec::packed::Command,
+    codec::Logged,
     data::{
-        Claim, Fingerprints, Forget, Init, Investigate, Limits, OwnerAction, OwnerCommand, PolicyPatch, PolicySet,
-        ProposedOutcome, Reconciler, RecordRef, Resolve, SealedInit, TenantOpened, Token, TokenCreated, Verdict,
+        Claim, Command, Fingerprints, Forget, Init, Investigate, Limits, OwnerAction, OwnerCommand, PolicyPatch,
+        PolicySet, ProposedOutcome, Reconciler, RecordRef, Resolve, SealedInit, TenantOpened, Token, TokenCreated,
+        Verdict,
     },
     rules::admin::sealing::tests::*,
 };
@@ -18,22 +21,26 @@ fn record(n: u8) -> RecordRef {
     RecordRef { tenant: acme(), operation: KeyedHash([n % 2; 16]), record: KeyedHash([n; 16]) }
 }
 
-fn claim(n: u8) -> Command {
-    Command::Claim(Box::new(Claim {
-        record: record(n),
-        id: sealed(n),
-        fingerprints: Fingerprints { keyed: vec![(1, [n; 32])], sealed: sealed(n) },
-        attempt_id: Uuid([n; 16]),
-        lease_ms: Some(60_000),
-        staged: false,
-        on_lapse: None,
-        first_sent_at: None,
-        labels: Some(sealed(n)),
-        replay_s: None,
-        evidence_s: None,
-        not_after: None,
-        actor: sealed(n),
-    }))
+fn claim(n: u8) -> Logged {
+    Command::Claim(
+        Claim {
+            record: record(n),
+            id: sealed(n),
+            fingerprints: Fingerprints { keyed: vec![(1, [n; 32])], sealed: sealed(n) },
+            attempt_id: Uuid([n; 16]),
+            lease_ms: Some(60_000),
+            staged: false,
+            on_lapse: None,
+            first_sent_at: None,
+            labels: Some(sealed(n)),
+            replay_s: None,
+            evidence_s: None,
+            not_after: None,
+            actor: sealed(n),
+        }
+        .into(),
+    )
+    .into()
 }
 
 fn outcome(bytes: usize) -> ProposedOutcome {
@@ -41,21 +48,26 @@ fn outcome(bytes: usize) -> ProposedOutcome {
     ProposedOutcome { meta: sealed(8), body, digest: [9; 32], body_bytes: u32::try_from(bytes).unwrap() }
 }
 
-fn owner(n: u8, fence: u64, action: OwnerAction) -> Command {
-    Command::Owner(Box::new(OwnerCommand { record: record(n), fence: Fence(fence), action, actor: sealed(n) }))
+fn owner(n: u8, fence: u64, action: OwnerAction) -> Logged {
+    Command::Owner(Cow::Owned(OwnerCommand { record: record(n), fence: Fence(fence), action, actor: sealed(n) }), None)
+        .into()
 }
 
-fn policy() -> Command {
-    Command::PolicySet(Box::new(PolicySet {
-        tenant: acme(),
-        operation: Some(KeyedHash([1; 16])),
-        patch: PolicyPatch::default(),
-        actor: sealed(1),
-        detail: sealed(2),
-    }))
+fn policy() -> Logged {
+    Command::PolicySet(
+        Cow::Owned(PolicySet {
+            tenant: acme(),
+            operation: Some(KeyedHash([1; 16])),
+            patch: PolicyPatch::default(),
+            actor: sealed(1),
+            detail: sealed(2),
+        }),
+        Default::default(),
+    )
+    .into()
 }
 
-fn token() -> Command {
+fn token() -> Logged {
     let token = Token {
         id: [1; 10],
         hash: [2; 32],
@@ -68,27 +80,28 @@ fn token() -> Command {
         scope: sealed(3),
     };
     let (actor, detail) = (sealed(4), sealed(5));
-    Command::TokenCreated(Box::new(TokenCreated { token, tenant_max: 9, total_max: 9, actor, detail }))
+    Command::TokenCreated(&TokenCreated { token, tenant_max: 9, total_max: 9, actor, detail }).into()
 }
 
-fn closed() -> Command {
+fn closed() -> Logged {
     let (request_id, older_copies_stay) = (Uuid([6; 16]), false);
     let (actor, detail) = (sealed(6), sealed(7));
-    Command::TenantClosed(Box::new(TenantClosed { tenant: acme(), request_id, older_copies_stay, actor, detail }))
+    Command::TenantClosed(&TenantClosed { tenant: acme(), request_id, older_copies_stay, actor, detail }).into()
 }
 
-fn destroyed() -> Command {
+fn destroyed() -> Logged {
     let (actor, detail) = (sealed(8), sealed(9));
-    Command::TenantKeysDestroyed(Box::new(TenantKeysDestroyed { tenant: acme(), actor, detail }))
+    Command::TenantKeysDestroyed(&TenantKeysDestroyed { tenant: acme(), actor, detail }).into()
 }
 
 /// A tenant with records in several states, whose sweep deletes two records at once.
 fn lived() -> World {
     let mut world = World::new();
-    let Command::SealedInit(sealed_init) = init() else { panic!("it is sealed") };
+    let logged = init();
+    let Command::SealedInit(sealed_init) = logged.command() else { panic!("it is sealed") };
     let limits = Limits { swept_per_entry_max: 16, ..Limits::default() };
     let init = Init { limits, ..sealed_init.init.clone() };
-    world.ask(Command::SealedInit(Box::new(SealedInit { init, ..*sealed_init }))).unwrap();
+    world.ask(Command::SealedInit(&SealedInit { init, ..sealed_init.clone() }).into()).unwrap();
     world.ask(opened(3, 30)).unwrap();
     for n in 1..=5 {
         world.ask(claim(n)).unwrap();
@@ -116,21 +129,23 @@ fn nothing_is_taken_for_a_tenant_that_is_closed() {
         claim(1),
         claim(9),
         owner(4, 9, OwnerAction::Complete(outcome(5))),
-        Command::Investigate(Box::new(Investigate {
-            record: record(2),
-            lease_ms: None,
-            version: None,
-            by: by.clone(),
-        })),
-        Command::Resolve(Box::new(Resolve {
-            record: record(2),
-            version,
-            verdict: Verdict::NoEffect(()),
-            by,
-            evidence: sealed(1),
-            request_id: Uuid([1; 16]),
-        })),
-        Command::Forget(Box::new(Forget { record: record(1), actor: sealed(1), reason: None })),
+        Logged::from(Command::Investigate(
+            Cow::Owned(Investigate { record: record(2), lease_ms: None, version: None, by: by.clone() }),
+            Default::default(),
+        )),
+        Logged::from(Command::Resolve(
+            Cow::Owned(Resolve {
+                record: record(2),
+                version,
+                verdict: Verdict::NoEffect(()),
+                by,
+                evidence: sealed(1),
+                request_id: Uuid([1; 16]),
+            }),
+            Default::default(),
+            None,
+        )),
+        Logged::from(Command::Forget(&Forget { record: record(1), actor: sealed(1), reason: None })),
         policy(),
         token(),
         opened(3, 30),
@@ -190,9 +205,10 @@ fn what_is_not_sealed_or_was_never_opened_is_not_closed() {
     world.ask(init()).unwrap();
     assert_eq!(world.ask(closed()).unwrap_err().code, Code::NotFound);
     let mut plain = World::new();
-    let Command::SealedInit(sealed_init) = init() else { panic!("it is sealed") };
-    plain.ask(Command::Init(Box::new(sealed_init.init.clone()))).unwrap();
-    plain.ask(Command::TenantOpened(TenantOpened { tenant: acme(), index_key: wrapped(0, 1) })).unwrap();
+    let logged = init();
+    let Command::SealedInit(sealed_init) = logged.command() else { panic!("it is sealed") };
+    plain.ask(Command::Init(&sealed_init.init).into()).unwrap();
+    plain.ask(Command::TenantOpened(&TenantOpened { tenant: acme(), index_key: wrapped(0, 1) }).into()).unwrap();
     assert_eq!(plain.ask(closed()).unwrap_err().code, Code::WrongState);
     assert_eq!(plain.ask(destroyed()).unwrap_err().code, Code::WrongState);
 }

@@ -1,9 +1,11 @@
+use std::borrow::Cow;
+
 use semel_core::id::{Fence, KeyedHash, Uuid};
 
 use super::*;
 use crate::{
-    codec::packed::Command,
-    data::{Blob, Claim, DataKey, Fingerprints, OwnerCommand, RecordRef, SealedTenantOpened, TenantOpened},
+    codec::Logged,
+    data::{Blob, Claim, Command, DataKey, Fingerprints, OwnerCommand, RecordRef, SealedTenantOpened, TenantOpened},
     rules::admin::sealing::tests::*,
 };
 
@@ -11,55 +13,60 @@ fn sealed(key_id: u32, byte: u8) -> Sealed {
     Sealed { key_id, bytes: Blob(vec![byte; 60].into()) }
 }
 
-fn rotated(id: u32, check: u8) -> Command {
+fn rotated(id: u32, check: u8) -> Logged {
     let outer = OuterKey { id, check: [check; 8] };
-    Command::KeyRotated(KeyRotated { outer, actor: sealed(1, 1), detail: sealed(1, 2) })
+    Command::KeyRotated(&KeyRotated { outer, actor: sealed(1, 1), detail: sealed(1, 2) }).into()
 }
 
-fn rewrapped(roots: Vec<(Option<Tenant>, u32, u8)>) -> Command {
+fn rewrapped(roots: Vec<(Option<Tenant>, u32, u8)>) -> Logged {
     let roots = roots.into_iter().map(|(of, id, byte)| Rewrapped { of, root: wrapped(id, byte) }).collect();
-    Command::RootsRewrapped(RootsRewrapped { roots })
+    Command::RootsRewrapped(&RootsRewrapped { roots }).into()
 }
 
-fn added(of: Option<Tenant>, id: u32) -> Command {
+fn added(of: Option<Tenant>, id: u32) -> Logged {
     let key = DataKey { id, key: wrapped(1, u8::try_from(id).unwrap()) };
     let (actor, detail) = (sealed(1, 1), sealed(1, 2));
-    Command::DataKeyAdded(DataKeyAdded { of, key, keys_max: 3, actor, detail })
+    Command::DataKeyAdded(&DataKeyAdded { of, key, keys_max: 3, actor, detail }).into()
 }
 
-fn removed(of: Option<Tenant>, id: u32) -> Command {
-    Command::DataKeyRemoved(DataKeyRemoved { of, id, actor: sealed(1, 1), detail: sealed(1, 2) })
+fn removed(of: Option<Tenant>, id: u32) -> Logged {
+    Command::DataKeyRemoved(&DataKeyRemoved { of, id, actor: sealed(1, 1), detail: sealed(1, 2) }).into()
 }
 
-fn claim(key_id: u32) -> Command {
+fn claim(key_id: u32) -> Logged {
     let record = RecordRef { tenant: acme(), operation: KeyedHash([1; 16]), record: KeyedHash([2; 16]) };
     let field = || sealed(key_id, 5);
-    Command::Claim(Box::new(Claim {
-        record,
-        id: field(),
-        fingerprints: Fingerprints { keyed: vec![(1, [3; 32])], sealed: field() },
-        attempt_id: Uuid([4; 16]),
-        lease_ms: Some(60_000),
-        staged: false,
-        on_lapse: None,
-        first_sent_at: None,
-        labels: Some(field()),
-        replay_s: None,
-        evidence_s: None,
-        not_after: None,
-        actor: field(),
-    }))
+    Command::Claim(
+        Claim {
+            record,
+            id: field(),
+            fingerprints: Fingerprints { keyed: vec![(1, [3; 32])], sealed: field() },
+            attempt_id: Uuid([4; 16]),
+            lease_ms: Some(60_000),
+            staged: false,
+            on_lapse: None,
+            first_sent_at: None,
+            labels: Some(field()),
+            replay_s: None,
+            evidence_s: None,
+            not_after: None,
+            actor: field(),
+        }
+        .into(),
+    )
+    .into()
 }
 
-fn begun(key_id: u32) -> Command {
-    let Command::Claim(claim) = claim(1) else { unreachable!("it is a claim") };
+fn begun(key_id: u32) -> Logged {
+    let logged = claim(1);
+    let Command::Claim(claim) = logged.command() else { unreachable!("it is a claim") };
     let owner = OwnerCommand {
-        record: claim.record,
+        record: claim.claim.record.clone(),
         fence: Fence(1),
         action: OwnerAction::Begin(None),
         actor: sealed(key_id, 1),
     };
-    Command::Owner(Box::new(owner))
+    Command::Owner(Cow::Owned(owner), None).into()
 }
 
 fn kinds(world: &World) -> Vec<AuditKind> {
@@ -88,10 +95,11 @@ fn another_key_wraps_and_the_older_is_wanted_as_long_as_it_wraps_anything() {
     assert_eq!(keys(&world), (5, vec![3, 5]));
     assert_eq!(kinds(&world), [AuditKind::KeyRotated]);
     // A tenant that is opened with the key of before is asked for again.
-    let Command::SealedTenantOpened(other) = opened(3, 60) else { unreachable!("it is an opening") };
+    let logged = opened(3, 60);
+    let Command::SealedTenantOpened(other) = logged.command() else { unreachable!("it is an opening") };
     let other = TenantOpened { tenant: Tenant::parse("b").unwrap(), ..other.opened.clone() };
     let other = SealedTenantOpened { opened: other, root: wrapped(3, 61), data_key: wrapped(1, 62) };
-    assert_eq!(world.ask(Command::SealedTenantOpened(Box::new(other))).unwrap_err().code, Code::Unavailable);
+    assert_eq!(world.ask(Command::SealedTenantOpened(&other).into()).unwrap_err().code, Code::Unavailable);
     assert_eq!(world.ask(rewrapped(vec![(None, 3, 70)])).unwrap_err().code, Code::Unavailable);
     world.ask(rewrapped(vec![(Some(acme()), 5, 70)])).unwrap();
     assert_eq!(keys(&world), (5, vec![3, 5]));
@@ -133,13 +141,14 @@ fn nothing_new_is_sealed_by_an_older_data_key() {
 #[test]
 fn what_comes_after_sealing_was_enabled_is_sealed() {
     let mut world = World::new();
-    let Command::SealedInit(sealed_init) = init() else { unreachable!("it is sealed") };
-    world.ask(Command::Init(Box::new(sealed_init.init.clone()))).unwrap();
+    let logged = init();
+    let Command::SealedInit(sealed_init) = logged.command() else { unreachable!("it is sealed") };
+    world.ask(Command::Init(&sealed_init.init).into()).unwrap();
     let plain = TenantOpened { tenant: acme(), index_key: wrapped(0, 1) };
-    world.ask(Command::TenantOpened(plain.clone())).unwrap();
+    world.ask(Command::TenantOpened(&plain).into()).unwrap();
     world.ask(claim(0)).unwrap();
     assert_eq!(world.ask(rotated(3, 9)).unwrap_err().code, Code::WrongState);
-    let enabled = Command::SealingEnabled(Box::new(SealingEnabled {
+    let enabled = Logged::from(Command::SealingEnabled(&SealingEnabled {
         outer: OuterKey { id: 3, check: [9; 8] },
         root: wrapped(3, 1),
         data_key: wrapped(1, 2),
@@ -151,7 +160,7 @@ fn what_comes_after_sealing_was_enabled_is_sealed() {
     world.ask(enabled).unwrap();
     assert_eq!(kinds(&world), [AuditKind::SealingEnabled]);
     assert_eq!(world.state.globals().formed.as_ref().unwrap().downstream_secret, wrapped(1, 3));
-    assert_eq!(world.ask(Command::TenantOpened(plain)).unwrap_err().code, Code::Unavailable);
+    assert_eq!(world.ask(Command::TenantOpened(&plain).into()).unwrap_err().code, Code::Unavailable);
     for key_id in [0, 1] {
         assert_eq!(world.ask(claim(key_id)).unwrap_err().code, Code::Unavailable, "it has no keys yet");
     }
@@ -180,8 +189,9 @@ fn the_format_of_other_keys_stays_as_it_is() {
     }
     world.is_golden("rekey.hex");
     let mut world = World::new();
-    let Command::SealedInit(sealed_init) = init() else { unreachable!("it is sealed") };
-    world.ask(Command::Init(Box::new(sealed_init.init.clone()))).unwrap();
+    let logged = init();
+    let Command::SealedInit(sealed_init) = logged.command() else { unreachable!("it is sealed") };
+    world.ask(Command::Init(&sealed_init.init).into()).unwrap();
     world.log.clear();
     let enabled = SealingEnabled {
         outer: OuterKey { id: 3, check: [9; 8] },
@@ -191,6 +201,6 @@ fn the_format_of_other_keys_stays_as_it_is() {
         actor: sealed(1, 4),
         detail: sealed(1, 5),
     };
-    world.ask(Command::SealingEnabled(Box::new(enabled))).unwrap();
+    world.ask(Command::SealingEnabled(&enabled).into()).unwrap();
     world.is_golden("sealing-enabled.hex");
 }

@@ -1,19 +1,15 @@
-use std::sync::Arc;
+use std::{borrow::Cow, sync::Arc};
 
 use proptest::prelude::*;
 use semel_core::id::{Fence, KeyedHash, Position, Uuid};
 
 use super::*;
 use crate::{
-    codec::{
-        self,
-        packed::{Answer, Command},
-        size,
-    },
+    codec::{self, Logged, size},
     data::{
-        self, Blob, Claim, ClaimOptions, DataKey, DataKeyAdded, FeatureRaised, Fingerprints, Investigate, OnFailure,
-        OwnerAction, OwnerCommand, ProposedOutcome, ProposedPoint, Reconciler, ResealedToken, Terms, Token,
-        TokenCreated,
+        self, Answer, Blob, Claim, ClaimOptions, Command, DataKey, DataKeyAdded, FeatureRaised, Fingerprints,
+        Investigate, OnFailure, OwnerAction, OwnerCommand, ProposedOutcome, ProposedPoint, Reconciler, ResealedToken,
+        Terms, Token, TokenCreated,
     },
     rules::admin::sealing::tests::*,
 };
@@ -26,28 +22,32 @@ fn record() -> RecordRef {
     RecordRef { tenant: acme(), operation: KeyedHash([1; 16]), record: KeyedHash([2; 16]) }
 }
 
-fn claim() -> Command {
-    Command::Claim(Box::new(Claim {
-        record: record(),
-        id: field(1, 1, 60),
-        fingerprints: Fingerprints { keyed: vec![(1, [3; 32])], sealed: field(1, 2, 70) },
-        attempt_id: Uuid([4; 16]),
-        lease_ms: Some(60_000),
-        staged: false,
-        on_lapse: None,
-        first_sent_at: None,
-        labels: Some(field(1, 3, 50)),
-        replay_s: None,
-        evidence_s: None,
-        not_after: None,
-        actor: field(1, 4, 45),
-    }))
+fn claim() -> Logged {
+    Command::Claim(
+        Claim {
+            record: record(),
+            id: field(1, 1, 60),
+            fingerprints: Fingerprints { keyed: vec![(1, [3; 32])], sealed: field(1, 2, 70) },
+            attempt_id: Uuid([4; 16]),
+            lease_ms: Some(60_000),
+            staged: false,
+            on_lapse: None,
+            first_sent_at: None,
+            labels: Some(field(1, 3, 50)),
+            replay_s: None,
+            evidence_s: None,
+            not_after: None,
+            actor: field(1, 4, 45),
+        }
+        .into(),
+    )
+    .into()
 }
 
-fn owner(world: &World, action: OwnerAction) -> Command {
+fn owner(world: &World, action: OwnerAction) -> Logged {
     let fence = world.state.load(&record()).and_then(|head| head.grant().map(|grant| grant.fence()));
     let (fence, actor) = (fence.unwrap_or(Fence(1)), field(1, 5, 45));
-    Command::Owner(Box::new(OwnerCommand { record: record(), fence, action, actor }))
+    Command::Owner(Cow::Owned(OwnerCommand { record: record(), fence, action, actor }), None).into()
 }
 
 /// A record that has all that a record can have, one after the other, and at last the second data key.
@@ -61,14 +61,14 @@ fn lived(what: u8, body: usize) -> World {
     // A row with who came with a fence that is none.
     let stale =
         OwnerCommand { record: record(), fence: Fence(1), action: OwnerAction::Begin(None), actor: field(1, 15, 45) };
-    world.ask(Command::Owner(Box::new(stale))).unwrap_err();
+    world.ask(Command::Owner(Cow::Owned(stale), None).into()).unwrap_err();
     match what {
         0 => {}
         1 => {
             world.ask(owner(&world, OwnerAction::Suspend(Some(field(1, 7, 55))))).unwrap();
             let by = Reconciler { actor: field(1, 8, 45), digest: [1; 32] };
             let asked = Investigate { record: record(), lease_ms: Some(60_000), version: None, by };
-            world.ask(Command::Investigate(Box::new(asked))).unwrap();
+            world.ask(Command::Investigate(Cow::Owned(asked), Default::default()).into()).unwrap();
         }
         2 => {
             let outcome =
@@ -79,7 +79,9 @@ fn lived(what: u8, body: usize) -> World {
     }
     let key = DataKey { id: 2, key: wrapped(1, 9) };
     let (actor, detail) = (field(1, 12, 40), field(1, 13, 40));
-    world.ask(Command::DataKeyAdded(DataKeyAdded { of: Some(acme()), key, keys_max: 9, actor, detail })).unwrap();
+    world
+        .ask(Command::DataKeyAdded(&DataKeyAdded { of: Some(acme()), key, keys_max: 9, actor, detail }).into())
+        .unwrap();
     world
 }
 
@@ -94,16 +96,17 @@ fn resealed(world: &World, longer: usize) -> ResealedRecord {
 }
 
 fn ask(world: &mut World, resealed: ResealedRecord) -> Result<Answer, Refusal> {
-    world.ask(Command::Resealed(Box::new(Resealed::Record(resealed))))
+    world.ask(Command::Resealed(&Resealed::Record(resealed)).into())
 }
 
 #[test]
 fn a_kept_request_is_encrypted_with_the_current_key_and_follows_a_rotation() {
     let keeping = |key_id| {
-        let Command::Claim(claim) = claim() else { unreachable!() };
+        let logged = claim();
+        let Command::Claim(claim) = logged.command() else { unreachable!() };
         let request = Some(field(key_id, 20, 90));
         let options = ClaimOptions { on_failure: Some(OnFailure::Retry), request, ..Default::default() };
-        codec::pack(data::Command::Claim(data::Request::new(*claim, options)))
+        Logged::from(Command::Claim(data::Request::new(claim.claim.into_owned(), options)))
     };
     let mut world = World::new();
     world.ask(init()).unwrap();
@@ -114,7 +117,9 @@ fn a_kept_request_is_encrypted_with_the_current_key_and_follows_a_rotation() {
     let before = Terms::clone(&head(&world).terms);
 
     let (key, actor, detail) = (DataKey { id: 2, key: wrapped(1, 9) }, field(1, 12, 40), field(1, 13, 40));
-    world.ask(Command::DataKeyAdded(DataKeyAdded { of: Some(acme()), key, keys_max: 9, actor, detail })).unwrap();
+    world
+        .ask(Command::DataKeyAdded(&DataKeyAdded { of: Some(acme()), key, keys_max: 9, actor, detail }).into())
+        .unwrap();
     let replacements = resealed(&world, 3);
     ask(&mut world, replacements).unwrap();
     assert_eq!(*head(&world).terms, Terms { request: Some(field(2, 120, 93)), ..before });
@@ -150,10 +155,10 @@ proptest! {
 
 #[test]
 fn a_tombstone_is_re_encrypted_and_never_gets_its_outcome_back() {
-    use crate::{codec::packed::Entry, driver::apply};
+    use crate::{codec::Entry, driver::apply};
     for body in [50, 5000] {
         let mut world = lived(2, body);
-        world.ask(Command::FeatureRaised(FeatureRaised { level: 4 })).unwrap();
+        world.ask(Command::FeatureRaised(&FeatureRaised { level: 4 }).into()).unwrap();
         let with_outcome = resealed(&world, 7);
         let time = world.state.globals().time.plus_s(2 * 86_400);
         apply(&mut world.state, &Entry { time, commands: Vec::new() });
@@ -212,12 +217,13 @@ fn a_tokens_scope_is_replaced_where_it_is_what_was_looked_at() {
     };
     let (actor, detail) = (field(1, 4, 40), field(1, 5, 40));
     let created = TokenCreated { token: token.clone(), tenant_max: 9, total_max: 9, actor, detail };
-    world.ask(Command::TokenCreated(Box::new(created))).unwrap();
+    world.ask(Command::TokenCreated(&created).into()).unwrap();
     let key = DataKey { id: 2, key: wrapped(1, 9) };
     let (actor, detail) = (field(1, 6, 40), field(1, 7, 40));
-    world.ask(Command::DataKeyAdded(DataKeyAdded { of: None, key, keys_max: 9, actor, detail })).unwrap();
+    world.ask(Command::DataKeyAdded(&DataKeyAdded { of: None, key, keys_max: 9, actor, detail }).into()).unwrap();
     let scope = Replacement::of(Place::Id(()), &token.scope, field(2, 8, 60));
-    let resealed = |of, scope| Command::Resealed(Box::new(Resealed::Token(ResealedToken { id: [1; 10], of, scope })));
+    let resealed =
+        |of, scope| Logged::from(Command::Resealed(&Resealed::Token(ResealedToken { id: [1; 10], of, scope })));
     let other = Replacement::of(Place::Id(()), &field(1, 9, 60), field(2, 8, 60));
     assert_eq!(world.ask(resealed(None, other)).unwrap_err().code, Code::VersionChanged);
     world.ask(resealed(None, scope.clone())).unwrap();
@@ -234,28 +240,31 @@ fn the_format_of_a_reseal_stays_as_it_is() {
     ask(&mut world, all).unwrap();
     let scope = Replacement::of(Place::Id(()), &field(1, 9, 60), field(2, 8, 60));
     let token = ResealedToken { id: [1; 10], of: Some(acme()), scope };
-    world.ask(Command::Resealed(Box::new(Resealed::Token(token)))).unwrap_err();
+    world.ask(Command::Resealed(&Resealed::Token(token)).into()).unwrap_err();
     world.is_golden("reseal.hex");
 }
 
 #[test]
 fn a_bundle_is_stored_once_and_needs_feature_level_5() {
     let mut world = lived(2, 40);
-    world.ask(Command::FeatureRaised(FeatureRaised { level: 5 })).unwrap();
+    world.ask(Command::FeatureRaised(&FeatureRaised { level: 5 }).into()).unwrap();
     world.log.clear();
     let id = field(2, 101, 60);
     let mut all = resealed(&world, 0);
     for one in all.fields.iter_mut().filter(|one| matches!(one.place, Place::Fingerprints(()) | Place::Claimer(()))) {
         one.field = bundle::reference(&id);
     }
-    let Command::Claim(mut claim) = claim() else { unreachable!() };
+    let logged = claim();
+    let Command::Claim(claim) = logged.command() else { unreachable!() };
+    let mut claim = claim.claim.into_owned();
     let other = RecordRef { record: KeyedHash([3; 16]), ..record() };
     (claim.record, claim.id, claim.labels) = (other.clone(), id.clone(), None);
     (claim.fingerprints.sealed, claim.actor) = (bundle::reference(&id), bundle::reference(&id));
-    assert_eq!(Command::Claim(claim.clone()).by_token([1; 10]).feature_level(), 5);
-    for (record, command) in
-        [(record(), Command::Resealed(Box::new(Resealed::Record(all)))), (other, Command::Claim(claim))]
-    {
+    assert_eq!(Logged::from(Command::Claim(claim.clone().into())).by_token([1; 10]).feature_level(), 5);
+    for (record, command) in [
+        (record(), Logged::from(Command::Resealed(&Resealed::Record(all)))),
+        (other, Logged::from(Command::Claim(claim.into()))),
+    ] {
         assert_eq!((command.feature_level(), codec::encode(&command)[1]), (5, 29));
         world.ask(command).unwrap();
         let head = world.state.load(&record).unwrap();
@@ -277,7 +286,7 @@ proptest! {
         contents in [0..2_u8, 0..2_u8, 0..2_u8],
     ) {
         let mut world = lived(what, 50);
-        world.ask(Command::FeatureRaised(FeatureRaised { level })).unwrap();
+        world.ask(Command::FeatureRaised(&FeatureRaised { level }).into()).unwrap();
         let with = |contents: [u8; 3]| {
             let mut head = Arc::unwrap_or_clone(world.state.load(&record()).unwrap());
             let grant = head.grant_mut().unwrap();

@@ -5,11 +5,8 @@ use semel_core::id::{ClusterId, LineageId};
 
 use super::*;
 use crate::{
-    codec::{
-        self,
-        packed::{Answer, Command, Entry},
-    },
-    data::{Blob, Init, Limits, OuterKey, Policy, TenantOpened},
+    codec::{self, Entry, Logged},
+    data::{Answer, Blob, Command, Init, Limits, OuterKey, Policy, TenantOpened},
     driver::{MemoryState, apply, check::check},
 };
 
@@ -24,7 +21,7 @@ pub(crate) fn acme() -> Tenant {
     Tenant::parse("acme").unwrap()
 }
 
-pub(crate) fn init() -> Command {
+pub(crate) fn init() -> Logged {
     let init = Init {
         lineage_id: LineageId([5; 16]),
         cluster_id: ClusterId([6; 16]),
@@ -36,13 +33,13 @@ pub(crate) fn init() -> Command {
         first_token: None,
     };
     let outer = OuterKey { id: 3, check: [9; 8] };
-    Command::SealedInit(Box::new(SealedInit { init, outer, root: wrapped(3, 1), data_key: wrapped(1, 2) }))
+    Command::SealedInit(&SealedInit { init, outer, root: wrapped(3, 1), data_key: wrapped(1, 2) }).into()
 }
 
-pub(crate) fn opened(outer: u32, byte: u8) -> Command {
+pub(crate) fn opened(outer: u32, byte: u8) -> Logged {
     let opened = TenantOpened { tenant: acme(), index_key: wrapped(1, byte) };
     let (root, data_key) = (wrapped(outer, byte + 1), wrapped(1, byte + 2));
-    Command::SealedTenantOpened(Box::new(SealedTenantOpened { opened, root, data_key }))
+    Command::SealedTenantOpened(&SealedTenantOpened { opened, root, data_key }).into()
 }
 
 pub(crate) struct World {
@@ -55,7 +52,7 @@ impl World {
         Self { state: MemoryState::default(), log: Vec::new() }
     }
 
-    pub(crate) fn ask(&mut self, command: Command) -> Result<Answer, Refusal> {
+    pub(crate) fn ask(&mut self, command: Logged) -> Result<Answer, Refusal> {
         self.entry(vec![Arc::new(command)]).pop().unwrap()
     }
 
@@ -78,7 +75,7 @@ impl World {
     }
 
     /// One entry: the log, what is stored and what must hold of it are looked at after each.
-    pub(crate) fn entry(&mut self, commands: Vec<Arc<Command>>) -> Vec<Result<Answer, Refusal>> {
+    pub(crate) fn entry(&mut self, commands: Vec<Arc<Logged>>) -> Vec<Result<Answer, Refusal>> {
         let entry = Entry { time: NOW, commands };
         self.log.push(codec::encode(&entry));
         let decoded: Entry = codec::decode(self.log.last().unwrap()).unwrap();
@@ -114,7 +111,7 @@ fn a_sealed_cluster_opens_no_tenant_without_keys() {
     let mut world = World::new();
     world.ask(init()).unwrap();
     let plain = TenantOpened { tenant: acme(), index_key: wrapped(0, 1) };
-    assert_eq!(world.ask(Command::TenantOpened(plain)).unwrap_err().code, Code::Unavailable);
+    assert_eq!(world.ask(Command::TenantOpened(&plain).into()).unwrap_err().code, Code::Unavailable);
     assert!(world.state.tenant(&acme()).is_none());
 }
 

@@ -4,11 +4,11 @@ use semel_core::id::{ClusterId, KeyedHash, LineageId, Tenant, Uuid};
 
 use super::*;
 use crate::{
-    codec::{
-        self,
-        packed::{Answer, Command, Entry},
+    codec::{self, Entry, Logged},
+    data::{
+        Answer, Blob, Claim, Command, Fingerprints, Init, Limits, Policy, RecordRef, Sealed, TenantOpened,
+        TokensDropped, Wrapped,
     },
-    data::{Blob, Claim, Fingerprints, Init, Limits, Policy, RecordRef, Sealed, TenantOpened, TokensDropped, Wrapped},
     driver::{MemoryState, apply},
 };
 
@@ -36,32 +36,36 @@ fn token(id: u8) -> Token {
     }
 }
 
-fn created(id: u8) -> Command {
+fn created(id: u8) -> Logged {
     let (actor, detail) = (Sealed::plain(b"token:x".as_slice()), Sealed::plain(b"more".as_slice()));
-    Command::TokenCreated(Box::new(TokenCreated { token: token(id), tenant_max: 2, total_max: 3, actor, detail }))
+    Command::TokenCreated(&TokenCreated { token: token(id), tenant_max: 2, total_max: 3, actor, detail }).into()
 }
 
-fn revoked(id: u8, of: Option<Tenant>) -> Command {
+fn revoked(id: u8, of: Option<Tenant>) -> Logged {
     let (actor, reason) = (Sealed::plain(b"token:x".as_slice()), Sealed::plain(b"gone".as_slice()));
-    Command::TokenRevoked(Box::new(TokenRevoked { id: [id; 10], tenant: of, actor, reason }))
+    Command::TokenRevoked(&TokenRevoked { id: [id; 10], tenant: of, actor, reason }).into()
 }
 
-fn claim() -> Command {
-    Command::Claim(Box::new(Claim {
-        record: RecordRef { tenant: tenant(), operation: KeyedHash([1; 16]), record: KeyedHash([2; 16]) },
-        id: Sealed::plain(b"id".as_slice()),
-        fingerprints: Fingerprints { keyed: vec![(1, [3; 32])], sealed: Sealed::default() },
-        attempt_id: Uuid([4; 16]),
-        lease_ms: None,
-        staged: false,
-        on_lapse: None,
-        first_sent_at: None,
-        labels: None,
-        replay_s: None,
-        evidence_s: None,
-        not_after: None,
-        actor: Sealed::plain(b"token:x".as_slice()),
-    }))
+fn claim() -> Logged {
+    Command::Claim(
+        Claim {
+            record: RecordRef { tenant: tenant(), operation: KeyedHash([1; 16]), record: KeyedHash([2; 16]) },
+            id: Sealed::plain(b"id".as_slice()),
+            fingerprints: Fingerprints { keyed: vec![(1, [3; 32])], sealed: Sealed::default() },
+            attempt_id: Uuid([4; 16]),
+            lease_ms: None,
+            staged: false,
+            on_lapse: None,
+            first_sent_at: None,
+            labels: None,
+            replay_s: None,
+            evidence_s: None,
+            not_after: None,
+            actor: Sealed::plain(b"token:x".as_slice()),
+        }
+        .into(),
+    )
+    .into()
 }
 
 /// A formed state with an open tenant, and the entries that were applied to it.
@@ -84,18 +88,18 @@ impl World {
             policy: Policy::default(),
             first_token: None,
         };
-        world.ask(Command::Init(Box::new(init))).unwrap();
-        world.ask(Command::TenantOpened(TenantOpened { tenant: tenant(), index_key: wrapped(8) })).unwrap();
+        world.ask(Command::Init(&init).into()).unwrap();
+        world.ask(Command::TenantOpened(&TenantOpened { tenant: tenant(), index_key: wrapped(8) }).into()).unwrap();
         world
     }
 
-    fn ask(&mut self, command: Command) -> Result<Answer, Refusal> {
+    fn ask(&mut self, command: Logged) -> Result<Answer, Refusal> {
         let entry = Entry { time: self.now, commands: vec![Arc::new(command)] };
         self.log.push(codec::encode(&entry));
         apply(&mut self.state, &entry).pop().unwrap().answer
     }
 
-    fn code(&mut self, command: Command) -> &'static str {
+    fn code(&mut self, command: Logged) -> &'static str {
         self.ask(command).map_or_else(|refusal| refusal.code.as_str(), |_| "ok")
     }
 }
@@ -109,16 +113,17 @@ fn a_token_is_made_once_and_ended_once() {
     world.now = NOW.plus_s(5);
     let mut again = token(1);
     again.expires_at = Some(NOW.plus_s(105));
-    let Command::TokenCreated(same) = created(1) else { panic!() };
-    let same = TokenCreated { token: again.clone(), ..*same };
-    assert_eq!(world.ask(Command::TokenCreated(Box::new(same.clone()))), Ok(Answer::Token(Arc::clone(&made))));
+    let logged = created(1);
+    let Command::TokenCreated(same) = logged.command() else { panic!() };
+    let same = TokenCreated { token: again.clone(), ..same.clone() };
+    assert_eq!(world.ask(Command::TokenCreated(&same).into()), Ok(Answer::Token(Arc::clone(&made))));
     for other in [
         Token { hash: [9; 32], ..again.clone() },
         Token { permissions: 3, ..again.clone() },
         Token { scope: Sealed::plain(b"other".as_slice()), ..again.clone() },
     ] {
         let other = TokenCreated { token: other, ..same.clone() };
-        assert_eq!(world.code(Command::TokenCreated(Box::new(other))), "wrong_state");
+        assert_eq!(world.code(Command::TokenCreated(&other).into()), "wrong_state");
     }
     let stranger = Tenant::parse("globex").unwrap();
     assert_eq!(world.code(revoked(1, Some(stranger.clone()))), "not_found", "another tenant's is no token");
@@ -128,14 +133,14 @@ fn a_token_is_made_once_and_ended_once() {
     world.now = NOW.plus_s(9);
     assert_eq!(world.ask(revoked(1, None)), Ok(Answer::Token(ended)), "the first end stands");
     let unopened = TokenCreated { token: Token { id: [4; 10], tenant: Some(stranger), ..again }, ..same };
-    assert_eq!(world.code(Command::TokenCreated(Box::new(unopened))), "forbidden");
+    assert_eq!(world.code(Command::TokenCreated(&unopened).into()), "forbidden");
 }
 
 #[test]
 fn what_comes_after_a_revocation_or_the_end_does_not_take_place() {
     let mut world = World::new();
     world.ask(created(1)).unwrap();
-    let by = |command: Command| command.by_token([1; 10]);
+    let by = |command: Logged| command.by_token([1; 10]);
     assert_eq!(world.code(by(claim())), "ok");
     assert_eq!(world.code(claim().by_token([2; 10])), "unauthenticated", "nobody's token");
     world.ask(revoked(1, None)).unwrap();
@@ -147,10 +152,8 @@ fn what_comes_after_a_revocation_or_the_end_does_not_take_place() {
     world.now = NOW.plus_s(100);
     assert_eq!(world.code(claim().by_token([2; 10])), "unauthenticated", "from its end on");
     // What no caller asks for is in nobody's name.
-    assert!(matches!(
-        Command::TokensDropped(TokensDropped { ids: vec![], ended_before: NOW }).by_token([1; 10]),
-        Command::TokensDropped(_)
-    ));
+    let dropped = Logged::from(Command::TokensDropped(&TokensDropped { ids: vec![], ended_before: NOW }));
+    assert_eq!(dropped.by_token([1; 10]).token(), None);
 }
 
 #[test]
@@ -161,8 +164,9 @@ fn tokens_are_bounded_and_dropped_long_after_their_end() {
     assert_eq!(world.code(created(3)), "quota_exceeded");
     world.ask(revoked(1, None)).unwrap();
     assert_eq!(world.code(created(3)), "quota_exceeded", "an ended one still counts");
-    let drop =
-        |ended_before| Command::TokensDropped(TokensDropped { ids: vec![[1; 10], [2; 10], [9; 10]], ended_before });
+    let drop = |ended_before| {
+        Logged::from(Command::TokensDropped(&TokensDropped { ids: vec![[1; 10], [2; 10], [9; 10]], ended_before }))
+    };
     world.now = NOW.plus_s(1);
     world.ask(drop(NOW)).unwrap();
     assert!(world.state.token(&[1; 10]).is_some(), "it ended at that moment, not before");
@@ -185,7 +189,9 @@ fn the_format_of_tokens_stays_as_it_is() {
     world.ask(revoked(1, Some(tenant()))).unwrap();
     world.now = NOW.plus_s(1);
     world.ask(created(3)).unwrap_err();
-    world.ask(Command::TokensDropped(TokensDropped { ids: vec![[1; 10]], ended_before: NOW.plus_ms(1) })).unwrap();
+    world
+        .ask(Command::TokensDropped(&TokensDropped { ids: vec![[1; 10]], ended_before: NOW.plus_ms(1) }).into())
+        .unwrap();
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let mut lines: Vec<String> = world.log.iter().skip(2).map(|entry| hex(entry)).collect();
     lines.extend(world.state.dump().iter().map(|(key, value)| format!("{} {}", hex(key), hex(value))));

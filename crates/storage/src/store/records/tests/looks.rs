@@ -1,9 +1,6 @@
 //! What a look at a claim reads of the engine.
 
-use semel_records::{
-    data::Request,
-    rules::key::claim::{decide, would_change},
-};
+use semel_records::rules::key::claim::{decide, would_change};
 
 use super::*;
 
@@ -21,8 +18,9 @@ fn a_replay_reads_its_head_once_and_its_body_once() {
         }
     }
     store.flush().unwrap();
-    let Command::Claim(retry) = claim_of(record(1), 1, None) else { unreachable!() };
-    let retry = Request::new(*retry, Default::default());
+    let logged = claim_of(record(1), 1, None);
+    let Command::Claim(retry) = logged.command() else { unreachable!() };
+
     let rows_read = || engine.rows_read.swap(0, Ordering::Relaxed);
     rows_read();
     assert_eq!((would_change(&*store.read(), &retry, now), rows_read()), (false, 1));

@@ -19,13 +19,13 @@ fn a_stretch_ends_among_what_was_removed_and_the_next_goes_on_there() {
     let store = with_one_claim(directory::open(EngineKind::Fjall, &dir.path().join("engine")).unwrap());
     // Enough live data that the deletions below don't trigger a compaction.
     store.read().engine.write(vec![(vec![u8::MAX].into(), Some(vec![0; 12 << 20].into()))].into()).unwrap();
-    let head = store.read().head(&record(1));
+    let head = store.read().load(&record(1));
     let nth = |n: usize| RecordRef { record: KeyedHash((n as u128).to_be_bytes()), ..record(0) };
     let (tenant, kept) = (nth(0).tenant, [most + 5, 4 * most, 4 * most + 1]);
     let all = || 0..5 * most;
-    all().for_each(|n| store.inner.write().overlay.put_head(&nth(n), head.clone()));
+    all().for_each(|n| store.inner.write().overlay.save(&nth(n), head.clone()));
     store.flush().unwrap();
-    all().filter(|n| !kept.contains(n)).for_each(|n| store.inner.write().overlay.put_head(&nth(n), None));
+    all().filter(|n| !kept.contains(n)).for_each(|n| store.inner.write().overlay.save(&nth(n), None));
     for is_flushed in [false, true] {
         let (mut stretches, mut after) = (Vec::new(), None);
         while stretches.is_empty() || after.is_some() {

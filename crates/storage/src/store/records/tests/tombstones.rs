@@ -1,5 +1,7 @@
 //! Feature level 4 on the overlay: expiry, migration and the end of a quarantine give the bytes of the plain state.
 
+use std::borrow::Cow;
+
 use semel_records::data::{FeatureRaised, QuarantineEnded, Restored};
 
 use super::*;
@@ -25,7 +27,7 @@ fn fill(windows: &[(u32, u32)]) -> Vec<Step> {
         // The opening takes four positions, and each of these entries three.
         let fence = 6 + 3 * u64::from(n);
         let action = if n % 4 == 3 { OwnerAction::Renew(None) } else { OwnerAction::Complete(outcome(n * 10)) };
-        Step::Apply(100, vec![Command::Claim(Box::new(claim)), owner(n + 1, fence, action)])
+        Step::Apply(100, vec![Logged::from(Command::Claim(claim.into())), owner(n + 1, fence, action)])
     };
     (0..).zip(windows).map(entry).collect()
 }
@@ -40,9 +42,9 @@ proptest! {
     ) {
         let (cluster_id, first_position) = (ClusterId([3; 16]), Position(1 << 60));
         let commands = [
-            Command::FeatureRaised(FeatureRaised { level: 4 }),
-            Command::Restored(Box::new(Restored { cluster_id, first_position, gap_end: None, actor: sealed("ops") })),
-            Command::QuarantineEnded(QuarantineEnded { actor: sealed("ops") }),
+            Logged::from(Command::FeatureRaised(&FeatureRaised { level: 4 })),
+            Logged::from(Command::Restored(Cow::Owned(Restored { cluster_id, first_position, gap_end: None, actor: sealed("ops") }), None)),
+            Logged::from(Command::QuarantineEnded(&QuarantineEnded { actor: sealed("ops") })),
         ];
         let (mut steps, mut commands) = (fill(&windows), commands.into_iter());
         for phase in phases {
