@@ -9,6 +9,7 @@ import {
   type DurableFunction,
   httpAnswer,
   LaterError,
+  NeedsPersonError,
   NoEffectError,
   PendingError,
   Semel,
@@ -29,6 +30,7 @@ interface Order {
   lanes: (Id | Order[])[];
   value: string;
   ms: number;
+  depth?: number;
   lane: Id;
   wrap?: 'cause' | 'group';
   shape?: string;
@@ -96,11 +98,13 @@ function wrapped(error: unknown, { wrap }: Order): unknown {
 }
 
 function obey(order: Order): string {
-  const { do: action, value, ms } = order;
+  const { do: action, value, ms, depth = 0 } = order;
   if (action === 'return') return value;
-  if (action === 'later') throw new LaterError({ retryAfterMs: ms, data: value });
+  const data = Array.from({ length: depth }).reduce<unknown>((inner) => [inner], value);
+  if (action === 'later') throw new LaterError({ retryAfterMs: ms, data });
+  if (action === 'needs_person') throw new NeedsPersonError(value);
   if (action === 'decline') throw wrapped(new DeclinedError(value), order);
-  if (action === 'no_effect') throw wrapped(new NoEffectError(value), order);
+  if (action === 'no_effect') throw wrapped(new NoEffectError(value, { retryAfterMs: ms }), order);
   throw action === 'panic' ? new TypeError(value) : new Error(value);
 }
 
@@ -125,6 +129,7 @@ async function perform(steps: Steps, order: Order, isInBlock = false): Promise<u
   if (order.do === 'forget') return void step(steps, { ...order, id: order.lane }, false);
   if (order.do === 'spawn') return void follow(steps, order.lane, { event: 'next' }).catch(() => {});
   if (order.do === 'label') return steps.label(order.name, order.value);
+  if (order.do === 'added') return steps.added(order.name, { id: order.item || undefined }) ? 'yes' : 'no';
   if (order.do === 'call') return durable({ argument: key }, { key, principal });
   if (order.do === 'together') return together(steps, order);
   if (order.do === 'block') {
@@ -205,7 +210,7 @@ async function follow(steps: Steps, lane: Id, first: object): Promise<string> {
   for (let event = first; ; ) {
     const order = await ask(lane, event);
     if (order.do === 'rethrow') throw wrapped(lastError, order);
-    if (!['step', 'fork', 'label', 'block', 'spawn', 'forget'].includes(order.do)) return obey(order);
+    if (!['step', 'fork', 'label', 'block', 'spawn', 'forget', 'added'].includes(order.do)) return obey(order);
     event = { event: 'next', ...(await outcomeOf(() => perform(steps, order), keep)) };
   }
 }
@@ -233,7 +238,7 @@ const commands = {
 };
 
 const supports = ['calls', 'no_calls_in_transactions', 'later', 'map', 'gather', 'completed', 'race'];
-supports.push('endings', 'forget', 'record', 'context');
+supports.push('endings', 'forget', 'record', 'context', 'added', 'holds');
 print({ event: 'ready', hang_up: true, supports });
 for await (const line of createInterface(process.stdin)) {
   const message: Command & Order = JSON.parse(line);

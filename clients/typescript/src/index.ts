@@ -35,6 +35,7 @@ export {
   InvalidInputError,
   LaterError,
   LeaseLostError,
+  NeedsPersonError,
   NoEffectError,
   NotStoredError,
   PendingError,

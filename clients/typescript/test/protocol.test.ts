@@ -15,6 +15,7 @@ function textOf({ do: verb, step, what, after, reads, ending }: Action): string 
 function argumentsOf(name: string, words: (string | number)[]): unknown[] {
   const flags = (...names: string[]) => [...words.slice(0, 2), ...names.map((one) => words.includes(one))];
   if (name === 'begin') return flags('optional', 'beside', 'enclosed');
+  if (name === 'added') return [words[0], words.includes('in_map')];
   if (name === 'enter') return [words.includes('begin')];
   if (name === 'checked') return flags('settled', 'may_send');
   return name === 'ended' ? [...words.slice(0, 2), !words.includes('large')] : words;
@@ -33,7 +34,8 @@ function replay([title, grant = '', ...lines]: string[]): void {
   const terms = { isFirst: has('is_first'), hasResult: has('has_result'), settles: has('settles') };
   const links = Array.from({ length: Number(/links=(\d+)/.exec(grant)?.[1] ?? 0) }, (_, number) => `l${number}`);
   const plain = { isPlain: has('is_plain'), isStaged: has('is_staged') };
-  const protocol = new Protocol({ order, links, patienceMs: 15_000, ...terms, ...plain });
+  const past = { earlier: /earlier=(\S+)/.exec(grant)?.[1]?.split(','), mayLackSteps: has('may_lack_steps') };
+  const protocol = new Protocol({ order, links, ...past, patienceMs: 15_000, ...terms, ...plain });
   let last = 0;
   for (const line of lines) {
     const [event = '', expected = ''] = line.split(' -> ');

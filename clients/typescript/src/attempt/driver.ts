@@ -2,7 +2,7 @@
 import { isDisowned } from '../transport/key-status.js';
 import { isTemporary, type Report } from '../transport/reports.js';
 import type { Call, Transport } from '../transport/transport.js';
-import { LeaseLostError } from '../values/errors.js';
+import { isInvalid, LeaseLostError } from '../values/errors.js';
 import { type Action, type Answer, NEVER, type Protocol } from './protocol.js';
 
 const RENEWAL_TIMEOUT_MS_MIN = 2000;
@@ -97,13 +97,14 @@ export abstract class Driver {
     try {
       answered = write.what === 'renew' ? ['ok', await this.#requestRenewal(write.step)] : await this.write(write);
     } catch (error) {
-      answered = [isTemporary(error) ? 'lost' : 'refused'];
+      const answer = isTemporary(error) ? 'lost' : 'refused';
+      answered = [isInvalid(error) ? 'invalid' : answer];
       this.storeError = error;
       if (isDisowned(error)) this.disowned = error;
       // The queue logs a refusal. A write with two results is repeated in parts instead.
       const isReport = !['claim', 'begin', 'renew'].includes(write.what as string);
-      if (isReport && answered[0] === 'refused' && !write.after) this.perform({ ...write, do: 'queue' });
-      this.writeFailed(write, answered[0], error);
+      if (isReport && answer === 'refused' && !write.after) this.perform({ ...write, do: 'queue' });
+      this.writeFailed(write, answer, error);
     }
     this.tell((protocol) => protocol.answered(write.step, ...answered));
   }

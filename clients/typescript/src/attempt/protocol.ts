@@ -23,16 +23,20 @@ export const NEVER = Number.POSITIVE_INFINITY;
 
 export type Kind = 'retry' | 'once' | 'resend' | 'transaction' | 'link';
 /** How a step's function has ended. After `error` or `later`, it may have taken effect. `absent` is a check's verdict. */
-export type Ending = 'result' | 'refusal' | 'no_effect' | 'error' | 'later' | 'absent';
-export type Finding = 'found' | 'not_found' | 'refused' | 'later' | 'undecided';
-/** What came of a write. `result` and `refusal` are replays, `refused` is final, and `lost` has no answer. */
-export type Answer = 'ok' | 'freed' | 'result' | 'refusal' | 'in_progress' | 'held' | 'refused' | 'lost';
+export type Ending = 'result' | 'refusal' | 'no_effect' | 'error' | 'later' | 'needs_person' | 'absent';
+export type Finding = 'found' | 'not_found' | 'refused' | 'later' | 'needs_person' | 'undecided';
+/**
+ * What came of a write. `result` and `refusal` are replays, `refused` is final, and `lost` has no answer. `invalid` is a
+ * refusal that this code will always get.
+ */
+export type Answer = 'ok' | 'freed' | 'result' | 'refusal' | 'in_progress' | 'held' | 'refused' | 'invalid' | 'lost';
 /** How the function has ended. A refusal is a `result` here, and `code` is an error that this code will always have. */
 export type End = 'result' | 'error' | 'code' | 'interrupted';
 /** How an attempt without steps ends. The first three are its owner's own word, and the others are the SDK's. */
 export type PlainEnding = 'result' | 'no_effect' | 'unknown' | 'error' | 'unstarted';
 /** Why an attempt can start no further step. */
-export type Cause = 'error' | 'store' | 'lease' | 'misuse' | 'cancelled' | 'stalled' | 'order' | 'hand_over' | 'later';
+export type Cause =
+  'error' | 'store' | 'lease' | 'misuse' | 'skipped' | 'cancelled' | 'stalled' | 'order' | 'hand_over' | 'later';
 type State =
   | 'queued' // It waits for its claim.
   | 'claiming'
@@ -50,6 +54,7 @@ const UNSETTLED: Record<Finding, Ending> = {
   not_found: 'later',
   refused: 'later',
   later: 'later',
+  needs_person: 'needs_person',
   undecided: 'no_effect',
 };
 const ENDINGS: Partial<Record<Cause, string>> = {
@@ -57,6 +62,7 @@ const ENDINGS: Partial<Record<Cause, string>> = {
   stalled: 'keep',
   order: 'keep',
   later: 'wait',
+  skipped: 'hold',
 };
 const REPORTED: Record<string, string> = { complete: 'result', release: 'freed', suspend: 'pending' };
 
@@ -66,14 +72,14 @@ export function mayTryAgain(tries: number): boolean {
 }
 
 export interface Action {
-  do: 'send' | 'queue' | 'renew' | 'run' | 'give' | 'reject' | 'settle';
+  do: 'send' | 'queue' | 'renew' | 'run' | 'give' | 'reject' | 'answer' | 'settle';
   step: string;
-  /** The verb of a write, what is given, or why a step is rejected. */
+  /** The verb of a write, what is given or answered, or why a step is rejected. */
   what?: string;
   /** The steps whose results a write carries. */
   after?: string;
   reads?: readonly string[];
-  /** How the call's attempt ends, or `checked` for a step's verdict. */
+  /** How the call's attempt ends, or `checked` or `needs_person` in a step's report. */
   ending?: string;
 }
 
@@ -82,6 +88,9 @@ export interface Terms {
   order?: readonly string[];
   /** The links of earlier attempts. */
   links?: readonly string[];
+  /** The grant's `begun_steps`, which a restore has left incomplete if it `mayLackSteps`. */
+  earlier?: readonly string[];
+  mayLackSteps?: boolean;
   /** The grant's `takes_reads`. */
   isFirst?: boolean;
   /** The attempt does not own the key: only optional steps are left, or a proxy reports for it. */
@@ -143,6 +152,7 @@ class Step extends Lease {
       const what = ending === 'absent' ? 'release' : 'complete';
       return { do: 'send', step, what, ending: isChecked ? 'checked' : undefined };
     }
+    if (ending === 'needs_person') return { do: 'send', step, what: 'suspend', ending };
     const isHarmless = ending === 'no_effect' || this.kind === 'retry' || isChecked;
     return { do: 'send', step, what: isHarmless ? 'release' : 'suspend' };
   }
@@ -167,6 +177,11 @@ export class Protocol {
   readonly #order: string[];
   readonly #recorded: Set<string>;
   readonly #links: Set<string>;
+  /** The steps that `added` was asked about, and the one that must begin next, because the answer was yes. */
+  readonly #asked = new Set<string>();
+  #expected: string | undefined;
+  /** Whether the store has found a write invalid, which no further attempt can change. */
+  #isInvalid = false;
   /** The writes in flight. Only claims go side by side. */
   readonly #writes = new Map<string, { write: Action; sentAt: number }>();
   #actions: Action[] = [];
@@ -251,11 +266,9 @@ export class Protocol {
   /** `isBeside`: known not to come from the function's own code path. `isEnclosed`: from another step's function. */
   begin(id: string, kind: Kind, isOptional: boolean, isBeside: boolean, isEnclosed: boolean): void {
     const isInside = isEnclosed && kind !== 'link';
-    if (this.isClosed || isInside || this.begun.has(id)) {
-      if (!this.isClosed) this.#fail('misuse', id);
-      this.#actions.push({ do: 'reject', step: id, what: this.isClosed ? 'closed' : isInside ? 'inside' : 'repeated' });
-      return;
-    }
+    if (isInside || this.begun.has(id)) return void this.#reject(id, isInside ? 'inside' : 'repeated');
+    if (this.isClosed || (this.#expected ?? id) !== id) return void this.#reject(id, 'unexpected');
+    this.#expected = undefined;
     this.#isParallel ||= !isEnclosed && (isBeside || this.steps.size > 0);
     this.#hasLeftSteps ||= this.#end !== undefined;
     const step = new Step(id, kind, isOptional, isEnclosed);
@@ -271,6 +284,25 @@ export class Protocol {
     }
   }
 
+  /**
+   * Answers whether this call takes a step that a deploy has added. That depends on the steps that have begun so far, and
+   * the guards make those the same in every attempt.
+   */
+  added(id: string, isInMap: boolean): void {
+    const { earlier = [], hasResult, mayLackSteps } = this.#terms;
+    if (isInMap || [...this.steps.values()].some((one) => !one.isAbandoned)) return void this.#reject(id, 'beside');
+    if (this.#asked.has(id) || this.begun.has(id)) return void this.#reject(id, 'asked');
+    if (this.isClosed || this.#expected) return void this.#reject(id, 'unexpected');
+    this.#asked.add(id);
+    if (earlier.includes(id)) {
+      this.#expected = id;
+    } else if (!hasResult) {
+      if (mayLackSteps) return void this.#reject(id, 'restored');
+      if (earlier.every((one) => this.begun.has(one))) this.#expected = id;
+    }
+    this.#actions.push({ do: 'answer', step: id, what: this.#expected ? 'yes' : 'no' });
+  }
+
   /** `canWait`: the result is small enough to travel with the next write, and proves nothing about a restore. */
   ended(id: string, ending: Ending, canWait: boolean): void {
     const step = this.steps.get(id) as Step;
@@ -281,7 +313,7 @@ export class Protocol {
       if (!step.isOptional) this.#fail('error', id);
     } else if (ending === 'later') {
       this.#postpone(step);
-    } else if (canWait && this.#terms.isFirst && this.steps.size === 1 && !this.failure) {
+    } else if (ending !== 'needs_person' && canWait && this.#terms.isFirst && this.steps.size === 1 && !this.failure) {
       if (!step.leaseMs && this.#reads.length < READS_MAX) {
         this.#reads = [...this.#reads, id];
         this.#makeReady(step);
@@ -318,6 +350,10 @@ export class Protocol {
   answered(id: string, answer: Answer, ms = 0): void {
     const { write, sentAt } = this.#writes.get(id) as { write: Action; sentAt: number };
     this.#writes.delete(id);
+    if (answer === 'invalid') {
+      this.#isInvalid ||= !write.after;
+      answer = 'refused';
+    }
     const step = this.leaseOf(id);
     const isLease = write.what === 'claim' || write.what === 'renew';
     if (step?.state === 'claiming') step.state = 'queued';
@@ -510,6 +546,7 @@ export class Protocol {
       step.state = 'failed';
       step.renewAt = NEVER;
       if (answer !== 'ok') this.#fail('store', step.id);
+      else if (step.ending === 'needs_person') this.#fail('error', step.id); // Before, a read had yet to be claimed.
     }
   }
 
@@ -657,6 +694,7 @@ export class Protocol {
     }
     this.isClosed = true;
     if (this.#end !== 'result') this.#fail('error', CALL);
+    else if (this.#expected) this.#fail('skipped', this.#expected);
     if (this.#terms.hasResult) {
       this.#finish(this.failure ? 'pending' : 'result');
     } else if (!this.failure) {
@@ -665,9 +703,15 @@ export class Protocol {
       this.#mustFlush = true;
     } else {
       const ending = ENDINGS[this.failure.cause] ?? (this.#end === 'code' ? 'hold' : undefined);
-      this.#send({ do: 'send', step: CALL, what: 'suspend', ending });
+      this.#send({ do: 'send', step: CALL, what: 'suspend', ending: this.#isInvalid ? 'hold' : ending });
     }
     return true;
+  }
+
+  /** Once the attempt is closed, that is the only reason, and it fails nothing. */
+  #reject(id: string, why: string): void {
+    if (!this.isClosed) this.#fail('misuse', id);
+    this.#actions.push({ do: 'reject', step: id, what: this.isClosed ? 'closed' : why });
   }
 
   #finish(what: string): void {

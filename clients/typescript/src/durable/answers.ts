@@ -9,8 +9,8 @@ import * as rules from '../values/rules.js';
 
 const ANSWERS = new Map(rules.CALL_ANSWERS.map((answer) => [answer.name, answer]));
 /** The codes that are the names of their answers. */
-const INVALID_CALLS = ['key_missing', 'key_invalid', 'principal_missing', 'arguments_too_large', 'invalid_input'];
-const KEY_STATES = ['conflict', 'in_progress', 'indeterminate', 'expired', 'not_stored', 'no_effect'];
+export const INVALID_CALLS = ['key_missing', 'key_invalid', 'principal_missing', 'arguments_too_large'];
+const KEY_STATES = ['conflict', 'in_progress', 'indeterminate', 'expired', 'not_stored'];
 
 /** The errors that calls of durable functions have thrown. */
 export const callErrors = shared('callErrors', () => new WeakSet<SemelError>());
@@ -65,6 +65,11 @@ export function grpcStatus(error: SemelError): { code: number; message: string }
   return { code: grpc, message: `${code}: ${encodeURI(data).length > rules.CALL_GRPC_DATA_BYTES_MAX ? null : data}` };
 }
 
+/** Whether an error says what has become of a key. */
+export function isAboutKey(error: unknown): boolean {
+  return hasCode(error, 'pending', ...KEY_STATES) || resultErrors.has(error as Error);
+}
+
 /** Whether adapters answer this error. They leave a programming error to the framework, which logs it. */
 export function isAnswerable(error: unknown): error is SemelError {
   if (error instanceof DeclinedError) return true;
@@ -91,7 +96,7 @@ function nameOf(error: SemelError): string {
   if (error instanceof PendingError) return error.state ?? 'unfinished';
   if (error instanceof ExpiredError && ['too_old', 'forgotten', 'cancelled'].includes(error.reason))
     return error.reason;
-  if (resultErrors.has(error) || hasCode(error, ...INVALID_CALLS, ...KEY_STATES)) return error.code;
+  if (isAboutKey(error) || hasCode(error, ...INVALID_CALLS, 'invalid_input', 'no_effect')) return error.code;
   if (error.effect !== 'none') return 'unfinished';
   if (hasCode(error, 'invalid_argument', 'quota_exceeded', 'rate_limited')) return error.code;
   return error.retryable ? 'store_down' : 'misconfigured';

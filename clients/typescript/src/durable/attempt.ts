@@ -23,19 +23,23 @@ import {
   ConfigurationError,
   DeclinedError,
   ExpiredError,
+  hasCode,
   IndeterminateError,
+  isInvalid,
   LaterError,
   LeaseLostError,
   messageOf,
-  NotStoredError,
+  NeedsPersonError,
   PendingError,
   provesNoEffect,
+  SemelError,
   UnrecordedError,
   UnusableResultError,
 } from '../values/errors.js';
 import { isDeclined, type Outcome } from '../values/outcome.js';
 import type { ClaimCommand, Grant, RecordId } from '../values/wire.js';
 import { ambient, runWith } from './ambient.js';
+import { INVALID_CALLS, isAboutKey } from './answers.js';
 import type { Host } from './host.js';
 import { Lane, LINK, stepId } from './lane.js';
 import { Writes } from './writes.js';
@@ -75,8 +79,6 @@ export class Attempt extends Driver {
   #hasReturned = false;
   /** The first error, and the step that had it. */
   #failure: { error: unknown; step?: string } | undefined;
-  /** Rejects the step that is just beginning. */
-  #reject: ((why?: string) => void) | undefined;
 
   constructor(
     readonly host: Host,
@@ -85,7 +87,13 @@ export class Attempt extends Driver {
     const order = grant.order ?? [];
     const links = [...order, ...(grant.earlier_steps ?? [])].filter(({ operation }) => operation === LINK).map(stepId);
     const terms = { isFirst: grant.takes_reads, hasResult: grant.nested, patienceMs: host.transport.timeoutMs };
-    super(host.transport, new Protocol({ order: order.map(stepId), links, settles: true, ...terms }), clock);
+    const past = {
+      order: order.map(stepId),
+      links,
+      earlier: grant.begun_steps?.map(stepId),
+      mayLackSteps: grant.may_lack_steps,
+    };
+    super(host.transport, new Protocol({ ...past, ...terms, settles: true }), clock);
     this.earlierLinks = links;
     this.call = new Lane(CALL, claim);
     this.call.grant = grant;
@@ -141,13 +149,23 @@ export class Attempt extends Driver {
         else if (given === 'error' || lane.failure) reject((lane.failure ?? this.#firstFailure()).error);
         else resolve(lane.outcome);
       };
-      this.#reject = (why) => {
-        const error = misuse(why, lane.record.operation, enclosing?.record.operation);
-        if (why !== 'closed') this.#failure ??= { error, step: lane.record.operation };
-        reject(error);
-      };
-      this.tell((protocol) => protocol.begin(lane.id, kind, isOptional, false, Boolean(enclosing)));
+      this.#ask(lane.record, (protocol) => protocol.begin(lane.id, kind, isOptional, false, Boolean(enclosing)));
     });
+  }
+
+  /** Whether this call takes a step that a deploy has added. */
+  added(step: RecordId, isInMap: boolean): boolean {
+    return this.#ask(step, (protocol) => protocol.added(stepId(step), isInMap))?.what === 'yes';
+  }
+
+  /** Reports an event about a step, and returns the protocol's answer. Throws if the protocol rejects the step. */
+  #ask({ operation }: RecordId, event: Event): Action | undefined {
+    const { enclosing } = this;
+    const action = this.tell(event).find((one) => one.do === 'answer' || one.do === 'reject');
+    if (action?.do !== 'reject') return action;
+    const error = misuse(action.what as string, operation, enclosing?.record.operation);
+    if (action.what !== 'closed') this.#failure ??= { error, step: operation };
+    throw error;
   }
 
   /** Ends the attempt, even if the function catches the error. */
@@ -181,8 +199,8 @@ export class Attempt extends Driver {
 
   protected override perform(action: Action): void {
     const lane = this.#lanes.get(action.step) as Lane;
+    if (action.do === 'answer' || action.do === 'reject') return; // `#ask` reads these.
     if (action.do === 'give') lane.give(action.what as string);
-    else if (action.do === 'reject') this.#reject?.(action.what);
     else if (action.do === 'settle') setImmediate(() => this.resume((protocol) => protocol.settled()));
     else if (action.do !== 'run') lane.runInAsyncScope(super.perform, this, action);
     else if (lane === this.call) void lane.runInAsyncScope(this.#runFunction, this);
@@ -207,8 +225,8 @@ export class Attempt extends Driver {
     try {
       call.outcome = await runWith('call', { attempt: this }, this.#function);
     } catch (error) {
-      const isMisplaced = error instanceof LaterError && !this.#failure;
-      const advice = 'LaterError was thrown outside a step. Throw it inside a retry step.';
+      const isMisplaced = (error instanceof LaterError || error instanceof NeedsPersonError) && !this.#failure;
+      const advice = 'LaterError or NeedsPersonError was thrown outside a step. Throw it inside a retry step.';
       call.failure = { error: isMisplaced ? new ConfigurationError(advice) : error };
     }
     const first = this.#failure ?? call.failure;
@@ -231,6 +249,10 @@ export class Attempt extends Driver {
     lane.isRunning = false;
     const hasFailed = ending === 'error' || ending === 'no_effect';
     lane.count(hasFailed ? handlerResult(lane.failure?.error) : ending === 'later' ? 'waiting' : 'ran');
+    if (hasFailed && lane.failure?.error instanceof NeedsPersonError) {
+      lane.needsPerson = lane.failure.error;
+      ending = 'needs_person';
+    }
     const isSmall = (lane.outcome?.body.length ?? NEVER) <= CARRIED_BYTES_MAX;
     const isOwn = lane.receiptFence === undefined || lane.receiptFence === lane.grant.fence;
     // The test kit crashes an attempt at a step's own completion.
@@ -261,7 +283,9 @@ export class Attempt extends Driver {
     // A write with two results is repeated in parts.
     if ((after && answer === 'refused') || what === 'release' || what === 'suspend') return;
     const isResult = what === 'complete' && step !== CALL;
-    lane.failure = { error: isResult ? new UnrecordedError(lane.outcome as Outcome, error) : error };
+    // An invalid step is the fault of this code, and not of the function's caller.
+    const own = isInvalid(error) ? new ConfigurationError(error.message, { cause: error }) : error;
+    lane.failure = { error: isResult ? new UnrecordedError(lane.outcome as Outcome, error) : own };
     if (what === 'claim') lane.count(errorCode(error));
   }
 
@@ -278,11 +302,12 @@ export class Attempt extends Driver {
   #firstFailure(): { error: unknown; step?: string } {
     if (this.#failure) return this.#failure;
     const { cause = 'error', step: id = CALL } = this.protocol.failure ?? {};
-    const { failure, record } = this.#lanes.get(id) as Lane;
+    const step = id === CALL ? undefined : id.slice(0, id.lastIndexOf(' '));
+    const failure = cause === 'skipped' ? { error: misuse(cause, step) } : this.#lanes.get(id)?.failure;
     const detail = INTERRUPTED[cause];
     const interrupted = detail && new ApiError({ code: 'unavailable', detail, retryable: true, effect: 'none' });
     const error = interrupted || (failure ? failure.error : new LeaseLostError());
-    this.#failure = { error, step: id === CALL ? undefined : record.operation };
+    this.#failure = { error, step };
     return this.#failure;
   }
 
@@ -290,6 +315,7 @@ export class Attempt extends Driver {
     const { error, step } = this.#firstFailure();
     if (error instanceof LaterError || (error instanceof PendingError && error.waitsUntil))
       return `the step \`${step}\` waits for its outcome`;
+    if (error instanceof NeedsPersonError) return `the step \`${step}\` needs a person: ${error.message}`;
     if (error instanceof IndeterminateError) return error.reason;
     if (error instanceof ApiError) return error.message.replace(`${error.code}: `, '');
     if (!step && isRefusalGroup(error))
@@ -303,7 +329,7 @@ export class Attempt extends Driver {
     const { error } = this.#firstFailure();
     provesNoEffect(error); // It is used up here, so that it cannot free an outer key.
     if (await lostToCancel(transport, call.record, this.disowned)) return new ExpiredError('cancelled');
-    if (ending === 'freed') return error;
+    if (ending === 'freed') return isAboutKey(error) ? otherKey(error as SemelError) : error;
     const isUnrecorded = ending === 'unknown' && call.outcome && !writes.reason;
     const reason = isUnrecorded ? 'its result is not recorded yet' : this.#reason();
     const changes = error instanceof TypeError || error instanceof UnusableResultError ? [...this.changes] : [];
@@ -317,19 +343,31 @@ export class Attempt extends Driver {
   }
 }
 
-function misuse(why: string | undefined, step: string, enclosing: string | undefined): Error {
-  if (why === 'closed')
-    return new ConfigurationError(`The step "${step}" comes after its function has ended. Await it.`);
-  return new ConfigurationError(
-    why === 'inside'
-      ? `The step "${step}" is inside the step "${enclosing}". Call one after the other.`
-      : `The request has two steps "${step}". In a loop, give each item its own id.`,
-  );
+function misuse(why: string, step: string | undefined, enclosing?: string): Error {
+  const added = `steps.added("${step}")`;
+  const messages: Record<string, string> = {
+    closed: `The step "${step}" comes after its function has ended. Await it.`,
+    inside: `The step "${step}" is inside the step "${enclosing}". Call one after the other.`,
+    repeated: `The request has two steps "${step}". In a loop, give each item its own id.`,
+    beside: `${added} is asked inside or beside a step, or in steps.map. Ask before those start.`,
+    asked: `${added} is asked twice, or after its step. Ask once, and keep the answer in a variable.`,
+    unexpected: `"${step}" comes before the step for which steps.added was true. Begin that one next.`,
+    skipped: `${added} was true, but the function has ended without that step. Ask only if it comes next.`,
+    restored: `${added} has no answer, because a restore may have lost steps of this call. Check which it has run, and then run \`semel continue\`.`,
+  };
+  return new ConfigurationError(messages[why] as string);
+}
+
+/** Wraps an answer about another key, such as an inner call's, which a caller would take for that of its own. */
+function otherKey(cause: SemelError): SemelError {
+  const message = `This call has had no effect, because another key that it uses has answered ${cause.code}: ${cause.message}`;
+  return new SemelError('other_key', message, { cause, effect: 'none' });
 }
 
 /** Whether every attempt of this code will have the error. Its message has nothing of the request. */
 function isInCode(error: unknown): error is Error {
-  return error instanceof ConfigurationError || error instanceof NotStoredError;
+  if (hasCode(error, 'other_key')) return isInCode((error as Error).cause);
+  return error instanceof ConfigurationError || hasCode(error, 'conflict', 'expired', 'not_stored', ...INVALID_CALLS);
 }
 
 /** A wrapped refusal, as from `Promise.any`, is no outcome, and every replay throws it again. */

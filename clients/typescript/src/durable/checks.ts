@@ -2,7 +2,14 @@
 
 import type { Finding } from '../attempt/protocol.js';
 import type { Logger } from '../transport/options.js';
-import { ConfigurationError, DeclinedError, LaterError, messageOf, WAIT_MS_MAX } from '../values/errors.js';
+import {
+  ConfigurationError,
+  DeclinedError,
+  LaterError,
+  messageOf,
+  NeedsPersonError,
+  WAIT_MS_MAX,
+} from '../values/errors.js';
 import { fromValue, type Outcome } from '../values/outcome.js';
 import type { Lane } from './lane.js';
 import type { CheckOptions } from './steps.js';
@@ -49,7 +56,7 @@ export class Check {
       }
       throw new ConfigurationError(
         `The check of the step "${this.name}" has settled nothing. Return { verdict: 'found', result } or ` +
-          "{ verdict: 'not_found' }, or throw DeclinedError or LaterError.",
+          "{ verdict: 'not_found' }, or throw DeclinedError, LaterError or NeedsPersonError.",
       );
     } catch (error) {
       if (error instanceof DeclinedError) {
@@ -59,6 +66,10 @@ export class Check {
       }
       lane.failure = { error };
       if (error instanceof LaterError) return 'later';
+      if (error instanceof NeedsPersonError) {
+        lane.needsPerson = error;
+        return 'needs_person';
+      }
       logger.warn(`semel: the check of the step "${this.name}" has failed: ${JSON.stringify(messageOf(error))}`);
       return 'undecided';
     }

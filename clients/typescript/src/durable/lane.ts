@@ -2,7 +2,7 @@
 import { AsyncResource } from 'node:async_hooks';
 import type { Ending, Finding } from '../attempt/protocol.js';
 import type { Emit } from '../transport/telemetry.js';
-import type { LaterError } from '../values/errors.js';
+import type { LaterError, NeedsPersonError } from '../values/errors.js';
 import type { Outcome } from '../values/outcome.js';
 import type { ClaimCommand, Grant, RecordId } from '../values/wire.js';
 
@@ -31,6 +31,8 @@ export class Lane extends AsyncResource {
   failure: { error: unknown } | undefined;
   /** Why it waits. If it is abandoned, its `outcome` is recorded instead. */
   later: LaterError | undefined;
+  /** What its function or its check has thrown to hold the call. */
+  needsPerson: NeedsPersonError | undefined;
   receiptFence: string | undefined;
   isFenced = false;
   isRunning = false;

@@ -13,30 +13,40 @@ import {
 } from '../values/errors.js';
 import { mayHideFields, objectsIn, refuseHiddenFields } from '../values/hidden-fields.js';
 import { addLabel } from '../values/labels.js';
+import { isName, NAME_BYTES_MAX } from '../values/limits.js';
 import { fromValue, isDeclined, isStored, NO_RESULT_STATUS, notStored, type Outcome } from '../values/outcome.js';
 import { bodyOf, isHalfDone, throwIfDeclined, unusable } from '../values/step-results.js';
-import type { OnFailure, StepOf } from '../values/wire.js';
+import type { OnFailure, RecordId, StepOf } from '../values/wire.js';
 import { ambient, refuseInTransaction, runAsStep } from './ambient.js';
 import type { Attempt } from './attempt.js';
 import type { Batch } from './batch.js';
 import { Check } from './checks.js';
 import { Lane, stepId } from './lane.js';
 import { StepPromise } from './promises.js';
-import type { Request, Transactions } from './steps.js';
+import type { Request, StepOptions, Transactions } from './steps.js';
 import { noteTable } from './tables.js';
 import { outcomeOf } from './values.js';
 
 /** The store makes a call due when its inner call ends. This is for one in another tenant or cluster. */
 const INNER_WAIT_MS = 60_000;
 
+/** Checks the name here, because the store sees that of a read only in a later step's write. */
+function stepRecord({ call }: Attempt, operation: string, id: StepId | undefined): RecordId {
+  if (!isName(operation, NAME_BYTES_MAX)) {
+    throw new ConfigurationError(`A step's name must be 1 to ${NAME_BYTES_MAX} printable ASCII characters.`);
+  }
+  return { tenant: call.record.tenant, operation, key: stepKey(call.grant.downstream_key, id) };
+}
+
 export function newStep(
-  { call, host }: Attempt,
+  attempt: Attempt,
   operation: string,
   id: StepId | undefined,
   onFailure: OnFailure,
   { optional = false, link }: Partial<StepOf>,
 ): Lane {
-  const record = { tenant: call.record.tenant, operation, key: stepKey(call.grant.downstream_key, id) };
+  const { call, host } = attempt;
+  const record = stepRecord(attempt, operation, id);
   return new Lane(stepId(record), {
     record,
     fingerprints: call.claim.fingerprints,
@@ -70,6 +80,19 @@ export class StepRunner {
     const { call, writes, protocol } = this.#attempt;
     if (call.grant.nested || (!protocol.isClosed && addLabel(writes.labels, name, value))) return;
     this.#warn('goes on without a label: it is empty, one too many, or comes after the outcome');
+  }
+
+  added(name: string, options: StepOptions): boolean {
+    try {
+      // An id in place of the options would be ignored, and the answer would be about another step.
+      if (typeof options !== 'object' || Array.isArray(options)) {
+        throw new ConfigurationError(`Pass the id as for the step itself: steps.added("${name}", { id }).`);
+      }
+      return this.#attempt.added(stepRecord(this.#attempt, name, options.id), this.#batches().length > 0);
+    } catch (error) {
+      this.#attempt.fail(error, name);
+      throw error;
+    }
   }
 
   /** Returns the promise that the application gets. Any error of a step but a refusal ends the attempt. */
@@ -180,8 +203,7 @@ export class StepRunner {
       );
     }
     if (onFailure !== 'retry' || optional) return 'later';
-    for (let batch = ambient().batch as Batch | undefined; batch; batch = batch.outer) {
-      if (batch.runner !== this) continue;
+    for (const batch of this.#batches()) {
       if (batch.refusal) {
         lane.outcome = fromValue(batch.refusal);
         lane.failure = lane.later = undefined;
@@ -190,6 +212,15 @@ export class StepRunner {
       batch.onRefusal.push((refusal) => this.#attempt.abandon(lane, fromValue(refusal)));
     }
     return 'later';
+  }
+
+  /** This call's `map`s around the running code, from the innermost. */
+  #batches(): Batch[] {
+    const batches: Batch[] = [];
+    for (let batch = ambient().batch as Batch | undefined; batch; batch = batch.outer) {
+      if (batch.runner === this) batches.push(batch);
+    }
+    return batches;
   }
 
   /** Never throws, because an effect may have happened. */

@@ -5,7 +5,6 @@ import type { StepId } from '../stored/step-keys.js';
 import type { Records } from '../transport/records.js';
 import { ConfigurationError } from '../values/errors.js';
 import { isPlainFunction } from '../values/functions.js';
-import { isName, NAME_BYTES_MAX } from '../values/limits.js';
 import type { Jsonified, Outcome } from '../values/outcome.js';
 import { RESEND_SECONDS_MAX } from '../values/recovery.js';
 import type { OnFailure, RecordId, WireFingerprint } from '../values/wire.js';
@@ -34,7 +33,7 @@ export type CheckVerdict<T> = { verdict: 'found'; result: T } | { verdict: 'not_
 export interface CheckOptions<T> {
   /**
    * Asks the provider about an attempt that may have acted, in place of a person. It gets the step's key, and may also
-   * throw `DeclinedError` or `LaterError`. Any other result or error settles nothing.
+   * throw `DeclinedError`, `LaterError` or `NeedsPersonError`. Any other result or error settles nothing.
    */
   check?: (key: string) => CheckVerdict<T> | PromiseLike<CheckVerdict<T>>;
   /**
@@ -205,6 +204,16 @@ export class Steps {
     return this.#runner.watch('map', () => new Batch(this.#runner).map(items, work, limit) as Promise<T[]>, false);
   }
 
+  /**
+   * Whether this call takes a step that a deploy has added. It is false if the call is already past that place.
+   *
+   * Ask once for each step, while no other runs. If it is true, that step must come next. It stores nothing, so delete
+   * the `if` once the older calls have ended.
+   */
+  added(name: string, options: StepOptions = {}): boolean {
+    return this.#runner.added(name, options);
+  }
+
   /** Labels the call, as `Claim.label` does. Call it after a step and not inside, so that a retry calls it too. */
   label(name: string, value: unknown): void {
     this.#runner.label(name, value);
@@ -223,9 +232,6 @@ function requestOf(
   options: OnceOptions & CheckOptions<unknown>,
   withinSeconds?: number,
 ): Request {
-  if (!isName(name, NAME_BYTES_MAX)) {
-    throw new ConfigurationError(`A step's name must be 1 to ${NAME_BYTES_MAX} printable ASCII characters.`);
-  }
   if (!isPlainFunction(effect)) {
     throw new ConfigurationError(`The step "${name}" needs a plain or async function, not a promise or a generator.`);
   }

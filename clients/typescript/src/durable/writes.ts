@@ -83,6 +83,8 @@ export class Writes {
     if (ending === 'checked') {
       Object.assign(body, { checked: true, evidence: "the step's check has found no effect" });
       lane.claim.attempt_id = randomUUID(); // It is claimed anew.
+    } else if (ending === 'needs_person') {
+      Object.assign(body, { needs_person: true, reason: toNote(messageOf(lane.needsPerson)) });
     } else if (what === 'release') {
       body.evidence = toNote(error instanceof NoEffectError ? error.evidence : why).trim() || why;
       body.fenced = lane.isFenced || undefined;
@@ -112,6 +114,7 @@ export class Writes {
     );
     if (answer.answer === 'new') {
       lane.grant = answer;
+      if (lane.needsPerson) lane.failure = { error: lane.needsPerson };
       Object.assign(this.#sentLabels, labels);
       return ['ok', answer.lease_ms];
     }

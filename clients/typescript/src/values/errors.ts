@@ -255,6 +255,22 @@ export class LaterError extends SemelError {
 }
 
 /**
+ * Throw this in a step or a check that can't decide, such as after a payment of the wrong amount. The call is held at
+ * once, until a person resolves the step or continues the call. `reason` is stored for them.
+ */
+export class NeedsPersonError extends SemelError {
+  constructor(reason: string, options?: ErrorOptions) {
+    super(
+      'needs_person',
+      String(reason ?? '')
+        .replace(/\p{Cc}/gu, ' ')
+        .trim() || 'no reason was given',
+      options,
+    );
+  }
+}
+
+/**
  * A definite refusal, such as a declined card. Throw it in a step, or in a durable function. It is stored like a
  * result, so every later attempt gets it again. `data` is a JSON value of up to 16 KiB, which `httpAnswer` shows.
  * Only `data` is stored, so a step that throws a subclass is rejected with a plain `DeclinedError`.
@@ -293,7 +309,8 @@ export class PendingError extends SemelError {
     const usual = accepted
       ? 'A worker goes on.'
       : 'A worker goes on if the store has the call. Only a retry with the same key makes sure.';
-    const advice = held ? `It is held (${held}); see \`semel get\`.` : usual;
+    const cure = held === 'diverged' ? 'restore its steps, and put new ones behind `steps.added`' : 'see `semel get`';
+    const advice = held ? `It is held (${held}); ${cure}.` : usual;
     const details = { ...options, retryable: !held, retryAfterMs: retryAfterMs || rules.DEFAULT_RETRY_AFTER_MS };
     super('pending', `The call has not finished (${reason}). ${advice}`, details);
     this.state = held ? 'held' : state;
@@ -307,6 +324,7 @@ export class PendingError extends SemelError {
 shareClasses({ SemelError, ConfigurationError, InvalidInputError, ApiError, UnavailableError, ClusterChangedError });
 shareClasses({ ConflictError, InProgressError, IndeterminateError, ExpiredError, NotStoredError, LeaseLostError });
 shareClasses({ UnrecordedError, NoEffectError, DeclinedError, PendingError, UnusableResultError, LaterError });
+shareClasses({ NeedsPersonError });
 
 const REJECTED_OPTION = /\b(on_failure|resend_for_s|steps)\b/;
 const REJECTED_LEVEL = /^(items\[\d+\]\.claim\.)?needs_level\b/;
@@ -333,6 +351,11 @@ export function fromRefusal(refusal: Refusal): SemelError {
 
 export function hasCode(error: unknown, ...codes: string[]): boolean {
   return error instanceof SemelError && codes.includes(error.code);
+}
+
+/** Whether the store has refused a request as invalid. `fromRefusal` wraps that for a setting. */
+export function isInvalid(error: unknown): error is SemelError {
+  return hasCode(error instanceof ConfigurationError ? error.cause : error, 'invalid_argument');
 }
 
 /** Why a step may be held although it needs no verdict. */

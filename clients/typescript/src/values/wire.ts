@@ -148,6 +148,9 @@ export interface Grant {
   steps?: boolean;
   /** The required steps of earlier attempts. */
   earlier_steps?: RecordId[];
+  /** The steps that earlier attempts have begun, and whether a restore may have lost further ones. */
+  begun_steps?: RecordId[];
+  may_lack_steps?: boolean;
   /** The completion should have the fence in the step's receipt. */
   wants_receipt_fence?: boolean;
   /** A `retry` step may run without a claim, and leave its result to the next write. */

@@ -1,0 +1,55 @@
+// The limits of nested calls, and what the shared endings and deploys can't say about `added` in TypeScript.
+import assert from 'node:assert/strict';
+import { randomUUID } from 'node:crypto';
+import { it } from 'node:test';
+import { httpAnswer, NeedsPersonError, NoEffectError, type PendingError, type Steps } from 'semel';
+import { durableCall, mustNotRun } from './faults.js';
+import { startNode } from './server.js';
+
+const semel = (await startNode()).client();
+const ann = () => ({ key: randomUUID(), principal: 'ann' });
+const define = (body: (steps: Steps) => unknown) => durableCall(semel, body);
+
+it('refuses `added` in a map, and with an id in place of its options', async () => {
+  const inMap = define((steps) => steps.map([1], (id) => steps.added('new', { id })));
+  await assert.rejects(inMap(), { code: 'configuration', message: /in steps\.map/ });
+  for (const id of ['a', 7, ['a', 7]]) {
+    const bareId = define((steps) => steps.added('new', id as never) && steps.once('new', mustNotRun));
+    await assert.rejects(bareId(), { code: 'configuration', message: /\{ id \}/ });
+  }
+});
+
+it('holds a call for a person, whatever the reason is', async () => {
+  for (const reason of ['', '\n\0', 'ü'.repeat(2000), undefined]) {
+    const call = define((steps) => steps.retry('paid', () => Promise.reject(new NeedsPersonError(reason as string))));
+    await assert.rejects(call(), {
+      state: 'held',
+      held: 'step',
+      retryable: false,
+      message: /`paid` needs a person: \S/,
+    });
+  }
+});
+
+it("passes a provider's pause on to the caller and its retry", async () => {
+  let tries = 0;
+  const busy = () => ++tries && Promise.reject(new NoEffectError('429', { retryAfterMs: 600_000 }));
+  const call = define((steps) => steps.once('mail', busy));
+  for (const _ of ['first', 'retry']) {
+    const { status, headers, body } = httpAnswer((await call().catch((error) => error)) as PendingError, {
+      allow202: true,
+    });
+    assert.deepEqual([status, JSON.parse(body).state, tries], [202, 'queued', 1]);
+    assert.ok(Number(headers['retry-after']) > 300);
+  }
+});
+
+it("never gives the answer about an inner key as the outer key's, at any depth", async () => {
+  const [inner, taken] = [semel.durable(randomUUID(), (_, amount: number) => amount), ann()];
+  await inner(1, taken);
+  for (const reach of [() => inner(2, taken), () => inner.result(ann())]) {
+    await assert.rejects(define(reach)(), { code: 'other_key', effect: 'none' });
+  }
+  const middle = define(() => inner(2, taken));
+  await assert.rejects(define((steps) => steps.once('charge', () => 1).then(middle))(), { held: 'code' });
+});
