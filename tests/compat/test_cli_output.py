@@ -13,8 +13,15 @@ UNSTABLE_MEMBERS = ("index", "cursor")
 # The same position in a table, and the `exported_at` that follows a version in a CSV row.
 UNSTABLE_TEXT = re.compile(r"(?<=^index) +\d+$|(?<=\d,')\d{4}-[\d:.T-]+Z")
 # What differs on purpose, as the release's text and today's: `on_lapse = retake` now acts as `hold`. So the two
-# abandoned records that had it need a person. Empty this when you add a release.
+# abandoned records that had it need a person. An error's type is a URN, and a call between attempts is `queued`.
+# Empty this when you add a release.
 CHANGED = {
+    "status late-call-due late-call-due --principal "
+    "092081140b677b45dbe983b2f0d4ae0259ff2945bfa82f996fd7f6cac6916862 --json": ('"running"', '"queued"'),
+    "get 'POST /v1/charges' absent --json": (
+        "https://docs.rs/semel/latest/semel/problems/",
+        "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3",
+    ),
     "policy get --tenant globex --operation 'every field'": (
         "policy on lapse                 retake",
         "policy on lapse                 hold",
