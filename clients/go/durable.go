@@ -125,7 +125,7 @@ func valueOf[Out any](outcome Outcome, err error) (value Out, _ error) {
 
 // answerable lets the adapters answer an error. A programming error is left to the framework.
 func answerable(err error) error {
-	if err != nil && problemOf(err).Status != http.StatusInternalServerError {
+	if err != nil && answerOf(err).Status != http.StatusInternalServerError {
 		return call.Answerable{Err: err}
 	}
 	return err
@@ -139,13 +139,13 @@ type function struct {
 }
 
 func (f *function) identify(caller Caller) (RecordID, []contract.Former, error) {
-	name, formerly, problem := contract.IdentifyCall(f.names, caller.Key, caller.Principal)
-	if problem != nil {
+	name, formerly, answer := contract.IdentifyCall(f.names, caller.Key, caller.Principal)
+	if answer != "" {
 		message := "set Caller.Key to a valid key, such as the Idempotency-Key header or the message's id"
-		if problem.ProblemText == contract.ProblemPrincipalMissing {
+		if answer == "principal_missing" {
 			message = `the call has no principal; set Caller.Principal to the user's id, or to "anonymous" without users`
 		}
-		return RecordID{}, nil, &Error{Code: CodeInvalidArgument, Message: message, problem: problem}
+		return RecordID{}, nil, &Error{Code: CodeInvalidArgument, Message: message, answer: answer}
 	}
 	return RecordID{Tenant: f.client.tenant, Principal: name.Principal, Operation: name.Operation, Key: name.Key}, formerly, nil
 }
@@ -208,7 +208,7 @@ func (f *function) claimAndRun(
 			outcome, err = f.attempt(ctx, stop, untrack, request, answer, clock)
 			return outcome, false, err
 		}
-		if Code(answer.Answer) != CodeInProgress || request.Start || !answer.Waiting.Until.IsZero() {
+		if Code(answer.Answer) != CodeInProgress || request.Start || answer.isResting() {
 			break
 		}
 	}
@@ -227,7 +227,7 @@ func (f *function) result(ctx context.Context, caller Caller, until time.Time) (
 		var answer claimAnswer
 		query := map[string]any{"record": id, "formerly": f.names[1:], "wait_ms": inUnits(wait, time.Millisecond)}
 		if err = f.client.call(ctx, "result", query, &answer); ErrorCode(err) == CodeNotFound {
-			err = &Error{Code: CodeNotFound, Message: "this principal has made no call with this key", problem: contract.ProblemNoCall.New()}
+			err = errNoCall()
 		} else if ErrorCode(err) == CodeCanceled {
 			err = pending(id, "its caller has stopped waiting", ctx.Err())
 		} else if err == nil && (Code(answer.Answer) != CodeInProgress || answer.Held != "" || wait <= 0) {
@@ -239,15 +239,24 @@ func (f *function) result(ctx context.Context, caller Caller, until time.Time) (
 	return Outcome{}, err
 }
 
+func errNoCall() error {
+	return &Error{Code: CodeNotFound, Message: "this principal has made no call with this key", answer: "not_found"}
+}
+
 // outcomeOfCall returns [CodePending] for a call that is open.
 func (a *claimAnswer) outcomeOfCall(request claimRequest) (Outcome, error) {
 	outcome, err := a.stored(request)
 	if code := ErrorCode(err); code == CodeInProgress || code == CodeIndeterminate {
-		reason := cmp.Or(a.Reason, "another attempt is running, or has just failed")
+		reason := cmp.Or(a.Reason, activityReasons[a.Activity], "it is open")
 		if !a.Waiting.Until.IsZero() {
 			reason = "a step waits for its outcome"
 		}
-		err = pending(a.record(request), reason, err).answered(code == CodeInProgress && a.FeatureLevel > 0, a.Held, a.Waiting)
+		err = pending(a.record(request), reason, err).answered(code == CodeInProgress && a.FeatureLevel > 0, a.openCall)
 	}
 	return outcome, err
+}
+
+// isResting reports whether the store keeps a call whose next attempt is too far off to wait for.
+func (c openCall) isResting() bool {
+	return !c.Waiting.Until.IsZero() || c.Accepted && c.Activity == ActivityQueued && millis(c.RetryAfterMS) > secondCallerWait
 }

@@ -1,9 +1,9 @@
 package semel
 
 import (
-	"bytes"
+	"cmp"
 	"encoding/json"
-	"fmt"
+	"errors"
 	"log/slog"
 	"net/http"
 	"slices"
@@ -11,56 +11,52 @@ import (
 	"github.com/semel-db/semel/clients/go/internal/contract"
 )
 
-const (
-	grpcInvalidArgument    = 3
-	grpcNotFound           = 5
-	grpcAlreadyExists      = 6
-	grpcResourceExhausted  = 8
-	grpcFailedPrecondition = 9
-	grpcInternal           = 13
-	grpcUnavailable        = 14
-	grpcUnauthenticated    = 16
-)
-
-// maxGRPCDataBytes keeps the trailers below 8 KiB. A client may turn more into ResourceExhausted, which invites a retry.
-const maxGRPCDataBytes = 7680
-
-var grpcCodes = map[int]uint32{
-	400: grpcInvalidArgument, 401: grpcUnauthenticated, 404: grpcNotFound, 413: grpcInvalidArgument,
-	429: grpcResourceExhausted, 500: grpcInternal,
-}
-
 // HTTPAnswer returns the response for an error of [Durable.Call] or [Run]: 422 for [Declined], 503 for [CodePending], 409
 // for a key that Run has left held, and 500 for an error that is not Semel's. It shows the data of a refusal or of [Later],
 // and no error's text, so it logs an error that gets a 500. With net/http, use semelhttp.Error.
 func HTTPAnswer(err error) (status int, headers map[string]string, body []byte) {
-	settings := contract.Defaults()
-	response := settings.Render(&contract.Request{}, loggedProblemOf(err))
-	if IsDeclined(err) {
-		response = contract.DeclinedResponse([]byte(details(err).data))
-	} else if data, ok := PendingData[json.RawMessage](err); ok {
-		response.Body = fmt.Appendf(bytes.TrimSuffix(response.Body, []byte("}")), `,"data":%s}`, data)
+	e, answer := details(err), loggedAnswerOf(err)
+	if errors.As(err, new(allows202)) && e.isAccepted {
+		answer = answer.Accepted()
 	}
+	data, _ := PendingData[json.RawMessage](err)
+	if IsDeclined(err) {
+		data = json.RawMessage(e.data)
+	} else if hint := (noEffect{}); answer.Name == string(CodeNoEffect) && errors.As(err, &hint) {
+		e.RetryAfter = cmp.Or(e.RetryAfter, hint.retryAfter)
+	}
+	response := answer.Response(delayMillis(e.RetryAfter), data)
 	return response.Status, response.Headers, response.Body
 }
 
-// GRPCStatus is like [HTTPAnswer], for status.Error(codes.Code(code), message). Only [Declined] is FailedPrecondition, and
-// [CodePending] is Unavailable. A nil error is OK. A refusal's data is null if it takes over 7.5 KiB.
-func GRPCStatus(err error) (code uint32, message string) {
-	problem := loggedProblemOf(err)
-	switch code = grpcCodes[problem.Status]; {
-	case err == nil:
-		return 0, ""
-	case IsDeclined(err) && grpcSize(details(err).data) > maxGRPCDataBytes:
-		return grpcFailedPrecondition, "declined: null"
-	case IsDeclined(err):
-		return grpcFailedPrecondition, "declined: " + details(err).data
-	case code == 0 && problem.IsRetryable():
-		code = grpcUnavailable
-	case code == 0:
-		code = grpcAlreadyExists
+// Allow202 marks an error so that [HTTPAnswer] and the adapters answer 202 if its call is pending and the store has promised
+// that it goes on. Use it only if the route's callers know that a 202 is no success, and the route has no other effect.
+// Allow202(nil) is nil.
+func Allow202(err error) error {
+	if err == nil {
+		return nil
 	}
-	return code, problem.Code + ": " + problem.Detail
+	return allows202{err}
+}
+
+type allows202 struct{ error }
+
+func (e allows202) Unwrap() error { return e.error }
+
+// GRPCStatus is like [HTTPAnswer], for status.Error(codes.Code(code), message). Only [Declined] is FailedPrecondition, and
+// [CodePending] is Unavailable. A nil error is OK. A refusal's data is null if it takes over 7.5 KiB, because a client may
+// turn larger trailers into ResourceExhausted, which invites a retry.
+func GRPCStatus(err error) (code uint32, message string) {
+	if err == nil {
+		return 0, ""
+	}
+	answer := loggedAnswerOf(err)
+	if IsDeclined(err) {
+		if answer.Detail = details(err).data; grpcSize(answer.Detail) > contract.CallGrpcDataBytesMax {
+			answer.Detail = "null"
+		}
+	}
+	return uint32(answer.Grpc), answer.Code + ": " + answer.Detail
 }
 
 // grpcSize returns the length of a message after gRPC's percent-encoding.
@@ -73,33 +69,40 @@ func grpcSize(message string) (size int) {
 	return size
 }
 
-func loggedProblemOf(err error) *contract.Problem {
-	problem := problemOf(err)
-	if err != nil && !IsDeclined(err) && problem.Status == http.StatusInternalServerError {
+func loggedAnswerOf(err error) contract.CallAnswer {
+	answer := answerOf(err)
+	if err != nil && answer.Status == http.StatusInternalServerError {
 		slog.Error("semel: a request failed", "error", err)
 	}
-	return problem
+	return answer
 }
 
-func problemOf(err error) *contract.Problem {
-	e := details(err)
-	switch after := e.RetryAfter.Milliseconds(); {
-	case e.problem != nil:
-		return e.problem
+func answerOf(err error) contract.CallAnswer { return contract.CallAnswerNamed(answerName(err)) }
+
+func answerName(err error) string {
+	switch e := details(err); {
+	case e.answer != "":
+		return e.answer
+	case IsDeclined(err):
+		return "declined"
 	case e.Code == "": // It may also come from code after the call, so the answer does not rule out an effect.
-		return &contract.Problem{ProblemText: contract.ProblemCallFailed, NeedsOperator: true}
-	case e.Code == CodeNotStored:
-		return contract.ProblemNotStored.New()
-	case e.Code == CodeIndeterminate && !e.MayRunAgain:
-		return contract.HeldProblem(e.held, after)
-	case e.MayHaveApplied, e.StillOpen, slices.Contains([]Code{CodePending, CodeIndeterminate, CodeUnrecorded}, e.Code):
-		return &contract.Problem{ProblemText: contract.ProblemUnfinished, RetryAfterMs: after, NeedsOperator: e.held != ""}
+		return "interrupted"
+	case e.Code == CodePending:
+		return cmp.Or(string(e.activity), "unfinished")
+	case e.Code == CodeNotStored, e.Code == CodeIndeterminate && !e.MayRunAgain:
+		return string(e.Code)
+	case e.MayHaveApplied, e.StillOpen, e.Code == CodeIndeterminate, e.Code == CodeUnrecorded:
+		return "unfinished"
 	case e.Code == CodeNoEffect, e.Code == CodeCanceled:
-		return contract.ProblemCallNoEffect.New()
-	case e.retryable, slices.Contains([]Code{CodeConflict, CodeExpired, CodeInProgress, CodeUnavailable, "quota_exceeded"}, e.Code):
-		return contract.CallProblem(string(e.Code), e.Reason, after)
+		return "no_effect"
+	case e.Code == CodeExpired && slices.Contains([]string{"too_old", "forgotten", reasonCancelled}, e.Reason):
+		return e.Reason
+	case slices.Contains([]Code{CodeConflict, CodeExpired, CodeInProgress, "quota_exceeded", "rate_limited"}, e.Code):
+		return string(e.Code)
+	case e.retryable, e.Code == CodeUnavailable:
+		return "store_down"
+	case e.Code == CodeLeaseLapsed, e.Code == CodeClusterChanged: // A handler may have got this after its effect.
+		return "interrupted"
 	}
-	internal := &contract.Problem{ProblemText: contract.ProblemInterrupted, NeedsOperator: true}
-	internal.Status = http.StatusInternalServerError
-	return internal
+	return "misconfigured"
 }

@@ -7,6 +7,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/semel-db/semel/clients/go/internal/attempt"
@@ -71,7 +72,10 @@ func (f *function) attempt(
 	untrack()
 
 	terms := protocol.Grant{
-		IsFirst: grant.TakesReads, HasResult: grant.Nested, Patience: client.store.Timeout.Milliseconds(),
+		IsFirst: grant.TakesReads, HasResult: grant.Nested, Patience: client.store.Timeout.Milliseconds(), MayLackSteps: grant.MayLackSteps,
+	}
+	for _, step := range grant.BegunSteps {
+		terms.Earlier = append(terms.Earlier, stepID(step))
 	}
 	for _, step := range grant.Order {
 		terms.Order = append(terms.Order, stepID(step))
@@ -110,8 +114,8 @@ func (a *durableAttempt) runFunction(ctx context.Context, f *function) {
 		outcome, err = f.body(ctx, a.call)
 		return err
 	})
-	if ErrorCode(err) == CodeLater {
-		err = misconfigured("Later was returned outside a step; return it from the function of a Retry step")
+	if name := map[Code]string{CodeLater: "Later", CodeNeedsPerson: "NeedsPerson"}[ErrorCode(err)]; name != "" {
+		err = misconfigured("%s was returned outside a step; return it from the function of a Retry step", name)
 	}
 	a.driver.Tell(func() {
 		if a.hasSucceeded = err == nil; IsDeclined(err) {
@@ -131,13 +135,25 @@ func (a *durableAttempt) runFunction(ctx context.Context, f *function) {
 	})
 }
 
-// isMistake reports whether an error comes back until the code changes.
+// isMistake reports whether an error comes back until the code changes. That includes a final answer about another key.
 func isMistake(err error) bool {
 	e := details(err)
 	if e.Code == CodeNoEffect || e.Code == CodeIndeterminate {
-		return ErrorCode(e.Err) == CodeMisconfigured
+		e = details(e.Err)
+	} else if e.Code == CodeInvalidArgument {
+		return true
 	}
-	return e.Code == CodeMisconfigured || e.Code == CodeInvalidArgument || e.Code == CodeNotStored
+	return slices.Contains([]Code{CodeMisconfigured, CodeConflict, CodeExpired, CodeNotStored}, e.Code) ||
+		e.Code == codeOtherKey && isMistake(e.Err)
+}
+
+// isAboutOtherKey reports whether an attempt's error is an answer that its caller would take for that of its own key.
+func isAboutOtherKey(err error) bool {
+	e := details(err)
+	if e.Code == CodeNoEffect {
+		e = details(e.Err)
+	}
+	return slices.Contains([]Code{CodeConflict, CodeExpired, CodeNotStored, CodeInProgress, CodeIndeterminate, CodePending}, e.Code)
 }
 
 // Act, Grant and Lapsed are for the driver.
@@ -206,6 +222,10 @@ func (a *durableAttempt) failure() (step string, err error) {
 	switch reason := interruptions[a.driver.Protocol.Failure]; {
 	case a.ownFailure != nil:
 		return a.ownFailedStep, a.ownFailure
+	case a.driver.Protocol.Failure == protocol.CauseSkipped:
+		id := a.driver.Protocol.FailedStep
+		name := id[:strings.LastIndex(id, " ")]
+		return name, misconfigured("Added(%q) was true, but the function has ended without that step; ask only if it comes next", name)
 	case reason != "":
 		return l.name, &Error{Code: CodeUnavailable, Message: reason, Reason: reason, retryable: true}
 	case l.err == nil:
@@ -220,6 +240,8 @@ func (a *durableAttempt) reason() string {
 	switch {
 	case a.driver.Protocol.Failure == protocol.CauseLater:
 		return fmt.Sprintf("the step `%s` waits for its outcome", step)
+	case ErrorCode(err) == CodeNeedsPerson:
+		return fmt.Sprintf("the step `%s` needs a person: %s", step, details(err).Reason)
 	case step != "":
 		return a.explain(fmt.Sprintf("the step `%s`", step), err)
 	}
@@ -229,7 +251,9 @@ func (a *durableAttempt) reason() string {
 // explain describes the innermost cause of an error.
 func (a *durableAttempt) explain(subject string, err error) string {
 	for e, ok := err.(*Error); ok; e, ok = err.(*Error) {
-		if err = e.Err; err == nil {
+		if err = e.Err; err == nil && e.Code == CodeExpired { // Its reason alone would not say that it is about a key.
+			return subject + " failed: " + e.Message
+		} else if err == nil {
 			return cmp.Or(e.Reason, subject+" failed: "+e.Message)
 		}
 	}
@@ -253,11 +277,13 @@ func (a *durableAttempt) callerError(ending protocol.Ending) error {
 	}
 	switch code := ErrorCode(err); {
 	case ending != protocol.Freed:
-		open := pending(own.id(), reason, err).answered(ending == protocol.Pending, answer.Held, answer.Waiting)
+		open := pending(own.id(), reason, err).answered(ending == protocol.Pending, answer.openCall)
 		open.hidesCause = true
 		return open
-	// Unwrapped, these would free an outer key, or say that this call has ended or has acted.
-	case IsNoEffect(err), slices.Contains([]Code{CodeDeclined, CodeNotStored, CodeExpired, CodeLater}, code):
+	case isAboutOtherKey(err):
+		return &Error{Code: codeOtherKey, Message: "this call has had no effect, because of the answer about another key", Err: err}
+	// Unwrapped, these would free an outer key, or say that this call has ended.
+	case IsNoEffect(err), code == CodeDeclined, code == CodeLater:
 		return &Error{Code: CodeNoEffect, Message: "the function failed without effect", Err: err}
 	}
 	return err
@@ -266,21 +292,39 @@ func (a *durableAttempt) callerError(ending protocol.Ending) error {
 func pending(id RecordID, reason string, cause error) *Error {
 	e := &Error{Code: CodePending, Reason: reason, Err: cause, record: id}
 	if found := details(cause); found.held != "" {
-		e.held, e.step, e.RetryAfter = found.held, found.step, found.RetryAfter
+		e.held, e.step = found.held, found.step
 	}
-	return e.answered(false, "", waiting{})
+	return e.answered(false, openCall{})
+}
+
+var activityReasons = map[Activity]string{
+	ActivityQueued: "it is queued, and no attempt is running", ActivityRunning: "another attempt is running",
+	ActivityWaiting: "a step waits for its outcome", ActivityHeld: "it needs a person",
 }
 
 // answered adds to a pending call's error what the store has said, and words it accordingly.
-func (e *Error) answered(isAccepted bool, held string, waits waiting) *Error {
-	e.held, e.waiting = cmp.Or(held, e.held), waits
-	e.isAccepted = isAccepted || e.held != "" || !waits.Until.IsZero()
+func (e *Error) answered(isAccepted bool, call openCall) *Error {
+	waits := call.Waiting
+	e.held, e.waiting = cmp.Or(call.Held, e.held), waits
+	e.isAccepted = isAccepted || call.Accepted || e.held != "" || !waits.Until.IsZero()
+	switch {
+	case e.held != "":
+		e.activity = ActivityHeld
+	case !waits.Until.IsZero():
+		e.activity = ActivityWaiting
+	case activityReasons[call.Activity] != "":
+		e.activity = call.Activity
+	}
+	// While an attempt runs, the store's hint is the rest of its lease, and most attempts end far sooner.
+	if e.activity == ActivityQueued || e.activity == ActivityWaiting {
+		e.RetryAfter = millis(call.RetryAfterMS)
+	}
 	switch e.Message = "the call is pending (" + e.Reason + "); "; {
 	case e.held != "":
 		e.Message += "it is held (" + e.held + "), see `semel get`"
 	case !waits.Until.IsZero():
 		e.Message += "it waits until " + waits.Until.Format(time.RFC3339) + ", or for a wake"
-	case isAccepted:
+	case e.isAccepted:
 		e.Message += "a worker goes on"
 	default:
 		e.Message += "a worker goes on if the store has the call, and only a retry with the same key makes sure"

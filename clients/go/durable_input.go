@@ -30,7 +30,7 @@ func keepInput[In any](input In) (kept string, digest fingerprint.Fingerprint, e
 	if len(text) > contract.LimitKeptRequestBytes {
 		const format = "the input takes %d bytes as JSON, and the limit is %d; pass an id in place of the data"
 		message := fmt.Sprintf(format, len(text), contract.LimitKeptRequestBytes)
-		return "", digest, &Error{Code: CodeInvalidArgument, Message: message, problem: contract.ProblemCallTooLarge.New()}
+		return "", digest, &Error{Code: CodeInvalidArgument, Message: message, answer: "arguments_too_large"}
 	}
 	if err == nil {
 		err = jsonvalue.CheckWhole(&input)
@@ -46,12 +46,12 @@ func keepInput[In any](input In) (kept string, digest fingerprint.Fingerprint, e
 		err = checkEncodesAs(&input, text)
 	}
 	if err != nil {
-		problem := &contract.Problem{ProblemText: contract.ProblemCallFailed, NeedsOperator: true}
+		answer := "misconfigured"
 		if errors.Is(err, jsonvalue.ErrNotUTF8) {
-			problem = contract.CallProblem("invalid_argument", "", 0)
+			answer = "invalid_input"
 		}
 		message := "cannot store the input; pass ids and plain data: " + err.Error()
-		return "", digest, &Error{Code: CodeInvalidArgument, Message: message, problem: problem}
+		return "", digest, &Error{Code: CodeInvalidArgument, Message: message, answer: answer}
 	}
 	if zones != "" && jsonvalue.TakesNote(reflect.TypeFor[In]()) && len(text) > len("{}") {
 		if noted := fmt.Sprintf("%s%s%q}", text[:len(text)-1], zonesMember, zones); len(noted) <= contract.LimitKeptRequestBytes {

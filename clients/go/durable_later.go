@@ -94,7 +94,7 @@ func Found[T any](result T) Finding[T] { return Finding[T]{protocol.Found, resul
 func NotFound[T any]() Finding[T] { return Finding[T]{verdict: protocol.NotFound} }
 
 // Check lets a durable function ask the provider about a step of [Once] or [Resend] that may have acted, in place of a
-// person. The next attempt calls find with the step's key. Besides a [Finding], it may return [Declined] or [Later]. Any
+// person. The next attempt calls find with the step's key. Besides a [Finding], it may return [Declined], [Later] or [NeedsPerson]. Any
 // other error settles nothing.
 //
 // [Found] counts at once. [NotFound], after which the step runs again, and [Declined] count only settlesAfter after the
@@ -109,6 +109,8 @@ func Check[T any](find func(ctx context.Context, key string) (Finding[T], error)
 				return refusalOutcome(details(err).data), protocol.FoundRefusal, nil
 			case ErrorCode(err) == CodeLater:
 				return none, protocol.AskLater, err
+			case ErrorCode(err) == CodeNeedsPerson:
+				return none, protocol.AskPerson, NeedsPerson(details(err).Reason)
 			case err != nil:
 				return none, protocol.Undecided, err
 			case found.verdict == "":
@@ -157,6 +159,8 @@ func (a *durableAttempt) checked(l *lane, terms checkTerms, finding protocol.Fin
 	}
 	if later := details(err); finding != protocol.Undecided && later.Code == CodeLater {
 		l.later, l.err = &later, err
+	} else if finding == protocol.AskPerson {
+		l.err = err
 	} else if err != nil {
 		l.err = &Error{Code: CodeIndeterminate, Message: "the step's check has settled nothing", Err: err, record: l.owner.id()}
 	}

@@ -8,18 +8,16 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/semel-db/semel/clients/go/internal/attempt/protocol"
 	"github.com/semel-db/semel/clients/go/internal/call"
 )
-
-// maxMapLimit is the number of steps that a request can have.
-const maxMapLimit = 256
 
 // Map runs steps side by side. It calls a function for each item, up to limit at a time, and waits for all of them. Give
 // the steps the context that the function gets, and a [StepID].
 //
 // It returns the results in the order of the items, or else the first error in that order. Any other error goes before a
 // [Declined], and a refusal stops no other item. So an undo after Map overtakes no effect, and every attempt does the same.
-// A panic is logged, and counts as an error.
+// A panic is logged, and counts as an error. For more than 256 items, use [Each].
 func Map[Item, R any](ctx context.Context, items []Item, limit int, each func(context.Context, Item) (R, error)) ([]R, error) {
 	if limit < 1 {
 		return nil, call.Refuse(ctx, "Map", misconfigured("the limit of Map must be at least 1, not %d", limit))
@@ -27,11 +25,15 @@ func Map[Item, R any](ctx context.Context, items []Item, limit int, each func(co
 	from, logger := placeOf(ctx), slog.Default()
 	if from.attempt != nil {
 		logger = from.attempt.client.logger
+		if !from.attempt.driver.HasRoom(len(items)) {
+			const format = "Map has %d items, but a call has %d steps at most; use Each, and finish by hand any call that has already run some of these items"
+			return nil, from.attempt.Refuse("", misconfigured(format, len(items), protocol.MaxSteps))
+		}
 	}
 	results, failures, all := make([]R, len(items)), make([]error, len(items)), &branch{parent: from.branch}
 	var next atomic.Int64
 	var workers sync.WaitGroup
-	for range min(limit, len(items), maxMapLimit) {
+	for range min(limit, len(items), protocol.MaxSteps) {
 		workers.Add(1)
 		go func() {
 			defer workers.Done()

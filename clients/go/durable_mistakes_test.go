@@ -76,7 +76,11 @@ func TestDurableMistakeIsAnInternalError(t *testing.T) {
 		t.Run(cause, func(t *testing.T) {
 			_, err := f.Call(t.Context(), ann, input)
 			status, headers, _ := semel.HTTPAnswer(err)
-			test.Equal(t, []any{status, headers["semel-error"]}, []any{500, "internal"})
+			code := "internal"
+			if cause == "EOF" { // An error that is not Semel's may come from code after an effect.
+				code = "outcome_indeterminate"
+			}
+			test.Equal(t, []any{status, headers["semel-error"]}, []any{500, code})
 			test.Mentions(t, err, cause)
 		})
 	}

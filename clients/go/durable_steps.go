@@ -25,6 +25,9 @@ const (
 	innerWait = time.Minute
 )
 
+// errPaused ends a step with items between two of them.
+var errPaused = errors.New("the attempt can start no further item")
+
 var stepKinds = map[OnFailure]protocol.Kind{
 	OnFailureRetry: protocol.Retry, OnFailureHold: protocol.Once, OnFailureResend: protocol.Resend, "": protocol.Transaction,
 }
@@ -155,9 +158,12 @@ func (a *durableAttempt) checkContext(ctx context.Context) error {
 	return canceled(ctx)
 }
 
+func (a *durableAttempt) stepRecord(name string, ids []string) RecordID {
+	return RecordID{Tenant: a.call.owner.Record.Tenant, Operation: name, Key: a.call.grant.DownstreamKey + stored.StepSuffix(ids)}
+}
+
 func (a *durableAttempt) newLane(from place, name string, ids []string, kind protocol.Kind) *lane {
-	request := a.call.owner.request()
-	id := RecordID{Tenant: request.Record.Tenant, Operation: name, Key: a.call.grant.DownstreamKey + stored.StepSuffix(ids)}
+	request, id := a.call.owner.request(), a.stepRecord(name, ids)
 	l := &lane{id: stepID(id), name: name, kind: kind, from: from, grant: &claimAnswer{}, actions: make(chan protocol.Action, 1)}
 	l.claim = claimRequest{
 		Record: id, Fingerprints: a.call.claim.Fingerprints, AttemptID: newUUID(), Service: a.client.recovery.Service,
@@ -228,12 +234,14 @@ func (a *durableAttempt) begin(l *lane) error {
 			a.lanes[l.id] = l
 		}
 		isFirstFailure = a.driver.Protocol.Failure == ""
-		a.driver.Protocol.Begin(l.id, l.kind, l.isOptional, l.from.inProtocol())
+		why := a.driver.Protocol.Begin(l.id, l.kind, l.isOptional, l.from.inProtocol())
 		if a.driver.Protocol.Failure != protocol.CauseMisuse || !isFirstFailure {
 			return
 		}
 		if err = misconfigured("the request has two steps %q; in a loop, give each item its own semel.StepID", l.name); l.from.step != nil {
 			err = misconfigured("the step %q is inside the step %q; call one after the other", l.name, l.from.step.name)
+		} else if why == "unexpected" {
+			err = misconfigured(addedRejections[why], l.name)
 		}
 		a.ownFailure, a.ownFailedStep = err, l.name
 	})
@@ -279,7 +287,7 @@ func (a *durableAttempt) perform(ctx context.Context, l *lane) {
 	case terms == nil:
 		outcome, err = l.work(ctx, l)
 	case l.check == nil:
-		err = misconfigured("the step %q is in doubt, and this code has no check for it; restore that", l.name)
+		err = misconfigured("the step %q has an unknown outcome, and this code has no check for it; restore that", l.name)
 	default:
 		outcome, finding, err = l.check.ask(ctx, l.owner)
 	}
@@ -306,6 +314,12 @@ func (a *durableAttempt) ended(l *lane, err error) {
 		if ending, l.err = protocol.NoEffect, err; ErrorCode(err) == CodePending {
 			ending = protocol.Error
 		}
+	case err == errPaused:
+		ending, event = protocol.Paused, "failed"
+	case l.kind == protocol.Each:
+		ending, event, l.err = protocol.Error, "failed", err
+	case ErrorCode(err) == CodeNeedsPerson:
+		ending, event, l.err = protocol.NeedsPerson, "failed", NeedsPerson(details(err).Reason)
 	case IsNoEffect(err), l.kind == protocol.Retry:
 		ending, event, l.err = protocol.NoEffect, "no_effect", failedWithoutEffect(err)
 	default:

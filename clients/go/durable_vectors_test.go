@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
+	"io"
 	"log"
 	"os"
 	"reflect"
@@ -22,37 +23,37 @@ type durableVector struct {
 		User     string `json:"user"`
 		Currency string `json:"currency"`
 	}
-	Error struct {
+	Allow202 bool `json:"allow_202"`
+	Error    struct {
 		transport.Problem
-		Kind, Held, Answer, Reason string
-		Data                       any
+		Kind, Reason string
+		Answer       json.RawMessage
+		Data         any
 	}
 }
 
-var invalidCalls = map[string]contract.ProblemText{
-	"key_missing": contract.ProblemCallKeyMissing, "key_invalid": contract.ProblemCallKeyInvalid,
-	"principal_missing": contract.ProblemPrincipalMissing, "arguments_too_large": contract.ProblemCallTooLarge,
-}
-
 func (v durableVector) failure() any {
-	e := v.Error
-	_, answered := (&claimAnswer{Answer: cmp.Or(e.Answer, "indeterminate"), Reason: e.Reason, Held: e.Held, RetryAfterMS: e.RetryAfterMS}).
-		result(claimRequest{})
+	e, answer := v.Error, claimAnswer{Reason: v.Error.Reason}
+	// It is a word, or the store's answer about an open call.
+	_, _ = json.Unmarshal(e.Answer, &answer.Answer), json.Unmarshal(e.Answer, &answer)
+	_, answered := answer.result(claimRequest{})
 	err := map[string]error{
-		"declined": Declined(e.Data), "pending": pending(RecordID{}, "secret", answered), "answer": answered, "store": storeError(e.Err()),
-		"invalid": &Error{problem: invalidCalls[e.Code].New()}, "no_effect": &Error{Code: CodeNoEffect},
+		"declined": Declined(e.Data), "pending": pending(RecordID{}, "secret", nil).answered(false, answer.openCall),
+		"answer": answered, "store": storeError(e.Err()), "invalid": &Error{answer: e.Code}, "result": errNoCall(),
+		"no_effect": failedWithoutEffect(NoEffectRetryAfter(io.EOF, millis(e.RetryAfterMS))),
 	}[e.Kind]
+	if v.Allow202 {
+		err = Allow202(err)
+	}
 	status, headers, body := HTTPAnswer(err)
 	code, message := GRPCStatus(err)
 	return map[string]any{"status": status, "headers": headers, "json": json.RawMessage(body), "grpc": []any{code, message}}
 }
 
 func (v durableVector) call() any {
-	own, all, problem := contract.IdentifyCall(append([]string{v.Operation}, v.Formerly...), fmt.Sprint(v.Key), fmt.Sprint(v.Principal))
-	for code, text := range invalidCalls {
-		if problem != nil && problem.ProblemText == text {
-			return map[string]any{"invalid": code}
-		}
+	own, all, invalid := contract.IdentifyCall(append([]string{v.Operation}, v.Formerly...), fmt.Sprint(v.Key), fmt.Sprint(v.Principal))
+	if invalid != "" {
+		return map[string]any{"invalid": invalid}
 	}
 	type spelledOut struct {
 		contract.Former

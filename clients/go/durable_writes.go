@@ -23,6 +23,14 @@ func (a *claimAnswer) stored(request claimRequest) (Outcome, error) {
 	return result.Value, err
 }
 
+// answerToCall is [answerTo] for the writes of a call and its steps.
+func answerToCall(err error) protocol.Answer {
+	if ErrorCode(err) == CodeInvalidArgument && !isTemporary(err) {
+		return protocol.Invalid
+	}
+	return answerTo(err)
+}
+
 // prepare builds a write under the lock, and returns the function that sends it and reports its answer.
 func (a *durableAttempt) prepare(l *lane, write protocol.Action) (send func()) {
 	own, timeout := l.owner, a.client.store.Timeout
@@ -48,8 +56,8 @@ func (a *durableAttempt) prepare(l *lane, write protocol.Action) (send func()) {
 	}
 	return func() {
 		err := storeError(a.client.store.Reports.Send(r, timeout))
-		result := answerTo(err)
-		isBlamed := result == protocol.Refused && write.After == "" // Otherwise each part is sent again alone.
+		result := answerToCall(err)
+		isBlamed := err != nil && result != protocol.Lost && write.After == "" // Otherwise each part is sent again alone.
 		if isBlamed && !(l == a.call && own.lostToCancel(err)) {
 			a.client.store.Reports.LogRefusal(r, err)
 		}
@@ -89,7 +97,7 @@ func (a *durableAttempt) carried(write protocol.Action) (after *ownerRequest, re
 // Report builds a complete, a release or a suspend. It needs the lock.
 func (a *durableAttempt) Report(write protocol.Action) *attempt.Report {
 	l := a.lanes[write.Step]
-	isChecked := write.Ending == "checked"
+	isChecked, needsPerson := write.Ending == "checked", write.Ending == string(protocol.NeedsPerson)
 	if write.What == "complete" {
 		request := l.owner.request()
 		request.Checked = isChecked
@@ -103,11 +111,13 @@ func (a *durableAttempt) Report(write protocol.Action) *attempt.Report {
 		why = a.reason()
 	} else if isChecked {
 		why, l.claim.AttemptID = "the step's check has found no effect", newUUID() // It is claimed anew.
+	} else if needsPerson {
+		why = details(l.err).Reason
 	} else if l.err != nil {
 		why = a.explain("the handler", l.err)
 	}
 	request := l.owner.failureRequest(write.What, why, !l.mayStillRun)
-	request.Checked, request.Fenced = isChecked, l.isFenced && write.What == "release"
+	request.Checked, request.NeedsPerson, request.Fenced = isChecked, needsPerson, l.isFenced && write.What == "release"
 	if hint := (noEffect{}); l == a.call {
 		request.Ending, request.Labels = write.Ending, a.labels.unsent()
 		if write.Ending == "" && a.hasBareCall {
@@ -151,7 +161,7 @@ func (a *durableAttempt) claim(ctx context.Context, l *lane, request claimReques
 	}
 	isAtFault := request.After == nil || isTemporary(err) // Otherwise each part is sent again alone.
 	request.After, request.Reads = nil, nil
-	result, duration := answerTo(err), uint32(0)
+	result, duration := answerToCall(err), uint32(0)
 	switch failure := details(err); {
 	case failure.MayHaveApplied && failure.Code != CodeClusterChanged && isAtFault:
 		a.client.withdraw(ctx, request, false)
@@ -177,7 +187,7 @@ func (a *durableAttempt) claim(ctx context.Context, l *lane, request claimReques
 	a.driver.Tell(func() {
 		switch {
 		case result == protocol.OK:
-			if l.grant, l.owner = answer, newOwner(ctx, a.client, request, answer); l.later == nil {
+			if l.grant, l.owner = answer, newOwner(ctx, a.client, request, answer); l.later == nil && ErrorCode(l.err) != CodeNeedsPerson {
 				l.err = nil
 			}
 		case err == nil:

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/semel-db/semel/clients/go/internal/call"
-	"github.com/semel-db/semel/clients/go/internal/contract"
 	"github.com/semel-db/semel/clients/go/internal/transport"
 )
 
@@ -58,7 +57,11 @@ const (
 	CodePending Code = "pending"
 	// CodeLater is the code of [Later].
 	CodeLater Code = "later"
+	// CodeNeedsPerson is the code of [NeedsPerson].
+	CodeNeedsPerson Code = "needs_person"
 
+	// codeOtherKey wraps an answer about another key, such as an inner call's, which a caller would take for that of its own.
+	codeOtherKey    Code = "other_key"
 	codeOwnerMayAct Code = "owner_may_act"
 )
 
@@ -95,8 +98,9 @@ type Error struct {
 	held         string
 	isAccepted   bool
 	waiting      waiting
-	data         string            // of a refusal or of Later, as JSON
-	problem      *contract.Problem // if a call of a durable function is refused before its claim
+	data         string // of a refusal or of Later, as JSON
+	answer       string // the row of contract.CallAnswers, if the code does not tell
+	activity     Activity
 }
 
 // Record names the record that answered the claim, or that this attempt left open. After [Client.WithRename] it can have
@@ -113,6 +117,9 @@ func (e *Error) Step() RecordID { return e.step }
 
 // Accepted, with [CodePending], reports that the store has promised to finish or hold the call, even if nobody retries.
 func (e *Error) Accepted() bool { return e.isAccepted }
+
+// Activity, with [CodePending], says whether the call is queued, running, waiting or held. It is empty if the store has not said.
+func (e *Error) Activity() Activity { return e.activity }
 
 // WaitsUntil, with [CodePending], is when a call that waits after [Later] goes on without a wake. Otherwise it is zero.
 func (e *Error) WaitsUntil() time.Time { return e.waiting.Until }
@@ -216,6 +223,9 @@ func describe(err error, withText bool) string {
 	}
 	if reason := call.Reason(""); errors.As(err, &reason) {
 		return string(reason)
+	}
+	if ErrorCode(err) == CodeNeedsPerson {
+		return details(err).Reason
 	}
 	name := fmt.Sprintf("%T", err)
 	if _, marked := err.(noEffect); marked || name == "*fmt.wrapError" {

@@ -29,3 +29,9 @@ func (c *Client) Transport() *transport.Transport { return c.store.Transport }
 
 // Sleep moves the client's wall clock, as after the machine was suspended.
 func (c *Client) Sleep(duration time.Duration) { c.store.WallShift.Add(int64(duration)) }
+
+// HandOver tells the attempt of a durable function that its process is shutting down.
+func HandOver(ctx context.Context) {
+	driver := placeOf(ctx).attempt.driver
+	driver.Tell(driver.Protocol.HandOver)
+}

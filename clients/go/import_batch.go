@@ -1,6 +1,7 @@
 package semel
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -25,6 +26,7 @@ type importRow[T any] struct {
 	params  Params
 	request claimRequest
 	claim   *Claim
+	outcome *Outcome // nil for nullOutcome
 	// waitUntil is when to stop waiting for another attempt that holds the row.
 	waitUntil time.Time
 }
@@ -175,10 +177,10 @@ func (b *importBatch[T]) completeAnd(ctx context.Context, others ...transport.Ba
 		return b.send(ctx, b.client.store.Timeout, others)
 	}
 	results := b.send(ctx, b.client.recordTimeout, append(callsFor("complete", rows, func(row *importRow[T]) any {
-		return row.claim.attempt.owner.withOutcome(row.claim.attempt.completeRequest(), &nullOutcome)
+		return row.claim.attempt.owner.withOutcome(row.claim.attempt.completeRequest(), cmp.Or(row.outcome, &nullOutcome))
 	}), others...))
 	for i, row := range rows {
-		b.finish(row, false, row.claim.attempt.complete(nullOutcome, func(r *attempt.Report) error {
+		b.finish(row, false, row.claim.attempt.complete(*cmp.Or(row.outcome, &nullOutcome), func(r *attempt.Report) error {
 			if row.claim.attempt.owner.needsProof(results[i].Err) {
 				return b.client.store.Reports.Send(r, b.client.recordTimeout)
 			}

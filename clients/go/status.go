@@ -66,7 +66,9 @@ type KeyStatus struct {
 type Activity string
 
 const (
-	// ActivityRunning means that an attempt is running, or that one is due.
+	// ActivityQueued means that no attempt is running, and that a worker will take the call.
+	ActivityQueued Activity = "queued"
+	// ActivityRunning means that an attempt is running.
 	ActivityRunning Activity = "running"
 	// ActivityWaiting means that a step has returned [Later].
 	ActivityWaiting Activity = "waiting"

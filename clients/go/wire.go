@@ -26,6 +26,7 @@ const (
 )
 
 type claimRequest struct {
+	NeedsLevel   int                       `json:"needs_level,omitempty"` // It comes first, or the transport adds its own.
 	Record       RecordID                  `json:"record"`
 	Fingerprints []fingerprint.Fingerprint `json:"fingerprints"`
 	AttemptID    string                    `json:"attempt_id"`
@@ -48,6 +49,7 @@ type claimRequest struct {
 	IsHashed     bool                      `json:"hashed_principal,omitempty"`
 	Steps        bool                      `json:"steps,omitempty"`
 	StepOf       *stepOf                   `json:"step_of,omitempty"`
+	ItemOf       *stepOf                   `json:"item_of,omitempty"`
 	Durable      bool                      `json:"durable,omitempty"`
 	Resumes      bool                      `json:"resumes,omitempty"`
 	After        *ownerRequest             `json:"after,omitempty"`
@@ -76,13 +78,14 @@ func (r *claimRequest) addFormerRequest() bool {
 	return formerly != nil
 }
 
-// stepOf names the attempt of a request that a claim is a step of.
+// stepOf names the attempt of a request that a claim is a step of, or that of a step that it is an item of.
 type stepOf struct {
 	Record   RecordID          `json:"record"`
 	Fence    uint64            `json:"fence,string"`
 	Optional bool              `json:"optional,omitempty"`
 	Labels   map[string]string `json:"labels,omitempty"`
 	Link     *link             `json:"link,omitempty"`
+	Each     bool              `json:"each,omitempty"`
 }
 
 // A link makes a step stand for a call inside its request.
@@ -95,6 +98,21 @@ type link struct {
 type waiting struct {
 	Until time.Time `json:"until"`
 	Data  string    `json:"data"`
+}
+
+// openCall is what an answer says about a call that has not finished.
+type openCall struct {
+	Activity     Activity `json:"activity"`
+	Accepted     bool     `json:"accepted"`
+	Held         string   `json:"held"`
+	Waiting      waiting  `json:"waiting"`
+	RetryAfterMS uint32   `json:"retry_after_ms"`
+}
+
+// itemCounts are those of a step with items.
+type itemCounts struct {
+	Done, Declined, Open int
+	PauseMS              uint32 `json:"pause_ms"`
 }
 
 // checkTerms say what the check of a step may conclude.
@@ -111,6 +129,7 @@ type stepRead struct {
 }
 
 type claimAnswer struct {
+	openCall
 	Answer        string      `json:"answer"`
 	Fence         uint64      `json:"fence,string"`
 	Attempt       int         `json:"attempt"`
@@ -123,12 +142,10 @@ type claimAnswer struct {
 	Stale         bool        `json:"stale"`
 	NotStored     bool        `json:"not_stored"`
 	CompletedAt   time.Time   `json:"completed_at"`
-	RetryAfterMS  uint32      `json:"retry_after_ms"`
 	Since         time.Time   `json:"since"`
 	Reason        string      `json:"reason"`
 	Record        RecordID    `json:"record"`
 	Nested        bool        `json:"nested"`
-	Held          string      `json:"held"`
 	Proof         string      `json:"proof"`
 	EarlierSteps  []RecordID  `json:"earlier_steps"`
 	Step          RecordID    `json:"step"`
@@ -136,10 +153,12 @@ type claimAnswer struct {
 
 	FeatureLevel int         `json:"feature_level"`
 	Order        []RecordID  `json:"order"`
+	BegunSteps   []RecordID  `json:"begun_steps"`
+	MayLackSteps bool        `json:"may_lack_steps"`
+	Items        itemCounts  `json:"items"`
 	KeptRequest  string      `json:"kept_request"`
 	Context      string      `json:"context"`
 	Traceparent  string      `json:"traceparent"`
-	Waiting      waiting     `json:"waiting"`
 	Check        *checkTerms `json:"check"`
 
 	WantsReceiptFence bool `json:"wants_receipt_fence"`
@@ -180,6 +199,9 @@ func (a *claimAnswer) result(request claimRequest) (Result[Outcome], error) {
 	case CodeIndeterminate:
 		if slices.Contains(call.PathHolds, a.Held) {
 			err.Message = fmt.Sprintf("the request is held as %s: %s", a.Held, a.Reason)
+			if a.Held == "diverged" {
+				err.Message += "; restore its steps, and put new ones behind semel.Added"
+			}
 			break
 		}
 		if a.Step.Operation != "" {
@@ -222,6 +244,7 @@ type ownerRequest struct {
 
 	ReceiptFence uint64 `json:"receipt_fence,string,omitempty"`
 	Checked      bool   `json:"checked,omitempty"`
+	NeedsPerson  bool   `json:"needs_person,omitempty"`
 	LaterMS      *int64 `json:"later_ms,omitempty"`
 	RetryAfterMS int64  `json:"retry_after_ms,omitempty"`
 	WaitData     string `json:"data,omitempty"`
@@ -236,8 +259,7 @@ type grantProof struct {
 
 type ownerAnswer struct {
 	transport.OwnerAnswer
-	Held    string  `json:"held"`
-	Waiting waiting `json:"waiting"`
+	openCall
 }
 
 type getRequest struct {

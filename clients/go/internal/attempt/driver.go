@@ -90,7 +90,8 @@ func (d *Driver) Start() {
 	d.Tell(func() { d.Protocol.Start(0, d.owner.Grant(protocol.Call).Lease.Milliseconds()) })
 }
 
-// Tell reports an event under the lock, and starts the actions that follow from it. It returns why the event is rejected.
+// Tell reports an event under the lock, and starts the actions that follow from it. It returns why the event is rejected,
+// or its reply.
 func (d *Driver) Tell(event func()) (rejection string) {
 	d.Lock()
 	defer d.Unlock()
@@ -110,7 +111,7 @@ func (d *Driver) Tell(event func()) (rejection string) {
 			d.store.Reports.Add(d.owner.Report(action))
 		case protocol.Renew:
 			go d.keepLease(action.Step)
-		case protocol.Reject:
+		case protocol.Reject, protocol.Reply:
 			rejection = action.What
 		default:
 			d.owner.Act(action)
@@ -138,6 +139,19 @@ func (d *Driver) tick() {
 func (d *Driver) IsLive(step string) (isLive bool) {
 	d.Tell(func() { isLive = !d.Protocol.IsClosed && d.Protocol.IsLive(step, d.now) })
 	return isLive
+}
+
+// TakesItem reports whether a step with items may go on to its next one.
+func (d *Driver) TakesItem(step string) (takesItem bool) {
+	d.Tell(func() { takesItem = d.Protocol.TakesItem(step, d.now) })
+	return takesItem
+}
+
+// HasRoom reports whether the call can have so many further steps.
+func (d *Driver) HasRoom(steps int) bool {
+	d.Lock()
+	defer d.Unlock()
+	return d.Protocol.HasRoom(steps)
 }
 
 // Confirm is [Driver.IsLive] for a receipt's transaction, which first tries to renew a lease that is spent.

@@ -30,9 +30,6 @@ func errorCode(name string) ErrorCode {
 	if i := slices.IndexFunc(Codes, func(code ErrorCode) bool { return code.Name == name }); i >= 0 {
 		return Codes[i]
 	}
-	if name == codeNoCall.Name {
-		return codeNoCall
-	}
 	return ErrorCode{Name: name, Title: "Internal error", Effect: "unknown", StripeType: "api_error", StripeCode: name}
 }
 

@@ -29,6 +29,9 @@ type Attempt struct {
 
 // Decide returns a response's verdict, and whether to add both Should-Retry headers, set to true.
 func (s *Settings) Decide(r *Request, status int, headers Headers, a Attempt) (verdict Verdict, invitesRetry bool) {
+	if status == CallAcceptedStatus && slices.Equal(headers[HeaderError], []string{CallAcceptedCode}) {
+		return Released, false // The call has its own record, and only the handler can ask for its result.
+	}
 	switch verdict = s.classify(r, status, headers); {
 	case verdict == Completed && a.IsGuest && s.asksForLogin(r, status, headers["location"]):
 		return Released, false

@@ -3,6 +3,7 @@
 package transport
 
 import (
+	"bytes"
 	"context"
 	"crypto/tls"
 	"encoding/json"
@@ -121,7 +122,7 @@ const claimStart = `{"needs_level":8,`
 
 func encodeCall(verb string, request any) ([]byte, error) {
 	body, err := json.Marshal(request)
-	if err != nil || verb != "claim" {
+	if err != nil || verb != "claim" || bytes.HasPrefix(body, []byte(`{"needs_level":`)) {
 		return body, err
 	}
 	return slices.Concat([]byte(claimStart), body[1:]), nil

@@ -7,6 +7,8 @@ const (
 	maxReads = 16
 	// maxLinks is where further inner calls run as if nobody had called them from a durable function.
 	maxLinks = 256
+	// MaxSteps is how many other steps the store allows a call.
+	MaxSteps = 256
 )
 
 const (
@@ -49,6 +51,11 @@ type Attempt struct {
 	end   Ending // how the function has ended
 	// isBarred means that a refusal was given beside a waiting step. No step starts then, because it may be an undo.
 	isBarred bool
+	// isInvalid means that the store has found a write invalid, which no further attempt can change.
+	isInvalid bool
+
+	asked    map[string]bool // the steps that Added has been asked about
+	expected string          // the step that must begin next, because Added has said yes to it
 
 	isParallel, isSettling, isStalled, isHandingOver bool
 	hasLeftSteps, hasNewResult, hasSkipped           bool
@@ -67,7 +74,7 @@ func New(grant Grant) *Attempt {
 	a := &Attempt{
 		WakeAt: Never, grant: grant, call: newStep(Call, Retry, false, false), order: slices.Clone(grant.Order), heldUntil: Never,
 		begun: map[string]bool{}, recorded: map[string]bool{}, links: map[string]bool{}, writes: map[string]sentWrite{},
-		mayBeBegun: !grant.IsStaged,
+		asked: map[string]bool{}, mayBeBegun: !grant.IsStaged,
 	}
 	for _, id := range grant.Order {
 		a.recorded[id] = true
@@ -103,11 +110,26 @@ func (a *Attempt) HasLink(id string) bool { return a.links[id] }
 // TakesLink reports whether an inner call becomes the step id. Inside is the step whose function makes the call, or "". It
 // is no event.
 func (a *Attempt) TakesLink(id, inside string) bool {
-	// An optional step counts as an effect already, and may fail.
-	if s := a.find(inside); inside != "" && (s == nil || s.state != running || s.isOptional) {
+	// An optional step counts as an effect already, and may fail. A replay skips finished items and their calls.
+	if s := a.find(inside); inside != "" && (s == nil || s.state != running || s.isOptional || s.kind == Each) {
 		return false
 	}
 	return !a.IsClosed && !a.begun[id] && (a.links[id] || !a.grant.HasResult && len(a.links) < maxLinks)
+}
+
+// TakesItem reports whether a step with items may go on to its next one. It is no event.
+func (a *Attempt) TakesItem(id string, now Millis) bool {
+	return a.Failure == "" && !a.isHandingOver && a.IsLive(id, now)
+}
+
+// HasRoom reports whether the call can have so many further steps. It is no event.
+func (a *Attempt) HasRoom(steps int) bool {
+	for id := range a.begun {
+		if !a.links[id] {
+			steps++
+		}
+	}
+	return steps <= MaxSteps
 }
 
 // Start reports the call's grant.
@@ -124,19 +146,19 @@ func (a *Attempt) Start(sentAt, lease Millis) {
 	}
 }
 
-// Begin reports that the function has reached a step.
-func (a *Attempt) Begin(id string, kind Kind, isOptional bool, from Place) {
-	reject := Action{Do: Reject, Step: id, What: "closed"}
-	if isInside := from.IsEnclosed && kind != Link; !a.IsClosed && (isInside || a.begun[id]) {
-		a.fail(CauseMisuse, id)
-		if reject.What = "repeated"; isInside {
-			reject.What = "inside"
-		}
+// Begin reports that the function has reached a step. It returns why that is rejected, or "".
+func (a *Attempt) Begin(id string, kind Kind, isOptional bool, from Place) (why string) {
+	switch {
+	case a.IsClosed:
+		return a.reject(id, "closed")
+	case from.IsEnclosed && kind != Link:
+		return a.reject(id, "inside")
+	case a.begun[id]:
+		return a.reject(id, "repeated")
+	case a.expected != "" && a.expected != id:
+		return a.reject(id, "unexpected")
 	}
-	if a.IsClosed || reject.What != "closed" {
-		a.act(reject)
-		return
-	}
+	a.expected = ""
 	a.isParallel = a.isParallel || !from.IsEnclosed && (from.IsBeside || len(a.steps) > 0)
 	a.hasLeftSteps = a.hasLeftSteps || a.end != ""
 	s := newStep(id, kind, isOptional, from.IsEnclosed)
@@ -151,6 +173,44 @@ func (a *Attempt) Begin(id string, kind Kind, isOptional bool, from Place) {
 			a.run(s)
 		}
 	}
+	return ""
+}
+
+// Added replies whether the call takes a step that a deploy has added. It returns why the question is rejected, or "".
+//
+// The reply depends on the steps that have begun so far. The guards make that the same point in every attempt.
+func (a *Attempt) Added(id string, isInMap bool) (why string) {
+	switch {
+	case a.IsClosed:
+		return a.reject(id, "closed")
+	case isInMap || slices.ContainsFunc(a.steps, func(s *step) bool { return !s.isAbandoned }):
+		return a.reject(id, "beside")
+	case a.asked[id] || a.begun[id]:
+		return a.reject(id, "asked")
+	case a.expected != "":
+		return a.reject(id, "unexpected")
+	}
+	reply := "yes"
+	switch a.asked[id] = true; {
+	case slices.Contains(a.grant.Earlier, id):
+		a.expected = id
+	case a.grant.MayLackSteps && !a.grant.HasResult:
+		return a.reject(id, "restored")
+	case a.grant.HasResult, slices.ContainsFunc(a.grant.Earlier, func(earlier string) bool { return !a.begun[earlier] }):
+		reply = "no"
+	default:
+		a.expected = id
+	}
+	a.act(Action{Do: Reply, Step: id, What: reply})
+	return ""
+}
+
+func (a *Attempt) reject(id, why string) string {
+	if !a.IsClosed {
+		a.fail(CauseMisuse, id)
+	}
+	a.act(Action{Do: Reject, Step: id, What: why})
+	return why
 }
 
 // Ended reports the end of a step's function. With canWait, its result is small enough to travel with the next write, and
@@ -167,7 +227,11 @@ func (a *Attempt) Ended(id string, ending Ending, canWait bool) {
 		}
 	case ending == Later:
 		a.postpone(s)
-	case !canWait || !a.grant.IsFirst || len(a.steps) > 1 || a.Failure != "":
+	case ending == Paused && a.isHandingOver:
+		a.fail(CauseHandOver, id)
+	case ending == Paused:
+		a.fail(CauseLease, id)
+	case ending == NeedsPerson, !canWait || !a.grant.IsFirst || len(a.steps) > 1 || a.Failure != "":
 	case s.length == 0 && len(a.reads) < maxReads:
 		a.reads = append(slices.Clip(a.reads), id)
 		a.makeReady(s)
@@ -183,6 +247,8 @@ func (a *Attempt) Checked(id string, finding Finding, isSettled, maySend bool) {
 	switch {
 	case finding == Found:
 		ending = Result
+	case finding == AskPerson:
+		ending = NeedsPerson
 	case isSettled && finding == FoundRefusal:
 		ending = Refusal
 	case isSettled && finding == NotFound && !maySend:
@@ -214,6 +280,9 @@ func (a *Attempt) Abandoned(id string) bool {
 func (a *Attempt) Answered(id string, answer Answer, duration Millis) {
 	write, s := a.writes[id], a.find(id)
 	delete(a.writes, id)
+	if answer == Invalid {
+		answer, a.isInvalid = Refused, a.isInvalid || write.After == ""
+	}
 	isClaim := write.What == "claim" || write.What == "renew"
 	if s != nil && s.state == claiming {
 		s.state = queued

@@ -22,18 +22,21 @@ const (
 	Resend      Kind = "resend"
 	Transaction Kind = "transaction"
 	Link        Kind = "link"
+	Each        Kind = "each"
 )
 
 // Ending says how a step's function or the call's has ended, and what either is given.
 type Ending string
 
 const (
-	Result   Ending = "result"
-	Refusal  Ending = "refusal"
-	NoEffect Ending = "no_effect"
-	Error    Ending = "error" // The step may have taken effect, as it may after Later.
-	Later    Ending = "later"
-	absent   Ending = "absent" // a check's verdict
+	Result      Ending = "result"
+	Refusal     Ending = "refusal"
+	NoEffect    Ending = "no_effect"
+	Error       Ending = "error" // The step may have taken effect, as it may after Later.
+	Later       Ending = "later"
+	absent      Ending = "absent" // a check's verdict
+	NeedsPerson Ending = "needs_person"
+	Paused      Ending = "paused" // A step with items has stopped between two of them.
 
 	Code        Ending = "code" // The function has an error that this code will always have.
 	Interrupted Ending = "interrupted"
@@ -53,6 +56,7 @@ const (
 	NotFound     Finding = "not_found"
 	FoundRefusal Finding = "refused"
 	AskLater     Finding = "later"
+	AskPerson    Finding = "needs_person"
 	Undecided    Finding = "undecided"
 )
 
@@ -67,6 +71,7 @@ const (
 	InProgress    Answer = "in_progress"
 	Held          Answer = "held"
 	Refused       Answer = "refused" // for good
+	Invalid       Answer = "invalid" // refused, as this code will always be
 	Lost          Answer = "lost"
 )
 
@@ -78,6 +83,7 @@ const (
 	CauseStore     Cause = "store"
 	CauseLease     Cause = "lease"
 	CauseMisuse    Cause = "misuse"
+	CauseSkipped   Cause = "skipped"
 	CauseCancelled Cause = "cancelled"
 	CauseStalled   Cause = "stalled"
 	CauseOrder     Cause = "order"
@@ -95,6 +101,7 @@ const (
 	Run    Do = "run"
 	Give   Do = "give"
 	Reject Do = "reject"
+	Reply  Do = "answer"
 	Settle Do = "settle"
 )
 
@@ -102,12 +109,12 @@ const (
 type Action struct {
 	Do   Do
 	Step string
-	// What is the verb of a write, the [Ending] that is given, or why a step is rejected.
+	// What is the verb of a write, the [Ending] that is given, a reply, or why a step is rejected.
 	What string
 	// After and Reads are the steps whose results a write carries.
 	After string
 	Reads []string
-	// Ending says how the call's attempt ends, or is "checked" for a step's verdict.
+	// Ending says how the call's attempt ends, or is "checked" or "needs_person" in a step's report.
 	Ending string
 }
 
@@ -115,6 +122,9 @@ type Action struct {
 type Grant struct {
 	// Order lists the recorded steps, and Links those of earlier attempts that stand for inner calls.
 	Order, Links []string
+	// Earlier lists the steps that earlier attempts have begun. If it MayLackSteps, a restore may have lost some.
+	Earlier      []string
+	MayLackSteps bool
 	// IsFirst is the grant's takes_reads.
 	IsFirst bool
 	// HasResult means that the attempt does not own the key: only optional steps are left, or a proxy reports for it.

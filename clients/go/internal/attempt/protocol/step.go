@@ -50,8 +50,10 @@ func (s *step) report() Action {
 		if s.isChecked {
 			write.Ending = "checked"
 		}
+	case NeedsPerson:
+		write.What, write.Ending = "suspend", string(NeedsPerson)
 	default:
-		if isHarmless := s.ending == NoEffect || s.kind == Retry || s.isChecked; !isHarmless {
+		if isHarmless := s.ending == NoEffect || s.kind == Retry || s.kind == Each || s.isChecked; !isHarmless {
 			write.What = "suspend"
 		}
 	}

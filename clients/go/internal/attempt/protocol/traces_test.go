@@ -30,9 +30,13 @@ func replay(t *testing.T, words, lines []string) {
 	has := func(word string) bool { return slices.Contains(words, word) }
 	grant := Grant{IsFirst: has("is_first"), HasResult: has("has_result"), Settles: has("settles"), Patience: 15_000}
 	grant.IsPlain, grant.IsStaged = has("is_plain"), has("is_staged")
+	grant.MayLackSteps = has("may_lack_steps")
 	for _, word := range words {
 		if order, ok := strings.CutPrefix(word, "order="); ok && order != "" {
 			grant.Order = strings.Split(order, ",")
+		}
+		if earlier, ok := strings.CutPrefix(word, "earlier="); ok && earlier != "" {
+			grant.Earlier = strings.Split(earlier, ",")
 		}
 		links, _ := strconv.Atoi(strings.TrimPrefix(word, "links="))
 		for i := range links {
@@ -50,6 +54,7 @@ func replay(t *testing.T, words, lines []string) {
 		}
 		if answer, isQuestion := map[string]bool{
 			"live": a.IsLive(id, now), "link": a.TakesLink(id, how), "tried": MayTryAgain(int(number(2))),
+			"next": a.TakesItem(id, now), "room": a.HasRoom(int(number(2))),
 		}[words[1]]; isQuestion {
 			if want != map[bool]string{true: "yes", false: "no"}[answer] {
 				t.Fatalf("%s: want %s", event, want)
@@ -60,6 +65,7 @@ func replay(t *testing.T, words, lines []string) {
 		for _, action := range a.Handle(now, map[string]func(){
 			"start":     func() { a.Start(number(2), number(3)) },
 			"begin":     func() { a.Begin(id, Kind(how), has("optional"), Place{has("beside"), has("enclosed")}) },
+			"added":     func() { a.Added(id, has("in_map")) },
 			"ended":     func() { a.Ended(id, Ending(how), !has("large")) },
 			"checked":   func() { a.Checked(id, Finding(how), has("settled"), has("may_send")) },
 			"answered":  func() { a.Answered(id, Answer(how), number(4)) },

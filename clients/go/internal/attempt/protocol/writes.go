@@ -51,6 +51,8 @@ func (a *Attempt) close() bool {
 	}
 	if a.IsClosed = true; a.end != Result {
 		a.fail(CauseError, Call)
+	} else if a.expected != "" {
+		a.fail(CauseSkipped, a.expected)
 	}
 	switch {
 	case a.grant.HasResult && a.Failure != "":
@@ -61,7 +63,7 @@ func (a *Attempt) close() bool {
 		a.send(Action{Step: Call, What: "complete", After: a.held, Reads: a.reads})
 	case a.held != "":
 		a.mustFlush = true
-	case callEndings[a.Failure] == "" && a.end == Code:
+	case callEndings[a.Failure] == "" && a.end == Code, a.isInvalid, a.Failure == CauseSkipped:
 		a.send(Action{Step: Call, What: "suspend", Ending: "hold"})
 	default:
 		a.send(Action{Step: Call, What: "suspend", Ending: callEndings[a.Failure]})
@@ -155,6 +157,8 @@ func (a *Attempt) reportAnswered(s *step, write Action, answer Answer) {
 	default:
 		if s.state, s.renewAt = failed, Never; answer != OK {
 			a.fail(CauseStore, s.id)
+		} else if s.ending == NeedsPerson { // Not before, because a read had yet to be claimed.
+			a.fail(CauseError, s.id)
 		}
 	}
 }

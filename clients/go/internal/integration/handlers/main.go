@@ -33,6 +33,7 @@ type message struct {
 	Lanes                        json.RawMessage // ids for a fork, and lists of orders for together
 	Orders, Undo, Inside         []message
 	Then                         [][]message
+	Depth                        int
 	Limit                        int
 	Labels                       map[string]string
 	MS                           int64
@@ -74,7 +75,7 @@ func main() {
 	d.receipts.DB.SetMaxOpenConns(poolSize)
 	d.receipts.DB.SetMaxIdleConns(poolSize)
 	d.durable = must(semel.NewDurable(d.client, "durable", d.function, "earlier"))
-	d.print(event{"event": "ready", "hang_up": true, "supports": []string{"map", "calls", "later", "endings", "record", "context"}})
+	d.print(event{"event": "ready", "hang_up": true, "supports": []string{"map", "calls", "later", "endings", "record", "context", "added", "holds"}})
 	for input := json.NewDecoder(os.Stdin); input.More(); {
 		var m message
 		if err := input.Decode(&m); err != nil {

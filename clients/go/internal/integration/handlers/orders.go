@@ -27,7 +27,7 @@ func (d *driver) function(ctx context.Context, in input) (string, error) {
 func (d *driver) follow(ctx context.Context, lane string, next event) (_ string, lastErr error) {
 	for {
 		switch order := d.ask(lane, next); order.Do {
-		case "step", "fork", "label", "block", "spawn":
+		case "step", "fork", "label", "block", "spawn", "added":
 			value, err := d.perform(ctx, order)
 			next, lastErr = outcome(event{"event": "next"}, value, err), cmp.Or(err, lastErr)
 		case "rethrow":
@@ -44,6 +44,9 @@ func (d *driver) perform(ctx context.Context, order message) (_ string, err erro
 		return d.step(ctx, order)
 	case "call":
 		return d.durable.Call(ctx, semel.Caller{Key: order.Key, Principal: order.Principal}, input{order.Key})
+	case "added":
+		isAdded, err := semel.Added(ctx, order.Name, idOf(order)...)
+		return map[bool]string{true: "yes", false: "no"}[isAdded], err
 	case "label":
 		semel.Label(ctx, order.Name, order.Value)
 	case "spawn":
@@ -104,11 +107,15 @@ func (d *driver) askProvider(ctx context.Context, step message, question event) 
 	return order, ctx.Err()
 }
 
-func (d *driver) step(ctx context.Context, step message) (string, error) {
-	var options []semel.StepOption
-	if step.Item != "" {
-		options = append(options, semel.StepID(step.Item))
+func idOf(step message) []semel.StepOption {
+	if step.Item == "" {
+		return nil
 	}
+	return []semel.StepOption{semel.StepID(step.Item)}
+}
+
+func (d *driver) step(ctx context.Context, step message) (string, error) {
+	options := idOf(step)
 	if step.Optional {
 		options = append(options, semel.Optional())
 	}
@@ -210,9 +217,15 @@ func obey(order message) (string, error) {
 	case "decline":
 		return "", wrap(semel.Declined(order.Value), order.Wrap)
 	case "no_effect":
-		return "", wrap(semel.NoEffect(errors.New(order.Value)), order.Wrap)
+		return "", wrap(semel.NoEffectRetryAfter(errors.New(order.Value), millis(order.MS)), order.Wrap)
 	case "later":
-		return "", semel.Later(millis(order.MS), order.Value)
+		var data any = order.Value
+		for range order.Depth {
+			data = []any{data}
+		}
+		return "", semel.Later(millis(order.MS), data)
+	case "needs_person":
+		return "", semel.NeedsPerson(order.Value)
 	case "panic":
 		panic(order.Value)
 	}
