@@ -29,6 +29,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         // These are often absent, and would make every message of their kind much larger.
         .boxed(".semel.v1.CompleteRequest.claim")
         .boxed(".semel.v1.ClaimRequest.step_of")
+        .boxed(".semel.v1.ClaimRequest.item_of")
         .boxed(".semel.v1.ClaimAnswer.step")
         .boxed(".semel.v1.ClaimRequest.after")
         .boxed(".semel.v1.CompleteRequest.after")

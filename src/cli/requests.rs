@@ -101,9 +101,11 @@ pub(super) fn name_of(record: &Json, field: &str) -> RecordName {
     RecordName { operation, key, tenant: Some(tenant), principal: Some(principal).filter(|id| !id.is_empty()) }
 }
 
-/// The member that names a record's request. A step stands alone if its request is gone or hidden from the token.
+/// The member that names a record's request. A step stands alone if its request is gone or hidden from the token,
+/// and so does an item.
 fn request_field(record: &Json) -> &'static str {
-    if record.member("step_of").is_some() && member(record, "step_count") != "0" { "step_of" } else { "record" }
+    let is_listed = record.member("step_count").is_some() && member(record, "step_count") != "0";
+    if record.member("step_of").is_some() && is_listed { "step_of" } else { "record" }
 }
 
 pub(super) fn steps_of(request: &Json) -> &[Json] {

@@ -102,6 +102,12 @@ impl From<ClaimAnswer> for v1::ClaimAnswer {
             follows_path: claim.recovery.follows_path.then_some(true),
             takes_reads: claim.recovery.takes_reads.then_some(true),
             feature_level: claim.recovery.feature_level,
+            items: claim.recovery.items.map(|(items, pause_ms)| v1::Items {
+                done: items.done,
+                declined: items.declined,
+                open: items.open,
+                pause_ms: u32::try_from(pause_ms).unwrap_or(u32::MAX),
+            }),
             check: claim.recovery.check.map(|it| v1::Check { settles_in_ms: it.settles_in_ms, may_send: it.may_send }),
             waiting: claim.recovery.waiting.map(|waiting| Box::new((*waiting).into())),
             ..v1::ClaimAnswer::default()

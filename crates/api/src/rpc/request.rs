@@ -19,6 +19,7 @@ use crate::{
 };
 
 mod functions;
+mod items;
 mod keys;
 mod later;
 mod policy;
@@ -232,6 +233,8 @@ impl TryFrom<v1::ClaimRequest> for ClaimRequest {
         {
             return Err(Refusal::invalid("evidence_s must not be below replay_s"));
         }
+        let each = items::each(&mut m)?;
+        let needs_level = needs_level.max(each.as_ref().map_or(0, |_| semel_records::data::Feature::Items.level()));
         let (has_steps, step_of) = steps(&record, &mut m)?;
         let runner = functions::runner(&mut m)?;
         let call = functions::call(&mut m, step_of.is_some())?;
@@ -257,6 +260,7 @@ impl TryFrom<v1::ClaimRequest> for ClaimRequest {
                 created_at: time("created_at", m.created_at)?,
                 has_steps,
                 step_of,
+                each,
                 runner,
                 call,
                 needs_level,

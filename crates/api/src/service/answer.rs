@@ -74,6 +74,8 @@ pub struct AnswerRecovery {
     pub feature_level: Option<u32>,
     /// What a further attempt at a call runs on.
     pub stored: Option<Box<StoredCall>>,
+    /// For a step with items: their counts, and how long none may begin, ms.
+    pub items: Option<(semel_records::data::Items, u64)>,
     /// Set if the step's check must run first.
     pub check: Option<Check>,
     /// Set if the call waits for an outcome.

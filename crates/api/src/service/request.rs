@@ -341,6 +341,8 @@ pub struct ClaimRecovery {
     pub has_steps: bool,
     /// The request that it is a step of.
     pub step_of: Option<Box<RequestOfStep>>,
+    /// Set for a step with items, and for an item.
+    pub each: Option<Box<EachRequest>>,
     /// For a durable function: who runs the attempt.
     pub runner: Option<Runner>,
     /// For a durable function: its context, and what its attempt supports.
@@ -368,6 +370,11 @@ impl ClaimRecovery {
         }
     }
 
+    /// Whether it is the claim of a step's item.
+    pub(super) fn is_item(&self) -> bool {
+        matches!(self.each.as_deref(), Some(EachRequest::Item(..)))
+    }
+
     /// Whether it is a worker's claim.
     pub(super) fn resumes(&self) -> bool {
         self.runner == Some(Runner::Worker)
@@ -389,6 +396,15 @@ pub struct Former {
     pub(crate) shared: bool,
     pub(crate) optional: bool,
     pub(crate) window_s: Option<u32>,
+}
+
+/// What a claim says about items.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum EachRequest {
+    /// It is for a step that has them.
+    Step,
+    /// It is for an item of this step, from its attempt with this fence.
+    Item(RecordName, Fence),
 }
 
 /// The request that a claim is a step of. The fields are described in `records.proto`.

@@ -16,9 +16,9 @@ use semel_core::id::Time;
 
 use super::value;
 use crate::data::{
-    Blob, CallEnding, CallOptions, Cancellation, ClaimOptions, Delay, Freed, Function, Holder, Identities, Identity,
-    Leads, LostReport, NameOwner, OutcomeDetails, Path, Progress, RecoveryPatch, ResolverOptions, Sealed, SharedTerms,
-    Steering, Terms,
+    Blob, CallEnding, CallOptions, Cancellation, ClaimOptions, Delay, EachClaim, Freed, Function, Holder, Identities,
+    Identity, Leads, LostReport, NameOwner, OutcomeDetails, Path, Progress, RecoveryPatch, ResolverOptions, Sealed,
+    SharedTerms, Steering, Terms,
 };
 
 /// Data keys are numbered from 1 and never reach this id.
@@ -57,6 +57,10 @@ const WAKE: u8 = 30;
 const ALL_RECORDED: u8 = 31;
 /// Stands before the tag of a claim.
 const WITH_HASHED_IDS: u8 = 32;
+/// Stands with its value before any other tag of a claim.
+const CLAIM_OF_EACH: u8 = 50;
+/// Stands with its value before another tag of terms.
+const TERMS_OF_EACH: u8 = 51;
 
 /// What a slot holds beside the field's usual content.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -129,6 +133,7 @@ pub(super) fn level(field: &Sealed) -> Option<u32> {
         DETAILS..=CLAIM_WITH_RESULT => 7,
         CLAIM_OF_LEVEL_8..=ALL_RECORDED => 8,
         WITH_HASHED_IDS => 9,
+        CLAIM_OF_EACH | TERMS_OF_EACH => 9,
         // A tag without a level never enters the log.
         _ => u32::MAX,
     })
@@ -174,12 +179,15 @@ impl Encode for Extension<'_> {
 
 impl<C> Decode<C> for Extension<'static> {
     fn decode<D: Decoder<Context = C>>(from: &mut D) -> Result<Self, DecodeError> {
-        let tag = u8::decode(from)?;
+        let (each, tag) = match u8::decode(from)? {
+            CLAIM_OF_EACH => (Some(Decode::decode(from)?), u8::decode(from)?),
+            tag => (None, tag),
+        };
         Ok(match if tag == WITH_HASHED_IDS { u8::decode(from)? } else { tag } {
             tag @ (CLAIM_OF_LEVEL_5 | CLAIM | REPORT_WITH_DETAILS | CLAIM_OF_FUNCTION | CLAIM_WITH_RESULT
-            | CLAIM_OF_LEVEL_8) => decode_claim(tag, from)?,
+            | CLAIM_OF_LEVEL_8) => decode_claim(tag, each, from)?,
             tag @ (TERMS_OF_LEVEL_5 | TERMS | TERMS_WITH_SEARCH | TERMS_WITH_EVIDENCE | TERMS_WITH_PATH
-            | TERMS_OF_LEVEL_8) => Self::Terms(decode_terms(tag, from)?.into()),
+            | TERMS_OF_LEVEL_8 | TERMS_OF_EACH) => Self::Terms(decode_terms(tag, from)?.into()),
             RESERVATION_OF_LEVEL_5 => {
                 Self::Reservation(Vec::decode(from)?.into_iter().map(Holder::unbound).collect(), false)
             }
@@ -234,7 +242,11 @@ fn encode_claim<E: Encoder>(
         after,
         result,
         call,
+        each,
     } = options;
+    if let Some(each) = each {
+        (CLAIM_OF_EACH, each).encode(to)?;
+    }
     if identities.tell_hashes() {
         WITH_HASHED_IDS.encode(to)?;
     }
@@ -271,7 +283,7 @@ fn encode_claim<E: Encoder>(
     (kept_schemes, read_only, created_at).encode(to)
 }
 
-fn decode_claim<D: Decoder>(tag: u8, from: &mut D) -> Result<Extension<'static>, DecodeError> {
+fn decode_claim<D: Decoder>(tag: u8, each: Option<EachClaim>, from: &mut D) -> Result<Extension<'static>, DecodeError> {
     let (on_failure, resend_for_s, service, request, never_retake) = Decode::decode(from)?;
     let identities = if tag != CLAIM_OF_LEVEL_5 {
         Decode::decode(from)?
@@ -312,6 +324,7 @@ fn decode_claim<D: Decoder>(tag: u8, from: &mut D) -> Result<Extension<'static>,
         after,
         result,
         call,
+        each,
     };
     Ok(Extension::Claim(Box::new(options), report, by))
 }
@@ -336,7 +349,11 @@ fn encode_terms<E: Encoder>(terms: &Terms, to: &mut E) -> Result<(), EncodeError
         path,
         check,
         waits_until,
+        each,
     } = terms;
+    if let Some(each) = each {
+        (TERMS_OF_EACH, each).encode(to)?;
+    }
     let of_level_5 = (service, recovery, request);
     let of_level_6 = (owner, has_other_names, has_own_window, earlier_fences, waiting, steps, step_of);
     let progress = function.as_ref().map(|function| &function.progress).filter(|it| **it != Progress::default());
@@ -371,8 +388,11 @@ fn encode_terms<E: Encoder>(terms: &Terms, to: &mut E) -> Result<(), EncodeError
     }
 }
 
-fn decode_terms<D: Decoder>(tag: u8, from: &mut D) -> Result<Terms, DecodeError> {
+fn decode_terms<D: Decoder>(mut tag: u8, from: &mut D) -> Result<Terms, DecodeError> {
     let mut terms = Terms::default();
+    if tag == TERMS_OF_EACH {
+        (terms.each, tag) = (Some(Decode::decode(from)?), u8::decode(from)?);
+    }
     (terms.service, terms.recovery, terms.request) = Decode::decode(from)?;
     if tag != TERMS_OF_LEVEL_5 {
         (terms.owner, terms.has_other_names, terms.has_own_window) = Decode::decode(from)?;

@@ -8,6 +8,7 @@ use semel_core::id::{Fence, Time, Uuid};
 use super::{
     fields::{Fingerprints, LapseRule, RecordRef, Sealed},
     function::Runner,
+    items::EachClaim,
     names::{Identities, Name},
     outcome::{ProposedOutcome, SearchTerm},
     progress::CallOptions,
@@ -77,6 +78,8 @@ pub struct ClaimOptions {
     pub result: Option<Box<ProposedOutcome>>,
     /// What feature level 8 adds.
     pub call: CallOptions,
+    /// R75: set for a step with items, and for an item.
+    pub each: Option<EachClaim>,
 }
 
 /// A request, with all its names and settings.

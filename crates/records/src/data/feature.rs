@@ -82,6 +82,7 @@ features! {
     8 SafeRestores      "R41, R65 and R66: a lost refusal, what waits for its first effect, and what outlasts a quarantine."
 
     9 Overrides         "An operator's override of a guard that blocks the cluster is audited."
+    9 Items             "R75 to R78: a step can have any number of items."
     9 HashedIds         "R39: a claim or a cancellation says which of its names have a hashed id."
     9 GuestNames        "R23: a user's claim follows a guest's reservation of a name that users share."
     9 LostCalls         "R48: the result of a call whose steps a restore has lost is not recorded."

@@ -14,6 +14,7 @@ use super::{
     fields::{Moment, Sealed, StateWord},
     globals::Globals,
     grant::{Grant, shortened},
+    items::Tally,
     names::Holder,
     outcome::{BodyPlace, Completed, Outcome},
     reconcile::Reconciler,
@@ -224,6 +225,17 @@ impl Head {
     #[inline]
     pub fn grant(&self) -> Option<&Arc<Grant>> {
         self.stored.grant()
+    }
+
+    /// R77: how the record counts in its step, if it is an item. Time doesn't change that.
+    pub(crate) fn tally(&self) -> Tally {
+        match &self.stored {
+            _ if self.terms.item().is_none() => Tally::None,
+            Stored::Completed(..) => Tally::Finished,
+            Stored::InProgress(grant) | Stored::Indeterminate(grant, _) if grant.attempt == 0 => Tally::Lost,
+            Stored::InProgress(grant) | Stored::Indeterminate(grant, _) if grant.ever_begun() => Tally::Begun,
+            _ => Tally::None,
+        }
     }
 
     /// The attempt that a trace keeps.

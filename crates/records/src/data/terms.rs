@@ -11,6 +11,7 @@ use super::{
     checks::{Check, Turn},
     fields::Sealed,
     function::{Failed, Function, Path},
+    items::{Each, Item, Items},
     names::{Name, NameOwner},
     outcome::{Completed, SearchTerm},
     progress::{Link, Origin, Progress, Supports},
@@ -64,6 +65,8 @@ pub struct Terms {
     pub check: Option<Check>,
     /// R61: set while a call or a step waits. It then doesn't count as indeterminate, and is listed under this time.
     pub waits_until: Option<Time>,
+    /// R75: set for a step with items, and for an item.
+    pub each: Option<Each>,
 }
 
 /// What kind of record the [`Terms`] belong to. It isn't stored, and it can change during the record's life.
@@ -105,6 +108,16 @@ impl Terms {
     /// this can also be true of one whose role is not [`Role::Step`].
     pub fn is_step(&self) -> bool {
         self.step_of.is_some()
+    }
+
+    /// The counts of a step that has items.
+    pub fn items(&self) -> Option<&Items> {
+        if let Some(Each::Step(items)) = &self.each { Some(items) } else { None }
+    }
+
+    /// Set if the record is an item of a step. Its role is then [`Role::Key`].
+    pub fn item(&self) -> Option<&Item> {
+        if let Some(Each::Item(item)) = &self.each { Some(item) } else { None }
     }
 
     /// The steps of a request that may have acted.
@@ -215,6 +228,7 @@ static NO_TERMS: Terms = Terms {
     },
     check: None,
     waits_until: None,
+    each: None,
 };
 
 /// Copy-on-write [`Terms`]. Empty ones take no allocation.
@@ -246,6 +260,7 @@ impl SharedTerms {
             owner: open.owner,
             steps: open.steps.clone(),
             step_of: open.step_of,
+            each: open.each,
             search: open.search.clone(),
             is_barred: open.is_barred,
             is_inferred: open.is_inferred && open.is_barred,

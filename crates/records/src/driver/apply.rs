@@ -17,7 +17,7 @@ use crate::{
     rules::{
         State,
         admin::{clocks, closing, cluster, policy, rekey, reseal, sealing, tenant, token},
-        call::{call_schedule, optional, reads, steer, wait_events},
+        call::{call_schedule, items, optional, reads, steer, wait_events},
         index::sweep,
         key::{cancel, claim, forget, late_report, owner, reconcile},
         restore::{self, revocation},
@@ -37,6 +37,7 @@ pub fn apply(state: &mut impl State, entry: &Entry) -> Vec<Applied> {
         let refused = optional::refused_by(state, &command, now);
         let answer = run(state, &command, logged.token(), moment);
         refused.iter().for_each(|record| optional::supersede(state, record, now));
+        refused.iter().for_each(|record| items::note_refusal(state, record, now));
         request.iter().for_each(|request| call_schedule::update(state, request, now));
         // A restore moves the position.
         let index = state.globals().position;

@@ -42,6 +42,9 @@ impl Model {
         if let Some(report) = report {
             return self.lost_report(claim, options, found, report);
         }
+        if let Err(refused) = self.call_of_item(of, options) {
+            return refused;
+        }
         if options.step_of.is_some_and(|step_of| self.reach(of, &step_of, options)) {
             return WRONG_STATE;
         }
@@ -95,7 +98,7 @@ impl Model {
             }
             let declared = declared?;
             may_start?;
-            if self.is_over_quota(of, step_of.is_some(), *actual == OVER_QUOTA) {
+            if self.is_over_quota(of, step_of.is_some() || options.each.is_some(), *actual == OVER_QUOTA) {
                 return Err(OVER_QUOTA);
             }
             return self.start(claim, options, declared, actual);
@@ -215,9 +218,10 @@ impl Model {
     ) -> Result<Said, Said> {
         let cleared = self.records.get(&claim.record).map_or(0, |old| old.cleared);
         let may_be_lost = self.may_be_lost(claim, options, cleared);
+        let call = options.step_of.or(self.call_of_item(&claim.record, options)?);
         if self.is_read(&claim.record, options)
             || options.call.link.is_some()
-            || !options.step_of.map_or(may_be_lost, |of| self.lost_since(&claim.record, &of).is_some())
+            || !call.map_or(may_be_lost, |of| self.lost_since(&claim.record, &of).is_some())
         {
             return Ok(self.grant(claim, options, declared, Start::First));
         }
@@ -322,7 +326,8 @@ impl Model {
         let old = self.records.get(of).cloned();
         let mut grant = self.first_grant(claim, options, declared);
         let step_of = options.step_of.filter(|_| start != Start::Reported);
-        let step_lost_since = step_of.and_then(|step_of| self.lost_since(of, &step_of));
+        let call = step_of.or(self.call_of_item(of, options).ok().flatten());
+        let step_lost_since = call.and_then(|call| self.lost_since(of, &call));
         if start != Start::Reported {
             self.learn_from_step(of, options);
         }
@@ -366,7 +371,7 @@ impl Model {
         let mut said = granted(&record, false);
         if matches!(start, Start::Lost | Start::Reported) {
             let (grant, unsettled) = (&mut record.grant, Unsettled::new(self.now, ReasonTag::Restored));
-            let ended_at = self.ended_gap().map(|(_, end)| end).filter(|_| step_of.is_none());
+            let ended_at = self.ended_gap().map(|(_, end)| end).filter(|_| call.is_none());
             let gap_end = self.gap_end().or(ended_at).filter(|_| start == Start::Lost);
             (grant.attempt, grant.deadline) = (0, gap_end.unwrap_or(self.now) + u64::from(grant.lease_ms));
             let gap_start = step_lost_since.or(self.gap_start).unwrap_or(0);
@@ -436,6 +441,7 @@ impl Model {
             lag_ms: self.declared_lag_ms(of, options),
             turn: Turn::Run,
             is_waiting: false,
+            each: self.first_each(of, options),
         }
     }
 
@@ -447,6 +453,7 @@ impl Model {
         grant.has_other_names |= old.has_other_names;
         grant.steps = old.steps.clone().map(|steps| Steps { follows_loss: self.follows_loss(old), ..steps });
         grant.step_of = grant.step_of.take().or(old.step_of.clone());
+        grant.each.clone_from(&old.each);
         grant.earlier.extend(old.earlier.iter().chain((self.level >= 6 && old.attempt > 0).then_some(&old.fence)));
         grant.earlier.drain(..grant.earlier.len().saturating_sub(EARLIER_FENCES_MAX));
         let is_same = grant.prints.iter().any(|one| old.prints.contains(one));

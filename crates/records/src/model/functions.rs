@@ -98,6 +98,7 @@ impl Model {
         let of = options.step_of.filter(|of| !of.is_optional && options.on_failure == Some(OnFailure::Retry));
         let steps = of.and_then(|of| self.records.get(&of.request.within(&step.tenant))?.grant.steps.as_ref());
         options.call.link.is_none()
+            && options.each.is_none()
             && steps.is_some_and(|steps| steps.call.is_some() && steps.started.iter().all(|(one, _)| one != step))
     }
 

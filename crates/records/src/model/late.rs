@@ -19,7 +19,8 @@ impl Model {
                 && (*later != grant.fence || grant.method.is_none_or(|method| method.ending != Ending::Released));
             let is_resend = grant.method.is_some_and(|method| method.on_failure == OnFailure::Resend);
             return has_sent
-                && (self.is_refusal || (is_resend && grant.step_of.is_some() && !self.is_optional(of, grant)));
+                && (self.is_refusal
+                    || (is_resend && (grant.step_of.is_some() || grant.is_item()) && !self.is_optional(of, grant)));
         };
         steps.started.iter().any(|(step, is_optional)| {
             let counts = self.is_refusal || (!is_optional && fence >= self.loss.floor);

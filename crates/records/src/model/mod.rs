@@ -8,6 +8,7 @@ mod cancel;
 mod checks;
 mod claim;
 mod functions;
+mod items;
 mod late;
 mod links;
 mod names;
@@ -98,6 +99,10 @@ pub struct Model {
     gap_start: Option<u64>,
     /// Whether the command that is being applied brings a refusal.
     is_refusal: bool,
+    /// Whether a step with items was ever claimed.
+    has_items: bool,
+    /// Whether an item has ended with its step. The core counts it until the sweep looks at it again.
+    has_ended_items: bool,
 }
 
 impl Model {
@@ -106,6 +111,7 @@ impl Model {
         (self.now, self.before_entry) = (self.now.max(time), self.position);
         self.complete_waiting();
         self.expire_reservations();
+        self.forget_items();
     }
 
     /// Ends an entry at this position.
@@ -168,12 +174,17 @@ impl Model {
         let before = receipt.and_then(|(of, _)| self.read(of)).map(|(_, record)| record.clone());
         let request = self.concerned(&typed);
         let refused = command.record().filter(|of| self.is_refusal && !self.has_result(of));
+        self.has_items |= matches!(&typed, Command::Claim(claim) if claim.options.each.is_some());
+        let item = command.record().filter(|_| self.has_items);
+        let item = item.map(|of| (of, self.read(of).map(|(word, record)| (word, record.clone()))));
         let said = self.run(&typed, actual);
+        item.into_iter().for_each(|(of, before)| self.note_item(of, before));
         refused.into_iter().for_each(|of| self.supersede(of));
         if let Some(((of, fence), before)) = receipt.zip(before) {
             self.read_receipt(of, &before, fence.0);
         }
         request.iter().for_each(|request| self.end_if_done(request));
+        self.forget_items();
         said
     }
 

@@ -191,6 +191,10 @@ impl Model {
             .method
             .filter(|_| before.begun_before && before.turn != Turn::Ask)
             .and_then(|one| self.window_closes(of, &[of.operation], one));
+        let is_closed = closes.is_some_and(|closes| before.deadline >= closes);
+        if let (false, Err(refused)) = (is_closed || matches!(action, OwnerAction::Renew(_)), self.may_begin(&before)) {
+            return refused;
+        }
         let wanted = match action {
             OwnerAction::Begin(lease_ms) => lease_ms.filter(|ms| *ms > 0),
             OwnerAction::Renew(lease_ms) => Some(lease_ms.filter(|ms| *ms > 0).unwrap_or(before.lease_ms)),
@@ -235,6 +239,7 @@ impl Model {
         let waits = matches!(option, Some(OwnerOption::Delayed(delay, _)) if delay.is_wait);
         let stays = match &record.grant {
             grant if grant.steps.is_some() => self.goes_on(grant),
+            grant if grant.has_items() => true,
             grant if waits && self.is_of_call(of, grant) => true,
             grant
                 if is_fenced
@@ -282,7 +287,7 @@ impl Model {
         fence: u64,
         outcome: &ProposedOutcome,
     ) -> Said {
-        if self.has_open_step(&record.grant) {
+        if self.has_open_step(&record.grant) || (record.grant.has_items() && self.items(of)[0] > 0) {
             return Said::Refused(Code::WrongState);
         }
         let Some(mut done) = self.done(of, &record, fence, outcome) else {
@@ -299,7 +304,7 @@ impl Model {
         let is_stored = outcome.body_bytes <= policy.outcome_bytes_max;
         let (replay_ms, evidence_ms) = self.windows_ms(of, grant.replay_asked, grant.evidence_asked);
         let lag_ms = at_least_zero(self.leads_now().1.least_ms);
-        let end = |ms| if self.is_needed(of, grant) { WHILE_OPEN.0 } else { self.now + ms };
+        let end = |ms| if self.is_needed(of, grant) || grant.is_item() { WHILE_OPEN.0 } else { self.now + ms };
         (is_stored || policy.oversize != Oversize::Reject).then(|| Done {
             at: self.now,
             outcome: outcome.clone(),

@@ -192,7 +192,7 @@ impl Model {
     /// counted as in progress until its lease ends.
     pub fn counts_exactly(&self) -> bool {
         let is_early = |record: &Record| matches!(&record.state, State::Done(done) if done.at > self.now);
-        self.is_always_swept && !self.records.values().any(is_early)
+        self.is_always_swept && !self.has_ended_items && !self.records.values().any(is_early)
     }
 
     /// The records, those in progress and the indeterminate ones, once everything that is due is swept.

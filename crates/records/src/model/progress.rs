@@ -66,7 +66,12 @@ impl Model {
     /// A call's counts, which a new result of a step starts anew.
     pub(super) fn recounted(&self, grant: &Grant) -> Option<(Attempts, bool)> {
         let mut attempts = grant.call()?.attempts.clone().unwrap_or_default();
-        let results = grant.steps.iter().flat_map(Steps::all).filter(|step| self.has_result(step)).count();
+        let results = grant
+            .steps
+            .iter()
+            .flat_map(Steps::all)
+            .map(|step| usize::from(self.has_result(step)) + self.finished_items(step))
+            .sum();
         let has_more = results > std::mem::replace(&mut attempts.results, results);
         if has_more {
             attempts.start_over();

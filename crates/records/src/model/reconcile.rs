@@ -143,6 +143,7 @@ impl Model {
         let steps = record.grant.steps.as_ref();
         if steps.is_some_and(|steps| !steps.started.is_empty() || !resolver.services.is_empty())
             || record.grant.call().is_some_and(|call| call.has_waited)
+            || (record.grant.has_items() && self.items(of) != [0; 3])
         {
             return refused;
         }

@@ -3,7 +3,7 @@
 
 use semel_core::id::Uuid;
 
-use super::{Quarantine, steps::Steps};
+use super::{Quarantine, items::Each, steps::Steps};
 use crate::data::{Ending, KeyedDigest, NameOwner, OnFailure, ProposedOutcome, ReasonTag, RecordRef, StateWord, Turn};
 
 /// The current or last attempt.
@@ -46,6 +46,7 @@ pub struct Grant {
     pub turn: Turn,
     /// It waits for an outcome, so it doesn't count as indeterminate.
     pub is_waiting: bool,
+    pub each: Option<Each>,
 }
 
 impl Grant {

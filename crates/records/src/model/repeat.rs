@@ -5,7 +5,7 @@ use semel_core::{id::KeyedHash, services};
 use super::{
     Grant, Model, Quarantine, Record, Said, Word, at_least_zero, names::names, policy::Declared, record::Method,
 };
-use crate::data::{Claim, ClaimOptions, Ending, LapseRule, OnFailure, ReasonTag, RecordRef, Runner, Turn};
+use crate::data::{Claim, ClaimOptions, EachClaim, Ending, LapseRule, OnFailure, ReasonTag, RecordRef, Runner, Turn};
 
 const ATTEMPTS_MAX_DEFAULT: u32 = 50;
 
@@ -61,6 +61,7 @@ impl Model {
         });
         if new.on_failure != old.on_failure
             || options.has_steps != grant.steps.is_some()
+            || (options.each == Some(EachClaim::Step)) != grant.has_items()
             || services::differ(options.service.as_deref(), grant.service.as_deref())
         {
             return Ok((None, None));
@@ -101,7 +102,7 @@ impl Model {
             |operation| self.recovery_of(&of.tenant, Some(operation)).attempts_max.unwrap_or(ATTEMPTS_MAX_DEFAULT);
         let is_job = method.on_failure == OnFailure::Retry && grant.steps.is_none();
         let has_finished_step = self.has_finished_step(grant);
-        let is_of_call = self.is_of_call(of, grant);
+        let is_of_call = self.is_of_call(of, grant) || grant.is_item();
         let asks = has_check && is_of_call;
         if (method.on_failure == OnFailure::Hold && !asks && !(self.never_ran(record) && self.is_needed(of, grant)))
             || (grant.is_barred && !has_finished_step)
@@ -134,7 +135,7 @@ impl Model {
 
     pub(super) fn has_finished_step(&self, grant: &Grant) -> bool {
         self.steps_of(grant).any(|(step, _, word)| {
-            matches!(word, Word::Completed | Word::Expired { .. })
+            (matches!(word, Word::Completed | Word::Expired { .. }) || self.finished_items(step) > 0)
                 && (self.level < 7 || !self.records[step].grant.is_cancelled)
         })
     }

@@ -31,7 +31,8 @@ impl Model {
 
     /// A step is about to get a grant or to be held.
     pub(super) fn learn_from_step(&mut self, step: &RecordRef, options: &ClaimOptions) {
-        let Some(of) = options.step_of.filter(|of| self.level >= 8 && !of.is_optional) else { return };
+        let of = options.step_of.or(self.call_of_item(step, options).ok().flatten());
+        let Some(of) = of.filter(|of| self.level >= 8 && !of.is_optional) else { return };
         let call = of.request.within(&step.tenant);
         let holds = match (&options.call.link, options.on_failure) {
             (Some(link), _) => link.call.is_some_and(|inner| self.is_held_halfway(&inner.within(&step.tenant))),

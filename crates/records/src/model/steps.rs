@@ -66,7 +66,11 @@ impl Model {
             };
             has_no_room || steps.call.as_ref().is_some_and(|call| call.windows_ms.is_some())
         });
-        if is_full { Err(Said::Refused(Code::InvalidArgument)) } else { Ok(()) }
+        if is_full || (options.each.is_some() && grant.call().is_none()) {
+            Err(Said::Refused(Code::InvalidArgument))
+        } else {
+            Ok(())
+        }
     }
 
     /// Refuses a new step of an attempt in which a required step has failed.

@@ -199,6 +199,9 @@ pub(crate) fn view(world: &World, head: Option<&Head>, record: &RecordRef, now: 
         let settles_in = in_flight::settles_in_ms(&world.state, head);
         let _ = write!(words, " turn={} settles_in={settles_in}ms", check.turn.as_str());
     }
+    if let Some(items) = terms.items() {
+        let _ = write!(words, " open={} done={} declined={}", items.open, items.done, items.declined);
+    }
     if let Some(data) = terms.progress().and_then(|progress| progress.waits.data.as_ref()) {
         let _ = write!(words, " data={}", text(data));
     }

@@ -52,6 +52,9 @@ fn record(model: &Model, state: &MemoryState, of: &RecordRef) {
     let due_at = head.as_ref().and_then(|head| call_schedule::due_at(state, of, head, now));
     assert_eq!(due_at.is_some_and(|at| at <= now), model.is_due(of), "R49: whether it is due");
     head.iter().for_each(|head| progress(model, state, of, head));
+    if let Some(items) = standing.present().and_then(|(head, _)| head.terms.items()) {
+        assert_eq!([items.open, items.done, items.declined], model.items(of), "R77: the counts of its items");
+    }
 
     // The model's history has no limit, and leaves out what happens to a reserved name.
     let slots = head.as_ref().map_or(0, |head| head.rows);

@@ -177,6 +177,10 @@ pub(crate) fn story_of_level_9() -> World {
         "forget plain repeated",
         "unreadable",
         "resume-claims",
+        "claim mailing steps runner=caller",
+        "claim mail of=mailing each",
+        "claim ann item_of=mail staged on_failure=resend resend_for=1d",
+        "complete ann fence=own refusal",
     ];
     lines.iter().for_each(|line| drop(world.run(&Line::parse(line))));
     world
@@ -191,7 +195,7 @@ fn level_9_keeps_its_bytes_and_stops_older_releases() {
     let commands = world.log.iter().flat_map(|entry| codec::decode::<Entry>(entry).unwrap().commands);
     let levels: Vec<_> =
         commands.filter(|command| codec::encode(command)[1] == 33).map(|command| command.feature_level()).collect();
-    assert_eq!(levels, [1, 9, 9, 9], "the raise, and the commands that need it");
+    assert_eq!(levels, [1, 9, 9, 9, 9, 9], "the raise, and the commands that need it");
     assert_eq!(world.state.dump()[b"\x0aglobals".as_slice()][0], 6, "a version that 0.6.0 rejects");
 }
 

@@ -436,7 +436,8 @@ impl World {
             on_failure: line
                 .value("on_failure")
                 .map(on_failure)
-                .or((line.flag("steps") || line.value("link").is_some()).then_some(OnFailure::Retry)),
+                .or((line.flag("steps") || line.flag("each") || line.value("link").is_some())
+                    .then_some(OnFailure::Retry)),
             has_steps: line.flag("steps"),
             step_of: line.value("of").map(|request| self.step_of(line, request)),
             resend_for_s: line.length_s("resend_for"),
@@ -453,6 +454,10 @@ impl World {
             }),
             result: line.flag("result").then(|| outcome(line).into()),
             call: call_options(line),
+            each: match line.value("item_of").map(|step| self.step_of(line, step)) {
+                Some(step) => Some(data::EachClaim::Item(step.request, step.fence)),
+                None => line.flag("each").then_some(data::EachClaim::Step),
+            },
         };
         let claim = Claim {
             record: self.record(line),

@@ -20,7 +20,7 @@ use crate::{
             created_at::created_at,
             former::identities,
             links::link,
-            step_names::{naming_step, step_of},
+            step_names::{each, naming_step, step_of},
         },
         replica::{Passed, Replica, Target, log::Log},
         request::ClaimRequest,
@@ -67,6 +67,7 @@ pub(crate) async fn prepare<'a>(
         not_after,
         created_at: created_at(replica, &target.record, request),
         step_of: step_of(replica, caller, request, &target)?,
+        each: each(request, &target)?,
         link: link(replica, caller, request, &target)?,
     };
     let claim = Draft::for_grant(&target, request, resolved);

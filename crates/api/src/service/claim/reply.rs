@@ -17,7 +17,7 @@ use crate::{
     service::{
         answer::{AnswerRecovery, Check, ClaimAnswer, Found, New, Reason, Replay},
         command::draft::{Draft, Resolved},
-        identity::{former::identities, users::User},
+        identity::{former::identities, step_names::each, users::User},
         replica::{Replica, Target, log::Log},
         request::{Checkpoint, ClaimRequest},
         view::{
@@ -150,7 +150,10 @@ impl<L: Log> Reply<'_, L> {
             recovery.wants_receipt_fence = wants_receipt_fence(&head.terms);
         }
         recovery.recovering = grant.begun_before;
-        recovery.proof = (!recovery.nested).then(|| target.names.proof(request, grant.fence()));
+        recovery.items = head.terms.items().map(|items| (*items, items.pause_ms(replica.log.now())));
+        // The step couldn't count an item that a restore has lost, so its outcome is not taken.
+        recovery.proof =
+            (!recovery.nested && !request.recovery.is_item()).then(|| target.names.proof(request, grant.fence()));
         recovery.nested |= matches!(head.stored, Stored::Completed(..));
         Ok(())
     }
@@ -159,7 +162,8 @@ impl<L: Log> Reply<'_, L> {
     async fn held_because(&self) -> Option<Held> {
         let Self { replica, caller, request, target, .. } = *self;
         let (named, identities) = identities(replica, caller, request).await.ok()?;
-        let mut claim = Draft::for_grant(&named, request, Resolved { identities, ..Resolved::default() });
+        let each = each(request, &named).ok()?;
+        let mut claim = Draft::for_grant(&named, request, Resolved { identities, each, ..Resolved::default() });
         claim.address(caller, target);
         claim.held_because(&*replica.records.read()).filter(|_| request.on_lapse.is_none())
     }

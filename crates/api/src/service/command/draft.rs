@@ -9,9 +9,9 @@ use semel_core::{
 use semel_records::{
     codec::{self, Logged, bundle::reference},
     data::{
-        Blob, CallOptions, Claim, ClaimAnswer, ClaimOptions, Command, Fingerprints, Held, Identities, Identity, Link,
-        Name, NameOwner, ORIGIN_FENCE, Obstacle, Origin, Reason, ReasonTag, RecordRef, Request, Sealed, Standing,
-        StepOf,
+        Blob, CallOptions, Claim, ClaimAnswer, ClaimOptions, Command, EachClaim, Fingerprints, Held, Identities,
+        Identity, Link, Name, NameOwner, ORIGIN_FENCE, Obstacle, Origin, Reason, ReasonTag, RecordRef, Request, Sealed,
+        Standing, StepOf,
     },
     rules::{
         State,
@@ -42,6 +42,7 @@ pub(crate) struct Resolved {
     pub not_after: Option<Time>,
     pub created_at: Option<Time>,
     pub step_of: Option<StepOf>,
+    pub each: Option<EachClaim>,
     pub link: Option<Link>,
 }
 
@@ -96,10 +97,11 @@ impl<'a> Draft<'a> {
 
     /// A claim that asks for a grant, with the options of a call or of one of its steps.
     pub(crate) fn for_grant(target: &Target, request: &'a ClaimRequest, resolved: Resolved) -> Self {
-        let Resolved { identities, not_after, created_at, step_of, link } = resolved;
+        let Resolved { identities, not_after, created_at, step_of, each, link } = resolved;
         let mut draft = Self { has_call_options: true, ..Self::of(target, identities, request, not_after, created_at) };
         let call = &request.recovery.call;
         draft.unsealed.options.step_of = step_of;
+        draft.unsealed.options.each = each;
         draft.unsealed.options.call = CallOptions {
             supports: call.supports,
             promises: call.promises,

@@ -111,7 +111,9 @@ pub(crate) fn claim_terms(target: &Target, claim: &ClaimRequest, outcome: Option
         method => claim.recovery.step_of.is_some() && method != Some(OnFailure::Receipt),
     };
     // The id of a loop's item recurs in many requests, and would crowd out their own labels.
-    let is_wanted = |(name, _): &(String, String)| claim.recovery.step_of.is_none() || name != STEP_ID_LABEL;
+    let is_wanted = |(name, _): &(String, String)| {
+        (claim.recovery.step_of.is_none() && !claim.recovery.is_item()) || name != STEP_ID_LABEL
+    };
     let labels = Labels::stored(claim.labels.as_map().clone().into_iter().filter(is_wanted).collect());
     terms(target, &labels, outcome, sends_key)
 }

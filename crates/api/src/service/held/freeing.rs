@@ -67,7 +67,9 @@ fn first_sent(state: &impl State, record: &RecordRef, head: &Head, grant: &Grant
         Some(recovery) => recovery.first_at,
         None if !is_lost => grant.granted.at,
         // Only the latest gap is remembered, and a step may have been lost in an earlier one.
-        None if grant.granted.position < state.globals().fence_floor || terms.is_step() => return None,
+        None if grant.granted.position < state.globals().fence_floor || terms.is_step() || terms.item().is_some() => {
+            return None;
+        }
         None => state.gap_start()?,
     };
     if !grant.begun_before || grant.attempt == 1 {

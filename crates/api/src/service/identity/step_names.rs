@@ -4,14 +4,14 @@ use semel_core::{
     id::RecordId,
     refusal::{Code, Refusal},
 };
-use semel_records::data::{Name, StepOf};
+use semel_records::data::{EachClaim, Name, StepOf};
 
 use super::users::looks_hashed;
 use crate::{
     auth::{Caller, Method},
     service::{
         replica::{Replica, Target, log::Log, names::Names},
-        request::{ClaimRequest, RequestOfStep, is_link},
+        request::{ClaimRequest, EachRequest, RequestOfStep, is_link},
     },
 };
 
@@ -67,6 +67,21 @@ pub(crate) fn step_of(
     }
     let request = Name::of(&Target::under(target.names.clone(), request).record);
     Ok(Some(StepOf { request, fence: of.fence, is_optional: of.is_optional }))
+}
+
+/// Checks what a claim says about items. An item has its step's operation, so the same credentials cover both.
+pub(crate) fn each(claim: &ClaimRequest, target: &Target) -> Result<Option<EachClaim>, Refusal> {
+    let (step, fence) = match claim.recovery.each.as_deref() {
+        None => return Ok(None),
+        Some(EachRequest::Step) => return Ok(Some(EachClaim::Step)),
+        Some(EachRequest::Item(step, fence)) => (step.clone().within(target.id.tenant.clone()), *fence),
+    };
+    if step.operation != target.id.operation || !is_step_name(&target.names, &step, &target.id) {
+        return Err(Refusal::invalid(
+            "an item has the operation of the step in item_of, a key that starts with its downstream key, and no principal",
+        ));
+    }
+    Ok(Some(EachClaim::Item(Name::of(&Target::under(target.names.clone(), step).record), fence)))
 }
 
 /// The same for a step of a request, if the caller may see it.

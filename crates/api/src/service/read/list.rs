@@ -138,7 +138,7 @@ async fn page(
             let (Some(head), of) = (head, (names, &record)) else { continue };
             let shown = view::record(&globals, of, &head, globals.time, globals.position, false, None)?;
             let Some(mut shown) = shown.filter(|shown| question.fits(shown)) else { continue };
-            if let Some(request) = head.terms().step_of {
+            if let Some(request) = head.request {
                 add_request(replica, caller, of, request, &mut shown)?;
             }
             records.push(shown);

@@ -85,7 +85,6 @@ pub(crate) async fn investigate(
     let (globals, wait_ms) = (state.globals().clone(), owner_may_act_ms(&*state, &target.record, &head, now));
     let sent_until = head.terms.recovery.and_then(|recovery| recovery.sent_until).filter(|_| may_resend);
     let wants_fence = wants_receipt_fence(&head.terms);
-    let step_of = head.terms.step_of;
     let loaded = view::Loaded::new(&*state, &target.record, head, now);
     drop(state);
     let may_read = caller.permit(Method::GetOutcome).is_ok();
@@ -93,7 +92,7 @@ pub(crate) async fn investigate(
     let mut record = record.ok_or_else(|| not_found(index))?;
     record.recovery.resend_ms_left = resend_ms_left(&record, sent_until, now);
     record.recovery.wants_receipt_fence = wants_fence;
-    if let Some(request) = step_of {
+    if let Some(request) = loaded.request {
         add_request(replica, caller, (&target.names, &target.record), request, &mut record)?;
     }
     Ok((record, wait_ms))
@@ -178,7 +177,7 @@ pub(crate) fn check_step_result(
     outcome: &Outcome,
 ) -> Result<(), Refusal> {
     let head = replica.records.read().load(&target.record);
-    let is_step = head.is_some_and(|head| head.terms.is_step());
+    let is_step = head.is_some_and(|head| head.terms.is_step() || head.terms.item().is_some());
     let is_json = outcome.content_type.as_ref().is_none_or(|kind| kind.to_ascii_lowercase().contains("json"));
     if is_step && is_json && !outcome.body.0.is_empty() && Json::parse(&outcome.body.0).is_err() {
         return Err(Refusal::invalid(

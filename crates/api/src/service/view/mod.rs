@@ -52,11 +52,13 @@ pub(crate) struct Loaded {
     lapses: u32,
     waits_until: Option<Time>,
     triage: Triage,
+    /// The request of a step or of an item.
+    pub request: Option<semel_records::data::Name>,
 }
 
 impl Loaded {
     pub(crate) fn new(state: &impl State, record: &RecordRef, head: Arc<Head>, now: Time) -> Self {
-        let head = read::as_of(state.globals(), head, now);
+        let head = read::as_of(state, &record.tenant, head, now);
         let has_other_name = may_have_run_elsewhere(state, record, &head, false, now);
         let outlook = repeat::outlook(state, record, &head, now);
         Self {
@@ -68,6 +70,7 @@ impl Loaded {
             lapses: attempts::lapses(state, &record.tenant, &head, now),
             waits_until: waiting::until(state, record, &head, now),
             triage: Triage::of(state, record, &head, now),
+            request: read::request_of(state, &record.tenant, &head.terms, now),
             head,
         }
     }
@@ -126,7 +129,7 @@ pub(crate) fn outcome(
 pub(crate) fn record(
     globals: &Globals,
     (names, of): (&Names, &RecordRef),
-    Loaded { head, outlook, has_other_name, reason: shown_tag, freeing, held, lapses, waits_until, triage }: &Loaded,
+    Loaded { head, outlook, has_other_name, reason: shown_tag, freeing, held, lapses, waits_until, triage, request: _ }: &Loaded,
     now: Time,
     index: Position,
     with_outcome: bool,

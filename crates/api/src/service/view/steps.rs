@@ -3,7 +3,7 @@
 use semel_core::{id::RecordId, refusal::Refusal};
 use semel_records::{
     data::{Head, Name, OnFailure, RecordRef, Terms},
-    rules::{State, call::links, restore::losses},
+    rules::{State, call::links, key::read, restore::losses},
 };
 
 use super::waiting::waiting_steps;
@@ -45,9 +45,11 @@ pub(crate) fn add_steps(
     if let Some((waiting, head)) = record.recovery.waiting.as_mut().zip(head.as_ref()) {
         waiting.steps = waiting_steps(replica, caller, target, head);
     }
-    terms
-        .step_of
-        .map_or(Ok(()), |request| add_request(replica, caller, (&target.names, &target.record), request, record))
+    let request = {
+        let state = replica.records.read();
+        read::request_of(&*state, &target.record.tenant, terms, state.globals().time)
+    };
+    request.map_or(Ok(()), |request| add_request(replica, caller, (&target.names, &target.record), request, record))
 }
 
 /// Adds what a step shows of its request.
@@ -64,7 +66,9 @@ pub(crate) fn add_request(
     let own = terms.filter(|terms| terms.all_steps().any(|one| one == Name::of(step)));
     let steps = own.flat_map(|terms| terms.all_steps());
     let count = steps.filter(|other| other.within(&step.tenant).operation == step.operation).count();
-    record.recovery.step_count = Some(u32::try_from(count).unwrap_or(u32::MAX));
+    // An item has a name of its own, so it is settled like a plain key.
+    let is_item = replica.records.read().load(step).is_some_and(|head| head.terms.item().is_some());
+    record.recovery.step_count = (!is_item).then(|| u32::try_from(count).unwrap_or(u32::MAX));
     if let Some((request, _)) = found.filter(|(request, _)| caller.allows(&request.id.operation)) {
         (record.recovery.step_of, record.recovery.request_labels) = (Some(request.id), request.labels);
     }

@@ -41,9 +41,13 @@ const PAUSE_MS_MAX: u64 = 3_600_000;
 /// From this many lapses in a row, a call is listed for a person.
 pub const LAPSES_LISTED: u32 = 3;
 
-/// How many of a call's steps have a result.
+/// How many of a call's steps and their items have a result.
 pub(crate) fn results(state: &impl State, tenant: &Tenant, call: &Terms, now: Time) -> usize {
-    call.all_steps().filter_map(|step| read::completion(state, &step.within(tenant), now)).count()
+    let of_step = |step: RecordRef| {
+        let items = state.load(&step).and_then(|head| Some(head.terms.items()?.finished())).unwrap_or(0);
+        usize::from(read::completion(state, &step, now).is_some()) + items as usize
+    };
+    call.all_steps().map(|step| of_step(step.within(tenant))).sum()
 }
 
 /// When the last attempt lapsed, unless a person has acted since. After the call's result, only its steps have leases.

@@ -161,6 +161,7 @@ pub(crate) fn is_read(state: &impl State, of: &StepOf, claim: &Request<'_>) -> b
     };
     claim.options.on_failure == Some(OnFailure::Retry)
         && !of.is_optional
+        && claim.options.each.is_none()
         && (claim.options.call.link.is_none() || planted!(LinkIsRead))
         && state.load(&of.request.within(&step.tenant)).is_some_and(takes_it)
 }

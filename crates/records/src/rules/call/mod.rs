@@ -3,7 +3,7 @@
 //! | Modules | Job |
 //! | --- | --- |
 //! | `calls`, `attempts`, `notes`, `steer` | How an attempt starts and ends, and what an operator can change |
-//! | `steps`, `reads`, `checks`, `links`, `optional`, `late_step` | When each kind of step may run |
+//! | `steps`, `reads`, `checks`, `links`, `items`, `optional`, `late_step` | When each kind of step may run |
 //! | `call_path`, `reach`, `order` | Keeping every attempt on the path of the earlier ones |
 //! | `call_schedule`, `waits`, `wait_events` | When a call is due |
 //! | `path`, `held` | The choice between a call and an unqueued request, by the record's [role](crate::data::Role) |
@@ -14,6 +14,7 @@ pub mod call_schedule;
 pub(super) mod calls;
 pub(super) mod checks;
 pub mod held;
+pub(crate) mod items;
 pub(super) mod late_step;
 pub mod links;
 pub(super) mod notes;

@@ -67,6 +67,9 @@ pub(crate) fn check_start(state: &impl State, of: &StepOf, claim: &Request<'_>, 
             "step_of.link needs a call of a durable function that was granted at feature level 8; leave it out",
         ));
     }
+    if claim.options.each.is_some() && !terms.is_call() {
+        return Err(Refusal::invalid("step_of.each needs a call of a durable function; leave it out"));
+    }
     let is_recorded = |(name, fence): (Name, Fence)| {
         let head = read::head(state, &name.within(&step.tenant), now);
         matches!(Standing::of(head.as_deref(), now, state.globals()), Standing::Completed { head, expired_since: None, .. }
@@ -94,7 +97,8 @@ pub(crate) fn check_start(state: &impl State, of: &StepOf, claim: &Request<'_>, 
         return Err(Refusal::invalid(match claim.options.call.link {
             Some(_) => format!("a call may have at most {LINKS_MAX} calls inside it; put several items into one call"),
             None => format!(
-                "a request may have at most {STEPS_MAX} steps; put several items into one step, or use an import"
+                "a call may have at most {STEPS_MAX} steps; use `steps.each` for new calls, and finish this one by \
+                 hand, because other steps would repeat what these have done"
             ),
         }));
     }
@@ -256,7 +260,8 @@ pub(crate) fn has_finished_one(state: &impl State, tenant: &Tenant, request: &Te
         let head = read::head(state, &one.name.within(tenant), now);
         match Standing::of(head.as_deref(), now, state.globals()) {
             Standing::Cancelled { .. } => !Feature::WholeCancellation.is_on(state.globals()),
-            standing => matches!(standing, Standing::Completed { .. }),
+            Standing::Completed { .. } => true,
+            _ => head.as_ref().and_then(|head| head.terms.items()).is_some_and(|items| items.finished() > 0),
         }
     })
 }

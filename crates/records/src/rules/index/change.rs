@@ -3,11 +3,17 @@
 
 use std::sync::Arc;
 
-use semel_core::{id::Time, planted};
+use semel_core::{
+    id::{Tenant, Time},
+    planted,
+};
 
 use super::{history, indexed, is_swept, queue, reindex, search};
 use crate::{
-    data::{Feature, Grant, Head, Moment, Name, Progress, RecordRef, Row, RowKind, Standing, Stored},
+    data::{
+        Each, Feature, Grant, Head, Item, Items, Moment, Name, Progress, RecordRef, Row, RowKind, Standing, Stored,
+        Tally,
+    },
     rules::{index, key::read, restore::losses, state::State},
 };
 
@@ -21,6 +27,7 @@ pub(crate) fn change(
 ) -> Option<Arc<Head>> {
     let new = index::write(state, record, old, new, now)?;
     search::follow(state, record, old.map(|old| &**old), &new, now);
+    count_item(state, &record.tenant, old.map(|old| &**old), &new, now);
     if let Some(old) = old {
         queue::follow(state, record, old, &new, now);
         if let Some(request) = old.terms.step_of.filter(|_| new.grant().is_none()) {
@@ -67,7 +74,7 @@ pub(crate) fn rewrite(state: &mut impl State, record: &RecordRef, old: &Arc<Head
 #[inline]
 pub(crate) fn load_for_update(state: &mut impl State, record: &RecordRef, now: Time) -> Option<Arc<Head>> {
     let head = state.load(record)?;
-    match read::completed_by_time(state.globals(), &head, now) {
+    match read::changed_by_time(state, &record.tenant, &head, now) {
         Some(completed) => change(state, record, Some(&head), Some(completed), now),
         None => Some(head),
     }
@@ -88,6 +95,45 @@ pub(crate) fn amend_progress(state: &mut impl State, call: &RecordRef, now: Time
     amend(state, call, now, |head| {
         head.terms.edit(|terms| terms.function.as_mut().map_or((), |function| edit(&mut function.progress)))
     });
+}
+
+/// Changes the counts of an item's step, without a new version.
+pub(crate) fn amend_items(
+    state: &mut impl State,
+    tenant: &Tenant,
+    item: &Item,
+    now: Time,
+    edit: impl FnOnce(&mut Items),
+) {
+    if read::step_of(state, tenant, item, now).is_some() {
+        amend(state, &item.step.within(tenant), now, |step| {
+            step.terms.edit(|terms| {
+                if let Some(Each::Step(items)) = &mut terms.each {
+                    edit(items);
+                }
+            })
+        });
+    }
+}
+
+/// R77: counts the change of an item in its step, and wakes the call if that settles the item.
+#[inline]
+fn count_item(state: &mut impl State, tenant: &Tenant, old: Option<&Head>, new: &Head, now: Time) {
+    let Some(item) = new.terms.item().or_else(|| old?.terms.item()) else { return };
+    // A finished item of an earlier step has been ended before anything takes its place.
+    let (before, after) = (old.map_or(Tally::None, Head::tally), new.tally());
+    if before != after {
+        amend_items(state, tenant, item, now, |items| items.count(before, after, now));
+    }
+    let standing = |head| Standing::of(head, now, state.globals());
+    if matches!(standing(old), Standing::Indeterminate { .. })
+        && !standing(Some(new)).is_open()
+        && let Some(call) = read::step_of(state, tenant, item, now).and_then(|step| step.terms.step_of)
+    {
+        let call = call.within(tenant);
+        amend_progress(state, &call, now, |progress| progress.waits.woken_at = progress.waits.woken_at.or(Some(now)));
+        wake(state, &call, now);
+    }
 }
 
 /// R56: moves a queued call up to where workers look. It may wait for more, so the next sweep gives it its exact place.

@@ -8,11 +8,22 @@ use std::sync::Arc;
 
 use semel_core::id::Time;
 
-use super::change::rewrite;
+use super::change::{amend, rewrite};
 use crate::{
-    data::{Completed, Head, RecordRef, Stored},
+    data::{Completed, Each, Head, RecordRef, Stored},
     rules::state::State,
 };
+
+/// R76: ends a finished item if its step is gone, and otherwise leaves it until the next check.
+pub(crate) fn check_item(state: &mut impl State, record: &RecordRef, now: Time) {
+    amend(state, record, now, |head| {
+        head.terms.edit(|terms| {
+            if let Some(Each::Item(item)) = &mut terms.each {
+                item.checked_at = now;
+            }
+        })
+    });
+}
 
 /// Rewrites a completed head in the compact form, without its outcome if the replay window has ended.
 pub(crate) fn shrink(state: &mut impl State, record: &RecordRef, head: &Arc<Head>, now: Time) {

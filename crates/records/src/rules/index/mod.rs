@@ -8,7 +8,7 @@
 //! - R8 counters equal a recount; admission holds at every position
 //! - R12 every head with a next deadline has exactly one deadline entry, at it: in progress the lease; staged and
 //!   lapsed its evidence end; compact with an outcome its replay end; otherwise completed its evidence end; trace its
-//!   end. Indeterminate and lapsed `retake` heads have none
+//!   end; a finished item its next check. Indeterminate and lapsed `retake` heads have none
 
 pub(super) mod change;
 pub(crate) mod expiry;
@@ -98,6 +98,10 @@ pub(crate) fn indexed(head: &Head, swept: bool) -> Indexed {
             counts: Counters { indeterminate: head.terms.waits_until.is_none().into(), ..counts },
             is_waiting_call: head.terms.waits_until.is_some() && head.terms.is_call(),
         },
+        Stored::Completed(_, done) if let Some(item) = head.terms.item() => {
+            let deadline = deadline(item.recheck_at(), DeadlineKind::Replay, done.evidence_until, Time(0));
+            Indexed { deadline, counts, ..Indexed::default() }
+        }
         Stored::Completed(grant, done) if grant.is_compact() => {
             // Times that the sweep doesn't need are zero, which takes one byte instead of nine.
             let deadline = if done.outcome.is_some() && done.replay_until < done.evidence_until {

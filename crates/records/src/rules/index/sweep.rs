@@ -23,7 +23,7 @@ pub(crate) fn sweep(state: &mut impl State, at: Position, now: Time) {
     let found = state.due(now, max as usize);
     // What may go beyond one for each entry that is due: rows of audit chains.
     let mut left = max as usize - found.len();
-    let (mut migration, mut calls) = (None, Vec::new());
+    let (mut migration, mut calls, mut items) = (None, Vec::new(), Vec::new());
     for (due, record, deadline) in found {
         if deadline.kind == DeadlineKind::Audit {
             left -= audit::trim(state, &record.tenant, due, now, 1 + left).saturating_sub(1);
@@ -40,10 +40,11 @@ pub(crate) fn sweep(state: &mut impl State, at: Position, now: Time) {
                     entry.holders().unwrap_or_default().iter().map(|holder| holder.name.within(&record.tenant)),
                 );
             }
-            write_down(state, &record, due, deadline, at, now);
+            write_down(state, &record, (due, deadline), &mut items, at, now);
         }
     }
-    // After the loop, because both rewrite deadline entries that `found` may hold.
+    // After the loop, because these rewrite deadline entries that `found` may hold.
+    items.iter().for_each(|item| expiry::check_item(state, item, now));
     calls.iter().for_each(|request| call_schedule::schedule(state, request, now));
     if let Some(cursor) = migration {
         migration::migrate(state, Some(&cursor), now);
@@ -52,7 +53,15 @@ pub(crate) fn sweep(state: &mut impl State, at: Position, now: Time) {
     closing::empty(state, at, now, left);
 }
 
-fn write_down(state: &mut impl State, record: &RecordRef, due: Time, deadline: Deadline, at: Position, now: Time) {
+/// A finished item is only added to `items`.
+fn write_down(
+    state: &mut impl State,
+    record: &RecordRef,
+    (due, deadline): (Time, Deadline),
+    items: &mut Vec<RecordRef>,
+    at: Position,
+    now: Time,
+) {
     let counts = Counters { records: 1, bytes: deadline.bytes, ..Counters::default() };
     let owned = Indexed {
         deadline: Some((due, deadline)),
@@ -91,7 +100,11 @@ fn write_down(state: &mut impl State, record: &RecordRef, due: Time, deadline: D
         }
         DeadlineKind::Replay if now < deadline.then => {
             let head = state.load(record).expect("R12: a deadline entry has its head");
-            expiry::shrink(state, record, &head, now);
+            if head.terms.item().is_some() {
+                items.push(record.clone());
+            } else {
+                expiry::shrink(state, record, &head, now);
+            }
         }
         DeadlineKind::Replay | DeadlineKind::Evidence => {
             remove(state, record, Indexed { since: None, counts, ..owned })

@@ -37,7 +37,7 @@ use crate::{
             policy::{self, effective},
             tenant::open_tenant,
         },
-        call::{attempts, call_path, call_schedule, calls, checks, links, notes::Note, path, reach, steps},
+        call::{attempts, call_path, call_schedule, calls, checks, items, links, notes::Note, path, reach, steps},
         index::{
             change::{amend, change, load_for_update},
             history::{self, add_row},
@@ -137,6 +137,7 @@ pub(crate) fn apply(state: &mut impl State, request: &Request<'_>, moment: Momen
     let gap = match &options.step_of {
         _ if bar.is_some() => Some(revocation::gap(state, now)),
         Some(of) => steps::gap(state, of, &claim.record.tenant, head.as_deref(), now),
+        None if options.each.is_some() => items::gap(state, request, head.as_deref(), now),
         None => quarantine::gap_for(state, request, head.as_deref(), now),
     };
     let is_read = options.step_of.is_some_and(|of| call_path::is_read(state, &of, request));
@@ -151,6 +152,7 @@ pub(crate) fn apply(state: &mut impl State, request: &Request<'_>, moment: Momen
     links::enlist(state, request, now);
     checks::enlist(state, &claim.record, &head, now);
     first_effect::note_step(state, request, is_read, moment);
+    items::note_claim(state, request, moment);
     bar.iter().for_each(|bar| bar.enforce(state, request, moment));
     match gap {
         None => Ok(ClaimAnswer::New { head, repeated: false }),
@@ -254,6 +256,7 @@ fn by_precedence<'a>(
     if holder != Name::of(&claim.record) {
         return Err(Obstacle::Moved.into());
     }
+    items::check_claim(state, request, now)?;
     if let Some(of) = &options.step_of
         && let Ok(running) = steps::running_request(state, of, &claim.record.tenant, now)
     {
@@ -485,8 +488,7 @@ impl NewAttempt<'_> {
         new.terms = match taken_over.zip(acted) {
             Some((head, grant)) => self.terms_after(state, head, grant).into(),
             None => {
-                Terms { check: checks::of_attempt(state, self.request, None, now), ..self.first_terms(state.globals()) }
-                    .into()
+                Terms { check: checks::of_attempt(state, self.request, None, now), ..self.first_terms(state) }.into()
             }
         };
         // R29: running a job again doesn't tell what a lost attempt has done under another key.
@@ -549,7 +551,8 @@ impl NewAttempt<'_> {
     }
 
     /// The terms of a record in which nothing has acted yet.
-    fn first_terms(&self, globals: &Globals) -> Terms {
+    fn first_terms(&self, state: &impl State) -> Terms {
+        let globals = state.globals();
         let (Request { claim, options, .. }, declared) = (self.request, self.declared);
         let progress = || Progress {
             attempt: Feature::CallProgress.is_on(globals).then_some(Attempt::Unreported),
@@ -567,6 +570,7 @@ impl NewAttempt<'_> {
             steps: options.has_steps.then(Steps::default),
             step_of: options.step_of.map(|of| of.request),
             search: options.search.clone(),
+            each: items::first_terms(state, self.request, self.moment),
             function: options
                 .runner
                 .filter(|_| declared.is_some())
@@ -578,7 +582,7 @@ impl NewAttempt<'_> {
     /// The terms after taking over a head whose grant may have acted.
     fn terms_after(&self, state: &impl State, head: &Head, grant: &Grant) -> Terms {
         let globals = state.globals();
-        let (first, mut before) = (self.first_terms(globals), Terms::clone(&head.terms));
+        let (first, mut before) = (self.first_terms(state), Terms::clone(&head.terms));
         search::extend(&mut before.search, &first.search);
         let now = self.moment.at;
         let check = checks::of_attempt(state, self.request, Some(head), now);
@@ -627,6 +631,7 @@ impl NewAttempt<'_> {
             path,
             check,
             waits_until: None,
+            each: before.each,
         }
     }
 }

@@ -77,6 +77,11 @@ impl Completion<'_> {
         if self.head.terms.has_steps() {
             steps::check_finished(state, &self.record.tenant, &self.head.terms, moment.at)?;
         }
+        // R77
+        if let Some(items) = self.head.terms.items().filter(|items| items.open > 0) {
+            let detail = format!("{} of this step's items have no outcome yet; resolve those first", items.open);
+            return Err(Refusal::new(Code::WrongState, detail));
+        }
         let policy = effective(state, self.record);
         Self::check_size(&policy, outcome)?;
         let too_large = outcome.body_bytes > policy.policy.outcome_bytes_max;
@@ -87,8 +92,9 @@ impl Completion<'_> {
         let evidence_s = if planted!(EvidenceDroppedEarly) { replay_s } else { evidence_s };
         // R27: both windows must last even if a late cluster time catches up meanwhile.
         let latest = moment.at.plus_ms(Clocks::of(state).certain_lag_ms());
-        // R32: the windows of a step are set when its request finishes.
-        let is_needed = steps::is_needed(state, self.record, &self.head.terms, moment.at);
+        // R32 and R76: the windows of a step are set when its request finishes, and those of an item when its step is gone.
+        let is_needed =
+            steps::is_needed(state, self.record, &self.head.terms, moment.at) || self.head.terms.item().is_some();
         let end = |start: Time, window_s| {
             if is_needed && !planted!(StepExpires) { WHILE_OPEN } else { start.plus_s(window_s) }
         };

@@ -169,7 +169,7 @@ impl Report<'_> {
             Role::Key | Role::Step => {
                 let terms = &head.terms;
                 // A step returns a provider's refusal like any result. The next resend tells what stands.
-                let is_resent = terms.is_step()
+                let is_resent = (terms.is_step() || terms.item().is_some())
                     && terms.recovery.is_some_and(|it| it.on_failure == OnFailure::Resend)
                     && !steps::is_optional(state, self.record, terms, self.moment.at);
                 let is_last_sender = terms.earlier_fences.last().is_none_or(|last| *last <= self.fence)

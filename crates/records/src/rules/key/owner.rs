@@ -34,7 +34,7 @@ use crate::{
         call::{
             attempts, call_path, calls,
             checks::{self, Finding},
-            order, steps, wait_events,
+            items, order, steps, wait_events,
         },
         index::{
             change::{change, load_for_update},
@@ -242,6 +242,7 @@ impl CurrentOwner<'_> {
 
     fn begin(&self, state: &mut impl State, lease_ms: Option<u32>) -> Result<Answer, Refusal> {
         let mut grant = self.running(state)?;
+        items::check_begin(state, self.record(), &self.stored, &grant, self.now())?;
         let wanted = lease_ms.filter(|ms| *ms > 0);
         let extended = wanted.is_some() && self.extend(state, &mut grant, wanted)?;
         if grant.begun.is_some() && !extended {
@@ -277,6 +278,7 @@ impl CurrentOwner<'_> {
 
     fn checkpoint(&self, state: &mut impl State, point: &ProposedPoint) -> Result<Answer, Refusal> {
         let mut grant = self.running(state)?;
+        items::check_begin(state, self.record(), &self.stored, &grant, self.now())?;
         if grant.begun.is_some() && grant.checkpoint.as_ref().is_some_and(|kept| kept.digest == point.digest) {
             return Ok(self.unchanged(state));
         }
@@ -369,6 +371,8 @@ impl CurrentOwner<'_> {
         let waits = matches!(self.option, Some(OwnerOption::Delayed(Delay { is_wait: true, .. }, _)));
         let stays = |recovery: &Recovery| match &terms.steps {
             Some(steps) => self.must_go_on(state, steps, grant) && !planted!(StepsReleased),
+            // R77: its counts must last.
+            None if terms.items().is_some() => true,
             // Its request may complete without an optional step, which must then be in the queue.
             None if steps::is_optional(state, self.record(), terms, self.now()) => true,
             // R61: a step that waits stays in sight, so that a person can decline it and the function cleans up.

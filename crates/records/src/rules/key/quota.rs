@@ -53,7 +53,8 @@ pub(crate) fn admit(
         }
         let counters = state.counters(&claim.record.tenant, level);
         // A backlog of requests can only shrink if their steps run.
-        let is_step = || options.step_of.is_some() && Feature::Functions.is_on(state.globals());
+        let is_step =
+            || (options.step_of.is_some() || options.each.is_some()) && Feature::Functions.is_on(state.globals());
         if quotas.indeterminate_max.is_some_and(|max| counters.indeterminate >= max) && !is_step() {
             return Err(over_quota("indeterminate_max"));
         }

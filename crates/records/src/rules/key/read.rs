@@ -11,14 +11,16 @@ use semel_core::{
 };
 
 use crate::{
-    data::{Completed, Feature, Globals, Head, Holder, Moment, Name, NameOwner, RecordRef, Standing, Stored},
+    data::{
+        Completed, Feature, Globals, Head, Holder, Item, Moment, Name, NameOwner, RecordRef, Standing, Stored, Terms,
+    },
     rules::state::State,
 };
 
 /// A record's head as it reads at `now`.
 #[inline]
 pub fn head(state: &impl State, record: &RecordRef, now: Time) -> Option<Arc<Head>> {
-    Some(as_of(state.globals(), state.load(record)?, now))
+    Some(as_of(state, &record.tenant, state.load(record)?, now))
 }
 
 /// When a record's outcome was recorded, if it has one.
@@ -35,8 +37,38 @@ pub(crate) fn is_open(state: &impl State, record: &RecordRef, now: Time) -> bool
 }
 
 /// A stored head as it reads at `now`.
-pub fn as_of(globals: &Globals, head: Arc<Head>, now: Time) -> Arc<Head> {
-    completed_by_time(globals, &head, now).map_or(head, Arc::new)
+pub fn as_of(state: &impl State, tenant: &Tenant, head: Arc<Head>, now: Time) -> Arc<Head> {
+    changed_by_time(state, tenant, &head, now).map_or(head, Arc::new)
+}
+
+/// The head as it reads at `now`, if that is not how it is stored.
+#[inline]
+pub(crate) fn changed_by_time(state: &impl State, tenant: &Tenant, head: &Head, now: Time) -> Option<Head> {
+    match (&head.stored, head.terms.item()) {
+        // R76: its windows end with its step.
+        (Stored::Completed(..), Some(item)) if step_of(state, tenant, item, now).is_none() => {
+            let mut ended = head.clone();
+            ended.edit_completion(|done| {
+                (done.replay_until, done.evidence_until) = (done.completed.at, done.completed.at)
+            });
+            ended.terms.edit(|terms| terms.each = None);
+            Some(ended)
+        }
+        _ => completed_by_time(state.globals(), head, now),
+    }
+}
+
+/// The head of an item's step, unless that is gone.
+pub fn step_of(state: &impl State, tenant: &Tenant, item: &Item, now: Time) -> Option<Arc<Head>> {
+    state.load(&item.step.within(tenant)).filter(|step| {
+        step.terms.items().is_some_and(|items| items.origin == item.origin)
+            && Standing::of(Some(step), now, state.globals()).present().is_some()
+    })
+}
+
+/// The request that a record is a step of, or whose step it is an item of.
+pub fn request_of(state: &impl State, tenant: &Tenant, terms: &Terms, now: Time) -> Option<Name> {
+    terms.step_of.or_else(|| step_of(state, tenant, terms.item()?, now)?.terms.step_of)
 }
 
 /// The head, completed by its waiting report because the running attempt has failed at `at`. None if no report waits.
@@ -56,7 +88,7 @@ pub(crate) fn completed_by_waiting(globals: &Globals, head: &Head, Moment { posi
 }
 
 /// The same where the attempt has failed without a command, by a lapse or a restore. It then ends with its lease.
-pub(crate) fn completed_by_time(globals: &Globals, head: &Head, now: Time) -> Option<Head> {
+fn completed_by_time(globals: &Globals, head: &Head, now: Time) -> Option<Head> {
     let Stored::InProgress(grant) = &head.stored else { return None };
     let is_restored = globals.quarantine.is_some_and(|quarantine| grant.granted.position < quarantine.first_position);
     if now < grant.deadline && !is_restored {

@@ -319,6 +319,12 @@ fn check_no_effect(
         };
         return Err(Refusal::new(Code::WrongState, detail));
     }
+    // R77. Freeing the step would end its items, which would then run again.
+    if head.terms.items().is_some_and(|items| items.open > 0 || items.finished() > 0) {
+        let detail = "an item of this step may have taken effect, so the step can't be freed; resolve its open items, and \
+                      then let it finish or resolve it as completed";
+        return Err(Refusal::new(Code::WrongState, detail));
+    }
     // R61. Its caller may have acted on the wait's data.
     if head.terms.has_waited() {
         let detail = "this call has waited for an outcome, so the key can't be freed; give it a result or decline it";

@@ -31,9 +31,9 @@ use semel_core::{
 use super::{in_flight::last_sent, method::Declared, names, read};
 use crate::{
     data::{
-        ATTEMPTS_MAX_DEFAULT, Effective, Ending, FAILURES_WITHOUT_BACKOFF, Feature, Grant, Head, Held, LapseRule, Name,
-        OnFailure, ReasonTag, RecordRef, Recovery, RecoveryPolicy, Request, Role, Runner, Standing, Steps, Supports,
-        Terms, Turn, WHILE_OPEN,
+        ATTEMPTS_MAX_DEFAULT, EachClaim, Effective, Ending, FAILURES_WITHOUT_BACKOFF, Feature, Grant, Head, Held,
+        LapseRule, Name, OnFailure, ReasonTag, RecordRef, Recovery, RecoveryPolicy, Request, Role, Runner, Standing,
+        Steps, Supports, Terms, Turn, WHILE_OPEN,
     },
     rules::{
         admin::{
@@ -90,6 +90,8 @@ pub(crate) struct Sender<'a> {
     supports: Supports,
     /// R60: whether it would run a check in place of a repeat that isn't allowed.
     has_check: bool,
+    /// R77: whether it is a step with items.
+    has_items: bool,
 }
 
 impl<'a> Sender<'a> {
@@ -105,6 +107,7 @@ impl<'a> Sender<'a> {
             runner: options.runner,
             supports: options.call.supports,
             has_check: steps::settles_after_ms(state, request).is_some(),
+            has_items: options.each == Some(EachClaim::Step),
             has_other_names: names::may_run_elsewhere(state, &options.identities, &claim.record),
         };
         let own = options.identities.first(&claim.record).operation;
@@ -134,6 +137,7 @@ impl<'a> Sender<'a> {
             runner,
             supports: Supports { calls: true, context: true, later: true },
             has_check: terms.check.is_some(),
+            has_items: terms.items().is_some(),
             may_retake: false,
             service: None,
             operation: None,
@@ -176,7 +180,10 @@ impl<'a> Sender<'a> {
         let has_steps = self.declared.is_some_and(|declared| declared.has_steps);
         let recorded = terms.recovery.map_or(OnFailure::Hold, |recovery| recovery.on_failure);
         let drops_function = terms.is_call() && self.runner.is_none();
-        if ((method, has_steps) != (recorded, terms.has_steps()) || drops_function) && !planted!(MethodLoosened) {
+        if ((method, has_steps, self.has_items) != (recorded, terms.has_steps(), terms.items().is_some())
+            || drops_function)
+            && !planted!(MethodLoosened)
+        {
             return Held::MethodChanged.into();
         }
         let has_check = self.has_check && calls::is_step_of_call(state, self.record, &terms, now);
@@ -209,7 +216,8 @@ impl<'a> Sender<'a> {
             Err(held) => return held.into(),
         };
         // R49. A durable function paces its steps and limits their time, so an outage uses up no attempts.
-        let is_paced = calls::is_step_of_call(state, self.record, &terms, now) && !planted!(OutageUsesAttempts);
+        let is_paced = (calls::is_step_of_call(state, self.record, &terms, now) || terms.item().is_some())
+            && !planted!(OutageUsesAttempts);
         let backoff_ms = if is_paced { Some(0) } else { self.backoff_ms(state, &recovery) };
         // R15. The whole attempt must fit into the time for which the provider remembers the key.
         let arrives_until =

@@ -1,0 +1,27 @@
+//! Checks what a claim says about the items of a step.
+
+use semel_core::refusal::Refusal;
+use semel_proto::v1;
+
+use super::{Checked, fence, record};
+use crate::service::request::EachRequest;
+
+/// Whether the claim is for a step with items, or for an item. An item loses its fingerprints, because it may be read again.
+pub(super) fn each(m: &mut v1::ClaimRequest) -> Checked<Option<Box<EachRequest>>> {
+    let Some(of) = m.item_of.take() else {
+        let Some(of) = m.step_of.as_ref().filter(|of| of.each()) else { return Ok(None) };
+        if m.on_failure() != v1::OnFailure::Retry || of.optional() || of.link.is_some() {
+            return Err(Refusal::invalid("step_of.each needs a required step with on_failure=retry, and no link"));
+        }
+        return Ok(Some(Box::new(EachRequest::Step)));
+    };
+    let has_method = matches!(m.on_failure(), v1::OnFailure::Hold | v1::OnFailure::Resend);
+    if !has_method || !m.staged() || !m.formerly.is_empty() || m.within.is_some() {
+        return Err(Refusal::invalid(
+            "item_of needs staged and on_failure set to hold or resend, and cannot be combined with formerly or within",
+        ));
+    }
+    let checked = record(of.record).and_then(|step| Ok(EachRequest::Item(step, fence(of.fence)?)));
+    (m.fingerprints, m.request, m.ignore) = (Vec::new(), Some("null".into()), Vec::new());
+    checked.map(|item| Some(Box::new(item))).map_err(|refusal| Refusal::invalid(format!("item_of: {}", refusal.detail)))
+}
