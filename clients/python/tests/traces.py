@@ -19,6 +19,10 @@ class Trace:
         self.protocol, self.lines = Protocol(self.order, links, patience_ms=15_000, **flags), [grant]
 
     def ask(self, now, name, subject, inside=None):
+        if name == "next":
+            return self.protocol.takes_item(now, subject)
+        if name == "room":
+            return self.protocol.has_room(subject)
         if name == "live":
             return self.protocol.is_live(now, subject)
         return self.protocol.takes_link(subject, inside) if name == "link" else may_try_again(subject)
@@ -27,7 +31,7 @@ class Trace:
         now, name, *details = [int(word) if word.isdigit() else word for word in event.split()]
         wake_at = self.protocol.wake_at
         assert now == max(wake_at, self.now) if name == "tick" else now < wake_at, f"{event}: it wakes at {wake_at}"
-        if name in ("live", "link", "tried"):
+        if name in ("live", "link", "tried", "next", "room"):
             self.lines.append(f"{event} -> {'yes' if self.ask(now, name, *details) else 'no'}")
             return []
         if name == "enter":

@@ -92,6 +92,8 @@ class Item:
     fence: str
     downstream_key: str
     report: tuple[str, dict[str, Any]]
+    #: For the item of a step: its id, as people see it.
+    label = ""
 
     def __init__(self, number: int, row: Any) -> None:
         self.number, self.row = number, row
@@ -126,7 +128,7 @@ class Item:
         return {verb: {"record": self.record, "fence": self.fence, **fields}}
 
 
-def _send(client: ClaimSession, commands: list[Answer], limit_s: float) -> list[Answer]:
+def send_batch(client: ClaimSession, commands: list[Answer], limit_s: float) -> list[Answer]:
     """A batch call. Items that fail with a retryable error are sent again, unchanged, for up to `limit_s`."""
     give_up, backoff = time.monotonic() + limit_s, Backoff()
 
@@ -209,7 +211,7 @@ class Batch:
         """Returns the answers to the further commands."""
         unsent, commands = items, [*(item.command(*item.report) for item in items), *further]
         try:
-            answers = _send(self._client, commands, self._client.report_s)
+            answers = send_batch(self._client, commands, self._client.report_s)
             self._prove(items, answers)
             unsent = [
                 item
@@ -244,7 +246,7 @@ class Batch:
             if (proof := proof_of(item.grant))
         }
         if again:
-            for at, answer in zip(again, _send(self._client, list(again.values()), self._client.report_s)):
+            for at, answer in zip(again, send_batch(self._client, list(again.values()), self._client.report_s)):
                 answers[at] = answer
 
     def _log_fields(self) -> list[str]:
@@ -261,7 +263,7 @@ class Batch:
 
     def _renew(self) -> None:
         clock, items = Clock(), self.items
-        answers = _send(self._client, [item.command("renew", {}) for item in items], self._client.deadline_s)
+        answers = send_batch(self._client, [item.command("renew", {}) for item in items], self._client.deadline_s)
         answers = answers[-len(self.items) :]  # The first ones may have been reported meanwhile.
         for answer in answers:
             if "refused" in answer:
@@ -393,7 +395,7 @@ class Importer:
             run_blocking(self.client._reports.before_claim(item.claimed, self.client.records.call))
         clock = Clock()
         sent = [self._claim(item) for item in items]
-        answers = _send(self.client, [{"claim": body} for body in sent], self.client.deadline_s)
+        answers = send_batch(self.client, [{"claim": body} for body in sent], self.client.deadline_s)
         owned, leases_ms, failure = [], [], None
         for item, body, answer in zip(items, sent, answers):
             claim = answer.get("claim")

@@ -26,11 +26,13 @@ STALL_MS = 30_000
 PAUSE_MS_MIN = 30
 #: Further inner calls run as if nobody had called them from a durable function.
 LINKS_MAX = 256
+#: The store allows a call this many other steps.
+STEPS_MAX = 256
 RECEIPT_TRIES_MAX = 5
 
-Kind = Literal["retry", "once", "resend", "transaction", "link"]
+Kind = Literal["retry", "once", "resend", "transaction", "link", "each"]
 #: How a step's function has ended. After `error` or `later`, it may have taken effect. `absent` is a check's verdict.
-Ending = Literal["result", "refusal", "no_effect", "error", "later", "needs_person", "absent"]
+Ending = Literal["result", "refusal", "no_effect", "error", "later", "needs_person", "absent", "paused"]
 Finding = Literal["found", "not_found", "refused", "later", "needs_person", "undecided"]
 #: What came of a write. `result` and `refusal` are replays, `refused` is final, and `lost` has no answer.
 #: `invalid` is a refusal that this code will always get.
@@ -119,7 +121,7 @@ class Step(Lease):
             return Action("send", self.id, verb, ending="checked" if self.is_checked else None)
         if self.ending == "needs_person":
             return Action("send", self.id, "suspend", ending=self.ending)
-        is_harmless = self.ending == "no_effect" or self.kind == "retry" or self.is_checked
+        is_harmless = self.ending == "no_effect" or self.kind in ("retry", "each") or self.is_checked
         return Action("send", self.id, "release" if is_harmless else "suspend")
 
 
@@ -215,12 +217,20 @@ class Protocol:
     def takes_link(self, id: str, inside: str | None) -> bool:
         """Whether an inner call becomes the step `id`. `inside` is the step whose function makes the call."""
         step = self.steps.get(inside) if inside else None
-        # An optional step counts as an effect already, and may fail.
-        if inside and not (step and step.state == "running" and not step.is_optional):
+        # An optional step counts as an effect already, and may fail. A replay skips finished items and their calls.
+        if inside and not (step and step.state == "running" and not step.is_optional and step.kind != "each"):
             return False
         if self.is_closed or id in self.begun:
             return False
         return id in self._links or not (self._has_result or len(self._links) >= LINKS_MAX)
+
+    def takes_item(self, now: float, id: str) -> bool:
+        """Whether an `each` step may go on to its next item."""
+        return not (self.failure or self._is_handing_over) and id in self.steps and self.is_live(now, id)
+
+    def has_room(self, count: int) -> bool:
+        """Whether the call can have so many further steps."""
+        return len(self.begun - self._links) + count <= STEPS_MAX
 
     def writes_in_flight(self) -> list[Action]:
         return [write for write, _ in self._writes.copy().values()]
@@ -290,6 +300,8 @@ class Protocol:
                 self._fail("error", id)
         elif ending == "later":
             self._postpone(step)
+        elif ending == "paused":
+            self._fail("hand_over" if self._is_handing_over else "lease", id)
         elif ending != "needs_person" and can_wait and self._is_first and len(self.steps) == 1 and not self.failure:
             if not step.lease_ms and len(self._reads) < READS_MAX:
                 self._reads += (id,)

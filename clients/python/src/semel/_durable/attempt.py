@@ -6,6 +6,7 @@ import asyncio
 import logging
 import os
 import threading
+import time
 from collections.abc import Awaitable, Callable, Mapping
 from contextvars import ContextVar
 from math import inf
@@ -76,7 +77,7 @@ _INTERRUPTED = {
     "order": "a step's result arrived from an earlier attempt",
     "stalled": "a refusal has waited too long for a step beside it",
 }
-_RESULTS = {"result": "ran", "refusal": "ran", "no_effect": "no_effect", "later": "waiting"}
+_RESULTS = {"result": "ran", "refusal": "ran", "no_effect": "no_effect", "later": "waiting", "paused": "no_effect"}
 
 
 def step_id(record: Answer) -> str:
@@ -188,6 +189,11 @@ class Attempt(Driver):
         if lane.later and (step := self.protocol.steps.get(lane.id)) and step.ending == "later":
             lane.outcome = refusal
             self._tell(Protocol.abandoned, lane.id)
+
+    def may_go_on(self, lane: Lane) -> bool:
+        """Whether an `each` step may start its next item."""
+        with self._lock:
+            return self.protocol.takes_item(time.monotonic() * 1000, lane.id)
 
     def hand_over(self) -> None:
         """No further step starts, and the call is due at once."""

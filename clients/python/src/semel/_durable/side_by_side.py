@@ -14,9 +14,6 @@ from .._attempt.ambient import django_connections, is_own_thread, open_connectio
 from .._transport.bridge import resolved, run_blocking
 from ..errors import ConfigurationError, Declined
 
-#: A call has no more steps than this.
-LIMIT_MAX = 256
-
 #: The batches whose items the running code belongs to.
 batches: contextvars.ContextVar[tuple[Batch, ...]] = contextvars.ContextVar("semel.batches", default=())
 
@@ -34,9 +31,12 @@ class Batch:
         #: The first refusal that an item has raised, and who waits to hear of it.
         self.refusal: Declined | None = None
         self.on_refusal: list[Callable[[Declined], None]] = []
-        self._width = min(limit, len(self._todo), LIMIT_MAX)
+        self._width = min(limit, len(self._todo))
         self._results: list[Any] = [None] * len(self._todo)
         self._errors: dict[int, BaseException] = {}
+
+    def __len__(self) -> int:
+        return len(self._results)
 
     def in_threads(self, context: Callable[[], AbstractContextManager[object]]) -> list[Any]:
         def work() -> None:

@@ -4,17 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from collections.abc import AsyncIterable, Awaitable, Callable, Coroutine, Iterable
 from datetime import timedelta
 from typing import Any, Optional, Protocol, TypeVar, overload
 
+from .._attempt.protocol import STEPS_MAX
 from .._introspection.private import has_unseen_error
 from .._stored.step_keys import StepId
 from .._transport.bridge import run_blocking
 from ..errors import ConfigurationError, Declined
 from ..fingerprint import Fingerprint
 from .attempt import POLL_S, TURNS, Attempt
-from .kinds import Kinds
+from .each import Counts, Each
 from .side_by_side import Batch
 
 T = TypeVar("T")
@@ -28,7 +29,20 @@ class Transactions(Protocol):
     def _new_step(self, session: Any) -> Any: ...
 
 
-class Steps(Kinds):
+class _Bulk(Each):
+    def _batch(self, function: Callable[[Any], Any], items: Iterable[Any], limit: int) -> Batch:
+        batch = Batch(self, function, items, limit)
+        if not self._attempt.protocol.has_room(len(batch)):
+            error = ConfigurationError(
+                f"steps.map has {len(batch)} items, but a call has {STEPS_MAX} steps at most; use steps.each, and "
+                "finish by hand any call that has already run some of these items"
+            )
+            self._attempt.fail(error, None)
+            raise error
+        return batch
+
+
+class Steps(_Bulk):
     """Put each effect of a durable function in a step. Code outside steps may run again.
 
     A step that has finished is not run again: a retry gets its stored result. For a definite refusal, such as a
@@ -147,10 +161,28 @@ class Steps(Kinds):
 
         It waits for all items. Then it returns their results, or raises the first `Declined`, in the items' order.
         """
-        return Batch(self, function, items, limit).in_threads(self._in_context)
+        return self._batch(function, items, limit).in_threads(self._in_context)
+
+    def each(
+        self,
+        name: str,
+        function: Callable[[Item, str], object],
+        items: Iterable[Item],
+        *,
+        id: Callable[[Item], StepId],
+        within: float | timedelta | None = None,
+    ) -> Counts:
+        """One step that calls `function(item, key)` for any number of items, one after the other, and counts them.
+
+        Each attempt reads `items` anew, and skips those whose `id(item)` has an outcome. An item that raises `Declined`
+        is counted, and `NoEffect` ends the attempt. After any other error the item is held, and the others go on.
+        With `within`, it is sent again instead, as in `resend`. The step ends when every item has an outcome.
+        """
+        counts: Counts = run_blocking(self._each(name, function, items, id, within))
+        return counts
 
 
-class AsyncSteps(Kinds):
+class AsyncSteps(_Bulk):
     """`Steps` for an async function."""
 
     _is_async = True
@@ -203,7 +235,20 @@ class AsyncSteps(Kinds):
 
     async def map(self, function: Callable[[Item], Awaitable[T]], items: Iterable[Item], *, limit: int = 8) -> list[T]:
         """See `Steps.map`. It uses tasks in place of threads."""
-        return await Batch(self, function, items, limit).in_tasks()
+        return await self._batch(function, items, limit).in_tasks()
+
+    async def each(
+        self,
+        name: str,
+        function: Callable[[Item, str], Any],
+        items: Iterable[Item] | AsyncIterable[Item],
+        *,
+        id: Callable[[Item], StepId],
+        within: float | timedelta | None = None,
+    ) -> Counts:
+        """See `Steps.each`."""
+        counts: Counts = await self._each(name, function, items, id, within)
+        return counts
 
 
 class WatchedSteps(AsyncSteps):
@@ -229,6 +274,9 @@ class WatchedSteps(AsyncSteps):
 
     def map(self, *args: Any, **options: Any) -> Coroutine[Any, Any, Any]:
         return self._ask("map", super().map(*args, **options))
+
+    def each(self, name: str, *args: Any, **options: Any) -> Coroutine[Any, Any, Any]:
+        return self._ask(name, super().each(name, *args, **options))
 
     def _ask(self, name: str, step: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
         self._asked.append((name, step))

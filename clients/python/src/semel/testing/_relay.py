@@ -117,7 +117,7 @@ class _Handler(BaseHTTPRequestHandler):
                 scene.enter(after["record"])
                 if scene.faults or after["fence"] in scene.crashed:  # The client then sends that completion alone.
                     return self._answer(409, json.dumps(_CRASHED).encode())
-            if request := command.get("step_of"):
+            if request := command.get("step_of") or command.get("item_of"):
                 for record in (request["record"], *request.get("link", {}).values()):
                     scene.enter(record)
                 if request["fence"] in scene.crashed:
