@@ -40,6 +40,14 @@ def test_killed_twice_and_resumed(run):
     assert "5000/5000" in demo.stderr
 
 
+@pytest.mark.parametrize("count", [700, pytest.param(20_000, marks=pytest.mark.slow)])
+def test_a_mailing_through_kills_a_deploy_and_429(run, count):
+    demo = run("mailing_demo.py", "--mails", str(count))
+    assert demo.returncode == 0, demo.stdout + demo.stderr
+    assert demo.stdout.count(", at request") == 5
+    assert demo.stdout.endswith(f"{count * 99 // 100} sent, {count // 100} declined, 2 held: 0 twice, 0 missing\n")
+
+
 def test_a_file_that_is_fixed_and_edited(run, file):
     def load(text):
         file.write_text(text, "utf-8")
