@@ -43,6 +43,9 @@ final class CallProtocol extends Protocol {
     private final List<String> order;
     private final Set<String> links;
     private final List<String> reads = new ArrayList<>();
+    /** The steps that {@link #added} was asked about, and the one that must begin next because it has said yes. */
+    private final Set<String> asked = new HashSet<>();
+    private String expected;
     private double movedAt;
     /** The step whose result waits for the next write, and when it goes alone. */
     private String held;
@@ -96,13 +99,14 @@ final class CallProtocol extends Protocol {
     /** A step is beside if it comes from another thread than the function's, and enclosed if from inside a step. */
     void begin(String id, Kind kind, boolean isOptional, boolean isBeside, boolean isEnclosed) {
         boolean isInside = isEnclosed && kind != Kind.LINK;
-        if (isClosed || isInside || !begun.add(id)) {
-            if (!isClosed) {
-                fail(Cause.MISUSE, id);
-            }
-            actions.add(new Action(Type.REJECT, id, isClosed ? "closed" : isInside ? "inside" : "repeated"));
+        String why = isClosed ? "closed" : isInside ? "inside" : begun.contains(id) ? "repeated"
+                : expected != null && !expected.equals(id) ? "unexpected" : null;
+        if (why != null) {
+            reject(id, why);
             return;
         }
+        begun.add(id);
+        expected = null;
         isParallel |= !isEnclosed && (isBeside || !steps.isEmpty());
         hasLeftSteps |= end != null;
         if (kind == Kind.LINK) {
@@ -120,6 +124,25 @@ final class CallProtocol extends Protocol {
         }
     }
 
+    /** Answers whether this call takes a step that a deploy has added. Every attempt must ask at the same point. */
+    void added(String id, boolean isInMap) {
+        boolean isBeside = isInMap || steps.values().stream().anyMatch(one -> !one.isAbandoned);
+        String why = isClosed ? "closed" : isBeside ? "beside" : asked.contains(id) || begun.contains(id) ? "asked"
+                : expected != null ? "unexpected" : null;
+        if (why != null) {
+            reject(id, why);
+            return;
+        }
+        asked.add(id);
+        boolean isKnown = terms.earlier().contains(id);
+        if (!isKnown && !terms.hasResult() && terms.mayLackSteps()) {
+            reject(id, "restored");
+        } else {
+            expected = isKnown || !terms.hasResult() && begun.containsAll(terms.earlier()) ? id : null;
+            actions.add(new Action(Type.ANSWER, id, expected == null ? "no" : "yes"));
+        }
+    }
+
     /** A result can wait if it is small enough to travel with the next write, and proves nothing about a restore. */
     void ended(String id, Ending ending, boolean canWait) {
         StepState step = steps.get(id);
@@ -132,7 +155,8 @@ final class CallProtocol extends Protocol {
             }
         } else if (ending == Ending.LATER) {
             postpone(step);
-        } else if (canWait && terms.isFirst() && steps.size() == 1 && failure == null) {
+        } else if (ending != Ending.NEEDS_PERSON && canWait && terms.isFirst() && steps.size() == 1
+                && failure == null) {
             if (!step.hasLease && reads.size() < MAX_READS) {
                 reads.add(id);
                 makeReady(step);
@@ -320,6 +344,8 @@ final class CallProtocol extends Protocol {
             step.rest(Phase.FAILED);
             if (answer != Answer.OK) {
                 fail(Cause.STORE, step.id);
+            } else if (step.ending == Ending.NEEDS_PERSON) {
+                fail(Cause.ERROR, step.id); // Not before, because a read had yet to be claimed.
             }
         }
     }
@@ -488,6 +514,8 @@ final class CallProtocol extends Protocol {
         isClosed = true;
         if (end != End.RESULT) {
             fail(Cause.ERROR, CALL);
+        } else if (expected != null) {
+            fail(Cause.SKIPPED, expected);
         }
         if (terms.hasResult()) {
             finish(failure == null ? "result" : "pending");
@@ -496,9 +524,16 @@ final class CallProtocol extends Protocol {
         } else if (held != null) {
             mustFlush = true;
         } else {
-            send(Action.send(CALL, "suspend", failure.ending(end)));
+            send(Action.send(CALL, "suspend", isInvalid ? "hold" : failure.ending(end)));
         }
         return true;
+    }
+
+    private void reject(String id, String why) {
+        if (!isClosed) {
+            fail(Cause.MISUSE, id);
+        }
+        actions.add(new Action(Type.REJECT, id, why));
     }
 
     private boolean mustWait() {

@@ -11,12 +11,15 @@ import dev.semel.StepState.Kind;
 import dev.semel.StepState.Phase;
 import dev.semel.exception.AbortedException;
 import dev.semel.exception.ConfigurationException;
+import dev.semel.exception.ConflictException;
 import dev.semel.exception.DeclinedException;
 import dev.semel.exception.Effect;
 import dev.semel.exception.ExpiredException;
 import dev.semel.exception.IndeterminateException;
 import dev.semel.exception.LaterException;
 import dev.semel.exception.LeaseLostException;
+import dev.semel.exception.NeedsPersonException;
+import dev.semel.exception.NotStoredException;
 import dev.semel.exception.PendingException;
 import dev.semel.exception.SemelException;
 import dev.semel.internal.Log;
@@ -85,7 +88,10 @@ final class DurableAttempt extends Attempt<CallProtocol> {
         Set<String> links = new HashSet<>(order);
         grant.path("earlier_steps").forEach(record -> links.add(Lane.idOf(record)));
         links.removeIf(id -> !id.startsWith(LINK + " "));
-        return new Terms(order, links, grant.path("takes_reads").asBoolean(), grant.path("nested").asBoolean(), false,
+        Set<String> earlier = new HashSet<>();
+        grant.path("begun_steps").forEach(record -> earlier.add(Lane.idOf(record)));
+        return new Terms(order, links, earlier, grant.path("may_lack_steps").asBoolean(),
+                grant.path("takes_reads").asBoolean(), grant.path("nested").asBoolean(), false,
                 granted.run().callNanos() / 1e6);
     }
 
@@ -129,14 +135,7 @@ final class DurableAttempt extends Attempt<CallProtocol> {
             protocol.begin(lane.id, kind, isOptional, isBeside, enclosing != null);
         });
         if (!rejections.isEmpty()) {
-            String advice = switch (rejections.get(0).what()) {
-                case "closed" -> "The step '" + lane.name + "' comes after its function has ended. Wait for it there.";
-                case "inside" -> "The step '" + lane.name + "' is inside the step '" + enclosing.name
-                        + "'. Call one after the other.";
-                default -> "The request has two steps '" + lane.name
-                        + "'. In a loop, use steps.forItem(id) with each item's own id.";
-            };
-            throw new ConfigurationException(advice);
+            throw rejection(rejections.get(0), lane.name);
         }
         String given = follow(lane, () -> runStep(lane));
         if (lane.later != null && !given.equals("error")) {
@@ -153,6 +152,33 @@ final class DurableAttempt extends Attempt<CallProtocol> {
             throw Throwables.unchecked(read(protocol -> firstFailure()).error());
         }
         return lane.outcome;
+    }
+
+    /** See {@link Steps#added}. */
+    boolean added(JsonNode step, boolean isInMap) {
+        Action action = tell(protocol -> protocol.added(Lane.idOf(step), isInMap)).get(0);
+        if (action.type() == Action.Type.REJECT) {
+            throw rejection(action, Wire.text(step, "operation"));
+        }
+        return action.is("yes");
+    }
+
+    private ConfigurationException rejection(Action action, String name) {
+        String asked = "steps.added(\"" + name + "\") ";
+        String advice = switch (action.what()) {
+            case "closed" -> "The step '" + name + "' comes after its function has ended. Wait for it there.";
+            case "inside" -> "The step '" + name + "' is inside the step '" + enclosing().name
+                    + "'. Call one after the other.";
+            case "beside" -> asked + "is asked inside or beside a step, or in steps.map. Ask before those start.";
+            case "asked" -> asked + "is asked twice, or after its step. Ask once, and keep the answer in a variable.";
+            case "unexpected" -> "'" + name + "' comes before the step for which steps.added was true. "
+                    + "Begin that one next.";
+            case "restored" -> asked + "has no answer, because a restore may have lost steps of this call. "
+                    + "Check which it has run, and then run `semel continue`.";
+            default -> "The request has two steps '" + name
+                    + "'. In a loop, use steps.forItem(id) with each item's own id.";
+        };
+        return new ConfigurationException(advice);
     }
 
     /** Ends the attempt, even if the function catches the error. */
@@ -184,7 +210,8 @@ final class DurableAttempt extends Attempt<CallProtocol> {
             // The result of a step that the function has already got has no thread of its own.
             boolean isFlush = action.type() == Action.Type.SEND && !action.step().equals(CALL)
                     && !protocol.steps.containsKey(action.step());
-            if (action.type() == Action.Type.REJECT || action.type() == Action.Type.RENEW || isFlush && isTick) {
+            if (action.type() == Action.Type.REJECT || action.type() == Action.Type.ANSWER
+                    || action.type() == Action.Type.RENEW || isFlush && isTick) {
                 own.add(action);
             } else {
                 Lane lane = lanes.get(!isFlush ? action.step() : protocol.steps.values().stream()
@@ -264,9 +291,14 @@ final class DurableAttempt extends Attempt<CallProtocol> {
         tell(protocol -> {
             Throwable first = failure == null ? call.error : failure.error();
             hasSucceeded = first == null && !Refusals.isRefusal(call.outcome) && !protocol.terms.hasResult();
-            protocol.returned(first == null ? End.RESULT
-                    : Throwables.unwrap(first) instanceof ConfigurationException ? End.CODE : End.ERROR);
+            protocol.returned(first == null ? End.RESULT : isLasting(Throwables.unwrap(first)) ? End.CODE : End.ERROR);
         });
+    }
+
+    /** Whether every further attempt would have this error too. */
+    private static boolean isLasting(Throwable error) {
+        return error instanceof ConfigurationException || error instanceof ConflictException
+                || error instanceof ExpiredException || error instanceof NotStoredException;
     }
 
     /** Turns an exception that shows a mistake in the function into one that holds the call. */
@@ -277,8 +309,8 @@ final class DurableAttempt extends Attempt<CallProtocol> {
                     + ", so a catch of DeclinedException may have missed it and undone nothing. Use steps.map for "
                     + "steps side by side, or throw the cause.");
         }
-        return inner instanceof LaterException
-                ? new ConfigurationException("A LaterException came from outside a step. Use a retry step.") : error;
+        return inner instanceof LaterException || inner instanceof NeedsPersonException ? new ConfigurationException(
+                "A " + inner.getClass().getSimpleName() + " came from outside a step. Use a retry step.") : error;
     }
 
     private void runStep(Lane lane) {
@@ -293,11 +325,15 @@ final class DurableAttempt extends Attempt<CallProtocol> {
             tell(protocol -> protocol.checked(lane.id, finding, isSettled, check.path("may_send").asBoolean()));
             return;
         }
-        Ending ending = within(lane, lane.work::get, Ending.ERROR);
+        Ending own = within(lane, lane.work::get, Ending.ERROR);
+        boolean hasFailed = own == Ending.ERROR || own == Ending.NO_EFFECT;
+        lane.needsPerson = hasFailed && Throwables.unwrap(lane.error) instanceof NeedsPersonException why ? why : null;
+        Ending ending = lane.needsPerson == null ? own : Ending.NEEDS_PERSON;
         boolean isRetry = lane.claim.path("on_failure").asText().equals("retry");
         lane.count(switch (ending) {
             case RESULT, REFUSAL -> "ran";
             case LATER -> "waiting";
+            case NEEDS_PERSON -> "failed";
             default -> ending == Ending.NO_EFFECT || isRetry ? "no_effect" : "failed";
         });
         // An earlier attempt's receipt may prove a restore, so the store must hear of it before the function does.
@@ -341,13 +377,18 @@ final class DurableAttempt extends Attempt<CallProtocol> {
     private Failure firstFailure() {
         Cause cause = Objects.requireNonNullElse(protocol.failure, Cause.ERROR);
         if (failure == null || failure.isWait() && cause != Cause.LATER) {
-            Lane lane = lanes.get(Objects.requireNonNullElse(protocol.failedStep, CALL));
+            Lane lane = lanes.getOrDefault(protocol.failedStep, call);
             Throwable error = INTERRUPTIONS.containsKey(cause)
                     ? new SemelException("unavailable", INTERRUPTIONS.get(cause), Effect.NONE, Duration.ZERO, null)
-                    : lane.error;
+                    : cause == Cause.SKIPPED ? skipped(protocol.failedStep) : lane.error;
             failure = new Failure(error == null ? new LeaseLostException() : error, lane, cause == Cause.LATER);
         }
         return failure;
+    }
+
+    private static ConfigurationException skipped(String id) {
+        return new ConfigurationException("steps.added(\"" + id.substring(0, id.lastIndexOf(' ')) + "\") was true, but "
+                + "the function has ended without that step. Ask only if it comes next.");
     }
 
     private String reason() {
@@ -355,9 +396,24 @@ final class DurableAttempt extends Attempt<CallProtocol> {
         String where = first.lane() == call ? "the function" : "the step `" + first.lane().name + "`";
         Throwable error = first.error();
         return first.isWait() ? where + " waits for its outcome"
+                : Throwables.unwrap(error) instanceof NeedsPersonException why
+                        ? where + " needs a person: " + why.getMessage()
                 : INTERRUPTIONS.containsValue(String.valueOf(error.getMessage())) ? error.getMessage()
                 : error instanceof IndeterminateException doubt && !doubt.reason().isBlank() ? doubt.reason()
                 : where + " failed: " + writes.describe(error);
+    }
+
+    /** Hides an answer about another key, such as an inner call's, which the caller would take for its own key's. */
+    private static RuntimeException ownError(Throwable error) {
+        if (!(Throwables.unwrap(error) instanceof SemelException other)
+                || !other.code().matches("conflict|expired|not_stored|in_progress|indeterminate|pending")) {
+            return Throwables.unchecked(error);
+        }
+        SemelException own = new SemelException("other_key", "This call has had no effect, because another key that it "
+                + "uses has answered `" + other.code() + "`: " + other.getMessage(), Effect.NONE, null, null);
+        // It is not the cause, because Spring chooses an exception handler by causes too.
+        own.addSuppressed(error);
+        return own;
     }
 
     /** What the caller of an attempt without a recorded result is told. */
@@ -374,7 +430,7 @@ final class DurableAttempt extends Attempt<CallProtocol> {
         boolean waits = writes.suspended.hasNonNull("waiting");
         call.count(isUnrecorded ? "unrecorded" : waits ? "waiting" : "failed");
         if (ending.equals("freed")) {
-            return Throwables.unchecked(first.error());
+            return ownError(first.error());
         }
         String reason = isUnrecorded ? "its result is not recorded yet" : reason();
         if (!waits) {

@@ -7,6 +7,7 @@ import dev.semel.exception.ConfigurationException;
 import dev.semel.exception.DeclinedException;
 import dev.semel.exception.Effect;
 import dev.semel.exception.LaterException;
+import dev.semel.exception.NeedsPersonException;
 import dev.semel.exception.NotStoredException;
 import dev.semel.exception.UnavailableException;
 import dev.semel.internal.Log;
@@ -20,7 +21,6 @@ import dev.semel.internal.jdbc.ReceiptScope;
 import dev.semel.StepState.Ending;
 import dev.semel.StepState.Finding;
 import dev.semel.StepState.Kind;
-import dev.semel.internal.stored.CallNames;
 import dev.semel.internal.values.DurableType;
 import dev.semel.internal.values.Outcomes;
 import dev.semel.internal.values.Refusals;
@@ -118,9 +118,6 @@ final class DurableStep<T> {
 
     private <E extends Exception> T perform(Kind kind, String onFailure, Steps.Action<E> prepare) throws E {
         try {
-            if (name == null || !CallNames.IS_NAME.test(name)) {
-                throw new IllegalArgumentException("A step's name must be 1 to 128 printable ASCII characters");
-            }
             lane = DurableSteps.newLane(attempt, name, ids, onFailure);
             lane.claim.withObject("/step_of").put("optional", isOptional);
             lane.check = this::ask;
@@ -290,6 +287,11 @@ final class DurableStep<T> {
             if (Throwables.unwrap(e) instanceof LaterException later) {
                 lane.error = later;
                 return Finding.LATER;
+            }
+            if (Throwables.unwrap(e) instanceof NeedsPersonException why) {
+                lane.error = why;
+                lane.needsPerson = why;
+                return Finding.NEEDS_PERSON;
             }
             Log.warn("The check of the step '" + name + "' has failed: " + attempt.call.grant.describe(), e);
             lane.error = Throwables.unchecked(e);

@@ -2,6 +2,7 @@ package dev.semel;
 
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
+import dev.semel.exception.ConfigurationException;
 import dev.semel.exception.LaterException;
 import dev.semel.exception.PendingException;
 import dev.semel.internal.Throwables;
@@ -38,10 +39,30 @@ record DurableSteps(DurableAttempt attempt) {
         return () -> hook == null || context == null ? place.run(work) : hook.within(context, () -> place.run(work));
     }
 
+    boolean added(String name, List<String> ids) {
+        // Under the lock, no step beside this thread can take the place of its error.
+        return attempt.read(protocol -> {
+            try {
+                return attempt.added(recordOf(attempt, name, ids).command().get("record"), StepBatch.current() != null);
+            } catch (ConfigurationException e) {
+                attempt.fail(e, null);
+                throw e;
+            }
+        });
+    }
+
+    /** Checks the name, because the store sees that of a read only in a later step's write. */
+    private static RecordId recordOf(DurableAttempt attempt, String name, List<String> ids) {
+        if (name == null || !CallNames.IS_NAME.test(name)) {
+            throw new ConfigurationException("Name the step '" + name + "' in 1 to 128 printable ASCII characters");
+        }
+        Grant call = attempt.call.grant;
+        return new RecordId(call.id.tenant(), null, name, call.downstreamKey() + CallNames.stepSuffix(ids));
+    }
+
     static Lane newLane(DurableAttempt attempt, String name, List<String> ids, String onFailure) {
         Grant call = attempt.call.grant;
-        RecordId record =
-                new RecordId(call.id.tenant(), null, name, call.downstreamKey() + CallNames.stepSuffix(ids));
+        RecordId record = recordOf(attempt, name, ids);
         ObjectNode claim = new DurableCalls(attempt.client)
                 .newClaim(record.command(), attempt.call.claim.get("fingerprints"))
                 .put("on_failure", onFailure).set("step_of", call.command());

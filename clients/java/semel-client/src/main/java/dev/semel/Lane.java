@@ -6,6 +6,7 @@ import com.fasterxml.jackson.databind.node.ObjectNode;
 import dev.semel.StepState.Ending;
 import dev.semel.exception.DeclinedException;
 import dev.semel.exception.LaterException;
+import dev.semel.exception.NeedsPersonException;
 import dev.semel.internal.Wire;
 import dev.semel.internal.transport.Api;
 import dev.semel.internal.values.Refusals;
@@ -48,6 +49,8 @@ final class Lane {
     volatile Throwable writeError;
     /** Why it waits. */
     volatile LaterException later;
+    /** What its function or its check has thrown to hold the call. */
+    volatile NeedsPersonException needsPerson;
     /** Whether its function has called a durable function. */
     volatile boolean hasLinks;
     /** For the key itself: the reason or evidence of its failure, and whether its handler has stopped. */

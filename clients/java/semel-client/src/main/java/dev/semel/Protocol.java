@@ -31,6 +31,8 @@ abstract sealed class Protocol permits CallProtocol, PlainProtocol {
     double wakeAt = NEVER;
     /** Whether it is too late for a further step or effect. */
     boolean isClosed;
+    /** Whether the store has found a write invalid, which no further attempt can change. */
+    boolean isInvalid;
     List<Action> actions;
     double now;
 
@@ -85,7 +87,8 @@ abstract sealed class Protocol permits CallProtocol, PlainProtocol {
         if (find(id) != null && answer == Answer.OK && sent.action().asksForLease()) {
             extend(find(id), sent.sentAt(), millis);
         }
-        take(sent.action(), answer, millis);
+        isInvalid |= answer == Answer.INVALID && sent.action().after() == null;
+        take(sent.action(), answer == Answer.INVALID ? Answer.REFUSED : answer, millis);
     }
 
     void renewed(String id, Answer answer, double sentAt, long lease) {

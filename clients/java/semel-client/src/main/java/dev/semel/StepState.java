@@ -29,10 +29,10 @@ final class StepState extends Lease {
     enum Kind { RETRY, ONCE, RESEND, TRANSACTION, LINK }
 
     /** How a step's function has ended. After ERROR or LATER, it may have taken effect. ABSENT is a check's verdict. */
-    enum Ending { RESULT, REFUSAL, NO_EFFECT, ERROR, LATER, ABSENT }
+    enum Ending { RESULT, REFUSAL, NO_EFFECT, ERROR, LATER, NEEDS_PERSON, ABSENT }
 
     enum Finding {
-        FOUND, NOT_FOUND, REFUSED, LATER, UNDECIDED;
+        FOUND, NOT_FOUND, REFUSED, LATER, NEEDS_PERSON, UNDECIDED;
 
         /** A "no" counts only once the step has settled, and "not found" only if it can no longer be sent. */
         Ending ending(boolean isSettled, boolean maySend) {
@@ -41,13 +41,17 @@ final class StepState extends Lease {
                 case NOT_FOUND -> isSettled && !maySend ? Ending.ABSENT : Ending.LATER;
                 case REFUSED -> isSettled ? Ending.REFUSAL : Ending.LATER;
                 case LATER -> Ending.LATER;
+                case NEEDS_PERSON -> Ending.NEEDS_PERSON;
                 case UNDECIDED -> Ending.NO_EFFECT;
             };
         }
     }
 
-    /** What came of a write. RESULT and REFUSAL are replays, REFUSED is final, and LOST has no answer. */
-    enum Answer { OK, FREED, RESULT, REFUSAL, IN_PROGRESS, HELD, REFUSED, LOST }
+    /**
+     * What came of a write. RESULT and REFUSAL are replays, REFUSED is final, and LOST has no answer. INVALID is a
+     * refusal that this code will always get.
+     */
+    enum Answer { OK, FREED, RESULT, REFUSAL, IN_PROGRESS, HELD, REFUSED, INVALID, LOST }
 
     /** How the function has ended. A refusal is a RESULT here, and CODE is an error that this code will always have. */
     enum End { RESULT, ERROR, CODE, INTERRUPTED }
@@ -57,7 +61,7 @@ final class StepState extends Lease {
 
     /** Why an attempt can start no further step. */
     enum Cause {
-        ERROR, STORE, LEASE, MISUSE, CANCELLED, STALLED, ORDER, HAND_OVER, LATER;
+        ERROR, STORE, LEASE, MISUSE, SKIPPED, CANCELLED, STALLED, ORDER, HAND_OVER, LATER;
 
         /** The {@code ending} of the call's suspend, or null. */
         String ending(End end) {
@@ -65,6 +69,7 @@ final class StepState extends Lease {
                 case HAND_OVER -> "hand_over";
                 case STALLED, ORDER -> "keep";
                 case LATER -> "wait";
+                case SKIPPED -> "hold";
                 default -> end == End.CODE ? "hold" : null;
             };
         }
@@ -110,6 +115,9 @@ final class StepState extends Lease {
         if (ending == Ending.RESULT || ending == Ending.REFUSAL || ending == Ending.ABSENT) {
             String verb = ending == Ending.ABSENT ? "release" : "complete";
             return Action.send(id, verb, isChecked ? "checked" : null);
+        }
+        if (ending == Ending.NEEDS_PERSON) {
+            return Action.send(id, "suspend", "needs_person");
         }
         boolean isHarmless = ending == Ending.NO_EFFECT || kind == Kind.RETRY || isChecked;
         return Action.send(id, isHarmless ? "release" : "suspend", null);

@@ -87,6 +87,16 @@ public final class Steps {
         return new StepBatch(source).run(items, limit, requireNonNull(function, "function"));
     }
 
+    /**
+     * Whether this call takes a step that a deploy has added. It is false if the call is already past that place.
+     *
+     * <p>Ask once for each step, while no other runs. If it is true, that step must come next. It stores nothing, so
+     * delete the {@code if} once the older calls have ended. For an item's step, ask {@link #forItem}'s steps.
+     */
+    public boolean added(String name) {
+        return source.added(name, ids);
+    }
+
     /** Labels the call as {@link Claim#label} does. Call it outside a step, so that a retry adds the label too. */
     public void label(String name, Object value) {
         source.label(name, value);

@@ -7,6 +7,7 @@ import com.fasterxml.jackson.databind.node.MissingNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
 import dev.semel.StepState.Answer;
 import dev.semel.StepState.Ending;
+import dev.semel.exception.ConfigurationException;
 import dev.semel.exception.ConflictException;
 import dev.semel.exception.ExpiredException;
 import dev.semel.exception.InProgressException;
@@ -66,6 +67,8 @@ final class Writes {
         } catch (RuntimeException | Error e) {
             SemelException known = e instanceof SemelException own ? own : null;
             boolean isRefused = known != null && Report.isFinal(known);
+            // Wire.error has made a ConfigurationException of an invalid setting.
+            boolean isInvalid = isRefused && known.code().matches("invalid_argument|configuration");
             if (isRefused && write.after() != null) {
                 // The protocol sends each part alone.
                 return new Result(Answer.REFUSED, 0);
@@ -79,12 +82,14 @@ final class Writes {
             } else if (write.is("complete") && known != null && !write.step().equals(CALL)) {
                 lane.error = new UnrecordedException(lane.outcome, known);
             } else {
-                lane.error = e;
+                // An invalid step is the fault of the function's code, and not of its caller.
+                boolean isMisuse = isInvalid && lanes.get(CALL).claim.has("durable");
+                lane.error = isMisuse ? new ConfigurationException(e.getMessage()) : e;
             }
             if (write.is("claim")) {
                 lane.count(known == null ? "failed" : known.code());
             }
-            return new Result(isRefused ? Answer.REFUSED : Answer.LOST, 0);
+            return new Result(isInvalid ? Answer.INVALID : isRefused ? Answer.REFUSED : Answer.LOST, 0);
         }
     }
 
@@ -96,8 +101,8 @@ final class Writes {
     Report report(Action write) {
         Lane lane = lanes.get(write.step());
         ObjectNode members = carrying(Wire.object(), write);
-        if ("checked".equals(write.ending())) {
-            members.put("checked", true);
+        if ("checked".equals(write.ending()) || "needs_person".equals(write.ending())) {
+            members.put(write.ending(), true);
         }
         return write.is("complete") ? completion(lane, members) : failure(lane, write, members);
     }
@@ -169,6 +174,7 @@ final class Writes {
         JsonNode answer = claimed.json();
         if (claimed.is("new")) {
             lane.grant = claimed.grant();
+            lane.error = lane.needsPerson == null ? lane.error : lane.needsPerson;
             lane.checkTerms = answer.hasNonNull("check") ? answer.get("check") : null;
             labels.noteStored(body.at("/step_of/labels"));
             return new Result(Answer.OK, Wire.number(answer, "lease_ms"));

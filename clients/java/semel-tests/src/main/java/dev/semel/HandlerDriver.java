@@ -7,6 +7,7 @@ import com.fasterxml.jackson.databind.node.ObjectNode;
 import com.zaxxer.hikari.HikariDataSource;
 import dev.semel.exception.DeclinedException;
 import dev.semel.exception.LaterException;
+import dev.semel.exception.NeedsPersonException;
 import dev.semel.exception.NoEffectException;
 import dev.semel.exception.PendingException;
 import dev.semel.exception.SemelException;
@@ -38,6 +39,7 @@ import java.util.concurrent.Future;
 import java.util.function.Consumer;
 import java.util.function.Function;
 import java.util.stream.IntStream;
+import java.util.stream.Stream;
 import javax.sql.DataSource;
 
 /** Follows the orders of the runner for generated handlers. See conformance/handlers.md. */
@@ -45,7 +47,8 @@ public final class HandlerDriver {
     private static final Duration DEADLINE = Duration.ofSeconds(30);
     private static final Duration WITHIN = Duration.ofHours(1);
     private static final int CONNECTIONS = 8;
-    private static final List<String> SUPPORTS = List.of("map", "calls", "later", "endings", "record", "context");
+    private static final List<String> SUPPORTS =
+            List.of("map", "calls", "later", "endings", "record", "context", "added", "holds");
     private static final Map<String, Class<?>> SHAPES = Map.of("base", Base.class, "optional", WithNote.class,
             "required", WithTax.class, "smaller", Smaller.class, "renamed", Renamed.class, "retyped", Retyped.class);
     private static final ThreadLocal<String> CONTEXT = new ThreadLocal<>();
@@ -181,7 +184,7 @@ public final class HandlerDriver {
             if (verb.equals("rethrow")) {
                 throw wrapped(lastError, order);
             }
-            if (!verb.matches("step|fork|spawn|label|block")) {
+            if (!verb.matches("step|fork|spawn|label|block|added")) {
                 return obey(order);
             }
             next = event("next");
@@ -197,6 +200,10 @@ public final class HandlerDriver {
             case "call" -> {
                 String key = order.get("key").asText();
                 return durable.call(new Input(key), key, order.get("principal").asText());
+            }
+            case "added" -> {
+                String item = order.path("item").asText("");
+                return (item.isEmpty() ? steps : steps.forItem(item)).added(order.get("name").asText()) ? "yes" : "no";
             }
             case "label" -> steps.label(order.get("name").asText(), order.get("value").asText());
             case "fork" -> fork(steps, order.get("lanes"));
@@ -331,11 +338,14 @@ public final class HandlerDriver {
             throw new CancellationException();
         }
         String value = order.path("value").asText();
+        Duration delay = Duration.ofMillis(order.path("ms").asLong());
         return switch (order.get("do").asText()) {
             case "return" -> value;
             case "decline" -> throw wrapped(new DeclinedException(value), order);
-            case "later" -> throw new LaterException(Duration.ofMillis(order.get("ms").asLong()), value);
-            case "no_effect" -> throw wrapped(new NoEffectException(value.isBlank() ? "told so" : value), order);
+            case "later" -> throw new LaterException(delay, Stream.<Object>iterate(value, inner -> List.of(inner))
+                    .skip(order.path("depth").asInt()).findFirst().orElseThrow());
+            case "no_effect" -> throw wrapped(new NoEffectException(value.isBlank() ? "told so" : value, delay), order);
+            case "needs_person" -> throw wrapped(new NeedsPersonException(value), order);
             case "panic" -> throw new AssertionError(value);
             default -> throw new IllegalStateException(value);
         };

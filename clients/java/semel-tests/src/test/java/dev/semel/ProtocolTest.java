@@ -35,14 +35,13 @@ class ProtocolTest {
 
     private static void replay(List<String> lines) {
         List<String> grant = List.of(lines.get(1).split(" "));
-        List<String> order = grant.stream().filter(word -> word.matches("order=.+"))
-                .flatMap(word -> Stream.of(word.substring("order=".length()).split(","))).toList();
         Set<String> links = grant.stream().filter(word -> word.startsWith("links="))
                 .flatMap(word -> IntStream.range(0, Integer.parseInt(word.substring("links=".length()))).boxed())
                 .map(number -> "l" + number).collect(Collectors.toSet());
         Protocol protocol = grant.contains("is_plain")
                 ? new PlainProtocol(grant.contains("is_staged"), grant.contains("has_result"))
-                : new CallProtocol(new Terms(order, links, grant.contains("is_first"), grant.contains("has_result"),
+                : new CallProtocol(new Terms(listed(grant, "order="), links, Set.copyOf(listed(grant, "earlier=")),
+                        grant.contains("may_lack_steps"), grant.contains("is_first"), grant.contains("has_result"),
                         grant.contains("settles"), 15_000));
         double before = 0;
         for (String line : lines.subList(2, lines.size())) {
@@ -63,6 +62,11 @@ class ProtocolTest {
                     .stream().map(ProtocolTest::text).collect(Collectors.joining("; "));
             assertThat(actions.isEmpty() ? event : event + " -> " + actions).as(lines.get(0)).isEqualTo(line);
         }
+    }
+
+    private static List<String> listed(List<String> grant, String prefix) {
+        return grant.stream().filter(word -> word.matches(prefix + ".+"))
+                .flatMap(word -> Stream.of(word.substring(prefix.length()).split(","))).toList();
     }
 
     private static boolean ask(Protocol protocol, double now, List<String> words) {
@@ -94,6 +98,7 @@ class ProtocolTest {
         switch (event) {
             case "begin" -> protocol.begin(id, StepState.Kind.valueOf(how),
                     words.contains("optional"), words.contains("beside"), words.contains("enclosed"));
+            case "added" -> protocol.added(id, words.contains("in_map"));
             case "ended" -> protocol.ended(id, StepState.Ending.valueOf(how), !words.contains("large"));
             case "checked" -> protocol.checked(
                     id, StepState.Finding.valueOf(how), words.contains("settled"), words.contains("may_send"));

@@ -10,7 +10,7 @@ public final class ExpiredException extends SemelException {
     public ExpiredException(String reason) {
         super("expired", CANCELLED.equals(reason)
                 ? "This key was cancelled. Its request has not run and never will."
-                : "This key is too old to replay and will not run again (" + reason + ").",
+                : "This key has expired. It is too old to replay and will not run again (" + reason + ").",
                 CANCELLED.equals(reason) ? Effect.NONE : Effect.UNKNOWN, null, null);
         this.reason = reason;
     }

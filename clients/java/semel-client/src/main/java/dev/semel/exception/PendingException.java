@@ -42,7 +42,9 @@ public final class PendingException extends SemelException {
     public PendingException(String reason, String held, Duration retryAfter, Throwable cause, boolean isAccepted,
             Instant waitsUntil, String json, State state) {
         super("pending", "The call has not finished (" + reason + "). "
-                + (held != null ? "It is held (" + held + "); see `semel get`." : isAccepted ? "A worker goes on."
+                + ("diverged".equals(held) ? "It is held (diverged); restore its steps, and put new ones behind "
+                + "steps.added."
+                : held != null ? "It is held (" + held + "); see `semel get`." : isAccepted ? "A worker goes on."
                 : "A worker goes on if the store has the call, and only a retry with the same key makes sure."),
                 Effect.UNKNOWN, retryAfter, cause);
         this.reason = reason;

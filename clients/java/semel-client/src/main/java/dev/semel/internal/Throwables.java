@@ -2,6 +2,7 @@ package dev.semel.internal;
 
 import dev.semel.exception.DeclinedException;
 import dev.semel.exception.LaterException;
+import dev.semel.exception.NeedsPersonException;
 import dev.semel.exception.NoEffectException;
 import java.lang.reflect.InvocationTargetException;
 import java.lang.reflect.UndeclaredThrowableException;
@@ -48,7 +49,8 @@ public final class Throwables {
     /** A cause that would have decided a step, if the application had not wrapped it. */
     public static Optional<Throwable> hiddenBy(Throwable error) {
         return causes(unwrap(error)).skip(1).filter(cause -> cause instanceof DeclinedException
-                || cause instanceof NoEffectException || cause instanceof LaterException).findFirst();
+                || cause instanceof NoEffectException || cause instanceof LaterException
+                || cause instanceof NeedsPersonException).findFirst();
     }
 
     public static Stream<Throwable> causes(Throwable error) {
