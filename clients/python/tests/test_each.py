@@ -14,6 +14,7 @@ from semel._attempt.answers import outcome_of_refusal
 from semel._durable import each
 from semel._durable.attempt import current
 from semel._transport.bridge import resolved
+from semel._transport.connections import _parse_head
 
 from .node import until
 from .support import PACKAGE, must_not_run
@@ -172,6 +173,7 @@ def test_memory_does_not_grow_with_the_items_that_are_done(client, events, monke
     def send(item, key):
         if item in (100, 400):
             events.clear()
+            _parse_head.cache_clear()
             gc.collect()
             sizes[item], _ = tracemalloc.get_traced_memory()
 
