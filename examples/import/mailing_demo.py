@@ -21,7 +21,7 @@ from mailing import client, mailing
 
 MAILS_MIN = 100
 #: The demo fails if nothing happens for this long.
-STALL_S = 120
+STALL_S = 600
 SEMEL = os.environ.get("SEMEL_BIN", "semel")
 
 
