@@ -3,7 +3,16 @@ export type { ClaimParams, Replay, RunParams, RunResult } from './attempt/run.js
 export { Semel } from './client.js';
 export { grpcStatus, type HttpAnswer, type HttpAnswerOptions, httpAnswer } from './durable/answers.js';
 export type { Durable, DurableCall, DurableFunction } from './durable/function.js';
-export type { CheckOptions, CheckVerdict, OnceOptions, ResendOptions, StepOptions, Steps } from './durable/steps.js';
+export type {
+  CheckOptions,
+  CheckVerdict,
+  Counts,
+  EachOptions,
+  OnceOptions,
+  ResendOptions,
+  StepOptions,
+  Steps,
+} from './durable/steps.js';
 export { type ConsumeParams, consume, type Disposition } from './integrations/consumer.js';
 export {
   type ImportFailure,

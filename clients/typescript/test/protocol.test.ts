@@ -24,6 +24,8 @@ function argumentsOf(name: string, words: (string | number)[]): unknown[] {
 /** Undefined for an event. */
 function ask(protocol: Protocol, now: number, name: string, [subject = '', inside]: string[]): boolean | undefined {
   if (name === 'live') return protocol.isLive(now, subject);
+  if (name === 'next') return protocol.takesItem(now, subject);
+  if (name === 'room') return protocol.hasRoom(Number(subject));
   if (name === 'link') return protocol.takesLink(subject, inside);
   return name === 'tried' ? mayTryAgain(Number(subject)) : undefined;
 }

@@ -18,12 +18,14 @@ const STALL_MS = 30_000;
 const PAUSE_MS_MIN = 30;
 /** Further inner calls run as if nobody had called them from a durable function. */
 const LINKS_MAX = 256;
+/** The store allows a call this many other steps. */
+export const STEPS_MAX = 256;
 const RECEIPT_TRIES_MAX = 5;
 export const NEVER = Number.POSITIVE_INFINITY;
 
-export type Kind = 'retry' | 'once' | 'resend' | 'transaction' | 'link';
+export type Kind = 'retry' | 'once' | 'resend' | 'transaction' | 'link' | 'each';
 /** How a step's function has ended. After `error` or `later`, it may have taken effect. `absent` is a check's verdict. */
-export type Ending = 'result' | 'refusal' | 'no_effect' | 'error' | 'later' | 'needs_person' | 'absent';
+export type Ending = 'result' | 'refusal' | 'no_effect' | 'error' | 'later' | 'needs_person' | 'absent' | 'paused';
 export type Finding = 'found' | 'not_found' | 'refused' | 'later' | 'needs_person' | 'undecided';
 /**
  * What came of a write. `result` and `refusal` are replays, `refused` is final, and `lost` has no answer. `invalid` is a
@@ -153,7 +155,7 @@ class Step extends Lease {
       return { do: 'send', step, what, ending: isChecked ? 'checked' : undefined };
     }
     if (ending === 'needs_person') return { do: 'send', step, what: 'suspend', ending };
-    const isHarmless = ending === 'no_effect' || this.kind === 'retry' || isChecked;
+    const isHarmless = ending === 'no_effect' || this.kind === 'retry' || this.kind === 'each' || isChecked;
     return { do: 'send', step, what: isHarmless ? 'release' : 'suspend' };
   }
 }
@@ -248,10 +250,20 @@ export class Protocol {
   /** Whether an inner call becomes the step `id`. `inside` is the step whose function makes the call. */
   takesLink(id: string, inside: string | undefined): boolean {
     const step = inside ? this.steps.get(inside) : undefined;
-    // An optional step counts as an effect already, and may fail.
-    if (inside && (step?.state !== 'running' || step.isOptional)) return false;
+    // An optional step counts as an effect already, and may fail. A replay skips finished items and their calls.
+    if (inside && (step?.state !== 'running' || step.isOptional || step.kind === 'each')) return false;
     if (this.isClosed || this.begun.has(id)) return false;
     return this.#links.has(id) || !(this.#terms.hasResult || this.#links.size >= LINKS_MAX);
+  }
+
+  /** Whether an `each` step may go on to its next item. */
+  takesItem(now: number, id: string): boolean {
+    return !(this.failure || this.#isHandingOver) && this.isLive(now, id);
+  }
+
+  /** Whether the call can have so many further steps. */
+  hasRoom(count: number): boolean {
+    return [...this.begun].filter((id) => !this.#links.has(id)).length + count <= STEPS_MAX;
   }
 
   // Events
@@ -313,6 +325,8 @@ export class Protocol {
       if (!step.isOptional) this.#fail('error', id);
     } else if (ending === 'later') {
       this.#postpone(step);
+    } else if (ending === 'paused') {
+      this.#fail(this.#isHandingOver ? 'hand_over' : 'lease', id);
     } else if (ending !== 'needs_person' && canWait && this.#terms.isFirst && this.steps.size === 1 && !this.failure) {
       if (!step.leaseMs && this.#reads.length < READS_MAX) {
         this.#reads = [...this.#reads, id];

@@ -55,6 +55,8 @@ const INTERRUPTED: Partial<Record<Cause, string>> = {
   stalled: 'a refusal has waited too long for a step beside it',
 };
 
+const RESULTS: Partial<Record<Ending, string>> = { later: 'waiting', paused: 'no_effect' };
+
 export interface Granted {
   claim: ClaimCommand;
   grant: Grant & { record?: RecordId };
@@ -182,6 +184,12 @@ export class Attempt extends Driver {
     this.tell((protocol) => protocol.abandoned(lane.id));
   }
 
+  /** Whether an `each` step may start its next item. */
+  takesItem({ id }: Lane): boolean {
+    if (this.handOverOn?.aborted) this.handOver();
+    return this.isLive(id) && this.protocol.takesItem(performance.now(), id);
+  }
+
   /** No further step starts, and the call is due at once. */
   handOver(): void {
     this.protocol.handOver();
@@ -248,7 +256,7 @@ export class Attempt extends Driver {
     }
     lane.isRunning = false;
     const hasFailed = ending === 'error' || ending === 'no_effect';
-    lane.count(hasFailed ? handlerResult(lane.failure?.error) : ending === 'later' ? 'waiting' : 'ran');
+    lane.count(hasFailed ? handlerResult(lane.failure?.error) : (RESULTS[ending] ?? 'ran'));
     if (hasFailed && lane.failure?.error instanceof NeedsPersonError) {
       lane.needsPerson = lane.failure.error;
       ending = 'needs_person';

@@ -11,7 +11,7 @@ export class Batch {
   refusal: DeclinedError | undefined;
   readonly onRefusal: ((refusal: DeclinedError) => void)[] = [];
 
-  constructor(readonly runner: object) {}
+  constructor(readonly runner: { checkRoom(count: number): void }) {}
 
   async map<Item, T>(items: Iterable<Item>, work: (item: Item, index: number) => T, limit: number) {
     if (typeof work !== 'function' || !(Symbol.iterator in Object(items))) {
@@ -19,6 +19,7 @@ export class Batch {
     }
     checkRange({ limit });
     const list = [...items];
+    this.runner.checkRoom(list.length);
     const todo = list.entries();
     const results: Awaited<T>[] = [];
     const failures: { index: number; error: unknown }[] = [];

@@ -1,7 +1,7 @@
 // What each kind of step does in a durable function.
 import { randomUUID } from 'node:crypto';
 import { types } from 'node:util';
-import { type Ending, mayTryAgain } from '../attempt/protocol.js';
+import { type Ending, mayTryAgain, STEPS_MAX } from '../attempt/protocol.js';
 import { type StepId, stepKey } from '../stored/step-keys.js';
 import {
   ConfigurationError,
@@ -12,7 +12,7 @@ import {
   PendingError,
 } from '../values/errors.js';
 import { mayHideFields, objectsIn, refuseHiddenFields } from '../values/hidden-fields.js';
-import { addLabel } from '../values/labels.js';
+import { addLabel, idLabel } from '../values/labels.js';
 import { isName, NAME_BYTES_MAX } from '../values/limits.js';
 import { fromValue, isDeclined, isStored, NO_RESULT_STATUS, notStored, type Outcome } from '../values/outcome.js';
 import { bodyOf, isHalfDone, throwIfDeclined, unusable } from '../values/step-results.js';
@@ -21,6 +21,7 @@ import { ambient, refuseInTransaction, runAsStep } from './ambient.js';
 import type { Attempt } from './attempt.js';
 import type { Batch } from './batch.js';
 import { Check } from './checks.js';
+import { type Each, Pass } from './each.js';
 import { Lane, stepId } from './lane.js';
 import { StepPromise } from './promises.js';
 import type { Request, StepOptions, Transactions } from './steps.js';
@@ -29,6 +30,8 @@ import { outcomeOf } from './values.js';
 
 /** The store makes a call due when its inner call ends. This is for one in another tenant or cluster. */
 const INNER_WAIT_MS = 60_000;
+/** The feature level that has items. */
+const EACH_LEVEL = 9;
 
 /** Checks the name here, because the store sees that of a read only in a later step's write. */
 function stepRecord({ call }: Attempt, operation: string, id: StepId | undefined): RecordId {
@@ -43,7 +46,7 @@ export function newStep(
   operation: string,
   id: StepId | undefined,
   onFailure: OnFailure,
-  { optional = false, link }: Partial<StepOf>,
+  { optional = false, link, each }: Partial<StepOf>,
 ): Lane {
   const { call, host } = attempt;
   const record = stepRecord(attempt, operation, id);
@@ -53,7 +56,7 @@ export function newStep(
     attempt_id: randomUUID(),
     service: host.service,
     on_failure: onFailure,
-    step_of: { record: call.record, fence: call.grant.fence, optional, link },
+    step_of: { record: call.record, fence: call.grant.fence, optional, link, each },
   });
 }
 
@@ -117,10 +120,7 @@ export class StepRunner {
     if (onFailure !== 'retry') refuseInTransaction(`the step "${name}"`);
     const lane = this.#newStep(request);
     lane.claim.resend_for_s = withinSeconds;
-    if (onFailure !== 'retry' && id !== undefined) {
-      const labels = new Map<string, string>(); // The key has only a digest, which tells a person nothing.
-      if (addLabel(labels, 'id', [id].flat().join(', '))) lane.claim.labels = Object.fromEntries(labels);
-    }
+    if (onFailure !== 'retry' && id !== undefined) lane.claim.labels = idLabel(id);
     if (check) {
       const asker = new Check(name, check);
       lane.check = () => asker.ask(lane, (result) => this.#encode(name, result), attempt.host.transport.logger);
@@ -185,8 +185,36 @@ export class StepRunner {
     throw Object.assign(new NotStoredError(), { message });
   }
 
-  #newStep({ name, id, onFailure, optional }: Request): Lane {
-    const lane = newStep(this.#attempt, name, id, onFailure, { optional });
+  async each<Item>(request: Request, each: Each<Item>): Promise<unknown> {
+    const { name } = request;
+    const attempt = this.#attempt;
+    refuseInTransaction(`the step "${name}"`);
+    const lane = this.#newStep(request, true);
+    lane.claim.needs_level = EACH_LEVEL;
+    lane.work = () => new Pass(attempt, lane, each).run();
+    const outcome = (await attempt.step(lane, 'each')) as Outcome;
+    throwIfDeclined(outcome);
+    const { done, declined } = Object(bodyOf(outcome));
+    if (Number.isInteger(done) && Number.isInteger(declined)) return { done, declined };
+    return unusable(
+      name,
+      (error) => attempt.fail(error),
+      'was resolved without its counts, such as {"done": 1, "declined": 0}.',
+    );
+  }
+
+  /** Ends the attempt if a `map` has more items than the call has steps left. */
+  checkRoom(count: number): void {
+    if (this.#attempt.protocol.hasRoom(count)) return;
+    const error = new ConfigurationError(
+      `steps.map has ${count} items, but a call has ${STEPS_MAX} steps at most. Use steps.each, and finish by hand any call that has already run some of these items.`,
+    );
+    this.#attempt.fail(error);
+    throw error;
+  }
+
+  #newStep({ name, id, onFailure, optional }: Request, each?: true): Lane {
+    const lane = newStep(this.#attempt, name, id, onFailure, { optional, each });
     lane.emit = this.#attempt.host.transport.telemetry.start('run', 'run', name);
     return lane;
   }

@@ -1,6 +1,6 @@
 // The public methods of steps, and the checks of their arguments.
 
-import { takesNoArgument } from '../introspection/runtime/function-source.js';
+import { takesNoArgument, takesNoSecondArgument } from '../introspection/runtime/function-source.js';
 import type { StepId } from '../stored/step-keys.js';
 import type { Records } from '../transport/records.js';
 import { ConfigurationError } from '../values/errors.js';
@@ -24,6 +24,19 @@ export interface OnceOptions<Optional extends boolean = boolean> extends StepOpt
 export interface ResendOptions<Optional extends boolean = boolean> extends OnceOptions<Optional> {
   /** How long the provider remembers a key. For 24 hours, use 23: 82_800. */
   withinSeconds: number;
+}
+
+export interface EachOptions<Item> {
+  /** An item's own identifier, which is the same in every attempt. Its position is none. */
+  id: (item: Item) => StepId;
+  /** How long the provider remembers a key. An item with an unknown outcome is then sent again, and not held. */
+  withinSeconds?: number;
+}
+
+/** The outcomes of the items of `steps.each`, in all attempts together. */
+export interface Counts {
+  done: number;
+  declined: number;
 }
 
 /** What a check has learned. `result` is what the step would have returned. */
@@ -158,12 +171,7 @@ export class Steps {
     options: ResendOptions<Optional> & CheckOptions<T>,
   ): Promise<Result<T, Optional>> {
     return this.#step(name, () => {
-      const seconds = options?.withinSeconds;
-      if (!Number.isInteger(seconds) || seconds < 1 || seconds > RESEND_SECONDS_MAX) {
-        throw new ConfigurationError(
-          `The step "${name}" needs withinSeconds, a whole number. If the provider remembers keys for 24 hours, use 82_800.`,
-        );
-      }
+      const seconds = checkWindow(name, options?.withinSeconds);
       const request = requestOf(name, send, 'resend', options, seconds);
       if (takesNoArgument(send)) {
         throw new ConfigurationError(
@@ -195,6 +203,7 @@ export class Steps {
   /**
    * Calls `work` for each item, up to `limit` at a time, by default 8. It is no step itself: `work` runs steps. It waits
    * for all items. Then it returns their results, or throws the first `DeclinedError`, in the order of the items.
+   * It refuses more items than the call has left of its 256 steps. Use `each` for those.
    */
   map<Item, T>(
     items: Iterable<Item>,
@@ -202,6 +211,37 @@ export class Steps {
     { limit = 8 }: { limit?: number } = {},
   ): Promise<T[]> {
     return this.#runner.watch('map', () => new Batch(this.#runner).map(items, work, limit) as Promise<T[]>, false);
+  }
+
+  /**
+   * One step that calls `work` for any number of items, one after the other, and counts them. Each attempt reads `items`
+   * anew, and skips those whose `id` has an outcome. The step ends when every item has one.
+   *
+   * An item that throws `DeclinedError` is counted, and `NoEffectError` ends the attempt. After any other error the item
+   * is held, and the others go on. With `withinSeconds` it is sent again instead, so give `key` to the provider.
+   */
+  each<Item>(
+    name: string,
+    items: Iterable<Item> | AsyncIterable<Item>,
+    work: (item: Item, key: string) => unknown,
+    options: EachOptions<Item>,
+  ): Promise<Counts> {
+    return this.#step(name, () => {
+      const { id, withinSeconds } = options ?? {};
+      if (typeof id !== 'function' || !(Symbol.iterator in Object(items) || Symbol.asyncIterator in Object(items))) {
+        throw new ConfigurationError(
+          `Pass the items, a function and an id, as in steps.each("${name}", users, send, { id: (user) => user.id }).`,
+        );
+      }
+      const request = requestOf(name, work, 'retry', { ...options, id: undefined });
+      if (request.optional) throw new ConfigurationError(`The step "${name}" has items, so it cannot be optional.`);
+      if (withinSeconds !== undefined && checkWindow(name, withinSeconds) && takesNoSecondArgument(work)) {
+        throw new ConfigurationError(
+          `The step "${name}" would repeat its effects, because its function takes no key. Write (item, key) => … and send the key to the provider, or remove withinSeconds.`,
+        );
+      }
+      return this.#runner.each(request, { items, work, id, withinSeconds });
+    });
   }
 
   /**
@@ -223,6 +263,13 @@ export class Steps {
   #step<T>(name: string, work: () => Promise<unknown>): Promise<T> {
     return this.#runner.watch(name, work, true) as Promise<T>;
   }
+}
+
+function checkWindow(name: string, seconds: number): number {
+  if (Number.isInteger(seconds) && seconds >= 1 && seconds <= RESEND_SECONDS_MAX) return seconds;
+  throw new ConfigurationError(
+    `The step "${name}" needs withinSeconds, a whole number. If the provider remembers keys for 24 hours, use 82_800.`,
+  );
 }
 
 function requestOf(

@@ -79,7 +79,8 @@ export class Writes {
   #failure(lane: Lane, { step, what, ending }: Action): Body {
     const body: Body = { record: lane.record, fence: lane.grant.fence };
     const error = lane.failure?.error;
-    const why = lane.failure ? failureReason(this.host.transport, error) : 'the step was never started';
+    const unfailed = lane.claim.step_of?.each ? 'the step has paused between two items' : 'the step was never started';
+    const why = lane.failure ? failureReason(this.host.transport, error) : unfailed;
     if (ending === 'checked') {
       Object.assign(body, { checked: true, evidence: "the step's check has found no effect" });
       lane.claim.attempt_id = randomUUID(); // It is claimed anew.

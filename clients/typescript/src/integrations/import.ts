@@ -1,14 +1,8 @@
-import { NOT_STARTED, recordsOf } from '../attempt/claiming.js';
+import { NOT_STARTED } from '../attempt/claiming.js';
 import { Clock } from '../attempt/driver.js';
 import { PlainAttempt } from '../attempt/plain.js';
-import {
-  failureReason,
-  failureReport,
-  type Held,
-  needsProof,
-  releaseReport,
-  sendComplete,
-} from '../attempt/requests.js';
+import { failureReason, failureReport, type Held, releaseReport } from '../attempt/requests.js';
+import { claimRows, type Extended, extendRows, reportRows, sendOrQueue, shortestMs } from '../attempt/rows.js';
 import { claimCommand, type RunParams, type Windows } from '../attempt/run.js';
 import type { Semel } from '../client.js';
 import { checkRename, type RenameOptions } from '../stored/former-operations.js';
@@ -23,7 +17,7 @@ import { BATCH_ITEMS_MAX, checkRange } from '../values/limits.js';
 import { type MessageId, messageKey } from '../values/message-key.js';
 import { fromValue } from '../values/outcome.js';
 import { checkRecovery, downstreamUuid, type RecoveryOptions } from '../values/recovery.js';
-import type { ClaimAnswer, ClaimCommand, RecordId } from '../values/wire.js';
+import type { ClaimCommand, RecordId } from '../values/wire.js';
 
 const CONCURRENCY_MAX = 64;
 const FAILURES_KEPT_MAX = 1000;
@@ -89,8 +83,6 @@ export interface ImportReport<Row> {
 type Handler<Row> = (items: Required<ImportItem<Row>>[], context: { signal: AbortSignal }) => unknown;
 type Entry<Row> = { row: Row; index: number; record: RecordId; claim: ClaimCommand };
 type Owned<Row> = Entry<Row> & Held;
-/** The answer to `begin` or `renew`. */
-type Extended = { lease_ms: number } | SemelError;
 
 /**
  * Passes each row to `handler` once, in batches. Run it again to resume.
@@ -113,14 +105,6 @@ export async function importRows<Row>(
 
 function recoveryMethod<Row>({ onFailure }: ImportParams<Row>): RecoveryOptions['onFailure'] {
   return typeof onFailure === 'function' ? undefined : (onFailure ?? undefined);
-}
-
-function shortestMs(answers: Extended[]): number {
-  const leases = answers.map((answer) => {
-    if (answer instanceof SemelError) throw answer;
-    return answer.lease_ms;
-  });
-  return Math.min(...leases);
 }
 
 class Import<Row> {
@@ -181,14 +165,8 @@ class Import<Row> {
       signal?.throwIfAborted();
       // The first round always gets a second: a key that occurs twice in a batch waits for its own first row.
       const mayWait = round === 0 || performance.now() < waitUntil;
-      await this.semel.transport.reports.beforeClaim(
-        pending.flatMap((entry) => recordsOf(entry.claim)),
-        { signal },
-      );
-      const answers = await this.semel.transport.batch<ClaimAnswer>(
-        'claim',
-        pending.map((entry) => entry.claim),
-      );
+      const claims = pending.map((entry) => entry.claim);
+      const answers = await claimRows(this.semel.transport, claims, signal);
       const owned: Owned<Row>[] = [];
       const busy: Entry<Row>[] = [];
       let fatal: SemelError | undefined;
@@ -220,17 +198,12 @@ class Import<Row> {
   /** Begins the rows that have not been cancelled since their claim. They share one attempt, with the shortest of their leases. */
   async #begin(claimed: Owned<Row>[]): Promise<{ owned: Owned<Row>[]; attempt?: PlainAttempt }> {
     const { transport } = this.semel;
-    const lease_ms = claimed[0]?.grant.lease_ms;
     let owned = claimed;
-    const extend = (method: string, call: Call): Promise<Extended[]> => {
-      const commands = owned.map(({ record, grant }) => ({ record, fence: grant.fence, lease_ms }));
-      return transport.batch<{ lease_ms: number }>(method, commands, { ...call, owner: true });
-    };
     let attempt: PlainAttempt | undefined;
     try {
       const clock = new Clock();
       const begun: Extended[] = [];
-      for (const [position, answer] of (await extend('begin', {})).entries()) {
+      for (const [position, answer] of (await extendRows(transport, 'begin', claimed, {})).entries()) {
         const entry = claimed[position] as Owned<Row>;
         if (await lostToCancel(transport, entry.record, answer)) {
           owned = owned.filter((other) => other !== entry);
@@ -239,7 +212,7 @@ class Import<Row> {
         else begun.push(answer);
       }
       if (owned.length === 0) return { owned };
-      const renew = (call: Call) => extend('renew', call).then(shortestMs);
+      const renew = (call: Call) => extendRows(transport, 'renew', owned, call).then(shortestMs);
       attempt = new PlainAttempt(transport, clock, shortestMs(begun), { renew });
       await attempt.enter(this.params.signal);
       return { owned, attempt };
@@ -286,39 +259,13 @@ class Import<Row> {
     const { transport } = this.semel;
     const reports = owned.map(({ record, grant }) => releaseReport(transport, record, grant.fence, evidence));
     // This is on the way out of an error, which a second error must not hide.
-    await Promise.all(reports.map((report) => this.#send(report, transport.timeoutMs)));
+    await Promise.all(reports.map((report) => sendOrQueue(transport, report, transport.timeoutMs)));
   }
 
-  /** Returns the error of a report that is left to the background queue, or refused. */
-  #send(report: Report, timeoutMs: number): Promise<unknown> {
-    const { reports } = this.semel.transport;
-    return reports.send(report, { timeoutMs }).catch((error: unknown) => {
-      reports.failed(report, error);
-      return error;
-    });
-  }
-
-  /** Reports on a batch. Rows that fail go to the background queue, and the first error is returned. */
+  /** Returns the first error of a completion. */
   async #end(method: Report['method'], owned: Owned<Row>[], params: object): Promise<unknown> {
-    const { transport } = this.semel;
-    const commands = owned.map(({ record, grant }) => ({ record, fence: grant.fence, ...params }));
-    const timeoutMs = method === 'complete' ? transport.reportTimeoutMs : transport.timeoutMs;
-    const answers = await transport.batch(method, commands, { owner: true, timeoutMs }).catch((error: unknown) => {
-      if (error instanceof SemelError) return commands.map(() => error);
-      throw error;
-    });
-    const errors = owned.map(async (held, position): Promise<unknown> => {
-      const { record, grant } = held;
-      const [answer, command] = [answers[position], commands[position] as object];
-      if (!(answer instanceof SemelError)) return undefined;
-      const send = (call: Call): Promise<unknown> =>
-        method === 'complete' ? sendComplete(transport, command, held, call) : transport.call(method, command, call);
-      const report = { record, fence: grant.fence, method, status: method, send };
-      if (method === 'complete' && needsProof(answer, grant)) return this.#send(report, timeoutMs);
-      transport.reports.failed(report, answer);
-      return answer;
-    });
-    return (await Promise.all(errors)).find((error) => error !== undefined);
+    const reports = owned.map((row) => ({ row, method, params }));
+    return (await reportRows(this.semel.transport, reports)).error;
   }
 
   #fail({ row, index }: { row: Row; index: number }, error: SemelError): void {

@@ -11,6 +11,7 @@ interface Command {
   fence?: string;
   tenant?: string;
   step_of?: StepOf;
+  item_of?: Pick<StepOf, 'record' | 'fence'>;
   settles_after_ms?: number;
 
   reads?: { record: RecordId }[];
@@ -50,6 +51,7 @@ export class Relay {
       for (const scope of [
         own,
         record,
+        command.item_of?.record,
         link?.call,
         link?.inside,
         ...(command.reads ?? []).map((read) => read.record),
@@ -61,7 +63,9 @@ export class Relay {
     }
     const completions = commands.filter(([name]) => name === 'complete').map(([, command]) => command);
     if (this.crashes > 0 && completions.length > 0) await this.#crash(completions);
-    if (commands.some(([, { fence, step_of }]) => this.#crashedFences.has(step_of?.fence ?? fence))) {
+    if (
+      commands.some(([, { fence, step_of, item_of }]) => this.#crashedFences.has((step_of ?? item_of)?.fence ?? fence))
+    ) {
       return refuse(res, 409, 'stale_fence', 'crashAfterEffect() has ended this attempt');
     }
     const answer = await this.#send(method, body);

@@ -77,13 +77,15 @@ function operationOf(params: { record?: RecordId; items?: object[] }): string | 
 
 /** Makes an older node refuse each claim. The member comes first: a node names only one unknown member. */
 function encode(method: string, params: object): string {
+  if (method === 'claim' && 'needs_level' in params)
+    return JSON.stringify({ needs_level: NEEDS_LEVEL, ...(params as object) });
   if (method === 'claim') return `{"needs_level":${NEEDS_LEVEL},${JSON.stringify(params).slice(1)}`;
   if (method !== 'batch') return JSON.stringify(params);
   const items = (params as { items: object[] }).items.flatMap((item) => Object.entries(item));
   return `{"items":[${items.map(([verb, command]) => `{"${verb}":${encode(verb, command)}}`).join()}]}`;
 }
 
-/** A batch has one kind of command, so a node that is too old for one of its claims has applied nothing. */
+/** A batch of claims has no other command, so a node that is too old for one of its claims has applied nothing. */
 function isFromOlderNode(json: (Partial<Refusal> & { items?: { refused?: Refusal }[] }) | undefined): boolean {
   return Array.isArray(json?.items) ? json.items.some((item) => rejectsLevel(item?.refused)) : rejectsLevel(json);
 }
@@ -216,17 +218,18 @@ export class Transport {
     }
   }
 
-  /** Sends one kind of command for many records, and repeats the items that fail temporarily. */
-  async batch<T>(method: string, commands: object[], call: Call = {}): Promise<(T | SemelError)[]> {
+  /** Sends commands for many records, of one method or each of its own, and repeats the items that fail temporarily. */
+  async batch<T>(methods: string | string[], commands: object[], call: Call = {}): Promise<(T | SemelError)[]> {
+    const methodOf = (index: number) => (typeof methods === 'string' ? methods : (methods[index] as string));
     const deadline = performance.now() + (call.timeoutMs ?? this.timeoutMs);
     const results: (T | SemelError)[] = [];
     let pending = [...commands.keys()];
     for (let attempt = 0; pending.length > 0; attempt++) {
-      const request = { items: pending.map((index) => ({ [method]: commands[index] })) };
+      const request = { items: pending.map((index) => ({ [methodOf(index)]: commands[index] })) };
       const { items } = await this.call<{ items?: Record<string, unknown>[] }>('batch', request, call);
       let pauseMs = backoffMs(attempt);
       pending = pending.filter((index, position) => {
-        const item = items?.[position];
+        const [item, method] = [items?.[position], methodOf(index)];
         if (item?.[method]) {
           results[index] = item[method] as T;
           return false;

@@ -22,3 +22,9 @@ export function addLabel(labels: Map<string, string>, name: unknown, value: unkn
   labels.set(key, text);
   return true;
 }
+
+/** The labels of a step or an item with this id. Its key has only a digest, which tells a person nothing. */
+export function idLabel(id: unknown): Record<string, string> | undefined {
+  const text = toText([id].flat().join(', '), LABEL_VALUE_BYTES_MAX);
+  return text ? { id: text } : undefined;
+}

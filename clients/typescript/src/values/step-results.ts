@@ -2,6 +2,9 @@
 import { DeclinedError, UnusableResultError } from './errors.js';
 import { isDeclined, isStored, NO_RESULT_STATUS, type Outcome } from './outcome.js';
 
+const NOT_STORED =
+  'is too large or not JSON-serializable (such as NaN, a Response or a class with @Exclude()), so it was not stored. Return an id or plain data.';
+
 /** A person who resolves a record may give it any body, or none. */
 export function bodyOf(outcome: Outcome): unknown {
   try {
@@ -21,11 +24,9 @@ export function isHalfDone(outcome: Outcome): boolean {
 }
 
 /** A placeholder for a result that was not stored, so that only code that uses the result fails. */
-export function unusable(step: string, onUse: (error: Error) => void): object {
+export function unusable(step: string, onUse: (error: Error) => void, why = NOT_STORED): object {
   function fail(): never {
-    const error = new UnusableResultError(
-      `The result of the step "${step}" is too large or not JSON-serializable (such as NaN, a Response or a class with @Exclude()), so it was not stored. Return an id or plain data.`,
-    );
+    const error = new UnusableResultError(`The result of the step "${step}" ${why}`);
     onUse(error);
     throw error;
   }

@@ -42,6 +42,8 @@ export interface StepOf {
   record: RecordId;
   fence: string;
   optional: boolean;
+  /** The step has items. */
+  each?: true;
   labels?: Record<string, string>;
   /** Makes the step stand for a call inside this one. `inside` is the step whose function makes that call. */
   link?: { call?: RecordId; inside?: RecordId };
@@ -162,6 +164,8 @@ export interface Grant {
   context?: string;
   traceparent?: string;
   order?: RecordId[];
+  /** For a step with items: their counts, and how long the next one must wait. */
+  items?: { done?: number; declined?: number; open?: number; pause_ms?: number };
   /** An earlier attempt may have acted, so the step's check runs first. */
   check?: { settles_in_ms?: string | number; may_send?: boolean };
 }
