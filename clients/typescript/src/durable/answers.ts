@@ -73,7 +73,7 @@ export function isAboutKey(error: unknown): boolean {
 /** Whether adapters answer this error. They leave a programming error to the framework, which logs it. */
 export function isAnswerable(error: unknown): error is SemelError {
   if (error instanceof DeclinedError) return true;
-  return error instanceof SemelError && callErrors.has(error) && nameOf(error) !== 'misconfigured';
+  return error instanceof SemelError && callErrors.has(error) && ANSWERS.get(nameOf(error))?.status !== 500;
 }
 
 /** `httpAnswer`, with headers that a page on another origin may read. `header` reads those of the response so far. */
@@ -99,5 +99,6 @@ function nameOf(error: SemelError): string {
   if (isAboutKey(error) || hasCode(error, ...INVALID_CALLS, 'invalid_input', 'no_effect')) return error.code;
   if (error.effect !== 'none') return 'unfinished';
   if (hasCode(error, 'invalid_argument', 'quota_exceeded', 'rate_limited')) return error.code;
-  return error.retryable ? 'store_down' : 'misconfigured';
+  if (!error.retryable) return 'misconfigured';
+  return hasCode(error, 'other_key') ? 'failed' : 'store_down';
 }

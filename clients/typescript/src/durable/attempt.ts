@@ -368,8 +368,9 @@ function misuse(why: string, step: string | undefined, enclosing?: string): Erro
 
 /** Wraps an answer about another key, such as an inner call's, which a caller would take for that of its own. */
 function otherKey(cause: SemelError): SemelError {
+  const { retryable, retryAfterMs } = cause;
   const message = `This call has had no effect, because another key that it uses has answered ${cause.code}: ${cause.message}`;
-  return new SemelError('other_key', message, { cause, effect: 'none' });
+  return new SemelError('other_key', message, { cause, effect: 'none', retryable, retryAfterMs });
 }
 
 /** Whether every attempt of this code will have the error. Its message has nothing of the request. */
