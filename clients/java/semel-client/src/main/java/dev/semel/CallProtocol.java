@@ -73,10 +73,20 @@ final class CallProtocol extends Protocol {
     /** Whether an inner call becomes this step. {@code inside} is the step whose function makes the call, or null. */
     boolean takesLink(String id, String inside) {
         StepState outer = steps.get(inside);
-        // An optional step counts as an effect already, and may fail.
-        boolean isPlaced = inside == null || outer != null && outer.is(Phase.RUNNING) && !outer.isOptional;
+        // An optional step counts as an effect already, and may fail. A replay skips finished items and their calls.
+        boolean isPlaced = inside == null
+                || outer != null && outer.is(Phase.RUNNING) && !outer.isOptional && outer.kind != Kind.EACH;
         return isPlaced && !isClosed && !begun.contains(id)
                 && (links.contains(id) || !terms.hasResult() && links.size() < MAX_LINKS);
+    }
+
+    /** Whether a step with items may go on to its next one. */
+    boolean takesItem(double time, String id) {
+        return failure == null && !isHandingOver && isLive(time, id);
+    }
+
+    boolean hasRoom(int furtherSteps) {
+        return begun.stream().filter(id -> !links.contains(id)).count() + furtherSteps <= Terms.MAX_STEPS;
     }
 
     @Override
@@ -155,6 +165,8 @@ final class CallProtocol extends Protocol {
             }
         } else if (ending == Ending.LATER) {
             postpone(step);
+        } else if (ending == Ending.PAUSED) {
+            fail(isHandingOver ? Cause.HAND_OVER : Cause.LEASE, id);
         } else if (ending != Ending.NEEDS_PERSON && canWait && terms.isFirst() && steps.size() == 1
                 && failure == null) {
             if (!step.hasLease && reads.size() < MAX_READS) {

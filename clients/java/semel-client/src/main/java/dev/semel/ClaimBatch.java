@@ -3,6 +3,7 @@ package dev.semel;
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
 import dev.semel.exception.LeaseLostException;
+import dev.semel.exception.NeedsPersonException;
 import dev.semel.exception.SemelException;
 import dev.semel.exception.UnrecordedException;
 import dev.semel.internal.Log;
@@ -95,15 +96,23 @@ final class ClaimBatch implements AutoCloseable {
         return cancelled.contains(claim);
     }
 
-    /** Whether a rerun repeats the row. A recovering one waits, because {@code begin} checks its resend window. */
+    /**
+     * Whether a rerun repeats the row. A recovering one waits, because {@code begin} checks its resend window. So does
+     * a step's item, which the store refuses once its call is stopped or paused.
+     */
     private static boolean mayBeginAhead(Grant claim) {
         OnFailure method = Wire.onFailure(claim.grant).orElse(OnFailure.HOLD);
-        return (method == OnFailure.RESEND || method == OnFailure.RETRY) && !claim.isRecovering();
+        return (method == OnFailure.RESEND || method == OnFailure.RETRY) && !claim.isRecovering() && !claim.isItem;
     }
 
     void complete(Grant claim) {
-        ObjectNode command = claim.completeCommand(Outcomes.toJson(done));
-        Report report = new Report(claim, "complete", done, sender -> claim.sendCompletion(sender, command.deepCopy()));
+        complete(claim, done);
+    }
+
+    void complete(Grant claim, Outcome outcome) {
+        ObjectNode command = claim.completeCommand(Outcomes.toJson(outcome));
+        Report report =
+                new Report(claim, "complete", outcome, sender -> claim.sendCompletion(sender, command.deepCopy()));
         reports.put(claim, new Pending(report, item("complete", command)));
     }
 
@@ -112,7 +121,9 @@ final class ClaimBatch implements AutoCloseable {
     }
 
     void suspend(Grant claim, Throwable error) {
-        report(claim, "suspend", claim.suspendCommand(client.reasonFor(error), Throwables.hasEnded(error)));
+        String reason = Throwables.unwrap(error) instanceof NeedsPersonException why
+                ? why.getMessage() : client.reasonFor(error);
+        report(claim, "suspend", claim.suspendCommand(reason, Throwables.hasEnded(error)));
     }
 
     private void report(Grant claim, String verb, JsonNode command) {

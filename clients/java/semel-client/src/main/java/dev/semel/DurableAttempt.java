@@ -154,6 +154,15 @@ final class DurableAttempt extends Attempt<CallProtocol> {
         return lane.outcome;
     }
 
+    /** Whether a step with items may start its next one. */
+    boolean takesItem(Lane lane) {
+        return read(protocol -> {
+            // The machine may have slept, or a shutdown begun, since the last event.
+            tell(nothing -> { });
+            return protocol.takesItem(protocol.now, lane.id);
+        });
+    }
+
     /** See {@link Steps#added}. */
     boolean added(JsonNode step, boolean isInMap) {
         Action action = tell(protocol -> protocol.added(Lane.idOf(step), isInMap)).get(0);

@@ -31,10 +31,13 @@ import java.time.Duration;
 import java.util.List;
 import java.util.Locale;
 import java.util.Optional;
+import java.util.function.Function;
 
 /** What each kind of step does in a durable function. Any error but a refusal ends the attempt. */
 final class DurableStep<T> {
     private static final int MAX_LABEL_BYTES = 256;
+    /** The feature level that has steps with items. */
+    private static final int ITEMS_LEVEL = 9;
     private static final long MIN_CHECK_PAUSE_MILLIS = 1000;
     private static final long MAX_CHECK_PAUSE_MILLIS = Duration.ofDays(28).toMillis();
 
@@ -96,15 +99,36 @@ final class DurableStep<T> {
         });
     }
 
+    /** {@code within} is null if an item must not be sent again. */
+    <I, E extends Exception> Steps.Counts each(Duration within, Iterable<I> items, Function<I, List<String>> id,
+            Steps.ItemAction<? super I, E> action) throws E {
+        this.<E>perform(Kind.EACH, "retry", () -> {
+            refuseTransaction();
+            var recovery = new RecoveryOptions(within == null ? OnFailure.HOLD : OnFailure.RESEND, within, null);
+            lane.claim.put("needs_level", ITEMS_LEVEL).withObject("/step_of").put("each", true);
+            lane.work = () -> new ItemPass<I>(attempt, lane, recovery, action).through(items.iterator(), id);
+        });
+        JsonNode counts = Wire.parse(lane.outcome.body());
+        return new Steps.Counts(counts.path("done").asLong(-1), counts.path("declined").asLong(-1));
+    }
+
+    static String labelOf(List<String> ids) {
+        return Wire.truncate(String.join(", ", ids), MAX_LABEL_BYTES);
+    }
+
+    private void refuseTransaction() {
+        if (isInTransaction()) {
+            throw new ConfigurationException("A rollback would not undo the step '" + name + "'. Remove the "
+                    + "@Transactional or other transaction around it, and put the writes in a transaction step.");
+        }
+    }
+
     private <E extends Exception> T run(Kind kind, OnFailure method, Duration within, Steps.Call<T, E> function)
             throws E {
         return this.<E>perform(kind, method.name().toLowerCase(Locale.ROOT), () -> {
-            if (isInTransaction()) {
-                throw new ConfigurationException("A rollback would not undo the step '" + name + "'. Remove the "
-                        + "@Transactional or other transaction around it, and put the writes in a transaction step.");
-            }
+            refuseTransaction();
             new RecoveryOptions(method, within, null).addTo(lane.claim, null);
-            String item = Wire.truncate(String.join(", ", ids), MAX_LABEL_BYTES);
+            String item = labelOf(ids);
             if (kind != Kind.RETRY && !item.isEmpty()) {
                 // The key has only a digest, which tells a person nothing.
                 lane.claim.putObject("labels").put("id", item);

@@ -1,5 +1,6 @@
 package dev.semel;
 
+import static dev.semel.ImportRound.MAX_BATCH_SIZE;
 import static java.util.Objects.requireNonNull;
 
 import com.fasterxml.jackson.databind.JsonNode;
@@ -8,7 +9,6 @@ import dev.semel.exception.SemelException;
 import dev.semel.internal.Throwables;
 import dev.semel.internal.Wire;
 import dev.semel.internal.stored.DownstreamUuid;
-import dev.semel.internal.stored.EmptyFields;
 import dev.semel.internal.transport.Api;
 import java.time.Duration;
 import java.util.ArrayList;
@@ -27,7 +27,6 @@ import java.util.function.Consumer;
  * next run repeats them after a crash.
  */
 public final class Importer<R> {
-    private static final int MAX_BATCH_SIZE = 256;
     /** A batch ends early at this size of kept requests, so that its claims fit into one call. */
     private static final int MAX_BATCH_KEPT_BYTES = 1 << 20;
     private static final long POLL_NANOS = 250_000_000;
@@ -69,23 +68,6 @@ public final class Importer<R> {
         void write(T rows) throws E;
     }
 
-    private record Pending<R>(R value, ObjectNode claim) {
-    }
-
-    private record Owned<R>(R value, ObjectNode command, Grant claim) {
-        boolean isRepeat() {
-            return claim.isRecovering() && claim.grant.path("attempt").asInt() > 1;
-        }
-
-        Pending<R> nextAttempt() {
-            return new Pending<>(value, command.deepCopy().put("attempt_id", UUID.randomUUID().toString()));
-        }
-
-        Row<R> row() {
-            return new Row<>(value, claim.downstreamKey(), claim.fence);
-        }
-    }
-
     public static <R> Builder<R> builder(SemelClient client) {
         return new Builder<>(client);
     }
@@ -101,14 +83,13 @@ public final class Importer<R> {
         return new Run<>(batchSize, sink).importAll(rows.iterator());
     }
 
-    private final class Run<E extends Exception> {
-        private final int rowsPerWrite;
+    private final class Run<E extends Exception> extends ImportRound<R, E> {
         private final Sink<List<Row<R>>, E> sink;
         private final Map<ImportStatus, Long> counts = new EnumMap<>(ImportStatus.class);
         private final List<Result<R>> results = new ArrayList<>();
 
         Run(int rowsPerWrite, Sink<List<Row<R>>, E> sink) {
-            this.rowsPerWrite = rowsPerWrite;
+            super(client, rowsPerWrite);
             this.sink = sink;
         }
 
@@ -162,42 +143,8 @@ public final class Importer<R> {
             }
         }
 
-        private List<Pending<R>> claimAndWrite(List<Pending<R>> pending) throws E {
-            pending.forEach(row -> client.reports().admit(RecordId.fromJson(row.claim().get("record"))));
-            Clock clock = client.newClock();
-            List<JsonNode> items = pending.stream().map(row -> ClaimBatch.item("claim", row.claim())).toList();
-            Iterator<JsonNode> answers = client.api().batch(items, false).iterator();
-            List<Pending<R>> busy = new ArrayList<>();
-            List<Owned<R>> owned = new ArrayList<>();
-            for (Pending<R> row : pending) {
-                JsonNode first = answers.next();
-                JsonNode item = !EmptyFields.listAsFormer(row.claim(), first.path("claim")) ? first
-                        : ClaimBatch.item("claim", client.api().call("claim", row.claim()));
-                switch (item.path("claim").path("answer").asText()) {
-                    case "new" -> owned.add(new Owned<>(
-                            row.value(), row.claim(), new Grant(client.api(), row.claim(), item.get("claim"))));
-                    case "in_progress" -> busy.add(row);
-                    default -> results.add(skipped(row.value(), item));
-                }
-            }
-            if (rowsPerWrite == 1 && owned.stream().filter(Owned::isRepeat).count() > 1) {
-                // A kill uses up an attempt of every recovering row that is claimed. So these are released and claimed
-                // singly, or a row that always kills the process would get the rows after it held.
-                new ClaimBatch(client, owned.stream().map(Owned::claim).toList(), clock).close();
-                for (Owned<R> row : owned) {
-                    busy.addAll(claimAndWrite(List.of(row.nextAttempt())));
-                }
-            } else if (!owned.isEmpty()) {
-                try (ClaimBatch batch = new ClaimBatch(client, owned.stream().map(Owned::claim).toList(), clock)) {
-                    for (int at = 0; at < owned.size(); at += rowsPerWrite) {
-                        write(batch, owned.subList(at, Math.min(owned.size(), at + rowsPerWrite)));
-                    }
-                }
-            }
-            return busy;
-        }
-
-        private void write(ClaimBatch batch, List<Owned<R>> claimed) throws E {
+        @Override
+        void write(ClaimBatch batch, List<Owned<R>> claimed) throws E {
             batch.begin(claimed.stream().map(Owned::claim).toList());
             List<Owned<R>> group = new ArrayList<>();
             for (Owned<R> row : claimed) {
@@ -211,7 +158,8 @@ public final class Importer<R> {
                 return;
             }
             try {
-                sink.write(group.stream().map(Owned::row).toList());
+                sink.write(group.stream()
+                        .map(row -> new Row<>(row.value(), row.claim().downstreamKey(), row.claim().fence)).toList());
             } catch (Throwable e) {
                 if (!Throwables.provesNoEffect(e)) {
                     group.forEach(row -> batch.suspend(row.claim(), e));
@@ -228,6 +176,11 @@ public final class Importer<R> {
                 batch.complete(row.claim());
                 results.add(new Result<>(row.value(), ImportStatus.IMPORTED, ""));
             }
+        }
+
+        @Override
+        void skip(R row, JsonNode item) {
+            results.add(skipped(row, item));
         }
 
         private Result<R> skipped(R row, JsonNode item) {

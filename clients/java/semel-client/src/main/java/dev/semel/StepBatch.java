@@ -19,8 +19,6 @@ import java.util.stream.IntStream;
 
 /** One call of {@link Steps#map}. A refusal stops no other item, so every attempt runs the same ones. */
 final class StepBatch {
-    /** A call has no more steps than this. */
-    private static final int MAX_THREADS = 256;
     private static final ThreadLocal<StepBatch> CURRENT = new ThreadLocal<>();
 
     private final DurableSteps source;
@@ -55,6 +53,13 @@ final class StepBatch {
         JpaSession.all().forEach(JpaSession::releaseConnection);
         List<I> todo = new ArrayList<>();
         items.forEach(todo::add);
+        if (!source.attempt().read(protocol -> protocol.hasRoom(todo.size()))) {
+            var error = new ConfigurationException("steps.map has " + todo.size() + " items, but a call has "
+                    + Terms.MAX_STEPS + " steps at most. Use steps.each, and finish by hand any call that has already "
+                    + "run some of these items.");
+            source.attempt().fail(error, null);
+            throw error;
+        }
         List<T> results = new ArrayList<>(Collections.nCopies(todo.size(), null));
         Callable<Void> work = source.carry(() -> {
             CURRENT.set(this);
@@ -67,7 +72,7 @@ final class StepBatch {
             }
             return null;
         });
-        IntStream.range(0, Math.min(todo.size(), Math.min(limit, MAX_THREADS))).mapToObj(number -> start(work))
+        IntStream.range(0, Math.min(todo.size(), limit)).mapToObj(number -> start(work))
                 .toList().forEach(CompletableFuture::join);
         if (errors.isEmpty()) {
             return results;

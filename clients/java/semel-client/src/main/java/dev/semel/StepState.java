@@ -26,10 +26,13 @@ final class StepState extends Lease {
         this.isRead = kind == Kind.RETRY && !isOptional;
     }
 
-    enum Kind { RETRY, ONCE, RESEND, TRANSACTION, LINK }
+    enum Kind { RETRY, ONCE, RESEND, TRANSACTION, LINK, EACH }
 
-    /** How a step's function has ended. After ERROR or LATER, it may have taken effect. ABSENT is a check's verdict. */
-    enum Ending { RESULT, REFUSAL, NO_EFFECT, ERROR, LATER, NEEDS_PERSON, ABSENT }
+    /**
+     * How a step's function has ended. After ERROR or LATER, it may have taken effect. ABSENT is a check's verdict,
+     * and a step with items is PAUSED between two of them.
+     */
+    enum Ending { RESULT, REFUSAL, NO_EFFECT, ERROR, LATER, NEEDS_PERSON, ABSENT, PAUSED }
 
     enum Finding {
         FOUND, NOT_FOUND, REFUSED, LATER, NEEDS_PERSON, UNDECIDED;
@@ -119,7 +122,7 @@ final class StepState extends Lease {
         if (ending == Ending.NEEDS_PERSON) {
             return Action.send(id, "suspend", "needs_person");
         }
-        boolean isHarmless = ending == Ending.NO_EFFECT || kind == Kind.RETRY || isChecked;
+        boolean isHarmless = ending == Ending.NO_EFFECT || kind == Kind.RETRY || kind == Kind.EACH || isChecked;
         return Action.send(id, isHarmless ? "release" : "suspend", null);
     }
 }

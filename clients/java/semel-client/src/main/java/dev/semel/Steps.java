@@ -12,6 +12,7 @@ import java.sql.SQLException;
 import java.time.Duration;
 import java.util.List;
 import java.util.UUID;
+import java.util.function.Function;
 import java.util.stream.Stream;
 
 /**
@@ -64,6 +65,35 @@ public final class Steps {
         T call(I item) throws E;
     }
 
+    /** The effect for one item of {@link #each}. The key is that item's own, for a provider that takes one. */
+    @FunctionalInterface
+    public interface ItemAction<I, E extends Exception> {
+        void run(I item, String idempotencyKey) throws E;
+    }
+
+    /**
+     * The outcomes of the items of {@link #each}, in all attempts together. If a person has resolved the step without
+     * its counts, reading one throws a {@link ConfigurationException}.
+     */
+    public record Counts(long done, long declined) {
+        @Override
+        public long done() {
+            return known(done);
+        }
+
+        @Override
+        public long declined() {
+            return known(declined);
+        }
+
+        private static long known(long count) {
+            if (count < 0) {
+                throw new ConfigurationException("The step was resolved without its counts. Do without them.");
+            }
+            return count;
+        }
+    }
+
     /** The steps for one item of a loop. Its ids are strings, integers or UUIDs, and the same in every attempt. */
     public Steps forItem(Object... itemIds) {
         return new Steps(source, Stream.concat(ids.stream(), Stream.of(itemIds).map(Steps::idText)).toList());
@@ -85,6 +115,39 @@ public final class Steps {
      */
     public <I, T, E extends Exception> List<T> map(Iterable<I> items, int limit, ItemCall<I, T, E> function) throws E {
         return new StepBatch(source).run(items, limit, requireNonNull(function, "function"));
+    }
+
+    /**
+     * One step that runs the action at most once for each of any number of items, one after the other.
+     *
+     * <p>Each attempt reads the items anew, and skips those that have an outcome. A {@link DeclinedException} is
+     * counted, and a {@code NoEffectException} pauses the step. After any other exception the item is held, and the
+     * others go on. The step ends when every item has an outcome.
+     *
+     * <pre>{@code
+     * Steps.Counts counts = steps.each("mail", users, User::id, (user, key) -> mailer.send(user));
+     * }</pre>
+     *
+     * @param id gives an item's id as {@link #forItem} takes it, or a list of such. One that occurs twice runs once.
+     */
+    public <I, E extends Exception> Counts each(
+            String name, Iterable<I> items, Function<? super I, ?> id, ItemAction<? super I, E> action) throws E {
+        return runEach(name, null, items, id, action);
+    }
+
+    /** A step with items that are sent again after a failure, as by {@link #resend}. */
+    public <I, E extends Exception> Counts each(String name, Duration within, Iterable<I> items,
+            Function<? super I, ?> id, ItemAction<? super I, E> action) throws E {
+        return runEach(name, requireNonNull(within, "within"), items, id, action);
+    }
+
+    private <I, E extends Exception> Counts runEach(String name, Duration within, Iterable<I> items,
+            Function<? super I, ?> id, ItemAction<? super I, E> action) throws E {
+        Function<I, List<String>> texts = item -> {
+            Object given = id.apply(item);
+            return given instanceof List<?> parts ? parts.stream().map(Steps::idText).toList() : List.of(idText(given));
+        };
+        return step(name, Void.class, false).each(within, items, texts, requireNonNull(action, "action"));
     }
 
     /**

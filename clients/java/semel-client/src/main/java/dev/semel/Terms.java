@@ -16,6 +16,9 @@ import java.util.Set;
  */
 record Terms(List<String> order, Set<String> links, Set<String> earlier, boolean mayLackSteps, boolean isFirst,
         boolean hasResult, boolean settles, double patience) {
+    /** A call has no more steps than this, apart from its inner calls. */
+    static final int MAX_STEPS = 256;
+
     static Terms withoutSteps(boolean hasResult) {
         return new Terms(List.of(), Set.of(), Set.of(), false, false, hasResult, false, 0);
     }

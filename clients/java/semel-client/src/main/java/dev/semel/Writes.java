@@ -125,7 +125,7 @@ final class Writes {
         Grant grant = lane.grant;
         Throwable error = lane.error == null ? null : Throwables.unwrap(lane.error);
         String why = !grant.isStep ? lane.reason : members.has("checked") ? "the step's check has found no effect"
-                : error == null ? "the step was never started" : describe(error);
+                : error == null ? "the step has stopped before its next effect" : describe(error);
         boolean hasEnded = grant.isStep ? error == null || Throwables.hasEnded(lane.error) : lane.hasEnded;
         ObjectNode command =
                 (write.is("release") ? grant.releaseCommand(why) : grant.suspendCommand(why, hasEnded)).setAll(members);

@@ -30,12 +30,12 @@ class LayersTest {
                     Attempt Checkpoint Claim ClaimAnswer ClaimBatch ClaimResult Clock Grant Handler KeyRequest KeyStatus
                     Lane OutcomeLabels RecoveryOptions Replay Report ReportQueue RunRequest RunResult SemelClient
                     SemelClientBuilder ShutdownHook Withdrawal Writes"""),
-            new Layer("helpers", "Importer ImportStatus ImportSummary MessageConsumer SemelOpenTelemetry"),
+            new Layer("helpers", "Importer ImportRound ImportStatus ImportSummary MessageConsumer SemelOpenTelemetry"),
             new Layer("receipts", """
                     JdbcReceipts ReceiptOwner ReceiptRun Resolver ResolverHandler ResolverRequest Verdict"""),
             new Layer("durable", """
                     Check DurableAttempt DurableCalls DurableFunction DurableFunctions DurableSlots DurableStep
-                    DurableSteps DurableWorker OptionalSteps StepBatch Steps"""),
+                    DurableSteps DurableWorker ItemPass OptionalSteps StepBatch Steps"""),
             new Layer("http", "MiddlewareSupport servlet.*"),
             new Layer("spring", "spring.*"),
             new Layer("testing", "junit.*"));

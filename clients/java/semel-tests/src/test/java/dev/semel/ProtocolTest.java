@@ -53,7 +53,7 @@ class ProtocolTest {
             } else {
                 assertThat(protocol.wakeAt).as(line).isGreaterThan(now);
             }
-            if (words.get(1).matches("live|link|tried")) {
+            if (words.get(1).matches("live|link|tried|next|room")) {
                 assertThat(event + (ask(protocol, now, words) ? " -> yes" : " -> no")).as(lines.get(0)).isEqualTo(line);
                 continue;
             }
@@ -74,6 +74,8 @@ class ProtocolTest {
             case "live" -> protocol.isLive(now, words.get(2));
             case "link" -> ((CallProtocol) protocol).takesLink(
                     words.get(2), words.size() > 3 ? words.get(3) : null);
+            case "next" -> ((CallProtocol) protocol).takesItem(now, words.get(2));
+            case "room" -> ((CallProtocol) protocol).hasRoom(Integer.parseInt(words.get(2)));
             default -> Protocol.mayTryAgain(Integer.parseInt(words.get(2)));
         };
     }

@@ -143,7 +143,8 @@ final class Relay {
                 named.put("tenant", test.tenant(named.path("tenant").asText("default")));
             }
         }
-        Stream.of("step_of", "after").filter(command::has).forEach(part -> moveToTenant(test, call, command.get(part)));
+        Stream.of("step_of", "item_of", "after").filter(command::has)
+                .forEach(part -> moveToTenant(test, call, command.get(part)));
         command.path("reads").forEach(read -> moveToTenant(test, call, read));
     }
 
