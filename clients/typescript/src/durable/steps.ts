@@ -1,6 +1,6 @@
 // The public methods of steps, and the checks of their arguments.
 
-import { takesNoArgument, takesNoSecondArgument } from '../introspection/runtime/function-source.js';
+import { takesNoArgument } from '../introspection/runtime/function-source.js';
 import type { StepId } from '../stored/step-keys.js';
 import type { Records } from '../transport/records.js';
 import { ConfigurationError } from '../values/errors.js';
@@ -235,7 +235,7 @@ export class Steps {
       }
       const request = requestOf(name, work, 'retry', { ...options, id: undefined });
       if (request.optional) throw new ConfigurationError(`The step "${name}" has items, so it cannot be optional.`);
-      if (withinSeconds !== undefined && checkWindow(name, withinSeconds) && takesNoSecondArgument(work)) {
+      if (withinSeconds !== undefined && checkWindow(name, withinSeconds) && takesNoArgument(work, 1)) {
         throw new ConfigurationError(
           `The step "${name}" would repeat its effects, because its function takes no key. Write (item, key) => … and send the key to the provider, or remove withinSeconds.`,
         );
