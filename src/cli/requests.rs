@@ -123,6 +123,11 @@ pub(super) fn needs_older_sdk(request: &Json) -> bool {
         && member(request, "reason") != "restored"
 }
 
+/// Why a step has asked for a person, if it has.
+pub(super) fn question(step: &Json) -> Option<String> {
+    (member(step, "needs_person") == "true").then(|| member(step, "reason"))
+}
+
 /// What `--step` takes.
 pub(super) fn step_name(step: &Json) -> String {
     step_names::step_name(&member(step, "record.operation"), &member(step, "record.key"))

@@ -72,13 +72,18 @@ pub(super) fn steps(record: &Json) -> String {
     format!("\n{}{gap}{notes}", table(&["STEP", "STATE", "WAITS FOR", "OPTIONAL", "DOWNSTREAM KEY"], &rows))
 }
 
-/// A line that says which inner call or which item of a loop a step stands for.
+/// A line that says which inner call or which item of a loop a step stands for, and why it needs a person.
 fn note(step: &Json) -> Option<String> {
     let [operation, key, id] = ["call.operation", "call.key", "labels.id"].map(|path| printable(&member(step, path)));
     let name = printable(&requests::step_name(step));
     match step.member("call") {
         Some(_) => Some(format!("{name} is the call of {operation} with the key {key}.\n")),
-        None => (!id.is_empty()).then(|| format!("{name} is for {id}.\n")),
+        None => {
+            let item = (!id.is_empty()).then(|| format!("{name} is for {id}.\n"));
+            let question =
+                requests::question(step).map(|reason| format!("{name} needs a person: {}\n", printable(&reason)));
+            item.into_iter().chain(question).reduce(|item, question| item + &question)
+        }
     }
 }
 

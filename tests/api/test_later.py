@@ -174,6 +174,58 @@ def test_result_does_not_show_the_outcome_of_a_plain_key(api: Api) -> None:
     assert api("result", record=record)["code"] == "not_found"
 
 
+@pytest.mark.parametrize(("data", "detail"), [(json.dumps("x" * 16_384), "at most 16384"), ("{", "JSON")], ids=[1, 2])
+def test_data_that_cannot_be_stored_holds_its_call(api: Api, data: str, detail: str) -> None:
+    call = Call(api, supports=LATER)
+    answer = api("suspend", **call.owner, ending="wait", data=data)
+    assert (answer["held"], answer["activity"], answer["accepted"]) == ("code", "held", True)
+    assert detail in call.read()["reason"]
+
+
+def test_a_caller_is_told_what_an_open_call_is_doing(api: Api) -> None:
+    def told() -> set[tuple[str, bool]]:
+        answers = [api("result", record=call.record), api("claim", **call.claim | {"start": True})]
+        assert api("key-status", record=call.record)["activity"] == answers[0]["activity"]
+        return {(answer["activity"], answer.get("accepted", False)) for answer in answers}
+
+    call = Call(api, supports=LATER)
+    assert told() == {("running", False), ("running", True)}, "a start is a promise"
+    answer = wait(call)
+    assert answer["activity"] == "waiting" and HOUR_MS - WAIT_S * 1000 < answer["retry_after_ms"] <= HOUR_MS
+    assert api("result", record=call.record)["activity"] == "waiting"
+    call.attempt()
+    answer = api("suspend", **call.owner, ending="hand_over")
+    assert (answer["activity"], answer["accepted"], answer["retry_after_ms"]) == ("queued", True, 1000)
+    assert told() == {("queued", True)}
+    api("stop", record=call.record, reason="fraud")
+    assert told() == {("held", True)}
+
+
+def test_a_grant_lists_every_step_that_was_begun(api: Api) -> None:
+    call = Call(api, supports=LATER)
+    assert "begun_steps" not in call.grant
+    call.run("read", method="retry")
+    call.run("charge")
+    call.fail_step("mail", False, optional=True)
+    call.fail_step("ship", False)
+    call.fail()
+    call.attempt()
+    assert sorted(step["operation"] for step in call.grant["begun_steps"]) == ["charge", "mail", "read", "ship"]
+    assert "may_lack_steps" not in call.grant
+
+
+def test_a_step_that_needs_a_person_shows_why_and_can_be_tried_again(box: Sandbox, api: Api) -> None:
+    call = Call(api, supports=LATER)
+    step = {"record": call.name_of("paid"), "fence": call.start("paid", method="retry")["fence"]}
+    api("suspend", **step, needs_person=True, reason="paid 5 of 9")
+    call.fail()
+    assert (call.read()["held"], due(api)) == ("step", []) and "continue" in call.read()["actions"]
+    assert call.read("paid")["actions"] == ["completed", "no_effect", "declined"]
+    assert "paid needs a person: paid 5 of 9" in box.run("get", "checkout", call.key, "--endpoint", api.node.url).stdout
+    api("continue", record=call.record, reason="the rest has arrived")
+    until(lambda: due(api) == [call.key], "the call to be due")
+
+
 def test_bad_input_is_named_and_changes_nothing(api: Api) -> None:
     call = Call(api, supports=LATER)
     step = {"record": call.name_of("paid"), "fence": call.start("paid", method="retry")["fence"]}
@@ -182,8 +234,10 @@ def test_bad_input_is_named_and_changes_nothing(api: Api) -> None:
         ("suspend", step | {"later_ms": LIMIT_MS + 1}, "28 days"),
         ("suspend", step | {"later_ms": 1, "retry_after_ms": 1}, "not both"),
         ("release", step | {"later_ms": 1, "checked": True}, "combined with checked"),
-        ("suspend", call.owner | {"ending": "wait", "data": json.dumps("x" * 16_384)}, "at most 16384"),
-        ("suspend", call.owner | {"ending": "wait", "data": "{"}, "JSON"),
+        ("suspend", step | {"needs_person": True}, "needs a reason"),
+        ("suspend", step | {"needs_person": True, "reason": "why", "later_ms": 1}, "combined with needs_person"),
+        ("suspend", call.owner | {"replaced_labels": [{"name": "a", "value": "1"}] * 513}, "at most 512"),
+        ("suspend", call.owner | {"replaced_labels": [{"name": "a", "value": "1" * 257}]}, "label's value"),
         ("suspend", call.owner | {"data": "1"}, "needs the ending wait"),
         ("claim", call.step_claim("ship") | {"settles_after_ms": 0}, "more than 0"),
         ("claim", call.step_claim("look", method="retry") | {"settles_after_ms": 1}, "hold or resend"),

@@ -71,11 +71,11 @@ def test_a_message_names_the_requests_that_were_held_last(box):
     hold("no-label", "globex")
     hold("hostile", labels={"order": "x\n~!touch broken"})
     hold("goes-on", on_failure="retry")
-    request = node.claim("with-step", steps=True, labels={"order": "mailed"})
+    request = node.claim("with-step", steps=True, durable=True, kept_request="{}", labels={"order": "mailed"})
     owner = {"record": {"operation": "pay", "key": "with-step"}, "fence": request["fence"]}
     step = {"record": {"operation": "mail", "key": request["downstream_key"]}}
     claim = node.api("claim", step | {"request": {}, "on_failure": "hold", "step_of": owner})
-    node.api("suspend", step | {"fence": claim["fence"]})
+    node.api("suspend", step | {"fence": claim["fence"], "needs_person": True, "reason": "no such address"})
     node.api("suspend", owner)
 
     def message():
@@ -85,7 +85,7 @@ def test_a_message_names_the_requests_that_were_held_last(box):
 
     text = eventually(message)
     names = re.findall(r"(?m)^  (\w+: .*)", text)
-    assert len(names) == 10 and names[0] == "acme: pay order=mailed"
+    assert len(names) == 10 and names[0] == "acme: pay order=mailed (no such address)"
     assert {"globex: pay no-label", *(f"acme: pay order={number}" for number in range(5, 12))} < set(names)
     assert not [part for part in ("cart-", "goes-on", "sml_", "\n~", token("acme")) if part in text]
 

@@ -205,6 +205,9 @@ fn summary(request: &Record, now: Time) -> &'static str {
     let has_held_step = recovery.steps.iter().any(|step| step.record.recovery.triage.needs_person());
     match (request.state, recovery.triage.waits_for) {
         _ if let Some(text) = recovery.held.and_then(explanation) => text,
+        _ if recovery.steps.iter().any(|step| step.record.recovery.has_asked) => {
+            "One of its steps has asked for a person, and its reason says why. Once that step is settled, the call goes on."
+        }
         _ if recovery.held.is_none() && recovery.lapses >= Some(LAPSES_LISTED) => {
             "Its process keeps dying or hanging, so workers try it ever more rarely. Have the cause fixed, and then continue it."
         }
@@ -261,6 +264,9 @@ fn explanation(held: &str) -> Option<&'static str> {
              the call has acted on a wrong refusal. Look at the provider and mend it, and then continue the call."
         }
         "code" => "Its code fails in the same way in every attempt. Have a fix deployed, and then continue it.",
+        "unsupported" => {
+            "Its worker can't restore its context. It goes on when a worker has its caller's context hook."
+        }
         "inner_call" => "A call inside it needs a person. Once that one has ended, this one goes on.",
         "diverged" => "Its code has changed since it started. It goes on when code with the same steps is deployed.",
         "restored" => {

@@ -136,6 +136,7 @@ impl Calls for Fake {
             version: Some(index),
             held: None,
             waiting: None,
+            open_call: None,
             index,
         })
     }

@@ -184,6 +184,7 @@ bugs! {
     CheckCountsAsSent = "check_counts_as_sent": "A check that dies puts off the time from which the next one counts.";
     WakeDuringAttemptLost = "wake_during_attempt_lost": "A wake is dropped if the call is running.";
     EarlyWakeLost = "early_wake_lost": "A call doesn't look again after it has stored a label that a webhook has missed.";
+    ReplacedLabelDropped = "replaced_label_dropped": "Only the last value of a label wakes its call.";
     ResultOfOtherUser = "result_of_other_user": "A call's result is looked up without its principal.";
     OptionalStepAfterUndo = "optional_step_after_undo": "An optional step runs late although the function may have undone it.";
     RestoredWaitKept = "restored_wait_kept": "A call keeps waiting although a restore may have lost its wake.";

@@ -41,7 +41,7 @@
 //! 3. **One code path.** All attempts of a durable call together have the effects of one run of its function.
 //!    R32 to R34, R44 to R48, R50, R52, R54, R55, R64 and R77.
 //! 4. **Progress.** While a worker runs, its steps return and no quota is used up, each call finishes or is held for a
-//!    stated reason. R49, R53, R56 to R59, R61 and R62.
+//!    stated reason. R49, R53, R56 to R59, R61, R62 and R80 to R82.
 //! 5. **Final answers.** A recorded outcome never changes, and no effect begins under a cancelled key.
 //!    R4, R25, R36, R37, R40, R41, R70 and R71.
 //! 6. **User isolation.** A call reaches only the requests of the principal that it names. R9, R28 and R39.

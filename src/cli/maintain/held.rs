@@ -67,11 +67,13 @@ fn newest(connection: &Connection) -> Result<Vec<Json>, Failure> {
     held.iter().rev().filter_map(|record| table.request_of(&node, record).transpose()).take(NAMED_MAX).collect()
 }
 
-/// The operation and the labels. The key is sent only if there is no label.
+/// The operation, the labels, and why a step has asked for a person. The key is sent only if there is no label.
 fn line(request: &Json) -> String {
     let labels = requests::labels(request);
     let name = if labels.is_empty() { member(request, "record.key") } else { labels.join(" ") };
     let tenant = Some(member(request, "record.tenant")).filter(|tenant| tenant != "default");
-    let parts = [tenant.map(|tenant| format!("{tenant}:")), Some(member(request, "record.operation")), Some(name)];
+    let reason = requests::steps_of(request).iter().find_map(requests::question).map(|reason| format!("({reason})"));
+    let parts =
+        [tenant.map(|tenant| format!("{tenant}:")), Some(member(request, "record.operation")), Some(name), reason];
     printable(&parts.into_iter().flatten().collect::<Vec<_>>().join(" ")).chars().take(LINE_CHARS_MAX).collect()
 }

@@ -15,7 +15,7 @@ use semel_records::data::{
 use crate::{
     auth::Permissions,
     service::{
-        answer::{CANCELLED, OpenKeysAnswer, RecordRecovery, Step, Waiting, *},
+        answer::{Activity, CANCELLED, OpenKeysAnswer, RecordRecovery, Step, Waiting, *},
         cancel::key_status::{KeyState, StatusAnswer},
         durable::{due::DueAnswer, wake::WakeAnswer},
         request::{Checkpoint, OwnerKind},
@@ -110,17 +110,21 @@ impl From<ClaimAnswer> for v1::ClaimAnswer {
             }),
             check: claim.recovery.check.map(|it| v1::Check { settles_in_ms: it.settles_in_ms, may_send: it.may_send }),
             waiting: claim.recovery.waiting.map(|waiting| Box::new((*waiting).into())),
+            activity: claim.recovery.open_call.map(|call| call.activity.as_str().to_owned()),
+            accepted: claim.recovery.open_call.and_then(|call| call.is_accepted.then_some(true)),
             ..v1::ClaimAnswer::default()
         };
         if let Some(stored) = claim.recovery.stored {
             (m.kept_request, m.context, m.traceparent) = (stored.arguments, stored.context, stored.traceparent);
             m.order = stored.order.into_iter().map(Into::into).collect();
+            m.begun_steps = stored.begun_steps.into_iter().map(Into::into).collect();
+            m.may_lack_steps = stored.may_lack_steps.then_some(true);
         }
         match claim.found {
             Found::New(new) => grant(&mut m, *new),
             Found::InProgress { retry_after_ms, since } => {
                 m.set_answer(v1::Answer::InProgress);
-                m.retry_after_ms = Some(retry_after_ms);
+                m.retry_after_ms = claim.recovery.open_call.and_then(|call| call.due_in_ms).or(Some(retry_after_ms));
                 m.since = Some(time(since));
             }
             Found::Completed(replay) => {
@@ -176,6 +180,9 @@ impl From<OwnerAnswer> for v1::OwnerAnswer {
             version: answer.version.map(|version| version.0),
             held: answer.held.map(str::to_owned),
             waiting: answer.waiting.map(|waiting| Box::new((*waiting).into())),
+            activity: answer.open_call.map(|call| call.activity.as_str().to_owned()),
+            accepted: answer.open_call.and_then(|call| call.is_accepted.then_some(true)),
+            retry_after_ms: answer.open_call.and_then(|call| call.due_in_ms),
             index: answer.index.0,
         }
     }
@@ -196,6 +203,7 @@ impl From<Record> for v1::Record {
             step_count,
             wants_receipt_fence,
             is_durable,
+            has_asked: _,
             held,
             lapses,
             waiting,
@@ -270,6 +278,7 @@ impl From<WakeAnswer> for v1::WakeAnswer {
 
 impl From<Step> for v1::Step {
     fn from(step: Step) -> Self {
+        let needs_person = step.record.recovery.has_asked.then_some(true);
         let v1::Record { record, state, on_failure, next, reason, waits_for, actions, downstream_key, labels, .. } =
             step.record.into();
         let (optional, downstream_key) = (step.is_optional, Some(downstream_key));
@@ -285,6 +294,7 @@ impl From<Step> for v1::Step {
             downstream_key,
             labels,
             call: step.call.map(Into::into),
+            needs_person,
         }
     }
 }
@@ -311,10 +321,8 @@ impl From<StatusAnswer> for v1::StatusAnswer {
             KeyState::Cancelled => v1::KeyState::Cancelled,
         };
         let open_call = record.as_ref().filter(|it| it.recovery.is_durable && it.completed_at.is_none());
-        let activity = open_call.map(|call| match (call.recovery.held, &call.recovery.waiting) {
-            (Some(_), _) => "held",
-            (None, Some(_)) => "waiting",
-            (None, None) => "running",
+        let activity = open_call.map(|call| {
+            Activity::of(call.state, call.recovery.held.is_some(), call.recovery.waiting.is_some()).as_str()
         });
         Self {
             state: state.into(),

@@ -11,6 +11,7 @@ use semel_core::{
     refusal::Refusal,
 };
 use semel_proto::v1;
+use semel_records::data::CallEnding;
 use semel_records::data::{LapseRule, ResolverOptions, StateWord};
 
 use crate::{
@@ -208,7 +209,11 @@ fn steps(own: &RecordName, m: &mut v1::ClaimRequest) -> Checked<(bool, Option<Bo
     let (is_optional, after) = (of.optional.unwrap_or(false), functions::after(m.after.take())?);
     let reads = functions::reads(std::mem::take(&mut m.reads))?;
     let link = of.link.map(|link| functions::link(link, own, m.on_failure(), is_optional)).transpose()?;
-    Ok((false, Some(Box::new(RequestOfStep { record, fence, is_optional, labels, after, reads, link }))))
+    let replaced_labels = later::replaced_labels(of.replaced_labels)?;
+    Ok((
+        false,
+        Some(Box::new(RequestOfStep { record, fence, is_optional, labels, replaced_labels, after, reads, link })),
+    ))
 }
 
 /// Refuses a claim that relies on the rules of a later release.
@@ -324,6 +329,7 @@ impl TryFrom<v1::CompleteRequest> for OwnerRequest {
         Ok(OwnerRequest {
             claim,
             labels,
+            replaced_labels: later::replaced_labels(m.replaced_labels)?,
             receipt_fence,
             after,
             reads,
@@ -355,7 +361,7 @@ impl TryFrom<v1::SuspendRequest> for OwnerRequest {
     type Error = Refusal;
 
     fn try_from(m: v1::SuspendRequest) -> Checked<Self> {
-        if m.ending.is_some() {
+        if m.ending.is_some() || m.needs_person() {
             return Suspend { message: m, in_flight: true }.try_into();
         }
         if m.ended() {
@@ -364,7 +370,8 @@ impl TryFrom<v1::SuspendRequest> for OwnerRequest {
         let (record, fence) = (record(m.record)?, fence(m.fence)?);
         let action = OwnerAction::Suspend { reason: reason(m.reason)? };
         let (delay, data) = (later::delay(m.later_ms, m.retry_after_ms, None)?, later::data(m.data, None)?);
-        Ok(OwnerRequest { labels: Labels::parse(m.labels)?, delay, data, ..OwnerRequest::new(record, fence, action) })
+        let (labels, replaced_labels) = (Labels::parse(m.labels)?, later::replaced_labels(m.replaced_labels)?);
+        Ok(OwnerRequest { labels, replaced_labels, delay, data, ..OwnerRequest::new(record, fence, action) })
     }
 }
 
@@ -381,13 +388,31 @@ impl TryFrom<Suspend> for OwnerRequest {
         if !in_flight {
             return m.try_into();
         }
-        let (record, fence) = (record(m.record)?, fence(m.fence)?);
-        let action = OwnerAction::SuspendInFlight { reason: reason(m.reason)? };
-        let labels = Labels::parse(m.labels)?;
+        let (ended, needs_person) = (m.ended(), m.needs_person());
+        let (record, fence, reason) = (record(m.record)?, fence(m.fence)?, reason(m.reason)?);
+        let (labels, replaced_labels) = (Labels::parse(m.labels)?, later::replaced_labels(m.replaced_labels)?);
         let ending = m.ending.as_deref().map(functions::ending).transpose()?;
-        let delay = later::delay(m.later_ms, m.retry_after_ms, ending.and(Some("ending")))?;
-        let (ended, data) = (m.ended == Some(true), later::data(m.data, ending)?);
-        Ok(OwnerRequest { ended, ending, delay, data, labels, ..OwnerRequest::new(record, fence, action) })
+        // A pause keeps the call too.
+        let keeps = ending == Some(CallEnding::Keep) && m.retry_after_ms.is_some_and(|ms| ms > 0);
+        let (ended, ending) = (ended || keeps, ending.filter(|_| !keeps));
+        if needs_person && (ending.is_some() || reason.is_none()) {
+            return Err(Refusal::invalid("needs_person needs a reason for that person, and takes no ending"));
+        }
+        let excluded = ending.and(Some("ending")).or(needs_person.then_some("needs_person"));
+        let delay = later::delay(m.later_ms, m.retry_after_ms, excluded)?;
+        let suspend = |reason| OwnerRequest {
+            labels,
+            replaced_labels,
+            ..OwnerRequest::new(record, fence, OwnerAction::SuspendInFlight { reason })
+        };
+        match later::data(m.data, ending) {
+            // A refusal would leave the call to lapse in every attempt, as if its process had died.
+            Err(refusal) if ending == Some(CallEnding::Wait) => {
+                let why = format!("a step's Later can't be stored: {}", refusal.detail);
+                Ok(OwnerRequest { needs_person: true, ..suspend(Some(Statement::parse("data", why)?)) })
+            }
+            data => Ok(OwnerRequest { ended, ending, delay, data: data?, needs_person, ..suspend(reason) }),
+        }
     }
 }
 

@@ -80,6 +80,48 @@ pub struct AnswerRecovery {
     pub check: Option<Check>,
     /// Set if the call waits for an outcome.
     pub waiting: Option<Box<Waiting>>,
+    /// Set for an open call that the claim doesn't run.
+    pub open_call: Option<OpenCall>,
+}
+
+/// What an open call is doing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Activity {
+    /// No attempt runs, and a worker will take it.
+    Queued,
+    Running,
+    Waiting,
+    Held,
+}
+
+impl Activity {
+    pub(crate) fn of(state: StateWord, is_held: bool, is_waiting: bool) -> Self {
+        match state {
+            _ if is_held => Self::Held,
+            _ if is_waiting => Self::Waiting,
+            StateWord::InProgress => Self::Running,
+            _ => Self::Queued,
+        }
+    }
+
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Queued => "queued",
+            Self::Running => "running",
+            Self::Waiting => "waiting",
+            Self::Held => "held",
+        }
+    }
+}
+
+/// What the callers of an open call are told.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OpenCall {
+    pub(crate) activity: Activity,
+    /// No failure frees its key.
+    pub(crate) is_accepted: bool,
+    /// The time until its next attempt, if it is queued or waits.
+    pub(crate) due_in_ms: Option<u32>,
 }
 
 /// What the check of a step may conclude. The fields are described in `records.proto`.
@@ -100,6 +142,8 @@ impl Check {
 /// What a further attempt at a call runs on. The fields are described in `records.proto`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct StoredCall {
+    pub(crate) begun_steps: Vec<RecordId>,
+    pub(crate) may_lack_steps: bool,
     pub(crate) arguments: Option<String>,
     pub(crate) context: Option<String>,
     pub(crate) traceparent: Option<String>,
@@ -242,6 +286,8 @@ pub struct OwnerAnswer {
     pub held: Option<&'static str>,
     /// What that call waits for instead.
     pub waiting: Option<Box<Waiting>>,
+    /// What its callers are told.
+    pub open_call: Option<OpenCall>,
     /// The position that the answer reflects.
     pub index: Position,
 }
@@ -328,6 +374,8 @@ pub struct RecordRecovery {
     pub held: Option<&'static str>,
     /// For a call: the attempts in a row that have lapsed without a new result.
     pub lapses: Option<u32>,
+    /// For a step: it has asked for a person.
+    pub has_asked: bool,
     /// Set for a call or a step that waits for an outcome.
     pub waiting: Option<Waiting>,
     /// When it may have taken effect.

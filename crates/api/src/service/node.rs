@@ -38,6 +38,7 @@ use super::{
         detached::{self, ResultRequest},
         due::{self, DueAnswer, DueRequest},
         probes::Probes,
+        suspects::Suspects,
         wake::{self, WakeAnswer, WakeRequest},
     },
     held::attention::{Attention, HeldRequests},
@@ -82,6 +83,7 @@ pub struct Service<L> {
     receipt_tables: ReceiptTables,
     bookmarks: due::Bookmarks,
     probes: Probes,
+    suspects: Suspects,
     /// What was turned away, for people to see.
     pub seen: Arc<Seen>,
 }
@@ -116,6 +118,7 @@ impl<L: Log> Service<L> {
             receipt_tables: ReceiptTables::default(),
             bookmarks: due::Bookmarks::default(),
             probes: Probes::default(),
+            suspects: Suspects::default(),
             seen,
         }
     }
@@ -276,7 +279,7 @@ impl<L: Log> Calls for Service<L> {
     }
 
     async fn due(&self, caller: &Caller, request: DueRequest) -> Result<DueAnswer, Refusal> {
-        due::due(&self.replica, &self.bookmarks, &self.probes, caller, request).await
+        due::due(&self.replica, &self.bookmarks, &self.probes, &self.suspects, caller, request).await
     }
 
     async fn result(&self, caller: &Caller, request: ResultRequest) -> Result<ClaimAnswer, Refusal> {

@@ -414,6 +414,7 @@ pub struct RequestOfStep {
     pub(crate) fence: Fence,
     pub(crate) is_optional: bool,
     pub(crate) labels: Labels,
+    pub(crate) replaced_labels: Vec<Labels>,
     pub(crate) after: Option<Box<OwnerRequest>>,
     pub(crate) reads: Vec<StepRead>,
     pub(crate) link: Option<LinkRequest>,
@@ -575,6 +576,10 @@ pub struct OwnerRequest {
     pub claim: Option<Box<ProvenClaim>>,
     /// With a completion or a suspend: labels to add.
     pub labels: Labels,
+    /// With those of a call: the values that its labels have had since its last write, one in each entry.
+    pub replaced_labels: Vec<Labels>,
+    /// With the in-flight suspend of a call or of its step: only a person can help.
+    pub needs_person: bool,
     /// With the completion of a transaction step: the fence of the attempt that committed its receipt.
     pub receipt_fence: Option<Fence>,
     /// With the completion of a request: that of its last step.
@@ -598,6 +603,8 @@ impl OwnerRequest {
             is_checked: false,
             claim: None,
             labels,
+            replaced_labels: Vec::new(),
+            needs_person: false,
             receipt_fence: None,
             after: None,
             reads: Vec::new(),
@@ -610,7 +617,10 @@ impl OwnerRequest {
     }
 
     pub(super) fn has_piggyback(&self) -> bool {
-        self.after.is_some() || !self.reads.is_empty() || self.early_labels().is_some()
+        self.after.is_some()
+            || !self.reads.is_empty()
+            || self.early_labels().is_some()
+            || !self.replaced_labels.is_empty()
     }
 }
 

@@ -16,7 +16,9 @@ use crate::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Activity {
-    /// An attempt is running, or the next one is due soon.
+    /// No attempt is running, and a worker will take it.
+    Queued,
+    /// An attempt is running.
     Running,
     /// A step waits for its outcome.
     Waiting,
@@ -44,7 +46,12 @@ pub struct CallStatus {
 
 impl CallStatus {
     pub(super) fn of_message(mut answer: v1::StatusAnswer) -> Self {
-        let known = [("running", Activity::Running), ("waiting", Activity::Waiting), ("held", Activity::Held)];
+        let known = [
+            ("queued", Activity::Queued),
+            ("running", Activity::Running),
+            ("waiting", Activity::Waiting),
+            ("held", Activity::Held),
+        ];
         let activity = known.into_iter().find(|(word, _)| *word == answer.activity()).map(|(_, activity)| activity);
         let record = answer.record.get_or_insert_default();
         let name = |step: &v1::Step| step.record.as_ref().map(|id| id.operation.clone()).unwrap_or_default();

@@ -134,6 +134,7 @@ impl Attempt {
                     later_ms,
                     data: waits.next().filter(|_| ending == Some(CallEnding::Wait)),
                     retry_after_ms: None,
+                    ..Default::default()
                 })
                 .into()
             }

@@ -115,6 +115,7 @@ fn unpack_claim(claim: &Claim) -> Command<'_> {
 fn pack_owner(mut owner: OwnerCommand, option: Option<OwnerOption>) -> entry::Command {
     let extension = option.map(|option| match option {
         OwnerOption::Ended => Extension::Ended,
+        OwnerOption::NeedsPerson => Extension::NeedsPerson,
         OwnerOption::CallEnded(ending, data) => Extension::CallEnded(ending, data),
         OwnerOption::Delayed(delay, has_ended) => Extension::Delayed(delay, has_ended),
         OwnerOption::Checked(is_refusal) => Extension::Checked(is_refusal),
@@ -128,6 +129,7 @@ fn pack_owner(mut owner: OwnerCommand, option: Option<OwnerOption>) -> entry::Co
 fn unpack_owner(owner: &OwnerCommand) -> Command<'_> {
     let (option, actor) = match slot::split(&owner.actor) {
         Some((Extension::Ended, Some(actor))) => (OwnerOption::Ended, actor),
+        Some((Extension::NeedsPerson, Some(actor))) => (OwnerOption::NeedsPerson, actor),
         Some((Extension::CallEnded(ending, data), Some(actor))) => (OwnerOption::CallEnded(ending, data), actor),
         Some((Extension::Delayed(delay, has_ended), Some(actor))) => (OwnerOption::Delayed(delay, has_ended), actor),
         Some((Extension::Checked(is_refusal), Some(actor))) => (OwnerOption::Checked(is_refusal), actor),

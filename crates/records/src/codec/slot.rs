@@ -57,6 +57,9 @@ const WAKE: u8 = 30;
 const ALL_RECORDED: u8 = 31;
 /// Stands before the tag of a claim.
 const WITH_HASHED_IDS: u8 = 32;
+/// Stands, with its two values, before every other tag of a claim, of terms or of details.
+const WITH_WAKES: u8 = 40;
+const NEEDS_PERSON: u8 = 41;
 /// Stands with its value before any other tag of a claim.
 const CLAIM_OF_EACH: u8 = 50;
 /// Stands with its value before another tag of terms.
@@ -75,6 +78,8 @@ pub(super) enum Extension<'a> {
     Freed(Box<Freed>),
     /// In the actor of a suspend or a release.
     Ended,
+    /// In the actor of a suspend.
+    NeedsPerson,
     /// In the actor of a suspend.
     CallEnded(CallEnding, Option<Sealed>),
     /// In the actor of a suspend or a release, with whether the attempt has ended.
@@ -134,6 +139,7 @@ pub(super) fn level(field: &Sealed) -> Option<u32> {
         CLAIM_OF_LEVEL_8..=ALL_RECORDED => 8,
         WITH_HASHED_IDS => 9,
         CLAIM_OF_EACH | TERMS_OF_EACH => 9,
+        WITH_WAKES | NEEDS_PERSON => 9,
         // A tag without a level never enters the log.
         _ => u32::MAX,
     })
@@ -141,6 +147,15 @@ pub(super) fn level(field: &Sealed) -> Option<u32> {
 
 impl Encode for Extension<'_> {
     fn encode<E: Encoder>(&self, to: &mut E) -> Result<(), EncodeError> {
+        let (wakes, needs_person) = match self {
+            Self::Claim(options, ..) => (&options.wakes[..], false),
+            Self::Terms(terms) => (&terms.wakes[..], terms.needs_person),
+            Self::Details(details, _) => (&details.wakes[..], false),
+            _ => (&[][..], false),
+        };
+        if needs_person || !wakes.is_empty() {
+            (WITH_WAKES, wakes, needs_person).encode(to)?;
+        }
         match self {
             Self::Claim(options, report, by) => encode_claim(options, report.as_deref(), by.as_deref(), to),
             Self::Terms(terms) => encode_terms(terms, to),
@@ -151,15 +166,16 @@ impl Encode for Extension<'_> {
             }
             Self::Reservation(holders, _) => (RESERVATION, &**holders).encode(to),
             Self::Ended => ENDED.encode(to),
+            Self::NeedsPerson => NEEDS_PERSON.encode(to),
             Self::CallEnded(ending, data) => (CALL_ENDED, ending, data).encode(to),
             Self::Delayed(delay, has_ended) => (DELAYED, delay, has_ended).encode(to),
             Self::Checked(is_refusal) => (CHECKED, is_refusal).encode(to),
             Self::Wake => WAKE.encode(to),
             Self::Resolver(options) => (RESOLVER, options).encode(to),
-            Self::Details(OutcomeDetails { labels, search, receipt: None, is_refusal: false }, options) => {
+            Self::Details(OutcomeDetails { labels, search, wakes: _, receipt: None, is_refusal: false }, options) => {
                 (LABELS, labels, search, options).encode(to)
             }
-            Self::Details(OutcomeDetails { labels, search, receipt, is_refusal }, options) => {
+            Self::Details(OutcomeDetails { labels, search, wakes: _, receipt, is_refusal }, options) => {
                 (DETAILS, labels, search, options, receipt, is_refusal).encode(to)
             }
             Self::Freed(freed) => {
@@ -179,7 +195,25 @@ impl Encode for Extension<'_> {
 
 impl<C> Decode<C> for Extension<'static> {
     fn decode<D: Decoder<Context = C>>(from: &mut D) -> Result<Self, DecodeError> {
-        let (each, tag) = match u8::decode(from)? {
+        let tag = u8::decode(from)?;
+        if tag != WITH_WAKES {
+            return Self::decode_tagged(tag, from);
+        }
+        let (wakes, needs_person, tag) = Decode::decode(from)?;
+        let mut extension = Self::decode_tagged(tag, from)?;
+        match &mut extension {
+            Self::Terms(terms) => terms.edit(|terms| (terms.wakes, terms.needs_person) = (wakes, needs_person)),
+            Self::Claim(options, ..) if !needs_person => options.wakes = wakes,
+            Self::Details(details, _) if !needs_person => details.wakes = wakes,
+            _ => return Err(DecodeError::Other("this Extension takes no wake terms")),
+        }
+        Ok(extension)
+    }
+}
+
+impl Extension<'static> {
+    fn decode_tagged<D: Decoder>(tag: u8, from: &mut D) -> Result<Self, DecodeError> {
+        let (each, tag) = match tag {
             CLAIM_OF_EACH => (Some(Decode::decode(from)?), u8::decode(from)?),
             tag => (None, tag),
         };
@@ -203,6 +237,7 @@ impl<C> Decode<C> for Extension<'static> {
             ALL_RECORDED => Self::AllRecorded,
             STEERING => Self::Steering(Decode::decode(from)?),
             ENDED => Self::Ended,
+            NEEDS_PERSON => Self::NeedsPerson,
             CALL_ENDED => Self::CallEnded(Decode::decode(from)?, Decode::decode(from)?),
             DELAYED => Self::Delayed(Decode::decode(from)?, Decode::decode(from)?),
             CHECKED => Self::Checked(Decode::decode(from)?),
@@ -211,7 +246,7 @@ impl<C> Decode<C> for Extension<'static> {
             tag @ (LABELS | DETAILS) => {
                 let (labels, search, options) = Decode::decode(from)?;
                 let (receipt, is_refusal) = if tag == DETAILS { Decode::decode(from)? } else { (None, false) };
-                Self::Details(OutcomeDetails { labels, search, receipt, is_refusal }, options)
+                Self::Details(OutcomeDetails { labels, search, wakes: Vec::new(), receipt, is_refusal }, options)
             }
             POLICY => Self::Policy(Decode::decode(from)?),
             GAP_START => Self::GapStart(Decode::decode(from)?),
@@ -238,6 +273,7 @@ fn encode_claim<E: Encoder>(
         has_steps,
         step_of,
         search,
+        wakes: _,
         runner,
         after,
         result,
@@ -320,6 +356,7 @@ fn decode_claim<D: Decoder>(tag: u8, each: Option<EachClaim>, from: &mut D) -> R
         has_steps,
         step_of,
         search,
+        wakes: Vec::new(),
         runner,
         after,
         result,
@@ -350,6 +387,8 @@ fn encode_terms<E: Encoder>(terms: &Terms, to: &mut E) -> Result<(), EncodeError
         check,
         waits_until,
         each,
+        needs_person: _,
+        wakes: _,
     } = terms;
     if let Some(each) = each {
         (TERMS_OF_EACH, each).encode(to)?;

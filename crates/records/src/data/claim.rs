@@ -70,6 +70,8 @@ pub struct ClaimOptions {
     pub step_of: Option<StepOf>,
     /// What is to find the record.
     pub search: Vec<SearchTerm>,
+    /// R82: what is to wake a call.
+    pub wakes: Vec<SearchTerm>,
     /// Set for a call of a durable function.
     pub runner: Option<Runner>,
     /// For a step: another step, which must have the result of its attempt with this fence.

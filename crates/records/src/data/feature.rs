@@ -85,6 +85,9 @@ features! {
     9 Items             "R75 to R78: a step can have any number of items."
     9 HashedIds         "R39: a claim or a cancellation says which of its names have a hashed id."
     9 GuestNames        "R23: a user's claim follows a guest's reservation of a name that users share."
+    9 Pauses            "R81: a provider's pause binds callers too, until a wake ends it."
+    9 NeedsPerson       "R80: a step can ask for a person, and a call that its worker can't run is listed for one."
+    9 WakeTerms         "R82: every value of a call's labels wakes it."
     9 LostCalls         "R48: the result of a call whose steps a restore has lost is not recorded."
     9 LostRevocations   "R70 and R71: a lost cancellation or stop is repeated without its keys, or claims wait."
 }

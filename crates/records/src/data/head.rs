@@ -117,6 +117,7 @@ impl Freed {
         let grant = Arc::new(Grant { labels: None, checkpoint: None, ..(**head.grant()?).clone() });
         let mut terms = head.terms.clone();
         terms.edit(|terms| (terms.request, terms.search, terms.waits_until) = (None, Vec::new(), None));
+        terms.edit(|terms| terms.needs_person = false);
         Some(Box::new(Self { grant, terms }))
     }
 }

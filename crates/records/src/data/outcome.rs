@@ -84,6 +84,8 @@ pub struct OutcomeDetails {
     pub labels: Option<Sealed>,
     /// The search terms to add.
     pub search: Vec<SearchTerm>,
+    /// R82: the terms that are to wake a call.
+    pub wakes: Vec<SearchTerm>,
     /// R42: the fence of the attempt that committed the receipt with this outcome.
     pub receipt: Option<Fence>,
     /// R41: the outcome has an error status. For a verdict (R19): it declines a step.

@@ -66,6 +66,8 @@ pub enum OwnerOption {
     Delayed(Delay, bool),
     /// To a step's completion or release: it is the verdict of its check. With whether the outcome is a refusal.
     Checked(bool),
+    /// R80, to an in-flight suspend whose handler has stopped: a step is held, or a call ends with `hold` and stays.
+    NeedsPerson,
     /// To a completion, or for its labels to a renewal.
     Details(OutcomeDetails),
 }
@@ -73,12 +75,21 @@ pub enum OwnerOption {
 impl OwnerOption {
     /// Whether it says what [`Self::Ended`] does.
     pub fn has_ended(&self) -> bool {
-        matches!(self, Self::Ended | Self::CallEnded(..) | Self::Delayed(_, true))
+        matches!(self, Self::Ended | Self::CallEnded(..) | Self::Delayed(_, true) | Self::NeedsPerson)
     }
 
     /// What the attempt at a call asks for.
     pub fn call_ending(&self) -> Option<CallEnding> {
-        if let Self::CallEnded(ending, _) = self { Some(*ending) } else { None }
+        match self {
+            Self::CallEnded(ending, _) => Some(*ending),
+            Self::NeedsPerson => Some(CallEnding::Hold),
+            _ => None,
+        }
+    }
+
+    /// R53: whether it forbids freeing a call's key.
+    pub fn keeps_call(&self) -> bool {
+        matches!(self, Self::NeedsPerson) || self.call_ending().is_some_and(|ending| ending != CallEnding::Hold)
     }
 
     /// R41: whether the command's outcome is a refusal.

@@ -67,6 +67,10 @@ pub struct Terms {
     pub waits_until: Option<Time>,
     /// R75: set for a step with items, and for an item.
     pub each: Option<Each>,
+    /// R80: a step's last attempt has asked for a person, or a worker has been unable to run a call.
+    pub needs_person: bool,
+    /// R82: what wakes a call, one term for each name and value that its labels have had.
+    pub wakes: Vec<SearchTerm>,
 }
 
 /// What kind of record the [`Terms`] belong to. It isn't stored, and it can change during the record's life.
@@ -174,6 +178,11 @@ impl Terms {
         self.links().iter().find(|(name, _)| *name == step).map(|(_, link)| *link)
     }
 
+    /// R38 and R82: the terms that have an entry in the search index.
+    pub(crate) fn indexed(&self) -> impl Iterator<Item = &SearchTerm> + Clone {
+        self.search.iter().chain(&self.wakes)
+    }
+
     pub(crate) fn queued_at(&self) -> Option<Time> {
         self.function.as_ref()?.queued_at
     }
@@ -229,6 +238,8 @@ static NO_TERMS: Terms = Terms {
     check: None,
     waits_until: None,
     each: None,
+    needs_person: false,
+    wakes: Vec::new(),
 };
 
 /// Copy-on-write [`Terms`]. Empty ones take no allocation.

@@ -11,6 +11,8 @@ pub const WAIT_DATA_FENCE: Fence = Fence(2);
 // Replicas must agree on these numbers.
 /// The longest delay, and the longest that a call waits without a new result, ms. Receipts are kept for longer.
 pub const WAIT_MS_MAX: u32 = 28 * 24 * 3_600_000;
+/// R82: the most label values that wake one call. Further ones are not indexed.
+pub const WAKE_TERMS_MAX: usize = 512;
 /// A tenant with this many waiting calls gets no new call.
 pub const WAITING_CALLS_MAX: u64 = 10_000_000;
 

@@ -94,7 +94,7 @@ impl Model {
     pub(super) fn keep_for_first_run(&mut self, of: &RecordRef, mut record: Record) -> Said {
         let (grant, first_at, ending) = (&mut record.grant, self.now, Ending::Released);
         grant.method = grant.method.map(|old| Method { first_at, ending, failures: 0, others_sent_until: None, ..old });
-        (grant.turn, grant.is_waiting) = (Turn::Run, false);
+        (grant.turn, grant.is_waiting, grant.asks_for_person) = (Turn::Run, false, false);
         let state = State::Unsettled(Unsettled::new(self.now, ReasonTag::Owner));
         self.put(of, Record { cleared: self.position, state, ..record })
     }

@@ -84,7 +84,21 @@ impl Model {
         {
             call.is_promised = true;
         }
-        self.answer(claim, options, found, actual).unwrap_or_else(|refused| refused)
+        if self.level >= 9
+            && options.runner == Some(Runner::Worker)
+            && !options.identities.read_only
+            && ![Found::Conflict, Found::Enclosing].contains(&found)
+            && self.is_due(of)
+            && self.records[of].grant.needs_more_than(options)
+        {
+            self.call_mut(of).into_iter().for_each(|call| call.lacks_worker = true);
+            self.end_quiet(of);
+        }
+        let said = self.answer(claim, options, found, actual).unwrap_or_else(|refused| refused);
+        if self.records.get(of).is_some_and(|record| record.grant.fence == self.position) {
+            self.add_wakes(of, &options.wakes);
+        }
+        said
     }
 
     fn answer(&mut self, claim: &Claim, options: &ClaimOptions, found: Found, actual: &Said) -> Result<Said, Said> {
@@ -135,7 +149,7 @@ impl Model {
             }
             (_, Word::Owned { .. } | Word::Unsettled(_)) => {
                 let (declared, runs_at) = self.takeover(claim, options, &word, record)?;
-                Ok(match (runs_at.filter(|_| !options.identities.read_only), &word) {
+                Ok(match (runs_at.filter(|_| !options.identities.read_only && !self.is_paused(of, &word)), &word) {
                     (Some(at), _) if at <= self.now => {
                         if self.was_never_lost(of, grant) {
                             may_start?;
@@ -442,6 +456,7 @@ impl Model {
             turn: Turn::Run,
             is_waiting: false,
             each: self.first_each(of, options),
+            asks_for_person: false,
         }
     }
 

@@ -9,8 +9,8 @@ use super::{
     waits::Delays,
 };
 use crate::data::{
-    ClaimOptions, Command, OnFailure, Oversize, ProposedOutcome, RecordRef, Request, Resolve, Runner, Steering,
-    WHILE_OPEN,
+    ClaimOptions, Command, OnFailure, Oversize, ProposedOutcome, RecordRef, Request, Resolve, Runner, SearchTerm,
+    Steering, WHILE_OPEN,
 };
 
 #[derive(Clone, Debug, Default)]
@@ -43,6 +43,10 @@ pub(super) struct Call {
     pub superseded: BTreeSet<RecordRef>,
     /// From level 8: where an operator last let it go on.
     pub continued: u64,
+    /// A worker has been unable to run it since its last attempt.
+    pub lacks_worker: bool,
+    /// Every name and value that its labels have had.
+    pub wakes: BTreeSet<SearchTerm>,
 }
 
 impl Call {
@@ -150,8 +154,10 @@ impl Model {
         ready_at: u64,
     ) -> Option<u64> {
         let grant = &self.records[of].grant;
+        let asks = |read| self.read(read).is_some_and(|(word, it)| is_open(&word) && it.grant.asks_for_person);
+        let ready_at = ready_at.max(self.paused_until(of));
         match runner? {
-            _ if call.is_held(self.now) => None,
+            _ if call.is_held(self.now) || call.reads.iter().any(asks) => None,
             Runner::Worker if call.wanted < self.loss.floor && !call.has_waited && !self.has_finished_step(grant) => {
                 None
             }
@@ -208,8 +214,13 @@ impl Model {
         }
         steps.started.splice(..0, call.reads.drain(..).map(|step| (step, false)));
         steps.no_receipt_before = 0;
-        steps.call =
-            is_unfinished.then_some(Call { tried_at: now, windows_ms: Some(windows_ms), is_unsure: false, ..call });
+        steps.call = is_unfinished.then_some(Call {
+            lacks_worker: false,
+            tried_at: now,
+            windows_ms: Some(windows_ms),
+            is_unsure: false,
+            ..call
+        });
     }
 
     /// A request is freed or cancelled.
@@ -296,6 +307,12 @@ impl Model {
         }
         record.note(self.now, "resolved", None);
         let said = self.put(&command.record, record);
+        if steering != Steering::Stop {
+            self.end_pauses(&command.record);
+            for step in self.records[&command.record].grant.steps.clone().unwrap_or_default().all() {
+                self.records.entry(step.clone()).and_modify(|step| step.grant.asks_for_person = false);
+            }
+        }
         self.end_quiet(&command.record);
         said
     }

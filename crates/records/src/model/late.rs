@@ -37,6 +37,7 @@ impl Model {
         let mut record = self.records.get(of).filter(|record| !record.is_over(self.now))?.clone();
         let State::Gone { may_return: true, .. } = record.state else { return None };
         (record.grant.has_returned, record.grant.point, record.grant.is_waiting) = (true, None, false);
+        record.grant.asks_for_person = false;
         Some(Record { state: State::Unsettled(Unsettled::new(self.now, ReasonTag::Owner)), ..record })
     }
 

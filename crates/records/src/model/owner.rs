@@ -23,22 +23,39 @@ impl Model {
                 let is_new = self.records.get(of).is_some_and(|record| record.version == self.position);
                 match (option.filter(|_| is_new), call) {
                     (Some(OwnerOption::Delayed(delay, _)), Some(call)) => self.delay(&call, of, *delay),
+                    (Some(OwnerOption::Delayed(delay, _)), None) if self.pauses(option) => self.delay(of, of, *delay),
+                    (Some(OwnerOption::NeedsPerson), Some(call)) => self.ask_for_person(&call, of),
                     (Some(OwnerOption::CallEnded(CallEnding::Wait, _)), _) => self.begin_wait(of),
                     _ => {}
                 }
             }
-            (OwnerAction::Renew(_), Some(OwnerOption::Details(_))) if said.code().is_none() => {
-                self.call_mut(of).into_iter().for_each(|call| call.delays.has_new_label |= call.supports_later);
+            (OwnerAction::Renew(_), Some(OwnerOption::Details(added))) if said.code().is_none() => {
+                let is_new = self.add_wakes(of, &added.wakes) || added.wakes.is_empty();
+                self.call_mut(of).into_iter().for_each(|it| it.delays.has_new_label |= is_new && it.supports_later);
+            }
+            (OwnerAction::Complete(_), Some(OwnerOption::Details(added))) => {
+                let is_own = |it: &Record| it.version == self.position && it.grant.fence == command.fence.0;
+                if said.code().is_none() && self.records.get(of).is_some_and(is_own) {
+                    self.add_wakes(of, &added.wakes);
+                }
             }
             _ => {}
         }
         said
     }
 
+    /// R81: whether a report asks for a pause that binds everybody.
+    fn pauses(&self, option: Option<&OwnerOption>) -> bool {
+        self.level >= 9 && matches!(option, Some(OwnerOption::Delayed(delay, _)) if !delay.is_wait && delay.ms > 0)
+    }
+
     fn act(&mut self, command: &OwnerCommand, option: Option<&OwnerOption>, actual: &Said) -> Said {
         let (of, fence) = (&command.record, command.fence.0);
         let has_ended = option.is_some_and(OwnerOption::has_ended);
-        let keeps = option.and_then(OwnerOption::call_ending).is_some_and(|ending| ending != CallEnding::Hold);
+        let asks = option == Some(&OwnerOption::NeedsPerson);
+        let keeps = asks
+            || self.pauses(option)
+            || option.and_then(OwnerOption::call_ending).is_some_and(|ending| ending != CallEnding::Hold);
         if matches!(command.action, OwnerAction::Complete(_))
             && !self.is_refusal
             && let Some(cancelled) = self.cancellation(of)
@@ -88,8 +105,11 @@ impl Model {
             }
             (OwnerAction::Release(evidence), _) => self.release(of, record, evidence.is_some(), option),
             (action, state) => {
-                let tag =
-                    if matches!(action, OwnerAction::Suspend(_)) { ReasonTag::Owner } else { ReasonTag::InFlight };
+                let is_harmless = record.grant.step_of.is_some()
+                    && !has_steps
+                    && record.grant.method.is_some_and(|method| method.on_failure == OnFailure::Retry);
+                let is_over = matches!(action, OwnerAction::Suspend(_)) || (asks && is_harmless);
+                let tag = if is_over { ReasonTag::Owner } else { ReasonTag::InFlight };
                 let unsettled = match state {
                     State::Unsettled(before) if [tag, ReasonTag::InFlight].contains(&before.tag) => {
                         return self.changed(&record);

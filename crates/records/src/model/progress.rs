@@ -147,6 +147,7 @@ impl Model {
         }
         let attempts = (self.level >= 8).then_some(attempts);
         let mut delays = Delays::default();
+        delays.pauses = self.optional_pauses(grant);
         delays.is_woken =
             call.delays.is_woken && self.unfinished(grant).any(|(_, word)| matches!(word, Word::Owned { .. }));
         Some(Call {
@@ -156,6 +157,7 @@ impl Model {
             tried_at: self.now,
             makes_links: options.call.supports.calls,
             is_hopeless: false,
+            lacks_worker: false,
             ..call
         })
     }

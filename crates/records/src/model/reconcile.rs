@@ -144,6 +144,7 @@ impl Model {
         if steps.is_some_and(|steps| !steps.started.is_empty() || !resolver.services.is_empty())
             || record.grant.call().is_some_and(|call| call.has_waited)
             || (record.grant.has_items() && self.items(of) != [0; 3])
+            || (record.grant.asks_for_person && !resolver.services.is_empty())
         {
             return refused;
         }

@@ -47,6 +47,8 @@ pub struct Grant {
     /// It waits for an outcome, so it doesn't count as indeterminate.
     pub is_waiting: bool,
     pub each: Option<Each>,
+    /// R80: the step has asked for a person.
+    pub asks_for_person: bool,
 }
 
 impl Grant {

@@ -43,6 +43,7 @@ impl Model {
         if (grant.is_barred && !self.has_finished_step(grant))
             || grant.needs_more_than(options)
             || self.is_superseded(of, grant)
+            || grant.asks_for_person
         {
             return Ok((None, None));
         }
@@ -77,7 +78,7 @@ impl Model {
         let grant = &self.records[of].grant;
         let inherited = self.recovery_of(&of.tenant, Some(of.operation)).on_failure;
         let method = grant.method.filter(|method| !method.from_policy || inherited == Some(method.on_failure))?;
-        if self.is_superseded(of, grant) {
+        if self.is_superseded(of, grant) || grant.asks_for_person {
             return None;
         }
         if self.was_never_lost(of, grant) && !grant.is_barred {
@@ -150,6 +151,7 @@ impl Model {
             && !self.may_have_run_elsewhere(of, false)
             && !self.was_never_lost(of, grant)
             && !self.is_superseded(of, grant)
+            && !grant.asks_for_person
             && !self.is_unsent(of, &self.records[of])
             && (!grant.is_barred || self.has_finished_step(grant))
     }

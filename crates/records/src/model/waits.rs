@@ -1,11 +1,11 @@
-//! Calls that wait for an outcome, and wakes (R61 and R62).
+//! Calls that wait for an outcome, a pause or a person, and wakes (R61, R62 and R80 to R82).
 
 use std::collections::BTreeMap;
 
 use semel_core::id::Tenant;
 
 use super::{Grant, Model, Record, Said, State, Word, functions::Call};
-use crate::data::{Delay, RecordRef, WHILE_OPEN};
+use crate::data::{Delay, RecordRef, SearchTerm, WHILE_OPEN};
 
 const WAIT_MS_MAX: u64 = 28 * 86_400_000;
 
@@ -15,7 +15,7 @@ pub(super) struct Delays {
     /// The steps that wait, each with the position of its report and the end of its wait.
     waits: BTreeMap<RecordRef, (u64, u64)>,
     /// The steps whose providers have asked for a pause, each with its end.
-    pauses: BTreeMap<RecordRef, u64>,
+    pub pauses: BTreeMap<RecordRef, u64>,
     pub is_woken: bool,
     pub has_new_label: bool,
 }
@@ -37,7 +37,8 @@ impl Model {
     pub(super) fn delay(&mut self, of: &RecordRef, step: &RecordRef, delay: Delay) {
         let Some(grant) = self.records.get(of).map(|record| record.grant.clone()) else { return };
         let Some((steps, call)) = grant.steps.as_ref().zip(grant.call()) else { return };
-        let Some((mut attempts, _)) = self.recounted(&grant).filter(|_| call.attempts.is_some() && !steps.is_new(step))
+        let Some((mut attempts, _)) =
+            self.recounted(&grant).filter(|_| call.attempts.is_some() && (step == of || !steps.is_new(step)))
         else {
             return;
         };
@@ -62,7 +63,9 @@ impl Model {
             let is_waiting = runs_again && !attempts.has_waited_too_long;
             self.records.entry(step.clone()).and_modify(|record| record.grant.is_waiting |= is_waiting);
         }
+        let stays = self.level >= 9 && !delay.is_wait && delay.ms > 0 && !steps.started.contains(&(step.clone(), true));
         let call = self.call_mut(of).expect("it was just read");
+        call.is_promised |= stays;
         (call.delays, call.attempts, call.needs_later) = (delays, Some(attempts), call.needs_later || delay.is_wait);
     }
 
@@ -94,7 +97,62 @@ impl Model {
 
     pub(super) fn wake(&mut self, of: &RecordRef) -> Said {
         self.call_mut(of).into_iter().for_each(|call| call.delays.is_woken = call.attempts.is_some());
+        self.end_pauses(of);
         Said::Done
+    }
+
+    /// Lets these terms wake a call, and tells whether one is new.
+    pub(super) fn add_wakes(&mut self, of: &RecordRef, terms: &[SearchTerm]) -> bool {
+        let Some(call) = self.call_mut(of) else { return false };
+        terms.iter().filter(|term| call.wakes.len() < 512 && call.wakes.insert(**term)).count() > 0
+    }
+
+    /// The terms that wake a record, and whether it is a call that a worker has been unable to run.
+    pub fn wakes_and_lack(&self, of: &RecordRef) -> (Vec<SearchTerm>, bool) {
+        let call = self.read(of).and_then(|(_, record)| record.grant.call());
+        call.map_or_else(Default::default, |call| (call.wakes.iter().copied().collect(), call.lacks_worker))
+    }
+
+    /// A step of the call `of` has been suspended for a person.
+    pub(super) fn ask_for_person(&mut self, of: &RecordRef, step: &RecordRef) {
+        let record = &self.records[step];
+        if matches!(record.state, State::Unsettled(_)) && self.is_of_call(step, &record.grant) {
+            self.records
+                .entry(step.clone())
+                .and_modify(|it| (it.grant.asks_for_person, it.grant.is_waiting) = (true, false));
+            self.call_mut(of).into_iter().for_each(|call| call.is_promised = true);
+        }
+    }
+
+    pub(super) fn end_pauses(&mut self, of: &RecordRef) {
+        let (now, level) = (self.now, self.level);
+        let pauses = self.call_mut(of).filter(|_| level >= 9).into_iter().flat_map(|it| it.delays.pauses.values_mut());
+        pauses.for_each(|until| *until = now.min(*until));
+    }
+
+    /// From level 9: the pauses of a call's optional steps that outlast its attempt.
+    pub(super) fn optional_pauses(&self, grant: &Grant) -> BTreeMap<RecordRef, u64> {
+        let Some((steps, call)) = grant.steps.as_ref().zip(grant.call()) else { return BTreeMap::new() };
+        let mut pauses = call.delays.pauses.clone();
+        pauses.retain(|step, until| {
+            self.level >= 9 && *until > self.now && steps.started.contains(&(step.clone(), true))
+        });
+        pauses
+    }
+
+    /// Whether a step is one of those, and its resend window leaves time for the pause.
+    pub(super) fn is_paused(&self, step: &RecordRef, word: &Word) -> bool {
+        let record = &self.records[step];
+        let call = record.grant.step_of.as_ref().and_then(|call| self.records.get(call));
+        call.is_some_and(|call| self.optional_pauses(&call.grant).contains_key(step))
+            && self.now < self.halfway(step, record.since(word))
+    }
+
+    /// From level 9: the time before which nobody runs an open call.
+    pub(super) fn paused_until(&self, of: &RecordRef) -> u64 {
+        let Some((word, record)) = self.read(of).filter(|_| self.level >= 9) else { return 0 };
+        let halfways = self.unfinished(&record.grant).map(|(step, _)| self.halfway(step, record.since(&word)));
+        halfways.fold(self.pause_ends(&record.grant).unwrap_or(0), u64::min)
     }
 
     /// When a step wants to go on, whether it waits or pauses.

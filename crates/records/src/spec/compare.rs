@@ -73,6 +73,9 @@ fn progress(model: &Model, state: &MemoryState, of: &RecordRef, head: &Head) {
     let now = state.globals().time;
     assert_eq!(attempts::lapses(state, &of.tenant, head, now), model.lapses(of), "R57: its lapses");
     assert_eq!(function.progress.is_refused, model.is_hopeless(of), "R59: whether its code can succeed");
+    let mut wakes = head.terms.wakes.clone();
+    wakes.sort_unstable();
+    assert_eq!((wakes, head.terms.needs_person), model.wakes_and_lack(of), "R80 and R82: its worker and its wakes");
     assert_eq!(head.terms.progress().is_some(), model.order(of).is_some(), "R54: whether it has an order");
     if let Some((expected, unplaced)) = model.order(of) {
         let found: Vec<_> =

@@ -482,7 +482,7 @@ fn later_outcomes() -> impl Strategy<Value = (bool, Vec<Line>)> {
         "l link=b",
         "m link=b inside=t",
     ];
-    const ENDS: [&str; 14] = [
+    const ENDS: [&str; 16] = [
         "complete",
         "complete checked",
         "complete checked refusal",
@@ -496,12 +496,20 @@ fn later_outcomes() -> impl Strategy<Value = (bool, Vec<Line>)> {
         "suspend later=20s",
         "suspend in_flight later=1h",
         "suspend in_flight pause=8s",
+        "suspend in_flight person",
+        "release evidence=log pause=1h",
         "renew",
     ];
-    const RARE: [&str; 12] = [
+    const RARE: [&str; 18] = [
+        "continue a",
         "continue a",
         "stop a",
         "claim a fp=none cancel",
+        "renew a fence=own labels=one wakes=one",
+        "renew a fence=own labels=two wakes=one,two",
+        "complete a fence=own labels=three wakes=three",
+        "suspend a fence=own in_flight person",
+        "suspend a fence=own in_flight ended pause=8s",
         "renew a fence=own labels=order",
         "renew a fence=own labels=order",
         "complete a fence=own",

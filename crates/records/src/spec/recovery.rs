@@ -171,6 +171,10 @@ pub(crate) fn story_of_level_9() -> World {
         "claim hash names=hash hashed=hash",
         "claim hash2 names=hash2,hash hashed=hash2 readable=hash cancel",
         "claim other names=other,other2 rehashed=other2",
+        "claim call steps runner=caller wakes=order",
+        "renew call fence=own labels=payment wakes=payment",
+        "claim approve of=call on_failure=retry",
+        "suspend approve fence=own in_flight person",
         "restored kept=0s",
         "claim a cancel repeated names=a,b",
         "stop c repeated",
@@ -195,7 +199,7 @@ fn level_9_keeps_its_bytes_and_stops_older_releases() {
     let commands = world.log.iter().flat_map(|entry| codec::decode::<Entry>(entry).unwrap().commands);
     let levels: Vec<_> =
         commands.filter(|command| codec::encode(command)[1] == 33).map(|command| command.feature_level()).collect();
-    assert_eq!(levels, [1, 9, 9, 9, 9, 9], "the raise, and the commands that need it");
+    assert_eq!(levels, [1, 9, 9, 9, 9, 9, 9, 9, 9], "the raise, and the commands that need it");
     assert_eq!(world.state.dump()[b"\x0aglobals".as_slice()][0], 6, "a version that 0.6.0 rejects");
 }
 

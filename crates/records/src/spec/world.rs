@@ -405,6 +405,8 @@ impl World {
             Some(OwnerOption::CallEnded(ending, line.value("data").map(sealed)))
         } else if let Some(delay) = later.or(line.length_ms("pause").map(|ms| data::Delay { ms, is_wait: false })) {
             Some(OwnerOption::Delayed(delay, line.flag("ended")))
+        } else if line.flag("person") {
+            Some(OwnerOption::NeedsPerson)
         } else if line.flag("checked") {
             Some(OwnerOption::Checked(line.flag("refusal")))
         } else {
@@ -415,6 +417,7 @@ impl World {
     fn details(&self, line: &Line) -> Option<OutcomeDetails> {
         let details = OutcomeDetails {
             search: terms(line),
+            wakes: wakes(line),
             labels: line.value("labels").map(sealed),
             receipt: self.position(line, "receipt").map(|at| Fence(at.0)),
             is_refusal: line.flag("refusal"),
@@ -447,6 +450,7 @@ impl World {
             identities: identities(line),
             created_at: line.ms("created").map(|ms| self.time(ms)),
             search: terms(line),
+            wakes: wakes(line),
             runner: line.value("runner").map(|word| data::Runner::parse(word).expect("caller or worker")),
             after: after.map(|(step, owner)| {
                 let fence = self.own.get(&reference(line, owner)).and_then(|grants| grants.last());
@@ -721,6 +725,10 @@ fn term(text: &str) -> SearchTerm {
 /// `terms=a,b` lists what finds the record.
 fn terms(line: &Line) -> Vec<SearchTerm> {
     line.value("terms").into_iter().flat_map(|texts| texts.split(',')).map(term).collect()
+}
+
+fn wakes(line: &Line) -> Vec<SearchTerm> {
+    line.value("wakes").into_iter().flat_map(|texts| texts.split(',')).map(term).collect()
 }
 
 /// `names=new,old` lists keys, each of the line's operation or as `OPERATION/KEY`. The other settings apply to all but the

@@ -138,6 +138,7 @@ fn owner_answer(state: StateWord) -> OwnerAnswer {
     OwnerAnswer {
         held: None,
         waiting: None,
+        open_call: None,
         state,
         phase: in_progress.then_some(Phase::Begun),
         lease_ms: in_progress.then_some(30_000),

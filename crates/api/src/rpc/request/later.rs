@@ -2,7 +2,7 @@
 
 use semel_core::{id::Operation, refusal::Refusal};
 use semel_proto::v1;
-use semel_records::data::{CallEnding, Delay, WAIT_MS_MAX};
+use semel_records::data::{CallEnding, Delay, WAIT_MS_MAX, WAKE_TERMS_MAX};
 
 use super::{Checked, keys, record, recovery, tenant};
 use crate::service::{
@@ -54,6 +54,14 @@ pub(super) fn data(text: Option<String>, ending: Option<CallEnding>) -> Checked<
         return Err(Refusal::invalid("data needs the ending wait; set it, or leave data out"));
     }
     text.map(|text| recovery::json_text("data", text, DATA_BYTES_MAX)).transpose()
+}
+
+pub(super) fn replaced_labels(labels: Vec<v1::Label>) -> Checked<Vec<Labels>> {
+    if labels.len() > WAKE_TERMS_MAX {
+        let detail = format!("replaced_labels has {} entries; at most {WAKE_TERMS_MAX} are allowed", labels.len());
+        return Err(Refusal::invalid(detail));
+    }
+    labels.into_iter().map(|label| Labels::parse([(label.name, label.value)].into())).collect()
 }
 
 impl TryFrom<v1::WakeRequest> for WakeRequest {

@@ -22,7 +22,7 @@ use crate::{
         request::{Checkpoint, ClaimRequest},
         view::{
             self,
-            call::{held_call, is_promised, is_resumed, stored_call},
+            call::{held_call, is_promised, is_resumed, open_call, stored_call},
             obstacle::obstacle_answer,
             steps::{add_earlier_steps, step_id, wants_receipt_fence},
             waiting::waiting,
@@ -96,6 +96,12 @@ impl<L: Log> Reply<'_, L> {
             && may_see()
         {
             recovery.waiting = waiting(replica, caller, target);
+        }
+        if matches!(answer, data::ClaimAnswer::InProgress { .. } | data::ClaimAnswer::Indeterminate { .. })
+            && request.recovery.runner.is_some()
+            && may_see()
+        {
+            recovery.open_call = open_call(replica, target);
         }
         match answer {
             data::ClaimAnswer::Completed(replay) if is_other_user => {

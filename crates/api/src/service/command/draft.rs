@@ -25,7 +25,7 @@ use semel_records::{
 use semel_runtime::entropy;
 use semel_storage::seal::{Field, Subject, bundle};
 
-use super::terms::claim_terms;
+use super::terms::{claim_terms, claim_wakes};
 use crate::{
     auth::Caller,
     service::{
@@ -143,6 +143,7 @@ impl<'a> Draft<'a> {
     /// Adds the terms that find the addressed record. A claim that changes nothing is spared them.
     pub(crate) fn searchable(mut self, target: &Target, outcome: Option<&Outcome>) -> Self {
         self.unsealed.options.search = claim_terms(target, self.request, outcome);
+        self.unsealed.options.wakes = claim_wakes(target, self.request);
         self
     }
 

@@ -31,6 +31,7 @@ pub(crate) fn changed(applied: Applied) -> Result<OwnerAnswer, Refusal> {
             version,
             held: None,
             waiting: None,
+            open_call: None,
             index: applied.index,
         }),
         other => Err(mismatch(&other)),
@@ -42,7 +43,7 @@ pub(crate) async fn owner_command(
     replica: &Replica<impl Log>,
     caller: &Caller,
     target: &Target,
-    OwnerRequest { fence, action, ended, ending, data, delay, is_checked, labels, receipt_fence, .. }: OwnerRequest,
+    OwnerRequest { fence, action, ended, ending, data, delay, is_checked, labels, receipt_fence, needs_person, .. }: OwnerRequest,
 ) -> Result<Logged, Refusal> {
     let Target { names, record, .. } = target;
     let actor = names.text(Field::Actor, record, caller.actor(None));
@@ -51,6 +52,7 @@ pub(crate) async fn owner_command(
         OwnerAction::Complete(outcome) => {
             outcome_details(replica, target, outcome, &labels, fence.0, receipt_fence).await?.map(OwnerOption::Details)
         }
+        _ if needs_person => Some(OwnerOption::NeedsPerson),
         _ if is_checked => Some(OwnerOption::Checked(false)),
         _ if let Some(ending) = ending => {
             Some(OwnerOption::CallEnded(ending, data.map(|data| waiting::sealed_data(target, data))))

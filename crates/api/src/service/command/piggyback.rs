@@ -53,7 +53,14 @@ impl Piggyback {
         call: &OwnerRequest,
     ) -> Result<Self, Refusal> {
         let request = (request, call.fence);
-        let mut piggyback = Self::prepare(replica, caller, request, call.after.as_deref(), call.early_labels()).await?;
+        let mut piggyback = Self::prepare(
+            replica,
+            caller,
+            request,
+            call.after.as_deref(),
+            (call.early_labels(), &call.replaced_labels),
+        )
+        .await?;
         piggyback.required = piggyback.results.len();
         match call.reads.iter().try_for_each(|read| piggyback.add_read(replica, caller, request, read)) {
             // An SDK would queue a forbidden result until its token changes. This code ends the attempt with the reason.
@@ -71,7 +78,8 @@ impl Piggyback {
     ) -> Result<Self, Refusal> {
         let Some(of) = &claim.recovery.step_of else { return Ok(Self::default()) };
         let request = (&request_target(of, step), of.fence);
-        let mut piggyback = Self::prepare(replica, caller, request, claim.after(), Some(&of.labels)).await?;
+        let mut piggyback =
+            Self::prepare(replica, caller, request, claim.after(), (Some(&of.labels), &of.replaced_labels)).await?;
         of.reads.iter().try_for_each(|read| piggyback.add_read(replica, caller, request, read))?;
         Ok(Self { required: piggyback.results.len(), ..piggyback })
     }
@@ -86,11 +94,12 @@ impl Piggyback {
         caller: &Caller,
         (request, fence): (&Target, Fence),
         after: Option<&OwnerRequest>,
-        labels: Option<&Labels>,
+        (labels, replaced): (Option<&Labels>, &[Labels]),
     ) -> Result<Self, Refusal> {
         let mut piggyback = Self::default();
-        if let Some(labels) = labels.filter(|labels| !labels.is_empty())
-            && let Some(details) = early_labels(replica, request, labels, fence.0).await?
+        let labels = labels.cloned().unwrap_or_default();
+        if !(labels.is_empty() && replaced.is_empty())
+            && let Some(details) = early_labels(replica, request, &labels, replaced, fence.0).await?
         {
             let actor = request.names.text(Field::Actor, &request.record, caller.actor(None));
             let renew =

@@ -1,15 +1,15 @@
 //! Decides which texts go into the search index, and which a search looks for. The index is in
 //! [`semel_records::rules::index::search`].
 
-use semel_core::{id::Uuid, limits, refusal::Refusal};
+use semel_core::{id::Uuid, limits, planted, refusal::Refusal};
 use semel_records::{
-    data::{OnFailure, OutcomeDetails, SearchTerm},
+    data::{Feature, OnFailure, OutcomeDetails, SearchTerm},
     rules::State,
 };
 use sha2::{Digest, Sha256};
 
 use crate::service::{
-    replica::{Replica, Target, log::Log},
+    replica::{Replica, Target, log::Log, names::Names},
     request::{ClaimRequest, Labels, Outcome},
 };
 
@@ -104,6 +104,39 @@ fn terms(target: &Target, labels: &Labels, outcome: Option<&Outcome>, sends_key:
     terms
 }
 
+/// R82: the term that wakes the calls with exactly this label. No normalized text has a line break.
+pub(crate) fn wake_term(names: &Names, name: &str, value: &str) -> SearchTerm {
+    names.term(&format!("{}\n{name}{value}", name.len()))
+}
+
+fn wake_terms<'a>(target: &Target, labels: impl IntoIterator<Item = &'a Labels>) -> Vec<SearchTerm> {
+    let own =
+        labels.into_iter().flat_map(Labels::as_map).filter(|(name, _)| !AUTOMATIC_LABELS.contains(&name.as_str()));
+    own.map(|(name, value)| wake_term(&target.names, name, value)).collect()
+}
+
+/// The wake terms of a claim's labels. It gets here only if the cluster has the level that it needs.
+pub(crate) fn claim_wakes(target: &Target, claim: &ClaimRequest) -> Vec<SearchTerm> {
+    let has_them = claim.recovery.runner.is_some() && claim.recovery.needs_level >= Feature::WakeTerms.level();
+    wake_terms(target, has_them.then_some(&claim.labels))
+}
+
+/// The wake terms of labels that are added to a record, and whether it lacks one of them. Only a call has any.
+fn added_wakes<'a>(
+    replica: &Replica<impl Log>,
+    target: &Target,
+    labels: impl IntoIterator<Item = &'a Labels>,
+) -> (Vec<SearchTerm>, bool) {
+    let call = {
+        let state = replica.records.read();
+        state.load(&target.record).filter(|head| head.terms.is_call() && Feature::WakeTerms.is_on(state.globals()))
+    };
+    let Some(call) = call else { return (Vec::new(), false) };
+    let wakes = wake_terms(target, labels);
+    let lacks_one = wakes.iter().any(|term| !call.terms.wakes.contains(term));
+    (wakes, lacks_one)
+}
+
 /// The terms of a claim on this record. `outcome` is that of a lost report.
 pub(crate) fn claim_terms(target: &Target, claim: &ClaimRequest, outcome: Option<&Outcome>) -> Vec<SearchTerm> {
     let sends_key = match claim.recovery.on_failure {
@@ -131,8 +164,9 @@ pub(crate) async fn outcome_labels(
         return Ok(OutcomeDetails::default());
     }
     let stored = if labels.is_empty() { None } else { Some(Box::pin(stored_labels(replica, target, fence)).await?) };
+    let (wakes, _) = added_wakes(replica, target, [labels]);
     let labels = stored.map(|stored| target.names.labels(&target.record, &stored.with(labels)));
-    Ok(OutcomeDetails { labels, search: terms, ..Default::default() })
+    Ok(OutcomeDetails { labels, search: terms, wakes, ..Default::default() })
 }
 
 /// The labels and search terms of a running request with these labels added. None if that changes nothing.
@@ -140,17 +174,21 @@ pub(crate) async fn early_labels(
     replica: &Replica<impl Log>,
     target: &Target,
     added: &Labels,
+    replaced: &[Labels],
     fence: u64,
 ) -> Result<Option<OutcomeDetails>, Refusal> {
     let stored = stored_labels(replica, target, fence).await?;
+    let replaced = replaced.iter().filter(|_| !planted!(ReplacedLabelDropped));
+    let (wakes, lacks_one) = added_wakes(replica, target, replaced.chain([added]));
     let room = EARLY_LABELS_MAX.saturating_sub(stored.as_map().len());
     let (known, new): (Vec<_>, Vec<_>) =
         added.as_map().clone().into_iter().partition(|(name, _)| stored.as_map().contains_key(name));
     let added = Labels::stored(known.into_iter().chain(new.into_iter().take(room)).collect());
     let all = stored.clone().with(&added);
-    Ok((all != stored).then(|| OutcomeDetails {
+    Ok((all != stored || lacks_one).then(|| OutcomeDetails {
         labels: Some(target.names.labels(&target.record, &all)),
         search: terms(target, &added, None, false),
+        wakes,
         ..Default::default()
     }))
 }

@@ -22,12 +22,13 @@ use crate::{
         owner, read,
         replica::{Passed, Replica, Target, log::Log},
         request::{ClaimRequest, OwnerAction, OwnerRequest, RecordName},
-        view::{call::is_promised, steps::step_id},
+        view::{
+            call::{RETRY_AFTER_MS, is_promised, open_call},
+            steps::step_id,
+        },
     },
 };
 
-/// When a caller should ask again about a call that goes on, ms.
-const RETRY_AFTER_MS: u32 = 1000;
 /// The principal that the SDKs take for a call without a user.
 const ANONYMOUS: &str = "anonymous";
 
@@ -65,7 +66,13 @@ pub(crate) async fn start(
         attempt_id: answer.attempt_id,
         index: handed_over.index,
         found: Found::InProgress { retry_after_ms: RETRY_AFTER_MS, since: replica.applied_time() },
-        recovery: AnswerRecovery { record, feature_level, held: handed_over.held, ..AnswerRecovery::default() },
+        recovery: AnswerRecovery {
+            record,
+            feature_level,
+            held: handed_over.held,
+            open_call: handed_over.open_call,
+            ..AnswerRecovery::default()
+        },
     })
 }
 
@@ -172,6 +179,9 @@ fn answer_of(
             Found::InProgress { retry_after_ms, since }
         }
     };
+    if matches!(found, Found::InProgress { .. } | Found::Indeterminate { .. }) {
+        recovery.open_call = open_call(replica, call);
+    }
     recovery.feature_level = is_promised(replica, call).then(|| Feature::CallProgress.level());
     Ok(ClaimAnswer { attempt_id: Uuid([0; 16]), index, found, recovery })
 }

@@ -14,7 +14,7 @@ use semel_core::{
     services,
 };
 use semel_records::{
-    data::{Head, RecordRef, Supports, WAIT_MS_MAX},
+    data::{Feature, Head, RecordRef, Supports, WAIT_MS_MAX},
     rules::{
         State,
         call::call_schedule,
@@ -25,7 +25,10 @@ use semel_records::{
 use semel_runtime::entropy;
 use tokio::time::Instant;
 
-use super::probes::{self, Function, Probes};
+use super::{
+    probes::{self, Function, Probes},
+    suspects::Suspects,
+};
 use crate::{
     admission::work,
     auth::{Caller, Method},
@@ -59,6 +62,9 @@ const LIFETIME_MAX: Duration = Duration::from_millis(probes::RESEND_MARGIN_MS / 
 const BOOKMARKS_MAX: usize = 4096;
 /// The pages that one request reads for a function's waits from before a restore.
 const RESTORED_PAGES_MAX: usize = 16;
+
+/// A worker gets a call that it can't run once no other has taken it for this long, ms. Its claim then lists the call (R80).
+const UNSUPPORTED_MS: u64 = 3_000;
 
 /// Asks for work. The fields are described in `records.proto`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -137,6 +143,7 @@ pub(crate) async fn due(
     replica: &Replica<impl Log>,
     bookmarks: &Bookmarks,
     probes: &Probes,
+    suspects: &Suspects,
     caller: &Caller,
     request: DueRequest,
 ) -> Result<DueAnswer, Refusal> {
@@ -159,12 +166,13 @@ pub(crate) async fn due(
             probes.reset(&scan.function(operation));
         }
         if scan.has_entries(operation) {
+            suspects.review(&*replica.records.read(), &scan.function(operation), now);
             readers.push(Reader::new(&scan, operation, Wanted::All));
         }
         readers.extend(scan.restored(operation).await);
     }
     for record in scan.draw(readers, request.before.is_none().then_some(probes), request.limit as usize).await {
-        let shown = scan.show(&names, &record)?;
+        let shown = scan.show(&names, suspects, &record)?;
         answer.records.extend(if caller.permit(Method::Claim).is_ok() { shown } else { shown.map(without_data) });
     }
     Ok(answer)
@@ -378,9 +386,11 @@ impl<L: Log> Scan<'_, L> {
 
     /// When a call is due, if it is for this worker.
     fn due_at(&self, state: &impl State, record: &RecordRef, head: &Head) -> Option<Time> {
+        let is_supported = head.terms.is_supported_by(self.supports);
         let is_its = !services::differ(self.service.as_deref(), head.terms.service.as_deref())
-            && head.terms.is_supported_by(self.supports);
-        is_its.then(|| call_schedule::due_at(state, record, head, self.now))?
+            && (is_supported || (!head.terms.needs_person && Feature::NeedsPerson.is_on(state.globals())));
+        let at = is_its.then(|| call_schedule::due_at(state, record, head, self.now))??;
+        Some(if is_supported { at } else { at.plus_ms(UNSUPPORTED_MS) })
     }
 
     fn is_due(&self, state: &impl State, record: &RecordRef, head: &Head) -> bool {
@@ -388,15 +398,18 @@ impl<L: Log> Scan<'_, L> {
     }
 
     /// A call with its arguments and without its outcome, if it is still due.
-    fn show(&self, names: &Names, record: &RecordRef) -> Result<Option<Record>, Refusal> {
+    fn show(&self, names: &Names, suspects: &Suspects, record: &RecordRef) -> Result<Option<Record>, Refusal> {
         let state = self.replica.records.read();
         let head = read::head(&*state, record, self.now).filter(|head| self.is_due(&*state, record, head));
         let Some(head) = head else { return Ok(None) };
-        let (globals, loaded) = (state.globals().clone(), view::Loaded::new(&*state, record, head, self.now));
+        let (globals, loaded) = (state.globals().clone(), view::Loaded::new(&*state, record, head.clone(), self.now));
         drop(state);
         let mut shown = view::record(&globals, (names, record), &loaded, self.now, globals.position, false, None)?;
         if let (Some(shown), Some(arguments)) = (&mut shown, &loaded.terms().request) {
-            shown.recovery.lapses.get_or_insert(0);
+            let lapses = shown.recovery.lapses.get_or_insert(0);
+            if *lapses == 1 && suspects.offer(self.function(record.operation), record, &head) {
+                *lapses = 0;
+            }
             shown.recovery.kept_request = Some(view::kept_request(names, record, arguments)?);
         }
         Ok(shown)

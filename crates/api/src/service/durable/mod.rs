@@ -3,4 +3,5 @@
 pub mod detached;
 pub mod due;
 pub(super) mod probes;
+pub(super) mod suspects;
 pub mod wake;

@@ -5,6 +5,9 @@
 //!
 //! A call's first retries need no token. But in an outage they alone would be several times the normal rate, so a
 //! function is *down* while nearly all of them fail, and then every call that has failed needs one.
+//!
+//! Only a retry tells a call that always fails from one that has failed once. So none waits for a token for long,
+//! compared with the time for which it has been failing.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -24,11 +27,14 @@ use tokio::time::Instant;
 
 /// A call keeps failing once it has failed for this long without a new result, ms.
 const FAILING_MS: u64 = 5_000;
+/// A call waits for a token for at most this long, ms, or for [`PACED_FACTOR`] times as long as it has been failing.
+const PACED_MS: u64 = 30_000;
+const PACED_FACTOR: u64 = 20;
 /// In this interval, time adds one token, up to [`BURST`], and takes away one miss.
 const INTERVAL: Duration = Duration::from_secs(3);
 const BURST: usize = 8;
 const TOKENS_MAX: usize = 64;
-/// A function is down while it has this many misses.
+/// A function is down while it has this many misses. It counts up to twice as many.
 const MISSES_MAX: usize = 32;
 /// How many of a function's latest retries are watched for their outcome.
 const WATCHED_MAX: usize = 64;
@@ -44,7 +50,11 @@ fn last_failure(call: &Head) -> Option<(Time, u64)> {
 
 /// Whether a due call needs a token. It waits for at most half of what its last failure has left of a resend window.
 pub(crate) fn is_paced(state: &impl State, record: &RecordRef, call: &Head, is_down: bool, now: Time) -> bool {
-    let Some((failed_at, _)) = last_failure(call).filter(|(_, ms)| is_down || *ms >= FAILING_MS) else { return false };
+    let may_wait = |(failed_at, failing_ms): &(Time, u64)| {
+        (is_down || *failing_ms >= FAILING_MS)
+            && now.since_ms(*failed_at) < PACED_MS.max(failing_ms.saturating_mul(PACED_FACTOR))
+    };
+    let Some((failed_at, _)) = last_failure(call).filter(may_wait) else { return false };
     let mut windows = call.terms.started().iter().filter_map(|step| {
         let step = step.name.within(&record.tenant);
         repeat::outlook(state, &step, &*read::head(state, &step, now)?, now)?.resend_until
@@ -85,7 +95,7 @@ impl Probes {
         watched.retain(|retry| {
             match state.load(&retry.call).and_then(|head| last_failure(&head)) {
                 Some((at, _)) if at == retry.failed_at => return true,
-                Some((_, 1..)) => *misses += usize::from(!retry.had_token),
+                Some((_, 1..)) => *misses = (*misses + usize::from(!retry.had_token)).min(2 * MISSES_MAX),
                 _ => (*tokens, *misses) = (TOKENS_MAX.min(*tokens + 2), *misses / 2),
             }
             false

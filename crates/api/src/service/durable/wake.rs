@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use futures_util::future::try_join_all;
 use semel_core::{id::Tenant, refusal::Refusal};
 use semel_records::{
-    data::{Command, Head, RecordRef},
+    data::{Command, Head, RecordRef, Waits},
     rules::{
         State,
         call::{call_schedule, held},
@@ -63,7 +63,10 @@ fn calls_to_wake(state: &impl State, named: Vec<RecordRef>) -> (u32, BTreeSet<Re
         count += u32::from(held::reason(state, &call, &head, now).is_none());
         let all = call_schedule::inner_calls(state, &call).into_iter().chain([(call, head)]);
         // An earlier wake stands until the next attempt begins, which is after this one too.
-        let lacks_one = |head: &Head| head.terms.progress().is_some_and(|progress| progress.waits.woken_at.is_none());
+        // R81: it hasn't ended a pause that began after it.
+        let is_paused = |waits: &Waits| waits.delayed.iter().any(|one| !one.is_wait && one.until > now);
+        let lacks_one =
+            |head: &Head| head.terms.progress().is_some_and(|it| it.waits.woken_at.is_none() || is_paused(&it.waits));
         asleep.extend(all.filter(|(_, head)| lacks_one(head)).map(|(call, _)| call));
     }
     (count, asleep)

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use semel_core::id::Time;
 use semel_records::{
-    data::{Function, Head, Held, LapseRule, Name, RecordRef, Role, Standing, Stored, WHILE_OPEN},
+    data::{Function, Head, Held, LapseRule, Name, OnFailure, RecordRef, Role, Standing, Stored, WHILE_OPEN},
     rules::{
         State,
         call::{attempts, held, links, steps},
@@ -300,6 +300,15 @@ impl<S: State> Subject<'_, S> {
         }
     }
 
+    /// R80: whether a step has asked for a person, and `continue` would let it or its check run again.
+    fn could_run_again(&self, step: Name) -> bool {
+        self.load(step).filter(|(_, head)| head.terms.needs_person && self.head.terms.is_call()).is_some_and(
+            |(_, head)| {
+                head.terms.check.is_some() || head.terms.recovery.is_some_and(|it| it.on_failure != OnFailure::Hold)
+            },
+        )
+    }
+
     fn add_steering(&self, actions: &mut Vec<Action>) {
         let terms = &self.head.terms;
         if !terms.has_steps() {
@@ -307,6 +316,7 @@ impl<S: State> Subject<'_, S> {
         }
         let (held, is_stopped) = (self.held(), terms.function.as_ref().map(|call| call.is_stopped));
         if is_stopped == Some(true)
+            || terms.all_steps().any(|step| self.could_run_again(step))
             || matches!(held, Some(Held::Diverged | Held::Overdue | Held::Restored | Held::Code))
             || (held.is_none() && self.keeps_lapsing())
         {

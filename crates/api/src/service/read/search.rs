@@ -1,6 +1,6 @@
 //! Finds a request by its key or by a business identifier, such as an order number.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use semel_core::{
     id::{Key, Principal, RecordId, Tenant},
@@ -22,7 +22,7 @@ use crate::{
     auth::{Caller, Method},
     service::{
         answer::{CANCELLED, ListAnswer, Record},
-        command::terms::{downstream_uuid, normalized, texts_of, wanted},
+        command::terms::{downstream_uuid, normalized, texts_of, wake_term, wanted},
         identity::users::hash,
         replica::{
             Replica, Target,
@@ -132,7 +132,7 @@ pub(crate) async fn indexed_requests(
     Ok(found.into_iter().map(|record| record.recovery.step_of.unwrap_or(record.id)).collect())
 }
 
-/// The calls with work left that have exactly this label, if the caller may use them.
+/// The calls with work left that have or have had exactly this label, if the caller may use them.
 pub(crate) async fn labelled_calls(
     replica: &Replica<impl Log>,
     caller: &Caller,
@@ -143,21 +143,29 @@ pub(crate) async fn labelled_calls(
     replica.log.barrier().await?;
     replica.judge(caller, Some(&tenant))?;
     let Some(names) = replica.names_of(&tenant)? else { return Ok(Vec::new()) };
-    let (mut entries, mut found) = (Entries::of(&tenant, names.term(&normalized(&texts_of(value)[0]))), Vec::new());
+    let (mut entries, mut calls) = (Entries::of(&tenant, wake_term(&names, name, value)), BTreeMap::new());
+    while let Some(records) = entries.next_page(replica).await {
+        calls.extend(records);
+    }
+    if entries.after.is_some() {
+        let detail = format!("more than {ENTRIES_MAX} open calls have this label; use one that names a single call");
+        return Err(Refusal::invalid(detail));
+    }
+    // A label that was stored below feature level 9 has no wake term until an attempt sends it again.
+    let mut entries = Entries::of(&tenant, names.term(&normalized(&texts_of(value)[0])));
     while let Some(records) = entries.next_page(replica).await {
         for (record, head) in records.into_iter().filter(|(_, head)| head.terms.is_call()) {
             let labels = names.opened_labels(&record, head.grant().and_then(|grant| grant.labels.as_ref()))?;
-            if labels.as_map().get(name).is_some_and(|own| own == value)
-                && caller.allows(&names.opened_id(&record, &head.id)?.operation)
-            {
-                found.push(record);
+            if labels.as_map().get(name).is_some_and(|own| own == value) {
+                calls.insert(record, head);
             }
         }
     }
-    if entries.after.is_some() {
-        let detail =
-            format!("more than {ENTRIES_MAX} records have a label with this value; use one that names a single call");
-        return Err(Refusal::invalid(detail));
+    let mut found = Vec::new();
+    for (record, head) in calls {
+        if caller.allows(&names.opened_id(&record, &head.id)?.operation) {
+            found.push(record);
+        }
     }
     Ok(found)
 }

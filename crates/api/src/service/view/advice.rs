@@ -5,9 +5,17 @@ use crate::service::identity::step_names::step_name;
 /// What a person can do about a request with this `held`. None for a word that this release doesn't know.
 pub fn way_out(held: &str) -> Option<&'static str> {
     Some(match held {
-        "step" => "One of its steps may have taken effect. Find out, and settle it with `semel resolve --step`.",
+        "step" => {
+            "One of its steps may have taken effect, or has asked for a person. Find out, and settle it with `semel \
+             resolve --step`. A step that has asked can also be tried again, with `semel continue`."
+        }
+        "unsupported" => {
+            "It was started with a context, and its worker has no context hook or an older SDK. Give the worker's client \
+             the same hook as the caller's, and it goes on."
+        }
         "diverged" => {
-            "Its code no longer reaches a step of an earlier attempt. Deploy code that does, or skip that step with \
+            "Its code no longer reaches a step of an earlier attempt. To insert or replace a step while calls are \
+             open, put it behind `steps.added`. Deploy code that reaches the step, or skip it with \
              `semel continue --skip-steps`. A step that was only renamed then runs again under its new name. If \
              you skip a fallback, the step that it replaced may run too. If a route's code has not changed, check \
              first that its Semel client has a deadline of at least five seconds."

@@ -212,6 +212,7 @@ pub(crate) fn record(
             lapses: Some(*lapses).filter(|count| *count > 0),
             waiting: waits_until.map(|until| waiting::opened(names, of, until, data)).transpose()?,
             is_durable: terms.is_call(),
+            has_asked: terms.needs_person && terms.is_step(),
             ..recovery_of((names, of), terms, *outlook, with_outcome)?
         },
     }))

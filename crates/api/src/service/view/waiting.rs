@@ -1,5 +1,7 @@
 //! Shows what a call or a step waits for, and until when (R61).
 
+use std::sync::Arc;
+
 use semel_core::{
     id::{RecordId, Time},
     refusal::Refusal,
@@ -54,7 +56,11 @@ pub(crate) fn until(state: &impl State, record: &RecordRef, head: &Head, now: Ti
     if head.terms.is_step() && own < WHILE_OPEN {
         return Some(own);
     }
-    // A call that waits only for inner ones goes on when the first of those does.
+    Some(goes_on_at(state, call, stored, now))
+}
+
+/// When a call's next attempt is due. One that waits only for inner calls goes on when the first of those does.
+pub(super) fn goes_on_at(state: &impl State, call: RecordRef, stored: Arc<Head>, now: Time) -> Time {
     let (mut left, mut ends) = (vec![(call, stored)], Vec::new());
     for _ in 0..INNER_CALLS_MAX {
         let Some((call, stored)) = left.pop() else { break };
@@ -63,7 +69,7 @@ pub(crate) fn until(state: &impl State, record: &RecordRef, head: &Head, now: Ti
             at => ends.push(at.unwrap_or(now)),
         }
     }
-    Some(ends.into_iter().min().unwrap_or(now))
+    ends.into_iter().min().unwrap_or(now)
 }
 
 /// What a call waits for, as its own callers see it.

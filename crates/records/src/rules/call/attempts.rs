@@ -22,7 +22,7 @@ use semel_core::{
     planted,
 };
 
-use super::{links, order, steps};
+use super::{links, order, steps, waits};
 use crate::{
     data::{
         Attempt, CallEnding, Feature, Head, Progress, ReasonTag, RecordRef, Standing, Stored, Supports, Terms, Waits,
@@ -108,7 +108,8 @@ pub(crate) fn begin(state: &impl State, tenant: &Tenant, call: &Head, supports: 
     };
     let woken_at =
         progress.waits.woken_at.filter(|_| steps::open_ones(state, tenant, &call.terms, now).iter().any(is_running));
-    let waits = Waits { delayed: Vec::new(), data: None, woken_at, has_new_label: false, ..progress.waits };
+    let delayed = waits::optional_pauses(state, &call.terms, now);
+    let waits = Waits { delayed, data: None, woken_at, has_new_label: false, ..progress.waits };
     let was_refused = progress.is_refused;
     Progress { attempt: Some(Attempt::Unreported), supports, is_refused: false, was_refused, waits, ..progress }
 }

@@ -32,6 +32,13 @@ fn missing(state: &impl State, tenant: &Tenant, call: &Terms, now: Time) -> impl
     call.path.unreached.iter().copied().filter(move |step| !links::is_excused(state, tenant, call, *step, now))
 }
 
+/// R45: the steps of earlier attempts that a call's running attempt must reach in all, whether it has or not.
+pub(crate) fn begun(state: &impl State, tenant: &Tenant, call: &Terms, now: Time) -> Vec<Name> {
+    let mut begun = restarted(call).unreached;
+    begun.retain(|step| !links::is_excused(state, tenant, call, *step, now));
+    begun
+}
+
 /// The steps that an operator's `continue` would skip.
 pub(crate) fn skipped(call: &Terms) -> Vec<Name> {
     call.path.diverged.clone()

@@ -113,6 +113,14 @@ fn delayed_until(state: &impl State, call: &Terms, step: &RecordRef, head: &Head
     repeat::halfway(state, step, head, since).map_or(until, |at| at.min(until))
 }
 
+/// R81: whether a record is an optional step whose provider's pause is not over.
+pub(crate) fn is_paused(state: &impl State, step: &RecordRef, head: &Head, now: Time) -> bool {
+    head.terms.step_of.and_then(|call| state.load(&call.within(&step.tenant))).is_some_and(|call| {
+        waits::optional_pauses(state, &call.terms, now).iter().any(|pause| pause.step == Name::of(step))
+            && now < delayed_until(state, &call.terms, step, head, now)
+    })
+}
+
 /// The request that a record is, or is a step of. It may be a durable function.
 #[inline]
 pub(crate) fn request_of(state: &impl State, record: &RecordRef) -> Option<RecordRef> {

@@ -91,7 +91,8 @@ pub(crate) fn stuck(state: &impl State, call: &Terms, function: &Function) -> Op
     if call.path.diverged.is_empty() {
         let is_restored =
             call_path::may_have_lost_path(state, call, function) && !first_effect::is_released(state, call);
-        return is_restored.then_some(Held::Restored).or(function.progress.is_refused.then_some(Held::Code));
+        let held = is_restored.then_some(Held::Restored).or(function.progress.is_refused.then_some(Held::Code));
+        return held.or(call.needs_person.then_some(Held::Unsupported));
     }
     // A step that a restore has lost looks like a new one, so the code may not have changed.
     let may_lack_steps = call.steps.iter().any(|steps| steps.is_incomplete);
@@ -173,6 +174,7 @@ pub(crate) fn complete(
         Function { taken_at: now, reads: Vec::new(), reread: Reread::No, windows, progress, ..*function };
     function.start_anew(now);
     head.terms.edit(|terms| (terms.function, terms.request) = (Some(function), before.request.clone()));
+    head.terms.edit(|terms| terms.wakes.clone_from(&before.wakes));
 }
 
 /// Whether a record is a step of a call that has work left.

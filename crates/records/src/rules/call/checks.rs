@@ -131,7 +131,7 @@ pub(crate) fn never_ran(head: &Head, grant: &Arc<Grant>, Moment { position, at }
     new.terms.edit(|terms| {
         terms.recovery.iter_mut().for_each(|recovery| recovery.start_anew(at));
         terms.check.iter_mut().for_each(|check| check.turn = Turn::Run);
-        terms.waits_until = None;
+        (terms.waits_until, terms.needs_person) = (None, false);
     });
     new
 }

@@ -2,7 +2,7 @@
 //!
 //! | Modules | Job |
 //! | --- | --- |
-//! | `calls`, `attempts`, `notes`, `steer` | How an attempt starts and ends, and what an operator can change |
+//! | `calls`, `attempts`, `notes`, `person`, `steer` | How an attempt starts and ends, and what an operator can change |
 //! | `steps`, `reads`, `checks`, `links`, `items`, `optional`, `late_step` | When each kind of step may run |
 //! | `call_path`, `reach`, `order` | Keeping every attempt on the path of the earlier ones |
 //! | `call_schedule`, `waits`, `wait_events` | When a call is due |
@@ -21,6 +21,7 @@ pub(super) mod notes;
 pub(crate) mod optional;
 pub mod order;
 pub mod path;
+pub(super) mod person;
 pub(super) mod reach;
 pub mod reads;
 pub mod steer;

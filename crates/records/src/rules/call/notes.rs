@@ -1,4 +1,4 @@
-//! What a call must remember of a claim before that is answered, even if nothing is granted (R53, R54 and R59).
+//! What a call must remember of a claim before that is answered, even if nothing is granted (R53, R54, R59 and R80).
 //!
 //! Each note is needed once, so a repeated claim stays out of the log.
 
@@ -8,9 +8,9 @@ use semel_core::{
     refusal::{Code, Refusal},
 };
 
-use super::{call_path, order, steps};
+use super::{call_path, call_schedule, order, person, steps};
 use crate::{
-    data::{ClaimAnswer, Moment, Name, Request, Standing},
+    data::{ClaimAnswer, Feature, Head, Moment, Name, Request, Runner, Standing},
     rules::{
         index::change::amend_progress,
         key::{read, repeat},
@@ -26,6 +26,8 @@ pub(crate) enum Note {
     Passed(Name),
     /// R59: this call's code will get the same answer in every attempt.
     Refused(Name),
+    /// R80: the claimed call is due, and this worker can't run it.
+    Unsupported,
 }
 
 impl Note {
@@ -35,6 +37,16 @@ impl Note {
         let (head, _) = standing.present().filter(|_| options.call.promises && standing.is_open())?;
         let may_run = !options.identities.read_only && head.terms.is_supported_by(options.call.supports);
         (may_run && !head.terms.function.as_ref()?.progress.is_promised).then_some(Self::Promised)
+    }
+
+    /// For a worker's claim of a call.
+    pub(crate) fn of_worker(state: &impl State, claim: &Request<'_>, call: &Head, now: Time) -> Option<Self> {
+        let options = &claim.options;
+        let is_news = options.runner == Some(Runner::Worker)
+            && !(options.identities.read_only || call.terms.needs_person)
+            && !call.terms.is_supported_by(options.call.supports)
+            && call_schedule::due_at(state, &claim.claim.record, call, now).is_some_and(|at| at <= now);
+        (is_news && Feature::NeedsPerson.is_on(state.globals())).then_some(Self::Unsupported)
     }
 
     /// For the claim of a step that is about to get this answer.
@@ -68,6 +80,7 @@ impl Note {
         let (record, now) = (&claim.claim.record, moment.at);
         match self {
             Self::Promised => amend_progress(state, record, now, |progress| progress.is_promised = true),
+            Self::Unsupported => person::note_unsupported(state, record, now),
             Self::Passed(call) => order::note_end(state, &call.within(&record.tenant), Name::of(record), moment),
             Self::Refused(call) => {
                 amend_progress(state, &call.within(&record.tenant), now, |progress| progress.is_refused = true)

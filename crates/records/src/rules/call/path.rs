@@ -3,7 +3,10 @@
 //! The *path* is the steps that the attempts have claimed so far. The rules for calls are in `call_path`, and those for
 //! unqueued requests in `request_path`. Both build on `reach`.
 
-use semel_core::{id::Time, refusal::Refusal};
+use semel_core::{
+    id::{Tenant, Time},
+    refusal::Refusal,
+};
 
 use super::{call_path, reach};
 use crate::{
@@ -21,6 +24,11 @@ pub fn missing(request: &Terms) -> Option<Name> {
         _ => request_path::missing(request).next(),
     };
     first.or(request.path.diverged.first().copied())
+}
+
+/// The steps that a call's new attempt must reach before it starts another. None for an unqueued request.
+pub fn begun(state: &impl State, tenant: &Tenant, request: &Terms, now: Time) -> Vec<Name> {
+    if request.is_call() { call_path::begun(state, tenant, request, now) } else { Vec::new() }
 }
 
 /// The steps that an operator's `continue` would skip.

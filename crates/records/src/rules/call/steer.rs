@@ -8,7 +8,7 @@
 
 use semel_core::refusal::Refusal;
 
-use super::{calls, path, steps, wait_events};
+use super::{calls, path, person, steps, wait_events};
 use crate::{
     data::{Answer, Feature, Head, Moment, Obstacle, Resolve, Role, Row, RowKind, Standing, Steering, Terms},
     rules::{
@@ -68,6 +68,10 @@ pub(crate) fn apply(
     let row = Row::new(RowKind::Resolved, moment, grant.fence(), Some(&command.by.actor), Some(&command.evidence));
     add_row(state, record, &mut new, row);
     let answer = reconcile::store_decision(state, command, &old, new, true, moment);
+    if steering != Steering::Stop {
+        person::dismiss(state, &record.tenant, &old.terms, now);
+        wait_events::end_pauses(state, record, now);
+    }
     wait_events::end_quiet(state, record, now);
     Ok(answer)
 }

@@ -1,4 +1,4 @@
-//! Says when the delays that a call's steps have asked for are over (R61 and R62). `wait_events` stores them.
+//! Says when the delays that a call's steps have asked for are over (R61, R62 and R81). `wait_events` stores them.
 //!
 //! # Rules
 //!
@@ -6,6 +6,11 @@
 //!
 //! - R61 a call whose attempt ends with a wait is due when the first of its steps can go on, and doesn't count as
 //!   indeterminate until then. Its key is never freed or cancelled. After 28 days without a new result, it is overdue
+//!
+//! From feature level 9:
+//!
+//! - R81 a step whose provider has asked for a pause doesn't run before its end, whoever asks, and its call is not freed.
+//!   The pause takes at most half of what is left of a resend window. A wake or an operator's `continue` ends it
 
 use std::sync::Arc;
 
@@ -16,7 +21,7 @@ use semel_core::{
 
 use super::links;
 use crate::{
-    data::{Attempt, Delayed, Head, Name, Progress, Standing, Terms, WHILE_OPEN},
+    data::{Attempt, Delay, Delayed, Feature, Head, Name, Progress, Standing, Terms, WHILE_OPEN},
     rules::{key::read, restore::losses::loss, state::State},
 };
 
@@ -52,11 +57,31 @@ pub(crate) fn first_end(state: &impl State, tenant: &Tenant, call: &Terms, now: 
     progress.waits.waiting().filter_map(end_of).min()
 }
 
+/// Whether R81 applies. Before that, a pause only delays the workers of a call that has failed.
+pub(crate) fn are_pauses_binding(state: &impl State) -> bool {
+    Feature::Pauses.is_on(state.globals())
+}
+
+/// Whether a delay is a pause under R81.
+pub(crate) fn is_binding(state: &impl State, delay: Delay) -> bool {
+    !delay.is_wait && delay.ms > 0 && are_pauses_binding(state)
+}
+
+/// The pauses of a call's optional steps, or those of its required ones.
+fn pauses(call: &Terms, are_optional: bool) -> impl Iterator<Item = &Delayed> {
+    let is_optional = |step: Name| call.started().iter().any(|one| one.is_optional && one.name == step);
+    let delayed = call.progress().into_iter().flat_map(|progress| &progress.waits.delayed);
+    delayed.filter(move |one| !one.is_wait && is_optional(one.step) == are_optional)
+}
+
 /// The end of the longest pause that the provider of a required step has asked for.
 pub(crate) fn pause_end(call: &Terms) -> Option<Time> {
-    let is_optional = |step: Name| call.started().iter().any(|one| one.is_optional && one.name == step);
-    let pauses = call.progress()?.waits.delayed.iter().filter(|one| !one.is_wait && !is_optional(one.step));
-    pauses.map(|one| one.until).max()
+    pauses(call, false).map(|one| one.until).max()
+}
+
+/// R81: the pauses of optional steps that are not over. The call's attempts go past those steps meanwhile.
+pub(crate) fn optional_pauses(state: &impl State, call: &Terms, now: Time) -> Vec<Delayed> {
+    pauses(call, true).filter(|one| one.until > now && are_pauses_binding(state)).copied().collect()
 }
 
 /// R48: the end of an optional step's delay.

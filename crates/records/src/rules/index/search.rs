@@ -63,7 +63,7 @@ pub(crate) fn extend(terms: &mut Vec<SearchTerm>, more: &[SearchTerm]) {
 /// The records that an entry finds at `now`. `head` is the entry's own.
 pub fn found(state: &impl State, entry: &RecordRef, head: &Head, now: Time) -> Vec<(RecordRef, Arc<Head>)> {
     let mut records = read::holders(state, &entry.tenant, head, now);
-    records.retain(|(_, head)| head.terms.search.contains(&term_of(entry)));
+    records.retain(|(_, head)| head.terms.indexed().any(|term| *term == term_of(entry)));
     records
 }
 
@@ -75,17 +75,22 @@ fn end_of(head: &Head) -> Option<Time> {
 /// Updates the entries of a record whose head has just been written.
 #[inline]
 pub(crate) fn follow(state: &mut impl State, record: &RecordRef, old: Option<&Head>, new: &Head, now: Time) {
-    let (before, after) = (old.map_or(&[][..], |old| &old.terms.search), &new.terms.search);
-    if before.is_empty() && after.is_empty() {
+    if old.into_iter().chain([new]).all(|head| head.terms.indexed().next().is_none()) {
         return;
     }
     let life = |head: &Head| (head.grant().map(|grant| grant.granted), end_of(head));
     let is_same_life = old.is_some_and(|old| life(old) == life(new));
-    for term in before.iter().filter(|term| !after.contains(term)) {
-        refresh(state, &place(record, *term), None, now);
-    }
-    for term in after.iter().filter(|term| !(is_same_life && before.contains(term))) {
-        refresh(state, &place(record, *term), Some((record, new)), now);
+    let (search, wakes) = old.map_or((&[][..], &[][..]), |old| (&old.terms.search, &old.terms.wakes));
+    for (before, after) in [(search, &new.terms.search), (wakes, &new.terms.wakes)] {
+        if is_same_life && before == after {
+            continue;
+        }
+        for term in before.iter().filter(|term| !after.contains(term)) {
+            refresh(state, &place(record, *term), None, now);
+        }
+        for term in after.iter().filter(|term| !(is_same_life && before.contains(term))) {
+            refresh(state, &place(record, *term), Some((record, new)), now);
+        }
     }
 }
 
@@ -122,7 +127,7 @@ pub(crate) fn check<'a>(
         let is_erased = |holder: &Holder| {
             head_of(&holder.name.within(&record.tenant)).is_some_and(|held| {
                 matches!(head.stored, Stored::Reserved { until, .. } if end_of(held) == Some(until))
-                    && !held.terms.search.contains(&term_of(record))
+                    && held.terms.indexed().all(|term| *term != term_of(record))
             })
         };
         return if holders(head).iter().all(is_erased) { Err("the entry's record lacks its term") } else { Ok(()) };
@@ -132,5 +137,5 @@ pub(crate) fn check<'a>(
             .is_some_and(|entry| holders(entry).iter().any(|one| one.name == Name::of(record)))
     };
     let exists = Standing::of(Some(head), globals.time, globals).present().is_some();
-    if exists && !head.terms.search.iter().all(is_listed) { Err("a term has no entry") } else { Ok(()) }
+    if exists && !head.terms.indexed().all(is_listed) { Err("a term has no entry") } else { Ok(()) }
 }

@@ -37,7 +37,10 @@ use crate::{
             policy::{self, effective},
             tenant::open_tenant,
         },
-        call::{attempts, call_path, call_schedule, calls, checks, items, links, notes::Note, path, reach, steps},
+        call::{
+            attempts, call_path, call_schedule, calls, checks, items, links, notes::Note, path, reach, steps,
+            wait_events,
+        },
         index::{
             change::{amend, change, load_for_update},
             history::{self, add_row},
@@ -120,6 +123,7 @@ pub(crate) fn apply(state: &mut impl State, request: &Request<'_>, moment: Momen
                 calls::edit(state, &claim.record, now, |function| {
                     (function.taken_at, function.progress) = (now, progress)
                 });
+                amend(state, &claim.record, now, |head| head.terms.edit(|terms| terms.needs_person = false));
                 let head = state.load(&claim.record).unwrap_or_else(|| head.clone());
                 return Ok(ClaimAnswer::New { head, repeated: true });
             }
@@ -298,6 +302,9 @@ fn by_precedence<'a>(
             return Ok(Decided::Adopt);
         }
         _ if let Some(note) = Note::of_call(request, standing) => return Ok(Decided::Note(note)),
+        _ if let Some(note) = resumed.and_then(|call| Note::of_worker(state, request, call, now)) => {
+            return Ok(Decided::Note(note));
+        }
         _ => {}
     }
     let declared = || Declared::of(state, request, claim.record.operation, policy);
@@ -328,7 +335,8 @@ fn by_precedence<'a>(
             };
             let change = if steps::is_held_in_vain(state, &claim.record, head, now) { Change::Again } else { change };
             let sender = Sender::of_claim(state, request, policy)?;
-            match sender.decide(state, head, now).runs_at.ok().filter(|_| !options.identities.read_only) {
+            let may_run = !options.identities.read_only && !call_schedule::is_paused(state, &claim.record, head, now);
+            match sender.decide(state, head, now).runs_at.ok().filter(|_| may_run) {
                 Some(at) if now >= at => Decided::Change(change, sender.declared),
                 Some(at) => in_progress(state, grant, at.since_ms(now)),
                 None => {
@@ -491,6 +499,9 @@ impl NewAttempt<'_> {
                 Terms { check: checks::of_attempt(state, self.request, None, now), ..self.first_terms(state) }.into()
             }
         };
+        if !self.request.options.wakes.is_empty() {
+            new.terms.edit(|terms| wait_events::add_wakes(terms, &self.request.options.wakes));
+        }
         // R29: running a job again doesn't tell what a lost attempt has done under another key.
         if let Some(head) = taken_over.filter(|_| new.terms.role() == Role::Key)
             && Feature::KeptOtherNames.is_on(state.globals())
@@ -632,6 +643,8 @@ impl NewAttempt<'_> {
             check,
             waits_until: None,
             each: before.each,
+            needs_person: false,
+            wakes: before.wakes,
         }
     }
 }

@@ -34,7 +34,7 @@ use crate::{
         call::{
             attempts, call_path, calls,
             checks::{self, Finding},
-            items, order, steps, wait_events,
+            items, order, person, steps, wait_events, waits,
         },
         index::{
             change::{change, load_for_update},
@@ -59,7 +59,7 @@ pub(crate) fn apply(
     if let (OwnerAction::Renew(_), Some(added)) = (&command.action, details) {
         let answer = run(state, command, option, &mut None, moment)?;
         details::set_labels(state, record, added.labels.as_ref(), &added.search, now);
-        wait_events::note_label(state, record, now);
+        wait_events::note_labels(state, record, &added.wakes, now);
         return Ok(answer);
     }
     if !is_failure(&command.action) {
@@ -83,6 +83,10 @@ pub(crate) fn apply(
             (Some(OwnerOption::Delayed(delay, _)), Some(call)) => {
                 wait_events::note_delay(state, &call, record, *delay, moment)
             }
+            (Some(OwnerOption::Delayed(delay, _)), None) if waits::is_binding(state, *delay) => {
+                wait_events::note_delay(state, record, record, *delay, moment)
+            }
+            (Some(OwnerOption::NeedsPerson), Some(call)) => person::note_question(state, &call, record, now),
             (Some(OwnerOption::CallEnded(CallEnding::Wait, data)), _) => {
                 wait_events::note_wait(state, record, data.as_ref(), now)
             }
@@ -184,6 +188,10 @@ fn run(
         }
         OwnerAction::Release(evidence) => owner.release(state, evidence.as_ref(), ending == Ending::Ended),
         OwnerAction::Suspend(reason) => owner.suspend(state, ReasonTag::Owner, reason.as_ref(), ending),
+        // R80: nothing of a `retry` step can be in flight, so a person may decide at once.
+        OwnerAction::SuspendInFlight(reason) if option == Some(&OwnerOption::NeedsPerson) && owner.is_retry_step() => {
+            owner.suspend(state, ReasonTag::Owner, reason.as_ref(), ending)
+        }
         OwnerAction::SuspendInFlight(reason) => owner.suspend(state, ReasonTag::InFlight, reason.as_ref(), ending),
     }
 }
@@ -205,9 +213,15 @@ impl CurrentOwner<'_> {
         self.moment.at
     }
 
+    fn is_retry_step(&self) -> bool {
+        let terms = &self.stored.terms;
+        terms.role() == Role::Step && terms.recovery.is_some_and(|recovery| recovery.on_failure == OnFailure::Retry)
+    }
+
     /// R31, R44 and R53: whether a request with steps stays after a failure.
     fn must_go_on(&self, state: &impl State, steps: &Steps, grant: &Grant) -> bool {
-        let keeps = self.option.and_then(OwnerOption::call_ending).is_some_and(|asked| asked != CallEnding::Hold);
+        let keeps = self.option.is_some_and(OwnerOption::keeps_call)
+            || matches!(self.option, Some(OwnerOption::Delayed(delay, _)) if waits::is_binding(state, *delay));
         losses::may_have_acted(state, steps, grant)
             || matches!(self.stored.terms.role(), Role::Call(function) if keeps || calls::outlasts_failure(function))
     }
@@ -355,6 +369,7 @@ impl CurrentOwner<'_> {
         let mut head = completion.store(state)?;
         if let Some(added) = details.take() {
             details::label(&mut head, added.labels.as_ref(), &added.search);
+            head.terms.edit(|terms| wait_events::add_wakes(terms, &added.wakes));
         }
         if let Some(finding) = finding {
             finding.record(state, self.command, &mut head, moment);

@@ -325,6 +325,10 @@ fn check_no_effect(
                       then let it finish or resolve it as completed";
         return Err(Refusal::new(Code::WrongState, detail));
     }
+    if head.terms.needs_person && head.terms.is_step() && options.is_automatic() {
+        // R80: it would run again and ask again.
+        return Err(Refusal::new(Code::WrongState, "this step has asked for a person, so a resolver can't free it"));
+    }
     // R61. Its caller may have acted on the wait's data.
     if head.terms.has_waited() {
         let detail = "this call has waited for an outcome, so the key can't be freed; give it a result or decline it";

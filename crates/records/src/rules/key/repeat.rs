@@ -40,7 +40,7 @@ use crate::{
             clocks::Clocks,
             policy::{effective_of, effective_recovery},
         },
-        call::{attempts, calls, links, optional, steps, waits},
+        call::{attempts, calls, links, optional, person, steps, waits},
         replay::request_outcome,
         restore::{
             other_names,
@@ -157,7 +157,8 @@ impl<'a> Sender<'a> {
         if terms.is_barred && (terms.is_inferred || !steps::has_finished_one(state, tenant, &terms, now)) {
             return Held::Hold.into();
         }
-        if optional::is_superseded(state, self.record, &terms) {
+        // R64 and R80.
+        if optional::is_superseded(state, self.record, &terms) || (terms.needs_person && !terms.is_call()) {
             return Held::Hold.into();
         }
         let (since, tag) = match standing {
@@ -205,10 +206,13 @@ impl<'a> Sender<'a> {
         let ready =
             terms.steps.as_ref().map_or(Ok(since), |steps| ready_at(state, tenant, steps, now)).map_err(Held::Step);
         if let Role::Call(function) = terms.role() {
+            let ready =
+                ready.and_then(|at| person::asking_read(state, tenant, &terms).map(Held::Step).map_or(Ok(at), Err));
             let runs_at = calls::unless_held(function, ready, now)
                 .and_then(|at| calls::turn(state, tenant, head, function, self.runner, at.max(since), now));
             let is_worker = self.runner == Some(Runner::Worker);
             let runs_at = runs_at.map(|at| if is_worker { postponed(state, self.record, head, at, now) } else { at });
+            let runs_at = runs_at.map(|at| at.max(paused_until(state, tenant, &terms, since, now)));
             return Repeat { runs_at, resend_until: None };
         }
         let steps_ready_at = match ready {
@@ -288,9 +292,19 @@ pub(crate) fn postponed(state: &impl State, record: &RecordRef, call: &Head, at:
             .or_else(|| Some((since, waits::pause_end(&call.terms)?))),
         _ => lapse_delay(),
     };
-    let Some((from, until)) = delay else { return at };
-    let open = steps::open_ones(state, tenant, &call.terms, now);
-    at.max(open.iter().filter_map(|(step, head)| halfway(state, step, head, from)).fold(until, Time::min))
+    delay.map_or(at, |(from, until)| at.max(within_windows(state, tenant, &call.terms, from, until, now)))
+}
+
+/// R81: the time before which nobody runs a call whose attempt ended `since`.
+fn paused_until(state: &impl State, tenant: &Tenant, call: &Terms, since: Time, now: Time) -> Time {
+    let until = waits::pause_end(call).filter(|_| waits::are_pauses_binding(state));
+    until.map_or(Time(0), |until| within_windows(state, tenant, call, since, until, now))
+}
+
+/// The end of a call's delay, cut to [`halfway`] for each of its open steps.
+fn within_windows(state: &impl State, tenant: &Tenant, call: &Terms, from: Time, until: Time, now: Time) -> Time {
+    let open = steps::open_ones(state, tenant, call, now);
+    open.iter().filter_map(|(step, head)| halfway(state, step, head, from)).fold(until, Time::min)
 }
 
 /// The latest end of a delay that begins `from`, because a step whose resend window closes meanwhile would need a person.

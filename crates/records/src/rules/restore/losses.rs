@@ -56,3 +56,10 @@ pub(crate) fn note_lost_attempt(loss: Loss, request: &mut Terms, fence: Fence) {
     }
     request.no_receipt_before = None;
 }
+
+/// Whether a restore may have lost steps that a call had begun, and no operator has let it go on since.
+pub fn may_lack_begun_steps(state: &impl State, call: &Terms) -> bool {
+    call.steps.as_ref().is_some_and(|steps| steps.is_incomplete)
+        && !had_no_receipt(state, call)
+        && call.progress().is_none_or(|progress| progress.continued < loss(state).floor)
+}

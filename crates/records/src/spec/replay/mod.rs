@@ -43,6 +43,8 @@ const EXEMPT: &[(&str, Unnoticed)] = &[
     ("rules/call/attempts.rs note_end CallProgress", Unnoticed::On),
     // No release has a log of level 9.
     ("rules/key/names.rs follows GuestNames", Unnoticed::Off),
+    ("rules/call/waits.rs are_pauses_binding Pauses", Unnoticed::Off),
+    ("rules/call/notes.rs of_worker NeedsPerson", Unnoticed::Off),
     ("rules/key/late_report.rs apply LostCalls", Unnoticed::Off),
     // These store the level and choose its version byte, and both are in the hash of the state.
     ("rules/admin/cluster.rs form level", Unnoticed::Both),
