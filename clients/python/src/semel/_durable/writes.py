@@ -15,10 +15,10 @@ from .._attempt.protocol import CALL, Action
 from .._attempt.reports import Report, name_of
 from .._stored.results import DECLINED
 from .._values.former import located
-from .._values.labels import Labels
 from ..errors import Indeterminate, InProgress, NoEffect, NotStored
 from ..outcome import Outcome
 from ..records import Answer, Commands, given, statement
+from .labels import CallLabels
 from .lane import Lane
 
 Answered = tuple[protocol.Answer, float]
@@ -37,7 +37,7 @@ class Writes:
         #: The answer to the call's report.
         self.answer: Answer = {}
         self._lanes, self._client = lanes, lanes[CALL].host.blocking
-        self.labels, self._is_answered = Labels(), is_answered
+        self.labels, self._is_answered = CallLabels(), is_answered
         self.trace: Mapping[str, str] = {}
 
     async def send(self, write: Action, records: Commands[Any]) -> Answered:
@@ -59,6 +59,7 @@ class Writes:
         name, checked = name_of(lane.claim["record"]), {"checked": True} if write.ending == "checked" else {}
         if write.what == "complete":
             body, labels = self._carrying(_result(lane), write), self.labels.copy() if write.step == CALL else {}
+            body.update(self.labels.replaced() if write.step == CALL else {})
             return Report(name, "complete", {**body, **checked}, self.trace, proof_of(lane.grant), labels)
         body, error = {"record": lane.record, "fence": lane.grant["fence"], **checked}, lane.error
         why = describe(error, self._client) if error else "the step was never started"
@@ -73,7 +74,9 @@ class Writes:
         else:
             body.update(reason=statement(why), in_flight=True, ended=not error or has_ended(error) or None)
         if write.step == CALL:
-            body.update(reason=statement(self.reason), ending=write.ending, labels=self.labels.unsent() or None)
+            body.update(reason=statement(self.reason), ending=write.ending, **self.labels.members())
+            if write.ending in (None, "keep"):
+                body["retry_after_ms"] = self._unreported_pause_ms()
         elif lane.later:
             body["later_ms"] = lane.later.retry_after_ms
         elif isinstance(error, NoEffect):
@@ -85,8 +88,8 @@ class Writes:
 
     async def _claim(self, lane: Lane, write: Action, records: Commands[Any]) -> Answered:
         body = self._carrying(lane.claim.copy(), write)
-        if labels := self.labels.unsent():
-            body["step_of"] = {**body["step_of"], "labels": labels}
+        if labels := self.labels.members():
+            body["step_of"] = {**body["step_of"], **labels}
         lane.error = lane.later
         while True:
             answer = await send_claim(self._client, records, body, 0, lambda: self._is_answered(write))
@@ -96,7 +99,7 @@ class Writes:
             if answer["answer"] == "new":
                 lane.record = located(lane.record, answer)
                 lane.error = lane.needs_person or lane.error
-                self.labels.sent.update(labels)
+                self.labels.note_sent(labels)
                 return "ok", answer["lease_ms"]
             is_in_doubt = answer["answer"] == "indeterminate" and answer.get("held") not in _OFF_PATH
             if not (is_in_doubt and lane.transaction and records is lane.host.records):
@@ -115,6 +118,11 @@ class Writes:
             lane.error = error
             return "refused" if error.held in ("diverged", "stopped") else "held", 0
         return "refusal" if DECLINED in lane.outcome.headers else "result", 0
+
+    def _unreported_pause_ms(self) -> int | None:
+        """The longest pause that a read has asked for. Without a claim, it has no report of its own."""
+        errors = [one.error for one in list(self._lanes.values()) if not one.grant]
+        return max((one.retry_after_ms or 0 for one in errors if isinstance(one, NoEffect)), default=0) or None
 
     def _carrying(self, body: Answer, write: Action) -> Answer:
         if write.after:

@@ -39,7 +39,7 @@ class KeyStatus:
     # These describe an open call of a durable function. They are no fields, so they don't count in comparisons.
 
     @property
-    def activity(self) -> Literal["running", "waiting", "held"] | None:
+    def activity(self) -> Literal["queued", "running", "waiting", "held"] | None:
         return self._call.get("activity")
 
     @property

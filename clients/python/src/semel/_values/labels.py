@@ -19,8 +19,6 @@ class Labels:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._labels: dict[str, str] = {}
-        #: Those that the store has.
-        self.sent: dict[str, str] = {}
 
     def add(self, name: object, value: object) -> None:
         name, value = label_text(name, NAME_BYTES_MAX), label_text(value, VALUE_BYTES_MAX)
@@ -29,9 +27,6 @@ class Labels:
                 self._labels[name] = value
                 return
         log.warning("left out the label %r, because it is empty or there are %d already", name, LABELS_MAX)
-
-    def unsent(self) -> dict[str, str]:
-        return {name: value for name, value in self.copy().items() if self.sent.get(name) != value}
 
     def copy(self) -> dict[str, str]:
         return self._labels.copy()
