@@ -280,7 +280,7 @@ impl Functions {
     }
 
     /// Takes what is due. Sometimes a second worker has got the same call, and claims it a little later.
-    /// Some workers can neither restore a context nor let a step wait.
+    /// Some workers can neither restore a context nor let a step wait, and must not be granted a call that needs that.
     async fn work(self: Rc<Self>) {
         let shop = &self.shop;
         while self.is_running() {
@@ -292,13 +292,20 @@ impl Functions {
                 let [argument, _]: [usize; 2] =
                     serde_json::from_str(&text(&record["kept_request"])).expect("two numbers");
                 let case = Rc::clone(&self.cases.borrow()[argument]);
-                assert!(
-                    supports == SUPPORTS || !case.has_context,
-                    "R52: a call is due for a worker without its context"
-                );
                 let has_waited =
                     !self.has_restores() && case.waited_at.get().is_some_and(|at| at <= number(&due["index"]));
-                assert!(supports == SUPPORTS || !has_waited, "R52: a call is due for a worker that can't let it wait");
+                if supports != SUPPORTS && (case.has_context || has_waited) {
+                    // R80: such a worker gets the call only so that its claim lists it for a person.
+                    assert!(
+                        record["held"] != "unsupported",
+                        "R80: a listed call is due for a worker that can't run it"
+                    );
+                    let mut claim = self.claim_of(&case);
+                    (claim["resumes"], claim["supports"]) = (true.into(), supports.into());
+                    let answer = shop.post("claim", claim).await.unwrap_or_default();
+                    assert!(answer["answer"] != "new", "R52: a call is granted to a worker that can't run it");
+                    continue;
+                }
                 assert_eq!(record["record"]["key"], case.call.borrow().name.key, "R48: a call has another's arguments");
                 for delay_ms in [0].into_iter().chain(shop.one_in(6).then(|| shop.draw(0..1_500))) {
                     let (functions, case, mut claim) = (Rc::clone(&self), Rc::clone(&case), self.claim_of(&case));

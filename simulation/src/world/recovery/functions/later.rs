@@ -54,9 +54,19 @@ impl Case {
         self.later.is_some() && step.kind == Kind::Retry && !step.number.is_multiple_of(3)
     }
 
-    /// The label by which webhooks find the call, if they use one.
-    pub fn labels(&self) -> Option<Value> {
-        self.later.as_ref()?.has_label.then(|| json!({"intent": format!("intent-{}", self.argument)}))
+    /// The value of the label `intent` by which a payment's webhooks find the call, if they use one. Each payment has its own.
+    fn intent(&self, step: Step) -> Option<String> {
+        self.later.as_ref()?.has_label.then(|| format!("intent-{}-{}-{}", self.argument, step.number, step.item))
+    }
+
+    /// Adds that label to a payment's claim. Some handlers have already given its name another value.
+    pub fn add_labels(&self, step: Step, step_of: &mut Value) {
+        let Some(intent) = self.intent(step).filter(|_| self.is_payment(step)) else { return };
+        step_of["labels"] = json!({"intent": intent});
+        if self.argument.is_multiple_of(2) {
+            step_of["labels"]["intent"] = "sent".into();
+            step_of["replaced_labels"] = json!([{"name": "intent", "value": intent}]);
+        }
     }
 }
 
@@ -97,7 +107,7 @@ impl Later {
             // The shortest end while the attempt runs, even before it has stored its label.
             let (takes_ms, has_webhook) = (shop.choose(&[1, 100, 400, 2_000, 6_000]), !shop.one_in(4));
             if has_webhook {
-                spawn_local(send_webhooks(Rc::clone(functions), Rc::clone(case), takes_ms));
+                spawn_local(send_webhooks(Rc::clone(functions), Rc::clone(case), step, takes_ms));
             }
             Payment { ends_at: shop.now() + takes_ms, has_webhook }
         });
@@ -106,10 +116,10 @@ impl Later {
 }
 
 /// Delivers a webhook until a cluster has taken the wake, even one that is then lost. Some also come too early, or twice.
-async fn send_webhooks(functions: Rc<Functions>, case: Rc<Case>, takes_ms: u64) {
+async fn send_webhooks(functions: Rc<Functions>, case: Rc<Case>, step: Step, takes_ms: u64) {
     let shop = &functions.shop;
-    let wake = match case.labels() {
-        Some(labels) => json!({"tenant": TENANT, "labels": labels}),
+    let wake = match case.intent(step) {
+        Some(intent) => json!({"tenant": TENANT, "labels": {"intent": intent}}),
         None => json!({"record": id(&case.call.borrow().name)}),
     };
     if shop.one_in(4) {

@@ -75,9 +75,7 @@ impl Reached {
             claim["resend_for_s"] = (KEY_LIFE_MS / 1_000).into();
             attempt.case.call.borrow_mut().short_key_lives.insert(step);
         }
-        if let Some(labels) = attempt.case.labels().filter(|_| attempt.case.is_payment(step)) {
-            claim["step_of"]["labels"] = labels;
-        }
+        attempt.case.add_labels(step, &mut claim["step_of"]);
         attempt.reached.borrow_mut().push(name.key.clone().into());
         attempt.case.call.borrow_mut().steps.insert(name, step);
         Self { reach, claim, grant: Value::Null, outcome: Outcome::Failed, later_ms: None }
