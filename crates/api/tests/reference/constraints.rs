@@ -88,6 +88,9 @@ pub(crate) fn field(message: &str, name: &str) -> Value {
         (_, "formerly") => json!({"maxItems": FORMER_IDENTITIES_MAX}),
         (_, "items") => json!({"maxItems": BATCH_ITEMS_MAX}),
         (_, "ignore") => json!({"maxItems": FINGERPRINT_IGNORE_MAX, "items": {"pattern": "^/([^~]|~[01])*$"}}),
+        (_, "replaced_labels") => json!({"maxItems": semel_records::data::WAKE_TERMS_MAX}),
+        ("Label", "name") => text(1, LABEL_NAME_BYTES_MAX),
+        ("Label", "value") => text(1, LABEL_VALUE_BYTES_MAX),
         (_, "labels") => json!({
             "maxProperties": LABELS_MAX,
             "propertyNames": text(1, LABEL_NAME_BYTES_MAX),
