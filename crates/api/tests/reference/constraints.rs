@@ -55,6 +55,8 @@ pub(crate) fn field(message: &str, name: &str) -> Value {
         (_, "principal") => ascii(0, PRINCIPAL_BYTES_MAX),
         (_, "operation") => ascii(1, OPERATION_BYTES_MAX),
         (_, "key") => ascii(1, KEY_BYTES_MAX),
+        ("Label", "name") => text(1, LABEL_NAME_BYTES_MAX),
+        ("Label", "value") => text(1, LABEL_VALUE_BYTES_MAX),
         (_, "name") => ascii(1, CHECKPOINT_NAME_BYTES_MAX),
         (_, "content_type") => ascii(1, CONTENT_TYPE_BYTES_MAX),
         (_, "actor") => text(1, ACTOR_BYTES_MAX),
@@ -89,8 +91,6 @@ pub(crate) fn field(message: &str, name: &str) -> Value {
         (_, "items") => json!({"maxItems": BATCH_ITEMS_MAX}),
         (_, "ignore") => json!({"maxItems": FINGERPRINT_IGNORE_MAX, "items": {"pattern": "^/([^~]|~[01])*$"}}),
         (_, "replaced_labels") => json!({"maxItems": semel_records::data::WAKE_TERMS_MAX}),
-        ("Label", "name") => text(1, LABEL_NAME_BYTES_MAX),
-        ("Label", "value") => text(1, LABEL_VALUE_BYTES_MAX),
         (_, "labels") => json!({
             "maxProperties": LABELS_MAX,
             "propertyNames": text(1, LABEL_NAME_BYTES_MAX),

@@ -195,3 +195,8 @@ pub(crate) fn is_idle(state: &impl State, standing: Standing<'_>) -> bool {
         && !head.terms.has_waited()
         && head.terms.steps.iter().any(|steps| !losses::may_have_acted(state, steps, grant))
 }
+
+/// R80: the first of a call's `retry` steps that has asked for a person.
+pub(crate) fn asking_read(state: &impl State, tenant: &Tenant, call: &Terms) -> Option<Name> {
+    call.reads().iter().copied().find(|read| state.load(&read.within(tenant)).is_some_and(|it| it.terms.needs_person))
+}

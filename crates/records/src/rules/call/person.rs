@@ -12,7 +12,7 @@ use semel_core::id::{Tenant, Time};
 
 use super::{calls, wait_events};
 use crate::{
-    data::{Name, RecordRef, Stored, Terms},
+    data::{RecordRef, Stored, Terms},
     rules::{
         index::change::{amend, amend_progress},
         state::State,
@@ -36,11 +36,6 @@ pub(crate) fn note_question(state: &mut impl State, call: &RecordRef, step: &Rec
 pub(crate) fn note_unsupported(state: &mut impl State, call: &RecordRef, now: Time) {
     amend(state, call, now, |head| head.terms.edit(|terms| terms.needs_person = true));
     wait_events::end_quiet(state, call, now);
-}
-
-/// The first of a call's `retry` steps that has asked for a person. The other steps are held like any that may have acted.
-pub(crate) fn asking_read(state: &impl State, tenant: &Tenant, call: &Terms) -> Option<Name> {
-    call.reads().iter().copied().find(|read| state.load(&read.within(tenant)).is_some_and(|it| it.terms.needs_person))
 }
 
 /// Lets the steps of a call run again by their usual rules.

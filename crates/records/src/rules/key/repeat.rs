@@ -40,7 +40,7 @@ use crate::{
             clocks::Clocks,
             policy::{effective_of, effective_recovery},
         },
-        call::{attempts, calls, links, optional, person, steps, waits},
+        call::{attempts, calls, links, optional, steps, waits},
         replay::request_outcome,
         restore::{
             other_names,
@@ -207,7 +207,7 @@ impl<'a> Sender<'a> {
             terms.steps.as_ref().map_or(Ok(since), |steps| ready_at(state, tenant, steps, now)).map_err(Held::Step);
         if let Role::Call(function) = terms.role() {
             let ready =
-                ready.and_then(|at| person::asking_read(state, tenant, &terms).map(Held::Step).map_or(Ok(at), Err));
+                ready.and_then(|at| calls::asking_read(state, tenant, &terms).map(Held::Step).map_or(Ok(at), Err));
             let runs_at = calls::unless_held(function, ready, now)
                 .and_then(|at| calls::turn(state, tenant, head, function, self.runner, at.max(since), now));
             let is_worker = self.runner == Some(Runner::Worker);
