@@ -19,6 +19,7 @@ const RELEASES: &[(&str, RangeInclusive<u32>)] = &[
     ("0.5.0", 1..=7),
     ("0.6.0", 1..=8),
     ("0.6.0-2", 8..=8),
+    ("0.6.0-3", 8..=8),
 ];
 
 /// The answers that a check can be given without changing a hash.
