@@ -62,6 +62,21 @@ func TestDurableCallWaitsUntilItIsWoken(t *testing.T) {
 	test.Equal(t, test.Must(client.Status(t.Context(), annsKey)).Call, nil)
 }
 
+func TestDurableEveryValueOfALabelWakesItsCall(t *testing.T) {
+	t.Parallel()
+	f, client := deploy(t, func(ctx context.Context, _ int) (int, error) {
+		for _, parcel := range []string{"a", "b", "c"} {
+			semel.Label(ctx, "parcel", parcel)
+		}
+		return semel.Retry(ctx, "arrived", func(context.Context) (int, error) { return 0, semel.Later(time.Hour, nil) })
+	})
+	_, err := f.Call(t.Context(), ann, 0)
+	test.HasCode(t, err, semel.CodePending)
+	for parcel, calls := range map[string]int{"a": 1, "b": 1, "c": 1, "d": 0} {
+		test.Equal(t, test.Must(client.WakeByLabel(t.Context(), "parcel", parcel)), calls)
+	}
+}
+
 func TestDurableMistakeInACheckIsRefusedBeforeTheEffect(t *testing.T) {
 	var charges tally
 	find := func(context.Context, string) (semel.Finding[int64], error) { return semel.NotFound[int64](), nil }

@@ -37,7 +37,7 @@ func (a *durableAttempt) prepare(l *lane, write protocol.Action) (send func()) {
 	switch write.What {
 	case "claim":
 		request, stepOf := l.claim, *l.claim.StepOf
-		request.StepOf, stepOf.Labels = &stepOf, a.labels.unsent()
+		request.StepOf, stepOf.Labels, stepOf.ReplacedLabels = &stepOf, a.labels.unsent(), a.labels.unsentReplaced()
 		request.After, request.Reads = a.carried(write)
 		return func() { a.claim(own.Ctx, l, request) }
 	case "renew":
@@ -102,7 +102,7 @@ func (a *durableAttempt) Report(write protocol.Action) *attempt.Report {
 		request := l.owner.request()
 		request.Checked = isChecked
 		if request.After, request.Reads = a.carried(write); l == a.call {
-			request.Labels = a.labels.all()
+			request.Labels, request.ReplacedLabels = a.labels.all(), a.labels.unsentReplaced()
 		}
 		return l.owner.completion(l.outcome, request)
 	}
@@ -119,7 +119,7 @@ func (a *durableAttempt) Report(write protocol.Action) *attempt.Report {
 	request := l.owner.failureRequest(write.What, why, !l.mayStillRun)
 	request.Checked, request.NeedsPerson, request.Fenced = isChecked, needsPerson, l.isFenced && write.What == "release"
 	if hint := (noEffect{}); l == a.call {
-		request.Ending, request.Labels = write.Ending, a.labels.unsent()
+		request.Ending, request.Labels, request.ReplacedLabels = write.Ending, a.labels.unsent(), a.labels.unsentReplaced()
 		if write.Ending == "" && a.hasBareCall {
 			request.Ending = "keep"
 		} else if write.Ending == "wait" {
@@ -168,7 +168,7 @@ func (a *durableAttempt) claim(ctx context.Context, l *lane, request claimReques
 	case err != nil:
 	case answer.Answer == "new":
 		duration = answer.LeaseMS
-		a.labels.noteSent(request.StepOf.Labels)
+		a.labels.noteSent(request.StepOf)
 	default:
 		switch outcome, err = answer.stored(request); {
 		case ErrorCode(err) == CodeInProgress:

@@ -13,6 +13,8 @@ import (
 const (
 	maxLabels         = 16
 	maxLabelNameBytes = 64
+	// maxReplacedLabels is how many values the store keeps of a call's labels.
+	maxReplacedLabels = 512
 )
 
 // reservedLabels are not searched, and retries of a route depend on their values.
@@ -34,6 +36,14 @@ func Label(ctx context.Context, name, value string) {
 type labelSet struct {
 	mu           sync.Mutex
 	labels, sent map[string]string
+	// replaced has the values that later ones have replaced, oldest first. Each still wakes a call.
+	replaced     []label
+	sentReplaced int
+}
+
+type label struct {
+	Name  string `json:"name"`
+	Value string `json:"value"`
 }
 
 func (s *labelSet) add(o *owner, name, value string) {
@@ -50,7 +60,15 @@ func (s *labelSet) add(o *owner, name, value string) {
 	case s.labels == nil:
 		s.labels, s.sent = map[string]string{name: value}, map[string]string{}
 	default:
-		s.labels[name] = value
+		old := label{name, s.labels[name]}
+		if s.labels[name] = value; old.Value == "" || old.Value == value || slices.Contains(s.replaced, old) {
+			break
+		}
+		if len(s.replaced) < maxReplacedLabels {
+			s.replaced = append(s.replaced, old)
+		} else {
+			why = "it has had too many values for a wake to find all"
+		}
 	}
 	if why != "" {
 		o.warn("a label was left out, because "+why, "label", name)
@@ -71,8 +89,17 @@ func (s *labelSet) unsent() map[string]string {
 	return labels
 }
 
-func (s *labelSet) noteSent(labels map[string]string) {
+func (s *labelSet) unsentReplaced() []label {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	maps.Copy(s.sent, labels)
+	return slices.Clone(s.replaced[s.sentReplaced:])
+}
+
+func (s *labelSet) noteSent(of *stepOf) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	maps.Copy(s.sent, of.Labels)
+	if count := len(of.ReplacedLabels); count > 0 {
+		s.sentReplaced = max(s.sentReplaced, slices.Index(s.replaced, of.ReplacedLabels[count-1])+1)
+	}
 }

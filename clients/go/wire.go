@@ -80,12 +80,13 @@ func (r *claimRequest) addFormerRequest() bool {
 
 // stepOf names the attempt of a request that a claim is a step of, or that of a step that it is an item of.
 type stepOf struct {
-	Record   RecordID          `json:"record"`
-	Fence    uint64            `json:"fence,string"`
-	Optional bool              `json:"optional,omitempty"`
-	Labels   map[string]string `json:"labels,omitempty"`
-	Link     *link             `json:"link,omitempty"`
-	Each     bool              `json:"each,omitempty"`
+	Record         RecordID          `json:"record"`
+	Fence          uint64            `json:"fence,string"`
+	Optional       bool              `json:"optional,omitempty"`
+	Labels         map[string]string `json:"labels,omitempty"`
+	ReplacedLabels []label           `json:"replaced_labels,omitempty"`
+	Link           *link             `json:"link,omitempty"`
+	Each           bool              `json:"each,omitempty"`
 }
 
 // A link makes a step stand for a call inside its request.
@@ -242,13 +243,14 @@ type ownerRequest struct {
 	Reads    []*stepRead       `json:"reads,omitempty"`
 	*grantProof
 
-	ReceiptFence uint64 `json:"receipt_fence,string,omitempty"`
-	Checked      bool   `json:"checked,omitempty"`
-	NeedsPerson  bool   `json:"needs_person,omitempty"`
-	LaterMS      *int64 `json:"later_ms,omitempty"`
-	RetryAfterMS int64  `json:"retry_after_ms,omitempty"`
-	WaitData     string `json:"data,omitempty"`
-	Ending       string `json:"ending,omitempty"`
+	ReplacedLabels []label `json:"replaced_labels,omitempty"`
+	ReceiptFence   uint64  `json:"receipt_fence,string,omitempty"`
+	Checked        bool    `json:"checked,omitempty"`
+	NeedsPerson    bool    `json:"needs_person,omitempty"`
+	LaterMS        *int64  `json:"later_ms,omitempty"`
+	RetryAfterMS   int64   `json:"retry_after_ms,omitempty"`
+	WaitData       string  `json:"data,omitempty"`
+	Ending         string  `json:"ending,omitempty"`
 }
 
 // grantProof lets an outcome be recorded although a restore has lost its claim.
