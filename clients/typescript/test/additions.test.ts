@@ -1,10 +1,10 @@
-// The limits of nested calls, and what the shared endings and deploys can't say about `added` in TypeScript.
+// Added steps, holds, pauses, labels and nested calls, beyond what the shared endings and deploys say.
 import assert from 'node:assert/strict';
 import { randomUUID } from 'node:crypto';
 import { it } from 'node:test';
-import { httpAnswer, NeedsPersonError, NoEffectError, type PendingError, type Steps } from 'semel';
+import { httpAnswer, LaterError, NeedsPersonError, NoEffectError, type PendingError, type Steps } from 'semel';
 import { durableCall, mustNotRun } from './faults.js';
-import { startNode } from './server.js';
+import { logger, startNode } from './server.js';
 
 const semel = (await startNode()).client();
 const ann = () => ({ key: randomUUID(), principal: 'ann' });
@@ -32,16 +32,31 @@ it('holds a call for a person, whatever the reason is', async () => {
 });
 
 it("passes a provider's pause on to the caller and its retry", async () => {
-  let tries = 0;
-  const busy = () => ++tries && Promise.reject(new NoEffectError('429', { retryAfterMs: 600_000 }));
-  const call = define((steps) => steps.once('mail', busy));
-  for (const _ of ['first', 'retry']) {
-    const { status, headers, body } = httpAnswer((await call().catch((error) => error)) as PendingError, {
-      allow202: true,
-    });
-    assert.deepEqual([status, JSON.parse(body).state, tries], [202, 'queued', 1]);
-    assert.ok(Number(headers['retry-after']) > 300);
+  for (const kind of ['once', 'retry'] as const) {
+    let tries = 0;
+    const busy = () => ++tries && Promise.reject(new NoEffectError('429', { retryAfterMs: 600_000 }));
+    const call = define((steps) => steps[kind]('mail', busy));
+    for (const _ of ['first', 'retry']) {
+      const { status, headers, body } = httpAnswer((await call().catch(Object)) as PendingError, { allow202: true });
+      assert.deepEqual([kind, status, JSON.parse(body).state, tries], [kind, 202, 'queued', 1]);
+      assert.ok(Number(headers['retry-after']) > 300);
+    }
   }
+});
+
+it('is woken by every value that a label has had, up to the limit', async (t) => {
+  const [name, warn] = [randomUUID(), t.mock.method(logger, 'warn')];
+  const call = define(async (steps) => {
+    for (let value = 0; value <= 513; value++) {
+      steps.label(name, value);
+      if (value % 200 === 1) await steps.once('book', () => 1, { id: value });
+    }
+    await steps.retry('paid', () => Promise.reject(new LaterError({ retryAfterMs: 3_600_000 })));
+  });
+  await assert.rejects(call(), { state: 'waiting' });
+  const woken = await Promise.all([0, 1, 2, 300, 511, 512].map((value) => semel.wake({ labels: { [name]: value } })));
+  assert.deepEqual(woken, [1, 1, 1, 1, 1, 0]);
+  assert.match(String(warn.mock.calls[0]?.arguments.at(0)), /a wake may miss/);
 });
 
 it("never gives the answer about an inner key as the outer key's, at any depth", async () => {

@@ -12,7 +12,7 @@ import {
   PendingError,
 } from '../values/errors.js';
 import { mayHideFields, objectsIn, refuseHiddenFields } from '../values/hidden-fields.js';
-import { addLabel, idLabel } from '../values/labels.js';
+import { idLabel } from '../values/labels.js';
 import { isName, NAME_BYTES_MAX } from '../values/limits.js';
 import { fromValue, isDeclined, isStored, NO_RESULT_STATUS, notStored, type Outcome } from '../values/outcome.js';
 import { bodyOf, isHalfDone, throwIfDeclined, unusable } from '../values/step-results.js';
@@ -81,8 +81,11 @@ export class StepRunner {
 
   label(name: string, value: unknown): void {
     const { call, writes, protocol } = this.#attempt;
-    if (call.grant.nested || (!protocol.isClosed && addLabel(writes.labels, name, value))) return;
-    this.#warn('goes on without a label: it is empty, one too many, or comes after the outcome');
+    if (call.grant.nested) return;
+    const warning = protocol.isClosed
+      ? 'goes on without a label: it comes after the outcome'
+      : writes.labels.add(name, value);
+    if (warning) this.#warn(warning);
   }
 
   added(name: string, options: StepOptions): boolean {

@@ -14,6 +14,7 @@ import { merge } from '../values/merge.js';
 import { isDeclined, isStored, NO_RESULT_STATUS, notStored, type Outcome, UNSTORABLE } from '../values/outcome.js';
 import type { CallState, ClaimAnswer, ClaimCommand } from '../values/wire.js';
 import type { Host } from './host.js';
+import { CallLabels } from './labels.js';
 import type { Lane } from './lane.js';
 
 type Body = Record<string, unknown>;
@@ -23,8 +24,7 @@ export class Writes {
   reason = '';
   /** The answer to the call's suspend. */
   state: CallState = {};
-  readonly labels = new Map<string, string>();
-  #sentLabels: Record<string, string> = {};
+  readonly labels = new CallLabels();
 
   constructor(
     private readonly host: Host,
@@ -63,7 +63,7 @@ export class Writes {
     const outcome = lane.outcome as Outcome;
     const body = this.#carrying(resultOf(lane), write);
     if (write.ending === 'checked') body.checked = true;
-    if (write.step === CALL && this.labels.size > 0) body.labels = Object.fromEntries(this.labels);
+    if (write.step === CALL) Object.assign(body, this.labels.unsent(true));
     try {
       return await sendComplete(transport, body, lane, call);
     } catch (error) {
@@ -92,17 +92,21 @@ export class Writes {
     } else {
       Object.assign(body, { reason: toNote(step === CALL ? this.reason : why), in_flight: true, ended: true });
     }
-    if (step === CALL) Object.assign(body, { ending, labels: this.#unsentLabels() });
+    if (step === CALL) Object.assign(body, { ending }, this.labels.unsent());
     else if (lane.later) body.later_ms = lane.later.retryAfterMs;
     else if (error instanceof NoEffectError) body.retry_after_ms = error.retryAfterMs;
+    if (step === CALL && (ending ?? 'keep') === 'keep') body.retry_after_ms = this.#unreportedPauseMs();
     if (ending === 'wait') body.data = [...this.lanes.values()].find(({ later }) => later?.json)?.later?.json;
     return body;
   }
 
   async #claim(lane: Lane, write: Action): Promise<Answered> {
     const { transport } = this.host;
-    const labels = this.#unsentLabels();
-    const body = this.#carrying(merge(lane.claim, labels ? { step_of: { ...lane.claim.step_of, labels } } : {}), write);
+    const labels = this.labels.unsent();
+    const body = this.#carrying(
+      merge(lane.claim, labels ? { step_of: { ...lane.claim.step_of, ...labels } } : {}),
+      write,
+    );
     lane.failure = lane.later && { error: lane.later };
     let answer: ClaimAnswer;
     do {
@@ -116,7 +120,7 @@ export class Writes {
     if (answer.answer === 'new') {
       lane.grant = answer;
       if (lane.needsPerson) lane.failure = { error: lane.needsPerson };
-      Object.assign(this.#sentLabels, labels);
+      if (labels) this.labels.noteSent(labels);
       return ['ok', answer.lease_ms];
     }
     if (answer.answer === 'completed') {
@@ -141,9 +145,10 @@ export class Writes {
     return body;
   }
 
-  #unsentLabels(): Record<string, string> | undefined {
-    const unsent = [...this.labels].filter(([name, value]) => this.#sentLabels[name] !== value);
-    return unsent.length > 0 ? Object.fromEntries(unsent) : undefined;
+  /** The longest pause that a read has asked for. Without a claim, it has no report of its own. */
+  #unreportedPauseMs(): number | undefined {
+    const errors = [...this.lanes.values()].map(({ grant, failure }) => (grant ? undefined : failure?.error));
+    return Math.max(...errors.map((error) => (error instanceof NoEffectError && error.retryAfterMs) || 0)) || undefined;
   }
 
   #lane(id: string): Lane {

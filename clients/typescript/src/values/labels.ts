@@ -15,12 +15,12 @@ function toText(value: unknown, maxBytes: number): string {
   }
 }
 
-/** An effect may have happened by now, so a label that the server would refuse is cut, or left out with `false`. */
-export function addLabel(labels: Map<string, string>, name: unknown, value: unknown): boolean {
+/** An effect may have happened by now, so a label that the server would refuse is cut, or left out. Returns what it has added. */
+export function addLabel(labels: Map<string, string>, name: unknown, value: unknown): [string, string] | undefined {
   const [key, text] = [toText(name, LABEL_NAME_BYTES_MAX), toText(value, LABEL_VALUE_BYTES_MAX)];
-  if (!key || !text || (labels.size >= LABELS_MAX && !labels.has(key))) return false;
+  if (!key || !text || (labels.size >= LABELS_MAX && !labels.has(key))) return undefined;
   labels.set(key, text);
-  return true;
+  return [key, text];
 }
 
 /** The labels of a step or an item with this id. Its key has only a digest, which tells a person nothing. */

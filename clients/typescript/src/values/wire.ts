@@ -37,14 +37,19 @@ export type ClaimCommand = Record<string, unknown> & {
   step_of?: StepOf;
 };
 
+/** A call's labels in a write, and their values that were replaced before they were sent. */
+export interface LabelMembers {
+  labels?: Record<string, string>;
+  replaced_labels?: { name: string; value: string }[];
+}
+
 /** The call that a claim is a step of. */
-export interface StepOf {
+export interface StepOf extends LabelMembers {
   record: RecordId;
   fence: string;
   optional: boolean;
   /** The step has items. */
   each?: true;
-  labels?: Record<string, string>;
   /** Makes the step stand for a call inside this one. `inside` is the step whose function makes that call. */
   link?: { call?: RecordId; inside?: RecordId };
 }
