@@ -133,7 +133,7 @@ pub(crate) fn message(name: &str) -> Value {
     let record = json!({"operation": "charge", "key": "5d0c7a9e-41f3-4b68-9c27-e8a1b3f60d94"});
     match name {
         "RecordId" => json!({"required": ["operation", "key"], "examples": [record]}),
-        "StepOf" => json!({"required": ["record", "fence"]}),
+        "StepOf" | "ItemOf" => json!({"required": ["record", "fence"]}),
         "StepRead" => json!({"required": ["record", "fingerprints", "outcome"]}),
         "StepResult" => json!({"required": ["record", "fence", "outcome"]}),
         "DueRequest" => json!({"required": ["operations"]}),
