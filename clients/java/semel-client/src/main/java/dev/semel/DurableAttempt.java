@@ -419,7 +419,8 @@ final class DurableAttempt extends Attempt<CallProtocol> {
             return Throwables.unchecked(error);
         }
         SemelException own = new SemelException("other_key", "This call has had no effect, because another key that it "
-                + "uses has answered `" + other.code() + "`: " + other.getMessage(), Effect.NONE, null, null);
+                + "uses has answered `" + other.code() + "`: " + other.getMessage(), Effect.NONE,
+                other.retryable() ? other.retryAfter().orElse(null) : null, null);
         // It is not the cause, because Spring chooses an exception handler by causes too.
         own.addSuppressed(error);
         return own;

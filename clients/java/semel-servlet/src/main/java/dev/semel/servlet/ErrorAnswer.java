@@ -144,6 +144,7 @@ public final class ErrorAnswer {
                 "in_progress", "indeterminate", "expired", "not_stored" -> error.code();
             case "invalid_argument", "quota_exceeded", "rate_limited" ->
                 error.effect() != Effect.NONE ? "unfinished" : error.code();
+            case "other_key" -> error.retryable() ? "failed" : "misconfigured";
             default -> error.effect() != Effect.NONE ? "unfinished"
                     : error.retryable() ? "store_down" : "misconfigured";
         };
