@@ -4,6 +4,7 @@ import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
 import dev.semel.internal.Log;
 import dev.semel.internal.Wire;
+import java.util.LinkedHashMap;
 import java.util.Map;
 import java.util.Set;
 
@@ -12,10 +13,14 @@ final class OutcomeLabels {
     private static final int MAX_LABELS = 16;
     private static final int MAX_NAME_BYTES = 64;
     private static final int MAX_VALUE_BYTES = 256;
+    /** The store indexes no more values of one call. */
+    private static final int MAX_VALUES = 512;
     private static final Set<String> PROXY_LABELS = Set.of("method", "path", "request_id");
 
     private final ObjectNode labels = Wire.object();
     private final ObjectNode stored = Wire.object();
+    /** Each name and value that a call has had, and whether the store has it. Every one of them wakes the call. */
+    private final Map<Map.Entry<String, String>, Boolean> values = new LinkedHashMap<>();
     private final boolean isBehindProxy;
     private final boolean sendsEarly;
 
@@ -47,6 +52,11 @@ final class OutcomeLabels {
         boolean fits = !name.isEmpty() && !value.isEmpty() && (labels.size() < MAX_LABELS || labels.has(name));
         if (fits) {
             labels.put(name, value);
+            if (sendsEarly && values.size() < MAX_VALUES) {
+                values.putIfAbsent(Map.entry(name, value), false);
+            } else if (sendsEarly && !values.containsKey(Map.entry(name, value))) {
+                Log.warn("A wake may miss this value of the label " + name + ". The call has had " + MAX_VALUES + ".");
+            }
         }
         return fits;
     }
@@ -55,17 +65,35 @@ final class OutcomeLabels {
         if (!labels.isEmpty()) {
             command.set("labels", labels.deepCopy());
         }
+        addReplacedTo(command);
     }
 
     /** Adds those that the store lacks to a step's {@code step_of} or to a suspend, if the request has steps. */
     synchronized ObjectNode addNewTo(ObjectNode command) {
         labels.properties().stream().filter(label -> sendsEarly && !label.getValue().equals(stored.get(label.getKey())))
                 .forEach(label -> command.withObject("/labels").set(label.getKey(), label.getValue()));
+        addReplacedTo(command);
         return command;
     }
 
-    synchronized void noteStored(JsonNode sent) {
-        sent.properties().forEach(label -> stored.set(label.getKey(), label.getValue()));
+    /** Adds the values that were replaced before they were sent. */
+    private void addReplacedTo(ObjectNode command) {
+        values.forEach((label, isStored) -> {
+            if (!isStored && !labels.get(label.getKey()).asText().equals(label.getValue())) {
+                command.withArray("replaced_labels").addObject().put("name", label.getKey())
+                        .put("value", label.getValue());
+            }
+        });
+    }
+
+    /** The store has taken a command that {@link #addNewTo} has filled. */
+    synchronized void noteStored(JsonNode command) {
+        Wire.strings(command.path("labels")).forEach((name, value) -> {
+            stored.put(name, value);
+            values.replace(Map.entry(name, value), true);
+        });
+        command.path("replaced_labels")
+                .forEach(one -> values.replace(Map.entry(Wire.text(one, "name"), Wire.text(one, "value")), true));
     }
 
     private static String cut(Object value, int maxBytes) {

@@ -138,6 +138,9 @@ final class Writes {
         if (!grant.isStep) {
             grant.labels.addNewTo(command);
             Optional.ofNullable(write.ending()).ifPresent(ending -> command.put("ending", ending));
+            if (write.ending() == null || write.ending().equals("keep")) {
+                unreportedPause().ifPresent(pause -> command.put("retry_after_ms", pause));
+            }
         } else if (lane.later != null) {
             command.put("later_ms", millis(lane.later));
         } else if (error instanceof NoEffectException evidence && millis(evidence) > 0) {
@@ -151,6 +154,13 @@ final class Writes {
             JsonNode answer = sender.send(write.what(), command);
             suspended = grant.isStep ? suspended : answer;
         });
+    }
+
+    /** The longest pause that a read has asked for. Without a claim, it has no report of its own. */
+    private Optional<Long> unreportedPause() {
+        return List.copyOf(lanes.values()).stream().filter(one -> one.grant == null)
+                .map(one -> Throwables.unwrap(one.error) instanceof NoEffectException evidence ? millis(evidence) : 0)
+                .filter(pause -> pause > 0).max(Long::compare);
     }
 
     /** Only Semel's own messages are known not to quote the request. */
@@ -176,7 +186,7 @@ final class Writes {
             lane.grant = claimed.grant();
             lane.error = lane.needsPerson == null ? lane.error : lane.needsPerson;
             lane.checkTerms = answer.hasNonNull("check") ? answer.get("check") : null;
-            labels.noteStored(body.at("/step_of/labels"));
+            labels.noteStored(body.get("step_of"));
             return new Result(Answer.OK, Wire.number(answer, "lease_ms"));
         }
         if (claimed.is("in_progress")) {

@@ -59,6 +59,44 @@ class DurableLaterTest extends DurableFixture {
     }
 
     @Test
+    void everyValueOfALabelWakesItsCall() {
+        var checkout = deploy(Void.class, (steps, none) -> {
+            for (int payment = 0; payment < 6; payment++) {
+                steps.label("payment", payment);
+                if (payment == 2) {
+                    steps.once("book", () -> effects.add("booked"));
+                }
+            }
+            return steps.retry("paid", String.class, () -> {
+                throw new LaterException(HOUR);
+            });
+        });
+        for (int payment = 0; payment < 6; payment++) {
+            assertThrows(PendingException.class, () -> checkout.call(null, "k", "ann"));
+            assertThat(client.wake("payment", "" + payment)).as("payment " + payment).isOne();
+        }
+    }
+
+    @Test
+    void aFirstReadsPauseIsObeyedUntilAWake() {
+        var checkout = deploy(Void.class, (steps, none) -> steps.retry("rate", String.class, () -> {
+            if (effects.add("asked") && effects.size() == 1) {
+                throw new NoEffectException("429", HOUR);
+            }
+            return "1.1";
+        }));
+        for (int call = 0; call < 2; call++) {
+            PendingException pending = assertThrows(PendingException.class, () -> checkout.call(null, "k", "ann"));
+            assertThat(pending.state()).contains(PendingException.State.QUEUED);
+            assertThat(pending.retryAfter().orElseThrow()).isGreaterThan(HOUR.dividedBy(2));
+        }
+        assertThat(status("k").activity()).contains(KeyStatus.Activity.QUEUED);
+        assertThat(effects).hasSize(1);
+        assertThat(client.wake(r -> r.operation("checkout").key("k").principal("ann"))).isOne();
+        assertThat(checkout.call(null, "k", "ann")).isEqualTo("1.1");
+    }
+
+    @Test
     void aStartedCallRunsInAWorkerAndOnlyItsUserGetsTheResult() {
         var checkout = deploy(String.class, (steps, item) -> item + effects.add(item));
         checkout.start("tea", "k", "ann");
