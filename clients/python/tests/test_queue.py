@@ -177,7 +177,9 @@ def test_lapsed_calls_of_a_slow_function_do_not_hold_up_another(client, lapsed):
     done = Counter()
 
     def define(name, takes_s):
-        return client.durable(name)(lambda steps: steps.retry("work", lambda: time.sleep(takes_s) or done.update([name])))
+        return client.durable(name)(
+            lambda steps: steps.retry("work", lambda: time.sleep(takes_s) or done.update([name]))
+        )
 
     for function, count in [(define("slow", 2.4), 300), (define("healthy", 0), 100)]:
         for number in range(count):
