@@ -73,7 +73,7 @@ impl Lanes {
             let (mut order, mut last_error) = (self.ask(lane, event, members).await, None);
             loop {
                 let result = match text(&order, "do") {
-                    "step" | "fork" | "label" | "block" | "spawn" | "forget" => {
+                    "step" | "fork" | "label" | "block" | "spawn" | "forget" | "added" => {
                         self.perform(steps, Some(lane), &order).await
                     }
                     "rethrow" => return Err(wrapped(last_error.expect("the lane has caught an error"), &order)),
@@ -94,6 +94,11 @@ impl Lanes {
                 "call" => {
                     let (key, durable) = (text(order, "key"), self.durable.get().expect("it is registered"));
                     return Ok(durable.call(key, text(order, "principal"), Input { argument: key.to_owned() }).await?);
+                }
+                "added" => {
+                    let item = text(order, "item");
+                    let own = if item.is_empty() { steps.clone() } else { steps.item(item) };
+                    return Ok(if own.added(text(order, "name"))? { "yes" } else { "no" }.to_owned());
                 }
                 "label" => steps.label(text(order, "name"), text(order, "value")),
                 "forget" => {

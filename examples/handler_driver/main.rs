@@ -18,8 +18,20 @@ use crate::{
 };
 
 /// `group` is `try_join_all`, and `race` is `select_all`. Rust can't make the `types` at run time.
-const SUPPORTS: [&str; 10] =
-    ["map", "group", "race", "calls", "no_calls_in_transactions", "later", "endings", "forget", "record", "context"];
+const SUPPORTS: [&str; 12] = [
+    "map",
+    "group",
+    "race",
+    "calls",
+    "no_calls_in_transactions",
+    "later",
+    "endings",
+    "forget",
+    "record",
+    "context",
+    "added",
+    "holds",
+];
 
 tokio::task_local!(static CONTEXT: Option<String>);
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, error::Error};
 
-use semel::client::{CallError, Declined, IntoFailure, Later, NoEffect, StepError, StepFailure};
+use semel::client::{CallError, Declined, IntoFailure, Later, NeedsPerson, NoEffect, StepError, StepFailure};
 use serde_json::{Value, json};
 
 /// The application's own error type, which has opted in.
@@ -71,8 +71,15 @@ pub fn obey(order: &Value) -> Result<String, Failure> {
         "return" => return Ok(value.to_owned()),
         "decline" => wrapped(Failure::Declined(Declined::new(value)), order),
         "no_effect" if order["wrap"] == "cause" => Failure::Other(Wrapper(NoEffect::new(value).into()).into()),
+        "no_effect" if order["ms"].is_number() => {
+            Failure::Other(NoEffect::new(value).retry_after(duration(order, "ms")).into())
+        }
         "no_effect" => Failure::Other(NoEffect::new(value).into()),
-        "later" => Failure::Other(Later::new(duration(order, "ms")).data(&order["value"]).into()),
+        "later" => {
+            let data = (0..order["depth"].as_u64().unwrap_or(0)).fold(order["value"].clone(), |data, _| json!([data]));
+            Failure::Other(Later::new(duration(order, "ms")).data(data).into())
+        }
+        "needs_person" => Failure::Other(NeedsPerson::new(value).into()),
         "panic" => panic!("{value}"),
         _ => failed(value),
     })

@@ -1,108 +1,121 @@
 //! Turns the error of a call into an HTTP response or a gRPC status. `conformance/http/vectors/durable.json` pins both.
 
 use http::{Response, response};
-use semel_core::{
-    problems,
-    refusal::{Code, Effect},
-};
+use semel_core::refusal::{Code, Effect};
 use serde_json::json;
 use tonic::Status;
 
+use super::rules::{
+    CALL_ACCEPTED_CODE, CALL_ACCEPTED_EXPOSED, CALL_ACCEPTED_STATES, CALL_ACCEPTED_STATUS, CALL_ANSWERS,
+    CALL_GRPC_DATA_BYTES_MAX, CallAnswer,
+};
 use crate::{
     CallError, Declined, Done, Error, StepError,
     transport::link::ms,
     values::{done::CANCELLED, results::call_error::Panicked},
 };
 
-/// A code, an HTTP status, an effect and a detail.
-struct Problem(Code, u16, Effect, &'static str);
+impl CallAnswer {
+    fn named(name: &str) -> Self {
+        *CALL_ANSWERS.iter().find(|answer| answer.name == name).expect("the shared rules have this answer")
+    }
 
-/// A gRPC client may turn over 8 KiB of trailers into `RESOURCE_EXHAUSTED`, which looks like a reason to retry.
-const GRPC_DATA_BYTES_MAX: usize = 7680;
-
-const UNFINISHED: &str = "the request has not finished all its steps; retry it with the same key";
-const NO_KEY: &str = "this request needs an idempotency key";
-const BAD_KEY: &str = "send a key of 1 to 255 printable ASCII characters";
-const NO_CALL: &str = "no request of this user has this key";
-const TOO_LARGE: &str = "the request is too large to be stored";
-const NO_PRINCIPAL: &str = "this route needs to know its caller; sign in, and retry with the same key";
-const REUSED: &str = "this key was already used for a different request, which may have taken effect; to retry it, \
-                      send it unchanged, and use another key only for a request that should take effect as well";
-const WAS_CANCELLED: &str = "this key was cancelled; its request has not run and never will";
-const EXPIRED: &str = "the request already ran, too long ago for its response to be replayed";
-const NOT_STORED: &str = "the request already ran, but its response could not be stored";
-const NO_EFFECT: &str = "the request has had no effect; retry it";
-const STORE_DOWN: &str = "the idempotency store is unavailable, so the request was not forwarded; retry it";
-const INTERRUPTED: &str = "the request was interrupted and may have taken effect";
+    fn head(&self) -> response::Builder {
+        Response::builder()
+            .status(self.status)
+            .header("cache-control", "no-store")
+            .header("content-type", "application/problem+json")
+            .header("stripe-should-retry", self.retryable.to_string())
+            .header("x-should-retry", self.retryable.to_string())
+    }
+}
 
 impl CallError {
     /// The response for the client. It shows the data of [`Declined`] or [`Later`](crate::Later), and no other text of
     /// the error. An error that is not the client's fault is logged.
     pub fn http_response(&self) -> Response<String> {
-        let (is_held, after_ms) = match self {
+        self.response(false)
+    }
+
+    /// The same, but 202 for a pending call that the store has promised to go on with. Use it only if the route's
+    /// callers know that a 202 is no success, and the route has no other effect.
+    pub fn http_response_allowing_202(&self) -> Response<String> {
+        self.response(matches!(self, Self::Pending(pending) if pending.is_accepted()))
+    }
+
+    fn response(&self, allows_202: bool) -> Response<String> {
+        let (data, after_ms) = match self {
             Self::Declined(refusal) => return refusal.http_response(),
-            Self::Pending(pending) => (pending.held().is_some(), Some(ms(pending.retry_after()).into())),
-            Self::Other(StepError::Semel { source, .. }) => (false, source.retry_after_ms()),
-            _ => (false, None),
+            Self::Pending(pending) => (pending.data(), Some(ms(pending.retry_after()).into())),
+            Self::Other(StepError::Semel { source, .. }) => (None, source.retry_after_ms()),
+            Self::Other(error) => (None, error.pause().and_then(|it| it.retry_after).map(|pause| ms(pause).into())),
+            Self::Invalid { .. } => (None, None),
         };
-        let Problem(code, status, effect, detail) = self.logged_problem();
-        let is_retryable = code.retryable() && !is_held && (status != 500 || effect == Effect::None);
-        let mut head = head(status, is_retryable).header("semel-error", code.as_str());
-        if code.retryable() {
+        let mut answer = self.logged_answer();
+        let is_accepted = allows_202 && CALL_ACCEPTED_STATES.contains(&answer.state);
+        if is_accepted {
+            (answer.status, answer.code) = (CALL_ACCEPTED_STATUS, CALL_ACCEPTED_CODE);
+        }
+        let mut head = answer.head().header("semel-error", answer.code);
+        if is_accepted {
+            // A page on another origin that can't read Semel-Effect would take this for a success.
+            head = head.header("access-control-expose-headers", CALL_ACCEPTED_EXPOSED);
+        }
+        if answer.retryable {
             head = head.header("retry-after", after_ms.unwrap_or(0).div_ceil(1000).max(1));
         }
-        if effect != Effect::None {
-            head = head.header("semel-effect", effect.as_str());
+        if answer.effect != Effect::None.as_str() {
+            head = head.header("semel-effect", answer.effect);
         }
         let mut body = json!({
-            "type": format!("{}{}", problems::BASE, problems::name(code)), "title": code.title(), "status": status,
-            "detail": detail, "code": code.as_str(), "retryable": is_retryable, "effect": effect.as_str(),
+            "type": answer.type_uri, "title": answer.title, "status": answer.status, "detail": answer.detail,
+            "code": answer.code, "retryable": answer.retryable, "effect": answer.effect,
         });
-        if let Self::Pending(pending) = self
-            && let Some(data) = pending.data()
-        {
+        if !answer.state.is_empty() {
+            body["state"] = answer.state.into();
+        }
+        if let Some(data) = data {
             body["data"] = data.clone();
         }
         head.body(body.to_string()).expect("the status and the headers are valid")
     }
 
-    fn logged_problem(&self) -> Problem {
-        let refused = |code, status, detail| Problem(code, status, Effect::None, detail);
-        let unfinished = Problem(Code::OutcomeIndeterminate, 503, Effect::Unknown, UNFINISHED);
-        let internal = Problem(Code::OutcomeIndeterminate, 500, Effect::Unknown, INTERRUPTED);
-        let is_waiting = matches!(self, Self::Pending(pending) if pending.waits_until().is_some());
-        if !is_waiting && !matches!(self, Self::Invalid { .. } | Self::Other(StepError::NoOutcome { .. })) {
+    fn logged_answer(&self) -> CallAnswer {
+        let answer = CallAnswer::named(self.answer_name());
+        let has_just_failed = matches!(self, Self::Pending(pending) if pending.has_just_failed());
+        if has_just_failed || !answer.log.is_empty() {
             tracing::warn!(error = %self, "a call of a durable function is answered with an error");
         }
+        answer
+    }
+
+    fn answer_name(&self) -> &str {
         match self {
-            Self::Pending(_) => unfinished,
-            Self::Invalid { code: Code::KeyMissing, .. } => refused(Code::KeyMissing, 400, NO_KEY),
-            Self::Invalid { code: Code::KeyInvalid, .. } => refused(Code::KeyInvalid, 400, BAD_KEY),
-            Self::Invalid { code: Code::BodyTooLarge, .. } => refused(Code::BodyTooLarge, 413, TOO_LARGE),
-            Self::Invalid { code: Code::NotFound, .. } => refused(Code::NotFound, 404, NO_CALL),
-            Self::Invalid { .. } => refused(Code::InvalidArgument, 401, NO_PRINCIPAL),
-            Self::Other(StepError::Failed { source, .. }) if source.is::<Panicked>() || source.is::<Self>() => internal,
+            Self::Declined(_) | Self::Other(StepError::Declined(_)) => "declined",
+            Self::Pending(pending) => pending.state().unwrap_or("unfinished"),
+            Self::Invalid { code: code @ (Code::KeyMissing | Code::KeyInvalid | Code::NotFound), .. } => code.as_str(),
+            Self::Invalid { code: Code::BodyTooLarge, .. } => "arguments_too_large",
+            Self::Invalid { .. } => "principal_missing",
+            Self::Other(StepError::Failed { source, .. }) if source.is::<Panicked>() || source.is::<Self>() => {
+                "interrupted"
+            }
+            Self::Other(error) if error.pause().is_some() => "no_effect",
             // The key is free again, as after a database that was down at the first step.
-            Self::Other(StepError::Failed { .. }) => refused(Code::Unavailable, 500, NO_EFFECT),
-            Self::Other(StepError::NoValue { .. }) => Problem(Code::OutcomeNotStored, 409, Effect::Unknown, NOT_STORED),
+            Self::Other(StepError::Failed { .. }) => "failed",
+            Self::Other(StepError::NoValue { .. }) => "not_stored",
             Self::Other(StepError::NoOutcome { done, .. }) => match &**done {
-                Done::Conflict(_) => refused(Code::KeyReused, 422, REUSED),
-                Done::Expired(expired) if expired.reason == CANCELLED => refused(Code::KeyExpired, 410, WAS_CANCELLED),
-                Done::Expired(_) => Problem(Code::KeyExpired, 410, Effect::Unknown, EXPIRED),
-                _ => unfinished,
+                Done::Conflict(_) => "conflict",
+                Done::Expired(it) if matches!(&*it.reason, "too_old" | "forgotten" | CANCELLED) => &it.reason,
+                Done::Expired(_) => "expired",
+                _ => "unfinished",
             },
             Self::Other(StepError::Semel { source, .. }) => match source.code() {
-                _ if matches!(source, Error::NoEffect { .. }) => refused(Code::Unavailable, 503, NO_EFFECT),
-                _ if source.effect() != Effect::None => unfinished,
-                Some(code @ (Code::InvalidArgument | Code::QuotaExceeded | Code::RateLimited)) => {
-                    refused(code, code.http(), code.title())
-                }
-                _ if source.retryable() || matches!(source, Error::Closed | Error::LeaseSpent) => {
-                    refused(Code::StoreUnavailable, 503, STORE_DOWN)
-                }
-                _ => internal,
+                _ if matches!(source, Error::NoEffect { .. }) => "no_effect",
+                _ if source.effect() != Effect::None => "unfinished",
+                Some(code @ (Code::InvalidArgument | Code::QuotaExceeded | Code::RateLimited)) => code.as_str(),
+                _ if source.retryable() || matches!(source, Error::Closed | Error::LeaseSpent) => "store_down",
+                _ => "misconfigured",
             },
-            _ => internal,
         }
     }
 }
@@ -110,29 +123,22 @@ impl CallError {
 impl Declined {
     /// A 422 problem with the code `declined` and the member `data`.
     pub fn http_response(&self) -> Response<String> {
-        let (base, data) = (problems::BASE, self.data());
-        let members = r#""title":"The request was declined","status":422,"code":"declined","retryable":false"#;
+        let (answer, data) = (CallAnswer::named("declined"), self.data());
+        let CallAnswer { type_uri, title, status, code, .. } = answer;
+        let members = format!(r#""type":"{type_uri}","title":"{title}","status":{status},"code":"{code}""#);
         // It has no Semel-Error header, because middleware or a proxy in front should record it.
-        let response = head(422, false).body(format!(r#"{{"type":"{base}declined",{members},"data":{data}}}"#));
+        let response = answer.head().body(format!(r#"{{{members},"retryable":false,"data":{data}}}"#));
         response.expect("the status and the headers are valid")
     }
-}
-
-fn head(status: u16, is_retryable: bool) -> response::Builder {
-    Response::builder()
-        .status(status)
-        .header("cache-control", "no-store")
-        .header("content-type", "application/problem+json")
-        .header("stripe-should-retry", is_retryable.to_string())
-        .header("x-should-retry", is_retryable.to_string())
 }
 
 impl From<Declined> for Status {
     fn from(refusal: Declined) -> Self {
         let data = refusal.data().to_string();
         let is_percent_encoded = |byte: &u8| !byte.is_ascii_graphic() || b"\"#%<>`?{}".contains(byte);
-        let bytes = data.len() + 2 * data.bytes().filter(is_percent_encoded).count();
-        Self::failed_precondition(format!("declined: {}", if bytes <= GRPC_DATA_BYTES_MAX { &data } else { "null" }))
+        // A gRPC client may turn over 8 KiB of trailers into `RESOURCE_EXHAUSTED`, which looks like a reason to retry.
+        let fits = data.len() + 2 * data.bytes().filter(is_percent_encoded).count() <= CALL_GRPC_DATA_BYTES_MAX;
+        Self::failed_precondition(format!("declined: {}", if fits { &data } else { "null" }))
     }
 }
 
@@ -141,17 +147,8 @@ impl From<CallError> for Status {
         if let CallError::Declined(refusal) = error {
             return refusal.into();
         }
-        let Problem(code, status, _, detail) = error.logged_problem();
-        let grpc = match status {
-            400 | 413 => tonic::Code::InvalidArgument,
-            401 => tonic::Code::Unauthenticated,
-            404 => tonic::Code::NotFound,
-            429 => tonic::Code::ResourceExhausted,
-            500 => tonic::Code::Internal,
-            _ if code.retryable() => tonic::Code::Unavailable,
-            _ => tonic::Code::AlreadyExists,
-        };
-        Self::new(grpc, format!("{}: {detail}", code.as_str()))
+        let CallAnswer { grpc, code, detail, .. } = error.logged_answer();
+        Self::new(i32::try_from(grpc).expect("a gRPC code is small").into(), format!("{code}: {detail}"))
     }
 }
 

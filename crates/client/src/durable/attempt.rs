@@ -30,7 +30,10 @@ use crate::{
         status::explain_loss,
         telemetry::Measurement,
     },
-    values::results::{call_error::Panicked, watching_refusals},
+    values::results::{
+        call_error::{OpenCall, Panicked},
+        watching_refusals,
+    },
 };
 
 /// The name of the step that stands for an inner call.
@@ -77,6 +80,10 @@ pub(crate) struct State {
     /// Its error is the first one that is no step's.
     pub(super) call: Lane,
     pub(super) sent_labels: BTreeMap<String, String>,
+    /// How many replaced values of labels the store has.
+    pub(super) sent_replaced: usize,
+    /// The name of the last step that `added` was asked about, and the answer.
+    pub(super) added: (String, bool),
     /// The answer to the call's report.
     pub(super) answer: v1::OwnerAnswer,
     /// A refusal which says that this attempt no longer owns a record.
@@ -98,6 +105,8 @@ pub(super) struct Lane {
     pub(super) outcome: Option<Outcome>,
     pub(super) error: Option<StepError>,
     pub(super) no_effect: Option<NoEffect>,
+    /// The reason of its `NeedsPerson`.
+    pub(super) needs_person: Option<String>,
     /// Why it waits. If it is abandoned, its `outcome` is recorded instead.
     pub(super) later: Option<Later>,
     /// The wait of a call that its function has made.
@@ -133,7 +142,7 @@ impl Lane {
     }
 
     pub(super) fn is_read(&self) -> bool {
-        let is_required = |of: &v1::StepOf| !of.optional() && of.link.is_none();
+        let is_required = |of: &v1::StepOf| !of.optional() && of.link.is_none() && !of.each();
         self.claim
             .iter()
             .any(|it| it.on_failure() == v1::OnFailure::Retry && it.step_of.as_deref().is_some_and(is_required))
@@ -189,6 +198,10 @@ impl State {
         };
         let interrupted = |why| StepError::semel(lane.name(), Refusal::new(Code::Unavailable, why).into());
         Some(match (cause, &lane.error) {
+            (Cause::Skipped, _) => StepError::misuse(
+                &self.added.0,
+                "steps.added was true, but the function has ended without this step; ask only if it comes next",
+            ),
             (Cause::HandOver, _) => interrupted("this process is shutting down"),
             (Cause::Order, _) => interrupted("a step's result arrived from an earlier attempt"),
             (Cause::Stalled, _) => interrupted("a refusal has waited too long for a step beside it"),
@@ -213,7 +226,14 @@ impl Attempt {
                 links.push(id);
             }
         }
+        let mut earlier = Vec::new();
+        for step in &grant.begun_steps {
+            let id = ids.len();
+            earlier.push(*ids.entry((step.operation.clone(), step.key.clone())).or_insert(id));
+        }
         let setup = Setup {
+            earlier,
+            may_lack_steps: grant.may_lack_steps(),
             order: (0..grant.order.len()).collect(),
             // The test kit's faults apply to claims, and to reports that are sent alone.
             is_first: grant.takes_reads() && !options.is_test_kit(),
@@ -233,6 +253,8 @@ impl Attempt {
                 ..Lane::default()
             },
             sent_labels: BTreeMap::new(),
+            sent_replaced: 0,
+            added: Default::default(),
             answer: v1::OwnerAnswer::default(),
             loss: None,
             unawaited: None,
@@ -295,9 +317,15 @@ impl Attempt {
         } else {
             "failed"
         });
-        Err(match finish {
-            Finish::Freed => CallError::Other(cause),
-            _ => CallError::open(cause, finish == Finish::Pending, answer.held, answer.waiting),
+        let is_accepted = finish == Finish::Pending || answer.accepted();
+        let v1::OwnerAnswer { held, waiting, activity, retry_after_ms, .. } = answer;
+        Err(match (finish, cause) {
+            // The caller would take an answer about a step's key for that of its own.
+            (Finish::Freed, other @ (StepError::NoOutcome { .. } | StepError::NoValue { .. })) => {
+                CallError::Other(StepError::Failed { name: name.clone(), source: other.into() })
+            }
+            (Finish::Freed, cause) => CallError::Other(cause),
+            (_, cause) => CallError::open(cause, OpenCall { is_accepted, held, waiting, activity, retry_after_ms }),
         })
     }
 
@@ -333,9 +361,7 @@ impl Attempt {
         }
         let end = match state.failure().as_ref().or(error.as_ref()) {
             None => Return::Result,
-            Some(StepError::NoValue { .. } | StepError::Semel { source: Error::Configuration { .. }, .. }) => {
-                Return::Code
-            }
+            Some(error) if error.is_lasting() => Return::Code,
             Some(_) => Return::Error,
         };
         self.tell(&mut state, Event::Returned(end));
@@ -359,6 +385,15 @@ impl Attempt {
             polled
         })
         .await
+    }
+
+    /// Whether a step with items may go on to its next one.
+    pub(super) fn takes_item(self: &Arc<Self>, id: Id) -> bool {
+        let (is_live, mut state) = (self.is_live(Subject::Step(id)), self.lock());
+        if self.link.functions().must_hand_over(self.runner, Instant::now()) {
+            self.tell(&mut state, Event::HandOver);
+        }
+        is_live && state.machine.protocol.takes_items()
     }
 
     /// Ends the attempt, even if the function catches the error.
@@ -394,6 +429,7 @@ impl Attempt {
                         }
                     }
                     Action::Reject(_, why) => rejection = Some(why),
+                    Action::Answer(_, is_taken) => state.added.1 = is_taken,
                     Action::Settle => {
                         state.turns = if matches!(event, Event::Returned(_)) { state.turns.max(2) } else { TURNS };
                         state.call.waker.iter().for_each(Waker::wake_by_ref);

@@ -17,6 +17,7 @@ use crate::{
         link::{Link, ms},
         telemetry::{EventKind, Measurement},
     },
+    values::results::call_error::OpenCall,
 };
 
 /// How long a second click waits for the first.
@@ -63,10 +64,12 @@ pub(super) fn outcome_in(name: &str, mut answer: v1::ClaimAnswer) -> Result<Outc
         Done::Ran(outcome) | Done::Replayed(outcome) => Ok(outcome),
         done => {
             let is_open = matches!(done, Done::InProgress(_) | Done::Indeterminate(_));
-            let is_accepted = matches!(done, Done::InProgress(_)) && answer.feature_level.is_some();
+            let is_accepted =
+                answer.accepted() || (matches!(done, Done::InProgress(_)) && answer.feature_level.is_some());
+            let v1::ClaimAnswer { held, waiting, activity, retry_after_ms, .. } = answer;
             let cause = StepError::NoOutcome { name: name.to_owned(), done: Box::new(done) };
             Err(if is_open {
-                CallError::open(cause, is_accepted, answer.held, answer.waiting)
+                CallError::open(cause, OpenCall { is_accepted, held, waiting, activity, retry_after_ms })
             } else {
                 CallError::Other(cause)
             })
@@ -97,7 +100,8 @@ pub(super) async fn claim_and_run(
             CallError::interrupted(&name, error)
         })?;
         is_open = answer.answer() == v1::Answer::InProgress;
-        if !is_open || keep.is_some() || request.start() || answer.waiting.is_some() {
+        let is_paused = answer.accepted() && answer.activity() == "queued" && answer.retry_after_ms() > ms(WAIT);
+        if !is_open || keep.is_some() || request.start() || answer.waiting.is_some() || is_paused {
             break (answer, sent_at);
         }
     };

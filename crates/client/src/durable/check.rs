@@ -101,6 +101,9 @@ impl Step<'_> {
             // If it may be sent, it waits only when its lease is spent.
             Ok(None) if terms.may_send => (Finding::NotFound, None, Some(Later::new(Duration::ZERO)), None),
             Ok(None) => (Finding::NotFound, None, too_early, None),
+            Err(failure) if let Some(error) = self.note_needs_person(&failure) => {
+                (Finding::NeedsPerson, None, None, Some(error))
+            }
             Err(failure) => match failure.get::<Later>().map(|later| (later.problem(), later.clone())) {
                 Some((None, later)) => (Finding::Later, None, Some(later), None),
                 Some((Some(problem), _)) => {

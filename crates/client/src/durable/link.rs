@@ -72,6 +72,10 @@ where
                 // A conflict or an expiry of the inner key must not look like one of the outer key.
                 let copy = match &error {
                     CallError::Other(StepError::Semel { source, .. }) => StepError::semel(&names[0], source.clone()),
+                    CallError::Other(StepError::NoOutcome { done, .. }) => StepError::misuse(
+                        &names[0],
+                        format!("the answer for the inner call's key is `{}`", done.label()),
+                    ),
                     error => StepError::Failed { name: names[0].clone(), source: error.to_string().into() },
                 };
                 step.ended(Err((ending, copy)));

@@ -8,8 +8,10 @@ mod answers;
 mod attempt;
 mod calls;
 mod check;
+mod each;
 mod function;
 mod link;
+mod rules;
 mod side_by_side;
 mod slots;
 mod status;
@@ -36,6 +38,7 @@ use self::{
 };
 pub use self::{
     check::{Check, Checked},
+    each::Counts,
     function::Durable,
     status::{Activity, CallStatus},
     steps::{OptionalSteps, Steps, downstream_uuid},

@@ -9,7 +9,7 @@ use std::{
 };
 
 use futures_util::FutureExt;
-use semel_core::limits::LABEL_VALUE_BYTES_MAX;
+use semel_core::{id::Operation, limits::LABEL_VALUE_BYTES_MAX};
 use semel_proto::v1;
 use serde::{Serialize, de::DeserializeOwned};
 use tracing::Instrument;
@@ -20,10 +20,10 @@ use super::{
     side_by_side,
 };
 use crate::{
-    Declined, Error, IntoFailure, Later, NoEffect, OnFailure, Outcome, StepError, StepFailure, ValueError,
+    Declined, Error, IntoFailure, Later, NeedsPerson, NoEffect, OnFailure, Outcome, StepError, StepFailure, ValueError,
     attempt::{
         Id, Owner,
-        protocol::{Ending, Event, Given, Kind, Place, Rejection, Subject},
+        protocol::{Ending, Event, Given, Kind, Place, Rejection, STEPS_MAX, Subject},
     },
     transport::{
         link::ms,
@@ -96,6 +96,9 @@ impl Attempt {
         claim: v1::ClaimRequest,
         kind: Kind,
     ) -> Result<Step<'a>, StepError> {
+        if Operation::parse(name).is_err() {
+            return Err(self.fail(StepError::misuse(name, "its name must be 1 to 128 printable ASCII characters")));
+        }
         let current = CURRENT.try_with(|(attempt, step)| Arc::ptr_eq(attempt, self).then_some(*step)).ok().flatten();
         let place = match current {
             Some(Some(_)) => Place::Enclosed,
@@ -121,15 +124,38 @@ impl Attempt {
                 let outer = current.flatten().map_or("", |outer| state.lanes[outer].name());
                 format!("it is inside the step `{outer}`; call one after the other")
             }
-            Some(Rejection::Repeated) => {
-                "the request has two steps of this name; in a loop, use steps.item(id)".to_owned()
-            }
-            Some(Rejection::Store | Rejection::Lease) => unreachable!("only an attempt without steps is rejected so"),
+            Some(why) => explain(why).to_owned(),
         };
         if !had_failed {
             state.call.error = Some(StepError::misuse(name, &problem));
         }
         Err(StepError::misuse(name, problem))
+    }
+
+    pub(crate) fn added(self: &Arc<Self>, StepName { name, key, .. }: StepName<'_>) -> Result<bool, StepError> {
+        let mut state = self.lock();
+        let record = v1::RecordId { operation: name.to_owned(), key, ..Default::default() };
+        let (id, had_failed) = (state.id_of(&record), state.has_failed());
+        let Some(why) = self.tell(&mut state, Event::Added { id, is_in_map: side_by_side::is_inside() }) else {
+            name.clone_into(&mut state.added.0);
+            return Ok(state.added.1);
+        };
+        if !had_failed && why != Rejection::Closed {
+            state.call.error = Some(StepError::misuse(name, explain(why)));
+        }
+        Err(StepError::misuse(name, explain(why)))
+    }
+
+    /// Refuses a `map` that could not finish.
+    pub(crate) fn check_room(self: &Arc<Self>, items: usize) -> Result<(), StepError> {
+        if self.lock().machine.protocol.has_room(items) {
+            return Ok(());
+        }
+        let problem = format!(
+            "it has {items} items, but a call has {STEPS_MAX} steps at most; use steps.each, and finish by hand any call \
+             that has already run some of these items"
+        );
+        Err(self.fail(StepError::misuse("map", problem)))
     }
 
     /// Replays or runs a step. An optional one has no value.
@@ -224,6 +250,25 @@ impl Attempt {
     }
 }
 
+fn explain(why: Rejection) -> &'static str {
+    match why {
+        Rejection::Closed => "its function has ended",
+        Rejection::Repeated => "the request has two steps of this name; in a loop, use steps.item(id)",
+        Rejection::Inside | Rejection::Beside => {
+            "steps.added is asked inside or beside a step, or in steps.map; ask before those start"
+        }
+        Rejection::Asked => {
+            "steps.added is asked twice, or after its step; ask once, and keep the answer in a variable"
+        }
+        Rejection::Unexpected => "it comes before the step for which steps.added was true; begin that one next",
+        Rejection::Restored => {
+            "steps.added has no answer, because a restore may have lost steps of this call; check which it has run, \
+             and then run `semel continue`"
+        }
+        Rejection::Store | Rejection::Lease => unreachable!("only an attempt without steps is rejected so"),
+    }
+}
+
 pub(super) fn outcome_of<T: Serialize + DeserializeOwned + PartialEq>(
     result: Result<T, impl IntoFailure>,
 ) -> Result<Outcome, StepFailure> {
@@ -285,6 +330,9 @@ impl Step<'_> {
             Ok(outcome) => return self.ended(Ok(outcome)),
             Err(failure) => failure,
         };
+        if let Some(error) = self.note_needs_person(&failure) {
+            return self.ended(Err((Ending::NeedsPerson, error)));
+        }
         let inner_wait = self.with(|lane| lane.inner_wait.take());
         let Some(later) = failure.get::<Later>().cloned().or(inner_wait) else {
             let no_effect = failure.get::<NoEffect>().cloned();
@@ -304,6 +352,13 @@ impl Step<'_> {
             self.with(|lane| lane.outcome = Some(abandoned()));
         }
         self.wait(later)
+    }
+
+    /// Returns the step's error, if the failure asks for a person.
+    pub(super) fn note_needs_person(&self, failure: &StepFailure) -> Option<StepError> {
+        let needs_person = failure.get::<NeedsPerson>()?;
+        self.with(|lane| lane.needs_person = Some(needs_person.reason.clone()));
+        Some(StepError::semel(self.name, Error::Unfinished { reason: needs_person.to_string() }))
     }
 
     pub(super) fn wait(&self, later: Later) -> Option<StepError> {
@@ -332,6 +387,7 @@ impl Step<'_> {
         lane.result = Some(match ending {
             Ending::Result | Ending::Refusal => "ran",
             Ending::Later => "waiting",
+            Ending::NeedsPerson | Ending::Paused => "failed",
             Ending::Error if !lane.is_read() => "failed",
             Ending::Error | Ending::NoEffect => "no_effect",
         });

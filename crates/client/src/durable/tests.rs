@@ -11,8 +11,9 @@ use serde_json::{Value, json};
 
 use super::slots::{Call, SLOTS, Slots};
 use crate::{
-    CallError, Conflict, Declined, Done, Error, Expired, Indeterminate, StepError, ValueError,
+    CallError, Conflict, Declined, Done, Error, Expired, NoEffect, StepError, StepFailure, ValueError,
     stored::{input::Input, names},
+    values::results::call_error::OpenCall,
 };
 
 fn check(function: &str, run: impl Fn(&Value) -> Value) {
@@ -38,20 +39,26 @@ fn error_of(given: &Value) -> CallError {
         "arguments_too_large" => Some(Code::BodyTooLarge),
         code => Code::parse(code),
     };
-    match &*text(given.get("answer").unwrap_or(&given["kind"])) {
+    match &*text(given.get("answer").filter(|answer| answer.is_string()).unwrap_or(&given["kind"])) {
         "declined" => CallError::Declined(Declined::new(&given["data"])),
         "pending" => {
-            let (retry_after, held) = (Duration::from_millis(after_ms), given.get("held").map(text));
-            let open = Indeterminate { since: None, reason, retry_after, may_retry: false, held, step: None };
-            CallError::pending(found(Done::Indeterminate(open)))
+            let answer: v1::ClaimAnswer = serde_json::from_value(given["answer"].clone()).unwrap();
+            let (is_accepted, v1::ClaimAnswer { held, waiting, activity, retry_after_ms, .. }) =
+                (answer.accepted(), answer);
+            let cause = StepError::misuse("f", "secret");
+            CallError::open(cause, OpenCall { is_accepted, held, waiting, activity, retry_after_ms })
         }
-        "invalid" => CallError::Invalid { code: code.unwrap(), problem: "secret" },
+        "invalid" | "result" => CallError::Invalid { code: code.unwrap(), problem: "secret" },
         "conflict" => CallError::Other(found(Done::Conflict(Conflict { state: v1::State::Completed, since: None }))),
         "expired" => {
             CallError::Other(found(Done::Expired(Expired { reason, completed_at: None, evidence_until: None })))
         }
         "completed" => CallError::Other(StepError::NoValue { name: "f".into(), source: ValueError::NotStored }),
-        "no_effect" => semel(Error::NoEffect { reason }),
+        "no_effect" => {
+            let error = NoEffect::new(reason);
+            let error = if after_ms > 0 { error.retry_after(Duration::from_millis(after_ms)) } else { error };
+            CallError::Other(StepFailure::from(error).named("f"))
+        }
         "store" if given["effect"] == "unknown" => semel(Error::TimedOut { waited_ms: 1 }),
         "store" => semel(Refusal::new(code.unwrap(), "secret").retry_after_ms(after_ms).into()),
         kind => panic!("unknown kind {kind}"),
@@ -62,7 +69,9 @@ fn error_of(given: &Value) -> CallError {
 fn answers() {
     check("failure", |case| {
         let error = error_of(&case["error"]);
-        let ((head, body), grpc) = (error.http_response().into_parts(), tonic::Status::from(error));
+        let response =
+            if case["allow_202"] == true { error.http_response_allowing_202() } else { error.http_response() };
+        let ((head, body), grpc) = (response.into_parts(), tonic::Status::from(error));
         let headers: Value = head.headers.iter().map(|(name, line)| (name.as_str(), line.to_str().unwrap())).collect();
         let (body, grpc) = (body.parse::<Value>().unwrap(), (grpc.code() as i32, grpc.message()));
         json!({ "status": head.status.as_u16(), "headers": headers, "json": body, "grpc": grpc })

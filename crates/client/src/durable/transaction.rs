@@ -124,6 +124,9 @@ impl<'a> Step<'a> {
                 let done = Box::new(Done::Conflict(Conflict { state: semel_proto::v1::State::Completed, since: None }));
                 StepError::NoOutcome { name: name.to_owned(), done }
             }
+            Err(ReceiptError::Handler(failure)) if let Some(error) = self.note_needs_person(&failure) => {
+                return self.ended(Err((Ending::NeedsPerson, error)));
+            }
             Err(ReceiptError::Handler(failure)) => failure.named(name),
             Err(ReceiptError::Semel(error)) => StepError::semel(name, error),
             Err(ReceiptError::Database(error)) => StepFailure::from(error).named(name),

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use semel_core::refusal::Effect;
+use semel_core::refusal::{Code, Effect};
 use semel_proto::v1::{self, item::Command};
 use semel_runtime::entropy;
 use tokio::{sync::oneshot, time::Instant};
@@ -34,7 +34,13 @@ impl Attempt {
         };
         let mut state = self.lock();
         let answer = answer.unwrap_or_else(|error| {
-            let answer = answer_of(&error);
+            // An invalid write is the fault of the code, and not of the function's caller.
+            let (answer, error) = match answer_of(&error) {
+                Answer::Refused if error.code() == Some(Code::InvalidArgument) => {
+                    (Answer::Invalid, Error::setting("step", error.to_string()))
+                }
+                answer => (answer, error),
+            };
             // Of a joint write that is refused, each part is sent again.
             if write.after.is_none() || answer == Answer::Lost {
                 state.note_error(&write, error);
@@ -45,13 +51,15 @@ impl Attempt {
     }
 
     async fn claim(&self, id: Id, write: &Write<Id>) -> Result<Answer, Error> {
-        let (mut request, labels) = {
+        let (mut request, labels, sent_replaced) = {
             let state = self.lock();
             let mut request = state.lanes[id].claim.clone().unwrap_or_default();
             (request.after, request.reads) = state.carried(write);
-            (request, self.unsent_labels(&state))
+            (request, self.unsent_labels(&state), state.sent_replaced)
         };
-        request.step_of.get_or_insert_default().labels = labels.clone();
+        let step_of = request.step_of.get_or_insert_default();
+        (step_of.labels, step_of.replaced_labels) = (labels.clone(), self.labels.replaced_after(sent_replaced));
+        let sent_replaced = sent_replaced + step_of.replaced_labels.len();
         loop {
             request.attempt_id = Some(entropy::uuid().hyphenated());
             let mut answer = calls::claim(&self.link, &request, Duration::ZERO).await.inspect_err(|error| {
@@ -70,6 +78,7 @@ impl Attempt {
             let mut state = self.lock();
             let Some(done) = Done::unless_granted(&mut answer)? else {
                 state.sent_labels.extend(labels);
+                state.sent_replaced = state.sent_replaced.max(sent_replaced);
                 let (lane, lease_ms) = (&mut state.lanes[id], answer.lease_ms());
                 lane.claim = Some(v1::ClaimRequest { record, after: None, reads: Vec::new(), ..request });
                 lane.grant = answer;
@@ -110,6 +119,7 @@ impl Attempt {
         let later_ms = lane.later.as_ref().map(|later| ms(later.delay)).filter(|_| checked.is_none());
         let reason = match if is_call { state.failure() } else { lane.error.as_ref().map(StepError::copy) } {
             _ if checked.is_some() => "the step's check has found no effect".to_owned(),
+            _ if let Some(reason) = &lane.needs_person => reason.clone(),
             Some(StepError::Semel { source: Error::NoEffect { reason }, .. })
                 if !is_call && !reason.trim().is_empty() =>
             {
@@ -121,6 +131,7 @@ impl Attempt {
             None => "the step was dropped".to_owned(),
         };
         let reason = Some(statement(&reason));
+        let replaced_labels = if is_call { self.labels.replaced_after(state.sent_replaced) } else { Vec::new() };
         match write.verb {
             Verb::Suspend(ending) => {
                 let mut waits = state.lanes.iter().filter_map(|lane| lane.later.as_ref()?.json());
@@ -130,7 +141,9 @@ impl Attempt {
                     reason,
                     ended: (!lane.is_dropped || lane.has_panicked).then_some(true),
                     labels: if is_call { self.unsent_labels(state) } else { BTreeMap::new() },
-                    ending: ending.map(|ending| word(ending).to_owned()),
+                    replaced_labels,
+                    ending: ending.and_then(word).map(str::to_owned),
+                    needs_person: (ending == Some(CallEnding::NeedsPerson)).then_some(true),
                     later_ms,
                     data: waits.next().filter(|_| ending == Some(CallEnding::Wait)),
                     retry_after_ms: None,
@@ -161,6 +174,7 @@ impl Attempt {
                     fence,
                     outcome,
                     labels,
+                    replaced_labels,
                     receipt_fence,
                     after,
                     reads,
@@ -254,11 +268,12 @@ impl Lane {
     }
 }
 
-fn word(ending: CallEnding) -> &'static str {
-    match ending {
+fn word(ending: CallEnding) -> Option<&'static str> {
+    Some(match ending {
         CallEnding::Keep => "keep",
         CallEnding::HandOver => "hand_over",
         CallEnding::Hold => "hold",
         CallEnding::Wait => "wait",
-    }
+        CallEnding::NeedsPerson => return None,
+    })
 }

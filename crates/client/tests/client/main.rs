@@ -4,6 +4,7 @@
 mod cluster;
 mod consuming;
 mod durable;
+mod each;
 mod freeing;
 mod importing;
 mod kit;

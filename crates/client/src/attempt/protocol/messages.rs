@@ -10,6 +10,10 @@ pub struct Setup<Id> {
     pub order: Vec<Id>,
     /// The links of earlier attempts.
     pub links: Vec<Id>,
+    /// The steps that earlier attempts have begun.
+    pub earlier: Vec<Id>,
+    /// A restore may have lost some of those.
+    pub may_lack_steps: bool,
     /// The grant's `takes_reads`: no attempt came before this one.
     pub is_first: bool,
     /// The attempt does not own the key: only optional steps are left, or a proxy reports for it.
@@ -27,7 +31,8 @@ pub struct Setup<Id> {
 impl<Id> Default for Setup<Id> {
     fn default() -> Self {
         let (order, links, is_first, has_result, settles, patience_ms, is_plain, is_staged) = Default::default();
-        Self { order, links, is_first, has_result, settles, patience_ms, is_plain, is_staged }
+        let (earlier, may_lack_steps) = Default::default();
+        Self { order, links, earlier, may_lack_steps, is_first, has_result, settles, patience_ms, is_plain, is_staged }
     }
 }
 
@@ -46,6 +51,8 @@ pub enum Kind {
     Transaction,
     /// A call inside the call.
     Link,
+    /// A step with items.
+    Each,
 }
 
 /// Where a step is called from.
@@ -69,6 +76,9 @@ pub enum Ending {
     Error,
     /// Its outcome arrives later. It may have taken effect too.
     Later,
+    NeedsPerson,
+    /// A step with items has stopped between two of them.
+    Paused,
 }
 
 /// What a step's check has answered.
@@ -78,6 +88,7 @@ pub enum Finding {
     NotFound,
     Refused,
     Later,
+    NeedsPerson,
     Undecided,
 }
 
@@ -122,6 +133,8 @@ pub enum Answer {
     Held,
     /// The store has refused it for good.
     Refused,
+    /// The same, as it always will for this code.
+    Invalid,
     /// No answer came.
     Lost,
 }
@@ -132,6 +145,8 @@ pub enum Event<Id> {
     Start { sent_at: Ms, lease_ms: Ms },
     /// The function has reached a step.
     Begin { id: Id, kind: Kind, is_optional: bool, place: Place },
+    /// The function asks whether the call takes a step that a deploy has added.
+    Added { id: Id, is_in_map: bool },
     /// `can_wait`: the result is small enough to travel with the next write, and proves nothing about a restore.
     Ended { id: Id, ending: Ending, can_wait: bool },
     /// A step's check has run in place of its function. The grant says whether a "no" counts by now, and whether the
@@ -165,13 +180,14 @@ pub enum Event<Id> {
     Tick,
 }
 
-/// The `ending` of a call's suspend.
+/// The `ending` of a call's suspend, or that a step's needs a person.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CallEnding {
     Keep,
     HandOver,
     Hold,
     Wait,
+    NeedsPerson,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -225,6 +241,14 @@ pub enum Rejection {
     Inside,
     /// Another step has its id.
     Repeated,
+    /// [`Event::Added`] comes beside a step.
+    Beside,
+    /// It is asked twice, or after its step.
+    Asked,
+    /// Another step must begin next.
+    Unexpected,
+    /// A restore may have lost the steps that the answer depends on.
+    Restored,
     /// The write before the effect has failed.
     Store,
     /// The lease is spent even after a renewal.
@@ -258,6 +282,8 @@ pub enum Action<Id> {
     Give(Id, Given),
     /// Fail a step that has just been reached, or an [`Event::Enter`].
     Reject(Subject<Id>, Rejection),
+    /// Answer an [`Event::Added`].
+    Answer(Id, bool),
     /// Give the function's tasks their turns.
     Settle,
     /// Answer the caller.
@@ -271,6 +297,8 @@ pub enum Cause {
     Store,
     Lease,
     Misuse,
+    /// The function has ended without the step for which it was told yes.
+    Skipped,
     Cancelled,
     /// A refusal or an error has waited too long for a step beside it.
     Stalled,

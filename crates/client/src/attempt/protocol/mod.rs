@@ -3,6 +3,7 @@
 //! A driver reports each event to [`Protocol::handle`], carries out the actions that it gets, and sends [`Event::Tick`] at
 //! [`Protocol::wake_at`]. The traces in `conformance/traces` specify it, and `conformance/durable.md` explains them.
 
+mod added;
 mod messages;
 mod plain;
 mod step;
@@ -31,6 +32,8 @@ const STALL_MS: Ms = 30_000;
 const PAUSE_MS_MIN: Ms = 30;
 /// Further inner calls run as if nobody had called them from a durable function.
 const LINKS_MAX: usize = 256;
+/// The store allows a call this many other steps.
+pub const STEPS_MAX: usize = 256;
 const RECEIPT_TRIES_MAX: u32 = 5;
 
 /// Whether a receipt gets another transaction under its grant, after so many.
@@ -62,6 +65,9 @@ pub struct Protocol<Id> {
     /// The steps that have begun, until they are given to the function.
     steps: Vec<Step<Id>>,
     begun: BTreeSet<Id>,
+    /// The steps that [`Event::Added`] has asked about, and the one that must begin next.
+    asked: BTreeSet<Id>,
+    expected: Option<Id>,
     /// The results that the function has yet to get.
     order: VecDeque<Id>,
     /// The writes in flight, and when each was sent. Only claims go side by side.
@@ -88,6 +94,8 @@ struct Flags {
     /// A refusal was given beside a waiting step. No step starts then, because it may be an undo.
     is_barred: bool,
     is_handing_over: bool,
+    /// The store has found a write invalid, which no further attempt can change.
+    is_invalid: bool,
     /// The function has ended before one of its steps.
     has_left_steps: bool,
     has_new_result: bool,
@@ -111,6 +119,8 @@ impl<Id: Copy + Ord> Protocol<Id> {
             lease: Lease::NONE,
             steps: Vec::new(),
             begun: BTreeSet::new(),
+            asked: BTreeSet::new(),
+            expected: None,
             writes: BTreeMap::new(),
             held: None,
             reads: Vec::new(),
@@ -143,12 +153,25 @@ impl<Id: Copy + Ord> Protocol<Id> {
 
     /// Whether an inner call becomes the step `id`. `inside` is the step whose function makes the call.
     pub fn takes_link(&self, id: Id, inside: Option<Id>) -> bool {
-        // An optional step counts as an effect already, and may fail.
-        let has_links =
-            |outer| self.steps.iter().any(|it| it.id == outer && it.state == State::Running && !it.is_optional);
+        // An optional step counts as an effect already, and may fail. A replay skips finished items and their calls.
+        let has_links = |outer| {
+            self.steps
+                .iter()
+                .any(|it| it.id == outer && it.state == State::Running && !it.is_optional && it.kind != Kind::Each)
+        };
         let has_room =
             self.setup.links.contains(&id) || !(self.setup.has_result || self.setup.links.len() >= LINKS_MAX);
         inside.is_none_or(has_links) && !self.flags.is_closed && !self.begun.contains(&id) && has_room
+    }
+
+    /// Whether a step with items may go on to its next one, if its lease is live.
+    pub fn takes_items(&self) -> bool {
+        self.failure.is_none() && !self.flags.is_handing_over
+    }
+
+    /// Whether the call can have so many further steps.
+    pub fn has_room(&self, steps: usize) -> bool {
+        self.begun.iter().filter(|id| !self.setup.links.contains(id)).count() + steps <= STEPS_MAX
     }
 
     /// Returns the actions that follow from an event, in their order.
@@ -161,6 +184,7 @@ impl<Id: Copy + Ord> Protocol<Id> {
         match event {
             Event::Start { sent_at, lease_ms } => self.start(sent_at, lease_ms),
             Event::Begin { id, kind, is_optional, place } => self.begin(id, kind, is_optional, place),
+            Event::Added { id, is_in_map } => self.added(id, is_in_map),
             Event::Ended { id, ending, can_wait } => self.ended(id, ending, can_wait),
             Event::Checked { id, finding, is_settled, may_send } => self.checked(id, finding, is_settled, may_send),
             Event::Abandoned(id) => self.abandoned(id),
@@ -204,17 +228,18 @@ impl<Id: Copy + Ord> Protocol<Id> {
 
     fn begin(&mut self, id: Id, kind: Kind, is_optional: bool, place: Place) {
         if self.flags.is_closed {
-            return self.actions.push(Action::Reject(Subject::Step(id), Rejection::Closed));
+            return self.reject(id, Rejection::Closed);
         }
         let mut step = Step::new(id, kind, is_optional, place == Place::Enclosed);
         let is_inside = step.is_enclosed && kind != Kind::Link;
-        if is_inside || !self.begun.insert(id) {
-            self.fail(Cause::Misuse, Subject::Step(id));
-            return self.actions.push(Action::Reject(
-                Subject::Step(id),
-                if is_inside { Rejection::Inside } else { Rejection::Repeated },
-            ));
+        if is_inside || self.begun.contains(&id) {
+            return self.reject(id, if is_inside { Rejection::Inside } else { Rejection::Repeated });
         }
+        if self.expected.is_some_and(|expected| expected != id) {
+            return self.reject(id, Rejection::Unexpected);
+        }
+        self.expected = None;
+        self.begun.insert(id);
         if kind == Kind::Link && !self.setup.links.contains(&id) {
             self.setup.links.push(id);
         }
@@ -232,8 +257,16 @@ impl<Id: Copy + Ord> Protocol<Id> {
         }
     }
 
+    fn reject(&mut self, id: Id, why: Rejection) {
+        if why != Rejection::Closed {
+            self.fail(Cause::Misuse, Subject::Step(id));
+        }
+        self.actions.push(Action::Reject(Subject::Step(id), why));
+    }
+
     fn ended(&mut self, id: Id, ending: Ending, can_wait: bool) {
         self.moved_at = self.now;
+        let can_wait = can_wait && ending != Ending::NeedsPerson;
         let can_wait = can_wait && self.setup.is_first && self.steps.len() == 1 && self.failure.is_none();
         let step = under_way(&mut self.steps, id);
         step.ending = Some(ending);
@@ -244,6 +277,8 @@ impl<Id: Copy + Ord> Protocol<Id> {
             }
         } else if ending == Ending::Later {
             self.postpone(id);
+        } else if ending == Ending::Paused {
+            self.fail(if self.flags.is_handing_over { Cause::HandOver } else { Cause::Lease }, Subject::Step(id));
         } else if can_wait && !step.lease.is_granted && self.reads.len() < READS_MAX {
             self.reads.push(id);
             self.make_ready(id);
@@ -278,6 +313,7 @@ impl<Id: Copy + Ord> Protocol<Id> {
                 return self.run(Subject::Step(id));
             }
             Finding::NotFound | Finding::Refused | Finding::Later => (Verb::Release, Ending::Later),
+            Finding::NeedsPerson => (Verb::Suspend(Some(CallEnding::NeedsPerson)), Ending::NeedsPerson),
             Finding::Undecided => (Verb::Release, Ending::NoEffect),
         };
         step.checked = Some(report);
@@ -296,6 +332,8 @@ impl<Id: Copy + Ord> Protocol<Id> {
 
     fn answered(&mut self, subject: Subject<Id>, answer: Answer) {
         let (write, sent_at) = self.writes.remove(&subject).expect("only a write in flight is answered");
+        self.flags.is_invalid |= answer == Answer::Invalid && write.after.is_none();
+        let answer = if answer == Answer::Invalid { Answer::Refused } else { answer };
         if !matches!(answer, Answer::InProgress(_)) {
             self.moved_at = self.now;
         }
@@ -467,6 +505,9 @@ impl<Id: Copy + Ord> Protocol<Id> {
         step.rest(State::Failed);
         if answer != Answer::Recorded {
             self.fail(Cause::Store, write.subject);
+        } else if step.ending == Some(Ending::NeedsPerson) {
+            // Not before, because a read had yet to be claimed.
+            self.fail(Cause::Error, write.subject);
         }
         if answer == Answer::Lost {
             self.actions.push(Action::Queue(write));
@@ -675,6 +716,8 @@ impl<Id: Copy + Ord> Protocol<Id> {
         self.flags.is_closed = true;
         if end != Return::Result {
             self.fail(Cause::Error, Subject::Call);
+        } else if let Some(id) = self.expected {
+            self.fail(Cause::Skipped, Subject::Step(id));
         }
         match (self.failure, &mut self.held) {
             (None, _) if self.setup.has_result => self.finish(Finish::Result),
@@ -683,6 +726,7 @@ impl<Id: Copy + Ord> Protocol<Id> {
             (Some(_), Some(held)) => held.must_flush = true,
             (Some((cause, _)), None) => {
                 let ending = match cause {
+                    _ if self.flags.is_invalid || cause == Cause::Skipped => Some(CallEnding::Hold),
                     Cause::HandOver => Some(CallEnding::HandOver),
                     Cause::Later => Some(CallEnding::Wait),
                     Cause::Stalled | Cause::Order => Some(CallEnding::Keep),

@@ -1,6 +1,6 @@
 //! The state of one step, and of a lease.
 
-use super::{Ending, Kind, Ms, NEVER, PAUSE_MS_MIN, Verb};
+use super::{CallEnding, Ending, Kind, Ms, NEVER, PAUSE_MS_MIN, Verb};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
@@ -121,7 +121,8 @@ impl<Id> Step<Id> {
     pub(super) fn report(&self) -> Verb {
         self.checked.unwrap_or(match (self.ending, self.kind) {
             (Some(Ending::Result | Ending::Refusal), _) => Verb::Complete,
-            (Some(Ending::NoEffect), _) | (_, Kind::Retry) => Verb::Release,
+            (Some(Ending::NeedsPerson), _) => Verb::Suspend(Some(CallEnding::NeedsPerson)),
+            (Some(Ending::NoEffect), _) | (_, Kind::Retry | Kind::Each) => Verb::Release,
             _ => Verb::Suspend(None),
         })
     }

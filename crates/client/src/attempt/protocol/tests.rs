@@ -47,6 +47,8 @@ fn ask<'a>(protocol: &Protocol<&'a str>, now: Ms, words: &[&'a str]) -> Option<b
     match *words {
         ["live", id] => Some(protocol.time_left(now, subject(id)) > 0),
         ["link", id, ref inside @ ..] => Some(protocol.takes_link(id, inside.first().copied())),
+        ["next", id] => Some(protocol.takes_items() && protocol.time_left(now, subject(id)) > 0),
+        ["room", steps] => Some(protocol.has_room(steps.parse().unwrap())),
         ["tried", tries] => Some(may_try_again(tries.parse().unwrap())),
         _ => None,
     }
@@ -57,13 +59,18 @@ fn subject(id: &str) -> Subject<&str> {
 }
 
 fn setup<'a>(words: &[&'a str]) -> Setup<&'a str> {
-    let order = words.iter().filter_map(|word| word.strip_prefix("order=")).flat_map(|ids| ids.split(','));
+    let ids = |name| {
+        let list = words.iter().find_map(|word| word.strip_prefix(name)).unwrap_or_default();
+        list.split(',').filter(|id| !id.is_empty()).collect()
+    };
     let links = words.iter().find_map(|word| word.strip_prefix("links=")).map_or(0, ms);
     Setup {
         links: (0..links).map(|number| &*format!("l{number}").leak()).collect(),
         is_plain: words.contains(&"is_plain"),
         is_staged: words.contains(&"is_staged"),
-        order: order.filter(|id| !id.is_empty()).collect(),
+        order: ids("order="),
+        earlier: ids("earlier="),
+        may_lack_steps: words.contains(&"may_lack_steps"),
         is_first: words.contains(&"is_first"),
         has_result: words.contains(&"has_result"),
         settles: words.contains(&"settles"),
@@ -75,18 +82,29 @@ fn event<'a>(words: &[&'a str]) -> Event<&'a str> {
     match *words {
         ["start", sent_at, lease] => Event::Start { sent_at: ms(sent_at), lease_ms: ms(lease) },
         ["begin", id, kind, ref flags @ ..] => {
-            let kind = one_of(kind, &[Kind::Retry, Kind::Once, Kind::Resend, Kind::Transaction, Kind::Link]);
+            let kind =
+                one_of(kind, &[Kind::Retry, Kind::Once, Kind::Resend, Kind::Transaction, Kind::Link, Kind::Each]);
             let place = [Place::Enclosed, Place::Beside].into_iter().find(|place| flags.contains(&&*word(place)));
             Event::Begin { id, kind, is_optional: flags.contains(&"optional"), place: place.unwrap_or(Place::Inline) }
         }
         ["ended", id, ending, ref flags @ ..] => {
-            let ending =
-                one_of(ending, &[Ending::Result, Ending::Refusal, Ending::NoEffect, Ending::Error, Ending::Later]);
+            let ending = one_of(
+                ending,
+                &[
+                    Ending::Result,
+                    Ending::Refusal,
+                    Ending::NoEffect,
+                    Ending::Error,
+                    Ending::Later,
+                    Ending::NeedsPerson,
+                    Ending::Paused,
+                ],
+            );
             Event::Ended { id, ending, can_wait: !flags.contains(&"large") }
         }
         ["checked", id, finding, ref flags @ ..] => {
             use Finding::*;
-            let finding = one_of(finding, &[Found, NotFound, Refused, Later, Undecided]);
+            let finding = one_of(finding, &[Found, NotFound, Refused, Later, NeedsPerson, Undecided]);
             Event::Checked {
                 id,
                 finding,
@@ -94,6 +112,7 @@ fn event<'a>(words: &[&'a str]) -> Event<&'a str> {
                 may_send: flags.contains(&"may_send"),
             }
         }
+        ["added", id, ref flags @ ..] => Event::Added { id, is_in_map: flags.contains(&"in_map") },
         ["slept", time] => Event::Slept(ms(time)),
         ["enter", ref flags @ ..] => Event::Enter { must_begin: flags.contains(&"begin") },
         ["report", word] => {
@@ -118,7 +137,7 @@ fn answer(words: &[&str]) -> Answer {
         ["ok"] => Recorded,
         ["ok", lease] => Leased(ms(lease)),
         ["in_progress", wait] => InProgress(ms(wait)),
-        _ => one_of(words[0], &[Freed, Result, Refusal, Held, Refused, Lost]),
+        _ => one_of(words[0], &[Freed, Result, Refusal, Held, Refused, Invalid, Lost]),
     }
 }
 
@@ -130,6 +149,7 @@ fn action_text(action: &Action<&str>) -> String {
         Action::Run(subject) => format!("run {}", name(*subject)),
         Action::Give(id, given) => format!("give {id} {}", word(given)),
         Action::Reject(subject, why) => format!("reject {} {}", name(*subject), word(why)),
+        Action::Answer(id, is_yes) => format!("answer {id} {}", if *is_yes { "yes" } else { "no" }),
         Action::Settle => "settle".to_owned(),
         Action::Finish(finish) => format!("give call {}", word(finish)),
     }

@@ -9,7 +9,7 @@ use super::Steps;
 use crate::receipts::{Database, Receipts};
 use crate::{
     Check, Checked, Client, Durable, Error, IntoFailure, StepError, StepFailure,
-    durable::{Awaited, NoCheck, StepName, side_by_side},
+    durable::{NoCheck, side_by_side},
     values::results::Method,
 };
 
@@ -173,7 +173,7 @@ impl<E: IntoFailure> Steps<E> {
     }
 
     /// Runs the function for each item, up to `limit` at once, and waits for all of them. Returns their results in the
-    /// order of the items.
+    /// order of the items. For more than 256 items, use [`each`](Self::each).
     ///
     /// ```no_run
     /// # use semel_client::{StepFailure, Steps};
@@ -196,15 +196,9 @@ impl<E: IntoFailure> Steps<E> {
         F: Future<Output = Result<T, E>>,
     {
         // A future that held the iterator or the closure might not be `Send` for all their lifetimes.
-        self.awaited("map").then(side_by_side(items.into_iter().map(function).collect(), limit))
-    }
-
-    fn awaited(&self, name: &str) -> Awaited {
-        Awaited(Some((self.attempt.clone(), name.to_owned())))
-    }
-
-    fn name<'a>(&'a self, name: &'a str) -> StepName<'a> {
-        StepName { name, key: self.ids.key(self.attempt.downstream_key()), item: self.ids.text() }
+        let items: Vec<_> = items.into_iter().map(function).collect();
+        let room = self.attempt.check_room(items.len());
+        self.awaited("map").then(async move { side_by_side(room.map(|()| items)?, limit).await })
     }
 
     /// An optional step has no value.

@@ -1,12 +1,13 @@
 //! What a durable function gets to run its steps with.
 
+mod each;
 mod kinds;
 
 use std::{fmt, marker::PhantomData, sync::Arc};
 
 pub use self::kinds::OptionalSteps;
-use super::Attempt;
-use crate::{StepFailure, stored::item_ids::ItemIds};
+use super::{Attempt, Awaited, StepName};
+use crate::{StepError, StepFailure, stored::item_ids::ItemIds};
 
 /// Runs the effects of one call of a durable function. **Put each effect in a step. Code outside steps may run again.**
 ///
@@ -32,6 +33,23 @@ impl<E> Steps<E> {
     #[must_use]
     pub fn item(&self, id: impl fmt::Display) -> Self {
         Self { ids: self.ids.clone().and(&id.to_string()), ..Self::new(Arc::clone(&self.attempt)) }
+    }
+
+    /// Whether this call takes a step that a deploy has inserted. It is false for a call that has passed the step's place,
+    /// which would otherwise be held. It stores nothing, so it can be removed once the older calls have ended.
+    ///
+    /// # Errors
+    /// Unless it is asked once for each step, while no step runs. After true, that step must begin next.
+    pub fn added(&self, name: &str) -> Result<bool, StepError> {
+        self.attempt.added(self.name(name))
+    }
+
+    fn awaited(&self, name: &str) -> Awaited {
+        Awaited(Some((self.attempt.clone(), name.to_owned())))
+    }
+
+    fn name<'a>(&'a self, name: &'a str) -> StepName<'a> {
+        StepName { name, key: self.ids.key(self.attempt.downstream_key()), item: self.ids.text() }
     }
 
     /// Adds a label that is recorded with the call's next write, such as its order number. `semel find` finds the call

@@ -48,6 +48,18 @@ pub struct Pending {
     is_accepted: bool,
     held: Option<String>,
     wait: Option<Box<Wait>>,
+    state: Option<&'static str>,
+    due_in_ms: Option<u32>,
+}
+
+/// What the store has said about an open call.
+#[derive(Default)]
+pub(crate) struct OpenCall {
+    pub(crate) is_accepted: bool,
+    pub(crate) held: Option<String>,
+    pub(crate) waiting: Option<Box<v1::Waiting>>,
+    pub(crate) activity: Option<String>,
+    pub(crate) retry_after_ms: Option<u32>,
 }
 
 /// The source of [`StepError::Failed`] after a panic.
@@ -79,6 +91,16 @@ impl Pending {
         self.held.as_deref().or_else(|| self.cause.indeterminate()?.held())
     }
 
+    /// `queued`, `running`, `waiting` or `held`. None if the store has not said.
+    pub fn state(&self) -> Option<&str> {
+        self.held().map(|_| "held").or(self.wait.as_ref().map(|_| "waiting")).or(self.state)
+    }
+
+    /// Whether this caller's own attempt has ended with an error.
+    pub(crate) fn has_just_failed(&self) -> bool {
+        self.wait.is_none() && !matches!(*self.cause, StepError::NoOutcome { .. })
+    }
+
     /// If a step waits for its outcome: when it looks again without a wake.
     pub fn waits_until(&self) -> Option<SystemTime> {
         self.wait.as_ref()?.until
@@ -91,7 +113,9 @@ impl Pending {
 
     /// When to ask again.
     pub fn retry_after(&self) -> Duration {
-        self.cause.indeterminate().map_or(RETRY_AFTER_MIN, |open| open.retry_after.max(RETRY_AFTER_MIN))
+        // While an attempt runs, the store's hint is the rest of its lease, and most attempts end far sooner.
+        let due_in_ms = self.due_in_ms.filter(|_| matches!(self.state(), Some("queued" | "waiting")));
+        Duration::from_millis(due_in_ms.unwrap_or(0).into()).max(RETRY_AFTER_MIN)
     }
 
     /// What has ended or prevented this attempt.
@@ -102,18 +126,14 @@ impl Pending {
 
 impl CallError {
     pub(crate) fn pending(cause: StepError) -> Self {
-        Self::open(cause, false, None, None)
+        Self::open(cause, OpenCall::default())
     }
 
-    /// With what the store has said about the call.
-    pub(crate) fn open(
-        cause: StepError,
-        is_accepted: bool,
-        held: Option<String>,
-        waiting: Option<Box<v1::Waiting>>,
-    ) -> Self {
+    pub(crate) fn open(cause: StepError, call: OpenCall) -> Self {
+        let OpenCall { is_accepted, held, waiting, activity, retry_after_ms: due_in_ms } = call;
         let wait = waiting.map(|waiting| Box::new(Wait::from(*waiting)));
-        Self::Pending(Pending { cause: Box::new(cause), is_accepted, held, wait })
+        let state = ["queued", "running", "waiting", "held"].into_iter().find(|word| activity.as_deref() == Some(word));
+        Self::Pending(Pending { cause: Box::new(cause), is_accepted, held, wait, state, due_in_ms })
     }
 
     /// For an error of the store after which the call is open, unless its key was cancelled.

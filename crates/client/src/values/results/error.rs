@@ -2,7 +2,9 @@
 
 use std::fmt;
 
-use crate::{CallError, Declined, Done, Error, Indeterminate, Later, NoEffect, ValueError, values::done::CANCELLED};
+use crate::{
+    CallError, Declined, Done, Error, Indeterminate, Later, NeedsPerson, NoEffect, ValueError, values::done::CANCELLED,
+};
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -41,13 +43,20 @@ impl StepFailure {
 
     /// The error of a step that a handler has passed on keeps that step's name.
     pub(crate) fn named(self, name: &str) -> StepError {
-        if let Some(NoEffect { evidence, .. }) = self.get() {
+        // With a pause it stays the source, so that the caller's answer can pass that on.
+        if let Some(NoEffect { evidence, retry_after: None }) = self.get() {
             return StepError::semel(name, Error::NoEffect { reason: evidence.clone() });
         }
         if self.get::<Later>().is_some() {
             return StepError::misuse(
                 name,
                 "it can't wait here; return Later from a `retry` step of a durable function",
+            );
+        }
+        if self.get::<NeedsPerson>().is_some() {
+            return StepError::misuse(
+                name,
+                "it has returned NeedsPerson outside a step; return that from a `retry` step",
             );
         }
         self.0.downcast().map_or_else(|source| StepError::Failed { name: name.to_owned(), source }, |own| *own)
@@ -94,7 +103,7 @@ impl fmt::Display for StepFailure {
 /// }
 /// ```
 pub trait IntoFailure {
-    /// Says what the error means: [`Declined`], [`NoEffect`], [`Later`], a step's own error, or an unknown outcome.
+    /// Says what the error means: [`Declined`], [`NoEffect`], [`Later`], [`NeedsPerson`], a step's own error, or an unknown outcome.
     fn into_failure(self) -> StepFailure;
 }
 
@@ -118,6 +127,7 @@ impl IntoFailure for anyhow::Error {
             .or_else(|error| error.downcast::<CallError>().map(StepFailure::from))
             .or_else(|error| error.downcast::<NoEffect>().map(StepFailure::from))
             .or_else(|error| error.downcast::<Later>().map(StepFailure::from))
+            .or_else(|error| error.downcast::<NeedsPerson>().map(StepFailure::from))
             .unwrap_or_else(StepFailure::from)
     }
 }
@@ -185,9 +195,29 @@ impl StepError {
         if let Done::Indeterminate(open) = &**done { Some(open) } else { None }
     }
 
+    /// The [`NoEffect`] that this is, if that has asked for a pause.
+    pub(crate) fn pause(&self) -> Option<&NoEffect> {
+        if let Self::Failed { source, .. } = self { source.downcast_ref() } else { None }
+    }
+
+    /// Whether every further attempt would have it too. That includes a final answer about a step's key or an inner call's.
+    pub(crate) fn is_lasting(&self) -> bool {
+        match self {
+            Self::NoValue { .. } | Self::Semel { source: Error::Configuration { .. }, .. } => true,
+            Self::NoOutcome { done, .. } => matches!(**done, Done::Conflict(_) | Done::Expired(_)),
+            Self::Failed { source, .. } => {
+                matches!(source.downcast_ref(), Some(CallError::Other(it)) if it.is_lasting())
+            }
+            Self::Semel { .. } | Self::Declined(_) => false,
+        }
+    }
+
     /// A clone, except that it has only the text of the function's own error.
     pub(crate) fn copy(&self) -> Self {
         match self {
+            Self::Failed { name, .. } if let Some(pause) = self.pause() => {
+                Self::Failed { name: name.clone(), source: pause.clone().into() }
+            }
             Self::Failed { name, source } => Self::Failed { name: name.clone(), source: source.to_string().into() },
             Self::NoOutcome { name, done } => Self::NoOutcome { name: name.clone(), done: done.clone() },
             Self::NoValue { name, source } => Self::NoValue { name: name.clone(), source: source.clone() },
@@ -199,7 +229,7 @@ impl StepError {
     /// The reason for the record. The text of the function's own error may quote the request, so it is left out.
     pub(crate) fn reason(&self) -> String {
         match self {
-            Self::Failed { name, .. } => format!("`{name}` failed with an error"),
+            Self::Failed { name, .. } if self.pause().is_none() => format!("`{name}` failed with an error"),
             Self::NoValue { .. } => format!("{self}; to go on without the value, make the step return ()"),
             Self::Semel { source: Error::Refused(refusal), .. } => refusal.detail.to_string(),
             _ => self.indeterminate().map_or_else(|| self.to_string(), |open| open.reason.clone()),
@@ -210,7 +240,12 @@ impl StepError {
 fn explain(done: &Done) -> String {
     match done {
         Done::Indeterminate(open) => match open.step() {
-_ if let Some(held @ ("diverged" | "stopped" | "overdue")) = open.held() => format!("its request is held as {held} ({})", open.reason),
+            _ if open.held() == Some("diverged") => {
+                format!("its request is held as diverged ({}); put new steps behind steps.added", open.reason)
+            }
+            _ if let Some(held @ ("stopped" | "overdue")) = open.held() => {
+                format!("its request is held as {held} ({})", open.reason)
+            }
             Some(step) => format!("it waits for its step `{step}`, which may have taken effect; resolve that step"),
             None if open.may_retry() => format!("{}; retry with the same key", open.reason),
             None => format!("it may have taken effect, and is held until it is resolved ({})", open.reason),

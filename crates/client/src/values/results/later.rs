@@ -1,4 +1,4 @@
-//! The errors with which a step says that it has no outcome yet, or has had no effect.
+//! The errors with which a step says that it has no outcome yet, has had no effect, or needs a person.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -74,5 +74,21 @@ impl NoEffect {
     #[must_use]
     pub fn retry_after(self, pause: Duration) -> Self {
         Self { retry_after: Some(pause.min(WAIT_MAX)), ..self }
+    }
+}
+
+/// Holds the call at once, until a person resolves the step or continues the call. Return it from a step or a check that
+/// can't decide, as after a payment of the wrong amount.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("it needs a person: {reason}")]
+pub struct NeedsPerson {
+    pub(crate) reason: String,
+}
+
+impl NeedsPerson {
+    /// The reason is stored for that person.
+    pub fn new(reason: impl fmt::Display) -> Self {
+        let reason = Some(reason.to_string()).filter(|reason| !reason.trim().is_empty());
+        Self { reason: reason.unwrap_or_else(|| "no reason was given".to_owned()) }
     }
 }

@@ -16,7 +16,7 @@ pub use self::{
     call_error::{CallError, Pending},
     declined::Declined,
     error::{IntoFailure, StepError, StepFailure},
-    later::{Later, NoEffect},
+    later::{Later, NeedsPerson, NoEffect},
 };
 pub(crate) use self::{
     declined::watching_refusals,

@@ -139,6 +139,7 @@ impl Driver {
             }
             Action::Queue(write) => return self.writes.queue(&write),
             Action::Give(id, given) => return self.give(id, given),
+            Action::Answer(..) => unreachable!("no handler asks about an added step"),
             Action::Reject(id, why) => panic!("the protocol has rejected {id:?} of a valid handler: {why:?}"),
             Action::Finish(finish) => {
                 self.finish.set(Some(finish));

@@ -179,5 +179,6 @@ fn word(ending: CallEnding) -> &'static str {
         CallEnding::HandOver => "hand_over",
         CallEnding::Hold => "hold",
         CallEnding::Wait => "wait",
+        CallEnding::NeedsPerson => unreachable!("no handler asks for a person"),
     }
 }
