@@ -125,6 +125,9 @@ func (a *durableAttempt) Report(write protocol.Action) *attempt.Report {
 		} else if write.Ending == "wait" {
 			request.WaitData = a.waitData()
 		}
+		if request.Ending == "" || request.Ending == "keep" {
+			request.RetryAfterMS = a.unreportedPause()
+		}
 	} else if l.later != nil {
 		delay := delayMillis(l.later.RetryAfter)
 		request.LaterMS = &delay
@@ -132,6 +135,16 @@ func (a *durableAttempt) Report(write protocol.Action) *attempt.Report {
 		request.RetryAfterMS = delayMillis(hint.retryAfter)
 	}
 	return l.owner.report(write.What, request)
+}
+
+// unreportedPause returns the longest pause that a read has asked for. Without a claim, it has no report of its own.
+func (a *durableAttempt) unreportedPause() (ms int64) {
+	for _, l := range a.lanes {
+		if hint := (noEffect{}); l.grant.Fence == 0 && errors.As(l.err, &hint) {
+			ms = max(ms, delayMillis(hint.retryAfter))
+		}
+	}
+	return ms
 }
 
 // waitData returns the data of a step that waits. Every attempt chooses the same one among the same steps.
