@@ -134,6 +134,7 @@ impl Attempt {
         let replaced_labels = if is_call { self.labels.replaced_after(state.sent_replaced) } else { Vec::new() };
         match write.verb {
             Verb::Suspend(ending) => {
+                let is_plain_end = matches!(ending, None | Some(CallEnding::Keep));
                 let mut waits = state.lanes.iter().filter_map(|lane| lane.later.as_ref()?.json());
                 Command::SuspendInFlight(v1::SuspendRequest {
                     record,
@@ -146,7 +147,7 @@ impl Attempt {
                     needs_person: (ending == Some(CallEnding::NeedsPerson)).then_some(true),
                     later_ms,
                     data: waits.next().filter(|_| ending == Some(CallEnding::Wait)),
-                    retry_after_ms: None,
+                    retry_after_ms: state.unreported_pause().filter(|_| is_call && is_plain_end).map(ms),
                     ..Default::default()
                 })
                 .into()
@@ -203,6 +204,12 @@ impl Attempt {
 }
 
 impl State {
+    /// The longest pause that a read has asked for. Without a claim, it has no report of its own.
+    fn unreported_pause(&self) -> Option<Duration> {
+        let unclaimed = self.lanes.iter().filter(|lane| lane.grant.fence.is_none());
+        unclaimed.filter_map(|lane| lane.no_effect.as_ref()?.retry_after).max()
+    }
+
     /// The members `after` and `reads` of a write.
     fn carried(&self, write: &Write<Id>) -> (Option<Box<v1::StepResult>>, Vec<v1::StepRead>) {
         let read = |id: &Id| {
