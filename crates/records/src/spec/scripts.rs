@@ -2,7 +2,8 @@
 //!
 //! Each runs at [`FEATURE_LEVEL`] three times: as written, without a sweep, and with a full sweep before every line. The
 //! answers must be the same, because the sweep only reclaims space. Old logs replay by old rules, so each also runs at
-//! every older level: three times at the oldest, and once at the others.
+//! every older level: three times at the oldest, and once at the others. `SEMEL_SCENARIO=TEXT` runs only the files whose
+//! names contain that text.
 //!
 //! | Line | Meaning |
 //! | --- | --- |
@@ -47,6 +48,9 @@ fn scenarios_hold() {
     let mut files: Vec<_> = fs::read_dir(folder).unwrap().map(|file| file.unwrap().path()).collect();
     files.sort();
     assert!(files.len() >= FILES_MIN, "{} scenario files", files.len());
+    let wanted = std::env::var("SEMEL_SCENARIO").unwrap_or_default();
+    files.retain(|file| file.file_name().unwrap().to_string_lossy().contains(&wanted));
+    assert!(!files.is_empty(), "no scenario's file name contains SEMEL_SCENARIO={wanted}");
     let mut failures = Vec::new();
     for file in files {
         let scenario =
