@@ -188,7 +188,7 @@ fn options_for(bug: Bug, seed: u64) -> Options {
         Bug::RestoredCallResumed | Bug::RestoredWaitKept => (FUNCTIONS, "restore:30"),
         Bug::OptionalStepAfterUndo => (FUNCTIONS, "none"),
         Bug::LongStopTrusted => ("operations=1 reconcilers=0 duration_ms=60000 functions=0", "crash:20,clock_jump:30"),
-        Bug::IdleTimeCounts => (FUNCTIONS, "none idle_hours=25"),
+        Bug::IdleTimeCounts | Bug::InnerCallExpires => (FUNCTIONS, "none idle_hours=25"),
         _ if (Bug::ResendWindowRestarted..Bug::ErrorCaught).contains(&bug) => (SHOP, "handler_failure:800"),
         _ if (Bug::ErrorCaught..=Bug::ResultOfOtherUser).contains(&bug) => (FUNCTIONS, "none"),
         _ => return Options { later, lookalikes, ..Options::draw(seed) },

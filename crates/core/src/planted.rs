@@ -136,6 +136,7 @@ bugs! {
     BegunCancelled = "begun_cancelled": "A key is cancelled although its running attempt has begun.";
     CancelledNameOnly = "cancelled_name_only": "A cancellation blocks only the first of a key's names.";
     StepExpires = "step_expires": "A step's result expires while its request is open.";
+    InnerCallExpires = "inner_call_expires": "An inner call's result expires while a link to it is open.";
     HeldStepIgnored = "held_step_ignored": "A request runs again while a required step is running or held.";
     OpenStepIgnored = "open_step_ignored": "A response is recorded while a required step is open.";
     LostStepsForgotten = "lost_steps_forgotten": "After a quarantine, a step that the restore may have lost runs as new.";

@@ -32,6 +32,8 @@ enum Event {
     Started(Step),
     /// By the attempt with this fence.
     Freed(u64),
+    /// Its result is recorded.
+    Completed,
     Steered(Steering),
     /// A verdict on it or on one of its steps.
     Resolved,
@@ -62,6 +64,7 @@ fn timelines(evidence: &Evidence, names: &Names) -> Vec<Vec<(u64, Event)>> {
             (Command::Owner(owner, _), None, _, Some(left)) if left.state == StateWord::Absent => {
                 Event::Freed(owner.fence.0)
             }
+            (Command::Owner(..), None, _, Some(left)) if left.state == StateWord::Completed => Event::Completed,
             (Command::Steer(_, steering), .., Some(left)) if left.version == Some(applied.index) => {
                 Event::Steered(steering)
             }
@@ -82,6 +85,9 @@ fn judge(evidence: &Evidence, call: &Call, timeline: &Timeline) -> Judged {
     });
     if !is_forgotten {
         checks::judge(evidence, call, timeline)?;
+        if lost.is_none() {
+            starts_once(timeline)?;
+        }
         each_once(call)?;
         who_runs(evidence, call, timeline)?;
         if !call.is_careless {
@@ -99,6 +105,13 @@ fn judge(evidence: &Evidence, call: &Call, timeline: &Timeline) -> Judged {
         Some(record) => Err(("R49", format!("neither ended nor held for a true reason: {record}"))),
         None => Ok(()),
     }
+}
+
+/// No caller comes after a call's windows, except the outer call of an open link.
+fn starts_once(timeline: &Timeline) -> Judged {
+    let mut after_result = timeline.iter().skip_while(|(_, event)| !matches!(event, Event::Completed));
+    let again = after_result.find(|(_, event)| matches!(event, Event::Attempt { is_first: true, by_worker: false }));
+    again.map_or(Ok(()), |(at, _)| Err(("R67", format!("a call that had its result began anew at position {at}"))))
 }
 
 fn each_once(call: &Call) -> Judged {
@@ -132,7 +145,7 @@ fn who_runs(evidence: &Evidence, call: &Call, timeline: &Timeline) -> Judged {
             }
             Event::Steered(Steering::Stop) => stopped = Some(at),
             Event::Steered(Steering::Continue | Steering::Skip) => (stopped, is_freed) = (None, false),
-            Event::Started(_) | Event::Resolved | Event::Other => {}
+            Event::Started(_) | Event::Completed | Event::Resolved | Event::Other => {}
         }
     }
     Ok(())

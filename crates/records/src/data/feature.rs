@@ -90,4 +90,6 @@ features! {
     9 WakeTerms         "R82: every value of a call's labels wakes it."
     9 LostCalls         "R48: the result of a call whose steps a restore has lost is not recorded."
     9 LostRevocations   "R70 and R71: a lost cancellation or stop is repeated without its keys, or claims wait."
+    9 LinkedCalls       "R67 and R68: an inner call's result lasts while a link to it is open, and nesting is limited."
+    9 ReleasedSteps     "R69: a person can give a result or a refusal to a call's step that was released."
 }

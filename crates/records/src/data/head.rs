@@ -18,6 +18,7 @@ use super::{
     names::Holder,
     outcome::{BodyPlace, Completed, Outcome},
     reconcile::Reconciler,
+    steps::WHILE_OPEN,
     terms::SharedTerms,
 };
 
@@ -90,6 +91,7 @@ pub enum Stored {
         /// The last owner's fence, if that owner released the key.
         released: Option<Fence>,
         /// R40: the attempt that a verdict has freed, in case it still reports a success.
+        /// R69: with an `until` of [`WHILE_OPEN`], it is instead the released attempt at a step of an open call.
         freed: Option<Box<Freed>>,
     },
     /// R23: the name points to records under other names. It reads as absent, and counts as no record.
@@ -239,9 +241,19 @@ impl Head {
         }
     }
 
-    /// The attempt that a trace keeps.
-    pub(crate) fn freed(&self) -> Option<&Freed> {
+    /// The attempt that a trace keeps, for either reason.
+    pub(crate) fn kept_attempt(&self) -> Option<&Freed> {
         if let Stored::Trace { freed, .. } = &self.stored { freed.as_deref() } else { None }
+    }
+
+    /// R69: the released attempt at a step of an open call.
+    pub(crate) fn released_step(&self) -> Option<&Freed> {
+        self.kept_attempt().filter(|_| matches!(self.stored, Stored::Trace { until: WHILE_OPEN, .. }))
+    }
+
+    /// R40: the attempt that a verdict has freed.
+    pub(crate) fn freed(&self) -> Option<&Freed> {
+        self.kept_attempt().filter(|_| self.released_step().is_none())
     }
 
     /// The record of that attempt, indeterminate again from this moment.

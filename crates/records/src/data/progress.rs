@@ -16,6 +16,9 @@ pub const ORIGIN_FENCE: Fence = Fence(1);
 /// The most links of one call, beside its other steps. Replicas must agree on it.
 pub const LINKS_MAX: usize = 256;
 
+/// R68: the most calls inside each other, with the outermost. Replicas must agree on it.
+pub const NESTED_CALLS_MAX: usize = 32;
+
 /// What the SDK of an attempt can do.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct Supports {

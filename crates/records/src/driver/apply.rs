@@ -17,7 +17,7 @@ use crate::{
     rules::{
         State,
         admin::{clocks, closing, cluster, policy, rekey, reseal, sealing, tenant, token},
-        call::{call_schedule, items, optional, reads, steer, wait_events},
+        call::{call_schedule, items, links, optional, reads, steer, wait_events},
         index::sweep,
         key::{cancel, claim, forget, late_report, owner, reconcile},
         restore::{self, revocation},
@@ -69,7 +69,9 @@ fn run(
         Command::Claim(read) if let Some(result) = &read.options.result => {
             reads::apply(state, read, result, moment).map(Answer::Claim)
         }
-        Command::Claim(request) => claim::apply(state, request, moment).map(Answer::Claim),
+        Command::Claim(request) => {
+            claim::apply(state, request, moment).inspect(|_| links::follow_name(state, request, now)).map(Answer::Claim)
+        }
         Command::Cancel(request, by) => cancel::apply(state, request, by, moment),
         Command::LateReport(request, report) => late_report::apply(state, request, report, moment),
         Command::Owner(command, option) => owner::apply(state, command, option.as_ref(), moment),

@@ -106,6 +106,11 @@ impl Model {
         let declared = self.declared(claim, options, of.operation);
         let step_of = options.step_of.as_ref();
         let may_start = self.may_run(of, options).and(self.may_go_on(of, step_of)).and(self.may_start(of, options));
+        let may_start = may_start.and(if self.is_too_deep(of, options) {
+            Err(Said::Refused(Code::InvalidArgument))
+        } else {
+            Ok(())
+        });
         let Some((word, record)) = self.read(of) else {
             if self.is_too_old(claim, *actual == TOO_OLD) {
                 return Ok(TOO_OLD);

@@ -1,10 +1,10 @@
-//! Calls inside calls (R55 and R56).
+//! Calls inside calls (R55, R56, R67 and R68).
 
 use super::{
-    Grant, Model, Word,
+    Grant, Model, State, Word,
     steps::{Steps, is_open},
 };
-use crate::data::{ClaimOptions, RecordRef};
+use crate::data::{ClaimOptions, NESTED_CALLS_MAX, RecordRef, Request, WHILE_OPEN};
 
 #[derive(Clone, Debug)]
 pub(super) struct Link {
@@ -17,6 +17,13 @@ impl Link {
         let link = options.call.link.as_ref()?;
         let [call, inside] = [link.call, link.inside].map(|name| Some(name?.within(&step.tenant)));
         Some(Self { call, inside })
+    }
+}
+
+impl Grant {
+    /// Whether it had steps, and has no work left.
+    pub(super) fn was_call(&self) -> bool {
+        self.steps.is_some() && self.call().is_none() && self.step_of.is_none() && !self.is_cancelled
     }
 }
 
@@ -46,8 +53,73 @@ impl Model {
         }
         let call = self.steps_mut(&request).call.as_mut().expect("only a call has links");
         call.links.retain(|other, _| !before.is_new(other));
-        call.links.insert(step.clone(), link);
+        call.links.insert(step.clone(), link.clone());
         call.makes_links = true;
+        if self.level >= 9 {
+            for inner in link.call.iter().cloned().chain(self.inner_call(&link)) {
+                self.needs.push((inner, step.clone()));
+            }
+        }
+    }
+
+    /// The links from before level 9 count at once. The core waits for the sweep, so a story must give that its turn.
+    pub(super) fn note_older_needs(&mut self) {
+        let links = self.records.values().flat_map(|record| &record.grant.steps).flat_map(Steps::links);
+        let needs = links.flat_map(|(step, link)| {
+            link.call.iter().cloned().chain(self.inner_call(link)).map(|inner| (inner, step.clone()))
+        });
+        self.needs = needs.collect();
+    }
+
+    /// The links to the name that a call was asked for by also need the record that has answered.
+    pub(super) fn pass_on_needs(&mut self, Request { claim, options, .. }: &Request<'_>) {
+        let asked = options.identities.first(&claim.record).within(&claim.record.tenant);
+        let links = self.needs.iter().filter(|(call, _)| options.runner.is_some() && *call == asked);
+        let passed: Vec<_> = links.map(|(_, link)| (claim.record.clone(), link.clone())).collect();
+        self.needs.extend(passed);
+    }
+
+    /// The needed calls that have work left.
+    pub(super) fn needed_open_calls(&self) -> Vec<RecordRef> {
+        let calls = self.needs.iter().map(|(call, _)| call.clone());
+        calls.filter(|call| self.records.get(call).is_some_and(|record| record.grant.call().is_some())).collect()
+    }
+
+    /// After a command, the clocks of needed results stand, and all others run. `were_open` is from before it.
+    pub(super) fn set_clocks(&mut self, were_open: &[RecordRef]) {
+        let (now, before) = (self.now, std::mem::take(&mut self.needs));
+        for need @ (_, link) in &before {
+            let is_open = self.records.get(link).is_some_and(|link| {
+                matches!(link.state, State::Owned(None) | State::Unsettled(_)) && link.grant.begun_at.is_some()
+            });
+            if is_open && !self.needs.contains(need) {
+                self.needs.push(need.clone());
+            }
+        }
+        for (call, _) in &before {
+            let is_needed = self.needs.iter().any(|(other, _)| other == call);
+            let Some(record) = self.records.get_mut(call).filter(|record| record.grant.was_call()) else { continue };
+            let State::Done(done) = &mut record.state else { continue };
+            let has_result = done.forgotten.is_none() && (now < done.replay_until || were_open.contains(call));
+            let (from, to) = match (is_needed, done.replay_until >= WHILE_OPEN.0) {
+                (true, false) if has_result => (now, WHILE_OPEN.0),
+                (false, true) => (WHILE_OPEN.0, now),
+                _ => continue,
+            };
+            (done.replay_until, done.evidence_until) = (done.replay_until - from + to, done.evidence_until - from + to);
+        }
+    }
+
+    /// Whether this claim is for a new link of a call that is nested too deep.
+    pub(super) fn is_too_deep(&self, step: &RecordRef, options: &ClaimOptions) -> bool {
+        let Some(of) = options.step_of.filter(|of| options.call.link.is_some() && !self.is_listed(step, of)) else {
+            return false;
+        };
+        let outer = |call: RecordRef, _| {
+            let (_, link) = self.needs.iter().find(|(inner, _)| *inner == call)?;
+            self.records[link].grant.step_of.clone()
+        };
+        (1..NESTED_CALLS_MAX).try_fold(of.request.within(&step.tenant), outer).is_some()
     }
 
     fn is_wanted(&self, steps: &Steps, step: &RecordRef, link: &Link) -> bool {

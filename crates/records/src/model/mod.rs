@@ -20,6 +20,7 @@ mod progress;
 mod receipts;
 mod reconcile;
 mod record;
+mod released;
 mod repeat;
 mod restores;
 mod said;
@@ -70,6 +71,10 @@ pub struct Model {
     pub is_always_swept: bool,
     /// The records in which a report may be waiting.
     waiting: BTreeSet<RecordRef>,
+    /// Each inner call with an open link to it, oldest first.
+    needs: Vec<(RecordRef, RecordRef)>,
+    /// The released steps that can still get a verdict.
+    released: BTreeSet<RecordRef>,
     reservations: BTreeMap<RecordRef, names::Reservation>,
     /// Until when each operation counts as being renamed.
     renamed: BTreeMap<(Tenant, KeyedHash), u64>,
@@ -177,6 +182,7 @@ impl Model {
         self.has_items |= matches!(&typed, Command::Claim(claim) if claim.options.each.is_some());
         let item = command.record().filter(|_| self.has_items);
         let item = item.map(|of| (of, self.read(of).map(|(word, record)| (word, record.clone()))));
+        let were_open = self.needed_open_calls();
         let said = self.run(&typed, actual);
         item.into_iter().for_each(|(of, before)| self.note_item(of, before));
         refused.into_iter().for_each(|of| self.supersede(of));
@@ -185,6 +191,8 @@ impl Model {
         }
         request.iter().for_each(|request| self.end_if_done(request));
         self.forget_items();
+        self.set_clocks(&were_open);
+        self.end_released();
         said
     }
 
@@ -193,7 +201,13 @@ impl Model {
             Command::Claim(read) if let Some(result) = &read.options.result => {
                 return self.bring_read(read, result, actual);
             }
-            Command::Claim(request) => return self.noted_claim(request, actual),
+            Command::Claim(request) => {
+                let said = self.noted_claim(request, actual);
+                if said.code().is_none() {
+                    self.pass_on_needs(request);
+                }
+                return said;
+            }
             Command::LateReport(request, report) => {
                 return self.claim(&request.claim, &request.options, Some(report), actual);
             }
@@ -248,7 +262,12 @@ impl Model {
             Command::AllRecorded(_) => self.loss.is_all_recorded = true,
             Command::QuarantineEnded(_) => self.end_quarantine(),
             Command::WritesEnded(_) => self.has_ended = true,
-            Command::FeatureRaised(raised) => self.level = self.level.max(raised.level),
+            Command::FeatureRaised(raised) => {
+                if (self.level + 1..=raised.level).contains(&9) {
+                    self.note_older_needs();
+                }
+                self.level = self.level.max(raised.level);
+            }
             Command::ClocksRead(leads) => self.note_clocks(*leads),
             Command::Noted(_) | Command::NodeRetired(_) => {}
             Command::SealedTenantOpened(sealed) if *actual == Said::Done => {

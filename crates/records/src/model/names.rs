@@ -243,7 +243,9 @@ impl Model {
         let due: Vec<_> = self.reservations.iter().filter(is_due).map(|(of, _)| of.clone()).collect();
         for of in due {
             let ends = self.links(&of).map(|(_, to)| {
-                self.end_of(&to).filter(|_| self.records[&to].grant.call().is_none()).unwrap_or(self.now + HOUR_MS)
+                let grant = &self.records[&to].grant;
+                let is_known = |end: &u64| grant.call().is_none() && !(grant.was_call() && *end >= WHILE_OPEN.0);
+                self.end_of(&to).filter(is_known).unwrap_or(self.now + HOUR_MS)
             });
             match ends.max() {
                 Some(until) => self.reservations.entry(of).or_default().until = until,

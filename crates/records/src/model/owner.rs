@@ -296,7 +296,7 @@ impl Model {
         if is_fenced {
             self.find_no_receipt(of, &record.grant, fence);
         }
-        self.free(of, record, Some(fence), false)
+        self.free_released(of, record)
     }
 
     /// Completes the record with the outcome of this attempt.

@@ -7,8 +7,8 @@ use super::{
     record::{Method, Unsettled},
 };
 use crate::data::{
-    Basis, Forget, Investigate, KeyedDigest, OnFailure, ReasonTag, RecordRef, Resolve, ResolverOptions, StateWord,
-    Verdict, WHILE_OPEN,
+    Basis, Forget, Investigate, KeyedDigest, OnFailure, ProposedOutcome, ReasonTag, RecordRef, Resolve,
+    ResolverOptions, StateWord, Verdict, WHILE_OPEN,
 };
 
 impl Model {
@@ -75,6 +75,12 @@ impl Model {
 
     pub(super) fn resolve(&mut self, command: &Resolve, resolver: &ResolverOptions, has_receipt: bool) -> Said {
         let of = &command.record;
+        if let Verdict::Completed(outcome) = &command.verdict
+            && resolver.services.is_empty()
+            && self.released.contains(of)
+        {
+            return self.settle_released(command, outcome, self.is_refusal && !has_receipt);
+        }
         let (mut record, unsettled) = match self.unsettled(of, &command.by.digest, resolver) {
             Ok(found) => found,
             Err(code) => return Said::Refused(code),
@@ -93,14 +99,7 @@ impl Model {
             Verdict::Completed(_) if self.holds_an_open_call(of, &record.grant) => Said::Refused(Code::WrongState),
             Verdict::Completed(_) if is_guess && let Some(refused) = self.may_still_act(of, &record) => refused,
             Verdict::Completed(_) if self.holds_an_open_step(of, &record) => Said::Refused(Code::WrongState),
-            Verdict::Completed(outcome) => {
-                let fence = record.grant.fence;
-                let said = self.complete(of, Record { cleared: self.position, ..record }, fence, outcome);
-                if let Some(Record { state: State::Done(done), .. }) = self.records.get_mut(of) {
-                    done.is_by_other = true;
-                }
-                said
-            }
+            Verdict::Completed(outcome) => self.complete_by_verdict(of, record, outcome),
             Verdict::NoEffect(()) => match self.objection(of, &record, resolver) {
                 Some(refused) => refused,
                 None if self.stays_queued(of, &record) => self.keep_for_first_run(of, record),
@@ -120,6 +119,15 @@ impl Model {
         if let Some(request) = held_call.filter(|_| !is_question && matches!(said, Said::Changed { .. })) {
             let now = self.now;
             self.steps_mut(&request).call.iter_mut().for_each(|call| call.start_over(now));
+        }
+        said
+    }
+
+    pub(super) fn complete_by_verdict(&mut self, of: &RecordRef, record: Record, outcome: &ProposedOutcome) -> Said {
+        let fence = record.grant.fence;
+        let said = self.complete(of, Record { cleared: self.position, ..record }, fence, outcome);
+        if let Some(Record { state: State::Done(done), .. }) = self.records.get_mut(of) {
+            done.is_by_other = true;
         }
         said
     }
@@ -175,7 +183,7 @@ impl Model {
         self.may_still_act(of, record)
     }
 
-    fn may_still_act(&self, of: &RecordRef, record: &Record) -> Option<Said> {
+    pub(super) fn may_still_act(&self, of: &RecordRef, record: &Record) -> Option<Said> {
         let by_others = record
             .grant
             .method

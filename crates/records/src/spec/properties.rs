@@ -469,6 +469,57 @@ fn nested_calls() -> impl Strategy<Value = (bool, Vec<Line>)> {
     })
 }
 
+/// Two outer calls with short windows, whose links, inner calls and released steps end in any order.
+fn outlived_windows() -> impl Strategy<Value = Vec<Line>> {
+    const ACTS: [&str; 30] = [
+        "claim a steps runner=caller supports=calls",
+        "claim a steps runner=worker supports=calls",
+        "claim c steps runner=caller supports=calls",
+        "claim l of=a link=b",
+        "claim l of=a link=b; claim b steps runner=caller",
+        "claim l of=a link=c",
+        "claim m of=c link=b",
+        "claim c steps runner=caller supports=calls; claim m of=c link=b",
+        "claim b steps runner=caller; complete b fence=own",
+        "claim b steps runner=caller; claim w of=b on_failure=hold optional; complete b fence=own",
+        "claim old steps runner=caller; claim old names=b,old steps runner=caller promise",
+        "complete b fence=own",
+        "complete c fence=own",
+        "complete old fence=own",
+        "complete w fence=own",
+        "complete l fence=own",
+        "complete l fence=before",
+        "complete m fence=own",
+        "release l fence=own evidence=log",
+        "release m fence=own evidence=log; suspend c fence=own",
+        "claim s of=a on_failure=hold; release s fence=own evidence=log",
+        "claim t of=a on_failure=retry; release t fence=own evidence=log",
+        "suspend a fence=own ending=keep",
+        "resolve s version=now verdict=completed refusal",
+        "resolve t version=now verdict=completed",
+        "resolve l version=now verdict=completed refusal",
+        "resolve a version=now verdict=completed",
+        "complete a fence=own; skip a",
+        "forget b",
+        "restored kept=0s; end-doubt",
+    ];
+    (any::<u8>(), prop::collection::vec(any::<[u8; 2]>(), 1..30)).prop_map(|(windows, seeds)| {
+        let windows = pick(windows, &["replay_s=20s evidence_s=40s", "replay_s=0s evidence_s=0s"]);
+        let start = format!("raise level={FEATURE_LEVEL}; policy effect_ms_max=1s {windows}; {}", ACTS[0]);
+        let (mut lines, mut now) = (start.split(';').map(Line::parse).collect::<Vec<_>>(), 0);
+        for [act, wait] in seeds {
+            let text = pick(act, &ACTS);
+            now += if text.starts_with("claim a") {
+                [5, 20, 60][usize::from(wait % 3)]
+            } else {
+                u64::from(wait / 240) * 20
+            };
+            lines.extend(text.split(';').map(|line| Line::parse(&format!("{line} at={now}s"))));
+        }
+        lines
+    })
+}
+
 /// Attempts at a call `a` whose steps have checks and waits, with wakes, verdicts and late successes among them.
 fn later_outcomes() -> impl Strategy<Value = (bool, Vec<Line>)> {
     const STEPS: [&str; 9] = [
@@ -728,6 +779,11 @@ proptest! {
     #[test]
     fn calls_inside_calls_are_answered_as_in_the_model((_, lines) in nested_calls()) {
         told_in_full(&lines, Sweeps::Eagerly)?;
+    }
+
+    #[test]
+    fn what_an_open_call_needs_is_kept_as_in_the_model(lines in outlived_windows()) {
+        prop_assert_eq!(told_in_full(&lines, Sweeps::Eagerly)?, told_in_full(&lines, Sweeps::Never)?);
     }
 
     #[test]

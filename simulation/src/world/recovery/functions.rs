@@ -24,6 +24,7 @@ mod writes;
 
 use std::{
     cell::{Cell, RefCell},
+    collections::BTreeSet,
     rc::Rc,
 };
 
@@ -49,6 +50,9 @@ const FUNCTION: Operation = Operation { name: "function", lease_ms: 3_000, ..PAY
 /// The operation of every step. Their keys tell them apart.
 const STEP: Operation = Operation { name: "function-step", lease_ms: 1_500, ..PAY };
 const LINK: Operation = Operation { name: "semel.call", ..STEP };
+/// The operation of inner calls in a run with idle hours, which both of its windows end within.
+const SHORT_LIVED: Operation = Operation { name: "short-lived-function", ..FUNCTION };
+const SHORT_WINDOW_S: u32 = 1_800;
 const SUPPORTS: [&str; 3] = ["calls", "context", "later"];
 /// So few that a provider's outage would use them up.
 const STEP_ATTEMPTS_MAX: u32 = 2;
@@ -121,6 +125,8 @@ impl Functions {
             for tenant in ["plain", TENANT] {
                 self.shop.insist("policy/set", json!({"tenant": tenant, "policy": policy})).await;
             }
+            let policy = json!({"replay_s": SHORT_WINDOW_S, "evidence_s": SHORT_WINDOW_S});
+            self.shop.set_policy(Some(SHORT_LIVED.name), policy).await;
         }
         let policy = json!({"effect_ms_max": STEP.effect_ms_max, "attempts_max": STEP_ATTEMPTS_MAX});
         self.shop.set_policy(Some(STEP.name), policy).await;
@@ -178,8 +184,9 @@ impl Functions {
         let catches_errors = if is_careless { !is_durable || !has_restores } else { shop.one_in(3) };
         let has_links = !is_careless && !is_inner && !has_restores && shop.one_in(2);
         let handler = handlers::generate(&mut shop.rng.borrow_mut(), self.may_trust_receipts(), has_links);
+        let operation = if is_inner { self.inner_operation() } else { FUNCTION };
         // Without a user, `result` refuses a key that can be guessed.
-        let name = FUNCTION.record(format!("call-{argument}-{}", &super::users::hash(&argument.to_string())[..32]));
+        let name = operation.record(format!("call-{argument}-{}", &super::users::hash(&argument.to_string())[..32]));
         let losses_before = self.shelf.backups_left.borrow().len();
         let began_in_quarantine = losses_before > 0 && !self.shelf.is_sure.get();
         let case = Rc::new(Case {
@@ -202,6 +209,10 @@ impl Functions {
         });
         self.cases.borrow_mut().push(Rc::clone(&case));
         case
+    }
+
+    fn inner_operation(&self) -> Operation {
+        if self.shop.setting.options.idle_hours > 0 { SHORT_LIVED } else { FUNCTION }
     }
 
     /// Whether the operator may state that receipts are complete, which includes that all of a call's paths begin alike.
@@ -286,7 +297,8 @@ impl Functions {
         while self.is_running() {
             pause(1_000).await;
             let supports = &SUPPORTS[..if shop.one_in(4) { 1 } else { 3 }];
-            let ask = json!({"tenant": TENANT, "operations": [FUNCTION.name], "limit": 32, "supports": supports});
+            let operations = BTreeSet::from([FUNCTION.name, self.inner_operation().name]);
+            let ask = json!({"tenant": TENANT, "operations": operations, "limit": 32, "supports": supports});
             let due = shop.post("due", ask).await.unwrap_or_default();
             for record in due["records"].as_array().into_iter().flatten() {
                 let [argument, _]: [usize; 2] =

@@ -150,7 +150,7 @@ fn outcome_field<'a>(done: &'a mut Completed, place: &Place) -> Option<&'a mut S
 /// Every sealed field of a record with its place, as they stand now.
 pub fn fields(state: &impl State, record: &RecordRef, head: &Head) -> Vec<(Place, Sealed)> {
     let mut found = Vec::from_iter(head.holders().is_none().then(|| (Place::Id(()), head.id.clone())));
-    if let Some(grant) = head.grant().or(head.freed().map(|freed| &freed.grant)) {
+    if let Some(grant) = head.grant().or(head.kept_attempt().map(|freed| &freed.grant)) {
         found.push((Place::Fingerprints(()), grant.fingerprints.sealed.clone()));
         found.extend(grant.labels.clone().map(|labels| (Place::Labels(()), labels)));
         found.extend(head.terms.request.clone().map(|request| (KEPT_REQUEST, request)));

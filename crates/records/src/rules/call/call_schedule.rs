@@ -46,10 +46,10 @@ pub(crate) fn held(state: &impl State, record: &RecordRef, head: &Head, now: Tim
 pub fn inner_calls(state: &impl State, call: &RecordRef) -> Vec<(RecordRef, Arc<Head>)> {
     let now = state.globals().time;
     let mut found = Vec::from_iter(read::head(state, call, now).map(|head| (call.clone(), head)));
-    let mut next = 0;
+    let (mut next, mut seen) = (0, BTreeSet::from([call.clone()]));
     while let Some((_, head)) = found.get(next).filter(|_| next < INNER_CALLS_MAX) {
         for inner in links::awaited(state, &call.tenant, &head.terms, now) {
-            if found.iter().all(|(known, _)| *known != inner.0) {
+            if seen.insert(inner.0.clone()) {
                 found.push(inner);
             }
         }
@@ -125,7 +125,7 @@ pub(crate) fn is_paused(state: &impl State, step: &RecordRef, head: &Head, now: 
 #[inline]
 pub(crate) fn request_of(state: &impl State, record: &RecordRef) -> Option<RecordRef> {
     let head = state.load(record)?;
-    let terms = head.freed().map_or(&head.terms, |freed| &freed.terms);
+    let terms = head.kept_attempt().map_or(&head.terms, |freed| &freed.terms);
     let own = terms.is_call().then(|| record.clone());
     own.or_else(|| Some(terms.step_of?.within(&record.tenant)))
 }
@@ -169,6 +169,7 @@ pub(crate) fn schedule(state: &mut impl State, request: &RecordRef, now: Time) {
     calls::edit(state, request, now, |function| function.queued_at = Some(at));
     let is_restored = quarantine::is_recent(state, now)
         && head.terms.steps.iter().zip(head.grant()).any(|(steps, grant)| losses::may_lack_steps(state, steps, grant));
+    links::keep_for_older_links(state, &request.tenant, &head.terms, now);
     let is_woken = links::subscribe(state, request, &head.terms, now);
     // R61: a waiting call causes no writes.
     let is_waiting = next.is_ok() && head.terms.progress().is_some_and(|it| it.waits.waiting().next().is_some());

@@ -1,4 +1,4 @@
-//! Calls inside calls (R55 and R56).
+//! Calls inside calls (R55, R56 and R68).
 //!
 //! A *link* is a required `retry` step that stands for an inner call. It is listed with the steps that may have acted.
 //! Running it again is safe, because the inner call has a record of its own.
@@ -12,16 +12,26 @@
 //!   while the inner call is open
 //! - R56 while a link and its inner call are open, the outer call is not due, except for another step's wait, and is held
 //!   if the inner one is. It is due when that one ends
+//!
+//! From feature level 9:
+//!
+//! - R68 a call that is nested as deep as the limit gets no new link
 
-use std::sync::Arc;
+use std::{iter::successors, sync::Arc};
 
-use semel_core::id::{Tenant, Time};
+use semel_core::{
+    id::{Tenant, Time},
+    refusal::Refusal,
+};
 
 use super::reach;
 use crate::{
-    data::{Head, Link, Name, RecordRef, Request, Standing, Terms},
+    data::{Feature, Head, Link, NESTED_CALLS_MAX, Name, RecordRef, Request, Standing, Terms},
     rules::{
-        index::change::{amend, amend_progress},
+        index::{
+            change::{amend, amend_progress},
+            linked,
+        },
         key::read,
         state::State,
     },
@@ -58,6 +68,52 @@ pub(crate) fn enlist(state: &mut impl State, claim: &Request<'_>, now: Time) {
             }
         });
     });
+    keep(state, &claim.claim.record, &link, now);
+}
+
+/// R67: keeps a link's inner call, under the name that the link has and under the one that this leads to.
+fn keep(state: &mut impl State, step: &RecordRef, link: &Link, now: Time) {
+    if Feature::LinkedCalls.is_on(state.globals()) {
+        let found = inner(state, &step.tenant, link, now).map(|(record, _)| record);
+        for inner in link.call.map(|named| named.within(&step.tenant)).into_iter().chain(found) {
+            linked::keep(state, &inner, step, now);
+        }
+    }
+}
+
+/// R67: does the same for the open links from before feature level 9, when their call is next scheduled.
+pub(crate) fn keep_for_older_links(state: &mut impl State, tenant: &Tenant, call: &Terms, now: Time) {
+    for (step, link) in call.links() {
+        let step = step.within(tenant);
+        if linked::keeps_nothing_yet(state, &step) {
+            keep(state, &step, link, now);
+        }
+    }
+}
+
+/// R67: a call's claim may show that the name which its links know stands for a record under another one.
+pub(crate) fn follow_name(state: &mut impl State, claim: &Request<'_>, now: Time) {
+    let record = &claim.claim.record;
+    let named = claim.options.identities.first(record).within(&record.tenant);
+    if claim.options.runner.is_some() && named != *record {
+        for link in Vec::from_iter(linked::links_to(state, &named)) {
+            linked::keep(state, record, &link, now);
+        }
+    }
+}
+
+/// R68: refuses a further call inside this one. Of several outer calls, the one that has waited longest counts.
+pub(crate) fn check_depth(state: &impl State, call: RecordRef) -> Result<(), Refusal> {
+    let outer = |call: &RecordRef| {
+        let link = linked::links_to(state, call).next()?;
+        Some(state.load(&link)?.terms.step_of?.within(&call.tenant))
+    };
+    if successors(Some(call), outer).nth(NESTED_CALLS_MAX - 1).is_none() {
+        return Ok(());
+    }
+    Err(Refusal::invalid(format!(
+        "calls may be nested at most {NESTED_CALLS_MAX} deep; if a function calls itself, use a loop, or `start` the next call"
+    )))
 }
 
 /// Whether the function goes on without this link's result.

@@ -31,6 +31,11 @@ pub fn begun(state: &impl State, tenant: &Tenant, request: &Terms, now: Time) ->
     if request.is_call() { call_path::begun(state, tenant, request, now) } else { Vec::new() }
 }
 
+/// R69: the required steps of a call that were released, and have left its list.
+pub fn released(request: &Terms) -> impl Iterator<Item = Name> {
+    reach::freed(request).filter(|_| request.is_call())
+}
+
 /// The steps that an operator's `continue` would skip.
 pub(crate) fn skipped(request: &Terms) -> Vec<Name> {
     match request.role() {

@@ -102,7 +102,7 @@ pub(crate) fn check_start(state: &impl State, of: &StepOf, claim: &Request<'_>, 
             ),
         }));
     }
-    Ok(())
+    claim.options.call.link.as_ref().map_or(Ok(()), |_| links::check_depth(state, of.request.within(&step.tenant)))
 }
 
 /// R60: the time that a step's claim declares for its check. It counts only in a call from feature level 8 on.

@@ -8,7 +8,7 @@ use semel_core::{
     planted,
 };
 
-use super::{history, indexed, is_swept, queue, reindex, search};
+use super::{history, indexed, is_swept, linked, queue, reindex, search};
 use crate::{
     data::{
         Each, Feature, Grant, Head, Item, Items, Moment, Name, Progress, RecordRef, Row, RowKind, Standing, Stored,
@@ -30,6 +30,7 @@ pub(crate) fn change(
     count_item(state, &record.tenant, old.map(|old| &**old), &new, now);
     if let Some(old) = old {
         queue::follow(state, record, old, &new, now);
+        linked::follow(state, record, old, &new, now);
         if let Some(request) = old.terms.step_of.filter(|_| new.grant().is_none()) {
             remove_step(
                 state,
@@ -51,6 +52,10 @@ pub(crate) fn change(
                 .chain(links)
                 .for_each(|step| free_read(state, &step.within(&record.tenant), moment));
         }
+        if old.terms.is_call() && !unlisted_steps(old).eq(unlisted_steps(&new)) {
+            let unwanted = unlisted_steps(old).filter(|step| unlisted_steps(&new).all(|other| other != *step));
+            unwanted.for_each(|step| drop_released_attempt(state, &step.within(&record.tenant), now));
+        }
         if let Some(function) = &old.terms.function
             && !matches!(new.stored, Stored::InProgress(_) | Stored::Indeterminate(..))
         {
@@ -68,6 +73,7 @@ pub(crate) fn rewrite(state: &mut impl State, record: &RecordRef, old: &Arc<Head
     state.save(record, Some(new.clone()));
     search::follow(state, record, Some(old), &new, now);
     queue::follow(state, record, old, &new, now);
+    linked::follow(state, record, old, &new, now);
 }
 
 /// Like [`read::head`], but stores what it reads, as every command must before it changes the head.
@@ -188,6 +194,25 @@ fn limit_windows(state: &mut impl State, step: &RecordRef, end: Time, now: Time)
         head.edit_completion(|done| {
             (done.replay_until, done.evidence_until) = (done.replay_until.min(end), done.evidence_until.min(end));
         });
+    });
+}
+
+/// R69: the steps of an open call that may have been released.
+fn unlisted_steps(call: &Head) -> impl Iterator<Item = Name> {
+    let is_open = call.terms.is_call() && matches!(call.stored, Stored::InProgress(_) | Stored::Indeterminate(..));
+    let failed = call.terms.path.failed.iter().map(|one| one.name);
+    failed.chain(call.terms.reads().iter().copied()).filter(move |_| is_open)
+}
+
+/// R69: a released step that its call no longer wants keeps only its history, for the evidence window.
+fn drop_released_attempt(state: &mut impl State, step: &RecordRef, now: Time) {
+    let Some(evidence_s) = state.load(step).and_then(|head| Some(head.released_step()?.grant.evidence_s)) else {
+        return;
+    };
+    amend(state, step, now, |head| {
+        if let Stored::Trace { until, freed, .. } = &mut head.stored {
+            (*until, *freed) = (now.plus_s(evidence_s), None);
+        }
     });
 }
 

@@ -1,7 +1,7 @@
 //! Writes a head together with its deadline entry, its since entry and its counters, so that R8 and R12 hold by
 //! construction. Rules write through `change`, which also updates related records.
 //!
-//! `history`, `search`, `reservation` and `queue` store the rows beside a head. `sweep` and `expiry` act on deadlines.
+//! `history`, `search`, `reservation`, `linked` and `queue` store the rows beside a head. `sweep` and `expiry` act on deadlines.
 //!
 //! # Rules
 //!
@@ -13,6 +13,7 @@
 pub(super) mod change;
 pub(crate) mod expiry;
 pub(super) mod history;
+pub(super) mod linked;
 pub mod queue;
 pub(super) mod reservation;
 pub mod search;

@@ -9,7 +9,7 @@ use semel_core::{
 
 use super::{
     change::{change, rewrite},
-    history,
+    history, linked,
 };
 use crate::{
     codec::size,
@@ -78,7 +78,8 @@ pub(crate) fn prolong(state: &mut impl State, record: &RecordRef, now: Time) -> 
     let Some(holders) = head.holders() else { return false };
     let existing = read::holders(state, &record.tenant, &head, now);
     let ends = existing.iter().map(|(_, holder)| {
-        holder.evidence_until().filter(|_| !holder.terms.is_call()).unwrap_or(now.plus_s(RECHECK_S))
+        let is_end_known = !holder.terms.is_call() && !linked::is_kept(holder);
+        holder.evidence_until().filter(|_| is_end_known).unwrap_or(now.plus_s(RECHECK_S))
     });
     let Some(until) = ends.max().filter(|_| !planted!(ReservationExpires)) else { return false };
     // The history under this name has expired all the same.

@@ -14,6 +14,7 @@ use crate::{
         index::{
             change::{change, load_for_update},
             history::add_row,
+            linked,
         },
         state::State,
     },
@@ -31,6 +32,11 @@ pub(crate) fn apply(state: &mut impl State, command: &Forget, moment: Moment) ->
         Standing::Completed { head, .. } if head.terms.is_call() => {
             let detail =
                 "an optional step of this request is unfinished and needs its results; resolve that step first";
+            return Err(Refusal::new(Code::WrongState, detail));
+        }
+        Standing::Completed { head, .. } if linked::is_kept(head) => {
+            let detail =
+                "an open call that has made this one still needs its result; finish that call, and forget both";
             return Err(Refusal::new(Code::WrongState, detail));
         }
         Standing::Completed { done, .. } if done.replay_until >= WHILE_OPEN => {

@@ -34,7 +34,7 @@ use crate::{
         call::{
             attempts, call_path, calls,
             checks::{self, Finding},
-            items, order, person, steps, wait_events, waits,
+            items, order, person, released, steps, wait_events, waits,
         },
         index::{
             change::{change, load_for_update},
@@ -421,7 +421,8 @@ impl CurrentOwner<'_> {
             receipts::note_none_before(state, self.record(), &self.stored, self.command.fence, self.now());
         }
         let row = self.row(RowKind::Released, evidence);
-        let head = history::trace(state, self.record(), &self.stored, row, Some(self.command.fence), self.moment);
+        let mut head = history::trace(state, self.record(), &self.stored, row, Some(self.command.fence), self.moment);
+        released::keep(state, self.record(), &self.stored, &mut head, self.now());
         change(state, self.record(), Some(&self.stored), Some(head), self.now());
         Ok(Answer::Changed(absent()))
     }

@@ -31,7 +31,7 @@ use crate::{
             tenant::open_tenant,
         },
         answers::{absent, changed, not_found, wrong_state},
-        call::{calls, checks, links, steps},
+        call::{calls, checks, links, released, steps},
         index::{
             change::{change, load_for_update},
             history::{self, add_row, merge_row},
@@ -71,8 +71,7 @@ impl Found {
     }
 }
 
-fn unsettled(state: &mut impl State, record: &RecordRef, by: &KeyedDigest, now: Time) -> Result<Found, Refusal> {
-    let stored = load_for_update(state, record, now).ok_or_else(not_found)?;
+fn unsettled(state: &impl State, stored: Arc<Head>, by: &KeyedDigest, now: Time) -> Result<Found, Refusal> {
     let standing = Standing::of(Some(&stored), now, state.globals());
     let is_abandoned = standing.is_abandoned(state.globals());
     let (grant, indeterminate) = match standing {
@@ -110,7 +109,8 @@ pub(crate) fn investigate(
 ) -> Result<Answer, Refusal> {
     let Moment { position: at, at: now } = moment;
     open_tenant(state, &command.record.tenant)?;
-    let mut found = unsettled(state, &command.record, &command.by.digest, now)?;
+    let stored = load_for_update(state, &command.record, now).ok_or_else(not_found)?;
+    let mut found = unsettled(state, stored, &command.by.digest, now)?;
     check_service(options, &found.stored.terms)?;
     if let Some(version) = command.version {
         same_version(&found.stored, version)?;
@@ -169,7 +169,11 @@ fn store_verdict(
     moment: Moment,
 ) -> Result<Answer, Refusal> {
     let Moment { position: at, at: now } = moment;
-    let found = unsettled(state, &command.record, &command.by.digest, now)?;
+    let stored = load_for_update(state, &command.record, now).ok_or_else(not_found)?;
+    let may_reopen = matches!(command.verdict, Verdict::Completed(_)) && !options.is_automatic();
+    let reopened = released::reopened(&stored).filter(|_| may_reopen).map(Arc::new);
+    let is_released = reopened.is_some();
+    let found = unsettled(state, reopened.unwrap_or_else(|| stored.clone()), &command.by.digest, now)?;
     let (by, terms) = (&command.by, &found.stored.terms);
     check_service(options, terms)?;
     same_version(&found.stored, command.version)?;
@@ -180,6 +184,7 @@ fn store_verdict(
     };
     let row = Row {
         verdict: Some(word),
+        fence: (!is_released).then(|| found.grant.fence()),
         ..Row::new(RowKind::Resolved, moment, found.grant.fence(), Some(&by.actor), Some(&command.evidence))
     };
     let is_of_function = calls::is_step_of_call(state, &command.record, terms, now);
@@ -196,7 +201,7 @@ fn store_verdict(
                 return Err(Refusal::new(Code::WrongState, detail));
             }
             // R19: the function may answer a refusal with a fallback, while the first request is still on its way.
-            if is_declined_by_hand && is_of_function {
+            if is_declined_by_hand && (is_of_function || is_released) {
                 owner_is_out(owner_may_act_ms(state, record, head, now))?;
             }
             if other_names::holds_an_open_step(state, record, head, now) {
@@ -204,6 +209,10 @@ fn store_verdict(
                               content, and first resolve each open step as completed, also the optional ones; perform \
                               a step by hand if it never ran";
                 return Err(Refusal::new(Code::WrongState, detail));
+            }
+            if is_released {
+                Completion::check_size(&effective(state, record), outcome)?;
+                released::relist(state, record, head, moment);
             }
             let completion =
                 Completion { record, head, grant, outcome, fence: grant.fence(), moment, is_by_other: true };
@@ -251,11 +260,12 @@ fn store_verdict(
     }
     // R49: the time for which a call was held doesn't count against it.
     let was_held = is_of_function
+        && !is_released
         && repeat::next_attempt(state, &command.record, &found.stored, now).is_some_and(|next| next.is_err());
     if let Some(request) = terms.step_of.filter(|_| was_held && word != VerdictWord::Unknown) {
         calls::edit(state, &request.within(&command.record.tenant), now, |function| function.start_anew(now));
     }
-    Ok(store_decision(state, command, &found.stored, head, !is_repeat, moment))
+    Ok(store_decision(state, command, &stored, head, !is_repeat, moment))
 }
 
 /// Whether a step's call waits for the verdict that it never acted (R29 and R37). No worker would run a queued step of

@@ -52,7 +52,12 @@ pub fn history(head: Option<&Head>, rows: &[Arc<Row>], now: Time, globals: &Glob
         let frees = |row: &Row| {
             row.verdict == Some(VerdictWord::NoEffect) || (row.kind == RowKind::Released && row.actor.is_none())
         };
-        if !rows.iter().any(|row| frees(row) && row.fence == Some(grant.fence())) {
+        // R69: so has a released one. The verdict that has completed it names no fence.
+        let follows_release = |row: &Row| {
+            (row.verdict, row.fence) == (Some(VerdictWord::Completed), None)
+                && matches!(&head.stored, Stored::Completed(_, done) if done.by_verdict && done.completed == row.moment)
+        };
+        if !rows.iter().any(|row| (frees(row) && row.fence == Some(grant.fence())) || follows_release(row)) {
             current(&mut events, head, grant, now);
         }
         completion(&mut events, head, grant, &standing);

@@ -47,6 +47,8 @@ const EXEMPT: &[(&str, Unnoticed)] = &[
     ("rules/call/waits.rs are_pauses_binding Pauses", Unnoticed::Off),
     ("rules/call/notes.rs of_worker NeedsPerson", Unnoticed::Off),
     ("rules/key/late_report.rs apply LostCalls", Unnoticed::Off),
+    ("rules/call/links.rs keep LinkedCalls", Unnoticed::Off),
+    ("rules/call/released.rs keep ReleasedSteps", Unnoticed::Off),
     // These store the level and choose its version byte, and both are in the hash of the state.
     ("rules/admin/cluster.rs form level", Unnoticed::Both),
     ("rules/admin/cluster.rs raise_level level", Unnoticed::Both),

@@ -7,7 +7,7 @@ use semel_storage::backup::manifest::time_text;
 use serde_json::{Value, json};
 
 use super::{
-    Case, Functions, encode,
+    Case, Functions, SHORT_LIVED, encode,
     exposure::{Exposure, Span},
 };
 use crate::{
@@ -107,7 +107,9 @@ fn was_stopped(functions: &Functions, case: &Case) -> bool {
 fn has_ended(case: &Case, record: &Value, exposure: Exposure) -> bool {
     let (call, may_be_lost) = (case.call.borrow(), exposure == Exposure::MayHaveLostWrites);
     if record["code"] == "not_found" {
-        return (call.effects().is_empty() && call.promises.is_empty()) || may_be_lost;
+        // R67 checks that such a call was not needed any more.
+        let has_expired = call.name.operation == SHORT_LIVED.name;
+        return (call.effects().is_empty() && call.promises.is_empty()) || may_be_lost || has_expired;
     }
     // A step's late report brings a lost request back without its arguments.
     let needs_caller = record["state"].is_string() && (!call.is_durable || may_be_lost);

@@ -1,0 +1,54 @@
+//! Lets a person settle a call's required step that had no effect (R69).
+//!
+//! Such a step is freed, so that it holds nothing up and runs again as new. But if its provider never comes back, only
+//! a refusal makes the function undo its earlier steps. So the step's trace keeps the released attempt, for as long as
+//! the call is open and wants that step. `change` ends that.
+//!
+//! # Rules
+//!
+//! From feature level 9:
+//!
+//! - R69 while a call is open, a person can give a result or a refusal to a required step of it that was released
+
+use std::sync::Arc;
+
+use semel_core::id::Time;
+
+use super::{calls, steps};
+use crate::{
+    data::{
+        Ending, Feature, Freed, Head, Indeterminate, Moment, Name, ReasonTag, RecordRef, StepOf, Stored, WHILE_OPEN,
+    },
+    rules::state::State,
+};
+
+/// Lets the trace of a step keep the attempt that its owner has released. `old` is the head that it replaces.
+pub(crate) fn keep(state: &impl State, step: &RecordRef, old: &Head, trace: &mut Head, now: Time) {
+    let is_waived = |call: Arc<Head>| call.terms.path.waived.contains(&Name::of(step));
+    if calls::is_step_of_call(state, step, &old.terms, now)
+        && !steps::open_request(state, step, &old.terms, now).is_some_and(is_waived)
+        && Feature::ReleasedSteps.is_on(state.globals())
+        && let Stored::Trace { until, freed, .. } = &mut trace.stored
+    {
+        (*until, *freed) = (WHILE_OPEN, Freed::of(old));
+    }
+}
+
+/// The open record that a verdict on such a trace is about. It is never stored.
+pub fn reopened(trace: &Head) -> Option<Head> {
+    let Freed { grant, mut terms } = trace.released_step()?.clone();
+    terms.edit_recovery(|recovery| recovery.ending = Ending::Released);
+    let why = Indeterminate::new(grant.granted.at, ReasonTag::Owner);
+    let mut head = trace.moved_to(trace.version, Stored::Indeterminate(grant, why.into()));
+    head.terms = terms;
+    Some(head)
+}
+
+/// Lists such a step again, because it is about to get its result. A `retry` step has stayed on its list.
+pub(crate) fn relist(state: &mut impl State, step: &RecordRef, head: &Head, moment: Moment) {
+    if let Some((request, grant)) = head.terms.step_of.zip(head.grant())
+        && !steps::is_needed(state, step, &head.terms, moment.at)
+    {
+        steps::enlist(state, &StepOf { request, fence: grant.fence(), is_optional: false }, step, moment);
+    }
+}
