@@ -148,6 +148,10 @@ pub const DEADLINES_READ_AHEAD: usize = 256;
 pub const OVERLAY_LOOKED_MAX: usize = 4096;
 /// A head that counts for more, without a body that stands by itself, is not remembered, bytes.
 pub const OVERLAY_LOOKED_BYTES_MAX: u64 = 2 << 10;
+/// With more steps than this, a request is remembered whatever its size, because each of them reads it.
+pub const OVERLAY_WIDE_STEPS: usize = 8;
+/// How many such requests are remembered.
+pub const OVERLAY_WIDE_MAX: usize = 16;
 
 // ---- Snapshot files ----
 

@@ -360,7 +360,7 @@ impl State for Overlay {
         }
         let changed = self.layers().find_map(|layer| layer.heads.get(record));
         let head = changed.unwrap_or_else(|| self.stored(&StoreKey::Head(record.clone())).map(Arc::new));
-        if !self.is_applying {
+        if !self.is_applying || Looked::is_wide(&head) {
             self.looked.lock().remember(record, &head);
         }
         head

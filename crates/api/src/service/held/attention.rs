@@ -27,8 +27,10 @@ use tokio::time::Instant;
 use super::triage::{self, Judgement};
 use crate::admission::work;
 
-/// The requests that are judged at once. Commands are applied in between.
+/// The records that are looked at at once. Commands are applied in between.
 const STEP_REQUESTS: usize = 16;
+/// The requests that a recount collects before it judges them. A call is found once for each of its open steps.
+const COLLECTED_MAX: usize = 1024;
 /// With more changes than this waiting, the open records are read again instead.
 const CHANGED_MAX: usize = 65_536;
 /// How long a reader waits for the index.
@@ -60,7 +62,11 @@ struct Index {
     tenants: BTreeMap<Tenant, List>,
     timers: BTreeSet<Place>,
     changed: BTreeSet<RecordRef>,
+    /// The requests that those changes concern. Each is judged once, however many of its steps have changed.
+    concerned: BTreeSet<RecordRef>,
     recount: Option<Recount>,
+    /// Whether a recount has found requests that may not be judged yet.
+    is_recount_unjudged: bool,
     judged_at: Time,
 }
 
@@ -103,8 +109,9 @@ impl Attention {
                 index.changed.insert(record.clone());
             }
         }
-        if index.changed.len() > CHANGED_MAX {
+        if index.changed.len() + index.concerned.len() > CHANGED_MAX {
             index.changed.clear();
+            index.concerned.clear();
             index.start_recount();
         }
     }
@@ -162,7 +169,7 @@ impl Attention {
         HeldRequests {
             count: lists().map(|list| list.requests).sum(),
             oldest: lists().filter_map(|list| Some(list.records.first()?.0)).min(),
-            is_recounting: index.recount.is_some(),
+            is_recounting: index.recount.is_some() || index.is_recount_unjudged,
         }
     }
 
@@ -206,14 +213,23 @@ impl Index {
             self.start_recount();
         }
         self.judged_at = self.judged_at.max(now);
-        for _ in 0..STEP_REQUESTS {
-            let due = self.timers.first().filter(|(at, _)| *at <= now).map(|(_, request)| request.clone());
-            let Some(record) = self.changed.pop_first().or(due) else {
-                let Some(recount) = self.recount.take() else { return true };
-                self.recount = self.read_on(state, recount);
-                return self.recount.is_none() && self.changed.is_empty();
-            };
-            self.judge(state, record, now);
+        let mut work = 0;
+        while work < STEP_REQUESTS {
+            work += 1;
+            if self.timers.first().is_some_and(|(at, _)| *at <= now) && self.changed.is_empty() {
+                self.changed.extend(self.timers.pop_first().map(|(_, request)| request));
+            }
+            let has_room = self.concerned.len() < COLLECTED_MAX;
+            if has_room && let Some(record) = self.changed.pop_first() {
+                self.trace(state, record, now);
+            } else if has_room && let Some(recount) = self.recount.take() {
+                (self.recount, self.is_recount_unjudged) = (self.read_on(state, recount), true);
+            } else if let Some(request) = self.concerned.pop_first() {
+                work += self.judge(state, request, now);
+            } else {
+                self.is_recount_unjudged = false;
+                return true;
+            }
         }
         false
     }
@@ -243,24 +259,38 @@ impl Index {
         }
     }
 
-    /// Judges a record's request, and the calls that wait for that.
-    fn judge(&mut self, state: &Overlay, record: RecordRef, now: Time) {
+    /// Finds a record's request, and the calls that wait for that.
+    fn trace(&mut self, state: &Overlay, record: RecordRef, now: Time) {
         let (mut left, mut seen) = (vec![record], BTreeSet::new());
         while let Some(record) = left.pop() {
             if !seen.insert(record.clone()) {
                 continue;
             }
-            // It may have become a step, or have lost some.
-            left.extend(self.forget(&record).into_iter().flat_map(|old| old.held).map(|(_, member)| member));
             let request = triage::request_of(state, &record, now);
-            if request != record {
-                left.push(request);
-            } else if let Some(head) = state.load(&record).filter(|_| !is_closed(state, &record.tenant)) {
-                let outer = head.terms.function.iter().flat_map(|call| &call.progress.waiters);
+            if request == record {
+                let head = state.load(&record);
+                let outer = head.iter().flat_map(|head| &head.terms.function).flat_map(|call| &call.progress.waiters);
                 left.extend(outer.map(|call| call.within(&record.tenant)));
-                self.remember(request, triage::judge(state, &record, now));
+                self.concerned.insert(record);
+            } else {
+                // It may have just become a step.
+                left.extend(self.forget(&record).into_iter().flat_map(|old| old.held).map(|(_, member)| member));
+                left.push(request);
             }
         }
+    }
+
+    /// Judges a request, and returns how many steps that has read.
+    fn judge(&mut self, state: &Overlay, request: RecordRef, now: Time) -> usize {
+        // It may have become a step meanwhile, or have lost some.
+        let members = self.forget(&request).into_iter().flat_map(|old| old.held).map(|(_, member)| member);
+        let moved = members.chain([request.clone()]).filter(|one| triage::request_of(state, one, now) != request);
+        self.changed.extend(moved);
+        let is_judged = triage::request_of(state, &request, now) == request && !is_closed(state, &request.tenant);
+        let Some(head) = state.load(&request).filter(|_| is_judged) else { return 0 };
+        let judgement = triage::judge(state, &request, now);
+        self.remember(request, judgement);
+        head.terms.all_steps().count()
     }
 
     fn forget(&mut self, request: &RecordRef) -> Option<Judgement> {

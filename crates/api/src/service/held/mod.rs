@@ -2,4 +2,5 @@
 
 pub(super) mod attention;
 pub mod freeing;
+pub(super) mod known;
 pub mod triage;

@@ -16,6 +16,8 @@ use semel_records::{
     },
 };
 
+use super::known::Known;
+
 /// A record that only a caller's retry can finish needs a person if none has come for this long, ms.
 const RETRY_WAIT_MS: u64 = 15 * 60_000;
 
@@ -93,8 +95,8 @@ pub struct Triage {
 }
 
 impl Triage {
-    pub(crate) fn of(state: &impl State, record: &RecordRef, head: &Head, now: Time) -> Self {
-        let subject = Subject { state, record, head, now };
+    pub(crate) fn of(state: &impl State, known: &Known, record: &RecordRef, head: &Head, now: Time) -> Self {
+        let subject = Subject { state, known, record, head, now };
         let mut triage = Self { waits_for: subject.waits_for(), ..Self::default() };
         if triage.waits_for.is_some() && subject.takes_verdict() {
             subject.add_verdicts(&mut triage);
@@ -125,7 +127,9 @@ pub(crate) struct Judgement {
 
 /// The request that a record is or belongs to.
 pub(crate) fn request_of(state: &impl State, record: &RecordRef, now: Time) -> RecordRef {
-    let request = read::head(state, record, now).and_then(|head| Subject { state, record, head: &head, now }.request());
+    let known = &Known::default();
+    let request =
+        read::head(state, record, now).and_then(|head| Subject { state, known, record, head: &head, now }.request());
     request.map_or_else(|| record.clone(), |(request, _)| request)
 }
 
@@ -133,7 +137,7 @@ pub(crate) fn request_of(state: &impl State, record: &RecordRef, now: Time) -> R
 pub(crate) fn next_change(state: &impl State, record: &RecordRef) -> Option<Time> {
     let now = state.globals().time;
     let head = read::head(state, record, now)?;
-    let subject = Subject { state, record, head: &head, now };
+    let subject = Subject { state, known: &Known::default(), record, head: &head, now };
     let steps = head.terms.started().iter().filter_map(|step| subject.load(step.name));
     let times = steps.flat_map(|step| subject.other(&step).deadlines()).chain(subject.deadlines());
     times.flatten().filter(|at| *at > now).min()
@@ -147,7 +151,7 @@ pub(crate) fn retake_lease_end(head: &Head) -> Option<Time> {
 
 pub(crate) fn judge(state: &impl State, record: &RecordRef, now: Time) -> Judgement {
     let Some(head) = read::head(state, record, now) else { return Judgement::default() };
-    let request = Subject { state, record, head: &head, now };
+    let request = Subject { state, known: &Known::default(), record, head: &head, now };
     let exists = request.standing().present().is_some();
     let steps = head.terms.all_steps().filter(|_| exists).filter_map(|step| request.load(step));
     let steps: Vec<_> = steps.filter(|(_, step)| step.terms.step_of == Some(Name::of(record))).collect();
@@ -165,6 +169,7 @@ pub(crate) fn judge(state: &impl State, record: &RecordRef, now: Time) -> Judgem
 
 struct Subject<'a, S> {
     state: &'a S,
+    known: &'a Known,
     record: &'a RecordRef,
     head: &'a Head,
     now: Time,
@@ -179,6 +184,11 @@ impl<S: State> Subject<'_, S> {
         held::shown(self.state, self.record, self.head, self.now)
     }
 
+    /// The same for the call of a step.
+    fn held_as_known(&self) -> Option<Held> {
+        self.known.held.of(self.record, || self.held())
+    }
+
     /// R57: whether it is a call that seems to kill its process. Workers still try it.
     fn keeps_lapsing(&self) -> bool {
         attempts::lapses(self.state, &self.record.tenant, self.head, self.now) >= attempts::LAPSES_LISTED
@@ -190,7 +200,7 @@ impl<S: State> Subject<'_, S> {
     }
 
     fn other<'b>(&'b self, (record, head): &'b (RecordRef, Arc<Head>)) -> Subject<'b, S> {
-        Subject { state: self.state, record, head, now: self.now }
+        Subject { state: self.state, known: self.known, record, head, now: self.now }
     }
 
     /// The request of a step. One that doesn't list the step is a later one with the same key.
@@ -202,7 +212,7 @@ impl<S: State> Subject<'_, S> {
 
     /// The times at which a record may come to need a person without a write. What awaits a retry always has one.
     fn deadlines(&self) -> [Option<Time>; 4] {
-        let Self { state, record, head, now } = *self;
+        let Self { state, record, head, now, .. } = *self;
         let is_failed = matches!(self.standing(), Standing::Indeterminate { .. });
         let awaits_retry = is_failed && self.own_wait() == Some(WaitsFor::Retry);
         let retry_at = |since: Time| Some(since.plus_ms(RETRY_WAIT_MS + 1)).filter(|at| *at > now);
@@ -251,7 +261,8 @@ impl<S: State> Subject<'_, S> {
             _ if runs_at.is_none() => WaitsFor::Person { since },
             Some(call) if call.head.terms.is_call() => {
                 // A call that has its result is listed only through its open steps.
-                let is_held = !call.standing().is_open() && (call.held().is_some() || call.keeps_lapsing());
+                let keeps_lapsing = || self.known.keeps_lapsing.of(call.record, || call.keeps_lapsing());
+                let is_held = !call.standing().is_open() && (call.held_as_known().is_some() || keeps_lapsing());
                 if is_held { WaitsFor::Person { since } } else { WaitsFor::Worker }
             }
             Some(request) if matches!(request.standing(), Standing::InProgress { .. }) => WaitsFor::Retry,
@@ -266,7 +277,7 @@ impl<S: State> Subject<'_, S> {
         let is_open = |name| self.load(name).is_some_and(|step| self.other(&step).standing().is_open());
         let is_left_alone = match self.own_wait() {
             Some(WaitsFor::Worker) => self.request().is_some_and(|call| {
-                self.other(&call).held().is_some_and(|held| match held {
+                self.other(&call).held_as_known().is_some_and(|held| match held {
                     Held::Step(step) => step == Name::of(self.record),
                     held => held != Held::InnerCall,
                 })

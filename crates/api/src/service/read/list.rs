@@ -18,7 +18,7 @@ use crate::{
     auth::{Caller, Method},
     service::{
         answer::{ListAnswer, Record},
-        held::attention::Attention,
+        held::{attention::Attention, known::Known},
         identity::users,
         replica::{
             Replica,
@@ -121,12 +121,13 @@ async fn page(
         before: request.older_than_ms.map(|ms| Time(now.0.saturating_sub(u64::from(ms)))),
         attention: &replica.attention,
     };
+    let known = Known::default();
     let mut last = cursor.map(|cursor| cursor.place);
     let (mut records, mut left) = (Vec::new(), limits::PAGE_EXAMINED_MAX);
     while left > 0 {
         let _turn = work::exclusive().await;
         let max = left.min(limits::PAGE_STEP_RECORDS);
-        let (globals, examined, reached) = step(replica, tenant, &question, last.clone(), max)?;
+        let (globals, examined, reached) = step(replica, tenant, &question, &known, last.clone(), max)?;
         // Also where it has met only what was removed.
         left -= max;
         for (record, head, place) in examined {
@@ -158,13 +159,16 @@ fn step(
     replica: &Replica<impl Log>,
     tenant: &Tenant,
     question: &Question<'_>,
+    known: &Known,
     after: Option<Place>,
     max: usize,
 ) -> Result<(Globals, Examined, Option<Place>), Refusal> {
     let state = replica.records.read();
-    let (mut examined, reached) = examine(&state, tenant, question, after, max)?;
+    let (mut examined, reached) = examine(&state, tenant, question, known, after, max)?;
     for (record, head, _) in &mut examined {
-        *head = head.take().or_else(|| Loaded::read(&*state, record));
+        *head = head
+            .take()
+            .or_else(|| Some(Loaded::beside(&*state, known, record, state.load(record)?, state.globals().time)));
     }
     Ok((state.globals().clone(), examined, reached))
 }
@@ -188,6 +192,7 @@ fn examine(
     state: &Overlay,
     tenant: &Tenant,
     question: &Question<'_>,
+    known: &Known,
     after: Option<Place>,
     max: usize,
 ) -> Result<(Examined, Option<Place>), Refusal> {
@@ -207,7 +212,7 @@ fn examine(
         let is_record = |record: &RecordRef| record.operation < QUEUE;
         let examined = heads.found.into_iter().filter(|(record, _)| is_record(record)).map(|(record, head)| {
             let place = place(&record);
-            let loaded = Loaded::new(state, &record, head, state.globals().time);
+            let loaded = Loaded::beside(state, known, &record, head, state.globals().time);
             (record, Some(loaded), place)
         });
         return Ok((examined.collect(), heads.reached.filter(is_record).as_ref().map(place)));

@@ -20,7 +20,7 @@ use semel_storage::seal::Field;
 
 use super::{
     answer::{HistoryAnswer, HistoryEvent, Record},
-    held::triage,
+    held::{known::Known, triage},
     identity::{links::authorize_record, resolution::reserved_for},
     replica::{
         Passed, Replica, Target,
@@ -84,7 +84,7 @@ pub(crate) async fn record(
         let state = replica.records.read();
         let Some(head) = state.load(&target.record) else { return Err(not_found(state.globals().position)) };
         let body = if with_outcome && head.has_body() { state.body(&target.record) } else { None };
-        (state.globals().clone(), view::Loaded::new(&*state, &target.record, head, state.globals().time), body)
+        (state.globals().clone(), view::Loaded::asked(&*state, &Known::default(), &target.record, head), body)
     };
     // What is sealed is opened without the state: whoever applies commands would wait for it.
     let (index, now) = (globals.position, globals.time);

@@ -4,7 +4,7 @@
 
 pub mod steer;
 
-use std::borrow::Cow;
+use std::{borrow::Cow, sync::Arc};
 
 use semel_core::{
     id::{Fence, Position, Time},
@@ -13,7 +13,7 @@ use semel_core::{
 };
 use semel_records::{
     data::{self, Answer, Command, Forget, Investigate, Resolve, ResolverOptions, Standing, Started},
-    rules::{State, key::in_flight::owner_may_act_ms},
+    rules::{State, call::released, key::in_flight::owner_may_act_ms},
 };
 use semel_runtime::entropy;
 use semel_storage::seal::Field;
@@ -156,11 +156,17 @@ pub(crate) async fn forget(
     changed(replica.propose_by(caller, Command::Forget(&forget).into()).await?)
 }
 
+/// The head that a verdict is about. That of a released step is not the stored one (R69).
+fn judged_head(replica: &Replica<impl Log>, target: &Target) -> Option<Arc<data::Head>> {
+    let stored = replica.records.read().load(&target.record)?;
+    Some(released::reopened(&stored).map_or(stored, Arc::new))
+}
+
 /// The record's fence as it is at a version: a verdict's outcome is sealed with it. At another version the verdict is
 /// refused where it is applied, whatever it is sealed with.
 async fn fence_at(replica: &Replica<impl Log>, target: &Target, version: Position) -> Result<Fence, Refusal> {
     let at_version = || {
-        let head = replica.records.read().load(&target.record);
+        let head = judged_head(replica, target);
         head.filter(|head| head.version == version).map(|head| head.grant().map_or(Fence(0), |grant| grant.fence()))
     };
     if let Some(fence) = at_version() {
@@ -176,7 +182,7 @@ pub(crate) fn check_step_result(
     target: &Target,
     outcome: &Outcome,
 ) -> Result<(), Refusal> {
-    let head = replica.records.read().load(&target.record);
+    let head = judged_head(replica, target);
     let is_step = head.is_some_and(|head| head.terms.is_step() || head.terms.item().is_some());
     let is_json = outcome.content_type.as_ref().is_none_or(|kind| kind.to_ascii_lowercase().contains("json"));
     if is_step && is_json && !outcome.body.0.is_empty() && Json::parse(&outcome.body.0).is_err() {

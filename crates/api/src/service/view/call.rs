@@ -16,6 +16,7 @@ use crate::{
     auth::Caller,
     service::{
         answer::{Activity, OpenCall, OwnerAnswer, StoredCall},
+        held::known::Known,
         identity::step_names::known_step,
         replica::{Replica, Target, log::Log, names},
         view,
@@ -86,7 +87,8 @@ pub(crate) fn open_call(replica: &Replica<impl Log>, Target { record, .. }: &Tar
         return None;
     }
     let is_held = held::reason(state, record, &head, now).is_some();
-    let activity = Activity::of(standing.word(), is_held, waiting::until(state, record, &head, now).is_some());
+    let activity =
+        Activity::of(standing.word(), is_held, waiting::until(state, &Known::default(), record, &head, now).is_some());
     let due_in_ms = matches!(activity, Activity::Queued | Activity::Waiting).then(|| {
         let ms = waiting::goes_on_at(state, record.clone(), head.clone(), now).since_ms(now.max(clock));
         u32::try_from(ms).unwrap_or(u32::MAX).max(RETRY_AFTER_MS)

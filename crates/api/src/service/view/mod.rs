@@ -24,7 +24,7 @@ use semel_records::{
     },
     rules::{
         State,
-        call::{attempts, held},
+        call::{attempts, held, released},
         key::{
             read,
             repeat::{self, Outlook},
@@ -36,7 +36,11 @@ use semel_storage::seal::Field;
 
 use super::{
     answer::{CANCELLED, Investigation, Outcome, Reason, Record, RecordRecovery},
-    held::{freeing::Freeing, triage::Triage},
+    held::{
+        freeing::Freeing,
+        known::Known,
+        triage::{Action, Triage},
+    },
     replica::names::{self, Names, OutcomeMeta},
     request::{Checkpoint, CheckpointName, Payload},
 };
@@ -58,6 +62,11 @@ pub(crate) struct Loaded {
 
 impl Loaded {
     pub(crate) fn new(state: &impl State, record: &RecordRef, head: Arc<Head>, now: Time) -> Self {
+        Self::beside(state, &Known::default(), record, head, now)
+    }
+
+    /// The same for one of many records in an answer.
+    pub(crate) fn beside(state: &impl State, known: &Known, record: &RecordRef, head: Arc<Head>, now: Time) -> Self {
         let head = read::as_of(state, &record.tenant, head, now);
         let has_other_name = may_have_run_elsewhere(state, record, &head, false, now);
         let outlook = repeat::outlook(state, record, &head, now);
@@ -68,10 +77,30 @@ impl Loaded {
             freeing: Freeing::of(state, record, &head, outlook, now),
             held: held::shown(state, record, &head, now),
             lapses: attempts::lapses(state, &record.tenant, &head, now),
-            waits_until: waiting::until(state, record, &head, now),
-            triage: Triage::of(state, record, &head, now),
+            waits_until: waiting::until(state, known, record, &head, now),
+            triage: Triage::of(state, known, record, &head, now),
             request: read::request_of(state, &record.tenant, &head.terms, now),
             head,
+        }
+    }
+
+    /// A record that was asked for, or one of its steps, at the applied time. R69: a released step shows as open while its
+    /// call is stopped or overdue, so that a person can decline it.
+    pub(crate) fn asked(state: &impl State, known: &Known, record: &RecordRef, head: Arc<Head>) -> Self {
+        let now = state.globals().time;
+        let is_given_up = |step: &Head| {
+            let Some(call) = step.terms.step_of.map(|call| call.within(&record.tenant)) else { return false };
+            let held = known.held.of(&call, || held::shown(state, &call, &*state.load(&call)?, now));
+            matches!(held, Some(Held::Stopped | Held::Overdue))
+        };
+        let Some(step) = released::reopened(&head).filter(is_given_up) else {
+            return Self::beside(state, known, record, head, now);
+        };
+        Self {
+            outlook: None,
+            freeing: Freeing { refuses_no_effect: true, ..Freeing::default() },
+            triage: Triage { actions: vec![Action::Completed, Action::Declined], ..Triage::default() },
+            ..Self::beside(state, known, record, Arc::new(step), now)
         }
     }
 

@@ -1,9 +1,16 @@
 //! Shows a request with its steps. The rules are in [`semel_records::rules::call::steps`].
 
+use std::sync::Arc;
+
 use semel_core::{id::RecordId, refusal::Refusal};
 use semel_records::{
-    data::{Head, Name, OnFailure, RecordRef, Terms},
-    rules::{State, call::links, key::read, restore::losses},
+    data::{Head, Name, OnFailure, RecordRef, Standing, Terms},
+    rules::{
+        State,
+        call::{links, path, released},
+        key::read,
+        restore::losses,
+    },
 };
 
 use super::waiting::waiting_steps;
@@ -11,6 +18,7 @@ use crate::{
     auth::Caller,
     service::{
         answer::{AnswerRecovery, Record, Step},
+        held::known::Known,
         identity::step_names::{known_step, may_see},
         replica::{Replica, Target, log::Log, names::Names},
         view,
@@ -25,10 +33,12 @@ pub(crate) fn add_steps(
     record: &mut Record,
 ) -> Result<(), Refusal> {
     let head = replica.records.read().load(&target.record);
+    let head = head.map(|head| released::reopened(&head).map_or(head, Arc::new));
     let Some(terms) = head.as_ref().map(|head| &head.terms) else { return Ok(()) };
     let within = |name: Name| name.within(&target.record.tenant);
-    for step in terms.all_steps() {
-        let shown = related(replica, caller, target, &within(step))?;
+    let known = Known::default();
+    for step in terms.all_steps().chain(path::released(terms)) {
+        let shown = related(replica, caller, target, &known, &within(step))?;
         let is_optional = terms.started().iter().any(|one| one.is_optional && one.name == step);
         let unreached = if terms.path.diverged.is_empty() { &terms.path.unreached } else { &terms.path.diverged };
         let is_unreached = unreached.contains(&step);
@@ -60,24 +70,37 @@ pub(crate) fn add_request(
     request: Name,
     record: &mut Record,
 ) -> Result<(), Refusal> {
-    let found = read_other(replica, names, &request.within(&step.tenant))?;
+    let request = request.within(&step.tenant);
+    let found = present(replica, &request);
     // A later request with the same key is not this step's.
-    let terms = found.iter().map(|(_, loaded)| loaded.terms());
-    let own = terms.filter(|terms| terms.all_steps().any(|one| one == Name::of(step)));
-    let steps = own.flat_map(|terms| terms.all_steps());
+    let steps = || found.iter().flat_map(|head| head.terms.all_steps().chain(path::released(&head.terms)));
+    let is_own = steps().any(|one| one == Name::of(step));
+    let steps = steps().filter(|_| is_own);
     let count = steps.filter(|other| other.within(&step.tenant).operation == step.operation).count();
     // An item has a name of its own, so it is settled like a plain key.
     let is_item = replica.records.read().load(step).is_some_and(|head| head.terms.item().is_some());
     record.recovery.step_count = (!is_item).then(|| u32::try_from(count).unwrap_or(u32::MAX));
-    if let Some((request, _)) = found.filter(|(request, _)| caller.allows(&request.id.operation)) {
-        (record.recovery.step_of, record.recovery.request_labels) = (Some(request.id), request.labels);
+    let Some(head) = found else { return Ok(()) };
+    let id = names.opened_id(&request, &head.id)?;
+    if caller.allows(&id.operation) {
+        let labels = names.opened_labels(&request, head.grant().and_then(|grant| grant.labels.as_ref()))?;
+        (record.recovery.step_of, record.recovery.request_labels) = (Some(id), labels);
     }
     Ok(())
 }
 
 /// The identity of the step that holds a request.
 pub(crate) fn step_id(replica: &Replica<impl Log>, caller: &Caller, request: &Target, step: Name) -> Option<RecordId> {
-    Some(related(replica, caller, request, &step.within(&request.record.tenant)).ok()??.id)
+    let step = step.within(&request.record.tenant);
+    let id = request.names.opened_id(&step, &present(replica, &step)?.id).ok()?;
+    may_see(caller, request, &id).then_some(id)
+}
+
+/// The head of a record that exists.
+fn present(replica: &Replica<impl Log>, record: &RecordRef) -> Option<Arc<Head>> {
+    let state = replica.records.read();
+    let now = state.globals().time;
+    read::head(&*state, record, now).filter(|head| Standing::of(Some(head), now, state.globals()).present().is_some())
 }
 
 /// Tells a new attempt what the earlier ones have started.
@@ -109,24 +132,16 @@ fn related(
     replica: &Replica<impl Log>,
     caller: &Caller,
     target: &Target,
+    known: &Known,
     other: &RecordRef,
 ) -> Result<Option<Record>, Refusal> {
-    let record = read_other(replica, &target.names, other)?.map(|(record, _)| record);
-    Ok(record.filter(|record| may_see(caller, target, &record.id)))
-}
-
-fn read_other(
-    replica: &Replica<impl Log>,
-    names: &Names,
-    other: &RecordRef,
-) -> Result<Option<(Record, view::Loaded)>, Refusal> {
     let (globals, loaded) = {
         let state = replica.records.read();
-        (state.globals().clone(), view::Loaded::read(&*state, other))
+        (state.globals().clone(), state.load(other).map(|head| view::Loaded::asked(&*state, known, other, head)))
     };
     let Some(loaded) = loaded else { return Ok(None) };
-    let record = view::record(&globals, (names, other), &loaded, globals.time, globals.position, false, None)?;
-    Ok(record.map(|record| (record, loaded)))
+    let record = view::record(&globals, (&target.names, other), &loaded, globals.time, globals.position, false, None)?;
+    Ok(record.filter(|record| may_see(caller, target, &record.id)))
 }
 
 /// Whether a record is a transaction step, whose outcome should come with `receipt_fence`.

@@ -20,6 +20,7 @@ use crate::{
     auth::Caller,
     service::{
         answer::Waiting,
+        held::known::Known,
         identity::step_names::known_step,
         replica::{Replica, Target, log::Log, names::Names},
         request::Payload,
@@ -46,17 +47,20 @@ pub(crate) fn data_of(call: &Head) -> Option<&Sealed> {
 }
 
 /// The end of a record's wait. None if it doesn't wait, or if its call is held.
-pub(crate) fn until(state: &impl State, record: &RecordRef, head: &Head, now: Time) -> Option<Time> {
+pub(crate) fn until(state: &impl State, known: &Known, record: &RecordRef, head: &Head, now: Time) -> Option<Time> {
     let own = head.terms.waits_until?;
     if !matches!(Standing::of(Some(head), now, state.globals()), Standing::Indeterminate { .. }) {
         return None;
     }
     let call = head.terms.step_of.map_or_else(|| record.clone(), |call| call.within(&record.tenant));
-    let stored = read::head(state, &call, now).filter(|it| held::reason(state, &call, it, now).is_none())?;
-    if head.terms.is_step() && own < WHILE_OPEN {
-        return Some(own);
+    let unless_held = || {
+        let stored = read::head(state, &call, now).filter(|it| held::reason(state, &call, it, now).is_none())?;
+        Some(goes_on_at(state, call.clone(), stored, now))
+    };
+    if !head.terms.is_step() {
+        return unless_held();
     }
-    Some(goes_on_at(state, call, stored, now))
+    known.goes_on_at.of(&call, unless_held).map(|at| if own < WHILE_OPEN { own } else { at })
 }
 
 /// When a call's next attempt is due. One that waits only for inner calls goes on when the first of those does.
@@ -76,7 +80,7 @@ pub(super) fn goes_on_at(state: &impl State, call: RecordRef, stored: Arc<Head>,
 pub(crate) fn waiting(replica: &Replica<impl Log>, caller: &Caller, call: &Target) -> Option<Box<Waiting>> {
     let state = replica.records.read();
     let head = state.load(&call.record).filter(|head| head.terms.is_call())?;
-    let until = until(&*state, &call.record, &head, state.globals().time)?;
+    let until = until(&*state, &Known::default(), &call.record, &head, state.globals().time)?;
     drop(state);
     let waiting = opened(&call.names, &call.record, until, data_of(&head)).ok()?;
     Some(Box::new(Waiting { steps: waiting_steps(replica, caller, call, &head), ..waiting }))

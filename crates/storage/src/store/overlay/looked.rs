@@ -2,8 +2,10 @@
 //! before its barrier and behind it, a record by all who wait for it: only the first look searches and decodes.
 //!
 //! Each record has one place, which it shares with others (a direct-mapped cache): nothing has to be aged or swept.
+//! The last requests with many steps are kept apart. Judging one reads it again for each step, and decoding it each time
+//! would take quadratic time.
 
-use std::sync::Arc;
+use std::{collections::VecDeque, sync::Arc};
 
 use semel_core::limits;
 use semel_records::{
@@ -16,7 +18,10 @@ type Found = Option<Arc<Head>>;
 
 /// Empty until something is remembered.
 #[derive(Default)]
-pub(super) struct Looked(Vec<Option<(RecordRef, Found)>>);
+pub(super) struct Looked {
+    places: Vec<Option<(RecordRef, Found)>>,
+    wide: VecDeque<(RecordRef, Arc<Head>)>,
+}
 
 /// A record's hash is keyed: any of its bits are as good as random ones.
 fn place(record: &RecordRef) -> usize {
@@ -25,21 +30,34 @@ fn place(record: &RecordRef) -> usize {
 
 impl Looked {
     pub(crate) fn get(&self, record: &RecordRef) -> Option<Found> {
-        let (of, found) = self.0.get(place(record))?.as_ref()?;
+        if let Some((_, head)) = self.wide.iter().find(|(of, _)| of == record) {
+            return Some(Some(head.clone()));
+        }
+        let (of, found) = self.places.get(place(record))?.as_ref()?;
         (of == record).then(|| found.clone())
     }
 
+    /// Whether a head is worth remembering even while commands are applied.
+    pub(crate) fn is_wide(found: &Found) -> bool {
+        found.as_ref().is_some_and(|head| head.terms.all_steps().nth(limits::OVERLAY_WIDE_STEPS).is_some())
+    }
+
     pub(crate) fn remember(&mut self, record: &RecordRef, found: &Found) {
+        if let Some(head) = found.as_ref().filter(|_| Self::is_wide(found)) {
+            self.wide.truncate(limits::OVERLAY_WIDE_MAX - 1);
+            return self.wide.push_front((record.clone(), head.clone()));
+        }
         let own_bytes = |head: &Head| size::of_head(head) - head.separate_body().map_or(0, u64::from);
         if found.as_deref().map_or(0, own_bytes) <= limits::OVERLAY_LOOKED_BYTES_MAX {
-            self.0.resize(limits::OVERLAY_LOOKED_MAX, None);
-            self.0[place(record)] = Some((record.clone(), found.clone()));
+            self.places.resize(limits::OVERLAY_LOOKED_MAX, None);
+            self.places[place(record)] = Some((record.clone(), found.clone()));
         }
     }
 
     /// Its head changes.
     pub(crate) fn forget(&mut self, record: &RecordRef) {
-        if let Some(place) = self.0.get_mut(place(record)) {
+        self.wide.retain(|(of, _)| of != record);
+        if let Some(place) = self.places.get_mut(place(record)) {
             place.take_if(|(of, _)| of == record);
         }
     }
