@@ -122,7 +122,14 @@ impl Reached {
     async fn call_inner(&self, attempt: &Attempt) -> Result<Outcome, Failure> {
         let inner = attempt.functions.inner(&attempt.case, self.reach.step);
         match spawn_local(attempt.functions.clone().send(inner, false)).await.expect("a caller does not panic") {
-            Reply::Done(outcome) => Ok(self.book(attempt, outcome)),
+            Reply::Done(outcome) => {
+                // Half of the links stay open until the idle hours are over, because their process keeps dying here.
+                let setting = &attempt.functions.shop.setting;
+                if setting.options.idle_hours > 0 && (setting.is_faulty)() && attempt.case.argument.is_multiple_of(2) {
+                    attempt.is_dead.set(true);
+                }
+                Ok(self.book(attempt, outcome))
+            }
             Reply::Waiting => Err(Failure::Later(LONG_WAIT_MS)),
             Reply::Freed => Err(Failure::NoEffect),
             Reply::Busy | Reply::Pending => Err(Failure::AnswerLost),
