@@ -68,6 +68,8 @@ pub struct Options {
     pub functions: u16,
     /// Whether some of them use checks and waits.
     pub later: bool,
+    /// Whether the operator states after a restore that the backup's calls stood still, if that is true.
+    pub trust_calls: bool,
     /// For how long the cluster is switched off when the faults end.
     pub idle_hours: u8,
     /// The faults, with their rates.
@@ -117,6 +119,7 @@ impl Options {
             lookalikes: true,
             functions: 0,
             later: true,
+            trust_calls: true,
             idle_hours: 0,
             faults: BTreeMap::new(),
         };
@@ -177,7 +180,7 @@ impl fmt::Display for Options {
             f,
             "seed={} nodes={} clients={} hot_keys={} cold_keys={} tenants={} reconcilers={} duration_ms={} \
              operations={} latency_ms={}-{} wan_ms={} checkouts={} cancels={} mistakes={} lookalikes={} \
-             functions={} later={} idle_hours={} faults={}",
+             functions={} later={} trust_calls={} idle_hours={} faults={}",
             self.seed,
             self.nodes,
             self.clients,
@@ -196,6 +199,7 @@ impl fmt::Display for Options {
             u8::from(self.lookalikes),
             self.functions,
             u8::from(self.later),
+            u8::from(self.trust_calls),
             self.idle_hours,
             if faults.is_empty() { "none".to_owned() } else { faults.join(",") },
         )
@@ -234,6 +238,7 @@ impl FromStr for Options {
                 "lookalikes" => options.lookalikes = number::<u8>(value)? != 0,
                 "functions" => options.functions = number(value)?,
                 "later" => options.later = number::<u8>(value)? != 0,
+                "trust_calls" => options.trust_calls = number::<u8>(value)? != 0,
                 "idle_hours" => options.idle_hours = number(value)?,
                 "cancels" => options.cancels = number::<u8>(value)? != 0,
                 "checkouts" => options.checkouts = number::<u8>(value)? != 0,

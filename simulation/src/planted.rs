@@ -161,11 +161,12 @@ fn proof(report: &Report) -> Option<String> {
 }
 
 /// The run of this seed for a bug. If the bug needs no cluster, a single node with one workload finds it much sooner.
-/// Only the bugs of checks and waits run with those, and the same holds for lookalikes.
+/// Only the bugs of checks and waits run with those, and the same holds for lookalikes and for trusted calls.
 fn options_for(bug: Bug, seed: u64) -> Options {
     const SHOP: &str = "operations=20 reconcilers=1 duration_ms=60000 functions=0";
     const FUNCTIONS: &str = "operations=1 reconcilers=0 duration_ms=12000 functions=60";
-    let later = (Bug::CheckCountsEarly..=Bug::RestoredWaitKept).contains(&bug);
+    let later = (Bug::CheckCountsEarly..=Bug::LostCallTrusted).contains(&bug);
+    let trust_calls = bug == Bug::LostCallTrusted;
     let lookalikes = (Bug::StepTakenForRequest..=Bug::CancellationEndsEarly).contains(&bug);
     let (workload, faults) = match bug {
         Bug::LostOwnersIgnored
@@ -186,15 +187,16 @@ fn options_for(bug: Bug, seed: u64) -> Options {
         Bug::CheckpointLost => (SHOP, "handler_failure:800"),
         Bug::LateClockTrusted | Bug::CatchUpShortensWait => (SHOP, "handler_failure:800,freeze:6"),
         Bug::RestoredCallResumed | Bug::RestoredWaitKept => (FUNCTIONS, "restore:30"),
+        Bug::LostCallTrusted => ("operations=1 reconcilers=0 duration_ms=20000 functions=8", "restore:10"),
         Bug::OptionalStepAfterUndo => (FUNCTIONS, "none"),
         Bug::LongStopTrusted => ("operations=1 reconcilers=0 duration_ms=60000 functions=0", "crash:20,clock_jump:30"),
         Bug::IdleTimeCounts | Bug::InnerCallExpires => (FUNCTIONS, "none idle_hours=25"),
         _ if (Bug::ResendWindowRestarted..Bug::ErrorCaught).contains(&bug) => (SHOP, "handler_failure:800"),
         _ if (Bug::ErrorCaught..=Bug::ResultOfOtherUser).contains(&bug) => (FUNCTIONS, "none"),
-        _ => return Options { later, lookalikes, ..Options::draw(seed) },
+        _ => return Options { later, lookalikes, trust_calls, ..Options::draw(seed) },
     };
     let line = format!("seed={seed} nodes=1 clients=1 latency_ms=10-12 {workload} faults={faults}");
-    Options { later, lookalikes, ..line.parse().expect("these options are valid") }
+    Options { later, lookalikes, trust_calls, ..line.parse().expect("these options are valid") }
 }
 
 /// Runs seed after seed until one catches the bug.

@@ -374,7 +374,7 @@ impl<'a> Run<'a> {
         let shop = || Shop::new(Rc::clone(&setting), net.clone(), slots.clone());
         let callers = Callers {
             shop: Rc::new(shop()),
-            functions: Rc::new(Functions::new(shop(), Rc::clone(&shelf))),
+            functions: Rc::new(Functions::new(shop(), Rc::clone(&shelf), log.clone())),
             net,
             slots: slots.clone(),
             setting,

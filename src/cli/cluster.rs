@@ -152,6 +152,19 @@ Start the nodes at their new addresses first. If a majority has moved, name them
         #[command(flatten)]
         connection: AdminConnection,
     },
+    /// State that the calls of the backup stood still in the gap, so that they go on after a restore.
+    ///
+    /// You state that no call of a durable function that is open in the backup has sent a step other than a `retry` step,
+    /// has finished, or was cancelled or resolved in the gap, which `semel cluster status` shows. The calls that were
+    /// waiting or only started then go on, also if they are already held.
+    ///
+    /// If the statement is false, a `once` step can run twice. It covers all tenants and can't be withdrawn. The next
+    /// restore with a gap resets it. The backup must be from release 0.7.0 or later.
+    #[command(after_help = "Example: semel cluster trust-calls")]
+    TrustCalls {
+        #[command(flatten)]
+        connection: AdminConnection,
+    },
     /// Let claims run although the nodes could not read their backup, or could not repeat a lost cancellation.
     ///
     /// `semel doctor` says why claims wait. If a disk is an old copy, the requests that it lacks can run again, and so can
@@ -315,6 +328,9 @@ impl ClusterCommand {
             }
             ClusterCommand::TrustReceipts { connection } => {
                 change(&connection.connection(), "trust_receipts", Members::default(), 0)
+            }
+            ClusterCommand::TrustCalls { connection } => {
+                change(&connection.connection(), "trust_calls", Members::default(), 0)
             }
             ClusterCommand::ConfirmTime { time, connection } => {
                 let mut members = Members::default();

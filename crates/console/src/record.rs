@@ -271,7 +271,8 @@ fn explanation(held: &str) -> Option<&'static str> {
         "diverged" => "Its code has changed since it started. It goes on when code with the same steps is deployed.",
         "restored" => {
             "A restore may have lost one of its attempts. If it is new and has had no effect, leave it: it goes on after \
-             `semel cluster end-quarantine --all-recorded`. Otherwise check its effects, and then continue it or end it by hand."
+             `semel cluster end-quarantine --all-recorded`. If it is from the backup, and no such call went on in the \
+             gap, `semel cluster trust-calls` releases it. Otherwise check its effects, and then continue it or end it by hand."
         }
         "other_name" => "It may have run under another name before a restore. Find out, and end it by hand.",
         _ => return None,

@@ -189,6 +189,7 @@ bugs! {
     ResultOfOtherUser = "result_of_other_user": "A call's result is looked up without its principal.";
     OptionalStepAfterUndo = "optional_step_after_undo": "An optional step runs late although the function may have undone it.";
     RestoredWaitKept = "restored_wait_kept": "A call keeps waiting although a restore may have lost its wake.";
+    LostCallTrusted = "lost_call_trusted": "The statement about the calls of a backup covers one that the backup lacks.";
     LongStopTrusted = "long_stop_trusted": "A start follows the wall clocks however far they are ahead.";
 }
 

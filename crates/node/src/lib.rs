@@ -7,6 +7,7 @@
 
 mod backlog;
 mod backup_actions;
+mod backup_calls;
 mod backups;
 mod calls;
 mod claim_results;

@@ -17,6 +17,7 @@ use semel_core::{
 
 use super::{
     backup_actions::{Action, Actions},
+    backup_calls,
     backups::{Asked, Backups},
     quarantine_end, receipts,
     restores::Restores,
@@ -37,6 +38,11 @@ pub(super) fn routes(operations: Arc<Operations>) -> Router {
     let trust_receipts = move |request: Request| {
         let operations = Arc::clone(&trusting);
         async move { answered(operations.trust_receipts(request).await.map(response)) }
+    };
+    let vouching = Arc::clone(&operations);
+    let trust_calls = move |request: Request| {
+        let operations = Arc::clone(&vouching);
+        async move { answered(operations.trust_calls(request).await.map(response)) }
     };
     let ending = Arc::clone(&operations);
     let all_recorded = move |request: Request| {
@@ -61,6 +67,7 @@ pub(super) fn routes(operations: Arc<Operations>) -> Router {
         .route("/v1/admin/backup", post(back_up).fallback(only_post))
         .route("/v1/admin/restore", post(restore).fallback(only_post))
         .route("/v1/admin/trust_receipts", post(trust_receipts).fallback(only_post))
+        .route("/v1/admin/trust_calls", post(trust_calls).fallback(only_post))
         .route("/v1/admin/all_recorded", post(all_recorded).fallback(only_post))
         .route("/v1/admin/resume_claims", post(resume_claims).fallback(only_post))
 }
@@ -110,6 +117,10 @@ impl Operations {
 
     async fn trust_receipts(&self, request: Request) -> Result<Json, Refusal> {
         receipts::trust(&self.actions.consensus, self.statement(request).await?.actor(None)).await
+    }
+
+    async fn trust_calls(&self, request: Request) -> Result<Json, Refusal> {
+        backup_calls::trust(&self.actions.consensus, self.statement(request).await?.actor(None)).await
     }
 
     async fn all_recorded(&self, request: Request) -> Result<Json, Refusal> {

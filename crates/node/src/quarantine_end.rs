@@ -47,10 +47,17 @@ pub(super) async fn end(consensus: &Consensus, actor: &str, is_all_recorded: boo
              effect go on if you record every lost request, and repeat this command with --all-recorded."
         }
     };
+    let loss = loss(&*state);
+    let calls = match held > 0 && loss.intact_from.is_some() && !loss.are_calls_trusted {
+        true => {
+            " If no call of the backup has acted, finished or been cancelled in the gap, `semel cluster trust-calls` lets those go on."
+        }
+        false => "",
+    };
     Ok(Json::object([
         ("index", Json::u64_text(applied.index.0)),
         ("indeterminate", Json::u64_text(held)),
-        ("next_step", next_step.into()),
+        ("next_step", Json::String(format!("{next_step}{calls}"))),
         ("still_held", still_held(&*state, consensus.now()).map_or(Json::Null, Json::String)),
     ]))
 }

@@ -44,6 +44,8 @@ pub const END_QUARANTINE: &str = "POST /v1/admin/end_doubt";
 const AGAIN_MS: u64 = 2_000;
 /// How long after the backup all is lost, ms.
 const LOSES_MS: (u64, u64) = (200, 6_000);
+/// The same in a third of the losses if the operator may trust the backup's calls, so that they often stand still.
+const LOSES_SOON_MS: (u64, u64) = (0, 200);
 /// A backup that was not had within this time is given up, ms.
 const TAKING_MS: u64 = 15_000;
 /// How long a quarantine lasts that somebody ends, ms.
@@ -144,6 +146,8 @@ pub struct Restores {
     rng: SmallRng,
     /// Whether the first try of a restore may meet a late clock.
     is_careless: bool,
+    /// Whether some gaps are almost empty.
+    has_short_gaps: bool,
     /// The node that has one until the next try.
     late: Option<u64>,
 }
@@ -157,6 +161,7 @@ impl Restores {
             phase: Phase::Quiet,
             rng: options.rng("restores"),
             is_careless: options.mistakes,
+            has_short_gaps: options.trust_calls && options.functions > 0,
             late: None,
         }
     }
@@ -190,7 +195,9 @@ impl Faults {
         let shelf = Rc::clone(&self.restores.shelf);
         match self.restores.phase.clone() {
             Phase::Taking { .. } if shelf.backup.borrow().is_some() => {
-                let loses = now + self.restores.rng.random_range(LOSES_MS.0..=LOSES_MS.1);
+                let is_soon = self.restores.has_short_gaps && self.restores.rng.random_ratio(1, 3);
+                let (least, most) = if is_soon { LOSES_SOON_MS } else { LOSES_MS };
+                let loses = now + self.restores.rng.random_range(least..=most);
                 self.restores.phase = Phase::Taken { loses };
             }
             Phase::Taking { until } if until <= now => self.restores.phase = Phase::Quiet,

@@ -51,21 +51,30 @@ pub struct DiskRoom {
 /// Whether a command is a client's: what isn't, keeps the cluster going.
 fn is_of_client(command: &Logged) -> bool {
     let Some(command) = command.admin_command() else { return true };
+    // `Resealed` counts too: it can wait, and takes room.
     match command {
         Command::TenantOpened(_)
         | Command::SealedTenantOpened(_)
         | Command::PolicySet(..)
-        | Command::Claim(_) | Command::Cancel(..) | Command::LateReport(..)
+        | Command::Claim(_)
+        | Command::Cancel(..)
+        | Command::LateReport(..)
         | Command::Owner(..)
         | Command::Investigate(..)
-        | Command::Resolve(..) | Command::Steer(..) | Command::Wake(_)
+        | Command::Resolve(..)
+        | Command::Steer(..)
+        | Command::Wake(_)
         | Command::Forget(_)
         | Command::TokenCreated(_)
-        // It can wait, and takes room.
         | Command::Resealed(_) => true,
         Command::Init(_)
         | Command::SealedInit(_)
-        | Command::Restored(..) | Command::Moved(..) | Command::ReceiptsTrusted(_) | Command::AllRecorded(_) | Command::ClocksRead(_)
+        | Command::Restored(..)
+        | Command::Moved(..)
+        | Command::ReceiptsTrusted(_)
+        | Command::AllRecorded(_)
+        | Command::CallsTrusted(_)
+        | Command::ClocksRead(_)
         | Command::RevocationsRepeated(_)
         | Command::ClaimsResumed(_)
         | Command::QuarantineEnded(_)

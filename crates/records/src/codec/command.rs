@@ -64,7 +64,7 @@ macro_rules! conversions {
 conversions! {
     Forget QuarantineEnded Init SealedInit TenantOpened SealedTenantOpened TenantClosed TenantKeysDestroyed NodeRetired
     FeatureRaised WritesEnded TokenCreated TokenRevoked TokensDropped SealingEnabled KeyRotated RootsRewrapped
-    DataKeyAdded Resealed DataKeyRemoved RevocationsRepeated ClaimsResumed
+    DataKeyAdded Resealed DataKeyRemoved RevocationsRepeated ClaimsResumed CallsTrusted
 }
 
 fn unpack_by_token(packed: &CallerCommand) -> Command<'_> {

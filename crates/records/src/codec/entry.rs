@@ -5,8 +5,8 @@ use semel_core::id::Tenant;
 
 use super::{bundle, slot};
 use crate::data::{
-    Claim, DataKeyAdded, DataKeyRemoved, Deed, Feature, FeatureRaised, Forget, Init, Investigate, KeyRotated,
-    NodeRetired, Noted, OwnerAction, OwnerCommand, PolicySet, QuarantineEnded, Resealed, Resolve, Restored,
+    CallsTrusted, Claim, DataKeyAdded, DataKeyRemoved, Deed, Feature, FeatureRaised, Forget, Init, Investigate,
+    KeyRotated, NodeRetired, Noted, OwnerAction, OwnerCommand, PolicySet, QuarantineEnded, Resealed, Resolve, Restored,
     RevocationsRepeated, RootsRewrapped, Sealed, SealedInit, SealedTenantOpened, SealingEnabled, TenantClosed,
     TenantKeysDestroyed, TenantOpened, TokenCreated, TokenRevoked, TokensDropped, WritesEnded, tagged_values,
 };
@@ -74,6 +74,8 @@ tagged_values! {
         RevocationsRepeated(RevocationsRepeated) = 34,
         /// Grants claims again, although some of that may be missing.
         ClaimsResumed(()) = 35,
+        /// States that no call of the backup went on in the gap.
+        CallsTrusted(CallsTrusted) = 39,
     }
     // An older release must stop at an extended command, not apply it without its extension.
     prefix 29..=33 in prefix
@@ -172,6 +174,7 @@ impl Command {
             | Command::DataKeyRemoved(_)
             | Command::SealingEnabled(_) => Feature::KeyManagement.level(),
             Command::RevocationsRepeated(_) | Command::ClaimsResumed(_) => Feature::LostRevocations.level(),
+            Command::CallsTrusted(_) => Feature::TrustedCalls.level(),
         }
     }
 
@@ -219,6 +222,7 @@ impl Command {
             | Command::DataKeyRemoved(_)
             | Command::SealingEnabled(_)
             | Command::RevocationsRepeated(_)
+            | Command::CallsTrusted(_)
             | Command::ClaimsResumed(_) => None,
         }
     }

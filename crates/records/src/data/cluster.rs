@@ -130,3 +130,12 @@ pub struct Noted {
     /// To what, as JSON text, sealed.
     pub detail: Sealed,
 }
+
+/// R86: the operator's statement that no call of the backup has acted, finished or been cancelled in the last gap.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct CallsTrusted {
+    /// Who states it, sealed.
+    pub actor: Sealed,
+    /// The audit log's detail, sealed.
+    pub detail: Sealed,
+}

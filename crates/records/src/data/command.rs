@@ -9,7 +9,8 @@ use super::{
     clocks::Leads,
     closing::{TenantClosed, TenantKeysDestroyed},
     cluster::{
-        FeatureRaised, Init, NodeRetired, Noted, PolicySet, QuarantineEnded, Restored, TenantOpened, WritesEnded,
+        CallsTrusted, FeatureRaised, Init, NodeRetired, Noted, PolicySet, QuarantineEnded, Restored, TenantOpened,
+        WritesEnded,
     },
     encryption::{
         DataKeyAdded, DataKeyRemoved, KeyRotated, RootsRewrapped, SealedInit, SealedTenantOpened, SealingEnabled,
@@ -56,6 +57,8 @@ pub enum Command<'a> {
     ReceiptsTrusted(Cow<'a, Noted>),
     /// R65: states that every request which the last gap has lost is recorded. The note's deed is ignored.
     AllRecorded(Cow<'a, Noted>),
+    /// R86: states that no call of the backup went on in the last gap.
+    CallsTrusted(&'a CallsTrusted),
     /// R70: repeats what a lost history has revoked.
     RevocationsRepeated(&'a RevocationsRepeated),
     /// R71: grants claims again, although some of that may be missing.

@@ -47,24 +47,40 @@ pub struct Loss {
     pub is_all_recorded: bool,
     /// R70 and R71. They include those of earlier losses.
     pub revocations: LostRevocations,
+    /// R87: a call that was granted from this position on has lost nothing before this gap. None below feature level 9.
+    pub intact_from: Option<Position>,
+    /// R86: whether the operator has stated that no call of the backup went on in the gap.
+    pub are_calls_trusted: bool,
 }
 
 impl Loss {
     pub(crate) fn new(kept: Position, floor: Position, start: Option<Time>) -> Self {
-        let revocations = LostRevocations::default();
-        Self { kept, floor, start, are_receipts_trusted: false, quarantine: None, is_all_recorded: false, revocations }
+        Self {
+            kept,
+            floor,
+            start,
+            are_receipts_trusted: false,
+            quarantine: None,
+            is_all_recorded: false,
+            revocations: LostRevocations::default(),
+            intact_from: None,
+            are_calls_trusted: false,
+        }
     }
 }
 
-// The last two members are stored only if they are set, behind the bytes 1 and 2, so that a value without them is that
-// of feature level 7.
+// The members after `quarantine` are stored only if they are set, behind the bytes 1 to 3, so that a value without them is
+// that of feature level 7.
 impl Encode for Loss {
     fn encode<E: Encoder>(&self, to: &mut E) -> Result<(), EncodeError> {
         (self.kept, self.floor, self.start, self.are_receipts_trusted, self.quarantine).encode(to)?;
         if self.is_all_recorded {
             true.encode(to)?;
         }
-        if self.revocations == LostRevocations::default() { Ok(()) } else { (2_u8, self.revocations).encode(to) }
+        if self.revocations != LostRevocations::default() {
+            (2_u8, self.revocations).encode(to)?;
+        }
+        self.intact_from.map_or(Ok(()), |from| (3_u8, from, self.are_calls_trusted).encode(to))
     }
 }
 
@@ -74,7 +90,21 @@ impl<C> Decode<C> for Loss {
         let is_all_recorded = from.reader().peek_read(1) == Some(&[1]) && bool::decode(from)?;
         let has_revocations = from.reader().peek_read(1) == Some(&[2]);
         let (_, revocations): (u8, _) = if has_revocations { Decode::decode(from)? } else { Default::default() };
-        Ok(Self { kept, floor, start, are_receipts_trusted, quarantine, is_all_recorded, revocations })
+        let calls: Option<(u8, _, _)> =
+            (from.reader().peek_read(1) == Some(&[3])).then(|| Decode::decode(from)).transpose()?;
+        let (intact_from, are_calls_trusted) =
+            calls.map_or((None, false), |(_, from, are_trusted)| (Some(from), are_trusted));
+        Ok(Self {
+            kept,
+            floor,
+            start,
+            are_receipts_trusted,
+            quarantine,
+            is_all_recorded,
+            revocations,
+            intact_from,
+            are_calls_trusted,
+        })
     }
 }
 

@@ -87,6 +87,7 @@ fn run(
         Command::Moved(restored, gap_start) => restore::apply_move(state, restored, *gap_start, at, now),
         Command::ReceiptsTrusted(noted) => restore::trust_receipts(state, noted, at, now),
         Command::AllRecorded(noted) => restore::note_all_recorded(state, noted, at, now),
+        Command::CallsTrusted(stated) => restore::backup_calls::trust(state, stated, at, now),
         Command::RevocationsRepeated(repeated) => Ok(revocation::apply(state, repeated, moment)),
         Command::ClaimsResumed(()) => Ok(revocation::resume_claims(state)),
         Command::QuarantineEnded(ended) => restore::end_quarantine(state, ended, at, now),

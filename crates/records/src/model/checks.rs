@@ -36,7 +36,9 @@ impl Model {
     /// Whether every attempt at a record has said that it had no effect.
     pub(super) fn never_ran(&self, record: &Record) -> bool {
         let is_clean = |it: Method| it.failures == 0 && it.ending == Ending::Released && it.others_sent_until.is_none();
-        record.cleared >= self.loss.floor && record.grant.method.is_some_and(is_clean)
+        let request = record.grant.step_of.as_ref().and_then(|request| self.records.get(request));
+        (record.cleared >= self.loss.floor || request.is_some_and(|it| self.stood_still(&it.grant)))
+            && record.grant.method.is_some_and(is_clean)
     }
 
     /// R63: whether a step's resend window has yet to begin.

@@ -471,7 +471,11 @@ impl Model {
         (grant.begun_before, grant.owner, grant.service) =
             (true, if old.is_inferred { grant.owner } else { old.owner }, old.service.clone());
         grant.has_other_names |= old.has_other_names;
-        grant.steps = old.steps.clone().map(|steps| Steps { follows_loss: self.follows_loss(old), ..steps });
+        grant.steps = old.steps.clone().map(|steps| Steps {
+            follows_loss: self.follows_loss(old),
+            backup_of: self.is_of_backup(old).then_some(self.loss.floor),
+            ..steps
+        });
         grant.step_of = grant.step_of.take().or(old.step_of.clone());
         grant.each.clone_from(&old.each);
         grant.earlier.extend(old.earlier.iter().chain((self.level >= 6 && old.attempt > 0).then_some(&old.fence)));

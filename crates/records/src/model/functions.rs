@@ -158,7 +158,12 @@ impl Model {
         let ready_at = ready_at.max(self.paused_until(of));
         match runner? {
             _ if call.is_held(self.now) || call.reads.iter().any(asks) => None,
-            Runner::Worker if call.wanted < self.loss.floor && !call.has_waited && !self.has_finished_step(grant) => {
+            Runner::Worker
+                if call.wanted < self.loss.floor
+                    && !call.has_waited
+                    && !self.has_finished_step(grant)
+                    && !(call.is_promised && self.stood_still(grant)) =>
+            {
                 None
             }
             Runner::Worker if grant.steps.iter().any(|steps| self.awaits_statement(steps)) => None,

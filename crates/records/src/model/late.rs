@@ -90,9 +90,15 @@ impl Model {
         {
             let is_news = (fence + 1..=grant.fence).contains(&self.loss.floor)
                 && (self.quarantine.is_none() || grant.attempt > 0);
+            let has_acted_in_gap = self.loss.intact_from.is_some()
+                && grant.call().is_some()
+                && grant.attempt > 0
+                && (self.loss.kept + 1..self.loss.floor).contains(&fence);
             self.adopt(step, &StepOf { request: Name::of(&request), ..*of });
             if is_news {
                 self.learn_of_loss(&request, fence);
+            } else if has_acted_in_gap {
+                self.steps_mut(&request).follows_loss = true;
             }
         }
     }

@@ -245,13 +245,16 @@ impl Model {
             }
             Command::Restored(restored, gap_start) => {
                 let kept = if self.quarantine.is_some() { self.loss.kept } else { self.before_entry };
+                let spans_both = self.quarantine.is_some() || self.loss.are_calls_trusted;
+                let intact_from =
+                    if spans_both { self.loss.intact_from } else { (self.level >= 9).then_some(self.loss.floor) };
                 self.restore(restored, *gap_start);
                 let (kept, start) = if self.level >= 7 {
                     (kept, self.quarantine.and_then(|quarantine| quarantine.gap_start))
                 } else {
                     (self.floor, None)
                 };
-                self.loss = receipts::Loss { kept, floor: self.floor, start, ..Default::default() };
+                self.loss = receipts::Loss { kept, floor: self.floor, start, intact_from, ..Default::default() };
             }
             Command::Moved(restored, gap_start) => self.restore(restored, *gap_start),
             Command::ReceiptsTrusted(_) if self.loss.floor == 0 => return Said::Refused(Code::WrongState),
@@ -260,6 +263,8 @@ impl Model {
                 return Said::Refused(Code::WrongState);
             }
             Command::AllRecorded(_) => self.loss.is_all_recorded = true,
+            Command::CallsTrusted(_) if self.loss.intact_from.is_none() => return Said::Refused(Code::WrongState),
+            Command::CallsTrusted(_) => self.loss.are_calls_trusted = true,
             Command::QuarantineEnded(_) => self.end_quarantine(),
             Command::WritesEnded(_) => self.has_ended = true,
             Command::FeatureRaised(raised) => {

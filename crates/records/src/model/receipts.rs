@@ -11,6 +11,9 @@ pub(super) struct Loss {
     pub start: Option<u64>,
     pub is_trusted: bool,
     pub is_all_recorded: bool,
+    /// From level 9: no call with a fence from here on has lost anything in an earlier gap.
+    pub intact_from: Option<u64>,
+    pub are_calls_trusted: bool,
     /// From level 7: its quarantine, once that has ended.
     pub ended: Option<Quarantine>,
 }
@@ -63,7 +66,7 @@ impl Model {
         else {
             return;
         };
-        steps.no_receipt_before = 0;
+        (steps.no_receipt_before, steps.backup_of) = (0, None);
         if let Some(method) = method.as_mut().filter(|_| !steps.follows_loss) {
             let is_in_gap = (self.loss.kept + 1..self.loss.floor).contains(&fence);
             method.first_at = if is_in_gap { method.first_at.min(self.loss.start.unwrap_or(0)) } else { 0 };
@@ -82,7 +85,11 @@ impl Model {
         grant.attempt == 0
             && grant.method.is_some_and(|method| method.others_sent_until.is_none())
             && self.is_needed(step, grant)
-            && grant.step_of.iter().any(|request| self.is_new(&self.records[request].grant))
+            && grant
+                .step_of
+                .iter()
+                .map(|request| &self.records[request].grant)
+                .any(|it| self.is_new(it) || self.stood_still(it))
     }
 
     pub(super) fn mark_concurrent(&mut self, request: &Grant) {

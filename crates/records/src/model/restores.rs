@@ -1,7 +1,8 @@
-//! What waits for its first effect after a restore, and what outlasts a quarantine (R65 and R66).
+//! What waits for its first effect after a restore, what outlasts a quarantine, and which calls of the backup
+//! go on (R65, R66, R86 and R87).
 
 use super::{
-    Model, Quarantine,
+    Grant, Model, Quarantine,
     names::{mark, names},
     steps::Steps,
 };
@@ -23,6 +24,28 @@ impl Model {
             return !self.loss.is_all_recorded;
         }
         self.renamed.get(&(of.tenant.clone(), of.operation)).is_some_and(|until| self.now < *until)
+    }
+
+    /// Whether a call was in the last backup, and has certainly lost nothing but what the gap may have had.
+    pub(super) fn is_of_backup(&self, grant: &Grant) -> bool {
+        let Some((from, steps)) = self.loss.intact_from.zip(grant.steps.as_ref()).filter(|_| grant.call().is_some())
+        else {
+            return false;
+        };
+        if grant.fence >= self.loss.floor {
+            steps.backup_of == Some(self.loss.floor)
+        } else {
+            grant.fence >= from && grant.attempt > 0 && !steps.follows_loss
+        }
+    }
+
+    /// Whether the operator has stated that this call did nothing in the gap.
+    pub(super) fn stood_still(&self, grant: &Grant) -> bool {
+        self.loss.are_calls_trusted && self.is_of_backup(grant)
+    }
+
+    fn is_vouched_for(&self, steps: &Steps) -> bool {
+        self.loss.are_calls_trusted && steps.backup_of == Some(self.loss.floor)
     }
 
     fn is_held_halfway(&self, call: &RecordRef) -> bool {
@@ -51,11 +74,15 @@ impl Model {
             && waits
             && steps.follows_loss
             && steps.started.is_empty()
-            && !(self.loss.is_trusted || self.loss.is_all_recorded)
+            && !(self.loss.is_trusted || self.loss.is_all_recorded || self.is_vouched_for(steps))
     }
 
     /// A further attempt at a call begins with these steps.
     pub(super) fn before_first_effect(&self, of: &RecordRef, steps: &mut Steps) {
+        if steps.follows_loss && self.is_vouched_for(steps) {
+            steps.follows_loss = false;
+            steps.call.iter_mut().for_each(|call| (call.is_unsure, call.is_accepted) = (false, false));
+        }
         let has_not_begun = self.level >= 8 && steps.follows_loss && steps.started.is_empty();
         let Some(call) =
             steps.call.as_mut().filter(|call| has_not_begun && !call.is_accepted && call.continued < self.loss.floor)

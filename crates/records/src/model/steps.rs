@@ -13,6 +13,8 @@ pub struct Steps {
     pub(super) follows_loss: bool,
     /// The fence of the first step's attempt that found no receipt, or 0.
     pub(super) no_receipt_before: u64,
+    /// The floor of the restore in whose backup it was a call that lacked no step.
+    pub(super) backup_of: Option<u64>,
     pub(super) call: Option<Call>,
     pub(super) path: Path,
 }

@@ -372,6 +372,9 @@ fn attempts() -> impl Strategy<Value = (bool, Vec<Line>)> {
                         "resolve {step} version=now verdict={}",
                         pick(how, &["no_effect", "completed", "completed refusal"])
                     ),
+                    14 if restores && level >= 9 && rare >= 176 => {
+                        pick(how, &["trust-calls", "restored kept=0s; trust-calls"]).to_owned()
+                    }
                     14 if restores && level >= 8 && rare < 64 => "end-doubt; all-recorded".to_owned(),
                     14 if restores => {
                         pick(how, &["restored kept=0s", "restored kept=0s", "end-doubt", "trust-receipts"]).to_owned()
@@ -602,6 +605,19 @@ fn later_outcomes() -> impl Strategy<Value = (bool, Vec<Line>)> {
     })
 }
 
+/// Attempts of those kinds at a call, with a restore among them, and later the statement that the call stood still.
+fn trusted_calls() -> impl Strategy<Value = Vec<Line>> {
+    (prop_oneof![3 => later_outcomes(), 1 => nested_calls()], any::<[prop::sample::Index; 2]>()).prop_map(
+        |((_, mut lines), places)| {
+            let mut places = places.map(|place| 1 + place.index(lines.len()));
+            places.sort_unstable();
+            lines.insert(places[1], Line::parse("trust-calls"));
+            lines.insert(places[0], Line::parse("restored kept=0s"));
+            lines
+        },
+    )
+}
+
 /// A request that is open in a backup, and what is done with it during and after the quarantine.
 fn restores() -> impl Strategy<Value = Vec<Line>> {
     (level(6), any::<[u8; 5]>(), prop::collection::vec(any::<u8>(), 1..12)).prop_map(
@@ -788,6 +804,11 @@ proptest! {
 
     #[test]
     fn checks_and_waits_are_answered_as_in_the_model((_, lines) in later_outcomes()) {
+        told_in_full(&lines, Sweeps::Eagerly)?;
+    }
+
+    #[test]
+    fn trusted_calls_are_answered_as_in_the_model(lines in trusted_calls()) {
         told_in_full(&lines, Sweeps::Eagerly)?;
     }
 

@@ -185,6 +185,11 @@ pub(crate) fn story_of_level_9() -> World {
         "claim mail of=mailing each",
         "claim ann item_of=mail staged on_failure=resend resend_for=1d",
         "complete ann fence=own refusal",
+        "claim call steps runner=caller supports=calls promise",
+        "end-doubt",
+        "restored kept=0s",
+        "trust-calls",
+        "claim call steps runner=worker supports=calls",
     ];
     lines.iter().for_each(|line| drop(world.run(&Line::parse(line))));
     world

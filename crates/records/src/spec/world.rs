@@ -376,6 +376,9 @@ impl World {
                 let statement = if verb == "all-recorded" { Command::AllRecorded } else { Command::ReceiptsTrusted };
                 Logged::from(statement(noted))
             }
+            "trust-calls" => {
+                Command::CallsTrusted(&data::CallsTrusted { actor: actor(line), detail: sealed("{}") }).into()
+            }
             "clocks" => {
                 let leads =
                     Leads { least_ms: line.ms("least").expect("a lead"), most_ms: line.ms("most").expect("a lead") };
@@ -601,7 +604,8 @@ fn token() -> Token {
 
 /// Whether a line is proposed, not read.
 pub(crate) fn is_command(line: &Line) -> bool {
-    const VERBS: [&str; 13] = [
+    const VERBS: [&str; 14] = [
+        "trust-calls",
         "resume-claims",
         "unreadable",
         "all-recorded",

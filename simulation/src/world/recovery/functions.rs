@@ -20,6 +20,7 @@ mod interpreter;
 mod later;
 mod on_call;
 mod step;
+mod trusted;
 mod writes;
 
 use std::{
@@ -36,12 +37,14 @@ use self::{
     attempt::{Attempt, Reply},
     exposure::Span,
     later::Later,
+    trusted::Statement,
 };
 use super::{Operation, PAY, Shop, fingerprints, id, number, pause, text};
 use crate::{
     calls::Call,
     fault::FaultKind,
     handlers::{self, Outcome, Step, Variant},
+    log::Log,
     orders::{NEW_SCHEME, TENANT},
     world::restores::Shelf,
 };
@@ -70,6 +73,7 @@ pub struct Functions {
     shop: Shop,
     shelf: Rc<Shelf>,
     cases: RefCell<Vec<Rc<Case>>>,
+    statement: Statement,
 }
 
 /// A call, and the circumstances that were drawn for it.
@@ -103,10 +107,10 @@ struct Case {
 }
 
 impl Functions {
-    pub fn new(shop: Shop, shelf: Rc<Shelf>) -> Self {
+    pub fn new(shop: Shop, shelf: Rc<Shelf>, log: Log) -> Self {
         shop.rng.replace(shop.setting.options.rng("functions"));
         shop.stays_open.set(shop.setting.options.functions > 0);
-        Self { shop, shelf, cases: RefCell::default() }
+        Self { shop, shelf, cases: RefCell::default(), statement: Statement::new(log) }
     }
 
     pub fn calls(&self) -> Vec<Call> {
@@ -145,6 +149,7 @@ impl Functions {
                 deadline = deadline.min(shop.now() + SETTLE_MS);
             }
             on_call::trust_receipts(&self).await;
+            self.statement.consider(&self).await;
             let cases = self.cases.borrow().clone();
             join_all(cases.iter().map(|case| on_call::attend(&self, case))).await;
             if is_healed

@@ -127,6 +127,7 @@ impl Attention {
                         | Command::Moved(..)
                         | Command::ReceiptsTrusted(_)
                         | Command::AllRecorded(_)
+                        | Command::CallsTrusted(_)
                         | Command::FeatureRaised(_)
                         | Command::ClocksRead(_)
                 )

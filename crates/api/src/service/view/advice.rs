@@ -35,7 +35,9 @@ pub fn way_out(held: &str) -> Option<&'static str> {
         }
         "restored" => {
             "A restore may have lost an attempt at it. If it is new and has had no effect, leave it: it goes on after \
-             `semel cluster end-quarantine --all-recorded`. Otherwise check its effects. Then settle it with `semel resolve`, or let it go on with `semel continue`. If \
+             `semel cluster end-quarantine --all-recorded`. If it is from the backup, and no such call has acted, \
+             finished or been cancelled in the gap, run `semel cluster trust-calls`. Otherwise check its effects. \
+             Then settle it with `semel resolve`, or let it go on with `semel continue`. If \
              that asks for `--skip-steps`, pass it only if the code has not changed: a renamed step would run again."
         }
         "other_name" => {

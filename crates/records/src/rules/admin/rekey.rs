@@ -224,6 +224,7 @@ pub(crate) fn admit_command(state: &impl State, command: &Command<'_>) -> Result
         | Command::Moved(..)
         | Command::ReceiptsTrusted(_)
         | Command::AllRecorded(_)
+        | Command::CallsTrusted(_)
         | Command::RevocationsRepeated(_)
         | Command::ClaimsResumed(_)
         | Command::QuarantineEnded(_)

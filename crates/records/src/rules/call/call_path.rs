@@ -193,7 +193,8 @@ fn check_running(function: &Function) -> Result<(), Obstacle> {
 fn lost(call: &Terms) -> Refusal {
     let detail = if call.started().is_empty() {
         "restored: this call waits before its first effect, because it may have run before a restore; if it is new, `semel \
-         cluster end-quarantine --all-recorded` releases it, and if it has run, `semel continue` does"
+         cluster end-quarantine --all-recorded` releases it, if it is from the backup, see `semel cluster trust-calls`, \
+         and if it has run, use `semel continue`"
     } else {
         "restored: an attempt that a restore has lost may have read other values; check its effects, and then resolve the \
          request or run `semel continue`"

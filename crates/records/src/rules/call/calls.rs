@@ -27,7 +27,7 @@ use crate::{
     },
     rules::{
         index::change::amend,
-        restore::{first_effect, losses},
+        restore::{backup_calls, first_effect, losses},
         state::State,
     },
 };
@@ -61,10 +61,12 @@ pub(crate) fn turn(
 ) -> Result<Time, Held> {
     let is_worker = runner == Some(Runner::Worker);
     // R51. The lost cluster may have freed or cancelled the key, unless a step had acted or waited by then.
+    // R86 rules out a cancellation, and R53 that the key of a promised call was freed.
     if is_worker
         && function.wanted < losses::loss(state).floor
         && !head.terms.has_waited()
         && !steps::has_finished_one(state, tenant, &head.terms, now)
+        && !(function.progress.is_promised && backup_calls::is_trusted(state, head))
         && !planted!(RestoredCallResumed)
     {
         return Err(Held::Restored);

@@ -19,7 +19,10 @@ use crate::{
             reservation,
         },
         key::{cancel, claim, read},
-        restore::losses::{loss, note_lost_attempt},
+        restore::{
+            backup_calls,
+            losses::{loss, note_lost_attempt},
+        },
         state::State,
     },
 };
@@ -71,6 +74,10 @@ pub(crate) fn attach(
         amend(state, request, now, |head| {
             if head.grant().is_some_and(|grant| is_unaware(grant) && !(has_gap && grant.attempt == 0)) {
                 head.terms.edit(|terms| note_lost_attempt(loss, terms, fence));
+            } else if backup_calls::is_refuted_by(loss, &head.terms, fence)
+                && head.grant().is_some_and(|grant| grant.attempt > 0)
+            {
+                head.terms.edit(|terms| terms.steps.iter_mut().for_each(|steps| steps.is_incomplete = true));
             }
         });
     }

@@ -46,6 +46,7 @@ use crate::{
         key::read,
         replay::{fallbacks, request_path},
         restore::{
+            backup_calls,
             losses::{is_proven_new, loss},
             marks::Mark,
             quarantine::Gap,
@@ -229,12 +230,14 @@ fn mark_concurrent(state: &mut impl State, steps: [RecordRef; 2], moment: Moment
     }
 }
 
-/// R43: whether a step is held only for a lost attempt, which has turned out not to exist.
+/// R43 and R86: whether a step is held only for a lost attempt, which has turned out not to exist.
 pub(crate) fn is_held_in_vain(state: &impl State, step: &RecordRef, head: &Head, now: Time) -> bool {
     head.grant().is_some_and(|grant| grant.attempt == 0)
         && head.terms.recovery.is_some_and(|recovery| recovery.sent_until.is_none())
-        && open_request(state, step, &head.terms, now)
-            .is_some_and(|request| entry_in(&request, step).is_some() && is_proven_new(state, &request.terms))
+        && open_request(state, step, &head.terms, now).is_some_and(|request| {
+            entry_in(&request, step).is_some()
+                && (is_proven_new(state, &request.terms) || backup_calls::is_trusted(state, &request))
+        })
 }
 
 /// Makes a record that exists a step of this request: one from before steps, or one that a late report has recorded.
@@ -293,10 +296,12 @@ pub(crate) fn is_needed(state: &impl State, step: &RecordRef, terms: &Terms, now
 }
 
 /// R34: whether a step is still wanted and has only been released, so that running it repeats nothing, even under `hold`.
-/// A release from a backup doesn't count, because the lost cluster may have run the step afterwards.
+/// A release from a backup counts only under R86, because the lost cluster may have run the step afterwards.
 pub(crate) fn awaits_first_run(state: &impl State, step: &RecordRef, head: &Head, now: Time) -> bool {
+    let is_trusted =
+        || open_request(state, step, &head.terms, now).is_some_and(|call| backup_calls::is_trusted(state, &call));
     head.terms.recovery.is_some_and(|recovery| !recovery.may_have_acted())
-        && head.cleared >= loss(state).floor
+        && (head.cleared >= loss(state).floor || is_trusted())
         && is_needed(state, step, &head.terms, now)
 }
 

@@ -31,7 +31,6 @@ use crate::{
         LapseRule, Moment, Name, Obstacle, OnFailure, Path, Progress, Reason, ReasonTag, RecordRef, Recovery, Replay,
         Request, Role, Runner, Standing, StateWord, Steps, Stored, Terms,
     },
-    rules::restore::revocation::{self, Bar},
     rules::{
         admin::{
             policy::{self, effective},
@@ -47,8 +46,9 @@ use crate::{
             search,
         },
         restore::{
-            first_effect, losses, other_names,
+            backup_calls, first_effect, losses, other_names,
             quarantine::{self, Gap},
+            revocation::{self, Bar},
         },
         state::State,
     },
@@ -606,6 +606,7 @@ impl NewAttempt<'_> {
         });
         if let Some(steps) = &mut before.steps {
             steps.is_incomplete = losses::may_lack_steps(state, steps, grant);
+            steps.restored_by = backup_calls::is_covered(state, head).then(|| losses::loss(state).floor);
             // The steps may be another request's. Their own claims tell that, and list them again.
             if before.is_inferred && !grant.fingerprints.matches(&self.request.claim.fingerprints) {
                 steps.started.clear();

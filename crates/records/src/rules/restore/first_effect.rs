@@ -11,7 +11,7 @@
 //! - R65 a call that may have been lost waits before its first effect, if its function has had a step that would hold it
 //!   later. It goes on as under R51, or as a new call once the operator has stated that every lost request is recorded
 
-use super::{losses::loss, marks::Mark};
+use super::{backup_calls, losses::loss, marks::Mark};
 use crate::{
     data::{Feature, Function, Moment, OnFailure, RecordRef, Request, Reread, Terms},
     rules::state::State,
@@ -46,15 +46,15 @@ fn is_undecided(state: &impl State, call: &Terms) -> bool {
     })
 }
 
-/// Whether the operator's statement makes such a call a new one, from its next attempt on.
+/// Whether a call lacks no step from its next attempt on, because an operator's statement makes it a new one or R86 covers it.
 pub(crate) fn is_released(state: &impl State, call: &Terms) -> bool {
-    is_undecided(state, call) && loss(state).is_all_recorded
+    (is_undecided(state, call) && loss(state).is_all_recorded) || backup_calls::is_released(state, call)
 }
 
-/// Whether such a call waits, and no statement could let an attempt go on. Workers then leave it alone.
+/// Whether an undecided call waits, and no statement could let an attempt go on. Workers then leave it alone.
 pub(crate) fn awaits_statement(state: &impl State, call: &Terms) -> bool {
     let (waits, loss) = (call.function.as_ref().is_some_and(|it| it.reread == Reread::Maybe), loss(state));
-    waits && is_undecided(state, call) && !loss.are_receipts_trusted && !loss.is_all_recorded
+    waits && is_undecided(state, call) && !loss.are_receipts_trusted && !is_released(state, call)
 }
 
 /// Decides it for a further attempt at a record, which has these terms. The wait is that of R51, so the same evidence ends it.

@@ -55,6 +55,8 @@ pub(crate) fn note_lost_attempt(loss: Loss, request: &mut Terms, fence: Fence) {
         request.function.iter_mut().filter(|function| !function.reads.is_empty()).for_each(Function::note_reread);
     }
     request.no_receipt_before = None;
+    // R87.
+    request.steps.iter_mut().for_each(|steps| steps.restored_by = None);
 }
 
 /// Whether a restore may have lost steps that a call had begun, and no operator has let it go on since.

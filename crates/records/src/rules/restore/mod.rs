@@ -1,8 +1,10 @@
 //! The commands that start a quarantine after a restore or a disk rollback, and that end it.
 //!
 //! `quarantine` and `losses` say what may be lost, `other_names`, `first_effect` and `receipts` what follows for a request,
-//! and `marks` remembers what they need to know. `revocation` repeats what lost writes have revoked.
+//! and `marks` remembers what they need to know. `revocation` repeats what lost writes have revoked, and
+//! `backup_calls` releases the calls that have lost nothing.
 
+pub mod backup_calls;
 pub(super) mod first_effect;
 pub mod losses;
 pub mod marks;
@@ -50,10 +52,15 @@ pub(crate) fn apply(
 ) -> Result<Answer, Refusal> {
     // The entry's sweep and this command have the two positions after the backup's last.
     let kept = if state.globals().quarantine.is_some() { loss(state).kept } else { Position(at.0.saturating_sub(2)) };
+    let intact_from = backup_calls::intact_from(state);
     start_anew(state, restored, gap_start, at, now)?;
     if Feature::ReceiptEvidence.is_on(state.globals()) {
         let revocations = revocation::after_loss(loss(state).revocations);
-        state.put_last_loss(Loss { revocations, ..Loss::new(kept, restored.first_position, state.gap_start()) });
+        state.put_last_loss(Loss {
+            revocations,
+            intact_from,
+            ..Loss::new(kept, restored.first_position, state.gap_start())
+        });
     }
     Ok(Answer::Done)
 }

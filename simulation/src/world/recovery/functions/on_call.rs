@@ -78,7 +78,9 @@ pub async fn attend(functions: &Functions, case: &Case) {
         Some("step") => !held_steps.is_empty(),
         Some("diverged") => case.call.borrow().has_changed(),
         Some("stopped") => was_stopped(functions, case),
-        Some("restored") => exposure.justifies_hold(&case.call.borrow()),
+        Some("restored") => {
+            exposure.justifies_hold(&case.call.borrow()) && !functions.statement.releases(functions, case)
+        }
         _ => false,
     };
     let is_left = (is_held && case.is_neglected && record["held"] != "step")
