@@ -485,7 +485,7 @@ fn records_and_the_service_keep_each_type_with_its_methods() {
             let name = name.and_then(|(_, rest)| rest.split(['<', ' ']).next());
             let name = name.expect("an impl names a type");
             // The last form is that of the macros for tagged enums.
-            let forms = [format!("struct {name}"), format!("enum {name}"), format!("! {{\n    {name} {{")];
+            let forms = [format!("struct {name}"), format!("enum {name}"), format!("! {{\n    {name} ")];
             assert!(forms.iter().any(|form| code.contains(form)), "{module} adds methods to {name}");
         }
     }
