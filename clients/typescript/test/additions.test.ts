@@ -2,7 +2,15 @@
 import assert from 'node:assert/strict';
 import { randomUUID } from 'node:crypto';
 import { it } from 'node:test';
-import { httpAnswer, LaterError, NeedsPersonError, NoEffectError, type PendingError, type Steps } from 'semel';
+import {
+  type DurableFunction,
+  httpAnswer,
+  LaterError,
+  NeedsPersonError,
+  NoEffectError,
+  type PendingError,
+  type Steps,
+} from 'semel';
 import { durableCall, mustNotRun } from './faults.js';
 import { logger, startNode } from './server.js';
 
@@ -67,4 +75,14 @@ it("never gives the answer about an inner key as the outer key's, at any depth",
   }
   const middle = define(() => inner(2, taken));
   await assert.rejects(define((steps) => steps.once('charge', () => 1).then(middle))(), { held: 'code' });
+});
+
+it('ends a function that calls itself with new keys', async () => {
+  let deepest = 0;
+  const nest: DurableFunction<number, unknown> = semel.durable(randomUUID(), (_, depth: number) => {
+    deepest = Math.max(deepest, depth);
+    return depth < 40 && nest(depth + 1, ann());
+  });
+  await assert.rejects(nest(1, ann()), { code: 'configuration', message: /32/ });
+  assert.equal(deepest, 32);
 });
