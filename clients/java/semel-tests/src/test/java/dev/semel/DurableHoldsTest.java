@@ -11,6 +11,7 @@ import dev.semel.exception.SemelException;
 import dev.semel.servlet.ErrorAnswer;
 import java.util.List;
 import java.util.concurrent.CompletionException;
+import java.util.concurrent.atomic.AtomicReference;
 import org.junit.jupiter.api.Test;
 
 /** Java's part in what holds a call. The shared endings and deploys cover the rules. */
@@ -48,5 +49,17 @@ class DurableHoldsTest extends DurableFixture {
         SemelException error = assertThrows(SemelException.class, () -> outer.call(null, "k", "ann"));
         assertThat(error).isExactlyInstanceOf(SemelException.class).hasNoCause().hasMessageContaining("conflict");
         assertThat(ErrorAnswer.of(error).status()).isEqualTo(500);
+    }
+
+    @Test
+    void aFunctionThatCallsItselfEndsAtTheStoresLimit() {
+        AtomicReference<DurableFunction<Integer, String>> self = new AtomicReference<>();
+        self.set(deploy(Integer.class, (steps, depth) -> {
+            effects.add(depth);
+            return depth == 40 ? "too deep" : self.get().call(depth + 1, depth + 1, "ann");
+        }));
+        assertThatThrownBy(() -> self.get().call(1, 1, "ann")).isInstanceOf(ConfigurationException.class)
+                .hasMessageContaining("32");
+        assertThat(effects).hasSize(32);
     }
 }
