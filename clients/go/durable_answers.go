@@ -101,6 +101,8 @@ func answerName(err error) string {
 		return string(e.Code)
 	case e.retryable, e.Code == CodeUnavailable:
 		return "store_down"
+	case e.Code == codeOtherKey && !isMistake(err):
+		return "failed"
 	case e.Code == CodeLeaseLapsed, e.Code == CodeClusterChanged: // A handler may have got this after its effect.
 		return "interrupted"
 	}

@@ -378,6 +378,7 @@ class _OtherKey(SemelError):
 
     def __init__(self, error: SemelError) -> None:
         super().__init__(f"this call has had no effect, because another key that it uses answered `{error.code}`: {error}")
+        self.retryable, self.retry_after_ms = error.retryable, error.retry_after_ms
 
 
 class _InvalidCall(ConfigurationError):

@@ -83,7 +83,7 @@ def answerable() -> Iterator[None]:
     try:
         yield
     except SemelError as error:
-        vars(error)[_ANSWERABLE] = _name_of(error) != "misconfigured"
+        vars(error)[_ANSWERABLE] = _name_of(error) not in ("misconfigured", "failed")
         raise
 
 
@@ -135,4 +135,6 @@ def _name_of(error: SemelError) -> str:
         return "unfinished"
     if error.code in CALLER_ERRORS and not isinstance(error, ConfigurationError):
         return error.code
-    return "store_down" if error.retryable else "misconfigured"
+    if not error.retryable:
+        return "misconfigured"
+    return "failed" if error.code == "other_key" else "store_down"
