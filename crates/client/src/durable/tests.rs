@@ -42,11 +42,16 @@ fn error_of(given: &Value) -> CallError {
     match &*text(given.get("answer").filter(|answer| answer.is_string()).unwrap_or(&given["kind"])) {
         "declined" => CallError::Declined(Declined::new(&given["data"])),
         "pending" => {
-            let answer: v1::ClaimAnswer = serde_json::from_value(given["answer"].clone()).unwrap();
-            let (is_accepted, v1::ClaimAnswer { held, waiting, activity, retry_after_ms, .. }) =
-                (answer.accepted(), answer);
-            let cause = StepError::misuse("f", "secret");
-            CallError::open(cause, OpenCall { is_accepted, held, waiting, activity, retry_after_ms })
+            let (answer, data) = (&given["answer"], &given["answer"]["waiting"]["data"]);
+            let waiting = |data| Box::new(v1::Waiting { data: Some(text(data)), ..Default::default() });
+            let call = OpenCall {
+                is_accepted: answer["accepted"] == true,
+                held: answer.get("held").map(text),
+                waiting: data.is_string().then(|| waiting(data)),
+                activity: answer.get("activity").map(text),
+                retry_after_ms: answer["retry_after_ms"].as_u64().map(|ms| ms.try_into().unwrap()),
+            };
+            CallError::open(StepError::misuse("f", "secret"), call)
         }
         "invalid" | "result" => CallError::Invalid { code: code.unwrap(), problem: "secret" },
         "conflict" => CallError::Other(found(Done::Conflict(Conflict { state: v1::State::Completed, since: None }))),

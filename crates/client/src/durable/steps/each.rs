@@ -21,9 +21,8 @@ impl<E: IntoFailure> Steps<E> {
         items: impl IntoIterator<Item = (String, T)>,
         function: impl FnMut(T, String) -> F,
     ) -> impl Future<Output = Result<Counts, StepError>> {
-        self.awaited(name).then(async move {
-            Box::pin(self.attempt.each(self.name(name), None, items.into_iter(), function)).await
-        })
+        self.awaited(name)
+            .then(async move { Box::pin(self.attempt.each(self.name(name), None, items.into_iter(), function)).await })
     }
 
     /// Like [`each`](Self::each), but an item whose outcome is unknown is sent again, as in [`resend`](Self::resend).
