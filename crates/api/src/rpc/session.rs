@@ -69,6 +69,7 @@ struct Sent {
 }
 
 /// What a command has come to.
+#[allow(clippy::large_enum_variant, reason = "nearly every command is answered at once, which a box would slow down")]
 enum Step {
     /// It is answered. The record whose turn it held, if it still did.
     Answered { id: u64, turn: Option<(Turn, Sender)>, answer: Result<ItemAnswer, Refusal> },

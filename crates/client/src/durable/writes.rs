@@ -148,7 +148,6 @@ impl Attempt {
                     later_ms,
                     data: waits.next().filter(|_| ending == Some(CallEnding::Wait)),
                     retry_after_ms: state.unreported_pause().filter(|_| is_call && is_plain_end).map(ms),
-                    ..Default::default()
                 })
                 .into()
             }

@@ -162,7 +162,7 @@ impl Model {
                 if call.wanted < self.loss.floor
                     && !call.has_waited
                     && !self.has_finished_step(grant)
-                    && !(call.is_promised && self.stood_still(grant)) =>
+                    && (!call.is_promised || !self.stood_still(grant)) =>
             {
                 None
             }

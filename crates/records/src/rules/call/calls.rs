@@ -60,13 +60,14 @@ pub(crate) fn turn(
     now: Time,
 ) -> Result<Time, Held> {
     let is_worker = runner == Some(Runner::Worker);
-    // R51. The lost cluster may have freed or cancelled the key, unless a step had acted or waited by then.
     // R86 rules out a cancellation, and R53 that the key of a promised call was freed.
+    let is_wanted = || function.progress.is_promised && backup_calls::is_trusted(state, head);
+    // R51. The lost cluster may have freed or cancelled the key, unless a step had acted or waited by then.
     if is_worker
         && function.wanted < losses::loss(state).floor
         && !head.terms.has_waited()
         && !steps::has_finished_one(state, tenant, &head.terms, now)
-        && !(function.progress.is_promised && backup_calls::is_trusted(state, head))
+        && !is_wanted()
         && !planted!(RestoredCallResumed)
     {
         return Err(Held::Restored);
