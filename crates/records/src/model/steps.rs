@@ -95,7 +95,7 @@ impl Model {
         let is_known = self.records.get(step).is_some_and(|record| record.cleared >= self.loss.floor);
         let steps = grant.steps.as_ref()?;
         let since = grant.method?.first_at;
-        (steps.follows_loss && !is_known && !self.is_new(grant)).then_some(since)
+        (steps.follows_loss && !is_known && !self.is_new(grant) && !self.stood_still(grant)).then_some(since)
     }
 
     pub(super) fn enlist(&mut self, step: &RecordRef, of: &StepOf) {

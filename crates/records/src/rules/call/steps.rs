@@ -174,14 +174,16 @@ pub(crate) fn gap(state: &impl State, of: &StepOf, tenant: &Tenant, head: Option
     let globals = state.globals();
     let is_known =
         !Standing::of(head, now, globals).is_gone() && head.is_some_and(|head| head.cleared >= loss(state).floor);
-    let terms = state.load(&of.request.within(tenant))?.terms.clone();
-    if !terms.steps.as_ref()?.is_incomplete {
+    let request = state.load(&of.request.within(tenant))?;
+    let terms = &request.terms;
+    // R86: the statement may have come during this attempt.
+    if !terms.steps.as_ref()?.is_incomplete || backup_calls::is_trusted(state, &request) {
         return None;
     }
     let (quarantine, start) = (Gap::of(state), terms.recovery.map(|recovery| recovery.first_at));
     let is_remembered = quarantine.is_some() || !planted!(LostStepsForgotten);
     let gap = Gap { start, end: quarantine.map_or(now, |gap| gap.end), new_after: None };
-    (!is_known && is_remembered && !is_proven_new(state, &terms)).then_some(gap)
+    (!is_known && is_remembered && !is_proven_new(state, terms)).then_some(gap)
 }
 
 /// Adds a step that may act to its request, which has begun from then on.
