@@ -282,7 +282,8 @@ final class Exchange implements AsyncListener {
             return new StatusRules.Decision(
                     hadNoEffect ? StatusRules.Meaning.RELEASED : StatusRules.Meaning.FAILED, false);
         }
-        if (relaysError() || swallowedError()) {
+        boolean isAcceptedCall = StatusRules.isAcceptedCall(response.getStatus(), response.headers());
+        if ((relaysError() && !isAcceptedCall) || swallowedError()) {
             return new StatusRules.Decision(StatusRules.Meaning.IN_FLIGHT, false);
         }
         boolean recovering = claim.isRecovering() && !hasReadReceipt;

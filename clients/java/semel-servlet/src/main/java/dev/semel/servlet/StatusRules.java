@@ -106,7 +106,7 @@ record StatusRules(Settings settings, RequestHead request) {
     }
 
     /** A pending call's own record guards its effects, and each retry must reach that to learn the result. */
-    private static boolean isAcceptedCall(int status, Headers headers) {
+    static boolean isAcceptedCall(int status, Headers headers) {
         return status == Rules.CALL_ACCEPTED_STATUS
                 && headers.lines(Rules.HEADER_ERROR).equals(List.of(Rules.CALL_ACCEPTED_CODE));
     }
