@@ -72,6 +72,20 @@ func wasCancelled(err error) bool {
 	return e.Code == CodeExpired && e.Reason == reasonCancelled
 }
 
+// An Activity tells the open calls of a durable function apart.
+type Activity string
+
+const (
+	// ActivityQueued means that no attempt is running, and that a worker will take the call.
+	ActivityQueued Activity = "queued"
+	// ActivityRunning means that an attempt is running.
+	ActivityRunning Activity = "running"
+	// ActivityWaiting means that a step has returned [Later].
+	ActivityWaiting Activity = "waiting"
+	// ActivityHeld means that the call needs a person.
+	ActivityHeld Activity = "held"
+)
+
 // Error is the error type of this package.
 type Error struct {
 	Code    Code

@@ -41,11 +41,6 @@ type labelSet struct {
 	sentReplaced int
 }
 
-type label struct {
-	Name  string `json:"name"`
-	Value string `json:"value"`
-}
-
 func (s *labelSet) add(o *owner, name, value string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -62,20 +62,6 @@ type KeyStatus struct {
 	Call *CallStatus
 }
 
-// An Activity tells the open calls of a durable function apart.
-type Activity string
-
-const (
-	// ActivityQueued means that no attempt is running, and that a worker will take the call.
-	ActivityQueued Activity = "queued"
-	// ActivityRunning means that an attempt is running.
-	ActivityRunning Activity = "running"
-	// ActivityWaiting means that a step has returned [Later].
-	ActivityWaiting Activity = "waiting"
-	// ActivityHeld means that the call needs a person.
-	ActivityHeld Activity = "held"
-)
-
 // CallStatus describes an open call of a durable function.
 type CallStatus struct {
 	_ struct{} // Rules out unkeyed literals, so that fields can be added.

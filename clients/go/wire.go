@@ -89,6 +89,11 @@ type stepOf struct {
 	Each           bool              `json:"each,omitempty"`
 }
 
+type label struct {
+	Name  string `json:"name"`
+	Value string `json:"value"`
+}
+
 // A link makes a step stand for a call inside its request.
 type link struct {
 	Call   RecordID `json:"call,omitzero"`
