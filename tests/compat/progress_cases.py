@@ -136,8 +136,9 @@ def release(node: Running, claim: Json) -> None:
 
 def resume(node: Running, claim: Json) -> Json:
     until(lambda: due(node, claim), "the call to be due")
-    within([], due(node, claim, supports=[]), "due for a worker without a context hook")
     resuming = claim | {"resumes": True, "kept_request": None, "context": None}
+    without_hook = node.call("claim", resuming | {"supports": []}, node.tokens.get(WORKER))
+    within({"answer": "indeterminate", "held": "unsupported"}, without_hook, "a worker without a context hook")
     grant = node.call("claim", resuming, node.tokens.get(WORKER))
     within({"answer": "new", "kept_request": KEPT, "context": CONTEXT}, grant)
     return dict(grant)
