@@ -7,8 +7,6 @@ use tonic_prost_build::Config;
 
 /// The fields of `ClaimAnswer` up to this number depend on the kind of answer, and `json::claim` writes them.
 const CLAIM_KIND_FIELDS: u32 = 22;
-/// Later fields that releases have sent even when unset, so clients may rely on them.
-const ALWAYS_SENT: [&str; 3] = ["semel.v1.Step.waits_for", "semel.v1.Step.actions", "semel.v1.Step.downstream_key"];
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=proto");
@@ -112,7 +110,7 @@ fn conversion(field: &FieldDescriptor) -> Option<String> {
     Some(format!(r#"with = "crate::json::field::{adapter}""#))
 }
 
-/// A field without a value is null. One whose comment says "Since" is left out instead, so other answers stay the same.
+/// A field without a value is null. One whose comment says "Omitted if unset." is left out instead.
 fn omission(field: &FieldDescriptor) -> Option<String> {
     if field.parent_message().name() == "ClaimAnswer" && field.number() <= CLAIM_KIND_FIELDS {
         return Some("skip".to_owned());
@@ -121,11 +119,11 @@ fn omission(field: &FieldDescriptor) -> Option<String> {
     let locations = &file.file_descriptor_proto().source_code_info.as_ref()?.location;
     let comment = locations.iter().find(|location| location.path == field.path())?.leading_comments();
     let is_unset = match field {
-        _ if ALWAYS_SENT.contains(&field.full_name()) => return None,
         _ if field.is_map() => "std::collections::BTreeMap::is_empty",
         _ if field.is_list() => "Vec::is_empty",
         _ if field.supports_presence() => "Option::is_none",
         _ => return None,
     };
-    comment.split_whitespace().any(|word| word == "Since").then(|| format!(r#"skip_serializing_if = "{is_unset}""#))
+    let comment = comment.split_whitespace().collect::<Vec<_>>().join(" ");
+    comment.contains("Omitted if unset.").then(|| format!(r#"skip_serializing_if = "{is_unset}""#))
 }

@@ -159,7 +159,7 @@ Start the nodes at their new addresses first. If a majority has moved, name them
     /// waiting or only started then go on, also if they are already held.
     ///
     /// If the statement is false, a `once` step can run twice. It covers all tenants and can't be withdrawn. The next
-    /// restore with a gap resets it. The backup must be from release 0.7.0 or later.
+    /// restore with a gap resets it.
     #[command(after_help = "Example: semel cluster trust-calls")]
     TrustCalls {
         #[command(flatten)]

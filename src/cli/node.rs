@@ -101,7 +101,8 @@ pub(super) struct Serve {
     /// Print the effective configuration with comments, and exit: with status 2 if it is invalid.
     #[arg(long)]
     print_config: bool,
-    /// Run as the only node, from variables alone: it initializes and maintains itself. See docs/operations/one-host.md.
+    /// Run as the only node, from variables alone: it initializes and maintains itself. See
+    /// docs/operations/deployment.md.
     #[arg(long, env = "SEMEL_SINGLE_NODE", conflicts_with = "config", value_parser = Plain(clap::builder::BoolishValueParser::new()))]
     single_node: bool,
     /// Id of this node.

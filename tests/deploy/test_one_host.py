@@ -1,4 +1,4 @@
-"""Follows docs/operations/one-host.md on the hosts of `hosts.py`. test_deb.py runs the units under systemd."""
+"""Follows docs/operations/deployment.md on the hosts of `hosts.py`. test_deb.py runs the units under systemd."""
 
 import itertools
 import json

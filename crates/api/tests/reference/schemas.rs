@@ -16,6 +16,8 @@ use crate::{
 
 /// Messages used in both directions. Their request form has the suffix `Input`.
 const TWO_WAY: [&str; 4] = ["RecordId", "Fingerprint", "Outcome", "Policy"];
+/// Marks a field that a response leaves out instead of sending null.
+const OMITTED: &str = "Omitted if unset.";
 
 /// A request may omit members and must not add any. A response lists every member, and later releases may add more.
 #[derive(Clone, Copy, PartialEq)]
@@ -58,9 +60,9 @@ impl Schemas<'_> {
                 merge(&mut member, constraints::field(name, field.name()));
             } else if field.proto3_optional() {
                 member = nullable(member);
-                // A claim's answer has only the members of its kind, and later additions appear only if set.
-                required.extend((name != "ClaimAnswer" && !comment.contains(" Since ")).then_some(field.name()));
-            } else if field.oneof_index.is_none() && !comment.contains(" Since ") {
+                // A claim's answer has only the members of its kind, and a marked member appears only if set.
+                required.extend((name != "ClaimAnswer" && !comment.contains(OMITTED)).then_some(field.name()));
+            } else if field.oneof_index.is_none() && !comment.contains(OMITTED) {
                 required.push(field.name());
             }
             member["description"] = comment.into();

@@ -1,4 +1,4 @@
-//! Keeps gateways behind the proxy from repeating a request (docs/guides/proxy-topology.md).
+//! Keeps gateways behind the proxy from repeating a request.
 //!
 //! Go's `net/http` sends a request without a body again when a reused connection drops, if it has one of two headers.
 
