@@ -7,7 +7,7 @@ import sys
 from durable import Api, Call
 from kit import ROOT, Sandbox, start_dev
 
-GUIDE = (ROOT / "docs/guides/resolvers.md").read_text("utf-8")
+GUIDE = (ROOT / "docs/operations/settling.md").read_text("utf-8")
 
 
 def test_the_guides_resolver_finds_a_step_by_the_labels_of_its_call(box: Sandbox) -> None:
@@ -16,7 +16,7 @@ def test_the_guides_resolver_finds_a_step_by_the_labels_of_its_call(box: Sandbox
     for call in [charged, uncharged, unlabelled]:
         call.fail_step("charge", may_have_acted=True)
         call.fail()
-    (box.dir / "resolver.py").write_text(re.findall(r"```python\n(.*?)```", GUIDE, re.DOTALL)[0])
+    (box.dir / "resolver.py").write_text(re.findall(r"```python\n(# resolver.py\n.*?)```", GUIDE, re.DOTALL)[0])
     (box.dir / "ledger.txt").write_text("7\n")
     command = f"tee question-$$.json | {sys.executable} resolver.py | tee answer-$$.json"
     for flags in [["--dry-run"], []]:

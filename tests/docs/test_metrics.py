@@ -89,7 +89,7 @@ class Alerts(unittest.TestCase):
         self.names = re.findall(r"^      - alert: (\w+)$", self.text, re.M)
 
     def test_each_has_its_heading_its_runbook_and_its_test(self) -> None:
-        headings = re.findall(r"^## (Semel\w+)$", RUNBOOK, re.M)
+        headings = re.findall(r"^### (Semel\w+)$", RUNBOOK, re.M)
         self.assertEqual(sorted(headings), sorted(self.names))
         tests = "".join(path.read_text("utf-8") for path in ALERTS.parent.glob("*_test.yml"))
         for name in self.names:
