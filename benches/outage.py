@@ -4,7 +4,7 @@
     SEMEL_BIN=target/release/semel python3 benches/outage.py backlog 10000 100000 [--speed 0.2]
 
 `provider` runs outage_shop.py through an outage of so many seconds. `backlog` leaves so many due calls of 50
-functions on a new node, and drains them with 20 workers. docs/reference/benchmarks.md has the method and the results.
+functions on a new node, and drains them with 20 workers. docs/performance.md has the method and the results.
 """
 
 import argparse

@@ -64,7 +64,7 @@ def test_manifests_do_not_change_with_time():
 
 def test_a_node_serves_with_the_files_of_cert_manager(box):
     need_tools("openssl")
-    kinds = render(EVERYTHING, "--values=-", input=manual("kubernetes", "Certificates, keys and tokens", "yaml")[0])
+    kinds = render(EVERYTHING, "--values=-", input=manual("deployment", "Renew the Secrets", "yaml")[0])
     box.run("certs", "--out=ca", "--node=1=unused")
     secrets = {}
     for spec in (item["spec"] for item in kinds["Certificate"]):

@@ -85,7 +85,7 @@ class Compose:
 def test_the_manual(tmp_path, image, network):
     need_tools("docker-compose")
     compose = Compose(tmp_path, image, network)
-    setup, [restore] = (block.replace("\\\n", "").splitlines() for block in manual("install", "Docker Compose"))
+    setup, [restore] = (block.replace("\\\n", "").splitlines() for block in manual("deployment", "Docker Compose"))
 
     def answer(key):
         return json.loads(compose.run("cli", "claim", "charge", key, "--token=@acme.token", "--json"))["answer"]

@@ -11,7 +11,7 @@ from kubelet import CORE
 from shell import manual, until
 
 ACCOUNT = "/var/run/secrets/kubernetes.io/serviceaccount"
-RENEWAL = "Certificates, keys and tokens"
+RENEWAL = "Renew the Secrets"
 
 
 class Terminal:
@@ -25,12 +25,12 @@ class Terminal:
         return self.box.run("-eo", "pipefail", "-c", script, binary="bash", status=status)
 
     def follow(self, heading, block=0, status=0):
-        return self.sh(manual("kubernetes", heading)[block].replace(" --wait", ""), status)
+        return self.sh(manual("deployment", heading)[block].replace(" --wait", ""), status)
 
     def upgrade(self, status=0, **values):
         path = self.box.dir / "semel-cluster/values.yaml"
         path.write_text(yaml.safe_dump(yaml.safe_load(path.read_text()) | values))
-        return self.follow("Upgrade", status=status)
+        return self.follow("Upgrade the chart", status=status)
 
     def nodes(self):
         path = f"{CORE}/pods?labelSelector=app.kubernetes.io/component=node"
@@ -44,10 +44,10 @@ def install(site):
     metadata = {"name": "disks", "annotations": {"storageclass.kubernetes.io/is-default-class": "true"}}
     disks = {"metadata": metadata, "provisioner": "test", "allowVolumeExpansion": True}
     site.api.call("POST", "/apis/storage.k8s.io/v1/storageclasses", disks)
-    site.follow("Install")
+    site.follow("Install the chart")
     site.sh("kubectl label namespace semel pod-security.kubernetes.io/enforce=restricted")
-    site.follow("Install", 1)
-    site.upgrade(**yaml.safe_load(manual("kubernetes", "Add the proxy and the reconciler", "yaml")[0]))
+    site.follow("Install the chart", 1)
+    site.upgrade(**yaml.safe_load(manual("deployment", "Add the proxy and the reconciler", "yaml")[0]))
     secrets = site.secrets()
     for pod in until(lambda: len(pods := site.api.items(f"{CORE}/pods")) == 7 and pods, "all pods"):
         assert ACCOUNT not in json.dumps(pod)
@@ -76,7 +76,7 @@ def grow_the_volumes(site):
 
 
 def accept_service_accounts(site):
-    [config] = manual("identity-providers", "Kubernetes", "toml")
+    [config] = manual("security", "Kubernetes", "toml")
     site.upgrade(config=config)
     site.sh("kubectl -n semel delete pod semel-3")
     until(lambda: ACCOUNT in json.dumps(site.nodes()[2]["spec"]["containers"][0]["volumeMounts"]), "the mount")
@@ -104,8 +104,8 @@ def sync_like_argo_cd(site):
 def test_the_secrets_follow_the_directory(network):
     need_tools("helm", "kubectl")
     site = Terminal(network)
-    site.follow("Install")
-    site.follow("Install", 1)
+    site.follow("Install the chart")
+    site.follow("Install the chart", 1)
     # No pod runs here, so a rollout would never finish.
     script = f'#!/bin/sh\n[ "$3 $4" = "rollout status" ] || PATH={network.env["PATH"]} exec kubectl "$@"\n'
     (network.dir / "bin").mkdir()

@@ -1,4 +1,4 @@
-"""Follows docs/operations/cluster.md on three hosts."""
+"""Follows docs/operations/deployment.md on three hosts."""
 
 import json
 import re
@@ -25,7 +25,7 @@ class Site:
         self.hosts = [Host(network, f"semel-{n}.example", network.attach()) for n in (1, 2, 3)]
         network.publish([(host.name, host.address) for host in self.hosts])
         self.dir, self.sh = self.laptop.dir / "home/semel-cluster", self.laptop.sh
-        write, self.install, self.init, self.check = manual("cluster", "Set it up")
+        write, self.install, self.init, self.check = manual("deployment", "Three nodes")
         self.sh(write, **self.s3)
         for path in self.dir.glob("node-*/semel.toml"):
             path.write_text(path.read_text() + STEADY)
@@ -34,7 +34,7 @@ class Site:
             host.start()
 
     def follow(self, heading, block=0, **options):
-        return self.sh(ADMIN + manual("cluster", heading)[block], **options)
+        return self.sh(ADMIN + manual("deployment", heading)[block], **options)
 
     def renew(self, heading="Keep the nodes current"):
         """The commands that a renewal prints, but for the final `semel doctor`."""

@@ -1,4 +1,4 @@
-"""Follows docs/operations/kubernetes.md from the install to a restore."""
+"""Follows docs/operations/deployment.md from the install to a restore."""
 
 import json
 import re
@@ -77,7 +77,7 @@ class Site:
             self.check()
 
     def follow(self, heading, block=0):
-        return self.sh(manual("kubernetes", heading)[block])
+        return self.sh(manual("deployment", heading)[block])
 
     def check(self):
         self.kubelet.raise_errors()
@@ -127,11 +127,11 @@ class Site:
 
 
 def install(site):
-    site.follow("Install")
+    site.follow("Install the chart")
     assert not [name for name in site.kubelet.secret("semel-tls") if "ca-key" in name]
     site.sh("kubectl label namespace semel pod-security.kubernetes.io/enforce=restricted")
     site.values = yaml.safe_load((site.directory / "semel-cluster/values.yaml").read_text())
-    site.follow("Install", 1)
+    site.follow("Install the chart", 1)
     assert [site.status(pod)["node_id"] for pod in NODES] == [1, 2, 3]
     assert len({pod["spec"]["nodeName"] for pod in site.nodes()}) == 3
     assert "level" in json.loads((site.directory / "pods/by-name/semel-1/log").read_text().splitlines()[0])
@@ -140,8 +140,8 @@ def install(site):
 
 def add_proxy_and_reconciler(site):
     before = site.addresses()
-    site.values.update(yaml.safe_load(manual("kubernetes", "Add the proxy and the reconciler", "yaml")[0]))
-    site.follow("Upgrade")
+    site.values.update(yaml.safe_load(manual("deployment", "Add the proxy and the reconciler", "yaml")[0]))
+    site.follow("Upgrade the chart")
     assert site.addresses() == before
     assert site.until(lambda: site.order("first"), "the proxy's name") == (200, "receipt for first")
     assert "outcome_indeterminate" in site.order("crash")[1]

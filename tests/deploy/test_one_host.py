@@ -40,7 +40,7 @@ def run_start(host, script):
 
 
 def set_up(host, backup=S3_BACKUP, name=None, **env):
-    _, setup, start = manual("one-host", "Start it")[0].replace("\\\n", "").splitlines()
+    _, setup, start = manual("deployment", "One host")[0].replace("\\\n", "").splitlines()
     assert start in host.sh(setup.replace(S3_BACKUP, backup).replace(host.name, name or host.name), **env).stdout
     return start
 
@@ -99,7 +99,7 @@ def test_a_year_without_chores(network):
     host.sh(ADMIN + "semel backup --now")
     host.erase()
     host.sh(f"mkdir /etc/semel; cp -a copy {SETUP}")
-    assert "replaces a lost one" in run_start(host, manual("one-host", "If the host is lost")[0]).stderr
+    assert "replaces a lost one" in run_start(host, manual("deployment", "If the host is lost")[0]).stderr
     assert host.sh(order).stdout == outcome
 
     # A host that was off for longer than its certificates last says so, and the timer repairs it.
@@ -181,7 +181,7 @@ def test_growing_to_three_nodes_under_load_loses_no_key(network, name):
     with ThreadPoolExecutor() as pool:
         workers = [pool.submit(work) for _ in range(4)]
         try:
-            printed = first.sh(manual("one-host", "Grow to three nodes")[0]).stdout
+            printed = first.sh(manual("deployment", "Grow to three nodes")[0]).stdout
             *steps, doctor = printed.partition("Next:\n")[2].splitlines()
             for path in first.dir.glob("etc/semel/setup/node-[23]/semel.toml"):
                 path.write_text(path.read_text() + STEADY)

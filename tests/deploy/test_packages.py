@@ -68,7 +68,7 @@ def test_the_unit_is_hardened():
 def test_deployment_files_name_this_version(checkout):
     version = run(checkout / "semel", "--version").split()[1]
     assert f'appVersion: "{version}"' in (CHART / "Chart.yaml").read_text()
-    for path in ("deploy/Dockerfile", "deploy/compose/compose.yaml", "docs/operations/install.md"):
+    for path in ("deploy/Dockerfile", "deploy/compose/compose.yaml", "docs/operations/deployment.md"):
         assert set(re.findall(r"localhost/semel:([\w.-]+)", (ROOT / path).read_text())) == {version}
 
 

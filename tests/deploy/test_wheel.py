@@ -16,7 +16,7 @@ def test_from_install_to_uninstall(box, checkout, tmp_path, capsys):
     semel, pip, python = (tmp_path / "venv/bin" / name for name in ("semel", "pip", "python"))
     start = time.monotonic()
     activate = f". '{tmp_path}/venv/bin/activate'; export PIP_NO_INDEX=1\n"
-    run("bash", "-ec", activate + manual("install", "Wheel")[0], cwd=checkout)
+    run("bash", "-ec", activate + manual("deployment", "Wheel")[0], cwd=checkout)
     endpoint = start_dev(box, binary=semel).url
     job = [semel, "run", "--endpoint", endpoint, "report", "monday", "--", "date", "+%N"]
     first = run(*job)

@@ -11,7 +11,7 @@ port 3000 is the page's own, or else a service that counts the orders it is sent
 node, or the three, that its first comment asks for: `<!-- console: dev -->`, `<!-- console: dev --nodes 3 -->`, `none`, or
 `shared`: a node that several pages share, each as a tenant of its own, for those that use `semel` alone.
 
-    python3 tests/docs/console.py --write docs/concepts/states.md     # puts in what is printed now
+    python3 tests/docs/console.py --write docs/concepts/how-it-works.md     # puts in what is printed now
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""docs/operations/identity-providers.md, with the real binary and a mock issuer on loopback."""
+"""docs/operations/security.md, with the real binary and a mock issuer on loopback."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from kit import ROOT, Node, Sandbox, until
 from mock_issuer import DISCOVERY, MockIssuer, SigningKey
 
-PAGE = (ROOT / "docs/operations/identity-providers.md").read_text("utf-8")
+PAGE = (ROOT / "docs/operations/security.md").read_text("utf-8")
 RULE = 'subject = "billing"\npermissions = ["claim"]'
 KEY = SigningKey("one")
 
@@ -113,7 +113,7 @@ class IdentityProviders(unittest.TestCase):
     def test_the_five_configurations_on_one_node(self) -> None:
         mock = self.https_mock()
         self.box.env["SSL_CERT_FILE"] = "ca.crt"
-        config = "".join(re.findall(r"^```toml\n(.*?)^```$", PAGE, re.M | re.S))
+        config = "".join(re.findall(r"^```toml\n(\[\[auth\.issuer\]\].*?)^```$", PAGE, re.M | re.S))
         config = re.sub(r'^(issuer|jwks_url) = "https://[^/"]+', rf'\1 = "{mock.url}', config, flags=re.M)
         config = config.replace("/var/run/secrets/kubernetes.io/serviceaccount/", "")
         # All have the same `kid`, so that a mix-up of issuers would show.

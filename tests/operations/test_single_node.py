@@ -9,7 +9,7 @@ import pytest
 from deployment import Node, eventually
 from kit import ROOT, SEMEL, request, s3_variables, start_s3
 
-PAGE = (ROOT / "docs/operations/deployment.md").read_text().partition("## On a platform")[2]
+PAGE = (ROOT / "docs/operations/deployment.md").read_text().partition("## On a platform")[2].partition("\n## ")[0]
 VARIABLES, SECRETS, RESTORE = re.findall(r"```(?:sh|ini)\n(.*?)```", PAGE, re.S)
 
 
