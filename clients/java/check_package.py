@@ -73,8 +73,7 @@ class Fragments {
 
 
 def blocks(language: str) -> list[str]:
-    pages = (HERE / "README.md").read_text() + (HERE.parents[1] / "docs/sdks/java.md").read_text()
-    return re.findall(rf"```{language}\n(.*?)```", pages, re.DOTALL)
+    return re.findall(rf"```{language}\n(.*?)```", (HERE / "README.md").read_text(), re.DOTALL)
 
 
 def maven(directory: Path, *arguments: str) -> None:
@@ -119,12 +118,13 @@ def check_release(group: Path) -> None:
 
 
 def main(root: Path) -> None:
-    (dependency,) = blocks("xml")
-    shop, quickstart = (text for text in blocks("java") if "public class" in text)
+    (starter,) = re.findall(r"<dependency><groupId>dev.semel<.*", blocks("xml")[0])
+    # The third program is the checkout, which tests/docs/start runs.
+    shop, welcome, _ = (text for text in blocks("java") if "public class" in text)
     fragments = [text for text in blocks("java") if "public class" not in text]
-    starter = dependency.replace("semel-client", "semel-spring-boot-starter")
+    dependency = starter.replace("semel-spring-boot-starter", "semel-client")
     check_release(build_release(root))
-    plain = project(root / "plain", POM % ("", dependency), {"Quickstart.java": quickstart})
+    plain = project(root / "plain", POM % ("", dependency), {"Welcome.java": welcome})
     members = "".join(text for text in fragments if text.startswith("@"))
     statements = "".join(text for text in fragments if not text.startswith("@"))
     sources = {"Shop.java": shop, "Fragments.java": FRAGMENTS % (members, statements)}
@@ -133,16 +133,15 @@ def main(root: Path) -> None:
 
     with Sandbox(root) as box:
         os.environ["SEMEL_ENDPOINT"] = start_dev(box).url
-        printed = [subprocess.check_output([*plain, "Quickstart"], text=True) for _ in range(2)]
-        assert printed == ["ch_1 replayed=false\n", "ch_1 replayed=true\n"], printed
+        printed = [subprocess.check_output([*plain, "Welcome"], text=True) for _ in range(2)]
+        assert printed == ["sending to ann@example.com\nmail-1\n", "mail-1\n"], printed
 
         os.environ["MANAGEMENT_ENDPOINT_HEALTH_SHOWDETAILS"] = "always"
         port = box.port()
-        url = box.serve(
-            port, *spring, "example.Shop", "--server.address=127.0.0.1", f"--server.port={port}", **os.environ
-        )
-        first, retry = (request(f"{url}/orders", {"item": "pizza"}, headers={"Idempotency-Key": "7"}) for _ in range(2))
-        assert "pizza" in first.text and retry.text == first.text, (first, retry)
+        url = box.serve(port, *spring, "shop.Shop", "--server.address=127.0.0.1", f"--server.port={port}", **os.environ)
+        headers = {"Idempotency-Key": "7", "X-User": "ann"}
+        first, retry = (request(f"{url}/orders", {"item": "pizza"}, headers=headers) for _ in range(2))
+        assert first.json() == retry.json() == {"order": 1}, (first, retry)
         assert retry.headers["Idempotent-Replayed"] == "true"
         assert '"status":"UP"' in request(f"{url}/actuator/health/semel").text
     print("java: the README's examples work with the installed jars")

@@ -9,7 +9,8 @@ line is a comment with a file name is saved under that name first.
 A command `semel dev …` or `semel proxy …` goes on in the background, until a `kill %1` where there is one; its page line ends in ` &` or not. A proxy's upstream on
 port 3000 is the page's own, or else a service that counts the orders it is sent. Everything else of a page has the
 node, or the three, that its first comment asks for: `<!-- console: dev -->`, `<!-- console: dev --nodes 3 -->`, `none`, or
-`shared`: a node that several pages share, each as a tenant of its own, for those that use `semel` alone.
+`shared`: a node that several pages share, each as a tenant of its own, for those that use `semel` alone. Blocks above that comment
+are left to the tests in start/.
 
     python3 tests/docs/console.py --write docs/concepts/how-it-works.md     # puts in what is printed now
 """
@@ -97,6 +98,7 @@ class Page:
         setting = re.search(r"<!-- console: (.*?) -->", self.text)
         assert setting, f"{path} doesn't say what its blocks run against: <!-- console: dev -->"
         self.setting = setting.group(1)
+        self.start_of_page, self.text = self.text[: setting.start()], self.text[setting.start() :]
         if self.setting == "shared":
             assert "curl" not in self.text, f"{path} would meet other pages' records"
             self.shared = shared or Node()
@@ -400,7 +402,7 @@ def write(path: Path) -> None:
     finally:
         page.close()
     replaced = iter(written)
-    path.write_text(BLOCK.sub(lambda _: next(replaced), page.text), "utf-8")
+    path.write_text(page.start_of_page + BLOCK.sub(lambda _: next(replaced), page.text), "utf-8")
 
 
 if __name__ == "__main__":

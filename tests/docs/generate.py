@@ -83,7 +83,7 @@ def configuration() -> str:
     page = heading("Configuration", "`semel serve --print-config`")
     page += (
         "`semel serve --config FILE` reads these TOML keys. [Flags and variables](cli.md#semel-serve) override them.\n"
-        "See also the [example](../../examples/semel.toml), [policies](policies.md) and the [proxy](proxy.md).\n\n"
+        "See also the [example](../../examples/semel.toml), [policies](policies.md) and the [proxy](../proxy.md).\n\n"
     )
     columns = table("Key", "Default", "Meaning")
     page += "## Top level\n\n" + columns

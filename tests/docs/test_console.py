@@ -13,8 +13,8 @@ import console  # noqa: E402
 from tests.node import WithNode  # noqa: E402
 
 PAGES_AT_ONCE = 4
-# The tests in start/ run the pages of docs/start.
-DOCS = [page for page in sorted((console.ROOT / "docs").rglob("*.md")) if page.parent.name != "start"]
+# The tests in start/ run the Rust page.
+DOCS = [page for page in sorted((console.ROOT / "docs").rglob("*.md")) if page.name != "rust.md"]
 
 
 class Console(WithNode):

@@ -31,7 +31,8 @@ class Manual(unittest.TestCase):
         self.assertEqual(pages - listed, set(), "add these to docs/README.md")
 
     def test_rust_code_is_an_excerpt_of_a_doc_test(self) -> None:
-        text = "".join((DOCS / folder / "rust.md").read_text("utf-8") for folder in ("reference", "sdks"))
+        # The tests in start/ build the blocks that a reader saves as files.
+        text = re.sub(r"as `\S+`:\n\n```rust\n.*?^```$", "", (DOCS / "rust.md").read_text("utf-8"), flags=re.M | re.S)
         blocks = re.findall(r"^(?:<!-- excerpt: (\S+) -->\n)?```rust\n(.*?)^```$", text, re.M | re.S)
         self.assertTrue(blocks)
         for source, code in blocks:

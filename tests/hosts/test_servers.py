@@ -118,7 +118,7 @@ def test_an_idle_celery_child_takes_no_call_while_it_exits(shop):
 @pytest.mark.slow
 @pytest.mark.parametrize("leaves_a_connection", [False, True])
 def test_the_start_page_on_postgresql_with_preload(shop, box, leaves_a_connection):
-    program = files_of("docs/start/python.md")["shop.py"].replace("sqlite:///shop.db", "postgresql+psycopg://")
+    program = files_of("clients/python/README.md")["shop.py"].replace("sqlite:///shop.db", "postgresql+psycopg://")
     program = program.replace("8025", str(box.port()))
     box.file("page.py", program + "engine.connect().close()\n" * leaves_a_connection)
     shop.db.execute("CREATE TABLE orders (id serial, customer text, item text, cancelled boolean)")

@@ -97,7 +97,7 @@ class Page:
         self.mails, self.may_answer = queue.Queue(), threading.Event()
         provider, _ = start_mock(shop.box, lambda _: (200, json.dumps({"id": "ch_1", "status": self.status})))
         shop.box.env["PROVIDER_URL"] = f"http://{provider}"
-        build(shop, packages, files_of("docs/start/typescript.md")["shop.mts"].replace("8025", str(self.mail_port)))
+        build(shop, packages, files_of("clients/typescript/README.md")["shop.mts"].replace("8025", str(self.mail_port)))
         self.process = start(shop, "node shop.mjs")
 
     def start_mail_server(self):

@@ -1,4 +1,4 @@
-// `fetch` with one idempotency key for each intent. docs/guides/callers.md explains the rules.
+// `fetch` with one idempotency key for each intent. README.md explains the rules.
 
 import { type Attempt, attempt, combine, isCancelled, retryAfterMs, showsUse } from './attempt.js';
 import { checksumOf, isSameTarget, newKey, type SendInit, serialize } from './request.js';

@@ -216,10 +216,10 @@ describe('in Chromium', () => {
     assert.equal(route.sent.length, 0);
   });
 
-  test("the guide's example places one order", async () => {
+  test("the README's example places one order", async () => {
     const route = servers.route({ path: '/guide', faults: ['lose'] });
     const example = /```js\n(.*?)```/s
-      .exec(read('../../../docs/guides/callers.md'))[1]
+      .exec(read('../README.md'))[1]
       .replace(/import (.*) from 'semel-fetch'/, "const $1 = await import('/dist/index.js')")
       .replace('https://api.example.com/orders', route.url);
     const script = `return (async () => {

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import semel
 
-START_PAGE = Path(__file__).parents[3] / "docs/start/python.md"
+START_PAGE = Path(__file__).parents[1] / "README.md"
 
 BEFORE = """
 import inspect, sys
@@ -56,7 +56,8 @@ def run(program, directory=None):
 
 
 def test_the_start_page_patches_nothing_and_loads_no_middleware(client, tmp_path):
-    run(BEFORE + re.search(r"```python\n(.*?)```", START_PAGE.read_text(), re.DOTALL)[1] + AFTER, tmp_path)
+    shop = re.search(r"`shop.py`:\n\n```python\n(.*?)```", START_PAGE.read_text(), re.DOTALL)[1]
+    run(BEFORE + shop + AFTER, tmp_path)
 
 
 def test_a_new_process_restores_classes_that_load_lazily(client):

@@ -1,37 +1,34 @@
-"""The examples of the README and of the SDK's page are run, and print what those say."""
+"""The README's examples that need no framework are run."""
 
 from __future__ import annotations
 
-import contextlib
-import io
 import os
 import re
 import tempfile
 import unittest
 from pathlib import Path
+from unittest import mock
 
-from .node import ROOT, WithNode
+from .node import WithNode
 
 README = (Path(__file__).resolve().parents[1] / "README.md").read_text("utf-8")
-PAGES = README + (ROOT / "docs/sdks/python.md").read_text("utf-8")
+#: All but the blocks that a reader saves as files.
+EXAMPLES = re.findall(r"(?<!\.py`:)\n\n```python\n(.*?)^```", README, re.S | re.M)
 
 
 class Readme(WithNode):
     def test_the_examples(self) -> None:
-        blocks = re.findall(r"^```python\n(.*?)^```\n(?:\nIt prints\n\n```\n(.*?)^```\n)?", PAGES, re.S | re.M)
         # `check-package` runs this without any framework. test_docs.py runs the other examples too.
-        blocks = [one for one in blocks if not re.search(r"django|fastapi|flask|celery|powertools", one[0])]
-        self.assertEqual(len(blocks), 9)
+        blocks = [code for code in EXAMPLES if not re.search(r"django|flask", code)]
+        self.assertEqual(len(blocks), 3)
         directory = tempfile.TemporaryDirectory()
         self.addCleanup(directory.cleanup)
         self.addCleanup(os.chdir, os.getcwd())
         os.chdir(directory.name)
         names: dict = {}
-        for code, expected in blocks:
-            out = io.StringIO()
-            with contextlib.redirect_stdout(out):
-                exec(compile(code.replace("http://127.0.0.1:7171", self.node.endpoint), "README.md", "exec"), names)
-            self.assertEqual(out.getvalue(), expected)
+        with mock.patch.dict(os.environ, SEMEL_ENDPOINT=self.node.endpoint):
+            for code in blocks:
+                exec(compile(code, "README.md", "exec"), names)
         names["client"].close()
 
     def test_every_exception_is_in_the_table(self) -> None:
@@ -41,7 +38,7 @@ class Readme(WithNode):
             kind = getattr(semel, name)
             if isinstance(kind, type) and issubclass(kind, semel.SemelError) and kind is not semel.SemelError:
                 if name not in ("ConfigurationError", "ProtocolError", "NoEffect"):
-                    self.assertIn(f"`{name}`", PAGES)
+                    self.assertIn(f"`{name}`", README)
 
 
 if __name__ == "__main__":

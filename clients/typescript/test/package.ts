@@ -5,20 +5,19 @@ import { cpSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { test } from 'node:test';
 import { promisify } from 'node:util';
-import { createSchema, skipWithoutPostgres } from './postgres.js';
 import { BINARY, ROOT, startNode } from './server.js';
 
 const tarball = process.argv[2] ?? assert.fail('name the tarball');
 const project = dirname(tarball);
 const read = (path: string) => readFileSync(join(ROOT, path), 'utf8');
 const manifest = JSON.parse(read('clients/typescript/package.json'));
-const PAGES = ['clients/typescript/README.md', 'docs/sdks/typescript.md', 'docs/guides/queues.md'];
-const pages = PAGES.map(read).join('');
-const examples = [...pages.matchAll(/```ts\n(.*?)```(?:\n\n```text\n(.*?)```)?/gs)].map(
+const page = read('clients/typescript/README.md');
+/** All but the servers that a reader saves as files, which tests/docs/start runs. */
+const examples = [...page.matchAll(/(?<!\.mts`:)\n\n```ts\n(.*?)```(?:\n\n```text\n(.*?)```)?/gs)].map(
   ([, code = '', output = '']) => ({ code, output }),
 );
-/** The example that runs before any framework is installed. */
-const first = examples.find(({ code }) => code.startsWith("import { Semel } from 'semel';\n\n")) ?? assert.fail();
+/** The example that runs before any framework is installed, and what its first run prints. */
+const [, welcome = '', welcomeOutput] = /```js\n(.*?)```\n\n```console\n[^\n]*\n(.*?)\$ /s.exec(page) ?? assert.fail();
 
 const node = await startNode();
 const env: NodeJS.ProcessEnv = {
@@ -44,7 +43,7 @@ const install = (...packages: string[]) =>
 test('the tarball alone works from ESM and CommonJS', async () => {
   write('package.json', '{ "private": true }');
   await install(tarball);
-  assert.equal(await run('node', write('first.mjs', first.code)), first.output);
+  assert.equal(await run('node', write('first.mjs', welcome)), welcomeOutput);
   const code = "new (require('semel').Semel)().run({ operation: 'a', key: 'b', request: null }, () => 7)";
   assert.equal(await run('node', write('first.cjs', `${code}.then(({ value }) => console.log(value))`)), '7\n');
 });
@@ -76,14 +75,8 @@ test('the examples type-check, and every entry point loads in CommonJS', async (
   assert.equal(await run('node', '--print', "Object.keys(require('./all.cjs')).length"), `${entries.length}\n`);
 });
 
-for (const [index, { code, output }] of [...examples.entries()].filter(([, example]) => example !== first)) {
-  const usesPostgres = code.includes('DATABASE_URL');
-  test(`example ${index + 1} prints what the page says`, { skip: usesPostgres && skipWithoutPostgres }, async (t) => {
-    if (usesPostgres) {
-      const schema = await createSchema();
-      t.after(schema.drop);
-      env.DATABASE_URL = schema.url;
-    }
+for (const [index, { code, output }] of examples.entries()) {
+  test(`example ${index + 1} prints what the page says`, async () => {
     const printed = await run('node', `example${index}.mjs`);
     assert.equal(printed, output);
   });
@@ -97,7 +90,7 @@ function copyUnbuilt(to: string): void {
 test("pnpm installs an unbuilt folder with the README's command", async () => {
   copyUnbuilt('pnpm/semel/clients/typescript');
   write('pnpm/package.json', '{ "private": true }');
-  const command = /^.*pnpm add .*$/m.exec(pages)?.[0].replaceAll('/path/to', '.');
+  const command = /pnpm add [^`]*/.exec(page)?.[0].replaceAll('/path/to', '.');
   await run(
     'npx',
     '--yes',

@@ -1,7 +1,7 @@
-"""Follows a "Protect a checkout" page of docs/start as a reader would, in one shell.
+"""Follows the page of a language, or of the proxy, as a reader would, in one shell.
 
-The quickstart's sections are followed in the same way. To add a language, add its section there, and its page with the
-headings of `OUTLINE`. These blocks count, in the order of the page:
+To add a language, add its page to `LANGUAGES`, with the headings of `OUTLINE`. These blocks count in those sections,
+in the order of the page:
 
 - A block after a sentence that ends in "as `PATH`:" is saved as that file, relative to the shell's directory.
 - An `sh` block must succeed. A line that ends in `&` starts a server, and the page goes on once the port that is named
@@ -28,13 +28,15 @@ from pathlib import Path
 
 from kit import ROOT, SEMEL, Sandbox, until
 
-OUTLINE = ["Install", "Write the checkout", "Run it", "Crash-test it", "Next"]
-PAGES = sorted(
-    page for page in (ROOT / "docs/start").glob("*.md") if page.read_text().startswith("# Protect a checkout")
-)
+ROUTE = ["Protect a route", "Run a function once"]
+CHECKOUT = ["Write the checkout", "Run the checkout", "Crash-test it"]
+OUTLINE = ["Install", *ROUTE, *CHECKOUT]
+LANGUAGES = {name: ROOT / f"clients/{name}/README.md" for name in ("python", "typescript", "go", "java")}
+LANGUAGES["rust"] = ROOT / "docs/rust.md"
+PAGES = LANGUAGES | {"proxy": ROOT / "docs/proxy.md"}
 QUICK = "<!-- quick test -->"
-#: A node's three ports, the shop's, the mail server's, the proxy's and the provider's.
-PORTS = (7171, 7172, 7173, 8000, 8025, 8080, 8090)
+#: A node's three ports, the shop's, the route's, the mail server's, the proxy's and the provider's.
+PORTS = (7171, 7172, 7173, 8000, 8001, 8025, 8080, 8090)
 COMMAND_S_MAX = 3600
 ELEMENT = re.compile(r"^## ([^\n]*)$|(?:as\s`([^`\n]+)`:\n\n)?^```(\w*)\n(.*?)^```$", re.S | re.M)
 COMMAND = re.compile(r"^\$ (.*(?:\n> .*)*)\n((?:(?!\$ ).*\n)*)", re.M)
@@ -62,6 +64,18 @@ def blocks(page: Path) -> Iterator[Block]:
         section = heading or section
         if not heading:
             yield Block(section, file, language, text)
+
+
+def sections(name: str, *headings: str) -> list[Block]:
+    """The blocks below these headings of one of `PAGES`."""
+    return [block for block in blocks(PAGES[name]) if block.section in headings]
+
+
+def installation(name: str) -> list[Block]:
+    """What the checkout needs to be built, without the page's node."""
+    make_directory, *rest = sections(name, "Install", "Write the checkout")
+    make_directory.text = re.sub(r"semel dev .*\n", "", make_directory.text)
+    return [make_directory, *rest]
 
 
 class Reader:
@@ -119,6 +133,13 @@ class Reader:
                 pattern = "".join(r"(.*\n)*" if line == "…" else f"{shape(line)}\n" for line in expected.splitlines())
                 printed = "".join(f"{line}\n" for line in self.run(command.replace("\n> ", "\n")))
                 assert re.fullmatch(pattern, printed), f"$ {command}\nthe page says\n{expected}and it prints\n{printed}"
+
+    def follow_without_installing(self, page_blocks: list[Block]) -> None:
+        """Uses the tests' own Python packages instead."""
+        self.run(f"export PYTHONPATH='{ROOT}/clients/python/src'")
+        for block in page_blocks:
+            if "pip install" not in block.text:
+                self.follow(block)
 
     def wait_for_server(self, line: str) -> None:
         named = [number for number in re.findall(r"\b\d{4}\b", line) if number in self.ports]

@@ -8,8 +8,8 @@ from http.server import ThreadingHTTPServer
 import psycopg
 import pytest
 from aiosmtpd.controller import Controller
-from checkout import OUTLINE, Reader, blocks
-from kit import ROOT, WAIT_S, request, start_dev, start_postgres, until
+from checkout import Reader, installation
+from kit import WAIT_S, request, start_dev, start_postgres, until
 from test_python_providers import Provider
 
 pytestmark = pytest.mark.slow
@@ -29,10 +29,9 @@ class MailServer:
 
 def test_statuses_refused_connections_time_outs_and_a_shutdown(box):
     reader, node, database, port, mail = Reader(box), start_dev(box), start_postgres(box), box.port(), MailServer()
-    for block in blocks(ROOT / "docs/start/go.md"):
-        if block.section in OUTLINE[:2]:
-            block.text = block.text.replace("python3 -m venv .venv && .venv/bin/pip install aiosmtpd\n", "")
-            reader.follow(block)
+    for block in installation("go"):
+        block.text = block.text.replace("python3 -m venv .venv && .venv/bin/pip install aiosmtpd\n", "")
+        reader.follow(block)
     reader.run("go build")
     provider = box.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), Provider))
     threading.Thread(target=provider.serve_forever, daemon=True).start()

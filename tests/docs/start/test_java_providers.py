@@ -8,7 +8,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 from aiosmtpd.controller import Controller
-from checkout import OUTLINE, Reader, blocks
+from checkout import Reader, installation
 from kit import ROOT, WAIT_S, request, start_dev, until
 
 pytestmark = pytest.mark.slow
@@ -42,10 +42,9 @@ def start_shop(box, node):
     reader = Reader(box)
     # The page's own test may be building the SDK in the repository.
     sdk = shutil.copytree(ROOT / "clients/java", box.dir / "sdk", ignore=shutil.ignore_patterns("target"))
-    for block in blocks(ROOT / "docs/start/java.md"):
-        if block.section in OUTLINE[:2]:
-            block.text = block.text.replace("$REPO/clients/java", str(sdk))
-            reader.follow(block)
+    for block in installation("java"):
+        block.text = block.text.replace("$REPO/clients/java", str(sdk))
+        reader.follow(block)
     reader.run("mvn -q package dependency:copy-dependencies")
     provider = box.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), Provider))
     threading.Thread(target=provider.serve_forever, daemon=True).start()

@@ -9,8 +9,8 @@ from pathlib import Path
 import psycopg
 import pytest
 import test_python_providers as python
-from checkout import OUTLINE, Reader, blocks
-from kit import ROOT, WAIT_S, Sandbox, start_dev, start_postgres, until
+from checkout import Reader, installation
+from kit import WAIT_S, Sandbox, start_dev, start_postgres, until
 
 pytestmark = pytest.mark.slow
 
@@ -20,9 +20,8 @@ def built(tmp_path_factory):
     """The program, and the port of its mail server."""
     with Sandbox(tmp_path_factory.mktemp("page")) as box:
         reader = Reader(box)
-        for block in blocks(ROOT / "docs/start/rust.md"):
-            if block.section in OUTLINE[:2]:
-                reader.follow(block)
+        for block in installation("rust"):
+            reader.follow(block)
         reader.run("cargo build")
         yield Path(reader.run("pwd")[0], "target/debug/shop"), int(reader.ports["8025"])
 
