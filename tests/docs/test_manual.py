@@ -9,6 +9,7 @@ from pathlib import Path
 from test_links import PAGES, ROOT
 
 DOCS = ROOT / "docs"
+VERSION = re.compile(r"(?<![\d.])\d+\.\d+\.\d+(?!\.?\d)")
 
 
 def doc_tests(source: Path) -> list[str]:
@@ -43,6 +44,19 @@ class Manual(unittest.TestCase):
     def test_one_page_lists_the_statuses_that_free_a_key(self) -> None:
         pages = [page for page in PAGES if page.name != "CHANGELOG.md" and "421, 425" in page.read_text("utf-8")]
         self.assertEqual(pages, [DOCS / "reference" / "http-contract.md"])
+
+    def test_only_the_upgrade_page_names_a_release(self) -> None:
+        current = re.findall(r'^version = "(.*)"', (ROOT / "Cargo.toml").read_text("utf-8"), re.M)[0]
+        earlier = set(re.findall(r"^## (\d\S+)", (ROOT / "CHANGELOG.md").read_text("utf-8"), re.M)) - {current}
+        self.assertIn("0.1.0", earlier)
+        manual = {ROOT / "README.md", *DOCS.rglob("*.md"), *ROOT.glob("clients/*/README.md")}
+        for page in sorted(manual - {DOCS / "operations" / "upgrade.md"}):
+            text = page.read_text("utf-8")
+            # An install command needs the current version.
+            prose = re.sub(r"```.*?```|`[^`]*`", "", text, flags=re.S)
+            named = (set(VERSION.findall(text)) & earlier) | (set(VERSION.findall(prose)) & {current})
+            with self.subTest(page=page.relative_to(ROOT).as_posix()):
+                self.assertEqual([*named, *re.findall(r"feature\s+level\s+\d+", text)], [], "describe the present")
 
     def test_ratios_follow_from_their_rates(self) -> None:
         text = (DOCS / "performance.md").read_text("utf-8")
