@@ -57,7 +57,7 @@ def start(shop, command):
 
 @pytest.mark.parametrize("host", HOSTS)
 def test_every_checkout_finishes_once_through_a_kill_and_shutdowns(shop, packages, host):
-    [handler] = re.findall(r"```js\n(for \(const signal.*?)```", (SDK / "README.md").read_text(), re.S)
+    [handler] = re.findall(r"\n(for \(const signal.*?)```", (SDK / "README.md").read_text(), re.S)
     build(shop, packages, (HERE / "shop.mts").read_text() + handler)
     shutil.copy(HERE / "cluster.mjs", shop.box.dir)
     mode = {"exec_mode": "cluster", "instances": 2} if host == "pm2-cluster" else {}
