@@ -288,6 +288,7 @@ impl<S: State> Subject<'_, S> {
         is_left_alone
             && (matches!(standing, Standing::Indeterminate { .. }) || standing.is_abandoned(self.state.globals()))
             && !self.head.terms.started().iter().any(|step| !step.is_optional && is_open(step.name))
+            && self.head.terms.items().is_none_or(|items| items.open == 0)
             && !other_names::holds_an_open_step(self.state, self.record, self.head, self.now)
             && !links::awaits_inner_call(self.state, self.record, &self.head.terms, self.now)
     }
@@ -297,6 +298,7 @@ impl<S: State> Subject<'_, S> {
         triage.actions.push(Action::Completed);
         if terms.started().is_empty()
             && !terms.has_waited()
+            && terms.items().is_none_or(|items| items.finished() == 0)
             && !steps::is_passed_over(self.state, self.record, terms, self.now)
             && !links::has_inner_call(self.state, self.record, terms, self.now)
         {
