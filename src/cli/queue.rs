@@ -5,7 +5,11 @@ use std::collections::BTreeMap;
 use anyhow::Context;
 use clap::Args;
 use semel_api::settle::{self, Held, Quarantine, Selection, parse_time};
-use semel_core::{id::Time, json::Json, limits};
+use semel_core::{
+    id::{Operation, Time},
+    json::Json,
+    limits,
+};
 
 use super::{
     args::{Members, pair},
@@ -49,6 +53,10 @@ impl From<settle::Error> for Failure {
     }
 }
 
+pub(super) fn operation(name: Option<&str>) -> Result<Option<Operation>, Failure> {
+    name.map(Operation::parse).transpose().map_err(|error| Failure::Usage(format!("--operation: {error}")))
+}
+
 pub(super) fn held(record: &Json) -> Result<Held, Failure> {
     Ok(Held::from_json(record).context("the node listed a record that this version of semel can't read")?)
 }
@@ -77,13 +85,13 @@ pub(super) fn quarantine(node: &Node, mut query: Members) -> Result<Option<Quara
 fn for_each(
     node: &Node,
     query: impl Fn() -> Members,
-    selection: &Selection,
+    is_wanted: impl Fn(&Held) -> bool,
     mut take: impl FnMut(Held) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let mut cursor = None;
     loop {
         let (records, next) = page(node, query(), cursor.as_deref())?;
-        records.into_iter().filter(|record| selection.includes(record)).try_for_each(&mut take)?;
+        records.into_iter().filter(&is_wanted).try_for_each(&mut take)?;
         cursor = next;
         if cursor.is_none() {
             return Ok(());
@@ -91,9 +99,13 @@ fn for_each(
     }
 }
 
-pub(super) fn all(node: &Node, query: impl Fn() -> Members, selection: &Selection) -> Result<Vec<Held>, Failure> {
+pub(super) fn all(
+    node: &Node,
+    query: impl Fn() -> Members,
+    is_wanted: impl Fn(&Held) -> bool,
+) -> Result<Vec<Held>, Failure> {
     let mut records = Vec::new();
-    for_each(node, query, selection, |record| {
+    for_each(node, query, is_wanted, |record| {
         records.push(record);
         if records.len() > settle::RECORDS_MAX { Err(settle::Error::too_many_records().into()) } else { Ok(()) }
     })?;
@@ -105,7 +117,8 @@ pub(super) fn count(node: &Node, query: impl Fn() -> Members, selection: &Select
     /// Owners word their own reasons, so each record may have another.
     const GROUPS_MAX: usize = 200;
     let mut counts: BTreeMap<[String; 3], u32> = BTreeMap::new();
-    for_each(node, query, selection, |record| {
+    let is_wanted = |record: &Held| selection.includes(record);
+    for_each(node, query, is_wanted, |record| {
         let group = record.group();
         let mut names = [group.operation.to_string(), group.service, record.reason().to_owned()];
         if counts.len() >= GROUPS_MAX && !counts.contains_key(&names) {

@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::Context;
 use clap::Args;
-use semel_api::settle::{self, Selection};
+use semel_api::settle::{self, Held, Selection};
 use semel_core::{
     id::Uuid,
     json::{Json, Number},
@@ -347,7 +347,7 @@ const STATES: [&str; 4] = ["in_progress", "indeterminate", "completed", "expired
   semel list --state indeterminate --older 10m   # unfinished requests
   semel list --operation 'POST /v1/charges' --all --json
   semel list --count                             # what is held, and why
-  semel list --reason restored --csv > held.csv  # for `semel resolve --file`")]
+  semel list --needs-person --csv > held.csv     # for `semel resolve --file`")]
 pub(super) struct List {
     /// Tenant. Default: the token's tenant, or `default` without authentication.
     #[arg(long, env = "SEMEL_TENANT")]
@@ -459,6 +459,16 @@ impl List {
         }
     }
 
+    /// The rows of `--csv`. In the queue, a step goes by the operation and principal of its request too.
+    fn exported(mut self, node: &Node, selection: &Selection) -> Result<Vec<Held>, Failure> {
+        if !self.needs_person {
+            return queue::all(node, || self.query(), |record| selection.includes(record));
+        }
+        let (operation, principal) = (queue::operation(self.operation.take().as_deref())?, self.principal.take());
+        let is_wanted = |it: &Held| selection.includes(it) && it.belongs_to(operation.as_ref(), principal.as_deref());
+        Ok(settle::to_settle(&queue::all(node, || self.query(), is_wanted)?))
+    }
+
     pub(super) fn run(self) -> Result<(), Failure> {
         let node = Node::of(&self.connection)?;
         let selection = self.filters.selection();
@@ -470,7 +480,7 @@ impl List {
         }
         if self.csv {
             let listed_at = SystemClock::default().wall();
-            let csv = settle::export(&queue::all(&node, || self.query(), &selection)?, listed_at);
+            let csv = settle::export(&self.exported(&node, &selection)?, listed_at);
             return match io::stdout().write_all(&csv).and_then(|()| io::stdout().flush()) {
                 Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
                 written => Ok(written.context("could not write the export")?),

@@ -572,10 +572,11 @@ def test_a_step_is_not_freed_by_a_file_that_may_be_about_other_steps(queue):
 class Console:
     """One person's session."""
 
-    def __init__(self, node, secret):
+    def __init__(self, node, secret=""):
         self.url = f"http://{node.admin}"
         self.headers = {"origin": self.url, "content-type": "application/x-www-form-urlencoded"}
-        self.headers["cookie"] = self.post("/console/session", f"token={secret}").headers["set-cookie"].split(";")[0]
+        entrance = self.post("/console/session", f"token={secret}") if secret else self.get("/console/live")
+        self.headers["cookie"] = entrance.headers["set-cookie"].split(";")[0]
         self.csrf = re.search(r'name="csrf" value="([^"]+)', self.get("/console/live").text)[1]
 
     def get(self, path):
@@ -810,8 +811,8 @@ def test_a_dry_run_lists_the_lost_keys_and_warns_of_a_late_export(box):
         shown = box.run(*command, *since).stdout
         assert f"must start no later than {gap_start}" in shown
         assert ("Do not end the quarantine" not in shown) == is_covered
-    assert "Check the spelling" in shown and "2 more, at the end of f.csv.plan" in shown
-    assert re.findall(r"  key (\d+) of pay", shown) == [str(n) for n in range(99, 199)]
+    assert "Check the spelling" in shown
+    assert re.findall(r"  key (\d+) of pay", shown) == [str(n) for n in range(99, 201)]
     for text in (shown, box.run("resolve", "--apply=f.csv.plan").stdout, queue.apply()["warning"]):
         assert re.search(r"before --since \S+ are not covered. Do not end the quarantine", text)
 

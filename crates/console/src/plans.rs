@@ -1,6 +1,6 @@
 //! The plans of dry runs: kept in this node's memory, shown, and applied in the background.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use maud::{Markup, html};
@@ -9,7 +9,7 @@ use semel_api::{
     auth::{Caller, Method},
     http::admin::Observed,
     service::{Calls, cancel::key_status::KeyRequest},
-    settle::{Entry, LOST_SHOWN_MAX, Lost, Outcome, Plan, Recording},
+    settle::{Entry, Lost, Outcome, Plan, Recording},
 };
 use semel_core::{
     id::{RecordId, Tenant, Uuid},
@@ -36,8 +36,8 @@ const PLANS_MAX: [usize; 2] = [16, 4];
 const KEPT: Duration = Duration::from_secs(limits::CONSOLE_PENDING_S);
 /// Verdicts in flight. They share the log's syncs.
 pub(super) const CALLS_MAX: usize = 128;
-/// Records that a list on the page shows.
-const SHOWN_MAX: usize = 20;
+/// Records that a list shows on one page.
+const SHOWN_MAX: usize = 200;
 
 struct Kept {
     id: String,
@@ -206,7 +206,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
                 a href=(form.link("/console/queue", &["tenant"], &[])) { "Back to the queue" }
             }
         });
-        page.push(details(&kept.plan, shows_contents));
+        page.push(details(&kept.plan, shows_contents, form, form.number("skip")?.unwrap_or(0)));
         Ok(())
     }
 
@@ -359,47 +359,41 @@ fn summary(plan: &Plan, shows_contents: bool) -> Markup {
     }
 }
 
-fn details(plan: &Plan, shows_contents: bool) -> Markup {
-    let mut shown: BTreeMap<bool, Vec<&Entry>> = BTreeMap::new();
-    for entry in &plan.entries {
-        let entries = shown.entry(entry.outcome.is_none()).or_default();
-        entries.extend((entries.len() < SHOWN_MAX).then_some(entry));
-    }
-    let [completed, no_effect, _] = plan.totals();
-    let of = |all: usize, shown: usize| {
-        if all > shown { format!(" (the first {shown} of {})", count(all)) } else { String::new() }
+/// Every record of the plan, with what happens to it. Each list is shown from its row `skip` on.
+fn details(plan: &Plan, shows_contents: bool, form: &Form, skip: usize) -> Markup {
+    let (completed, freed): (Vec<_>, Vec<_>) = plan.entries.iter().partition(|entry| entry.outcome.is_some());
+    let end = skip.saturating_add(SHOWN_MAX);
+    let longest = plan.left.values().map(Vec::len).chain([completed.len(), freed.len(), plan.lost.len()]).max();
+    let heading = |text: &str, all: usize| {
+        html! { h2 { (text) @if all > SHOWN_MAX { " (" (count(skip + 1)) " to " (count(end.min(all))) " of " (count(all)) ")" } } }
     };
-    let replay = |entry: &&Entry| {
-        if !shows_contents {
-            return [link(plan, &entry.id), html! {}, html! { span.hint { (HIDDEN) } }];
-        }
-        let (status, body) = entry.outcome.as_ref().map_or((0, &[][..]), |outcome| (outcome.status, &outcome.body));
-        let body: String = String::from_utf8_lossy(body).chars().take(300).collect();
-        [
-            link(plan, &entry.id),
-            html! { (status) },
-            html! { code.prose { @if body.is_empty() { "(empty)" } @else { (body) } } },
-        ]
+    let replay = |entry: &&Entry| match entry.replay().filter(|_| shows_contents) {
+        Some((status, body)) => [link(plan, &entry.id), html! { (status) }, html! { code.prose { (body) } }],
+        None => [link(plan, &entry.id), html! {}, html! { span.hint { (HIDDEN) } }],
     };
+    let named = |entry: &&Entry| [link(plan, &entry.id), operation(&entry.id.operation)];
     html! {
-        @if !plan.left.is_empty() { h2 { "Stay held" } }
-        @for (why, records) in &plan.left {
+        @if plan.left.values().any(|records| records.len() > skip) { h2 { "Stay held" } }
+        @for (why, records) in plan.left.iter().filter(|(_, records)| records.len() > skip) {
             details.card {
                 summary { strong { (count(records.len())) } ": " (why.text()) }
-                @for id in records.iter().take(SHOWN_MAX) { (link(plan, id)) }
+                @for id in records.iter().take(end).skip(skip) { (link(plan, id)) }
             }
         }
-        @if let Some(entries) = shown.get(&false) {
-            h2 { "Completed" (of(completed, SHOWN_MAX)) }
-            (table(["Key", "Status", "Body that retries get"], entries.iter().map(replay)))
+        @if completed.len() > skip {
+            (heading("Completed", completed.len()))
+            div id="completed" { (table(["Key", "Status", "Result"], completed.iter().take(end).skip(skip).map(replay))) }
         }
-        @if !plan.lost.is_empty() {
-            h2 { "Lost requests" (of(plan.lost.len(), LOST_SHOWN_MAX)) }
-            (table(["Key", "Operation"], plan.lost.iter().take(LOST_SHOWN_MAX).map(lost_cells)))
+        @if plan.lost.len() > skip {
+            (heading("Lost requests", plan.lost.len()))
+            (table(["Key", "Operation"], plan.lost.iter().take(end).skip(skip).map(lost_cells)))
         }
-        @if let Some(entries) = shown.get(&true) {
-            h2 { "No effect" (of(no_effect, SHOWN_MAX)) }
-            (table(["Key", "Operation"], entries.iter().map(|entry| [link(plan, &entry.id), operation(&entry.id.operation)])))
+        @if freed.len() > skip {
+            (heading("No effect", freed.len()))
+            div id="freed" { (table(["Key", "Operation"], freed.iter().take(end).skip(skip).map(named))) }
+        }
+        @if longest > Some(end) {
+            p { a rel="next" href=(form.link("/console/plan", &["tenant", "id"], &[("skip", &end.to_string())])) { "Next page" } }
         }
     }
 }

@@ -47,7 +47,7 @@ pub(super) fn selection(form: &Form) -> Result<Selection, Refusal> {
     Ok(Selection {
         reasons: form.given("reason").map(str::to_owned).into_iter().collect(),
         labels: label.transpose()?.into_iter().collect(),
-        step_of: form.given("step_of").map(str::to_owned),
+        step_of: form.given("step").and(form.given("operation")).map(str::to_owned),
         since: time(form, "since")?,
         until: time(form, "until")?,
     })
@@ -109,20 +109,29 @@ impl<C: Calls, O: Observed> Console<C, O> {
         Ok(false)
     }
 
-    /// Every selected record, or an error.
+    /// Every wanted record of the form's tenant and service, or an error.
     pub(super) async fn all_held(
         &self,
-        caller: &Caller,
-        request: ListRequest,
-        selection: &Selection,
+        session: &Session,
+        form: &Form,
+        is_wanted: impl Fn(&Held) -> bool + Sync,
     ) -> Result<Vec<Held>, Refusal> {
+        // The store doesn't select a step by the operation or principal of its request.
+        let request = ListRequest { operation: None, principal: None, ..Self::held_request(session, form)? };
         let mut records = Vec::new();
         let take = |record: Record| {
-            records.extend(Some(Held::from(&record)).filter(|record| selection.includes(record)));
+            records.extend(Some(Held::from(&record)).filter(&is_wanted));
             records.len() <= settle::RECORDS_MAX
         };
-        let is_whole = self.scan(caller, request, READ_TIME_MAX, take).await?;
+        let is_whole = self.scan(&session.caller, request, READ_TIME_MAX, take).await?;
         if is_whole { Ok(records) } else { Err(settle::Error::too_many_records().into()) }
+    }
+
+    /// What there is to settle in the requests that the queue shows with these filters.
+    pub(super) async fn to_settle(&self, session: &Session, form: &Form) -> Result<Vec<Held>, Refusal> {
+        let (selection, operation, principal) = (selection(form)?, form.operation()?, form.given("principal"));
+        let is_shown = |record: &Held| selection.includes(record) && record.belongs_to(operation.as_ref(), principal);
+        Ok(settle::to_settle(&self.all_held(session, form, is_shown).await?))
     }
 
     pub(super) fn large_job(&self) -> Result<SemaphorePermit<'_>, Refusal> {
@@ -135,7 +144,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
     pub(super) async fn export(&self, session: &Session, form: &Form) -> Answer {
         session.caller.permit(semel_api::auth::Method::List)?;
         let (_turn, listed_at) = (self.large_job()?, self.node.time());
-        let records = self.all_held(&session.caller, Self::held_request(session, form)?, &selection(form)?).await?;
+        let records = self.to_settle(session, form).await?;
         let mut response = Response::new(Body::from(off_thread(move || settle::export(&records, listed_at)).await?));
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/csv; charset=utf-8"));

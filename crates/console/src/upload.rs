@@ -1,15 +1,14 @@
 //! The form that takes a file of verdicts or a provider's export, and its dry run. The rules are in [`semel_api::settle`].
 
 use futures_util::future::join_all;
-use http::StatusCode;
 use maud::{Markup, html};
 use semel_api::{
     auth::Method,
     http::admin::Observed,
     service::{Calls, request::ListRequest},
-    settle::{self, Draft, Held, Options, Outcome, Plan, Quarantine, Selection, Source, Status},
+    settle::{self, Draft, Held, Options, Outcome, Plan, Quarantine, Source, Status},
 };
-use semel_core::refusal::Refusal;
+use semel_core::{id::Operation, refusal::Refusal};
 use semel_records::data::StateWord;
 
 use super::{
@@ -24,12 +23,21 @@ use super::{
 };
 
 impl<C: Calls, O: Observed> Console<C, O> {
-    pub(super) fn settle_form(&self, session: &Session, form: &Form, page: &mut Page) -> Result<(), Refusal> {
+    pub(super) async fn settle_form(&self, session: &Session, form: &Form, page: &mut Page) -> Result<(), Refusal> {
         session.caller.permit(Method::Resolve)?;
         page.heading("Settle from a file");
         page.push(self.plan_list(session, form)?);
-        page.push(fields(session, form));
+        page.push(fields(session, form, self.only_step(session, form).await.as_deref().unwrap_or(form.text("step"))));
         Ok(())
+    }
+
+    /// The step that holds all requests of a filtered queue. The form shows it, for the user to keep or change.
+    async fn only_step(&self, session: &Session, form: &Form) -> Option<String> {
+        queue::FILTERS[1..].iter().find_map(|name| form.given(name)).filter(|_| !form.has("step"))?;
+        let _turn = self.large_job().ok()?;
+        let records = self.to_settle(session, form).await.ok()?;
+        let step = records.first()?.step_name().filter(|step| step.as_str() != form.text("operation"))?;
+        records.iter().all(|record| record.step_name() == Some(step)).then(|| step.to_string())
     }
 
     /// Leads to the plan, or shows the form again with what was typed.
@@ -40,19 +48,20 @@ impl<C: Calls, O: Observed> Console<C, O> {
             Err(refusal) => {
                 let mut page = Page::new(session, "/console/settle", form);
                 page.heading("Settle from a file");
-                page.refusal(&refusal);
-                page.push(fields(session, form));
-                Ok(page.response(StatusCode::from_u16(refusal.code.http()).unwrap_or(StatusCode::BAD_REQUEST)))
+                let status = page.rejection(&refusal);
+                page.push(fields(session, form, form.text("step")));
+                Ok(page.response(status))
             }
         }
     }
 
     async fn plan(&self, session: &Session, form: &Form) -> Result<Plan, Refusal> {
-        let (caller, request) = (&*session.caller, Self::held_request(session, form)?);
         let (name, bytes) = form.file().cloned().ok_or_else(|| Refusal::invalid("choose a file"))?;
         let options = Options { file_name: name, written_at: self.node.time(), ..options(form)? };
+        let caller = &*session.caller;
+        let request = ListRequest { operation: options.operation.clone(), ..Self::held_request(session, form)? };
         let source = off_thread(move || Source::read(&bytes, options)).await??;
-        let held = self.all_held(caller, request.clone(), &Selection::default()).await?;
+        let held = self.all_held(session, form, |record| source.is_about(record)).await?;
         let first = self.calls.list(caller, ListRequest { page_size: 1, ..request.clone() }).await?;
         let quarantine = first.is_in_quarantine.then_some(Quarantine { gap_start: first.gap_start });
         let mut draft = off_thread(move || Draft::new(source, held, quarantine)).await??;
@@ -91,7 +100,8 @@ fn options(form: &Form) -> Result<Options, Refusal> {
         "label" => format!("label.{}", form.text("label_name").trim()),
         field => field.to_owned(),
     };
-    let outcome = form.number("status")?.map(|status| Outcome {
+    let step = form.given("step").map(Operation::parse).transpose();
+    let outcome = form.number("status")?.or(form.given("body").map(|_| 200)).map(|status| Outcome {
         status,
         content_type: form.given("content_type").map(str::to_owned),
         // A browser sends every line break as CR LF.
@@ -109,7 +119,7 @@ fn options(form: &Form) -> Result<Options, Refusal> {
         as_of: queue::time(form, "as_of")?,
         outcome,
         selection: queue::selection(form)?,
-        operation: form.operation()?,
+        operation: step.map_err(|error| Refusal::invalid(format!("step: {error}")))?.or(form.operation()?),
         principal: form.given("principal").map(str::to_owned),
         ..Options::default()
     })
@@ -126,7 +136,7 @@ fn row_values(text: &str) -> Result<Vec<(String, String)>, Refusal> {
 }
 
 /// Errors name the CLI's flags, so the labels show them too.
-fn fields(session: &Session, form: &Form) -> Markup {
+fn fields(session: &Session, form: &Form, step: &str) -> Markup {
     let input = |name: &str, text: &str, flag: &str, example: &str| {
         html! { label.long { span { (text) " " code { (flag) } } input name=(name) value=(form.text(name)) placeholder=(example); } }
     };
@@ -140,7 +150,8 @@ fn fields(session: &Session, form: &Form) -> Markup {
                 p.hint {
                     "A provider's CSV export of what did run, or an "
                     a href=(form.link("/console/export", &queue::FILTERS, &[])) { "export of the queue" }
-                    " with its verdicts filled in. The latter needs only this step."
+                    " in which you have filled in " code { "verdict" } " (completed or no_effect) and, for a completed one, "
+                    code { "outcome_body" } ". The latter needs only this part of the form."
                 }
                 div.filter {
                     label.long { "CSV file" input type="file" name="file" required; }
@@ -154,9 +165,9 @@ fn fields(session: &Session, form: &Form) -> Markup {
             fieldset {
                 legend { "2. The held keys that it is about" }
                 div.filter {
-                    @for (name, text) in [("operation", "Operation or step"), ("step_of", "Step of"), ("principal", "Principal")] {
-                        label { (text) input name=(name) value=(form.text(name)) placeholder="any"; }
-                    }
+                    (input("operation", "Operation", "--operation", "any"))
+                    label.long { span { "Its step " code { "--step" } } input name="step" value=(step) placeholder="for a request with steps"; }
+                    label { "Principal" input name="principal" value=(form.text("principal")) placeholder="any"; }
                     (queue::filter_fields(form))
                 }
             }
@@ -170,15 +181,15 @@ fn fields(session: &Session, form: &Form) -> Markup {
                             @for (value, text) in kinds { option value=(value) selected[form.text("field") == value] { (text) } }
                         }
                     }
-                    label { "Label name" input name="label_name" value=(form.text("label_name")) placeholder="for a label"; }
+                    label { "Label name" input name="label_name" value=(form.text("label_name")) placeholder="order, or a loop's id"; }
                     (input("ran", "Successful rows", "--ran", "status=paid,settled or all"))
                     (input("ignore", "Rows to ignore", "--ignore", "type=adjustment"))
                 }
                 div.filter {
-                    (input("status", "Status to replay", "--completed", "201"))
+                    (input("status", "Status to replay", "--status", "200"))
                     (input("content_type", "Content type", "", "application/json"))
                     label.wide {
-                        span { "Body, in which " code { "{{column}}" } " is the row's value" }
+                        span { "Body or step result, in which " code { "{{column}}" } " is the row's value " code { "--completed" } }
                         textarea name="body" rows="1" placeholder=r#"{"id":"{{id}}"}"# { (form.text("body")) }
                     }
                 }
@@ -200,6 +211,7 @@ fn fields(session: &Session, form: &Form) -> Markup {
                     (input("rows", "Provider's row count", "--rows", ""))
                 }
             }
+            div id="problem" {}
             button { "Dry run" } " " span.hint { "Nothing changes until you apply its plan." }
         }
     }

@@ -3,11 +3,9 @@
 use std::{fs::File, io::Read, path::Path, time::UNIX_EPOCH};
 
 use clap::Args;
-use semel_api::settle::{
-    self, Draft, LOST_SHOWN_MAX, Matching, Options, Outcome, Page, Plan, Ran, Selection, Source, parse_time,
-};
+use semel_api::settle::{self, Draft, Matching, Options, Outcome, Page, Plan, Ran, Selection, Source, parse_time};
 use semel_core::{
-    id::{Operation, RecordId, Time},
+    id::{RecordId, Time},
     json::Json,
 };
 use semel_runtime::clock::{Clock, SystemClock};
@@ -20,9 +18,6 @@ use crate::cli::{
     queue::{self, Filters},
     show::{self, printable},
 };
-
-/// Requests that are named among the freed ones, and for each reason to stay held.
-const EXAMPLES_MAX: usize = 10;
 
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Many records")]
@@ -100,27 +95,23 @@ pub(super) fn run(command: &Resolve, path: &str) -> Result<(), Failure> {
 
     let node = Node::of(&command.connection)?.stateless();
     let cluster_id = node.cluster_id();
-    let query = |state: &str, operation: Option<&str>| {
+    let query = |state: Option<&str>, operation: Option<&str>, principal: Option<&str>| {
         let mut query = Members::default();
         query.opt_text("tenant", command.tenant.as_deref());
-        query.opt_text("principal", command.principal.as_deref());
-        query.text("state", state);
+        query.opt_text("principal", principal);
+        query.opt_text("state", state);
         query.opt_text("operation", operation);
-        query.texts("services", &command.service);
+        query.texts("services", if state.is_some() { &command.service } else { &[] });
         query
     };
-    let held = || query("indeterminate", listed_operation(command));
-    let records = queue::all(&node, held, &Selection::default())?;
-    let mut draft = Draft::new(source, records, queue::quarantine(&node, held())?).map_err(in_file)?;
+    // The store doesn't select a step by the operation or principal of its request.
+    let records = queue::all(&node, || query(Some("indeterminate"), None, None), |record| source.is_about(record))?;
+    let quarantine = queue::quarantine(&node, query(Some("indeterminate"), listed_operation(command), None))?;
+    let mut draft = Draft::new(source, records, quarantine).map_err(in_file)?;
     while let Some((wanted, cursor)) = draft.wanted_page() {
         let query = match wanted {
-            Page::Completed(operation) => query("completed", Some(operation.as_str())),
-            Page::All => {
-                let mut all = Members::default();
-                all.opt_text("tenant", command.tenant.as_deref());
-                all.opt_text("operation", listed_operation(command));
-                all
-            }
+            Page::Completed(name) => query(Some("completed"), Some(name.as_str()), command.principal.as_deref()),
+            Page::All => query(None, listed_operation(command), None),
         };
         let (records, cursor) = queue::page(&node, query, cursor.as_deref())?;
         draft.take_page(&records, cursor);
@@ -162,7 +153,6 @@ fn options(command: &Resolve, path: &str, written_at: Time) -> Result<Options, F
         headers: details.header.iter().cloned().collect(),
         body,
     });
-    let operation = listed_operation(command).map(Operation::parse).transpose();
     Ok(Options {
         file_name: Path::new(path).file_name().unwrap_or_default().to_string_lossy().into_owned(),
         written_at,
@@ -179,7 +169,7 @@ fn options(command: &Resolve, path: &str, written_at: Time) -> Result<Options, F
             step_of: command.step.as_ref().and(many.only_operation.clone()),
             ..many.filters.selection()
         },
-        operation: operation.map_err(|error| Failure::Usage(format!("--operation: {error}")))?,
+        operation: queue::operation(listed_operation(command))?,
         principal: command.principal.clone(),
     })
 }
@@ -199,16 +189,11 @@ fn as_text(plan: &Plan, path: &str, plan_path: Option<String>) -> String {
         .iter()
         .map(|(group, counts)| counts.iter().map(usize::to_string).chain([group.to_string()]).collect::<Vec<_>>());
     text += &show::table(&["COMPLETED", "NO EFFECT", "STAY HELD", "OPERATION"], &rows.collect::<Vec<_>>());
-    let mut lines = Vec::new();
-    if let Some((entry, outcome)) = plan.entries.iter().find_map(|entry| Some((entry, entry.outcome.as_ref()?))) {
-        let body: String = String::from_utf8_lossy(&outcome.body).trim_end().chars().take(200).collect();
-        let body = if body.is_empty() { "an empty body" } else { &body };
-        lines.push(format!("For example, {} will replay status {} with {body}", plan.title(&entry.id), outcome.status));
-    }
-    let named = |records: &[RecordId]| {
-        let titles: Vec<&str> = records.iter().take(EXAMPLES_MAX).map(|id| plan.title(id)).collect();
-        titles.join(", ") + if records.len() > EXAMPLES_MAX { ", …" } else { "" }
-    };
+    let mut lines = Vec::from_iter(plan.entries.iter().filter_map(|entry| {
+        let (status, body) = entry.replay()?;
+        Some(format!("{} will replay status {status} with {body}", plan.title(&entry.id)))
+    }));
+    let named = |records: &[RecordId]| Vec::from_iter(records.iter().map(|id| plan.title(id))).join(", ");
     let freed: Vec<_> =
         plan.entries.iter().filter(|entry| entry.outcome.is_none()).map(|entry| entry.id.clone()).collect();
     lines.extend((!freed.is_empty()).then(|| format!("These will run again: {}", named(&freed))));
@@ -216,13 +201,10 @@ fn as_text(plan: &Plan, path: &str, plan_path: Option<String>) -> String {
         plan.left.iter().map(|(why, records)| format!("Held ({}): {}: {}", records.len(), why.text(), named(records))),
     );
     lines.extend(plan.notes());
-    lines.extend(plan.lost.iter().take(LOST_SHOWN_MAX).map(|lost| match lost.principal.as_str() {
+    lines.extend(plan.lost.iter().map(|lost| match lost.principal.as_str() {
         "" => format!("  key {} of {}", lost.key, lost.operation),
         principal => format!("  key {} of {} (principal {principal})", lost.key, lost.operation),
     }));
-    if let Some(plan_path) = plan_path.as_ref().filter(|_| plan.lost.len() > LOST_SHOWN_MAX) {
-        lines.push(format!("  and {} more, at the end of {plan_path}", plan.lost.len() - LOST_SHOWN_MAX));
-    }
     lines.extend(plan.problems.iter().map(|(line, problem)| format!("{path}, line {line}: {problem}")));
     if plan.problem_count > plan.problems.len() {
         lines.push(format!("There are {} more problems.", plan.problem_count - plan.problems.len()));
@@ -246,6 +228,10 @@ fn as_json(plan: &Plan, plan_path: Option<String>) -> Json {
     let left = plan.left.iter().map(|(why, records)| {
         let records = records.iter().map(plan_file::record).collect();
         Json::object([("why", why.text().into()), ("records", Json::Array(records))])
+    });
+    let verdicts = plan.entries.iter().map(|entry| {
+        let verdict = if entry.outcome.is_some() { "completed" } else { "no_effect" };
+        Json::object([("record", plan_file::record(&entry.id)), ("verdict", verdict.into())])
     });
     let problems = plan
         .problems
@@ -271,6 +257,7 @@ fn as_json(plan: &Plan, plan_path: Option<String>) -> Json {
         ("completed", completed),
         ("no_effect", no_effect),
         ("held", held),
+        ("verdicts", Json::Array(verdicts.collect())),
         ("left", Json::Array(left.collect())),
         ("problem_count", number(plan.problem_count)),
         ("problems", Json::Array(problems.collect())),

@@ -110,7 +110,7 @@ fn outcome(outcome: v1::Outcome) -> Checked<Outcome> {
     })
 }
 
-fn content_type(text: String) -> Checked<String> {
+pub(crate) fn content_type(text: String) -> Checked<String> {
     let max = limits::CONTENT_TYPE_BYTES_MAX;
     let printable = text.bytes().all(|b| (0x20..=0x7e).contains(&b));
     if text.is_empty() || text.len() > max || !printable {

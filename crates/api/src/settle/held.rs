@@ -1,6 +1,9 @@
 //! What settling needs to know of a record, and the filters that the `List` call does not have.
 
-use std::{collections::BTreeMap, fmt};
+use std::{
+    collections::{BTreeMap, HashSet},
+    fmt,
+};
 
 use semel_core::{
     fingerprint::Fingerprint,
@@ -10,13 +13,17 @@ use semel_core::{
 };
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
-use super::{Error, fail};
+use super::{Error, Left, fail};
 use crate::service::{
     answer::Record,
     cancel::key_status::NO_REQUEST,
-    command::terms::{AUTOMATIC_LABELS, downstream_uuid},
+    command::terms::{AUTOMATIC_LABELS, STEP_ID_LABEL, downstream_uuid},
     held::{freeing::Freeing, triage::Action},
+    identity::users::is_form_of,
 };
+
+/// The step count of an item, whose step may have any number of them.
+const ITEM_COUNT: u32 = u32::MAX;
 
 /// A listed record.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,8 +38,12 @@ pub struct Held {
     /// Its own, and for a step those of its request.
     pub(crate) labels: BTreeMap<String, String>,
     pub(crate) has_steps: bool,
-    /// Whether a durable function reads its result. Only such a record can be declined.
-    pub(crate) is_durable: bool,
+    /// Whether its label `id` is its own, and so tells it from the other steps of a loop.
+    pub(crate) has_id: bool,
+    /// The verdicts that will work now, as its page offers them.
+    pub(crate) actions: Vec<Action>,
+    /// Whether somebody is investigating it.
+    pub(crate) is_reserved: bool,
     /// Whether a cancellation made it, so that its request is unknown and nothing is ever replayed.
     pub(crate) lacks_request: bool,
     /// A step's request, if that is known and the caller may see it.
@@ -55,7 +66,9 @@ impl From<&Record> for Held {
             downstream_key: record.downstream_key.clone(),
             labels: record.labels.as_map().clone(),
             has_steps: recovery.has_steps,
-            is_durable: recovery.triage.offers(Action::Declined),
+            has_id: false,
+            actions: recovery.triage.actions.clone(),
+            is_reserved: record.investigation.is_some(),
             lacks_request: record.fingerprints == [Fingerprint::new(1, NO_REQUEST)],
             request: None,
             step_count: recovery.step_count,
@@ -89,6 +102,7 @@ impl Held {
         let text = |name: &str| record.member(name).and_then(Json::as_str);
         let time = |name: &str| text(name).map(parse_time).transpose().ok();
         let flag = |name: &str| record.member(name) == Some(&Json::Bool(true));
+        let is_offered = |action: &Action| matches!(record.member("actions"), Some(Json::Array(all)) if all.contains(&action.as_str().into()));
         let labels = |name: &str| match record.member(name) {
             Some(Json::Object(pairs)) => {
                 pairs.iter().map(|(name, value)| Some((name.clone(), value.as_str()?.to_owned()))).collect()
@@ -105,7 +119,9 @@ impl Held {
             downstream_key: text("downstream_key")?.to_owned(),
             labels: labels("labels")?,
             has_steps: flag("has_steps"),
-            is_durable: matches!(record.member("actions"), Some(Json::Array(all)) if all.contains(&Action::Declined.as_str().into())),
+            has_id: false,
+            actions: [Action::Completed, Action::NoEffect, Action::Declined].into_iter().filter(is_offered).collect(),
+            is_reserved: matches!(record.member("investigation"), Some(Json::Object(_))),
             lacks_request: matches!(record.member("fingerprints"), Some(Json::Array(all))
                 if all.first().and_then(|first| first.member("digest")?.as_str()) == Some(&hex(&NO_REQUEST))),
             request: None,
@@ -121,11 +137,31 @@ impl Held {
 
     /// A request that no longer lists the step is a later one with the same key.
     fn with_request(mut self, request: Option<RecordId>, mut labels: BTreeMap<String, String>) -> Self {
+        self.step_count = self.step_count.or(request.as_ref().map(|_| ITEM_COUNT));
+        self.has_id = self.labels.contains_key(STEP_ID_LABEL);
         if request.is_some() && self.step_count > Some(0) {
             labels.append(&mut self.labels);
             (self.request, self.labels) = (request, labels);
         }
         self
+    }
+
+    /// Whether it or its request has this operation and this principal. None is any.
+    pub fn belongs_to(&self, operation: Option<&Operation>, principal: Option<&str>) -> bool {
+        let ids = || [&self.id].into_iter().chain(&self.request);
+        operation.is_none_or(|name| ids().any(|id| id.operation == *name))
+            && principal.is_none_or(|user| ids().any(|id| is_form_of(id.principal.as_str(), user)))
+    }
+
+    /// Its name, if it is a step or an item of a known request.
+    pub fn step_name(&self) -> Option<&Operation> {
+        self.request.as_ref().map(|_| &self.id.operation)
+    }
+
+    /// S14: why it takes no verdict from a file now.
+    pub(super) fn obstacle(&self) -> Option<Left> {
+        let why = if self.has_steps { Left::Steps } else { Left::NotOffered };
+        (!self.actions.contains(&Action::Completed)).then_some(why)
     }
 
     /// Why it is held.
@@ -162,12 +198,13 @@ impl Held {
         downstream_uuid(&self.downstream_key)
     }
 
-    /// What people know it by: the application's labels and its request's key.
+    /// What people know it by: a step's name, the application's labels and its request's key.
     pub(super) fn title(&self) -> String {
         let own = self.labels.iter().filter(|(name, _)| !AUTOMATIC_LABELS.contains(&name.as_str()));
         let labels: Vec<_> = own.map(|(name, value)| format!("{name}={value}")).collect();
         let key = &self.request.as_ref().unwrap_or(&self.id).key;
-        if labels.is_empty() { key.to_string() } else { format!("{} ({key})", labels.join(" ")) }
+        let request = if labels.is_empty() { key.to_string() } else { format!("{} ({key})", labels.join(" ")) };
+        self.step_name().map_or_else(|| request.clone(), |step| format!("{step} of {request}"))
     }
 
     /// The record in a message.
@@ -179,6 +216,19 @@ impl Held {
             _ => format!("{step}key {key} of {operation} (principal {principal})"),
         }
     }
+}
+
+/// A test for the records that take no verdict themselves, because another record of their request does.
+pub(super) fn passive<'a>(records: impl Iterator<Item = &'a Held>) -> impl Fn(&Held) -> bool {
+    let takes_verdict = |record: &Held| record.actions.contains(&Action::Completed);
+    let active: HashSet<_> = records.filter(|it| takes_verdict(it)).filter_map(|it| it.request.as_ref()).collect();
+    move |record| !takes_verdict(record) && active.contains(record.request.as_ref().unwrap_or(&record.id))
+}
+
+/// The records as a person settles them: the held steps and items of a request stand for it.
+pub fn to_settle(records: &[Held]) -> Vec<Held> {
+    let is_passive = passive(records.iter());
+    records.iter().filter(|record| !is_passive(record)).cloned().collect()
 }
 
 /// Records with one operation, service and `provider` label.

@@ -31,6 +31,10 @@ pub enum Left {
     NoLabel,
     /// It is a request with steps.
     Steps,
+    /// It does not offer the verdict now.
+    NotOffered,
+    /// Somebody is investigating it.
+    Reserved,
     /// It is a step whose request can't be read.
     NoRequest,
     /// Its request has other steps of its name.
@@ -68,13 +72,18 @@ impl Left {
             }
             Self::OtherProvider => "the file lists no request of its operation, route, service and provider",
             Self::NoLabel => "it lacks the label, so the file can't list it",
-            Self::Steps => "it is a request with steps; settle its steps (--step NAME), and it can then finish",
+            Self::Steps => {
+                "it is a request with steps, which come first; name the step that the file is about (--step NAME), or \
+                 give them verdicts in an export of the queue"
+            }
+            Self::NotOffered => "it does not take this verdict now; open its request to see what that needs",
+            Self::Reserved => "somebody has reserved it; repeat the dry run when that has ended",
             Self::NoRequest => {
                 "it is a step whose request is gone or is not covered by your token, so the file may not be about it"
             }
             Self::SeveralSteps => {
-                "its request has several steps of this name, and the row does not say which; export them, and give \
-                 them verdicts"
+                "its request has several steps of this name, and the row does not say which; match the label `id`, \
+                 or give them verdicts in an export of the queue"
             }
             Self::SharedStep => {
                 "requests of several operations have a step of this name, and the file may be about only one; name \

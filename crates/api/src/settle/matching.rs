@@ -14,7 +14,10 @@ use super::{
     source::{Claim, Field},
     table::Row,
 };
-use crate::service::identity::users::{hash, is_form_of};
+use crate::service::{
+    command::terms::STEP_ID_LABEL,
+    identity::users::{hash, is_form_of},
+};
 
 /// Problems that are kept with their text.
 const PROBLEMS_MAX: usize = 100;
@@ -51,6 +54,8 @@ pub(super) struct Finding {
     pub rows: Vec<(usize, Claim)>,
     /// Whether a row fits it and others too.
     pub is_ambiguous: bool,
+    /// Whether a row fits it and other steps of its request.
+    pub is_shared: bool,
     /// The line and text of a cell that may mean this record, but does not match it.
     pub resembles: Option<(usize, String)>,
     /// A line that has the letters and digits of its name (S13).
@@ -87,6 +92,19 @@ impl Source {
     /// Whether the file knows this record only by its request (S8).
     pub(super) fn names_by_request(&self, record: &Held) -> bool {
         record.step_count.is_some() && self.field != Field::DownstreamKey
+    }
+
+    /// Whether the file names this step by what tells it from the others of a loop.
+    pub(super) fn names_by_id(&self, step: &Held) -> bool {
+        step.has_id && matches!(&self.field, Field::Label(name) if name == STEP_ID_LABEL)
+    }
+
+    /// Whether the file may be about this held record. A downstream key also names a step of the chosen operation,
+    /// whereas a key or a label would not say which step is meant (S8).
+    pub fn is_about(&self, record: &Held) -> bool {
+        let operation = self.options.operation.as_ref();
+        record.belongs_to(operation, self.options.principal.as_deref())
+            && (self.field == Field::DownstreamKey || operation.is_none_or(|name| *name == record.id.operation))
     }
 
     /// The ways in which a row's principal may be stored. A route stores the hash of its user's id.
@@ -243,7 +261,9 @@ impl<'a> Matcher<'a> {
         let under = |name: String| {
             let all = principals.iter().filter_map(|one| self.exact.get(&(name.clone(), operation, one.clone())));
             // Marked once, however many rows share the name.
-            let is_marked = |found: &[usize]| found.iter().take(2).all(|at| self.matches.findings[*at].is_ambiguous);
+            let is_one_of_many = |finding: &Finding| finding.is_ambiguous || finding.is_shared;
+            let is_marked =
+                |found: &[usize]| found.iter().take(2).all(|at| is_one_of_many(&self.matches.findings[*at]));
             let found = all.flat_map(|found| found.iter().take(if is_marked(found) { 2 } else { found.len() }));
             Some(found.copied().collect::<Vec<_>>()).filter(|found| !found.is_empty())
         };
@@ -287,7 +307,8 @@ impl<'a> Matcher<'a> {
             // They all stay held, but the row is no reason to suspect the others.
             _ if self.are_steps_of_one_request(&found) => {
                 for step in found {
-                    let rows = &mut self.matches.findings[step].rows;
+                    let Finding { rows, is_shared, .. } = &mut self.matches.findings[step];
+                    *is_shared = true;
                     rows.extend(rows.is_empty().then_some((at, claim)));
                 }
                 Ok(())
@@ -306,7 +327,7 @@ impl<'a> Matcher<'a> {
     fn are_steps_of_one_request(&self, found: &[usize]) -> bool {
         let first = &self.records[found[0]];
         let is_sibling = |step: &Held| step.request == first.request && step.id.operation == first.id.operation;
-        first.request.is_some() && first.step_count > Some(1) && found.iter().all(|at| is_sibling(&self.records[*at]))
+        first.request.is_some() && found.iter().all(|at| is_sibling(&self.records[*at]))
     }
 
     /// A single match among the held records may still be another request.

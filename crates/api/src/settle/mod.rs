@@ -14,12 +14,13 @@
 //! - S5 a completed record replays only an outcome that the user gave
 //! - S6 a verdict names the version that was planned, so it fails if the record has changed since
 //! - S7 absence counts only if the file starts no later than the first moment at which the request could have been sent
-//! - S8 a step goes by its request's key and labels only where they can't mean another step
+//! - S8 a step or an item goes by its request's key and labels only where they can't mean another one
 //! - S9 in a quarantine, a row that ran and has no record is recorded if the file gives its whole name, and else counted
 //! - S10 such a row is not recorded if its key looks unlike the operation's other keys
 //! - S11 a success completes a record only if nothing in the file reverses or contradicts it
 //! - S12 an ignored row completes nothing and needs no reference, but a record that it names is not freed
 //! - S13 absence counts only if the letters and digits of the record's name are in no row
+//! - S14 a plan has only verdicts that their records offer, and none that another of its verdicts could get refused
 
 mod cell;
 mod export;
@@ -39,7 +40,7 @@ mod table;
 mod tests;
 
 pub use export::export;
-pub use held::{Group, Held, Selection, parse_time};
+pub use held::{Group, Held, Selection, parse_time, to_settle};
 pub use kinds::{Counts, Meaning, Ran};
 pub use left::Left;
 pub use lost::{Lost, Quarantine, Recording, Status, Unknown};
@@ -52,8 +53,6 @@ pub use source::{Matching, Options, Source};
 pub const FILE_BYTES_MAX: usize = 64 << 20;
 /// Most records that are exported or planned at once.
 pub const RECORDS_MAX: usize = 100_000;
-/// Most lost requests that a dry run lists.
-pub const LOST_SHOWN_MAX: usize = 100;
 
 /// Why nothing can be planned. The text says what to do.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

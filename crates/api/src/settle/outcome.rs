@@ -8,7 +8,7 @@ use super::{
     Error, cell,
     table::{Row, Table},
 };
-use crate::service::request::Headers;
+use crate::{rpc::request::content_type, service::request::Headers};
 
 /// An outcome, or a template of one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -51,6 +51,11 @@ impl Outcome {
         outcome.checked()
     }
 
+    /// Whether the store takes it as the result of a step, which is JSON unless it is empty or has another type.
+    pub(super) fn suits_step(&self) -> bool {
+        self.body.is_empty() || self.content_type.is_some() && !self.has_type("json") || Json::parse(&self.body).is_ok()
+    }
+
     fn has_type(&self, word: &str) -> bool {
         self.content_type.as_ref().is_some_and(|kind| kind.to_ascii_lowercase().contains(word))
     }
@@ -74,7 +79,8 @@ impl Outcome {
 
     /// An outcome can never be changed, so a mistake must show in the dry run.
     pub(super) fn checked(self) -> Result<Self, Error> {
-        Headers::parse(self.headers.clone()).map_err(|refusal| Error(refusal.detail.to_string()))?;
+        let checked = Headers::parse(self.headers.clone()).and(self.content_type.clone().map(content_type).transpose());
+        checked.map_err(|refusal| Error(refusal.detail.to_string()))?;
         if self.body.len() > limits::OUTCOME_BYTES_MAX as usize {
             return Err(Error(format!("the outcome's body is larger than {} bytes", limits::OUTCOME_BYTES_MAX)));
         }

@@ -9,11 +9,13 @@ use semel_core::{
 
 use super::{
     Counts, Error, Group, Held, Left, Lost, Outcome, Quarantine, Source, Status, Unknown, fail,
+    held::passive,
     lost::Search,
     matching::{self, Finding, Matches},
     source::{Claim, Field},
     table::Row,
 };
+use crate::service::held::triage::Action;
 
 /// Pages of completed records that are searched for a row of the file, for one operation and in all.
 const PROOF_PAGES_MAX: [usize; 2] = [50, 200];
@@ -21,6 +23,8 @@ const PROOF_PAGES_MAX: [usize; 2] = [50, 200];
 const OUTCOMES_BYTES_MAX: usize = 64 << 20;
 /// The most reversed or mentioned requests that a dry run explains.
 const SUSPICIONS_SHOWN_MAX: usize = 100;
+/// How much of a body a dry run shows.
+const BODY_SHOWN_BYTES_MAX: usize = 300;
 
 /// One verdict.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,6 +37,20 @@ pub struct Entry {
     pub outcome: Option<Outcome>,
     /// The justification.
     pub evidence: String,
+}
+
+impl Entry {
+    /// The status and the start of the body that a completed record will replay.
+    pub fn replay(&self) -> Option<(i32, String)> {
+        let outcome = self.outcome.as_ref()?;
+        let body = String::from_utf8_lossy(&outcome.body);
+        let (start, rest) = body.split_at(body.floor_char_boundary(BODY_SHOWN_BYTES_MAX));
+        let more = if rest.is_empty() { "" } else { "…" };
+        Some((
+            outcome.status,
+            if body.is_empty() { "an empty body".to_owned() } else { start.trim_end().to_owned() + more },
+        ))
+    }
 }
 
 /// The result of a dry run.
@@ -161,7 +179,7 @@ impl Source {
 }
 
 impl Draft {
-    /// `records` are all held records of the chosen operation, service and principal, also those outside the selection:
+    /// `records` are all held records of the chosen service that [`Source::is_about`], also those outside the selection:
     /// a row that fits one of them is not another's.
     ///
     /// # Errors
@@ -252,8 +270,11 @@ impl Draft {
         let mut search = std::mem::take(&mut self.search);
         let mut planner = Planner::new(&self);
         let mut decisions = Vec::new();
+        let is_selected = |record: &Held| self.source.options.selection.includes(record);
+        let is_passive = passive(self.records.iter().filter(|record| is_selected(record)));
         for (record, finding) in self.records.iter().zip(&self.matches.findings) {
-            if self.source.options.selection.includes(record) {
+            let is_named = finding.resembles.is_some() || finding.rows.iter().any(|(_, claim)| *claim != Claim::Open);
+            if is_selected(record) && (is_named || !is_passive(record)) {
                 let decision = planner.decide(record, finding).unwrap_or_else(|(line, problem)| {
                     problems.add(line, problem);
                     Decision::Left(Left::Problem)
@@ -294,10 +315,15 @@ impl Draft {
             warning: self.quarantine.and_then(|it| it.warning(self.source.options.selection.since)),
             ..Plan::default()
         };
+        // S14: the verdicts of a plan arrive in any order, and one on a request changes what its steps take.
+        let decided = decisions.iter().filter(|(_, decision)| matches!(decision, Decision::Verdict(_)));
+        let with_step_verdict: HashSet<_> = decided.filter_map(|(step, _)| step.request.as_ref()).collect();
         for (record, decision) in decisions {
             plan.titles.insert(record.id.clone(), record.title());
             let counts = plan.groups.entry(record.file_group()).or_default();
             let why = match decision {
+                Decision::Verdict(_) if record.is_reserved => Left::Reserved,
+                Decision::Verdict(_) if with_step_verdict.contains(&record.id) => Left::Steps,
                 Decision::Verdict(entry) if entry.outcome.is_some() || plan.problem_count == 0 => {
                     counts[usize::from(entry.outcome.is_none())] += 1;
                     plan.entries.push(entry);
@@ -320,7 +346,8 @@ impl Draft {
 
 /// Why the store would refuse `no_effect`, whatever the evidence is.
 fn refusal(record: &Held) -> Option<Left> {
-    record.freeing.refuses_no_effect.then_some(if record.has_steps { Left::Steps } else { Left::PassedOver })
+    let why = if record.has_steps { Left::Steps } else { Left::PassedOver };
+    record.obstacle().or(record.freeing.refuses_no_effect.then_some(why))
 }
 
 struct Planner<'a> {
@@ -412,9 +439,12 @@ impl<'a> Planner<'a> {
                 (decision, _) => decision,
             });
         }
+        if let Some(why) = record.obstacle() {
+            return Ok(Decision::Left(why));
+        }
         let has_own_key = |at: usize| source.table.rows[at].value(Some(source.column)) == record.id.key.as_str();
         if source.names_by_request(record) && !finding.rows.iter().all(|(at, _)| has_own_key(*at)) {
-            if record.step_count > Some(1) {
+            if finding.is_shared || record.step_count > Some(1) && !source.names_by_id(record) {
                 return Ok(Decision::Left(Left::SeveralSteps));
             }
             if self.is_shared_step(record) {
@@ -444,7 +474,7 @@ impl<'a> Planner<'a> {
                 }
             }
         }
-        Ok(first.map_or(Decision::Left(Left::Status), |(_, decision)| decision))
+        Ok(first.map_or(Decision::Left(if is_export { Left::Status } else { Left::NoVerdict }), |(_, it)| it))
     }
 
     fn suspect(&mut self, record: &Held, left: Left, why: &str) -> Decision {
@@ -482,8 +512,11 @@ impl<'a> Planner<'a> {
             return Ok(Decision::Left(Left::TooEarly));
         }
         self.lacks_outcome |= is_export && source.options.outcome.is_none();
-        let (outcome, is_templated) = source.outcome(row)?;
-        if record.is_durable && Json::parse(&outcome.body).is_err() {
+        let is_step = record.step_count.is_some();
+        let (outcome, is_templated) = source.outcome(row, is_step)?;
+        // Only a record whose result a durable function reads can be declined.
+        let is_durable = record.actions.contains(&Action::Declined);
+        if is_durable && Json::parse(&outcome.body).is_err() || is_step && !outcome.suits_step() {
             return fail(
                 r#"the result must be what the step returns, as JSON, such as "{{id}}" with its quotes, or null"#,
             );
@@ -539,6 +572,9 @@ impl<'a> Planner<'a> {
         if as_of < conclusive_at {
             self.conclusive_at = self.conclusive_at.max(Some(conclusive_at));
             return Decision::Left(Left::TooEarly);
+        }
+        if !record.actions.contains(&Action::NoEffect) {
+            return Decision::Left(Left::NotOffered);
         }
         Decision::Verdict(Entry { id: record.id.clone(), version: record.version, outcome: None, evidence })
     }

@@ -78,9 +78,9 @@ pub struct Options {
     pub outcome: Option<Outcome>,
     /// Which of the listed records may be settled.
     pub selection: Selection,
-    /// The only operation whose records were listed.
+    /// The only operation that the file is about.
     pub operation: Option<Operation>,
-    /// The only principal whose records were listed.
+    /// The only principal that the file is about.
     pub principal: Option<String>,
 }
 
@@ -160,8 +160,8 @@ impl Source {
         let (operation, principal) = (narrowing("operation")?, narrowing("principal")?);
         if field != Field::DownstreamKey && operation.is_none() && options.operation.is_none() {
             return fail(
-                "other operations may use the same keys and labels; choose the operation that the file is about \
-                 (--operation), or add a column `operation`",
+                "other operations may use the same keys and labels; name the operation or step that the file is about \
+                 (--operation, --step), or add a column `operation`",
             );
         }
         let digest = hex(&Sha256::digest(bytes)[..8]);
@@ -203,14 +203,16 @@ impl Source {
     }
 
     /// The row's outcome, and whether it comes from the template.
-    pub(super) fn outcome(&self, row: &Row) -> Result<(Outcome, bool), Error> {
+    pub(super) fn outcome(&self, row: &Row, is_step: bool) -> Result<(Outcome, bool), Error> {
         let columns = self.verdicts.as_ref().map_or([None; 3], |verdicts| verdicts.outcome);
         let [status, content_type, _] = columns.map(|column| row.value(column));
         let body = columns[2].map_or("", |column| row.raw(column).trim_start_matches(' '));
         if status.is_empty() && content_type.is_empty() && body.trim().is_empty() {
-            let missing = || Error("fill in outcome_status and outcome_body, or give an outcome (--completed)".into());
+            let missing = || Error("fill in outcome_body, or give an outcome for all rows (--completed)".into());
             return Ok((self.options.outcome.as_ref().ok_or_else(missing)?.filled(&self.table, row)?, true));
         }
+        // Nothing reads the status of a step.
+        let status = if status.is_empty() && is_step { "200" } else { status };
         // Data frames write the numbers of a column with gaps as 201.0.
         let Ok(status) = status.trim_end_matches(".0").parse() else {
             return fail(format!("outcome_status must be a whole number such as 201, not {}", cell::quoted(status)));

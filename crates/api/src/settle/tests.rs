@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use semel_core::id::{Key, Operation, Position, Principal, RecordId, Tenant, Time};
 
 use super::*;
-use crate::service::held::freeing::Freeing;
+use crate::service::held::{freeing::Freeing, triage::Action};
 
 fn held(number: usize, key: &str) -> Held {
     Held {
@@ -24,7 +24,9 @@ fn held(number: usize, key: &str) -> Held {
         downstream_key: format!("sml_{number:a>40}"),
         labels: BTreeMap::new(),
         has_steps: false,
-        is_durable: false,
+        has_id: false,
+        actions: vec![Action::Completed, Action::NoEffect],
+        is_reserved: false,
         lacks_request: false,
         request: None,
         step_count: None,
