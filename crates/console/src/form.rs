@@ -92,6 +92,11 @@ impl Form {
         self.1.as_ref()
     }
 
+    /// Every field with its name.
+    pub(crate) fn fields(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0.iter().filter_map(|(name, value)| Some((name.as_str(), value.as_deref()?)))
+    }
+
     /// A field; empty where there is none.
     pub(crate) fn text(&self, name: &str) -> &str {
         self.0.get(name).and_then(Option::as_deref).unwrap_or_default()

@@ -1,7 +1,7 @@
 //! The web console on the admin port: server-rendered pages for finding and resolving records and watching a cluster.
 //!
 //! It calls the service ([`Calls`]) as the signed-in user, so it allows nothing that the token does not allow through
-//! the API. Every page works without JavaScript.
+//! the API. Every page works without JavaScript, but only the script reloads a page or keeps a chosen file.
 //!
 //! - Requests: `guard` (host and origin checks), `session`, `form`.
 //! - Rendering: `page` (layout), `html` (shared markup), `typed` (refilled fields), `units`.
@@ -129,6 +129,22 @@ impl<C: Calls, O: Observed> Console<C, O> {
 
     /// Its routes, all under `/console`.
     pub fn routes(self: Arc<Self>) -> Router {
+        /// The handler that passes a request through `shown` or `done`.
+        macro_rules! handler {
+            ($through:ident, $work:expr) => {
+                async |State(this): State<Arc<Self>>, request: Request| this.$through(request, $work).await
+            };
+        }
+        macro_rules! page {
+            ($method:ident $(, $view:expr)?) => {
+                handler!(shown, async |this, session, form, page| this.$method($($view,)? session, form, page).await)
+            };
+        }
+        macro_rules! action {
+            ($method:ident) => {
+                handler!(done, async |this, session, form| this.$method(session, form).await)
+            };
+        }
         self.watch_traffic();
         Router::new()
             .route("/console", get(async || to("/console/overview")))
@@ -137,23 +153,24 @@ impl<C: Calls, O: Observed> Console<C, O> {
             .route("/console/sign-in", get(Self::sign_in_page))
             .route("/console/session", post(Self::sign_in).delete(Self::sign_out))
             .route("/console/sign-out", post(Self::sign_out))
-            .route("/console/overview", get(Self::overview_page))
-            .route("/console/queue", get(Self::queue_page))
+            .route("/console/overview", get(page!(overview)))
+            .route("/console/queue", get(page!(list, View::Queue)))
             .route("/console/export", get(Self::export_file))
-            .route("/console/settle", get(Self::settle_page).post(Self::upload))
-            .route("/console/plan", get(Self::plan_page).post(Self::start_plan))
-            .route("/console/record", get(Self::record_page))
-            .route("/console/resolve", post(Self::resolve))
-            .route("/console/steer", post(Self::continue_or_stop))
-            .route("/console/records", get(Self::records_page))
-            .route("/console/review", post(Self::review_page))
-            .route("/console/resolve-many", post(Self::resolve_many))
-            .route("/console/key", get(Self::key_page).post(Self::cancel_key))
-            .route("/console/investigate", post(Self::investigate))
-            .route("/console/events", get(Self::events_page))
-            .route("/console/live", get(Self::live_page))
-            .route("/console/nodes", get(Self::nodes_page))
-            .route("/console/tenants", get(Self::tenants_page))
+            .route("/console/settle", get(page!(settle_form)).post(action!(dry_run)))
+            .route("/console/plan", get(handler!(shown, async |it, who, form, page| it.show_plan(who, form, page))))
+            .route("/console/plan", post(handler!(done, async |it, who, form| it.apply_plan(who, form))))
+            .route("/console/record", get(page!(record)))
+            .route("/console/resolve", post(action!(settle)))
+            .route("/console/steer", post(action!(steer)))
+            .route("/console/records", get(page!(list, View::Records)))
+            .route("/console/review", post(handler!(done, async |it, who, form| it.review(who, form))))
+            .route("/console/resolve-many", post(action!(settle_many)))
+            .route("/console/key", get(page!(key)).post(action!(cancel)))
+            .route("/console/investigate", post(action!(reserve)))
+            .route("/console/events", get(page!(events)))
+            .route("/console/live", get(handler!(shown, async |it, _, _, page| it.live(page))))
+            .route("/console/nodes", get(handler!(shown, async |it, who, _, page| it.nodes(who, page).await)))
+            .route("/console/tenants", get(page!(tenants)))
             .layer(axum::middleware::from_fn_with_state(Arc::clone(&self), Self::guarded))
             .layer(axum::middleware::from_fn(dressed))
             .with_state(self)
@@ -192,8 +209,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
     ) -> Response<Body> {
         let session = match self.admit(&request) {
             Ok(session) => session,
-            Err(refusal) if refusal.code == Code::Unauthenticated => return to("/console/sign-in"),
-            Err(refusal) => return refused(None, &refusal),
+            Err(refusal) => return not_admitted(&request, &refusal),
         };
         let form = Form::of_query(request.uri());
         let mut page = Page::new(&session, request.uri().path(), &form);
@@ -214,11 +230,11 @@ impl<C: Calls, O: Observed> Console<C, O> {
         let admitted = self.guard.check_origin(request.uri(), request.headers()).and_then(|()| self.admit(&request));
         let session = match admitted {
             Ok(session) => session,
-            Err(refusal) if refusal.code == Code::Unauthenticated => return to("/console/sign-in"),
-            Err(refusal) => return refused(None, &refusal),
+            Err(refusal) => return not_admitted(&request, &refusal),
         };
+        let path = request.uri().path().to_owned();
         let read = async {
-            if request.uri().path() == "/console/settle" {
+            if path == "/console/settle" {
                 // A file is large, so it is read only for those who may use it, and only a few at a time.
                 session.caller.permit(Method::Resolve)?;
                 let turn = self.large_job()?;
@@ -238,17 +254,23 @@ impl<C: Calls, O: Observed> Console<C, O> {
             let detail = "this form belongs to another session; reload its page, and send it again";
             return refused(Some(&session), &Refusal::new(Code::Forbidden, detail));
         }
-        act(&self, &session, &form).await.unwrap_or_else(|refusal| refused(Some(&session), &refusal))
+        act(&self, &session, &form).await.unwrap_or_else(|refusal| {
+            let mut page = Page::new(&session, "", &form);
+            page.refusal(&refusal);
+            page.push(typed::unsent(&path, &form, &refusal));
+            page.response(page::status(&refusal))
+        })
     }
 
     async fn sign_in_page(State(this): State<Arc<Self>>, request: Request) -> Response<Body> {
         if let Err(refusal) = this.guard.check_host(request.uri(), request.headers()) {
             return refused(None, &refusal);
         }
-        if this.admit(&request).is_ok() {
-            return to("/console/overview");
+        let form = Form::of_query(request.uri());
+        match this.admit(&request) {
+            Ok(_) => to(session::next_page(&form).unwrap_or("/console/overview")),
+            Err(_) => session::sign_in_page(&form, None),
         }
-        session::sign_in_page(None).response(StatusCode::OK)
     }
 
     async fn sign_in(State(this): State<Arc<Self>>, request: Request) -> Response<Body> {
@@ -256,9 +278,12 @@ impl<C: Calls, O: Observed> Console<C, O> {
         if let Err(refusal) = checked {
             return refused(None, &refusal);
         }
-        let begun = async {
-            let known = request.extensions().clone();
-            let form = Form::read(request).await?;
+        let known = request.extensions().clone();
+        let form = match Form::read(request).await {
+            Ok(form) => form,
+            Err(refusal) => return session::sign_in_page(&Form::default(), Some(&refusal)),
+        };
+        let begin = || {
             let mut head = HeaderMap::new();
             let text = format!("Bearer {}", form.text("token").trim());
             let mut value = HeaderValue::from_str(&text).map_err(|_| semel_api::auth::caller::unauthenticated())?;
@@ -268,16 +293,13 @@ impl<C: Calls, O: Observed> Console<C, O> {
             this.node.signed_in(&session.caller);
             Ok::<_, Refusal>(session)
         };
-        match begun.await {
+        match begin() {
             Ok(session) => {
-                let mut response = to(home(&session.caller));
+                let mut response = to(session::next_page(&form).unwrap_or(home(&session.caller)));
                 session.keep(&mut response);
                 response
             }
-            Err(refusal) => {
-                let status = StatusCode::from_u16(refusal.code.http()).unwrap_or(StatusCode::UNAUTHORIZED);
-                session::sign_in_page(Some(&refusal)).response(status)
-            }
+            Err(refusal) => session::sign_in_page(&form, Some(&refusal)),
         }
     }
 
@@ -291,91 +313,14 @@ impl<C: Calls, O: Observed> Console<C, O> {
         this.done(request, ended).await
     }
 
-    async fn overview_page(State(this): State<Arc<Self>>, request: Request) -> Response<Body> {
-        this.shown(request, async |this, session, form, page| this.overview(session, form, page).await).await
-    }
-
     async fn export_file(State(this): State<Arc<Self>>, request: Request) -> Response<Body> {
         let (admitted, form) = (this.admit(&request), Form::of_query(request.uri()));
         match admitted {
             Ok(session) => {
                 this.export(&session, &form).await.unwrap_or_else(|refusal| refused(Some(&session), &refusal))
             }
-            Err(refusal) if refusal.code == Code::Unauthenticated => to("/console/sign-in"),
-            Err(refusal) => refused(None, &refusal),
+            Err(refusal) => not_admitted(&request, &refusal),
         }
-    }
-
-    async fn settle_page(State(this): State<Arc<Self>>, request: Request) -> Response<Body> {
-        this.shown(request, async |this, session, form, page| this.settle_form(session, form, page)).await
-    }
-
-    async fn upload(State(this): State<Arc<Self>>, request: Request) -> Response<Body> {
-        this.done(request, async |this, session, form| this.dry_run(session, form).await).await
-    }
-
-    async fn plan_page(State(this): State<Arc<Self>>, request: Request) -> Response<Body> {
-        this.shown(request, async |this, session, form, page| this.show_plan(session, form, page)).await
-    }
-
-    async fn start_plan(State(this): State<Arc<Self>>, request: Request) -> Response<Body> {
-        this.done(request, async |this, session, form| this.apply_plan(session, form)).await
-    }
-
-    async fn queue_page(State(this): State<Arc<Self>>, request: Request) -> Response<Body> {
-        this.shown(request, async |this, session, form, page| this.list(View::Queue, session, form, page).await).await
-    }
-
-    async fn records_page(State(this): State<Arc<Self>>, request: Request) -> Response<Body> {
-        this.shown(request, async |this, session, form, page| this.list(View::Records, session, form, page).await).await
-    }
-
-    async fn review_page(State(this): State<Arc<Self>>, request: Request) -> Response<Body> {
-        this.done(request, async |this, session, form| this.review(session, form)).await
-    }
-
-    async fn resolve_many(State(this): State<Arc<Self>>, request: Request) -> Response<Body> {
-        this.done(request, async |this, session, form| this.settle_many(session, form).await).await
-    }
-
-    async fn record_page(State(this): State<Arc<Self>>, request: Request) -> Response<Body> {
-        this.shown(request, async |this, session, form, page| this.record(session, form, page).await).await
-    }
-
-    async fn resolve(State(this): State<Arc<Self>>, request: Request) -> Response<Body> {
-        this.done(request, async |this, session, form| this.settle(session, form).await).await
-    }
-
-    async fn continue_or_stop(State(this): State<Arc<Self>>, request: Request) -> Response<Body> {
-        this.done(request, async |this, session, form| this.steer(session, form).await).await
-    }
-
-    async fn key_page(State(this): State<Arc<Self>>, request: Request) -> Response<Body> {
-        this.shown(request, async |this, session, form, page| this.key(session, form, page).await).await
-    }
-
-    async fn cancel_key(State(this): State<Arc<Self>>, request: Request) -> Response<Body> {
-        this.done(request, async |this, session, form| this.cancel(session, form).await).await
-    }
-
-    async fn investigate(State(this): State<Arc<Self>>, request: Request) -> Response<Body> {
-        this.done(request, async |this, session, form| this.reserve(session, form).await).await
-    }
-
-    async fn events_page(State(this): State<Arc<Self>>, request: Request) -> Response<Body> {
-        this.shown(request, async |this, session, form, page| this.events(session, form, page).await).await
-    }
-
-    async fn live_page(State(this): State<Arc<Self>>, request: Request) -> Response<Body> {
-        this.shown(request, async |this, _, _, page| this.live(page)).await
-    }
-
-    async fn nodes_page(State(this): State<Arc<Self>>, request: Request) -> Response<Body> {
-        this.shown(request, async |this, session, _, page| this.nodes(session, page).await).await
-    }
-
-    async fn tenants_page(State(this): State<Arc<Self>>, request: Request) -> Response<Body> {
-        this.shown(request, async |this, session, form, page| this.tenants(session, form, page).await).await
     }
 
     /// The tenant that a page is about: the credential's own, or on an open node the one that is named.
@@ -396,13 +341,29 @@ fn home(caller: &Caller) -> &'static str {
     if caller.permit(Method::List).is_ok() { "/console/overview" } else { "/console/live" }
 }
 
+/// Sends whoever is not signed in to that page, and from there on to the one that they asked for.
+fn not_admitted(request: &Request, refusal: &Refusal) -> Response<Body> {
+    let (uri, is_page) = (request.uri(), request.method().is_safe());
+    match uri.path() {
+        _ if refusal.code != Code::Unauthenticated => refused(None, refusal),
+        // `/console` leads to the overview, which not every token may see.
+        "/console/overview" if uri.query().is_none() => to("/console/sign-in"),
+        "/console/sign-out" | "/console/session" => to("/console/sign-in"),
+        _ if is_page => {
+            let next = uri.path_and_query().map_or("", |address| address.as_str());
+            to(&Form::default().link("/console/sign-in", &[], &[("next", next)]))
+        }
+        _ => to("/console/sign-in?unsent"),
+    }
+}
+
 fn refused(session: Option<&Session>, refusal: &Refusal) -> Response<Body> {
     let mut page = match session {
         Some(session) => Page::new(session, "", &Form::default()),
         None => Page::outside(),
     };
     page.refusal(refusal);
-    page.response(StatusCode::from_u16(refusal.code.http()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR))
+    page.response(page::status(refusal))
 }
 
 /// To another page, which is got.
@@ -425,8 +386,8 @@ async fn dressed(request: Request, next: axum::middleware::Next) -> Response<Bod
     const FIELDS: [(&str, &str); 4] = [
         (
             "content-security-policy",
-            "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; form-action 'self'; \
-             frame-ancestors 'none'; base-uri 'none'",
+            "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+             form-action 'self'; frame-ancestors 'none'; base-uri 'none'",
         ),
         ("x-content-type-options", "nosniff"),
         ("referrer-policy", "no-referrer"),

@@ -37,8 +37,8 @@ pub(super) struct Page {
 impl Page {
     /// A page for a signed-in user. Its navigation stays within the tenant that `form` names.
     pub(crate) fn new(session: &Session, path: &str, form: &Form) -> Self {
-        // These pages reload themselves, which would erase what is being typed, or have their own search field.
-        let has_search = !matches!(path, "/console/live" | "/console/nodes" | "/console/records");
+        // That page has its own search field.
+        let has_search = path != "/console/records";
         let nav = html! {
             nav aria-label="Pages" {
                 ul {
@@ -82,7 +82,7 @@ impl Page {
         self.push(html! { h1 { (text) } });
     }
 
-    /// Makes the browser reload the page periodically.
+    /// Makes the script reload the page periodically, until the user starts to fill something in.
     pub(crate) fn refresh(&mut self, every_s: u32) {
         self.refresh_s = Some(every_s);
     }
@@ -102,7 +102,7 @@ impl Page {
     /// Adds the reason why a form is shown again, and returns the status of the page.
     pub(crate) fn rejection(&mut self, refusal: &Refusal) -> StatusCode {
         self.alert("Nothing was recorded", refusal);
-        StatusCode::from_u16(refusal.code.http()).unwrap_or(StatusCode::BAD_REQUEST)
+        status(refusal)
     }
 
     fn alert(&mut self, title: &str, refusal: &Refusal) {
@@ -120,7 +120,6 @@ impl Page {
                     meta charset="utf-8";
                     meta name="viewport" content="width=device-width, initial-scale=1";
                     meta name="color-scheme" content="light dark";
-                    @if let Some(every_s) = self.refresh_s { meta http-equiv="refresh" content=(every_s); }
                     title { (self.title) " · Semel" }
                     link rel="stylesheet" href="/console/style.css";
                     script src="/console/script.js" defer {}
@@ -128,7 +127,7 @@ impl Page {
                 body {
                     a.skip href="#main" { "Skip to content" }
                     header { a.name href="/console" { "Semel" } (self.nav) }
-                    main id="main" tabindex="-1" { @for content in &self.main { (content) } }
+                    main id="main" tabindex="-1" data-reload-s=[self.refresh_s] { @for content in &self.main { (content) } }
                 }
             }
         };
@@ -138,6 +137,11 @@ impl Page {
         response.headers_mut().insert(header::CONTENT_TYPE, kind);
         response
     }
+}
+
+/// The status of a page that shows this error.
+pub(super) fn status(refusal: &Refusal) -> StatusCode {
+    StatusCode::from_u16(refusal.code.http()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
 }
 
 /// What went wrong and what to do, with a link to the error code's page.

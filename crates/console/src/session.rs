@@ -5,7 +5,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 use axum::body::Body;
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use hmac::{Hmac, KeyInit, Mac};
-use http::{HeaderMap, HeaderValue, Response, header};
+use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use maud::html;
 use parking_lot::Mutex;
 use semel_api::auth::{Caller, Scope};
@@ -18,7 +18,11 @@ use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 use tokio::time::Instant;
 
-use super::page::Page;
+use super::{
+    form::Form,
+    html::hidden,
+    page::{Page, status},
+};
 
 /// A session as a request has shown it.
 #[derive(Clone)]
@@ -171,22 +175,32 @@ impl Session {
     }
 }
 
+/// The address that was asked for before the sign-in, if it is that of a page of this console.
+pub(super) fn next_page(form: &Form) -> Option<&str> {
+    let name = form.text("next").strip_prefix("/console/")?.split('?').next()?;
+    form.given("next").filter(|_| name.bytes().all(|byte| byte.is_ascii_lowercase()) && !name.is_empty())
+}
+
 /// The page that asks for a token.
-pub(super) fn sign_in_page(refused: Option<&Refusal>) -> Page {
+pub(super) fn sign_in_page(form: &Form, refused: Option<&Refusal>) -> Response<Body> {
     let mut page = Page::outside();
     page.heading("Sign in");
     if let Some(refusal) = refused {
         page.refusal(refusal);
     }
     page.push(html! {
+        @if form.has("unsent") {
+            p.notice { "Your session has ended, so the form was not sent. Sign in, and go back to it with your browser." }
+        }
         form.card method="post" action="/console/session" {
+            @if let Some(next) = next_page(form) { (hidden("next", next)) }
             label for="token" { "Token" }
             input id="token" name="token" type="password" autocomplete="off" autofocus required maxlength="8192";
             p.hint { "Use a token with the reconcile, administer or cluster permission. Sessions last up to 8 hours." }
             button { "Sign in" }
         }
     });
-    page
+    page.response(refused.map_or(StatusCode::OK, status))
 }
 
 #[cfg(test)]

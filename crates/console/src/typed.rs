@@ -1,13 +1,43 @@
 //! Form fields that keep what was typed into them when the form is shown again.
 
 use maud::{Markup, html};
-use semel_core::refusal::{Code, Refusal};
+use semel_core::{
+    id::Tenant,
+    refusal::{Code, Refusal},
+};
 
-use super::form::Form;
+use super::{
+    form::{Form, address},
+    html::{fact, hidden, prose},
+    plans::is_final,
+};
 
 /// Whether the form can be corrected and sent again.
 pub(super) fn is_correctable(refusal: &Refusal) -> bool {
     matches!(refusal.code, Code::InvalidArgument | Code::OutcomeTooLarge | Code::RequestTooLarge)
+}
+
+/// What was typed into a form that has failed. After a temporary error it can be sent again, which its `request_id`
+/// makes safe.
+pub(super) fn unsent(path: &str, form: &Form, refusal: &Refusal) -> Markup {
+    let texts = [
+        ("result", "Result"),
+        ("body", "Body"),
+        ("refusal", "Refusal"),
+        ("evidence", "Evidence"),
+        ("reason", "Reason"),
+    ];
+    let record = form.given("tenant").and_then(|name| Tenant::parse(name).ok()).zip(form.record(None).ok());
+    html! {
+        dl id="typed" { @for (name, title) in texts { @if let Some(text) = form.given(name) { (fact(title, prose(text))) } } }
+        form.inline method="post" action=(path) {
+            @if !is_final(refusal) {
+                @for (name, value) in form.fields() { (hidden(name, value)) }
+                button { "Send again" }
+            }
+            @if let Some((tenant, name)) = record { a href=(address("/console/record", &name.within(tenant))) { "Open the record" } }
+        }
+    }
 }
 
 /// The form that was rejected, if there is one. Never the fields of an address: a link must not fill in a verdict.

@@ -2,7 +2,7 @@
 """The console in a real browser: Chromium, driven by chromedriver over the WebDriver protocol (W3C), with nothing but the
 standard library. A node of its own; the records' keys, labels and reasons are markup that must stay text.
 
-    python3 tests/api/browser/console.py [SEMEL] [SCREENSHOTS] [HELD KEYS]
+    SEMEL_BIN=PATH python3 tests/api/browser/console.py [SCREENSHOTS] [HELD KEYS]
 
 Where Chromium or chromedriver is missing it says so and does nothing.
 """
@@ -23,9 +23,14 @@ import urllib.error
 import urllib.request
 from pathlib import Path
 
+sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
+
+import deployed
+import forms
 import orders
 import records
 import settling
+from kit import SEMEL, Sandbox
 
 NASTY = '<img src=x onerror="document.title=1">'
 ELEMENT = "element-6066-11e4-a52e-4f735466cecf"
@@ -278,13 +283,13 @@ def check_signed_in(node, console, browser, shots, directory):
 
 
 def main():
-    semel = os.path.abspath(sys.argv[1] if len(sys.argv) > 1 else "target/debug/semel")
+    semel = str(SEMEL)
     driver = shutil.which("chromedriver")
     if not driver or not shutil.which("chromium"):
         print("chromium or chromedriver is not installed: the console was not looked at in a browser")
         return
     with tempfile.TemporaryDirectory() as directory, socket.socket() as holder:
-        shots = sys.argv[2] if len(sys.argv) > 2 else os.path.join(directory, "shots")
+        shots = sys.argv[1] if len(sys.argv) > 1 else os.path.join(directory, "shots")
         os.makedirs(shots, exist_ok=True)
         ports = [x for name in ("listen", "peer-listen", "admin-listen") for x in (f"--{name}", "127.0.0.1:0")]
         running = []
@@ -318,11 +323,15 @@ def main():
                         tenant = lambda tenant: records.Tenant(tenant, *addresses("open")[:2], browser, ask, until)
                         orders.place(tenant("orders"))
                         records.check(tenant, semel, shots, FAINT)
-                        count = int(sys.argv[3]) if len(sys.argv) > 3 else 200
+                        count = int(sys.argv[2]) if len(sys.argv) > 2 else 200
                         settling.check(tenant("bank"), count, Path(directory), shots, FAINT)
                         orders.check(tenant("orders"), shots, FAINT)
+                        forms.check(tenant("warehouse"), Path(directory), shots, FAINT)
                     else:
                         check_signed_in(*addresses(name)[:2], browser, shots, directory)
+                        for scenario in (deployed.check_identity_provider, deployed.check_failover):
+                            with Sandbox(Path(directory, scenario.__name__)) as box:
+                                scenario(box, lambda *place: records.Tenant(*place, browser, ask, until))
                 except Exception as error:
                     error.add_note(f"--- the node's log\n{read(f'{name}.log')[-3000:]}")
                     with contextlib.suppress(OSError):

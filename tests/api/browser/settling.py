@@ -84,7 +84,11 @@ def upload(bank, path, text, **fields):
         bank.browser.script(
             "document.querySelector(`form.settle [name=${arguments[0]}]`).value = arguments[1]", name, value
         )
-    bank.follow("form.settle button")
+    # An error leaves the browser on the form's page.
+    bank.browser.script("document.querySelector('#problem').replaceChildren()")
+    bank.browser.click("form.settle button")
+    answered = "return document.readyState === 'complete' && !document.querySelector('#problem:empty')"
+    bank.until("dry run", lambda: bank.browser.script(answered))
 
 
 def apply(bank, verdicts):
