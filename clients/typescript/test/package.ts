@@ -75,7 +75,7 @@ test('the examples type-check, and every entry point loads in CommonJS', async (
   assert.equal(await run('node', '--print', "Object.keys(require('./all.cjs')).length"), `${entries.length}\n`);
 });
 
-for (const [index, { code, output }] of examples.entries()) {
+for (const [index, { output }] of examples.entries()) {
   test(`example ${index + 1} prints what the page says`, async () => {
     const printed = await run('node', `example${index}.mjs`);
     assert.equal(printed, output);
