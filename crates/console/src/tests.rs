@@ -68,6 +68,7 @@ fn record(with_outcome: bool) -> Record {
         }),
         labels: Labels::parse([("order".to_owned(), NASTY.to_owned())].into()).unwrap(),
         outcome: with_outcome.then_some(outcome),
+        outcome_kind: None,
         completed_at: None,
         replay_until: None,
         evidence_until: None,

@@ -226,6 +226,7 @@ impl From<Record> for v1::Record {
             checkpoint: record.checkpoint.map(checkpoint),
             labels: record.labels.as_map().clone(),
             outcome: record.outcome.map(Into::into),
+            outcome_kind: record.outcome_kind.map(|kind| kind.as_str().to_owned()),
             completed_at: record.completed_at.map(time),
             replay_until: record.replay_until.map(time),
             evidence_until: record.evidence_until.map(time),

@@ -11,8 +11,8 @@ use semel_core::{
 };
 use semel_records::{
     data::{
-        AuditKind, ExpiredReason, Head, LapseRule, OnFailure, Overrides, Phase, Policy, RecoveryPolicy, StateWord,
-        Turn, Wrapped,
+        AuditKind, ExpiredReason, Head, LapseRule, OnFailure, OutcomeKind, Overrides, Phase, Policy, RecoveryPolicy,
+        StateWord, Turn, Wrapped,
     },
     rules::{
         State,
@@ -323,6 +323,8 @@ pub struct Record {
     pub labels: Labels,
     /// The outcome, while completed and where it was asked for.
     pub outcome: Option<Outcome>,
+    /// How it ended, once completed. It needs no permission to read outcomes, and outlasts the replay window.
+    pub outcome_kind: Option<OutcomeKind>,
     /// When it was completed.
     pub completed_at: Option<Time>,
     /// End of the replay window, once completed.

@@ -249,9 +249,12 @@ impl fmt::Debug for Outcome {
 impl Outcome {
     /// R41: whether it has an HTTP error status.
     pub(super) fn is_refusal(&self) -> bool {
-        (400..600).contains(&self.status)
+        ERROR_STATUSES.contains(&self.status)
     }
 }
+
+/// HTTP's error statuses.
+pub(super) const ERROR_STATUSES: std::ops::Range<i32> = 400..600;
 
 /// The header of an outcome that the SDKs raise as `Declined`.
 pub const DECLINED: &str = "semel-declined";

@@ -40,7 +40,7 @@ pub(super) fn encode<E: Encoder>(
     let less = u64::wrapping_sub;
     (TAG, less(cleared.0, granted.position.0), less(version.0, completed.position.0)).encode(to)?;
     (less(done.replay_until.0, completed.at.0), less(done.evidence_until.0, completed.at.0)).encode(to)?;
-    (grant.attempt, done.by_verdict, done.lapsed_at, done.forgotten, &done.outcome).encode(to)?;
+    (grant.attempt, done.flags(), done.lapsed_at, done.forgotten, &done.outcome).encode(to)?;
     (&grant.actor, &grant.checkpoint, &grant.labels).encode(to)?;
     let begun = grant.begun.map(|begun| (less(begun.position.0, granted.position.0), less(begun.at.0, granted.at.0)));
     (begun, done.body_bytes, &grant.fingerprints.sealed, grant.fingerprints.keyed.len()).encode(to)?;
@@ -57,7 +57,8 @@ pub(super) fn decode<D: Decoder>(
 ) -> Result<(Arc<Grant>, Box<Completed>), DecodeError> {
     let (_tag, before_cleared, before_version): (u8, u64, u64) = Decode::decode(from)?;
     let (replay_ms, evidence_ms): (u64, u64) = Decode::decode(from)?;
-    let (attempt, by_verdict, lapsed_at, forgotten, outcome) = Decode::decode(from)?;
+    let (attempt, flags, lapsed_at, forgotten, outcome) = Decode::decode(from)?;
+    let (by_verdict, kind) = Completed::of_flags(flags)?;
     let (actor, checkpoint, labels) = Decode::decode(from)?;
     let (begun, body_bytes): (Option<(u64, u64)>, u32) = Decode::decode(from)?;
     let (sealed, keyed): (_, Vec<(u32, Prefix)>) = Decode::decode(from)?;
@@ -93,6 +94,7 @@ pub(super) fn decode<D: Decoder>(
         completed,
         lapsed_at,
         by_verdict,
+        kind,
         outcome,
         digest: padded(&digest),
         body_bytes,

@@ -98,6 +98,7 @@ fn cancellation(grant: &Grant, until: Time) -> Completed {
         completed: grant.granted,
         lapsed_at: None,
         by_verdict: true,
+        kind: data::OutcomeKind::Unknown,
         outcome: None,
         digest: KeyedDigest::default(),
         body_bytes: 0,

@@ -1,10 +1,15 @@
 //! An outcome, as it is proposed and as it is stored.
 
-use bincode::{Decode, Encode};
+use bincode::{
+    Decode, Encode,
+    de::Decoder,
+    enc::Encoder,
+    error::{DecodeError, EncodeError},
+};
 use semel_core::id::{Fence, Time};
 
 use super::{
-    encoding::tagged_values,
+    encoding::{tagged_values, tagged_words},
     fields::{KeyedDigest, Moment, Sealed},
 };
 
@@ -44,8 +49,27 @@ pub struct Outcome {
     pub fence: Fence,
 }
 
+tagged_words! {
+    /// R89: how a completed record ended. It is not encrypted, and it outlives the outcome.
+    OutcomeKind {
+        /// The record was completed below feature level 9.
+        Unknown = 0 "unknown",
+        /// Its outcome is no refusal.
+        Success = 1 "success",
+        /// It was declined, or its outcome has an error status.
+        Refusal = 2 "refusal",
+    }
+}
+
+impl OutcomeKind {
+    /// The kind of an outcome that is known to be a refusal, or not to be one.
+    pub fn of(is_refusal: bool) -> Self {
+        if is_refusal { Self::Refusal } else { Self::Success }
+    }
+}
+
 /// What a completed (or expired) record holds beside its grant.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Completed {
     /// When.
     pub completed: Moment,
@@ -53,6 +77,8 @@ pub struct Completed {
     pub lapsed_at: Option<Time>,
     /// Whether a verdict or an earlier attempt completed it, not the owner.
     pub by_verdict: bool,
+    /// How it ended.
+    pub kind: OutcomeKind,
     /// What is replayed; none once forgotten, or swept after the replay window.
     pub outcome: Option<Outcome>,
     /// Keyed digest of the outcome: outlives it.
@@ -72,7 +98,47 @@ impl Completed {
     pub(crate) fn was_forgotten_early(&self) -> bool {
         self.forgotten.is_some_and(|at| at < self.replay_until)
     }
+
+    /// The byte that stores `by_verdict` and `kind`. Below feature level 9, it is the bool alone.
+    pub(crate) fn flags(&self) -> u8 {
+        u8::from(self.by_verdict) | self.kind.tag() << 1
+    }
+
+    /// The values in such a byte.
+    pub(crate) fn of_flags(flags: u8) -> Result<(bool, OutcomeKind), DecodeError> {
+        let kind = OutcomeKind::from_tag(flags >> 1).ok_or(DecodeError::Other("unknown flags of Completed"))?;
+        Ok((flags & 1 != 0, kind))
+    }
 }
+
+impl Encode for Completed {
+    fn encode<E: Encoder>(&self, to: &mut E) -> Result<(), EncodeError> {
+        (self.completed, self.lapsed_at, self.flags(), &self.outcome, self.digest, self.body_bytes).encode(to)?;
+        (self.replay_until, self.evidence_until, self.forgotten).encode(to)
+    }
+}
+
+impl<C> Decode<C> for Completed {
+    fn decode<D: Decoder<Context = C>>(from: &mut D) -> Result<Self, DecodeError> {
+        let (completed, lapsed_at, flags, outcome, digest, body_bytes) = Decode::decode(from)?;
+        let (replay_until, evidence_until, forgotten) = Decode::decode(from)?;
+        let (by_verdict, kind) = Self::of_flags(flags)?;
+        Ok(Self {
+            completed,
+            lapsed_at,
+            by_verdict,
+            kind,
+            outcome,
+            digest,
+            body_bytes,
+            replay_until,
+            evidence_until,
+            forgotten,
+        })
+    }
+}
+
+bincode::impl_borrow_decode!(Completed);
 
 /// The start of a keyed hash of a text that finds a record.
 pub type SearchTerm = [u8; 10];

@@ -122,6 +122,7 @@ impl Model {
         let (meta, body, digest) = Default::default();
         State::Done(Done {
             is_by_other: false,
+            is_refusal: None,
             at: self.now,
             outcome: ProposedOutcome { meta, body, digest, body_bytes: 0 },
             fence: self.position,

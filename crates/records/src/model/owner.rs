@@ -330,6 +330,7 @@ impl Model {
             outcome: outcome.clone(),
             fence,
             is_by_other: grant.earlier.contains(&fence) || fence < self.floor.min(grant.fence),
+            is_refusal: (self.level >= 9).then_some(self.is_refusal),
             is_stored,
             has_lapsed: record.has_lapsed(self.now),
             replay_until: end(replay_ms.max(grant.replay_ms) + lag_ms),

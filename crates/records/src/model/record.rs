@@ -95,6 +95,8 @@ pub struct Done {
     pub fence: u64,
     /// Whether a verdict or an earlier attempt has brought it.
     pub is_by_other: bool,
+    /// None below feature level 9.
+    pub is_refusal: Option<bool>,
     pub is_stored: bool,
     pub has_lapsed: bool,
     pub replay_until: u64,

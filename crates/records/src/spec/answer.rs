@@ -84,6 +84,14 @@ pub(super) fn call(world: &World, record: &RecordRef, now: Time) -> String {
     )
 }
 
+/// The steps of a request, in the order in which they began.
+pub(super) fn steps(world: &World, record: &RecordRef) -> String {
+    let head = world.state.load(record).expect("the request exists");
+    let steps = order::by_start(&world.state, &record.tenant, &head.terms);
+    let keys: Vec<_> = steps.iter().map(|step| &*world.names.keys[&step.within(&record.tenant).record]).collect();
+    format!("steps order=[{}]", keys.join(","))
+}
+
 fn refused(refusal: &Refusal) -> String {
     if let Some(obstacle) = obstacle_of(refusal).filter(|obstacle| *obstacle != Obstacle::SkipsEffects) {
         return format!("{obstacle:?}").to_lowercase();
@@ -254,6 +262,7 @@ fn done(world: &World, words: &mut String, done: &Completed, expired_since: Opti
     let (completed_at, replay, evidence) = (done.completed.at, done.replay_until, done.evidence_until);
     let _ =
         write!(words, " completed_at={} replay_until={} evidence_until={}", ms(completed_at), ms(replay), ms(evidence));
+    let _ = write!(words, " kind={}", done.kind);
     if expired_since.is_some() {
         return;
     }

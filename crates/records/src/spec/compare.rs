@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::{
     codec::{Entry, Logged},
-    data::{Applied, Head, RecordRef, Standing},
+    data::{Applied, Head, OutcomeKind, RecordRef, Standing},
     driver::MemoryState,
     model::{self, Model, Said},
     rules::{
@@ -49,6 +49,11 @@ fn record(model: &Model, state: &MemoryState, of: &RecordRef) {
         (word.state(), Some(record.since(&word)), record.version, record.grant.fence, record.grant.attempt, windows)
     });
     assert_eq!(found, expected, "the core's record and the model's");
+    if let (Standing::Completed { done, .. }, Some((_, model::Record { state: model::State::Done(expected), .. }))) =
+        (standing, model.read(of))
+    {
+        assert_eq!(done.kind, expected.is_refusal.map_or(OutcomeKind::Unknown, OutcomeKind::of), "R89: its kind");
+    }
     let due_at = head.as_ref().and_then(|head| call_schedule::due_at(state, of, head, now));
     assert_eq!(due_at.is_some_and(|at| at <= now), model.is_due(of), "R49: whether it is due");
     head.iter().for_each(|head| progress(model, state, of, head));

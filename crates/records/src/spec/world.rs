@@ -292,6 +292,7 @@ impl World {
             }
             "due" => answer::due(self, &record(), now),
             "call" => answer::call(self, &record(), now),
+            "steps" => answer::steps(self, &record()),
             "history" => answer::history(self, &record(), now),
             "counters" => {
                 let operation = line.value("op").map(|_| operation(line));

@@ -170,6 +170,7 @@ pub(crate) fn record(whole: bool) -> Record {
         checkpoint: whole.then(checkpoint),
         labels: Labels::parse(BTreeMap::from([("amount".to_owned(), "100 €".to_owned())])).unwrap(),
         outcome: whole.then(|| outcome(Some(b""))),
+        outcome_kind: None,
         completed_at: whole.then_some(Time(14)),
         replay_until: whole.then_some(Time(15)),
         evidence_until: whole.then_some(Time(16)),

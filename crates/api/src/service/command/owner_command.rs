@@ -6,6 +6,7 @@ use semel_core::{id::Fence, planted, refusal::Refusal};
 use semel_records::{
     codec::Logged,
     data::{self, Answer, Applied, Changed, Command, OutcomeDetails, OwnerCommand, OwnerOption},
+    rules::State,
 };
 use semel_storage::seal::Field;
 
@@ -90,8 +91,15 @@ pub(crate) async fn outcome_details(
 ) -> Result<Option<OutcomeDetails>, Refusal> {
     let mut details = outcome_labels(replica, target, outcome, labels, fence).await?;
     details.receipt = receipt;
+    // A function gets any other verdict as a value, whatever its status.
+    let is_for_function = || {
+        let head = replica.records.read().load(&target.record);
+        head.is_none_or(|head| {
+            head.grant().is_none() || head.terms.is_step() || head.terms.item().is_some() || head.terms.is_call()
+        })
+    };
     details.is_refusal = match fence {
-        0 => outcome.headers.as_map().contains_key(DECLINED),
+        0 => outcome.headers.as_map().contains_key(DECLINED) || (outcome.is_refusal() && !is_for_function()),
         _ => outcome.is_refusal(),
     };
     Ok((details != OutcomeDetails::default()).then_some(details))

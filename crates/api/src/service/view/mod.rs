@@ -19,8 +19,8 @@ use semel_core::{
 };
 use semel_records::{
     data::{
-        self, Blob, BodyPlace, Ending, Globals, Head, Held, KEPT_REQUEST_FENCE, Phase, Point, ReasonTag, RecordRef,
-        Sealed, Standing, Terms, WHILE_OPEN,
+        self, Blob, BodyPlace, Ending, Globals, Head, Held, KEPT_REQUEST_FENCE, OutcomeKind, Phase, Point, ReasonTag,
+        RecordRef, Sealed, Standing, Terms, WHILE_OPEN,
     },
     rules::{
         State,
@@ -42,7 +42,7 @@ use super::{
         triage::{Action, Triage},
     },
     replica::names::{self, Names, OutcomeMeta},
-    request::{Checkpoint, CheckpointName, Payload},
+    request::{Checkpoint, CheckpointName, DECLINED, ERROR_STATUSES, Payload},
 };
 
 /// What [`record()`] needs from the state, so that it can decrypt without holding the state's lock.
@@ -153,6 +153,16 @@ pub(crate) fn outcome(
     })
 }
 
+/// How a record ended. One that was completed below feature level 9 can tell only while its outcome is replayed.
+fn outcome_kind(names: &Names, of: &RecordRef, done: &data::Completed, now: Time) -> Result<OutcomeKind, Refusal> {
+    let stored = done.outcome.as_ref().filter(|_| done.kind == OutcomeKind::Unknown && now < done.replay_until);
+    let Some(stored) = stored else { return Ok(done.kind) };
+    let opened = names.open_fenced(Field::OutcomeMeta, of, stored.fence, &stored.meta)?;
+    let meta: OutcomeMeta = names::decoded(Field::OutcomeMeta, &opened)?;
+    let is_declined = names::opened_headers(meta.headers)?.as_map().contains_key(DECLINED);
+    Ok(OutcomeKind::of(is_declined || ERROR_STATUSES.contains(&meta.status)))
+}
+
 /// A record as it is read at `now`; none where it is absent then. `separate`: its body, where that stands by itself and is
 /// wanted.
 pub(crate) fn record(
@@ -227,6 +237,7 @@ pub(crate) fn record(
         checkpoint: grant.checkpoint.as_ref().map(|point| checkpoint(names, of, point)).transpose()?,
         labels,
         outcome: shown_outcome,
+        outcome_kind: done.map(|done| outcome_kind(names, of, done, now)).transpose()?,
         completed_at: done.map(|done| done.completed.at),
         replay_until: done.map(|done| done.replay_until).filter(|end| *end < WHILE_OPEN),
         evidence_until: head.evidence_until().filter(|end| *end < WHILE_OPEN),

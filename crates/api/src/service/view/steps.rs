@@ -7,7 +7,7 @@ use semel_records::{
     data::{Head, Name, OnFailure, RecordRef, Standing, Terms},
     rules::{
         State,
-        call::{links, path, released},
+        call::{links, order, path, released},
         key::read,
         restore::losses,
     },
@@ -37,7 +37,8 @@ pub(crate) fn add_steps(
     let Some(terms) = head.as_ref().map(|head| &head.terms) else { return Ok(()) };
     let within = |name: Name| name.within(&target.record.tenant);
     let known = Known::default();
-    for step in terms.all_steps().chain(path::released(terms)) {
+    let steps = order::by_start(&*replica.records.read(), &target.record.tenant, terms);
+    for step in steps {
         let shown = related(replica, caller, target, &known, &within(step))?;
         let is_optional = terms.started().iter().any(|one| one.is_optional && one.name == step);
         let unreached = if terms.path.diverged.is_empty() { &terms.path.unreached } else { &terms.path.diverged };
@@ -50,8 +51,6 @@ pub(crate) fn add_steps(
             inner.and_then(|inner| replica.id_of(target, Name::of(&inner))).filter(|id| caller.allows(&id.operation));
         record.recovery.steps.extend(shown.map(|record| Step { record, is_optional, is_unreached, call }));
     }
-    // Reads come first in the store, but the function has got no further than a step that waits.
-    record.recovery.steps.sort_by_key(|step| step.record.recovery.waiting.is_some());
     if let Some((waiting, head)) = record.recovery.waiting.as_mut().zip(head.as_ref()) {
         waiting.steps = waiting_steps(replica, caller, target, head);
     }

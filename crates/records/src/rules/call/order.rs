@@ -1,7 +1,7 @@
 //! The order in which a call's steps first ended, which every later attempt replays (R54).
 //!
 //! Most steps end with their result, whose record has that moment. So the call stores only the exceptions, and one that
-//! never fails stores nothing.
+//! never fails stores nothing. People are shown the order in which the steps began, which their records tell.
 //!
 //! # Rules
 //!
@@ -10,12 +10,13 @@
 //! - R54 a call's steps are ordered by when each first ended, and none changes its place
 
 use semel_core::{
-    id::{Tenant, Time},
+    id::{Position, Tenant, Time},
     planted,
 };
 
+use super::path;
 use crate::{
-    data::{Head, Moment, Name, RecordRef, Stored, Terms},
+    data::{Head, Moment, Name, RecordRef, Row, RowKind, Stored, Terms, VerdictWord},
     rules::{index::change::amend, key::read, replay::fallbacks, state::State},
 };
 
@@ -31,6 +32,34 @@ pub fn of(state: &impl State, tenant: &Tenant, call: &Terms, now: Time) -> Vec<N
     // A report that has waited for a lapse has the time of that lapse, but an earlier position (R25).
     ends.sort_by_key(|(end, _)| (end.at, end.position));
     ends.into_iter().map(|(_, step)| step).collect()
+}
+
+/// All steps of a request, released ones too, in the order in which they began. It may have ended.
+pub fn by_start(state: &impl State, tenant: &Tenant, request: &Terms) -> Vec<Name> {
+    let mut steps: Vec<_> = request.all_steps().chain(path::released(request)).collect();
+    steps.sort_by_cached_key(|step| start(state, tenant, request, *step).unwrap_or(Position(u64::MAX)));
+    steps
+}
+
+/// Where a step began, as far as its history goes back. A read that ran without a claim began with its record, which
+/// precedes the next step's.
+///
+/// A required step begins anew once it has been freed, because the attempts before that may be those of an earlier
+/// request with the same key. An optional step keeps its request from being freed.
+pub(crate) fn start(state: &impl State, tenant: &Tenant, request: &Terms, step: Name) -> Option<Position> {
+    let record = step.within(tenant);
+    let head = state.load(&record)?;
+    let rows: Vec<_> = (0..head.rows).filter_map(|slot| state.row(&record, slot)).collect();
+    let positions = |is_it: fn(&Row) -> bool| rows.iter().filter(move |row| is_it(row)).map(|row| row.moment.position);
+    let granted = head.grant().map(|grant| grant.granted.position);
+    let attempts = positions(|row| row.kind == RowKind::Attempt).chain(granted);
+    let last = attempts.clone().max()?;
+    let ends = positions(|row| {
+        let has_expired = row.attempt.as_ref().is_some_and(|past| past.completed.is_some());
+        row.kind == RowKind::Released || row.verdict == Some(VerdictWord::NoEffect) || has_expired
+    });
+    let freed = ends.filter(|at| *at < last && !fallbacks::is_optional(request, step)).max();
+    attempts.filter(|at| Some(*at) > freed).min()
 }
 
 /// Whether a step is an optional one that the function has not gone past yet.

@@ -53,7 +53,9 @@ pub(crate) fn apply(
     if let ClaimAnswer::New { head, .. } = &answer
         && let Some(grant) = head.grant()
     {
-        let completion = Completion { record, head, grant, outcome, fence: of.fence, moment, is_by_other: false };
+        let is_refusal = read.options.call.is_refusal;
+        let completion =
+            Completion { record, head, grant, outcome, is_refusal, fence: of.fence, moment, is_by_other: false };
         let completed = completion.store(state)?;
         change(state, record, Some(head), Some(completed), now);
         answer = claim::apply(state, read, moment)?;

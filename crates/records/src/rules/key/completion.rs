@@ -4,6 +4,10 @@
 //!
 //! - R4 a completed outcome never changes
 //! - R13 a window promised is never shortened
+//!
+//! From feature level 9:
+//!
+//! - R89 a completed record keeps whether its outcome is a refusal, for as long as it exists
 
 use std::sync::Arc;
 
@@ -15,8 +19,8 @@ use semel_core::{
 
 use crate::{
     data::{
-        BodyPlace, Completed, Effective, Grant, Head, Moment, Outcome, Oversize, ProposedOutcome, RecordRef, Role,
-        WHILE_OPEN,
+        BodyPlace, Completed, Effective, Feature, Grant, Head, Moment, Outcome, OutcomeKind, Oversize, ProposedOutcome,
+        RecordRef, Role, WHILE_OPEN,
     },
     rules::{
         admin::{
@@ -35,6 +39,7 @@ pub(crate) struct Completion<'a> {
     pub head: &'a Head,
     pub grant: &'a Arc<Grant>,
     pub outcome: &'a ProposedOutcome,
+    pub is_refusal: bool,
     /// The fence that the outcome is encrypted with.
     pub fence: Fence,
     pub moment: Moment,
@@ -98,10 +103,12 @@ impl Completion<'_> {
         let end = |start: Time, window_s| {
             if is_needed && !planted!(StepExpires) { WHILE_OPEN } else { start.plus_s(window_s) }
         };
+        let has_kind = Feature::OutcomeKinds.is_on(state.globals());
         Ok(Completed {
             completed: moment,
             lapsed_at: self.head.lapsed_at(moment.at),
             by_verdict: self.is_by_other,
+            kind: if has_kind { OutcomeKind::of(self.is_refusal) } else { OutcomeKind::Unknown },
             outcome: Some(Outcome { meta: outcome.meta.clone(), body, fence: self.fence }),
             digest: outcome.digest,
             body_bytes: outcome.body_bytes,

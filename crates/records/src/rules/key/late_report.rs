@@ -154,7 +154,7 @@ impl Report<'_> {
             .filter(|head| head.was_granted(fence) && !head.terms.has_steps() && !is_refusal);
         let Some((head, grant)) = head.as_ref().and_then(|head| Some((head, head.grant()?))) else { return Ok(None) };
         let completion =
-            Completion { record, head, grant, outcome, fence, moment, is_by_other: grant.fence() != fence };
+            Completion { record, head, grant, outcome, is_refusal, fence, moment, is_by_other: grant.fence() != fence };
         let completed = completion.store(state)?;
         let completed = change(state, record, Some(trace), Some(completed), moment.at);
         if let Some(request) = head.terms.step_of {
@@ -188,11 +188,11 @@ impl Report<'_> {
 
     /// Takes the report of an earlier attempt at the record's request. Returns the head if it has this outcome now.
     pub(crate) fn accept(self, state: &mut impl State, head: &Arc<Head>) -> Result<Option<Arc<Head>>, Refusal> {
-        let Self { record, fence, outcome, moment, .. } = self;
+        let Self { record, fence, outcome, is_refusal, moment } = self;
         let standing = Standing::of(Some(head), moment.at, state.globals());
         let Some((_, grant)) = standing.present().filter(|_| !planted!(EarlierSuccessDropped)) else { return Ok(None) };
         let completion =
-            Completion { record, head, grant, outcome, fence, moment, is_by_other: grant.fence() != fence };
+            Completion { record, head, grant, outcome, is_refusal, fence, moment, is_by_other: grant.fence() != fence };
         match standing {
             Standing::Completed { done, expired_since, .. } => {
                 let is_its = expired_since.is_none() && done.outcome.as_ref().is_some_and(|own| own.fence == fence);

@@ -365,7 +365,8 @@ impl CurrentOwner<'_> {
             Role::Request(_) => request_outcome::check_result(state, record, &head.terms, is_refusal, moment.at)?,
             Role::Key | Role::Step => {}
         }
-        let completion = Completion { record, head, grant, outcome, fence: grant.fence(), moment, is_by_other: false };
+        let completion =
+            Completion { record, head, grant, outcome, is_refusal, fence: grant.fence(), moment, is_by_other: false };
         let mut head = completion.store(state)?;
         if let Some(added) = details.take() {
             details::label(&mut head, added.labels.as_ref(), &added.search);

@@ -154,10 +154,8 @@ pub(crate) fn resolve(
     if let Some(first) = known_request(state, command, moment.at) {
         return Ok(Answer::Changed(first));
     }
-    let is_declined_by_hand =
-        details.is_some_and(|it| it.is_refusal && it.receipt.is_none()) && !options.is_automatic();
     details::with_outcome(state, &command.record, details, moment.at, |state, _| {
-        store_verdict(state, command, options, is_declined_by_hand, moment)
+        store_verdict(state, command, options, details, moment)
     })
 }
 
@@ -165,11 +163,14 @@ fn store_verdict(
     state: &mut impl State,
     command: &Resolve,
     options: &ResolverOptions,
-    is_declined_by_hand: bool,
+    details: Option<&OutcomeDetails>,
     moment: Moment,
 ) -> Result<Answer, Refusal> {
     let Moment { position: at, at: now } = moment;
     let stored = load_for_update(state, &command.record, now).ok_or_else(not_found)?;
+    let is_refusal = details.is_some_and(|it| it.is_refusal);
+    let has_receipt = details.is_some_and(|it| it.receipt.is_some());
+    let is_declined_by_hand = is_refusal && !has_receipt && !options.is_automatic();
     let may_reopen = matches!(command.verdict, Verdict::Completed(_)) && !options.is_automatic();
     let reopened = released::reopened(&stored).filter(|_| may_reopen).map(Arc::new);
     let is_released = reopened.is_some();
@@ -214,8 +215,16 @@ fn store_verdict(
                 Completion::check_size(&effective(state, record), outcome)?;
                 released::relist(state, record, head, moment);
             }
-            let completion =
-                Completion { record, head, grant, outcome, fence: grant.fence(), moment, is_by_other: true };
+            let completion = Completion {
+                record,
+                head,
+                grant,
+                outcome,
+                is_refusal,
+                fence: grant.fence(),
+                moment,
+                is_by_other: true,
+            };
             Head { cleared: at, ..completion.store(state)? }
         }
         Verdict::NoEffect(())
