@@ -79,6 +79,8 @@ impl Investigate {
     after_help = "Examples:
   semel resolve order=1234 --step ship --completed shipment.json \\
       --evidence 'the carrier lists it'
+  semel resolve order=1234 --step ship --completed shipment.json --correct \\
+      --evidence 'the tracking number was missing'
   semel resolve charge order-7 --completed receipt.json --status 201 \\
       --evidence 'provider ledger, line 7'
   semel resolve charge order-7 --no-effect \\
@@ -119,6 +121,10 @@ pub(super) struct Resolve {
     #[arg(long, value_name = "JSON", group = "verdict", num_args = 0..=1, default_missing_value = "null", value_parser = json_text,
         conflicts_with_all = ["file", "check_again_at", "basis", "status", "content_type", "header", "valid_until"])]
     declined: Option<String>,
+    /// With --completed or --declined: replace the value that an earlier verdict gave this step. That works until the
+    /// next step begins.
+    #[arg(long, conflicts_with_all = ["no_effect", "unknown", "file", "apply", "service"])]
+    correct: bool,
     /// The effect did not happen and can't any more. Frees the key. An optional step of a durable function stays
     /// indeterminate until a worker has run it.
     #[arg(long, group = "verdict")]
@@ -229,6 +235,7 @@ impl Resolve {
         members.text("actor", &self.actor.clone().unwrap_or_else(local_actor));
         members.opt_text("evidence", self.evidence.as_deref());
         members.opt_text("basis", self.basis.as_deref());
+        members.flag("correct", self.correct);
         members.texts("services", &self.service);
         // Asked again after a break, it gets the first answer.
         members.text("request_id", &entropy::uuid().hyphenated());

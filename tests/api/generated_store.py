@@ -244,6 +244,7 @@ class Store:
             steer = {"skip_steps": True} if action == "skip_steps" else {}
             return api("stop" if action == "stop" else "continue", record=record, reason="checked", **steer)
         verdict = {"verdict": "no_effect"} if action == "no_effect" else {"verdict": "completed", "outcome": outcome(1)}
+        verdict |= {"correct": True} if action == "correct" else {}
         return api("resolve", record=record, version=api("get", record=record)["version"], evidence="seen", **verdict)
 
     def change(self, count: int) -> None:

@@ -279,6 +279,7 @@ pub(super) fn proposal(waiting: &Waiting) -> Markup {
     let verdict = match &waiting.request.verdict {
         Verdict::Completed(outcome) if content::is_refusal(&outcome.headers) => "it was refused".to_owned(),
         Verdict::Completed(outcome) => format!("it took effect, with status {}", outcome.status),
+        Verdict::Corrected(_) => "its value is corrected".to_owned(),
         Verdict::NoEffect => "it had no effect".to_owned(),
         Verdict::Unknown { .. } => "still unknown".to_owned(),
     };

@@ -81,7 +81,7 @@ fn record(with_outcome: bool) -> Record {
             triage: Triage {
                 waits_for: Some(WaitsFor::Person { since: Time(1_000) }),
                 actions: vec![Action::Completed, Action::NoEffect],
-                no_effect_at: None,
+                ..Triage::default()
             },
             ..Default::default()
         },

@@ -42,8 +42,8 @@
 //!    R32 to R34, R44 to R48, R50, R52, R54, R55, R64 and R77.
 //! 4. **Progress.** While a worker runs, its steps return and no quota is used up, each call finishes or is held for a
 //!    stated reason. R49, R53, R56 to R59, R61, R62, R68, R69 and R80 to R82.
-//! 5. **Final answers.** A recorded outcome never changes, and no effect begins under a cancelled key.
-//!    R4, R25, R36, R37, R40, R41, R70, R71 and R89.
+//! 5. **Final answers.** A recorded outcome never changes, except for a verdict's value on which nothing rests yet. No effect
+//!    begins under a cancelled key. R4, R25, R36, R37, R40, R41, R70, R71 and R89 to R91.
 //! 6. **User isolation.** A call reaches only the requests of the principal that it names. R9, R28 and R39.
 //! 7. **Linearizability.** A write is synced on a majority of the nodes before it is acknowledged, and every later answer
 //!    reflects it. Raft provides that, and this crate gives every replica the same state: R2 and R10.

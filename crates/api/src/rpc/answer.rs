@@ -259,6 +259,7 @@ impl From<Record> for v1::Record {
             lapses,
             waiting: waiting.map(Into::into),
             waits_for: triage.waits_for.map(|who| who.as_str().to_owned()),
+            fails_after_verdict: triage.fails_after_verdict.then_some(true),
             actions: triage.actions.iter().map(|action| action.as_str().to_owned()).collect(),
         }
     }
@@ -280,8 +281,19 @@ impl From<WakeAnswer> for v1::WakeAnswer {
 impl From<Step> for v1::Step {
     fn from(step: Step) -> Self {
         let needs_person = step.record.recovery.has_asked.then_some(true);
-        let v1::Record { record, state, on_failure, next, reason, waits_for, actions, downstream_key, labels, .. } =
-            step.record.into();
+        let v1::Record {
+            record,
+            state,
+            on_failure,
+            next,
+            reason,
+            waits_for,
+            actions,
+            downstream_key,
+            labels,
+            outcome_kind,
+            ..
+        } = step.record.into();
         let (optional, downstream_key) = (step.is_optional, Some(downstream_key));
         Self {
             record,
@@ -296,6 +308,7 @@ impl From<Step> for v1::Step {
             labels,
             call: step.call.map(Into::into),
             needs_person,
+            outcome_kind,
         }
     }
 }

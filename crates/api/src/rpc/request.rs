@@ -587,10 +587,19 @@ impl TryFrom<v1::ResolveRequest> for ResolveRequest {
         if m.receipt_fence.is_some() && m.verdict() != v1::Verdict::Completed {
             return Err(Refusal::invalid("receipt_fence is allowed only with the verdict completed"));
         }
+        let is_by_resolver = m.receipt_fence.is_some() || !m.services.is_empty();
         Ok(ResolveRequest {
             record: record(m.record)?,
             version: m.version.map(Position).ok_or_else(|| missing("version"))?,
-            verdict: verdict(m.verdict, m.outcome, m.check_again_at)?,
+            verdict: match (verdict(m.verdict, m.outcome, m.check_again_at)?, m.correct) {
+                (verdict, None | Some(false)) => verdict,
+                (Verdict::Completed(outcome), _) if !is_by_resolver => Verdict::Corrected(outcome),
+                _ => {
+                    return Err(Refusal::invalid(
+                        "correct needs the verdict completed, and no services or receipt_fence",
+                    ));
+                }
+            },
             actor: actor(m.actor)?,
             evidence: evidence(m.evidence)?,
             request_id: uuid("request_id", m.request_id)?,

@@ -736,6 +736,8 @@ pub struct OpenKeysRequest(pub Vec<String>);
 pub enum Verdict {
     /// The effect happened, with this outcome.
     Completed(Outcome),
+    /// It happened as an earlier verdict on this step said, but with this outcome.
+    Corrected(Outcome),
     /// It did not happen and will not.
     NoEffect,
     /// Not known yet.

@@ -62,6 +62,7 @@ fn is_of_client(command: &Logged) -> bool {
         | Command::Owner(..)
         | Command::Investigate(..)
         | Command::Resolve(..)
+        | Command::Correct(..)
         | Command::Steer(..)
         | Command::Wake(_)
         | Command::Forget(_)

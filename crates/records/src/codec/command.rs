@@ -43,6 +43,7 @@ macro_rules! conversions {
                 Command::Investigate(investigate, options) => pack_investigate(investigate.into_owned(), options),
                 Command::Resolve(resolve, options, labels) => pack_resolve(resolve.into_owned(), options, labels),
                 Command::Steer(steer, steering) => pack_steer(steer.into_owned(), steering),
+                Command::Correct(correct, details) => pack_correction(correct.into_owned(), details),
                 Command::Wake(call) => pack_wake(call),
                 Command::PolicySet(set, patch) => pack_policy(set.into_owned(), patch),
                 Command::Restored(restored, gap_start) => {
@@ -166,6 +167,12 @@ fn pack_steer(mut steer: Resolve, steering: Steering) -> entry::Command {
     entry::Command::Resolve(steer.into())
 }
 
+/// A correction brings no labels and no receipt.
+fn pack_correction(mut correct: Resolve, OutcomeDetails { search, is_refusal, .. }: OutcomeDetails) -> entry::Command {
+    extend(&mut correct.by.actor, Some(Extension::Correction(search, is_refusal)));
+    entry::Command::Resolve(correct.into())
+}
+
 /// A wake is logged as a verdict, whose other fields are placeholders.
 fn pack_wake(call: &RecordRef) -> entry::Command {
     entry::Command::Resolve(Box::new(Resolve {
@@ -186,6 +193,9 @@ fn unpack_resolve(resolve: &Resolve) -> Command<'_> {
             Command::Resolve(with(actor), options, Some(labels))
         }
         Some((Extension::Steering(steering), Some(actor))) => Command::Steer(with(actor), steering),
+        Some((Extension::Correction(search, is_refusal), Some(actor))) => {
+            Command::Correct(with(actor), OutcomeDetails { search, is_refusal, ..OutcomeDetails::default() })
+        }
         Some((Extension::Wake, _)) => Command::Wake(&resolve.record),
         _ => Command::Resolve(Cow::Borrowed(resolve), ResolverOptions::default(), None),
     }

@@ -58,7 +58,7 @@ pub(super) fn decode<D: Decoder>(
     let (_tag, before_cleared, before_version): (u8, u64, u64) = Decode::decode(from)?;
     let (replay_ms, evidence_ms): (u64, u64) = Decode::decode(from)?;
     let (attempt, flags, lapsed_at, forgotten, outcome) = Decode::decode(from)?;
-    let (by_verdict, kind) = Completed::of_flags(flags)?;
+    let (by_verdict, kind, is_given) = Completed::of_flags(flags)?;
     let (actor, checkpoint, labels) = Decode::decode(from)?;
     let (begun, body_bytes): (Option<(u64, u64)>, u32) = Decode::decode(from)?;
     let (sealed, keyed): (_, Vec<(u32, Prefix)>) = Decode::decode(from)?;
@@ -95,6 +95,7 @@ pub(super) fn decode<D: Decoder>(
         lapsed_at,
         by_verdict,
         kind,
+        is_given,
         outcome,
         digest: padded(&digest),
         body_bytes,

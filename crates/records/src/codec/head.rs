@@ -99,6 +99,7 @@ fn cancellation(grant: &Grant, until: Time) -> Completed {
         lapsed_at: None,
         by_verdict: true,
         kind: data::OutcomeKind::Unknown,
+        is_given: false,
         outcome: None,
         digest: KeyedDigest::default(),
         body_bytes: 0,

@@ -18,7 +18,7 @@ use super::value;
 use crate::data::{
     Blob, CallEnding, CallOptions, Cancellation, ClaimOptions, Delay, EachClaim, Freed, Function, Holder, Identities,
     Identity, Leads, LostReport, NameOwner, OutcomeDetails, Path, Progress, RecoveryPatch, ResolverOptions, Sealed,
-    SharedTerms, Steering, Terms,
+    SearchTerm, SharedTerms, Steering, Terms,
 };
 
 /// Data keys are numbered from 1 and never reach this id.
@@ -60,6 +60,7 @@ const WITH_HASHED_IDS: u8 = 32;
 /// Stands, with its two values, before every other tag of a claim, of terms or of details.
 const WITH_WAKES: u8 = 40;
 const NEEDS_PERSON: u8 = 41;
+const CORRECTION: u8 = 45;
 /// Stands with its value before any other tag of a claim.
 const CLAIM_OF_EACH: u8 = 50;
 /// Stands with its value before another tag of terms.
@@ -106,6 +107,8 @@ pub(super) enum Extension<'a> {
     AllRecorded,
     /// In the actor of a verdict.
     Steering(Steering),
+    /// In the actor of a verdict, with its search terms and whether it is a refusal.
+    Correction(Vec<SearchTerm>, bool),
 }
 
 impl Extension<'_> {
@@ -140,6 +143,7 @@ pub(super) fn level(field: &Sealed) -> Option<u32> {
         WITH_HASHED_IDS => 9,
         CLAIM_OF_EACH | TERMS_OF_EACH => 9,
         WITH_WAKES | NEEDS_PERSON => 9,
+        CORRECTION => 9,
         // A tag without a level never enters the log.
         _ => u32::MAX,
     })
@@ -186,6 +190,7 @@ impl Encode for Extension<'_> {
             Self::ReceiptsTrusted => RECEIPTS_TRUSTED.encode(to),
             Self::AllRecorded => ALL_RECORDED.encode(to),
             Self::Steering(steering) => (STEERING, steering).encode(to),
+            Self::Correction(search, is_refusal) => (CORRECTION, search, is_refusal).encode(to),
             Self::Policy(patch) => (POLICY, patch).encode(to),
             Self::GapStart(time) => (GAP_START, time).encode(to),
             Self::Clocks(leads) => (CLOCKS, leads).encode(to),
@@ -236,6 +241,7 @@ impl Extension<'static> {
             RECEIPTS_TRUSTED => Self::ReceiptsTrusted,
             ALL_RECORDED => Self::AllRecorded,
             STEERING => Self::Steering(Decode::decode(from)?),
+            CORRECTION => Self::Correction(Decode::decode(from)?, Decode::decode(from)?),
             ENDED => Self::Ended,
             NEEDS_PERSON => Self::NeedsPerson,
             CALL_ENDED => Self::CallEnded(Decode::decode(from)?, Decode::decode(from)?),

@@ -80,6 +80,8 @@ tagged_words! {
         ConsoleSignedIn = 31 "console_signed_in",
         /// An operator overrode a guard that blocked the cluster.
         GuardOverridden = 32 "guard_overridden",
+        /// The value of a verdict was replaced.
+        Corrected = 33 "corrected",
     }
 }
 

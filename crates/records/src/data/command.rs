@@ -41,6 +41,8 @@ pub enum Command<'a> {
     Investigate(Cow<'a, Investigate>, ResolverOptions),
     /// Gives a verdict on an indeterminate record.
     Resolve(Cow<'a, Resolve>, ResolverOptions, Option<OutcomeDetails>),
+    /// R90: replaces the value that a verdict gave a step. Its verdict must be `Completed`.
+    Correct(Cow<'a, Resolve>, OutcomeDetails),
     /// R50: continues or stops a request with steps. The version and the verdict are ignored.
     Steer(Cow<'a, Resolve>, Steering),
     /// R62: ends the wait of a call.

@@ -94,4 +94,5 @@ features! {
     9 ReleasedSteps     "R69: a person can give a result or a refusal to a call's step that was released."
     9 TrustedCalls      "R86 and R87: the calls of a backup go on once the operator has stated that none did in the gap."
     9 OutcomeKinds      "R89: a completed record keeps whether its outcome was a refusal."
+    9 Corrections       "R90 and R91: the value that a verdict gave a step can be corrected until something rests on it."
 }

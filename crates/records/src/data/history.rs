@@ -47,6 +47,8 @@ tagged_words! {
         NoEffect = 2 "no_effect",
         /// Not known yet.
         Unknown = 3 "unknown",
+        /// R90: the value of an earlier verdict was replaced.
+        Corrected = 4 "corrected",
     }
 }
 

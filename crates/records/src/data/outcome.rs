@@ -79,6 +79,8 @@ pub struct Completed {
     pub by_verdict: bool,
     /// How it ended.
     pub kind: OutcomeKind,
+    /// R90: a verdict has given a step of a call this value, and no receipt vouches for it.
+    pub is_given: bool,
     /// What is replayed; none once forgotten, or swept after the replay window.
     pub outcome: Option<Outcome>,
     /// Keyed digest of the outcome: outlives it.
@@ -99,15 +101,15 @@ impl Completed {
         self.forgotten.is_some_and(|at| at < self.replay_until)
     }
 
-    /// The byte that stores `by_verdict` and `kind`. Below feature level 9, it is the bool alone.
+    /// The byte that stores `by_verdict`, `kind` and `is_given`. Below feature level 9, it is the bool alone.
     pub(crate) fn flags(&self) -> u8 {
-        u8::from(self.by_verdict) | self.kind.tag() << 1
+        u8::from(self.by_verdict) | (self.kind.tag() << 1) | (u8::from(self.is_given) << 3)
     }
 
     /// The values in such a byte.
-    pub(crate) fn of_flags(flags: u8) -> Result<(bool, OutcomeKind), DecodeError> {
-        let kind = OutcomeKind::from_tag(flags >> 1).ok_or(DecodeError::Other("unknown flags of Completed"))?;
-        Ok((flags & 1 != 0, kind))
+    pub(crate) fn of_flags(flags: u8) -> Result<(bool, OutcomeKind, bool), DecodeError> {
+        let kind = OutcomeKind::from_tag((flags & !8) >> 1).ok_or(DecodeError::Other("unknown flags of Completed"))?;
+        Ok((flags & 1 != 0, kind, flags & 8 != 0))
     }
 }
 
@@ -122,12 +124,13 @@ impl<C> Decode<C> for Completed {
     fn decode<D: Decoder<Context = C>>(from: &mut D) -> Result<Self, DecodeError> {
         let (completed, lapsed_at, flags, outcome, digest, body_bytes) = Decode::decode(from)?;
         let (replay_until, evidence_until, forgotten) = Decode::decode(from)?;
-        let (by_verdict, kind) = Self::of_flags(flags)?;
+        let (by_verdict, kind, is_given) = Self::of_flags(flags)?;
         Ok(Self {
             completed,
             lapsed_at,
             by_verdict,
             kind,
+            is_given,
             outcome,
             digest,
             body_bytes,

@@ -17,7 +17,7 @@ use crate::{
     rules::{
         State,
         admin::{clocks, closing, cluster, policy, rekey, reseal, sealing, tenant, token},
-        call::{call_schedule, items, links, optional, reads, steer, wait_events},
+        call::{call_schedule, correction, items, links, optional, reads, steer, wait_events},
         index::sweep,
         key::{cancel, claim, forget, late_report, owner, reconcile},
         restore::{self, revocation},
@@ -79,6 +79,7 @@ fn run(
         Command::Resolve(command, options, labels) => {
             reconcile::resolve(state, command, options, labels.as_ref(), moment)
         }
+        Command::Correct(command, details) => correction::apply(state, command, details, moment),
         Command::Steer(command, steering) => steer::apply(state, command, *steering, moment),
         Command::Wake(call) => wait_events::wake(state, call, now),
         Command::Forget(command) => forget::apply(state, command, moment),

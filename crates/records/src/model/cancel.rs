@@ -123,6 +123,8 @@ impl Model {
         State::Done(Done {
             is_by_other: false,
             is_refusal: None,
+            given_at: None,
+            corrected_at: None,
             at: self.now,
             outcome: ProposedOutcome { meta, body, digest, body_bytes: 0 },
             fence: self.position,

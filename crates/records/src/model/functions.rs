@@ -248,7 +248,9 @@ impl Model {
             }
             Command::Owner(command, _) => &command.record,
             Command::Investigate(command, _) => &command.record,
-            Command::Resolve(command, ..) | Command::Steer(command, _) => &command.record,
+            Command::Resolve(command, ..) | Command::Correct(command, _) | Command::Steer(command, _) => {
+                &command.record
+            }
             Command::Wake(call) => return Some((*call).clone()),
             _ => return None,
         };

@@ -7,6 +7,7 @@
 mod cancel;
 mod checks;
 mod claim;
+mod corrections;
 mod functions;
 mod items;
 mod late;
@@ -169,6 +170,7 @@ impl Model {
             Command::Owner(_, Some(OwnerOption::Details(details))) | Command::Resolve(.., Some(details)) => {
                 Some(details)
             }
+            Command::Correct(_, details) => Some(details),
             _ => None,
         };
         self.is_refusal = details.is_some_and(|details| details.is_refusal)
@@ -216,8 +218,16 @@ impl Model {
             Command::Investigate(investigate, resolver) => return self.investigate(investigate, resolver),
             Command::Resolve(resolve, resolver, details) => {
                 let has_receipt = details.as_ref().is_some_and(|details| details.receipt.is_some());
-                return self.once(resolve, |model| model.resolve(resolve, resolver, has_receipt));
+                let may_be_corrected = !has_receipt && self.takes_given_value(&resolve.record, resolver);
+                return self.once(resolve, |model| {
+                    let said = model.resolve(resolve, resolver, has_receipt);
+                    if may_be_corrected && said.code().is_none() {
+                        model.note_given_value(&resolve.record);
+                    }
+                    said
+                });
             }
+            Command::Correct(correct, _) => return self.once(correct, |model| model.correct(correct)),
             Command::Steer(steer, steering) => return self.once(steer, |model| model.steer(steer, *steering)),
             Command::Wake(call) => return self.wake(call),
             Command::Forget(forget) => return self.forget(forget),

@@ -89,6 +89,7 @@ impl Model {
             }
             (OwnerAction::Complete(_), State::Done(_)) => Said::Refused(Code::OutcomeImmutable),
             (_, State::Done(_)) => Said::Refused(Code::WrongState),
+            (OwnerAction::Complete(_), _) if self.is_corrected_since(&record.grant) => Said::Refused(Code::StaleFence),
             (OwnerAction::Complete(_), _) if !self.may_end(of) => Said::Refused(Code::WrongState),
             (OwnerAction::Complete(outcome), _) => self.complete(of, record, fence, outcome),
             (OwnerAction::Begin(_) | OwnerAction::Renew(_) | OwnerAction::Checkpoint(_), _) => match word {
@@ -331,6 +332,8 @@ impl Model {
             fence,
             is_by_other: grant.earlier.contains(&fence) || fence < self.floor.min(grant.fence),
             is_refusal: (self.level >= 9).then_some(self.is_refusal),
+            given_at: None,
+            corrected_at: None,
             is_stored,
             has_lapsed: record.has_lapsed(self.now),
             replay_until: end(replay_ms.max(grant.replay_ms) + lag_ms),

@@ -27,9 +27,9 @@ pub(super) struct Attempts {
     /// The times of the failures since the last success.
     failures: Vec<u64>,
     /// The time and position at which a step ended, other than by getting its result.
-    ends: BTreeMap<RecordRef, (u64, u64)>,
+    pub ends: BTreeMap<RecordRef, (u64, u64)>,
     /// The optional steps from level 7, whose places are left open.
-    unplaced: BTreeSet<RecordRef>,
+    pub unplaced: BTreeSet<RecordRef>,
 }
 
 impl Attempts {
@@ -248,7 +248,7 @@ impl Model {
         for step in steps.all().filter(|step| steps.link(step).is_none_or(|link| link.inside.is_none())) {
             let result =
                 self.read(step).filter(|_| self.has_result(step)).and_then(|(_, record)| match &record.state {
-                    State::Done(done) => Some((done.at, record.version)),
+                    State::Done(done) => Some((done.at, done.given_at.unwrap_or(record.version))),
                     _ => None,
                 });
             if !attempts.unplaced.contains(step) {

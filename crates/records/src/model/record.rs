@@ -97,6 +97,9 @@ pub struct Done {
     pub is_by_other: bool,
     /// None below feature level 9.
     pub is_refusal: Option<bool>,
+    /// R90: the position of the verdict that gave a step its value, and that of the last correction.
+    pub given_at: Option<u64>,
+    pub corrected_at: Option<u64>,
     pub is_stored: bool,
     pub has_lapsed: bool,
     pub replay_until: u64,

@@ -16,7 +16,7 @@ use crate::{
     },
     rules::{
         State,
-        call::{attempts, call_schedule, held, order},
+        call::{attempts, call_schedule, correction, held, order},
         key::{in_flight, read, repeat, timeline},
     },
 };
@@ -68,7 +68,8 @@ pub(super) fn due(world: &World, record: &RecordRef, now: Time) -> String {
         if at == WHILE_OPEN { "waiting".to_owned() } else { format!("due from={}ms", at.since_ms(world.time(0))) }
     });
     let held = held::reason(&world.state, record, &head, now).and_then(|held| held.word());
-    format!("{} held={}", at.as_deref().unwrap_or("never"), held.unwrap_or("no"))
+    let is_doubted = correction::is_called_for(&world.state, record, &head, now);
+    format!("{} held={} doubted={is_doubted}", at.as_deref().unwrap_or("never"), held.unwrap_or("no"))
 }
 
 /// What level 8 keeps of a call.

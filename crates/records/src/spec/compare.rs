@@ -9,7 +9,7 @@ use crate::{
     model::{self, Model, Said},
     rules::{
         State,
-        call::{attempts, call_schedule, order},
+        call::{attempts, call_schedule, correction, order},
         index::queue,
         key::{read, timeline::history},
     },
@@ -54,6 +54,8 @@ fn record(model: &Model, state: &MemoryState, of: &RecordRef) {
     {
         assert_eq!(done.kind, expected.is_refusal.map_or(OutcomeKind::Unknown, OutcomeKind::of), "R89: its kind");
     }
+    let is_correctable = head.as_ref().is_some_and(|head| correction::is_possible(state, of, head, now));
+    assert_eq!(is_correctable, model.is_correctable(of), "R90: whether its value can be corrected");
     let due_at = head.as_ref().and_then(|head| call_schedule::due_at(state, of, head, now));
     assert_eq!(due_at.is_some_and(|at| at <= now), model.is_due(of), "R49: whether it is due");
     head.iter().for_each(|head| progress(model, state, of, head));

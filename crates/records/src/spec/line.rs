@@ -76,7 +76,8 @@ impl Line {
 
     /// Whether the line is a command on a record: these are numbered.
     pub(crate) fn is_record_command(&self) -> bool {
-        const VERBS: [&str; 14] = [
+        const VERBS: [&str; 15] = [
+            "correct",
             "wake",
             "skip",
             "continue",

@@ -618,6 +618,71 @@ fn trusted_calls() -> impl Strategy<Value = Vec<Line>> {
     )
 }
 
+/// A call whose step `s` has got its value from a verdict, with corrections among everything else that may follow.
+fn corrections() -> impl Strategy<Value = Vec<Line>> {
+    const BEFORE: [&str; 6] = [
+        "get a",
+        "claim t of=a on_failure=hold; complete t fence=own",
+        "claim t of=a on_failure=hold; release t fence=own evidence=log",
+        "claim u of=a on_failure=resend resend_for=1h",
+        "claim w of=a on_failure=retry optional; release w fence=own evidence=log",
+        "claim l of=a link=b; claim b steps runner=caller",
+    ];
+    const STEPS: [&str; 5] = [
+        "on_failure=hold; suspend s fence=own",
+        "on_failure=hold; release s fence=own evidence=log",
+        "on_failure=receipt; suspend s fence=own",
+        "on_failure=retry; suspend s fence=own in_flight person",
+        "link=remote; suspend s fence=own",
+    ];
+    const ACTS: [&str; 28] = [
+        "correct s version=now body=right",
+        "correct s version=now body=right",
+        "correct s version=now body=*5000 terms=large",
+        "correct s version=now body=other refusal",
+        "correct s version=now body=again request=same",
+        "correct s version=other",
+        "correct t version=now",
+        "correct a version=now",
+        "claim a steps runner=worker supports=calls,later; claim s of=a on_failure=hold",
+        "claim a steps runner=worker supports=calls,later; claim s of=a on_failure=hold; suspend a fence=own",
+        "suspend a fence=own in_flight ending=keep",
+        "suspend a fence=own in_flight ending=hold",
+        "complete a fence=own",
+        "complete s fence=own",
+        "claim r of=a on_failure=retry result",
+        "claim t of=a on_failure=hold",
+        "claim t of=a on_failure=hold; release t fence=own evidence=log",
+        "claim u of=a on_failure=resend resend_for=1h; complete u fence=own",
+        "claim w of=a on_failure=retry optional; suspend w fence=own",
+        "resolve t version=now verdict=no_effect",
+        "resolve t version=now verdict=completed",
+        "resolve a version=now verdict=completed",
+        "stop a",
+        "continue a",
+        "restored kept=0s; end-doubt",
+        "trust-calls",
+        "restored moved; end-doubt",
+        "policy outcome_bytes_max=100",
+    ];
+    (any::<[u8; 4]>(), prop::collection::vec(any::<[u8; 2]>(), 1..16)).prop_map(|([before, step, end, by], seeds)| {
+        let start = format!(
+            "raise level={FEATURE_LEVEL}; policy effect_ms_max=1s; claim a steps runner=caller supports=calls,later; {}; \
+             claim s of=a {}; {} a fence=own; resolve s version=now verdict=completed {} at=2s",
+            pick(before, &BEFORE),
+            pick(step, &STEPS),
+            pick(end, &["suspend", "suspend", "renew"]),
+            pick(by, &["", "", "", "body=*5000", "refusal", "services=*", "receipt=own"]),
+        );
+        let (mut lines, mut now) = (start.split(';').map(Line::parse).collect::<Vec<_>>(), 2);
+        for [act, wait] in seeds {
+            now += [0, 1, 5, 40][usize::from(wait % 4)];
+            lines.extend(pick(act, &ACTS).split(';').map(|line| Line::parse(&format!("{line} at={now}s"))));
+        }
+        lines
+    })
+}
+
 /// A request that is open in a backup, and what is done with it during and after the quarantine.
 fn restores() -> impl Strategy<Value = Vec<Line>> {
     (level(6), any::<[u8; 5]>(), prop::collection::vec(any::<u8>(), 1..12)).prop_map(
@@ -804,6 +869,11 @@ proptest! {
 
     #[test]
     fn checks_and_waits_are_answered_as_in_the_model((_, lines) in later_outcomes()) {
+        told_in_full(&lines, Sweeps::Eagerly)?;
+    }
+
+    #[test]
+    fn corrections_are_answered_as_in_the_model(lines in corrections()) {
         told_in_full(&lines, Sweeps::Eagerly)?;
     }
 

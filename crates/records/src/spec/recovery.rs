@@ -175,6 +175,12 @@ pub(crate) fn story_of_level_9() -> World {
         "renew call fence=own labels=payment wakes=payment",
         "claim approve of=call on_failure=retry",
         "suspend approve fence=own in_flight person",
+        "claim order steps runner=caller supports=calls",
+        "claim ship of=order on_failure=hold",
+        "suspend ship fence=own",
+        "suspend order fence=own",
+        "resolve ship version=now verdict=completed body=wrong",
+        "correct ship version=now body=right terms=parcel",
         "restored kept=0s",
         "claim a cancel repeated names=a,b",
         "stop c repeated",
@@ -204,7 +210,7 @@ fn level_9_keeps_its_bytes_and_stops_older_releases() {
     let commands = world.log.iter().flat_map(|entry| codec::decode::<Entry>(entry).unwrap().commands);
     let levels: Vec<_> =
         commands.filter(|command| codec::encode(command)[1] == 33).map(|command| command.feature_level()).collect();
-    assert_eq!(levels, [1, 9, 9, 9, 9, 9, 9, 9, 9], "the raise, and the commands that need it");
+    assert_eq!(levels, [1, 9, 9, 9, 9, 9, 9, 9, 9, 9], "the raise, and the commands that need it");
     assert_eq!(world.state.dump()[b"\x0aglobals".as_slice()][0], 6, "a version that 0.6.0 rejects");
 }
 

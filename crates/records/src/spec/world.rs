@@ -333,6 +333,10 @@ impl World {
                 resolver(line),
                 self.details(line),
             )),
+            "correct" => {
+                let resolve = self.resolve(&Line::parse(&format!("{line} verdict=completed")), number);
+                Logged::from(Command::Correct(Cow::Owned(resolve), self.details(line).unwrap_or_default()))
+            }
             verb if let Some(steering) = data::Steering::parse(verb) => {
                 let line = Line::parse(&format!("{line} version=other verdict=unknown check_at=0s"));
                 Logged::from(Command::Steer(Cow::Owned(self.resolve(&line, number)), steering))

@@ -72,7 +72,11 @@ pub fn sealed_as(row: &AuditRow) -> (Subject, Field, Field) {
     match (row.kind, row.record) {
         (AuditKind::Forgotten, Some(record)) => (Subject::Record(record), Field::Actor, Field::Reason),
         (
-            AuditKind::Resolved | AuditKind::Released | AuditKind::StaleFence | AuditKind::OutcomeImmutable,
+            AuditKind::Resolved
+            | AuditKind::Corrected
+            | AuditKind::Released
+            | AuditKind::StaleFence
+            | AuditKind::OutcomeImmutable,
             Some(record),
         ) => (Subject::Record(record), Field::Actor, Field::Evidence),
         _ => (Subject::Audit, Field::AuditActor, Field::AuditDetail),

@@ -10,7 +10,7 @@ use semel_records::{
     data::{Function, Head, Held, LapseRule, Name, OnFailure, RecordRef, Role, Standing, Stored, WHILE_OPEN},
     rules::{
         State,
-        call::{attempts, held, links, steps},
+        call::{attempts, correction, held, links, steps},
         key::{in_flight::owner_may_act_ms, read, repeat},
         restore::other_names,
     },
@@ -61,6 +61,8 @@ pub enum Action {
     NoEffect,
     /// Record a refusal.
     Declined,
+    /// Replace the value that a verdict gave a step, once no attempt runs.
+    Correct,
     /// Let the call go on.
     Continue,
     /// Let it go on without the steps that its code no longer reaches.
@@ -76,6 +78,7 @@ impl Action {
             Self::Completed => "completed",
             Self::NoEffect => "no_effect",
             Self::Declined => "declined",
+            Self::Correct => "correct",
             Self::Continue => "continue",
             Self::SkipSteps => "skip_steps",
             Self::Stop => "stop",
@@ -92,14 +95,23 @@ pub struct Triage {
     pub actions: Vec<Action>,
     /// When `no_effect` joins the actions, if it only waits for a request that may be in flight.
     pub no_effect_at: Option<Time>,
+    /// Whether it is a call that keeps failing after a verdict. Its steps that offer [`Action::Correct`] are the likely cause.
+    pub fails_after_verdict: bool,
 }
 
 impl Triage {
     pub(crate) fn of(state: &impl State, known: &Known, record: &RecordRef, head: &Head, now: Time) -> Self {
         let subject = Subject { state, known, record, head, now };
-        let mut triage = Self { waits_for: subject.waits_for(), ..Self::default() };
+        let mut triage = Self {
+            waits_for: subject.waits_for(),
+            fails_after_verdict: subject.fails_after_verdict(),
+            ..Self::default()
+        };
         if triage.waits_for.is_some() && subject.takes_verdict() {
             subject.add_verdicts(&mut triage);
+        }
+        if correction::is_possible(state, record, head, now) {
+            triage.actions.push(Action::Correct);
         }
         subject.add_steering(&mut triage.actions);
         triage
@@ -194,6 +206,11 @@ impl<S: State> Subject<'_, S> {
         attempts::lapses(self.state, &self.record.tenant, self.head, self.now) >= attempts::LAPSES_LISTED
     }
 
+    /// R90: whether it is a call that seems to fail on the value of a verdict. Workers still try it.
+    fn fails_after_verdict(&self) -> bool {
+        correction::is_called_for(self.state, self.record, self.head, self.now)
+    }
+
     fn load(&self, name: Name) -> Option<(RecordRef, Arc<Head>)> {
         let record = name.within(&self.record.tenant);
         read::head(self.state, &record, self.now).map(|head| (record, head))
@@ -241,6 +258,7 @@ impl<S: State> Subject<'_, S> {
         if let Standing::InProgress { grant, .. } = standing
             && self.held().is_none()
             && !self.keeps_lapsing()
+            && !self.fails_after_verdict()
         {
             return standing.is_abandoned(self.state.globals()).then_some(WaitsFor::Person { since: grant.deadline });
         }
@@ -250,7 +268,9 @@ impl<S: State> Subject<'_, S> {
                 return Some(WaitsFor::Person { since: call.since });
             }
             (Some(_), _) => return Some(WaitsFor::Person { since }),
-            (None, Role::Call(call)) if self.keeps_lapsing() => return Some(WaitsFor::Person { since: call.since }),
+            (None, Role::Call(call)) if self.keeps_lapsing() || self.fails_after_verdict() => {
+                return Some(WaitsFor::Person { since: call.since });
+            }
             (None, Role::Call(_)) => return Some(WaitsFor::Worker),
             (None, _) if !standing.is_open() => return None,
             (None, _) => {}

@@ -112,7 +112,7 @@ pub(crate) async fn resolve(
         (_, Some(note)) => format!("{} ({note})", request.evidence.as_str()),
     };
     let verdict = match &request.verdict {
-        Verdict::Completed(outcome) => {
+        Verdict::Completed(outcome) | Verdict::Corrected(outcome) => {
             check_step_result(replica, &target, outcome)?;
             let fence = fence_at(replica, &target, request.version).await?;
             data::Verdict::Completed(target.names.outcome(&target.record, fence, outcome))
@@ -124,7 +124,7 @@ pub(crate) async fn resolve(
     let options = ResolverOptions { basis, ..request.resolver };
     let by = reconciler(&target, caller.actor(named));
     let labels = match &request.verdict {
-        Verdict::Completed(outcome) => {
+        Verdict::Completed(outcome) | Verdict::Corrected(outcome) => {
             outcome_details(replica, &target, outcome, &Labels::default(), 0, request.receipt_fence).await?
         }
         _ => None,
@@ -137,7 +137,11 @@ pub(crate) async fn resolve(
         evidence: target.names.text(Field::Evidence, &target.record, &evidence),
         request_id: request.request_id.unwrap_or_else(entropy::uuid),
     };
-    changed(replica.propose_by(caller, Command::Resolve(Cow::Owned(resolve), options, labels).into()).await?)
+    let command = match request.verdict {
+        Verdict::Corrected(_) => Command::Correct(Cow::Owned(resolve), labels.unwrap_or_default()),
+        _ => Command::Resolve(Cow::Owned(resolve), options, labels),
+    };
+    changed(replica.propose_by(caller, command.into()).await?)
         .map_err(|refusal| explain_open_step(replica, caller, &target, refusal))
 }
 
@@ -176,7 +180,7 @@ async fn fence_at(replica: &Replica<impl Log>, target: &Target, version: Positio
     Ok(at_version().unwrap_or(Fence(0)))
 }
 
-/// A handler goes on with a step's verdict, which can't be changed. So mistyped JSON must not pass as text.
+/// A handler goes on with a step's verdict, which is final from then on. So mistyped JSON must not pass as text.
 pub(crate) fn check_step_result(
     replica: &Replica<impl Log>,
     target: &Target,

@@ -200,12 +200,12 @@ pub(crate) fn admit_command(state: &impl State, command: &Command<'_>) -> Result
             check(&owner.record.tenant, &[Some(&owner.actor), added, one, two])
         }
         Command::Investigate(investigate, _) => check(&investigate.record.tenant, &[Some(&investigate.by.actor)]),
-        Command::Resolve(resolve, _, added) => {
+        Command::Resolve(resolve, ..) | Command::Correct(resolve, _) => {
             let [one, two] = match &resolve.verdict {
                 Verdict::Completed(outcome) => of_outcome(outcome),
                 Verdict::NoEffect(()) | Verdict::Unknown(_) => [None, None],
             };
-            let labels = added.as_ref().and_then(|added| added.labels.as_ref());
+            let labels = if let Command::Resolve(.., Some(added)) = command { added.labels.as_ref() } else { None };
             check(&resolve.record.tenant, &[Some(&resolve.by.actor), Some(&resolve.evidence), labels, one, two])
         }
         Command::Steer(steer, _) => check(&steer.record.tenant, &[Some(&steer.by.actor), Some(&steer.evidence)]),

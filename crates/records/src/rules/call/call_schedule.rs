@@ -140,7 +140,9 @@ pub(crate) fn affected_by(state: &impl State, command: &Command<'_>) -> Option<R
         }
         Command::Owner(command, _) => request_of(state, &command.record),
         Command::Investigate(command, _) => request_of(state, &command.record),
-        Command::Resolve(command, ..) | Command::Steer(command, _) => request_of(state, &command.record),
+        Command::Resolve(command, ..) | Command::Correct(command, _) | Command::Steer(command, _) => {
+            request_of(state, &command.record)
+        }
         Command::Wake(call) => Some((*call).clone()),
         _ => None,
     }

@@ -2,7 +2,7 @@
 //!
 //! | Modules | Job |
 //! | --- | --- |
-//! | `calls`, `attempts`, `notes`, `person`, `steer` | How an attempt starts and ends, and what an operator can change |
+//! | `calls`, `attempts`, `notes`, `person`, `steer`, `correction` | How an attempt starts and ends, and what an operator can change |
 //! | `steps`, `reads`, `checks`, `links`, `items`, `optional`, `released`, `late_step` | When each kind of step may run |
 //! | `call_path`, `reach`, `order` | Keeping every attempt on the path of the earlier ones |
 //! | `call_schedule`, `waits`, `wait_events` | When a call is due |
@@ -13,6 +13,7 @@ pub(super) mod call_path;
 pub mod call_schedule;
 pub(super) mod calls;
 pub(super) mod checks;
+pub mod correction;
 pub mod held;
 pub(crate) mod items;
 pub(super) mod late_step;

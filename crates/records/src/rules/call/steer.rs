@@ -10,7 +10,9 @@ use semel_core::refusal::Refusal;
 
 use super::{calls, path, person, steps, wait_events};
 use crate::{
-    data::{Answer, Feature, Head, Moment, Obstacle, Resolve, Role, Row, RowKind, Standing, Steering, Terms},
+    data::{
+        Answer, AuditKind, Feature, Head, Moment, Obstacle, Resolve, Role, Row, RowKind, Standing, Steering, Terms,
+    },
     rules::{
         admin::tenant::open_tenant,
         answers::{not_found, wrong_state},
@@ -67,7 +69,7 @@ pub(crate) fn apply(
     }
     let row = Row::new(RowKind::Resolved, moment, grant.fence(), Some(&command.by.actor), Some(&command.evidence));
     add_row(state, record, &mut new, row);
-    let answer = reconcile::store_decision(state, command, &old, new, true, moment);
+    let answer = reconcile::store_decision(state, command, &old, new, Some(AuditKind::Resolved), moment);
     if steering != Steering::Stop {
         person::dismiss(state, &record.tenant, &old.terms, now);
         wait_events::end_pauses(state, record, now);

@@ -2,7 +2,7 @@
 //!
 //! # Rules
 //!
-//! - R4 a completed outcome never changes
+//! - R4 a completed outcome never changes, except by R90
 //! - R13 a window promised is never shortened
 //!
 //! From feature level 9:
@@ -109,6 +109,7 @@ impl Completion<'_> {
             lapsed_at: self.head.lapsed_at(moment.at),
             by_verdict: self.is_by_other,
             kind: if has_kind { OutcomeKind::of(self.is_refusal) } else { OutcomeKind::Unknown },
+            is_given: false,
             outcome: Some(Outcome { meta: outcome.meta.clone(), body, fence: self.fence }),
             digest: outcome.digest,
             body_bytes: outcome.body_bytes,

@@ -34,7 +34,7 @@ use crate::{
         call::{
             attempts, call_path, calls,
             checks::{self, Finding},
-            items, order, person, released, steps, wait_events, waits,
+            correction, items, order, person, released, steps, wait_events, waits,
         },
         index::{
             change::{change, load_for_update},
@@ -360,6 +360,7 @@ impl CurrentOwner<'_> {
         let (record, head, moment) = (self.record(), &*self.stored, self.moment);
         match head.terms.role() {
             Role::Call(function) => {
+                correction::check_result(state, &record.tenant, &head.terms, grant)?;
                 call_path::check_result(state, record, &head.terms, function, is_refusal, moment.at)?
             }
             Role::Request(_) => request_outcome::check_result(state, record, &head.terms, is_refusal, moment.at)?,

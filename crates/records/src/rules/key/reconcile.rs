@@ -31,7 +31,7 @@ use crate::{
             tenant::open_tenant,
         },
         answers::{absent, changed, not_found, wrong_state},
-        call::{calls, checks, links, released, steps},
+        call::{calls, checks, correction, links, released, steps},
         index::{
             change::{change, load_for_update},
             history::{self, add_row, merge_row},
@@ -92,7 +92,7 @@ fn unsettled(state: &impl State, stored: Arc<Head>, by: &KeyedDigest, now: Time)
     Ok(Found { stored, grant, indeterminate, is_abandoned })
 }
 
-fn same_version(found: &Head, wanted: Position) -> Result<(), Refusal> {
+pub(crate) fn same_version(found: &Head, wanted: Position) -> Result<(), Refusal> {
     if found.version == wanted || planted!(ResolveWithoutVersion) {
         return Ok(());
     }
@@ -225,7 +225,11 @@ fn store_verdict(
                 moment,
                 is_by_other: true,
             };
-            Head { cleared: at, ..completion.store(state)? }
+            let mut completed = Head { cleared: at, ..completion.store(state)? };
+            if (is_of_function || is_released) && !has_receipt {
+                correction::allow(state, terms, options, &mut completed);
+            }
+            completed
         }
         Verdict::NoEffect(())
             if stays_queued
@@ -263,7 +267,7 @@ fn store_verdict(
     };
     let mut is_repeat = false;
     match word {
-        VerdictWord::Completed => add_row(state, &command.record, &mut head, row),
+        VerdictWord::Completed | VerdictWord::Corrected => add_row(state, &command.record, &mut head, row),
         VerdictWord::Unknown => is_repeat = add_question(state, &command.record, &mut head, row, options),
         VerdictWord::NoEffect => {}
     }
@@ -274,7 +278,7 @@ fn store_verdict(
     if let Some(request) = terms.step_of.filter(|_| was_held && word != VerdictWord::Unknown) {
         calls::edit(state, &request.within(&command.record.tenant), now, |function| function.start_anew(now));
     }
-    Ok(store_decision(state, command, &stored, head, !is_repeat, moment))
+    Ok(store_decision(state, command, &stored, head, (!is_repeat).then_some(AuditKind::Resolved), moment))
 }
 
 /// Whether a step's call waits for the verdict that it never acted (R29 and R37). No worker would run a queued step of
@@ -295,7 +299,7 @@ pub(crate) fn store_decision(
     command: &Resolve,
     old: &Arc<Head>,
     mut head: Head,
-    is_audited: bool,
+    audited_as: Option<AuditKind>,
     moment: Moment,
 ) -> Answer {
     let Moment { position: at, at: now } = moment;
@@ -305,13 +309,9 @@ pub(crate) fn store_decision(
     let surplus = head.resolves.len().saturating_sub(kept);
     head.resolves.drain(..surplus);
     let head = change(state, &command.record, Some(old), Some(head), now);
-    let note = audit::Note {
-        kind: AuditKind::Resolved,
-        record: Some(command.record.record),
-        actor: Some(&command.by.actor),
-        detail: Some(&command.evidence),
-    };
-    if is_audited {
+    if let Some(kind) = audited_as {
+        let (actor, detail) = (Some(&command.by.actor), Some(&command.evidence));
+        let note = audit::Note { kind, record: Some(command.record.record), actor, detail };
         audit::append(state, Some(&command.record.tenant), at, now, note);
     }
     Answer::Changed(changed(head.as_deref(), now, state))
