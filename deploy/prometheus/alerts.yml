@@ -219,6 +219,14 @@ groups:
           summary: "{{ $labels.job }}: a call of a durable function has waited {{ $value | humanizeDuration }} for a worker"
           runbook: "docs/operations/runbook.md#semeldueworkwaits: start a worker that knows the function, or add workers."
 
+      - alert: SemelCallsHang
+        expr: max by (job) (semel_oldest_call_progress_age_seconds) > 900
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: a running call of a durable function has made no progress for {{ $value | humanizeDuration }}"
+          runbook: "docs/operations/runbook.md#semelcallshang: semel doctor names the function; restart its worker."
+
       - alert: SemelIndeterminateGrows
         expr: max by (job) (delta(semel_held_requests[30m])) > 20
         for: 5m

@@ -242,6 +242,7 @@ tests:
       - { series: 'semel_oldest_held_request_age_seconds{job="semel", instance="a"}', values: "0+60x120" }
       - { series: 'semel_oldest_due_age_seconds{job="semel", instance="a"}', values: "0+60x120" }
       - { series: 'semel_held_requests{job="semel", instance="a"}', values: "0+1x120" }
+      - { series: 'semel_oldest_call_progress_age_seconds{job="semel", instance="a"}', values: "0+60x120" }
       - { series: 'semel_disk_free_bytes{job="semel", instance="a"}', values: "1500000000-10000000x120" }
       - { series: 'semel_disk_reserve_bytes{job="semel", instance="a"}', values: "268435456x120" }
       - { series: 'semel_disk_is_full{job="semel", instance="b"}', values: "1x120" }
@@ -252,6 +253,7 @@ tests:
     alert_rule_test:
       - { eval_time: 5m, alertname: SemelDueWorkWaits, exp_alerts: [] }
       - { eval_time: 14m, alertname: SemelIndeterminateOld, exp_alerts: [] }
+      - { eval_time: 15m, alertname: SemelCallsHang, exp_alerts: [] }
     promql_expr_test:
       - expr: 'sum by (alertname) (ALERTS{alertstate="firing"})'
         eval_time: 110m
@@ -259,6 +261,7 @@ tests:
           - { labels: '{alertname="SemelIndeterminateOld"}', value: 1 }
           - { labels: '{alertname="SemelIndeterminateGrows"}', value: 1 }
           - { labels: '{alertname="SemelDueWorkWaits"}', value: 1 }
+          - { labels: '{alertname="SemelCallsHang"}', value: 1 }
           - { labels: '{alertname="SemelDiskShort"}', value: 1 }
           - { labels: '{alertname="SemelDiskFillsUp"}', value: 1 }
           - { labels: '{alertname="SemelDiskFull"}', value: 1 }

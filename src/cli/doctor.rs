@@ -1,12 +1,13 @@
 //! `semel doctor`: checks a cluster and says what to do.
 //!
-//! `survey` collects what every node reports; `membership`, `topology`, `callers`, `gauges`, `tokens` and `upgrade` turn
+//! `survey` collects what every node reports; `membership`, `topology`, `callers`, `gauges`, `hung`, `tokens` and `upgrade` turn
 //! that into findings. Missing data is a finding of its own, and never passes a check.
 
 mod callers;
 mod copies;
 mod finding;
 mod gauges;
+mod hung;
 mod membership;
 mod samples;
 mod survey;
@@ -55,7 +56,7 @@ pub(super) struct Doctor {
     /// Warn about certificates and tokens that expire within this time.
     #[arg(long, default_value = "14d", value_name = "DURATION", value_parser = duration_s)]
     expiry_warning: u32,
-    /// Warn about requests that have needed a person for longer than this.
+    /// Warn about requests that have needed a person, and running calls that have made no progress, for longer than this.
     #[arg(long, default_value = "15m", value_name = "DURATION", value_parser = duration_s)]
     max_indeterminate_age: u32,
     /// Fail if the continuous backup is further behind than this.
@@ -167,7 +168,11 @@ impl Doctor {
             Check::Copies => copies::check(survey),
             Check::Issuers => gauges::issuers(survey),
             Check::Backup => gauges::backup(survey, self.max_backup_age.into()),
-            Check::Indeterminate => gauges::indeterminate(survey, self.max_indeterminate_age.into()),
+            Check::Indeterminate => {
+                let mut found = gauges::indeterminate(survey, self.max_indeterminate_age.into());
+                found.extend(hung::check(survey, self.max_indeterminate_age));
+                found
+            }
             Check::Upgrade => upgrade::check(survey),
         }
     }

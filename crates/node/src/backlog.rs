@@ -1,6 +1,9 @@
 //! Measures how long due calls of durable functions wait for a worker.
 
-use semel_core::id::{KeyedHash, Tenant, Time};
+use semel_core::{
+    id::{KeyedHash, Tenant, Time},
+    limits,
+};
 use semel_records::{
     data::RecordRef,
     rules::{
@@ -13,6 +16,13 @@ use semel_storage::store::records::Records;
 
 /// The most reads of a tenant's queue for one measurement. A function usually takes one.
 const SEEKS_MAX: usize = 4096;
+
+/// The open tenants that metrics tell of. Each is looked at by itself: nothing is applied during a look.
+pub(super) fn examined_tenants(records: &Records) -> Vec<Tenant> {
+    let state = records.read();
+    let open = state.tenants().filter(|(_, tenant)| !tenant.closed).take(limits::OLDEST_TENANTS_EXAMINED);
+    open.map(|(tenant, _)| tenant.clone()).collect()
+}
 
 /// Since when the tenant's oldest due call has been waiting. Commands are applied between the reads.
 pub(super) fn oldest_due(records: &Records, tenant: &Tenant, now: Time) -> Option<Time> {

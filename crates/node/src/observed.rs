@@ -14,12 +14,7 @@ use semel_api::{
     http::{Lingering, admin::Observed, client, operations},
     service::Calls,
 };
-use semel_core::{
-    id::{Tenant, Time},
-    json::Json,
-    limits,
-    refusal::Refusal,
-};
+use semel_core::{id::Time, json::Json, limits, refusal::Refusal};
 use semel_raft::{Consensus, MemberStanding, Status, Topology, members_with_other_secrets};
 use semel_records::{
     data::Deed,
@@ -30,14 +25,20 @@ use semel_records::{
     },
 };
 use semel_runtime::{
-    metrics::{OfMember, OfTenant, OfZone, export_failures, gauge_value},
+    metrics::{OfMember, OfOperation, OfTenant, OfZone, export_failures, gauge_value},
     unidle::Unidle,
 };
-use semel_storage::store::{directory::EngineKind, records::Records};
+use semel_storage::store::directory::EngineKind;
 use tokio::{runtime::Handle, task::JoinSet};
 use tower::ServiceExt;
 
-use super::{backlog, calls::NodeCalls, quarantine, quarantine_end, secure::Secure, standing};
+use super::{
+    backlog::{self, examined_tenants},
+    calls::NodeCalls,
+    quarantine, quarantine_end,
+    secure::Secure,
+    standing,
+};
 
 /// A node, observed.
 pub(super) struct Observing {
@@ -129,9 +130,25 @@ impl Observing {
         metrics.oldest_held_seconds.set(gauge_value(held.oldest.map_or(0, |since| now.since_ms(since)) / 1000));
         let due = tenants.iter().filter_map(|tenant| backlog::oldest_due(&records, tenant, now)).min();
         metrics.oldest_due_seconds.set(gauge_value(due.map_or(0, |since| now.since_ms(since)) / 1000));
+        let progress = tenants.iter().filter_map(|tenant| self.calls.service.oldest_progress(tenant, now)).min();
+        metrics.oldest_progress_seconds.set(gauge_value(progress.map_or(0, |since| now.since_ms(since)) / 1000));
         if self.tenant_labels {
             self.refresh_tenants();
+            self.refresh_operations(held.count);
         }
+    }
+
+    /// `held` is the number of all requests that need a person.
+    fn refresh_operations(&self, mut held: usize) {
+        let family = &self.calls.metrics.operation_held_requests;
+        let named = self.calls.service.held_by_operation();
+        family.clear();
+        for (tenant, operation, count) in named {
+            let labels = OfOperation { tenant: tenant.as_str().to_owned(), operation: operation.as_str().to_owned() };
+            family.get_or_create(&labels).set(gauge_value(count as u64));
+            held = held.saturating_sub(count);
+        }
+        family.get_or_create(&OfOperation::default()).set(gauge_value(held as u64));
     }
 
     fn refresh_tenants(&self) {
@@ -163,13 +180,6 @@ pub(super) async fn count_held_requests(consensus: Consensus, calls: Arc<NodeCal
         tokio::time::sleep(Duration::from_secs(1)).await;
         calls.service.count_held_requests(consensus.now()).await;
     }
-}
-
-/// The open tenants that metrics tell of. Each is looked at by itself: nothing is applied during a look.
-fn examined_tenants(records: &Records) -> Vec<Tenant> {
-    let state = records.read();
-    let open = state.tenants().filter(|(_, tenant)| !tenant.closed).take(limits::OLDEST_TENANTS_EXAMINED);
-    open.map(|(tenant, _)| tenant.clone()).collect()
 }
 
 impl Observing {

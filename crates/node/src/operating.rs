@@ -5,16 +5,18 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use semel_api::{
     auth::{Caller, TokenText},
     http::operations::{InitOptions, MemberAddresses, Operated, Operation, founders},
+    service::admin::backlog::HungCalls,
 };
 use semel_core::{
-    id::NodeId,
+    id::{NodeId, Time},
     json::{Fields, Json, Number},
     limits,
     refusal::{Code, Refusal},
 };
-use semel_raft::{Addresses, Consensus, FormError, Forming, MemberStanding};
+use semel_raft::{Addresses, Consensus, FormError, Forming, MemberStanding, RoleWord};
 
 use super::{
+    backlog::examined_tenants,
     calls::NodeCalls,
     founding::{Founding, form},
     keys::Keys,
@@ -99,7 +101,23 @@ impl Operating {
             Operation::Shred(asked) => self.keys.shred(caller, asked).await,
             Operation::TenantStatus(tenant) => self.keys.tenant_status(tenant).await,
             Operation::UpgradeStatus => upgrade::status(&self.calls).await,
+            Operation::HungCalls(for_s) => Ok(self.hung_calls(for_s)),
         }
+    }
+
+    fn hung_calls(&self, for_s: u32) -> Json {
+        let (now, tenants) = (self.consensus.now(), examined_tenants(&self.consensus.records()));
+        let before = Time(now.0.saturating_sub(u64::from(for_s) * 1000));
+        let function = |calls: HungCalls| {
+            Json::object([
+                ("tenant", calls.tenant.as_str().into()),
+                ("operation", calls.operation.as_str().into()),
+                ("count", calls.count.into()),
+                ("age_s", number(now.since_ms(calls.since) / 1000)),
+            ])
+        };
+        let found = self.calls.service.hung_calls(&tenants, before);
+        Json::object([("functions", Json::Array(found.into_iter().map(function).collect()))])
     }
 
     async fn init(
@@ -113,7 +131,16 @@ impl Operating {
         }
         let members: BTreeMap<NodeId, Addresses> = nodes.into_iter().map(|(node, at)| (node, at.into())).collect();
         if wait && let Some(cluster_id) = self.consensus.existing_cluster(&members).await? {
-            return Ok(initialized(Forming { cluster_id, created: false }));
+            return match self.consensus.status().role {
+                RoleWord::WaitingForReplace => {
+                    Err(Refusal::new(Code::WrongState, FormError::WaitingForReplace.to_string()))
+                }
+                // The members have yet to contact it, to let it join or to tell it that its disk is missing.
+                RoleWord::Unformed => {
+                    Err(Refusal::new(Code::Unavailable, "the cluster exists, but this node is not in it"))
+                }
+                _ => Ok(initialized(Forming { cluster_id, created: false })),
+            };
         }
         if !allow_unencrypted && !self.consensus.keys().has_keys() && !self.consensus.has_log() {
             return Err(Refusal::new(

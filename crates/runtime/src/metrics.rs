@@ -1,7 +1,7 @@
 //! Every metric, its name and what it means, in one place. What `/metrics` shows is exactly this table.
 //!
-//! Labels are words of closed sets: methods, answers, codes. Never an operation or a key: those are the callers' own, and
-//! there is no bound on them. Tenants are told by name where the configuration wants it, and only so many.
+//! Labels are words of closed sets: methods, answers, codes. Never a key: those are the callers' own, and there is no
+//! bound on them. Tenants and operations are named only where the configuration wants it, and only so many.
 
 use std::{fmt, sync::atomic::Ordering, time::Duration};
 
@@ -138,6 +138,14 @@ impl OfTenant {
     pub fn new(tenant: &str) -> Self {
         Self { tenant: tenant.to_owned() }
     }
+}
+
+/// A tenant's operation. Both are empty for the sum of those that are not named.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub struct OfOperation {
+    pub tenant: String,
+    pub operation: String,
 }
 
 type Decimal = Gauge<f64, std::sync::atomic::AtomicU64>;
@@ -331,6 +339,8 @@ declare_metrics! {
         "semel_oldest_held_request_age_seconds", "Age of the oldest request that needs a person or a resolver, or 0 if there is none";
     oldest_due_seconds: Gauge = Gauge::default(),
         "semel_oldest_due_age_seconds", "Longest time that a due call of a durable function has waited for a worker, or 0 if none is due";
+    oldest_progress_seconds: Gauge = Gauge::default(),
+        "semel_oldest_call_progress_age_seconds", "Longest time that a running call of a durable function has gone without starting or ending a step, or 0 if none runs";
     waiting_calls: Gauge = Gauge::default(),
         "semel_waiting_calls", "Calls of durable functions that wait for an outcome. They don't count as indeterminate";
 
@@ -343,6 +353,8 @@ declare_metrics! {
         "semel_tenant_in_progress", "A tenant's records in progress; requires metrics.tenant_labels";
     tenant_indeterminate: Family<OfTenant, Gauge> = Family::default(),
         "semel_tenant_indeterminate", "A tenant's indeterminate records; requires metrics.tenant_labels";
+    operation_held_requests: Family<OfOperation, Gauge> = Family::default(),
+        "semel_operation_held_requests", "Requests that need a person, for the 100 functions or operations with the most, and with empty labels for all others; requires metrics.tenant_labels";
 
     // Storage.
     disk_free_bytes: Gauge = Gauge::default(),

@@ -9,7 +9,7 @@ use std::{
 use anyhow::anyhow;
 use clap::Args;
 use semel_core::{id::Time, json::Json, limits};
-use semel_raft::Gate;
+use semel_raft::{FormError, Gate, RoleWord};
 use semel_runtime::clock::{Clock, SystemClock};
 use semel_storage::backup::manifest::parse_time;
 
@@ -35,7 +35,8 @@ pub(in crate::cli) struct Init {
     /// Create a token with the `cluster` permission in this file. An existing file's token is reused.
     #[arg(long, value_name = "FILE")]
     admin_token_file: Option<PathBuf>,
-    /// Wait until all nodes are up, for 10 minutes or --timeout. Succeeds if they already are a cluster.
+    /// Wait until all nodes are up, for 10 minutes or --timeout. Succeeds if they already are a cluster, unless
+    /// this node has lost its data.
     #[arg(long)]
     wait: bool,
     /// After this time (RFC 3339), only check that a cluster exists. Keeps a rerun from replacing a lost cluster with an empty one.
@@ -114,6 +115,9 @@ fn attempt(connection: &Connection, request: &Json, not_after: Option<Time>) -> 
         let text = "the --not-after deadline has passed and this node is in no cluster; if the cluster lost its \
                     disks, run `semel restore`";
         return Err(anyhow!(text).into());
+    }
+    if show::member(&status, "role") == RoleWord::WaitingForReplace.as_str() {
+        return Err(anyhow!(FormError::WaitingForReplace).into());
     }
     let cluster_id = status.member("cluster_id").cloned().unwrap_or(Json::Null);
     let json = Json::object([("cluster_id", cluster_id), ("created", Json::Bool(false))]);

@@ -34,8 +34,8 @@ def test_init_waits_for_names_and_peers_and_can_be_repeated(cluster):
     c.kill()
     shutil.rmtree(c.data)
     c.launch()
-    until(lambda: c.status()["role"] == "waiting_for_replace")
-    assert json.loads(c.run(*cluster.init())) == existing
+    assert "semel cluster replace" in c.run(*cluster.init(), status=1)
+    assert "semel cluster replace" in c.run(*cluster.init(), EXPIRED, status=1)
     a.run("replace", c.id, "--force")
     assert json.loads(c.run(*cluster.init())) == existing
 

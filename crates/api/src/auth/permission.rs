@@ -243,6 +243,7 @@ methods! {
     ShredTenant "" "POST /v1/admin/tenant/shred" any(&[K]);
     TenantStatus "" "POST /v1/admin/tenant/status" any(&[K]);
     UpgradeStatus "" "POST /v1/admin/upgrade/status" any(&[K]);
+    HungCalls "" "POST /v1/admin/calls/hung" any(&[K]);
     Backup "" "POST /v1/admin/backup" any(&[K]);
     Restore "" "POST /v1/admin/restore" Needs::FirstContact;
     Status "" "GET /v1/status" Needs::FirstContact;
@@ -347,7 +348,7 @@ mod tests {
             ("ak", "CreateToken ListTokens RevokeToken Audit"),
             (
                 "k",
-                "AddMember PromoteMember RemoveMember ReplaceMember SetAddress TransferLeadership EndDoubt ConfirmTime Snapshot KeysStatus RotateKeys EnableKeys ShredTenant TenantStatus UpgradeStatus Backup ConsoleNodes TenantMetrics",
+                "AddMember PromoteMember RemoveMember ReplaceMember SetAddress TransferLeadership EndDoubt ConfirmTime Snapshot KeysStatus RotateKeys EnableKeys ShredTenant TenantStatus UpgradeStatus HungCalls Backup ConsoleNodes TenantMetrics",
             ),
             ("Credential", "Batch Session Reflection ReflectionAlpha ConsoleLive"),
             ("FirstContact", "Init Restore Status"),

@@ -101,6 +101,8 @@ pub enum Operation {
     TenantStatus(Tenant),
     /// What earlier releases have stored that needs an operator.
     UpgradeStatus,
+    /// The functions with running calls that have made no progress for this many seconds.
+    HungCalls(u32),
 }
 
 /// The end of a tenant, as it is asked for.
@@ -136,6 +138,7 @@ impl Operation {
             Operation::Shred(_) => Method::ShredTenant,
             Operation::TenantStatus(_) => Method::TenantStatus,
             Operation::UpgradeStatus => Method::UpgradeStatus,
+            Operation::HungCalls(_) => Method::HungCalls,
         }
     }
 
@@ -187,6 +190,7 @@ impl Operation {
             Method::ShredTenant => Operation::Shred(shred(&mut fields)?),
             Method::TenantStatus => Operation::TenantStatus(tenant(&mut fields, "tenant")?),
             Method::UpgradeStatus => Operation::UpgradeStatus,
+            Method::HungCalls => Operation::HungCalls(fields.u32("for_s").map_err(invalid)?),
             other => return Err(Refusal::new(Code::NotFound, format!("{} is not an admin operation", other.as_str()))),
         };
         fields.finish().map_err(invalid)?;
@@ -212,7 +216,7 @@ impl<O> Clone for Operators<O> {
 }
 
 /// Everything that can be asked for.
-const METHODS: [Method; 16] = [
+const METHODS: [Method; 17] = [
     Method::Init,
     Method::AddMember,
     Method::PromoteMember,
@@ -229,6 +233,7 @@ const METHODS: [Method; 16] = [
     Method::ShredTenant,
     Method::TenantStatus,
     Method::UpgradeStatus,
+    Method::HungCalls,
 ];
 
 /// The routes of everything that can be asked for.
@@ -465,6 +470,7 @@ mod tests {
             (Method::EnableKeys, "", Operation::EnableKeys),
             (Method::TenantStatus, r#"{"tenant":"acme"}"#, Operation::TenantStatus(acme())),
             (Method::UpgradeStatus, "", Operation::UpgradeStatus),
+            (Method::HungCalls, r#"{"for_s":900}"#, Operation::HungCalls(900)),
             (
                 Method::ShredTenant,
                 r#"{"tenant":"acme","confirm":"acme","reason":"contract ended","older_copies_stay":true}"#,

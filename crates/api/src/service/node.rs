@@ -8,7 +8,7 @@ use std::{
 };
 
 use semel_core::{
-    id::{ClusterId, LineageId, Position, RecordId, Tenant, Time},
+    id::{ClusterId, LineageId, Operation, Position, RecordId, Tenant, Time},
     refusal::Refusal,
 };
 use semel_records::{
@@ -27,7 +27,9 @@ use tokio::time::Instant;
 
 use super::{
     admin::{
-        audit, policy, token,
+        audit,
+        backlog::{self, HungCalls},
+        policy, token,
         upgrade::{self, UpgradeStatus},
     },
     answer::*,
@@ -145,6 +147,24 @@ impl<L: Log> Service<L> {
     pub async fn count_held_requests(&self, now: Time) {
         // A recount that takes longer goes on with the next call.
         let _ = self.replica.attention.catch_up(&self.replica.records, now).await;
+    }
+
+    /// The operations with the most requests that need a person, [`backlog::NAMED_MAX`] at most, and how many each has.
+    #[doc(hidden)]
+    pub fn held_by_operation(&self) -> Vec<(Tenant, Operation, usize)> {
+        backlog::held_by_operation(&self.replica)
+    }
+
+    /// The earliest time at which a running call of this tenant last made progress.
+    #[doc(hidden)]
+    pub fn oldest_progress(&self, tenant: &Tenant, now: Time) -> Option<Time> {
+        backlog::oldest_progress(&self.replica, tenant, now)
+    }
+
+    /// The functions of these tenants with running calls that have made no progress since `before`.
+    #[doc(hidden)]
+    pub fn hung_calls(&self, tenants: &[Tenant], before: Time) -> Vec<HungCalls> {
+        backlog::hung_calls(&self.replica, tenants, before)
     }
 
     /// Searches all tenants for what an upgrade leaves to the operator, for about `time_max` at most.

@@ -38,6 +38,8 @@ const NOTHING: &[(&str, &str)] = &[
     ("semel_tenant_record_bytes", "no tenant is told by name"),
     ("semel_tenant_in_progress", "no tenant is told by name"),
     ("semel_tenant_indeterminate", "no tenant is told by name"),
+    ("semel_operation_held_requests", "no tenant is told by name"),
+    ("semel_oldest_call_progress_age_seconds", "tests/api/test_backlog.py lets a call hang"),
     ("semel_in_progress", "everything is completed or indeterminate"),
     ("semel_disk_is_full", "there is room"),
     ("semel_overlay_bytes", "a flush may just have been"),

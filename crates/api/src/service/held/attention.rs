@@ -174,6 +174,20 @@ impl Attention {
         }
     }
 
+    /// For each operation, one of its requests that need a person, and how many there are.
+    pub(crate) fn by_operation(&self) -> Vec<(RecordRef, usize)> {
+        let (index, mut groups) = (self.0.lock(), Vec::<(RecordRef, usize)>::new());
+        for (request, _) in index.known.iter().filter(|(_, judgement)| !judgement.held.is_empty()) {
+            match groups.last_mut() {
+                Some((first, count)) if (&first.tenant, first.operation) == (&request.tenant, request.operation) => {
+                    *count += 1
+                }
+                _ => groups.push((request.clone(), 1)),
+            }
+        }
+        groups
+    }
+
     /// How many of a tenant's requests need a person.
     pub(crate) fn count(&self, tenant: &Tenant) -> usize {
         self.0.lock().tenants.get(tenant).map_or(0, |list| list.requests)
