@@ -119,7 +119,8 @@ class Order:
                 assert states == {"completed"}, (self.case, record)
                 return
             if record["waits_for"] == "person":
-                choices = [form for (action, _), form in person.choices(self.call.record).items() if action != "stop"]
+                offered = person.choices(self.call.record).items()
+                choices = [form for (action, _), form in offered if action not in ("stop", "correct")]
                 assert choices, (self.case, record)
                 person.send(chance.choice(choices))
             else:

@@ -6,7 +6,7 @@ use semel_api::{
     service::{answer::Record, command::terms::downstream_uuid, held::triage::Action, request::Verdict},
 };
 use semel_core::{id::Time, limits};
-use semel_records::data::{OnFailure, StateWord};
+use semel_records::data::{OnFailure, OutcomeKind, StateWord};
 use semel_runtime::entropy;
 
 use super::{
@@ -44,9 +44,16 @@ pub(super) struct Forms<'a> {
 impl Forms<'_> {
     pub(super) fn render(&self, questions: &[Question<'_>]) -> Markup {
         let offers = |action| self.request.recovery.triage.offers(action);
-        let (by_hand, effects): (Vec<_>, Vec<_>) = questions.iter().partition(|one| one.record.recovery.has_steps);
+        let (given, open): (Vec<_>, Vec<_>) = questions.iter().partition(|one| is_correctable(one.record));
+        let (by_hand, effects): (Vec<_>, Vec<_>) = open.into_iter().partition(|one| one.record.recovery.has_steps);
         html! {
             @for question in effects { (self.verdict(question)) }
+            @for question in given {
+                details.card.correct open[self.request.recovery.triage.fails_after_verdict || question.waiting.is_some() || self.typed_verdict(question.record).is_some()] {
+                    summary { "Correct the value of “" (self.names.get(question.record)) "”" }
+                    (self.verdict(question))
+                }
+            }
             @if offers(Action::Continue) {
                 div.card { (self.steer(Action::Continue, "Continue", html! { p { "Let it go on after the steps that are done." } })) }
             }
@@ -135,7 +142,7 @@ impl Forms<'_> {
                     (self.target(record, Typed::default()))
                     p.prose { "About " (subject) ":" }
                     (proposal(waiting))
-                    @if let Verdict::Completed(outcome) = &waiting.request.verdict {
+                    @if let Verdict::Completed(outcome) | Verdict::Corrected(outcome) = &waiting.request.verdict {
                         @if self.session.caller.permit(Method::GetOutcome).is_ok() { (content::body(&outcome.body.0)) }
                     }
                     @if waiting.by == user {
@@ -148,7 +155,11 @@ impl Forms<'_> {
             @if question.waiting.as_ref().is_none_or(|waiting| waiting.by == user) {
                 form.card.verdict method="post" action="/console/resolve" {
                     (self.target(record, typed))
-                    (verdict_fields(&subject, self.choices(question, typed), self.two_person, typed))
+                    @if is_correctable(record) {
+                        (correction_fields(question, typed))
+                    } @else {
+                        (verdict_fields(&subject, self.choices(question, typed), self.two_person, typed))
+                    }
                     @if let Some(own) = &record.investigation {
                         span.hint { " Your reservation ends " (relative(own.deadline, self.now)) "." }
                     // The store keeps no reservation for an abandoned record.
@@ -199,10 +210,34 @@ impl Forms<'_> {
     }
 }
 
+fn is_correctable(step: &Record) -> bool {
+    step.recovery.triage.offers(Action::Correct)
+}
+
+/// A result stays a result, and a refusal a refusal.
+fn correction_fields(question: &Question<'_>, typed: Typed<'_>) -> Markup {
+    let is_refusal = question.record.outcome_kind == Some(OutcomeKind::Refusal);
+    let (name, label) = if is_refusal { ("refusal", "The refusal's data") } else { ("result", "What it returned") };
+    html! {
+        (hidden("request_id", &entropy::uuid().hyphenated()))
+        (hidden("verdict", "correct"))
+        p { "A verdict gave this step its value. You can replace that until the next step begins." }
+        label { (label) ", as JSON" textarea name=(name) rows="2" required data-checked { (typed.lines(name)) } }
+        @if let Some(shape) = question.shape.as_ref().filter(|_| !is_refusal) {
+            div.hint.prose { "In another request, it returned " code.shape { (shape) } }
+        }
+        label {
+            "Evidence: what was wrong? (required)"
+            textarea name="evidence" rows="2" required maxlength=(limits::STATEMENT_BYTES_MAX) { (typed.lines("evidence")) }
+        }
+        button { "Correct" }
+    }
+}
+
 fn result_field(shape: Option<&str>, typed: Typed<'_>) -> Markup {
     html! {
         div.of {
-            label { "What did it return? Write it as JSON. It can't be changed later." textarea name="result" rows="2" data-checked { (typed.lines("result")) } }
+            label { "What did it return? Write it as JSON. It is final once the next step begins." textarea name="result" rows="2" data-checked { (typed.lines("result")) } }
             div.hint.prose {
                 @if let Some(shape) = shape {
                     "In another request, it returned " code.shape { (shape) }

@@ -136,7 +136,9 @@ impl<C: Calls, O: Observed> Console<C, O> {
     async fn questions<'a>(&self, caller: &Caller, request: &'a Record) -> Vec<Question<'a>> {
         let steps = request.recovery.steps.iter().map(|step| (&step.record, step.is_optional));
         let mut asked: Vec<_> = steps.chain([(request, false)]).collect();
-        asked.retain(|(record, _)| record.recovery.triage.offers(Action::Completed));
+        asked.retain(|(record, _)| {
+            record.recovery.triage.offers(Action::Completed) || record.recovery.triage.offers(Action::Correct)
+        });
         asked.sort_by_key(|(record, _)| !record.recovery.triage.needs_person());
         let mut questions: Vec<Question<'a>> = Vec::new();
         for (record, is_optional) in asked.into_iter().take(DETAILED_STEPS_MAX) {

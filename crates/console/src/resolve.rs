@@ -59,12 +59,9 @@ impl Decision {
         let verdict = match form.text("verdict") {
             "confirm" => return Ok(Self::Confirm),
             "completed" if form.has("result") => Verdict::Completed(step_result(form)?),
-            "declined" => Verdict::Completed(Outcome {
-                headers: Headers::parse(
-                    [(semel_api::service::request::DECLINED.to_owned(), "true".to_owned())].into(),
-                )?,
-                ..json_outcome(422, form.given("refusal").unwrap_or("null"))?
-            }),
+            "declined" => Verdict::Completed(step_refusal(form)?),
+            "correct" if form.has("result") => Verdict::Corrected(step_result(form)?),
+            "correct" => Verdict::Corrected(step_refusal(form)?),
             "completed" => Verdict::Completed(outcome(form)?),
             "no_effect" => Verdict::NoEffect,
             "unknown" => {
@@ -210,7 +207,12 @@ fn check_size(body: &[u8]) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// A result can't be corrected, and code that expects an object would fail on a text in every attempt.
+fn step_refusal(form: &Form) -> Result<Outcome, Refusal> {
+    let headers = Headers::parse([(semel_api::service::request::DECLINED.to_owned(), "true".to_owned())].into())?;
+    Ok(Outcome { headers, ..json_outcome(422, form.given("refusal").unwrap_or("null"))? })
+}
+
+/// Code that expects an object would fail on a text in every attempt.
 fn step_result(form: &Form) -> Result<Outcome, Refusal> {
     let given = Json::parse(form.text("result").as_bytes()).ok().as_ref().map(content::shape);
     let usual = form.given("shape").filter(|_| form.given("other_shape").is_none());
