@@ -1,4 +1,4 @@
-"""That a record tells whether it was refused, to every token and without its outcome, and the order of a call's steps."""
+"""That a record tells every token whether it was refused, and the order in which a call lists its steps."""
 
 import random
 from typing import Any
@@ -69,11 +69,14 @@ def test_steps_are_listed_in_the_order_in_which_they_began(api: Api, seed: int) 
         if kind == "unclaimed":
             reads += call.reads(name)
             continue
+        options: dict[str, Any] = {"optional": True} if kind == "optional" else {"method": kind}
+        grant = api("claim", **call.step_claim(name, **options), reads=reads)
+        owner = {"record": call.name_of(name), "fence": grant["fence"]}
         if kind == "optional":
-            call.fail_step(name, may_have_acted=False, optional=True, reads=reads)
+            assert "state" in api("release", **owner, evidence="down")
             failed.append(name)
         else:
-            call.run(name, method=kind, reads=reads)
+            assert "state" in api("complete", **owner, outcome=outcome(1))
         reads = []
 
     def listed() -> list[str]:
@@ -84,3 +87,14 @@ def test_steps_are_listed_in_the_order_in_which_they_began(api: Api, seed: int) 
     for name in failed:
         call.run(name, optional=True)
     assert listed() == names
+
+
+def test_a_divergence_names_the_earliest_step_that_the_code_has_skipped(api: Api) -> None:
+    call = Call(api)
+    call.run("reserve")
+    call.run("added")
+    call.run("paid", method="retry")
+    call.fail()
+    call.resume()
+    assert call.reach("reserve")["answer"] == "completed"
+    assert "without the step `added`" in call.finish()["detail"]

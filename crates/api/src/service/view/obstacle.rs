@@ -86,8 +86,8 @@ fn divergence(replica: &Replica<impl Log>, caller: &Caller, request: &Target, cl
 
 /// The name of the first recorded step that the request's attempt has not reached.
 fn missing_step(replica: &Replica<impl Log>, request: &Target) -> Option<Operation> {
-    let state = replica.records.read();
-    let step = path::missing(&state.load(&request.record)?.terms)?.within(&request.record.tenant);
+    let (state, tenant) = (replica.records.read(), &request.record.tenant);
+    let step = path::missing(&*state, tenant, &state.load(&request.record)?.terms)?.within(tenant);
     let head = state.load(&step)?;
     drop(state);
     Some(request.names.opened_id(&step, &head.id).ok()?.operation)

@@ -14,7 +14,7 @@ use semel_core::{
     planted,
 };
 
-use super::path;
+use super::reach;
 use crate::{
     data::{Head, Moment, Name, RecordRef, Row, RowKind, Stored, Terms, VerdictWord},
     rules::{index::change::amend, key::read, replay::fallbacks, state::State},
@@ -36,7 +36,8 @@ pub fn of(state: &impl State, tenant: &Tenant, call: &Terms, now: Time) -> Vec<N
 
 /// All steps of a request, released ones too, in the order in which they began. It may have ended.
 pub fn by_start(state: &impl State, tenant: &Tenant, request: &Terms) -> Vec<Name> {
-    let mut steps: Vec<_> = request.all_steps().chain(path::released(request)).collect();
+    let released = reach::freed(request).filter(|_| request.is_call());
+    let mut steps: Vec<_> = request.all_steps().chain(released).collect();
     steps.sort_by_cached_key(|step| start(state, tenant, request, *step).unwrap_or(Position(u64::MAX)));
     steps
 }
@@ -46,7 +47,7 @@ pub fn by_start(state: &impl State, tenant: &Tenant, request: &Terms) -> Vec<Nam
 ///
 /// A required step begins anew once it has been freed, because the attempts before that may be those of an earlier
 /// request with the same key. An optional step keeps its request from being freed.
-pub(crate) fn start(state: &impl State, tenant: &Tenant, request: &Terms, step: Name) -> Option<Position> {
+fn start(state: &impl State, tenant: &Tenant, request: &Terms, step: Name) -> Option<Position> {
     let record = step.within(tenant);
     let head = state.load(&record)?;
     let rows: Vec<_> = (0..head.rows).filter_map(|slot| state.row(&record, slot)).collect();

@@ -8,7 +8,7 @@ use semel_core::{
     refusal::Refusal,
 };
 
-use super::{call_path, reach};
+use super::{call_path, order, reach};
 use crate::{
     data::{Feature, Head, Name, Path, RecordRef, Request, Role, StepOf, Terms},
     rules::{
@@ -18,12 +18,17 @@ use crate::{
 };
 
 /// The first step that the request's attempt has yet to reach, or that it missed when it diverged.
-pub fn missing(request: &Terms) -> Option<Name> {
+pub fn missing(state: &impl State, tenant: &Tenant, request: &Terms) -> Option<Name> {
+    let Path { diverged, unreached, .. } = &request.path;
     let first = match request.role() {
-        Role::Call(_) => request.path.diverged.first().or(request.path.unreached.first()).copied(),
+        // The code has left the path at the earliest one. The lists have the reads first.
+        Role::Call(_) => {
+            let missed = if diverged.is_empty() { unreached } else { diverged };
+            order::by_start(state, tenant, request).into_iter().find(|step| missed.contains(step))
+        }
         _ => request_path::missing(request).next(),
     };
-    first.or(request.path.diverged.first().copied())
+    first.or(diverged.first().copied())
 }
 
 /// The steps that a call's new attempt must reach before it starts another. None for an unqueued request.
