@@ -23,8 +23,8 @@ use semel_core::{
 use super::{attempts, calls, path, wait_events};
 use crate::{
     data::{
-        Answer, AuditKind, Completed, Feature, Grant, Head, Moment, Name, OnFailure, OutcomeDetails, OutcomeKind,
-        RecordRef, Resolve, ResolverOptions, Role, Row, RowKind, Standing, Stored, Terms, Verdict, VerdictWord,
+        Answer, AuditKind, Completed, Grant, Head, Moment, Name, OutcomeDetails, OutcomeKind, RecordRef, Resolve, Row,
+        RowKind, Standing, Stored, Terms, Verdict, VerdictWord,
     },
     rules::{
         admin::{policy::effective, tenant::open_tenant},
@@ -35,14 +35,6 @@ use crate::{
         state::State,
     },
 };
-
-/// Marks the value that a verdict has just given to a step of a call. `step` are its terms from before.
-pub(crate) fn allow(state: &impl State, step: &Terms, by: &ResolverOptions, completed: &mut Head) {
-    let is_from_receipt = by.is_automatic() && step.recovery.is_some_and(|it| it.on_failure == OnFailure::Receipt);
-    if step.role() == Role::Step && !is_from_receipt && Feature::Corrections.is_on(state.globals()) {
-        completed.edit_completion(|done| done.is_given = true);
-    }
-}
 
 /// Whether a step's value can be corrected as soon as no attempt runs.
 pub fn is_possible(state: &impl State, step: &RecordRef, head: &Head, now: Time) -> bool {

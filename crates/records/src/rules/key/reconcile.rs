@@ -22,7 +22,7 @@ use crate::{
     data::{
         Answer, AuditKind, Basis, Changed, Feature, Grant, Head, Indeterminate, Investigate, Investigation,
         KeyedDigest, Moment, Name, OnFailure, OutcomeDetails, ReasonTag, RecordRef, Resolve, Resolved, ResolverOptions,
-        Row, RowKind, Standing, StateWord, Stored, Terms, Verdict, VerdictWord,
+        Role, Row, RowKind, Standing, StateWord, Stored, Terms, Verdict, VerdictWord,
     },
     rules::{
         admin::{
@@ -31,7 +31,7 @@ use crate::{
             tenant::open_tenant,
         },
         answers::{absent, changed, not_found, wrong_state},
-        call::{calls, checks, correction, links, released, steps},
+        call::{calls, checks, links, released, steps},
         index::{
             change::{change, load_for_update},
             history::{self, add_row, merge_row},
@@ -227,7 +227,7 @@ fn store_verdict(
             };
             let mut completed = Head { cleared: at, ..completion.store(state)? };
             if (is_of_function || is_released) && !has_receipt {
-                correction::allow(state, terms, options, &mut completed);
+                allow_correction(state, terms, options, &mut completed);
             }
             completed
         }
@@ -279,6 +279,14 @@ fn store_verdict(
         calls::edit(state, &request.within(&command.record.tenant), now, |function| function.start_anew(now));
     }
     Ok(store_decision(state, command, &stored, head, (!is_repeat).then_some(AuditKind::Resolved), moment))
+}
+
+/// R90: marks the value that a verdict has just given to a step of a call. `step` are its terms from before.
+fn allow_correction(state: &impl State, step: &Terms, by: &ResolverOptions, completed: &mut Head) {
+    let is_from_receipt = by.is_automatic() && step.recovery.is_some_and(|it| it.on_failure == OnFailure::Receipt);
+    if step.role() == Role::Step && !is_from_receipt && Feature::Corrections.is_on(state.globals()) {
+        completed.edit_completion(|done| done.is_given = true);
+    }
 }
 
 /// Whether a step's call waits for the verdict that it never acted (R29 and R37). No worker would run a queued step of

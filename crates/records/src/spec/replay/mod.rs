@@ -51,7 +51,7 @@ const EXEMPT: &[(&str, Unnoticed)] = &[
     ("rules/call/released.rs keep ReleasedSteps", Unnoticed::Off),
     ("rules/restore/backup_calls.rs intact_from TrustedCalls", Unnoticed::Off),
     ("rules/key/completion.rs prepare OutcomeKinds", Unnoticed::Off),
-    ("rules/call/correction.rs allow Corrections", Unnoticed::Off),
+    ("rules/key/reconcile.rs allow_correction Corrections", Unnoticed::Off),
     // These store the level and choose its version byte, and both are in the hash of the state.
     ("rules/admin/cluster.rs form level", Unnoticed::Both),
     ("rules/admin/cluster.rs raise_level level", Unnoticed::Both),
