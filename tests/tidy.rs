@@ -61,6 +61,7 @@ const SERVICE_LAYERS: &[&str] = &[
     "view",
     "command",
     "read",
+    "describe",
     "claim",
     "owner",
     "cancel",

@@ -4,7 +4,6 @@
 //! `records`, `reconcile` and `policy`, what people see in `show`. With `--json` the service's own answer is
 //! printed as it came. Exit status: 0 done, 1 refused by the service or failed, 2 wrong usage, 3 not reachable.
 
-mod advice;
 mod args;
 mod audit;
 mod backup;
@@ -58,6 +57,7 @@ mod token_check;
 mod traces;
 mod variables;
 mod verify;
+mod view;
 mod wake;
 
 use std::{io, process::ExitCode};

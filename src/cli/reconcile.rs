@@ -19,14 +19,13 @@ use semel_storage::backup::manifest::time_text;
 
 pub(super) use self::automatic::Reconcile;
 use super::{
-    advice,
     args::{Connection, Members, OutcomeDetails, RecordName, decimal, duration_ms, local_actor, read_input},
     call::Node,
     failure::Failure,
     records::{ask, note, print},
-    requests::{self, Part},
-    show, stored_name,
+    requests, show, stored_name,
     subject::{self, Subject},
+    view::{self, Naming},
 };
 
 #[derive(Debug, Args)]
@@ -185,11 +184,11 @@ impl Resolve {
     }
 
     /// A forgotten `--step` must not make a step's result that of its request.
-    fn check(&self, record: &Json) -> Result<(), Failure> {
+    fn check(&self, node: &Node, record: &Json) -> Result<(), Failure> {
         if self.key.is_none() && record.member("has_steps").is_some() && self.only_step(record).is_none() {
             return Err(Failure::Usage(format!(
                 "say with --step which step this is about: {}. To end the whole request by hand, name it in full: {}",
-                requests::glance(record),
+                view::of(node, record)?.map(|view| show::member(&view, "steps")).unwrap_or_default(),
                 subject::arguments(record)
             )));
         }
@@ -199,9 +198,9 @@ impl Resolve {
     /// That a request had no effect says the same of its only step. Every other verdict on a request means something
     /// else for a step: after `--completed`, a worker would run the steps that a person has just done by hand.
     fn only_step<'a>(&self, request: &'a Json) -> Option<&'a Json> {
-        let [step] = requests::steps_of(request) else { return None };
+        let [step] = show::elements(request, "steps") else { return None };
         let is_held =
-            |record| show::member(record, "state") == "indeterminate" && Part::of(record) == Part::NeedsPerson;
+            |record| show::member(record, "state") == "indeterminate" && show::member(record, "waits_for") == "person";
         (self.no_effect && is_held(request) && is_held(step)).then_some(step)
     }
 
@@ -255,7 +254,7 @@ impl Resolve {
             Some(version) if self.key.is_some() => version.to_string(),
             given => {
                 let found = node.post("/v1/get", &Members::of(&record).json(), 0)?.json;
-                self.check(&found)?;
+                self.check(&node, &found)?;
                 let mut version = show::member(&found, "version");
                 if let Some(step) = self.only_step(&found) {
                     record = requests::name_of(step, "record");
@@ -268,8 +267,10 @@ impl Resolve {
         };
         let answer = node.post("/v1/resolve", &self.body(&record, &version)?, 0).inspect_err(|failure| {
             // The commands for its held steps.
-            if let (Failure::Refused { .. }, Some(request)) = (failure, &request) {
-                advice::print(&self.connection, request, self.tenant.as_deref(), None);
+            if let (Failure::Refused { .. }, Some(request)) = (failure, &request)
+                && let Ok(Some(view)) = view::of(&node, request)
+            {
+                Naming { tenant: self.tenant.as_deref(), label: None }.advise(&self.connection, &view);
             }
         })?;
         print(&self.connection, &answer);

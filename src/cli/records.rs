@@ -1,7 +1,7 @@
 //! The commands for records, such as `claim`, `get`, `list` and `history`: their arguments, requests and output.
 
 use std::{
-    collections::BTreeSet,
+    collections::BTreeMap,
     io::{self, Write},
 };
 
@@ -18,7 +18,6 @@ use semel_runtime::{
 };
 
 use super::{
-    advice,
     args::{
         Connection, Members, OutcomeDetails, RecordName, decimal, duration_ms, duration_s, pair, read_input, read_json,
         uuid,
@@ -30,6 +29,7 @@ use super::{
     requests::{self, Counts, Table},
     show, stored_name,
     subject::Subject,
+    view::{self, Naming},
 };
 
 /// Prints the answer: as it came, or for people.
@@ -308,18 +308,22 @@ owner_command! {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   semel get 'POST /v1/charges' order-7
-  semel get order=1234 --step charge
+  semel get order=1234 --details
+  semel get order=1234 --step mail/373
   semel get 'POST /v1/charges' order-7 --with-outcome --json \\
       | jq -r .outcome.body | base64 -d")]
 pub(super) struct Get {
     #[command(flatten)]
     record: Subject,
-    /// A step of that request, by its name.
+    /// A step of that request or of a call inside it, by its name. One in a loop, or an item, is NAME/ID.
     #[arg(long, value_name = "NAME")]
     step: Option<String>,
     /// Include the recorded outcome, or the kept request of an open record.
     #[arg(long)]
     with_outcome: bool,
+    /// Show every field, step and event of a request with steps, and not only a summary.
+    #[arg(long, conflicts_with = "json")]
+    details: bool,
     #[command(flatten)]
     connection: Connection,
 }
@@ -330,10 +334,25 @@ impl Get {
             (self.record.tenant.clone(), self.record.key.is_none().then(|| self.record.operation.clone()));
         let mut members = Members::of(&self.record.find(&self.connection, self.step.as_deref())?);
         members.flag("with_outcome", self.with_outcome);
-        let answer = Node::of(&self.connection)?.post("/v1/get", &members.json(), 0)?;
-        print(&self.connection, &answer);
-        if self.step.is_none() {
-            advice::print(&self.connection, &answer.json, tenant.as_deref(), label.as_deref());
+        let node = Node::of(&self.connection)?;
+        let answer = node.post("/v1/get", &members.json(), 0)?;
+        let is_told = !self.connection.json && !self.details && view::has_story(&answer.json);
+        if !is_told {
+            print(&self.connection, &answer);
+        }
+        if self.connection.json {
+            return Ok(());
+        }
+        let view = view::of(&node, &answer.json)?.context("the key has just been freed; see `semel history`")?;
+        let naming = Naming { tenant: tenant.as_deref(), label: label.as_deref().filter(|_| self.step.is_none()) };
+        if is_told {
+            let names = ["kept_request", "waiting", "outcome"].into_iter().filter(|_| self.with_outcome);
+            let contents = Json::object(names.filter_map(|name| Some((name, answer.json.member(name)?.clone()))));
+            naming.tell(&view, &show::answer(&contents));
+        } else if self.details {
+            naming.tell_all(&self.connection, &view);
+        } else {
+            naming.advise(&self.connection, &view);
         }
         Ok(())
     }
@@ -487,8 +506,9 @@ impl List {
             };
         }
         let mut cursor = self.cursor.clone();
-        let (mut table, mut rows) = (Table::default(), Vec::new());
-        let mut held = BTreeSet::new();
+        let mut table = Table::default();
+        // A script that asks for the operation of a step or an inner call needs that record's own name.
+        let is_own_row = self.records || (self.operation.is_some() && requests::is_piped());
         loop {
             let mut answer = node.post("/v1/list", &self.body(cursor.as_deref()), 0)?;
             if selection != Selection::default() {
@@ -497,48 +517,36 @@ impl List {
             let next = answer.json.member("cursor").and_then(Json::as_str).map(str::to_owned);
             if self.connection.json {
                 println!("{}", show::json(&String::from_utf8_lossy(&answer.text)));
-            } else if self.records {
-                rows.extend(records_of(&answer.json).iter().map(requests::record_row));
             } else {
+                let known = table.views.len();
+                table.add(&node, records_of(&answer.json), is_own_row)?;
                 // A finished step doesn't make its request a finished one.
                 let finished = self.state.as_ref().filter(|state| matches!(state.as_str(), "completed" | "expired"));
-                for record in records_of(&answer.json) {
-                    // A script that asks for a step's operation needs the step's own name.
-                    if self.operation.is_some() && record.member("step_of").is_some() && requests::is_piped() {
-                        table.add(record);
-                        continue;
-                    }
-                    let Some(request) = table.request_of(&node, record)? else { continue };
-                    if finished.is_none_or(|state| *state == show::member(&request, "state")) {
-                        held.insert(show::member(&request, "held"));
-                        table.add(&request);
-                    }
-                }
+                let is_other =
+                    |view: &mut Json| finished.is_some_and(|state| *state != show::member(view, "record.state"));
+                table.views.extract_if(known.., is_other).for_each(drop);
             }
             // A page may be empty with a cursor: for people it is no answer.
-            let done = next.is_none() || !self.all && (!table.is_empty() || !rows.is_empty() || self.connection.json);
+            let done = next.is_none() || !self.all && (!table.views.is_empty() || self.connection.json);
             cursor = next;
             if done {
                 break;
             }
         }
-        if !self.connection.json && !self.records {
-            for record in self.held_and_running(&node, &selection)? {
-                let Some(request) = table.request_of(&node, &record)? else { continue };
-                held.insert(show::member(&request, "held"));
-                table.add(&request);
+        if self.records {
+            table.print_records();
+        } else if !self.connection.json {
+            table.add(&node, &self.held_and_running(&node, &selection)?, is_own_row)?;
+            table.print();
+            // The summary of these reasons is the same for every request.
+            let held = table.views.iter().map(|view| (show::member(view, "record.held"), view));
+            let held = held.filter(|(held, _)| !matches!(held.as_str(), "" | "step" | "inner_call"));
+            for (held, view) in held.collect::<BTreeMap<_, _>>() {
+                note(&self.connection, &format!("Held ({held}): {}", show::member(view, "summary")));
             }
         }
-        if !self.connection.json {
-            if self.records {
-                requests::print_records(&rows);
-            } else {
-                table.print();
-            }
-            held.iter().for_each(|held| advice::note_way_out(&self.connection, held));
-            if let Some(cursor) = cursor {
-                note(&self.connection, &format!("More results: use --cursor {cursor} or --all"));
-            }
+        if let Some(cursor) = cursor {
+            note(&self.connection, &format!("More results: use --cursor {cursor} or --all"));
         }
         Ok(())
     }
@@ -560,10 +568,7 @@ fn narrow(page: &mut Answer, selection: &Selection) -> Result<(), Failure> {
 }
 
 pub(super) fn records_of(answer: &Json) -> &[Json] {
-    match answer.member("records") {
-        Some(Json::Array(records)) => records,
-        _ => &[],
-    }
+    show::elements(answer, "records")
 }
 
 #[derive(Debug, Args)]
@@ -595,17 +600,14 @@ impl History {
             print(&self.connection, &answer);
             return Ok(());
         }
-        let events = match answer.json.member("events") {
-            Some(Json::Array(events)) => events.as_slice(),
-            _ => &[],
-        };
+        let events = show::elements(&answer.json, "events");
         let paths = ["at", "index", "kind", "fence", "actor", "detail"];
         let rows: Vec<Vec<String>> =
             events.iter().map(|event| paths.iter().map(|path| show::member(event, path)).collect()).collect();
         print!("{}", show::table(&["AT", "INDEX", "KIND", "FENCE", "ACTOR", "DETAIL"], &rows));
         // A key that was freed has a history, but no record.
-        if let Ok(record) = node.post("/v1/get", &Members::of(&record).json(), 0) {
-            print!("{}", show::steps(&record.json));
+        if let Ok(Some(view)) = view::of(&node, &Members::of(&record).json()) {
+            print!("{}", view::table(&view));
         }
         if let Some(cursor) = answer.json.member("cursor").and_then(Json::as_str) {
             note(&self.connection, &format!("More results: use --cursor {cursor}"));

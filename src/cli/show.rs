@@ -3,19 +3,12 @@
 use std::io::Write;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
+use semel_api::service::{describe::entry::needs_escape, identity::step_names::step_name};
 use semel_core::json::Json;
 use tabwriter::TabWriter;
 
-use super::requests;
-
 /// Longest text that a cell of a table shows whole.
-pub(super) const CELL_CHARS_MAX: usize = 64;
-
-/// Whether a character can control a terminal, start a line or reorder the text around it.
-fn needs_escape(c: char) -> bool {
-    c.is_control()
-        || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-}
+const CELL_CHARS_MAX: usize = 64;
 
 /// Escapes untrusted text so that it prints as plain text on one line.
 pub(super) fn printable(text: &str) -> String {
@@ -42,59 +35,28 @@ pub(super) fn json(text: &str) -> String {
 pub(super) fn answer(answer: &Json) -> String {
     let mut rows = Vec::new();
     collect(&mut rows, "", answer);
-    aligned(rows.iter().map(|(name, value)| format!("{name}\t{value}"))) + &steps(answer)
+    aligned(rows.iter().map(|(name, value)| format!("{name}\t{value}")))
 }
 
 /// Aligns the tab-separated cells of these lines. The cells are already [`printable`], so they contain no tab.
-fn aligned(lines: impl Iterator<Item = String>) -> String {
+pub(super) fn aligned(lines: impl Iterator<Item = String>) -> String {
     let mut writer = TabWriter::new(Vec::new()).minwidth(0).padding(2);
     lines.for_each(|line| writeln!(writer, "{line}").expect("a vector takes any bytes"));
-    String::from_utf8(writer.into_inner().expect("a vector takes any bytes")).expect("padding keeps text valid")
-}
-
-/// The steps of a record as a table after an empty line, or nothing.
-pub(super) fn steps(record: &Json) -> String {
-    let Some(Json::Array(steps)) = record.member("steps") else { return String::new() };
-    let row = |step: &Json| {
-        let is_optional = step.member("optional") == Some(&Json::from(true));
-        let [state, key] = ["state", "downstream_key"].map(|path| member(step, path));
-        vec![
-            requests::step_name(step),
-            state,
-            requests::Part::of_step(record, step).waits_for(step),
-            if is_optional { "yes" } else { "no" }.to_owned(),
-            key,
-        ]
-    };
-    let rows: Vec<_> = steps.iter().map(row).collect();
-    let notes: String = steps.iter().filter(|step| member(step, "state") != "completed").filter_map(note).collect();
-    let gap = if notes.is_empty() { "" } else { "\n" };
-    format!("\n{}{gap}{notes}", table(&["STEP", "STATE", "WAITS FOR", "OPTIONAL", "DOWNSTREAM KEY"], &rows))
-}
-
-/// A line that says which inner call or which item of a loop a step stands for, and why it needs a person.
-fn note(step: &Json) -> Option<String> {
-    let [operation, key, id] = ["call.operation", "call.key", "labels.id"].map(|path| printable(&member(step, path)));
-    let name = printable(&requests::step_name(step));
-    match step.member("call") {
-        Some(_) => Some(format!("{name} is the call of {operation} with the key {key}.\n")),
-        None => {
-            let item = (!id.is_empty()).then(|| format!("{name} is for {id}.\n"));
-            let question =
-                requests::question(step).map(|reason| format!("{name} needs a person: {}\n", printable(&reason)));
-            item.into_iter().chain(question).reduce(|item, question| item + &question)
-        }
-    }
+    let text =
+        String::from_utf8(writer.into_inner().expect("a vector takes any bytes")).expect("padding keeps text valid");
+    text.lines().flat_map(|line| [line.trim_end(), "\n"]).collect()
 }
 
 fn collect(rows: &mut Vec<(String, String)>, prefix: &str, value: &Json) {
-    let (Json::Object(members), parent) = (value, value) else { return };
+    let Json::Object(members) = value else { return };
     for (name, value) in members {
         // A length of time is shown with its unit.
         let short = if matches!(value, Json::Number(_)) { name.strip_suffix("_ms").unwrap_or(name) } else { name };
         let label = format!("{prefix} {}", printable(short).replace('_', " ")).trim_start().to_owned();
         match value {
             Json::Null => {}
+            // Only a refusal, or the doubt whether it was one, adds anything to the state.
+            Json::String(kind) if name == "outcome_kind" && kind == "success" => {}
             // The record's own four parts need no prefix.
             Json::Object(_) if name == "record" => collect(rows, "", value),
             // Callers choose these names, so `data` or `order_id` has no special meaning here.
@@ -106,7 +68,9 @@ fn collect(rows: &mut Vec<(String, String)>, prefix: &str, value: &Json) {
             Json::Object(_) if name == "waiting" => {
                 // Its data is JSON text, not base64.
                 let [until, data] = ["until", "data"].map(|part| member(value, part));
-                let parts = [("for", requests::waiting_steps(parent).join(", ")), ("until", until), ("data", data)];
+                let name = |step| step_name(&member(step, "operation"), &member(step, "key"));
+                let steps: Vec<_> = elements(value, "steps").iter().map(name).collect();
+                let parts = [("for", steps.join(", ")), ("until", until), ("data", data)];
                 let given = parts.into_iter().filter(|(_, text)| !text.is_empty());
                 rows.extend(given.map(|(part, text)| (format!("{label} {part}"), printable(&text))));
             }
@@ -177,7 +141,7 @@ pub(super) fn table_keeping(whole: &[&str], headings: &[&str], rows: &[Vec<Strin
         cell.chars().take(CELL_CHARS_MAX - 1).chain(['…']).collect()
     };
     let rows = rows.iter().map(|row| row.iter().zip(headings).map(cut).collect::<Vec<_>>().join("\t"));
-    aligned([headings.join("\t")].into_iter().chain(rows)).lines().flat_map(|line| [line.trim_end(), "\n"]).collect()
+    aligned([headings.join("\t")].into_iter().chain(rows))
 }
 
 /// The text of a member, empty where there is none; members of members with a dot.
@@ -187,6 +151,14 @@ pub(super) fn member(value: &Json, path: &str) -> String {
         None | Some(Json::Null) => String::new(),
         Some(Json::String(text)) => text.clone(),
         Some(other) => other.to_text(),
+    }
+}
+
+/// The elements of an array that is a member, if there is one.
+pub(super) fn elements<'a>(value: &'a Json, name: &str) -> &'a [Json] {
+    match value.member(name) {
+        Some(Json::Array(elements)) => elements,
+        _ => &[],
     }
 }
 

@@ -1,7 +1,6 @@
 //! `semel continue` and `semel stop`: an operator's decisions on a request with steps.
 
 use clap::Args;
-use semel_api::service::view::advice::way_out;
 use semel_core::json::Json;
 use semel_runtime::entropy;
 
@@ -12,6 +11,7 @@ use super::{
     records::{note, print},
     show,
     subject::Subject,
+    view,
 };
 
 pub(super) const CONTINUE_HELP: &str = "Example:
@@ -48,9 +48,9 @@ pub(super) struct Continue {
 
 impl Continue {
     pub(super) fn run(self) -> Result<(), Failure> {
-        self.decision.send("/v1/continue", self.skip_steps, |record| match way_out(&show::member(record, "held")) {
-            Some(advice) => format!("It is still held. {advice}"),
-            None => "It goes on with its next attempt.".to_owned(),
+        self.decision.send("/v1/continue", self.skip_steps, |view| match show::member(view, "group").as_str() {
+            "held" => format!("It is still held. {}", show::member(view, "summary")),
+            _ => "It goes on with its next attempt.".to_owned(),
         })
     }
 }
@@ -62,7 +62,7 @@ impl Steer {
         })
     }
 
-    /// Sends the decision, and explains the record that it leaves.
+    /// Sends the decision, and explains the view that it leaves.
     fn send(self, path: &str, skip_steps: bool, explain: impl FnOnce(&Json) -> String) -> Result<(), Failure> {
         let (node, name) = (Node::of(&self.connection)?, self.record.find(&self.connection, None)?);
         let mut members = Members::of(&name);
@@ -70,8 +70,8 @@ impl Steer {
         members.flag("skip_steps", skip_steps);
         members.text("request_id", &entropy::uuid().hyphenated());
         print(&self.connection, &node.post(path, &members.json(), 0)?);
-        if let Ok(record) = node.post("/v1/get", &Members::of(&name).json(), 0) {
-            note(&self.connection, &explain(&record.json));
+        if let Ok(Some(view)) = view::of(&node, &Members::of(&name).json()) {
+            note(&self.connection, &explain(&view));
         }
         Ok(())
     }

@@ -1,16 +1,23 @@
 //! Names a record the way a person knows it: a request by one of its labels, and a step by its name.
 
+use std::collections::BTreeSet;
+
 use anyhow::anyhow;
 use clap::Args;
-use semel_api::service::read::search::FOUND_MAX;
+use semel_api::service::{
+    describe::advice::quoted,
+    identity::step_names::{id_hashes, is_for_id, step_name},
+    read::search::FOUND_MAX,
+};
 use semel_core::json::Json;
 
 use super::{
     args::{Connection, Members, RecordName},
     call::Node,
     failure::Failure,
-    requests::{self, Part, name_of, step_name, steps_of},
-    show, stored_name, support,
+    requests::name_of,
+    show::{elements, member},
+    stored_name, support, view,
 };
 
 /// The most candidates that an error names.
@@ -39,21 +46,33 @@ impl Subject {
     pub(super) fn find(self, connection: &Connection, step: Option<&str>) -> Result<RecordName, Failure> {
         let request = stored_name::find(connection, self.name(connection)?)?;
         let Some(step) = step else { return Ok(request) };
-        let request = Node::of(connection)?.post("/v1/get", &Members::of(&request).json(), 0)?.json;
-        let mut named: Vec<_> = steps_of(&request).iter().filter(|one| step_name(one) == step).collect();
-        if named.is_empty() {
-            named.extend(steps_of(&request).iter().filter(|one| show::member(one, "record.operation") == step));
-        }
+        let node = Node::of(connection)?;
+        let get = |name: &RecordName| node.post("/v1/get", &Members::of(name).json(), 0).map(|answer| answer.json);
+        let request = get(&request)?;
+        let mut named = steps_named(&request, step, &get);
         // The name may be the step's own already, as in a row of `semel list --operation STEP`.
-        let is_named = step_name(&request) == step || show::member(&request, "record.operation") == step;
-        if named.is_empty() && request.member("step_of").is_some() && is_named {
-            named.push(&request);
+        if named.is_empty()
+            && request.member("step_of").is_some()
+            && (is_named(&request, step) || member(&request, "record.operation") == step)
+        {
+            named.push(name_of(&request, "record"));
         }
-        if let [only] = named[..] {
-            return Ok(name_of(only, "record"));
+        let view = if named.len() == 1 { None } else { view::of(&node, &request)? };
+        if named.is_empty() {
+            let entries = view.iter().flat_map(|view| elements(view, "entries"));
+            for inner in entries.filter(|entry| member(entry, "kind") == "call") {
+                named.extend(steps_named(&get(&name_of(inner, "record"))?, step, &get));
+            }
         }
-        let all = if steps_of(&request).is_empty() { "none".to_owned() } else { requests::glance(&request) };
-        Err(anyhow!("--step must name exactly one of the request's steps, which are: {all}").into())
+        if named.len() == 1 {
+            return Ok(named.remove(0));
+        }
+        let all = view.map(|view| member(&view, "steps")).filter(|all| !all.is_empty());
+        Err(anyhow!(
+            "--step must name exactly one of the request's steps, which are: {}",
+            all.as_deref().unwrap_or("none")
+        )
+        .into())
     }
 
     /// The name as it was given, or that of the only request with the label.
@@ -67,19 +86,50 @@ impl Subject {
         };
         let (records, is_whole) = support::search(&Node::of(connection)?, value, tenant.as_deref(), None, PAGES_MAX)?;
         let has_label = |one: &&Json| one.member("labels").and_then(|all| all.member(name)?.as_str()) == Some(value);
-        let found: Vec<_> = records.iter().filter(has_label).collect();
+        let mut found: Vec<_> = records.iter().filter(has_label).collect();
+        // An order's label names the order, also if the calls inside it have that label too.
+        let names: Vec<_> = found.iter().filter_map(|one| one.member("record")).collect();
+        let inner = found.iter().flat_map(|one| elements(one, "steps")).filter_map(|step| step.member("call"));
+        let inner: Vec<_> = inner.collect();
+        found.retain(|one| {
+            !one.member("record").is_some_and(|own| inner.contains(&own))
+                && !one.member("outer_call").is_some_and(|outer| names.contains(&outer))
+        });
         match found[..] {
             [only] if is_whole && records.len() < FOUND_MAX => Ok(name_of(only, "record")),
             [] => Err(anyhow!("no request was found with exactly the label {operation}; try `semel find`").into()),
             _ => {
-                let mut found = found;
-                found.sort_by_key(|one| Part::of(one));
+                found.sort_by_key(|one| member(one, "waits_for") != "person");
                 let names: Vec<_> = found.iter().take(NAMED_MAX).map(|one| arguments(one)).collect();
                 Err(anyhow!("the label {operation} may name several requests; name one of them: {}", names.join("; "))
                     .into())
             }
         }
     }
+}
+
+/// Whether a step goes by this name, which may have its id or the start of that id's hash.
+fn is_named(step: &Json, name: &str) -> bool {
+    let (operation, key) = (member(step, "record.operation"), member(step, "record.key"));
+    let id = name.strip_prefix(&operation).and_then(|rest| rest.strip_prefix('/'));
+    step_name(&operation, &key) == name || id.is_some_and(|id| is_for_id(&key, id))
+}
+
+/// The steps of a request with this name, else those of a loop with it, else the items with it.
+fn steps_named(request: &Json, name: &str, get: &impl Fn(&RecordName) -> Result<Json, Failure>) -> Vec<RecordName> {
+    let steps = elements(request, "steps");
+    let mut named: Vec<_> = steps.iter().filter(|step| is_named(step, name)).collect();
+    if named.is_empty() {
+        named.extend(steps.iter().filter(|step| member(step, "record.operation") == name));
+    }
+    let mut named: Vec<_> = named.into_iter().map(|step| name_of(step, "record")).collect();
+    for step in steps.iter().take(if named.is_empty() { steps.len() } else { 0 }) {
+        let Some(id) = name.strip_prefix(&(member(step, "record.operation") + "/")) else { continue };
+        let keys = BTreeSet::from(id_hashes(id).map(|hash| format!("{}/{hash}", member(step, "downstream_key"))));
+        let items = keys.into_iter().map(|key| RecordName { key, ..name_of(step, "record") });
+        named.extend(items.filter(|item| get(item).is_ok()));
+    }
+    named
 }
 
 /// A record's full name, as arguments for a shell.
@@ -89,11 +139,4 @@ pub(super) fn arguments(record: &Json) -> String {
     // A caller chooses the key, so it must not pass for an option.
     let end_of_options = if operation.starts_with('-') || key.starts_with('-') { "-- " } else { "" };
     format!("{principal}{end_of_options}{} {}", quoted(&operation), quoted(&key))
-}
-
-/// One word of a POSIX shell.
-pub(super) fn quoted(text: &str) -> String {
-    let is_plain = text.starts_with(|c: char| c.is_ascii_alphanumeric())
-        && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_=./:@".contains(c));
-    if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }

@@ -6,13 +6,13 @@ use semel_api::service::{read::search::FOUND_MAX, view::advice::settling_order};
 use semel_core::json::Json;
 
 use super::{
-    advice,
     args::{Connection, Members, RecordName},
     call::Node,
     failure::Failure,
     records::records_of,
-    requests::{self, Part, Table},
+    requests::{self, Table},
     show,
+    view::{self, Naming},
 };
 
 #[derive(Debug, Args)]
@@ -43,19 +43,19 @@ pub(super) struct Find {
 impl Find {
     /// Prints the requests of these records, and the commands for the one that needs a person.
     fn print(&self, node: &Node, records: &[Json], is_whole: bool) -> Result<(), Failure> {
-        let (mut table, mut found) = (Table::default(), Vec::new());
-        for record in records {
-            found.extend(table.request_of(node, record)?);
-        }
-        found.iter().for_each(|request| table.add(request));
+        let mut table = Table::default();
+        table.add(node, records, false)?;
         table.print();
-        if let [held] = found.iter().filter(|one| Part::of(one) == Part::NeedsPerson).collect::<Vec<_>>()[..] {
+        let is_held =
+            |view: &&Json| show::member(view, "group") == "held" || show::member(view, "status") == "items_held";
+        if let [held] = table.views.iter().filter(is_held).collect::<Vec<_>>()[..] {
             // Only the label that was searched for is known to name no other request.
             let text = self.text.join("=");
             let is_searched =
                 |label: &String| *label == text || label.split_once('=').is_some_and(|(_, value)| value == text);
-            let label = requests::labels(held).into_iter().find(is_searched).filter(|_| is_whole && found.len() == 1);
-            advice::print(&self.connection, held, self.tenant.as_deref(), label.as_deref());
+            let label = held.member("record").and_then(|record| requests::labels(record).into_iter().find(is_searched));
+            let label = label.filter(|_| is_whole && table.views.len() == 1);
+            Naming { tenant: self.tenant.as_deref(), label: label.as_deref() }.advise(&self.connection, held);
         }
         Ok(())
     }
@@ -126,7 +126,8 @@ impl KeyName {
         members.opt_text("reason", reason);
         // A person may have copied a hashed id from a record.
         members.flag("stored_principal", true);
-        let answer = Node::of(&self.connection)?.post(path, &members.json(), 0)?;
+        let node = Node::of(&self.connection)?;
+        let answer = node.post(path, &members.json(), 0)?;
         let state = show::member(&answer.json, "state");
         if self.connection.json {
             println!("{}", show::json(&String::from_utf8_lossy(&answer.text)));
@@ -134,7 +135,9 @@ impl KeyName {
         }
         println!("{state}");
         if let Some(record @ Json::Object(_)) = answer.json.member("record").filter(|_| state != "cancelled") {
-            print!("\n{}", show::answer(record));
+            let steps =
+                record.member("steps").and_then(|_| view::of(&node, record).ok()?).map(|view| view::table(&view));
+            print!("\n{}{}", show::answer(record), steps.unwrap_or_default());
         }
         Ok(answer.json)
     }

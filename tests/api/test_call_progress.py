@@ -139,7 +139,7 @@ def test_giving_up_a_call_reaches_the_call_inside_it(box: Sandbox, api: Api) -> 
     assert inner.read()["held"] == "stopped"
     [step] = outer.read()["steps"]
     assert (step["call"]["key"], step["actions"]) == (inner.key, [])
-    assert f"is the call of shipping with the key {inner.key}." in box.run("get", "checkout", outer.key).stdout
+    assert f"inner call: shipping {inner.key}" in box.run("get", "checkout", outer.key).stdout
     verdict = {"record": link["record"], "verdict": "completed", "outcome": outcome(None), "evidence": "none"}
     assert "still open" in api("resolve", **verdict, version=outer.read(LINK)["version"])["detail"]
     api("continue", record=outer.record, reason="after all")

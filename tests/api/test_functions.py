@@ -168,7 +168,7 @@ def test_a_step_off_the_path_waits_and_is_then_held(api: Api, box: Sandbox) -> N
     assert "step" not in diverged
     assert renamed.finish()["detail"].startswith("diverged: the code reached its end without the step `charge`")
     renamed.fail()
-    assert "runs again under its new name" in box.run("get", "checkout", renamed.key).stderr
+    assert "runs again under its new name" in box.run("get", "checkout", renamed.key).stdout
     assert "held: diverged" in box.run("list", "--state=indeterminate").stdout
     go_on = ["continue", "checkout", renamed.key, "--reason=the charge was refunded"]
     assert "taken effect: `charge`" in box.run(*go_on, status=1).stderr

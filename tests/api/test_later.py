@@ -221,7 +221,8 @@ def test_a_step_that_needs_a_person_shows_why_and_can_be_tried_again(box: Sandbo
     call.fail()
     assert (call.read()["held"], due(api)) == ("step", []) and "continue" in call.read()["actions"]
     assert call.read("paid")["actions"] == ["completed", "no_effect", "declined"]
-    assert "paid needs a person: paid 5 of 9" in box.run("get", "checkout", call.key, "--endpoint", api.node.url).stdout
+    shown = box.run("get", "checkout", call.key, "--endpoint", api.node.url)
+    assert "needed for the step `paid`: paid 5 of 9" in shown.stdout and "--no-effect" not in shown.stderr
     api("continue", record=call.record, reason="the rest has arrived")
     until(lambda: due(api) == [call.key], "the call to be due")
 

@@ -25,6 +25,7 @@ def hashed(text):
 CALLS = {
     "get": lambda name, _: {"record": name, "with_outcome": True},
     "history": lambda name, _: {"record": name},
+    "describe": lambda name, _: {"records": [name], "detailed": True},
     "key-status": lambda name, _: {"record": name},
     "batch": lambda name, _: {"items": [{"get": {"record": name, "with_outcome": True}}]},
     "begin": lambda name, aim: {"record": name, "fence": aim["fence"]},

@@ -102,6 +102,7 @@ def test_every_route_succeeds_as_documented(node: str) -> None:
     }
     call("suspend", record=record, fence=call("claim", **claim)["fence"], ending="wait", data="1")
     assert call("result", record=record)["waiting"]["data"] == "1"
+    assert call("describe", records=[record], detailed=True)["views"][0]["events"]
     assert call("wake", record=record)["woken"] == 1
     token = call("token/create", tenant="acme", permissions=["claim"], operations=["*"])
     call("token/revoke", token_id=token["token_id"], reason="test")

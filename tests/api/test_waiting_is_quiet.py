@@ -66,7 +66,7 @@ def test_a_waiting_call_is_shown_raises_nothing_and_is_woken(api: Api, box: Sand
     shown = box.run("get", "intent=pi_1", "--with-outcome")
     rows = [line.split() for line in shown.stdout.splitlines()]
     assert ["waiting", "for", "paid"] in rows and ["waiting", "until", end] in rows
-    assert ["paid", "indeterminate", "outcome"] in [row[:3] for row in rows]
+    assert ["paid", "waiting"] in rows and "Nobody has to act" in shown.stdout
     assert '"<script>\\u{202e}</script>"' in shown.stdout
     assert f"semel wake checkout {first.key}" in shown.stderr and "semel resolve" not in shown.stderr
     table = box.run("find", "pi_1").stdout
@@ -97,7 +97,7 @@ def test_a_waiting_call_that_no_worker_takes_or_that_is_stopped_is_reported(api:
     assert set(gauges(api)) == {"waiting_calls", "oldest_due_age_seconds"} and due(api) == {overdue.key}
     [warning] = doctor(box)
     assert "for a worker" in warning
-    assert "Nobody has to act" not in page(api, overdue) + box.run("get", "checkout", overdue.key).stderr
+    assert "Nobody has to act" not in page(api, overdue) + box.run("get", "checkout", overdue.key).stdout
 
     box.run("stop", "checkout", stopped.key, "--reason=fraud")
     assert [gauges(api)[name] for name in ("waiting_calls", "held_requests")] == [1, 1]
@@ -121,8 +121,8 @@ def test_a_contradicted_call_is_explained_and_continued(api: Api, box: Sandbox) 
     api("complete", record=step, fence=sent["fence"], outcome=outcome("first parcel"))
     call.fail()
     assert call.read()["held"] == "contradicted" and gauges(api)["held_requests"] == 1
-    advice = box.run("get", "checkout", call.key).stderr
-    assert "Held (contradicted)" in advice and "twice" in advice and "semel continue --reason" in advice
+    shown = box.run("get", "checkout", call.key)
+    assert "may have happened twice" in shown.stdout and "semel continue --reason" in shown.stderr
     assert "may have happened twice" in page(api, call) and 'value="continue"' in page(api, call)
     box.run("continue", "checkout", call.key, "--reason=the second parcel is cancelled")
     assert "held" not in call.read() and "held_requests" not in gauges(api)

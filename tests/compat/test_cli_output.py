@@ -29,6 +29,8 @@ CHANGED = {
     "policy get --tenant globex --operation 'every field' --json": ('"on_lapse":"retake"', '"on_lapse":"hold"'),
     "list --needs-person --operation late-progress-code --json": ('"held_requests":"130"', '"held_requests":"132"'),
 }
+# `get` now sums up a request with steps, and `--details` has its fields. The table of steps has other columns.
+SUMMED_UP = ("get order=", "get payment=")
 
 
 def documents(lines):
@@ -48,6 +50,13 @@ def stable(lines):
     return [UNSTABLE_TEXT.sub("", line) for line in lines]
 
 
+def without_step_table(lines):
+    """The lines before a table of steps or events, and the downstream keys in the table of steps."""
+    blank = (place for place, line in enumerate(lines) if not line and re.match("(STEP|AT) ", lines[place + 1]))
+    end = next(blank, len(lines))
+    return stable(lines[:end]), re.findall(r"  (sml_\w+)", "\n".join(lines[end:]))
+
+
 def differences(command, released, current):
     if released["status"] != current["status"]:
         yield f"{command}: exits with {current['status']} instead of {released['status']}"
@@ -56,7 +65,7 @@ def differences(command, released, current):
             within(documents(released["lines"]), documents(current["lines"]), "output")
         except Failed as error:
             yield f"{command}: {error}"
-    elif stable(released["lines"]) != stable(current["lines"]):
+    elif without_step_table(released["lines"]) != without_step_table(current["lines"]):
         yield "\n".join([f"{command}: expected", *released["lines"], "but got", *current["lines"]])
 
 
@@ -64,6 +73,8 @@ def test_piped_output_is_unchanged():
     released = json.loads((FOLDER / "cli-output.json").read_text())
     for command, (then, now) in CHANGED.items():
         released[command]["lines"] = "\n".join(released[command]["lines"]).replace(then, now, 1).split("\n")
+    for command in [one for one in released if one.startswith(SUMMED_UP) and "--json" not in one]:
+        released[f"{command} --details"] = released.pop(command)
     current = outputs(FOLDER, released)
     failed = [text for command in released for text in differences(command, released[command], current[command])]
     assert not failed, "\n\n".join(failed)

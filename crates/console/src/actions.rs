@@ -3,7 +3,9 @@
 use maud::{Markup, html};
 use semel_api::{
     auth::Method,
-    service::{answer::Record, command::terms::downstream_uuid, held::triage::Action, request::Verdict},
+    service::{
+        answer::Record, command::terms::downstream_uuid, describe::view::View, held::triage::Action, request::Verdict,
+    },
 };
 use semel_core::{id::Time, limits};
 use semel_records::data::{OnFailure, OutcomeKind, StateWord};
@@ -16,7 +18,6 @@ use super::{
     pending::Waiting,
     resolve::{proposal, response_fields, verdict_fields},
     session::Session,
-    steps::{Names, is_open},
     typed::Typed,
     units,
 };
@@ -25,6 +26,8 @@ use super::{
 pub(super) struct Question<'a> {
     pub record: &'a Record,
     pub is_optional: bool,
+    /// Whether the request waits for this verdict. Otherwise its form is folded.
+    pub is_urgent: bool,
     /// A verdict that needs a second person.
     pub waiting: Option<Waiting>,
     /// What this step has returned in another request.
@@ -35,7 +38,7 @@ pub(super) struct Question<'a> {
 pub(super) struct Forms<'a> {
     pub session: &'a Session,
     pub request: &'a Record,
-    pub names: &'a Names,
+    pub view: &'a View,
     pub two_person: bool,
     pub now: Time,
     pub typed: Typed<'a>,
@@ -47,6 +50,7 @@ impl Forms<'_> {
         let (given, open): (Vec<_>, Vec<_>) = questions.iter().partition(|one| is_correctable(one.record));
         let (by_hand, effects): (Vec<_>, Vec<_>) = open.into_iter().partition(|one| one.record.recovery.has_steps);
         html! {
+<<<<<<< HEAD
             @for question in effects { (self.verdict(question)) }
             @for question in given {
                 details.card.correct open[self.request.recovery.triage.fails_after_verdict || question.waiting.is_some() || self.typed_verdict(question.record).is_some()] {
@@ -54,6 +58,9 @@ impl Forms<'_> {
                     (self.verdict(question))
                 }
             }
+=======
+            @for question in effects.iter().filter(|one| one.is_urgent) { (self.verdict(question)) }
+>>>>>>> 1bac27fd (wip)
             @if offers(Action::Continue) {
                 div.card { (self.steer(Action::Continue, "Continue", html! { p { "Let it go on after the steps that are done." } })) }
             }
@@ -64,6 +71,12 @@ impl Forms<'_> {
                     (self.steer(Action::Stop, "Stop", html! {
                         p { "No further step starts until you continue it. A running step may still finish, and nothing is undone." }
                     }))
+                }
+            }
+            @for question in effects.iter().filter(|one| !one.is_urgent) {
+                details.card open[question.waiting.is_some() || self.typed_verdict(question.record).is_some()] {
+                    summary.prose { "Settle “" (self.view.name_of(&question.record.id)) "” by hand" }
+                    (self.verdict(question))
                 }
             }
             @for question in by_hand {
@@ -109,7 +122,7 @@ impl Forms<'_> {
 
     fn skipping(&self) -> Markup {
         let skipped = self.request.recovery.steps.iter().filter(|step| step.is_unreached);
-        let names: Vec<_> = skipped.map(|step| self.names.get(&step.record)).collect();
+        let names: Vec<_> = skipped.map(|step| self.view.name_of(&step.record.id)).collect();
         let warning = html! {
             p.prose {
                 "The code no longer reaches "
@@ -131,7 +144,7 @@ impl Forms<'_> {
         let subject = if record.id == self.request.id && record.recovery.step_count.is_none() {
             "the request".to_owned()
         } else {
-            format!("the step “{}”", self.names.get(record))
+            format!("the step “{}”", self.view.name_of(&record.id))
         };
         if let Some(other) = record.investigation.as_ref().filter(|running| running.actor != user) {
             return html! { p.card.prose { (other.actor) " is checking " (subject) ". That reservation ends " (relative(other.deadline, self.now)) "." } };
@@ -181,7 +194,7 @@ impl Forms<'_> {
         html! {
             (where_to_look(record))
             label { (typed.verdict("completed")) " " strong { "It happened." } }
-            @if question.is_optional && (request.recovery.is_durable || !is_open(request)) {
+            @if question.is_optional && (request.recovery.is_durable || request.completed_at.is_some()) {
                 // No code will read its result.
                 (hidden("result", "null"))
             } @else if is_step || record.recovery.is_durable {

@@ -1,17 +1,20 @@
 //! Guessable keys, conflicts and the audit log.
 
+use std::collections::BTreeMap;
+
 use maud::{Markup, html};
 use semel_api::{
     auth::{Caller, Method},
     http::admin::Observed,
     service::{
-        Calls, Conflict,
+        Calls, Conflict, HashQuery,
         answer::{AuditAnswer, AuditEvent},
+        describe::Detail,
         request::AuditRequest,
     },
 };
 use semel_core::{
-    id::{Operation, Tenant},
+    id::{KeyedHash, Operation, Tenant},
     limits,
     refusal::Refusal,
 };
@@ -19,7 +22,7 @@ use semel_core::{
 use super::{
     Console,
     form::Form,
-    html::{hidden, key_link, operation, prose, table, timestamp},
+    html::{hidden, key_link, operation, outer_link, prose, table, timestamp, titled_link},
     page::Page,
     session::Session,
     units,
@@ -50,7 +53,12 @@ impl<C: Calls, O: Observed> Console<C, O> {
             page.push(conflicts(&seen));
         }
         let wanted = |event: &&AuditEvent| event.seq < end && (only.is_empty() || event.kind.as_str() == only);
-        let events: Vec<_> = answer.events.iter().rev().filter(wanted).map(audit_row).collect();
+        let hashes = answer.events.iter().filter(wanted).filter_map(|event| event.record).collect();
+        let links = match tenant.clone().filter(|_| session.caller.permit(Method::List).is_ok()) {
+            Some(tenant) => self.links(&session.caller, HashQuery { tenant, hashes }).await?,
+            None => BTreeMap::new(),
+        };
+        let events: Vec<_> = answer.events.iter().rev().filter(wanted).map(|event| audit_row(event, &links)).collect();
         let older = form.link("/console/events", &["tenant", "kind"], &[("before", &from.to_string())]);
         page.push(html! {
             h2 { "Audit log" }
@@ -62,11 +70,22 @@ impl<C: Calls, O: Observed> Console<C, O> {
             @if events.is_empty() {
                 p.empty { "No matching events on this page." }
             } @else {
-                (table(["No.", "Time", "Event", "Actor", "Record hash", "Details"], events))
+                (table(["No.", "Time", "Event", "Actor", "Request", "Details"], events))
             }
             @if from > 1 { p { a rel="next" href=(older) { "Older events" } } }
         });
         Ok(())
+    }
+
+    /// Links to the records that are still stored, by their hashes.
+    async fn links(&self, caller: &Caller, query: HashQuery) -> Result<BTreeMap<KeyedHash, Markup>, Refusal> {
+        let found = self.calls.find_hashes(caller, query).await?;
+        let views = self.views(caller, found.iter().map(|(_, id)| id).collect(), Detail::Brief).await?;
+        let link = |id| match views.iter().find(|view| view.record().id == id) {
+            Some(view) => html! { (titled_link(&id, &view.title())) (outer_link(view)) },
+            None => key_link(&id),
+        };
+        Ok(found.into_iter().map(|(hash, id)| (hash, link(id))).collect())
     }
 
     /// Claims with guessable keys, for the operations that the caller may see.
@@ -113,13 +132,13 @@ fn conflicts(seen: &[Conflict]) -> Markup {
     }
 }
 
-fn audit_row(event: &AuditEvent) -> [Markup; 6] {
+fn audit_row(event: &AuditEvent, links: &BTreeMap<KeyedHash, Markup>) -> [Markup; 6] {
     [
         html! { (event.seq) },
         timestamp(event.at),
         html! { (event.kind.as_str()) },
         html! { div.actor { (event.actor.as_deref().unwrap_or_default()) } },
-        html! { @if let Some(record) = event.record { code { (record) } } },
+        html! { @if let Some(hash) = event.record { @if let Some(link) = links.get(&hash) { (link) } @else { code { (hash) } } } },
         prose(event.detail.as_deref().unwrap_or_default()),
     ]
 }

@@ -2,7 +2,12 @@
 
 use maud::{Markup, Render, html};
 use semel_api::service::{
-    answer::Record, command::terms::AUTOMATIC_LABELS, held::triage::WaitsFor, identity::users::looks_hashed,
+    answer::Record,
+    describe::{
+        entry::{Entry, own_labels},
+        view::View,
+    },
+    identity::users::looks_hashed,
 };
 use semel_core::id::{Operation, RecordId, Time};
 use semel_records::data::StateWord;
@@ -61,25 +66,28 @@ pub(super) fn state(state: StateWord) -> Markup {
     badge(if state == StateWord::Absent { "free" } else { state.as_str() })
 }
 
-/// The coloured state of a record.
-pub(super) fn state_of(record: &Record) -> Markup {
-    badge(status(record))
+/// How a record has ended, and how it is doing if that differs.
+pub(super) fn badges(entry: &Entry) -> Markup {
+    html! {
+        @if let Some(ending) = entry.ending.filter(|ending| *ending != entry.status) { (badge(ending.as_str())) " " }
+        (badge(entry.status.as_str()))
+    }
 }
 
-/// One word for how a request or a step is doing.
-pub(super) fn status(record: &Record) -> &'static str {
-    match record.recovery.triage.waits_for {
-        _ if super::resolve::is_abandoned(record) => "abandoned",
-        Some(WaitsFor::Person { .. }) => "needs_a_person",
-        _ if record.recovery.waiting.is_some() => "waiting",
-        Some(WaitsFor::Worker) => "finishing",
-        Some(WaitsFor::Retry) => "awaits_a_retry",
-        None if record.outcome.as_ref().is_some_and(|outcome| super::content::is_refusal(&outcome.headers)) => {
-            "refused"
-        }
-        None if record.state == StateWord::Expired && record.reason.is_some() => "cancelled",
-        None => record.state.as_str(),
-    }
+/// A sentence of a view, with its names in backticks as code.
+pub(super) fn sentence(text: &str) -> Markup {
+    html! { @for (place, part) in text.split('`').enumerate() { @if place % 2 == 1 { code { (part) } } @else { (part) } } }
+}
+
+/// What happens to a request next.
+pub(super) fn next(view: &View) -> Option<Markup> {
+    view.next().map(|(words, at)| html! { (words) @if let Some(at) = at { " " (timestamp(at)) } })
+}
+
+/// The address of the queue for a record's operation.
+pub(super) fn queue_of(id: &RecordId) -> String {
+    let fields = [("tenant", id.tenant.as_str()), ("operation", id.operation.as_str())];
+    format!("/console/queue?{}", form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish())
 }
 
 /// A word that the style sheet colours.
@@ -121,29 +129,17 @@ pub(super) fn request_link(request: &Record) -> Markup {
     }
 }
 
-/// The labels that the application has chosen.
-pub(super) fn own_labels(record: &Record) -> impl Iterator<Item = (&String, &String)> {
-    record.labels.as_map().iter().filter(|(name, _)| !AUTOMATIC_LABELS.contains(&name.as_str()))
+/// A link to the request that a view's record is a part of.
+pub(super) fn outer_link(view: &View) -> Markup {
+    html! {
+        @if let Some(outer) = &view.outer {
+            div.outer.prose { "Part of " a href=(address("/console/record", &outer.id)) { (outer.title) } }
+        }
+    }
 }
 
 pub(super) fn labels<'a>(all: impl IntoIterator<Item = (&'a String, &'a String)>) -> Markup {
     html! { @for (name, value) in all { span.label { (name) ": " (value) } " " } }
-}
-
-/// Why a record is unresolved: the owner's own text, or an explanation of the server's code.
-pub(super) fn reason(record: &Record) -> Option<&str> {
-    record.reason.as_ref().map(|reason| match reason.0.as_str() {
-        "owner" | "in_flight" | "unfinished" if record.recovery.waiting.is_some() => "Its outcome arrives later",
-        "owner" => "Suspended by its owner",
-        "in_flight" => "Suspended while the request was in flight",
-        "lease_lapsed" | "abandoned" => "The lease expired before an outcome was recorded",
-        "earlier_attempt" => "The last attempt had no effect, but an earlier one may have",
-        "unfinished" if record.recovery.has_steps => "It stopped between its steps",
-        "unfinished" => "It has had no effect so far",
-        "restored" => "The cluster was restored from a backup",
-        "other_name" => "The cluster was restored, and the request may have run under another downstream key",
-        text => text,
-    })
 }
 
 #[cfg(test)]

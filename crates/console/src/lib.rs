@@ -6,7 +6,8 @@
 //! - Requests: `guard` (host and origin checks), `session`, `form`.
 //! - Rendering: `page` (layout), `html` (shared markup), `typed` (refilled fields), `units`.
 //! - Lists: `search`, `requests` (groups steps with their request) and `list`.
-//! - A request's page: `record`, with `steps`, `content`, `recovery`, `history` and `actions` (its forms).
+//! - A request's page: `record`, with `steps`, `content`, `history` and `actions` (its forms). What they
+//!   say of a request comes from [`semel_api::service::describe`].
 //! - Decisions: `resolve`, `bulk` and `pending` (two-person approval).
 //! - Many held records: `queue` (count and export), `upload` (dry run) and `plans`.
 //! - Other pages: `overview` with `traffic`, `events`, `live`, `nodes`, `tenants`.
@@ -32,7 +33,6 @@ mod pending;
 mod plans;
 mod queue;
 mod record;
-mod recovery;
 mod requests;
 mod resolve;
 mod search;

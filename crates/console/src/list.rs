@@ -1,6 +1,5 @@
 //! The two lists of requests: the queue of unfinished ones, and the search over every state.
 
-use futures_util::future::join_all;
 use maud::{Markup, html};
 use semel_api::{
     auth::{Caller, Method, Scope},
@@ -8,12 +7,13 @@ use semel_api::{
     service::{
         Calls,
         answer::Record,
-        held::triage::{Action, WaitsFor},
+        describe::{self, Detail, entry::Group},
+        held::triage::Action,
     },
     settle::Held,
 };
 use semel_core::{
-    id::{Tenant, Time},
+    id::{RecordId, Tenant},
     limits,
     refusal::Refusal,
     services::selects,
@@ -24,15 +24,13 @@ use super::{
     Console, bulk,
     form::Form,
     history,
-    html::{hidden, key_link, operation, reason, relative, request_link, state, state_of, table},
+    html::{badges, hidden, key_link, next, operation, outer_link, relative, request_link, state, table},
     page::Page,
     queue,
-    recovery::next_step,
-    requests::{Queue, request_id},
-    resolve::is_abandoned,
+    requests::{Queue, row_id},
     search::{Results, STATES, Search, names_exactly},
     session::Session,
-    steps::{glance, is_open},
+    steps::glance,
     units,
 };
 
@@ -66,20 +64,22 @@ impl<C: Calls, O: Observed> Console<C, O> {
             View::Records => ("Requests", "/console/records", form.text("state")),
         };
         let skip = form.number::<usize>("skip")?.unwrap_or(0);
-        let (results, counted) = if view == View::Queue && form.given("q").or(form.given("cursor")).is_none() {
-            let queue = self.open_requests(session, form).await?;
-            let ids = queue.requests.iter().skip(skip).take(ROWS).map(|(id, _)| id).collect();
-            (Results { records: self.read_all(caller, ids).await?, ..Results::default() }, Some(queue))
+        let (mut results, mut counted) = (Results::default(), None);
+        let ids = if view == View::Queue && form.given("q").or(form.given("cursor")).is_none() {
+            let queue = counted.insert(self.open_requests(session, form).await?);
+            queue.requests.iter().skip(skip).take(ROWS).map(|(id, _)| id).collect()
         } else {
-            (self.search(session, form, state).await?, None)
+            results = self.search(session, form, state).await?;
+            results.records.iter().map(row_id).collect()
         };
-        let exact: Vec<_> = results.records.iter().filter(|one| names_exactly(form.text("q"), one)).collect();
+        let mut requests = self.views(caller, ids, Detail::Brief).await?;
+        // A finished step doesn't make its request a finished one.
+        requests.retain(|one| !matches!(state, "completed" | "expired") || one.record().state.as_str() == state);
+        let exact: Vec<_> = requests.iter().filter(|one| names_exactly(form.text("q"), one.record())).collect();
         if let ([only], Some(_)) = (&exact[..], form.given("open").and(form.given("q"))) {
             *page = Page::new(session, "/console/record", form);
-            return self.request(session, form, &only.id, page).await;
+            return self.request(session, form, &only.record().id, page).await;
         }
-        let details: Vec<_> = results.records.iter().map(|record| self.details(caller, record)).collect();
-        let details = join_all(details).await;
 
         page.heading(title);
         page.push(super::nodes::quarantine(&self.node.status().await));
@@ -90,13 +90,13 @@ impl<C: Calls, O: Observed> Console<C, O> {
         if let Some(queue) = counted.as_ref().filter(|queue| !queue.requests.is_empty() || !queue.is_whole) {
             page.push(selected(caller, form, queue));
         }
-        if results.records.is_empty() && results.free.is_empty() {
+        if requests.is_empty() && results.free.is_empty() {
             page.push(html! { p.card.empty { (no_results(view, form, &results)) } });
         } else {
-            page.push(rows(session, form, &results, details, self.node.time()));
+            page.push(self.rows(session, form, &results.free, &requests));
         }
         if let Some(cursor) = &results.cursor {
-            let is_full = results.records.len() >= ROWS || form.given("q").is_none();
+            let is_full = requests.len() >= ROWS || form.given("q").is_none();
             let text = if is_full { "Next page" } else { "Search the remaining records" };
             page.push(html! { p { a rel="next" href=(form.link(path, &FILTERS, &[("cursor", cursor)])) { (text) } } });
         }
@@ -112,7 +112,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
         self.guessable_keys(caller, tenant).iter().map(|(_, count)| count).sum()
     }
 
-    /// The requests that match, themselves or through a step.
+    /// The records that match.
     async fn search(&self, session: &Session, form: &Form, state: &str) -> Result<Results, Refusal> {
         let (search, selection) = (Search::parse(form, Self::tenant(session, form)?, state)?, queue::selection(form)?);
         let services = Self::held_request(session, form)?.services;
@@ -120,41 +120,66 @@ impl<C: Calls, O: Observed> Console<C, O> {
         results.records.retain(|record| {
             selection.includes(&Held::from(record)) && selects(&services, record.recovery.service.as_deref())
         });
-        let ids = results.records.iter().map(request_id).collect();
-        let mut records = self.read_all(&session.caller, ids).await?;
-        // A finished step doesn't make its request a finished one.
-        records.retain(|request| !matches!(state, "completed" | "expired") || request.state.as_str() == state);
-        Ok(Results { records, ..results })
+        Ok(results)
     }
 
     /// The last column of a row. It is about the step that holds the request, if there is one.
-    async fn details(&self, caller: &Caller, request: &Record) -> Markup {
-        let mut steps = request.recovery.steps.iter().map(|step| &step.record);
-        let held = steps.find(|step| step.recovery.triage.needs_person());
-        let (record, mut answer) = (held.unwrap_or(request), None);
-        // An `unknown` verdict sets `check_again_at`, except on an abandoned record.
-        if record.check_again_at.is_some() || is_abandoned(record) {
-            answer = match self.events_of(caller, &record.id).await {
-                Ok(events) => history::last_answer(&events, self.node.time()),
-                Err(error) => Some(html! { "could not be loaded (" (error.code.as_str()) ")" }),
-            };
-        }
-        let next = next_step(request, self.node.time())
-            .filter(|_| held.is_none() || request.recovery.held.is_some_and(|why| why != "step"));
+    fn details(&self, view: &describe::view::View) -> Markup {
+        let (request, focus) = (view.record(), view.focus());
+        let record = &focus.record;
         let blocked = if request.state == StateWord::Indeterminate { self.seen.blocked_of(&request.id) } else { 0 };
         html! {
             div.prose {
-                (glance(&request.recovery.steps))
-                @if let Some(reason) = reason(record) { div { @if held.is_some() { (record.id.operation.as_str()) ": " } (reason) } }
-                @if let Some(step) = next { div { span.hint { "Next: " } (step) } }
+                (outer_link(view))
+                (glance(view))
+                @if let Some(note) = focus.note() { div { @if focus.depth > 0 { (focus.name) ": " } (note) } }
+                @if let Some(step) = next(view) { div { span.hint { "Next: " } (step) } }
                 @if let Some(service) = &record.recovery.service { div.hint { "Service: " (service) } }
                 @if record.attempt > u32::from(request.recovery.has_steps) { div.hint { "Attempts: " (record.attempt) } }
-                @if let Some(answer) = answer { div { span.hint { "Last answer: " } (answer) } }
+                @if let Some(answer) = history::last_answer(focus, self.node.time()) { div { span.hint { "Last answer: " } (answer) } }
                 @if let Some(point) = &record.checkpoint { div.hint { "Last checkpoint: " (point.name.as_str()) } }
                 @if blocked > 0 { div.hint { "Blocked retries: " (units::count(blocked)) } }
                 @if let Some(hold) = &record.investigation { div.hint { "Reserved by " (hold.actor) } }
                 @if let Some(waiting) = self.pending.of(&record.id, record.version) {
                     div { "A verdict by " (waiting.by) " needs confirmation" }
+                }
+            }
+        }
+    }
+
+    fn rows(&self, session: &Session, form: &Form, free: &[RecordId], requests: &[describe::view::View]) -> Markup {
+        // Each step needs a result of its own, so only requests without steps share a verdict.
+        let can_resolve = |record: &Record| {
+            record.recovery.triage.offers(Action::Completed)
+                && !record.recovery.has_steps
+                && session.caller.permit(Method::Resolve).is_ok()
+        };
+        let mut parts = Group::ALL.map(|_| Vec::new());
+        parts[Group::Finished as usize].extend(free.iter().map(|id| {
+            let text = html! { "No effect. The key can be claimed again." };
+            [html! {}, key_link(id), operation(&id.operation), state(StateWord::Absent), html! {}, text]
+        }));
+        for (row, view) in requests.iter().enumerate() {
+            let (subject, record) = (view.subject(), view.record());
+            let checkbox = html! { @if can_resolve(record) { (bulk::checkbox(row, record)) } };
+            let (name, since) = (operation(&record.id.operation), relative(record.since, self.node.time()));
+            let cells = [checkbox, request_link(record), name, badges(subject), since, self.details(view)];
+            parts[subject.status.group() as usize].push(cells);
+        }
+        html! {
+            form.records method="post" action="/console/review" {
+                (hidden("csrf", &session.csrf))
+                (hidden("tenant", form.text("tenant")))
+                @for ((_, id, title), rows) in Group::ALL.into_iter().zip(parts) {
+                    @if !rows.is_empty() {
+                        section id=(id) { h2 { (title) } (table(["", "Request", "Operation", "State", "Since", "Details"], rows)) }
+                    }
+                }
+                @if requests.iter().any(|view| can_resolve(view.record())) {
+                    div.actions {
+                        label hidden { input type="checkbox" data-select-all; " Select all on this page" }
+                        button { "Resolve selected…" }
+                    }
                 }
             }
         }
@@ -239,53 +264,5 @@ fn no_results(view: View, form: &Form, results: &Results) -> &'static str {
         _ if form.given("cursor").is_some() => "No more records match.",
         View::Queue => "No request is waiting.",
         View::Records => "No records found. Check the filters. A record is deleted when its evidence window ends.",
-    }
-}
-
-fn rows(session: &Session, form: &Form, results: &Results, details: Vec<Markup>, now: Time) -> Markup {
-    // Each step needs a result of its own, so only requests without steps share a verdict.
-    let can_resolve = |record: &Record| {
-        record.recovery.triage.offers(Action::Completed)
-            && !record.recovery.has_steps
-            && session.caller.permit(Method::Resolve).is_ok()
-    };
-    let (mut held, mut awaiting, mut finishing, mut finished) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-    for id in &results.free {
-        let text = html! { "No effect. The key can be claimed again." };
-        finished.push([html! {}, key_link(id), operation(&id.operation), state(StateWord::Absent), html! {}, text]);
-    }
-    for (row, (record, details)) in results.records.iter().zip(details).enumerate() {
-        let part = match &record.recovery.triage {
-            triage if triage.needs_person() => &mut held,
-            triage if triage.waits_for == Some(WaitsFor::Retry) => &mut awaiting,
-            triage if triage.waits_for.is_some() || is_open(record) => &mut finishing,
-            _ => &mut finished,
-        };
-        let checkbox = html! { @if can_resolve(record) { (bulk::checkbox(row, record)) } };
-        let (name, since) = (operation(&record.id.operation), relative(record.since, now));
-        part.push([checkbox, request_link(record), name, state_of(record), since, details]);
-    }
-    let parts = [
-        ("held", "Needs a person", held),
-        ("awaiting", "Awaits a retry", awaiting),
-        ("finishing", "Finishing by itself", finishing),
-        ("finished", "Finished", finished),
-    ];
-    html! {
-        form.records method="post" action="/console/review" {
-            (hidden("csrf", &session.csrf))
-            (hidden("tenant", form.text("tenant")))
-            @for (id, title, rows) in parts {
-                @if !rows.is_empty() {
-                    section id=(id) { h2 { (title) } (table(["", "Request", "Operation", "State", "Since", "Details"], rows)) }
-                }
-            }
-            @if results.records.iter().any(can_resolve) {
-                div.actions {
-                    label hidden { input type="checkbox" data-select-all; " Select all on this page" }
-                    button { "Resolve selected…" }
-                }
-            }
-        }
     }
 }

@@ -3,7 +3,11 @@
 use std::collections::BTreeMap;
 
 use maud::{Markup, html};
-use semel_api::{auth::Method, http::admin::Observed, service::Calls};
+use semel_api::{
+    auth::Method,
+    http::admin::Observed,
+    service::{Calls, describe::entry::plain_reason},
+};
 use semel_core::{
     id::{RecordId, Time},
     refusal::Refusal,
@@ -135,8 +139,10 @@ fn held(session: &Session, form: &Form, open: &Queue, now: Time) -> Markup {
     let largest = |field: &str, counts: &BTreeMap<String, usize>| {
         let mut counts: Vec<_> = counts.iter().collect();
         counts.sort_by_key(|(_, count)| std::cmp::Reverse(**count));
-        let row =
-            |(name, count): &(&String, &usize)| (name.to_string(), link("/console/queue", &[(field, name)]), **count);
+        let row = |(name, count): &(&String, &usize)| {
+            let text = if field == "reason" { plain_reason(name) } else { name };
+            (text.to_owned(), link("/console/queue", &[(field, name)]), **count)
+        };
         let mut rows: Vec<_> = counts.iter().take(ROWS_MAX).map(row).collect();
         let others = tally.total - rows.iter().map(|(_, _, count)| count).sum::<usize>();
         rows.extend((others > 0).then(|| ("Others".to_owned(), link("/console/queue", &[]), others)));

@@ -7,7 +7,13 @@ use semel_api::{
     service::{
         Calls,
         answer::{HistoryEvent, Record},
-        held::triage::{Action, WaitsFor},
+        describe::{
+            DETAILED_MAX, Detail,
+            entry::{Kind, own_labels},
+            timeline,
+            view::View,
+        },
+        held::triage::Action,
         request::{HistoryRequest, ListRequest},
     },
 };
@@ -17,7 +23,7 @@ use semel_core::{
     limits,
     refusal::{Code, Refusal},
 };
-use semel_records::{data::StateWord, rules::call::attempts::LAPSES_LISTED};
+use semel_records::data::StateWord;
 
 use super::{
     Console,
@@ -25,19 +31,15 @@ use super::{
     content,
     form::Form,
     history,
-    html::{fact, labels, own_labels, reason, state, state_of, timestamp},
+    html::{badges, fact, labels, next, outer_link, sentence, state, timestamp},
     page::Page,
-    recovery::{next_step, waits_until},
     requests::request_id,
-    resolve::is_abandoned,
     session::Session,
-    steps::{self, Names, is_open},
+    steps,
     typed::Typed,
     units,
 };
 
-/// The most steps whose results and histories a page reads, and the most verdicts that it asks for.
-const DETAILED_STEPS_MAX: usize = 32;
 /// How many steps of other requests are tried for the shape of a result.
 const EXAMPLES_MAX: u32 = 5;
 const SHAPE_BYTES_MAX: usize = 1000;
@@ -73,53 +75,42 @@ impl<C: Calls, O: Observed> Console<C, O> {
         page: &mut Page,
     ) -> Result<(), Refusal> {
         let (caller, now) = (&*session.caller, self.node.time());
-        let may_read = caller.permit(Method::GetOutcome).is_ok();
-        let (found, events) = (self.read(caller, id, may_read).await?, self.events_of(caller, id).await?);
-        let Some(mut request) = found else { return freed(id, events, page) };
-        let (step_names, last_answer) = (Names::of(&request), history::last_answer(&events, now));
-        let mut histories = vec![(None, events)];
-        let mut detailed: Vec<_> = request.recovery.steps.iter_mut().map(|step| &mut step.record).enumerate().collect();
-        detailed.sort_by_key(|(_, step)| !is_open(step));
-        detailed.truncate(DETAILED_STEPS_MAX);
-        detailed.sort_by_key(|(place, _)| *place);
-        for (_, step) in detailed {
-            histories.push((Some(step_names.get(step)), self.events_of(caller, &step.id).await?));
-            if may_read && step.state == StateWord::Completed {
-                step.outcome = self.read(caller, &step.id, true).await?.and_then(|step| step.outcome);
-            }
-        }
+        let Some(view) = self.views(caller, vec![id], Detail::Contents).await?.pop() else {
+            return freed(id, &self.events_of(caller, id).await?, page);
+        };
+        let (subject, request) = (view.subject(), view.record());
         let mut forms = html! {};
         if caller.permit(Method::Resolve).is_ok() {
-            let questions = self.questions(caller, &request).await;
-            forms = Forms { session, request: &request, names: &step_names, two_person: self.two_person, now, typed }
-                .render(&questions);
+            let questions = self.questions(caller, &view).await;
+            forms = Forms { session, request, view: &view, two_person: self.two_person, now, typed }.render(&questions);
         }
-        let is_finishing = request.recovery.is_durable && !request.recovery.triage.needs_person();
+        let is_finishing = request.recovery.is_durable && !subject.is_held();
         if is_finishing && form.number("reload_until")?.is_some_and(|until| now < Time(until)) {
             page.refresh(RELOAD_S);
         }
         page.title("Request");
         page.push(html! {
-            h1.prose { (id.operation.as_str()) " " (labels(own_labels(&request))) }
-            p id="summary" { (state_of(&request)) " " (summary(&request, now)) }
-            @if is_finishing && let Some(next) = next_step(&request, now) { p.hint { (next) "." } }
+            h1.prose { (subject.name) " " (labels(own_labels(request))) }
+            (outer_link(&view))
+            p.prose id="summary" { (badges(subject)) " " (sentence(&view.summary())) }
+            @for advice in view.advice.iter().filter(|advice| advice.is_warning) { p.notice.prose { (sentence(&advice.text)) } }
             div.columns {
                 section {
-                    (waiting(&request, &step_names, may_read, now))
-                    @if !request.recovery.steps.is_empty() { (steps::table(&request, &step_names, now)) }
-                    @if request.recovery.steps.len() > DETAILED_STEPS_MAX {
-                        p.hint { "The results and the timeline cover " (DETAILED_STEPS_MAX) " steps. For another, use " code { "semel get --step" } "." }
+                    (waiting(&view, now))
+                    @if view.entries.len() > 1 { (steps::table(&view)) }
+                    @if view.entries.len() > 1 + DETAILED_MAX {
+                        p.hint { "The results and the timeline cover " (DETAILED_MAX) " steps. For another, use " code { "semel get --step" } "." }
                     }
-                    (contents(&request))
+                    (contents(request))
                     details.card open[!request.recovery.has_steps] {
                         summary { "Details" }
                         dl {
-                            (names(id))
-                            @if let Some(answer) = last_answer { (fact("Last answer", answer)) }
-                            (facts(&request, may_read, now))
+                            (names(&request.id))
+                            @if let Some(answer) = history::last_answer(subject, now) { (fact("Last answer", answer)) }
+                            (facts(&view, now))
                         }
                     }
-                    (history::timeline(&histories))
+                    (history::timeline(&view.timeline()))
                 }
                 @if !forms.0.is_empty() { section id="actions" { (forms) } }
             }
@@ -128,11 +119,12 @@ impl<C: Calls, O: Observed> Console<C, O> {
     }
 
     /// A whole history, which is shorter than a page.
-    pub(super) async fn events_of(&self, caller: &Caller, id: &RecordId) -> Result<Vec<HistoryEvent>, Refusal> {
+    async fn events_of(&self, caller: &Caller, id: &RecordId) -> Result<Vec<HistoryEvent>, Refusal> {
         let request = HistoryRequest { record: id.clone().into(), page_size: limits::PAGE_SIZE_MAX, cursor: None };
         Ok(self.calls.history(caller, request).await?.events)
     }
 
+<<<<<<< HEAD
     async fn questions<'a>(&self, caller: &Caller, request: &'a Record) -> Vec<Question<'a>> {
         let steps = request.recovery.steps.iter().map(|step| (&step.record, step.is_optional));
         let mut asked: Vec<_> = steps.chain([(request, false)]).collect();
@@ -140,20 +132,24 @@ impl<C: Calls, O: Observed> Console<C, O> {
             record.recovery.triage.offers(Action::Completed) || record.recovery.triage.offers(Action::Correct)
         });
         asked.sort_by_key(|(record, _)| !record.recovery.triage.needs_person());
+=======
+    /// The verdicts that a page offers. An inner call is ended by hand on its own page.
+    async fn questions<'a>(&self, caller: &Caller, view: &'a View) -> Vec<Question<'a>> {
+        let mut asked: Vec<_> = view.entries.iter().filter(|entry| entry.kind != Kind::InnerCall).collect();
+        asked.retain(|entry| entry.record.recovery.triage.offers(Action::Completed));
+        asked.sort_by_key(|entry| !entry.is_in_question);
+>>>>>>> 1bac27fd (wip)
         let mut questions: Vec<Question<'a>> = Vec::new();
-        for (record, is_optional) in asked.into_iter().take(DETAILED_STEPS_MAX) {
+        for entry in asked.into_iter().take(DETAILED_MAX) {
+            let (record, is_optional) = (&entry.record, entry.is_optional);
             let known = questions.iter().find(|other| other.record.id.operation == record.id.operation);
-            let shape = match known {
-                _ if is_optional || record.id == request.id => None,
-                Some(known) => known.shape.clone(),
-                None => self.shape_of(caller, &request.id, &record.id).await,
+            let shape = match (&entry.request, known) {
+                (Some(_), Some(known)) if !is_optional => known.shape.clone(),
+                (Some(request), None) if !is_optional => self.shape_of(caller, request, &record.id).await,
+                _ => None,
             };
-            questions.push(Question {
-                record,
-                is_optional,
-                waiting: self.pending.of(&record.id, record.version),
-                shape,
-            });
+            let waiting = self.pending.of(&record.id, record.version);
+            questions.push(Question { record, is_optional, is_urgent: entry.is_in_question, waiting, shape });
         }
         questions
     }
@@ -188,7 +184,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
 }
 
 /// A key that was released or resolved as `no_effect` has a history but no record.
-fn freed(id: &RecordId, events: Vec<HistoryEvent>, page: &mut Page) -> Result<(), Refusal> {
+fn freed(id: &RecordId, events: &[HistoryEvent], page: &mut Page) -> Result<(), Refusal> {
     if events.is_empty() {
         return Err(Refusal::new(Code::NotFound, "nothing is recorded under this name; search for its key or label"));
     }
@@ -196,95 +192,15 @@ fn freed(id: &RecordId, events: Vec<HistoryEvent>, page: &mut Page) -> Result<()
     page.push(html! {
         p id="summary" { (state(StateWord::Absent)) " The request had no effect. The next request with this key will run." }
         dl.card { (names(id)) }
-        (history::timeline(&[(None, events)]))
+        (history::timeline(&timeline::of_free_key(events)))
     });
     Ok(())
 }
 
-/// What the state means for the request and its retries.
-fn summary(request: &Record, now: Time) -> &'static str {
-    let recovery = &request.recovery;
-    let has_held_step = recovery.steps.iter().any(|step| step.record.recovery.triage.needs_person());
-    match (request.state, recovery.triage.waits_for) {
-        _ if let Some(text) = recovery.held.and_then(explanation) => text,
-        _ if recovery.steps.iter().any(|step| step.record.recovery.has_asked) => {
-            "One of its steps has asked for a person, and its reason says why. Once that step is settled, the call goes on."
-        }
-        _ if recovery.held.is_none() && recovery.lapses >= Some(LAPSES_LISTED) => {
-            "Its process keeps dying or hanging, so workers try it ever more rarely. Have the cause fixed, and then continue it."
-        }
-        (StateWord::Completed | StateWord::Expired, Some(WaitsFor::Worker)) => {
-            "The request has its result. A worker will run its remaining optional steps."
-        }
-        (StateWord::Completed | StateWord::Expired, Some(_)) => {
-            "The request has its result, but an optional step is still open."
-        }
-        _ if recovery.held.is_some() && !has_held_step && recovery.steps.iter().all(|step| !is_open(&step.record)) => {
-            "One of its steps is held, and your token doesn't cover that step."
-        }
-        _ if (has_held_step || recovery.held.is_some()) && recovery.is_durable => {
-            "Nobody knows whether one of its steps took effect. Once that is settled, it finishes by itself."
-        }
-        _ if has_held_step || recovery.held.is_some() => {
-            "Nobody knows whether one of its steps took effect. Once that is settled, its next retry finishes it."
-        }
-        _ if waits_until(request, now).is_some() => {
-            "It waits for an outcome, and goes on by itself. Nobody has to act."
-        }
-        (_, Some(WaitsFor::Worker)) => "A worker goes on after the steps that are done.",
-        _ if is_abandoned(request) => {
-            "The owner stopped responding, and the request may have taken effect. Retries are blocked until it is resolved."
-        }
-        (StateWord::InProgress, _) => "The request is running.",
-        (StateWord::Indeterminate, _) if recovery.outlook.is_none_or(|next| next.runs_at.is_none()) => {
-            "It is not known whether the request took effect. Retries are blocked until it is resolved."
-        }
-        (StateWord::Indeterminate, Some(WaitsFor::Person { .. })) => {
-            "No retry has come to finish it. Have its caller send it again with the same key, or settle it by hand."
-        }
-        (StateWord::Indeterminate, _) if recovery.has_steps => {
-            "The request stopped between its steps. A retry goes on after those that are done."
-        }
-        (StateWord::Indeterminate, _) => "It is not known whether the request took effect. A retry can take it over.",
-        (StateWord::Completed, _) => "The request finished. Retries get the recorded outcome.",
-        _ if request.reason.is_some() => {
-            "The key was cancelled. Nothing has happened under it, and no request will run."
-        }
-        _ => "The request finished, but its outcome is no longer replayed.",
-    }
-}
-
-/// Why a request is held, unless it is for a step.
-fn explanation(held: &str) -> Option<&'static str> {
-    Some(match held {
-        "stopped" => "Somebody has stopped it. The timeline says who and why.",
-        "overdue" => {
-            "Workers have tried it for a day, or it has waited for 28 days. Have the cause fixed, and then continue it."
-        }
-        "contradicted" => {
-            "An earlier attempt at a step succeeded after its check had said no. The effect may have happened twice, or \
-             the call has acted on a wrong refusal. Look at the provider and mend it, and then continue the call."
-        }
-        "code" => "Its code fails in the same way in every attempt. Have a fix deployed, and then continue it.",
-        "unsupported" => {
-            "Its worker can't restore its context. It goes on when a worker has its caller's context hook."
-        }
-        "inner_call" => "A call inside it needs a person. Once that one has ended, this one goes on.",
-        "diverged" => "Its code has changed since it started. It goes on when code with the same steps is deployed.",
-        "restored" => {
-            "A restore may have lost one of its attempts. If it is new and has had no effect, leave it: it goes on after \
-             `semel cluster end-quarantine --all-recorded`. If it is from the backup, and no such call went on in the \
-             gap, `semel cluster trust-calls` releases it. Otherwise check its effects, and then continue it or end it by hand."
-        }
-        "other_name" => "It may have run under another name before a restore. Find out, and end it by hand.",
-        _ => return None,
-    })
-}
-
 /// What a call waits for, and until when.
-fn waiting(request: &Record, names: &Names, may_read: bool, now: Time) -> Markup {
-    let Some(waiting) = &request.recovery.waiting else { return html! {} };
-    let steps: Vec<_> = waiting.steps.iter().map(|step| names.of_id(step)).collect();
+fn waiting(view: &View, now: Time) -> Markup {
+    let Some(waiting) = &view.record().recovery.waiting else { return html! {} };
+    let steps: Vec<_> = waiting.steps.iter().map(|step| view.name_of(step)).collect();
     html! {
         h2 { "Waiting" }
         dl.card id="waiting" {
@@ -292,7 +208,7 @@ fn waiting(request: &Record, names: &Names, may_read: bool, now: Time) -> Markup
             dt { "Until" } dd { (timestamp(waiting.until)) span.hint { " (" (units::relative(waiting.until, now)) ")" } }
             @if let Some(data) = &waiting.data {
                 (fact("Data", content::body(&data.0)))
-            } @else if !may_read {
+            } @else if !view.may_read {
                 (fact("Data", html! { span.hint { (content::HIDDEN) } }))
             }
         }
@@ -339,7 +255,8 @@ fn names(id: &RecordId) -> Markup {
     }
 }
 
-fn facts(record: &Record, may_read: bool, now: Time) -> Markup {
+fn facts(view: &View, now: Time) -> Markup {
+    let record = view.record();
     let times = [
         ("Since", Some(record.since)),
         ("Lease deadline", record.lease_deadline),
@@ -351,9 +268,9 @@ fn facts(record: &Record, may_read: bool, now: Time) -> Markup {
     ];
     html! {
         @if let Some(service) = &record.recovery.service { (fact("Service", service)) }
-        @if let Some(reason) = reason(record) { (fact("Reason", reason)) }
+        @if let Some(reason) = view.subject().note() { (fact("Reason", reason)) }
         @if let Some(outlook) = record.recovery.outlook.filter(|_| !record.recovery.has_steps) { (fact("On failure", outlook.on_failure.as_str())) }
-        @if let Some(step) = next_step(record, now) { (fact("Next", step)) }
+        @if let Some(step) = next(view) { (fact("Next", step)) }
         @if !record.labels.is_empty() { (fact("Labels", labels(record.labels.as_map()))) }
         (fact("Downstream key", html! { code { (record.downstream_key) } }))
         dt { "Attempt" }
@@ -370,7 +287,7 @@ fn facts(record: &Record, may_read: bool, now: Time) -> Markup {
             dt { "Last checkpoint" }
             dd {
                 (point.name.as_str()) ", " (units::size(point.data.0.len() as u64))
-                @if may_read { (content::body(&point.data.0)) } @else { div.hint { (content::HIDDEN) } }
+                @if view.may_read { (content::body(&point.data.0)) } @else { div.hint { (content::HIDDEN) } }
             }
         }
     }

@@ -1,15 +1,14 @@
-//! Groups records by request, so that a request and its steps count once and share a row.
+//! Groups records by request, so that a request, its steps and its inner calls count once and share a row.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures_util::future::join_all;
 use semel_api::{
     auth::Caller,
     http::admin::Observed,
     service::{
         Calls,
         answer::Record,
-        held::triage::WaitsFor,
+        describe::{DescribeRequest, Detail, entry::Status, view::View},
         identity::users::is_form_of,
         request::{GetRequest, ListRequest},
     },
@@ -21,7 +20,7 @@ use semel_core::{
     refusal::{Code, Refusal},
 };
 
-use super::{Console, form::Form, queue, recovery::waits_until, session::Session};
+use super::{Console, form::Form, queue, session::Session};
 
 /// The most requests that a page counts.
 const COUNTED_MAX: usize = 100_000;
@@ -31,6 +30,11 @@ const OTHERS_READ_MAX: usize = 2000;
 /// The request that a record is, or is a step of. A step stands alone if its request is gone or hidden from the user.
 pub(super) fn request_id(record: &Record) -> &RecordId {
     record.recovery.step_of.as_ref().filter(|_| record.recovery.step_count > Some(0)).unwrap_or(&record.id)
+}
+
+/// The row that a record belongs to: that of its request, or of the outermost call that waits for that.
+pub(super) fn row_id(record: &Record) -> &RecordId {
+    record.recovery.outer_call.as_ref().unwrap_or_else(|| request_id(record))
 }
 
 /// A request that is indeterminate, or has a step that is.
@@ -73,17 +77,18 @@ impl<C: Calls, O: Observed> Console<C, O> {
         let mut found: BTreeMap<RecordId, Open> = BTreeMap::new();
         let now = self.node.time();
         let mut take = |record: Record| {
-            let (id, is_waiting) = (request_id(&record), waits_until(&record, now).is_some());
+            let (id, is_waiting) = (row_id(&record), Status::of(&record, now) == Status::Waiting);
+            let operations = [&id.operation, &request_id(&record).operation, &record.id.operation];
             let is_selected = selection.includes(&Held::from(&record))
-                && filters.operation.as_ref().is_none_or(|name| [&id.operation, &record.id.operation].contains(&name))
+                && filters.operation.as_ref().is_none_or(|name| operations.contains(&name))
                 && filters.principal.as_ref().is_none_or(|user| is_form_of(id.principal.as_str(), user.as_str()));
             let new = Open {
                 needs_person: record.recovery.triage.needs_person(),
-                awaits_retry: record.recovery.triage.waits_for == Some(WaitsFor::Retry),
+                awaits_retry: Status::of(&record, now) == Status::AwaitsRetry,
                 is_waiting,
                 since: record.since,
                 reason: record.reason.as_ref().map(|reason| reason.0.clone()).unwrap_or_default(),
-                is_from_step: *id != record.id,
+                is_from_step: *request_id(&record) != record.id,
                 is_selected,
                 place: found.len(),
             };
@@ -93,7 +98,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
                 if (new.needs_person, new.is_from_step) > (known.needs_person, known.is_from_step) {
                     *known = Open { is_selected: known.is_selected, is_waiting: known.is_waiting, ..new };
                 }
-            } else if is_selected || new.is_from_step || record.recovery.has_steps {
+            } else if is_selected || *id != record.id || record.recovery.has_steps {
                 found.insert(id.clone(), new);
             }
             found.len() < COUNTED_MAX
@@ -103,7 +108,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
         // The store lists the records that wait for an outcome last.
         let (mut left, mut ends_waiting) = (OTHERS_READ_MAX.saturating_add(form.number("skip")?.unwrap_or(0)), false);
         let take_other = |record: Record| {
-            ends_waiting = waits_until(&record, now).is_some();
+            ends_waiting = Status::of(&record, now) == Status::Waiting;
             left -= usize::from(!record.recovery.triage.needs_person());
             take(record) && left > 0
         };
@@ -138,11 +143,16 @@ impl<C: Calls, O: Observed> Console<C, O> {
         }
     }
 
-    /// Reads each of these requests once, in order.
-    pub(super) async fn read_all(&self, caller: &Caller, mut ids: Vec<&RecordId>) -> Result<Vec<Record>, Refusal> {
+    /// The view of each of these records that exists, once and in order.
+    pub(super) async fn views(
+        &self,
+        caller: &Caller,
+        mut ids: Vec<&RecordId>,
+        detail: Detail,
+    ) -> Result<Vec<View>, Refusal> {
         let mut seen = BTreeSet::new();
         ids.retain(|id| seen.insert(*id));
-        let reads: Vec<_> = ids.into_iter().map(|id| self.read(caller, id, false)).collect();
-        join_all(reads).await.into_iter().filter_map(Result::transpose).collect()
+        let records = ids.into_iter().map(|id| id.clone().into()).collect();
+        Ok(self.calls.describe(caller, DescribeRequest { records, detail }).await?.views)
     }
 }

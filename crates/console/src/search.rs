@@ -7,6 +7,7 @@ use semel_api::{
     service::{
         Calls, KeyQuery,
         answer::Record,
+        describe::entry::own_labels,
         identity::users::looks_hashed,
         read::search::{FIND_BYTES_MAX, FindRequest},
         request::{GetRequest, ListRequest},
@@ -20,7 +21,7 @@ use semel_core::{
 use semel_records::data::StateWord;
 use tokio::time::Instant;
 
-use super::{form::Form, html::own_labels, resolve::is_abandoned};
+use super::{form::Form, resolve::is_abandoned};
 
 /// List calls made for one page of results.
 const SCAN_CALLS_MAX: usize = 50;

@@ -12,6 +12,7 @@ use semel_api::{
     service::{
         Calls, Changes, Seen,
         answer::{Outcome, RecordRecovery, *},
+        describe::{DescribeAnswer, DescribeRequest, Detail, entry::Entry, view::View},
         held::triage::{Action, Triage, WaitsFor},
         request::*,
     },
@@ -105,6 +106,18 @@ impl Calls for Fake {
             return Err(Refusal::new(Code::NotFound, "nothing is recorded under this identity"));
         }
         Ok(record(request.with_outcome))
+    }
+    async fn describe(&self, caller: &Caller, request: DescribeRequest) -> Result<DescribeAnswer, Refusal> {
+        let with_outcome = request.detail == Detail::Contents && caller.permit(Method::GetOutcome).is_ok();
+        let mut views = Vec::new();
+        for record in request.records {
+            let Ok(found) = self.get(caller, GetRequest { record: record.clone(), with_outcome }).await else {
+                continue;
+            };
+            let history = self.history(caller, HistoryRequest { record, page_size: 1, cursor: None }).await?.events;
+            views.push(View::new(vec![Entry { history, ..Entry::subject(found, Time(61_000)) }], None, caller));
+        }
+        Ok(DescribeAnswer { views, detail: request.detail })
     }
     async fn batch(&self, _: &Caller, _: BatchRequest) -> Result<BatchAnswer, Refusal> {
         none()

@@ -12,9 +12,10 @@ use parking_lot::Mutex;
 use semel_api::{
     auth::{Caller, Method, RequestRates},
     service::{
-        Calls, Changes, KeyQuery, Log, Service, StreamPlace,
+        Calls, Changes, HashQuery, KeyQuery, Log, Service, StreamPlace,
         answer::{OpenKeysAnswer, *},
         cancel::key_status::{KeyRequest, StatusAnswer},
+        describe::{DescribeAnswer, DescribeRequest},
         durable::{
             detached::ResultRequest,
             due::{DueAnswer, DueRequest},
@@ -27,7 +28,7 @@ use semel_api::{
     },
 };
 use semel_core::{
-    id::{ClusterId, Fence, LineageId, Position, RecordId, Time},
+    id::{ClusterId, Fence, KeyedHash, LineageId, Position, RecordId, Time},
     limits,
     refusal::{Code, Leader, Refusal},
 };
@@ -353,6 +354,8 @@ impl Calls for NodeCalls {
         get(GetRequest) -> Record, Method::Get;
         list(ListRequest) -> ListAnswer, Method::List;
         find_key(KeyQuery) -> Vec<RecordId>, Method::List;
+        find_hashes(HashQuery) -> Vec<(KeyedHash, RecordId)>, Method::List;
+        describe(DescribeRequest) -> DescribeAnswer, "Describe";
         investigate(InvestigateRequest) -> Record, Method::Investigate;
         investigate_with_wait(InvestigateRequest) -> (Record, Option<u64>), Method::Investigate;
         resolve(ResolveRequest) -> OwnerAnswer, Method::Resolve;

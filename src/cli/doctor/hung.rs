@@ -6,7 +6,9 @@ use super::{
     finding::{Finding, Status::Warning, span},
     survey::{Survey, client, items},
 };
-use crate::cli::{args::Members, show::member, subject::quoted};
+use semel_api::service::describe::advice::quoted;
+
+use crate::cli::{args::Members, show::member};
 
 /// The most functions that are named.
 const NAMED_MAX: usize = 10;

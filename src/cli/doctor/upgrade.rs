@@ -14,7 +14,9 @@ use super::{
     membership::PASS_TOKEN,
     survey::{Probe, Survey, client, items},
 };
-use crate::cli::{args::Members, failure::Failure, show::member, subject::quoted};
+use semel_api::service::describe::advice::quoted;
+
+use crate::cli::{args::Members, failure::Failure, show::member};
 
 /// Further policies and groups of requests are only counted.
 const NAMED_MAX: usize = 20;

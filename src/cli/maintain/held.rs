@@ -13,7 +13,7 @@ use crate::cli::{
     failure::Failure,
     node::single::SUPPORT_TOKEN,
     records::records_of,
-    requests::{self, Table},
+    requests::Table,
     setup,
     show::{member, printable},
 };
@@ -36,7 +36,7 @@ pub(super) fn paragraph(target: &Target) -> String {
             Err(failure) => eprintln!("semel: could not name the held requests: {}", printable(&failure.summary())),
         }
     }
-    found.sort_by_key(|request| Reverse(member(request, "since")));
+    found.sort_by_key(|request| Reverse(member(request, "record.since")));
     let lines: String = found.iter().take(NAMED_MAX).map(|request| format!("\n  {}", line(request))).collect();
     if lines.is_empty() { lines } else { format!("\n\nUp to {NAMED_MAX} of the requests, for `semel find`:{lines}") }
 }
@@ -48,7 +48,7 @@ fn tokens(target: &Target) -> Vec<String> {
     }
 }
 
-/// The requests of one token's tenant that were held last, since those are the news.
+/// The views of the requests of one token's tenant that were held last, since those are the news.
 fn newest(connection: &Connection) -> Result<Vec<Json>, Failure> {
     let (node, mut held, mut cursor) = (Node::of(connection)?, Vec::new(), None);
     for _ in 0..PAGES_MAX {
@@ -64,16 +64,21 @@ fn newest(connection: &Connection) -> Result<Vec<Json>, Failure> {
         }
     }
     let mut table = Table::default();
-    held.iter().rev().filter_map(|record| table.request_of(&node, record).transpose()).take(NAMED_MAX).collect()
+    for records in held.rchunks(NAMED_MAX) {
+        if table.views.len() < NAMED_MAX {
+            table.add(&node, records.iter().rev(), false)?;
+        }
+    }
+    Ok(table.views)
 }
 
-/// The operation, the labels, and why a step has asked for a person. The key is sent only if there is no label.
-fn line(request: &Json) -> String {
-    let labels = requests::labels(request);
-    let name = if labels.is_empty() { member(request, "record.key") } else { labels.join(" ") };
-    let tenant = Some(member(request, "record.tenant")).filter(|tenant| tenant != "default");
-    let reason = requests::steps_of(request).iter().find_map(requests::question).map(|reason| format!("({reason})"));
-    let parts =
-        [tenant.map(|tenant| format!("{tenant}:")), Some(member(request, "record.operation")), Some(name), reason];
-    printable(&parts.into_iter().flatten().collect::<Vec<_>>().join(" ")).chars().take(LINE_CHARS_MAX).collect()
+/// The request's title, which has its key only if it has no label, and why it needs a person.
+fn line(view: &Json) -> String {
+    let tenant = Some(member(view, "record.record.tenant")).filter(|tenant| tenant != "default");
+    let tenant = tenant.map(|tenant| format!("{tenant}: ")).unwrap_or_default();
+    let outer = view.member("outer_title").and_then(Json::as_str).map(|outer| format!(" in {outer}"));
+    let why = member(view, "summary");
+    let text = printable(&format!("{tenant}{}{}: {why}", member(view, "title"), outer.unwrap_or_default()));
+    let cut = text.char_indices().nth(LINE_CHARS_MAX).map(|(end, _)| format!("{}…", &text[..end]));
+    cut.unwrap_or(text)
 }

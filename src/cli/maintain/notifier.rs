@@ -88,6 +88,25 @@ async fn pipe(script: &str, text: &str) -> Result<()> {
     Ok(())
 }
 
+/// A message that no chat reads as a mention, a link or markup, because it has labels and other text of users.
+///
+/// Chats share no way to escape, and Slack reads `<...>` even in a code block. So the characters that start those get
+/// look-alikes, and the lines after the first go into a code block that nothing can end.
+fn for_chat(text: &str) -> String {
+    let alike = |c| match c {
+        '`' => '\'',
+        '<' => '‹',
+        '>' => '›',
+        '&' => '＆',
+        '@' => '＠',
+        '[' => '［',
+        ']' => '］',
+        c => c,
+    };
+    let text = text.chars().map(alike).collect::<String>().replace("://", "：//");
+    text.split_once('\n').map(|(first, rest)| format!("{first}\n```\n{}\n```", rest.trim_end())).unwrap_or(text)
+}
+
 async fn post(url: &Url, text: &str) -> Result<()> {
     // It fails only if a provider is installed already.
     let _ = rustls::crypto::ring::default_provider().install_default();
@@ -95,7 +114,7 @@ async fn post(url: &Url, text: &str) -> Result<()> {
     let builder = reqwest::Client::builder().timeout(TIMEOUT).redirect(reqwest::redirect::Policy::none());
     // Loading the system's roots fails where there are none.
     let client = if url.scheme() == "http" { builder.tls_certs_only([]) } else { builder }.build()?;
-    let request = client.post(url.clone()).header("content-type", "application/json").body(json(text));
+    let request = client.post(url.clone()).header("content-type", "application/json").body(json(&for_chat(text)));
     let status = request.send().await.map_err(reqwest::Error::without_url)?.status();
     ensure!(status.is_success(), "the webhook answered {status}");
     Ok(())

@@ -75,7 +75,7 @@ def check_verdicts(shop, shots, faint):
     browser = shop.browser
     find(shop, "73025")
     assert "<img src=x> Ring twice, Zoë" in browser.text("#arguments") and not shop.texts("img")
-    assert "ship for kettle" in browser.text("legend") and '"ch_73025"' in browser.text("#steps")
+    assert "ship/kettle" in browser.text("legend") and '"ch_73025"' in browser.text("#steps")
     browser.click("input[value=completed]")
     assert browser.text(".shape") == '{"tracking": "TEXT"}'
     assert "Enter the result" in browser.script("return document.querySelector('[name=result]').validationMessage")

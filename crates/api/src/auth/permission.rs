@@ -227,6 +227,7 @@ methods! {
     Stop "/semel.v1.Records/Stop" "POST /v1/stop" any(&[R]);
     Wake "/semel.v1.Records/Wake" "POST /v1/wake" any(&[C, R]);
     Result "/semel.v1.Records/Result" "POST /v1/result" any(&[C]);
+    Describe "/semel.v1.Records/Describe" "POST /v1/describe" any(&[C, R, O, A]);
     Init "" "POST /v1/admin/init" Needs::FirstContact;
     AddMember "" "POST /v1/admin/add" any(&[K]);
     PromoteMember "" "POST /v1/admin/promote" any(&[K]);
@@ -337,7 +338,7 @@ mod tests {
     fn every_cell_is_as_decided() {
         let decided = [
             ("c", "Claim Begin Renew Checkpoint Complete Release Suspend Result"),
-            ("croa", "Get KeyStatus"),
+            ("croa", "Get KeyStatus Describe"),
             ("cr", "Cancel Wake"),
             ("rkf", "OpenKeys"),
             ("f", "Due"),

@@ -450,6 +450,10 @@ impl<C: Calls> Clients<C> {
                 let request = request::<v1::ResultRequest, _>(body).await?;
                 answer::<v1::ClaimAnswer>(kept, calls.result(caller, request).await?).await
             }
+            Method::Describe => {
+                let request = request::<v1::DescribeRequest, _>(body).await?;
+                answer::<v1::DescribeAnswer>(kept, calls.describe(caller, request).await?).await
+            }
             Method::Find => {
                 let request = request::<v1::FindRequest, _>(body).await?;
                 answer::<v1::ListAnswer>(kept, calls.find(caller, request).await?).await

@@ -40,6 +40,7 @@ impl Answer for v1::ListAnswer {}
 impl Answer for v1::HistoryAnswer {}
 impl Answer for v1::OpenKeysAnswer {}
 impl Answer for v1::WakeAnswer {}
+impl Answer for v1::DescribeAnswer {}
 impl Answer for v1::PolicyAnswer {}
 impl Answer for v1::TokenAnswer {}
 impl Answer for v1::ListTokensAnswer {}

@@ -5,6 +5,7 @@
 pub mod answer;
 pub(crate) mod claim;
 pub mod codec;
+mod describe;
 mod documents;
 mod fields;
 pub(crate) mod gzip;

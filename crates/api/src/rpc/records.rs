@@ -22,6 +22,7 @@ use crate::{
         Calls,
         answer::ListAnswer,
         cancel::key_status::KeyRequest,
+        describe::DescribeRequest,
         durable::{detached::ResultRequest, due::DueRequest, wake::WakeRequest},
         read::search::FindRequest,
         reconcile::steer::SteerRequest,
@@ -212,6 +213,10 @@ impl<C: Calls> Records for Api<C> {
 
     async fn result(&self, request: Request<v1::ResultRequest>) -> Result<Response<v1::ClaimAnswer>, Status> {
         answer!(self, request, ResultRequest, result)
+    }
+
+    async fn describe(&self, request: Request<v1::DescribeRequest>) -> Result<Response<v1::DescribeAnswer>, Status> {
+        answer!(self, request, DescribeRequest, describe)
     }
 
     async fn forget(&self, request: Request<v1::ForgetRequest>) -> Result<Response<v1::OwnerAnswer>, Status> {

@@ -43,7 +43,7 @@ fn filled(text: Option<String>) -> Option<String> {
     text.filter(|text| !text.is_empty())
 }
 
-fn record(name: Option<v1::RecordId>) -> Checked<RecordName> {
+pub(super) fn record(name: Option<v1::RecordId>) -> Checked<RecordName> {
     let name = name.ok_or_else(|| missing("record"))?;
     Ok(RecordName {
         tenant: tenant(name.tenant)?,

@@ -380,6 +380,10 @@ pub struct RecordRecovery {
     pub has_asked: bool,
     /// Set for a call or a step that waits for an outcome.
     pub waiting: Option<Waiting>,
+    /// For a step with items: their counts.
+    pub items: Option<semel_records::data::Items>,
+    /// For an inner call and its steps: the outermost call that waits for it, where the call shows it.
+    pub outer_call: Option<RecordId>,
     /// When it may have taken effect.
     pub freeing: Freeing,
     /// Who must act, and what a person can do.

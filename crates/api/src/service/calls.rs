@@ -1,19 +1,23 @@
 //! The calls that a client can make, as one trait.
 
 use semel_core::{
-    id::{ClusterId, LineageId, Position, RecordId},
+    id::{ClusterId, KeyedHash, LineageId, Position, RecordId},
     refusal::{Code, Refusal},
 };
 
 use super::{
     answer::*,
     cancel::key_status::{KeyRequest, StatusAnswer},
+    describe::{DescribeAnswer, DescribeRequest},
     durable::{
         detached::ResultRequest,
         due::{DueAnswer, DueRequest},
         wake::{WakeAnswer, WakeRequest},
     },
-    read::{lookup::KeyQuery, search::FindRequest},
+    read::{
+        lookup::{HashQuery, KeyQuery},
+        search::FindRequest,
+    },
     reconcile::steer::SteerRequest,
     request::*,
     streams::StreamPlace,
@@ -65,6 +69,23 @@ pub trait Calls: Send + Sync + 'static {
         _query: KeyQuery,
     ) -> impl Future<Output = Result<Vec<RecordId>, Refusal>> + Send {
         std::future::ready(Ok(Vec::new()))
+    }
+    /// The records with these hashes, by which the audit log names them. An implementation may find none.
+    #[doc(hidden)]
+    fn find_hashes(
+        &self,
+        _caller: &Caller,
+        _query: HashQuery,
+    ) -> impl Future<Output = Result<Vec<(KeyedHash, RecordId)>, Refusal>> + Send {
+        std::future::ready(Ok(Vec::new()))
+    }
+    /// What a person is shown of these records.
+    fn describe(
+        &self,
+        _caller: &Caller,
+        _request: DescribeRequest,
+    ) -> impl Future<Output = Result<DescribeAnswer, Refusal>> + Send {
+        std::future::ready(Err(Refusal::new(Code::NotFound, "this server cannot describe records")))
     }
     /// Takes up an indeterminate record.
     fn investigate(

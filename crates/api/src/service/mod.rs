@@ -15,6 +15,7 @@
 //! | Family | Calls |
 //! | --- | --- |
 //! | `read` | `get`, `history`, `list`, `find`, `watch`, `open_keys` |
+//! | `describe` | `describe`: what people are shown of a request |
 //! | `claim` | `claim` |
 //! | `owner` | `begin`, `renew`, `checkpoint`, `complete`, `release`, `suspend` |
 //! | `cancel` | `key_status`, `cancel` |
@@ -32,6 +33,7 @@ mod calls;
 pub mod cancel;
 mod claim;
 pub mod command;
+pub mod describe;
 pub mod durable;
 pub mod held;
 pub mod identity;
@@ -56,7 +58,7 @@ pub use calls::{Calls, no_tokens};
 pub use claim::seen::{Conflict, Seen};
 pub use node::Service;
 #[doc(hidden)]
-pub use read::lookup::KeyQuery;
+pub use read::lookup::{HashQuery, KeyQuery};
 pub use replica::log::Log;
 pub use streams::{StreamPlace, Streams};
 

@@ -8,7 +8,7 @@ use std::{
 };
 
 use semel_core::{
-    id::{ClusterId, LineageId, Operation, Position, RecordId, Tenant, Time},
+    id::{ClusterId, KeyedHash, LineageId, Operation, Position, RecordId, Tenant, Time},
     refusal::Refusal,
 };
 use semel_records::{
@@ -36,6 +36,7 @@ use super::{
     calls::Calls,
     cancel::key_status::{self, KeyRequest, StatusAnswer},
     claim::{Claims, seen::Seen, waiters::Waiters},
+    describe::{self, DescribeAnswer, DescribeRequest},
     durable::{
         detached::{self, ResultRequest},
         due::{self, DueAnswer, DueRequest},
@@ -47,7 +48,7 @@ use super::{
     owner::{self, lost_report::complete_with_claim},
     read::{
         self, list,
-        lookup::{self, KeyQuery},
+        lookup::{self, HashQuery, KeyQuery},
         open_keys::{self, ReceiptTables},
         search::{self, FindRequest},
         watch,
@@ -307,6 +308,13 @@ impl<L: Log> Calls for Service<L> {
         detached::result(&self.claims, caller, &request).await
     }
 
+    async fn describe(&self, caller: &Caller, request: DescribeRequest) -> Result<DescribeAnswer, Refusal> {
+        if let Some(first) = request.records.first() {
+            self.throttle.request(caller, first).await?;
+        }
+        describe::describe(&self.replica, caller, request).await
+    }
+
     stateless! {
         wake::wake(WakeRequest) -> WakeAnswer;
         list::list(ListRequest) -> ListAnswer;
@@ -314,6 +322,7 @@ impl<L: Log> Calls for Service<L> {
         key_status::cancel(KeyRequest) -> StatusAnswer;
         search::find(FindRequest) -> ListAnswer;
         lookup::find_key(KeyQuery) -> Vec<RecordId>;
+        lookup::find_hashes(HashQuery) -> Vec<(KeyedHash, RecordId)>;
         reconcile::resolve(ResolveRequest) -> OwnerAnswer, throttled by record;
         steer::continue_request(SteerRequest) -> OwnerAnswer, throttled by record;
         steer::stop_request(SteerRequest) -> OwnerAnswer, throttled by record;

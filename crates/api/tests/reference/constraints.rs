@@ -3,8 +3,8 @@
 use semel_api::{
     auth::Permission,
     service::{
-        cancel::key_status::FORMERLY_MAX, command::terms::AUTOMATIC_LABELS, durable::due::OPERATIONS_MAX,
-        read::search::FIND_BYTES_MAX, request::OPEN_KEYS_MAX,
+        cancel::key_status::FORMERLY_MAX, command::terms::AUTOMATIC_LABELS, describe::DESCRIBED_MAX,
+        durable::due::OPERATIONS_MAX, read::search::FIND_BYTES_MAX, request::OPEN_KEYS_MAX,
     },
 };
 use semel_core::limits::*;
@@ -32,6 +32,7 @@ fn range(min: u32, max: u32) -> Value {
 
 pub(crate) fn field(message: &str, name: &str) -> Value {
     match (message, name) {
+        ("DescribeRequest", "records") => json!({"minItems": 1, "maxItems": DESCRIBED_MAX}),
         ("FindRequest", "principal") => json!({}),
         ("FindRequest", "text") => text(1, FIND_BYTES_MAX),
         ("StatusRequest" | "CancelRequest" | "WakeRequest" | "ResultRequest", "formerly") => {
@@ -187,6 +188,11 @@ pub(crate) fn message(name: &str) -> Value {
         ]}),
         "StatusRequest" | "CancelRequest" => json!({"required": ["record"]}),
         "FindRequest" => json!({"required": ["text"]}),
+        "DescribeRequest" => json!({
+            "required": ["records"],
+            "if": {"required": ["detailed"], "properties": {"detailed": {"const": true}}},
+            "then": {"properties": {"records": {"maxItems": 1}}},
+        }),
         "GetRequest" | "InvestigateRequest" | "ForgetRequest" | "HistoryRequest" => json!({"required": ["record"]}),
         "ResolveRequest" => {
             let case = |verdict: &str, required: &str, outcome: &str, time: &str| {

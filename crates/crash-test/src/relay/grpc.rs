@@ -42,7 +42,8 @@ pub(super) async fn relay(shared: Arc<Shared>, head: Parts, body: Body) -> Resul
         Some("Session") => return session(shared, head, body).await,
         None
         | Some(
-            "List" | "WatchIndeterminate" | "OpenKeys" | "KeyStatus" | "Cancel" | "Find" | "Due" | "Wake" | "Result",
+            "List" | "WatchIndeterminate" | "OpenKeys" | "KeyStatus" | "Cancel" | "Find" | "Due" | "Wake" | "Result"
+            | "Describe",
         ) => {
             return shared.forward(&head, reqwest::Body::wrap_stream(body.into_data_stream())).await;
         }

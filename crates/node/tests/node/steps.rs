@@ -47,7 +47,7 @@ async fn a_held_step_is_named_and_its_request_goes_on_once_it_is_resolved() {
     assert_has(&record["steps"][1], json!({"optional": false, "next": "resolve", "reason": "timeout"}));
     assert_eq!(node.call("get", json!({"record": ship["record"]})).await["step_of"]["principal"], "ann");
     let page = node.node.admin("/console/record?operation=checkout&principal=ann&key=k").await.1;
-    for part in ["&lt;ship&gt;", "(optional)", "Waits for one of its steps"] {
+    for part in ["&lt;ship&gt;", "(optional)", "resolve a step"] {
         assert!(page.contains(part), "{part} in {page}");
     }
 

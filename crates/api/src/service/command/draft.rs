@@ -29,7 +29,7 @@ use super::terms::{claim_terms, claim_wakes};
 use crate::{
     auth::Caller,
     service::{
-        identity::users::User,
+        identity::{links, users::User},
         replica::Target,
         request::{CallRequest, ClaimRequest, Outcome},
     },
@@ -143,8 +143,18 @@ impl<'a> Draft<'a> {
     /// Adds the terms that find the addressed record. A claim that changes nothing is spared them.
     pub(crate) fn searchable(mut self, target: &Target, outcome: Option<&Outcome>) -> Self {
         self.unsealed.options.search = claim_terms(target, self.request, outcome);
+        let inner = self.inner_call().map(|inner| links::term(&target.names, &inner));
+        if let Some(term) = inner {
+            let terms = &mut self.unsealed.options.search;
+            terms.insert(terms.partition_point(|other| *other < term), term);
+        }
         self.unsealed.options.wakes = claim_wakes(target, self.request);
         self
+    }
+
+    /// The call that it is a link to.
+    fn inner_call(&self) -> Option<RecordRef> {
+        Some(self.unsealed.options.call.link.as_ref()?.call?.within(&self.unsealed.claim.record.tenant))
     }
 
     /// Makes it a step of a request.
@@ -249,6 +259,7 @@ impl<'a> Draft<'a> {
 
     /// The same, with the identity, the fingerprints and the actor in one ciphertext only if `may_bundle`.
     pub(crate) fn sealed_as(self, caller: &Caller, target: &Target, may_bundle: bool) -> Request<'static> {
+        let linked = self.inner_call().map(|inner| self.request.labels.clone().with(&links::label(&inner)));
         let (Self { mut unsealed, request, is_late_report, has_call_options }, Target { names, record, joined, id }) =
             (self, target);
         let claim = unsealed.claim.to_mut();
@@ -267,7 +278,8 @@ impl<'a> Draft<'a> {
             claim.fingerprints.sealed = names.seal(Field::Fingerprints, record, shown);
             claim.actor = names.text(Field::Actor, record, actor);
         }
-        claim.labels = (!request.labels.is_empty()).then(|| names.labels(record, &request.labels));
+        let labels = linked.as_ref().unwrap_or(&request.labels);
+        claim.labels = (!labels.is_empty()).then(|| names.labels(record, labels));
         let kept = request.recovery.kept_request.as_ref().map(|text| names.kept_request(record, text));
         unsealed.options.request = kept.filter(|_| !is_late_report);
         if has_call_options {

@@ -38,7 +38,7 @@ const WAIT_MAX: Duration = Duration::from_secs(5);
 /// What was judged at a time that is later than the reader's by more than this is judged again, ms.
 const TIME_STEP_MS_MAX: u64 = 5_000;
 
-/// The requests of all tenants that need a person. A request and its steps count once.
+/// The requests of all tenants that need a person. A request, its steps and its inner calls count once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct HeldRequests {
@@ -60,6 +60,10 @@ struct Index {
     /// The requests that need a person, or that may come to need one without a write that would show it.
     known: BTreeMap<RecordRef, Judgement>,
     tenants: BTreeMap<Tenant, List>,
+    /// The inner calls that need a person, by their outermost call.
+    inner_calls: Members,
+    /// The items that need a person, by their step.
+    items: Members,
     timers: BTreeSet<Place>,
     changed: BTreeSet<RecordRef>,
     /// The requests that those changes concern. Each is judged once, however many of its steps have changed.
@@ -73,7 +77,28 @@ struct Index {
 #[derive(Default)]
 struct List {
     records: BTreeSet<Place>,
-    requests: usize,
+    /// The requests with those records, by the one that they count as.
+    requests: Members,
+}
+
+/// Sets of records, none of which is empty.
+#[derive(Default)]
+struct Members(BTreeMap<RecordRef, BTreeSet<RecordRef>>);
+
+impl Members {
+    fn add(&mut self, set: Option<&RecordRef>, member: &RecordRef) {
+        if let Some(set) = set {
+            self.0.entry(set.clone()).or_default().insert(member.clone());
+        }
+    }
+
+    fn remove(&mut self, set: Option<&RecordRef>, member: &RecordRef) {
+        if let Some(set) = set
+            && self.0.get_mut(set).is_some_and(|members| members.remove(member) && members.is_empty())
+        {
+            self.0.remove(set);
+        }
+    }
 }
 
 /// How far the open records have been read again.
@@ -168,7 +193,7 @@ impl Attention {
         let index = self.0.lock();
         let lists = || index.tenants.values();
         HeldRequests {
-            count: lists().map(|list| list.requests).sum(),
+            count: lists().map(|list| list.requests.0.len()).sum(),
             oldest: lists().filter_map(|list| Some(list.records.first()?.0)).min(),
             is_recounting: index.recount.is_some() || index.is_recount_unjudged,
         }
@@ -177,7 +202,7 @@ impl Attention {
     /// For each operation, one of its requests that need a person, and how many there are.
     pub(crate) fn by_operation(&self) -> Vec<(RecordRef, usize)> {
         let (index, mut groups) = (self.0.lock(), Vec::<(RecordRef, usize)>::new());
-        for (request, _) in index.known.iter().filter(|(_, judgement)| !judgement.held.is_empty()) {
+        for request in index.tenants.values().flat_map(|list| list.requests.0.keys()) {
             match groups.last_mut() {
                 Some((first, count)) if (&first.tenant, first.operation) == (&request.tenant, request.operation) => {
                     *count += 1
@@ -190,7 +215,18 @@ impl Attention {
 
     /// How many of a tenant's requests need a person.
     pub(crate) fn count(&self, tenant: &Tenant) -> usize {
-        self.0.lock().tenants.get(tenant).map_or(0, |list| list.requests)
+        self.0.lock().tenants.get(tenant).map_or(0, |list| list.requests.0.len())
+    }
+
+    /// How many of a step's items need a person, and up to `max` of them.
+    pub(crate) fn held_items(&self, step: &RecordRef, max: usize) -> (usize, Vec<RecordRef>) {
+        let index = self.0.lock();
+        index
+            .items
+            .0
+            .get(step)
+            .map(|items| (items.len(), items.iter().take(max).cloned().collect()))
+            .unwrap_or_default()
     }
 
     /// The next records of a tenant that need a person, the oldest first.
@@ -210,6 +246,7 @@ impl Index {
     /// would lapse without an event.
     fn may_concern(&self, state: &Overlay, record: &RecordRef) -> bool {
         self.known.contains_key(record)
+            || self.inner_calls.0.contains_key(record)
             || state.written(record).is_some_and(|head| {
                 let is_first_attempt = matches!(&head.stored, Stored::InProgress(grant) if !grant.begun_before);
                 matches!(head.stored, Stored::Indeterminate(..))
@@ -301,6 +338,10 @@ impl Index {
         let members = self.forget(&request).into_iter().flat_map(|old| old.held).map(|(_, member)| member);
         let moved = members.chain([request.clone()]).filter(|one| triage::request_of(state, one, now) != request);
         self.changed.extend(moved);
+        // It may no longer be the outermost call of its inner calls.
+        let inner_calls = self.inner_calls.0.get(&request).into_iter().flatten();
+        let moved = inner_calls.filter(|inner| triage::outermost(state, inner).as_ref() != Some(&request));
+        self.concerned.extend(moved.cloned());
         let is_judged = triage::request_of(state, &request, now) == request && !is_closed(state, &request.tenant);
         let Some(head) = state.load(&request).filter(|_| is_judged) else { return 0 };
         let judgement = triage::judge(state, &request, now);
@@ -314,11 +355,13 @@ impl Index {
             self.timers.remove(&(at, request.clone()));
         }
         if let Some(list) = self.tenants.get_mut(&request.tenant).filter(|_| !old.held.is_empty()) {
-            list.requests -= 1;
+            list.requests.remove(old.outer.as_ref().or(Some(request)), request);
             for place in &old.held {
                 list.records.remove(place);
             }
         }
+        self.inner_calls.remove(old.outer.as_ref(), request);
+        self.items.remove(old.step.as_ref(), request);
         Some(old)
     }
 
@@ -326,9 +369,11 @@ impl Index {
         self.timers.extend(judgement.changes_at.map(|at| (at, request.clone())));
         if !judgement.held.is_empty() {
             let list = self.tenants.entry(request.tenant.clone()).or_default();
-            list.requests += 1;
+            list.requests.add(judgement.outer.as_ref().or(Some(&request)), &request);
             list.records.extend(judgement.held.iter().cloned());
         }
+        self.inner_calls.add(judgement.outer.as_ref(), &request);
+        self.items.add(judgement.step.as_ref(), &request);
         if judgement != Judgement::default() {
             self.known.insert(request, judgement);
         }

@@ -3,11 +3,14 @@
 //!
 //! A request needs a person if it or one of its steps does.
 
-use std::sync::Arc;
+use std::{iter::successors, sync::Arc};
 
 use semel_core::id::Time;
 use semel_records::{
-    data::{Function, Head, Held, LapseRule, Name, OnFailure, RecordRef, Role, Standing, Stored, WHILE_OPEN},
+    data::{
+        Function, Head, Held, LapseRule, NESTED_CALLS_MAX, Name, OnFailure, RecordRef, Role, Standing, Stored,
+        WHILE_OPEN,
+    },
     rules::{
         State,
         call::{attempts, correction, held, links, steps},
@@ -135,6 +138,28 @@ pub(crate) struct Judgement {
     pub held: Vec<(Time, RecordRef)>,
     /// When that may change without a write.
     pub changes_at: Option<Time>,
+    /// For an inner call that needs a person: the [`outermost`] call, as a part of which it counts.
+    pub outer: Option<RecordRef>,
+    /// For an item that needs a person: its step.
+    pub step: Option<RecordRef>,
+}
+
+/// The outermost call that waits for this one between attempts. Of several outer calls, the one that has waited longest
+/// counts. None if no call does, or if they wait for each other.
+pub(crate) fn outermost(state: &impl State, call: &RecordRef) -> Option<RecordRef> {
+    let outer_of = |inner: &RecordRef| {
+        let is_waiting = |outer: &RecordRef| {
+            state.load(outer).is_some_and(|head| {
+                let mut links = head.terms.links().iter().filter(|(_, link)| link.call == Some(Name::of(inner)));
+                let is_skipped = links.any(|(step, _)| head.terms.path.waived.contains(step));
+                head.terms.is_call() && !matches!(head.stored, Stored::Completed(..)) && !is_skipped
+            })
+        };
+        let head = state.load(inner).filter(|head| !matches!(head.stored, Stored::Completed(..)))?;
+        head.terms.progress()?.waiters.iter().map(|outer| outer.within(&inner.tenant)).find(is_waiting)
+    };
+    let mut chain: Vec<_> = successors(outer_of(call), outer_of).take(NESTED_CALLS_MAX).collect();
+    (chain.len() < NESTED_CALLS_MAX).then(|| chain.pop())?
 }
 
 /// The request that a record is or belongs to.
@@ -176,7 +201,9 @@ pub(crate) fn judge(state: &impl State, record: &RecordRef, now: Time) -> Judgem
     let may_miss_change = !links::awaited(state, &record.tenant, &head.terms, now).iter().all(is_subscribed);
     let times = members().flat_map(|one| one.deadlines()).flatten();
     let changes_at = times.chain(may_miss_change.then(|| now.plus_ms(INNER_CALLS_RECHECK_MS)));
-    Judgement { changes_at: changes_at.filter(|at| *at > now).min(), held }
+    let outer = (!held.is_empty()).then(|| outermost(state, record)).flatten();
+    let step = head.terms.item().filter(|_| !held.is_empty()).map(|item| item.step.within(&record.tenant));
+    Judgement { changes_at: changes_at.filter(|at| *at > now).min(), held, outer, step }
 }
 
 struct Subject<'a, S> {
@@ -328,7 +355,10 @@ impl<S: State> Subject<'_, S> {
             }
         }
         // Any other request may be run by code that doesn't know refusals.
-        if terms.is_call() || self.request().is_some_and(|(_, request)| request.terms.is_call()) {
+        if terms.is_call()
+            || terms.item().is_some()
+            || self.request().is_some_and(|(_, request)| request.terms.is_call())
+        {
             triage.actions.push(Action::Declined);
         }
     }

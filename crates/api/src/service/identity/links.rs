@@ -2,10 +2,16 @@
 //! [`semel_records::rules::call::links`].
 //!
 //! No credential lists the operation of links. One that covers the outer call covers its links.
+//!
+//! A call forgets its links when it ends. So that people can still follow them, a link's record names its inner call in a
+//! label that no answer shows, and has a search term that leads back to it.
 
-use semel_core::{id::RecordId, refusal::Refusal};
+use semel_core::{
+    id::{KeyedHash, RecordId, Tenant},
+    refusal::Refusal,
+};
 use semel_records::{
-    data::{Link, Name},
+    data::{Link, Name, RecordRef, SearchTerm},
     rules::State,
 };
 
@@ -13,10 +19,33 @@ use super::step_names::{is_step_name, request_target};
 use crate::{
     auth::{Caller, Method, caller::forbidden},
     service::{
-        replica::{Replica, Target, at, log::Log, no_record},
-        request::{ClaimRequest, RecordName, is_link},
+        replica::{Replica, Target, at, log::Log, names::Names, no_record},
+        request::{ClaimRequest, Labels, RecordName, is_link},
     },
 };
+
+/// The label of a link that has the two hashes of its inner call's record.
+pub(crate) const CALL_LABEL: &str = "semel.call";
+
+/// That label for this inner call.
+pub(crate) fn label(inner: &RecordRef) -> Labels {
+    Labels::stored(vec![(CALL_LABEL.to_owned(), format!("{} {}", inner.operation, inner.record))])
+}
+
+/// The inner call that a link's labels name.
+pub(crate) fn labelled_call(tenant: &Tenant, labels: &Labels) -> Option<RecordRef> {
+    let (operation, record) = labels.as_map().get(CALL_LABEL)?.split_once(' ')?;
+    Some(RecordRef {
+        tenant: tenant.clone(),
+        operation: KeyedHash::parse(operation)?,
+        record: KeyedHash::parse(record)?,
+    })
+}
+
+/// The search term of the links to this call. No normalized text has a line break.
+pub(crate) fn term(names: &Names, inner: &RecordRef) -> SearchTerm {
+    names.term(&format!("call\n{}", inner.record))
+}
 
 /// Authorizes a claim's own name. `step_of` checks that a link's key belongs to the call that it names.
 pub(crate) fn authorize_claim(caller: &Caller, claim: &ClaimRequest) -> Result<RecordId, Refusal> {

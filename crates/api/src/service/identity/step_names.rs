@@ -1,10 +1,11 @@
 //! Checks the names of steps and of their requests, and says which of them a caller may see.
 
 use semel_core::{
-    id::RecordId,
+    id::{RecordId, hex},
     refusal::{Code, Refusal},
 };
 use semel_records::data::{EachClaim, Name, StepOf};
+use sha2::{Digest, Sha256};
 
 use super::users::looks_hashed;
 use crate::{
@@ -23,6 +24,21 @@ pub fn step_name(operation: &str, key: &str) -> String {
         Some((_, id)) => format!("{operation}/{id}"),
         None => operation.to_owned(),
     }
+}
+
+/// The hash in the key of a step or an item with this id, as `tests/vectors/step-keys.json` describes it.
+pub fn id_hash<'a>(parts: impl IntoIterator<Item = &'a str>) -> String {
+    hex(&Sha256::digest(parts.into_iter().map(|part| format!("{}:{part}", part.len())).collect::<String>()))
+}
+
+/// The hashes of an id as a person writes it. A comma and a space may separate its parts.
+pub fn id_hashes(id: &str) -> [String; 2] {
+    [id_hash([id]), id_hash(id.split(", "))]
+}
+
+/// Whether this is the key of the step or the item with that id.
+pub fn is_for_id(key: &str, id: &str) -> bool {
+    key.rsplit_once('/').is_some_and(|(_, hash)| id_hashes(id).iter().any(|own| own == hash))
 }
 
 /// Says which step a credential does not cover.

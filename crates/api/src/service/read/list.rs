@@ -27,7 +27,10 @@ use crate::{
             names::Names,
         },
         request::ListRequest,
-        view::{self, Loaded, steps::add_request},
+        view::{
+            self, Loaded,
+            steps::{add_outer_call, add_request},
+        },
     },
 };
 
@@ -142,6 +145,7 @@ async fn page(
             if let Some(request) = head.request {
                 add_request(replica, caller, of, request, &mut shown)?;
             }
+            add_outer_call(replica, caller, of, head.terms(), &mut shown)?;
             records.push(shown);
         }
         last = reached;

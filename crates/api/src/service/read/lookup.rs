@@ -66,6 +66,36 @@ pub(crate) async fn find_key(
     used(replica, caller, &names, ids.collect()).await
 }
 
+/// Records to look for by their hashes.
+#[derive(Clone, Debug)]
+pub struct HashQuery {
+    /// Their tenant.
+    pub tenant: Tenant,
+    /// At most a page of them.
+    pub hashes: Vec<KeyedHash>,
+}
+
+pub(crate) async fn find_hashes(
+    replica: &Replica<impl Log>,
+    caller: &Caller,
+    HashQuery { tenant, mut hashes }: HashQuery,
+) -> Result<Vec<(KeyedHash, RecordId)>, Refusal> {
+    caller.permit(Method::List)?;
+    let (tenant, mut found) = (caller.tenant(Some(&tenant))?, Vec::new());
+    replica.judge(caller, Some(&tenant))?;
+    let Some(names) = replica.names_of(&tenant)?.filter(|_| !hashes.is_empty()) else { return Ok(found) };
+    for operation in operations(replica, &tenant, &names).await?.iter().filter(|one| caller.allows(one)) {
+        let _turn = work::exclusive().await;
+        hashes.retain(|hash| {
+            let record = RecordRef { tenant: tenant.clone(), operation: names.operation(operation), record: *hash };
+            let head = replica.records.read().load(&record);
+            let id = head.and_then(|head| names.opened_id(&record, &head.id).ok());
+            id.map(|id| found.push((*hash, id))).is_none()
+        });
+    }
+    Ok(found)
+}
+
 /// The records that these names have or lead to, as far as the caller may see them.
 pub(crate) async fn used(
     replica: &Replica<impl Log>,

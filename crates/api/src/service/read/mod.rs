@@ -115,13 +115,7 @@ pub(crate) async fn history(
         },
         None => 0,
     };
-    let state = replica.records.read();
-    let (index, now) = (state.globals().position, state.globals().time);
-    let head = read::head(&*state, &target.record, now);
-    let rows =
-        Vec::from_iter(head.iter().flat_map(|head| 0..head.rows).filter_map(|slot| state.row(&target.record, slot)));
-    let events = timeline::history(head.as_deref(), &rows, now, state.globals());
-    drop(state);
+    let (events, index) = events(replica, &target);
     let page = request.page_size as usize;
     let more = events.len() > skip.saturating_add(page);
     let shown = events.iter().skip(skip).take(page).map(|event| shown(&target, event)).collect::<Result<_, _>>()?;
@@ -129,7 +123,17 @@ pub(crate) async fn history(
     Ok(HistoryAnswer { events: shown, cursor: more.then(|| next.encode(&target.names)), index })
 }
 
-fn shown(of: &Target, event: &StoredEvent) -> Result<HistoryEvent, Refusal> {
+/// A record's history at the applied position.
+pub(crate) fn events(replica: &Replica<impl Log>, target: &Target) -> (Vec<StoredEvent>, Position) {
+    let state = replica.records.read();
+    let (index, now) = (state.globals().position, state.globals().time);
+    let head = read::head(&*state, &target.record, now);
+    let rows =
+        Vec::from_iter(head.iter().flat_map(|head| 0..head.rows).filter_map(|slot| state.row(&target.record, slot)));
+    (timeline::history(head.as_deref(), &rows, now, state.globals()), index)
+}
+
+pub(crate) fn shown(of: &Target, event: &StoredEvent) -> Result<HistoryEvent, Refusal> {
     let timeline::HistoryEvent { at, index, kind, actor, fence, detail, count, verdict } = event;
     let actor = actor.as_ref().map(|actor| of.names.opened_text(Field::Actor, &of.record, actor)).transpose()?;
     let mut words = Vec::new();

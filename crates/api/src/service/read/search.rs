@@ -8,7 +8,7 @@ use semel_core::{
     refusal::Refusal,
 };
 use semel_records::{
-    data::{Head, RecordRef, SearchTerm, StateWord},
+    data::{Head, Name, RecordRef, SearchTerm, StateWord},
     rules::{
         State,
         index::search::{self, INDEX},
@@ -168,6 +168,15 @@ pub(crate) async fn labelled_calls(
         }
     }
     Ok(found)
+}
+
+/// The request of the first step that has this term.
+pub(crate) fn first_request(replica: &Replica<impl Log>, tenant: &Tenant, term: SearchTerm) -> Option<Name> {
+    let state = replica.records.read();
+    let entries = state.scan_heads(tenant, Some(INDEX), Some(&search::start(tenant, term)), limits::PAGE_STEP_RECORDS);
+    let entries = entries.found.iter().take_while(|(entry, _)| search::term_of(entry) == term);
+    let mut steps = entries.flat_map(|(entry, head)| search::found(&*state, entry, head, state.globals().time));
+    steps.find_map(|(_, step)| step.terms.step_of)
 }
 
 /// Reads the index entries of one term, up to [`ENTRIES_MAX`].

@@ -1,8 +1,8 @@
 //! Converts stored records into their API form: it decrypts their fields, and derives their state at the time of the
 //! read.
 //!
-//! `steps`, `call` and `waiting` add what is shown of a durable function. `obstacle` and `advice` put refusals and holds
-//! into words.
+//! `steps`, `call` and `waiting` add what is shown of a durable function. `obstacle` and `advice` put refusals into
+//! words.
 
 pub mod advice;
 pub(super) mod call;
@@ -41,8 +41,9 @@ use super::{
         known::Known,
         triage::{Action, Triage},
     },
+    identity::links::CALL_LABEL,
     replica::names::{self, Names, OutcomeMeta},
-    request::{Checkpoint, CheckpointName, DECLINED, ERROR_STATUSES, Payload},
+    request::{Checkpoint, CheckpointName, DECLINED, ERROR_STATUSES, Labels, Payload, is_link},
 };
 
 /// What [`record()`] needs from the state, so that it can decrypt without holding the state's lock.
@@ -178,7 +179,10 @@ pub(crate) fn record(
     let (Some((_, grant)), Some(since)) = (standing.present(), standing.since()) else { return Ok(None) };
     let id = names.opened_id(of, &head.id)?;
     let shown: Vec<(u32, [u8; 32])> = names.opened(Field::Fingerprints, of, &grant.fingerprints.sealed)?;
-    let labels = names.opened_labels(of, grant.labels.as_ref())?;
+    let mut labels = names.opened_labels(of, grant.labels.as_ref())?;
+    if is_link(&id.operation) {
+        labels = Labels::stored(labels.as_map().clone().into_iter().filter(|(name, _)| name != CALL_LABEL).collect());
+    }
     let terms = &head.terms;
     let released = terms.recovery.filter(|recovery| recovery.ending == Ending::Released);
     let (indeterminate, why) = match standing {
@@ -252,6 +256,7 @@ pub(crate) fn record(
             lapses: Some(*lapses).filter(|count| *count > 0),
             waiting: waits_until.map(|until| waiting::opened(names, of, until, data)).transpose()?,
             is_durable: terms.is_call(),
+            items: terms.items().copied(),
             has_asked: terms.needs_person && terms.is_step(),
             ..recovery_of((names, of), terms, *outlook, with_outcome)?
         },

@@ -18,9 +18,13 @@ use crate::{
     auth::Caller,
     service::{
         answer::{AnswerRecovery, Record, Step},
-        held::known::Known,
-        identity::step_names::{known_step, may_see},
+        held::{known::Known, triage},
+        identity::{
+            self,
+            step_names::{known_step, may_see},
+        },
         replica::{Replica, Target, log::Log, names::Names},
+        request::is_link,
         view,
     },
 };
@@ -47,6 +51,8 @@ pub(crate) fn add_steps(
             let state = replica.records.read();
             links::inner_call_of(&*state, terms, &within(step), state.globals().time)
         };
+        let link = shown.as_ref().filter(|step| is_link(&step.id.operation));
+        let inner = inner.or_else(|| link.and_then(|_| labelled_call(replica, &target.names, &within(step))));
         let call =
             inner.and_then(|inner| replica.id_of(target, Name::of(&inner))).filter(|id| caller.allows(&id.operation));
         record.recovery.steps.extend(shown.map(|record| Step { record, is_optional, is_unreached, call }));
@@ -54,11 +60,37 @@ pub(crate) fn add_steps(
     if let Some((waiting, head)) = record.recovery.waiting.as_mut().zip(head.as_ref()) {
         waiting.steps = waiting_steps(replica, caller, target, head);
     }
+    add_outer_call(replica, caller, (&target.names, &target.record), terms, record)?;
     let request = {
         let state = replica.records.read();
         read::request_of(&*state, &target.record.tenant, terms, state.globals().time)
     };
     request.map_or(Ok(()), |request| add_request(replica, caller, (&target.names, &target.record), request, record))
+}
+
+/// The inner call of a link whose call has ended. It may have a former name.
+fn labelled_call(replica: &Replica<impl Log>, names: &Names, link: &RecordRef) -> Option<RecordRef> {
+    let labels = names.opened_labels(link, present(replica, link)?.grant()?.labels.as_ref()).ok()?;
+    let named = identity::links::labelled_call(&link.tenant, &labels)?;
+    let state = replica.records.read();
+    let holder = read::holders(&*state, &link.tenant, &*state.load(&named)?, state.globals().time).pop();
+    Some(holder.map_or(named, |(record, _)| record))
+}
+
+/// Adds the outermost call that waits for a call, or for the call of a step.
+pub(crate) fn add_outer_call(
+    replica: &Replica<impl Log>,
+    caller: &Caller,
+    (names, of): (&Names, &RecordRef),
+    terms: &Terms,
+    record: &mut Record,
+) -> Result<(), Refusal> {
+    let call = terms.step_of.map(|call| call.within(&of.tenant)).or_else(|| terms.is_call().then(|| of.clone()));
+    let outer = call.and_then(|call| triage::outermost(&*replica.records.read(), &call));
+    if let Some((outer, head)) = outer.and_then(|outer| present(replica, &outer).map(|head| (outer, head))) {
+        record.recovery.outer_call = Some(names.opened_id(&outer, &head.id)?).filter(|id| caller.allows(&id.operation));
+    }
+    Ok(())
 }
 
 /// Adds what a step shows of its request.
@@ -127,7 +159,7 @@ pub(crate) fn add_earlier_steps(
 }
 
 /// Another record of the target's tenant, if it exists and the caller may see its operation.
-fn related(
+pub(crate) fn related(
     replica: &Replica<impl Log>,
     caller: &Caller,
     target: &Target,
