@@ -93,6 +93,8 @@ pub struct Call {
     pub unsettled: Option<String>,
     /// In its last known state, it waits for an outcome.
     pub is_waiting: bool,
+    /// Its record is gone although it has acted or was promised, and no restore explains that.
+    pub has_vanished: bool,
 }
 
 impl Call {

@@ -100,6 +100,9 @@ fn judge(evidence: &Evidence, call: &Call, timeline: &Timeline) -> Judged {
             optional_steps_ran(call, &paths)?;
         }
     }
+    if call.has_vanished && !timeline.iter().any(|(_, event)| matches!(event, Event::Completed)) {
+        return Err(("R49", "its record is gone, but it never had a result".to_owned()));
+    }
     match &call.unsettled {
         Some(record) if call.is_waiting => Err(("R62", format!("it still waits for what has long ended: {record}"))),
         Some(record) => Err(("R49", format!("neither ended nor held for a true reason: {record}"))),

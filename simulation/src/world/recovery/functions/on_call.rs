@@ -88,6 +88,7 @@ pub async fn attend(functions: &Functions, case: &Case) {
         || (is_held && shop.setting.options.has(FaultKind::ClockJump) && waits_for_gap_end(&record));
     case.ended_after.set(is_over.then_some(losses));
     case.call.borrow_mut().is_finished = is_finished;
+    case.call.borrow_mut().has_vanished = record["code"] == "not_found" && !may_be_absent(case, exposure);
     case.call.borrow_mut().is_waiting = !record["waiting"].is_null();
     case.call.borrow_mut().unsettled = (!is_over && !is_left).then(|| record.to_string());
     if is_held && record["held"] == "step" {
@@ -105,13 +106,17 @@ fn was_stopped(functions: &Functions, case: &Case) -> bool {
     case.was_stopped.get() || functions.cases.borrow().iter().any(|outer| outer.was_stopped.get() && encloses(outer))
 }
 
+fn may_be_absent(case: &Case, exposure: Exposure) -> bool {
+    let call = case.call.borrow();
+    (call.effects().is_empty() && call.promises.is_empty()) || exposure == Exposure::MayHaveLostWrites
+}
+
 /// Whether nothing is left that the store must get done without a caller.
 fn has_ended(case: &Case, record: &Value, exposure: Exposure) -> bool {
     let (call, may_be_lost) = (case.call.borrow(), exposure == Exposure::MayHaveLostWrites);
     if record["code"] == "not_found" {
-        // R67 checks that such a call was not needed any more.
-        let has_expired = call.name.operation == SHORT_LIVED.name;
-        return (call.effects().is_empty() && call.promises.is_empty()) || may_be_lost || has_expired;
+        // The judge checks that a short-lived call had its result, and was not needed any more.
+        return may_be_absent(case, exposure) || call.name.operation == SHORT_LIVED.name;
     }
     // A step's late report brings a lost request back without its arguments.
     let needs_caller = record["state"].is_string() && (!call.is_durable || may_be_lost);
