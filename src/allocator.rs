@@ -2,13 +2,9 @@
 
 #![allow(unsafe_code, reason = "mimalloc's options are only reachable through its C API")]
 
-use libmimalloc_sys::{mi_option_get, mi_option_set_default, mi_option_t};
+use libmimalloc_sys::{mi_option_purge_delay, mi_option_set_default};
 pub use mimalloc::MiMalloc as Allocator;
 use semel_core::limits;
-
-/// `mi_option_purge_delay` of mimalloc 3: the bindings have no name for it.
-const PURGE_DELAY: mi_option_t = 15;
-const PURGE_DELAY_DEFAULT_MS: std::ffi::c_long = 1000;
 
 /// Sets the allocator up for a node. To be called before any thread is begun.
 pub fn for_a_node() {
@@ -22,24 +18,6 @@ pub fn for_a_node() {
 /// mimalloc keeps freed pages for a second. A member that catches up moves tens of MiB a second through its memory, each a few
 /// times: it would hold twice what it needs. `MIMALLOC_PURGE_DELAY` in the environment goes before this.
 fn give_back_soon() {
-    // SAFETY: both only read or write a number that the allocator keeps for each option.
-    unsafe {
-        // Another option, of another release, is left alone.
-        if mi_option_get(PURGE_DELAY) == PURGE_DELAY_DEFAULT_MS {
-            mi_option_set_default(PURGE_DELAY, limits::FREED_KEPT_MS);
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_allocator_is_told() {
-        give_back_soon();
-        // SAFETY: reads a number.
-        let delay = unsafe { mi_option_get(PURGE_DELAY) };
-        assert_eq!(delay, limits::FREED_KEPT_MS, "another release of mimalloc numbers its options otherwise");
-    }
+    // SAFETY: it only writes a number that the allocator keeps for each option.
+    unsafe { mi_option_set_default(mi_option_purge_delay, limits::FREED_KEPT_MS) }
 }
