@@ -18,7 +18,7 @@ jobs:
     timeout-minutes: 120
     # .ci/install needs Debian. The full-disk tests mount a tmpfs, and the storage tests use a large /dev/shm.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init --cap-add SYS_ADMIN --security-opt apparmor=unconfined --shm-size 6g
     steps:
       - uses: actions/checkout@v5

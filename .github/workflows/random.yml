@@ -18,7 +18,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 360
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init --cap-add SYS_ADMIN --security-opt apparmor=unconfined --shm-size 6g
     env:
       SEMEL_TEST_SEED: ${{ github.run_number }}000001
