@@ -50,17 +50,13 @@ impl Forms<'_> {
         let (given, open): (Vec<_>, Vec<_>) = questions.iter().partition(|one| is_correctable(one.record));
         let (by_hand, effects): (Vec<_>, Vec<_>) = open.into_iter().partition(|one| one.record.recovery.has_steps);
         html! {
-<<<<<<< HEAD
-            @for question in effects { (self.verdict(question)) }
+            @for question in effects.iter().filter(|one| one.is_urgent) { (self.verdict(question)) }
             @for question in given {
-                details.card.correct open[self.request.recovery.triage.fails_after_verdict || question.waiting.is_some() || self.typed_verdict(question.record).is_some()] {
-                    summary { "Correct the value of “" (self.names.get(question.record)) "”" }
+                details.card.correct open[question.is_urgent || question.waiting.is_some() || self.typed_verdict(question.record).is_some()] {
+                    summary.prose { "Correct the value of “" (self.view.name_of(&question.record.id)) "”" }
                     (self.verdict(question))
                 }
             }
-=======
-            @for question in effects.iter().filter(|one| one.is_urgent) { (self.verdict(question)) }
->>>>>>> 1bac27fd (wip)
             @if offers(Action::Continue) {
                 div.card { (self.steer(Action::Continue, "Continue", html! { p { "Let it go on after the steps that are done." } })) }
             }

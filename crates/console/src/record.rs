@@ -9,7 +9,7 @@ use semel_api::{
         answer::{HistoryEvent, Record},
         describe::{
             DETAILED_MAX, Detail,
-            entry::{Kind, own_labels},
+            entry::{Entry, Kind, own_labels},
             timeline,
             view::View,
         },
@@ -124,21 +124,18 @@ impl<C: Calls, O: Observed> Console<C, O> {
         Ok(self.calls.history(caller, request).await?.events)
     }
 
-<<<<<<< HEAD
-    async fn questions<'a>(&self, caller: &Caller, request: &'a Record) -> Vec<Question<'a>> {
-        let steps = request.recovery.steps.iter().map(|step| (&step.record, step.is_optional));
-        let mut asked: Vec<_> = steps.chain([(request, false)]).collect();
-        asked.retain(|(record, _)| {
-            record.recovery.triage.offers(Action::Completed) || record.recovery.triage.offers(Action::Correct)
-        });
-        asked.sort_by_key(|(record, _)| !record.recovery.triage.needs_person());
-=======
     /// The verdicts that a page offers. An inner call is ended by hand on its own page.
     async fn questions<'a>(&self, caller: &Caller, view: &'a View) -> Vec<Question<'a>> {
+        let is_urgent = |entry: &Entry| {
+            let call = view.entries.iter().find(|call| Some(&call.record.id) == entry.request.as_ref());
+            let is_suspect = call.is_some_and(|call| call.record.recovery.triage.fails_after_verdict);
+            entry.is_in_question || (is_suspect && entry.record.recovery.triage.offers(Action::Correct))
+        };
         let mut asked: Vec<_> = view.entries.iter().filter(|entry| entry.kind != Kind::InnerCall).collect();
-        asked.retain(|entry| entry.record.recovery.triage.offers(Action::Completed));
-        asked.sort_by_key(|entry| !entry.is_in_question);
->>>>>>> 1bac27fd (wip)
+        asked.retain(|entry| {
+            [Action::Completed, Action::Correct].into_iter().any(|action| entry.record.recovery.triage.offers(action))
+        });
+        asked.sort_by_key(|entry| !is_urgent(entry));
         let mut questions: Vec<Question<'a>> = Vec::new();
         for entry in asked.into_iter().take(DETAILED_MAX) {
             let (record, is_optional) = (&entry.record, entry.is_optional);
@@ -149,7 +146,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
                 _ => None,
             };
             let waiting = self.pending.of(&record.id, record.version);
-            questions.push(Question { record, is_optional, is_urgent: entry.is_in_question, waiting, shape });
+            questions.push(Question { record, is_optional, is_urgent: is_urgent(entry), waiting, shape });
         }
         questions
     }
