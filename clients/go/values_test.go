@@ -12,6 +12,7 @@ import (
 	"sync"
 	"testing"
 	"time"
+	"uuid"
 
 	semel "github.com/semel-db/semel/clients/go"
 	"github.com/semel-db/semel/clients/go/fingerprint"
@@ -100,11 +101,11 @@ func TestValuesOfMessageIDs(t *testing.T) {
 	test.NoError(t, json.Unmarshal(test.Must(os.ReadFile(test.Root()+"/tests/vectors/message-keys.json")), &vectors))
 	client := test.Client(t, semel.Config{})
 	for _, c := range vectors.Cases {
-		if c["uuid"] != "" {
-			continue // The standard library has no such type.
-		}
 		params, key := test.Params(), ""
 		params.Key = c["text"] + c["integer"] + string(test.Must(hex.DecodeString(c["bytes_hex"])))
+		if c["uuid"] != "" {
+			params.Key = uuid.MustParse(c["uuid"]).String()
+		}
 		semel.Consume(t.Context(), client, params, func(_ context.Context, claim *semel.Claim) error { key = claim.ID.Key; return nil })
 		test.Equal(t, key, c["key"])
 	}

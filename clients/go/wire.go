@@ -4,7 +4,6 @@ package semel
 
 import (
 	"cmp"
-	"crypto/rand"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -12,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"time"
+	"uuid"
 
 	"github.com/semel-db/semel/clients/go/fingerprint"
 	"github.com/semel-db/semel/clients/go/internal/call"
@@ -330,8 +330,4 @@ func cut(text string, maxBytes int) string {
 	return strings.TrimSpace(strings.ToValidUTF8(text[:min(len(text), maxBytes)], ""))
 }
 
-func newUUID() string {
-	var b [16]byte
-	rand.Read(b[:])
-	return stored.FormatUUID(b)
-}
+func newUUID() string { return uuid.NewV4().String() }

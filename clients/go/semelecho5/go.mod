@@ -1,6 +1,6 @@
 module github.com/semel-db/semel/clients/go/semelecho5
 
-go 1.25.0
+go 1.27
 
 // For work in this directory only. Go ignores it in a dependency, and takes the version below.
 replace github.com/semel-db/semel/clients/go => ../

@@ -1,6 +1,6 @@
 module github.com/semel-db/semel/clients/go/semelotel
 
-go 1.24
+go 1.27
 
 // For work in this directory only. Go ignores it in a dependency, and takes the version below.
 replace github.com/semel-db/semel/clients/go => ../

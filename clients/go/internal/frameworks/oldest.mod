@@ -1,7 +1,7 @@
 // The oldest versions that the optional modules ask for. The drivers are old enough not to raise them; gzip is not.
 module github.com/semel-db/semel/clients/go/internal/frameworks
 
-go 1.26.0
+go 1.27
 
 replace (
 	github.com/semel-db/semel/clients/go => ../..

@@ -1,7 +1,7 @@
 // The oldest pgx that semelpgx asks for.
 module github.com/semel-db/semel/clients/go/internal/integration
 
-go 1.26.0
+go 1.27
 
 replace (
 	github.com/semel-db/semel/clients/go => ../..

@@ -65,8 +65,8 @@ func TestPackage(t *testing.T) {
 		install += strings.ReplaceAll(fromCheckout, "clients/go", "clients/go/"+name)
 	}
 	write(filepath.Join(project, "snippets.go"), optionalHeader+example("(func withGin.*?)```"))
-	shell := exec.Command("sh", "-ec", "go mod init shop\ngo mod edit -go=1.24\n"+install+"go build -mod=mod .")
+	shell := exec.Command("sh", "-ec", "go mod init shop\ngo mod edit -go=1.27\n"+install+"go build -mod=mod .")
 	shell.Dir, shell.Stderr, shell.Env = project, t.Output(), append(os.Environ(), "REPO="+test.Root())
 	test.NoError(t, shell.Run())
-	test.Equal(t, regexp.MustCompile(`(?m)^go .*`).FindString(string(test.Must(os.ReadFile(filepath.Join(project, "go.mod"))))), "go 1.24")
+	test.Equal(t, regexp.MustCompile(`(?m)^go .*`).FindString(string(test.Must(os.ReadFile(filepath.Join(project, "go.mod"))))), "go 1.27")
 }

@@ -92,8 +92,6 @@ func (c comparison) add(t reflect.Type, tree any, path string) {
 	}
 }
 
-func hasOwnJSON(t reflect.Type) bool { return reflect.PointerTo(t).Implements(jsonUnmarshaler) }
-
 // TakesNote reports whether a type is a struct that ignores a further member of its JSON.
 func TakesNote(t reflect.Type) bool {
 	if t.Kind() == reflect.Pointer {

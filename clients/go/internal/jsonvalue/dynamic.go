@@ -38,10 +38,15 @@ var (
 	}
 )
 
+// nameOf returns a type's stored name. Reflection knows json.RawMessage only as the type of which it is an alias.
+func nameOf(t reflect.Type) string {
+	return strings.Replace(t.String(), "jsontext.Value", "json.RawMessage", 1)
+}
+
 // parseType returns nil for a type that another process could not find by its name.
 func parseType(name string) reflect.Type {
 	for _, pointer := range basicTypes {
-		if t := reflect.TypeOf(pointer).Elem(); t.String() == name {
+		if t := reflect.TypeOf(pointer).Elem(); nameOf(t) == name {
 			return t
 		}
 	}
@@ -55,7 +60,7 @@ func parseType(name string) reflect.Type {
 	return nil
 }
 
-func isNameable(t reflect.Type) bool { return parseType(t.String()) == t }
+func isNameable(t reflect.Type) bool { return parseType(nameOf(t)) == t }
 
 type path struct {
 	exact, general string
@@ -130,11 +135,11 @@ func typesOf(v reflect.Value) (string, error) {
 		if !isNameable(t) {
 			t = rawMessage
 		}
-		switch {
+		switch name := nameOf(t); {
 		case !types.Has(at.general):
-			types.Set(at.general, t.String())
-		case types.Get(at.general) != t.String():
-			exceptions.Set(at.exact, t.String())
+			types.Set(at.general, name)
+		case types.Get(at.general) != name:
+			exceptions.Set(at.exact, name)
 		}
 		return nil
 	}}.walk(v, path{})

@@ -3,6 +3,7 @@ package jsonvalue
 import (
 	"cmp"
 	"reflect"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -34,17 +35,28 @@ func fieldsOf(t reflect.Type) []field {
 	return fields
 }
 
+var identifier = regexp.MustCompile(`^[\pL_][\pL\pN_]*`)
+
+// parseTag returns the name in a field's tag, and whether the tag asks to embed the field.
+func parseTag(f reflect.StructField) (name string, embeds bool) {
+	parts := strings.Split(f.Tag.Get("json"), ",")
+	if name = parts[0]; usesV2 && strings.ContainsAny(name, "\\'\"`") {
+		name = cmp.Or(identifier.FindString(name), name) // encoding/json keeps only the first word.
+	}
+	return name, usesV2 && f.IsExported() && slices.Contains(parts[1:], "embed")
+}
+
 func flatten(index []int, owners []reflect.Type) (fields []field) {
 	owner := owners[len(owners)-1]
 	for i := range owner.NumField() {
 		f := owner.Field(i)
 		f.Index = append(slices.Clip(index), i)
-		tag, _, _ := strings.Cut(f.Tag.Get("json"), ",")
+		tag, embeds := parseTag(f)
 		inner := f.Type
 		if inner.Kind() == reflect.Pointer {
 			inner = inner.Elem()
 		}
-		switch inherits := f.Anonymous && tag == "" && inner.Kind() == reflect.Struct; {
+		switch inherits := (f.Anonymous || embeds) && tag == "" && inner.Kind() == reflect.Struct; {
 		case isIgnored(owner, f):
 		case inherits && !slices.Contains(owners, inner):
 			fields = append(fields, flatten(f.Index, append(slices.Clip(owners), inner))...)

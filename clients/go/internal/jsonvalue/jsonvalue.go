@@ -32,8 +32,24 @@ var (
 
 	jsonMarshaler   = reflect.TypeFor[json.Marshaler]()
 	textMarshaler   = reflect.TypeFor[encoding.TextMarshaler]()
+	textAppender    = reflect.TypeFor[encoding.TextAppender]()
 	jsonUnmarshaler = reflect.TypeFor[json.Unmarshaler]()
+
+	// usesV2 is false with GOEXPERIMENT=nojsonv2. Such a build lacks encoding/json/v2, so its methods are found by name.
+	usesV2 = rawMessage.PkgPath() != "encoding/json"
 )
+
+// marshals reports whether encoding/json lets a type encode itself.
+func marshals(t reflect.Type) bool {
+	_, streams := t.MethodByName("MarshalJSONTo")
+	return t.Implements(jsonMarshaler) || t.Implements(textMarshaler) || usesV2 && (streams || t.Implements(textAppender))
+}
+
+// hasOwnJSON reports whether a type decodes its own JSON.
+func hasOwnJSON(t reflect.Type) bool {
+	_, streams := reflect.PointerTo(t).MethodByName("UnmarshalJSONFrom")
+	return reflect.PointerTo(t).Implements(jsonUnmarshaler) || usesV2 && streams
+}
 
 type checker struct {
 	decodes bool
@@ -52,8 +68,7 @@ func (c *checker) check(t reflect.Type) error {
 }
 
 func (c *checker) walk(t reflect.Type, seen map[reflect.Type]bool) error {
-	custom := []reflect.Type{jsonMarshaler, textMarshaler, jsonUnmarshaler}
-	if seen[t] || slices.ContainsFunc(custom, reflect.PointerTo(t).Implements) {
+	if seen[t] || marshals(reflect.PointerTo(t)) || hasOwnJSON(t) {
 		return nil
 	}
 	seen[t] = true
@@ -65,8 +80,9 @@ func (c *checker) walk(t reflect.Type, seen map[reflect.Type]bool) error {
 			return fmt.Errorf("the interface %v cannot be decoded from JSON; use a concrete type", t)
 		}
 	case reflect.Map:
-		if _, err := json.Marshal(reflect.MakeMap(t).Interface()); err != nil {
-			return err
+		// encoding/json fails only on an entry, and may give two keys the same name.
+		if key := reflect.Zero(t.Key()); key.Kind() != reflect.String && !key.CanInt() && !key.CanUint() && !t.Key().Implements(textMarshaler) {
+			return fmt.Errorf("the keys of %v are not JSON-serializable; use strings or integers", t)
 		}
 		return c.walk(t.Elem(), seen)
 	case reflect.Pointer, reflect.Slice, reflect.Array:

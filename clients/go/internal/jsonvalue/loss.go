@@ -49,8 +49,6 @@ func loss(v reflect.Value) error {
 	return nil
 }
 
-func marshals(t reflect.Type) bool { return t.Implements(jsonMarshaler) || t.Implements(textMarshaler) }
-
 // sameJSON also uses methods with a pointer receiver.
 func sameJSON(a, b reflect.Value) bool {
 	encode := func(v reflect.Value) []byte {

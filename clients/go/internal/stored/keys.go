@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"strings"
+	"uuid"
 )
 
 // StepSuffix follows the downstream key of a call or a request in a step's key.
@@ -34,11 +35,6 @@ func DownstreamUUID(key, step string) string {
 		key += "/" + step
 	}
 	digest := sha256.Sum256([]byte(key))
-	return FormatUUID([16]byte(digest[:16]))
-}
-
-// FormatUUID sets the bits of version 4.
-func FormatUUID(b [16]byte) string {
-	b[6], b[8] = b[6]&0x0f|0x40, b[8]&0x3f|0x80
-	return fmt.Sprintf("%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:])
+	digest[6], digest[8] = digest[6]&0x0f|0x40, digest[8]&0x3f|0x80 // version 4
+	return uuid.UUID(digest[:16]).String()
 }

@@ -17,6 +17,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"unicode"
 
 	"github.com/semel-db/semel/clients/go/fingerprint"
 	"github.com/semel-db/semel/clients/go/internal/contract"
@@ -106,8 +107,16 @@ func originalURL(r *http.Request) *url.URL {
 // operation gives one name to all spellings of a path that a router may treat alike. The fingerprint has the exact path,
 // so a retry under another spelling is a conflict and not a second effect.
 func operation(method, decodedPath string) string {
-	folded := path.Clean("/" + strings.ToLower(pathParameters.ReplaceAllString(decodedPath, "")))
+	folded := path.Clean("/" + strings.Map(lower, pathParameters.ReplaceAllString(decodedPath, "")))
 	return fit(strings.ToUpper(method) + " " + folded)
+}
+
+// lower is unicode.ToLower as of Unicode 15, which that release was built with.
+func lower(r rune) rune {
+	if strings.ContainsRune("\u1c89\ua7cb\ua7cc\ua7ce\ua7d2\ua7d4\ua7da\ua7dc", r) || 0x10d50 <= r && r <= 0x10d65 || 0x16ea0 <= r && r <= 0x16eb8 {
+		return r
+	}
+	return unicode.ToLower(r)
 }
 
 // fit returns a name as it is if the server accepts it, and otherwise its start and its digest.
