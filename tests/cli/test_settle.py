@@ -594,12 +594,13 @@ class Console:
 def test_in_the_console_a_plan_needs_a_second_person(box):
     write_tokens(box, "acme", "other")
     with (box.dir / "tokens.toml").open("a") as file:
-        for name, operation, permission in [
-            ("clerk", "pay", "reconcile"),
-            ("mail", "mail", "reconcile"),
-            ("app", "*", "claim"),
+        for name, operations, permission in [
+            ("clerk", ["pay"], "reconcile"),
+            ("mail", ["mail"], "reconcile"),
+            ("both", ["pay", "mail"], "reconcile"),
+            ("app", ["*"], "claim"),
         ]:
-            grant = f'tenant = "acme"\noperations = ["{operation}"]\npermissions = ["{permission}"]'
+            grant = f'tenant = "acme"\noperations = {json.dumps(operations)}\npermissions = ["{permission}"]'
             file.write(f'[[token]]\ntoken = "{token(name)}"\n{grant}\n')
     [node] = form([Node(box, config="console.two_person = true").start()])
     queue = Queue(box, node, "acme")
@@ -637,6 +638,13 @@ def test_in_the_console_a_plan_needs_a_second_person(box):
     assert apply(boss) == 303
     until(lambda: "Applied 2 of 2" in clerk.get(page).text, "the plan to be applied")
     assert queue.held() == []
+
+    # A plan for a step shows the key of its request.
+    [step] = queue.hold_mail("order-7")
+    fields = {"file": f"key\n{step}\n", "field": "key", "column": "key", "ran": "all", "body": "null"}
+    page = boss.upload(**fields, operation="mail", evidence="the mail log").headers["location"]
+    assert "order-7" in Console(node, token("both")).get(page).text
+    assert mail.get(page).status == 404 and "the mail log" not in mail.get("/console/settle").text
     assert re.search(r"found by \S+\) \(confirmed by ", json.dumps(queue.call("history", "lost")))
 
     # A token that covers only the step learns nothing of its request, and so can't miss it in a file.

@@ -12,7 +12,7 @@ use semel_api::{
     settle::{Entry, Lost, Outcome, Plan, Recording},
 };
 use semel_core::{
-    id::{RecordId, Tenant, Uuid},
+    id::{Operation, RecordId, Tenant, Uuid},
     limits,
     refusal::{Code, Refusal},
 };
@@ -93,15 +93,18 @@ impl Plans {
 }
 
 impl Kept {
-    /// A plan shows keys, so only someone who could have made it sees it.
+    /// A plan shows keys, also those of its steps' requests, so only someone who could have made it sees it.
     fn is_for(&self, caller: &Caller) -> bool {
         let groups = self.plan.groups.keys().map(|group| &group.operation);
         let mut operations = groups.chain(self.plan.lost.iter().map(|lost| &lost.operation)).peekable();
+        let mut requests = self.plan.groups.keys().map(|group| &group.step_of).filter(|name| !name.is_empty());
         caller.permit(Method::Resolve).is_ok()
             && caller.tenant(Some(&self.tenant)).is_ok()
             && (caller.allows_every_operation()
                 || caller.actor(None) == self.by
-                || operations.peek().is_some() && operations.all(|operation| caller.allows(operation)))
+                || operations.peek().is_some()
+                    && operations.all(|operation| caller.allows(operation))
+                    && requests.all(|name| Operation::parse(name).is_ok_and(|name| caller.allows(&name))))
     }
 
     /// Whether a caller sees the outcomes, and the values of the file that they are made of.
