@@ -3,6 +3,7 @@
 As a program, it places the order that crashes: `generated_orders.py URL TOKEN DIRECTORY SEED NUMBER`.
 """
 
+import hashlib
 import json
 import os
 import random
@@ -50,7 +51,12 @@ class Step:
     def shown(self) -> str:
         if self.id is None:
             return self.name
-        return f"{self.name}/{', '.join(self.id) if isinstance(self.id, tuple) else self.id}"
+        parts = self.id if isinstance(self.id, tuple) else (self.id,)
+        if self.kind in ("once", "resend"):
+            return f"{self.name}/{', '.join(parts)}"
+        # No other step sends its id, so it goes by the start of that id's hash.
+        digest = hashlib.sha256("".join(f"{len(part.encode())}:{part}" for part in parts).encode())
+        return f"{self.name}/{digest.hexdigest()[:8]}"
 
 
 def program(chance: random.Random, trouble: tuple[str, str] | None, prefix: str = "") -> tuple[Step, ...]:

@@ -20,14 +20,20 @@ def test_held_requests_are_counted_by_operation_up_to_a_limit(box: Sandbox) -> N
         call = Call(api, function)
         call.fail_step("send", may_have_acted=True)
         call.fail()
-    named = {'tenant="acme",operation="pay"': 3, r'tenant="acme",operation="news\"letter"': 2}
+    # An inner call counts under the function that waits for it.
+    outer, inner = Call(api, "pay", supports=["calls"]), Call(api, "capture")
+    inner.fail_step("send", may_have_acted=True)
+    inner.fail()
+    outer.fail_step("semel.call", may_have_acted=True, method="retry", link={"call": inner.record})
+    outer.fail()
+    named = {'tenant="acme",operation="pay"': 4, r'tenant="acme",operation="news\"letter"': 2}
     until(lambda: series() == named | {'tenant="",operation=""': 0}, "a series for each function")
 
     records = [{"operation": f"job-{at}", "key": "one"} for at in range(NAMED_MAX + 5)]
     grants = api("batch", items=[{"claim": {"record": one, "fingerprints": PRINTS}} for one in records])["items"]
     owners = [{"record": one, "fence": grant["claim"]["fence"]} for one, grant in zip(records, grants)]
     api("batch", items=[{"suspend": owner} for owner in owners])
-    until(lambda: sum(series().values()) == 5 + len(records), "all of them to be counted")
+    until(lambda: sum(series().values()) == 6 + len(records), "all of them to be counted")
     assert len(series()) == NAMED_MAX + 1 and series().items() >= named.items()
     assert series()['tenant="",operation=""'] == 7
 

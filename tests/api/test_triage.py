@@ -1,5 +1,6 @@
 """Who a request waits for, and that every action on its page works, in generated states."""
 
+import base64
 import itertools
 import random
 import re
@@ -74,7 +75,7 @@ class Order:
     """A request in the state of a case, and the application that runs it."""
 
     def __init__(self, api: Api, case: Case) -> None:
-        self.api, self.case = api, case
+        self.api, self.case, self.corrections = api, case, 0
         fields: dict[str, Any] = {} if case.steps else {"steps": None, "on_failure": case.kind}
         self.call = call = Call(api, durable=case.kind == "durable" or None, **fields)
         self.code = {f"s{at}": {"method": step[0], "optional": step[1]} for at, step in enumerate(case.steps)}
@@ -110,6 +111,15 @@ class Order:
             self.give_up()
         return True
 
+    def decide(self, person: Person, form: dict[str, str]) -> None:
+        """Sends a form, and then corrects each value that the page offers to correct."""
+        person.send(form)
+        for (action, step), correction in person.choices(self.call.record).items():
+            if action == "correct":
+                person.send(correction | {"result" if "result" in correction else "refusal": "2"})
+                assert base64.b64decode(self.call.read(step)["outcome"]["body"]) == b"2", self.case
+                self.corrections += 1
+
     def finish(self, person: Person, chance: random.Random) -> None:
         """Does whatever the request says that it waits for."""
         for _ in range(12):
@@ -122,7 +132,7 @@ class Order:
                 offered = person.choices(self.call.record).items()
                 choices = [form for (action, _), form in offered if action not in ("stop", "correct")]
                 assert choices, (self.case, record)
-                person.send(chance.choice(choices))
+                self.decide(person, chance.choice(choices))
             else:
                 until(self.run, f"an attempt at {self.case}")
         raise AssertionError(f"{self.case} does not finish: {record}")
@@ -149,7 +159,7 @@ def test_each_offered_action_works_and_the_request_then_finishes(api: Api, box: 
     def play(seed: int) -> None:
         order, choice = orders[seed]
         if choice:
-            person.send(person.choices(order.call.record)[choice])
+            order.decide(person, person.choices(order.call.record)[choice])
         order.finish(person, random.Random(seed))
 
     with ThreadPoolExecutor(6) as pool:
@@ -166,6 +176,7 @@ def test_each_offered_action_works_and_the_request_then_finishes(api: Api, box: 
         assert f"Awaits a retry: {retried}\n" in table
         assert box.run("list", "--count").stdout.split()[-2] == str(held + finishing + retried)
         list(pool.map(play, range(len(orders))))
+    assert any(order.corrections for order, _ in orders)
     assert api.node.metric("semel_indeterminate") == api.node.metric("semel_held_requests") == 0
 
 

@@ -1,5 +1,6 @@
 """Every page, command and notification agrees with what generated functions really did, for each kind of token."""
 
+import itertools
 import json
 import os
 import random
@@ -218,16 +219,21 @@ def check_notification(node: Node, orders: list[Order]) -> None:
     assert f"{len(wanted)} requests need a person" in block and sorted(named) == wanted, text
 
 
+def start_with_tokens(box: Sandbox, tokens: dict[str, str], **operations: str) -> Node:
+    """A token covers all operations unless it is named in `operations`. Only `stranger` is not one of acme's."""
+    grants = [f'token = "{token("admin")}"\npermissions = ["cluster"]']
+    for name, permissions in tokens.items():
+        grant: dict[str, Any] = {"token": token(name), "tenant": "globex" if name == "stranger" else "acme"}
+        grant |= {"operations": operations.get(name, "*").split(), "permissions": permissions.split()}
+        grants.append("\n".join(f"{field} = {json.dumps(value)}" for field, value in grant.items()))
+    box.file("tokens.toml", "".join(f"[[token]]\n{grant}\n" for grant in grants))
+    return form([Node(box).start()])[0]
+
+
 class Scene:
     def __init__(self, box: Sandbox, seed: int) -> None:
-        grants = ['token = "%s"\npermissions = ["cluster"]' % token("admin")]
-        for name, permissions in TOKENS.items():
-            operations = ["order", "reserve"] if name == "narrow" else ["*"]
-            grant = {"token": token(name), "tenant": "acme", "operations": operations, "permissions": permissions.split()}
-            grants.append("\n".join(f"{field} = {json.dumps(value)}" for field, value in grant.items()))
-        box.file("tokens.toml", "".join(f"[[token]]\n{grant}\n" for grant in grants))
         box.file("RESULT_FILE", '"secret-verdict"')
-        [self.node] = form([Node(box).start()])
+        self.node = start_with_tokens(box, TOKENS, narrow="order reserve")
         self.box, self.seed, self.chance, self.api = box, seed, random.Random(seed), Api(self.node, token("app"))
         self.people = {name: Person(self.node, name) for name in TOKENS}
         self.shop = Shop(self.node.url, token("app"), box.dir, seed)
@@ -305,6 +311,44 @@ def test_all_places_agree_with_what_the_function_did(box: Sandbox, seed: int) ->
     scene.check(scene.orders)
     events = text_of(scene.people["auditor"].page("events", kind="resolved"))
     assert f"Part of order order={scene.orders[1].label}" in events
+
+
+def test_a_view_and_a_list_have_only_what_the_token_covers(box: Sandbox) -> None:
+    everything = TOKENS["app"]
+    tokens = {"app": everything, "outside": everything, "inside": everything, "stranger": everything, "caller": "claim"}
+    node = start_with_tokens(box, tokens, outside="checkout reserve", inside="payment capture")
+    app = Api(node, token("app"))
+    outer = Call(app, supports=["calls"], labels={"order": "order-label"})
+    outer.run("reserve")
+    inner = Call(app, "payment", labels={"card": "card-label"})
+    inner.fail_step("capture", may_have_acted=True)
+    inner.fail()
+    outer.fail_step("semel.call", may_have_acted=True, method="retry", link={"call": inner.record})
+    outer.fail()
+    words = {
+        outer: ["checkout", outer.key, "order-label", '"reserve'],
+        inner: ["payment", inner.key, "card-label", "capture"],
+    }
+
+    def seen(name: str) -> list[str]:
+        api, records = (
+            Api(node, token(name)),
+            [outer.record, outer.name_of("reserve"), inner.record, inner.name_of("capture")],
+        )
+        asked = itertools.product(records, [False, True])
+        answers = [api("describe", records=[one | {"tenant": "acme"}], detailed=detailed) for one, detailed in asked]
+        answers += [api("list", tenant="acme", **filters) for filters in ({}, {"needs_person": True})]
+        answers += [api("find", tenant="acme", text=label) for label in ("order-label", "card-label")]
+        assert any(view["events"] for one in answers for view in one.get("views", [])) == (
+            name not in ("caller", "stranger")
+        )
+        # A refusal may repeat what was asked for.
+        text = json.dumps([one for one in answers if "code" not in one])
+        assert "secret-cart" not in text and '"outcome": {' not in text
+        return [word for word in words[outer] + words[inner] if word in text]
+
+    assert seen("app") == seen("caller") == words[outer] + words[inner]
+    assert (seen("outside"), seen("inside"), seen("stranger")) == (words[outer], words[inner], [])
 
 
 @pytest.fixture

@@ -12,8 +12,8 @@ FOLDER = HERE / [*COMMITS.values()][-1]
 UNSTABLE_MEMBERS = ("index", "cursor")
 # The same position in a table, and the `exported_at` that follows a version in a CSV row.
 UNSTABLE_TEXT = re.compile(r"(?<=^index) +\d+$|(?<=\d,')\d{4}-[\d:.T-]+Z")
-# What differs on purpose, as the release's text and today's: `on_lapse = retake` now acts as `hold`. So the two
-# abandoned records that had it need a person. An error's type is a URN, and a call between attempts is `queued`.
+# What differs on purpose, as the release's text and today's: `on_lapse = retake` now acts as `hold`. An error's type is
+# a URN, and a call between attempts is `queued`. A refusal shows as one, and an inner call under its own name.
 # Empty this when you add a release.
 CHANGED = {
     "status late-call-due late-call-due --principal "
@@ -27,8 +27,23 @@ CHANGED = {
         "policy on lapse                 hold",
     ),
     "policy get --tenant globex --operation 'every field' --json": ('"on_lapse":"retake"', '"on_lapse":"hold"'),
-    "list --needs-person --operation late-progress-code --json": ('"held_requests":"130"', '"held_requests":"132"'),
+    "get 'POST /v1/charges' late-forgotten": ("index           3435", "index           3435\noutcome kind    unknown"),
+    "get order=late-call-declined --with-outcome": (
+        "has steps                       true",
+        "has steps                       true\noutcome kind                    refusal",
+    ),
+    "get payment=late-progress-nested-stopped": (
+        "semel.call  indeterminate  worker     no        sml_gkvmnh35msktpixwx6q3pv3qhdq6vvmsn53f7vtc",
+        "late-progress-nested-stopped-inner  stopped  sml_b6g756v2rrldc2us7uvw4enaivzrnty3eywptvio",
+    ),
 }
+# These lists have a row whose step `stock` was refused. The mark makes its column wider.
+WITH_REFUSED_STEP = (
+    "list --operation late-call-held",
+    "list --label order=late-call-due",
+    "list --label order=late-call-stopped --state indeterminate --all",
+    "find late-call-stopped",
+)
 # `get` now sums up a request with steps, and `--details` has its fields. The table of steps has other columns.
 SUMMED_UP = ("get order=", "get payment=")
 
@@ -51,10 +66,10 @@ def stable(lines):
 
 
 def without_step_table(lines):
-    """The lines before a table of steps or events, and the downstream keys in the table of steps."""
+    """The lines before a table of steps or events, and the names and downstream keys in the table of steps."""
     blank = (place for place, line in enumerate(lines) if not line and re.match("(STEP|AT) ", lines[place + 1]))
     end = next(blank, len(lines))
-    return stable(lines[:end]), re.findall(r"  (sml_\w+)", "\n".join(lines[end:]))
+    return stable(lines[:end]), re.findall(r"(?m)^(\S+) .*  (sml_\w+)", "\n".join(lines[end:]))
 
 
 def differences(command, released, current):
@@ -73,6 +88,13 @@ def test_piped_output_is_unchanged():
     released = json.loads((FOLDER / "cli-output.json").read_text())
     for command, (then, now) in CHANGED.items():
         released[command]["lines"] = "\n".join(released[command]["lines"]).replace(then, now, 1).split("\n")
+    for command in WITH_REFUSED_STEP:
+        headings, row = released[command]["lines"]
+        mark = " (refused)"
+        released[command]["lines"] = [
+            headings.replace("STEPS", "STEPS" + " " * len(mark)),
+            row.replace("stock", "stock" + mark),
+        ]
     for command in [one for one in released if one.startswith(SUMMED_UP) and "--json" not in one]:
         released[f"{command} --details"] = released.pop(command)
     current = outputs(FOLDER, released)
