@@ -57,7 +57,7 @@ def loss(site: Site, url: str, seconds: int, callers: int) -> None:
         seconds_taken, records = time.monotonic() - killed, restored.metric("semel_records")
         print(f"restore, until ready: {seconds_taken:.1f} s for {records:.0f} records")
     answers = restored.answers(acknowledged)
-    missing = [at for at, answer in zip(acknowledged.values(), answers) if answer != "completed"]
+    missing = [at for at, answer in zip(acknowledged.values(), answers, strict=False) if answer != "completed"]
     print(f"lost: {killed - min(missing, default=killed):.2f} s of acknowledged writes; {dict(Counter(answers))}")
     if set(answers) - {"completed", "indeterminate"}:
         sys.exit("an acknowledged write is neither completed nor indeterminate")

@@ -124,7 +124,7 @@ def measure(node: Node, rate: int, replay_s: int) -> tuple[int, list[list[int]]]
     while (elapsed := time.monotonic() - start) < 3 * evidence_s:
         records = [{"operation": "POST /v1/charges", "key": str(uuid.uuid4())} for _ in range(BATCH)]
         grants = node.batch("claim", [{"record": r, "request": {"order": r["key"]}, **options} for r in records])
-        owners = zip(records, grants)
+        owners = zip(records, grants, strict=False)
         node.batch("complete", [{"record": r, "fence": grant["fence"], "outcome": outcome()} for r, grant in owners])
         sent += BATCH
         if elapsed >= 2 * evidence_s:
@@ -144,7 +144,7 @@ def main() -> None:
     binaries, stop = [*args.binaries, args.binaries[-1]], threading.Event()
     with ThreadPoolExecutor(len(binaries) + 1) as pool, contextlib.ExitStack() as stack:
         roots = [Path(stack.enter_context(tempfile.TemporaryDirectory())) for _ in binaries]
-        nodes = [stack.enter_context(serve(binary, root)) for binary, root in zip(binaries, roots)]
+        nodes = [stack.enter_context(serve(binary, root)) for binary, root in zip(binaries, roots, strict=False)]
         snapshots = pool.submit(nodes[-1].snapshot_every, args.replay, stop)
         stack.callback(snapshots.result)
         stack.callback(stop.set)
@@ -153,9 +153,12 @@ def main() -> None:
     print("Bytes per record in the evidence window: mean (peak)")
     print("".join(f"{title:>14}" for title in ("records", *PARTS, "total", "ratio")))
     baseline = 0.0
-    for binary, (records, samples) in zip(binaries, results):
+    for binary, (records, samples) in zip(binaries, results, strict=False):
         totals = tuple(sum(sample) for sample in samples)
-        cells = [f"{statistics.mean(c) / records:.0f} ({max(c) / records:.0f})" for c in (*zip(*samples), totals)]
+        cells = [
+            f"{statistics.mean(c) / records:.0f} ({max(c) / records:.0f})"
+            for c in (*zip(*samples, strict=False), totals)
+        ]
         mean = statistics.mean(totals) / records
         baseline = baseline or mean
         print("".join(f"{cell:>14}" for cell in (records, *cells, f"{mean / baseline:.2f}")), binary)

@@ -106,7 +106,11 @@ class Connection(HTTPConnection):
     def claim(self, records: list[Any], **fields: Any) -> list[dict[str, Any]]:
         """Returns the record and the fence of each claim that was granted."""
         grants = self.each("claim", [CLAIM | fields | {"record": record} for record in records])
-        return [{"record": one, "fence": got["fence"]} for one, got in zip(records, grants) if got["answer"] == "new"]
+        return [
+            {"record": one, "fence": got["fence"]}
+            for one, got in zip(records, grants, strict=False)
+            if got["answer"] == "new"
+        ]
 
 
 def key(number: int) -> str:

@@ -66,20 +66,26 @@ def first_claim(kind: str, number: int) -> dict[str, Any]:
 def run_batch(node: kit.Node, kind: str, start: int) -> None:
     claims = [first_claim(kind, number) for number in range(start, start + BATCH)]
     grants = send(node, "claim", claims)
-    owners = [{"record": claim["record"], "fence": grant["fence"]} for claim, grant in zip(claims, grants)]
+    owners = [
+        {"record": claim["record"], "fence": grant["fence"]} for claim, grant in zip(claims, grants, strict=False)
+    ]
     results: list[Any] = [None] * BATCH
     for name in [] if kind == "plain" else STEPS:
         steps = [
             {member: claim[member] for member in ("fingerprints", "service", "lease_ms")}
             | {"record": {"operation": name, "key": grant["downstream_key"]}, "step_of": owner, "after": after}
             | STEPS[name]
-            for claim, grant, owner, after in zip(claims, grants, owners, results)
+            for claim, grant, owner, after in zip(claims, grants, owners, results, strict=False)
         ]
         results = [
             {"record": step["record"], "fence": grant["fence"], "outcome": an_id()}
-            for step, grant in zip(steps, send(node, "claim", steps))
+            for step, grant in zip(steps, send(node, "claim", steps), strict=False)
         ]
-    send(node, "complete", [owner | {"outcome": outcome(), "after": after} for owner, after in zip(owners, results)])
+    send(
+        node,
+        "complete",
+        [owner | {"outcome": outcome(), "after": after} for owner, after in zip(owners, results, strict=False)],
+    )
 
 
 def an_id() -> dict[str, Any]:

@@ -18,9 +18,8 @@ import pytest
 import requests
 import semel
 import stripe
-from kit import ROOT, Sandbox, start_dev, start_postgres, until
-
 from fake_stripe import KEY_LIFE_S, WEBHOOK_SECRET, FakeStripe, sign
+from kit import ROOT, Sandbox, start_dev, start_postgres, until
 
 HERE = Path(__file__).parent
 

@@ -31,7 +31,7 @@ def refund_tool(client: semel.Client, send: SendRefund) -> BaseTool:
                     wait_s=30,
                 )
                 return f"{'Already refunded' if done.replayed else 'Refunded'}: {done.value}"
-            except (semel.Expired, semel.NotStored):
+            except semel.Expired, semel.NotStored:
                 return "Already refunded."
             except semel.Conflict:
                 return "Refused: a refund of another amount was already requested for this order."

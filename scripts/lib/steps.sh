@@ -107,7 +107,7 @@ has() {
     case $1 in
     cargo-*) cargo "${1#cargo-}" --version ;;
     postgresql) scripts/with-postgres --available ;;
-    python3) python3 -c 'import sys; sys.exit(sys.version_info < (3, 11))' ;;
+    python3) python3 -c 'import sys; sys.exit(sys.version_info < (3, 15))' ;;
     python-packages) has python3 && python_packages ;;
     libsqlite3-dev) [[ -f /usr/include/sqlite3.h ]] ;;
     mysql-9) [[ -x $tools/mysql/bin/mysqld ]] ;;
@@ -135,7 +135,7 @@ remedy() {
     case $1 in
     cargo-fmt | cargo-clippy) echo "run \`rustup component add rustfmt clippy\`" ;;
     git | go | mvn | node | npm | python3)
-        echo "install it yourself: .ci/install expects Git, Go, Maven, Node and Python 3.11 or later" ;;
+        echo "install it yourself: .ci/install expects Git, Go, Maven, Node and Python 3.15 or later" ;;
     root | tmpfs-mounts) echo "run the tests as root, with the right to mount" ;;
     *-open-files) echo "raise the hard limit of open files (\`ulimit -Hn\`)" ;;
     *) echo "on Debian run \`${installer:-.ci/install}\`; elsewhere, that script names the packages" ;;

@@ -97,7 +97,7 @@ class Order:
             print(json.dumps([name, event]), file=trace)
 
     def events(self) -> dict[str, str]:
-        """The last event of the order, which has no name, and of each step, call and item, in the order of their start."""
+        """The last event of the order, which has no name, and of each step, call and item, in the order they began."""
         path = self.directory / f"order-{self.number}"
         return dict(map(json.loads, path.read_text().splitlines())) if path.exists() else {}
 
@@ -154,7 +154,7 @@ class Shop:
         if step.kind == "call":
             self._functions[step.name](order.number, "secret-argument", key=order.key, principal="ann")
         elif step.kind == "each":
-            fates = dict(zip(ITEMS, ["ok", step.fate, "declined", step.fate]))
+            fates = dict(zip(ITEMS, ["ok", step.fate, "declined", step.fate], strict=False))
             order.note(step.name, order.events().get(step.name, "open"))
             steps.each(step.name, lambda item, _: effect(order, f"{step.name}/{item}", fates[item])(), ITEMS, id=str)
             order.note(step.name, "ok")

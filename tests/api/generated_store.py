@@ -222,12 +222,15 @@ class Store:
         for start in range(0, count, BATCH_MAX):
             records = [self.new_record(f"backlog-{at % 5}") for at in range(min(BATCH_MAX, count - start))]
             grants = self.api.each("claim", (call | {"record": record} for record in records))
-            owners = [{"record": record, "fence": grant["fence"]} for record, grant in zip(records, grants)]
+            owners = [
+                {"record": record, "fence": grant["fence"]} for record, grant in zip(records, grants, strict=False)
+            ]
             names = [{"operation": "paid", "key": grant["downstream_key"]} for grant in grants[::3]]
             claims = (
-                claim | {"record": name, "on_failure": "retry", "step_of": of} for name, of in zip(names, owners[::3])
+                claim | {"record": name, "on_failure": "retry", "step_of": of}
+                for name, of in zip(names, owners[::3], strict=False)
             )
-            steps = zip(names, self.api.each("claim", claims))
+            steps = zip(names, self.api.each("claim", claims), strict=False)
             self.api.each(
                 "suspend", ({"record": name, "fence": one["fence"], "later_ms": DAY_MS} for name, one in steps)
             )

@@ -31,7 +31,7 @@ def test_held_requests_are_counted_by_operation_up_to_a_limit(box: Sandbox) -> N
 
     records = [{"operation": f"job-{at}", "key": "one"} for at in range(NAMED_MAX + 5)]
     grants = api("batch", items=[{"claim": {"record": one, "fingerprints": PRINTS}} for one in records])["items"]
-    owners = [{"record": one, "fence": grant["claim"]["fence"]} for one, grant in zip(records, grants)]
+    owners = [{"record": one, "fence": grant["claim"]["fence"]} for one, grant in zip(records, grants, strict=False)]
     api("batch", items=[{"suspend": owner} for owner in owners])
     until(lambda: sum(series().values()) == 6 + len(records), "all of them to be counted")
     assert len(series()) == NAMED_MAX + 1 and series().items() >= named.items()

@@ -79,7 +79,7 @@ class Order:
         fields: dict[str, Any] = {} if case.steps else {"steps": None, "on_failure": case.kind}
         self.call = call = Call(api, durable=case.kind == "durable" or None, **fields)
         self.code = {f"s{at}": {"method": step[0], "optional": step[1]} for at, step in enumerate(case.steps)}
-        for (name, options), (_, _, end) in zip(self.code.items(), case.steps):
+        for (name, options), (_, _, end) in zip(self.code.items(), case.steps, strict=False):
             call.run(name, **options) if end == "done" else call.fail_step(name, end == "lost", **options)
         if case.steps and case.steps[-1][1] and case.then != "diverges":
             call.finish()

@@ -390,7 +390,7 @@ def test_a_call_that_fails_on_a_verdict_gets_the_command_that_corrects_it(box: S
 
 def test_calls_that_wait_for_each_other_are_still_counted(box: Sandbox, api: Api) -> None:
     calls = [Call(api, supports=["calls"]) for _ in range(2)]
-    for call, other in zip(calls, reversed(calls)):
+    for call, other in zip(calls, reversed(calls), strict=False):
         call.fail_step("semel.call", may_have_acted=True, method="retry", link={"call": other.record})
     for call in calls:
         call.fail()

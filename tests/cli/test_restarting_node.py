@@ -9,7 +9,7 @@ def test_a_scheduled_command_outlasts_a_restart(box):
     node = start_dev(box).kill()
     box.env["SEMEL_ENDPOINT"] = node.url
     waiting = [box.spawn(name, SEMEL, name, "--timeout=5m", *rest) for name, *rest in COMMANDS]
-    for (name, *rest), process in zip(COMMANDS, waiting):
+    for (name, *rest), process in zip(COMMANDS, waiting, strict=False):
         assert "refused" in box.run(name, "--timeout=1s", *rest, status=3).stderr
         assert process.poll() is None
     assert not (box.dir / "ran").exists()

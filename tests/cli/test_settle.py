@@ -60,9 +60,9 @@ class Queue:
         }
         keys = [claim["downstream_key"] + f"/{n}" * (sent + held > 1) for n in range(sent + held)]
         fences = [self.call("claim", key, "mail", **options)["fence"] for key in keys]
-        for key, fence in zip(keys[:sent], fences):
+        for key, fence in zip(keys[:sent], fences, strict=False):
             self.call("complete", key, "mail", fence=fence, outcome={"status": 0})
-        for key, fence in zip(keys[sent:], fences[sent:]):
+        for key, fence in zip(keys[sent:], fences[sent:], strict=False):
             self.call("suspend", key, "mail", fence=fence, in_flight=True)
         self.call("suspend", *name, fence=claim["fence"])
         return keys[sent:]
@@ -85,7 +85,10 @@ class Queue:
             claims = self.batch(
                 "claim", [{"record": name, "attempt_id": str(uuid.uuid4()), **options} for name in names]
             )
-            self.batch("suspend", [{"record": name, "fence": claim["fence"]} for name, claim in zip(names, claims)])
+            self.batch(
+                "suspend",
+                [{"record": name, "fence": claim["fence"]} for name, claim in zip(names, claims, strict=False)],
+            )
             keys += [claim["downstream_key"] for claim in claims]
         return keys
 

@@ -47,7 +47,7 @@ def within(want, got, at="answer"):
             within(value, got[name], f"{at}.{name}")
     elif isinstance(want, list) and isinstance(got, list):
         need(len(want) == len(got), f"{at}: expected {len(want)} items, got {len(got)}")
-        for i, (one, other) in enumerate(zip(want, got)):
+        for i, (one, other) in enumerate(zip(want, got, strict=False)):
             within(one, other, f"{at}[{i}]")
     else:
         need(want == got, f"{at}: expected {want!r:.200}, got {got!r:.200}")

@@ -4,11 +4,11 @@ import functools
 import json
 import re
 import shutil
+import tomllib
 from contextlib import ExitStack
 from datetime import UTC, datetime
 
 import pytest
-import tomllib
 from clusters import (
     CONTINUOUS,
     RESEND,

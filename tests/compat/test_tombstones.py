@@ -41,7 +41,7 @@ def claim_all(node, count):
     claims = [{"record": record, "request": record["key"], "replay_s": 1} for record in records]
     reports = [
         {"record": record, "fence": answer["fence"], "outcome": {"status": 201, "body": b64(os.urandom(BODY_BYTES))}}
-        for record, answer in zip(records, batch(node, "claim", claims))
+        for record, answer in zip(records, batch(node, "claim", claims), strict=False)
     ]
     return claims, reports
 

@@ -203,7 +203,7 @@ def calls_in_one_request():
     def checkout(environ):
         cards = [{"record": {"operation": card, "key": environ["key"]}} for card in "abc"]
         claims = call("claim", [card | {"request": 1, "on_failure": "resend", "resend_for_s": DAY_S} for card in cards])
-        granted = [(card, claim) for card, claim in zip(cards, claims) if claim["answer"] == "new"]
+        granted = [(card, claim) for card, claim in zip(cards, claims, strict=False) if claim["answer"] == "new"]
         for _, claim in granted:
             charge(claim["downstream_key"])
         if granted:

@@ -150,7 +150,7 @@ class Pod:
             return (
                 fetch(self.container.address, port, target["path"], tls=tls, timeout=probe["timeoutSeconds"])[0] < 400
             )
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return False
 
     def report(self, phase, ready=False):

@@ -127,7 +127,10 @@ def metrics() -> str:
         source = (ROOT / path).read_text("utf-8")
         body = source.partition("metrics! {\n")[2].partition("\n}\n")[0]
         first, *groups = re.split(r"\n\n +// (.*)\.\n", body)
-        sections = [(f"## {title}", first), *((f"### {name}", text) for name, text in zip(groups[::2], groups[1::2]))]
+        sections = [
+            (f"## {title}", first),
+            *((f"### {name}", text) for name, text in zip(groups[::2], groups[1::2], strict=False)),
+        ]
         for name, declarations in sections:
             page += f"\n{name}\n\n" + table("Metric", "Type", "Labels", "Meaning")
             page += "".join(metric_rows(source, declarations))

@@ -22,7 +22,7 @@ def doc_tests(source: Path) -> list[str]:
 def table(text: str, first_column: str) -> list[dict[str, str]]:
     lines = text[text.index(f"| {first_column} |") :].partition("\n\n")[0].splitlines()
     columns, _, *rows = ([cell.strip() for cell in line.strip("|").split("|")] for line in lines)
-    return [dict(zip(columns, row)) for row in rows]
+    return [dict(zip(columns, row, strict=False)) for row in rows]
 
 
 class Manual(unittest.TestCase):

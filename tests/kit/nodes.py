@@ -7,13 +7,12 @@ import functools
 import json
 import re
 import secrets
+import tomllib
 import uuid
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Self, TypeVar
-
-import tomllib
 
 from .sandbox import SEMEL, Sandbox
 from .waiting import WAIT_S, until

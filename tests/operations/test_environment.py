@@ -4,9 +4,9 @@ import json
 import re
 import socket
 import ssl
+import tomllib
 
 import pytest
-import tomllib
 from deployment import Node, tls_variables
 from kit import ROOT, WAIT_S
 

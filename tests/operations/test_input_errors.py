@@ -2,11 +2,11 @@
 
 import json
 import random
+import tomllib
 from contextlib import closing
 from http.client import HTTPConnection
 
 import pytest
-import tomllib
 from deployment import Node
 from kit import WAIT_S, start_dev
 

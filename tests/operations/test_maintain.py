@@ -84,7 +84,7 @@ def test_a_message_names_the_requests_that_were_held_last(box):
         return "15 requests need" in done.stdout and (box.dir / "inbox").read_text()
 
     text = eventually(message)
-    names, reasons = zip(*re.findall(r"(?m)^  (\w+: .*?): (.*)", text))
+    names, reasons = zip(*re.findall(r"(?m)^  (\w+: .*?): (.*)", text), strict=False)
     assert len(names) == 10 and names[0] == "acme: pay order=mailed" and reasons[0].endswith("`mail`: no such address")
     assert {"globex: pay no-label", *(f"acme: pay order={number}" for number in range(5, 12))} < set(names)
     assert not [part for part in ("cart-", "goes-on", "sml_", "\n~", token("acme")) if part in text]

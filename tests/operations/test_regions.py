@@ -3,9 +3,9 @@
 import random
 import shutil
 import time
+import tomllib
 
 import pytest
-import tomllib
 from kit import SEMEL, WAIT_S, leader_of, token, until
 from kit.regions import Regions
 

@@ -4,9 +4,9 @@ import base64
 import functools
 import re
 import shlex
+import tomllib
 
 import pytest
-import tomllib
 from kit import S3_SECRET, SEMEL, Ledger, request, s3_variables, start_dev, start_proxy
 
 HOSTS = ["--hosts=a.example,b.example,c.example"]

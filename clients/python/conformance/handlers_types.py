@@ -122,7 +122,7 @@ def build(value: Value, declared: Type) -> Any:
     if kind in ("map", "counter"):
         return COLLECTIONS[kind]({build(key, parts[0]): build(item, parts[1]) for key, item in content})
     if kind in COLLECTIONS:
-        return COLLECTIONS[kind](map(build, content, parts if kind == "tuple" else parts * len(content)))
+        return COLLECTIONS[kind](map(build, content, parts if kind == "tuple" else parts * len(content), strict=False))
     return annotation(declared)(**members(value, declared))
 
 

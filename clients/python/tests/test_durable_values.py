@@ -163,7 +163,7 @@ def call(case):
         found = names.identify([case["operation"], *case["formerly"]], case["key"], case["principal"], None)
     except ConfigurationError as error:
         return {"invalid": error.code}
-    return dict(zip(("record", "formerly"), found))
+    return dict(zip(("record", "formerly"), found, strict=False))
 
 
 def arguments(case):

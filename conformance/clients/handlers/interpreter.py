@@ -106,7 +106,7 @@ class _Interpreter:
         lanes = [Lane(lane.process) for _ in node.blocks]
         starts = [lane.process.event(inner.id) for inner in lanes]
         joined = lane.order("fork", lanes=[inner.id for inner in lanes])
-        for own in await asyncio.gather(*map(follow, node.blocks, lanes, starts)):
+        for own in await asyncio.gather(*map(follow, node.blocks, lanes, starts, strict=False)):
             view.update(own)
         _raise_failure(lane, await joined)
 

@@ -129,7 +129,7 @@ class Driver:
             log.debug("%s ← %s", self.name, line.decode(errors="replace").rstrip())
             try:
                 event = dict(json.loads(line))
-            except (ValueError, TypeError):
+            except ValueError, TypeError:
                 reason = f"printed a line that is not a JSON object: {line!r}"
                 break
             self._events[event.get("id", "")].put_nowait(event)

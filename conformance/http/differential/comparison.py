@@ -95,8 +95,8 @@ class Comparison:
         answers, transcript = self._perform(steps), self._trial.transcript
         while True:
             requests = [as_presented(entry.name, request) for entry, request in steps]
-            pairs = list(zip(views(requests, answers), self._reference(requests)))
-            for (entry, request), (found, expected) in zip(steps, pairs):
+            pairs = list(zip(views(requests, answers), self._reference(requests), strict=False))
+            for (entry, request), (found, expected) in zip(steps, pairs, strict=False):
                 if entry.name == "axum":
                     drop_learned_grant(request, found, expected)
             index = next((index for index, (found, expected) in enumerate(pairs) if found != expected), None)

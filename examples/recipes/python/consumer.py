@@ -24,7 +24,7 @@ def handle(redis: Redis, entry: str, message: dict[Any, Any]) -> None:
     try:
         user = message["user"]
         checkout(user, message["item"], message["card"], key=message["id"], principal=user)
-    except (semel.Declined, semel.Expired):
+    except semel.Declined, semel.Expired:
         pass  # The message has been handled.
     except Exception as error:
         log.exception("entry %s is not handled", entry)

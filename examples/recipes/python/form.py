@@ -31,7 +31,7 @@ def order(request: HttpRequest) -> HttpResponse:
             return redirect("thanks", checkout(user, data["item"], data["card"], key=str(data["key"]), principal=user))
         except semel.Declined:  # That is final, so another card needs a form with a new key.
             form, notice = OrderForm(initial={"item": data["item"]}), "Your card was declined."
-        except (semel.Conflict, semel.Expired):
+        except semel.Conflict, semel.Expired:
             form, notice = OrderForm(), "You have sent this form before. Check your orders before you order again."
         except semel.SemelError:  # The order may exist, so the form keeps its key.
             log.exception("an order is not confirmed")

@@ -21,7 +21,7 @@ def carrier(request: HttpRequest) -> HttpResponse:
     event = json.loads(request.body)
     try:
         parcel_shipped(event["user"], event["parcel"], key=event["id"], principal="carrier")
-    except (semel.Declined, semel.Expired):
+    except semel.Declined, semel.Expired:
         pass  # The event has been handled, and another delivery would change nothing.
     except semel.SemelError as error:
         log.exception("an event is not handled")

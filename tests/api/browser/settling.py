@@ -22,7 +22,7 @@ def fill(bank, count):
         ]
         items = [{"claim": {"record": name, "request": {}, "service": "shop", "lease_ms": 600_000}} for name in names]
         claims = [item["claim"] for item in bank.ask(f"{bank.node}/v1/batch", {"items": items})["items"]]
-        ends = zip(names, claims, kinds)
+        ends = zip(names, claims, kinds, strict=False)
         items = [
             {"suspend": {"record": name, "fence": claim["fence"], "reason": kind[1]}} for name, claim, kind in ends
         ]
@@ -57,7 +57,7 @@ def check_overview(bank, count, shots, faint):
         bank.claim(key, operation)
     bank.open("overview")
     after = [int(text.replace(",", "")) for text in bank.texts(".legend strong")]
-    assert [new - old for old, new in zip(before, after)] == [1, 2, 3], (before, after)
+    assert [new - old for old, new in zip(before, after, strict=False)] == [1, 2, 3], (before, after)
     assert bank.texts("rect[data-series=refused]")
     look(bank, shots, "overview", faint)
 

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import re
+import tomllib
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-import tomllib
 from kit import ROOT
 from kit.releases import COMMITS, extract_release
 

@@ -7,8 +7,8 @@ import os
 import re
 import shlex
 import shutil
-
 import tomllib
+
 from kit import ROOT, SEMEL, Sandbox, need_tools, start_dev
 from manual import Page
 

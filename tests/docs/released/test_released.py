@@ -37,7 +37,7 @@ def test_a_listed_example_fails_without_its_step(tmp_path, listed):
         try:
             with Sandbox(tmp_path / check.__name__) as box:
                 run_check(box, check, manual, listed.page)
-        except (AssertionError, subprocess.CalledProcessError):
+        except AssertionError, subprocess.CalledProcessError:
             return
     pytest.fail(f"{listed.example} works as it was written, so take it out of breaks.toml")
 

@@ -36,7 +36,7 @@ class Drill:
         self.site, self.shops = site, shops
 
     async def each(self, action, *arguments):
-        return await gather(*map(action, self.shops, *arguments))
+        return await gather(*map(action, self.shops, *arguments, strict=False))
 
     async def new_orders(self, count=3):
         return await self.each(lambda shop: shop.new_orders(count))

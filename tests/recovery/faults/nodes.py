@@ -61,7 +61,9 @@ class Cluster:
 
     def resolve(self, targets):
         """Points the nodes' names at these nodes' IPs."""
-        (self.root / "hosts").write_text("".join(f"{to.ip} {node.host}\n" for node, to in zip(self.nodes, targets)))
+        (self.root / "hosts").write_text(
+            "".join(f"{to.ip} {node.host}\n" for node, to in zip(self.nodes, targets, strict=False))
+        )
 
     def init(self):
         return ["init", "--wait", "--json", *(f"--node={node.member}" for node in self.nodes)]

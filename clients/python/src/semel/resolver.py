@@ -190,7 +190,7 @@ class Resolver:
             return _error(401, "missing, wrong or outdated webhook-signature; check the secret and the clocks")
         try:
             question = Question.of_wire(json.loads(body))
-        except (ValueError, LookupError, TypeError, AttributeError, OverflowError, RecursionError):
+        except ValueError, LookupError, TypeError, AttributeError, OverflowError, RecursionError:
             return _error(400, "the body is not a resolver request from Semel")
         try:
             verdict = await resolved(ask(question))

@@ -72,7 +72,7 @@ async def claim_key(
             # Only now, so that other claims don't pay for the lookup.
             options["formerly"] = [*identities, *with_former_request(named, renamed, prints(former))]
             answer = await resolved(records.claim(named, **options))
-    except (TypeError, ValueError):  # Bad arguments: nothing was sent.
+    except TypeError, ValueError:  # Bad arguments: nothing was sent.
         raise
     except BaseException as error:
         client._telemetry.emit("run", "run", named.get("operation"), code_of(error), clock.started_at)

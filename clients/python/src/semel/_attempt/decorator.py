@@ -101,7 +101,7 @@ def _apply(
     """Calls a `key` or `request` function with the call as written, or else in a spelling that it accepts."""
     try:
         return function(*args, **kwargs)
-    except (TypeError, LookupError):
+    except TypeError, LookupError:
         if bound is not None:
             with contextlib.suppress(TypeError, LookupError):
                 return function(*bound.args, **bound.kwargs)

@@ -142,7 +142,7 @@ def send_batch(client: ClaimSession, commands: list[Answer], limit_s: float) -> 
             break
         time.sleep(pause)
         try:
-            for at, answer in zip(again, call([commands[at] for at in again])):
+            for at, answer in zip(again, call([commands[at] for at in again]), strict=False):
                 answers[at] = answer
         except SemelError:
             break  # The items that succeeded still need their report.
@@ -186,7 +186,7 @@ class Batch:
         group = list(itertools.takewhile(lambda row: row.may_begin_ahead, self.items[:size])) or [item]
         answers = self._report(ended, *(row.command("begin", {}) for row in group))
         self._has_failed, self._begun_at = False, time.time()
-        self._begun = {row for row, answer in zip(group, answers) if "refused" not in answer}
+        self._begun = {row for row, answer in zip(group, answers, strict=False) if "refused" not in answer}
         if item not in self._begun and not isinstance(error := refused(answers[0]["refused"]), OwnershipLost):
             raise error
         return item in self._begun and self.is_live
@@ -215,10 +215,10 @@ class Batch:
             self._prove(items, answers)
             unsent = [
                 item
-                for item, answer in zip(items, answers)
+                for item, answer in zip(items, answers, strict=False)
                 if "refused" in answer and not is_final(refused(answer["refused"]))
             ]
-            for item, answer in zip(items, answers):
+            for item, answer in zip(items, answers, strict=False):
                 # A refused release or suspend is safe: the lease expires instead.
                 if "refused" in answer and item.report[0] == "complete":
                     raise refused(answer["refused"])
@@ -246,7 +246,9 @@ class Batch:
             if (proof := proof_of(item.grant))
         }
         if again:
-            for at, answer in zip(again, send_batch(self._client, list(again.values()), self._client.report_s)):
+            for at, answer in zip(
+                again, send_batch(self._client, list(again.values()), self._client.report_s), strict=False
+            ):
                 answers[at] = answer
 
     def _log_fields(self) -> list[str]:
@@ -397,7 +399,7 @@ class Importer:
         sent = [self._claim(item) for item in items]
         answers = send_batch(self.client, [{"claim": body} for body in sent], self.client.deadline_s)
         owned, leases_ms, failure = [], [], None
-        for item, body, answer in zip(items, sent, answers):
+        for item, body, answer in zip(items, sent, answers, strict=False):
             claim = answer.get("claim")
             item.record, item.detail = located(item.claimed, claim or {}), ""
             if claim is None:

@@ -47,7 +47,7 @@ class Arguments:
     def keep(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> tuple[str, Fingerprint, dict[str, Any]]:
         """Also returns what `restore` would, for the caller's own attempt."""
         if self._is_positional and not kwargs and len(args) == len(self._defaults):
-            values = dict(zip(self._defaults, args))
+            values = dict(zip(self._defaults, args, strict=False))
         else:
             values = {**self._defaults, **self._signature.bind(*args, **kwargs).arguments}
         for with_notes in (True, False):
@@ -223,7 +223,11 @@ def _lacked(stored: Any, known: Any) -> str | None:
         known = {name if isinstance(name, str) else json_text(name): item for name, item in known.items()}
         found = [_lacked(item, known[name]) if name in known else name or '""' for name, item in stored.items()]
     else:
-        found = list(map(_lacked, stored, known)) if isinstance(stored, list) and isinstance(known, list) else []
+        found = (
+            list(map(_lacked, stored, known, strict=False))
+            if isinstance(stored, list) and isinstance(known, list)
+            else []
+        )
     return next(filter(None, found), None)
 
 
@@ -232,7 +236,7 @@ def _with_stored(now: Any, stored: Any) -> Any:
     if isinstance(now, dict) and isinstance(stored, dict):
         return {name: _with_stored(item, stored.get(name, item)) for name, item in now.items()}
     if isinstance(now, list) and isinstance(stored, list) and len(now) == len(stored):
-        return list(map(_with_stored, now, stored))
+        return list(map(_with_stored, now, stored, strict=False))
     return stored if type(now) is type(stored) else now
 
 
@@ -247,7 +251,7 @@ def _says_the_same(plain: Any, note: Note, own: Any) -> bool:
         return isinstance(plain, list) and sorted(plain, key=json.dumps) == to_json(own)
     if isinstance(own, (list, tuple)):
         is_alike = isinstance(plain, list) and len(plain) == len(own)
-        return is_alike and all(map(_says_the_same, plain, item_notes(note, len(own)), own))
+        return is_alike and all(map(_says_the_same, plain, item_notes(note, len(own)), own, strict=False))
     if isinstance(own, Mapping):
         is_alike = isinstance(plain, dict) and list(plain) == list(json.loads(dumps(own)))
         return is_alike and _says_the_same(list(plain.values()), note and note.get("values"), list(own.values()))

@@ -119,7 +119,7 @@ class Engine:
                         if self._buffered + len(chunk) > self.settings.buffer_bytes_max:
                             raise Problem(rules.PROBLEM_BUFFER_FULL)
                         self._buffered += body.write(chunk)
-            except (EOFError, OSError):
+            except EOFError, OSError:
                 raise Problem(rules.PROBLEM_BODY_INCOMPLETE) from None
             with continuing(incoming.decoded.headers):
                 yield body.getvalue()

@@ -62,7 +62,7 @@ def wsgi_headers(environ: Mapping[str, Any]) -> dict[str, str]:
 def content_length(headers: Mapping[str, str]) -> int | None:
     try:
         return max(0, int(headers["content-length"]))
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return None
 
 

@@ -33,7 +33,7 @@ def decode(plain: Any, shape: Any) -> Any:
         return COLLECTIONS[tag]([decode(item, next(shapes)) for item in plain])
     if tag in ("dict", "json-keys"):
         keys = [key if tag == "dict" else json.loads(key) for key in plain]
-        return dict(zip(decode(keys, shape[2]), decode(list(plain.values()), inner)))
+        return dict(zip(decode(keys, shape[2]), decode(list(plain.values()), inner), strict=False))
     kind, content = _find(shape[2]), decode(plain, inner)
     if tag == "enum" and issubclass(kind, enum.Enum):
         return kind(content)

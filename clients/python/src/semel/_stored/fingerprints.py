@@ -162,7 +162,7 @@ def _normalize(value: Any, depth: int, omit: _Omissions | None = None) -> Any:
         names = [key if isinstance(key, str) else canonical(key) for key in keys]
         if len(set(names)) != len(names):
             raise FingerprintError("two dictionary keys have the same JSON form")
-        plain = {name: _normalize(item, depth, omit) for name, item in zip(names, fields.values())}
+        plain = {name: _normalize(item, depth, omit) for name, item in zip(names, fields.values(), strict=False)}
         return (
             _without_empty(type(value), plain, omit)
             if omit and omit.of_empty and not isinstance(value, Mapping)

@@ -89,7 +89,7 @@ def _needs_shape(part: Any) -> bool:
 def _plain_json(value: Any) -> bytes | None:
     try:
         body = _dumps(value)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return None
     return None if contains(value, _needs_shape) else body
 

@@ -25,7 +25,7 @@ def _is_refusal(data: bytes) -> bool:
     """Whether it is an error from a node, and not from something in front of it."""
     try:
         problem = json.loads(data)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
     return isinstance(problem, dict) and "code" in problem and "effect" in problem
 
@@ -70,7 +70,7 @@ class Group:
         if status == 200:
             try:
                 replies = parse_lines(headers, data, len(self._sent))
-            except (ValueError, RecursionError):
+            except ValueError, RecursionError:
                 self.node.sharing.pause()
                 self._nodes.failed(self.node)
                 raise Lost(self.node.endpoint, "the response to a shared request is malformed") from None
@@ -79,7 +79,7 @@ class Group:
         else:  # A gateway that does not know the route.
             self.node.sharing.pause()
             replies = [None] * len(self._sent)
-        for call, reply in zip(self._sent, replies):
+        for call, reply in zip(self._sent, replies, strict=False):
             call.result = reply
             if reply is None:
                 call.sent_at = None

@@ -19,7 +19,7 @@ class Tries:
         try:
             answer = post(*args)
             return answer if type(answer) is dict else await resolved(answer)
-        except (TypeError, ValueError, ClusterChanged):  # Not sent, or not to this client's cluster.
+        except TypeError, ValueError, ClusterChanged:  # Not sent, or not to this client's cluster.
             raise
         except BaseException as error:
             was_held = vars(error).pop(NOT_SENT, False)

@@ -178,9 +178,9 @@ def is_same(value: Any, copy: Any, *, in_type: bool) -> bool:
     if in_type and type(value) is not type(copy):
         return False
     if isinstance(value, Mapping):
-        parts: Any = zip(value.items(), copy.items())
+        parts: Any = zip(value.items(), copy.items(), strict=False)
     elif isinstance(value, (list, tuple, collections.deque)):
-        parts = zip(value, copy)
+        parts = zip(value, copy, strict=False)
     elif (fields := fields_of(value)) is not None:
         parts = [(item, getattr(copy, name)) for name, item in fields.items()]
     elif type(value) is type(copy) and (converter := converter_of(type(value))):
@@ -196,7 +196,7 @@ def _mapping(value: Mapping[Any, Any]) -> tuple[Any, Any]:
     keys, key_shape = encode(list(value))
     items, item_shape = encode(list(value.values()))
     textual = all(isinstance(key, str) for key in keys)
-    plain = dict(zip(keys if textual else map(json.dumps, keys), items))
+    plain = dict(zip(keys if textual else map(json.dumps, keys), items, strict=False))
     if len(plain) != len(value):
         raise TypeError("two dictionary keys have the same JSON form")
     if textual and not key_shape and not item_shape:

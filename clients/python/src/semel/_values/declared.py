@@ -45,7 +45,9 @@ def from_json(plain: Any, declared: Any, note: Note = None) -> Any:
             return plain
     elif kind in DECLARED_ARRAYS:
         if isinstance(plain, list) and len(each := item_types(kind, parts, len(plain))) == len(plain):
-            return _array(DECLARED_ARRAYS[kind], map(from_json, plain, each, item_notes(note, len(plain))))
+            return _array(
+                DECLARED_ARRAYS[kind], map(from_json, plain, each, item_notes(note, len(plain)), strict=False)
+            )
     elif kind in DECLARED_MAPPINGS:
         names, items = (*parts, Any, Any)[:2]
         pairs = {_key(name, names, own): from_json(item, items, its) for name, own, item, its in _entries(plain, note)}
@@ -62,7 +64,7 @@ def from_note(plain: Any, note: Note) -> Any:
     if note["type"] in SCALARS:
         return scalar_of(plain, note)
     if note["type"] in ARRAYS and "class" not in note:
-        return _array(ARRAYS[note["type"]], map(from_note, plain, item_notes(note, len(plain))))
+        return _array(ARRAYS[note["type"]], map(from_note, plain, item_notes(note, len(plain)), strict=False))
     if note["type"] not in MAPPINGS:
         raise Misfit("expected a standard type")
     key_of: Any = json.loads if "parsed" in note else str
@@ -81,7 +83,7 @@ def _array(kind: Any, items: abc.Iterable[Any]) -> Any:
 def _entries(plain: Any, note: Note) -> abc.Iterator[tuple[str, Note, Any, Note]]:
     """Each key and each value, followed by its note."""
     keys, values = (item_notes(note and note.get(part), len(plain)) for part in ("keys", "values"))
-    return zip(plain, keys, plain.values(), values)
+    return zip(plain, keys, plain.values(), values, strict=False)
 
 
 def _mapping(pairs: dict[Any, Any], note: Note, declared: Any = dict) -> Any:
@@ -94,7 +96,7 @@ def _mapping(pairs: dict[Any, Any], note: Note, declared: Any = dict) -> Any:
 def _key(name: str, declared: Any, note: Note) -> Any:
     try:
         return from_json(name, declared, note)
-    except (TypeError, ValueError, KeyError):
+    except TypeError, ValueError, KeyError:
         return from_json(json.loads(name), declared, note)
 
 
@@ -132,7 +134,7 @@ def _instance(plain: Any, kind: Any, note: Note) -> Any:
         return converter.restore(plain)
     hints = {name: one.declared for name, one in layout.fields.items()} if layout else typing.get_type_hints(kind)
     if is_named_tuple(kind):
-        items = list(map(from_json, plain, hints.values(), item_notes(note, len(plain))))
+        items = list(map(from_json, plain, hints.values(), item_notes(note, len(plain)), strict=False))
         is_whole = note and note.get("class") == kind.__name__ and len(items) == len(hints)
         return kind._make(items) if is_whole else kind(*items)
     if not issubclass(kind, dict):
@@ -257,7 +259,7 @@ def _exact(plain: Any, declared: Any, note: Note) -> Any:
         (kind,) = kinds
         return kind(plain) if note["type"] == "class" else _instance(plain, kind, note)
     if note["type"] in ARRAYS:
-        items = zip(plain, item_notes(note, len(plain)))
+        items = zip(plain, item_notes(note, len(plain)), strict=False)
         return _array(ARRAYS[note["type"]], (_exact(item, declared, its) for item, its in items))
     if note["type"] in MAPPINGS:
         pairs = {

@@ -65,7 +65,7 @@ layout_of: Callable[[type], Layout | None] = functools.lru_cache(CLASSES_MAX)(_l
 def _hints(kind: Any) -> dict[str, Any]:
     try:
         hints = typing.get_type_hints(kind)
-    except (NameError, TypeError):  # Only a note can restore a field whose type stays a string.
+    except NameError, TypeError:  # Only a note can restore a field whose type stays a string.
         hints = {name: one for base in kind.__mro__[::-1] for name, one in getattr(base, "__annotations__", {}).items()}
     names = [one.name for one in dataclasses.fields(kind)] if dataclasses.is_dataclass(kind) else hints
     return {name: hints.get(name, Any) for name in (kind._fields if is_named_tuple(kind) else names)}

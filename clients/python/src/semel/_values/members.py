@@ -39,7 +39,7 @@ class Members:
             self.unknown |= best.unknown
             self._items |= best._items
         elif kind in DECLARED_ARRAYS and isinstance(plain, list):
-            for item, part in zip(plain, item_types(kind, parts, len(plain))):
+            for item, part in zip(plain, item_types(kind, parts, len(plain)), strict=False):
                 self._add(item, part, path)
         elif kind in DECLARED_MAPPINGS and isinstance(plain, dict):
             for item in plain.values() if len(parts) == 2 else ():

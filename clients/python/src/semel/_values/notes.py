@@ -143,14 +143,14 @@ class Writer:
             note["class"] = type(value).__name__
         elif getattr(value, "maxlen", None) is not None:
             raise Opaque
-        notes = [self.note(*pair, in_model) for pair in zip(items, plain)]
+        notes = [self.note(*pair, in_model) for pair in zip(items, plain, strict=False)]
         if not any(notes):
             return None if tag == "list" else note
         if notes.count(notes[0]) == len(notes):
             return {**note, "items": notes[:1]}
         places: dict[str, int] = {}
         which = [places.setdefault(json_text(one), len(places)) for one in notes]
-        return {**note, "items": list(dict(zip(which, notes)).values()), "which": which}
+        return {**note, "items": list(dict(zip(which, notes, strict=False)).values()), "which": which}
 
     def _mapping(self, value: Any, plain: Any, in_model: bool) -> Note:
         _require(isinstance(plain, dict) and (not in_model or type(value) in MAPPINGS.values()))

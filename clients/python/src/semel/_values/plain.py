@@ -130,7 +130,11 @@ def survives(value: Any, copy: Any) -> bool:
     if isinstance(value, Mapping):
         return isinstance(copy, Mapping) and survives(list(value.items()), list(copy.items()))
     if isinstance(value, (list, tuple)):
-        return isinstance(copy, (list, tuple)) and len(value) == len(copy) and all(map(survives, value, copy))
+        return (
+            isinstance(copy, (list, tuple))
+            and len(value) == len(copy)
+            and all(map(survives, value, copy, strict=False))
+        )
     if (fields := fields_of(value)) is not None:
         is_alike = type(value) is type(copy) and hidden_inputs(value) == hidden_inputs(copy)
         return is_alike and all(survives(item, getattr(copy, name)) for name, item in fields.items())

@@ -28,6 +28,6 @@ def to_wire(moment: datetime | float) -> str | None:
     """In UTC, rounded down to milliseconds. A number is Unix seconds. None before 1970 or after 9999."""
     try:
         utc = moment.astimezone(timezone.utc) if isinstance(moment, datetime) else _EPOCH + timedelta(seconds=moment)
-    except (OverflowError, ValueError):
+    except OverflowError, ValueError:
         return None
     return utc.isoformat(timespec="milliseconds").replace("+00:00", "Z") if utc >= _EPOCH else None

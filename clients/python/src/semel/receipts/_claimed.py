@@ -235,7 +235,7 @@ def _from_headers(sent: dict[str, str]) -> Attempt:
     try:
         fingerprint = Fingerprint(SCHEME, bytes.fromhex(sent["semel-fingerprint"]))
         return Attempt(sent["semel-downstream-key"], int(sent["semel-fence"]), [fingerprint])
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         raise ConfigurationError(
             "Semel-Downstream-Key, Semel-Fence or Semel-Fingerprint is missing or malformed; "
             "send the request through `semel proxy` with an idempotency key"

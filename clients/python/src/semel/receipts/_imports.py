@@ -26,7 +26,7 @@ def _attempts_of(receipts: ReceiptProtocol[Any], items: list[Item]) -> list[Atte
     attempts = {item: Attempt(item.downstream_key, int(item.fence), item.fingerprints) for item in items}
     if again := [item for item in items if item.grant.get("recovering") and before_added_fields(item.fingerprints)]:
         answers = receipts._client.records.batch({"get": {"record": item.record}} for item in again)
-        for item, answer in zip(again, answers):
+        for item, answer in zip(again, answers, strict=False):
             if "refused" in answer:
                 raise refused(answer["refused"])
             attempts[item] = attempts[item].with_record(answer["get"])

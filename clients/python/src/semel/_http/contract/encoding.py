@@ -65,7 +65,7 @@ def read_body(headers: Headers, raw: bytes, bytes_max: int) -> Body:
         return Body(raw, _decode(codings(headers), raw, bytes_max))
     except _TooLarge:
         raise Problem(rules.PROBLEM_DECODED_TOO_LARGE, bytes_max) from None
-    except (ValueError, zlib.error):
+    except ValueError, zlib.error:
         return Body(raw, None)
 
 
