@@ -21,12 +21,15 @@ if (process.argv.includes('--if-stale') && isCurrent()) process.exit();
 rmSync('dist', { recursive: true, force: true });
 execFileSync(process.execPath, ['node_modules/typescript/bin/tsc', '--project', 'src'], { stdio: 'inherit' });
 // Converting each file saves a second pass over the types of all frameworks.
-const { default: ts } = await import('typescript');
+const { API, ModuleKind, ScriptTarget } = await import('typescript/sync');
+const api = new API();
+const compilerOptions = { target: ScriptTarget.ESNext, module: ModuleKind.CommonJS };
 cpSync('dist/esm', 'dist/cjs', { recursive: true });
 for (const name of readdirSync('dist/cjs', { recursive: true }).filter((one) => one.endsWith('.js'))) {
   const path = `dist/cjs/${name}`;
   // TypeScript would move `require` into a callback, where bundlers don't see the `try` that makes it optional.
   const source = readFileSync(path, 'utf8').replaceAll('await import(', 'require(');
-  writeFileSync(path, ts.transpile(source, { target: 'es2022', module: 'commonjs' }));
+  writeFileSync(path, api.transpileModule(source, { compilerOptions }).outputText);
 }
+api.close();
 writeFileSync('dist/cjs/package.json', '{ "type": "commonjs" }\n');

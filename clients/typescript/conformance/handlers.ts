@@ -207,7 +207,7 @@ async function follow(steps: Steps, lane: Id, first: object): Promise<string> {
   const keep = (error: unknown): void => {
     lastError = error;
   };
-  for (let event = first; ; ) {
+  for (let event = first; ;) {
     const order = await ask(lane, event);
     if (order.do === 'rethrow') throw wrapped(lastError, order);
     if (!['step', 'fork', 'label', 'block', 'spawn', 'forget', 'added'].includes(order.do)) return obey(order);

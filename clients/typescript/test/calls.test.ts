@@ -6,7 +6,7 @@ import { createRequire } from 'node:module';
 import { after, describe, it } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { isDeepStrictEqual } from 'node:util';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import knex, { type Knex } from 'knex';
 import { DeclinedError, grpcStatus, httpAnswer, LaterError, NoEffectError, type Semel, type Steps } from 'semel';
 import { Receipts as KnexReceipts } from 'semel/knex';

@@ -5,7 +5,7 @@ import { isUtf8 } from 'node:buffer';
 import { readFileSync } from 'node:fs';
 import { it } from 'node:test';
 import { brotliCompressSync } from 'node:zlib';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { optionName, translate } from '../conformance/options.js';
 import { respond } from '../src/http/contract/answers.js';
 import { bind } from '../src/http/contract/callers.js';

@@ -51,6 +51,9 @@ it('refuses bad definitions and calls before any claim', async () => {
   for (const input of [new Date(), new Map(), [undefined], { a: Number.NaN }, 1n, new (class Cart {})(), mustNotRun]) {
     await assert.rejects(call(input, ann()), /input cannot be stored/);
   }
+  for (const input of [Temporal.PlainDate.from('2027-01-08'), { id: JSON.rawJSON('9007199254740993') }]) {
+    await assert.rejects(call(input, ann()), /input cannot be stored/);
+  }
   // @ts-expect-error A retry would get a string.
   await assert.rejects(client.durable('date', (_, at: Date) => at)(new Date(), ann()), /input cannot be stored/);
   await assert.rejects(call('x'.repeat(65_536), ann()), { code: 'arguments_too_large' });

@@ -8,6 +8,7 @@ import { gzipSync } from 'node:zlib';
 import { createAdaptorServer } from '@hono/node-server';
 import express from 'express';
 import { Hono } from 'hono';
+import { mount } from 'hono/mount';
 import { NoEffectError } from 'semel';
 import { idempotency as forExpress } from 'semel/express';
 import { idempotency as forHono } from 'semel/hono';
@@ -109,7 +110,7 @@ it('holds the key after an error status if the router hides its errors', async (
 
 it('names a record by the whole path in a mounted Hono application', async () => {
   const inner = new Hono().post('/7', forHono(semel, CALLERS), (c) => c.text('ok'));
-  const url = await listen(createAdaptorServer(new Hono().mount('/orders', inner.fetch)) as Server);
+  const url = await listen(createAdaptorServer(new Hono().all('/orders/*', mount(inner.fetch))) as Server);
   const post = caller('');
   assert.equal(await result(post({}, `${url}/orders/7`)), 200);
   assert.equal(await result(post({}, `${await serve([])}/7`)), 'replayed');

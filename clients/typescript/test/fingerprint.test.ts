@@ -1,7 +1,7 @@
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { test } from 'node:test';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { ConfigurationError, Fingerprint, InvalidInputError } from 'semel';
 import { ROOT } from './server.js';
 
@@ -60,6 +60,12 @@ test('ordinary JavaScript values count by their content', () => {
   };
   const text = '{"a":"1970-01-01T00:00:00.000Z","b":18446744073709551616,"c":{"x":1},"d":[1,2],"e":"aGk="}';
   assert.deepEqual(Fingerprint.json(value), Fingerprint.jsonText(text));
+});
+
+test('a Temporal value counts as its ISO text', () => {
+  const value = [Temporal.Instant.fromEpochNanoseconds(1n), Temporal.PlainDate.from('2027-01-08')];
+  const digest = Fingerprint.jsonText('["1970-01-01T00:00:00.000000001Z","2027-01-08"]');
+  assert.deepEqual(Fingerprint.json(value), digest);
 });
 
 test('rejects values whose content JSON would lose, and text that would explode', () => {

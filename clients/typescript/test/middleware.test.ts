@@ -12,6 +12,7 @@ import { type Context, Hono, type MiddlewareHandler } from 'hono';
 import { cors } from 'hono/cors';
 import { HTTPException } from 'hono/http-exception';
 import { validator } from 'hono/validator';
+import { Hono as Hono4 } from 'hono4';
 import { type Claim, ConfigurationError, DeclinedError, NoEffectError } from 'semel';
 import { idempotency as forExpress } from 'semel/express';
 import { idempotency as forFastify } from 'semel/fastify';
@@ -25,7 +26,7 @@ const node = await startNode();
 const semel = node.client();
 const WAIT = { headers: { prefer: 'wait=30' } };
 
-function upload(content: string | Uint8Array): RequestInit {
+function upload(content: string | Uint8Array<ArrayBuffer>): RequestInit {
   const body = new FormData();
   body.set('note', 'é');
   body.set('file', new Blob([content]), 'a.bin');
@@ -497,18 +498,20 @@ describe('beside other middleware', () => {
       body.set('file', new Blob([Buffer.from(content, 'latin1')], { type: 'image/png' }), 'c:\\é.png');
       return { body };
     };
-    for (const parser of ['formData', 'parseBody', 'blob', 'arrayBuffer'] as const) {
-      const parse: MiddlewareHandler = async (c, next) => c.req[parser]().then(next);
-      const route = async (c: Context) => c.text(String((await c.req.formData()).get('a"b')));
-      const parsed = new Hono().use(parse, forHono(semel, CALLERS)).post('*', route);
-      const raw = new Hono().use(forHono(semel, CALLERS)).post('*', route);
-      const apps = [parsed, parsed, raw, parsed, parsed];
-      const post = caller('', (url, init) => (apps.shift() as Hono).request(url, init));
-      const results: unknown[] = [await (await post(form('\xfe'))).text()];
-      for (const init of [form('\xfe'), form('\xfe'), form('\xff'), form('\xfe', 'é')])
-        results.push(await result(post(init)));
-      assert.deepEqual([parser, ...results], [parser, 'é\r\n', 'replayed', 'replayed', 'key_reused', 'key_reused']);
-    }
+    // Hono 5 keeps the bytes of a form, and Hono 4 only its fields.
+    for (const App of [Hono, Hono4 as unknown as typeof Hono])
+      for (const parser of ['formData', 'parseBody', 'blob', 'arrayBuffer'] as const) {
+        const parse: MiddlewareHandler = async (c, next) => c.req[parser]().then(next);
+        const route = async (c: Context) => c.text(String((await c.req.formData()).get('a"b')));
+        const parsed = new App().use(parse, forHono(semel, CALLERS)).post('*', route);
+        const raw = new Hono().use(forHono(semel, CALLERS)).post('*', route);
+        const apps = [parsed, parsed, raw, parsed, parsed];
+        const post = caller('', (url, init) => (apps.shift() as Hono).request(url, init));
+        const results: unknown[] = [await (await post(form('\xfe'))).text()];
+        for (const init of [form('\xfe'), form('\xfe'), form('\xff'), form('\xfe', 'é')])
+          results.push(await result(post(init)));
+        assert.deepEqual([parser, ...results], [parser, 'é\r\n', 'replayed', 'replayed', 'key_reused', 'key_reused']);
+      }
   });
 
   it('adds to the headers that CORS middleware exposes', async () => {

@@ -69,7 +69,7 @@ test('the examples type-check, and every entry point loads in CommonJS', async (
     '--experimentalDecorators',
     '--skipLibCheck',
     '--module',
-    'node16',
+    'nodenext',
     ...files,
   );
   assert.equal(await run('node', '--print', "Object.keys(require('./all.cjs')).length"), `${entries.length}\n`);
@@ -95,7 +95,7 @@ test("pnpm installs an unbuilt folder with the README's command", async () => {
     'npx',
     '--yes',
     '--prefer-offline',
-    '--package=pnpm@10.34.11',
+    '--package=pnpm@12.31.0',
     '-c',
     `cd pnpm && export npm_config_store_dir=store && ${command}`,
   );

@@ -5,7 +5,7 @@ import { createServer } from 'node:http';
 import { text } from 'node:stream/consumers';
 import { test } from 'node:test';
 import { Semel, type SemelOptions } from 'semel';
-import { Agent, type Dispatcher, getGlobalDispatcher, setGlobalDispatcher } from 'undici';
+import { Agent, type Dispatcher, getGlobalDispatcher, Pool, setGlobalDispatcher } from 'undici';
 import { listen, logger } from './server.js';
 
 /** A client of a scripted node. Each answer names its call's key as its fence. */
@@ -55,8 +55,6 @@ test('a replaced global fetch or dispatcher gets every call by itself', async (t
 
   const original = getGlobalDispatcher();
   t.after(() => setGlobalDispatcher(original));
-  // The fetch of undici 8 (Node.js 26) ignores a dispatcher that undici 6 has set.
-  const expected = Number.parseInt(String(process.versions.undici), 10) < 8 ? 3 : 0;
   let count = 0;
   const counting =
     (dispatch: Dispatcher['dispatch']): Dispatcher['dispatch'] =>
@@ -64,11 +62,12 @@ test('a replaced global fetch or dispatcher gets every call by itself', async (t
       count++;
       return dispatch(options, handler);
     };
-  for (const dispatcher of [new Agent().compose(counting), new Agent({ interceptors: { Client: [counting] } })]) {
+  const factory = (origin: string | URL) => new Pool(origin).compose(counting);
+  for (const dispatcher of [new Agent().compose(counting), new Agent({ factory })]) {
     count = 0;
     setGlobalDispatcher(dispatcher);
     await together('a', 'b');
-    assert.deepEqual([count, sizes()], [expected, [1, 1]]);
+    assert.deepEqual([count, sizes()], [3, [1, 1]]);
   }
   setGlobalDispatcher(original);
   await together('a', 'b');

@@ -3,7 +3,7 @@ import { it } from 'node:test';
 import { context, metrics, trace } from '@opentelemetry/api';
 import { AsyncLocalStorageContextManager } from '@opentelemetry/context-async-hooks';
 import { MeterProvider, MetricReader } from '@opentelemetry/sdk-metrics';
-import { BasicTracerProvider, InMemorySpanExporter, SimpleSpanProcessor } from '@opentelemetry/sdk-trace-base';
+import { InMemorySpanExporter, SimpleSpanProcessor, TracerProvider } from '@opentelemetry/sdk-trace';
 import { Hono } from 'hono';
 import { NoEffectError, type SemelOptions } from 'semel';
 import { idempotency } from 'semel/hono';
@@ -65,7 +65,7 @@ it('records OpenTelemetry spans and metrics in the active trace', async () => {
     async onForceFlush() {}
   })();
   context.setGlobalContextManager(new AsyncLocalStorageContextManager());
-  trace.setGlobalTracerProvider(new BasicTracerProvider({ spanProcessors: [new SimpleSpanProcessor(spans)] }));
+  trace.setGlobalTracerProvider(new TracerProvider({ spanProcessors: [new SimpleSpanProcessor({ exporter: spans })] }));
   metrics.setGlobalMeterProvider(new MeterProvider({ readers: [reader] }));
   const { client, traces } = observed(openTelemetry());
   const { traceId, spanId } = await trace

@@ -7,7 +7,7 @@ import { Readable } from 'node:stream';
 import { text } from 'node:stream/consumers';
 import { it } from 'node:test';
 import type express from 'express';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { consume, Fingerprint, InvalidInputError, messageKey, NotStoredError } from 'semel';
 import { idempotency } from 'semel/express';
 import { fresh, mustNotRun } from './faults.js';

@@ -1,7 +1,7 @@
 import { lostToCancel } from '../transport/key-status.js';
 import type { CallOptions } from '../transport/options.js';
 import { isTemporary, type Owner, type Report } from '../transport/reports.js';
-import { type Call, type Transport, withTrace } from '../transport/transport.js';
+import type { Call, Transport } from '../transport/transport.js';
 import { shareClasses } from '../values/copies.js';
 import { ExpiredError, hasCode, LeaseLostError, messageOf, provesNoEffect, UnrecordedError } from '../values/errors.js';
 import { addLabel, BEHIND_PROXY } from '../values/labels.js';
@@ -92,7 +92,7 @@ export class Claim {
     const begin = async () => (await transport.call<typeof grant>('begin', { record, fence, lease_ms }, call)).lease_ms;
     const requests = {
       begin: held.claim.staged || grant.phase === 'staged' ? begin : undefined,
-      renew: (renewal: Call) => sendRenewal(transport, held, withTrace(renewal, trace)),
+      renew: (renewal: Call) => sendRenewal(transport, held, { ...renewal, trace }),
     };
     this.#attempt = new PlainAttempt(transport, clock, lease_ms, requests, grant.nested);
   }
@@ -195,12 +195,10 @@ export class Claim {
     const labels = this.#labels?.size ? Object.fromEntries(this.#labels) : undefined;
     const { record, fence } = this;
     const complete = (call: Call): Promise<unknown> =>
-      sendComplete(
-        this.#transport,
-        { record, fence, outcome: stored, labels },
-        this.#held,
-        withTrace(call, this.#trace),
-      );
+      sendComplete(this.#transport, { record, fence, outcome: stored, labels }, this.#held, {
+        ...call,
+        trace: this.#trace,
+      });
     const send = (call: Call): Promise<unknown> =>
       complete(call).catch((error) => {
         if (!hasCode(error, ...UNSTORABLE)) throw error;
@@ -261,7 +259,7 @@ export class Claim {
   #givingUp(note: string, ended = false): (method: Report['method']) => Report {
     return (method) => {
       const params = method === 'release' ? { evidence: toNote(note) } : failureReport(note, ended);
-      const send = (call: Call) => this.#call(method, params, withTrace(call, this.#trace));
+      const send = (call: Call) => this.#call(method, params, { ...call, trace: this.#trace });
       return { method, status: method, record: this.record, fence: this.fence, send };
     };
   }

@@ -11,7 +11,6 @@ import { ConfigurationError } from '../values/errors.js';
 import { Fingerprint } from '../values/fingerprint.js';
 import { checkHandler } from '../values/functions.js';
 import { checkRange } from '../values/limits.js';
-import { merge } from '../values/merge.js';
 import { checkStored, isDeclined, type Jsonified, notStored, type Outcome } from '../values/outcome.js';
 import { checkRecovery, type RecoveryOptions } from '../values/recovery.js';
 import { throwIfDeclined } from '../values/step-results.js';
@@ -181,7 +180,7 @@ export async function claimWith(
 ): Promise<Claimed> {
   checkRecovery(params, { allowReceipt: true });
   const command = claimCommand(semel.records.identify(params), params, semel.defaultService);
-  const answer = await acquire(semel, merge(command, members) as ClaimCommand, params);
+  const answer = await acquire(semel, { ...command, ...members } as ClaimCommand, params);
   if (answer instanceof Claim) return { claim: answer };
   if (answer.answer !== 'completed') throw claimError(answer);
   const outcome = replayedOutcome(answer);

@@ -15,10 +15,7 @@ interface Ambient {
   effect?: { step?: RunningStep };
 }
 
-/**
- * There is only one, because Node.js 20 copies each storage to every promise of the process. The copies of this release
- * share it, so that they see each other's calls. A release with other members needs another name.
- */
+/** The copies of this release share it, so that they see each other's calls. A release with other members needs another name. */
 const storage = shared('ambient.0.7', () => new AsyncLocalStorage<Ambient>());
 
 export function ambient(): Ambient {

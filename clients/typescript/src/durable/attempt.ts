@@ -17,7 +17,7 @@ import { pendingError } from '../transport/answers.js';
 import { lostToCancel } from '../transport/key-status.js';
 import type { Owner, Report } from '../transport/reports.js';
 import { errorCode, handlerResult, type TraceContext } from '../transport/telemetry.js';
-import { type Call, withTrace } from '../transport/transport.js';
+import type { Call } from '../transport/transport.js';
 import {
   ApiError,
   ConfigurationError,
@@ -298,7 +298,7 @@ export class Attempt extends Driver {
   }
 
   protected sendRenewal(id: string, call: Call): Promise<number> {
-    return sendRenewal(this.transport, this.#lanes.get(id) as Lane, withTrace(call, this.writes.trace));
+    return sendRenewal(this.transport, this.#lanes.get(id) as Lane, { ...call, trace: this.writes.trace });
   }
 
   protected reportOf(action: Action): Report {

@@ -112,7 +112,7 @@ export class Definition {
     const [name, ...formerly] = this.names;
     checkRange({ waitMs }, 0);
     const query = { record: records.identify(identifyCall(name, formerly, caller).record), formerly };
-    for (const until = performance.now() + waitMs; ; ) {
+    for (const until = performance.now() + waitMs; ;) {
       const askedAt = performance.now();
       const call = { signal: caller.signal, waitMs: Math.min(Math.max(0, Math.round(until - askedAt)), WAIT_MS) };
       const answer = await transport.call<NoGrant>('result', query, call).catch((error) => {

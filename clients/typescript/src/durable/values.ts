@@ -28,7 +28,7 @@ function prototypesOf(value: object): object[] {
 function onlyJson(this: Record<string, unknown>, name: string, value: unknown): unknown {
   const isJson =
     typeof value === 'object'
-      ? value === null || Array.isArray(value) || prototypesOf(value).length === 0
+      ? value === null || Array.isArray(value) || (prototypesOf(value).length === 0 && !JSON.isRawJSON(value))
       : typeof value === 'string' || typeof value === 'boolean' || Number.isFinite(value);
   if (value === this[name] && (isJson || (value === undefined && !Array.isArray(this)))) return value;
   throw new TypeError(`${name ? `its member ${JSON.stringify(name)}` : 'it'} is not a JSON value`);

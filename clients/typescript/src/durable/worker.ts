@@ -94,17 +94,12 @@ export class Worker {
     if (this.#functions.size === 0) {
       throw new ConfigurationError('The client has no durable function. Import the modules that define them first.');
     }
-    // `AbortSignal.any` holds its sources weakly in Node.js 20, so a time-out signal could be collected before it fires.
-    const pass = new AbortController();
-    const sources = signal ? [this.#stop.signal, signal] : [this.#stop.signal];
-    const end = (): void => pass.abort();
-    for (const source of sources) source.addEventListener('abort', end);
-    if (signal?.aborted) end();
+    const stop = AbortSignal.any(signal ? [this.#stop.signal, signal] : [this.#stop.signal]);
     let finished = 0;
     try {
-      for (let fruitless = 0, before: string | undefined; fruitless < FRUITLESS_MAX && !pass.signal.aborted; ) {
+      for (let fruitless = 0, before: string | undefined; fruitless < FRUITLESS_MAX && !stop.aborted;) {
         const [changes, wasBusy] = [this.#changes, this.#slots.running.size > 0];
-        const { due, taken, time } = await this.#takeDue(pass.signal, before, () => finished++);
+        const { due, taken, time } = await this.#takeDue(stop, before, () => finished++);
         before ??= time;
         if (taken > 0) fruitless = 0;
         // Calls may be waiting for those slots.
@@ -112,17 +107,16 @@ export class Worker {
         else fruitless += due > 0 ? 1 : FRUITLESS_MAX;
       }
     } catch (error) {
-      if (!pass.signal.aborted) throw error;
+      if (!stop.aborted) throw error;
     } finally {
       await Promise.all(this.#jobs);
-      for (const source of sources) source.removeEventListener('abort', end);
     }
     return finished;
   }
 
   async #work(stop: AbortSignal): Promise<void> {
     let cleanUpAt = Date.now() + CLEAN_UP_FIRST_MS;
-    for (let isFailing = false; !stop.aborted; ) {
+    for (let isFailing = false; !stop.aborted;) {
       if (Date.now() >= cleanUpAt && this.#tables().size > 0) {
         cleanUpAt = Number.POSITIVE_INFINITY;
         void detached(() => this.#cleanUp()).then(() => {

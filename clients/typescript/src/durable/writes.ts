@@ -7,10 +7,9 @@ import { failureReason, sendComplete } from '../attempt/requests.js';
 import { claimError, replayedOutcome } from '../transport/answers.js';
 import type { Report } from '../transport/reports.js';
 import type { TraceContext } from '../transport/telemetry.js';
-import { type Call, withTrace } from '../transport/transport.js';
+import type { Call } from '../transport/transport.js';
 import { hasCode, messageOf, NoEffectError, OFF_PATH } from '../values/errors.js';
 import { toNote } from '../values/limits.js';
-import { merge } from '../values/merge.js';
 import { isDeclined, isStored, NO_RESULT_STATUS, notStored, type Outcome, UNSTORABLE } from '../values/outcome.js';
 import type { CallState, ClaimAnswer, ClaimCommand } from '../values/wire.js';
 import type { Host } from './host.js';
@@ -49,12 +48,12 @@ export class Writes {
     const { record, grant, outcome } = lane;
     if (method !== 'complete') {
       const body = this.#failure(lane, write);
-      const send = (call: Call) => this.host.transport.call(method, body, withTrace(call, this.trace));
+      const send = (call: Call) => this.host.transport.call(method, body, { ...call, trace: this.trace });
       return { method, status: method, record, fence: grant.fence, send };
     }
     let bytes = outcome?.body.length ?? 0;
     for (const id of write.reads ?? []) bytes += this.#lane(id).outcome?.body.length ?? 0;
-    const send = (call: Call) => this.#complete(lane, write, withTrace(call, this.trace));
+    const send = (call: Call) => this.#complete(lane, write, { ...call, trace: this.trace });
     return { method, status: String(outcome?.status), record, fence: grant.fence, bytes, send };
   }
 
@@ -104,7 +103,7 @@ export class Writes {
     const { transport } = this.host;
     const labels = this.labels.unsent();
     const body = this.#carrying(
-      merge(lane.claim, labels ? { step_of: { ...lane.claim.step_of, ...labels } } : {}),
+      labels ? { ...lane.claim, step_of: { ...lane.claim.step_of, ...labels } } : { ...lane.claim },
       write,
     );
     lane.failure = lane.later && { error: lane.later };

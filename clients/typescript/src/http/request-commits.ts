@@ -2,8 +2,10 @@
 import { AsyncLocalStorage } from 'node:async_hooks';
 import { shared } from '../values/copies.js';
 
-/** Off until it is needed, because it slows every promise in the process. */
+/** The copy of an earlier release may have left `storage` unset. */
 const context = shared<{ storage?: AsyncLocalStorage<RequestCommits> }>('requestCommits', () => ({}));
+context.storage ??= new AsyncLocalStorage();
+const { storage } = context;
 
 /** It has no `#` members, because receipts of another copy of this package use it too. */
 export class RequestCommits {
@@ -12,19 +14,15 @@ export class RequestCommits {
   private closed = false;
   private hasCommitted = false;
 
-  static enable(): void {
-    context.storage ??= new AsyncLocalStorage();
-  }
-
   /** Makes the success of the current request, if there is one, depend on `committed`, which must not throw. */
   static expect(record: string, committed: () => Promise<boolean>): void {
-    const current = context.storage?.getStore();
+    const current = storage.getStore();
     if (current && !current.closed) current.checks.set(record, committed);
   }
 
   /** Tells the current request, if there is one, that a receipt has committed. */
   static committed(): void {
-    const current = context.storage?.getStore();
+    const current = storage.getStore();
     if (current) current.hasCommitted = true;
   }
 
@@ -34,7 +32,7 @@ export class RequestCommits {
   }
 
   collect<T>(handler: () => T): T {
-    return context.storage ? context.storage.run(this, handler) : handler();
+    return storage.run(this, handler);
   }
 
   get isEmpty(): boolean {

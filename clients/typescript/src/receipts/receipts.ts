@@ -192,7 +192,7 @@ export class ReceiptProtocol<Tx> {
     checkRange({ olderThanSeconds: olderThanSeconds ?? 0 });
     const query = this.#database.query();
     let deleted = 0;
-    for (let after: string | undefined = ''; after !== undefined; ) {
+    for (let after: string | undefined = ''; after !== undefined;) {
       const ids = await this.#table.listOld(query, olderThanSeconds, after, CLEANUP_BATCH_ROWS);
       if (ids.length === 0) break;
       const open = new Set(await this.#semel.records.openKeys(ids));

@@ -16,7 +16,6 @@ import {
 } from '../values/errors.js';
 import { SCHEME_WITHOUT_DEFAULTS } from '../values/fingerprint.js';
 import { checkHandler } from '../values/functions.js';
-import { merge } from '../values/merge.js';
 import { checkStored, decodeOutcome, Outcome } from '../values/outcome.js';
 import type { WireFingerprint } from '../values/wire.js';
 import type { Database } from './database.js';
@@ -46,7 +45,6 @@ export class BaseReceipts<Tx> extends ReceiptProtocol<Tx> {
   protected constructor(semel: Client, database: Database<Tx>, options: ReceiptsOptions) {
     super(semel, database, options);
     this.#semel = semel;
-    RequestCommits.enable();
   }
 
   /**
@@ -77,7 +75,7 @@ export class BaseReceipts<Tx> extends ReceiptProtocol<Tx> {
     if (onFailure !== 'receipt') throw new ConfigurationError('Receipts sets onFailure itself. Remove onFailure.');
     const fingerprints = fingerprintsOf(params);
     const request = params.keepRequest ? params.request : undefined;
-    const claimParams = merge(params, { fingerprints, onFailure, request, ignore: undefined });
+    const claimParams = { ...params, fingerprints, onFailure, request, ignore: undefined };
     return this.#semel.transport.telemetry.run(params.operation, (entered) =>
       run(claimParams, (tx, claim) => {
         entered();

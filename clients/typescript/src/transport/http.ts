@@ -41,23 +41,11 @@ export async function viaFetch(
 ): Promise<HttpResponse> {
   const controller = new AbortController();
   cancellation.listener = (reason) => controller.abort(reason);
-  // With `redirect: 'error'`, Node.js 20 may garbage-collect the abort listener while the body is being read.
   const init = { method: 'POST', headers, body, signal: controller.signal, redirect: 'manual' } as const;
   const response = await send(origin + path, init);
   const bytes = await readBody(response.body, (size) => size <= RESPONSE_BYTES_MAX);
   if (!bytes) controller.abort();
   return { status: response.status, headers: response.headers, body: bytes?.toString() ?? '' };
-}
-
-/** Joins repeated headers, as fetch does. */
-function parseHeaders(raw: Buffer[]): Map<string, string> {
-  const headers = new Map<string, string>();
-  for (let at = 0; at < raw.length; at += 2) {
-    const name = (raw[at] as Buffer).toString('latin1').toLowerCase();
-    const value = (raw[at + 1] as Buffer).toString('latin1').trim();
-    headers.set(name, headers.has(name) ? `${headers.get(name)}, ${value}` : value);
-  }
-  return headers;
 }
 
 /** @internal */
@@ -70,42 +58,43 @@ export function viaDispatcher(
     const chunks: Buffer[] = [];
     let size = 0;
     let response: HttpResponse;
-    let abortRequest: ((reason?: Error) => void) | undefined;
+    let started: Dispatcher.DispatchController | undefined;
     cancellation.listener = (reason) => {
       reject(reason);
-      abortRequest?.(reason);
+      started?.abort(reason);
     };
-    // Some firewalls reject requests without a user agent. This one is fetch's.
     const options = {
       origin,
       path,
+      // Some firewalls reject requests without a user agent. This one is fetch's.
       headers: { 'user-agent': 'node', ...headers },
       body,
-      method: 'POST' as const,
-      maxRedirections: 0,
+      method: 'POST',
+      // Over HTTP/2, a retry would use the same stalled connection as the call that has timed out.
+      allowH2: false,
     };
     dispatcher.dispatch(options, {
-      onConnect(abort) {
-        abortRequest = abort;
-        if (cancellation.reason) abort(cancellation.reason);
+      onRequestStart(controller) {
+        started = controller;
+        if (cancellation.reason) controller.abort(cancellation.reason);
       },
-      onHeaders(status, raw) {
-        response = { status, headers: parseHeaders(raw), body: '' };
-        return true;
+      onResponseStart(_, status, received) {
+        // Joins repeated headers, as fetch does.
+        const get = (name: string) => received[name] && [received[name]].flat().join(', ').trim();
+        response = { status, headers: { get }, body: '' };
       },
-      onData(chunk) {
+      onResponseData(controller, chunk) {
         chunks.push(chunk);
         size += chunk.length;
-        if (size <= RESPONSE_BYTES_MAX) return true;
+        if (size <= RESPONSE_BYTES_MAX) return;
         resolve(response);
-        abortRequest?.();
-        return false;
+        controller.abort(new RangeError('The response is too large.'));
       },
-      onComplete() {
+      onResponseEnd() {
         if (size <= RESPONSE_BYTES_MAX) response.body = Buffer.concat(chunks, size).toString();
         resolve(response);
       },
-      onError: reject,
+      onResponseError: (_, error) => reject(error),
     });
   });
 }

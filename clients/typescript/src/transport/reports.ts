@@ -203,7 +203,7 @@ export class Reports {
 
   async #sendAll(): Promise<void> {
     this.#sending = true;
-    for (let failures = 1; this.#queue.size > 0; ) {
+    for (let failures = 1; this.#queue.size > 0;) {
       if (failures > 0) await this.#pause(backoffMs(failures));
       const batch: Queued[] = [];
       for (const report of this.#queue.values()) if (batch.push(report) === (failures > 0 ? 1 : SENDS_MAX)) break;

@@ -40,11 +40,6 @@ export interface Call extends CallOptions {
   forClaim?: boolean;
 }
 
-/** Lists the members, because in Node.js 20 a spread that adds a member is slow enough to show in every call. */
-export function withTrace({ signal, timeoutMs, waitMs, owner, onceMs, forClaim }: Call, trace: Call['trace']): Call {
-  return { signal, timeoutMs, waitMs, owner, onceMs, forClaim, trace } satisfies Record<keyof Call, unknown>;
-}
-
 /** `store` is what a failed attempt shows about the store, if anything. */
 type Attempt<T> =
   { answer: T } | { error: SemelError; retryNow?: boolean; giveUp?: boolean; isOlder?: boolean; store?: 'up' | 'down' };
@@ -128,7 +123,7 @@ export class Transport {
   async call<T>(method: string, params: object, call: Call = {}): Promise<T> {
     const emit = this.telemetry.start('call', method, operationOf(params));
     try {
-      const answer = await this.#admit<T>(method, params, withTrace(call, this.telemetry.headers(call.trace)));
+      const answer = await this.#admit<T>(method, params, { ...call, trace: this.telemetry.headers(call.trace) });
       this.reports.wake();
       emit('ok');
       return answer;

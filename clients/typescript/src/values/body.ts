@@ -7,7 +7,7 @@ export async function readBody(stream: ReadableStream<Uint8Array> | null, fits: 
   if (!stream) return Buffer.alloc(0);
   const reader = stream.getReader();
   const chunks: Uint8Array[] = [];
-  for (let size = 0; fits(size); ) {
+  for (let size = 0; fits(size);) {
     const { done, value } = await reader.read();
     if (done) return Buffer.concat(chunks);
     chunks.push(value);

@@ -35,7 +35,7 @@ export function lostFromResult(value: object, findPrivacy = privacyOf): string |
     const names = [...value.keys()].filter((key) => Object(key) !== key && typeof key !== 'symbol').map(String);
     return new Set(names).size === value.size ? undefined : 'a Map whose keys are not distinct as text';
   }
-  if (types.isNativeError(value) || types.isPromise(value) || ArrayBuffer.isView(value)) return describe(value);
+  if (Error.isError(value) || types.isPromise(value) || ArrayBuffer.isView(value)) return describe(value);
   if (value instanceof Stream || value instanceof Blob || value instanceof Response) return describe(value);
   const privacy = findPrivacy(value);
   const isOpaque = privacy === 'private' || Object.prototype.toString.call(value) !== '[object Object]';
