@@ -27,13 +27,12 @@ POM = """<project>
   <groupId>example</groupId><artifactId>example</artifactId><version>1</version>
   <dependencies>%s</dependencies>
 </project>"""
-# The tests run on Spring Boot 3, so this covers the other major version.
 BOOT_PARENT = """<parent><groupId>org.springframework.boot</groupId>
-  <artifactId>spring-boot-starter-parent</artifactId><version>4.2.0</version></parent>"""
+  <artifactId>spring-boot-starter-parent</artifactId><version>4.2.1</version></parent>"""
 BOOT_STARTERS = "".join(
     f"<dependency><groupId>org.springframework.boot</groupId><artifactId>spring-boot-starter-{name}</artifactId>"
     "</dependency>"
-    for name in ("web", "actuator")
+    for name in ("webmvc", "actuator")
 )
 LIBRARIES = """
   <dependency><groupId>org.springframework.kafka</groupId><artifactId>spring-kafka</artifactId></dependency>
@@ -86,7 +85,7 @@ def project(directory: Path, pom: str, sources: dict[str, str]) -> list[str]:
     directory.mkdir()
     for name, text in {"pom.xml": pom, **sources}.items():
         (directory / name).write_text(text)
-    maven(directory, "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies")
+    maven(directory, "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies")
     path = f"{directory}/target/classes:{directory}/target/dependency/*"
     subprocess.run(["javac", "-parameters", "-cp", path, "-d", "target/classes", *sources], cwd=directory, check=True)
     return ["java", *JVM_OPTIONS.split(), f"-Djava.io.tmpdir={directory}", "-cp", path]

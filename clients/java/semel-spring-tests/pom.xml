@@ -12,8 +12,6 @@
   <properties>
     <module.name>dev.semel.integration</module.name>
     <maven.install.skip>true</maven.install.skip>
-    <rabbit.starter>spring-boot-starter-amqp</rabbit.starter>
-    <other.version.tests>**/boot4/*</other.version.tests>
   </properties>
 
   <dependencies>
@@ -31,7 +29,7 @@
     </dependency>
     <dependency>
       <groupId>org.springframework.boot</groupId>
-      <artifactId>spring-boot-starter-web</artifactId>
+      <artifactId>spring-boot-starter-webmvc</artifactId>
       <scope>test</scope>
     </dependency>
     <dependency>
@@ -51,17 +49,23 @@
     </dependency>
     <dependency>
       <groupId>org.springframework.boot</groupId>
-      <artifactId>${rabbit.starter}</artifactId>
+      <artifactId>spring-boot-starter-rabbitmq</artifactId>
       <scope>test</scope>
     </dependency>
     <dependency>
       <groupId>org.springframework.boot</groupId>
-      <artifactId>spring-boot-starter-test</artifactId>
+      <artifactId>spring-boot-starter-webmvc-test</artifactId>
       <scope>test</scope>
     </dependency>
     <dependency>
-      <groupId>org.springframework.kafka</groupId>
-      <artifactId>spring-kafka</artifactId>
+      <groupId>org.springframework.boot</groupId>
+      <artifactId>spring-boot-starter-kafka</artifactId>
+      <scope>test</scope>
+    </dependency>
+    <dependency>
+      <groupId>org.springframework.retry</groupId>
+      <artifactId>spring-retry</artifactId>
+      <version>2.0.13</version>
       <scope>test</scope>
     </dependency>
     <dependency>
@@ -122,9 +126,6 @@
         <artifactId>maven-compiler-plugin</artifactId>
         <configuration>
           <proc>none</proc>
-          <testExcludes>
-            <exclude>${other.version.tests}</exclude>
-          </testExcludes>
         </configuration>
       </plugin>
       <plugin>
@@ -144,33 +145,4 @@
       </plugin>
     </plugins>
   </build>
-
-  <profiles>
-    <!-- Only this module changes version, so the starter is tested as it is shipped: compiled against Spring Boot 3. -->
-    <profile>
-      <id>boot4</id>
-      <properties>
-        <spring-boot.version>4.2.0</spring-boot.version>
-        <rabbit.starter>spring-boot-starter-rabbitmq</rabbit.starter>
-        <!-- Its @AutoConfigureMockMvc has moved to another package. -->
-        <other.version.tests>**/H2TransactionsTest.java</other.version.tests>
-      </properties>
-      <dependencies>
-        <dependency>
-          <groupId>org.springframework.boot</groupId>
-          <artifactId>spring-boot-starter-kafka</artifactId>
-          <scope>test</scope>
-        </dependency>
-        <dependency>
-          <groupId>org.springframework.retry</groupId>
-          <artifactId>spring-retry</artifactId>
-          <version>2.0.13</version>
-          <scope>test</scope>
-        </dependency>
-      </dependencies>
-      <build>
-        <directory>${project.basedir}/target/boot4</directory>
-      </build>
-    </profile>
-  </profiles>
 </project>

@@ -22,12 +22,12 @@
     </dependency>
     <dependency>
       <groupId>org.springframework.boot</groupId>
-      <artifactId>spring-boot-starter-web</artifactId>
+      <artifactId>spring-boot-starter-webmvc</artifactId>
       <scope>test</scope>
     </dependency>
     <dependency>
-      <groupId>org.springframework</groupId>
-      <artifactId>spring-jdbc</artifactId>
+      <groupId>org.springframework.boot</groupId>
+      <artifactId>spring-boot-jdbc</artifactId>
       <scope>test</scope>
     </dependency>
     <dependency>
@@ -63,13 +63,12 @@
     <dependency>
       <groupId>tools.jackson.core</groupId>
       <artifactId>jackson-databind</artifactId>
-      <version>3.1.8</version>
       <scope>test</scope>
     </dependency>
     <dependency>
       <groupId>com.stripe</groupId>
       <artifactId>stripe-java</artifactId>
-      <version>33.2.0</version>
+      <version>34.1.0</version>
       <scope>test</scope>
     </dependency>
     <dependency>
@@ -86,7 +85,7 @@
     <dependency>
       <groupId>com.tngtech.archunit</groupId>
       <artifactId>archunit</artifactId>
-      <version>1.4.1</version>
+      <version>1.5.1</version>
       <scope>test</scope>
     </dependency>
   </dependencies>
@@ -98,13 +97,13 @@
         <configuration>
           <systemPropertyVariables>
             <!-- With H2 on the class path, every application under test would get a database. -->
-            <spring.autoconfigure.exclude>org.springframework.boot.autoconfigure.jdbc.DataSourceAutoConfiguration</spring.autoconfigure.exclude>
+            <spring.autoconfigure.exclude>org.springframework.boot.jdbc.autoconfigure.DataSourceAutoConfiguration</spring.autoconfigure.exclude>
           </systemPropertyVariables>
         </configuration>
       </plugin>
       <plugin>
         <artifactId>maven-dependency-plugin</artifactId>
-        <version>3.8.1</version>
+        <version>3.11.0</version>
         <executions>
           <execution>
             <id>driver-classpath</id>

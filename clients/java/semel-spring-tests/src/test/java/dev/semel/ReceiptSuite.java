@@ -68,13 +68,12 @@ final class ReceiptSuite {
     private List<String> statements;
     private JdbcReceipts.TransactionHandler<Void> nextCommit;
 
-    private ReceiptSuite(String database, Layer layer, Path directory) throws SQLException {
-        this.database = database;
+    private ReceiptSuite(String driver, Layer layer, Path directory) throws SQLException {
+        this.database = driver.equals("mariadb") ? "mysql" : driver;
         this.layer = layer;
         schema = read("schema").get(database);
-        String mysql = System.getenv().getOrDefault("SEMEL_TEST_MYSQL_SERVER", "mariadb");
         pool.setJdbcUrl(database.equals("sqlite") ? "jdbc:sqlite:" + directory.resolve("suite.db")
-                : Database.create(database.equals("mysql") ? mysql : database));
+                : Database.create(driver));
         pool.setMinimumIdle(0);
         observer = DriverManager.getConnection(pool.getJdbcUrl());
         prepare("create");
@@ -86,7 +85,7 @@ final class ReceiptSuite {
     }
 
     static Stream<DynamicContainer> of(Supplier<Layer> layer, Path directory) {
-        return Stream.of("postgresql", "mysql", "sqlite").map(name -> DynamicContainer.dynamicContainer(
+        return Stream.of("postgresql", "mariadb", "mysql", "sqlite").map(name -> DynamicContainer.dynamicContainer(
                 name, assertDoesNotThrow(() -> new ReceiptSuite(name, layer.get(), directory)).tests()));
     }
 

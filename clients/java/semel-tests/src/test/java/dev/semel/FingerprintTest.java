@@ -3,6 +3,7 @@ package dev.semel;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 
+import com.fasterxml.jackson.annotation.JsonFormat;
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
 import dev.semel.internal.Wire;
@@ -12,6 +13,7 @@ import dev.semel.internal.values.ValueCodec;
 import dev.semel.junit.BareNode;
 import java.io.IOException;
 import java.math.BigDecimal;
+import java.time.LocalDateTime;
 import java.util.HexFormat;
 import java.util.LinkedHashMap;
 import java.util.LinkedHashSet;
@@ -100,6 +102,16 @@ class FingerprintTest {
         Object payload = List.of(new LinkedHashSet<>(List.of("b", "a")), 2e23, new BigDecimal("1.00"));
         assertThat(ValueCodec.DEFAULT.fingerprints(payload).get(0))
                 .isEqualTo(Fingerprint.ofJson("[[\"a\",\"b\"],2e23,1]"));
+    }
+
+    /** Jackson 2.23 reads this locale as British English, and would give the payload another fingerprint. */
+    @Test
+    void formattedValuesKeepTheFingerprintOfJava17AndJackson221() {
+        record Visit(@JsonFormat(pattern = "d MMM h:mm a", locale = "en_GB") LocalDateTime at, float weight) {
+        }
+        Visit visit = new Visit(LocalDateTime.of(2024, 9, 3, 15, 4), 2.2856919E9f);
+        assertThat(ValueCodec.DEFAULT.fingerprints(visit))
+                .containsOnly(Fingerprint.ofJson("{\"at\":\"3 Sep 3:04 PM\",\"weight\":2285692000}"));
     }
 
     private static void check(JsonNode vectors, Function<JsonNode, Fingerprint> compute) {

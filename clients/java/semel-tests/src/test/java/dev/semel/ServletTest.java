@@ -46,7 +46,7 @@ import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.io.TempDir;
-import org.springframework.boot.web.embedded.tomcat.TomcatServletWebServerFactory;
+import org.springframework.boot.tomcat.servlet.TomcatServletWebServerFactory;
 import org.springframework.boot.web.server.WebServer;
 
 /** The filter in Tomcat, in front of a plain servlet. */
@@ -285,6 +285,17 @@ class ServletTest {
     }
 
     @Test
+    void aRedirectWithAStatusOrABodyIsHeldBackAndReplayed() throws Exception {
+        for (String path : List.of("/redirect/status", "/redirect/body", "/redirect/both")) {
+            HttpResponse<String> first = caller.post(path, "");
+            assertThat(first.statusCode()).isEqualTo(path.endsWith("body") ? 302 : 303);
+            assertThat(first.headers().firstValue("Location")).contains("/thanks");
+            assertThat(first.body()).matches(path.endsWith("status") ? "" : "order.+");
+            Caller.assertReplay(first, caller.post(path, ""));
+        }
+    }
+
+    @Test
     void passesEventsOnWhileRecordingThem() throws Exception {
         HttpRequest request = caller.request("/events", "").build();
         try (InputStream events = Caller.HTTP.send(request, HttpResponse.BodyHandlers.ofInputStream()).body()) {
@@ -371,6 +382,15 @@ class ServletTest {
                 case "/timeout", "/stall" -> request.startAsync().setTimeout(1);
                 case "/missing" -> response.sendError(404, order);
                 case "/redirect" -> response.sendRedirect("/thanks");
+                case "/redirect/status", "/redirect/body", "/redirect/both" -> {
+                    response.getWriter().print(order);
+                    switch (request.getRequestURI()) {
+                        case "/redirect/status" -> response.sendRedirect("/thanks", 303);
+                        case "/redirect/body" -> response.sendRedirect("/thanks", false);
+                        default -> response.sendRedirect("/thanks", 303, false);
+                    }
+                    response.getWriter().print("\nignored");
+                }
                 case "/slow" -> {
                     Api.sleep(1_000_000_000);
                     response.getWriter().print(order);

@@ -102,7 +102,7 @@ class SpringResponsesTest {
             CALLER_LEFT.release();
         }
         assertThat(caller.post("/events/" + kind, "", "Prefer", "wait=30").body())
-                .contains(kind.matches("failing|early") ? "outcome_indeterminate" : "data:" + EVENTS);
+                .contains(kind.matches("failing|early") ? "outcome_indeterminate" : "data: " + EVENTS);
     }
 
     @ParameterizedTest
@@ -205,8 +205,9 @@ class SpringResponsesTest {
         StreamingResponseBody events(HttpServletResponse response) {
             response.setContentType("text/event-stream");
             return out -> emit(event -> {
-                out.write(("data:" + event + "\n\n").getBytes(UTF_8));
-                out.flush();
+                out.write(("data: " + event + "\n\n").getBytes(UTF_8));
+                // Spring ignores a flush of the stream that it passes.
+                response.flushBuffer();
             });
         }
 
@@ -217,7 +218,7 @@ class SpringResponsesTest {
             PrintWriter out = response.getWriter();
             AsyncContext async = request.startAsync();
             CompletableFuture.runAsync(() -> {
-                emit(event -> out.append("data:" + event + "\n\n").flush());
+                emit(event -> out.append("data: " + event + "\n\n").flush());
                 async.complete();
             });
         }
@@ -228,7 +229,7 @@ class SpringResponsesTest {
             response.setContentType("text/event-stream");
             PrintWriter out = response.getWriter();
             request.startAsync().setTimeout(100);
-            CompletableFuture.runAsync(() -> emit(event -> out.append("data:" + event + "\n\n").flush())).join();
+            CompletableFuture.runAsync(() -> emit(event -> out.append("data: " + event + "\n\n").flush())).join();
         }
 
         @Idempotent

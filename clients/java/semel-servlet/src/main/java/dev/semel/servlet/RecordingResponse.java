@@ -215,7 +215,25 @@ final class RecordingResponse extends HttpServletResponseWrapper {
 
     @Override
     public void sendRedirect(String location) {
-        end(SC_FOUND);
+        sendRedirect(location, SC_FOUND, true);
+    }
+
+    @Override
+    public void sendRedirect(String location, int status) {
+        sendRedirect(location, status, true);
+    }
+
+    @Override
+    public void sendRedirect(String location, boolean clearBuffer) {
+        sendRedirect(location, SC_FOUND, clearBuffer);
+    }
+
+    @Override
+    public void sendRedirect(String location, int status, boolean clearBuffer) {
+        drainWriter();
+        byte[] kept = clearBuffer ? new byte[0] : buffer.toByteArray();
+        end(status);
+        buffer.writeBytes(kept);
         setHeader("Location", location);
     }
 

@@ -60,12 +60,6 @@ final class ClaimingHandlerAdapter implements HandlerAdapter, HandlerExceptionRe
     }
 
     @Override
-    @SuppressWarnings("deprecation")
-    public long getLastModified(HttpServletRequest request, Object handler) {
-        return -1;
-    }
-
-    @Override
     public ModelAndView handle(HttpServletRequest request, HttpServletResponse response, Object handler)
             throws Exception {
         HandlerAdapter usual = adapters.get().stream()
@@ -124,7 +118,7 @@ final class ClaimingHandlerAdapter implements HandlerAdapter, HandlerExceptionRe
         }
         synchronized (ADVISOR) {
             List<Advisor> all = List.of(proxy.getAdvisors());
-            // Spring 7's @Retryable and @ConcurrencyLimit put their advisors in front of all others.
+            // Spring's @Retryable and @ConcurrencyLimit put their advisors in front of all others.
             List<Advisor> prepended = all.stream().takeWhile(advisor -> !isEarlier(advisor)).toList();
             List<Advisor> earlier =
                     all.stream().skip(prepended.size()).takeWhile(ClaimingHandlerAdapter::isEarlier).toList();

@@ -27,7 +27,7 @@ import java.lang.annotation.Target;
  *
  * <p>Kafka. A consumer group seeks back; with a transaction manager, that replaces the {@code AfterRollbackProcessor}.
  * An {@code Acknowledgment} takes effect after the commit and is sent for a replay; throw {@code NoEffectException} in
- * place of {@code nack}. A share group needs Spring Kafka 4.2 and {@code ShareAckMode.EXPLICIT}, and by default gives
+ * place of {@code nack}. A share group needs {@code ShareAckMode.EXPLICIT}, and by default gives
  * up after five failed deliveries. Turn on {@code shareAutoRenewLocks} yourself if its listener only calls an annotated
  * bean.
  *

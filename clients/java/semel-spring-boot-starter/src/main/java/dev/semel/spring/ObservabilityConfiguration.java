@@ -8,34 +8,19 @@ import dev.semel.exception.SemelException;
 import io.micrometer.core.instrument.MeterRegistry;
 import io.micrometer.core.instrument.Tags;
 import io.opentelemetry.api.OpenTelemetry;
-import java.util.Map;
 import org.springframework.beans.factory.ObjectProvider;
 import org.springframework.beans.factory.SmartInitializingSingleton;
-import org.springframework.boot.actuate.health.Health;
-import org.springframework.boot.actuate.health.HealthIndicator;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnClass;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnExpression;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnMissingBean;
+import org.springframework.boot.health.contributor.Health;
+import org.springframework.boot.health.contributor.HealthIndicator;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Configuration;
 
 /** Metrics, traces and the health indicator, each if its library is present. */
 @Configuration(proxyBeanMethods = false)
 class ObservabilityConfiguration {
-    private static final String HEALTH_ENABLED =
-            "${management.health.semel.enabled:${management.health.defaults.enabled:true}}";
-
-    /** Has an {@code error} if a new key could not run now. */
-    private static Map<String, Object> health(SemelClient client) {
-        int queued = MiddlewareSupport.queuedReports(client);
-        try {
-            MiddlewareSupport.checkHealth(client);
-            return Map.of("queuedReports", queued);
-        } catch (SemelException e) {
-            return Map.of("queuedReports", queued, "error", e.code());
-        }
-    }
-
     @Configuration(proxyBeanMethods = false)
     @ConditionalOnClass(MeterRegistry.class)
     static class Micrometer {
@@ -73,31 +58,23 @@ class ObservabilityConfiguration {
 
     @Configuration(proxyBeanMethods = false)
     @ConditionalOnClass(HealthIndicator.class)
-    @ConditionalOnExpression(HEALTH_ENABLED)
-    static class Boot3Health {
+    @ConditionalOnExpression("${management.health.semel.enabled:${management.health.defaults.enabled:true}}")
+    static class Actuator {
         @Bean
         @ConditionalOnMissingBean(name = "semelHealthIndicator")
         HealthIndicator semelHealthIndicator(ObjectProvider<SemelClient> client) {
-            return () -> {
-                Map<String, Object> details = health(client.getIfUnique(client.iterator()::next));
-                return Health.status(details.containsKey("error") ? "DOWN" : "UP").withDetails(details).build();
-            };
+            return () -> health(client.getIfUnique(client.iterator()::next));
         }
-    }
 
-    @Configuration(proxyBeanMethods = false)
-    @ConditionalOnClass(org.springframework.boot.health.contributor.HealthIndicator.class)
-    @ConditionalOnExpression(HEALTH_ENABLED)
-    static class Boot4Health {
-        @Bean
-        @ConditionalOnMissingBean(name = "semelHealthIndicator")
-        org.springframework.boot.health.contributor.HealthIndicator semelHealthIndicator(
-                ObjectProvider<SemelClient> client) {
-            return () -> {
-                Map<String, Object> details = health(client.getIfUnique(client.iterator()::next));
-                return org.springframework.boot.health.contributor.Health
-                        .status(details.containsKey("error") ? "DOWN" : "UP").withDetails(details).build();
-            };
+        /** Down if a new key could not run now. */
+        private static Health health(SemelClient client) {
+            Health.Builder health = Health.up().withDetail("queuedReports", MiddlewareSupport.queuedReports(client));
+            try {
+                MiddlewareSupport.checkHealth(client);
+                return health.build();
+            } catch (SemelException e) {
+                return health.down().withDetail("error", e.code()).build();
+            }
         }
     }
 }

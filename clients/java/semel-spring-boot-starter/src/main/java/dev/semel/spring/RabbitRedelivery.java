@@ -3,15 +3,12 @@ package dev.semel.spring;
 import dev.semel.internal.introspection.SpringInternals;
 import java.util.stream.Stream;
 import org.aopalliance.aop.Advice;
-import org.aopalliance.intercept.MethodInterceptor;
 import org.springframework.amqp.rabbit.annotation.RabbitListenerConfigurer;
 import org.springframework.amqp.rabbit.config.AbstractRabbitListenerContainerFactory;
 import org.springframework.amqp.rabbit.config.ContainerCustomizer;
 import org.springframework.amqp.rabbit.listener.AbstractMessageListenerContainer;
 import org.springframework.amqp.rabbit.listener.RabbitListenerEndpointRegistrar;
 import org.springframework.amqp.rabbit.listener.adapter.MessagingMessageListenerAdapter;
-import org.springframework.aop.framework.ProxyFactory;
-import org.springframework.aop.support.AopUtils;
 import org.springframework.beans.factory.ListableBeanFactory;
 import org.springframework.beans.factory.config.BeanPostProcessor;
 import org.springframework.util.ErrorHandler;
@@ -43,20 +40,16 @@ final class RabbitRedelivery implements BeanPostProcessor, RabbitListenerConfigu
         }
     }
 
-    /** The customizer's method has another signature in Spring AMQP 4, so a lambda would not link there. */
-    private void customize(AbstractRabbitListenerContainerFactory<?> factory) {
-        Object own = SpringInternals.get(factory, "containerCustomizer");
-        ProxyFactory customizer = new ProxyFactory(ContainerCustomizer.class, (MethodInterceptor) call -> {
-            if (call.getMethod().getDeclaringClass() == Object.class) {
-                return call.getMethod().invoke(this, call.getArguments());
-            }
+    @SuppressWarnings("unchecked")
+    private <C extends AbstractMessageListenerContainer> void customize(
+            AbstractRabbitListenerContainerFactory<C> factory) {
+        var own = (ContainerCustomizer<C>) SpringInternals.get(factory, "containerCustomizer");
+        factory.setContainerCustomizer(container -> {
             if (own != null) {
-                AopUtils.invokeJoinpointUsingReflection(own, call.getMethod(), call.getArguments());
+                own.configure(container);
             }
-            protect((AbstractMessageListenerContainer) call.getArguments()[0]);
-            return null;
+            protect(container);
         });
-        SpringInternals.set(factory, "containerCustomizer", customizer.getProxy());
     }
 
     private void protect(AbstractMessageListenerContainer container) {

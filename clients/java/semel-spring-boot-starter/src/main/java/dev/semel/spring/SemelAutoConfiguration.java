@@ -52,8 +52,7 @@ import org.springframework.web.servlet.handler.MappedInterceptor;
 import org.springframework.web.servlet.mvc.method.annotation.RequestMappingHandlerMapping;
 
 /** Provides a {@link SemelClient} and enables {@link Idempotent}. */
-@AutoConfiguration(afterName = {"org.springframework.boot.autoconfigure.jdbc.DataSourceAutoConfiguration",
-    "org.springframework.boot.jdbc.autoconfigure.DataSourceAutoConfiguration"})
+@AutoConfiguration(afterName = "org.springframework.boot.jdbc.autoconfigure.DataSourceAutoConfiguration")
 @EnableConfigurationProperties(SemelProperties.class)
 @Import({SemelAutoConfiguration.ProxyRegistrar.class, ObservabilityConfiguration.class})
 public class SemelAutoConfiguration {

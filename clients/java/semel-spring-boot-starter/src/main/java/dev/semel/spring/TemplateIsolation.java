@@ -21,7 +21,7 @@ import org.springframework.util.ReflectionUtils;
  *
  * <p>Spring shows a joining definition only to a subclass of its manager. {@code getTransaction} is final, and an
  * interface proxy would change the bean's type, so the bean becomes a subclass with a copy of all its fields.
- * Start-up stops if the protected hook is missing. Tested with Spring 6.2 and 7.0.
+ * Start-up stops if the protected hook is missing.
  */
 final class TemplateIsolation implements MethodInterceptor {
     /** Their fields hold only settings, so a copy works beside the original. */

@@ -27,7 +27,7 @@ import org.springframework.web.bind.annotation.RestController;
 @RestController
 @EnableAsync
 @Import(AsyncShop.Tasks.class)
-@AutoConfigured("ServletWebServerFactory|TomcatServletWebServer|DispatcherServlet|WebMvc|Lifecycle|TaskExecution"
+@AutoConfigured("TomcatServletWebServer|DispatcherServlet|WebMvc|Lifecycle|TaskExecution"
         + "|DataSource|DataSourceTransactionManager|JdbcTemplate")
 class AsyncShop {
     private static final int MAILS = 4;

@@ -8,7 +8,7 @@ import org.springframework.context.annotation.Import;
 import org.springframework.core.annotation.AnnotationAttributes;
 import org.springframework.core.type.AnnotationMetadata;
 
-/** Imports the starter and other auto-configurations by name, because Spring Boot 4 has them in other packages. */
+/** Imports the starter and only the auto-configurations that a test needs. */
 @Retention(RetentionPolicy.RUNTIME)
 @Import(AutoConfigured.Selector.class)
 public @interface AutoConfigured {

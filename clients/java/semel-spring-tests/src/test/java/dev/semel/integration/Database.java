@@ -6,20 +6,26 @@ import java.net.URI;
 import java.sql.Connection;
 import java.sql.DriverManager;
 import java.sql.SQLException;
+import java.util.Locale;
 import java.util.UUID;
 
-/** A fresh database on a server that scripts/with-postgres or scripts/with-mysql has started and will delete. */
+/** A fresh database on a server that check-long has started and will delete. */
 public final class Database {
     private Database() {
     }
 
     /** Returns its URL for the driver {@code postgresql}, {@code mariadb} or {@code mysql}, or {@code h2} in memory. */
     public static String create(String driver) {
+        return create(driver, driver);
+    }
+
+    /** The drivers of MariaDB and MySQL also work with each other's server. */
+    public static String create(String driver, String server) {
         if (driver.equals("h2")) {
             return "jdbc:h2:mem:" + UUID.randomUUID();
         }
-        String server = System.getenv(driver.equals("postgresql") ? "SEMEL_TEST_POSTGRES" : "SEMEL_TEST_MYSQL");
-        URI uri = URI.create(requireNonNull(server, "run under scripts/with-postgres and scripts/with-mysql"));
+        String variable = "SEMEL_TEST_" + (server.equals("postgresql") ? "POSTGRES" : server.toUpperCase(Locale.ROOT));
+        URI uri = URI.create(requireNonNull(System.getenv(variable), "run clients/java/check-long"));
         String url = "jdbc:" + driver + "://" + uri.getHost() + ":" + uri.getPort() + "%s?user=" + uri.getUserInfo();
         String name = "java_" + UUID.randomUUID().toString().replace("-", "");
         try (Connection db = DriverManager.getConnection(url.formatted(uri.getPath()))) {

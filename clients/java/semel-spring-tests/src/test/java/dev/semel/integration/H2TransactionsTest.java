@@ -9,10 +9,11 @@ import java.util.List;
 import java.util.function.Supplier;
 import org.junit.jupiter.api.Test;
 import org.springframework.beans.factory.annotation.Autowired;
-import org.springframework.boot.test.autoconfigure.web.servlet.AutoConfigureMockMvc;
 import org.springframework.boot.web.servlet.FilterRegistrationBean;
+import org.springframework.boot.webmvc.test.autoconfigure.AutoConfigureMockMvc;
 import org.springframework.test.context.TestPropertySource;
 import org.springframework.test.web.servlet.MockMvc;
+import org.springframework.test.web.servlet.request.AbstractMockHttpServletRequestBuilder;
 import org.springframework.test.web.servlet.request.MockHttpServletRequestBuilder;
 import org.springframework.test.web.servlet.request.MockMvcRequestBuilders;
 import org.springframework.test.web.servlet.setup.DefaultMockMvcBuilder;
@@ -29,11 +30,11 @@ class H2TransactionsTest extends TransactionsTest {
 
     @Test
     void mockMvcReplaysARoute(@Autowired MockMvc mvc) throws Exception {
-        List<Supplier<MockHttpServletRequestBuilder>> requests = List.of(H2TransactionsTest::order,
+        List<Supplier<AbstractMockHttpServletRequestBuilder<?>>> requests = List.of(H2TransactionsTest::order,
                 () -> order().contentType("application/json").content("{}"),
                 () -> order().formField("item", "tea"),
                 () -> MockMvcRequestBuilders.multipart("/orders").file("list", new byte[] {1}));
-        for (Supplier<MockHttpServletRequestBuilder> request : requests) {
+        for (var request : requests) {
             for (List<String> replayed : List.of(List.<String>of(), List.of("true"))) {
                 mvc.perform(request.get().header("Idempotency-Key", requests.indexOf(request))
                                 .header("Authorization", basic("ann")))

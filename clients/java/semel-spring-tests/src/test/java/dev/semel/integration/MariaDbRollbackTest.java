@@ -3,7 +3,6 @@ package dev.semel.integration;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.catchThrowable;
 import static org.awaitility.Awaitility.await;
-import static org.junit.jupiter.api.Assumptions.assumeTrue;
 
 import dev.semel.JdbcReceipts;
 import dev.semel.junit.SemelExtension;
@@ -36,13 +35,17 @@ class MariaDbRollbackTest {
     private JdbcTemplate sql;
 
     @ParameterizedTest
-    @CsvSource({"mariadb,1020,thrown", "mysql,1020,thrown", "mariadb,1020,caught", "mariadb,1020,nested",
-        "mariadb,1205,caught", "mysql,1205,caught", "mariadb,1205,joined",
-        "mariadb,1213,thrown", "mariadb,1213,caught", "mariadb,1213,nested", "mariadb,1213,joined"})
-    void theRetryLeavesOneRow(String driver, int error, String how) throws SQLException {
-        sql = new JdbcTemplate(new DriverManagerDataSource(Database.create(driver)));
-        assumeTrue(error != 1020 || sql.queryForObject("SELECT version()", String.class).contains("MariaDB"),
-                "MySQL has no snapshot conflicts");
+    @CsvSource({
+        // MySQL has no snapshot conflicts.
+        "mariadb,mariadb,1020,thrown", "mysql,mariadb,1020,thrown", "mariadb,mariadb,1020,caught",
+        "mariadb,mariadb,1020,nested",
+        "mariadb,mariadb,1205,caught", "mysql,mariadb,1205,caught", "mariadb,mariadb,1205,joined",
+        "mariadb,mysql,1205,caught", "mysql,mysql,1205,caught", "mysql,mysql,1205,joined",
+        "mariadb,mariadb,1213,thrown", "mariadb,mariadb,1213,caught", "mariadb,mariadb,1213,nested",
+        "mariadb,mariadb,1213,joined",
+        "mysql,mysql,1213,thrown", "mysql,mysql,1213,caught", "mysql,mysql,1213,nested", "mysql,mysql,1213,joined"})
+    void theRetryLeavesOneRow(String driver, String server, int error, String how) throws SQLException {
+        sql = new JdbcTemplate(new DriverManagerDataSource(Database.create(driver, server)));
         assertThat(sql.queryForObject("SELECT @@innodb_rollback_on_timeout", boolean.class)).isTrue();
         sql.execute("CREATE TABLE orders (attempt int)");
         sql.execute("CREATE TABLE stock (id int PRIMARY KEY, n int)");

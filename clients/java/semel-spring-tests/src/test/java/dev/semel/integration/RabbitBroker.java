@@ -1,5 +1,6 @@
 package dev.semel.integration;
 
+import static java.util.Objects.requireNonNull;
 import static org.awaitility.Awaitility.await;
 
 import java.io.File;
@@ -14,12 +15,8 @@ import java.util.Map;
 import org.springframework.amqp.rabbit.connection.CachingConnectionFactory;
 import org.springframework.amqp.rabbit.core.RabbitTemplate;
 
-/**
- * RabbitMQ on free loopback ports, with its own port mapper and files. It is Debian's, unless SEMEL_TEST_RABBITMQ names
- * a conda environment with RabbitMQ 4.
- */
+/** RabbitMQ on free loopback ports, with its own port mapper and files. */
 final class RabbitBroker implements AutoCloseable {
-    private static final String CONDA = System.getenv("SEMEL_TEST_RABBITMQ");
     /** Kills the process group that setsid has made for it, once its standard input is closed. */
     private static final String SCRIPT = "epmd & \"$0\" & read -r unused; kill -KILL 0";
 
@@ -29,12 +26,11 @@ final class RabbitBroker implements AutoCloseable {
     private final Process process;
 
     RabbitBroker(Path directory) throws IOException {
-        String server = CONDA == null ? "/usr/lib/rabbitmq/bin/rabbitmq-server" : CONDA + "/bin/rabbitmq-server";
-        ProcessBuilder command = new ProcessBuilder("setsid", "sh", "-c", SCRIPT, server).directory(directory.toFile());
-        if (CONDA != null) {
-            command.environment().put("PATH", CONDA + "/bin:" + System.getenv("PATH"));
-        }
+        String bin = requireNonNull(System.getenv("SEMEL_TEST_RABBITMQ"), "run clients/java/check-long") + "/bin";
+        ProcessBuilder command = new ProcessBuilder("setsid", "sh", "-c", SCRIPT, bin + "/rabbitmq-server")
+                .directory(directory.toFile());
         command.environment().putAll(Map.of(
+                "PATH", bin + ":" + System.getenv("PATH"),
                 "HOME", directory.toString(),
                 "ERL_EPMD_ADDRESS", "127.0.0.1",
                 "ERL_EPMD_PORT", Integer.toString(freePort()),
@@ -49,13 +45,9 @@ final class RabbitBroker implements AutoCloseable {
         process = command.redirectErrorStream(true).redirectOutput(new File("target/rabbitmq.log")).start();
     }
 
-    /** Before RabbitMQ 4, a quorum queue has no delivery limit by default. */
     static Map<String, Object> quorum(Map<String, Object> arguments) {
         Map<String, Object> all = new HashMap<>(arguments);
         all.put("x-queue-type", "quorum");
-        if (CONDA == null) {
-            all.put("x-delivery-limit", 20);
-        }
         return all;
     }
 

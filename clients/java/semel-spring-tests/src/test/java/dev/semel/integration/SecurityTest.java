@@ -20,7 +20,6 @@ import java.util.zip.GZIPInputStream;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
-import org.springframework.core.SpringVersion;
 import org.springframework.mock.web.MockHttpServletRequest;
 import org.springframework.mock.web.MockHttpServletResponse;
 import org.springframework.security.authentication.AnonymousAuthenticationToken;
@@ -144,9 +143,7 @@ class SecurityTest extends ShopFixture {
     @ParameterizedTest
     @ValueSource(strings = {"/fail/stream", "/fail/upstream"})
     void aResponseThatWasCutShortIsNotReplayed(String path) throws Exception {
-        // Spring 6 takes any broken pipe for the caller's, and answers 200.
-        boolean looksFine = path.equals("/fail/stream") || SpringVersion.getVersion().startsWith("6.");
-        assertThat(post(path, "ann").statusCode()).isEqualTo(looksFine ? 200 : 500);
+        assertThat(post(path, "ann").statusCode()).isEqualTo(path.equals("/fail/stream") ? 200 : 500);
         assertThat(post(path, "ann").body()).contains("outcome_indeterminate");
     }
 

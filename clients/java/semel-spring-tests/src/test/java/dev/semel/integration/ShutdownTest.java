@@ -65,7 +65,7 @@ class ShutdownTest {
     }
 
     @RestController
-    @AutoConfigured("ServletWebServerFactory|TomcatServletWebServer|DispatcherServlet|WebMvc|Lifecycle")
+    @AutoConfigured("TomcatServletWebServer|DispatcherServlet|WebMvc|Lifecycle")
     static class App {
         public static void main(String[] args) throws IOException {
             String port = SpringApplication.run(App.class, args).getEnvironment().getProperty("local.server.port");

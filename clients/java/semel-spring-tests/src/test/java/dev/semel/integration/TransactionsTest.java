@@ -48,7 +48,7 @@ import org.springframework.transaction.annotation.Transactional;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.transaction.support.TransactionTemplate;
 
-/** Runs on PostgreSQL, and through its subclasses on MariaDB and H2. */
+/** Runs on PostgreSQL, and through its subclasses on MariaDB, MySQL and H2. */
 class TransactionsTest extends ShopFixture {
     static final Runnable NOTHING = () -> { };
     static final Runnable FAIL = () -> Integer.parseInt("fails");

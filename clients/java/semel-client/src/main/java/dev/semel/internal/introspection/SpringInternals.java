@@ -32,9 +32,4 @@ public final class SpringInternals {
     public static void set(Object owner, String field, Object value) {
         new DirectFieldAccessor(owner).setPropertyValue(field, value);
     }
-
-    /** The declared type of a field. */
-    public static Class<?> typeOf(Object owner, String field) {
-        return new DirectFieldAccessor(owner).getPropertyType(field);
-    }
 }

@@ -7,7 +7,6 @@ import com.fasterxml.jackson.core.JsonParser;
 import com.fasterxml.jackson.core.JsonPointer;
 import com.fasterxml.jackson.core.JsonToken;
 import com.fasterxml.jackson.core.StreamReadConstraints;
-import com.fasterxml.jackson.core.io.NumberOutput;
 import java.io.IOException;
 import java.math.BigDecimal;
 import java.math.MathContext;
@@ -201,9 +200,9 @@ public final class CanonicalJson {
         return nearest == 0 ? "0" : parts.group(1) + ecmaScript(nearest);
     }
 
-    /** Formats a positive double as ECMAScript does. Double.toString is not always shortest before Java 19. */
+    /** Formats a positive double as ECMAScript does. */
     private static String ecmaScript(double value) {
-        BigDecimal shortest = new BigDecimal(NumberOutput.toString(value, true));
+        BigDecimal shortest = BigDecimal.valueOf(value);
         // Java writes two digits even where one identifies the double, as for 5e-324.
         BigDecimal oneDigit = shortest.round(new MathContext(1));
         shortest = (Double.parseDouble(oneDigit.toString()) == value ? oneDigit : shortest).stripTrailingZeros();

@@ -34,7 +34,7 @@ import java.util.regex.Pattern;
  * Sends concurrent calls in one request to /v1/calls. It makes single attempts: retries and failover are the caller's.
  *
  * <p>While two recent requests are in flight, further calls are held in a group. The group leaves when fewer are in
- * flight, when it is full, or when its time is up. Nothing waits under the monitor, which would pin a virtual thread.
+ * flight, when it is full, or when its time is up. Nothing waits under the monitor.
  */
 public final class Sharing {
     private static final Set<String> VERBS =

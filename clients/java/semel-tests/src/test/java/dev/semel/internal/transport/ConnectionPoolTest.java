@@ -50,7 +50,7 @@ class ConnectionPoolTest {
 
     private final ExecutorService callers = Background.cachedPool();
     private final List<Socket> accepted = new ArrayList<>();
-    /** Keeps the TLS sockets reachable, because Java 17 closes one when it is garbage collected. */
+    /** Keeps the TLS sockets reachable, so that none is closed when it is garbage collected. */
     private final List<SSLSocket> secured = new ArrayList<>();
     private final ServerSocket server;
     private ConnectionPool pool = new ConnectionPool(tls, null);

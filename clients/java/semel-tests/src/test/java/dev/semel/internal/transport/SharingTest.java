@@ -65,8 +65,7 @@ class SharingTest {
     @Test
     void manyCallersEachGetTheirOwnAnswerOnVirtualThreadsToo() throws Exception {
         busy(HOLD, FOREVER);
-        ExecutorService callers = Runtime.version().feature() < 21 ? Executors.newCachedThreadPool()
-                : (ExecutorService) Executors.class.getMethod("newVirtualThreadPerTaskExecutor").invoke(null);
+        ExecutorService callers = Executors.newVirtualThreadPerTaskExecutor();
         Callable<Object> caller = () -> send("get");
         Fixtures.await(() -> {
             for (Future<Object> result : callers.invokeAll(Collections.nCopies(32, caller))) {

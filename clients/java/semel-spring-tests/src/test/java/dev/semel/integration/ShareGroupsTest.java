@@ -1,9 +1,7 @@
-package dev.semel.integration.boot4;
+package dev.semel.integration;
 
 import static org.assertj.core.api.Assertions.assertThat;
 
-import dev.semel.integration.AutoConfigured;
-import dev.semel.integration.MessagesFixture;
 import dev.semel.spring.Idempotent;
 import java.time.Duration;
 import java.util.List;

@@ -1,12 +1,10 @@
-package dev.semel.integration.boot4;
+package dev.semel.integration;
 
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 
 import dev.semel.OnFailure;
 import dev.semel.exception.IndeterminateException;
-import dev.semel.integration.AutoConfigured;
-import dev.semel.integration.MessagesFixture;
 import dev.semel.spring.Idempotent;
 import org.junit.jupiter.api.Test;
 import org.springframework.boot.test.context.runner.WebApplicationContextRunner;
@@ -28,7 +26,7 @@ import org.springframework.web.bind.annotation.PostMapping;
 import org.springframework.web.bind.annotation.RestController;
 import org.springframework.web.servlet.config.annotation.EnableWebMvc;
 
-/** Spring Framework 7 has a built-in {@code @Retryable}. */
+/** Spring Framework has a built-in {@code @Retryable}. */
 class ResilienceTest extends MessagesFixture {
     @Test
     void eachTryIsAClaim() {
