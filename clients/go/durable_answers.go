@@ -22,7 +22,7 @@ func HTTPAnswer(err error) (status int, headers map[string]string, body []byte) 
 	data, _ := PendingData[json.RawMessage](err)
 	if IsDeclined(err) {
 		data = json.RawMessage(e.data)
-	} else if hint := (noEffect{}); answer.Name == string(CodeNoEffect) && errors.As(err, &hint) {
+	} else if hint, ok := errors.AsType[noEffect](err); ok && answer.Name == string(CodeNoEffect) {
 		e.RetryAfter = cmp.Or(e.RetryAfter, hint.retryAfter)
 	}
 	response := answer.Response(delayMillis(e.RetryAfter), data)

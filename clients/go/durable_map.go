@@ -34,9 +34,7 @@ func Map[Item, R any](ctx context.Context, items []Item, limit int, each func(co
 	var next atomic.Int64
 	var workers sync.WaitGroup
 	for range min(limit, len(items), protocol.MaxSteps) {
-		workers.Add(1)
-		go func() {
-			defer workers.Done()
+		workers.Go(func() {
 			own := context.WithValue(ctx, placeKey{}, place{from.attempt, from.step, &branch{parent: all}})
 			for i := int(next.Add(1) - 1); i < len(items); i = int(next.Add(1) - 1) {
 				failures[i] = call.Contain(logger, func() (err error) {
@@ -47,7 +45,7 @@ func Map[Item, R any](ctx context.Context, items []Item, limit int, each func(co
 					from.attempt.itemEnded(all, failures[i])
 				}
 			}
-		}()
+		})
 	}
 	workers.Wait()
 	if err := cmp.Or(cmp.Or(slices.DeleteFunc(slices.Clone(failures), IsDeclined)...), cmp.Or(failures...)); err != nil {

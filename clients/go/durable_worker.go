@@ -255,9 +255,7 @@ func (f *function) resume(stop context.Context, due recordAnswer, p *pass) (isGr
 		return false, nil
 	}
 	grant.KeptRequest = cmp.Or(grant.KeptRequest, due.KeptRequest)
-	p.attempts.Add(1)
-	go func() {
-		defer p.attempts.Done()
+	p.attempts.Go(func() {
 		ctx := call.WithTrace(ctx, call.Trace{Parent: grant.Traceparent})
 		_, err := f.attempt(ctx, stop, untrack, request, grant, clock)
 		if client.telemetry.emit(ctx, EventRun, "run", runResult(false, err), sentAt); err == nil {
@@ -265,7 +263,7 @@ func (f *function) resume(stop context.Context, due recordAnswer, p *pass) (isGr
 		}
 		client.worker.release(due.ID)
 		client.worker.notify()
-	}()
+	})
 	return true, nil
 }
 

@@ -140,7 +140,7 @@ func (a *durableAttempt) Report(write protocol.Action) *attempt.Report {
 // unreportedPause returns the longest pause that a read has asked for. Without a claim, it has no report of its own.
 func (a *durableAttempt) unreportedPause() (ms int64) {
 	for _, l := range a.lanes {
-		if hint := (noEffect{}); l.grant.Fence == 0 && errors.As(l.err, &hint) {
+		if hint, ok := errors.AsType[noEffect](l.err); ok && l.grant.Fence == 0 {
 			ms = max(ms, delayMillis(hint.retryAfter))
 		}
 	}

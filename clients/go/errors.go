@@ -162,7 +162,7 @@ func ErrorCode(err error) Code { return details(err).Code }
 
 // details returns the outermost Error in err's chain, or the zero Error.
 func details(err error) Error {
-	if e := (*Error)(nil); errors.As(err, &e) {
+	if e, ok := errors.AsType[*Error](err); ok {
 		return *e
 	}
 	return Error{}
@@ -203,7 +203,7 @@ func NoEffectRetryAfter(err error, delay time.Duration) error {
 	if err == nil {
 		return nil
 	}
-	if inner := (noEffect{}); delay == 0 && errors.As(err, &inner) {
+	if inner, ok := errors.AsType[noEffect](err); ok && delay == 0 {
 		delay = inner.retryAfter
 	}
 	return noEffect{err, delay}
@@ -235,7 +235,7 @@ func describe(err error, withText bool) string {
 	if withText {
 		return fmt.Sprint(err)
 	}
-	if reason := call.Reason(""); errors.As(err, &reason) {
+	if reason, ok := errors.AsType[call.Reason](err); ok {
 		return string(reason)
 	}
 	if ErrorCode(err) == CodeNeedsPerson {

@@ -142,7 +142,7 @@ func TestOnlyItsOwnServiceSettlesAKey(t *testing.T) {
 	var asked []string
 	resolver := func(ctx context.Context, _ *semel.Record) (semel.Resolution, error) {
 		q := semel.QuestionFromContext(ctx)
-		asked = append(asked, fmt.Sprintf("%s,%s,%d,%s,%v", q.Service, q.OnFailure, q.Attempt, q.Request, q.ResendLeft()))
+		asked = append(asked, fmt.Sprintf("%s,%s,%d,%s,%v", q.Service, q.OnFailure, q.Attempt, string(q.Request), q.ResendLeft()))
 		return semel.Resolution{}, nil
 	}
 	for client, id := range map[*semel.Client]semel.RecordID{plain: params.ID(), shipping: params.ID(), billing: unowned.ID()} {

@@ -163,13 +163,11 @@ func (q *Queue) work() {
 		var senders sync.WaitGroup
 		var progressed atomic.Bool
 		for _, r := range round {
-			senders.Add(1)
-			go func() {
-				defer senders.Done()
+			senders.Go(func() {
 				if q.try(r.Grant.Ctx, r, transport.AttemptTimeout) == nil {
 					progressed.Store(true)
 				}
-			}()
+			})
 		}
 		if senders.Wait(); progressed.Load() {
 			backoff, width = transport.MinBackoff, reportConcurrency

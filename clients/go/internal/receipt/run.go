@@ -50,7 +50,7 @@ func (a *attempt[T]) run(ctx context.Context, params semel.Params) (none semel.R
 		return none, &semel.Error{Code: semel.CodeConflict, Message: call.Conflict}
 	case a.receiptUnread:
 		var failure semel.Error
-		if cause := (*semel.Error)(nil); errors.As(err, &cause) {
+		if cause, ok := errors.AsType[*semel.Error](err); ok {
 			failure = *cause // for its record
 		}
 		failure.Message = "an earlier attempt may have committed, and its receipt could not be read"

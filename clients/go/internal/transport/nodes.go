@@ -29,7 +29,7 @@ type nodes struct {
 
 func newNodes(list, defaultScheme string, allowPlaintext bool) (*nodes, error) {
 	n := &nodes{allowPlaintext: allowPlaintext}
-	for _, text := range strings.Fields(strings.ReplaceAll(list, ",", " ")) {
+	for text := range strings.FieldsSeq(strings.ReplaceAll(list, ",", " ")) {
 		endpoint, err := n.parse(text, defaultScheme)
 		if err != nil {
 			return nil, err
