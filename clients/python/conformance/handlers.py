@@ -6,7 +6,6 @@ Both use the same coroutines. With the blocking client they never suspend, and e
 from __future__ import annotations
 
 import asyncio
-import importlib
 import json
 import os
 import sys
@@ -92,9 +91,8 @@ def obey(order: Message, declared: Message | None = None) -> Any:
 def fail(error: Exception, order: Message) -> NoReturn:
     if order.get("wrap") == "cause":
         raise RuntimeError("the shop has failed") from error
-    if order.get("wrap") == "group":  # On Python 3.10, AnyIO and Trio use the backport.
-        module = importlib.import_module("builtins" if sys.version_info >= (3, 11) else "exceptiongroup")
-        raise module.ExceptionGroup("unhandled errors in a TaskGroup", [error])
+    if order.get("wrap") == "group":
+        raise ExceptionGroup("unhandled errors in a TaskGroup", [error])
     raise error
 
 

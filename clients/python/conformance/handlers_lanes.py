@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-import builtins
-import sys
 from collections.abc import Awaitable, Callable
 
-ASYNCIO_WAYS = ["gather", "completed", "race", *(["group"] if sys.version_info >= (3, 11) else [])]
+ASYNCIO_WAYS = ["gather", "completed", "race", "group"]
 
 
 async def run(
@@ -34,12 +32,12 @@ async def run(
         return
     if how == "gather":
         await asyncio.gather(*map(limited, numbers))
-    elif sys.version_info >= (3, 11):
+    else:
         try:
             async with asyncio.TaskGroup() as group:
                 for number in numbers:
                     group.create_task(limited(number))
-        except builtins.ExceptionGroup as errors:
+        except ExceptionGroup as errors:
             raise errors.exceptions[0] from None
     for number in ended:
         await take(number)

@@ -20,6 +20,7 @@ from semel._durable import calls, names
 from semel._durable.arguments import Arguments
 from semel._http.contract.failures import note_result_error
 from semel._values.declared import from_json
+from semel._values.sets import with_ordered_sets
 from semel.errors import _InvalidCall
 
 from .node import ROOT
@@ -62,6 +63,9 @@ class Stamped(pydantic.BaseModel):
     id: uuid.UUID = pydantic.Field(default_factory=uuid.uuid4)
 
 
+type Prices = dict[str, Decimal]
+
+
 def taking(declared):
     def function(steps, value: declared): ...
 
@@ -85,10 +89,18 @@ def round_trip(declared, value):
         (Optional[datetime.datetime], datetime.datetime(2026, 1, 2, tzinfo=datetime.timezone.utc)),
         (Union[Card, Cash], Cash()),
         (Card, Card(Holder="ann")),
+        (frozendict[int, Line], frozendict({1: Line(Decimal("1.10"))})),
+        (dict[str, Any], {"limits": frozendict(daily=1)}),
+        (Prices, {"tea": Decimal("1.10")}),
     ],
 )
 def test_declared_types_come_back(declared, value):
     assert repr(round_trip(declared, value)) == repr(value)
+
+
+def test_the_sets_in_a_frozendict_are_ordered():
+    letters = "abcdefghijkl"
+    assert "".join(with_ordered_sets(frozendict(tags=set(letters)))["tags"]) == letters
 
 
 @pytest.mark.parametrize(

@@ -1,9 +1,7 @@
-"""What depends on the version of Python or of a framework. check-versions runs this on the oldest and newest Python."""
+"""What depends on the version of Python or of a framework."""
 
-import __future__
-
+import dataclasses
 import decimal
-import sys
 from unittest import mock
 
 import flask
@@ -13,9 +11,8 @@ from .support import CALLERS, ClientTest
 
 
 def define(source, **names):
-    """Compiles a module whose annotations are evaluated late, as they always are from Python 3.14."""
-    flags = __future__.annotations.compiler_flag * (sys.version_info < (3, 14))
-    exec(compile(source, "shop", "exec", flags), names)
+    """Runs a module whose undefined names would not pass the linter."""
+    exec(source, names)
     return names
 
 
@@ -28,8 +25,13 @@ def buy(steps: Unknown, cart: list[Unknown], tip: Decimal, count=1) -> Unknown:
     return [cart, str(tip + steps.resend("price", price, within=3600))]
 def quote(cart: list[Unknown], tip: Decimal, claim: Unknown) -> Unknown: return [cart, str(tip + price(claim))]
 def view(self): pass
+@dataclass
+class Bill:
+    total: Decimal
+    buyer: Unknown
+def bill(steps) -> Bill: return Bill(Decimal("1.50"), "ann")
 """
-        self.shop = define(source, Decimal=decimal.Decimal)
+        self.shop = define(source, Decimal=decimal.Decimal, dataclass=dataclasses.dataclass, __name__=__name__)
 
     def test_a_function_may_name_types_that_are_not_imported(self):
         arguments = {"cart": ["tea"], "tip": decimal.Decimal(1)}
@@ -37,6 +39,11 @@ def view(self): pass
         plain = self.client.idempotent(self.operation, key=lambda **_: "plain")(self.shop["quote"])
         for _ in range(2):
             assert durable(**arguments, key="k", principal="ann") == plain(**arguments) == [["tea"], "2.50"]
+
+    def test_the_class_of_a_result_may_too(self):
+        durable = self.client.durable(self.operation)(self.shop["bill"])
+        for _ in range(2):
+            assert durable(key="k", principal="ann") == self.shop["Bill"](decimal.Decimal("1.50"), "ann")
 
     def test_a_route_may_too(self):
         from fastapi import FastAPI

@@ -108,6 +108,11 @@ def test_any_value_survives_storage(value):
     assert semel.Done(result_of(Money(value)).outcome, True).value == Money(value)
 
 
+@pytest.mark.parametrize("value", [frozendict(line=Line(1, 2)), Money(frozendict(a=1))])
+def test_a_frozendict_and_its_items_keep_their_types(value):
+    assert repr(semel.Done(result_of(value).outcome, True).value) == repr(value)
+
+
 @dataclasses.dataclass
 class Cents:
     amount: dataclasses.InitVar[Any]

@@ -287,7 +287,7 @@ def _start(function: Callable[..., None], *args: object) -> threading.Thread | N
     thread = threading.Thread(target=function, args=args, name="semel-reports", daemon=True)
     try:
         start_detached(thread)
-    except RuntimeError:  # From Python 3.12, no thread starts during exit. `drain` then sends the reports.
+    except RuntimeError:  # No thread starts during exit. `drain` then sends the reports.
         return None
     return thread
 

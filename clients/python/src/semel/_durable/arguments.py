@@ -8,12 +8,12 @@ import inspect
 import json
 import logging
 from collections.abc import Callable, Mapping
-from typing import Any
+from typing import Any, Union
 
 from .._values import rules
 from .._values.declared import Misfit, from_json
 from .._values.exports import converter_of
-from .._values.layouts import UNIONS, layout_of, parts_of, types_in
+from .._values.layouts import layout_of, parts_of, types_in
 from .._values.models import defaults_of, fields_of, generated_fields
 from .._values.notes import Note, Writer, item_notes, pack, unpack
 from .._values.plain import contains, dumps, is_json, json_text, survives, to_json
@@ -156,7 +156,7 @@ class Arguments:
         """The classes that share a union, and whether only a note may tell two apart. The fingerprint would not."""
         if name not in self._unions:
             found = types_in(annotation_of(self._function, name), in_fields=True)
-            unions = [{parts_of(one)[0] for one in parts} - {type(None)} for kind, parts in found if kind in UNIONS]
+            unions = [{parts_of(one)[0] for one in parts} - {type(None)} for kind, parts in found if kind is Union]
             self._unions[name] = {kind for one in unions if len(one) > 1 for kind in one}, any(map(_has_twins, unions))
         return self._unions[name]
 
@@ -190,7 +190,7 @@ def _has_twins(kinds: set[Any]) -> bool:
 
 
 def _is_default(value: Any, default: Any, factory: Callable[[], Any] | None = None) -> bool:
-    if factory and (isinstance(value, (list, dict, set, tuple)) or isinstance(factory, type)):
+    if factory and (isinstance(value, (list, dict, frozendict, set, tuple)) or isinstance(factory, type)):
         try:
             default = factory()
         except TypeError:  # It takes the other fields.

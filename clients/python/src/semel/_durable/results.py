@@ -6,13 +6,13 @@ import contextlib
 import json
 import logging
 from types import GenericAlias
-from typing import Any
+from typing import Any, Union
 
 from .._attempt.answers import body_of, raise_if_declined
 from .._stored.results import NO_RESULT_STATUS, NOT_STORED, not_stored
 from .._values import rules
 from .._values.declared import Misfit, from_json, from_note
-from .._values.layouts import UNIONS, layout_of, types_in
+from .._values.layouts import layout_of, types_in
 from .._values.members import Members
 from .._values.notes import Writer, pack, unpack
 from .._values.plain import JSON_SCALARS, contains, is_json, json_text, survives, to_json
@@ -134,7 +134,7 @@ def _note(name: str, value: Any, plain: Any, declared: Any, classes: tuple[type,
             # The declared class has not validated it yet, and may add defaults.
             note = writer.note(from_json(plain, declared, None if writer.classes else note), plain)
         is_needed |= writer.is_needed
-        if note and (is_needed or writer.classes or any(kind in UNIONS for kind, _ in types_in(declared))):
+        if note and (is_needed or writer.classes or any(kind is Union for kind, _ in types_in(declared))):
             described = {"value": note}
     if described:
         if packed := pack({**members, **described}, NOTE_BYTES_MAX):

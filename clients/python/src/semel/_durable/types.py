@@ -7,13 +7,11 @@ which applies only to functions that take so many. The function's own keywords a
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
-from typing import Any, Optional, Protocol, TypeVar, overload
-
-from typing_extensions import Concatenate, ParamSpec
+from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, overload
 
 from .._stored.message_keys import MessageId
 
-Key = Optional[MessageId]
+Key = MessageId | None
 P = ParamSpec("P")
 A = TypeVar("A")
 B = TypeVar("B")

@@ -369,7 +369,7 @@ def _from_wire(answer: Answer) -> problems.Answer:
     if kind == "completed" and answer.get("outcome") and not answer.get("not_stored"):
         outcome = Outcome.of_wire(answer["outcome"], answer.get("stale") is True, answer.get("completed_at"))
     if since := answer.get("since"):
-        age_s = time.time() - datetime.fromisoformat(since.replace("Z", "+00:00")).timestamp()
+        age_s = time.time() - datetime.fromisoformat(since).timestamp()
     reason = answer.get("held" if kind == "indeterminate" else "reason") or ""
     step = (answer.get("step") or {}).get("operation", "")
     return problems.Answer(kind, outcome, reason, answer.get("retry_after_ms"), int(age_s * 1000), step)

@@ -28,6 +28,8 @@ AS_SENT_SCHEME = 102
 FILLED_SCHEME = 4
 FILLED_CALL_SCHEME = 103
 
+_JSON_TYPES = (dict, frozendict, list, tuple, str, int, float, decimal.Decimal)
+
 
 def fingerprints_of(
     request: Any = MISSING, fingerprint: Fingerprint | Iterable[Fingerprint] | None = None, ignore: Iterable[str] = ()
@@ -217,7 +219,7 @@ class Parameters:
     ) -> list[Fingerprint]:
         """The call as written, which is what release 0.1.0 recorded, and the call by parameter name."""
         skipped = None
-        if self._receiver and args and not isinstance(args[0], (dict, list, tuple, str, int, float, decimal.Decimal)):
+        if self._receiver and args and not isinstance(args[0], _JSON_TYPES):
             skipped, args = self._receiver, (None, *args[1:])
         written = {"args": args, "kwargs": kwargs}
         if bound is None or "/args" in ignore or "/kwargs" in ignore:

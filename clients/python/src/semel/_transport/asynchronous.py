@@ -112,7 +112,7 @@ class AsyncTransport:
             try:
                 # Some time is kept for the request, so that a local queue is not taken for a slow node.
                 await asyncio.wait_for(slots.acquire(), (give_up - queued_at) * 0.9)
-            except asyncio.TimeoutError:
+            except TimeoutError:
                 raise Unreachable(
                     self._shared.nodes.current().endpoint, "too many concurrent calls in this client"
                 ) from None
@@ -235,20 +235,13 @@ class AsyncTransport:
                 return reader, writer
             writer.transport.abort()
         tls = self._shared._tls.current() if self._shared._tls and node.scheme == "https" else None
-        opening = asyncio.ensure_future(asyncio.open_connection(node.host, node.port, ssl=tls))
         try:
-            # Not wait_for: before Python 3.12 it drops a cancellation that arrives just as the connection opens.
-            await asyncio.wait([opening], timeout=min(CONNECT_S, until - time.monotonic()))
-            if not opening.done():
-                raise TimeoutError("timed out")
-            return opening.result()
-        except BaseException as error:
-            if not opening.cancel() and not opening.cancelled() and opening.exception() is None:
-                opening.result()[1].transport.abort()
-            if not isinstance(error, OSError):
-                raise
+            async with asyncio.timeout(min(CONNECT_S, until - time.monotonic())):
+                return await asyncio.open_connection(node.host, node.port, ssl=tls)
+        except OSError as error:
             self._shared.nodes.unreachable(node)
-            raise Unreachable(node.endpoint, str(error) or type(error).__name__) from error
+            reason = "timed out" if isinstance(error, TimeoutError) else str(error) or type(error).__name__
+            raise Unreachable(node.endpoint, reason) from error
 
 
 async def read_response(reader: asyncio.StreamReader) -> tuple[int, dict[str, str], bytes]:

@@ -136,7 +136,7 @@ class ThreadSharing:
         work = (target, group, hold, time.monotonic() + HOLD_S_MAX)
         try:
             start_detached(threading.Thread(target=self._send, args=work, name="semel-calls", daemon=True))
-        except RuntimeError:  # No thread starts at the system's limit, or from Python 3.12 during exit.
+        except RuntimeError:  # No thread starts at the system's limit, or during exit.
             self._dissolve(target, group)
 
     def _dissolve(self, target: Target, group: Group) -> None:

@@ -32,6 +32,7 @@ EXACT: dict[str, tuple[Any, Any]] = {
         (bytearray, bytes),
         (collections.OrderedDict, dict),
         (collections.Counter, dict),
+        (frozendict, dict),
         (pathlib.PurePosixPath, str),
         (pathlib.PureWindowsPath, str),
     )
@@ -64,7 +65,7 @@ def register(annotation: Any) -> bool:
     class_name(annotation)
     supported: Any = (type(None), str, int, enum.Enum, *COLLECTIONS.values(), *(row[0] for row in SCALARS.values()))
     # A metaclass marks a model, a TypedDict or an abstract type, whose values may well be supported.
-    if type(annotation) is not type or issubclass(annotation, (dict, *supported)):
+    if type(annotation) is not type or issubclass(annotation, (dict, frozendict, *supported)):
         return True
     return bool(field_names(annotation) or converter_of(annotation))
 

@@ -12,7 +12,7 @@ from copy import deepcopy
 from typing import Any
 
 from .exports import converter_of
-from .layouts import UNIONS, Field, Layout, layout_of, parts_of, types_in
+from .layouts import Field, Layout, layout_of, parts_of, types_in
 from .models import fields_of, is_named_tuple
 from .notes import ARRAYS, FACTORIES, MAPPINGS, Note, item_notes, scalar_of
 from .plain import JSON_SCALARS, SCALARS, json_text, state_of, survives, to_json
@@ -36,7 +36,7 @@ def from_json(plain: Any, declared: Any, note: Note = None) -> Any:
     kind, parts = parts_of(declared)
     if kind in (Any, object) or isinstance(kind, typing.TypeVar):
         kind = type(plain)
-    if kind in UNIONS:
+    if kind is typing.Union:
         return _one_of(plain, parts, note)
     if kind is typing.Literal:
         return {getattr(part, "value", part): part for part in parts}[plain]

@@ -4,16 +4,15 @@ from __future__ import annotations
 
 import dataclasses
 import functools
-import types
 import typing
 import zlib
+from annotationlib import Format, get_annotations
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
 from .models import defaults_of, is_model, is_named_tuple
 
 CLASSES_MAX = 1024
-UNIONS = (typing.Union, getattr(types, "UnionType", typing.Union))
 
 
 class Field(NamedTuple):
@@ -66,13 +65,14 @@ def _hints(kind: Any) -> dict[str, Any]:
     try:
         hints = typing.get_type_hints(kind)
     except NameError, TypeError:  # Only a note can restore a field whose type stays a string.
-        hints = {name: one for base in kind.__mro__[::-1] for name, one in getattr(base, "__annotations__", {}).items()}
+        each = (get_annotations(base, format=Format.FORWARDREF) for base in kind.__mro__[::-1])
+        hints = {name: one for declared in each for name, one in declared.items()}
     names = [one.name for one in dataclasses.fields(kind)] if dataclasses.is_dataclass(kind) else hints
     return {name: hints.get(name, Any) for name in (kind._fields if is_named_tuple(kind) else names)}
 
 
 def _field(declared: Any, *keys: str) -> Field:
-    names = ("Union" if kind in UNIONS else getattr(kind, "__name__", "") for kind, _ in types_in(declared))
+    names = (getattr(kind, "__name__", "") for kind, _ in types_in(declared))
     is_tag = typing.get_origin(declared) is typing.Literal and len(typing.get_args(declared)) == 1
     return Field(declared, zlib.crc32(" ".join(names).encode()), keys, is_tag)
 
@@ -90,7 +90,7 @@ def _runs_code(schema: Any) -> bool:
 
 def parts_of(declared: Any) -> tuple[Any, tuple[Any, ...]]:
     """The origin and the arguments of a type, behind any aliases."""
-    if type(declared) is type or (isinstance(declared, type) and not typing.get_origin(declared)):
+    if isinstance(declared, type):
         return declared, ()
     kind, parts = typing.get_origin(declared) or declared, typing.get_args(declared)
     if kind is typing.Annotated:

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Union
 
 from .declared import DECLARED_ARRAYS, DECLARED_MAPPINGS, item_types
-from .layouts import UNIONS, Layout, layout_of, parts_of
+from .layouts import Layout, layout_of, parts_of
 
 
 class Members:
@@ -31,7 +31,7 @@ class Members:
         if not isinstance(plain, (dict, list)):
             return
         kind, parts = parts_of(declared)
-        if kind in UNIONS:
+        if kind is Union:
             each = (Members(plain, part, path) for part in parts)
             best = min(each, key=lambda one: (one._misfits, len(one.unknown), len(one.absent)))
             self.declared |= best.declared

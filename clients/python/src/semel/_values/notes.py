@@ -34,7 +34,7 @@ def _by_name(*kinds: Any) -> dict[str, Any]:
 
 
 ARRAYS = _by_name(list, tuple, set, frozenset, collections.deque)
-MAPPINGS = _by_name(collections.Counter, collections.OrderedDict, collections.defaultdict, dict)
+MAPPINGS = _by_name(collections.Counter, collections.OrderedDict, collections.defaultdict, frozendict, dict)
 FACTORIES = _by_name(bool, int, float, str, list, set, dict, decimal.Decimal, collections.Counter)
 _VARIANTS = _by_name(bytearray, pathlib.PurePosixPath, pathlib.PureWindowsPath)
 #: The forms in which pydantic writes these, by their tag.
@@ -67,8 +67,6 @@ def item_notes(note: Note, count: int) -> list[Note]:
 
 def scalar_of(plain: Any, note: Note) -> Any:
     tag = note["type"]
-    if tag in ("datetime", "time"):
-        plain = plain.replace("Z", "+00:00")  # Python reads that letter only since 3.11.
     value = (_PYDANTIC[tag] if "pydantic" in note else SCALARS[tag][2])(plain)
     if "zone" in note:
         zoned = value.replace(tzinfo=ZoneInfo(note["zone"]), fold=note.get("fold", 0))

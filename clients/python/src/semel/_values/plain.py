@@ -116,7 +116,7 @@ def contains(value: Any, test: Callable[[Any], bool]) -> bool:
         part = parts.pop()
         if type(part) not in (str, int, float, list, dict) and test(part):
             return True
-        if isinstance(part, dict):
+        if isinstance(part, (dict, frozendict)):
             parts += [*part, *part.values()]
         elif isinstance(part, (list, tuple)):
             parts += part

@@ -95,6 +95,8 @@ def with_ordered_sets(value: Any) -> Any:
         return value if value and all(map(_has_fixed_hash, value)) else set_of(kind, map(with_ordered_sets, value))
     if kind is tuple or is_named_tuple(kind):
         return tuple.__new__(kind, map(with_ordered_sets, value))
+    if kind is frozendict:
+        return frozendict({key: with_ordered_sets(item) for key, item in value.items()})
     if isinstance(value, (dict, list, deque)):
         for at, item in list(value.items() if isinstance(value, dict) else enumerate(value)):
             if (ordered := with_ordered_sets(item)) is not item:

@@ -5,21 +5,16 @@ from __future__ import annotations
 import contextlib
 import functools
 import inspect
-import sys
 import types
 import typing
 import weakref
+from annotationlib import Format
 from collections.abc import Callable
 from typing import Any
 
 from ..errors import ConfigurationError
 
-if sys.version_info >= (3, 14):
-    from annotationlib import Format
-
-    signature_of = functools.partial(inspect.signature, annotation_format=Format.FORWARDREF)
-else:
-    signature_of = inspect.signature
+signature_of = functools.partial(inspect.signature, annotation_format=Format.FORWARDREF)
 
 _PLAIN = {"None": type(None), **{kind.__name__: kind for kind in (bool, int, float, str, list, dict)}}
 _resolved: weakref.WeakKeyDictionary[Any, dict[str, Any]] = weakref.WeakKeyDictionary()
@@ -38,7 +33,7 @@ def annotation_of(function: Any, name: str) -> Any:
         declared = signature.return_annotation if name == "return" else signature.parameters[name].annotation
     if declared is Any or declared is inspect.Signature.empty:
         return Any
-    if issubclass(type(declared), type):  # Before Python 3.11, `isinstance` takes list["Item"] for a class.
+    if isinstance(declared, type):
         return declared
     if declared is None or (isinstance(declared, str) and declared in _PLAIN):
         return _PLAIN[str(declared)]

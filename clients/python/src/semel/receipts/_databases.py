@@ -327,4 +327,4 @@ class SQLite(Database[sqlite3.Connection]):
         try:
             yield
         finally:
-            tx.set_authorizer(lambda *_: sqlite3.SQLITE_OK)  # None needs Python 3.11.
+            tx.set_authorizer(None)
