@@ -3,7 +3,7 @@
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { test } from 'node:test';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { classify, retryAfterMs } from '../dist/attempt.js';
 import { createIntents } from '../dist/index.js';
 import { asyncStorage } from './servers.js';
