@@ -14,7 +14,8 @@ from typing import NamedTuple
 
 ROOT = Path(__file__).resolve().parents[1]
 CLIENTS = ROOT / "clients"
-TYPEDOC = "typedoc@0.28.20"
+# TypeDoc needs the compiler's JavaScript API, which TypeScript 7 lacks.
+TYPEDOC = ("--package", "typedoc@0.28.20", "--package", "typescript@6")
 
 
 def run(directory: Path, *command: str | Path, **variables: str) -> str:
@@ -39,8 +40,7 @@ def typedoc(out: Path) -> None:
     entries = [f"src/{Path(name).name or 'index'}.ts" for name in manifest["exports"] if name != "./package.json"]
     if not (package / "node_modules").exists():
         run(package, "npm", "ci", "--ignore-scripts", "--prefer-offline", "--loglevel=error")
-    compiler = f"typescript@{manifest['devDependencies']['typescript']}"
-    tool = ["npx", "--yes", "--prefer-offline", "--package", TYPEDOC, "--package", compiler, "typedoc"]
+    tool = ["npx", "--yes", "--prefer-offline", *TYPEDOC, "typedoc"]
     project = "src" if (package / "src/tsconfig.json").exists() else "."
     options = ["--readme", "none", "--excludeInternal", "--excludeExternals", "--disableSources", "--includeVersion"]
     run(package, *tool, *options, "--logLevel", "Error", "--tsconfig", project, "--out", out, *entries)
