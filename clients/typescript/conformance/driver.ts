@@ -1,7 +1,6 @@
 // Exposes Semel.run on stdin and stdout. conformance/clients/README.md describes the protocol.
 import { randomUUID } from 'node:crypto';
 import { writeFileSync } from 'node:fs';
-import { createInterface } from 'node:readline';
 import { setImmediate } from 'node:timers/promises';
 import {
   type CancelParams,
@@ -258,9 +257,15 @@ function dispatch(command: Command): void {
 
 const capabilities = ['cancel', 'connect', 'report_bytes_max', 'fails_fast', 'imports'];
 emit({ event: 'ready', ...Object.fromEntries(capabilities.map((name) => [name, true])) });
-for await (const line of createInterface({ input: process.stdin })) {
-  const command: Command = JSON.parse(line);
-  if (command.op === 'together') await together(command.commands);
-  else dispatch(command);
+// node:readline would also end a line at U+2028, which JSON allows in a string.
+let rest = '';
+for await (const chunk of process.stdin.setEncoding('utf8')) {
+  const lines = (rest + chunk).split('\n');
+  rest = lines.pop() ?? '';
+  for (const line of lines) {
+    const command: Command = JSON.parse(line);
+    if (command.op === 'together') await together(command.commands);
+    else dispatch(command);
+  }
 }
 process.exit(0);
