@@ -51,7 +51,7 @@ impl Shop {
             let insert = db.prepare("INSERT INTO orders (cart) VALUES ($1) RETURNING id").await?;
             pool.push(Mutex::new(Connection { db, insert }));
         }
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = semel_runtime::tls::provider().install_default();
         let receipts = Receipts::new("semel_receipts")?;
         Ok(Self { pool, receipts, http: reqwest::Client::new(), provider: variable("PROVIDER_URL")? })
     }

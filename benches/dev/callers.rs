@@ -84,8 +84,7 @@ pub async fn call(client: Client, run: Arc<Run>) -> Seen {
     let mut seen = Seen::default();
     let mut keys = Keys::random();
     let taken = |left: u64| left.checked_sub(1);
-    while !run.ends.load(Ordering::Relaxed)
-        && run.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, taken).is_ok()
+    while !run.ends.load(Ordering::Relaxed) && run.left.try_update(Ordering::Relaxed, Ordering::Relaxed, taken).is_ok()
     {
         let key = keys.next();
         let counts = run.counts.load(Ordering::Relaxed);

@@ -12,7 +12,7 @@ const PINGS_PER_TIMEOUT: u32 = 4;
 pub(super) async fn supervise(status: &str, check: impl AsyncFn()) -> Infallible {
     notify(&[NotifyState::Ready, NotifyState::Status(status)]);
     let Some(timeout) = sd_notify::watchdog_enabled().filter(|timeout| !timeout.is_zero()) else {
-        return std::future::pending().await;
+        std::future::pending().await
     };
     loop {
         // This future runs on the main thread, which stays responsive when every worker is stuck.

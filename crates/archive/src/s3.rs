@@ -105,7 +105,7 @@ impl S3Options {
 
     pub(super) fn client(&self, bucket: &str, with_checksums: bool) -> Result<AmazonS3> {
         // Fails only if a provider is installed already.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = semel_runtime::tls::provider().install_default();
         let builder = self.builder()?.with_bucket_name(bucket);
         let builder = if with_checksums { builder.with_checksum_algorithm(Checksum::SHA256) } else { builder };
         builder.build().map_err(|error| anyhow!(describe(&error)))

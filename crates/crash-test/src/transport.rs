@@ -16,7 +16,7 @@ pub(super) fn builder(with_tls: bool) -> Result<ClientBuilder> {
     if with_tls {
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     }
-    let tls = ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
+    let tls = ClientConfig::builder_with_provider(semel_runtime::tls::provider().into())
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)
         .with_no_client_auth();

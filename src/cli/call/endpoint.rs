@@ -63,7 +63,7 @@ impl Endpoint {
         let tls = match &self.trust {
             Some(trust) => Arc::unwrap_or_clone(trust.speaking(&[protocol.as_bytes()]).config()),
             // Unused, but without it reqwest loads the system's roots, and fails where there are none.
-            None => ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
+            None => ClientConfig::builder_with_provider(semel_runtime::tls::provider().into())
                 .with_safe_default_protocol_versions()?
                 .with_root_certificates(RootCertStore::empty())
                 .with_no_client_auth(),

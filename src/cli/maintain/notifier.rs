@@ -109,7 +109,7 @@ fn for_chat(text: &str) -> String {
 
 async fn post(url: &Url, text: &str) -> Result<()> {
     // It fails only if a provider is installed already.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = semel_runtime::tls::provider().install_default();
     // A redirect would turn the POST into a GET, and lose the message.
     let builder = reqwest::Client::builder().timeout(TIMEOUT).redirect(reqwest::redirect::Policy::none());
     // Loading the system's roots fails where there are none.

@@ -124,6 +124,7 @@ async fn finish_due(State(semel): State<Client>) -> Result<String, Failure> {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let port = env::args().nth(1).ok_or("expected PORT")?;
+    #[allow(deprecated, reason = "this program also builds with earlier releases, which use ring")]
     rustls::crypto::ring::default_provider().install_default().map_err(|_| "a TLS provider is already installed")?;
     Receipts::default().create_table(&database().await?).await?;
     let idempotent = IdempotencyLayer::connect(Builder::from_env()?)?

@@ -55,7 +55,7 @@ impl Budget {
         if self.parts.load(Ordering::Relaxed) < PARTS_MAX {
             let more = |parts: u32| (parts < PARTS_MAX).then(|| parts + 1);
             // `Err` means that it is full: nothing to add.
-            let _ = self.parts.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more);
+            let _ = self.parts.try_update(Ordering::Relaxed, Ordering::Relaxed, more);
         }
     }
 
@@ -67,7 +67,7 @@ impl Budget {
             Kind::Probe => return false,
         };
         let less = |parts: u32| parts.checked_sub(PARTS).filter(|left| *left >= floor);
-        self.parts.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less).is_ok()
+        self.parts.try_update(Ordering::Relaxed, Ordering::Relaxed, less).is_ok()
     }
 }
 

@@ -159,7 +159,7 @@ impl Multiplexed {
     fn place(self: &Arc<Self>) -> Option<Place> {
         let most = self.allowed.load(Ordering::Acquire).min(limits::PROXY_STREAMS_MAX);
         let more = |used: usize| (used < most).then_some(used + 1);
-        self.used.fetch_update(Ordering::AcqRel, Ordering::Acquire, more).ok()?;
+        self.used.try_update(Ordering::AcqRel, Ordering::Acquire, more).ok()?;
         Some(Place { connection: Arc::clone(self), is_sent: false })
     }
 }

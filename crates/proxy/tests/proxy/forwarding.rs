@@ -73,7 +73,10 @@ async fn tls_1_2_works_on_both_sides_of_the_proxy_but_not_for_nodes() {
     set.certify("proxy", &["127.0.0.1"], None);
     let certificate = |name| CertificateDer::from_pem_file(set.path(name)).unwrap();
     let key = PrivateKeyDer::from_pem_file(set.path("proxy-key.pem")).unwrap();
-    let server = rustls::ServerConfig::builder_with_protocol_versions(&[&TLS12]).with_no_client_auth();
+    let server = rustls::ServerConfig::builder_with_provider(semel_runtime::tls::provider().into())
+        .with_protocol_versions(&[&TLS12])
+        .unwrap()
+        .with_no_client_auth();
     let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(
         server.with_single_cert(vec![certificate("proxy.pem")], key).unwrap(),
     ));
@@ -87,7 +90,10 @@ async fn tls_1_2_works_on_both_sides_of_the_proxy_but_not_for_nodes() {
 
     let mut roots = rustls::RootCertStore::empty();
     roots.add(certificate("ca.pem")).unwrap();
-    let client = rustls::ClientConfig::builder_with_protocol_versions(&[&TLS12]).with_root_certificates(roots);
+    let client = rustls::ClientConfig::builder_with_provider(semel_runtime::tls::provider().into())
+        .with_protocol_versions(&[&TLS12])
+        .unwrap()
+        .with_root_certificates(roots);
     let connector = tokio_rustls::TlsConnector::from(Arc::new(client.with_no_client_auth()));
     let connect = async |to| connector.connect("127.0.0.1".try_into().unwrap(), TcpStream::connect(to).await?).await;
     assert_eq!(Asked::order("k").over(&mut connect(setting.serving.listen()).await.unwrap()).await.status, 201);

@@ -85,7 +85,7 @@ impl Progress {
     /// A snapshot was taken when so many bytes had been appended since the one before.
     pub(crate) fn snapshot_taken(&self, bytes: u64) {
         let less = |now: u64| Some(now.saturating_sub(bytes));
-        let _ = self.since_snapshot.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
+        let _ = self.since_snapshot.try_update(Ordering::Relaxed, Ordering::Relaxed, less);
     }
 
     /// What the log held at start above the newest snapshot.

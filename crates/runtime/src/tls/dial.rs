@@ -72,7 +72,7 @@ impl Trust {
     fn of_roots(roots: RootCertStore, shown: Option<(&[u8], &[u8])>) -> Result<Self, TlsError> {
         let roots = Arc::new(roots);
         let build = |allows_tls12| -> Result<_, TlsError> {
-            let config = ClientConfig::builder_with_provider(provider())
+            let config = ClientConfig::builder_with_provider(provider().into())
                 .with_protocol_versions(versions(allows_tls12))
                 .map_err(|error| unfit("TLS", error))?
                 .with_root_certificates(Arc::clone(&roots));

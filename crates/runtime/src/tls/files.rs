@@ -319,7 +319,7 @@ fn load(
         Some(ca) => Some(verifier(files, text(ca), files.crl.as_ref().map(|crl| text(crl)))?),
         None => None,
     };
-    let server = ServerConfig::builder_with_details(provider(), Arc::new(Wall(Arc::clone(clock))))
+    let server = ServerConfig::builder_with_details(provider().into(), Arc::new(Wall(Arc::clone(clock))))
         .with_protocol_versions(versions(allows_tls12))
         .map_err(|error| unfit("TLS", error))?;
     let server = match &verifier {
@@ -336,7 +336,7 @@ fn load(
     };
     let client = match (role, &verifier) {
         (Role::Peer { .. }, Some(verifier)) => {
-            let config = ClientConfig::builder_with_details(provider(), Arc::new(Wall(Arc::clone(clock))))
+            let config = ClientConfig::builder_with_details(provider().into(), Arc::new(Wall(Arc::clone(clock))))
                 .with_protocol_versions(&[&rustls::version::TLS13])
                 .map_err(|error| unfit("TLS", error))?
                 .dangerous()
@@ -361,7 +361,7 @@ fn verifier(
     for certificate in certificates(&ca_name, ca)? {
         roots.add(certificate).map_err(|error| unfit(&ca_name, error))?;
     }
-    let mut builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider());
+    let mut builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider().into());
     if let Some((name, text)) = crl {
         let lists: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(without_bom(text)).collect();
         let lists = lists.ok().filter(|lists| !lists.is_empty());

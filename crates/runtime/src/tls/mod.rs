@@ -21,7 +21,7 @@ mod renewal;
 #[cfg(feature = "server")]
 mod tests;
 
-use std::{io, path::PathBuf, sync::Arc};
+use std::{io, path::PathBuf};
 
 pub use dial::{ClientStream, Trust};
 #[cfg(feature = "server")]
@@ -82,9 +82,10 @@ pub enum TlsError {
     },
 }
 
-/// The cryptography underneath.
-fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+/// The cryptography of every TLS connection. Records and tokens use `ring` too, so the binary has one such library.
+#[allow(deprecated, reason = "rustls deprecates `ring` because it has no post-quantum key exchange")]
+pub fn provider() -> CryptoProvider {
+    rustls::crypto::ring::default_provider()
 }
 
 fn versions(allows_tls12: bool) -> &'static [&'static rustls::SupportedProtocolVersion] {

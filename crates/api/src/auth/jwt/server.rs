@@ -129,8 +129,7 @@ impl Server {
             None if url.scheme() == "https" => Trust::system(None).map_err(|error| error.to_string())?,
             // reqwest wants a TLS configuration even for plain HTTP, where the system may have no root certificates.
             None => {
-                let builder =
-                    rustls::ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
+                let builder = rustls::ClientConfig::builder_with_provider(semel_runtime::tls::provider().into());
                 let builder = builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
                 return Ok(builder.with_root_certificates(rustls::RootCertStore::empty()).with_no_client_auth());
             }
