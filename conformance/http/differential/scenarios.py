@@ -67,13 +67,15 @@ def principals(t: Trial, a: Entry, b: Entry) -> None:
 
 @scenario("user")
 def a_user_whose_id_is_the_hash_of_another_cancels_only_their_own_key(t: Trial, a: Entry, b: Entry) -> None:
-    twin = hashlib.sha256(b"42").hexdigest()
-    name = {"record": {"operation": "POST /orders", "key": t.key, "principal": twin}}
+    # A route of its own, because a cancellation applies to every caller of a route that has had only guests.
+    wish, twin = Request("/wishes"), hashlib.sha256(b"42").hexdigest()
+    t.expect(a, wish.header("X-User", "43"), "ran")
+    name = {"record": {"operation": "POST /wishes", "key": t.key, "principal": twin}}
     t.check("the cancellation", t.node.api("cancel", name).get("state"), "cancelled")
-    t.expect(a, ORDER.header("X-User", "42"), "ran")
+    t.expect(a, wish.header("X-User", "42"), "ran")
     t.check("the status", t.node.api("key-status", name).get("state"), "cancelled")
-    t.expect(b, ORDER.header("X-User", twin), "key_expired")
-    t.expect(b, ORDER.header("X-User", "42"), "replayed")
+    t.expect(b, wish.header("X-User", twin), "key_expired")
+    t.expect(b, wish.header("X-User", "42"), "replayed")
 
 
 @scenario(parts="pairs behind")
