@@ -28,6 +28,7 @@ import threading
 import time
 from contextvars import ContextVar
 from datetime import datetime, timedelta
+from types import SimpleNamespace
 from typing import Any, Callable, Dict, Mapping, Optional, Sequence, Tuple, Type, Union
 
 from aws_lambda_powertools.utilities.idempotency.exceptions import (
@@ -123,7 +124,8 @@ class SemelPersistenceLayer(BasePersistenceLayer):  # type: ignore[misc, unused-
         check_time_function(created_at)
         self._created_at = created_at
         #: The most time that a call had left, which is about the function's time-out.
-        self._timeout_s = 0.0
+        #: Powertools makes a shallow copy of the layer for each call, and the copies must share it.
+        self._longest = SimpleNamespace(left_s=0.0)
 
     @property
     def claim(self) -> Claim:
@@ -215,7 +217,7 @@ class SemelPersistenceLayer(BasePersistenceLayer):  # type: ignore[misc, unused-
 
     def _claim_patiently(self, run_s: Optional[float], operation: str, key: str, **options: Any) -> Once:
         """Given the time left, asks again until half of the time-out remains. The messages of a batch share that wait."""
-        self._timeout_s = max(self._timeout_s, run_s or 0)
+        timeout_s = self._longest.left_s = max(self._longest.left_s, run_s or 0)
         ends_at, backoff = time.monotonic() + (run_s or 0), Backoff()
         earlier: Optional[SemelError] = None
         while True:
@@ -224,12 +226,12 @@ class SemelPersistenceLayer(BasePersistenceLayer):  # type: ignore[misc, unused-
             except SemelError as error:
                 pause = min(POLL_S_MAX, backoff.pause_s(error.retry_after_ms))
                 is_held = isinstance(error, Indeterminate) and error.answer.get("next") != "retry"
-                if is_held or not error.retryable or time.monotonic() + pause > ends_at - self._timeout_s / 2:
+                if is_held or not error.retryable or time.monotonic() + pause > ends_at - timeout_s / 2:
                     raise
                 earlier = error
                 time.sleep(pause)
                 continue
-            if earlier and once.claim and time.monotonic() > ends_at - self._timeout_s / 4:
+            if earlier and once.claim and time.monotonic() > ends_at - timeout_s / 4:
                 once.claim.close()  # The answer came so late that Lambda might stop the handler in its effect.
                 raise earlier
             return once
