@@ -130,6 +130,7 @@ class Person:
     def check_command(self, order: Order, truth: Truth) -> None:
         story, advice = self.get(order)
         assert len((story + advice).splitlines()) <= 15 and "secret" not in story + advice, story + advice
+        assert "semel.call" not in story, story
         title, *lines = story.splitlines()
         assert title.startswith(f"order order={order.label}: ")
         truth.check_state(title.rpartition(": ")[2], self.name != "narrow")
@@ -153,7 +154,7 @@ class Person:
         if not self.may_list:
             assert "forbidden" in page and "reserve" not in page
             return
-        assert ("secret" in page) == ("read_outcomes" in self.permissions)
+        assert ("secret" in page) == ("read_outcomes" in self.permissions) and "semel.call" not in text_of(page)
         truth.check_state(states_in(page.partition('id="summary"')[2].partition("</p>")[0]), self.name != "narrow")
         rows = []
         for row in page.partition('id="steps"')[2].partition("</table>")[0].split("<tr>")[2:]:
@@ -186,8 +187,16 @@ class Person:
             key: truth.ending or "indeterminate" for key, truth in truths.items()
         }
         assert f">{count or 'No'} request" in self.page("overview") and "lease_lapsed</a>" not in self.page("overview")
-        section = self.page("queue").partition('<section id="held">')[2].partition("</section>")[0]
+        queue = self.page("queue")
+        sections = dict(re.findall(r'(?s)<section id="(\w+)">(.*?)</section>', queue))
+        section = sections.get("held", "")
         assert section.count('class="key"') == count and section.count("Part of") == items
+        waiting = re.search(r">(\d+) waits? for an outcome", queue)
+        assert sections.get("waiting", "").count('class="key"') == (int(waiting[1]) if waiting else 0)
+        if items:
+            link = re.findall(r'href="(/console/record\?[^"]*operation=each[^"]*)', section)[0]
+            item = request(self.url + unescape(link), headers=self.cookie).text
+            assert ("Did the item" in item and 'name="result"' in item) == ("reconcile" in self.permissions)
         page = self.page("records", operation="order")
         for row in page.split("<tr>"):
             if key := re.search("<code>(5d0c[^<]+)", row):
@@ -239,6 +248,7 @@ class Scene:
         self.shop = Shop(self.node.url, token("app"), box.dir, seed)
         box.callback(self.shop.client.close)
         self.orders, self.turn = self.shop.orders, 0
+        self.listers = itertools.cycle(["support", "auditor", "app"])
 
     def place_all(self) -> None:
         self.api("policy/set", policy={"effect_ms_max": 0, "lease_ms_default": 3000})
@@ -263,7 +273,7 @@ class Scene:
             self.turn += 1
             people[self.turn % len(people)].check_command(order, truth)
         truths = {order.key: Truth(order) for order in self.orders}
-        self.people[self.chance.choice(["app", "support", "auditor"])].check_lists(truths)
+        self.people[next(self.listers)].check_lists(truths)
         count = sum(truth.is_held + len(truth.held_items) for truth in truths.values())
         assert self.node.metric("semel_held_requests") == count
 

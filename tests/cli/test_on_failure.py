@@ -109,7 +109,7 @@ def test_an_optional_step_that_never_ran_waits_for_a_retry_until_its_request_com
     step_of = {"record": order, "fence": grant["fence"]}
     claim = {"record": mail, "request": {}, "on_failure": "hold", "step_of": step_of | {"optional": True}}
     node.api("release", {"record": mail, "fence": node.api("claim", claim)["fence"], "evidence": "not sent"})
-    assert "Only the SDKs of 0.6.0 can run" in shown() and "(open)" in shown()
+    assert ">awaits a retry<" in shown() and "(open)" in shown()
     node.api("complete", step_of | {"outcome": {"status": 200}})
     assert "Nothing will run the step" in shown() and "(held)" in shown()
 

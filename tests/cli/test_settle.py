@@ -641,13 +641,6 @@ def test_in_the_console_a_plan_needs_a_second_person(box):
     assert apply(boss) == 303
     until(lambda: "Applied 2 of 2" in clerk.get(page).text, "the plan to be applied")
     assert queue.held() == []
-
-    # A plan for a step shows the key of its request.
-    [step] = queue.hold_mail("order-7")
-    fields = {"file": f"key\n{step}\n", "field": "key", "column": "key", "ran": "all", "body": "null"}
-    page = boss.upload(**fields, operation="mail", evidence="the mail log").headers["location"]
-    assert "order-7" in Console(node, token("both")).get(page).text
-    assert mail.get(page).status == 404 and "the mail log" not in mail.get("/console/settle").text
     assert re.search(r"found by \S+\) \(confirmed by ", json.dumps(queue.call("history", "lost")))
 
     # A token that covers only the step learns nothing of its request, and so can't miss it in a file.
@@ -656,6 +649,12 @@ def test_in_the_console_a_plan_needs_a_second_person(box):
     box.env["SEMEL_TOKEN"] = token("mail")
     assert "order" not in box.run("list", "--json").stdout
     assert left(queue.rest("key\nran\n", "key", MAIL), "not covered by your token") == [step]
+
+    # A plan for a step shows the key and the labels of its request.
+    fields = {"file": f"key\n{step}\n", "field": "key", "column": "key", "ran": "all", "body": "null"}
+    page = boss.upload(**fields, operation="mail", evidence="the mail log").headers["location"]
+    assert "order-7" in Console(node, token("both")).get(page).text
+    assert mail.get(page).status == 404 and "the mail log" not in mail.get("/console/settle").text
 
 
 def test_a_colleagues_plan_shows_outcomes_only_to_those_who_may_read_them(box):

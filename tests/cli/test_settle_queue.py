@@ -154,7 +154,7 @@ def test_a_long_plan_is_listed_in_full(shop):
     assert sorted(re.findall(r">(order-\d+)<", first + second)) == sorted(keys) and 'rel="next"' not in second
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 4))])
 def test_a_dry_run_lists_exactly_what_is_applied(shop, seed):
     """Every open record gets a random verdict, also those that can't take one. Each round uncovers other records."""
     draw = random.Random(seed)

@@ -4,7 +4,11 @@ use maud::{Markup, html};
 use semel_api::{
     auth::Method,
     service::{
-        answer::Record, command::terms::downstream_uuid, describe::view::View, held::triage::Action, request::Verdict,
+        answer::Record,
+        command::terms::downstream_uuid,
+        describe::{entry::Kind, view::View},
+        held::triage::Action,
+        request::Verdict,
     },
 };
 use semel_core::{id::Time, limits};
@@ -25,6 +29,7 @@ use super::{
 /// A record that takes a verdict: the request, or one of its steps.
 pub(super) struct Question<'a> {
     pub record: &'a Record,
+    pub kind: Kind,
     pub is_optional: bool,
     /// Whether the request waits for this verdict. Otherwise its form is folded.
     pub is_urgent: bool,
@@ -137,10 +142,9 @@ impl Forms<'_> {
     fn verdict(&self, question: &Question<'_>) -> Markup {
         let (record, user) = (question.record, self.session.caller.actor(None));
         let typed = self.typed_verdict(record);
-        let subject = if record.id == self.request.id && record.recovery.step_count.is_none() {
-            "the request".to_owned()
-        } else {
-            format!("the step “{}”", self.view.name_of(&record.id))
+        let subject = match question.kind {
+            Kind::Request => "the request".to_owned(),
+            kind => format!("the {} “{}”", kind.as_str(), self.view.name_of(&record.id)),
         };
         if let Some(other) = record.investigation.as_ref().filter(|running| running.actor != user) {
             return html! { p.card.prose { (other.actor) " is checking " (subject) ". That reservation ends " (relative(other.deadline, self.now)) "." } };
@@ -186,7 +190,7 @@ impl Forms<'_> {
 
     fn choices(&self, question: &Question<'_>, typed: Typed<'_>) -> Markup {
         let (record, request) = (question.record, self.request);
-        let (triage, is_step) = (&record.recovery.triage, record.id != request.id);
+        let (triage, is_step) = (&record.recovery.triage, record.id != request.id || question.kind == Kind::Item);
         html! {
             (where_to_look(record))
             label { (typed.verdict("completed")) " " strong { "It happened." } }

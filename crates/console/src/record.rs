@@ -146,7 +146,14 @@ impl<C: Calls, O: Observed> Console<C, O> {
                 _ => None,
             };
             let waiting = self.pending.of(&record.id, record.version);
-            questions.push(Question { record, is_optional, is_urgent: is_urgent(entry), waiting, shape });
+            questions.push(Question {
+                record,
+                kind: entry.kind,
+                is_optional,
+                is_urgent: is_urgent(entry),
+                waiting,
+                shape,
+            });
         }
         questions
     }

@@ -75,8 +75,11 @@ impl<C: Calls, O: Observed> Console<C, O> {
         // The store doesn't select a step by the operation or principal of its request.
         let all = ListRequest { operation: None, principal: None, ..filters.clone() };
         let mut found: BTreeMap<RecordId, Open> = BTreeMap::new();
-        let now = self.node.time();
+        let (now, mut with_held_items) = (self.node.time(), BTreeSet::new());
         let mut take = |record: Record| {
+            if record.recovery.step_count.is_none() && record.recovery.triage.needs_person() {
+                with_held_items.extend(record.recovery.step_of.clone());
+            }
             let (id, is_waiting) = (row_id(&record), Status::of(&record, now) == Status::Waiting);
             let operations = [&id.operation, &request_id(&record).operation, &record.id.operation];
             let is_selected = selection.includes(&Held::from(&record))
@@ -122,6 +125,10 @@ impl<C: Calls, O: Observed> Console<C, O> {
             true => None,
             false => self.calls.list(caller, ListRequest { page_size: 1, ..held }).await?.held_requests,
         };
+        // Held items have rows of their own, so their call only waits.
+        for (id, open) in &mut found {
+            open.is_waiting |= !open.needs_person && with_held_items.contains(id);
+        }
         let mut requests: Vec<_> = found.into_iter().filter(|(_, open)| open.is_selected).collect();
         requests.sort_by_key(|(_, open)| (!open.needs_person, open.is_waiting, open.since, open.place));
         let held = requests.partition_point(|(_, open)| open.needs_person);

@@ -273,10 +273,12 @@ impl Entry {
             let rest = if open > 0 { format!(", {open} open") } else { String::new() };
             format!("{} done, {} declined, {} held{rest}", items.done, items.declined, self.held_items)
         });
-        let is_quiet = self.ending.is_some() || recovery.waiting.is_some() || self.kind == Kind::InnerCall;
+        // The step that holds a call has the reason too.
+        let is_held_inside = matches!(recovery.held, Some("step" | "inner_call")) || self.kind == Kind::InnerCall;
+        let is_quiet = self.ending.is_some() || recovery.waiting.is_some() || is_held_inside;
         let reason = reason.as_ref().filter(|_| !is_quiet).map(|reason| match reason.0.as_str() {
             "unfinished" if recovery.has_steps => "It stopped between its steps".to_owned(),
-            code => plain_reason(code).to_owned(),
+            code => without_link(plain_reason(code)),
         });
         [counts, reason].into_iter().flatten().reduce(|counts, reason| format!("{counts}. {reason}"))
     }
@@ -294,6 +296,11 @@ pub fn plain_reason(reason: &str) -> &str {
         "other_name" => "The cluster was restored, and the request may have run under another downstream key",
         text => text,
     }
+}
+
+/// The SDKs name a link in their reasons like any step, but no view has a step of that name.
+pub(super) fn without_link(reason: &str) -> String {
+    reason.replace("the step `semel.call`", "an inner call")
 }
 
 /// The labels that the application has chosen.

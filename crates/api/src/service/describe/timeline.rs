@@ -2,7 +2,7 @@
 
 use semel_core::id::{Fence, Time};
 
-use super::entry::{Entry, Status};
+use super::entry::{Entry, Status, without_link};
 use crate::service::answer::HistoryEvent;
 
 /// Something that has happened.
@@ -95,6 +95,6 @@ fn worded(event: &HistoryEvent, ended: Option<&Entry>, has_steps: bool) -> Event
         what,
         actor: event.actor.clone().filter(|_| is_decision || !has_steps),
         fence: event.fence.filter(|_| !has_steps),
-        detail: detail.map(str::to_owned),
+        detail: detail.map(without_link),
     }
 }
