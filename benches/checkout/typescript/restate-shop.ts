@@ -4,13 +4,6 @@ import * as restate from '@restatedev/restate-sdk';
 import { Pool } from 'undici';
 import { commitOrder, KEEP_ALIVE_MS, POOL_SIZE, post, serve } from './shop.js';
 
-// Restate's SDK needs this function, which Node.js 20 lacks.
-Promise.withResolvers ??= <T>() => {
-  const parts = {} as PromiseWithResolvers<T>;
-  parts.promise = new Promise((resolve, reject) => Object.assign(parts, { resolve, reject }));
-  return parts;
-};
-
 async function checkout(ctx: restate.Context, { id: cart }: { id: string }) {
   const key = ctx.rand.uuidv4();
   return {
