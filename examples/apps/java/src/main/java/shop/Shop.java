@@ -30,7 +30,7 @@ public class Shop {
     }
 
     @Bean
-    SecurityFilterChain security(HttpSecurity http) throws Exception {
+    SecurityFilterChain security(HttpSecurity http) {
         // Orders are JSON and the session cookie is SameSite=Strict, so another site cannot place one.
         return http.csrf(csrf -> csrf.disable())
                 .authorizeHttpRequests(requests -> requests.anyRequest().authenticated())
