@@ -17,10 +17,14 @@ from kit import need_tools
 
 SOURCES = HERE / "programs"
 # The module that has Spring Security also has these, which would be configured at start-up.
-UNUSED_JARS = re.compile("jpa|hibernate-core|spring-orm|actuator")
+UNUSED_JARS = re.compile("jpa|hibernate-core|boot-hibernate|boot-health|spring-orm|actuator")
 # A program gets the brokers' types of messages, but no connection.
 NO_BROKERS = "-Dspring.autoconfigure.exclude=" + ",".join(
-    f"org.springframework.boot.autoconfigure.{name}AutoConfiguration" for name in ("kafka.Kafka", "amqp.Rabbit")
+    f"org.springframework.boot.{name}AutoConfiguration"
+    for name in (
+        *("kafka.autoconfigure.Kafka", "rabbitmq.autoconfigure.Rabbit"),
+        *("autoconfigure.kafka.Kafka", "autoconfigure.amqp.Rabbit"),  # In the Spring Boot 3 of earlier releases.
+    )
 )
 _own_directory = tempfile.TemporaryDirectory(prefix="semel-builds-")
 #: Holds this run's builds. conftest.py gives all workers of pytest the same one.
@@ -72,7 +76,7 @@ def build_java(sdk: Path, program: str, sources: Path = SOURCES) -> list[str]:
 
     def libraries(out: Path) -> list[str]:
         # Every module writes this file. The last one has the tests, and depends on all that the program needs.
-        goal = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:build-classpath"
+        goal = "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:build-classpath"
         build(sdk, "mvn", "--batch-mode", "--quiet", "compile", goal, f"-Dmdep.outputFile={out}/classpath", *profiles)
         paths = (out / "classpath").read_text().split(os.pathsep)
         used = [path for path in paths if not UNUSED_JARS.search(os.path.basename(path))]
