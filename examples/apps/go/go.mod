@@ -9,7 +9,7 @@ replace (
 )
 
 require (
-	github.com/gin-contrib/gzip v1.2.12
+	github.com/gin-contrib/gzip v1.2.5 // v1.2.12 writes a 200 while a panic unwinds
 	github.com/gin-gonic/gin v1.13.0
 	github.com/semel-db/semel/clients/go v0.7.0
 	github.com/semel-db/semel/clients/go/semelgin v0.7.0

@@ -13,7 +13,7 @@ replace (
 )
 
 require (
-	github.com/gin-contrib/gzip v1.2.12
+	github.com/gin-contrib/gzip v1.2.5 // v1.2.12 writes a 200 while a panic unwinds
 	github.com/gin-gonic/gin v1.13.0
 	github.com/labstack/echo/v4 v4.16.6
 	github.com/labstack/echo/v5 v5.5.0
