@@ -201,17 +201,18 @@ def check(node, console, browser, shots):
     assert "resolved" in browser.text() and "the provider lists ch_1" in browser.text() and "order-1" in browser.text()
 
     # By day and by night all text is readable, and on a phone nothing is wider than the screen.
-    for scheme in ("light", "dark"):
-        browser.devtools("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": scheme}])
-        for width in (1280, 360):
-            browser.devtools("Emulation.setDeviceMetricsOverride", width=width, height=800, deviceScaleFactor=1, mobile=width < 500)
-            for page in ("queue", "records", "events", "live", "nodes", "tenants", "record?operation=charge&key=order-1"):
-                browser.go(f"{console}/console/{page}")
-                wide, screen = browser.script("return [document.documentElement.scrollWidth, document.documentElement.clientWidth]")
-                assert wide <= screen, (page, wide, screen)
+    for page in ("queue", "records", "events", "live", "nodes", "tenants", "record?operation=charge&key=order-1"):
+        browser.go(f"{console}/console/{page}")
+        for scheme in ("light", "dark"):
+            browser.devtools("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": scheme}])
+            for width in (1280, 360):
+                size = {"width": width, "height": 800, "deviceScaleFactor": 1, "mobile": width < 500}
+                browser.devtools("Emulation.setDeviceMetricsOverride", **size)
+                excess = browser.script("const e = document.documentElement; return e.scrollWidth - e.clientWidth")
+                assert excess <= 0, (page, width, excess)
                 faint = browser.script(FAINT)
                 assert not faint, (scheme, page, faint)
-        browser.shot(f"{shots}/phone-{scheme}.png")
+    browser.shot(f"{shots}/phone-dark.png")
     browser.devtools("Emulation.clearDeviceMetricsOverride")
 
     # Neither in a frame, nor by another page's form.

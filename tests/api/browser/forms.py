@@ -17,6 +17,12 @@ FIELDS = """
 const sent = [...new FormData(document.querySelector(arguments[0]))].filter(([name]) => name !== 'request_id')
 return Object.fromEntries(sent.map(([name, value]) => [name, value.name ?? value]))
 """
+#: In one call, because the page may reload between two.
+OPEN_STOP_FORM = """
+if (document.readyState !== 'complete') return false
+document.querySelector('#stop summary').click()
+return document.querySelector('#stop').open
+"""
 
 
 def go_back(shop, css):
@@ -91,9 +97,12 @@ def check_reloading(shop):
     for reason in ("a complaint", "it is withdrawn"):
         browser.type("form.steer [name=reason]", reason)
         shop.follow("form.steer button")
+    # It would end by itself after about a minute, which a slow machine may need.
+    address, _, end = browser.do("/url", method="GET").partition("reload_until=")
+    browser.go(f"{address}reload_until={int(end) + 3_600_000}")
     browser.script("window.isOldPage = true")
     shop.until("reload", lambda: browser.script("return !window.isOldPage && document.readyState === 'complete'"))
-    shop.until("open form", lambda: browser.click("#stop summary") or shop.texts("#stop[open]"))
+    shop.until("open form", lambda: browser.script(OPEN_STOP_FORM) and shop.texts("#stop[open]"))
     browser.type("#stop [name=reason]", "another complaint")
     browser.script("window.isOldPage = true")
     # Longer than between two reloads.

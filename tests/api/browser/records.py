@@ -89,6 +89,7 @@ def fill(shop, semel):
     shop.claim("order-10", lease_ms=3_600_000, labels={"customer": "c_0356"})
     shop.complete("order-2")
     shop.call("forget", "order-2")
+    shop.call("complete", "order-4", fence=shop.claim("order-4")["fence"], outcome={"status": 402})
     shop.call("release", "order-3", "refund", fence=shop.claim("order-3", "refund", staged=True)["fence"])
 
 
@@ -138,10 +139,11 @@ def check_colours(shop, shots, faint):
     browser = shop.browser
     shop.open("records")
     assert browser.script(SPLIT_WORDS) == []
+    assert set(shop.texts(".state")) == {"needs a person", "in progress", "completed", "refused"}
     for scheme in ("dark", "light"):
         browser.devtools("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": scheme}])
         colours = browser.script("return [...document.querySelectorAll('.state')].map(e => getComputedStyle(e).color)")
-        assert len(set(colours)) == len(set(shop.texts(".state"))) == 4, colours
+        assert len(set(colours)) == 4, colours
         assert browser.script(faint) == []
         browser.shot(f"{shots}/records-{scheme}.png")
 
