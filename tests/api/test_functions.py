@@ -187,7 +187,7 @@ def test_an_operator_stops_a_call_and_declines_its_step(api: Api, box: Sandbox) 
     call.fail()
     assert [api("claim", **call.claim)["held"], call.read()["held"]] == ["stopped"] * 2
     page = api.node.get(f"/console/record?tenant=default&operation=checkout&key={call.key}").text
-    assert "Held: stopped" in page and 'value="continue"' in page
+    assert "Somebody has stopped it" in page and 'value="continue"' in page
     box.run("continue", "checkout", call.key, "--reason=cleared")
     assert "stopped: fraud" in box.run("history", "checkout", call.key).stdout
 

@@ -49,7 +49,9 @@ def read_each(store: Store) -> dict[str, Truth]:
         answers += former_steps(store, tenant, answers)
         held = [one for one in answers if one.get("waits_for") == "person"]
         parts = [part for one in answers for part in [one, *one.get("steps", [])] if part.get("waits_for") == "person"]
-        found[tenant] = Truth(tuple(name(one)[1] for one in held), frozenset(map(name, parts)))
+        # An inner call counts as the outermost call that waits for it.
+        keys = dict.fromkeys(one.get("outer_call", one["record"])["key"] for one in held)
+        found[tenant] = Truth(tuple(keys), frozenset(map(name, parts)))
     return found
 
 

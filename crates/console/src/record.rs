@@ -204,7 +204,8 @@ fn freed(id: &RecordId, events: &[HistoryEvent], page: &mut Page) -> Result<(), 
 /// What a call waits for, and until when.
 fn waiting(view: &View, now: Time) -> Markup {
     let Some(waiting) = &view.record().recovery.waiting else { return html! {} };
-    let steps: Vec<_> = waiting.steps.iter().map(|step| view.name_of(step)).collect();
+    let inner_call = |id: &RecordId| view.record().recovery.steps.iter().find(|it| it.record.id == *id)?.call.as_ref();
+    let steps: Vec<_> = waiting.steps.iter().map(|step| view.name_of(inner_call(step).unwrap_or(step))).collect();
     html! {
         h2 { "Waiting" }
         dl.card id="waiting" {

@@ -52,7 +52,9 @@ impl View {
         let mut below: Vec<Option<Status>> = vec![None; entries.iter().map(|it| it.depth).max().unwrap_or(0) + 2];
         for entry in entries.iter_mut().rev() {
             let inside = below[entry.depth + 1].take();
-            if matches!(entry.status, Status::Waiting | Status::Finishing) {
+            // A held inner call has no row of its own, also while an attempt at its outer call runs.
+            let is_running_in_vain = entry.status == Status::InProgress && inside == Some(Status::NeedsPerson);
+            if matches!(entry.status, Status::Waiting | Status::Finishing) || is_running_in_vain {
                 entry.status = inside.unwrap_or(entry.status);
             }
             let is_awaited = entry.kind == Kind::InnerCall && entry.ending.is_none();
