@@ -77,8 +77,8 @@ async fn one_wrong_clock_neither_stops_nor_rushes_time() {
         let strobing = (wrong == "strobe").then(|| {
             let file = offsets[leader].clone();
             tokio::spawn(async move {
-                for turn in 0_u32.. {
-                    fs::write(&file, if turn.is_multiple_of(2) { "+3600" } else { "-3600" }).unwrap();
+                for offset in ["+3600", "-3600"].iter().cycle() {
+                    fs::write(&file, offset).unwrap();
                     sleep(Duration::from_millis(150)).await;
                 }
             })

@@ -261,7 +261,7 @@ impl Faults {
         let dead = interpose::date_ms(now).max(self.restores.log.time()) + GAP_MS;
         // The restore insists on it if the old cluster's time ran ahead.
         let ran_ahead = self.restores.log.time() > interpose::date_ms(now) + GAP_MS;
-        let gap_end = Some(dead).filter(|_| self.restores.rng.random_ratio(1, 4) || ran_ahead);
+        let gap_end = (self.restores.rng.random_ratio(1, 4) || ran_ahead).then_some(dead);
         self.restores.phase = Phase::Restoring { node: None, head: None, gap_end };
     }
 

@@ -45,7 +45,7 @@ impl Tree {
 
     /// Remembers the group of a child that may exit before the first scan.
     pub(super) fn add_group(&mut self, leader: Pid) {
-        self.groups.extend(Some(leader.as_raw_pid()).filter(|_| !IS_COMPLETE));
+        self.groups.extend((!IS_COMPLETE).then(|| leader.as_raw_pid()));
     }
 
     /// The descendants, zombies included, with parents before their children.

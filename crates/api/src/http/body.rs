@@ -20,6 +20,7 @@ use crate::rpc::too_large;
 
 /// The whole body, which may pause for so long; or why not, and what is left of it. It counts as kept from its first byte on.
 /// A large body first waits for a slot in `uploads`, which is returned with it.
+#[allow(clippy::result_large_err, reason = "the caller drains the rest of the body")]
 pub(super) async fn read<'a>(
     mut body: Incoming,
     idle: Duration,

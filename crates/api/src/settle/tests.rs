@@ -158,7 +158,7 @@ proptest! {
     fn any_export_is_inert_and_comes_back_as_verdicts(key in "[ -~]{1,12}", label in "[;=@\"\t\n a-c]{0,6}\\PC{0,4}") {
         let record = Held { labels: [(label.clone(), label)].into(), ..held(0, &key) };
         let file = String::from_utf8(export(std::slice::from_ref(&record), Time(2000))).unwrap();
-        for separator in [b',', b';'] {
+        for separator in *b",;" {
             let mut reader = csv::ReaderBuilder::new().delimiter(separator).has_headers(false).flexible(true).from_reader(file.as_bytes());
             for row in reader.records() {
                 let is_formula = |cell: &str| cell.starts_with(['=', '+', '-', '@']);

@@ -345,7 +345,7 @@ impl Attempt {
             Ok(outcome) => match state.unawaited.take().filter(|_| !state.has_refusal && !outcome.is_declined()) {
                 Some(step) => Some(StepError::misuse(&step, "it was never awaited; put `.await` after it")),
                 None => {
-                    state.call.outcome = Some(outcome).filter(|_| !state.has_failed());
+                    state.call.outcome = (!state.has_failed()).then_some(outcome);
                     None
                 }
             },

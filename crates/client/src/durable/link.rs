@@ -120,7 +120,7 @@ impl Attempt {
         self.link.options.name_tenant(&mut own_tenant);
         let is_near = inner.cluster.known().is_none_or(|id| Some(id) == self.link.cluster.known())
             && [&self.call.claim.record.as_ref()?.tenant, &own_tenant].contains(&&record.tenant);
-        let call = Some(record.clone()).filter(|_| is_near && !call.start());
+        let call = (is_near && !call.start()).then(|| record.clone());
         let mut claim = self.step_claim(LINK, key, OnFailure::Retry);
         claim.step_of.get_or_insert_default().link = Some(v1::Link { call, inside });
         Some(claim)

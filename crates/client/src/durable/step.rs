@@ -110,7 +110,7 @@ impl Attempt {
         state.lanes[id].claim.get_or_insert(claim);
         let problem = match self.tell(&mut state, Event::Begin { id, kind, is_optional, place }) {
             None => {
-                let telemetry = Some(&self.link.options.telemetry).filter(|_| kind != Kind::Link);
+                let telemetry = (kind != Kind::Link).then_some(&self.link.options.telemetry);
                 let run = telemetry.map(|it| it.start(EventKind::Run, "run", name)).unwrap_or_default();
                 return Ok(Step { attempt: self, id, name, run, is_given: false });
             }

@@ -182,11 +182,11 @@ async fn a_rolling_restart_under_load_reaches_no_caller() {
         until("work goes on", async || load.done.load(Ordering::Relaxed) >= before + by).await;
     };
     progress(20).await;
-    for at in 0..3 {
-        cluster.nodes[at].stop_for_now().await;
+    for node in &mut cluster.nodes {
+        node.stop_for_now().await;
         progress(20).await;
-        cluster.nodes[at].start_again().await;
-        cluster.nodes[at].wait_until_ready().await;
+        node.start_again().await;
+        node.wait_until_ready().await;
         progress(20).await;
     }
     // And the leader once more, whichever it is by now.

@@ -102,7 +102,7 @@ impl Fingerprint {
     pub fn from_hex(scheme: u32, digest: &str) -> Result<Fingerprint, Error> {
         let digits: &[u8; 64] = digest.as_bytes().try_into().map_err(|_| Error::InvalidDigest)?;
         let mut bytes = [0; 32];
-        for (byte, pair) in bytes.iter_mut().zip(digits.chunks_exact(2)) {
+        for (byte, pair) in bytes.iter_mut().zip(digits.as_chunks::<2>().0) {
             *byte = hex_digit(pair[0]).zip(hex_digit(pair[1])).map(|(h, l)| h << 4 | l).ok_or(Error::InvalidDigest)?;
         }
         Ok(Fingerprint { scheme, digest: bytes })

@@ -273,5 +273,5 @@ fn worked_examples_hash_to_their_digests() {
 
 fn unhex(hex: &str) -> Vec<u8> {
     let digits: Vec<u8> = hex.bytes().map(|digit| hex_digit(digit).expect("the test's hex is hex")).collect();
-    digits.chunks_exact(2).map(|pair| pair[0] << 4 | pair[1]).collect()
+    digits.as_chunks::<2>().0.iter().map(|pair| pair[0] << 4 | pair[1]).collect()
 }

@@ -318,7 +318,7 @@ async fn identity_and_caller() {
                 let entries = || names.formerly.iter().filter(|former| former.name == name);
                 let known = entries()
                     .flat_map(|former| &former.fingerprints)
-                    .chain(Some(&fingerprints.current).filter(|_| !is_bound));
+                    .chain((!is_bound).then_some(&fingerprints.current));
                 let known: Vec<_> = known.map(|one| json!(format!("{}:{}", one.scheme(), one.hex()))).collect();
                 let has_flags = entries().next().is_some_and(|former| {
                     former.reserve == (wanted["reserve"] != false)

@@ -166,7 +166,7 @@ impl Work {
         });
         let Ok(result) = timeout_at(due, &mut exchange).await else {
             // A handler in this process is cancelled, so that it can't overlap its retry.
-            let exchange = Some(exchange).filter(|_| !is_in_process);
+            let exchange = (!is_in_process).then_some(exchange);
             self.time_out(told, &claim).await;
             if let Some((decision, outcome)) = Box::pin(self.late_outcome(exchange)).await {
                 self.conclude(claim, decision, outcome, Caller::Told).await;

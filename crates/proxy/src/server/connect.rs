@@ -114,6 +114,7 @@ impl Sender {
         }
     }
 
+    #[allow(clippy::result_large_err, reason = "hyper hands back a request that it has not sent")]
     async fn try_send(&mut self, request: Request<Body>) -> Result<Response<Incoming>, TrySendError<Request<Body>>> {
         match self {
             Sender::Http1(sender) => sender.try_send_request(request).await,

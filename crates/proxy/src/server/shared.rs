@@ -175,6 +175,7 @@ impl Place {
         self.connection.sender.is_closed()
     }
 
+    #[allow(clippy::result_large_err, reason = "hyper hands back a request that it has not sent")]
     pub(crate) async fn try_send(
         &mut self,
         request: Request<Body>,

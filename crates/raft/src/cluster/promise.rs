@@ -143,8 +143,7 @@ impl Shared {
     ) -> Result<PromiseAnswer, String> {
         let node_id = self.options.node_id;
         if let Some(running) = &*self.running.load() {
-            let Some(disk_id) = Some(running.identity.disk_id).filter(|_| running.identity.cluster_id == cluster_id)
-            else {
+            let Some(disk_id) = (running.identity.cluster_id == cluster_id).then_some(running.identity.disk_id) else {
                 return Err(format!("node {node_id} is in cluster {}", running.identity.cluster_id));
             };
             return Ok(PromiseAnswer::Granted { disk_id, is_new: false });

@@ -341,7 +341,7 @@ impl Model {
                     record.state = State::Unsettled(unsettled);
                 }
             }
-            self.loss.ended = Some(quarantine).filter(|_| self.level >= 7);
+            self.loss.ended = (self.level >= 7).then_some(quarantine);
         }
         self.quarantine = None;
     }

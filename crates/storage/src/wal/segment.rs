@@ -192,7 +192,7 @@ impl Footer {
         if terms.checked_add(points)?.checked_mul(PAIR_BYTES)? != pairs.len() {
             return None;
         }
-        let mut pairs = pairs.chunks_exact(PAIR_BYTES).map(|pair| (u64_at(pair, 0), u64_at(pair, 8)));
+        let mut pairs = pairs.as_chunks::<PAIR_BYTES>().0.iter().map(|pair| (u64_at(pair, 0), u64_at(pair, 8)));
         Some(Self {
             sequence: u64_at(bytes, 8),
             salt: u32_at(bytes, bytes.len() - 12),

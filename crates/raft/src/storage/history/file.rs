@@ -71,7 +71,7 @@ impl HistoryFile {
         } else {
             file.read_exact_at(&mut bytes, 0)?;
         }
-        let slots = bytes.chunks_exact(SLOT_BYTES).enumerate();
+        let slots = bytes.as_chunks::<SLOT_BYTES>().0.iter().enumerate();
         let mut points: Vec<_> = slots.filter_map(|(at, slot)| Some((at, decode(slot, disk_id)?))).collect();
         points.sort_by_key(|(_, point)| point.id.index);
         let newest = AtomicUsize::new(points.last().map_or(COMMIT_POINTS_MAX - 1, |(at, _)| *at));

@@ -64,7 +64,7 @@ fn child_writes_until_it_is_killed() {
     let kind = kind.parse().expect("a known engine");
     let engine = directory::open(kind, Path::new(&path)).expect("the parent has opened it before");
     let mut out = std::io::stdout();
-    for number in applied(&*engine) + 1.. {
+    for number in applied(&*engine) + 1..u64::MAX {
         let mut batch = Batch::new();
         for (key, value) in changes(number) {
             match value {
