@@ -86,6 +86,8 @@ impl Naming<'_> {
         let label = self.label.filter(|text| !text.starts_with('-') && printable(text) == *text);
         let tenant = self.tenant.map(|name| format!(" --tenant={}", quoted(name))).unwrap_or_default();
         let line = |command: &Json| {
+            // `wake` takes no label in the place of a name.
+            let label = label.filter(|_| member(command, "text") != "semel wake");
             let name = match (member(command, "record"), label) {
                 (record, _) if record.is_empty() => String::new(),
                 (record, Some(label)) if record == member(view, "record.record") => format!(" {}", quoted(label)),
