@@ -177,7 +177,7 @@ impl<'a> Target<'a> {
         let node = Node::plain(&format!("{scheme}://{authority}"), asked.ca.clone(), None, ANSWER)?;
         let field = |text: &String| {
             let (name, value) = text.split_once(':')?;
-            Some((name.trim().parse().ok()?, HeaderValue::from_str(value.trim()).ok()?))
+            Some((name.trim().parse().ok()?, HeaderValue::from_bytes(value.trim().as_bytes()).ok()?))
         };
         let fields = asked.fields.iter().map(field).collect::<Option<Vec<_>>>();
         let fields = fields.ok_or_else(|| bad("--header must be NAME: VALUE"))?;
@@ -219,14 +219,14 @@ impl<'a> Target<'a> {
             fields.append(name.clone(), value.clone());
         }
         let kind = send.content_type.as_deref().unwrap_or("application/json");
-        fields.insert(header::CONTENT_TYPE, HeaderValue::from_str(kind).map_err(bad)?);
+        fields.insert(header::CONTENT_TYPE, HeaderValue::from_bytes(kind.as_bytes()).map_err(bad)?);
         for key in &send.key {
-            fields.append("idempotency-key", HeaderValue::from_str(key).map_err(bad)?);
+            fields.append("idempotency-key", HeaderValue::from_bytes(key.as_bytes()).map_err(bad)?);
         }
         for (name, value) in &send.fields {
             let name: HeaderName =
                 name.parse().map_err(|_| Failure::Usage("a case has an invalid header name".to_owned()))?;
-            fields.append(name, HeaderValue::from_str(value).map_err(bad)?);
+            fields.append(name, HeaderValue::from_bytes(value.as_bytes()).map_err(bad)?);
         }
         let path = match &send.query {
             Some(query) => format!("{path}?{query}"),

@@ -286,7 +286,8 @@ impl<C: Calls, O: Observed> Console<C, O> {
         let begin = || {
             let mut head = HeaderMap::new();
             let text = format!("Bearer {}", form.text("token").trim());
-            let mut value = HeaderValue::from_str(&text).map_err(|_| semel_api::auth::caller::unauthenticated())?;
+            let mut value =
+                HeaderValue::from_bytes(text.as_bytes()).map_err(|_| semel_api::auth::caller::unauthenticated())?;
             value.set_sensitive(true);
             head.insert(header::AUTHORIZATION, value);
             let session = this.sessions.begin(this.auth.admit(&head, &known)?)?;
@@ -370,7 +371,7 @@ fn refused(session: Option<&Session>, refusal: &Refusal) -> Response<Body> {
 fn to(path: &str) -> Response<Body> {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::SEE_OTHER;
-    let path = HeaderValue::from_str(path).unwrap_or(HeaderValue::from_static("/console/queue"));
+    let path = HeaderValue::from_bytes(path.as_bytes()).unwrap_or(HeaderValue::from_static("/console/queue"));
     response.headers_mut().insert(header::LOCATION, path);
     response
 }

@@ -135,7 +135,8 @@ impl<'a> Client<'a> {
     pub(super) async fn send_as_it_is(&self, label: &str, request: &Request, entrance: &Entrance) -> Result<Reply> {
         let mut headers = HeaderMap::new();
         for Header { name, value } in &request.headers {
-            let value = HeaderValue::from_str(value).with_context(|| format!("{name} has a control character"))?;
+            let value =
+                HeaderValue::from_bytes(value.as_bytes()).with_context(|| format!("{name} has a control character"))?;
             headers.try_append(name, value).context("the request has too many headers")?;
         }
         if request.body.is_empty() && request.method != http::Method::GET {

@@ -50,7 +50,10 @@ impl Header {
         let name: HeaderName = name.trim().parse().map_err(|_| anyhow!("a header must be written NAME: VALUE"))?;
         let value = value.trim();
         // A command is checked by what it prints.
-        ensure!(value.contains("$(") || HeaderValue::from_str(value).is_ok(), "{name} has a control character");
+        ensure!(
+            value.contains("$(") || HeaderValue::from_bytes(value.as_bytes()).is_ok(),
+            "{name} has a control character"
+        );
         Ok(Self { name, value: value.to_owned() })
     }
 

@@ -150,7 +150,7 @@ impl Receipts {
         }
         let mut names = BTreeSet::from(["content-type".to_owned()]);
         for (name, value) in &outcome.headers {
-            let is_valid = HeaderName::try_from(name).is_ok() && HeaderValue::try_from(value).is_ok();
+            let is_valid = HeaderName::try_from(name).is_ok() && HeaderValue::from_bytes(value.as_bytes()).is_ok();
             if !is_valid || !names.insert(name.to_ascii_lowercase()) {
                 return Err(format!("the header {name:?} is invalid or repeated, or belongs in Outcome::content_type"));
             }

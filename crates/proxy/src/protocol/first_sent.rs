@@ -48,7 +48,7 @@ mod tests {
             text in "(0000|1969|1970|9999)-(01-01|12-31)T[0-2][0-3]:59:[56]0(Z|[+-][0-2][0-9]:00)|[ -~é]{0,40}",
         ) {
             let mut headers = HeaderMap::new();
-            headers.insert(rules::FIRST_SENT_HEADERS[0], text.parse().unwrap());
+            headers.insert(rules::FIRST_SENT_HEADERS[0], text.into_bytes().try_into().unwrap());
             let year = created_at(&headers).map(|at| OffsetDateTime::from(at).year());
             prop_assert!(year.is_none_or(|year| (1970..=9999).contains(&year)));
         }

@@ -172,7 +172,7 @@ impl Problem {
             headers.insert(name, HeaderValue::from_static(self.retryable_word()));
         }
         let link = naming.help.as_ref().map(|help| format!("<{help}{name}>; rel=\"help\""));
-        if let Some(link) = link.and_then(|link| HeaderValue::from_str(&link).ok()) {
+        if let Some(link) = link.and_then(|link| HeaderValue::from_bytes(link.as_bytes()).ok()) {
             headers.insert(header::LINK, link);
         }
         response.extensions_mut().insert(self.clone());

@@ -193,10 +193,10 @@ pub(crate) fn replay(outcome: &Outcome, origin: Option<&HeaderValue>) -> Option<
             None if name == "grpc-status" && !body.is_empty() => (&mut trailers, name.as_str()),
             None => (&mut headers, name.as_str()),
         };
-        into.insert(name.parse::<HeaderName>().ok()?, HeaderValue::from_str(value).ok()?);
+        into.insert(name.parse::<HeaderName>().ok()?, HeaderValue::from_bytes(value.as_bytes()).ok()?);
     }
     if let Some(content_type) = &outcome.content_type {
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_str(content_type).ok()?);
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_bytes(content_type.as_bytes()).ok()?);
     }
     headers.insert(IDEMPOTENT_REPLAYED, HeaderValue::from_static("true"));
     if let Some(at) = outcome.completed_at.and_then(rfc3339) {

@@ -41,7 +41,8 @@ impl Authorizer {
             headers.remove(name);
         }
         let own = |text: &str| {
-            HeaderValue::from_str(text).map_err(|_| "the request's URI is not a valid header value".to_owned())
+            HeaderValue::from_bytes(text.as_bytes())
+                .map_err(|_| "the request's URI is not a valid header value".to_owned())
         };
         headers.insert(header::HOST, own(self.server.address())?);
         headers.insert(FORWARDED_METHOD, own(onward.method.as_str())?);
