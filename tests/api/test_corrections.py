@@ -85,6 +85,16 @@ def test_only_a_correction_changes_a_value_and_only_that_of_a_verdict(api: Api) 
     assert replay(call) == RIGHT
 
 
+def test_a_form_that_was_changed_after_back_is_not_taken_for_a_repeat(api: Api) -> None:
+    person, call = Person(api.node), mistyped(api)
+    fields = person.choices(call.record)["correct", "ship"] | {"request_id": str(uuid.uuid4()), "result": '"first"'}
+    for _ in range(2):
+        person.send(fields)
+    with pytest.raises(AssertionError, match="The record changed after you loaded it"):
+        person.send(fields | {"result": '"second"'})
+    assert base64.b64decode(call.read("ship")["outcome"]["body"]) == b'"first"'
+
+
 def test_the_console_corrects_a_result_and_a_refusal(api: Api) -> None:
     person, shipped, declined = Person(api.node), mistyped(api), Call(api)
     declined.fail_step("ship", may_have_acted=True)

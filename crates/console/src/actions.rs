@@ -237,7 +237,7 @@ fn correction_fields(question: &Question<'_>, typed: Typed<'_>) -> Markup {
         p { "A verdict gave this step its value. You can replace that until the next step begins." }
         label { (label) ", as JSON" textarea name=(name) rows="2" required data-checked { (typed.lines(name)) } }
         @if let Some(shape) = question.shape.as_ref().filter(|_| !is_refusal) {
-            div.hint.prose { "In another request, it returned " code.shape { (shape) } }
+            div.hint.prose { (usual_shape(shape, typed)) }
         }
         label {
             "Evidence: what was wrong? (required)"
@@ -247,15 +247,22 @@ fn correction_fields(question: &Question<'_>, typed: Typed<'_>) -> Markup {
     }
 }
 
+/// A result of another shape is refused unless the box is ticked.
+fn usual_shape(shape: &str, typed: Typed<'_>) -> Markup {
+    html! {
+        "In another request, it returned " code.shape { (shape) }
+        (hidden("shape", shape))
+        label { (typed.checkbox("other_shape")) " This result has another form" }
+    }
+}
+
 fn result_field(shape: Option<&str>, typed: Typed<'_>) -> Markup {
     html! {
         div.of {
             label { "What did it return? Write it as JSON. It is final once the next step begins." textarea name="result" rows="2" data-checked { (typed.lines("result")) } }
             div.hint.prose {
                 @if let Some(shape) = shape {
-                    "In another request, it returned " code.shape { (shape) }
-                    (hidden("shape", shape))
-                    label { (typed.checkbox("other_shape")) " This result has another form" }
+                    (usual_shape(shape, typed))
                 } @else {
                     "Text needs double quotes, as in " code { "\"sh_1\"" } ". Write " code { "null" } " only if it returns nothing."
                 }

@@ -21,6 +21,7 @@ use semel_core::{
 };
 use semel_records::data::StateWord;
 use semel_runtime::entropy;
+use sha2::{Digest, Sha256};
 
 use super::{
     Answer, Console, content,
@@ -40,6 +41,16 @@ const RELOAD_MS: u64 = 70_000;
 /// Whether the owner's lease expired on a record that stays in progress. No other record in progress has a reason.
 pub(super) fn is_abandoned(record: &Record) -> bool {
     record.state == StateWord::InProgress && record.reason.is_some()
+}
+
+/// The id under which the store answers a repeat of this form. It covers every field, because a browser's Back keeps the
+/// page's random id, and a changed decision must not pass for a repeat.
+fn request_id(form: &Form) -> Option<Uuid> {
+    form.given("request_id")?;
+    let mut fields: Vec<_> = form.fields().collect();
+    fields.sort_unstable();
+    let text = form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish();
+    Sha256::digest(text).first_chunk().copied().map(Uuid)
 }
 
 /// A submitted verdict form.
@@ -72,7 +83,7 @@ impl Decision {
             _ => return Err(Refusal::invalid("choose a verdict: completed, no_effect, declined or unknown")),
         };
         let evidence = statement(form.text("evidence").trim().replace("\r\n", "\n"))?;
-        Ok(Self::New { verdict, evidence, request_id: form.given("request_id").and_then(Uuid::parse_hyphenated) })
+        Ok(Self::New { verdict, evidence, request_id: request_id(form) })
     }
 }
 
@@ -130,7 +141,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
         let request = SteerRequest {
             record,
             reason,
-            request_id: form.given("request_id").and_then(Uuid::parse_hyphenated),
+            request_id: request_id(form),
             skip_steps: form.given("removed").is_some() && !self.two_person,
         };
         match form.text("decision") {

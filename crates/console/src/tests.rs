@@ -434,12 +434,17 @@ async fn a_verdict_is_what_the_form_says_and_needs_evidence() {
     assert_eq!(browser.post("/console/resolve", &cookie, OWN, &form(good)).await.0, StatusCode::SEE_OTHER);
     let later = "verdict=unknown&minutes=5&evidence=no+answer+yet";
     assert_eq!(browser.post("/console/resolve", &cookie, OWN, &form(later)).await.0, StatusCode::SEE_OTHER);
+    for again in [good, &good.replace("201", "200")] {
+        browser.post("/console/resolve", &cookie, OWN, &form(again)).await;
+    }
     let settled = browser.calls.settled.lock();
     let Verdict::Completed(outcome) = &settled[0].verdict else { panic!("{:?}", settled[0]) };
     assert_eq!((outcome.status, &outcome.body.0[..]), (201, &[0, 1, 255][..]));
     assert_eq!(settled[0].evidence.as_str(), "it says so");
     assert_eq!(settled[0].version, Position(12));
-    assert_eq!(settled[0].request_id, Uuid::parse_hyphenated("4edac51d-3087-4c3d-9776-56b50434d637"));
+    assert!(settled[0].request_id.is_some());
+    assert_eq!(settled[2].request_id, settled[0].request_id, "the same form is a repeat");
+    assert_ne!(settled[3].request_id, settled[0].request_id, "a changed form is not");
     assert_eq!(settled[1].verdict, Verdict::Unknown { check_again_at: Time(361_000) });
 }
 
