@@ -117,6 +117,17 @@ def test_the_export_of_the_queue_is_filled_in_and_applied(shop, through, filters
     assert shop.export("--needs-person") == []
 
 
+@pytest.mark.parametrize("through", ["cli", "console"])
+def test_a_step_of_an_inner_call_is_the_only_row_of_its_order(shop, through):
+    shop.order(1, "inner")
+    shop.order(2, "ship")
+    rows = shop.queue_export(through)
+    assert sorted((row["operation"], row["outer_call_key"]) for row in rows) == [("drive", "cart-1"), ("ship", "")]
+    shop.save([row | {"verdict": "completed", "outcome_body": "7"} for row in rows])
+    assert totals(shop.dry_run()) == (2, 0, 0)
+    assert shop.apply() == {"completed": 2, "no_effect": 0, "refused": []}
+
+
 @pytest.mark.parametrize(("kind", "step", "name"), [("loop", "pack", "box-1-b"), ("items", "mail", "user-1-b")])
 @pytest.mark.parametrize("names_function", [False, True])
 def test_a_loop_step_and_an_item_go_by_their_id_but_not_by_their_request(shop, kind, step, name, names_function):

@@ -21,7 +21,15 @@ pub fn export(records: &[Held], listed_at: Time) -> Vec<u8> {
     let mut writer = csv::Writer::from_writer("\u{feff}".as_bytes().to_vec());
     let mut write = |cells: Vec<String>| writer.write_record(cells).expect("rows of one length are written to memory");
     let label_columns = labels.iter().map(|name| protect(&format!("label.{name}")));
-    write(COLUMNS.split(' ').map(str::to_owned).chain(label_columns).collect());
+    let has_inner = records.iter().any(|record| record.outer_call.is_some());
+    write(
+        COLUMNS
+            .split(' ')
+            .chain(has_inner.then_some("outer_call_key"))
+            .map(str::to_owned)
+            .chain(label_columns)
+            .collect(),
+    );
     let listed_at = listed_at.text();
     for record in records {
         let (id, since, version) = (&record.id, record.since.text(), record.version.to_string());
@@ -34,6 +42,7 @@ pub fn export(records: &[Held], listed_at: Time) -> Vec<u8> {
         cells.extend([&record.service, &record.state, &version, &listed_at].map(|text| protect(text)));
         let request = record.request.as_ref().map(|request| [request.operation.as_str(), request.key.as_str()]);
         cells.extend(request.unwrap_or_default().map(protect));
+        cells.extend(has_inner.then(|| protect(record.outer_call.as_ref().map_or("", |outer| outer.key.as_str()))));
         cells.extend(labels.iter().map(|name| record.labels.get(*name).map(|text| protect(text)).unwrap_or_default()));
         write(cells);
     }

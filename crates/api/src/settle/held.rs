@@ -48,6 +48,8 @@ pub struct Held {
     pub(crate) lacks_request: bool,
     /// A step's request, if that is known and the caller may see it.
     pub(crate) request: Option<RecordId>,
+    /// The outermost call that waits for it or for its request.
+    pub(crate) outer_call: Option<RecordId>,
     /// For a step: how many steps with its operation its request has.
     pub(crate) step_count: Option<u32>,
     pub(crate) freeing: Freeing,
@@ -71,6 +73,7 @@ impl From<&Record> for Held {
             is_reserved: record.investigation.is_some(),
             lacks_request: record.fingerprints == [Fingerprint::new(1, NO_REQUEST)],
             request: None,
+            outer_call: recovery.outer_call.clone(),
             step_count: recovery.step_count,
             freeing: recovery.freeing,
         };
@@ -125,6 +128,7 @@ impl Held {
             lacks_request: matches!(record.member("fingerprints"), Some(Json::Array(all))
                 if all.first().and_then(|first| first.member("digest")?.as_str()) == Some(&hex(&NO_REQUEST))),
             request: None,
+            outer_call: record.member("outer_call").and_then(id_from_json),
             step_count: record.member("step_count").map(|count| count.to_text().parse()).transpose().ok()?,
             freeing: Freeing {
                 may_act_from: time("may_act_from")?,
@@ -151,6 +155,11 @@ impl Held {
         let ids = || [&self.id].into_iter().chain(&self.request);
         operation.is_none_or(|name| ids().any(|id| id.operation == *name))
             && principal.is_none_or(|user| ids().any(|id| is_form_of(id.principal.as_str(), user)))
+    }
+
+    /// The outermost request that it is a part of.
+    fn enclosing(&self) -> Option<&RecordId> {
+        self.outer_call.as_ref().or(self.request.as_ref())
     }
 
     /// Its name, if it is a step or an item of a known request.
@@ -221,8 +230,8 @@ impl Held {
 /// A test for the records that take no verdict themselves, because another record of their request does.
 pub(super) fn passive<'a>(records: impl Iterator<Item = &'a Held>) -> impl Fn(&Held) -> bool {
     let takes_verdict = |record: &Held| record.actions.contains(&Action::Completed);
-    let active: HashSet<_> = records.filter(|it| takes_verdict(it)).filter_map(|it| it.request.as_ref()).collect();
-    move |record| !takes_verdict(record) && active.contains(record.request.as_ref().unwrap_or(&record.id))
+    let active: HashSet<_> = records.filter(|it| takes_verdict(it)).filter_map(Held::enclosing).collect();
+    move |record| !takes_verdict(record) && active.contains(record.enclosing().unwrap_or(&record.id))
 }
 
 /// The records as a person settles them: the held steps and items of a request stand for it.

@@ -54,7 +54,7 @@ impl Left {
             Self::Problem => "its row has a problem",
             Self::Stopped => "no key is freed while a row has a problem",
             Self::NoVerdict => "the file has no verdict for it",
-            Self::Status => "the file lists it, but not as a success; check it, and give it a verdict",
+            Self::Status => "the file names it in a row, but not as a success; check it, and give it a verdict",
             Self::Reversed => {
                 "it ran, but may have been reversed; check it and give it a verdict, or --ignore a status \
                  that changes nothing"

@@ -180,6 +180,10 @@ impl Source {
             "completed" => Ok(Claim::Completed),
             "no_effect" => Ok(Claim::NoEffect),
             "" | "unknown" => Ok(Claim::Open),
+            // `no_effect` would be the wrong advice, because the step then runs again.
+            "declined" | "refused" => fail(
+                "a file can't record a refusal; leave this verdict empty, and use the request's page or `semel resolve --declined`",
+            ),
             _ => fail(format!("{} is not a verdict; write completed or no_effect, or nothing", cell::quoted(verdict))),
         }
     }

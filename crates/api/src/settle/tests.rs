@@ -28,6 +28,7 @@ fn held(number: usize, key: &str) -> Held {
         actions: vec![Action::Completed, Action::NoEffect],
         is_reserved: false,
         lacks_request: false,
+        outer_call: None,
         request: None,
         step_count: None,
         freeing: Freeing { may_act_from: Some(Time(0)), may_act_until: Some(Time(1060)), refuses_no_effect: false },
