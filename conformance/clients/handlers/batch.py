@@ -207,8 +207,8 @@ class Batch:
         return None
 
     async def _look(self, world: World) -> Json:
-        history, record = world.history, await self._fixture.record(world.key, world.operation)
-        inner = {key: await self._fixture.record(key) for key in list(world.inner_keys)}
+        history, record = world.history, await self._fixture.poll(world.key, world.operation)
+        inner = {key: await self._fixture.poll(key) for key in list(world.inner_keys)}
         history.open_calls = {key for key, one in inner.items() if one["state"] not in ("completed", "absent")}
         history.state, history.held, history.reason = record["state"], record.get("held"), record.get("reason") or ""
         open_steps = (step["record"] for step in record.get("steps") or () if step["state"] == "indeterminate")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import hashlib
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any
@@ -119,6 +120,15 @@ class Fixture(AsyncExitStack):
 
     async def record(self, key: str, operation: str = "durable") -> Json:
         return dict((await self.status(key, operation)).get("record") or {"state": "absent"})
+
+    async def poll(self, key: str, operation: str = "durable") -> Json:
+        """Like `record`, but cheap for an unused key, whose status makes the node search all operations."""
+        for principal in (hashlib.sha256(PRINCIPAL.encode()).hexdigest(), PRINCIPAL):
+            record = await self.api("get", record={"operation": operation, "key": key, "principal": principal})
+            if record.get("code") != "not_found":
+                expect(f"the error in {record}", record.get("code"), None)
+                return record
+        return {"state": "absent"}
 
     async def log_index(self) -> float:
         return await asyncio.to_thread(self._node.metric, "semel_last_log_index")

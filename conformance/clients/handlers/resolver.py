@@ -29,13 +29,16 @@ async def settle_held_steps(fixture: Fixture, worlds: Mapping[str, World]) -> No
         world.history.queued = set(steps)
         held_calls = world.history.held_calls
         world.history.held_steps = {step for step, one in steps.items() if one["step_of"]["key"] in held_calls}
-        checked = {node.name for node in nodes(world.history.case.code) if node.is_checked}
+        left = {node.name for node in nodes(world.history.case.code) if node.is_checked}
+        # The step around a call whose key changes fails in every attempt, so a verdict would only start the next one.
+        if any(one["record"]["key"] == key and (one.get("reason") or "").startswith("diverged") for one in records):
+            left |= {node.name for node in nodes(world.history.case.code) if node.op == "call" and node.is_unstable}
         for step, record in steps.items():
             is_held = record["on_failure"] == "hold" and record.get("next") == "resolve"
             is_skipped = world.history.continued_at is not None and step not in world.history.attempts[-1].called
             is_held |= is_skipped and world.history.held == "step" and record["step_of"]["key"] == key and step != LINK
             # A step that is claimed after the listing has another version, so the store refuses a stale verdict.
-            if is_held and not world.running[step] and record["record"]["operation"] not in checked:
+            if is_held and not world.running[step] and record["record"]["operation"] not in left:
                 await _settle(fixture, world, step, record)
 
 
