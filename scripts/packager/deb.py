@@ -43,7 +43,10 @@ def build(release: Release) -> Path:
 
     # dpkg-shlibdeps runs only inside a source package.
     (root.parent / "control").write_text("Source: semel\n")
-    libraries = run("dpkg-shlibdeps", "-O", root / "usr/bin/semel", cwd=release.scratch).partition("=")[2].strip()
+    # Debian's libraries come first, because a compiler that was installed by hand has copies that no package owns.
+    system = "-l/lib/" + run("dpkg-architecture", "-qDEB_HOST_MULTIARCH").strip()
+    depends = run("dpkg-shlibdeps", system, "-O", root / "usr/bin/semel", cwd=release.scratch)
+    libraries = depends.partition("=")[2].strip()
     maintainer = os.environ.get("DEBFULLNAME", "Semel maintainers")
     if address := os.environ.get("DEBEMAIL"):
         maintainer += f" <{address}>"
