@@ -265,7 +265,7 @@ impl Resolve {
                 given.map_or(version, |version| version.to_string())
             }
         };
-        let answer = node.post("/v1/resolve", &self.body(&record, &version)?, 0).inspect_err(|failure| {
+        let mut answer = node.post("/v1/resolve", &self.body(&record, &version)?, 0).inspect_err(|failure| {
             // The commands for its held steps.
             if let (Failure::Refused { .. }, Some(request)) = (failure, &request)
                 && let Ok(Some(view)) = view::of(&node, request)
@@ -273,6 +273,9 @@ impl Resolve {
                 Naming { tenant: self.tenant.as_deref(), label: None }.advise(&self.connection, &view);
             }
         })?;
+        if let (Some(_), Json::Object(members)) = (&self.declined, &mut answer.json) {
+            members.push(("outcome_kind".to_owned(), "refusal".into()));
+        }
         print(&self.connection, &answer);
         if self.no_effect && show::member(&answer.json, "state") == "indeterminate" {
             note(

@@ -49,6 +49,7 @@ pub(super) fn aligned(lines: impl Iterator<Item = String>) -> String {
 
 fn collect(rows: &mut Vec<(String, String)>, prefix: &str, value: &Json) {
     let Json::Object(members) = value else { return };
+    let is_refused = ["outcome_kind", "record.outcome_kind"].iter().any(|path| member(value, path) == "refusal");
     for (name, value) in members {
         // A length of time is shown with its unit.
         let short = if matches!(value, Json::Number(_)) { name.strip_suffix("_ms").unwrap_or(name) } else { name };
@@ -57,6 +58,9 @@ fn collect(rows: &mut Vec<(String, String)>, prefix: &str, value: &Json) {
             Json::Null => {}
             // Only a refusal, or the doubt whether it was one, adds anything to the state.
             Json::String(kind) if name == "outcome_kind" && kind == "success" => {}
+            Json::String(state) if name == "state" && state == "completed" && is_refused => {
+                rows.push((label, "refused".to_owned()));
+            }
             // The record's own four parts need no prefix.
             Json::Object(_) if name == "record" => collect(rows, "", value),
             // Callers choose these names, so `data` or `order_id` has no special meaning here.

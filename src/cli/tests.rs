@@ -325,10 +325,12 @@ fn a_list_follows_empty_pages_to_the_first_records() {
             200,
             r#"{"records":[{"state":"indeterminate","record":{"operation":"o","key":"k"}}],"cursor":"c2","index":"1"}"#,
         ),
+        (200, r#"{"views":[]}"#),
     ]);
     assert_eq!(status(&["list", "--endpoint", &endpoint]), 0);
     let requests = served.join().unwrap();
     assert!(requests[1].contains("\"cursor\":\"c1\""), "{}", requests[1]);
+    assert!(requests[2].contains("/v1/describe") && requests[2].contains("\"key\":\"k\""), "{}", requests[2]);
 }
 
 #[test]

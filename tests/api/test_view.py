@@ -425,6 +425,15 @@ def test_an_inner_call_counts_by_itself_once_its_outer_call_has_gone_on_without_
     assert api("list", needs_person=True)["held_requests"] == "2" and "outer_call" not in inner.read()
 
 
+def test_the_commands_call_a_refusal_refused(box: Sandbox, api: Api) -> None:
+    call = Call(api)
+    call.fail_step("ship", may_have_acted=True)
+    call.fail()
+    name = ["checkout", call.key, "--step=ship"]
+    for command in (["resolve", "--declined=null", "--evidence=asked"], ["get", "--details"]):
+        assert re.search("^state +refused$", box.run(*command, *name).stdout, re.MULTILINE), command
+
+
 def test_describe_is_bounded_and_leaves_out_what_does_not_exist(api: Api) -> None:
     call, absent = interrupted(api), {"operation": "checkout", "key": "absent"}
     [view] = api("describe", records=[absent, call.record])["views"]

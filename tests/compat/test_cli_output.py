@@ -88,6 +88,8 @@ def test_piped_output_is_unchanged():
     released = json.loads((FOLDER / "cli-output.json").read_text())
     for command, (then, now) in CHANGED.items():
         released[command]["lines"] = "\n".join(released[command]["lines"]).replace(then, now, 1).split("\n")
+    declined = released["get order=late-call-declined --with-outcome"]
+    declined["lines"] = [re.sub("^(state +)completed$", r"\1refused", line) for line in declined["lines"]]
     for command in WITH_REFUSED_STEP:
         headings, row = released[command]["lines"]
         mark = " (refused)"

@@ -74,7 +74,7 @@ def test_a_request_without_effect_moves_to_the_next_node(box):
     down = [box.address(), box.address()]
     unavailable, _ = start_mock(box, lambda _: problem("unavailable", "none"))
     working, requests = start_mock(box, lambda _: (200, "{}"))
-    box.run("get", "op", "k", f"--endpoint={down[0]},{unavailable},{working}")
+    box.run("get", "op", "k", "--json", f"--endpoint={down[0]},{unavailable},{working}")
     assert requests == ["/v1/get"]
     error = box.run("get", "op", "k", f"--endpoint={','.join(down)}", status=3).stderr
     assert all(address in error for address in down) and "applied" not in error

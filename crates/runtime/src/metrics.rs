@@ -498,6 +498,8 @@ mod tests {
         ] {
             family.get_or_create(&acme).set(0);
         }
+        let checkout = OfOperation { tenant: "acme".to_owned(), operation: "checkout".to_owned() };
+        metrics.operation_held_requests.get_or_create(&checkout).set(0);
         let families = [&metrics.claim_failures, &metrics.claim_rejections];
         export_failures(&Report::default(), &metrics.claims, families, &metrics.recent_claims);
         let text = metrics.encode();

@@ -76,6 +76,9 @@ impl Schemas<'_> {
 
     fn field(&mut self, message: &str, field: &FieldDescriptorProto, direction: Direction) -> Value {
         let type_name = short(field.type_name());
+        // The entry of a map is nested in its message.
+        let is_map =
+            type_name.ends_with("Entry") && self.proto.file.message_type.iter().all(|it| it.name() != type_name);
         let single = json_only::representation(message, field.name()).unwrap_or_else(|| match field.r#type() {
             Type::String => json!({"type": "string"}),
             Type::Bool => json!({"type": "boolean"}),
@@ -85,13 +88,11 @@ impl Schemas<'_> {
             Type::Bytes => reference("Base64"),
             Type::Enum => self.enumeration(type_name),
             Type::Message if type_name == "Timestamp" => reference("Timestamp"),
-            Type::Message if type_name.ends_with("Entry") => {
-                json!({"type": "object", "additionalProperties": {"type": "string"}})
-            }
+            Type::Message if is_map => json!({"type": "object", "additionalProperties": {"type": "string"}}),
             Type::Message => self.message(type_name, direction),
             other => panic!("{other:?} has no JSON mapping"),
         });
-        if field.label() == Label::Repeated && !type_name.ends_with("Entry") { array(single) } else { single }
+        if field.label() == Label::Repeated && !is_map { array(single) } else { single }
     }
 
     fn enumeration(&mut self, name: &str) -> Value {

@@ -52,9 +52,12 @@ async fn a_resent_record_shows_its_recovery_until_it_completes() {
     assert_has(&get(false).await, shown.clone());
     assert_has(&node.call("list", json!({})).await["records"][0], shown);
     assert_eq!(get(true).await["kept_request"], "[7]");
-    for path in ["/console/queue", "/console/record?operation=pay&key=k"] {
+    for (path, next) in [
+        ("/console/queue", "resend from"),
+        ("/console/record?operation=pay&key=k", "A retry can take it over until 20"),
+    ] {
         let page = node.node.admin(path).await.1;
-        for part in ["&lt;shop&gt;", "Attempt", "A retry can run now; the resend window closes in 23 h"] {
+        for part in ["&lt;shop&gt;", "Attempt", next] {
             assert!(page.contains(part), "{part} in {page}");
         }
     }
@@ -98,7 +101,9 @@ async fn a_policy_sets_the_method_and_an_idle_node_notices_a_due_takeover() {
 
     set(json!({"attempts_max": 2})).await;
     assert_has(&call(&node, "get", "idle", json!({})).await, json!({"next": "resolve", "next_at": null}));
-    assert!(node.node.admin("/console/queue").await.1.contains("no further attempt is allowed"));
+    assert!(
+        node.node.admin("/console/record?operation=pay&key=idle").await.1.contains("No further attempt is allowed")
+    );
     assert_has(&set(json!({"on_failure": null})).await["policy"], json!({"on_failure": null, "attempts_max": 2}));
     assert_eq!(set(json!({"on_failure": "receipt"})).await["code"], "invalid_argument");
     node.node.stop().await;

@@ -236,7 +236,10 @@ impl View {
             _ if entry.is_optional => "",
             call if call.is_durable => " Once that is settled, the call goes on by itself.",
             _ if self.needs_older_sdk() => " After that, only the SDKs of 0.6.0 can run its remaining steps.",
-            _ if entry.kind == Kind::Request => " Retries are blocked until that is settled.",
+            _ if entry.kind == Kind::Request => match recovery.outlook.map(|outlook| outlook.on_failure) {
+                Some(OnFailure::Resend | OnFailure::Retry) => " No further attempt is allowed until that is settled.",
+                _ => " Retries are blocked until that is settled.",
+            },
             _ => "",
         };
         let reason = reason.as_ref().map_or("", |reason| &reason.0);
@@ -275,7 +278,11 @@ impl View {
             Status::Finishing => "A worker goes on with it. If it stays here, check that one is running.".to_owned(),
             _ if self.needs_older_sdk() => OLDER_SDK.to_owned(),
             _ if record.recovery.has_steps => "It stopped between its steps. A retry goes on from there.".to_owned(),
-            _ => "It is not known whether it took effect. A retry can take it over.".to_owned(),
+            _ => {
+                let until = record.recovery.outlook.and_then(|outlook| outlook.resend_until);
+                let until = until.map(|at| format!(" until {}", at.text())).unwrap_or_default();
+                format!("It is not known whether it took effect. A retry can take it over{until}.")
+            }
         }
     }
 }
