@@ -325,7 +325,7 @@ fn a_list_follows_empty_pages_to_the_first_records() {
             200,
             r#"{"records":[{"state":"indeterminate","record":{"operation":"o","key":"k"}}],"cursor":"c2","index":"1"}"#,
         ),
-        (200, r#"{"views":[]}"#),
+        (200, r#"{"views":[{"group":"held"}]}"#),
     ]);
     assert_eq!(status(&["list", "--endpoint", &endpoint]), 0);
     let requests = served.join().unwrap();
