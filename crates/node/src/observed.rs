@@ -82,6 +82,7 @@ impl Observing {
         metrics.slowed_requests.inc_by(self.calls.service.take_count_of_slowed());
         metrics.guessable_keys.inner().store(self.calls.service.seen.guessable_keys_total(), Ordering::Relaxed);
         metrics.waiters.set(gauge_value(self.calls.service.waiting() as u64));
+        metrics.waiting_workers.set(gauge_value(self.calls.service.waiting_workers() as u64));
         metrics.watchers.set(gauge_value(self.calls.service.watching() as u64));
         let (commands, bytes) = self.consensus.queued();
         metrics.queued_commands.set(gauge_value(commands as u64));

@@ -225,6 +225,8 @@ declare_metrics! {
         "semel_slowed_requests_total", "Requests delayed by the tenant throttle to protect other tenants";
     waiters: Gauge = Gauge::default(),
         "semel_waiters", "Claims waiting for a record to change";
+    waiting_workers: Gauge = Gauge::default(),
+        "semel_waiting_workers", "Workers waiting for a due call";
     guessable_keys: Counter = Counter::default(),
         "semel_guessable_keys_total", "Claims whose idempotency key looks guessable, whether accepted or rejected";
     authentication_failures: Counter = Counter::default(),

@@ -23,7 +23,7 @@ const WRITE_STALL_S_MAX: f64 = 2.0;
 const JWKS_AGE_S_MAX: f64 = 3900.0;
 /// Nodes check their backup every second.
 const BACKUP_CHECK_S: f64 = 2.0;
-/// Workers ask for due calls every second.
+/// Workers take a due call at once.
 const DUE_AGE_S_MAX: f64 = 300.0;
 const NEEDS_LEADER: &str = "it needs the metrics of a working leader";
 

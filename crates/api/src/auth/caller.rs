@@ -174,6 +174,11 @@ impl Caller {
         self.permissions.has(Permission::Finish).then_some(()).ok_or_else(|| Refusal::new(Code::Forbidden, detail))
     }
 
+    /// Whether both have the same credential. A token of the token file must be from the same reading of it.
+    pub(crate) fn has_credential_of(&self, other: &Self) -> bool {
+        self.credential == other.credential
+    }
+
     /// The tenant of a request that names this one, or none.
     ///
     /// # Errors

@@ -432,7 +432,7 @@ impl<C: Calls> Clients<C> {
             }
             Method::Due => {
                 let request = request::<v1::DueRequest, _>(body).await?;
-                answer::<v1::DueAnswer>(kept, calls.due(caller, request).await?).await
+                answer::<v1::DueAnswer>(kept, self.api.judged_due(caller, request).await?).await
             }
             Method::Continue => {
                 let request = request::<v1::SteerRequest, _>(body).await?;

@@ -50,6 +50,7 @@ use crate::{
     service::{
         Calls, Changes, StreamPlace,
         answer::{ClaimAnswer, WatchAnswer},
+        durable::due::{DueAnswer, DueRequest},
         request::{ClaimRequest, WatchRequest},
     },
 };
@@ -99,6 +100,25 @@ impl<C: Calls> Api<C> {
                 return answer;
             }
             self.auth.judge_again(caller)?;
+        }
+    }
+
+    /// The same for a worker. If the token file has changed meanwhile, it gets at once what its token now allows.
+    pub(crate) async fn judged_due(&self, caller: &Caller, request: DueRequest) -> Result<DueAnswer, Refusal> {
+        if request.wait_ms == 0 || caller.token_id().is_some() {
+            return self.calls.due(caller, request).await;
+        }
+        let mut due = Box::pin(self.calls.due(caller, request.clone()));
+        loop {
+            let answer = timeout(Duration::from_millis(limits::STREAM_JUDGED_MS), &mut due).await;
+            let current = self.auth.judge_again(caller)?;
+            if !current.has_credential_of(caller) {
+                drop(due);
+                return self.calls.due(&current, DueRequest { wait_ms: 0, ..request }).await;
+            }
+            if let Ok(answer) = answer {
+                return answer;
+            }
         }
     }
 

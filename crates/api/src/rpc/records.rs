@@ -196,7 +196,9 @@ impl<C: Calls> Records for Api<C> {
     }
 
     async fn due(&self, request: Request<v1::DueRequest>) -> Result<Response<v1::DueAnswer>, Status> {
-        answer!(self, request, DueRequest, due)
+        let (caller, message) = parts(request)?;
+        let request = DueRequest::try_from(message).map_err(status)?;
+        Ok(Response::new(self.judged_due(&caller, request).await.map_err(status)?.into()))
     }
 
     async fn r#continue(&self, request: Request<v1::SteerRequest>) -> Result<Response<v1::OwnerAnswer>, Status> {

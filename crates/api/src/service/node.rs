@@ -39,10 +39,10 @@ use super::{
     describe::{self, DescribeAnswer, DescribeRequest},
     durable::{
         detached::{self, ResultRequest},
-        due::{self, DueAnswer, DueRequest},
-        probes::Probes,
-        suspects::Suspects,
+        due::{Dispatcher, DueAnswer, DueRequest},
+        long_poll::LongPoll,
         wake::{self, WakeAnswer, WakeRequest},
+        workers::Workers,
     },
     held::attention::{Attention, HeldRequests},
     owner::{self, lost_report::complete_with_claim},
@@ -84,9 +84,8 @@ pub struct Service<L> {
     events: Arc<Events>,
     streams: Arc<Streams>,
     receipt_tables: ReceiptTables,
-    bookmarks: due::Bookmarks,
-    probes: Probes,
-    suspects: Suspects,
+    dispatcher: Dispatcher,
+    workers: Arc<Workers>,
     /// What was turned away, for people to see.
     pub seen: Arc<Seen>,
 }
@@ -96,11 +95,12 @@ impl<L: Log> Service<L> {
     /// `flood_per_s` calls a second while another tenant calls.
     pub fn new(log: Arc<L>, records: Arc<Records>, keys: Arc<Keychain>, flood_per_s: NonZeroU32) -> Self {
         let limiter = Arc::new(RateLimiter::new(flood_per_s));
-        let waiters = Arc::new(Waiters::new());
+        let (waiters, workers) = (Arc::new(Waiters::new()), Arc::new(Workers::new()));
         let (events, attention) = (Arc::new(Events::default()), Arc::new(Attention::default()));
         let (tenants, seen) = (Arc::new(Tenants::new(Arc::clone(&records), keys)), Arc::new(Seen::default()));
         let hearing = Hearing {
             waiters: Arc::clone(&waiters),
+            workers: Arc::clone(&workers),
             events: Arc::clone(&events),
             attention: Arc::clone(&attention),
             tenants: Arc::downgrade(&tenants),
@@ -119,9 +119,8 @@ impl<L: Log> Service<L> {
             events,
             streams: Arc::default(),
             receipt_tables: ReceiptTables::default(),
-            bookmarks: due::Bookmarks::default(),
-            probes: Probes::default(),
-            suspects: Suspects::default(),
+            dispatcher: Dispatcher::default(),
+            workers,
             seen,
         }
     }
@@ -129,6 +128,11 @@ impl<L: Log> Service<L> {
     /// How many claims wait now.
     pub fn waiting(&self) -> usize {
         self.claims.waiters.count()
+    }
+
+    /// How many workers wait for a due call now.
+    pub fn waiting_workers(&self) -> usize {
+        self.workers.count()
     }
 
     /// How many watch indeterminate records now.
@@ -300,7 +304,8 @@ impl<L: Log> Calls for Service<L> {
     }
 
     async fn due(&self, caller: &Caller, request: DueRequest) -> Result<DueAnswer, Refusal> {
-        due::due(&self.replica, &self.bookmarks, &self.probes, &self.suspects, caller, request).await
+        let Self { claims, dispatcher, workers, .. } = self;
+        LongPoll { claims, dispatcher, workers, caller, request }.answer().await
     }
 
     async fn result(&self, caller: &Caller, request: ResultRequest) -> Result<ClaimAnswer, Refusal> {
@@ -338,6 +343,7 @@ impl<L: Log> Calls for Service<L> {
 
     fn end_waits(&self) {
         self.claims.waiters.end();
+        self.workers.end();
     }
 
     fn stream(&self, caller: &Caller) -> Result<Option<StreamPlace>, Refusal> {
@@ -361,6 +367,7 @@ impl<L: Log> Calls for Service<L> {
 /// Takes note of what an entry changed.
 struct Hearing {
     waiters: Arc<Waiters>,
+    workers: Arc<Workers>,
     events: Arc<Events>,
     attention: Arc<Attention>,
     /// They hold the records, which hold this.
@@ -372,6 +379,7 @@ struct Hearing {
 impl Listener for Hearing {
     fn applied(&self, touched: Vec<RecordRef>, events: Vec<(Position, Event)>, state: &Overlay) {
         self.waiters.wake(&touched);
+        self.workers.note(&touched, state);
         self.attention.note(state, &touched, events.iter().map(|(_, event)| event));
         for (_, event) in &events {
             match event {
@@ -397,6 +405,7 @@ impl Listener for Hearing {
     fn replaced(&self, state: &Overlay) {
         self.tenants.upgrade().into_iter().for_each(|tenants| tenants.replaced(state));
         state.key_table().closings.keys().for_each(|tenant| self.waiters.wake_tenant(tenant));
+        self.workers.wake_all();
         self.events.reset(state.globals().position);
         self.attention.start_recount();
     }

@@ -108,7 +108,6 @@ pub(super) async fn claim_and_run(
     let found = Done::unless_granted(&mut answer.clone());
     let Ok(None) = found.inspect(|done| done.iter().for_each(|done| run.end(done.label()))) else {
         if request.start() && (answer.answer() == v1::Answer::Completed || answer.feature_level.is_some()) {
-            link.functions().note_due();
             return Ok(Outcome::json_value("null"));
         }
         return outcome_in(&name, answer);

@@ -46,6 +46,10 @@ impl Slots {
         self.running.is_empty()
     }
 
+    pub(super) fn free(&self) -> usize {
+        SLOTS - self.running.len()
+    }
+
     /// Whether a call of this function, of so many, could start now.
     pub(super) fn is_open_to(&self, function: usize, functions: usize, now: Instant) -> bool {
         self.is_open(now) && self.has_room(function, functions)

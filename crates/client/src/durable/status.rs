@@ -80,10 +80,6 @@ impl Client {
 
     pub(super) async fn send_wake(&self, request: v1::WakeRequest) -> Result<u32, Error> {
         let wake = |node: Arc<Node>, request| async move { node.calls().wake(request).await };
-        let woken = self.link.call("wake", Kind::Ordinary, request, wake).await?.woken;
-        if woken > 0 {
-            self.link.functions().note_due();
-        }
-        Ok(woken)
+        Ok(self.link.call("wake", Kind::Ordinary, request, wake).await?.woken)
     }
 }

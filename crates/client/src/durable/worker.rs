@@ -12,7 +12,7 @@ use semel_proto::v1;
 use tokio::{
     sync::watch,
     task::JoinHandle,
-    time::{Instant, sleep, timeout},
+    time::{Instant, timeout, timeout_at},
 };
 
 use super::{
@@ -25,14 +25,23 @@ use crate::{
     CallError, Client, Done, Error,
     attempt::Clocks,
     stored::names,
-    transport::{leader::Node, link::Link, retry::Kind, telemetry::EventKind},
+    transport::{
+        leader::Node,
+        link::{Link, ms},
+        retry::Kind,
+        telemetry::EventKind,
+    },
     values::results::WAIT_MAX,
     with_traceparent,
 };
 
 const NAMES_MAX: usize = 256;
-/// The pause between two questions for due calls, so that one from another process runs within a second.
-const REST: Duration = Duration::from_millis(750);
+/// How long a request waits at the store. Some proxies end a request after 15 s.
+const WAIT: Duration = Duration::from_secs(12);
+/// After a request that has started no call, the next one comes no sooner than this, unless a slot is freed.
+const REST: Duration = Duration::from_millis(500);
+/// A function at its share of slots gets this long to free one, before a request waits without it.
+const SHARE_PAUSE: Duration = Duration::from_millis(50);
 /// A pass ends after this many answers in a row of which it could claim nothing.
 const FRUITLESS_MAX: u32 = 3;
 
@@ -41,7 +50,7 @@ pub(crate) struct Functions {
     /// By each name, with a number that the names of one function share.
     bodies: Mutex<BTreeMap<String, (usize, Body)>>,
     slots: Mutex<Slots>,
-    /// Changes when a slot is freed, or this client has made a call due.
+    /// Changes when a slot is freed, a function is added, or the client closes.
     changes: watch::Sender<()>,
     worker: OnceLock<JoinHandle<()>>,
     /// Set once the client closes: from when callers' attempts start no further step.
@@ -70,6 +79,7 @@ impl Functions {
             let known = bodies.values().find(|(_, known)| Arc::ptr_eq(known, body));
             let number = known.map_or(bodies.len(), |(number, _)| *number);
             bodies.insert(name.to_owned(), (number, Arc::clone(body)));
+            self.note_change();
             return Ok(());
         };
         Err(Error::setting("durable", problem))
@@ -82,7 +92,7 @@ impl Functions {
         lock(&self.bodies).clear();
         #[cfg(feature = "postgres")]
         self.tables.close();
-        self.note_due();
+        self.note_change();
     }
 
     pub(super) fn must_hand_over(&self, runner: Runner, now: Instant) -> bool {
@@ -94,9 +104,42 @@ impl Functions {
         }
     }
 
-    pub(super) fn note_due(&self) {
+    fn note_change(&self) {
         self.changes.send_replace(());
     }
+
+    fn room(&self) -> Room {
+        let mut bodies = lock(&self.bodies).clone();
+        let (names, slots) = (bodies.len(), lock(&self.slots));
+        let functions = bodies.values().map(|(number, _)| number).collect::<BTreeSet<_>>().len();
+        bodies.retain(|_, (number, _)| slots.is_open_to(*number, functions, Instant::now()));
+        Room { is_for_all: bodies.len() == names, bodies, functions, free_slots: slots.free() }
+    }
+
+    /// Returns once there is room for other functions than these.
+    async fn room_changed(&self, room: &Room) {
+        let mut changes = self.changes.subscribe();
+        while self.room().bodies.keys().eq(room.bodies.keys()) {
+            changes.changed().await.expect("the sender outlives this call");
+        }
+    }
+}
+
+/// The functions whose calls could start now.
+struct Room {
+    bodies: BTreeMap<String, (usize, Body)>,
+    /// How many functions the client has.
+    functions: usize,
+    is_for_all: bool,
+    free_slots: usize,
+}
+
+/// What became of the calls in an answer.
+#[derive(Default)]
+struct Taken {
+    has_started: bool,
+    /// Whether one of them got no slot.
+    has_left: bool,
 }
 
 /// A call's slot. A drain waits for it, also while the call's claim is under way.
@@ -118,7 +161,7 @@ impl Drop for Slot {
         lock(&self.link.functions().slots).release(&self.record);
         self.link.reports.handler_ended();
         if self.is_used {
-            self.link.functions().note_due();
+            self.link.functions().note_change();
         }
     }
 }
@@ -163,12 +206,16 @@ impl Client {
             let (mut before, mut fruitless) = (None, 0);
             while fruitless < FRUITLESS_MAX && !functions.must_hand_over(runner, Instant::now()) {
                 let (mut changes, was_idle) = (functions.changes.subscribe(), lock(&functions.slots).is_empty());
-                match Box::pin(self.take_due(runner, &mut before, &finished)).await? {
-                    Some(true) => fruitless = 0,
+                let room = functions.room();
+                let due = Box::pin(self.due(&room, before)).await?;
+                before = before.or(due.time);
+                if Box::pin(self.take(&due, &room, runner, &finished)).await?.has_started {
+                    fruitless = 0;
+                } else if !was_idle {
                     // Calls may be waiting for those slots.
-                    _ if !was_idle => drop(timeout(REST, changes.changed()).await),
-                    Some(false) => fruitless += 1,
-                    None => break,
+                    let _ = timeout(REST, changes.changed()).await;
+                } else {
+                    fruitless += if due.records.is_empty() { FRUITLESS_MAX } else { 1 };
                 }
             }
             Ok(())
@@ -180,60 +227,100 @@ impl Client {
     }
 
     async fn work(&self) {
-        let (finished, mut was_failing) = (watch::Sender::new(0), false);
+        let (functions, finished) = (self.link.functions(), watch::Sender::new(0));
+        let (mut waits, mut was_failing) = (false, false);
         while self.link.open().is_ok() {
-            let mut changes = self.link.functions().changes.subscribe();
-            let taken = self.take_due(Runner::Worker(None), &mut None, &finished).await;
-            match &taken {
-                Ok(Some(true)) => {}
-                Ok(_) => drop(timeout(REST, changes.changed()).await),
-                Err(error) if !was_failing => {
-                    tracing::error!(%error, "the worker can't get due calls, and keeps trying")
-                }
-                Err(_) => sleep(REST).await,
+            let (mut changes, room) = (functions.changes.subscribe(), functions.room());
+            let rest_until = Instant::now() + REST;
+            if room.bodies.is_empty() {
+                let _ = timeout_at(rest_until, changes.changed()).await;
+                continue;
             }
-            was_failing = taken.is_err();
+            if waits && !room.is_for_all && timeout(SHARE_PAUSE, changes.changed()).await.is_ok() {
+                continue;
+            }
+            let due = if waits {
+                tokio::select! {
+                    biased;
+                    due = self.wait_for_due(&room) => due,
+                    () = functions.room_changed(&room) => continue,
+                }
+            } else {
+                self.due(&room, None).await
+            };
+            let taken = match due {
+                Ok(due) => self.take(&due, &room, Runner::Worker(None), &finished).await,
+                Err(error) => Err(error),
+            };
+            // A proxy may cut a wait, so only a request without one shows a failure.
+            if let (Err(error), false, false) = (&taken, waits, was_failing) {
+                tracing::error!(%error, "the worker can't get due calls, and keeps trying");
+            }
+            was_failing = taken.is_err() && !waits;
+            let Taken { has_started, has_left } = taken.unwrap_or(Taken { has_started: false, has_left: true });
+            if !has_started && (waits || has_left) {
+                let _ = timeout_at(rest_until, changes.changed()).await;
+            }
+            waits = !has_left;
         }
     }
 
-    /// Fills the free slots. Returns whether it has started an attempt, or `None` if no call with room is due.
-    async fn take_due(
-        &self,
-        runner: Runner,
-        before: &mut Option<Timestamp>,
-        finished: &watch::Sender<u64>,
-    ) -> Result<Option<bool>, Error> {
-        let (link, functions) = (&self.link, self.link.functions());
-        let mut bodies = lock(&functions.bodies).clone();
-        let count = bodies.values().map(|(number, _)| number).collect::<BTreeSet<_>>().len();
-        bodies.retain(|_, (number, _)| lock(&functions.slots).is_open_to(*number, count, Instant::now()));
-        if bodies.is_empty() {
-            return Ok(None);
+    fn due_request(&self, room: &Room, limit: usize) -> v1::DueRequest {
+        let mut request = v1::DueRequest {
+            operations: room.bodies.keys().cloned().collect(),
+            service: self.link.options.service.clone(),
+            limit: u32::try_from(limit).ok(),
+            supports: calls::supports(&self.link),
+            ..Default::default()
+        };
+        self.link.options.name_tenant(&mut request.tenant);
+        request
+    }
+
+    async fn due(&self, room: &Room, before: Option<Timestamp>) -> Result<v1::DueAnswer, Error> {
+        if room.bodies.is_empty() {
+            return Ok(v1::DueAnswer::default());
         }
-        let (operations, service, supports) =
-            (bodies.keys().cloned().collect(), link.options.service.clone(), calls::supports(link));
-        let limit = u32::try_from(SLOTS).ok();
-        let mut request = v1::DueRequest { tenant: None, operations, service, limit, before: *before, supports };
-        link.options.name_tenant(&mut request.tenant);
         let ask = |node: Arc<Node>, request| async move { node.calls().due(request).await };
-        let due = link.call("due", Kind::Ordinary, request, ask).await?;
-        *before = before.or(due.time);
+        self.link.call("due", Kind::Ordinary, v1::DueRequest { before, ..self.due_request(room, SLOTS) }, ask).await
+    }
+
+    /// Makes one try, whose failure says nothing about the store.
+    async fn wait_for_due(&self, room: &Room) -> Result<v1::DueAnswer, Error> {
+        let request = v1::DueRequest { wait_ms: Some(ms(WAIT)), ..self.due_request(room, room.free_slots) };
+        let time = WAIT + self.link.options.attempt;
+        let ask = |node: Arc<Node>, request| async move { node.waits().due(request).await };
+        self.link.once(&request, time, Instant::now() + time, ask).await
+    }
+
+    /// Starts the calls that get a slot and a grant.
+    async fn take(
+        &self,
+        due: &v1::DueAnswer,
+        room: &Room,
+        runner: Runner,
+        finished: &watch::Sender<u64>,
+    ) -> Result<Taken, Error> {
+        let (link, functions) = (&self.link, self.link.functions());
+        if room.bodies.is_empty() {
+            return Ok(Taken::default());
+        }
         let call_of = |due: &v1::Record| {
             let record = due.record.clone()?;
-            Some(Call { function: bodies.get(&record.operation)?.0, lapses: due.lapses(), record })
+            Some(Call { function: room.bodies.get(&record.operation)?.0, lapses: due.lapses(), record })
         };
-        let taken =
-            lock(&functions.slots).take(due.records.iter().filter_map(call_of).collect(), count, Instant::now());
-        let slots: Vec<_> = taken.into_iter().map(|call| Slot::new(link, call)).collect();
-        let mut has_started = false;
+        let calls = due.records.iter().filter_map(call_of).collect();
+        let calls = lock(&functions.slots).take(calls, room.functions, Instant::now());
+        let slots: Vec<_> = calls.into_iter().map(|call| Slot::new(link, call)).collect();
+        let mut taken = Taken { has_started: false, has_left: slots.len() < due.records.len() };
         for slot in slots {
             let due = due.records.iter().find(|due| due.record.as_ref() == Some(&slot.record));
             if let Some(due) = due.filter(|_| !functions.must_hand_over(runner, Instant::now())) {
-                let body = Arc::clone(&bodies[&slot.record.operation].1);
-                has_started |= resume(slot, due, body, runner, finished.clone()).await?;
+                let body = Arc::clone(&room.bodies[&slot.record.operation].1);
+                taken.has_started |= resume(slot, due, body, runner, finished.clone()).await?;
             }
         }
-        Ok((!due.records.is_empty()).then_some(has_started))
+        Ok(taken)
     }
 }
 

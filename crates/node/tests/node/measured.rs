@@ -14,6 +14,7 @@ const NOTHING: &[(&str, &str)] = &[
     ("semel_refused_connections_total", "no limit was met"),
     ("semel_slowed_requests_total", "nobody floods"),
     ("semel_waiters", "nobody waits for long"),
+    ("semel_waiting_workers", "there is no worker"),
     ("semel_unreadable_fields_total", "every field opens"),
     ("semel_authentication_failures_total", "development mode asks for no credential"),
     ("semel_token_expiry_timestamp_seconds", "there is no token"),

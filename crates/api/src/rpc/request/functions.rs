@@ -6,7 +6,7 @@ use semel_records::data::{CallEnding, Runner, Supports};
 
 use super::{Checked, later, missing, outcome, positive, record, recovery, tenant, time, uuid};
 use crate::service::{
-    durable::due::{DueRequest, LIMIT_DEFAULT, LIMIT_MAX, OPERATIONS_MAX},
+    durable::due::{DUE_WAIT_MS_MAX, DueRequest, LIMIT_DEFAULT, LIMIT_MAX, OPERATIONS_MAX},
     reconcile::steer::SteerRequest,
     request::{
         CONTEXT_BYTES_MAX, CallRequest, ClaimRequest, LinkRequest, OwnerRequest, READS_MAX, RecordName, SUPPORTS_MAX,
@@ -150,6 +150,10 @@ impl TryFrom<v1::DueRequest> for DueRequest {
                 "operations has {count} entries; name 1 to {OPERATIONS_MAX} functions"
             )));
         }
+        let wait_ms = m.wait_ms().min(DUE_WAIT_MS_MAX);
+        if wait_ms > 0 && m.before.is_some() {
+            return Err(Refusal::invalid("wait_ms cannot be combined with before; a single pass does not wait"));
+        }
         let operations: Result<_, _> = m.operations.iter().map(|name| Operation::parse(name)).collect();
         Ok(Self {
             tenant: tenant(m.tenant)?,
@@ -158,6 +162,7 @@ impl TryFrom<v1::DueRequest> for DueRequest {
             limit: positive(m.limit).unwrap_or(LIMIT_DEFAULT).min(LIMIT_MAX),
             before: time("before", m.before)?,
             supports: supports(&m.supports)?,
+            wait_ms,
         })
     }
 }

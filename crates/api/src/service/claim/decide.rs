@@ -4,7 +4,7 @@
 use std::{pin::pin, time::Duration};
 
 use semel_core::{
-    id::{Position, Time},
+    id::{Position, Tenant, Time},
     limits, planted,
     refusal::{Code, Refusal},
 };
@@ -283,11 +283,14 @@ impl<L: Log> Decider<'_, L> {
             if has_changed || look_at >= until {
                 return Ok(());
             }
-            self.replica.judge(self.caller, None)?;
-            if self.is_cut_off() {
-                return Err(cut_off());
-            }
+            self.check_wait(None)?;
         }
+    }
+
+    /// Fails if the caller's token has ended, this tenant is closed, or this node is cut off.
+    pub(crate) fn check_wait(&self, tenant: Option<&Tenant>) -> Result<(), Refusal> {
+        self.replica.judge(self.caller, tenant)?;
+        if self.is_cut_off() { Err(cut_off()) } else { Ok(()) }
     }
 
     /// Whether waiting here leads to nothing: nobody can be heard to lead, or that the caller's token was revoked.

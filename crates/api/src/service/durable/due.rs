@@ -26,8 +26,10 @@ use semel_runtime::entropy;
 use tokio::time::Instant;
 
 use super::{
+    offers::{OFFER_LIFETIME, Offers},
     probes::{self, Function, Probes},
     suspects::Suspects,
+    workers::Question,
 };
 use crate::{
     admission::work,
@@ -45,6 +47,12 @@ pub const OPERATIONS_MAX: usize = 256;
 /// The most records in one answer.
 pub(crate) const LIMIT_MAX: u32 = 32;
 pub(crate) const LIMIT_DEFAULT: u32 = 8;
+/// The longest wait, ms. Proxies commonly close a connection that is silent for 60 s.
+pub(crate) const DUE_WAIT_MS_MAX: u32 = 30_000;
+/// While entries are due that a waiting worker did not get, the queue is read this often, ms. No write announces the end
+/// of pacing, of an offer to another worker or of [`UNSUPPORTED_MS`], or the calls that a restore has made due.
+const READ_AGAIN_MS: u64 = 500;
+const _: () = assert!(OFFER_LIFETIME.as_millis() <= READ_AGAIN_MS as u128, "an offer ends by the next read");
 /// An answer is drawn from this many of each function's oldest calls, so that two workers seldom get the same one.
 const CANDIDATES_MAX: usize = 64;
 /// The entries of the queue that one request may read. Its functions get equal shares.
@@ -75,6 +83,7 @@ pub struct DueRequest {
     pub(crate) limit: u32,
     pub(crate) before: Option<Time>,
     pub(crate) supports: Supports,
+    pub(crate) wait_ms: u32,
 }
 
 /// The calls that are due. The fields are described in `records.proto`.
@@ -88,7 +97,7 @@ pub struct DueAnswer {
 /// Where readers resume, by the start of a function's entries, the worker's service and what it supports.
 /// Without them, a long run of paced calls or of other workers' calls would hide what follows it from every bounded read.
 #[derive(Default)]
-pub(crate) struct Bookmarks(Mutex<BTreeMap<BookmarkKey, Bookmark>>);
+struct Bookmarks(Mutex<BTreeMap<BookmarkKey, Bookmark>>);
 
 /// Which due calls a reader looks for.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -139,43 +148,59 @@ impl Bookmarks {
     }
 }
 
-pub(crate) async fn due(
-    replica: &Replica<impl Log>,
-    bookmarks: &Bookmarks,
-    probes: &Probes,
-    suspects: &Suspects,
-    caller: &Caller,
-    request: DueRequest,
-) -> Result<DueAnswer, Refusal> {
-    caller.permit_finish()?;
-    let tenant = caller.tenant(request.tenant.as_ref())?;
-    let now = replica.log.barrier().await?.max(replica.applied_time());
-    replica.judge(caller, Some(&tenant))?;
-    let mut answer = DueAnswer { records: Vec::new(), now, index: replica.position() };
-    let Some(names) = replica.names_of(&tenant)? else { return Ok(answer) };
-    let allowed = request.operations.iter().filter(|operation| caller.allows(operation));
-    let operations: BTreeSet<_> = allowed.map(|operation| names.operation(operation)).collect();
-    let until = request.before.map_or(now, |before| before.min(now));
-    let (service, supports, reads_max) = (request.service, request.supports, READS_MAX / operations.len().max(1));
-    let scan = Scan { replica, bookmarks, tenant, service, supports, now, until, reads_max };
-    let mut readers = Vec::new();
-    for operation in operations {
-        if request.before.is_some() {
-            // A single pass gets every due call. The next one needs a token, because it begins without `before` and
-            // ends at an empty answer.
-            probes.reset(&scan.function(operation));
+/// What a node remembers about the calls that it has handed out.
+#[derive(Default)]
+pub(crate) struct Dispatcher {
+    bookmarks: Bookmarks,
+    probes: Probes,
+    suspects: Suspects,
+    offers: Mutex<Offers>,
+}
+
+impl Dispatcher {
+    /// Reads the queue once. If a request that may wait finds nothing, this also returns the time at which it may find
+    /// more without a new entry.
+    pub(super) async fn read(
+        &self,
+        replica: &Replica<impl Log>,
+        caller: &Caller,
+        question: &Question,
+        request: &DueRequest,
+    ) -> Result<(DueAnswer, Option<Time>), Refusal> {
+        let Self { bookmarks, probes, suspects, offers } = self;
+        let Question { tenant, operations, service, supports } = question.clone();
+        let now = replica.log.barrier().await?.max(replica.applied_time());
+        replica.judge(caller, Some(&tenant))?;
+        let mut answer = DueAnswer { records: Vec::new(), now, index: replica.position() };
+        let Some(names) = replica.names_of(&tenant)? else { return Ok((answer, None)) };
+        let operations: BTreeSet<_> = operations.iter().map(|operation| names.operation(operation)).collect();
+        let until = request.before.map_or(now, |before| before.min(now));
+        let (reads_max, offers) = (READS_MAX / operations.len().max(1), (request.wait_ms > 0).then_some(offers));
+        let scan = Scan { replica, bookmarks, offers, tenant, service, supports, now, until, reads_max };
+        let mut readers = Vec::new();
+        for &operation in &operations {
+            if request.before.is_some() {
+                // A single pass gets every due call. The next one needs a token, because it begins without `before`
+                // and ends at an empty answer.
+                probes.reset(&scan.function(operation));
+            }
+            if scan.has_entries(operation) {
+                suspects.review(&*replica.records.read(), &scan.function(operation), now);
+                readers.push(Reader::new(&scan, operation, Wanted::All));
+            }
+            readers.extend(scan.restored(operation).await);
         }
-        if scan.has_entries(operation) {
-            suspects.review(&*replica.records.read(), &scan.function(operation), now);
-            readers.push(Reader::new(&scan, operation, Wanted::All));
+        let read_again_at = (!readers.is_empty()).then(|| now.plus_ms(READ_AGAIN_MS));
+        for record in scan.draw(readers, request.before.is_none().then_some(probes), request.limit as usize).await {
+            let shown = scan.show(&names, suspects, &record)?;
+            answer.records.extend(if caller.permit(Method::Claim).is_ok() { shown } else { shown.map(without_data) });
         }
-        readers.extend(scan.restored(operation).await);
+        if request.wait_ms == 0 || !answer.records.is_empty() {
+            return Ok((answer, None));
+        }
+        let next_entries = operations.iter().filter_map(|operation| scan.next_entry_at(*operation));
+        Ok((answer, next_entries.chain(read_again_at).min()))
     }
-    for record in scan.draw(readers, request.before.is_none().then_some(probes), request.limit as usize).await {
-        let shown = scan.show(&names, suspects, &record)?;
-        answer.records.extend(if caller.permit(Method::Claim).is_ok() { shown } else { shown.map(without_data) });
-    }
-    Ok(answer)
 }
 
 /// Only a caller that can run a call sees what its application has stored in it.
@@ -199,6 +224,8 @@ fn take_any<T>(items: &mut Vec<T>) -> Option<T> {
 struct Scan<'a, L> {
     replica: &'a Replica<L>,
     bookmarks: &'a Bookmarks,
+    /// Set for a request that may wait. Any other sees every due call.
+    offers: Option<&'a Mutex<Offers>>,
     tenant: Tenant,
     service: Option<String>,
     supports: Supports,
@@ -288,12 +315,15 @@ impl<L: Log> Scan<'_, L> {
             }
             let Some(mut reader) = take_any(&mut round) else { break };
             let Some(call) = reader.next(self).await else { continue };
-            if drawn.contains(&call) {
+            let (state, function) = (&*self.replica.records.read(), self.function(reader.operation));
+            let mut offers = self.offers.map(Mutex::lock);
+            let is_free = |head: &Arc<Head>| !offers.as_ref().is_some_and(|offers| offers.has(&call, head));
+            let Some(head) = read::head(state, &call, self.now).filter(|head| !drawn.contains(&call) && is_free(head))
+            else {
                 round.push(reader);
                 continue;
-            }
-            let (state, function) = (&*self.replica.records.read(), self.function(reader.operation));
-            if let Some((probes, head)) = probes.zip(read::head(state, &call, self.now)) {
+            };
+            if let Some(probes) = probes {
                 let is_down = *reader.is_down.get_or_insert_with(|| probes.review(state, &function));
                 let is_paced = reader.wanted == Wanted::All && probes::is_paced(state, &call, &head, is_down, self.now);
                 if is_paced && !reader.has_met_paced {
@@ -308,6 +338,7 @@ impl<L: Log> Scan<'_, L> {
                     continue;
                 }
             }
+            offers.iter_mut().for_each(|offers| offers.add(&call, &head));
             drawn.push(call);
             next_round.push(reader);
         }
@@ -330,6 +361,13 @@ impl<L: Log> Scan<'_, L> {
     fn has_entries(&self, operation: KeyedHash) -> bool {
         let first = self.replica.records.read().entries_after(&queue::start(&self.tenant, operation)).next();
         first.is_some_and(|entry| self.may_be_due(&entry, operation))
+    }
+
+    /// The time of a function's first entry that is not due yet.
+    fn next_entry_at(&self, operation: KeyedHash) -> Option<Time> {
+        let last_due = queue::end_at(&self.tenant, operation, self.until);
+        let next = self.replica.records.read().entries_after(&last_due).next();
+        next.filter(|entry| queue::is_for(entry, operation)).map(|entry| queue::time_of(&entry))
     }
 
     /// The wanted calls of one entry.

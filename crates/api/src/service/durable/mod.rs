@@ -2,6 +2,9 @@
 
 pub mod detached;
 pub mod due;
-pub(super) mod probes;
-pub(super) mod suspects;
+pub(super) mod long_poll;
+mod offers;
+mod probes;
+mod suspects;
 pub mod wake;
+pub(super) mod workers;

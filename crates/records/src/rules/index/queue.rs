@@ -29,6 +29,11 @@ pub fn start(tenant: &Tenant, operation: KeyedHash) -> RecordRef {
     place(&RecordRef { tenant: tenant.clone(), operation, record: KeyedHash([0; 16]) }, Time(0))
 }
 
+/// The place that exactly the operation's entries after this time follow.
+pub fn end_at(tenant: &Tenant, operation: KeyedHash, at: Time) -> RecordRef {
+    place(&RecordRef { tenant: tenant.clone(), operation, record: KeyedHash([u8::MAX; 16]) }, at)
+}
+
 /// Whether an entry lies among those of an operation.
 pub fn is_for(entry: &RecordRef, operation: KeyedHash) -> bool {
     entry.record.0[..TIME.start] == operation.0[..TIME.start]
