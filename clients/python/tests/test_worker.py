@@ -1,6 +1,7 @@
 """The worker's hand-over and isolation. The repository's tests/hosts has the real servers."""
 
 import asyncio
+import contextlib
 import contextvars
 import os
 import subprocess
@@ -11,6 +12,7 @@ from types import SimpleNamespace
 
 import pytest
 import semel
+from anyio.from_thread import start_blocking_portal
 from fastapi import FastAPI
 from fastapi.testclient import TestClient
 from semel._durable.slots import SLOTS
@@ -164,6 +166,47 @@ def test_a_function_that_hangs_leaves_slots_to_another(client):
         finally:
             answering.set()
     assert finished.result() == 2 * (SLOTS + 1)
+
+
+@contextlib.contextmanager
+def working(is_async):
+    """A client with a worker, and the functions that each of its requests has waited for."""
+    waits = []
+    with semel.Client() as blocking, start_blocking_portal() as portal:
+        client = semel.AsyncClient(blocking) if is_async else blocking
+        host, long_poll = client._worker._host, client._worker._host.long_poll
+        host.long_poll = lambda path, body, *rest: waits.append(body["operations"]) or long_poll(path, body, *rest)
+        portal.call(client.start_worker)
+        try:
+            yield client, waits
+        finally:
+            if is_async:
+                portal.call(client.aclose)
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_wait_is_abandoned_for_a_new_function_a_free_slot_and_the_end(client, monkeypatch, is_async):
+    def waits_for(*names):
+        # A wait that is not abandoned lasts longer than this.
+        until(f"it waits for {names}", lambda: waits[-1:] == [[*names]], 25)
+
+    answering, done = threading.Event(), ["completed"] * SLOTS
+    monkeypatch.setattr("semel._durable.calls.DUE_WAIT_MS", 30_000)
+    with working(is_async) as (worker, waits):
+        define(worker, print)
+        waits_for("mails")
+        define(worker, lambda _: answering.wait(LONG_S), "slow")
+        waits_for("mails", "slow")
+        try:
+            slow = define(client, print, "slow")
+            for key in range(SLOTS):
+                slow.start(key=key, principal="ann")
+            waits_for("mails")
+        finally:
+            answering.set()
+        until("all have run", lambda: [one["state"] for one in client.records.list(operation="slow")] == done, 25)
+        waits_for("mails", "slow")
+    until("the wait has ended", lambda: "semel-wait" not in {one.name for one in threading.enumerate()}, 25)
 
 
 DEADLY = """

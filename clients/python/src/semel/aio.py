@@ -75,7 +75,7 @@ class AsyncClient(AsyncKeys):
     ) -> int:
         """Makes waiting calls due now. See `Client.wake`."""
         formerly = self._worker.other_names(operation, formerly)
-        return self._worker.note_due(await wake(self.records, operation, key, principal, formerly, label))
+        return await wake(self.records, operation, key, principal, formerly, label)
 
     async def status(
         self,

@@ -360,7 +360,7 @@ class Client:
         It carries no message, so a repeated or forged wake costs only a look at the provider. It releases no held call.
         """
         formerly = self._worker.other_names(operation, formerly)
-        return self._worker.note_due(run_blocking(wake(self.records, operation, key, principal, formerly, label)))
+        return run_blocking(wake(self.records, operation, key, principal, formerly, label))
 
     # Asking and cancelling.
 

@@ -1,10 +1,11 @@
-"""The store requests that claim a call, poll for due calls and read a call's result."""
+"""The store requests that claim a call, ask for due calls and read a call's result."""
 
 from __future__ import annotations
 
 import json
 import time
 import uuid
+from collections.abc import Callable
 
 from .._attempt.claiming import event_result, send_claim
 from .._http.contract.failures import note_result_error
@@ -16,6 +17,8 @@ from .host import Host
 
 #: The least time between two questions for a result, if the node does not wait.
 RESULT_PAUSE_S = 0.2
+#: How long a worker's request waits at the store. Some proxies end a request after 15 s.
+DUE_WAIT_MS = 12_000
 
 _STATES: dict[str | None, str] = {
     "queued": "it is queued, and no attempt is running",
@@ -51,6 +54,13 @@ async def claim(host: Host, body: Answer, wait_ms: int = 0, *, keep: bool = Fals
 async def due(host: Host, query: Answer) -> Answer:
     answer: Answer = await resolved(host.records.call("/v1/due", {**query, "supports": _supports(host)}))
     return answer
+
+
+async def wait_for_due(host: Host, query: Answer, is_wanted: Callable[[], bool], every_s: float) -> Answer | None:
+    """Its failure says nothing about the store, and its time is no latency, so neither is recorded."""
+    body = {**query, "supports": _supports(host), "wait_ms": DUE_WAIT_MS}
+    until = time.monotonic() + DUE_WAIT_MS / 1000 + host.blocking.attempt_s
+    return await host.long_poll("/v1/due", body, until, is_wanted, every_s)
 
 
 async def result(host: Host, query: Answer, wait_ms: int) -> Answer:

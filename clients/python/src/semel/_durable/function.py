@@ -151,7 +151,6 @@ class Function:
         if answer["answer"] == "new":
             return await self._run(Attempt(host, claim, answer, clock), fingerprint, copies)
         if "start" in claim and (answer["answer"] == "completed" or "feature_level" in answer):
-            host.starts += 1
             return Outcome(200, b"null", "application/json")
         return _outcome_in(answer)
 

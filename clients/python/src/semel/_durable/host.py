@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import concurrent.futures
 import sys
 import threading
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from contextvars import Context
 from typing import Any, Protocol
 
 from .._attempt.ambient import django_connections
 from .._attempt.runner import AsyncRunner, ClaimSession
 from .._transport.bridge import run_blocking, sleep
+from .._transport.cancellation import Cancellation
 from .._transport.telemetry import start_detached
-from ..records import Commands
+from ..records import Answer, Commands
 
 #: How many receipt tables a worker cleans up.
 TABLES_MAX = 64
@@ -36,8 +38,6 @@ class Host:
         #: The `Receipts` of this client, and those that its steps have used, for the worker to clean up.
         self.receipts: dict[object, Any] = {}
         self.attempts: set[Running] = set()
-        #: Counts the calls that this client has started or woken, so that its worker looks at once.
-        self.starts = 0
 
     def note_receipts(self, receipts: Any) -> None:
         if len(self.receipts) < TABLES_MAX:
@@ -48,6 +48,38 @@ class Host:
             await asyncio.sleep(seconds)
         else:
             sleep(seconds)
+
+    async def long_poll(
+        self, path: str, body: Answer, until: float, is_wanted: Callable[[], bool], every_s: float
+    ) -> Answer | None:
+        """Makes one try of a request that waits. Returns None once `is_wanted`, which it keeps asking, says no."""
+        if self.runner:
+            task = asyncio.ensure_future(self.runner.records._post(path, body, until, until))
+            task.add_done_callback(lambda _: task.cancelled() or task.exception())  # Or asyncio would log it.
+            try:
+                while not (await asyncio.wait([task], timeout=every_s))[0]:
+                    if not is_wanted():
+                        return None
+                return task.result()
+            finally:
+                task.cancel()
+        answer: concurrent.futures.Future[Answer] = concurrent.futures.Future()
+        cancellation = Cancellation()
+
+        def post() -> None:
+            try:
+                answer.set_result(self.blocking.transport.post_until_cancelled(path, body, until, cancellation))
+            except BaseException as error:
+                answer.set_exception(error)
+
+        start_detached(threading.Thread(target=post, name="semel-wait", daemon=True))
+        try:
+            while not concurrent.futures.wait([answer], every_s).done:
+                if not is_wanted():
+                    return None
+            return answer.result()
+        finally:
+            cancellation.cancel()
 
     def spawn(self, job: Coroutine[Any, Any, None]) -> None:
         """Like a request, a job inherits no context variables, and closes its database connections when it ends."""

@@ -12,7 +12,7 @@ import time
 import weakref
 from collections.abc import Callable, Coroutine, Sequence
 from contextvars import Context
-from typing import Any
+from typing import Any, NamedTuple
 
 from .._attempt.reports import name_of
 from .._transport.bridge import resolved, run_blocking, running_loop
@@ -29,8 +29,10 @@ log = logging.getLogger("semel")
 
 FUNCTIONS_MAX = 256
 IDLE_S = 1.0
-#: The pause between two questions for due calls, so that one from another process runs within a second.
-REST_S = 0.75
+#: After a request that has started no call, the next one comes no sooner than this, unless a slot is freed.
+REST_S = 0.5
+#: A function at its share of slots gets this long to free one, before a request waits without it.
+SHARE_PAUSE_S = 0.05
 POLL_S = 0.01
 #: How often a worker without calls looks whether its server is shutting down.
 WATCH_S = 0.1
@@ -49,6 +51,14 @@ Job = Coroutine[Any, Any, Any]
 _blocking: weakref.WeakSet[Worker] = weakref.WeakSet()
 #: Keeps a started worker alive in a master, where it has no thread.
 _threaded: set[Worker] = set()
+
+
+class Taken(NamedTuple):
+    """What became of the calls in an answer."""
+
+    has_started: bool
+    #: Whether one of them got no slot.
+    has_left: bool
 
 
 class Worker:
@@ -126,10 +136,6 @@ class Worker:
             if attempt.is_worker or now >= since + timeout_s * CALLERS_PART:
                 attempt.hand_over()
 
-    def note_due(self, count: int) -> int:
-        self._host.starts += count
-        return count
-
     def drain(self, since: float, *, callers: bool = True) -> None:
         """Waits for the attempts of other threads, until `drain_timeout_s` after `since`."""
         while True:
@@ -168,12 +174,12 @@ class Worker:
         try:
             while fruitless < FRUITLESS_MAX and goes_on():
                 running = self._slots.running.copy()
-                due = await self._due(before)
+                due = await self._due(self._names_with_room(), before)
                 before = before or due.get("time")
-                if await self._take(due, goes_on, count):
+                if (await self._take(due, goes_on, count)).has_started:
                     fruitless = 0
                 elif running:  # Calls may be waiting for those slots.
-                    await self._rest(running, goes_on)
+                    await self._rest(running, goes_on, time.monotonic() + REST_S)
                 else:
                     fruitless += 1 if due.get("records") else FRUITLESS_MAX
         except Exception:
@@ -190,29 +196,33 @@ class Worker:
         def may_take() -> bool:
             return goes_on() and time.monotonic() >= self._paused_until and process.may_run_calls(self._is_inherited)
 
-        clean_up_at, is_failing = time.monotonic() + CLEAN_UP_FIRST_S, False
+        clean_up_at, waits, is_failing = time.monotonic() + CLEAN_UP_FIRST_S, False, False
         while self._turn is turn:
-            has_taken, running = False, self._slots.running.copy()
+            running, rest_until = self._slots.running.copy(), time.monotonic() + REST_S
+            if not (may_take() and (operations := self._names_with_room())):
+                await self._rest(running, goes_on, rest_until)
+                continue
             try:
-                if may_take():
-                    has_taken, is_failing = await self._take(await self._due(None), may_take, lambda: None), False
-                    if self._host.receipts and time.monotonic() >= clean_up_at and not self._is_cleaning:
-                        clean_up_at, self._is_cleaning = time.monotonic() + CLEAN_UP_EVERY_S, True
-                        self._host.spawn(self._clean_up())
+                due = await (self._wait_for_due(operations, running, may_take) if waits else self._due(operations))
+                if due is None:
+                    continue
+                taken, is_failing = await self._take(due, may_take, lambda: None), False
+                if self._host.receipts and time.monotonic() >= clean_up_at and not self._is_cleaning:
+                    clean_up_at, self._is_cleaning = time.monotonic() + CLEAN_UP_EVERY_S, True
+                    self._host.spawn(self._clean_up())
             except Exception as error:
-                if self._turn is turn and not is_failing:
+                # A proxy may cut a wait, so only a request without one shows a failure.
+                if self._turn is turn and not (waits or is_failing):
                     log.error("the worker cannot get due calls, and keeps trying: %s", error)
-                is_failing = True
-            if not has_taken:
-                await self._rest(running, goes_on)
+                taken, is_failing = Taken(has_started=False, has_left=True), not waits
+            if not taken.has_started and (waits or taken.has_left):
+                await self._rest(running, goes_on, rest_until)
+            waits = not taken.has_left
 
-    async def _rest(self, running: dict[Call, float], goes_on: Callable[[], bool]) -> None:
-        """Waits for the next poll, or until one of these calls has ended."""
-        until, starts = time.monotonic() + REST_S, self._host.starts
-        while goes_on() and self._slots.running.copy() == running and time.monotonic() < until:
-            await self._host.sleep(POLL_S if running else WATCH_S)
-            if self._host.starts != starts:
-                return
+    async def _rest(self, running: dict[Call, float], goes_on: Callable[[], bool], until: float) -> None:
+        """Ends early if one of these calls does."""
+        while goes_on() and self._slots.running.copy() == running and (left_s := until - time.monotonic()) > 0:
+            await self._host.sleep(min(left_s, POLL_S if running else WATCH_S))
 
     def _follow_shutdown(self) -> None:
         if (timeout_s := process.shutdown_timeout_s()) is None:
@@ -221,17 +231,36 @@ class Worker:
             since = self._stopping_since = self._stopping_since or time.monotonic()
             self.hand_over(since, timeout_s)
 
-    async def _due(self, before: str | None) -> Answer:
-        client, functions = self._host.blocking, self._functions.copy()
+    def _names_with_room(self) -> list[str]:
+        functions = self._functions.copy()
         with_room = self._slots.open_to(functions.values(), time.monotonic())
-        if not (operations := [name for name, function in functions.items() if function in with_room]):
-            return {}
-        query = given(tenant=client.tenant, service=client.service, limit=SLOTS, before=before, operations=operations)
-        return await calls.due(self._host, query)
+        return [name for name, function in functions.items() if function in with_room]
 
-    async def _take(self, due: Answer, may_take: Callable[[], bool], on_finished: Callable[[], None]) -> bool:
-        """Starts the calls that get a slot and a grant, and says whether there were any."""
-        slots, has_taken = self._slots, False
+    def _query(self, operations: list[str], limit: int, before: str | None = None) -> Answer:
+        client = self._host.blocking
+        return given(tenant=client.tenant, service=client.service, limit=limit, before=before, operations=operations)
+
+    async def _due(self, operations: list[str], before: str | None = None) -> Answer:
+        return await calls.due(self._host, self._query(operations, SLOTS, before)) if operations else {}
+
+    async def _wait_for_due(
+        self, operations: list[str], running: dict[Call, float], may_take: Callable[[], bool]
+    ) -> Answer | None:
+        """None if the worker stops, or has room for other functions than these."""
+
+        def is_wanted() -> bool:
+            return may_take() and self._names_with_room() == operations
+
+        if lacks_room := len(operations) < len(self._functions):
+            await self._rest(running, may_take, time.monotonic() + SHARE_PAUSE_S)
+            if not is_wanted():
+                return None
+        query = self._query(operations, SLOTS - len(self._slots.running))
+        return await calls.wait_for_due(self._host, query, is_wanted, POLL_S if lacks_room else WATCH_S)
+
+    async def _take(self, due: Answer, may_take: Callable[[], bool], on_finished: Callable[[], None]) -> Taken:
+        """Starts the calls that get a slot and a grant."""
+        slots, has_started = self._slots, False
         records = {
             Call(name_of(one["record"]), self._functions[one["record"]["operation"]], one.get("lapses", 0)): one
             for one in due.get("records", ())
@@ -251,17 +280,18 @@ class Worker:
                 slots.release(call)
 
         unused = slots.take([*records], len({*self._functions.values()}), time.monotonic()) if due else []
+        has_left = len(unused) < len(records)
         try:
             for call in unused.copy():
                 process.at_child_exit(os.getpid(), _drain_all)  # Before the claim, during which the process may exit.
                 if may_take() and (job := await self._claim(records[call])):
                     self._host.spawn(finish(call, job))
                     unused.remove(call)
-                    has_taken = True
+                    has_started = True
         finally:
             for call in unused:
                 slots.release(call)
-        return has_taken
+        return Taken(has_started, has_left)
 
     async def _claim(self, due: Answer) -> Job | None:
         try:

@@ -106,7 +106,8 @@ class AsyncTransport:
     async def _post_alone(
         self, pool: _Pool, path: str, body: Mapping[str, Any], request: Request, until: float, give_up: float
     ) -> dict[str, Any]:
-        slots = pool.waiting_claims if body.get("wait_ms") else pool.claims if path == "/v1/claim" else pool.requests
+        is_callers_wait = body.get("wait_ms") and path != "/v1/due"  # The worker must not queue behind those.
+        slots = pool.waiting_claims if is_callers_wait else pool.claims if path == "/v1/claim" else pool.requests
         if is_queued := slots.locked():
             queued_at = time.monotonic()
             try:

@@ -15,6 +15,7 @@ from typing import Any, Callable, Dict, Iterator, Mapping, Optional, Tuple, Unio
 
 from ..errors import ClusterChanged, ConfigurationError, Lost, ProtocolError, Refused, SemelError, TimedOut, Unreachable
 from ..errors import refused as refusal_of
+from .cancellation import Cancellation
 from .cluster import EXPECT_CLUSTER, Cluster
 from .connections import Connection, TlsConnection
 from .groups import Group
@@ -96,6 +97,14 @@ class Transport:
                 raise
         return self.post(path, body, until)
 
+    def post_until_cancelled(
+        self, path: str, body: Mapping[str, Any], until: float, cancellation: Cancellation
+    ) -> Dict[str, Any]:
+        """One try, on a connection that it shares with nothing."""
+        (headers, text), node = self.encode(path, body), self.nodes.current()
+        connection = self._connection(node, until)
+        return self.interpret(node, *self.exchange(node, connection, path, headers, text, until, cancellation))
+
     def token_was_replaced(self, error: Refused, sent: Mapping[str, str]) -> bool:
         """Whether a call was refused for a token that was rotated while the call was under way."""
         return error.code == "unauthenticated" and self._authorized().get("authorization") != sent.get("authorization")
@@ -111,7 +120,7 @@ class Transport:
         headers: Mapping[str, str],
         text: bytes,
         until: float,
-        group: Optional[Group] = None,
+        group: Union[Group, Cancellation, None] = None,
     ) -> Tuple[int, Dict[str, str], bytes]:
         """One request and its response. The last caller to leave `group` aborts it."""
         started = time.monotonic()

@@ -15,6 +15,8 @@ from typing import Any
 from .._http.contract.options import TENANT
 
 UPSTREAM_S_MAX = 660.0
+#: A worker may outlive a test, and must not go on waiting for the calls of that test's tenant.
+DUE_WAIT_MS_MAX = 500
 
 _REPORTS = ("complete", "release", "suspend")
 _WITH_TENANT = ("due", "list", "policy/get", "policy/set")
@@ -109,6 +111,8 @@ class _Handler(BaseHTTPRequestHandler):
                 scene.waiting.append(dict(command["record"]))
             if "settles_after_ms" in command:
                 command["settles_after_ms"] = 1  # A test's provider has no lag.
+            if verb == "due" and command.get("wait_ms"):
+                command["wait_ms"] = DUE_WAIT_MS_MAX
             has_tenant = verb in _WITH_TENANT or (verb == "wake" and "record" not in command)
             scene.enter(command if has_tenant else command.get("record"))
             for read in command.get("reads", ()):
