@@ -97,13 +97,11 @@ export class Semel {
    * await semel.wake({ operation: 'checkout', key, principal: user.id });
    */
   async wake(params: WakeParams): Promise<number> {
-    const count = await wake(
+    return await wake(
       this.transport,
       'labels' in params ? params : this.worker.withOtherNames(params),
       this.records.tenant,
     );
-    if (count > 0) this.#host.onDue();
-    return count;
   }
 
   /**

@@ -171,7 +171,6 @@ export class Definition {
     const isOpen = found.answer === 'in_progress' || found.answer === 'indeterminate';
     emit(found.answer === 'completed' ? 'replayed' : isOpen ? 'pending' : found.answer);
     if (!claim.start || !(found.answer === 'completed' || (isOpen && found.feature_level))) return outcomeIn(found);
-    this.host.onDue();
     return Outcome.json(null);
   }
 

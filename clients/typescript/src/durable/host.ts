@@ -12,8 +12,6 @@ export class Host {
   readonly attempts = new Set<{ handOver(): void }>();
   /** Whether a shutdown is so near its end that callers' attempts hand over too. */
   isHandingOver = false;
-  /** Tells the worker that this client has started or woken a call. */
-  onDue = (): void => {};
   /** Sent with a claim and with `due`. */
   readonly supports: string[];
 

@@ -8,8 +8,12 @@ import { SLOTS, Slots } from './slots.js';
 import { type ReceiptTable, tablesOf } from './tables.js';
 
 const FUNCTIONS_MAX = 256;
-/** The pause between two questions for due calls, so that one from another process runs within a second. */
-const REST_MS = 750;
+/** How long a request waits at the store. Some proxies end a request after 15 s. */
+const WAIT_MS = 12_000;
+/** After a request that has started no call, the next one comes no sooner than this, unless a slot is freed. */
+const REST_MS = 500;
+/** A function at its share of slots gets this long to free one, before a request waits without it. */
+const SHARE_PAUSE_MS = 50;
 /** Callers' attempts go on for this part of a drain. The rest is for their last step. */
 const CALLERS_PART = 2 / 3;
 /** A pass ends after this many answers in a row of which it could claim nothing. */
@@ -20,19 +24,22 @@ const CLEAN_UP_EVERY_MS = 3_600_000;
 /** A worker's attempts run in this context, so they inherit nothing from whoever started the worker or the pass. */
 const neutralContext = new AsyncResource('semel.worker');
 
+interface Due {
+  records: StoredRecord[];
+  time?: string;
+}
+
 export class Worker {
   readonly #functions = new Map<string, Definition>();
   readonly #slots = new Slots();
   readonly #jobs = new Set<Promise<unknown>>();
   /** Counts the events after which another call may be able to start. */
   #changes = 0;
-  readonly #resting = new Set<() => void>();
+  readonly #listeners = new Set<() => void>();
   #stop = new AbortController();
   #isStarted = false;
 
-  constructor(private readonly host: Host) {
-    host.onDue = () => this.#noteChange();
-  }
+  constructor(private readonly host: Host) {}
 
   /** Open calls keep their former name, so the function is known by those too. */
   register(durable: Definition): void {
@@ -46,6 +53,7 @@ export class Worker {
       throw new ConfigurationError(`A client has at most ${FUNCTIONS_MAX} function names. Use a second client.`);
     }
     for (const name of names) this.#functions.set(name, durable);
+    this.#noteChange();
   }
 
   /**
@@ -99,12 +107,12 @@ export class Worker {
     try {
       for (let fruitless = 0, before: string | undefined; fruitless < FRUITLESS_MAX && !stop.aborted;) {
         const [changes, wasBusy] = [this.#changes, this.#slots.running.size > 0];
-        const { due, taken, time } = await this.#takeDue(stop, before, () => finished++);
-        before ??= time;
-        if (taken > 0) fruitless = 0;
+        const due = await this.#due(this.#namesWithRoom(), stop, before);
+        before ??= due?.time;
+        if (due && (await this.#take(due, stop, () => finished++)).hasStarted) fruitless = 0;
         // Calls may be waiting for those slots.
-        else if (wasBusy) await this.#rest(changes);
-        else fruitless += due > 0 ? 1 : FRUITLESS_MAX;
+        else if (wasBusy) await this.#rest(changes, REST_MS);
+        else fruitless += due?.records.length ? 1 : FRUITLESS_MAX;
       }
     } catch (error) {
       if (!stop.aborted) throw error;
@@ -116,60 +124,101 @@ export class Worker {
 
   async #work(stop: AbortSignal): Promise<void> {
     let cleanUpAt = Date.now() + CLEAN_UP_FIRST_MS;
-    for (let isFailing = false; !stop.aborted;) {
+    for (let waits = false, isFailing = false; !stop.aborted;) {
       if (Date.now() >= cleanUpAt && this.#tables().size > 0) {
         cleanUpAt = Number.POSITIVE_INFINITY;
         void detached(() => this.#cleanUp()).then(() => {
           cleanUpAt = Date.now() + CLEAN_UP_EVERY_MS;
         });
       }
-      const changes = this.#changes;
-      try {
-        const { taken } = await this.#takeDue(stop);
-        isFailing = false;
-        if (taken > 0) continue;
-      } catch (error) {
-        if (!isFailing && !stop.aborted) this.#warn('the worker cannot get due calls, and keeps trying', error);
-        isFailing = true;
+      const [changes, restUntil, operations] = [this.#changes, performance.now() + REST_MS, this.#namesWithRoom()];
+      if (operations.length === 0) {
+        await this.#rest(changes, REST_MS);
+        continue;
       }
-      await this.#rest(changes);
+      let taken = { hasStarted: false, hasLeft: true };
+      try {
+        const due = await (waits ? this.#waitForDue(operations, stop) : this.#due(operations, stop));
+        if (!due) continue;
+        taken = await this.#take(due, stop);
+        isFailing = false;
+      } catch (error) {
+        // A proxy may cut a wait, so only a request without one shows a failure.
+        if (!(waits || isFailing || stop.aborted))
+          this.#warn('the worker cannot get due calls, and keeps trying', error);
+        isFailing = !waits;
+      }
+      if (!taken.hasStarted && (waits || taken.hasLeft)) await this.#rest(changes, restUntil - performance.now());
+      waits = !taken.hasLeft;
     }
   }
 
-  /** Waits for the next poll, unless something has changed since `changes` was read. */
-  #rest(changes: number): Promise<void> {
+  /** Ends early if something has changed since `changes` was read. */
+  #rest(changes: number, ms: number): Promise<void> {
     return new Promise((resolve) => {
       const wake = (): void => {
         clearTimeout(timer);
-        this.#resting.delete(wake);
+        this.#listeners.delete(wake);
         resolve();
       };
-      const timer = setTimeout(wake, changes === this.#changes ? REST_MS : 0);
-      this.#resting.add(wake);
+      const timer = setTimeout(wake, changes === this.#changes ? Math.max(0, ms) : 0);
+      this.#listeners.add(wake);
     });
   }
 
   #noteChange(): void {
     this.#changes++;
-    for (const wake of this.#resting) wake();
+    for (const listener of this.#listeners) listener();
   }
 
-  /** Starts the due calls that get a slot and a grant. */
-  async #takeDue(stop: AbortSignal, before?: string, onFinished?: () => void) {
-    const { host } = this;
-    const count = new Set(this.#functions.values()).size;
-    const open = [...this.#functions].filter(([, durable]) => this.#slots.isOpenTo(durable, count, performance.now()));
-    if (open.length === 0) return { due: 0, taken: 0, time: undefined };
-    const [operations, { supports, transport }] = [open.map(([name]) => name), host];
-    const query = { tenant: host.records.tenant, service: host.service, operations, limit: SLOTS, before, supports };
-    const { records, time } = await transport.call<{ records: StoredRecord[]; time: string }>('due', query, {
-      signal: stop,
-    });
+  #functionCount(): number {
+    return new Set(this.#functions.values()).size;
+  }
+
+  #namesWithRoom(): string[] {
+    const [count, now] = [this.#functionCount(), performance.now()];
+    return [...this.#functions]
+      .filter(([, durable]) => this.#slots.isOpenTo(durable, count, now))
+      .map(([name]) => name);
+  }
+
+  #query(operations: string[], limit: number, before?: string): object {
+    const { records, service, supports } = this.host;
+    return { tenant: records.tenant, service, operations, limit, before, supports };
+  }
+
+  /** Undefined if no function has room. */
+  async #due(operations: string[], signal: AbortSignal, before?: string): Promise<Due | undefined> {
+    if (operations.length === 0) return undefined;
+    return this.host.transport.call<Due>('due', this.#query(operations, SLOTS, before), { signal });
+  }
+
+  /** Undefined if the worker stops, or has room for other functions than these. */
+  async #waitForDue(operations: string[], stop: AbortSignal): Promise<Due | undefined> {
+    const abandoned = new AbortController();
+    const check = (): void => {
+      if (stop.aborted || this.#namesWithRoom().join('\n') !== operations.join('\n')) abandoned.abort();
+    };
+    this.#listeners.add(check);
+    try {
+      if (operations.length < this.#functions.size) await this.#rest(this.#changes, SHARE_PAUSE_MS);
+      const query = this.#query(operations, SLOTS - this.#slots.running.size);
+      return await this.host.transport.longPoll<Due>('due', query, WAIT_MS, abandoned.signal);
+    } catch (error) {
+      if (abandoned.signal.aborted) return undefined;
+      throw error;
+    } finally {
+      this.#listeners.delete(check);
+    }
+  }
+
+  /** Starts the calls that get a slot and a grant. `hasLeft` says whether one got no slot. */
+  async #take({ records }: Due, stop: AbortSignal, onFinished?: () => void) {
     const due = records.map((stored) => {
       const durable = this.#functions.get(stored.record.operation) as Definition;
       return { id: JSON.stringify(stored.record), function: durable, lapses: stored.lapses ?? 0, stored };
     });
-    const unused = new Set(this.#slots.take(due, count, performance.now()));
+    const unused = new Set(this.#slots.take(due, this.#functionCount(), performance.now()));
     const chosen = unused.size;
     try {
       for (const call of unused) {
@@ -195,7 +244,7 @@ export class Worker {
     } finally {
       for (const call of unused) this.#slots.running.delete(call);
     }
-    return { due: records.length, taken: chosen - unused.size, time };
+    return { hasStarted: unused.size < chosen, hasLeft: chosen < records.length };
   }
 
   #tables(): Set<ReceiptTable> {

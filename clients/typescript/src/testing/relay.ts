@@ -5,6 +5,8 @@ import { peekBody } from '../introspection/runtime/peek-body.js';
 import type { RecordId, StepOf } from '../values/wire.js';
 
 const REQUEST_BYTES_MAX = 32 << 20;
+/** A worker may outlive a test, and must not go on waiting for the calls of that test's tenant. */
+const DUE_WAIT_MS_MAX = 500;
 
 interface Command {
   record?: RecordId;
@@ -13,7 +15,7 @@ interface Command {
   step_of?: StepOf;
   item_of?: Pick<StepOf, 'record' | 'fence'>;
   settles_after_ms?: number;
-
+  wait_ms?: number;
   reads?: { record: RecordId }[];
   items?: Record<string, Command>[];
 }
@@ -59,6 +61,7 @@ export class Relay {
         if (scope) scope.tenant = this.#rename(scope.tenant || 'default');
       }
       command.settles_after_ms &&= 1; // A test's provider has no lag.
+      if (name === 'due') command.wait_ms &&= DUE_WAIT_MS_MAX;
       if (name === 'suspend') this.#suspended.add(JSON.stringify(command.record));
     }
     const completions = commands.filter(([name]) => name === 'complete').map(([, command]) => command);

@@ -111,7 +111,9 @@ export class Sharing {
   /** Sends a call at once if it is the only one, and otherwise at the end of this turn of the event loop. */
   async send(call: Outgoing, cancellation: Cancellation): Promise<Reply> {
     const { endpoint, method } = call;
-    this.#active++;
+    // A worker always has a request that waits, which must not make every other call look concurrent.
+    const count = method === 'due' ? 0 : 1;
+    this.#active += count;
     try {
       if (this.#active > 1 && METHODS.has(method) && this.#callsMax(endpoint) > 1 && this.#isEnabled()) {
         const reply = await this.#hold(call, cancellation);
@@ -124,7 +126,7 @@ export class Sharing {
       this.#observe(endpoint, response);
       return { status: response.status, headers: response.headers, json: parseObject(response.body) };
     } finally {
-      this.#active--;
+      this.#active -= count;
     }
   }
 

@@ -133,6 +133,14 @@ export class Transport {
     }
   }
 
+  /** Makes one attempt of a call that waits. Its failure says nothing about the store, and its time is no latency. */
+  async longPoll<T>(method: string, params: object, waitMs: number, signal: AbortSignal): Promise<T> {
+    const body = (): string => encode(method, { ...params, wait_ms: waitMs });
+    const result = await this.#attempt<T>(method, body, waitMs + ATTEMPT_MS_MAX, { signal });
+    if ('answer' in result) return result.answer;
+    throw result.error;
+  }
+
   #admit<T>(method: string, params: object, call: Call): Promise<T> {
     if (!this.#isDownFor(call)) return this.#retry(method, params, call);
     const waitUntil = performance.now() + (call.waitMs ?? 0);
