@@ -213,7 +213,6 @@ func (f *function) claimAndRun(
 		}
 	}
 	if request.Start && (answer.Answer == "completed" || answer.FeatureLevel > 0) {
-		f.client.worker.notify()
 		return jsonOutcome([]byte("null")), answer.Answer == "completed", nil
 	}
 	outcome, err = answer.outcomeOfCall(request)

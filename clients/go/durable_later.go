@@ -75,9 +75,6 @@ func (c *Client) WakeByLabel(ctx context.Context, name, value string) (woken int
 func (c *Client) wake(ctx context.Context, request any) (int, error) {
 	var answer struct{ Woken int }
 	err := c.call(ctx, "wake", request, &answer)
-	if answer.Woken > 0 {
-		c.worker.notify()
-	}
 	return answer.Woken, err
 }
 

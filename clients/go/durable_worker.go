@@ -5,6 +5,7 @@ package semel
 import (
 	"cmp"
 	"context"
+	"errors"
 	"maps"
 	"sync"
 	"sync/atomic"
@@ -17,8 +18,12 @@ import (
 
 const (
 	maxFunctionNames = 256
-	// workerRest is the pause between two questions for due calls, so that one from another process runs within a second.
-	workerRest = 750 * time.Millisecond
+	// workerWait is how long a request waits at the store. Some proxies end a request after 15 s.
+	workerWait = 12 * time.Second
+	// After a request that has started no call, the next one comes no sooner than workerRest, unless a slot is freed.
+	workerRest = 500 * time.Millisecond
+	// A function at its share of slots gets sharePause to free one, before a request waits without it.
+	sharePause = 50 * time.Millisecond
 	// maxFruitlessAnswers ends a pass that can claim nothing of what is due.
 	maxFruitlessAnswers = 3
 )
@@ -34,7 +39,7 @@ type worker struct {
 	functions map[string]*function // also by former names, which open calls keep
 	count     int                  // of functions
 	slots     slots.Slots
-	changed   chan struct{}               // closed when a slot is free or a call is due
+	changed   chan struct{}               // closed when a slot is free or a function is added
 	tables    map[any]call.ReceiptCleaner // by pool
 	// callers ends near the end of a drain, and is replaced after it.
 	callers     context.Context
@@ -70,6 +75,7 @@ func (w *worker) register(f *function) error {
 		w.functions[name] = f
 	}
 	w.count++
+	w.noteChange()
 	return nil
 }
 
@@ -106,12 +112,39 @@ func (w *worker) callersStop() context.Context {
 	return w.callers
 }
 
-// notify makes the worker look for due calls at once.
-func (w *worker) notify() {
-	w.mu.Lock()
-	defer w.mu.Unlock()
+// noteChange needs the lock.
+func (w *worker) noteChange() {
 	close(w.changed)
 	w.changed = make(chan struct{})
+}
+
+// A room has the functions whose calls could start at one time.
+type room struct {
+	functions map[string]*function // by each name
+	isForAll  bool
+	freeSlots int
+	at        time.Time
+	changed   <-chan struct{}
+}
+
+func (w *worker) room() room {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	r := room{functions: maps.Clone(w.functions), freeSlots: w.slots.Free(), at: time.Now(), changed: w.changed}
+	maps.DeleteFunc(r.functions, func(_ string, f *function) bool { return !w.slots.IsOpenTo(f, w.count == 1, r.at) })
+	r.isForAll = len(r.functions) == len(w.functions)
+	return r
+}
+
+// rest waits until the room is so old, and reports whether it has ended early.
+func (r room) rest(ctx context.Context, age time.Duration) bool {
+	select {
+	case <-time.After(time.Until(r.at.Add(age))):
+		return false
+	case <-r.changed:
+	case <-ctx.Done():
+	}
+	return true
 }
 
 // StartWorker finishes interrupted calls of the client's durable functions in the background, 8 at a time, until
@@ -124,14 +157,28 @@ func (c *Client) StartWorker() {
 }
 
 func (c *Client) work(ctx context.Context) {
-	for wasFailing := false; ctx.Err() == nil; {
-		r, err := c.takeDue(ctx, new(pass))
-		if err != nil && !wasFailing && ctx.Err() == nil {
+	for waits, wasFailing := false, false; ctx.Err() == nil; {
+		r := c.worker.room()
+		if len(r.functions) == 0 {
+			r.rest(ctx, workerRest)
+			continue
+		}
+		var due []recordAnswer
+		var err error
+		if !waits {
+			due, err = c.due(ctx, r, new(pass))
+		} else if due, err = c.waitForDue(ctx, r); errors.Is(err, errAbandoned) {
+			continue
+		}
+		hasStarted, hasLeft, claimErr := c.take(ctx, r, due, new(pass))
+		// A proxy may cut a wait, so only a request without one shows a failure.
+		if err = cmp.Or(err, claimErr); err != nil && !waits && !wasFailing && ctx.Err() == nil {
 			c.logger.Error("semel: the worker cannot get due calls, and keeps trying", "error", err)
 		}
-		if wasFailing = err != nil; !r.hasTaken {
-			r.rest(ctx)
+		if hasLeft = hasLeft || err != nil; !hasStarted && (waits || hasLeft) {
+			r.rest(ctx, workerRest)
 		}
+		waits, wasFailing = !hasLeft, err != nil && !waits
 	}
 }
 
@@ -151,15 +198,19 @@ func (c *Client) FinishDue(ctx context.Context) (finished int, err error) {
 	if w.ctx.Err() == nil { // Close ends the pass too.
 		defer context.AfterFunc(w.ctx, cancel)()
 	}
-	var r round
-	for fruitless := 0; err == nil && !r.isLast && fruitless < maxFruitlessAnswers; {
-		switch r, err = c.takeDue(ctx, p); {
+	for fruitless := 0; err == nil && fruitless < maxFruitlessAnswers; {
+		r := w.room()
+		due, dueErr := c.due(ctx, r, p)
+		hasStarted, _, claimErr := c.take(ctx, r, due, p)
+		switch err = cmp.Or(dueErr, claimErr); {
 		case ctx.Err() != nil:
 			err = canceled(ctx)
-		case r.hasTaken:
+		case r.isForAll && len(due) == 0:
+			fruitless = maxFruitlessAnswers
+		case hasStarted:
 			fruitless = 0
-		case r.wasBusy && !r.isLast && err == nil: // Calls may be waiting for those slots.
-			r.rest(ctx)
+		case r.freeSlots < slots.Count && err == nil: // Calls may be waiting for those slots.
+			r.rest(ctx, workerRest)
 		default:
 			fruitless++
 		}
@@ -175,67 +226,88 @@ type pass struct {
 	attempts sync.WaitGroup
 }
 
-// A round is what came of one question for due calls.
-type round struct {
-	hasTaken, wasBusy bool
-	isLast            bool // no function has a due call
-	changed           <-chan struct{}
+// dueRequests returns one request for each service.
+func (c *Client) dueRequests(r room, limit int) map[string]*dueRequest {
+	requests := map[string]*dueRequest{}
+	for name, f := range r.functions {
+		service := f.client.recovery.Service
+		requests[service] = cmp.Or(requests[service], &dueRequest{Tenant: c.tenant, Service: service, Limit: limit, Supports: c.supports()})
+		requests[service].Operations = append(requests[service].Operations, name)
+	}
+	return requests
 }
 
-func (r round) rest(ctx context.Context) {
-	select {
-	case <-r.changed:
-	case <-time.After(workerRest):
-	case <-ctx.Done():
-	}
-}
-
-// takeDue starts the calls that get a slot and a grant. They are handed over when ctx ends.
-func (c *Client) takeDue(ctx context.Context, p *pass) (r round, err error) {
-	w, queries := c.worker, map[string]*dueRequest{} // by service
-	w.mu.Lock()
-	functions := maps.Clone(w.functions)
-	r = round{wasBusy: w.slots.IsBusy(), isLast: true, changed: w.changed}
-	for name, f := range functions {
-		if service := f.client.recovery.Service; w.slots.IsOpenTo(f, w.count == 1, time.Now()) {
-			queries[service] = cmp.Or(queries[service], &dueRequest{Tenant: c.tenant, Service: service, Limit: slots.Count})
-			queries[service].Operations = append(queries[service].Operations, name)
-		} else {
-			r.isLast = false
-		}
-	}
-	w.mu.Unlock()
-
-	var due []slots.Call
-	records := map[any]recordAnswer{}
-	for _, query := range queries {
+// due returns what it has got, even with an error.
+func (c *Client) due(ctx context.Context, r room, p *pass) (due []recordAnswer, err error) {
+	for _, request := range c.dueRequests(r, slots.Count) {
 		var answer dueAnswer
-		query.Supports, query.Before = c.supports(), p.before
-		failure := c.call(ctx, "due", query, &answer)
-		err, p.before = cmp.Or(err, failure), cmp.Or(p.before, answer.Time)
-		for _, record := range answer.Records {
-			if f := functions[record.ID.Operation]; f != nil {
-				due, records[record.ID], r.isLast = append(due, slots.Call{Name: record.ID, Function: f, Lapses: record.Lapses}), record, false
+		request.Before = p.before
+		failure := c.call(ctx, "due", request, &answer)
+		due, err, p.before = append(due, answer.Records...), cmp.Or(err, failure), cmp.Or(p.before, answer.Time)
+	}
+	return due, err
+}
+
+var errAbandoned = errors.New("the worker stops, or has room for other functions")
+
+// waitForDue returns the first answer for any service, or errAbandoned.
+func (c *Client) waitForDue(ctx context.Context, r room) ([]recordAnswer, error) {
+	if !r.isForAll && r.rest(ctx, sharePause) {
+		return nil, errAbandoned
+	}
+	ctx, abandon := context.WithCancel(ctx)
+	defer abandon()
+	requests := c.dueRequests(r, r.freeSlots)
+	answers, failures := make(chan dueAnswer, len(requests)), make(chan error, len(requests))
+	for _, request := range requests {
+		request.WaitMS = workerWait.Milliseconds()
+		go func() {
+			var answer dueAnswer
+			if err := c.store.Transport.LongPoll(ctx, workerWait, "due", request, &answer); err != nil {
+				failures <- err
+			} else {
+				answers <- answer
 			}
+		}()
+	}
+	for now := r; maps.Equal(now.functions, r.functions); now = c.worker.room() {
+		select {
+		case answer := <-answers:
+			return answer.Records, nil
+		case err := <-failures:
+			return nil, err
+		case <-now.changed:
+		}
+	}
+	return nil, errAbandoned
+}
+
+// take starts the calls that get a slot and a grant, and says whether one got no slot. They are handed over when ctx ends.
+func (c *Client) take(ctx context.Context, r room, due []recordAnswer, p *pass) (hasStarted, hasLeft bool, err error) {
+	if len(r.functions) == 0 {
+		return false, false, nil
+	}
+	var calls []slots.Call
+	w, records := c.worker, map[any]recordAnswer{}
+	for _, record := range due {
+		if f := r.functions[record.ID.Operation]; f != nil {
+			calls, records[record.ID] = append(calls, slots.Call{Name: record.ID, Function: f, Lapses: record.Lapses}), record
 		}
 	}
 	w.mu.Lock()
-	if len(queries) > 0 {
-		due = w.slots.Take(due, w.count == 1, time.Now())
-	}
+	calls = w.slots.Take(calls, w.count == 1, time.Now())
 	w.mu.Unlock()
 
-	var claimErr error
-	for _, taken := range due {
+	for _, taken := range calls {
 		isGranted := false
-		if claimErr == nil && ctx.Err() == nil {
-			isGranted, claimErr = taken.Function.(*function).resume(ctx, records[taken.Name], p)
+		if err == nil && ctx.Err() == nil {
+			isGranted, err = taken.Function.(*function).resume(ctx, records[taken.Name], p)
 		}
-		if r.hasTaken = r.hasTaken || isGranted; !isGranted {
+		if hasStarted = hasStarted || isGranted; !isGranted {
 			w.release(taken.Name)
 		}
 	}
-	return r, cmp.Or(err, claimErr)
+	return hasStarted, len(calls) < len(due), err
 }
 
 // resume claims a due call and starts its attempt. It returns an error only if no other call could be claimed either.
@@ -261,8 +333,10 @@ func (f *function) resume(stop context.Context, due recordAnswer, p *pass) (isGr
 		if client.telemetry.emit(ctx, EventRun, "run", runResult(false, err), sentAt); err == nil {
 			p.finished.Add(1)
 		}
-		client.worker.release(due.ID)
-		client.worker.notify()
+		client.worker.mu.Lock()
+		defer client.worker.mu.Unlock()
+		client.worker.slots.Release(due.ID)
+		client.worker.noteChange()
 	})
 	return true, nil
 }

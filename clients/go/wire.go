@@ -299,6 +299,7 @@ type dueRequest struct {
 	Operations []string `json:"operations"`
 	Limit      int      `json:"limit"`
 	Before     string   `json:"before,omitempty"`
+	WaitMS     int64    `json:"wait_ms,omitempty"`
 	Supports   []string `json:"supports,omitempty"`
 }
 

@@ -41,8 +41,8 @@ type Slots struct {
 	suspectsSince, othersUntil time.Time
 }
 
-// IsBusy reports whether any call has a slot.
-func (s *Slots) IsBusy() bool { return len(s.running) > 0 }
+// Free returns the number of free slots.
+func (s *Slots) Free() int { return Count - len(s.running) }
 
 // IsOpenTo reports whether a call of a function could start now.
 func (s *Slots) IsOpenTo(function any, isOnlyFunction bool, now time.Time) bool {

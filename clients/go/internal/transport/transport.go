@@ -144,6 +144,11 @@ func (t *Transport) Post(ctx context.Context, timeout time.Duration, verb string
 	return err
 }
 
+// LongPoll makes one attempt of a call that waits. Its failure says nothing about the store, and its time is no latency.
+func (t *Transport) LongPoll(ctx context.Context, wait time.Duration, verb string, request, answer any) *Error {
+	return t.send(ctx, wait+AttemptTimeout, verb, request, answer)
+}
+
 // Answered gets a signal after a successful call, and after Wake.
 func (t *Transport) Answered() <-chan struct{} { return t.answered }
 
