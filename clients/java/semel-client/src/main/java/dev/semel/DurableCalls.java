@@ -15,6 +15,8 @@ import java.util.stream.Stream;
 /** The requests that start an attempt or a step, and the questions for due calls and for a result. */
 record DurableCalls(SemelClient client) {
     private static final Duration RETRY_DELAY = Duration.ofSeconds(1);
+    /** How long a worker's request waits at the store. Some proxies end a request after 15 s. */
+    private static final Duration DUE_WAIT = Duration.ofSeconds(12);
 
     /** Says what the store's answer says about an open call. The reason is why this caller's attempt has ended. */
     static PendingException pending(String reason, JsonNode answer, boolean isAccepted, Throwable cause) {
@@ -64,6 +66,10 @@ record DurableCalls(SemelClient client) {
 
     JsonNode due(ObjectNode query) {
         return client.api().callFailingFast("due", withSupports(query));
+    }
+
+    JsonNode waitForDue(ObjectNode query) throws InterruptedException {
+        return client.api().longPoll("due", withSupports(query), DUE_WAIT);
     }
 
     /** Asks again and again, because the node must answer within the time limit of one try. */

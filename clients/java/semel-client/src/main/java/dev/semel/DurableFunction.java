@@ -45,18 +45,15 @@ public final class DurableFunction<I, O> {
 
     private final SemelClient client;
     private final DurableCalls calls;
-    private final DurableWorker worker;
     private final CallNames names;
     private final DurableType<I> inputType;
     private final DurableType<O> resultType;
     private final Body<I, O> body;
     private final ClassLoader loader = Thread.currentThread().getContextClassLoader();
 
-    DurableFunction(SemelClient client, DurableWorker worker, CallNames names, Class<I> input, Class<O> result,
-            Body<I, O> body) {
+    DurableFunction(SemelClient client, CallNames names, Class<I> input, Class<O> result, Body<I, O> body) {
         this.client = client;
         this.calls = new DurableCalls(client);
-        this.worker = worker;
         this.names = names;
         this.inputType = DurableType.of(client.codec(), input, "The input of '" + names.name() + "'");
         this.resultType = DurableType.of(client.codec(), result, "The result of '" + names.name() + "'");
@@ -196,7 +193,6 @@ public final class DurableFunction<I, O> {
             return await(attempt(claimed, Wire.text(claim, "kept_request"), mustHandOver));
         }
         if (claim.has("start") && (claimed.is("completed") || answer.has("feature_level"))) {
-            worker.wake();
             return Outcome.of(200, "application/json", "null");
         }
         return DurableCalls.outcomeIn(answer);

@@ -39,7 +39,7 @@ public final class DurableFunctions {
     public <I, O> DurableFunction<I, O> register(
             String name, Class<I> input, Class<O> result, DurableFunction.Body<I, O> body, String... formerly) {
         CallNames names = new CallNames(name, List.of(formerly));
-        DurableFunction<I, O> function = new DurableFunction<>(client, worker, names, input, result, body);
+        DurableFunction<I, O> function = new DurableFunction<>(client, names, input, result, body);
         worker.add(names.all(), function);
         return function;
     }

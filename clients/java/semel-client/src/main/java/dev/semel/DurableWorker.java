@@ -18,6 +18,8 @@ import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.ExecutionException;
+import java.util.concurrent.FutureTask;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicInteger;
@@ -28,8 +30,10 @@ final class DurableWorker implements SemelClient.Worker {
     private static final int MAX_FUNCTIONS = 256;
     /** A pass ends after this many answers in a row of which it could claim nothing. */
     private static final int MAX_FRUITLESS = 3;
-    /** The pause between two questions for due calls, so that one from another process runs within a second. */
-    private static final long REST_NANOS = 750_000_000;
+    /** After a request that has started no call, the next one comes no sooner than this, unless a slot is freed. */
+    private static final long REST_NANOS = 500_000_000;
+    /** A function at its share of slots gets this long to free one, before a request waits without it. */
+    private static final long SHARE_PAUSE_NANOS = 50_000_000;
     private static final Duration FIRST_CLEAN_UP = Duration.ofMinutes(1);
     private static final Duration CLEAN_UP_INTERVAL = Duration.ofHours(1);
     /** Operations with a longer evidence window than their tenant's may share the table. */
@@ -40,8 +44,12 @@ final class DurableWorker implements SemelClient.Worker {
     private final DurableSlots slots = new DurableSlots();
     private final AtomicBoolean isStarted = new AtomicBoolean();
     private volatile boolean isStopped;
-    /** Counts the calls that have ended, started or been woken. */
+    /** Counts the events after which another call may be able to start. */
     private volatile long changes;
+
+    /** What became of the calls in an answer. {@code hasLeft} says whether one of them got no slot. */
+    private record Taken(boolean hasStarted, boolean hasLeft) {
+    }
 
     private DurableWorker(SemelClient client) {
         this.client = client;
@@ -62,6 +70,7 @@ final class DurableWorker implements SemelClient.Worker {
             throw new ConfigurationException("A client has at most " + MAX_FUNCTIONS + " function names. Use another.");
         }
         names.forEach(name -> functions.put(name, function));
+        noteChange();
     }
 
     @Override
@@ -82,15 +91,14 @@ final class DurableWorker implements SemelClient.Worker {
     @Override
     public void stop() {
         isStopped = true;
-        wake();
+        noteChange();
         long giveUp = System.nanoTime() + client.reports().drainNanosLeft();
         for (long seen = changes; !slots.running().isEmpty() && giveUp - System.nanoTime() > 0; seen = changes) {
             rest(seen, giveUp - System.nanoTime());
         }
     }
 
-    @Override
-    public synchronized void wake() {
+    private synchronized void noteChange() {
         changes++;
         notifyAll();
     }
@@ -107,9 +115,9 @@ final class DurableWorker implements SemelClient.Worker {
             for (int fruitless = 0; fruitless < MAX_FRUITLESS && goesOn.getAsBoolean(); ) {
                 long seen = changes;
                 boolean wasBusy = !slots.running().isEmpty();
-                JsonNode due = due(before);
+                JsonNode due = due(namesWithRoom(), before);
                 before = before == null ? due.path("time").textValue() : before;
-                if (take(due, goesOn, finished::incrementAndGet)) {
+                if (take(due, goesOn, finished::incrementAndGet).hasStarted()) {
                     fruitless = 0;
                 } else if (wasBusy) {
                     // Calls may be waiting for those slots.
@@ -134,56 +142,114 @@ final class DurableWorker implements SemelClient.Worker {
     private void work() {
         long cleanUpAt = System.nanoTime() + FIRST_CLEAN_UP.toNanos();
         Thread cleaner = null;
+        boolean waits = false;
         boolean isFailing = false;
         while (takesWork()) {
-            long seen = changes;
-            boolean hasTaken = false;
-            try {
-                hasTaken = take(due(null), this::takesWork, () -> { });
-                isFailing = false;
-            } catch (RuntimeException e) {
-                if (!isFailing && takesWork()) {
-                    Log.error("The worker cannot get due calls, and keeps trying. " + e.getMessage());
-                }
-                isFailing = true;
-            }
             if (!client.tables.isEmpty() && System.nanoTime() - cleanUpAt > 0
                     && (cleaner == null || !cleaner.isAlive())) {
                 cleanUpAt = System.nanoTime() + CLEAN_UP_INTERVAL.toNanos();
                 cleaner = Background.detached(this::cleanUp, "semel-receipts");
                 cleaner.start();
             }
-            rest(seen, hasTaken ? 0 : REST_NANOS);
+            long seen = changes;
+            long restUntil = System.nanoTime() + REST_NANOS;
+            List<String> names = namesWithRoom();
+            if (names.isEmpty()) {
+                rest(seen, REST_NANOS);
+                continue;
+            }
+            Taken taken = new Taken(false, true);
+            try {
+                JsonNode due = waits ? waitForDue(names) : due(names, null);
+                if (due.isMissingNode()) {
+                    continue;
+                }
+                taken = take(due, this::takesWork, () -> { });
+                isFailing = false;
+            } catch (ExecutionException | RuntimeException e) {
+                // A proxy may cut a wait, so only a request without one shows a failure.
+                if (!waits && !isFailing && takesWork()) {
+                    Log.error("The worker cannot get due calls, and keeps trying. " + e.getMessage());
+                }
+                isFailing = !waits;
+            }
+            if (!taken.hasStarted() && (waits || taken.hasLeft())) {
+                rest(seen, restUntil - System.nanoTime());
+            }
+            waits = !taken.hasLeft();
         }
     }
 
-    /** Waits up to this long, unless a call has ended or been woken since {@link #changes} had this value. */
-    private synchronized void rest(long seen, long nanos) {
+    /** Waits up to this long, unless something has changed since {@link #changes} had this value. */
+    private void rest(long seen, long nanos) {
+        await(() -> changes != seen, nanos);
+    }
+
+    /** Waits up to this long for a condition, and returns it. */
+    private synchronized boolean await(BooleanSupplier condition, long nanos) {
+        long until = System.nanoTime() + nanos;
         try {
-            if (changes == seen) {
-                TimeUnit.NANOSECONDS.timedWait(this, Math.min(nanos, REST_NANOS));
+            while (!condition.getAsBoolean()) {
+                long left = until - System.nanoTime();
+                if (left <= 0) {
+                    return false;
+                }
+                TimeUnit.NANOSECONDS.timedWait(this, left);
             }
+            return true;
         } catch (InterruptedException e) {
             Thread.currentThread().interrupt();
             throw new AbortedException(e);
         }
     }
 
-    /** A missing node if no function has a free slot. */
-    private JsonNode due(String before) {
-        ObjectNode query = Wire.object().put("tenant", client.tenant()).put("service", client.service())
-                .put("limit", DurableSlots.SLOTS).put("before", before);
+    private List<String> namesWithRoom() {
         int count = Set.copyOf(functions.values()).size();
-        functions.forEach((name, function) -> {
-            if (slots.isOpenTo(function, count, now())) {
-                query.withArray("operations").add(name);
-            }
-        });
-        return query.has("operations") ? new DurableCalls(client).due(query) : MissingNode.getInstance();
+        return functions.keySet().stream().filter(name -> slots.isOpenTo(functions.get(name), count, now())).toList();
     }
 
-    /** Starts the calls that get a slot and a grant, and says whether there were any. */
-    private boolean take(JsonNode due, BooleanSupplier goesOn, Runnable onFinished) {
+    private ObjectNode query(List<String> names, int limit) {
+        ObjectNode query = Wire.object().put("tenant", client.tenant()).put("service", client.service());
+        names.forEach(query.putArray("operations")::add);
+        return query.put("limit", limit);
+    }
+
+    /** A missing node if no function has room. */
+    private JsonNode due(List<String> names, String before) {
+        return names.isEmpty() ? MissingNode.getInstance()
+                : new DurableCalls(client).due(query(names, DurableSlots.SLOTS).put("before", before));
+    }
+
+    /** A missing node if the worker stops, or has room for other functions than these. */
+    private JsonNode waitForDue(List<String> names) throws ExecutionException {
+        BooleanSupplier isUnwanted = () -> !takesWork() || !namesWithRoom().equals(names);
+        if (names.size() < functions.size() && await(isUnwanted, SHARE_PAUSE_NANOS)) {
+            return MissingNode.getInstance();
+        }
+        ObjectNode query = query(names, DurableSlots.SLOTS - slots.running().size());
+        FutureTask<JsonNode> answer = new FutureTask<>(() -> new DurableCalls(client).waitForDue(query));
+        Background.detached(() -> {
+            answer.run();
+            synchronized (this) {
+                notifyAll();
+            }
+        }, "semel-wait").start();
+        try {
+            // Nothing announces the exit of the JVM.
+            while (!answer.isDone() && !isUnwanted.getAsBoolean()) {
+                await(() -> answer.isDone() || isUnwanted.getAsBoolean(), REST_NANOS);
+            }
+            return answer.isDone() ? answer.get() : MissingNode.getInstance();
+        } catch (InterruptedException e) {
+            Thread.currentThread().interrupt();
+            throw new AbortedException(e);
+        } finally {
+            answer.cancel(true);
+        }
+    }
+
+    /** Starts the calls that get a slot and a grant. */
+    private Taken take(JsonNode due, BooleanSupplier goesOn, Runnable onFinished) {
         Map<DurableSlots.Call, JsonNode> records = new LinkedHashMap<>();
         for (JsonNode one : due.path("records")) {
             RecordId id = RecordId.fromJson(one.path("record"));
@@ -201,7 +267,7 @@ final class DurableWorker implements SemelClient.Worker {
         } finally {
             unused.forEach(slots::release);
         }
-        return unused.size() < chosen.size();
+        return new Taken(unused.size() < chosen.size(), chosen.size() < records.size());
     }
 
     private boolean resume(DurableSlots.Call call, JsonNode due, BooleanSupplier goesOn, Runnable onFinished) {
@@ -210,7 +276,7 @@ final class DurableWorker implements SemelClient.Worker {
             return functions.get(call.id().operation()).resume(due, () -> !goesOn.getAsBoolean())
                     .map(outcome -> outcome.thenRun(onFinished).whenComplete((done, error) -> {
                         slots.release(call);
-                        wake();
+                        noteChange();
                     })).isPresent();
         } catch (SemelException e) {
             if (e.retryable()) {

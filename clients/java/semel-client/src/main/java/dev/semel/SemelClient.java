@@ -91,9 +91,6 @@ public final class SemelClient implements AutoCloseable {
         /** Takes no more calls, and waits up to the drain timeout for those that it runs. */
         void stop();
 
-        /** Looks for due calls at once. */
-        void wake();
-
         /** All names of the durable function that has this one, or none. */
         List<String> namesOf(String operation);
     }
@@ -175,8 +172,7 @@ public final class SemelClient implements AutoCloseable {
         return woken(askAbout("wake", key));
     }
 
-    private int woken(JsonNode answer) {
-        Optional.ofNullable(worker.get()).ifPresent(Worker::wake);
+    private static int woken(JsonNode answer) {
         return answer.path("woken").asInt();
     }
 

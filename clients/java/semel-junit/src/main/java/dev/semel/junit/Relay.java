@@ -31,6 +31,7 @@ import java.util.stream.Stream;
 
 /** Forwards calls to the real node. It moves them into the current test's tenants, and injects its faults. */
 final class Relay {
+    private static final int MAX_DUE_WAIT_MILLIS = 500;
     private static final ObjectMapper JSON = new ObjectMapper();
     private static final Duration TIMEOUT = Duration.ofMinutes(2);
     /** Beyond a client's default deadlines, so that it gives up at once. */
@@ -136,6 +137,10 @@ final class Relay {
     }
 
     private static void moveToTenant(TestState test, String call, JsonNode command) {
+        if (call.equals("due") && command instanceof ObjectNode due && due.has("wait_ms")) {
+            // A worker may outlive this test, and must not go on waiting for the calls of its tenant.
+            due.put("wait_ms", MAX_DUE_WAIT_MILLIS);
+        }
         boolean isWhole = call.matches("due|list|find|policy/.*") || call.equals("wake") && !command.has("record");
         JsonNode holder = isWhole ? command : command.path("record");
         for (JsonNode record : List.of(holder, command.at("/link/call"), command.at("/link/inside"))) {

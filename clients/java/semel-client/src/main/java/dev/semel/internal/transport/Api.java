@@ -102,6 +102,12 @@ public final class Api {
         return observed(verb, callNanos, Kind.CALL, post(verb, body));
     }
 
+    /** Makes one try of a call that waits. Its failure says nothing about the store, and its time is no latency. */
+    public JsonNode longPoll(String verb, ObjectNode body, Duration wait) throws InterruptedException {
+        body.put("wait_ms", wait.toMillis());
+        return transport.exchange(verb, () -> body, Map.of(), wait.toNanos() + attemptNanos);
+    }
+
     /** Each try gets only a part of the lease, which leaves time to try another node. */
     public JsonNode renew(JsonNode body, long leaseMillis) {
         long tryNanos = Math.max(leaseMillis / 4, MIN_RENEWAL_TRY_MILLIS) * 1_000_000;

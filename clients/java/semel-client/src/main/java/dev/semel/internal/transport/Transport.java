@@ -47,7 +47,8 @@ public final class Transport {
         }
     }
 
-    private JsonNode exchange(String verb, Supplier<JsonNode> body, Map<String, String> trace, long timeoutNanos)
+    /** Unlike {@link #post}, it does not count a failure towards an outage. */
+    JsonNode exchange(String verb, Supplier<JsonNode> body, Map<String, String> trace, long timeoutNanos)
             throws InterruptedException {
         URI node = endpoints.current();
         String bearer = token == null ? null : token.get();
