@@ -133,6 +133,9 @@ class Fixture(AsyncExitStack):
     async def log_index(self) -> float:
         return await asyncio.to_thread(self._node.metric, "semel_last_log_index")
 
+    async def waiting_workers(self) -> float:
+        return await asyncio.to_thread(self._node.metric, "semel_waiting_workers")
+
     def count_receipts(self, fingerprint: bytes) -> int:
         return len(self._db.execute("SELECT id FROM semel_receipts WHERE fingerprint = %s", [fingerprint]).fetchall())
 

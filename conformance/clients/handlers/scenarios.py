@@ -10,7 +10,6 @@ from itertools import pairwise
 from typing import Any
 
 from runner.cluster import Json
-from runner.session import until
 from runner.steps import expect
 from runner.waiting import Failure, eventually
 
@@ -20,8 +19,6 @@ from .process import Lane
 
 #: More than a worker takes at once.
 BACKLOG = 10
-#: Longer than an idle worker's pause.
-PAUSE_S = 1.3
 #: Sooner than the first renewal of a lease. One call of many must meet it, so a busy machine does no harm.
 PROMPT_S = 1.0
 #: After this, an SDK sends a step's completion alone.
@@ -225,18 +222,6 @@ async def one_pass_tries_each_request_once(f: Fixture) -> None:
         expect("why it is held", (await f.record(key)).get("held"), "stopped")
 
 
-async def an_idle_worker_writes_nothing(f: Fixture) -> None:
-    async def watch() -> None:
-        before, answers = await f.log_index(), f.relay.passed
-        await asyncio.sleep(PAUSE_S)
-        await until("the worker to ask for work twice", lambda: f.relay.passed >= answers + 2)
-        expect("the log entries", await f.log_index() - before, 0)
-
-    await f.start_worker()
-    # The store writes an entry of its own now and then.
-    await eventually(watch)
-
-
 async def a_started_call_waits_until_it_is_woken(f: Fixture) -> None:
     attempts: asyncio.Queue[Lane] = asyncio.Queue()
     f.functions[key := f.new_key()] = attempts.put_nowait
@@ -271,5 +256,3 @@ WITHOUT_A_WORKER = (
     a_held_request_has_its_labels,
     one_pass_tries_each_request_once,
 )
-#: The first starts the worker.
-WITH_A_WORKER = (an_idle_worker_writes_nothing, a_started_call_waits_until_it_is_woken)

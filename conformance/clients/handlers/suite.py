@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 
 from runner.waiting import WAIT_S, Failure
 
-from . import deploys, endings, scenarios, step_scenarios
+from . import deploys, endings, scenarios, step_scenarios, worker_scenarios
 from .batch import Batch
 from .fixture import Fixture
 from .generator import smaller
@@ -44,8 +44,8 @@ class Suite:
 
     async def run_scenarios(self, wait_for_others: Callable[[], Awaitable[None]]) -> bool:
         fixture, has_passed = self._fixture, True
-        for play in (*scenarios.WITHOUT_A_WORKER, *step_scenarios.SCENARIOS, *scenarios.WITH_A_WORKER):
-            if play is scenarios.WITH_A_WORKER[0]:
+        for play in (*scenarios.WITHOUT_A_WORKER, *step_scenarios.SCENARIOS, *worker_scenarios.SCENARIOS):
+            if play is worker_scenarios.SCENARIOS[0]:
                 # The endings keep a node busy, which would starve a late driver while its writes are counted.
                 await wait_for_others()
                 has_passed &= await self.run_endings()
@@ -66,11 +66,11 @@ class Suite:
         fixture = self._fixture
         if play is scenarios.a_caller_that_hangs_up_does_not_stop_the_function and not fixture.process.can_hang_up:
             return "its calls can't be cancelled"
-        if play is scenarios.a_started_call_waits_until_it_is_woken and "later" not in fixture.process.supports:
+        if play in worker_scenarios.WITH_LATER and "later" not in fixture.process.supports:
             return "its driver does not declare support"
         if play is step_scenarios.a_step_that_is_resolved_without_a_body_gives_no_value and fixture.sdk == "rust":
             return "its steps return a `String`, which can't be without a value"
-        if play in step_scenarios.OVER_HTTP and fixture.relay.has_seen_grpc:
+        if play in (*step_scenarios.OVER_HTTP, *worker_scenarios.OVER_HTTP) and fixture.relay.has_seen_grpc:
             return "its client speaks gRPC"
         return None
 
