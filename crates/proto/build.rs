@@ -31,6 +31,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .boxed(".semel.v1.ClaimAnswer.step")
         .boxed(".semel.v1.ClaimRequest.after")
         .boxed(".semel.v1.CompleteRequest.after")
+        .boxed(".semel.v1.SuspendRequest.after")
         .boxed(".semel.v1.ClaimAnswer.waiting")
         .boxed(".semel.v1.OwnerAnswer.waiting")
         // Ordered maps, so that the same answer is always the same bytes.

@@ -20,8 +20,9 @@ def test_a_shared_trace_is_replayed(lines):
 
 @pytest.mark.parametrize("count", [2000, pytest.param(50_000, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("has_holds", [False, True])
-def test_random_attempts_end_and_keep_the_rules(count, has_holds):
-    assert {Walk(seed, has_holds).ending for seed in range(count)} == {"result", "pending", "unknown"}
+@pytest.mark.parametrize("has_replays", [False, True])
+def test_random_attempts_end_and_keep_the_rules(count, has_holds, has_replays):
+    assert {Walk(seed, has_holds, has_replays).ending for seed in range(count)} == {"result", "pending", "unknown"}
 
 
 def test_random_attempts_without_steps_end_and_keep_the_rules():

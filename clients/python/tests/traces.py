@@ -1,4 +1,7 @@
-"""Replays and generates traces of the protocol. `python3 -m tests.traces` prints conformance/traces/generated.txt."""
+"""Replays and generates traces of the protocol. `python3 -m tests.traces` prints conformance/traces/generated.txt.
+
+With the argument `replays`, it prints replays-generated.txt.
+"""
 
 import random
 import sys
@@ -6,17 +9,17 @@ from math import inf
 
 from semel._attempt.protocol import CALL, Protocol, may_try_again
 
+LISTS = ("order", "earlier", "results", "open_reads")
+FLAGS = ("takes_reads", "takes_reached", "may_lack_steps", "has_result", "settles", "is_plain", "is_staged")
+
 
 class Trace:
     def __init__(self, grant):
         words = dict(word.partition("=")[::2] for word in grant.split())
-        self.order = [one for one in words.get("order", "").split(",") if one]
-        flags = {name: name in words for name in ("is_first", "has_result", "settles", "is_plain", "is_staged")}
-        flags.update(
-            earlier=filter(None, words.get("earlier", "").split(",")), may_lack_steps="may_lack_steps" in words
-        )
+        self.lists = {name: [one for one in words.get(name, "").split(",") if one] for name in LISTS}
+        self.order, flags = self.lists["order"], {name: name in words for name in FLAGS}
         links = [f"l{number}" for number in range(int(words.get("links", 0)))]
-        self.protocol, self.lines = Protocol(self.order, links, patience_ms=15_000, **flags), [grant]
+        self.protocol, self.lines = Protocol(links=links, patience_ms=15_000, **self.lists, **flags), [grant]
 
     def ask(self, now, name, subject, inside=None):
         if name == "next":
@@ -51,6 +54,7 @@ class Trace:
 
 def text_of(action):
     named = {"after": action.after, "reads": ",".join(action.reads), "ending": action.ending}
+    named["reached"] = ",".join(action.reached)
     words = [action.do, action.do != "settle" and action.step, action.what]
     return " ".join(filter(None, [*words, *(value and f"{name}={value}" for name, value in named.items())]))
 
@@ -62,14 +66,16 @@ def has_result(write):
 class Walk(Trace):
     """Plays a random function and store, and checks what no attempt may do."""
 
-    def __init__(self, seed, has_holds=False):
-        """`has_holds` adds `added`, steps that need a person, and invalid writes."""
+    def __init__(self, seed, has_holds=False, has_replays=False):
+        """`has_holds` adds `added`, steps that need a person, and invalid writes. `has_replays` adds replays."""
         self.random = draw = random.Random(seed)
         self.has_holds, self.is_invalid = has_holds, False
         self.todo = list("abcdefg"[: draw.randint(1, 7)])
         order = "order=" + ",".join(draw.sample(self.todo, draw.randint(1, len(self.todo))))
-        kind = draw.choice(["is_first", "is_first", order, order, f"has_result {order}", "order="])
-        if has_holds and kind != "is_first":
+        kind = draw.choice(["takes_reads", "takes_reads", order, order, f"has_result {order}", "order="])
+        if has_replays:
+            kind = self.with_replays(kind)
+        elif has_holds and kind != "takes_reads":
             earlier = {*kind.partition("=")[2].split(","), draw.choice(self.todo)} - {""}
             kind += f" earlier={','.join(sorted(earlier))}" + " may_lack_steps" * (draw.random() < 0.1)
         super().__init__(f"grant {kind}{draw.choice(['', ' settles'])}")
@@ -77,13 +83,24 @@ class Walk(Trace):
         self.can_wait = draw.random() < 0.4
         self.now, self.writes, self.ending = 0, {}, None
         self.waiting, self.running, self.renewing, self.log, self.given = [], [], [], [], []
-        self.results, self.queued, self.enclosed = set(), set(), set()
+        self.results, self.queued, self.enclosed, self.unreported = set(), set(), set(), set()
         self.tell(f"start 0 {3000 if self.is_unlucky() else 600_000}", 2900 * self.is_unlucky())
         while not self.ending or self.waiting or self.writes:
             assert len(self.lines) < 2000, "the attempt never ends"
             self.move()
         assert self.protocol.wake_at == inf, "a timer is left"
         assert self.results <= {*self.log, *self.queued}, "an effect's result is never reported"
+
+    def with_replays(self, kind):
+        draw, order = self.random, [one for one in kind.partition("=")[2].split(",") if one]
+        if kind == "takes_reads":
+            return "takes_reads takes_reached"
+        unfinished = [one for one in self.todo if one not in order and draw.random() < 0.4]
+        results = [one for one in order if draw.random() < 0.8]
+        kind += f" takes_reached results={','.join(results)} earlier={','.join(sorted(order + unfinished))}"
+        if "has_result" in kind or draw.random() < 0.25:
+            return kind
+        return f"{kind} takes_reads open_reads={','.join(one for one in unfinished if draw.random() < 0.8)}"
 
     def is_unlucky(self):
         return self.random.random() < self.trouble
@@ -126,6 +143,8 @@ class Walk(Trace):
 
     def answer(self, write):
         is_claim = write.what == "claim"
+        if write.what == "replay":
+            return self.random.choice(["result", "result", "refusal"])
         if self.is_unlucky():
             more = ["in_progress 100", "in_progress 99000", "held", "result", "ok 3000"] * is_claim
             return self.random.choice(["lost", "refused", *more] + ["invalid"] * self.has_holds)
@@ -139,6 +158,8 @@ class Walk(Trace):
             write, subject = self.writes.pop(subject), "refused" if ending == "invalid" else ending
             self.is_invalid |= ending == "invalid" and not write.after
             recorded = [write.after, *write.reads] * (subject not in ("lost", "refused"))
+            self.unreported -= set(write.reached if recorded else ())
+            self.unreported |= {write.step} if write.what == "replay" else set()
             if subject in ("result", "refusal") or (write.what == "complete" and subject == "ok"):
                 recorded += [write.step]
             self.log += [one for one in recorded if one and one not in self.log]
@@ -169,8 +190,18 @@ class Walk(Trace):
             assert not (has_result(action) and any(map(has_result, self.writes.values()))), "two results are in flight"
             assert not (failure and (action.what == "claim" or (step, action.what) == (CALL, "complete")))
             assert not (self.is_invalid and (step, action.what) == (CALL, "suspend")) or action.ending == "hold"
+            if action.what == "claim" or (step == CALL and action.what != "renew"):
+                assert set(action.reached) == self.unreported, "the store does not learn what is reached"
+            assert (step in self.lists["results"]) == (action.what == "replay"), "the grant's result is not used"
+            if action.what == "suspend" and action.reads:
+                assert action.ending == "wait", "only a wait carries reads"
             self.writes[step] = action
         elif action.do == "run":
+            if step != CALL and not self.protocol.steps[step].lease_ms:
+                earlier = {*self.lists["earlier"], *self.order}
+                is_new = step not in earlier and earlier <= self.protocol.begun
+                assert is_new or step in self.lists["open_reads"], "a step runs without the claim that it needs"
+                self.unreported |= set() if is_new else {step}
             if step != CALL and not self.protocol.steps[step].is_read:
                 assert set(self.given) <= set(self.log), "an effect rests on a result that is not recorded"
             self.running.append(step)
@@ -263,5 +294,12 @@ def generated(count=60):
     return "\n\n".join(["# Generated by `python3 -m tests.traces` in clients/python.", *traces]) + "\n"
 
 
+def generated_replays(count=60):
+    traces = [
+        "\n".join([f"## Seed {seed} with replays", *Walk(seed, seed % 4 == 0, True).lines]) for seed in range(count)
+    ]
+    return "\n\n".join(["# Generated by `python3 -m tests.traces replays` in clients/python.", *traces]) + "\n"
+
+
 if __name__ == "__main__":
-    print(generated(*map(int, sys.argv[1:])), end="")
+    print(generated_replays() if sys.argv[1:] == ["replays"] else generated(*map(int, sys.argv[1:])), end="")

@@ -33,7 +33,7 @@ function ask(protocol: Protocol, now: number, name: string, [subject = '', insid
 function replay([title, grant = '', ...lines]: string[]): void {
   const has = (word: string) => grant.split(' ').includes(word);
   const order = /order=(\S+)/.exec(grant)?.[1]?.split(',') ?? [];
-  const terms = { isFirst: has('is_first'), hasResult: has('has_result'), settles: has('settles') };
+  const terms = { isFirst: has('takes_reads'), hasResult: has('has_result'), settles: has('settles') };
   const links = Array.from({ length: Number(/links=(\d+)/.exec(grant)?.[1] ?? 0) }, (_, number) => `l${number}`);
   const plain = { isPlain: has('is_plain'), isStaged: has('is_staged') };
   const past = { earlier: /earlier=(\S+)/.exec(grant)?.[1]?.split(','), mayLackSteps: has('may_lack_steps') };
@@ -61,7 +61,7 @@ function replay([title, grant = '', ...lines]: string[]): void {
   }
 }
 
-for (const file of readdirSync(`${ROOT}conformance/traces`)) {
+for (const file of readdirSync(`${ROOT}conformance/traces`).filter((name) => !name.startsWith('replays'))) {
   it(`replays the traces of ${file}`, () => {
     const traces = readFileSync(`${ROOT}conformance/traces/${file}`, 'utf8').split(/^## /m).slice(1);
     assert.ok(traces.length > 0);

@@ -101,6 +101,7 @@ impl From<ClaimAnswer> for v1::ClaimAnswer {
             durable: claim.recovery.is_durable.then_some(true),
             follows_path: claim.recovery.follows_path.then_some(true),
             takes_reads: claim.recovery.takes_reads.then_some(true),
+            takes_reached: claim.recovery.takes_reached.then_some(true),
             feature_level: claim.recovery.feature_level,
             items: claim.recovery.items.map(|(items, pause_ms)| v1::Items {
                 done: items.done,
@@ -118,6 +119,12 @@ impl From<ClaimAnswer> for v1::ClaimAnswer {
             (m.kept_request, m.context, m.traceparent) = (stored.arguments, stored.context, stored.traceparent);
             m.order = stored.order.into_iter().map(Into::into).collect();
             m.begun_steps = stored.begun_steps.into_iter().map(Into::into).collect();
+            let replay = |(id, outcome): (RecordId, Outcome)| v1::StepReplay {
+                record: Some(id.into()),
+                outcome: Some(outcome.into()),
+            };
+            m.results = stored.results.into_iter().map(replay).collect();
+            m.open_reads = stored.open_reads.into_iter().map(Into::into).collect();
             m.may_lack_steps = stored.may_lack_steps.then_some(true);
         }
         match claim.found {

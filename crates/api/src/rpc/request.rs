@@ -199,6 +199,11 @@ fn steps(own: &RecordName, m: &mut v1::ClaimRequest) -> Checked<(bool, Option<Bo
     if !m.reads.is_empty() && m.step_of.is_none() {
         return Err(Refusal::invalid("reads needs step_of; send them with the next step's claim or with the result"));
     }
+    if !m.reached.is_empty() && m.step_of.is_none() {
+        return Err(Refusal::invalid(
+            "reached needs step_of; send it with the next step's claim or with the call's report",
+        ));
+    }
     let Some(of) = m.step_of.take().map(|of| *of) else { return Ok((m.steps(), None)) };
     if !has_method || m.staged() || !m.formerly.is_empty() {
         return Err(Refusal::invalid("step_of needs on_failure, and cannot be combined with staged or formerly"));
@@ -207,12 +212,23 @@ fn steps(own: &RecordName, m: &mut v1::ClaimRequest) -> Checked<(bool, Option<Bo
     let (record, fence, labels) =
         checked.map_err(|refusal| Refusal::invalid(format!("step_of: {}", refusal.detail)))?;
     let (is_optional, after) = (of.optional.unwrap_or(false), functions::after(m.after.take())?);
-    let reads = functions::reads(std::mem::take(&mut m.reads))?;
+    let reads = functions::reads(std::mem::take(&mut m.reads), false)?;
+    let reached = functions::reached(std::mem::take(&mut m.reached))?;
     let link = of.link.map(|link| functions::link(link, own, m.on_failure(), is_optional)).transpose()?;
     let replaced_labels = later::replaced_labels(of.replaced_labels)?;
     Ok((
         false,
-        Some(Box::new(RequestOfStep { record, fence, is_optional, labels, replaced_labels, after, reads, link })),
+        Some(Box::new(RequestOfStep {
+            record,
+            fence,
+            is_optional,
+            labels,
+            replaced_labels,
+            after,
+            reads,
+            reached,
+            link,
+        })),
     ))
 }
 
@@ -321,7 +337,7 @@ impl TryFrom<v1::CompleteRequest> for OwnerRequest {
             _ => return Err(Refusal::invalid("claim and proof go together; give both or neither")),
         };
         let (labels, receipt_fence) = (Labels::parse(m.labels)?, m.receipt_fence.map(Fence));
-        let (after, reads) = (functions::after(m.after)?, functions::reads(m.reads)?);
+        let (after, reads) = (functions::after(m.after)?, functions::reads(m.reads, false)?);
         let is_checked = m.checked == Some(true);
         if is_checked && (!labels.is_empty() || receipt_fence.is_some()) {
             return Err(Refusal::invalid("checked cannot be combined with labels or receipt_fence; remove them"));
@@ -333,6 +349,7 @@ impl TryFrom<v1::CompleteRequest> for OwnerRequest {
             receipt_fence,
             after,
             reads,
+            reached: functions::reached(m.reached)?,
             is_checked,
             ..OwnerRequest::new(record, fence, action)
         })
@@ -371,7 +388,17 @@ impl TryFrom<v1::SuspendRequest> for OwnerRequest {
         let action = OwnerAction::Suspend { reason: reason(m.reason)? };
         let (delay, data) = (later::delay(m.later_ms, m.retry_after_ms, None)?, later::data(m.data, None)?);
         let (labels, replaced_labels) = (Labels::parse(m.labels)?, later::replaced_labels(m.replaced_labels)?);
-        Ok(OwnerRequest { labels, replaced_labels, delay, data, ..OwnerRequest::new(record, fence, action) })
+        let (after, reads, reached) = functions::carried_by_suspend(m.after, m.reads, m.reached, None)?;
+        Ok(OwnerRequest {
+            labels,
+            replaced_labels,
+            delay,
+            data,
+            after,
+            reads,
+            reached,
+            ..OwnerRequest::new(record, fence, action)
+        })
     }
 }
 
@@ -400,7 +427,11 @@ impl TryFrom<Suspend> for OwnerRequest {
         }
         let excluded = ending.and(Some("ending")).or(needs_person.then_some("needs_person"));
         let delay = later::delay(m.later_ms, m.retry_after_ms, excluded)?;
+        let (after, reads, reached) = functions::carried_by_suspend(m.after, m.reads, m.reached, ending)?;
         let suspend = |reason| OwnerRequest {
+            after,
+            reads,
+            reached,
             labels,
             replaced_labels,
             ..OwnerRequest::new(record, fence, OwnerAction::SuspendInFlight { reason })

@@ -70,6 +70,8 @@ pub struct AnswerRecovery {
     pub follows_path: bool,
     /// The attempt may run `retry` steps without a claim.
     pub takes_reads: bool,
+    /// The attempt may report the steps that it has reached, and send results with its suspend.
+    pub takes_reached: bool,
     /// The feature level of a call's grant or promise, from 8 on.
     pub feature_level: Option<u32>,
     /// What a further attempt at a call runs on.
@@ -148,6 +150,8 @@ pub struct StoredCall {
     pub(crate) context: Option<String>,
     pub(crate) traceparent: Option<String>,
     pub(crate) order: Vec<RecordId>,
+    pub(crate) results: Vec<(RecordId, Outcome)>,
+    pub(crate) open_reads: Vec<RecordId>,
 }
 
 // The arguments and the context must not reach a log.
@@ -246,7 +250,7 @@ pub struct Replay {
 }
 
 /// A recorded outcome.
-#[derive(Clone, PartialEq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Outcome {
     /// The status in the caller's protocol.
     pub status: i32,

@@ -11,8 +11,8 @@ use semel_core::{
     refusal::Refusal,
 };
 use semel_records::data::{
-    CallEnding, ClaimOptions, Delay, LapseRule, OnFailure, PolicyPatch, RecoveryPatch, ResolverOptions, Runner,
-    StateWord, Supports,
+    CallEnding, ClaimOptions, Delay, LINKS_MAX, LapseRule, OnFailure, PolicyPatch, RecoveryPatch, ResolverOptions,
+    Runner, STEPS_MAX, StateWord, Supports,
 };
 
 use crate::auth::{Method, Permissions, TokenText, caller::Operations};
@@ -301,10 +301,9 @@ impl ClaimRequest {
     }
 
     pub(super) fn has_piggyback(&self) -> bool {
-        self.recovery
-            .step_of
-            .as_ref()
-            .is_some_and(|of| of.after.is_some() || !of.reads.is_empty() || !of.labels.is_empty())
+        self.recovery.step_of.as_ref().is_some_and(|of| {
+            of.after.is_some() || !of.reads.is_empty() || !of.labels.is_empty() || !of.reached.is_empty()
+        })
     }
 
     /// Deducts time spent waiting for admission from the claim's time limits.
@@ -420,17 +419,29 @@ pub struct RequestOfStep {
     pub(crate) replaced_labels: Vec<Labels>,
     pub(crate) after: Option<Box<OwnerRequest>>,
     pub(crate) reads: Vec<StepRead>,
+    pub(crate) reached: Vec<RecordName>,
     pub(crate) link: Option<LinkRequest>,
 }
 
 /// The most reads that travel with one call.
 pub(crate) const READS_MAX: usize = 16;
 
+/// The most steps that one write reports as reached, which is all that a call can have.
+pub const REACHED_MAX: usize = STEPS_MAX + LINKS_MAX;
+
 /// A `retry` step that has run without a claim.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StepRead {
     pub(crate) claim: ClaimRequest,
-    pub(crate) outcome: Outcome,
+    pub(crate) end: ReadEnd,
+}
+
+/// How such a step has ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum ReadEnd {
+    Result(Outcome),
+    /// It wants to run again after so many ms.
+    Later(u32),
 }
 
 /// The fields are described in `records.proto`.
@@ -455,6 +466,8 @@ pub(crate) const SUPPORTS_MAX: usize = 16;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CallRequest {
     pub(crate) supports: Supports,
+    /// Whether `supports` has `replays`, which the state machine need not know.
+    pub(crate) replays: bool,
     pub(crate) context: Option<Payload>,
     pub(crate) traceparent: Option<String>,
     pub(crate) promises: bool,
@@ -585,10 +598,12 @@ pub struct OwnerRequest {
     pub needs_person: bool,
     /// With the completion of a transaction step: the fence of the attempt that committed its receipt.
     pub receipt_fence: Option<Fence>,
-    /// With the completion of a request: that of its last step.
+    /// With the completion of a request, or the suspend of a call: the completion of its last step.
     pub after: Option<Box<OwnerRequest>>,
-    /// With the completion of a durable function: its last `retry` steps.
+    /// With either of a call: its last `retry` steps.
     pub reads: Vec<StepRead>,
+    /// With either of a call: the steps that it has reached without a claim.
+    pub reached: Vec<RecordName>,
 }
 
 impl OwnerRequest {
@@ -611,6 +626,7 @@ impl OwnerRequest {
             receipt_fence: None,
             after: None,
             reads: Vec::new(),
+            reached: Vec::new(),
         }
     }
 
@@ -622,6 +638,7 @@ impl OwnerRequest {
     pub(super) fn has_piggyback(&self) -> bool {
         self.after.is_some()
             || !self.reads.is_empty()
+            || !self.reached.is_empty()
             || self.early_labels().is_some()
             || !self.replaced_labels.is_empty()
     }

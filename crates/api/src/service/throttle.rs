@@ -14,7 +14,7 @@ use super::{
     batch::Batch,
     claim::Claims,
     replica::{Replica, log::Log},
-    request::{BatchRequest, ClaimRequest, Command, OwnerAction, OwnerRequest, RecordName, StepRead},
+    request::{BatchRequest, ClaimRequest, Command, OwnerAction, OwnerRequest, ReadEnd, RecordName, StepRead},
 };
 use crate::{
     admission::{
@@ -39,7 +39,10 @@ fn owner_calls(request: &OwnerRequest) -> usize {
 
 /// How many requests the results that travel with another call count as.
 fn carried_calls(after: Option<&OwnerRequest>, reads: &[StepRead]) -> usize {
-    let reads = reads.iter().map(|read| 1 + read.outcome.body.0.len() / limits::FLOOD_CALL_BYTES);
+    let reads = reads.iter().map(|read| match &read.end {
+        ReadEnd::Result(outcome) => 1 + outcome.body.0.len() / limits::FLOOD_CALL_BYTES,
+        ReadEnd::Later(_) => 1,
+    });
     after.map_or(0, owner_calls) + reads.sum::<usize>()
 }
 

@@ -86,6 +86,7 @@ pub(crate) fn field(message: &str, name: &str) -> Value {
         (_, "cursor") => json!({"minLength": 1}),
         (_, "scheme") => json!({"minimum": 1}),
         ("StepRead", "fingerprints") => json!({"minItems": 1, "maxItems": FINGERPRINTS_MAX, "uniqueItems": true}),
+        (_, "reached") => json!({"maxItems": semel_api::service::request::REACHED_MAX}),
         (_, "reads") => json!({"maxItems": 16}),
         (_, "fingerprints") => json!({"maxItems": FINGERPRINTS_MAX, "uniqueItems": true}),
         (_, "formerly") => json!({"maxItems": FORMER_IDENTITIES_MAX}),

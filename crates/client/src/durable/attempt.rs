@@ -77,6 +77,8 @@ pub(crate) struct State {
     pub(super) ids: BTreeMap<(String, String), Id>,
     /// Also of the steps that are recorded, and that this attempt has yet to reach.
     pub(super) lanes: Vec<Lane>,
+    /// The outcomes that the grant has brought, until they are replayed.
+    pub(super) results: BTreeMap<Id, v1::Outcome>,
     /// Its error is the first one that is no step's.
     pub(super) call: Lane,
     pub(super) sent_labels: BTreeMap<String, String>,
@@ -231,12 +233,18 @@ impl Attempt {
             let id = ids.len();
             earlier.push(*ids.entry((step.operation.clone(), step.key.clone())).or_insert(id));
         }
+        let id_of = |step: &v1::RecordId| ids.get(&(step.operation.clone(), step.key.clone())).copied();
+        let result = |step: &v1::StepReplay| Some((id_of(step.record.as_ref()?)?, step.outcome.clone()?));
+        let results: BTreeMap<_, _> = grant.results.iter().filter_map(result).collect();
         let setup = Setup {
             earlier,
+            results: results.keys().copied().collect(),
+            open_reads: grant.open_reads.iter().filter_map(id_of).collect(),
             may_lack_steps: grant.may_lack_steps(),
             order: (0..grant.order.len()).collect(),
             // The test kit's faults apply to claims, and to reports that are sent alone.
-            is_first: grant.takes_reads() && !options.is_test_kit(),
+            takes_reads: grant.takes_reads() && !options.is_test_kit(),
+            takes_reached: grant.takes_reached() && !options.is_test_kit(),
             has_result: grant.nested(),
             settles: true,
             patience_ms: ms(options.deadline).into(),
@@ -247,6 +255,7 @@ impl Attempt {
             machine: Machine::new(setup, call.sent_at),
             lanes: ids.keys().map(|_| Lane::default()).collect(),
             ids,
+            results,
             call: Lane {
                 claim: Some(v1::ClaimRequest { record: Some(record.clone()), ..Default::default() }),
                 grant: v1::ClaimAnswer { fence: grant.fence, lease_ms: grant.lease_ms, ..Default::default() },

@@ -44,7 +44,11 @@ pub(super) async fn claim(
 }
 
 pub(super) fn supports(link: &Link) -> Vec<String> {
-    ["calls", "later"].into_iter().chain(link.options.context.as_ref().map(|_| "context")).map(str::to_owned).collect()
+    ["calls", "later", "replays"]
+        .into_iter()
+        .chain(link.options.context.as_ref().map(|_| "context"))
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Adds the members that the claims of callers and workers share.

@@ -29,6 +29,7 @@ impl Attempt {
     pub(super) async fn send(self: Arc<Self>, write: Write<Id>) {
         let answer = match (write.verb, write.subject) {
             (Verb::Claim, Subject::Step(id)) => self.claim(id, &write).await,
+            (Verb::Replay, Subject::Step(id)) => Ok(self.lock().replay(id)),
             (Verb::Renew, subject) => self.renew(subject, Kind::Owner).await,
             _ => self.send_report(&write).await,
         };
@@ -54,7 +55,7 @@ impl Attempt {
         let (mut request, labels, sent_replaced) = {
             let state = self.lock();
             let mut request = state.lanes[id].claim.clone().unwrap_or_default();
-            (request.after, request.reads) = state.carried(write);
+            (request.after, request.reads, request.reached) = state.carried(write);
             (request, self.unsent_labels(&state), state.sent_replaced)
         };
         let step_of = request.step_of.get_or_insert_default();
@@ -80,7 +81,8 @@ impl Attempt {
                 state.sent_labels.extend(labels);
                 state.sent_replaced = state.sent_replaced.max(sent_replaced);
                 let (lane, lease_ms) = (&mut state.lanes[id], answer.lease_ms());
-                lane.claim = Some(v1::ClaimRequest { record, after: None, reads: Vec::new(), ..request });
+                lane.claim =
+                    Some(v1::ClaimRequest { record, after: None, reads: Vec::new(), reached: Vec::new(), ..request });
                 lane.grant = answer;
                 return Ok(Answer::Leased(lease_ms.into()));
             };
@@ -132,6 +134,7 @@ impl Attempt {
         };
         let reason = Some(statement(&reason));
         let replaced_labels = if is_call { self.labels.replaced_after(state.sent_replaced) } else { Vec::new() };
+        let (after, reads, reached) = state.carried(write);
         match write.verb {
             Verb::Suspend(ending) => {
                 let is_plain_end = matches!(ending, None | Some(CallEnding::Keep));
@@ -148,6 +151,9 @@ impl Attempt {
                     later_ms,
                     data: waits.next().filter(|_| ending == Some(CallEnding::Wait)),
                     retry_after_ms: state.unreported_pause().filter(|_| is_call && is_plain_end).map(ms),
+                    after,
+                    reads,
+                    reached,
                 })
                 .into()
             }
@@ -166,8 +172,7 @@ impl Attempt {
                 .into()
             }
             _ => {
-                let (v1::StepResult { outcome, receipt_fence, .. }, (after, reads)) =
-                    (lane.result(), state.carried(write));
+                let v1::StepResult { outcome, receipt_fence, .. } = lane.result();
                 let labels = if is_call { self.labels.all() } else { BTreeMap::new() };
                 let request = v1::CompleteRequest {
                     record,
@@ -178,6 +183,7 @@ impl Attempt {
                     receipt_fence,
                     after,
                     reads,
+                    reached,
                     checked,
                     ..Default::default()
                 };
@@ -209,14 +215,21 @@ impl State {
         unclaimed.filter_map(|lane| lane.no_effect.as_ref()?.retry_after).max()
     }
 
-    /// The members `after` and `reads` of a write.
-    fn carried(&self, write: &Write<Id>) -> (Option<Box<v1::StepResult>>, Vec<v1::StepRead>) {
+    fn replay(&mut self, id: Id) -> Answer {
+        let outcome = self.results.remove(&id).expect("only a result of the grant is replayed, and only once");
+        self.lanes[id].note_answer(Done::Replayed(Outcome::of_message(outcome)))
+    }
+
+    /// The members `after`, `reads` and `reached` of a write.
+    fn carried(&self, write: &Write<Id>) -> (Option<Box<v1::StepResult>>, Vec<v1::StepRead>, Vec<v1::RecordId>) {
         let read = |id: &Id| {
             let v1::StepResult { record, outcome, .. } = self.lanes[*id].result();
+            let later_ms = self.lanes[*id].later.as_ref().map(|later| ms(later.delay));
             let fingerprints = self.lanes[*id].claim.iter().flat_map(|claim| claim.fingerprints.clone()).collect();
-            v1::StepRead { record, fingerprints, outcome }
+            v1::StepRead { record, fingerprints, outcome: outcome.filter(|_| later_ms.is_none()), later_ms }
         };
-        (write.after.map(|id| Box::new(self.lanes[id].result())), write.reads.iter().map(read).collect())
+        let reached = write.reached.iter().filter_map(|id| self.lanes[*id].record()).collect();
+        (write.after.map(|id| Box::new(self.lanes[id].result())), write.reads.iter().map(read).collect(), reached)
     }
 
     fn note_error(&mut self, write: &Write<Id>, error: Error) {

@@ -36,7 +36,13 @@ pub(crate) struct Proof {
 impl Proof {
     pub(crate) fn new(claim: &v1::ClaimRequest, proof: String) -> Box<Self> {
         Box::new(Self {
-            claim: v1::ClaimRequest { kept_request: None, after: None, reads: Vec::new(), ..claim.clone() },
+            claim: v1::ClaimRequest {
+                kept_request: None,
+                after: None,
+                reads: Vec::new(),
+                reached: Vec::new(),
+                ..claim.clone()
+            },
             proof,
         })
     }

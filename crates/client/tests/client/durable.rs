@@ -10,7 +10,7 @@ use std::{
 };
 
 use semel_client::{
-    CallError, Client, Declined, Durable, Later, StepError, StepFailure,
+    CallError, Client, Declined, Durable, EventKind, Later, StepError, StepFailure,
     receipts::{Database, Receipts},
 };
 use semel_proto::v1;
@@ -448,4 +448,31 @@ async fn a_lock_on_the_whole_receipts_table_times_out() {
     let result = tokio::time::timeout(Duration::from_mins(1), function.unwrap().call("k", "ann", ())).await;
     let error = format!("{:?}", result.expect("the step waits without a bound").unwrap_err());
     assert!(error.contains("lock timeout"), "{error}");
+}
+
+#[tokio::test]
+async fn each_round_of_a_loop_that_waits_takes_two_requests() {
+    let (node, requests, arrived) = (TestNode::start().await, Calls::default(), Calls::default());
+    let sent = requests.clone();
+    let client = Client::builder().endpoint(node.endpoint()).on_event(move |event| {
+        let counts = event.kind == EventKind::Call && ["claim", "complete", "release", "suspend"].contains(&event.name);
+        sent.0.fetch_add(counts.into(), Ordering::SeqCst);
+    });
+    let (client, paid) = (client.connect_lazy().unwrap(), arrived.clone());
+    let function = client.durable("f", async move |steps, (): ()| {
+        let mut sum = 0;
+        for number in 0..10 {
+            let look = if number < paid.count() { Ok(number) } else { Err(Later::new(Duration::from_hours(1))) };
+            sum += steps.item(number).retry("paid", async || look.map_err(StepFailure::from)).await?;
+        }
+        Ok(sum)
+    });
+    let function = function.unwrap();
+    for round in 1..=10 {
+        assert!(matches!(function.call("k", "ann", ()).await, Err(CallError::Pending(_))));
+        assert_eq!(requests.count(), 2 * round);
+        arrived.add().await.unwrap();
+        assert!(function.wake("k", "ann").await.unwrap());
+    }
+    assert_eq!((function.call("k", "ann", ()).await.unwrap(), requests.count()), (45, 22));
 }

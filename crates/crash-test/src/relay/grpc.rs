@@ -67,8 +67,8 @@ pub(super) async fn relay(shared: Arc<Shared>, head: Parts, body: Body) -> Resul
     let mut frames: Vec<_> = messages(body).try_collect().await?;
     let message = frames.first().and_then(Frame::data_ref).and_then(|message| payload(message));
     let claim = message.filter(|_| name == "claim").and_then(|message| v1::ClaimAnswer::decode(message).ok());
-    if let Some(claim) = claim.as_ref().filter(|claim| claim.takes_reads()) {
-        frames[0] = Frame::data(framed(&v1::ClaimAnswer { takes_reads: Some(false), ..claim.clone() }));
+    if let Some(claim) = claim.as_ref().filter(|claim| claim.takes_reads() || claim.takes_reached()) {
+        frames[0] = Frame::data(framed(&v1::ClaimAnswer { takes_reads: None, takes_reached: None, ..claim.clone() }));
     }
     let answer = claim.clone().map_or_else(|| word("ok"), claim_answer);
     if let Some((ms, claim)) = shared.after(pending, answer).await?.zip(claim) {
@@ -219,11 +219,11 @@ fn command_in(mut item: &[u8]) -> (&'static str, Option<Record>, Details) {
     (name, record_in(request), details_in(name, request))
 }
 
-/// Makes the SDK claim its `retry` steps, so that the test can tell what happens in them.
+/// Makes the SDK claim its `retry` steps and its finished ones, so that the test can tell what happens in them.
 fn without_reads(item: &[u8]) -> Option<Bytes> {
     let mut item = v1::ItemAnswer::decode(item).ok()?;
     let Some(v1::item_answer::Answer::Claim(claim)) = &mut item.answer else { return None };
-    claim.takes_reads.take().map(|_| item.encode_to_vec().into())
+    claim.takes_reads.take().or(claim.takes_reached.take()).map(|_| item.encode_to_vec().into())
 }
 
 /// Tells a check that its "not found" doesn't count for so long, and that nothing may be sent.

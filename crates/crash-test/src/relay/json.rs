@@ -61,10 +61,10 @@ async fn exchange(shared: &Shared, head: &Parts, body: Bytes) -> Result<Response
     Ok(Response::from_parts(head, without_reads(to_bytes(body, MESSAGE_BYTES_MAX).await?)))
 }
 
-/// Makes the SDK claim its `retry` steps, so that the test can tell what happens in them. The length stays the same.
+/// Makes the SDK claim its `retry` steps and its finished ones, so that the test can tell what happens in them. The length stays the same.
 fn without_reads(answer: Bytes) -> Bytes {
-    let edited =
-        str::from_utf8(&answer).ok().map(|text| text.replace(r#""takes_reads":true"#, r#""takes_reads":null"#));
+    let without = |text: &str, name| text.replace(&format!(r#""{name}":true"#), &format!(r#""{name}":null"#));
+    let edited = str::from_utf8(&answer).ok().map(|text| without(&without(text, "takes_reads"), "takes_reached"));
     edited.map_or(answer, Bytes::from)
 }
 

@@ -117,6 +117,7 @@ fn pack_owner(mut owner: OwnerCommand, option: Option<OwnerOption>) -> entry::Co
     let extension = option.map(|option| match option {
         OwnerOption::Ended => Extension::Ended,
         OwnerOption::NeedsPerson => Extension::NeedsPerson,
+        OwnerOption::Reached(steps) => Extension::Reached(steps),
         OwnerOption::CallEnded(ending, data) => Extension::CallEnded(ending, data),
         OwnerOption::Delayed(delay, has_ended) => Extension::Delayed(delay, has_ended),
         OwnerOption::Checked(is_refusal) => Extension::Checked(is_refusal),
@@ -130,6 +131,7 @@ fn pack_owner(mut owner: OwnerCommand, option: Option<OwnerOption>) -> entry::Co
 fn unpack_owner(owner: &OwnerCommand) -> Command<'_> {
     let (option, actor) = match slot::split(&owner.actor) {
         Some((Extension::Ended, Some(actor))) => (OwnerOption::Ended, actor),
+        Some((Extension::Reached(steps), Some(actor))) => (OwnerOption::Reached(steps), actor),
         Some((Extension::NeedsPerson, Some(actor))) => (OwnerOption::NeedsPerson, actor),
         Some((Extension::CallEnded(ending, data), Some(actor))) => (OwnerOption::CallEnded(ending, data), actor),
         Some((Extension::Delayed(delay, has_ended), Some(actor))) => (OwnerOption::Delayed(delay, has_ended), actor),

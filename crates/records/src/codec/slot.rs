@@ -17,8 +17,8 @@ use semel_core::id::Time;
 use super::value;
 use crate::data::{
     Blob, CallEnding, CallOptions, Cancellation, ClaimOptions, Delay, EachClaim, Freed, Function, Holder, Identities,
-    Identity, Leads, LostReport, NameOwner, OutcomeDetails, Path, Progress, RecoveryPatch, ResolverOptions, Sealed,
-    SearchTerm, SharedTerms, Steering, Terms,
+    Identity, Leads, LostReport, Name, NameOwner, OutcomeDetails, Path, Progress, RecoveryPatch, ResolverOptions,
+    Sealed, SearchTerm, SharedTerms, Steering, Terms,
 };
 
 /// Data keys are numbered from 1 and never reach this id.
@@ -65,6 +65,11 @@ const CORRECTION: u8 = 45;
 const CLAIM_OF_EACH: u8 = 50;
 /// Stands with its value before another tag of terms.
 const TERMS_OF_EACH: u8 = 51;
+const REACHED: u8 = 60;
+/// Stands with its value before the tag of a claim. Only the tag of wakes comes earlier.
+const CLAIM_WITH_WAIT: u8 = 61;
+/// Stands with its value before any other tag of terms.
+const TERMS_WITH_UNRECORDED: u8 = 62;
 
 /// What a slot holds beside the field's usual content.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,6 +92,8 @@ pub(super) enum Extension<'a> {
     Delayed(Delay, bool),
     /// In the actor of a completion or a release, with whether the outcome is a refusal.
     Checked(bool),
+    /// In the actor of a renewal.
+    Reached(Vec<Name>),
     /// In the actor of a verdict.
     Wake,
     /// In the actor of an investigation or a verdict.
@@ -144,6 +151,7 @@ pub(super) fn level(field: &Sealed) -> Option<u32> {
         CLAIM_OF_EACH | TERMS_OF_EACH => 9,
         WITH_WAKES | NEEDS_PERSON => 9,
         CORRECTION => 9,
+        REACHED..=TERMS_WITH_UNRECORDED => 9,
         // A tag without a level never enters the log.
         _ => u32::MAX,
     })
@@ -174,6 +182,7 @@ impl Encode for Extension<'_> {
             Self::CallEnded(ending, data) => (CALL_ENDED, ending, data).encode(to),
             Self::Delayed(delay, has_ended) => (DELAYED, delay, has_ended).encode(to),
             Self::Checked(is_refusal) => (CHECKED, is_refusal).encode(to),
+            Self::Reached(steps) => (REACHED, steps).encode(to),
             Self::Wake => WAKE.encode(to),
             Self::Resolver(options) => (RESOLVER, options).encode(to),
             Self::Details(OutcomeDetails { labels, search, wakes: _, receipt: None, is_refusal: false }, options) => {
@@ -218,15 +227,25 @@ impl<C> Decode<C> for Extension<'static> {
 
 impl Extension<'static> {
     fn decode_tagged<D: Decoder>(tag: u8, from: &mut D) -> Result<Self, DecodeError> {
+        let (later_ms, tag) = match tag {
+            CLAIM_WITH_WAIT => (Some(Decode::decode(from)?), u8::decode(from)?),
+            tag => (None, tag),
+        };
         let (each, tag) = match tag {
             CLAIM_OF_EACH => (Some(Decode::decode(from)?), u8::decode(from)?),
             tag => (None, tag),
         };
         Ok(match if tag == WITH_HASHED_IDS { u8::decode(from)? } else { tag } {
             tag @ (CLAIM_OF_LEVEL_5 | CLAIM | REPORT_WITH_DETAILS | CLAIM_OF_FUNCTION | CLAIM_WITH_RESULT
-            | CLAIM_OF_LEVEL_8) => decode_claim(tag, each, from)?,
-            tag @ (TERMS_OF_LEVEL_5 | TERMS | TERMS_WITH_SEARCH | TERMS_WITH_EVIDENCE | TERMS_WITH_PATH
-            | TERMS_OF_LEVEL_8 | TERMS_OF_EACH) => Self::Terms(decode_terms(tag, from)?.into()),
+            | CLAIM_OF_LEVEL_8) => decode_claim(tag, each, later_ms, from)?,
+            tag @ (TERMS_OF_LEVEL_5
+            | TERMS
+            | TERMS_WITH_SEARCH
+            | TERMS_WITH_EVIDENCE
+            | TERMS_WITH_PATH
+            | TERMS_OF_LEVEL_8
+            | TERMS_OF_EACH
+            | TERMS_WITH_UNRECORDED) => Self::Terms(decode_terms(tag, from)?.into()),
             RESERVATION_OF_LEVEL_5 => {
                 Self::Reservation(Vec::decode(from)?.into_iter().map(Holder::unbound).collect(), false)
             }
@@ -247,6 +266,7 @@ impl Extension<'static> {
             CALL_ENDED => Self::CallEnded(Decode::decode(from)?, Decode::decode(from)?),
             DELAYED => Self::Delayed(Decode::decode(from)?, Decode::decode(from)?),
             CHECKED => Self::Checked(Decode::decode(from)?),
+            REACHED => Self::Reached(Decode::decode(from)?),
             WAKE => Self::Wake,
             RESOLVER => Self::Resolver(Decode::decode(from)?),
             tag @ (LABELS | DETAILS) => {
@@ -283,9 +303,13 @@ fn encode_claim<E: Encoder>(
         runner,
         after,
         result,
+        later_ms,
         call,
         each,
     } = options;
+    if let Some(ms) = later_ms {
+        (CLAIM_WITH_WAIT, ms).encode(to)?;
+    }
     if let Some(each) = each {
         (CLAIM_OF_EACH, each).encode(to)?;
     }
@@ -325,7 +349,12 @@ fn encode_claim<E: Encoder>(
     (kept_schemes, read_only, created_at).encode(to)
 }
 
-fn decode_claim<D: Decoder>(tag: u8, each: Option<EachClaim>, from: &mut D) -> Result<Extension<'static>, DecodeError> {
+fn decode_claim<D: Decoder>(
+    tag: u8,
+    each: Option<EachClaim>,
+    later_ms: Option<u32>,
+    from: &mut D,
+) -> Result<Extension<'static>, DecodeError> {
     let (on_failure, resend_for_s, service, request, never_retake) = Decode::decode(from)?;
     let identities = if tag != CLAIM_OF_LEVEL_5 {
         Decode::decode(from)?
@@ -366,6 +395,7 @@ fn decode_claim<D: Decoder>(tag: u8, each: Option<EachClaim>, from: &mut D) -> R
         runner,
         after,
         result,
+        later_ms,
         call,
         each,
     };
@@ -396,6 +426,10 @@ fn encode_terms<E: Encoder>(terms: &Terms, to: &mut E) -> Result<(), EncodeError
         needs_person: _,
         wakes: _,
     } = terms;
+    let Path { unreached, failed, waived, diverged, waits_since, has_strayed, has_freed, unrecorded } = path;
+    if !unrecorded.is_empty() {
+        (TERMS_WITH_UNRECORDED, unrecorded).encode(to)?;
+    }
     if let Some(each) = each {
         (TERMS_OF_EACH, each).encode(to)?;
     }
@@ -420,6 +454,7 @@ fn encode_terms<E: Encoder>(terms: &Terms, to: &mut E) -> Result<(), EncodeError
             } = function;
             (runner, since, taken_at, wanted, is_stopped, reads, reread, windows, queued_at)
         });
+        let path = (unreached, failed, waived, diverged, waits_since, has_strayed, has_freed);
         (tag, of_level_5, of_level_6, search, is_barred, no_receipt_before, is_inferred, function, path).encode(to)?;
         if needs_level_8 { (progress, check, waits_until).encode(to) } else { Ok(()) }
     } else if *is_inferred || no_receipt_before.is_some() {
@@ -435,6 +470,9 @@ fn encode_terms<E: Encoder>(terms: &Terms, to: &mut E) -> Result<(), EncodeError
 
 fn decode_terms<D: Decoder>(mut tag: u8, from: &mut D) -> Result<Terms, DecodeError> {
     let mut terms = Terms::default();
+    if tag == TERMS_WITH_UNRECORDED {
+        (terms.path.unrecorded, tag) = Decode::decode(from)?;
+    }
     if tag == TERMS_OF_EACH {
         (terms.each, tag) = (Some(Decode::decode(from)?), u8::decode(from)?);
     }
@@ -451,7 +489,9 @@ fn decode_terms<D: Decoder>(mut tag: u8, from: &mut D) -> Result<Terms, DecodeEr
     }
     if matches!(tag, TERMS_WITH_PATH | TERMS_OF_LEVEL_8) {
         let function = Option::decode(from)?;
-        terms.path = Decode::decode(from)?;
+        let path = &mut terms.path;
+        (path.unreached, path.failed, path.waived, path.diverged) = Decode::decode(from)?;
+        (path.waits_since, path.has_strayed, path.has_freed) = Decode::decode(from)?;
         let mut progress: Option<Progress> = None;
         if tag == TERMS_OF_LEVEL_8 {
             (progress, terms.check, terms.waits_until) = Decode::decode(from)?;

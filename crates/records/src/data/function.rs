@@ -143,7 +143,7 @@ pub struct Failed {
 }
 
 /// How a request's current attempt compares with its earlier ones. It is empty while nothing has failed.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Path {
     /// The steps of earlier attempts that this one has yet to claim.
     pub unreached: Vec<Name>,
@@ -160,4 +160,6 @@ pub struct Path {
     pub has_strayed: bool,
     /// Whether a required step has been freed since this attempt began.
     pub has_freed: bool,
+    /// R91: the reads of earlier attempts that this one has run without a claim, until it claims them or brings their results.
+    pub unrecorded: Vec<Name>,
 }

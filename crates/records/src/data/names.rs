@@ -6,7 +6,7 @@ use semel_core::id::{KeyedHash, Tenant, Uuid};
 use super::fields::{Fingerprints, KeyedDigest, RecordRef};
 
 /// A record's place within its tenant. It is hashed, because a former principal may be a secret.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct Name {
     pub(crate) operation: KeyedHash,
     record: KeyedHash,

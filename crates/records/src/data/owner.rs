@@ -6,6 +6,7 @@ use semel_core::id::Fence;
 use super::{
     encoding::tagged_values,
     fields::{KeyedDigest, RecordRef, Sealed},
+    names::Name,
     outcome::{OutcomeDetails, ProposedOutcome},
     progress::CallEnding,
     waits::Delay,
@@ -70,6 +71,8 @@ pub enum OwnerOption {
     NeedsPerson,
     /// To a completion, or for its labels to a renewal.
     Details(OutcomeDetails),
+    /// R91, to the renewal of a call: its attempt has reached these steps. The lease stays as it is.
+    Reached(Vec<Name>),
 }
 
 impl OwnerOption {

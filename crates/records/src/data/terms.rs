@@ -234,6 +234,7 @@ static NO_TERMS: Terms = Terms {
         waits_since: None,
         has_strayed: false,
         has_freed: false,
+        unrecorded: Vec::new(),
     },
     check: None,
     waits_until: None,

@@ -13,11 +13,11 @@ use semel_core::{
 
 use crate::{
     codec::Entry,
-    data::{Answer, Applied, Command, Moment},
+    data::{Answer, Applied, Command, Moment, OwnerOption},
     rules::{
         State,
         admin::{clocks, closing, cluster, policy, rekey, reseal, sealing, tenant, token},
-        call::{call_schedule, correction, items, links, optional, reads, steer, wait_events},
+        call::{call_schedule, correction, items, links, optional, reads, replays, steer, wait_events},
         index::sweep,
         key::{cancel, claim, forget, late_report, owner, reconcile},
         restore::{self, revocation},
@@ -69,11 +69,13 @@ fn run(
         Command::Claim(read) if let Some(result) = &read.options.result => {
             reads::apply(state, read, result, moment).map(Answer::Claim)
         }
+        Command::Claim(read) if let Some(ms) = read.options.later_ms => reads::wait(state, read, ms, moment),
         Command::Claim(request) => {
             claim::apply(state, request, moment).inspect(|_| links::follow_name(state, request, now)).map(Answer::Claim)
         }
         Command::Cancel(request, by) => cancel::apply(state, request, by, moment),
         Command::LateReport(request, report) => late_report::apply(state, request, report, moment),
+        Command::Owner(command, Some(OwnerOption::Reached(steps))) => replays::apply(state, command, steps, now),
         Command::Owner(command, option) => owner::apply(state, command, option.as_ref(), moment),
         Command::Investigate(command, options) => reconcile::investigate(state, command, options, moment),
         Command::Resolve(command, options, labels) => {

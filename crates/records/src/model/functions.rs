@@ -117,13 +117,9 @@ impl Model {
             let steps = self.steps_mut(&request);
             steps.call.iter_mut().for_each(|call| call.is_unsure |= steps.follows_loss && !call.is_accepted);
         }
-        let is_first = match self.running_request(step, &of) {
-            Ok(grant) => !grant.begun_before && grant.call().is_some_and(|call| call.windows_ms.is_none()),
-            Err(code) => return Said::Refused(code),
-        };
         let policy = self.policy(step);
-        if !is_first || !self.is_read(step, &read.options) {
-            return WRONG_STATE;
+        if let Err(refused) = self.may_bring(read, &of) {
+            return refused;
         } else if policy.oversize == Oversize::Reject && result.body_bytes > policy.outcome_bytes_max {
             return Said::Refused(Code::OutcomeTooLarge);
         }

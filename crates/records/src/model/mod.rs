@@ -23,6 +23,7 @@ mod reconcile;
 mod record;
 mod released;
 mod repeat;
+mod replays;
 mod restores;
 mod said;
 mod steps;
@@ -201,8 +202,13 @@ impl Model {
     fn run(&mut self, command: &Command<'_>, actual: &Said) -> Said {
         match command {
             Command::Claim(read) if let Some(result) = &read.options.result => {
-                return self.bring_read(read, result, actual);
+                let said = self.bring_read(read, result, actual);
+                if let Some(of) = read.options.step_of.filter(|_| !matches!(said, Said::Completed { .. })) {
+                    self.note_unrecorded(&read.claim.record, &of);
+                }
+                return said;
             }
+            Command::Claim(read) if let Some(ms) = read.options.later_ms => return self.bring_wait(read, ms, actual),
             Command::Claim(request) => {
                 let said = self.noted_claim(request, actual);
                 if said.code().is_none() {
@@ -214,6 +220,7 @@ impl Model {
                 return self.claim(&request.claim, &request.options, Some(report), actual);
             }
             Command::Cancel(request, _) => return self.cancel(&request.claim, &request.options, actual),
+            Command::Owner(owner, Some(OwnerOption::Reached(steps))) => return self.report_reached(owner, steps),
             Command::Owner(owner, option) => return self.owner(owner, option.as_ref(), actual),
             Command::Investigate(investigate, resolver) => return self.investigate(investigate, resolver),
             Command::Resolve(resolve, resolver, details) => {

@@ -22,6 +22,8 @@ pub(super) struct Path {
     /// The listed steps of which the attempt has only seen an error.
     pub errors: BTreeSet<RecordRef>,
     pub excused: BTreeSet<RecordRef>,
+    /// The reads that the attempt has run without a claim, and whose results have not come.
+    pub unrecorded: BTreeSet<RecordRef>,
     pub missed: BTreeSet<RecordRef>,
     pub waits_until: Option<u64>,
     pub has_strayed: bool,
@@ -52,6 +54,7 @@ impl Steps {
     /// A new attempt begins.
     pub(super) fn restart(&mut self) {
         self.path.errors.clear();
+        self.path.unrecorded.clear();
         let failed = self.path.failed.keys();
         self.path.owed = self.all().chain(failed).filter(|step| !self.path.excused.contains(step)).cloned().collect();
         (self.path.waits_until, self.path.has_strayed, self.path.has_freed) = (None, false, false);
@@ -76,7 +79,7 @@ impl Model {
         self.records.get_mut(request).and_then(|record| record.grant.steps.as_mut()).expect("it has steps")
     }
 
-    fn owed(&self, steps: &Steps) -> BTreeSet<RecordRef> {
+    pub(super) fn owed(&self, steps: &Steps) -> BTreeSet<RecordRef> {
         steps.missing().into_iter().filter(|step| !self.may_omit(steps, step)).collect()
     }
 
@@ -99,9 +102,10 @@ impl Model {
             .any(|(word, other)| matches!(word, Word::Owned { .. }) && other.grant.fence > of.fence.0);
         let (now, steps) = (self.now, self.steps_mut(&of.request.within(&step.tenant)));
         steps.path.errors.remove(step);
-        if steps.path.owed.is_empty() && steps.path.excused.is_empty() {
+        if steps.path.owed.is_empty() && steps.path.excused.is_empty() && steps.path.unrecorded.is_empty() {
             return false;
         }
+        steps.path.unrecorded.remove(step);
         steps.path.excused.remove(step);
         let is_first_claim = steps.path.owed.remove(step);
         let is_passed = !steps.substitutes(step).is_disjoint(&steps.path.owed);
@@ -153,6 +157,7 @@ impl Model {
                 !steps.started.contains(&(step.clone(), true))
                     && !steps.path.owed.contains(step)
                     && !steps.path.excused.contains(step)
+                    && !steps.path.unrecorded.contains(step)
                     && !self.may_omit(steps, step)
                     && matches!(self.read(step), None | Some((Word::Unsettled(_), _)))
             },
@@ -201,7 +206,7 @@ impl Model {
             return false;
         }
         let Some(call) = &steps.call else { return steps.path.errors.is_empty() };
-        if call.is_stopped || self.has_error(steps) {
+        if call.is_stopped || self.has_error(steps) || !steps.path.unrecorded.is_empty() {
             return false;
         }
         if !self.owed(steps).is_empty() {

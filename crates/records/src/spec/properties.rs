@@ -605,6 +605,36 @@ fn later_outcomes() -> impl Strategy<Value = (bool, Vec<Line>)> {
     })
 }
 
+/// Attempts at a call `a` that report what they have reached, and bring the results and the waits of their reads.
+fn replays() -> impl Strategy<Value = Vec<Line>> {
+    const ACTS: [&str; 14] = [
+        "renew a fence=own reached=s,t,u,v,w,x,y,l,m",
+        "renew a fence=own reached=s,t,u,v,w,x,y,l,m",
+        "renew a fence=own reached=t",
+        "renew a fence=own reached=s,y",
+        "renew a fence=before reached=s,t",
+        "claim t of=a on_failure=retry result",
+        "claim t of=a on_failure=retry result body=other",
+        "claim y of=a on_failure=retry result after_read=t",
+        "claim t of=a on_failure=retry later=20s",
+        "claim t of=a on_failure=retry later=20s; suspend a fence=own in_flight ending=wait",
+        "claim y of=a on_failure=retry later=5s after=s; suspend a fence=own in_flight ending=wait",
+        "resolve t version=now verdict=completed",
+        "complete a fence=own",
+        "complete a fence=own; suspend a fence=own; skip a",
+    ];
+    let attempts = prop_oneof![3 => later_outcomes(), 1 => nested_calls()];
+    (attempts, prop::collection::vec(any::<(prop::sample::Index, u8)>(), 1..24)).prop_map(|((_, mut lines), seeds)| {
+        let start = 1 + lines.iter().rposition(|line| line.verb == "raise").expect("the level is raised");
+        for (place, act) in seeds {
+            let place = start + place.index(lines.len() - start + 1);
+            let at = lines[place - 1].value("at").map_or(String::new(), |at| format!("at={at}"));
+            lines.splice(place..place, pick(act, &ACTS).split(';').map(|line| Line::parse(&format!("{line} {at}"))));
+        }
+        lines
+    })
+}
+
 /// Attempts of those kinds at a call, with a restore among them, and later the statement that the call stood still.
 fn trusted_calls() -> impl Strategy<Value = Vec<Line>> {
     (prop_oneof![3 => later_outcomes(), 1 => nested_calls()], any::<[prop::sample::Index; 2]>()).prop_map(
@@ -874,6 +904,11 @@ proptest! {
 
     #[test]
     fn corrections_are_answered_as_in_the_model(lines in corrections()) {
+        told_in_full(&lines, Sweeps::Eagerly)?;
+    }
+
+    #[test]
+    fn replays_are_answered_as_in_the_model(lines in replays()) {
         told_in_full(&lines, Sweeps::Eagerly)?;
     }
 

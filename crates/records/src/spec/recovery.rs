@@ -196,6 +196,12 @@ pub(crate) fn story_of_level_9() -> World {
         "restored kept=0s",
         "trust-calls",
         "claim call steps runner=worker supports=calls",
+        "end-doubt",
+        "claim order steps runner=caller supports=calls,later",
+        "claim paid of=order on_failure=retry later=1m",
+        "suspend order fence=own in_flight ending=wait",
+        "claim order steps runner=caller supports=calls,later",
+        "renew order fence=own reached=paid",
     ];
     lines.iter().for_each(|line| drop(world.run(&Line::parse(line))));
     world
@@ -210,7 +216,7 @@ fn level_9_keeps_its_bytes_and_stops_older_releases() {
     let commands = world.log.iter().flat_map(|entry| codec::decode::<Entry>(entry).unwrap().commands);
     let levels: Vec<_> =
         commands.filter(|command| codec::encode(command)[1] == 33).map(|command| command.feature_level()).collect();
-    assert_eq!(levels, [1, 9, 9, 9, 9, 9, 9, 9, 9, 9], "the raise, and the commands that need it");
+    assert_eq!(levels, [1, 9, 9, 9, 9, 9, 9, 9, 9, 9, 9, 9], "the raise, and the commands that need it");
     assert_eq!(world.state.dump()[b"\x0aglobals".as_slice()][0], 6, "a version that 0.6.0 rejects");
 }
 

@@ -408,7 +408,9 @@ impl World {
 
     fn owner_option(&self, line: &Line) -> Option<OwnerOption> {
         let later = line.length_ms("later").map(|ms| data::Delay { ms, is_wait: true });
-        if let Some(word) = line.value("ending") {
+        if let Some(steps) = line.value("reached") {
+            Some(OwnerOption::Reached(steps.split(',').map(|step| Name::of(&reference(line, step))).collect()))
+        } else if let Some(word) = line.value("ending") {
             let ending = data::CallEnding::parse(word).expect("keep, hand_over, hold or wait");
             Some(OwnerOption::CallEnded(ending, line.value("data").map(sealed)))
         } else if let Some(delay) = later.or(line.length_ms("pause").map(|ms| data::Delay { ms, is_wait: false })) {
@@ -465,6 +467,7 @@ impl World {
                 (Name::of(&reference(line, step)), Fence(fence.map_or(0, |at| at.0)))
             }),
             result: line.flag("result").then(|| outcome(line).into()),
+            later_ms: line.length_ms("later"),
             call: call_options(line),
             each: match line.value("item_of").map(|step| self.step_of(line, step)) {
                 Some(step) => Some(data::EachClaim::Item(step.request, step.fence)),

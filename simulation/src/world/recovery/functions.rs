@@ -56,7 +56,7 @@ const LINK: Operation = Operation { name: "semel.call", ..STEP };
 /// The operation of inner calls in a run with idle hours, which both of its windows end within.
 const SHORT_LIVED: Operation = Operation { name: "short-lived-function", ..FUNCTION };
 const SHORT_WINDOW_S: u32 = 1_800;
-const SUPPORTS: [&str; 3] = ["calls", "context", "later"];
+const SUPPORTS: [&str; 4] = ["calls", "context", "later", "replays"];
 /// So few that a provider's outage would use them up.
 const STEP_ATTEMPTS_MAX: u32 = 2;
 /// How often a caller that retries sends its request.
@@ -301,7 +301,7 @@ impl Functions {
         let shop = &self.shop;
         while self.is_running() {
             pause(1_000).await;
-            let supports = &SUPPORTS[..if shop.one_in(4) { 1 } else { 3 }];
+            let supports = &SUPPORTS[..if shop.one_in(4) { 1 } else { SUPPORTS.len() }];
             let operations = BTreeSet::from([FUNCTION.name, self.inner_operation().name]);
             let ask = json!({"tenant": TENANT, "operations": operations, "limit": 32, "supports": supports});
             let due = shop.post("due", ask).await.unwrap_or_default();

@@ -11,6 +11,7 @@ import (
 
 func TestSharedTracesAreReplayed(t *testing.T) {
 	files, _ := filepath.Glob("../../../../../conformance/traces/*.txt")
+	files = slices.DeleteFunc(files, func(file string) bool { return strings.HasPrefix(filepath.Base(file), "replays") })
 	if len(files) == 0 {
 		t.Fatal("found no traces")
 	}
@@ -28,7 +29,7 @@ func TestSharedTracesAreReplayed(t *testing.T) {
 
 func replay(t *testing.T, words, lines []string) {
 	has := func(word string) bool { return slices.Contains(words, word) }
-	grant := Grant{IsFirst: has("is_first"), HasResult: has("has_result"), Settles: has("settles"), Patience: 15_000}
+	grant := Grant{IsFirst: has("takes_reads"), HasResult: has("has_result"), Settles: has("settles"), Patience: 15_000}
 	grant.IsPlain, grant.IsStaged = has("is_plain"), has("is_staged")
 	grant.MayLackSteps = has("may_lack_steps")
 	for _, word := range words {

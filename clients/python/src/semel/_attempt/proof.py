@@ -8,8 +8,8 @@ from typing import Any
 from .._transport.bridge import resolved
 from ..errors import SemelError
 
-#: The members that a proof leaves out: the kept request, and the results of earlier steps that the claim carried.
-_UNPROVEN = ("kept_request", "after", "reads")
+#: The members that a proof leaves out: the kept request, and what the claim carried for earlier steps.
+_UNPROVEN = ("kept_request", "after", "reads", "reached")
 
 
 class Granted(dict[str, Any]):

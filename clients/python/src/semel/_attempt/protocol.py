@@ -80,6 +80,8 @@ class Action(NamedTuple):
     reads: tuple[str, ...] = ()
     #: How the call's attempt ends, or `checked` or `needs_person` in a step's report.
     ending: str | None = None
+    #: The steps that a write reports as reached without a claim.
+    reached: tuple[str, ...] = ()
 
 
 class Lease:
@@ -147,6 +149,7 @@ class Protocol:
     _held_until = inf
     _must_flush = False
     _reads: tuple[str, ...] = ()
+    _reached: tuple[str, ...] = ()
     #: What the function has just been given, until its tasks have reacted.
     _given: str | None = None
     #: How the function has ended.
@@ -166,14 +169,17 @@ class Protocol:
         *,
         earlier: Iterable[str] = (),
         may_lack_steps: bool = False,
-        is_first: bool = False,
+        results: Iterable[str] = (),
+        open_reads: Iterable[str] = (),
+        takes_reads: bool = False,
+        takes_reached: bool = False,
         has_result: bool = False,
         settles: bool = False,
         patience_ms: float = 0,
         is_plain: bool = False,
         is_staged: bool = False,
     ) -> None:
-        """`order` is the grant's, `links` are those of earlier attempts, and `is_first` is its `takes_reads`.
+        """`order`, `results`, `open_reads` and both `takes_` are the grant's. `links` are those of earlier attempts.
 
         `earlier` is its `begun_steps`, which a restore has left incomplete if it `may_lack_steps`.
         With `has_result`, the attempt does not own the key: only optional steps are left, or a proxy reports for it.
@@ -184,7 +190,9 @@ class Protocol:
         self._is_staged, self.may_be_begun = is_staged, not is_staged
         self._order, self._recorded = list(order), set(order)
         self._earlier, self._may_lack_steps, self._asked = set(earlier), may_lack_steps, set[str]()
-        self._is_first, self._has_result = is_first, has_result
+        self._takes_reads, self._takes_reached, self._has_result = takes_reads, takes_reached, has_result
+        self._results, self._open_reads = (set(results), set(open_reads)) if takes_reached else (set(), set())
+        self._carries = (takes_reads or takes_reached) and not has_result
         self._settles, self._patience_ms = settles, patience_ms
         self.call = Step(CALL, "retry")
         #: The steps that have begun, until they are given to the function.
@@ -261,12 +269,16 @@ class Protocol:
         self.begun.add(id)
         if kind == "link":
             self._links.add(id)
+        for other in self.steps.values():
+            if other.state == "waiting" and not other.lease_ms:
+                other.state = "queued"  # It is no longer the attempt's last step.
         self.steps[id] = step = Step(id, kind, is_optional, is_enclosed)
         self._moved_at = self._now
         if self._has_lost_race(step):
             step.state, step.retry_at = "blocked", self._now + PARALLEL_ORDER_WAIT_MS
-        elif step.is_read and self._is_first and len(self._reads) < READS_MAX:
+        elif step.is_read and self._needs_no_claim(id):
             if self._now < self.call.last_start_at and not (self.failure or self._is_handing_over):
+                self._reached += (id,) * (id in self._open_reads)
                 self._run(step)
 
     def added(self, id: str, is_in_map: bool) -> None:
@@ -302,7 +314,7 @@ class Protocol:
             self._postpone(step)
         elif ending == "paused":
             self._fail("hand_over" if self._is_handing_over else "lease", id)
-        elif ending != "needs_person" and can_wait and self._is_first and len(self.steps) == 1 and not self.failure:
+        elif ending != "needs_person" and can_wait and self._carries and len(self.steps) == 1 and not self.failure:
             if not step.lease_ms and len(self._reads) < READS_MAX:
                 self._reads += (id,)
                 self._make_ready(step)
@@ -325,7 +337,7 @@ class Protocol:
         if (step := self.steps.get(id)) and step.is_read and step.ending == "later" and not self.failure:
             step.ending, self._moved_at = "refusal", self._now
             if step.state == "waiting":
-                step.state = "ended"
+                step.state = "ended" if step.lease_ms else "queued"
 
     def answered(self, id: str, answer: Answer, ms: float = 0) -> None:
         """`ms` is the length of a lease, or how long the store says to wait."""
@@ -339,6 +351,10 @@ class Protocol:
             self._extend(step, sent_at, ms)
         if answer != "in_progress":
             self._moved_at = self._now
+        if write.what == "replay":
+            self._reached += (id,)
+        elif answer not in ("lost", "refused"):
+            self._reached = self._reached[len(write.reached) :]
         if write.after and answer == "refused":
             self._must_flush = True  # Either part may be at fault, so each goes alone.
             return
@@ -353,7 +369,7 @@ class Protocol:
             self._plain_answered(write, answer)
         elif id == CALL:
             self._call_answered(write, answer)
-        elif write.what in ("claim", "renew"):
+        elif write.what in ("claim", "renew", "replay"):
             self._claim_answered(step, write, answer, ms)
         else:
             self._report_answered(step, write, answer)
@@ -378,8 +394,10 @@ class Protocol:
         if reacts_to and step.is_read:
             if step.state == "running" and step.lease_ms:
                 self._run(step)  # The store wants a result for each step that it has granted.
-            elif self._is_first and step.state in ("running", "queued"):
+            elif self._takes_reads and self._is_new(id) and step.state in ("running", "queued"):
                 self._drop(step)
+            elif step.state == "running":
+                step.state = "queued"  # An earlier attempt has been granted it.
             elif step.state == "blocked" and self._has_lost_race(step):
                 self._drop(step)
             else:
@@ -552,7 +570,9 @@ class Protocol:
         done, waiting = [], []
         for step in steps.values():
             if self.failure and step.state in ("queued", "blocked", "waiting"):
-                step.state = "ended" if step.state == "waiting" else "failed"
+                if step.state == "waiting" and not step.lease_ms:
+                    self._reads += (step.id,)
+                step.state = "ended" if step.state == "waiting" and step.lease_ms else "failed"
             if step.state == "waiting":
                 waiting.append(step)
             elif step.state in ("ready", "declined", "failed"):
@@ -603,6 +623,9 @@ class Protocol:
             self.abandoned(step.id)
         elif step.lease_ms and not step.is_optional:
             step.state = "waiting"
+        elif step.is_read and self._takes_reached and len(self.steps) == 1 and len(self._reads) < READS_MAX:
+            step.state = "waiting"  # Its wait travels with the call's, unless another step begins.
+            self._settle()
 
     def _make_ready(self, step: Step) -> None:
         step.state, step.renew_at = "ready", inf
@@ -646,12 +669,16 @@ class Protocol:
                 queued.append(step)
         if not queued:
             return self._end is not None and self.call.state == "running" and self._close()
-        if self._held or self._reads:
+        replays = [one for one in queued if one.id in self._results]
+        if self._held or self._reads or self._reached:
             del queued[1:]
-        for step in [one for one in queued if one.id in self._recorded] or queued:
+        for step in replays or [one for one in queued if one.id in self._recorded] or queued:
             step.state, step.is_overtaken = "claiming", False
-            self._send(Action("send", step.id, "claim", self._held, self._reads))
+            self._send(Action("send", step.id, "replay") if replays else self._carrying(step.id, "claim"))
         return True
+
+    def _carrying(self, id: str, verb: str) -> Action:
+        return Action("send", id, verb, self._held, self._reads, reached=self._reached)
 
     def _close(self) -> bool:
         if self._end != "interrupted" and not self.is_closed:
@@ -665,15 +692,16 @@ class Protocol:
         if self._has_result:
             self._finish("pending" if self.failure else "result")
         elif not self.failure:
-            self._send(Action("send", CALL, "complete", self._held, self._reads))
-        elif self._held:
+            self._send(self._carrying(CALL, "complete"))
+        elif self._held and not self._takes_reached:
             self._must_flush = True
         else:
             endings = {"hand_over": "hand_over", "stalled": "keep", "order": "keep", "later": "wait"}
             ending = endings.get(self.failure[0], "hold" if self._end == "code" else None)
             if self._is_invalid or self.failure[0] == "skipped":
                 ending = "hold"
-            self._send(Action("send", CALL, "suspend", ending=ending))
+            reads = self._reads if ending == "wait" and self._takes_reached else ()
+            self._send(self._carrying(CALL, "suspend")._replace(reads=reads, ending=ending))
         return True
 
     def _reject(self, id: str, why: str) -> None:
@@ -683,6 +711,14 @@ class Protocol:
     def _finish(self, what: str) -> None:
         self.is_closed, self.call.state, self.call.renew_at = True, "ready", inf
         self._actions.append(Action("give", CALL, what))
+
+    def _is_new(self, id: str) -> bool:
+        return id not in self._earlier and id not in self._recorded
+
+    def _needs_no_claim(self, id: str) -> bool:
+        """Whether a read may run at once. A new one is claimed while the store would find it off the path."""
+        is_wanted = id in self._open_reads or (self._is_new(id) and self._earlier <= self.begun)
+        return self._takes_reads and is_wanted and len(self._reads) < READS_MAX
 
     def _has_lost_race(self, step: Step) -> bool:
         """Whether the call got its result without this read. The store would refuse its claim."""

@@ -111,19 +111,23 @@ class Attempt(Driver):
         call.claim, call.grant, call.since = claim, grant, clock.started_at
         earlier = (*grant.get("order", ()), *grant.get("earlier_steps", ()))
         self.earlier_links = {step_id(one) for one in earlier if one["operation"] == LINK}
+        results = {step_id(one["record"]): one["outcome"] for one in grant.get("results", ())}
         self.protocol = Protocol(
             [step_id(one) for one in grant.get("order", ())],
             self.earlier_links,
             earlier=map(step_id, grant.get("begun_steps", ())),
             may_lack_steps=grant.get("may_lack_steps") is True,
-            is_first=grant.get("takes_reads") is True,
+            results=results,
+            open_reads=map(step_id, grant.get("open_reads", ())),
+            takes_reads=grant.get("takes_reads") is True,
+            takes_reached=grant.get("takes_reached") is True,
             has_result=grant.get("nested") is True,
             settles=bool(host.runner),
             patience_ms=host.blocking.deadline_s * 1000,
         )
         super().__init__(host.blocking, self.protocol, clock)
         self._lanes = {CALL: call}
-        self.writes = Writes(self._lanes, self._is_answered)
+        self.writes = Writes(self._lanes, results, self._is_answered)
         host.attempts.add(self)
 
     async def run(self, function: Callable[[], Awaitable[Outcome]]) -> Outcome:

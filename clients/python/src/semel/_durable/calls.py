@@ -96,4 +96,4 @@ def pending(reason: str | None, answer: Answer, is_accepted: bool = False) -> Pe
 
 
 def _supports(host: Host) -> list[str]:
-    return ["calls", "later", "context"] if host.blocking._context else ["calls", "later"]
+    return ["calls", "later", "replays", *["context"] * bool(host.blocking._context)]

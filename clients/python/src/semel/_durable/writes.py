@@ -33,15 +33,18 @@ class Writes:
     #: Whether the store has refused the report of a failure because the attempt no longer owns the record.
     is_lost = False
 
-    def __init__(self, lanes: Mapping[str, Lane], is_answered: Callable[[Action], bool]) -> None:
+    def __init__(self, lanes: Mapping[str, Lane], results: Answer, is_answered: Callable[[Action], bool]) -> None:
+        """`results` has the outcomes that the grant has brought, by step."""
         #: The answer to the call's report.
         self.answer: Answer = {}
-        self._lanes, self._client = lanes, lanes[CALL].host.blocking
+        self._lanes, self._results, self._client = lanes, results, lanes[CALL].host.blocking
         self.labels, self._is_answered = CallLabels(), is_answered
         self.trace: Mapping[str, str] = {}
 
     async def send(self, write: Action, records: Commands[Any]) -> Answered:
         lane = self._lanes[write.step]
+        if write.what == "replay":
+            return _replayed(lane, {"answer": "completed", "outcome": self._results[write.step]})
         if write.what == "claim":
             return await self._claim(lane, write, records)
         report, give_up = self.report(write), time.monotonic() + self._client.report_s
@@ -84,7 +87,7 @@ class Writes:
         if write.ending == "wait":
             waits = [one.later for one in list(self._lanes.values()) if one.later]
             body["data"] = next((one._text for one in waits if one._text), None)
-        return Report(name, write.what, given(**body), self.trace)
+        return Report(name, write.what, self._carrying(given(**body), write), self.trace)
 
     async def _claim(self, lane: Lane, write: Action, records: Commands[Any]) -> Answered:
         body = self._carrying(lane.claim.copy(), write)
@@ -109,15 +112,7 @@ class Writes:
         if answer["answer"] == "in_progress":
             lane.error = InProgress(answer)
             return "in_progress", answer.get("retry_after_ms", 0)
-        lane.count(event_result(answer))
-        try:
-            lane.outcome = replayed_outcome(answer)
-        except NotStored as error:
-            lane.outcome = outcome_without_body(error)
-        except Indeterminate as error:
-            lane.error = error
-            return "refused" if error.held in ("diverged", "stopped") else "held", 0
-        return "refusal" if DECLINED in lane.outcome.headers else "result", 0
+        return _replayed(lane, answer)
 
     def _unreported_pause_ms(self) -> int | None:
         """The longest pause that a read has asked for. Without a claim, it has no report of its own."""
@@ -129,7 +124,22 @@ class Writes:
             body["after"] = _result(self._lanes[write.after])
         if write.reads:
             body["reads"] = [_read(self._lanes[one]) for one in write.reads]
+        if write.reached:
+            body["reached"] = [self._lanes[one].record for one in write.reached]
         return body
+
+
+def _replayed(lane: Lane, answer: Answer) -> Answered:
+    """For an answer that grants nothing and asks for no wait."""
+    lane.count(event_result(answer))
+    try:
+        lane.outcome = replayed_outcome(answer)
+    except NotStored as error:
+        lane.outcome = outcome_without_body(error)
+    except Indeterminate as error:
+        lane.error = error
+        return "refused" if error.held in ("diverged", "stopped") else "held", 0
+    return "refusal" if DECLINED in lane.outcome.headers else "result", 0
 
 
 def _result(lane: Lane) -> Answer:
@@ -139,5 +149,8 @@ def _result(lane: Lane) -> Answer:
 
 
 def _read(lane: Lane) -> Answer:
-    assert lane.outcome, "only a read with an outcome is carried"
-    return {"record": lane.record, "fingerprints": lane.claim["fingerprints"], "outcome": lane.outcome.to_wire()}
+    read = {"record": lane.record, "fingerprints": lane.claim["fingerprints"]}
+    if lane.later:
+        return {**read, "later_ms": lane.later.retry_after_ms}
+    assert lane.outcome, "a read that is carried has an outcome or waits"
+    return {**read, "outcome": lane.outcome.to_wire()}

@@ -9,8 +9,8 @@ use crate::service::{
     durable::due::{DUE_WAIT_MS_MAX, DueRequest, LIMIT_DEFAULT, LIMIT_MAX, OPERATIONS_MAX},
     reconcile::steer::SteerRequest,
     request::{
-        CONTEXT_BYTES_MAX, CallRequest, ClaimRequest, LinkRequest, OwnerRequest, READS_MAX, RecordName, SUPPORTS_MAX,
-        Statement, StepRead, is_link,
+        CONTEXT_BYTES_MAX, CallRequest, ClaimRequest, LinkRequest, OwnerRequest, REACHED_MAX, READS_MAX, ReadEnd,
+        RecordName, SUPPORTS_MAX, Statement, StepRead, is_link,
     },
 };
 
@@ -51,6 +51,7 @@ pub(super) fn call(m: &mut v1::ClaimRequest, is_step: bool) -> Checked<CallReque
     supports.context |= context.is_some();
     Ok(CallRequest {
         supports,
+        replays: m.supports.iter().any(|word| word == "replays"),
         context,
         traceparent: None,
         promises: m.keep() || m.start(),
@@ -97,8 +98,35 @@ pub(super) fn after(result: Option<Box<v1::StepResult>>) -> Checked<Option<Box<O
     }
 }
 
-/// The `retry` steps that travel with another call.
-pub(super) fn reads(given: Vec<v1::StepRead>) -> Checked<Vec<StepRead>> {
+/// The steps that an attempt has reached without a claim.
+pub(super) fn reached(given: Vec<v1::RecordId>) -> Checked<Vec<RecordName>> {
+    if given.len() > REACHED_MAX {
+        return Err(Refusal::invalid(format!(
+            "reached has {} entries; at most {REACHED_MAX} are allowed",
+            given.len()
+        )));
+    }
+    let all: Checked<_> = given.into_iter().map(|id| record(Some(id))).collect();
+    all.map_err(|refusal| Refusal::invalid(format!("reached: {}", refusal.detail)))
+}
+
+type Carried = (Option<Box<OwnerRequest>>, Vec<StepRead>, Vec<RecordName>);
+
+/// What travels with the suspend of a call.
+pub(super) fn carried_by_suspend(
+    result: Option<Box<v1::StepResult>>,
+    given: Vec<v1::StepRead>,
+    steps: Vec<v1::RecordId>,
+    ending: Option<CallEnding>,
+) -> Checked<Carried> {
+    if !given.is_empty() && ending != Some(CallEnding::Wait) {
+        return Err(Refusal::invalid("reads needs the ending wait; set it, or leave them out"));
+    }
+    Ok((after(result)?, reads(given, true)?, reached(steps)?))
+}
+
+/// The `retry` steps that travel with another call. With `may_wait`, the last one needs no outcome.
+pub(super) fn reads(given: Vec<v1::StepRead>, may_wait: bool) -> Checked<Vec<StepRead>> {
     if given.len() > READS_MAX {
         let count = given.len();
         return Err(Refusal::invalid(format!(
@@ -108,6 +136,11 @@ pub(super) fn reads(given: Vec<v1::StepRead>) -> Checked<Vec<StepRead>> {
     if (1..given.len()).any(|at| given[..at].iter().any(|earlier| earlier.record == given[at].record)) {
         return Err(Refusal::invalid("reads names a step twice; in a loop, give each item an id"));
     }
+    if given.iter().rev().skip(may_wait.into()).any(|read| read.later_ms.is_some()) {
+        return Err(Refusal::invalid(
+            "reads: only the last read of a suspend may have later_ms; give the others an outcome",
+        ));
+    }
     let read = |m: v1::StepRead| {
         if m.fingerprints.is_empty() {
             return Err(missing("fingerprints"));
@@ -115,7 +148,11 @@ pub(super) fn reads(given: Vec<v1::StepRead>) -> Checked<Vec<StepRead>> {
         let on_failure = Some(v1::OnFailure::Retry.into());
         let claim =
             v1::ClaimRequest { record: m.record, fingerprints: m.fingerprints, on_failure, ..Default::default() };
-        Ok(StepRead { claim: claim.try_into()?, outcome: outcome(m.outcome.ok_or_else(|| missing("outcome"))?)? })
+        let end = match later::delay(m.later_ms, None, m.outcome.as_ref().and(Some("outcome")))? {
+            Some(delay) => ReadEnd::Later(delay.ms),
+            None => ReadEnd::Result(outcome(m.outcome.ok_or_else(|| missing("outcome"))?)?),
+        };
+        Ok(StepRead { claim: claim.try_into()?, end })
     };
     let all: Checked<_> = given.into_iter().map(read).collect();
     all.map_err(|refusal| Refusal::invalid(format!("reads: {}", refusal.detail)))
@@ -134,6 +171,7 @@ pub(super) fn reported_claim(mut claim: v1::ClaimRequest) -> Checked<ClaimReques
         settles_after_ms: None,
         after: None,
         reads: Vec::new(),
+        reached: Vec::new(),
         ..claim
     })?;
     request.recovery.runner = runner.filter(|_| request.recovery.has_steps);

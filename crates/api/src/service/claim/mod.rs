@@ -10,6 +10,7 @@ pub(super) mod decide;
 mod guessable;
 pub(super) mod late_reports;
 pub(super) mod prepare;
+mod replays;
 mod reply;
 pub(super) mod seen;
 pub(super) mod waiters;

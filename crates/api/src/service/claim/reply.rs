@@ -11,7 +11,7 @@ use semel_records::{
     rules::{State, call::reads, restore::quarantine::shown_reason},
 };
 
-use super::{decide::Decided, seen::Seen};
+use super::{decide::Decided, replays, seen::Seen};
 use crate::{
     auth::Caller,
     service::{
@@ -142,7 +142,6 @@ impl<L: Log> Reply<'_, L> {
         if recovery.has_steps {
             recovery.is_durable = request.recovery.runner.is_some();
             recovery.follows_path = true;
-            recovery.takes_reads = recovery.is_durable && !recovery.nested && reads::are_taken(head);
             add_earlier_steps(replica, caller, target, head, recovery);
         }
         if recovery.is_durable && head.terms.progress().is_some() {
@@ -150,6 +149,9 @@ impl<L: Log> Reply<'_, L> {
             if is_resumed(head) && !is_other_user && caller.allows(&target.id.operation) {
                 recovery.stored = Some(stored_call(replica, caller, target, head)?.into());
             }
+        }
+        if recovery.is_durable && !recovery.nested {
+            self.add_replays(recovery, head)?;
         }
         if request.recovery.step_of.is_some() {
             recovery.check = Check::of(&*replica.records.read(), head);
@@ -161,6 +163,24 @@ impl<L: Log> Reply<'_, L> {
         recovery.proof =
             (!recovery.nested && !request.recovery.is_item()).then(|| target.names.proof(request, grant.fence()));
         recovery.nested |= matches!(head.stored, Stored::Completed(..));
+        Ok(())
+    }
+
+    /// Adds what spares the steps of a call their claims (R46, R91 and R92).
+    fn add_replays(&self, recovery: &mut AnswerRecovery, head: &Head) -> Result<(), Refusal> {
+        let Self { replica, caller, request, target, .. } = *self;
+        let (replays, offers_reads) = {
+            let state = &*replica.records.read();
+            (request.recovery.call.replays && Feature::Replays.is_on(state.globals()), reads::are_offered(state, head))
+        };
+        recovery.takes_reached = replays;
+        // An attempt can tell a new read from a finished one only if it knows every earlier step.
+        let knows_steps = replays && recovery.stored.as_ref().is_some_and(|stored| !stored.may_lack_steps);
+        recovery.takes_reads = offers_reads && (knows_steps || !grant_of(head)?.begun_before);
+        if let Some(stored) = recovery.stored.as_mut().filter(|_| replays) {
+            replays::add(replica, caller, target, stored)?;
+            stored.open_reads.retain(|_| recovery.takes_reads);
+        }
         Ok(())
     }
 

@@ -1,4 +1,5 @@
-//! Writes that travel with another call of their request: the completion of a step (`after`), `reads` and new labels.
+//! Writes that travel with another call of their request: the steps that it has `reached`, the completion of a step (`after`),
+//! `reads` and new labels.
 //!
 //! They are queued together with the call's own command and ahead of it, so they share a log entry unless that is full.
 //! Only their order matters, because the state machine checks what each command depends on.
@@ -11,7 +12,7 @@ use semel_core::{
 };
 use semel_records::{
     codec::Logged,
-    data::{self, Applied, Command, Name, OwnerCommand, OwnerOption, StepOf, Stored},
+    data::{self, Applied, CallEnding, Command, Name, OwnerCommand, OwnerOption, StepOf, Stored},
     rules::State,
 };
 use semel_storage::seal::Field;
@@ -26,16 +27,17 @@ use crate::{
     service::{
         identity::{
             links::authorize_record,
-            step_names::{forbidden_step, is_step_name, request_target},
+            step_names::{forbidden_step, is_step_name, may_see, request_target},
         },
         replica::{Replica, Target, log::Log},
-        request::{ClaimRequest, Labels, OwnerRequest, StepRead},
+        request::{ClaimRequest, Labels, OwnerAction, OwnerRequest, ReadEnd, RecordName, Statement, StepRead},
     },
 };
 
 /// The commands that go ahead of a call's own.
 #[derive(Default)]
 pub(crate) struct Piggyback {
+    reached: Option<Logged>,
     /// The completion and the reads, in their order.
     results: Vec<Logged>,
     /// How many of them fail the call if they are refused. No effect follows the reads of a result.
@@ -50,7 +52,7 @@ impl Piggyback {
         replica: &Replica<impl Log>,
         caller: &Caller,
         request: &Target,
-        call: &OwnerRequest,
+        call: &mut OwnerRequest,
     ) -> Result<Self, Refusal> {
         let request = (request, call.fence);
         let mut piggyback = Self::prepare(
@@ -62,7 +64,15 @@ impl Piggyback {
         )
         .await?;
         piggyback.required = piggyback.results.len();
+        piggyback.reached = reached(caller, request, &call.reached)?;
         match call.reads.iter().try_for_each(|read| piggyback.add_read(replica, caller, request, read)) {
+            // The attempt must end all the same. It has failed, so the next one claims its reads.
+            Err(refusal) if call.ending == Some(CallEnding::Wait) => {
+                let reason = Statement::parse("reason", refusal.detail.to_string()).ok();
+                (call.action, call.ending, call.data) =
+                    (OwnerAction::SuspendInFlight { reason }, Some(CallEnding::Keep), None);
+                Ok(piggyback)
+            }
             // An SDK would queue a forbidden result until its token changes. This code ends the attempt with the reason.
             Err(refusal) if refusal.code == Code::Forbidden => Err(Refusal::new(Code::WrongState, refusal.detail)),
             added => added.map(|()| piggyback),
@@ -81,7 +91,7 @@ impl Piggyback {
         let mut piggyback =
             Self::prepare(replica, caller, request, claim.after(), (Some(&of.labels), &of.replaced_labels)).await?;
         of.reads.iter().try_for_each(|read| piggyback.add_read(replica, caller, request, read))?;
-        Ok(Self { required: piggyback.results.len(), ..piggyback })
+        Ok(Self { required: piggyback.results.len(), reached: reached(caller, request, &of.reached)?, ..piggyback })
     }
 
     /// The result that the call's own command depends on.
@@ -101,11 +111,7 @@ impl Piggyback {
         if !(labels.is_empty() && replaced.is_empty())
             && let Some(details) = early_labels(replica, request, &labels, replaced, fence.0).await?
         {
-            let actor = request.names.text(Field::Actor, &request.record, caller.actor(None));
-            let renew =
-                OwnerCommand { record: request.record.clone(), fence, action: data::OwnerAction::Renew(None), actor };
-            piggyback.labels =
-                Some(Logged::from(Command::Owner(Cow::Owned(renew), Some(OwnerOption::Details(details)))));
+            piggyback.labels = Some(renewal(caller, (request, fence), OwnerOption::Details(details)));
         }
         let Some(after) = after else { return Ok(piggyback) };
         let id = authorize_record(replica, caller, Method::Complete, after.record.clone()).await?;
@@ -143,23 +149,35 @@ impl Piggyback {
         let mut draft = Draft::of(&step, Vec::new(), &read.claim, None, None);
         draft.step_of(Some(StepOf { request: Name::of(&request.record), fence, is_optional: false }));
         draft.after(self.last.replace((Name::of(&step.record), fence)));
-        let mut claim = draft.sealed(caller, &step);
-        claim.options.result = Some(step.names.outcome(&step.record, fence, &read.outcome).into());
-        claim.options.call.is_refusal = read.outcome.is_refusal();
+        let mut claim = match &read.end {
+            ReadEnd::Result(outcome) => {
+                let mut claim = draft.sealed(caller, &step);
+                claim.options.result = Some(step.names.outcome(&step.record, fence, outcome).into());
+                claim.options.call.is_refusal = outcome.is_refusal();
+                claim
+            }
+            ReadEnd::Later(ms) => {
+                // Its actor is that of a release too, so it is not part of a bundle.
+                let mut claim = draft.sealed_as(caller, &step, false);
+                claim.options.later_ms = Some(*ms);
+                claim
+            }
+        };
         claim.options.service =
             replica.records.read().load(&request.record).and_then(|head| head.terms.service.clone());
         self.results.push(Logged::from(Command::Claim(claim)));
         Ok(())
     }
 
-    /// Proposes them and then `command`. Refused labels don't fail the call.
+    /// Proposes them and then `command`. Refused labels don't fail the call, and a step that stays unreached stops it anyway.
     pub(crate) async fn propose(
         self,
         replica: &Replica<impl Log>,
         caller: &Caller,
         command: Logged,
     ) -> Result<Applied, Refusal> {
-        let commands = self.results.into_iter().chain(self.labels).chain([command]);
+        let first = usize::from(self.reached.is_some());
+        let commands = self.reached.into_iter().chain(self.results).chain(self.labels).chain([command]);
         let commands = commands.map(|command| Arc::new(caller.commands(command))).collect();
         let mut results = replica.log.propose(commands).await.into_iter().map(|result| match result {
             Ok(Applied { answer: Err(refusal), .. }) if refusal.code == Code::Unauthenticated => Err(unauthenticated()),
@@ -169,11 +187,29 @@ impl Piggyback {
         let own = results
             .next_back()
             .unwrap_or_else(|| Err(Refusal::new(Code::Internal, "the replicated log returned no result")))?;
-        for result in results.take(self.required) {
+        for result in results.skip(first).take(self.required) {
             result?.answer?;
         }
         Ok(own)
     }
+}
+
+/// R91: the command that reports these steps. One that the caller may not claim stays unreached.
+fn reached(caller: &Caller, (call, fence): (&Target, Fence), steps: &[RecordName]) -> Result<Option<Logged>, Refusal> {
+    if steps.is_empty() {
+        return Ok(None);
+    }
+    caller.permit(Method::Claim)?;
+    // The state machine looks only for the call's own steps.
+    let ids = steps.iter().map(|step| step.clone().within(call.id.tenant.clone()));
+    let names = ids.filter(|id| may_see(caller, call, id)).map(|id| Name::of(&call.names.record(&id).0));
+    Ok(Some(renewal(caller, (call, fence), OwnerOption::Reached(names.collect()))))
+}
+
+fn renewal(caller: &Caller, (request, fence): (&Target, Fence), option: OwnerOption) -> Logged {
+    let actor = request.names.text(Field::Actor, &request.record, caller.actor(None));
+    let renew = OwnerCommand { record: request.record.clone(), fence, action: data::OwnerAction::Renew(None), actor };
+    Command::Owner(Cow::Owned(renew), Some(option)).into()
 }
 
 /// Whether this fence owns the step and its lease runs, as far as this node knows.

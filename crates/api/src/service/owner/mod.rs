@@ -21,7 +21,7 @@ use crate::auth::Caller;
 pub(crate) async fn owner(
     replica: &Replica<impl Log>,
     caller: &Caller,
-    request: Box<OwnerRequest>,
+    mut request: Box<OwnerRequest>,
 ) -> Result<OwnerAnswer, Refusal> {
     let id = authorize_record(replica, caller, request.action.kind().method(), request.record.clone()).await?;
     let Some(target) = replica.known_target(id).await? else { return Err(at(replica.position(), no_record())) };
@@ -35,7 +35,7 @@ pub(crate) async fn owner(
     let applied = if request.has_piggyback() {
         // Boxed to keep the future of every other command small.
         Box::pin(async {
-            let piggyback = Piggyback::of_owner(replica, caller, &target, &request).await?;
+            let piggyback = Piggyback::of_owner(replica, caller, &target, &mut request).await?;
             piggyback.propose(replica, caller, owner_command(replica, caller, &target, *request).await?).await
         })
         .await?

@@ -58,6 +58,8 @@ pub(crate) fn stored_call(
     Ok(StoredCall {
         may_lack_steps: may_have_lost_some || begun_steps.len() < begun.len(),
         begun_steps,
+        results: Vec::new(),
+        open_reads: Vec::new(),
         arguments: arguments.map(|arguments| text(&arguments.0)),
         context: context.map(|context| text(&context.0)),
         traceparent,

@@ -14,8 +14,14 @@ pub struct Setup<Id> {
     pub earlier: Vec<Id>,
     /// A restore may have lost some of those.
     pub may_lack_steps: bool,
-    /// The grant's `takes_reads`: no attempt came before this one.
-    pub is_first: bool,
+    /// The steps whose results the grant has brought.
+    pub results: Vec<Id>,
+    /// The reads of earlier attempts that need no claim.
+    pub open_reads: Vec<Id>,
+    /// Reads may run without a claim.
+    pub takes_reads: bool,
+    /// The store takes the report of reached steps, and results with a suspend. Only then do `results` and `open_reads` count.
+    pub takes_reached: bool,
     /// The attempt does not own the key: only optional steps are left, or a proxy reports for it.
     pub has_result: bool,
     /// The steps share an event loop, so the driver can carry out [`Action::Settle`].
@@ -30,9 +36,24 @@ pub struct Setup<Id> {
 
 impl<Id> Default for Setup<Id> {
     fn default() -> Self {
-        let (order, links, is_first, has_result, settles, patience_ms, is_plain, is_staged) = Default::default();
-        let (earlier, may_lack_steps) = Default::default();
-        Self { order, links, earlier, may_lack_steps, is_first, has_result, settles, patience_ms, is_plain, is_staged }
+        let (order, links, earlier, may_lack_steps, results, open_reads, takes_reads, takes_reached) =
+            Default::default();
+        let (has_result, settles, patience_ms, is_plain, is_staged) = Default::default();
+        Self {
+            order,
+            links,
+            earlier,
+            may_lack_steps,
+            results,
+            open_reads,
+            takes_reads,
+            takes_reached,
+            has_result,
+            settles,
+            patience_ms,
+            is_plain,
+            is_staged,
+        }
     }
 }
 
@@ -193,6 +214,8 @@ pub enum CallEnding {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verb {
     Claim,
+    /// Sends nothing. The driver answers with the result that the grant has brought.
+    Replay,
     Begin,
     Renew,
     Complete,
@@ -211,14 +234,16 @@ pub struct Write<Id> {
     pub verb: Verb,
     /// The step whose completion it carries.
     pub after: Option<Id>,
-    /// The steps that have run without a claim, whose results it carries.
+    /// The steps that have run without a claim, whose results it carries. In a suspend, the last one may wait instead.
     pub reads: Vec<Id>,
+    /// The steps that it reports as reached without a claim.
+    pub reached: Vec<Id>,
 }
 
 impl<Id> Write<Id> {
     /// A write that carries no other step's result.
     pub fn alone(subject: Subject<Id>, verb: Verb) -> Self {
-        Self { subject, verb, after: None, reads: Vec::new() }
+        Self { subject, verb, after: None, reads: Vec::new(), reached: Vec::new() }
     }
 }
 

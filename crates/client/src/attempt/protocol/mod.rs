@@ -74,6 +74,8 @@ pub struct Protocol<Id> {
     writes: BTreeMap<Subject<Id>, (Write<Id>, Ms)>,
     held: Option<Held<Id>>,
     reads: Vec<Id>,
+    /// The steps that were reached without a claim, until the store knows.
+    reached: Vec<Id>,
     /// What the function has just been given, until its tasks have reacted.
     given: Option<Given>,
     end: Option<Return>,
@@ -107,7 +109,10 @@ struct Flags {
 }
 
 impl<Id: Copy + Ord> Protocol<Id> {
-    pub fn new(setup: Setup<Id>) -> Self {
+    pub fn new(mut setup: Setup<Id>) -> Self {
+        if !setup.takes_reached {
+            (setup.results, setup.open_reads) = Default::default();
+        }
         Self {
             order: setup.order.iter().copied().collect(),
             setup,
@@ -124,6 +129,7 @@ impl<Id: Copy + Ord> Protocol<Id> {
             writes: BTreeMap::new(),
             held: None,
             reads: Vec::new(),
+            reached: Vec::new(),
             given: None,
             end: None,
             failure: None,
@@ -246,15 +252,26 @@ impl<Id: Copy + Ord> Protocol<Id> {
         self.flags.is_parallel |= place == Place::Beside || (place == Place::Inline && !self.steps.is_empty());
         self.flags.has_left_steps |= self.end.is_some();
         self.moved_at = self.now;
-        let needs_no_claim = step.is_read() && self.setup.is_first && self.reads.len() < READS_MAX;
+        let needs_no_claim = step.is_read() && self.needs_no_claim(id);
         if has_lost_race(&self.setup, &step) {
             step.state = State::Blocked { until: self.now + PARALLEL_ORDER_WAIT_MS };
+        }
+        for other in self.steps.iter_mut().filter(|other| other.state == State::Waiting && !other.lease.is_granted) {
+            // It is no longer the attempt's last step.
+            other.state = State::Queued;
         }
         self.steps.push(step);
         if needs_no_claim && self.lease.allows_start(self.now) && self.failure.is_none() && !self.flags.is_handing_over
         {
+            self.reached.extend(self.setup.open_reads.contains(&id).then_some(id));
             self.run(Subject::Step(id));
         }
+    }
+
+    /// Whether a read may run at once. A new one is claimed while the store would find it off the path.
+    fn needs_no_claim(&self, id: Id) -> bool {
+        let is_next = || is_new(&self.setup, id) && self.setup.earlier.iter().all(|step| self.begun.contains(step));
+        self.setup.takes_reads && self.reads.len() < READS_MAX && (self.setup.open_reads.contains(&id) || is_next())
     }
 
     fn reject(&mut self, id: Id, why: Rejection) {
@@ -267,7 +284,8 @@ impl<Id: Copy + Ord> Protocol<Id> {
     fn ended(&mut self, id: Id, ending: Ending, can_wait: bool) {
         self.moved_at = self.now;
         let can_wait = can_wait && ending != Ending::NeedsPerson;
-        let can_wait = can_wait && self.setup.is_first && self.steps.len() == 1 && self.failure.is_none();
+        let carries = (self.setup.takes_reads || self.setup.takes_reached) && !self.setup.has_result;
+        let can_wait = can_wait && carries && self.steps.len() == 1 && self.failure.is_none();
         let step = under_way(&mut self.steps, id);
         step.ending = Some(ending);
         step.state = if step.lease.is_granted { State::Ended } else { State::Queued };
@@ -289,6 +307,7 @@ impl<Id: Copy + Ord> Protocol<Id> {
     }
 
     fn postpone(&mut self, id: Id) {
+        let can_travel = self.setup.takes_reached && self.steps.len() == 1 && self.reads.len() < READS_MAX;
         let step = under_way(&mut self.steps, id);
         if step.is_enclosed {
             // The enclosing step can't end before it has this error.
@@ -297,6 +316,10 @@ impl<Id: Copy + Ord> Protocol<Id> {
             self.abandoned(id);
         } else if step.lease.is_granted && !step.is_optional {
             step.state = State::Waiting;
+        } else if step.is_read() && can_travel {
+            // Its wait travels with the call's, unless another step begins.
+            step.state = State::Waiting;
+            self.settle();
         }
     }
 
@@ -325,7 +348,7 @@ impl<Id: Copy + Ord> Protocol<Id> {
         if step.is_read() && step.ending == Some(Ending::Later) && self.failure.is_none() {
             (step.ending, self.moved_at) = (Some(Ending::Refusal), self.now);
             if step.state == State::Waiting {
-                step.state = State::Ended;
+                step.state = if step.lease.is_granted { State::Ended } else { State::Queued };
             }
         }
     }
@@ -336,6 +359,11 @@ impl<Id: Copy + Ord> Protocol<Id> {
         let answer = if answer == Answer::Invalid { Answer::Refused } else { answer };
         if !matches!(answer, Answer::InProgress(_)) {
             self.moved_at = self.now;
+        }
+        match (write.verb, subject) {
+            (Verb::Replay, Subject::Step(id)) => self.reached.push(id),
+            _ if matches!(answer, Answer::Lost | Answer::Refused) => {}
+            _ => drop(self.reached.drain(..write.reached.len())),
         }
         if let Some(held) = self.held.as_mut().filter(|_| write.after.is_some() && answer == Answer::Refused) {
             // Either part may be at fault, so each goes alone.
@@ -360,7 +388,9 @@ impl<Id: Copy + Ord> Protocol<Id> {
             (Subject::Call, ..) if self.setup.is_plain => self.plain_answered(write, answer, sent_at),
             (Subject::Call, ..) => self.call_answered(write, answer, sent_at),
             (Subject::Step(id), Verb::Claim, Answer::InProgress(wait_ms)) => self.block(id, wait_ms),
-            (Subject::Step(id), Verb::Claim | Verb::Renew, _) => self.claim_answered(id, &write, answer, sent_at),
+            (Subject::Step(id), Verb::Claim | Verb::Renew | Verb::Replay, _) => {
+                self.claim_answered(id, &write, answer, sent_at)
+            }
             (Subject::Step(id), ..) => self.report_answered(id, write, answer),
         }
     }
@@ -388,7 +418,11 @@ impl<Id: Copy + Ord> Protocol<Id> {
             (Some(_), state) if step.is_read() => match state {
                 // The store wants a result for each step that it has granted.
                 State::Running if step.lease.is_granted => self.run(Subject::Step(id)),
-                State::Running | State::Queued if self.setup.is_first => self.remove(id, Given::Nothing),
+                State::Running | State::Queued if self.setup.takes_reads && is_new(&self.setup, id) => {
+                    self.remove(id, Given::Nothing)
+                }
+                // An earlier attempt has been granted it.
+                State::Running => step.state = State::Queued,
                 State::Blocked { .. } if has_lost_race(&self.setup, step) => self.remove(id, Given::Nothing),
                 _ => self.abandoned(id),
             },
@@ -530,7 +564,8 @@ impl<Id: Copy + Ord> Protocol<Id> {
             (Verb::Suspend(_), _) => {
                 if answer == Answer::Lost {
                     // The caller gets `Pending`, so this must not free the key.
-                    self.actions.push(Action::Queue(Write { verb: Verb::Suspend(Some(CallEnding::Keep)), ..write }));
+                    self.actions
+                        .push(Action::Queue(Write::alone(Subject::Call, Verb::Suspend(Some(CallEnding::Keep)))));
                 }
                 self.finish(Finish::Unknown);
             }
@@ -553,7 +588,11 @@ impl<Id: Copy + Ord> Protocol<Id> {
         for step in &mut self.steps {
             step.state = match step.state {
                 State::Queued | State::Blocked { .. } if has_failed => State::Failed,
-                State::Waiting if has_failed => State::Ended,
+                State::Waiting if has_failed && step.lease.is_granted => State::Ended,
+                State::Waiting if has_failed => {
+                    self.reads.push(step.id);
+                    State::Failed
+                }
                 state => state,
             };
             if State::DONE.contains(&step.state) && (step.is_enclosed || (has_failed && step.is_abandoned)) {
@@ -695,7 +734,15 @@ impl<Id: Copy + Ord> Protocol<Id> {
         if queued.is_empty() {
             return self.flags.is_running && self.end.is_some_and(|end| self.close(end));
         }
-        if self.held.is_some() || !self.reads.is_empty() {
+        let replays: Vec<_> = queued.iter().copied().filter(|id| self.setup.results.contains(id)).collect();
+        for id in &replays {
+            under_way(&mut self.steps, *id).state = State::Claiming { is_overtaken: false };
+            self.send(Write::alone(Subject::Step(*id), Verb::Replay));
+        }
+        if !replays.is_empty() {
+            return true;
+        }
+        if self.held.is_some() || !self.reads.is_empty() || !self.reached.is_empty() {
             queued.truncate(1);
         }
         if queued.iter().any(|id| self.is_recorded(*id)) {
@@ -703,7 +750,7 @@ impl<Id: Copy + Ord> Protocol<Id> {
         }
         for id in queued {
             under_way(&mut self.steps, id).state = State::Claiming { is_overtaken: false };
-            self.send_with_results(Subject::Step(id), Verb::Claim);
+            self.send(self.carrying(Subject::Step(id), Verb::Claim));
         }
         true
     }
@@ -722,9 +769,9 @@ impl<Id: Copy + Ord> Protocol<Id> {
         match (self.failure, &mut self.held) {
             (None, _) if self.setup.has_result => self.finish(Finish::Result),
             (Some(_), _) if self.setup.has_result => self.finish(Finish::Pending),
-            (None, _) => self.send_with_results(Subject::Call, Verb::Complete),
-            (Some(_), Some(held)) => held.must_flush = true,
-            (Some((cause, _)), None) => {
+            (None, _) => self.send(self.carrying(Subject::Call, Verb::Complete)),
+            (Some(_), Some(held)) if !self.setup.takes_reached => held.must_flush = true,
+            (Some((cause, _)), _) => {
                 let ending = match cause {
                     _ if self.flags.is_invalid || cause == Cause::Skipped => Some(CallEnding::Hold),
                     Cause::HandOver => Some(CallEnding::HandOver),
@@ -732,7 +779,9 @@ impl<Id: Copy + Ord> Protocol<Id> {
                     Cause::Stalled | Cause::Order => Some(CallEnding::Keep),
                     _ => (end == Return::Code).then_some(CallEnding::Hold),
                 };
-                self.send(Write::alone(Subject::Call, Verb::Suspend(ending)));
+                let mut write = self.carrying(Subject::Call, Verb::Suspend(ending));
+                write.reads.retain(|_| ending == Some(CallEnding::Wait) && self.setup.takes_reached);
+                self.send(write);
             }
         }
         true
@@ -747,8 +796,14 @@ impl<Id: Copy + Ord> Protocol<Id> {
         self.flags.is_settling || !self.writes.is_empty()
     }
 
-    fn send_with_results(&mut self, subject: Subject<Id>, verb: Verb) {
-        self.send(Write { subject, verb, after: self.held.map(|held| held.id), reads: self.reads.clone() });
+    fn carrying(&self, subject: Subject<Id>, verb: Verb) -> Write<Id> {
+        Write {
+            subject,
+            verb,
+            after: self.held.map(|held| held.id),
+            reads: self.reads.clone(),
+            reached: self.reached.clone(),
+        }
     }
 
     fn send(&mut self, write: Write<Id>) {
@@ -807,6 +862,10 @@ impl<Id: Copy + Ord> Protocol<Id> {
 /// Whether the call got its result without this read. The store would refuse its claim.
 fn has_lost_race<Id: Copy + Ord>(setup: &Setup<Id>, step: &Step<Id>) -> bool {
     setup.has_result && step.is_read() && !setup.order.contains(&step.id)
+}
+
+fn is_new<Id: Eq>(setup: &Setup<Id>, id: Id) -> bool {
+    !setup.earlier.contains(&id) && !setup.order.contains(&id)
 }
 
 fn find<Id: Eq>(steps: &mut [Step<Id>], id: Id) -> Option<&mut Step<Id>> {

@@ -71,7 +71,10 @@ fn setup<'a>(words: &[&'a str]) -> Setup<&'a str> {
         order: ids("order="),
         earlier: ids("earlier="),
         may_lack_steps: words.contains(&"may_lack_steps"),
-        is_first: words.contains(&"is_first"),
+        results: ids("results="),
+        open_reads: ids("open_reads="),
+        takes_reads: words.contains(&"takes_reads"),
+        takes_reached: words.contains(&"takes_reached"),
         has_result: words.contains(&"has_result"),
         settles: words.contains(&"settles"),
         patience_ms: 15_000,
@@ -162,6 +165,7 @@ fn write_text(write: &Write<&str>) -> String {
     if let Verb::Suspend(Some(ending)) = write.verb {
         words.push(format!("ending={}", word(ending)));
     }
+    words.extend((!write.reached.is_empty()).then(|| format!("reached={}", write.reached.join(","))));
     words.join(" ")
 }
 

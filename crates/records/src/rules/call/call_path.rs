@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// The steps that the attempt has yet to reach.
-fn missing(state: &impl State, tenant: &Tenant, call: &Terms, now: Time) -> impl Iterator<Item = Name> {
+pub(super) fn missing(state: &impl State, tenant: &Tenant, call: &Terms, now: Time) -> impl Iterator<Item = Name> {
     call.path.unreached.iter().copied().filter(move |step| !links::is_excused(state, tenant, call, *step, now))
 }
 
@@ -139,6 +139,11 @@ pub(crate) fn check_result(
     check_running(function)?;
     if has_failed(state, &record.tenant, call, now) {
         return Err(reach::attempt_failed());
+    }
+    if !call.path.unrecorded.is_empty() {
+        let detail =
+            "the result of a `retry` step was not recorded, so this attempt can record none; the next one will";
+        return Err(Refusal::new(Code::WrongState, detail));
     }
     let diverged: Vec<_> = missing(state, &record.tenant, call, now).collect();
     if !diverged.is_empty() && !planted!(SkippedStepIgnored) {

@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | `calls`, `attempts`, `notes`, `person`, `steer`, `correction` | How an attempt starts and ends, and what an operator can change |
 //! | `steps`, `reads`, `checks`, `links`, `items`, `optional`, `released`, `late_step` | When each kind of step may run |
-//! | `call_path`, `reach`, `order` | Keeping every attempt on the path of the earlier ones |
+//! | `call_path`, `reach`, `order`, `replays` | Keeping every attempt on the path of the earlier ones |
 //! | `call_schedule`, `waits`, `wait_events` | When a call is due |
 //! | `path`, `held` | The choice between a call and an unqueued request, by the record's [role](crate::data::Role) |
 
@@ -26,6 +26,7 @@ pub(super) mod person;
 pub(super) mod reach;
 pub mod reads;
 pub mod released;
+pub mod replays;
 pub mod steer;
 pub mod steps;
 pub(crate) mod wait_events;

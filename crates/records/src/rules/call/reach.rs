@@ -1,6 +1,6 @@
 //! Tracks which steps of earlier attempts the running one has reached, for calls and unqueued requests alike.
 //!
-//! An attempt *reaches* a step by claiming it, even if it only gets the stored result. A step that may not run before
+//! An attempt *reaches* a step by claiming it, even if it only gets the stored result, or by a report (R91). A step that may not run before
 //! others are reached waits for them. If they run beside it, they arrive. If they don't, the code has gone another way.
 
 use semel_core::{
@@ -25,17 +25,26 @@ pub(crate) fn restarted(request: &Terms, failed: Vec<Failed>) -> Path {
         unreached.extend(failed.iter().map(|one| one.name).filter(|name| !request.has_step(*name)));
     }
     unreached.retain(|name| !before.waived.contains(name));
-    Path { unreached, failed, waits_since: None, has_strayed: false, has_freed: false, ..before.clone() }
+    Path {
+        unreached,
+        failed,
+        waits_since: None,
+        has_strayed: false,
+        has_freed: false,
+        unrecorded: Vec::new(),
+        ..before.clone()
+    }
 }
 
 /// The request's terms once its attempt has reached this step. None if it had no step left to reach.
 pub(crate) fn with_reached(before: &Terms, step: Name) -> Option<Terms> {
-    if before.path.unreached.is_empty() && before.path.waived.is_empty() {
+    if before.path.unreached.is_empty() && before.path.waived.is_empty() && before.path.unrecorded.is_empty() {
         return None;
     }
     let mut request = before.clone();
     request.path.waived.retain(|one| *one != step);
     request.path.unreached.retain(|one| *one != step);
+    request.path.unrecorded.retain(|one| *one != step);
     Some(request)
 }
 
@@ -94,7 +103,8 @@ pub(crate) fn freed(request: &Terms) -> impl Iterator<Item = Name> {
 pub(crate) fn has_failed(state: &impl State, tenant: &Tenant, path: &Path, step: Name, now: Time) -> bool {
     let (word, _) = state_of(state, &step.within(tenant), Fence(0), now);
     matches!(word, StateWord::Absent | StateWord::Indeterminate)
-        && !(path.unreached.contains(&step) || path.waived.contains(&step) || planted!(ErrorCaught))
+        && !([&path.unreached, &path.waived, &path.unrecorded].iter().any(|steps| steps.contains(&step))
+            || planted!(ErrorCaught))
 }
 
 pub(crate) fn attempt_failed() -> Refusal {

@@ -1,4 +1,4 @@
-//! Records a `retry` step that has run without a claim, in one command (R46).
+//! Records a `retry` step that has run without a claim, in one command (R46 and R92).
 //!
 //! Its outcome has the fence of its request. The next step names that in `after`, so no effect follows an unrecorded read.
 //!
@@ -8,23 +8,51 @@
 //!
 //! - R46 a `retry` step may run at any time until it has a result, counts as no effect, and ends with its request. A first
 //!   attempt need not claim it, but starts no later step unless its result is recorded
+//!
+//! From feature level 9:
+//!
+//! - R92 nor need a later attempt, unless a restore may have lost steps. Such a step may also bring its wait. If that is
+//!   refused, the attempt has failed
 
-use semel_core::refusal::{Code, Refusal};
+use semel_core::{
+    id::Time,
+    refusal::{Code, Refusal},
+};
 
-use super::{call_path, calls, steps};
+use super::{attempts, call_path, calls, path, reach, steps};
 use crate::{
-    data::{ClaimAnswer, Function, Head, Moment, ProposedOutcome, Request, Stored},
+    data::{
+        Answer, ClaimAnswer, Delay, Feature, Function, Head, Moment, Name, OwnerAction, OwnerCommand, OwnerOption,
+        ProposedOutcome, Request, StepOf, Stored,
+    },
     rules::{
         admin::policy::effective,
         index::change::change,
-        key::{claim, completion::Completion},
+        key::{claim, completion::Completion, owner, read},
         state::State,
     },
 };
 
-/// Whether a request's attempt may run such steps. Only the first has no stored result to replay.
-pub fn are_taken(request: &Head) -> bool {
-    request.terms.is_call() && matches!(&request.stored, Stored::InProgress(grant) if !grant.begun_before)
+/// Whether a request's attempt may run such steps.
+fn are_taken(state: &impl State, request: &Head) -> bool {
+    let is_known = request.terms.steps.iter().all(|steps| !steps.is_incomplete);
+    request.terms.is_call()
+        && matches!(&request.stored, Stored::InProgress(grant) if !grant.begun_before || (is_known && is_later(state, request)))
+}
+
+/// Whether a call has had an earlier attempt, and R92 applies.
+fn is_later(state: &impl State, call: &Head) -> bool {
+    call.grant().is_some_and(|grant| grant.begun_before) && Feature::Replays.is_on(state.globals())
+}
+
+/// Whether a grant invites such steps. After a failure or a divergence they are claimed, so that the store learns what is wrong,
+/// and a person can settle them.
+pub fn are_offered(state: &impl State, request: &Head) -> bool {
+    let (path, progress) = (&request.terms.path, request.terms.progress());
+    are_taken(state, request)
+        && path.diverged.is_empty()
+        && path.waived.is_empty()
+        && progress.is_none_or(|progress| progress.failed_at.is_none())
 }
 
 /// Applies a claim that brings its result. It is answered with the replay of that result, also when it is repeated.
@@ -34,20 +62,40 @@ pub(crate) fn apply(
     outcome: &ProposedOutcome,
     moment: Moment,
 ) -> Result<ClaimAnswer, Refusal> {
-    let (record, now) = (&read.claim.record, moment.at);
+    let (step, now) = (&read.claim.record, moment.at);
     let of = read.options.step_of.ok_or_else(must_be_claimed)?;
-    let request = of.request.within(&record.tenant);
+    let request = of.request.within(&step.tenant);
+    let open_call = |head: &Head| matches!(&head.stored, Stored::InProgress(grant) | Stored::Indeterminate(grant, _) if grant.fence() == of.fence);
     // R51: the function has used the value, even if it is refused below. A result doesn't wait for its reads.
-    if let Some(head) = state.load(&request)
-        && matches!(&head.stored, Stored::InProgress(grant) | Stored::Indeterminate(grant, _) if grant.fence() == of.fence)
-        && head.terms.steps.as_ref().is_some_and(|steps| steps.is_incomplete)
-    {
+    if state.load(&request).is_some_and(|head| open_call(&head) && head.terms.steps.iter().any(|it| it.is_incomplete)) {
         calls::edit(state, &request, now, Function::note_reread);
     }
-    let running = steps::running_request(state, &of, &record.tenant, now)?;
-    if !(are_taken(&running) && call_path::is_read(state, &of, read)) {
-        return Err(must_be_claimed());
+    let answer = record(state, read, &of, outcome, moment);
+    // R91: but it must not rest on a value that an earlier attempt's read has not got, as after a verdict.
+    if answer.is_err()
+        && let Some(call) = state.load(&request).filter(|head| open_call(head))
+        && call.terms.reads().contains(&Name::of(step))
+        && !call.terms.path.unrecorded.contains(&Name::of(step))
+        && read::head(state, step, now).is_none_or(|head| head.outcome().is_none_or(|it| it.fence != of.fence))
+        && is_later(state, &call)
+    {
+        let mut path = call.terms.path.clone();
+        path.unreached.retain(|one| *one != Name::of(step));
+        path.unrecorded.push(Name::of(step));
+        reach::store(state, &request, path, now);
     }
+    answer
+}
+
+fn record(
+    state: &mut impl State,
+    read: &Request<'_>,
+    of: &StepOf,
+    outcome: &ProposedOutcome,
+    moment: Moment,
+) -> Result<ClaimAnswer, Refusal> {
+    let record = &read.claim.record;
+    check(state, read, of, moment.at)?;
     Completion::check_size(&effective(state, record), outcome)?;
     let mut answer = claim::apply(state, read, moment)?;
     if let ClaimAnswer::New { head, .. } = &answer
@@ -57,7 +105,7 @@ pub(crate) fn apply(
         let completion =
             Completion { record, head, grant, outcome, is_refusal, fence: of.fence, moment, is_by_other: false };
         let completed = completion.store(state)?;
-        change(state, record, Some(head), Some(completed), now);
+        change(state, record, Some(head), Some(completed), moment.at);
         answer = claim::apply(state, read, moment)?;
     }
     let has_it = state.load(record).is_some_and(|head| {
@@ -69,8 +117,37 @@ pub(crate) fn apply(
     }
 }
 
+/// R92: applies a claim that brings its wait. It is granted and released, and gets the answer of that release.
+pub(crate) fn wait(state: &mut impl State, read: &Request<'_>, ms: u32, moment: Moment) -> Result<Answer, Refusal> {
+    let (record, now) = (&read.claim.record, moment.at);
+    let of = read.options.step_of.ok_or_else(must_be_claimed)?;
+    steps::running_request(state, &of, &record.tenant, now)?;
+    let answer = check(state, read, &of, now).and_then(|()| {
+        let ClaimAnswer::New { head, .. } = claim::apply(state, read, moment)? else { return Err(must_be_claimed()) };
+        let grant = head.grant().ok_or_else(must_be_claimed)?;
+        let (fence, actor) = (grant.fence(), grant.actor.clone());
+        let release = OwnerCommand { record: record.clone(), fence, action: OwnerAction::Release(None), actor };
+        owner::apply(state, &release, Some(&OwnerOption::Delayed(Delay { ms, is_wait: true }, false)), moment)
+    });
+    if answer.is_err() {
+        // Otherwise the call's own report, which follows, would make it wait for nothing.
+        attempts::note_end(state, &of.request.within(&record.tenant), None, now);
+    }
+    answer
+}
+
+/// Refuses a read that needed a claim. One that is off the path gets no "wait", because its sender can't.
+fn check(state: &impl State, read: &Request<'_>, of: &StepOf, now: Time) -> Result<(), Refusal> {
+    let running = steps::running_request(state, of, &read.claim.record.tenant, now)?;
+    let is_first = running.grant().is_some_and(|grant| !grant.begun_before);
+    let is_taken = are_taken(state, &running)
+        && call_path::is_read(state, of, read)
+        && (is_first || path::check_known(state, &running.terms, read, now).is_ok());
+    if is_taken { Ok(()) } else { Err(must_be_claimed()) }
+}
+
 fn must_be_claimed() -> Refusal {
-    let detail = "a step in `reads` may already have a result; claim it before it runs, and use `reads` only for new \
+    let detail = "a step in `reads` may already have a result; claim it before it runs, and use `reads` only for new or open \
                   `retry` steps under a grant with takes_reads";
     Refusal::new(Code::WrongState, detail)
 }

@@ -43,8 +43,12 @@ struct Driver {
 pub async fn run(attempt: &Rc<Attempt>, sent_at: u64) -> Reply {
     let (grant, writes) = (&attempt.grant, Writes::new(Rc::clone(attempt)));
     let protocol = RefCell::new(Protocol::new(Setup {
-        order: writes.order(),
-        is_first: grant["takes_reads"] == true,
+        order: writes.listed("order"),
+        earlier: writes.listed("begun_steps"),
+        results: writes.listed("results"),
+        open_reads: writes.listed("open_reads"),
+        takes_reads: grant["takes_reads"] == true,
+        takes_reached: grant["takes_reached"] == true,
         has_result: attempt.has_result(),
         settles: true,
         patience_ms: PATIENCE_MS,

@@ -39,11 +39,11 @@ impl Writes {
         Self { attempt, outcome: Cell::new(Outcome::Failed), is_waiting, steps, has_conflict }
     }
 
-    /// The grant's `order`.
-    pub fn order(&self) -> Vec<Step> {
+    /// The steps in one of the grant's lists.
+    pub fn listed(&self, list: &str) -> Vec<Step> {
         let step_of = |id| self.attempt.case.call.borrow().steps.get(&record_in(&json!({"record": id}))?).copied();
-        let ids = self.attempt.grant["order"].as_array().into_iter().flatten();
-        ids.map(|id| step_of(id).expect("R54: the order has only the call's own steps")).collect()
+        let ids = self.attempt.grant[list].as_array().into_iter().flatten().map(|it| it.get("record").unwrap_or(it));
+        ids.map(|id| step_of(id).expect("R54: a grant has only the call's own steps")).collect()
     }
 
     /// Prepares a step's claim. Now and then, faulty code gives another kind to a step that has been sent.
@@ -68,6 +68,11 @@ impl Writes {
     }
 
     pub async fn send(&self, write: &Write<Step>) -> Answer {
+        if let (Subject::Step(id), Verb::Replay) = (write.subject, write.verb) {
+            let place = self.listed("results").iter().position(|step| *step == id).expect("the grant has its result");
+            let outcome = &self.attempt.grant["results"][place]["outcome"];
+            return self.claim_answered(id, json!({"answer": "completed", "outcome": outcome}));
+        }
         let (attempt, (method, body)) = (&self.attempt, self.request(write));
         if attempt.is_dead.get() {
             return Answer::Lost;
@@ -138,6 +143,7 @@ impl Writes {
         let mut owner = step.map_or_else(|| attempt.owner(), Reached::owner);
         let (method, mut body) = match (write.verb, step) {
             (Verb::Claim, _) => ("claim", step.expect("the protocol claims only steps").claim.clone()),
+            (Verb::Replay, _) => unreachable!("a replay sends nothing"),
             (Verb::Begin, _) => ("begin", owner),
             (Verb::Renew, _) => ("renew", owner),
             (Verb::Complete | Verb::CompleteChecked, Some(step)) => ("complete", step.completion(attempt)),
@@ -165,12 +171,21 @@ impl Writes {
         if !write.reads.is_empty() {
             body["reads"] = write.reads.iter().map(|id| read(&steps[id])).collect();
         }
+        if let Some(waiting) = write.reads.last().map(|id| &steps[id]).filter(|read| read.later_ms.is_some()) {
+            for name in ["labels", "replaced_labels"] {
+                body[name] = waiting.claim["step_of"][name].clone();
+            }
+        }
+        if !write.reached.is_empty() {
+            body["reached"] = write.reached.iter().map(|id| steps[id].claim["record"].clone()).collect();
+        }
         (method, body)
     }
 }
 
-fn read(Reached { claim, outcome, .. }: &Reached) -> Value {
-    json!({"record": claim["record"], "fingerprints": claim["fingerprints"], "outcome": encode(*outcome)})
+fn read(Reached { claim, outcome, later_ms, .. }: &Reached) -> Value {
+    let outcome = later_ms.is_none().then(|| encode(*outcome));
+    json!({"record": claim["record"], "fingerprints": claim["fingerprints"], "outcome": outcome, "later_ms": later_ms})
 }
 
 fn word(ending: CallEnding) -> &'static str {

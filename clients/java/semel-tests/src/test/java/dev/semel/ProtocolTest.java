@@ -24,7 +24,7 @@ class ProtocolTest {
     List<DynamicTest> aSharedTraceIsReplayed() throws IOException {
         List<DynamicTest> tests = new ArrayList<>();
         try (Stream<Path> files = Files.list(TRACES)) {
-            for (Path file : files.toList()) {
+            for (Path file : files.filter(one -> !one.getFileName().toString().startsWith("replays")).toList()) {
                 Stream.of(Files.readString(file).split("## ")).skip(1).map(text -> text.strip().lines().toList())
                         .forEach(lines -> tests.add(DynamicTest.dynamicTest(lines.get(0), () -> replay(lines))));
             }
@@ -41,7 +41,7 @@ class ProtocolTest {
         Protocol protocol = grant.contains("is_plain")
                 ? new PlainProtocol(grant.contains("is_staged"), grant.contains("has_result"))
                 : new CallProtocol(new Terms(listed(grant, "order="), links, Set.copyOf(listed(grant, "earlier=")),
-                        grant.contains("may_lack_steps"), grant.contains("is_first"), grant.contains("has_result"),
+                        grant.contains("may_lack_steps"), grant.contains("takes_reads"), grant.contains("has_result"),
                         grant.contains("settles"), 15_000));
         double before = 0;
         for (String line : lines.subList(2, lines.size())) {
