@@ -138,7 +138,10 @@ pub(crate) async fn operations_after(
     let mut operations = Vec::new();
     for _ in 0..SEEKS_MAX {
         let _turn = work::exclusive().await;
-        let next = replica.records.read().scan_heads(tenant, None, after.as_ref(), HEADS_PER_SEEK);
+        let seek = |heads| replica.records.read().scan_heads(tenant, None, after.as_ref(), heads);
+        // The first head usually names its operation, and each further one would be decoded in vain.
+        let next = Some(seek(1)).filter(|next| next.found.iter().any(|(_, head)| head.holders().is_none()));
+        let next = next.unwrap_or_else(|| seek(HEADS_PER_SEEK));
         after = match next.found.first() {
             Some((first, _)) => {
                 let mut heads = next.found.iter().take_while(|(record, _)| record.operation == first.operation);
