@@ -1,5 +1,7 @@
 //! The axum application that `benches/checkout/run` measures.
 
+mod mail;
+
 use std::{env, time::Duration};
 
 use anyhow::{Context, Result};
@@ -131,6 +133,7 @@ async fn main() -> Result<()> {
         let response = shop.route(durable, headers, body).await;
         response.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, format!("{error:#}")))
     };
+    let app = if system == "mail" { mail::router(shop).await? } else { Router::new().route("/checkout", post(route)) };
     let listener = tokio::net::TcpListener::bind(format!("127.0.0.1:{}", variable("PORT")?)).await?;
-    Ok(axum::serve(listener, Router::new().route("/checkout", post(route))).await?)
+    Ok(axum::serve(listener, app).await?)
 }
