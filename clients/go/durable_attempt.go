@@ -24,6 +24,7 @@ type durableAttempt struct {
 	call     *lane
 	function call.Function
 	labels   labelSet
+	results  map[string]*Outcome // from the grant, by step
 
 	// The driver's lock guards the rest.
 	lanes map[string]*lane
@@ -72,13 +73,13 @@ func (f *function) attempt(
 	untrack()
 
 	terms := protocol.Grant{
-		IsFirst: grant.TakesReads, HasResult: grant.Nested, Patience: client.store.Timeout.Milliseconds(), MayLackSteps: grant.MayLackSteps,
+		Order: stepIDs(grant.Order), Earlier: stepIDs(grant.BegunSteps), OpenReads: stepIDs(grant.OpenReads), MayLackSteps: grant.MayLackSteps,
+		TakesReads: grant.TakesReads, TakesReached: grant.TakesReached, HasResult: grant.Nested, Patience: client.store.Timeout.Milliseconds(),
 	}
-	for _, step := range grant.BegunSteps {
-		terms.Earlier = append(terms.Earlier, stepID(step))
-	}
-	for _, step := range grant.Order {
-		terms.Order = append(terms.Order, stepID(step))
+	results := make(map[string]*Outcome, len(grant.Results))
+	for _, step := range grant.Results {
+		id := stepID(step.Record)
+		terms.Results, results[id] = append(terms.Results, id), step.Outcome
 	}
 	for _, step := range slices.Concat(grant.Order, grant.EarlierSteps) {
 		if step.Operation == linkOperation {
@@ -86,7 +87,7 @@ func (f *function) attempt(
 		}
 	}
 	l := &lane{id: protocol.Call, claim: request, grant: grant, owner: own, actions: make(chan protocol.Action, 1)}
-	a := &durableAttempt{client: client, stop: stop, call: l, lanes: map[string]*lane{l.id: l}}
+	a := &durableAttempt{client: client, stop: stop, call: l, results: results, lanes: map[string]*lane{l.id: l}}
 	a.driver = client.store.NewDriver(stop, a, terms, clock)
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

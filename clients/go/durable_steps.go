@@ -55,6 +55,13 @@ func placeOf(ctx context.Context) place {
 
 func stepID(id RecordID) string { return id.Operation + " " + id.Key }
 
+func stepIDs(records []RecordID) (ids []string) {
+	for _, record := range records {
+		ids = append(ids, stepID(record))
+	}
+	return ids
+}
+
 // Client and Commit are for package receipt.
 func (a *durableAttempt) Client() *Client { return a.client }
 

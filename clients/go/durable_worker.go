@@ -350,7 +350,7 @@ func (w *worker) release(name any) {
 // supports lists what this client can do for a call, so that the store gives it none that needs more.
 func (c *Client) supports() []string {
 	if c.settings.callContext != nil {
-		return []string{"calls", "later", "context"}
+		return []string{"calls", "later", "replays", "context"}
 	}
-	return []string{"calls", "later"}
+	return []string{"calls", "later", "replays"}
 }

@@ -35,10 +35,12 @@ func answerToCall(err error) protocol.Answer {
 func (a *durableAttempt) prepare(l *lane, write protocol.Action) (send func()) {
 	own, timeout := l.owner, a.client.store.Timeout
 	switch write.What {
+	case "replay":
+		return func() { a.replay(l) }
 	case "claim":
 		request, stepOf := l.claim, *l.claim.StepOf
 		request.StepOf, stepOf.Labels, stepOf.ReplacedLabels = &stepOf, a.labels.unsent(), a.labels.unsentReplaced()
-		request.After, request.Reads = a.carried(write)
+		request.carried = a.carried(write)
 		return func() { a.claim(own.Ctx, l, request) }
 	case "renew":
 		return func() {
@@ -80,18 +82,26 @@ func (a *durableAttempt) prepare(l *lane, write protocol.Action) (send func()) {
 	}
 }
 
-func (a *durableAttempt) carried(write protocol.Action) (after *ownerRequest, reads []*stepRead) {
+func (a *durableAttempt) carried(write protocol.Action) (c carried) {
 	if l := a.lanes[write.After]; l != nil {
 		outcome := l.outcome
 		request := l.owner.withOutcome(l.owner.request(), &outcome)
-		after = &request
+		c.After = &request
 	}
 	for _, id := range write.Reads {
 		l := a.lanes[id]
-		outcome := l.outcome
-		reads = append(reads, &stepRead{l.claim.Record, l.claim.Fingerprints, &outcome})
+		read := &stepRead{Record: l.claim.Record, Fingerprints: l.claim.Fingerprints}
+		if l.later != nil {
+			read.LaterMS = new(delayMillis(l.later.RetryAfter))
+		} else {
+			read.Outcome = new(l.outcome)
+		}
+		c.Reads = append(c.Reads, read)
 	}
-	return after, reads
+	for _, id := range write.Reached {
+		c.Reached = append(c.Reached, a.lanes[id].claim.Record)
+	}
+	return c
 }
 
 // Report builds a complete, a release or a suspend. It needs the lock.
@@ -101,7 +111,7 @@ func (a *durableAttempt) Report(write protocol.Action) *attempt.Report {
 	if write.What == "complete" {
 		request := l.owner.request()
 		request.Checked = isChecked
-		if request.After, request.Reads = a.carried(write); l == a.call {
+		if request.carried = a.carried(write); l == a.call {
 			request.Labels, request.ReplacedLabels = a.labels.all(), a.labels.unsentReplaced()
 		}
 		return l.owner.completion(l.outcome, request)
@@ -120,7 +130,7 @@ func (a *durableAttempt) Report(write protocol.Action) *attempt.Report {
 	request.Checked, request.NeedsPerson, request.Fenced = isChecked, needsPerson, l.isFenced && write.What == "release"
 	if hint := (noEffect{}); l == a.call {
 		request.Ending, request.Labels, request.ReplacedLabels = write.Ending, a.labels.unsent(), a.labels.unsentReplaced()
-		if write.Ending == "" && a.hasBareCall {
+		if request.carried = a.carried(write); write.Ending == "" && a.hasBareCall {
 			request.Ending = "keep"
 		} else if write.Ending == "wait" {
 			request.WaitData = a.waitData()
@@ -129,8 +139,7 @@ func (a *durableAttempt) Report(write protocol.Action) *attempt.Report {
 			request.RetryAfterMS = a.unreportedPause()
 		}
 	} else if l.later != nil {
-		delay := delayMillis(l.later.RetryAfter)
-		request.LaterMS = &delay
+		request.LaterMS = new(delayMillis(l.later.RetryAfter))
 	} else if errors.As(l.err, &hint) {
 		request.RetryAfterMS = delayMillis(hint.retryAfter)
 	}
@@ -157,6 +166,27 @@ func (a *durableAttempt) waitData() (data string) {
 	return data
 }
 
+// replay answers for the store, with the result that the grant has brought.
+func (a *durableAttempt) replay(l *lane) {
+	outcome, _ := (&claimAnswer{Answer: "completed", Outcome: a.results[l.id]}).stored(claimRequest{}) // This answer is no error.
+	a.driver.Tell(func() {
+		l.noteStored(outcome)
+		a.driver.Protocol.Answered(l.id, storedAnswer(outcome), 0)
+	})
+}
+
+func storedAnswer(outcome Outcome) protocol.Answer {
+	if outcome.isRefusal() {
+		return protocol.StoredRefusal
+	}
+	return protocol.StoredResult
+}
+
+// noteStored needs the lock.
+func (l *lane) noteStored(outcome Outcome) {
+	l.outcome, l.err, l.later, l.event = outcome, nil, nil, cmp.Or(l.event, "replayed")
+}
+
 func (a *durableAttempt) claim(ctx context.Context, l *lane, request claimRequest) {
 	var outcome Outcome
 	var answer *claimAnswer
@@ -173,7 +203,7 @@ func (a *durableAttempt) claim(ctx context.Context, l *lane, request claimReques
 		}
 	}
 	isAtFault := request.After == nil || isTemporary(err) // Otherwise each part is sent again alone.
-	request.After, request.Reads = nil, nil
+	request.carried = carried{}
 	result, duration := answerToCall(err), uint32(0)
 	switch failure := details(err); {
 	case failure.MayHaveApplied && failure.Code != CodeClusterChanged && isAtFault:
@@ -190,10 +220,8 @@ func (a *durableAttempt) claim(ctx context.Context, l *lane, request claimReques
 			result = protocol.Held
 		case err != nil:
 			result = protocol.Refused
-		case outcome.isRefusal():
-			result = protocol.StoredRefusal
 		default:
-			result = protocol.StoredResult
+			result = storedAnswer(outcome)
 		}
 		isAtFault = true
 	}
@@ -204,7 +232,7 @@ func (a *durableAttempt) claim(ctx context.Context, l *lane, request claimReques
 				l.err = nil
 			}
 		case err == nil:
-			l.outcome, l.err, l.later, l.event = outcome, nil, nil, cmp.Or(l.event, "replayed")
+			l.noteStored(outcome)
 		case isAtFault:
 			l.err = err
 		}

@@ -52,8 +52,7 @@ type claimRequest struct {
 	ItemOf       *stepOf                   `json:"item_of,omitempty"`
 	Durable      bool                      `json:"durable,omitempty"`
 	Resumes      bool                      `json:"resumes,omitempty"`
-	After        *ownerRequest             `json:"after,omitempty"`
-	Reads        []*stepRead               `json:"reads,omitempty"`
+	carried
 
 	Supports       []string `json:"supports,omitempty"`
 	Keep           bool     `json:"keep,omitempty"`
@@ -127,11 +126,25 @@ type checkTerms struct {
 	MaySend     bool        `json:"may_send"`
 }
 
-// A stepRead is the result of a retry step that has run without a claim.
+// carried is what a write tells the store about the steps before it.
+type carried struct {
+	After   *ownerRequest `json:"after,omitempty"`
+	Reads   []*stepRead   `json:"reads,omitempty"`
+	Reached []RecordID    `json:"reached,omitempty"`
+}
+
+// A stepReplay is a finished step in the grant of its call.
+type stepReplay struct {
+	Record  RecordID `json:"record"`
+	Outcome *Outcome `json:"outcome"`
+}
+
+// A stepRead is the result or the wait of a retry step that has run without a claim.
 type stepRead struct {
 	Record       RecordID                  `json:"record"`
 	Fingerprints []fingerprint.Fingerprint `json:"fingerprints"`
-	Outcome      *Outcome                  `json:"outcome"`
+	Outcome      *Outcome                  `json:"outcome,omitempty"`
+	LaterMS      *int64                    `json:"later_ms,omitempty"`
 }
 
 type claimAnswer struct {
@@ -155,7 +168,11 @@ type claimAnswer struct {
 	Proof         string      `json:"proof"`
 	EarlierSteps  []RecordID  `json:"earlier_steps"`
 	Step          RecordID    `json:"step"`
-	TakesReads    bool        `json:"takes_reads"`
+
+	TakesReads   bool         `json:"takes_reads"`
+	TakesReached bool         `json:"takes_reached"`
+	Results      []stepReplay `json:"results"`
+	OpenReads    []RecordID   `json:"open_reads"`
 
 	FeatureLevel int         `json:"feature_level"`
 	Order        []RecordID  `json:"order"`
@@ -244,8 +261,7 @@ type ownerRequest struct {
 	Ended    bool              `json:"ended,omitempty"`
 	Fenced   bool              `json:"fenced,omitempty"`
 	Labels   map[string]string `json:"labels,omitempty"`
-	After    *ownerRequest     `json:"after,omitempty"`
-	Reads    []*stepRead       `json:"reads,omitempty"`
+	carried
 	*grantProof
 
 	ReplacedLabels []label `json:"replaced_labels,omitempty"`

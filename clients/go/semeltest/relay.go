@@ -166,6 +166,10 @@ func (r *relay) setTenant(c storeCall) {
 		body, _ := read.(object)
 		r.setTenant(storeCall{body: body})
 	}
+	reached, _ := c.body["reached"].([]any)
+	for _, record := range reached {
+		r.setTenant(storeCall{body: object{"record": record}})
+	}
 	holder, ok := c.body["record"].(object)
 	if c.verb == "list" || c.verb == "due" || c.verb == "wake" && !ok || strings.HasPrefix(c.verb, "policy/") {
 		holder = c.body

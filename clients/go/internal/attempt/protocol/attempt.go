@@ -46,6 +46,7 @@ type Attempt struct {
 	heldUntil Millis
 	mustFlush bool
 	reads     []string
+	reached   []string
 
 	given Ending // what the function has just been given, until its tasks have reacted
 	end   Ending // how the function has ended
@@ -71,6 +72,9 @@ type sentWrite struct {
 
 // New returns an attempt that waits for [Attempt.Start].
 func New(grant Grant) *Attempt {
+	if !grant.TakesReached {
+		grant.Results, grant.OpenReads = nil, nil
+	}
 	a := &Attempt{
 		WakeAt: Never, grant: grant, call: newStep(Call, Retry, false, false), order: slices.Clone(grant.Order), heldUntil: Never,
 		begun: map[string]bool{}, recorded: map[string]bool{}, links: map[string]bool{}, writes: map[string]sentWrite{},
@@ -161,6 +165,11 @@ func (a *Attempt) Begin(id string, kind Kind, isOptional bool, from Place) (why 
 	a.expected = ""
 	a.isParallel = a.isParallel || !from.IsEnclosed && (from.IsBeside || len(a.steps) > 0)
 	a.hasLeftSteps = a.hasLeftSteps || a.end != ""
+	for _, other := range a.steps {
+		if other.state == waiting && other.length == 0 {
+			other.state = queued // It is no longer the attempt's last step.
+		}
+	}
 	s := newStep(id, kind, isOptional, from.IsEnclosed)
 	a.begun[id], a.steps, a.movedAt = true, append(a.steps, s), a.now
 	if kind == Link {
@@ -168,12 +177,32 @@ func (a *Attempt) Begin(id string, kind Kind, isOptional bool, from Place) (why 
 	}
 	if a.hasLostRace(s) {
 		s.state, s.retryAt = blocked, a.now+parallelOrderWait
-	} else if s.isRead && a.grant.IsFirst && len(a.reads) < maxReads {
-		if a.now < a.call.lastStartAt && a.Failure == "" && !a.isHandingOver {
-			a.run(s)
+	} else if s.isRead && a.needsNoClaim(id) && a.now < a.call.lastStartAt && a.Failure == "" && !a.isHandingOver {
+		if slices.Contains(a.grant.OpenReads, id) {
+			a.reached = append(a.reached, id)
 		}
+		a.run(s)
 	}
 	return ""
+}
+
+// needsNoClaim reports whether a read may run at once. A new one is claimed while the store would find it off the path.
+func (a *Attempt) needsNoClaim(id string) bool {
+	return a.grant.TakesReads && len(a.reads) < maxReads && (slices.Contains(a.grant.OpenReads, id) || a.isNew(id) && a.hasCaughtUp())
+}
+
+func (a *Attempt) isNew(id string) bool {
+	return !a.recorded[id] && !slices.Contains(a.grant.Earlier, id)
+}
+
+// hasCaughtUp reports whether this attempt has begun every step that an earlier one has.
+func (a *Attempt) hasCaughtUp() bool {
+	return !slices.ContainsFunc(a.grant.Earlier, func(id string) bool { return !a.begun[id] })
+}
+
+// carriesResults reports whether a step's result may wait for the next write.
+func (a *Attempt) carriesResults() bool {
+	return (a.grant.TakesReads || a.grant.TakesReached) && !a.grant.HasResult
 }
 
 // Added replies whether the call takes a step that a deploy has added. It returns why the question is rejected, or "".
@@ -196,7 +225,7 @@ func (a *Attempt) Added(id string, isInMap bool) (why string) {
 		a.expected = id
 	case a.grant.MayLackSteps && !a.grant.HasResult:
 		return a.reject(id, "restored")
-	case a.grant.HasResult, slices.ContainsFunc(a.grant.Earlier, func(earlier string) bool { return !a.begun[earlier] }):
+	case a.grant.HasResult, !a.hasCaughtUp():
 		reply = "no"
 	default:
 		a.expected = id
@@ -217,9 +246,8 @@ func (a *Attempt) reject(id, why string) string {
 // proves nothing about a restore.
 func (a *Attempt) Ended(id string, ending Ending, canWait bool) {
 	s := a.find(id)
-	if s.ending, s.state, a.movedAt = ending, queued, a.now; s.length > 0 {
-		s.state = ended
-	}
+	s.ending, a.movedAt = ending, a.now
+	s.awaitReport()
 	switch {
 	case ending == NoEffect, ending == Error:
 		if !s.isOptional {
@@ -231,7 +259,7 @@ func (a *Attempt) Ended(id string, ending Ending, canWait bool) {
 		a.fail(CauseHandOver, id)
 	case ending == Paused:
 		a.fail(CauseLease, id)
-	case ending == NeedsPerson, !canWait || !a.grant.IsFirst || len(a.steps) > 1 || a.Failure != "":
+	case ending == NeedsPerson, !canWait || !a.carriesResults() || len(a.steps) > 1 || a.Failure != "":
 	case s.length == 0 && len(a.reads) < maxReads:
 		a.reads = append(slices.Clip(a.reads), id)
 		a.makeReady(s)
@@ -271,7 +299,7 @@ func (a *Attempt) Abandoned(id string) bool {
 		return false
 	}
 	if s.ending, a.movedAt = Refusal, a.now; s.state == waiting {
-		s.state = ended
+		s.awaitReport()
 	}
 	return true
 }
@@ -293,6 +321,11 @@ func (a *Attempt) Answered(id string, answer Answer, duration Millis) {
 	if answer != InProgress {
 		a.movedAt = a.now
 	}
+	if write.What == "replay" {
+		a.reached = append(a.reached, id)
+	} else if answer != Lost && answer != Refused {
+		a.reached = a.reached[min(len(write.Reached), len(a.reached)):]
+	}
 	if write.After != "" && answer == Refused {
 		a.mustFlush = true // Either part may be at fault, so each goes alone.
 		return
@@ -313,7 +346,7 @@ func (a *Attempt) Answered(id string, answer Answer, duration Millis) {
 		a.plainAnswered(write.Action, answer)
 	case id == Call:
 		a.callAnswered(write.Action, answer)
-	case isClaim:
+	case isClaim, write.What == "replay":
 		a.claimAnswered(s, write.Action, answer, duration)
 	default:
 		a.reportAnswered(s, write.Action, answer)
@@ -333,8 +366,10 @@ func (a *Attempt) Cancelled(id string) {
 	case reacts && s.isRead:
 		if s.state == running && s.length > 0 {
 			a.run(s) // The store wants a result for each step that it has granted.
-		} else if a.grant.IsFirst && (s.state == running || s.state == queued) || s.state == blocked && a.hasLostRace(s) {
+		} else if a.grant.TakesReads && a.isNew(id) && (s.state == running || s.state == queued) || s.state == blocked && a.hasLostRace(s) {
 			a.drop(s, Nothing)
+		} else if s.state == running {
+			s.state = queued // An earlier attempt has been granted it.
 		} else {
 			a.Abandoned(id)
 		}

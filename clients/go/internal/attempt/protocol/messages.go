@@ -109,11 +109,14 @@ const (
 type Action struct {
 	Do   Do
 	Step string
-	// What is the verb of a write, the [Ending] that is given, a reply, or why a step is rejected.
+	// What is the verb of a write, the [Ending] that is given, a reply, or why a step is rejected. The driver answers the
+	// write "replay" itself, with the result from the grant.
 	What string
 	// After and Reads are the steps whose results a write carries.
 	After string
 	Reads []string
+	// Reached are the steps that a write reports as reached without a claim.
+	Reached []string
 	// Ending says how the call's attempt ends, or is "checked" or "needs_person" in a step's report.
 	Ending string
 }
@@ -125,8 +128,10 @@ type Grant struct {
 	// Earlier lists the steps that earlier attempts have begun. If it MayLackSteps, a restore may have lost some.
 	Earlier      []string
 	MayLackSteps bool
-	// IsFirst is the grant's takes_reads.
-	IsFirst bool
+	// Results lists the steps whose results it has brought, and OpenReads the earlier reads that need no claim.
+	Results, OpenReads []string
+	// TakesReads lets reads run without a claim. Results and OpenReads count only with TakesReached.
+	TakesReads, TakesReached bool
 	// HasResult means that the attempt does not own the key: only optional steps are left, or a proxy reports for it.
 	HasResult bool
 	// IsPlain means that it has no steps. If it IsStaged, it sends begin before its first effect.

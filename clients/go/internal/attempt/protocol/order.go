@@ -12,9 +12,13 @@ func (a *Attempt) giveNext() bool {
 	var firstDone, firstDeclined, first *step
 	var waits []*step
 	for _, s := range a.steps {
-		if a.Failure != "" && s.state == waiting {
+		switch {
+		case a.Failure == "":
+		case s.state == waiting && s.length > 0:
 			s.state = ended
-		} else if a.Failure != "" && (s.state == queued || s.state == blocked) {
+		case s.state == waiting:
+			s.state, a.reads = failed, append(slices.Clip(a.reads), s.id)
+		case s.state == queued, s.state == blocked:
 			s.state = failed
 		}
 		switch s.state {
@@ -98,6 +102,9 @@ func (a *Attempt) postpone(s *step) {
 		a.Abandoned(s.id)
 	case s.length > 0 && !s.isOptional:
 		s.state = waiting
+	case s.isRead && a.grant.TakesReached && len(a.steps) == 1 && len(a.reads) < maxReads:
+		s.state = waiting // Its wait travels with the call's, unless another step begins.
+		a.settle()
 	}
 }
 

@@ -40,6 +40,13 @@ func newStep(id string, kind Kind, isOptional, isEnclosed bool) *step {
 	}
 }
 
+// awaitReport is for a step that has ended. One that has run without a claim needs that first.
+func (s *step) awaitReport() {
+	if s.state = queued; s.length > 0 {
+		s.state = ended
+	}
+}
+
 func (s *step) report() Action {
 	write := Action{Do: Send, Step: s.id, What: "release"}
 	switch s.ending {

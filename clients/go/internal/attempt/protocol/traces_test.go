@@ -11,7 +11,6 @@ import (
 
 func TestSharedTracesAreReplayed(t *testing.T) {
 	files, _ := filepath.Glob("../../../../../conformance/traces/*.txt")
-	files = slices.DeleteFunc(files, func(file string) bool { return strings.HasPrefix(filepath.Base(file), "replays") })
 	if len(files) == 0 {
 		t.Fatal("found no traces")
 	}
@@ -29,15 +28,13 @@ func TestSharedTracesAreReplayed(t *testing.T) {
 
 func replay(t *testing.T, words, lines []string) {
 	has := func(word string) bool { return slices.Contains(words, word) }
-	grant := Grant{IsFirst: has("takes_reads"), HasResult: has("has_result"), Settles: has("settles"), Patience: 15_000}
+	grant := Grant{HasResult: has("has_result"), Settles: has("settles"), Patience: 15_000}
 	grant.IsPlain, grant.IsStaged = has("is_plain"), has("is_staged")
-	grant.MayLackSteps = has("may_lack_steps")
+	grant.MayLackSteps, grant.TakesReads, grant.TakesReached = has("may_lack_steps"), has("takes_reads"), has("takes_reached")
+	lists := map[string]*[]string{"order": &grant.Order, "earlier": &grant.Earlier, "results": &grant.Results, "open_reads": &grant.OpenReads}
 	for _, word := range words {
-		if order, ok := strings.CutPrefix(word, "order="); ok && order != "" {
-			grant.Order = strings.Split(order, ",")
-		}
-		if earlier, ok := strings.CutPrefix(word, "earlier="); ok && earlier != "" {
-			grant.Earlier = strings.Split(earlier, ",")
+		if name, steps, _ := strings.Cut(word, "="); lists[name] != nil && steps != "" {
+			*lists[name] = strings.Split(steps, ",")
 		}
 		links, _ := strconv.Atoi(strings.TrimPrefix(word, "links="))
 		for i := range links {
@@ -89,5 +86,6 @@ func replay(t *testing.T, words, lines []string) {
 
 func textOf(a Action) string {
 	words := []string{string(a.Do), a.Step, a.What, "after=" + a.After, "reads=" + strings.Join(a.Reads, ","), "ending=" + a.Ending}
+	words = append(words, "reached="+strings.Join(a.Reached, ","))
 	return strings.Join(slices.DeleteFunc(words, func(word string) bool { return word == "" || strings.HasSuffix(word, "=") }), " ")
 }

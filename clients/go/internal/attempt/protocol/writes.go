@@ -32,17 +32,44 @@ func (a *Attempt) writeNext() bool {
 	if next == nil {
 		return a.end != "" && a.call.state == running && a.close()
 	}
-	if a.held != "" || len(a.reads) > 0 {
+	if a.replay(next) {
+		return true
+	}
+	if a.held != "" || len(a.reads) > 0 || len(a.reached) > 0 {
 		next = next[:1]
 	}
-	hasReplays := slices.ContainsFunc(next, func(s *step) bool { return a.recorded[s.id] })
+	hasRecorded := slices.ContainsFunc(next, func(s *step) bool { return a.recorded[s.id] })
 	for _, s := range next {
-		if a.recorded[s.id] == hasReplays {
+		if a.recorded[s.id] == hasRecorded {
 			s.state, s.isOvertaken = claiming, false
-			a.send(Action{Step: s.id, What: "claim", After: a.held, Reads: a.reads})
+			a.send(a.carrying(s.id, "claim"))
 		}
 	}
 	return true
+}
+
+// replay asks the driver for the results that the grant has of these steps, and reports whether it has any.
+func (a *Attempt) replay(steps []*step) (hasAny bool) {
+	for _, s := range steps {
+		if slices.Contains(a.grant.Results, s.id) {
+			s.state, hasAny = claiming, true
+			a.send(Action{Step: s.id, What: "replay"})
+		}
+	}
+	return hasAny
+}
+
+// carrying returns a write with all that the store has yet to learn of the steps before it.
+func (a *Attempt) carrying(id, verb string) Action {
+	return Action{Step: id, What: verb, After: a.held, Reads: a.reads, Reached: a.reached}
+}
+
+func (a *Attempt) suspend(ending string) {
+	write := a.carrying(Call, "suspend")
+	if write.Ending = ending; ending != "wait" || !a.grant.TakesReached {
+		write.Reads = nil
+	}
+	a.send(write)
 }
 
 func (a *Attempt) close() bool {
@@ -60,13 +87,13 @@ func (a *Attempt) close() bool {
 	case a.grant.HasResult:
 		a.finish(Result)
 	case a.Failure == "":
-		a.send(Action{Step: Call, What: "complete", After: a.held, Reads: a.reads})
-	case a.held != "":
+		a.send(a.carrying(Call, "complete"))
+	case a.held != "" && !a.grant.TakesReached:
 		a.mustFlush = true
 	case callEndings[a.Failure] == "" && a.end == Code, a.isInvalid, a.Failure == CauseSkipped:
-		a.send(Action{Step: Call, What: "suspend", Ending: "hold"})
+		a.suspend("hold")
 	default:
-		a.send(Action{Step: Call, What: "suspend", Ending: callEndings[a.Failure]})
+		a.suspend(callEndings[a.Failure])
 	}
 	return true
 }
