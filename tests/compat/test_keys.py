@@ -19,6 +19,7 @@ from key_cases import HASHED_IDS, UNREPORTED, with_new_key
 from kit import ROOT, Sandbox, start_dev
 from names import Store, claim_lines, derived, name_of, names_in
 from recordings import LAST, RECORDINGS, Nodes, describe, stem_of, stored_records
+from taps import HttpTap
 
 NEW = "new"
 # For scripts/test: programs that need no build and no database, the releases whose keys they get, and one in how many.
@@ -148,6 +149,15 @@ def reserving_the_name_without_a_principal(claims):
         claim["formerly"] = formerly
 
 
+def without_digests_of_0_2_0(claims):
+    """An SDK's middleware sends them only in a second claim. The retries of that release's keys check them."""
+    claims = copy.deepcopy(claims)
+    for claim in claims:
+        for former in filter(is_of_0_2_0, claim.get("formerly") or ()):
+            former["fingerprints"] = [one for one in former["fingerprints"] if one in claim["fingerprints"]]
+    return claims
+
+
 def comparable(records, claims):
     """A claim always takes its own name, so it makes no difference whether a former entry for it says `reserve`."""
     claims = copy.deepcopy(claims)
@@ -189,6 +199,9 @@ def new_key_failures(programs, name, node, one_in):
             old_records, old_claims = without_reserving_0_2_0(entry, case)
             if "path" in case["request"]:
                 reserving_the_name_without_a_principal(old_claims)
+                if isinstance(programs.tap, HttpTap):
+                    old_claims = without_digests_of_0_2_0(old_claims)
+                    claims[1:] = without_digests_of_0_2_0(claims[1:])
             then, now = comparable(old_records, old_claims), comparable(records, claims)
             only_then, only_now = ([one for one in a if one not in b] for a, b in ((then, now), (now, then)))
             if only_then or only_now:

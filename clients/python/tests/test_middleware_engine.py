@@ -152,6 +152,36 @@ class Engine(ClientTest):
         self.serve(must_not_run, operation="new", formerly=["old"])
         self.assertEqual(self.post().headers["idempotent-replayed"], "true")
 
+    def test_the_fingerprint_of_release_0_2_0_waits_until_a_record_may_need_it(self):
+        def post(key, data=b"{}"):
+            with mock.patch.object(self.client.records, "claim", wraps=self.client.records.claim) as claim:
+                status = self.post(data, **{"idempotency-key": key}).status_code
+            old = [
+                [one for one in call.kwargs["formerly"] if one["operation"] == "POST /"] for call in claim.mock_calls
+            ]
+            return status, [[one["scheme"] for one in former["fingerprints"]] for [former] in old]
+
+        results = []
+        self.client = semel.Client(
+            self.node.endpoint, on_event=lambda event: results.append((event.kind, event.result))
+        )
+        self.addCleanup(self.client.close)
+        self.serve(operation=self.operation, principal=lambda _: "ann")
+        new, old, cancelled = (uuid.uuid4().hex for _ in range(3))
+        for key in (old, cancelled):
+            operation, principal, _ = Request("POST", "/", "", b"", {}).name(b"ann", key)
+            options = {"principal": principal, "fingerprint": fingerprint(b"{}", "application/json"), "begun": True}
+            self.client.claim(operation, key, **options).claim.complete(201)
+        self.assertEqual(
+            self.client.cancel(self.operation, cancelled, principal="ann", formerly=[self.operation]).state, "cancelled"
+        )
+
+        with mock.patch.object(Request, "fingerprint", must_not_run):
+            self.assertEqual([post(new), post(new)], [(200, [[]])] * 2)
+        results.clear()
+        self.assertEqual([post(old), post(cancelled), post(old, b"[]")], [(201, [[], [1]])] * 2 + [(422, [[], [1]])])
+        self.assertEqual([result for kind, result in results if kind == "run"], ["replayed", "replayed", "conflict"])
+
     def test_a_nested_handler_gets_the_outer_claim_and_reports_nothing(self):
         def app(environ, start_response):
             claim = environ["semel.claim"]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 import uuid
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any
 
 from .._stored.fingerprints import before_added_fields
@@ -51,11 +51,13 @@ async def claim_key(
     wait_s: float = 0.0,
     begun: bool = False,
     _follows_answer: bool = False,
+    _in_full: Callable[[], Awaitable[Sequence[Mapping[str, Any]]]] | None = None,
     **options: Any,
 ) -> tuple[Answer, Answer, Clock]:
     """Claims a key for an attempt without steps. Returns the record's full id, the answer and the attempt's clock.
 
     With `_follows_answer`, the store may grant a record that has reserved this name.
+    `_in_full` gives the identities with the fingerprints that they lack, if the answer may depend on those.
     """
     check_recovery(options, allow_receipt=True)
     named = client.named(record)
@@ -71,6 +73,10 @@ async def claim_key(
         if answer.get("answer") == "conflict" and (former := before_added_fields(fingerprints)):
             # Only now, so that other claims don't pay for the lookup.
             options["formerly"] = [*identities, *with_former_request(named, renamed, prints(former))]
+            answer = await resolved(records.claim(named, **options))
+        elif _in_full and answer.get("answer") in ("conflict", "expired"):
+            # A cancellation answers `expired` for a record that doesn't match.
+            options["formerly"] = [*await _in_full(), *renamed]
             answer = await resolved(records.claim(named, **options))
     except TypeError, ValueError:  # Bad arguments: nothing was sent.
         raise

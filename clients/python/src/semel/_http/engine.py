@@ -26,6 +26,7 @@ from .._transport.telemetry import continuing
 from .._values import rules
 from ..claim import Claim
 from ..errors import ConfigurationError, Expired, Refused, SemelError
+from ..fingerprint import Fingerprint
 from ..outcome import Outcome
 from ..records import Answer, Commands, given, prints, record_id
 from .contract import answers, callers, claims, keys, message, paths, problems, redirects
@@ -260,14 +261,17 @@ class Engine:
         settings, old = self.settings, incoming.decoded
         if settings.upgrade == "done":
             return []
-        named = old.credential_names() if binds_credentials(settings, scope) else ()
-        names = {*settings.fingerprint_headers, *named} - set(settings.key_headers)
-        fingerprint = old.fingerprint(body, names, settings.fingerprint_without, settings.body_bytes_max)
-        return [Stored(Name(*old.name(principal_text(scope.principal), key)), [fingerprint])]
+
+        def fingerprint() -> Fingerprint:
+            named = old.credential_names() if binds_credentials(settings, scope) else ()
+            names = {*settings.fingerprint_headers, *named} - set(settings.key_headers)
+            return old.fingerprint(body, names, settings.fingerprint_without, settings.body_bytes_max)
+
+        return [Stored(Name(*old.name(principal_text(scope.principal), key)), deferred=fingerprint)]
 
     async def _claim_or_follow(self, incoming: Incoming, identified: Identified) -> Owner | problems.Answer:
         """Claims the key. After a conflict, looks whether the client has only followed a redirect."""
-        settings, request, (key, scope, identities, kept, body) = self.settings, incoming.sent, identified
+        settings, request, (key, scope, identities, _, body) = self.settings, incoming.sent, identified
 
         async def claim_at(path: bytes) -> Owner | problems.Answer:
             moved = request._replace(path=path)
@@ -276,9 +280,9 @@ class Engine:
                 body,
                 lambda read: callers.bind(settings, moved, scope, identify(settings, moved, read, key, scope)),
             )
-            return await self._claim(incoming, moved, found, kept)
+            return await self._claim(incoming, moved, found, identified)
 
-        answer = await self._claim(incoming, request, identities, kept)
+        answer = await self._claim(incoming, request, identities, identified)
         for _ in range(rules.LIMIT_REDIRECTS):
             if not _is_conflict(answer):
                 break
@@ -299,18 +303,27 @@ class Engine:
         return answer
 
     async def _claim(
-        self, incoming: Incoming, request: message.Request, identities: list[Identity], kept: str | None
+        self, incoming: Incoming, request: message.Request, identities: list[Identity], identified: Identified
     ) -> Owner | problems.Answer:
         for identity in identities:
-            if not _is_conflict(answer := await self._claim_as(incoming, request, identity, kept)):
+            if not _is_conflict(answer := await self._claim_as(incoming, request, identity, identified)):
                 break
         return answer
 
     async def _claim_as(
-        self, incoming: Incoming, request: message.Request, identity: Identity, kept: str | None
+        self, incoming: Incoming, request: message.Request, identity: Identity, identified: Identified
     ) -> Owner | problems.Answer:
         settings, client, name = self.settings, self.client.blocking, identity.name
         within = incoming.enclosing._attempt_id if incoming.enclosing else claims.within(request)
+
+        async def in_full() -> list[Answer]:
+            def formerly(_: Body) -> list[Former]:
+                return [
+                    one._replace(fingerprints=[one.deferred()]) if one.deferred else one for one in identity.formerly
+                ]
+
+            return [_to_wire(one, client.principal) for one in await self._parse(request, identified.body, formerly)]
+
         record, answer, clock = await claim_key(
             client,
             self._records,
@@ -319,6 +332,7 @@ class Engine:
             [_to_wire(former, client.principal) for former in identity.formerly],
             begun=True,
             _follows_answer=True,
+            _in_full=in_full if any(former.deferred for former in identity.formerly) else None,
             _is_hashed=settings.hash_principal and bool(name.principal),
             within=within,
             created_at=claims.created_at(request),
@@ -330,7 +344,7 @@ class Engine:
             on_failure=settings.on_failure,
             resend_for_s=settings.resend_for_s,
             service=settings.service,
-            kept_request=kept,
+            kept_request=identified.kept,
         )
         if answer.get("answer") != "new":
             return _from_wire(answer)

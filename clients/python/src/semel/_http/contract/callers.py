@@ -30,7 +30,9 @@ def bind(settings: Settings, request: Request, resolved: Resolved, identity: Ide
     name, older = identity.name, [identity.fingerprint]
     # Records and instances of earlier releases know only scheme 2.
     formerly = [Former(name, older, keep_fingerprints=True, optional=True)]
-    formerly += [former._replace(fingerprints=former.fingerprints or older) for former in identity.formerly]
+    formerly += [
+        one if one.fingerprints or one.deferred else one._replace(fingerprints=older) for one in identity.formerly
+    ]
     if not principal:
         # Releases up to 0.6.0 let a guest and a user meet under these two names, where each reserves its own.
         suffix = digest(b"g", values(name.key.encode(), identity.content.digest)).hex()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from ..._values import rules
@@ -39,7 +39,8 @@ class Stored(NamedTuple):
     """What the middleware of release 0.2.0 claimed for this request."""
 
     name: Name
-    fingerprints: Sequence[Fingerprint]
+    fingerprints: Sequence[Fingerprint] = ()
+    deferred: Callable[[], Fingerprint] | None = None
 
 
 class Former(NamedTuple):
@@ -50,6 +51,8 @@ class Former(NamedTuple):
     shared: bool = False
     optional: bool = False
     window_s: int | None = None
+    #: Gives its fingerprint, which takes a pass over the body. A key's first claim goes without it.
+    deferred: Callable[[], Fingerprint] | None = None
 
 
 class Identity(NamedTuple):
@@ -113,7 +116,7 @@ def identify(
 
 def looked_up(stored: Stored) -> Former:
     """Finds a record of release 0.2.0. The name is never reserved, and its fingerprints are never stored."""
-    return Former(stored.name, stored.fingerprints, reserve=False, shared=True, optional=True)
+    return Former(stored.name, stored.fingerprints, reserve=False, shared=True, optional=True, deferred=stored.deferred)
 
 
 def _derived_operations(settings: Settings, request: Request, current: str) -> list[str]:
