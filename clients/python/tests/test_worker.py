@@ -209,6 +209,28 @@ def test_a_wait_is_abandoned_for_a_new_function_a_free_slot_and_the_end(client, 
     until("the wait has ended", lambda: "semel-wait" not in {one.name for one in threading.enumerate()}, 25)
 
 
+def test_close_ends_a_wait_at_once_but_not_that_of_the_parent_process(client, monkeypatch):
+    def waiting():
+        return [one for one in threading.enumerate() if one.name == "semel-wait"]
+
+    monkeypatch.setattr("semel._durable.calls.DUE_WAIT_MS", 30_000)
+    monkeypatch.setattr("semel._durable.worker.WATCH_S", 30)
+    with semel.Client() as worker:
+        define(worker, print)
+        worker.start_worker()
+        until("it waits", lambda: worker._worker._host.waiting.abort)
+        [thread] = waiting()
+        if not (child := os.fork()):
+            try:
+                worker.close()
+            finally:
+                os._exit(0)
+        os.waitpid(child, 0)
+        thread.join(0.2)
+        assert thread.is_alive()
+    until("the wait has ended", lambda: not waiting(), 25)
+
+
 DEADLY = """
 import os, sys, time, semel
 from tests.test_worker import define

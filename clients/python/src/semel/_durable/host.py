@@ -38,6 +38,8 @@ class Host:
         #: The `Receipts` of this client, and those that its steps have used, for the worker to clean up.
         self.receipts: dict[object, Any] = {}
         self.attempts: set[Running] = set()
+        #: Ends a blocking client's latest `long_poll`.
+        self.waiting = Cancellation()
 
     def note_receipts(self, receipts: Any) -> None:
         if len(self.receipts) < TABLES_MAX:
@@ -64,7 +66,7 @@ class Host:
             finally:
                 task.cancel()
         answer: concurrent.futures.Future[Answer] = concurrent.futures.Future()
-        cancellation = Cancellation()
+        cancellation = self.waiting = Cancellation()
 
         def post() -> None:
             try:

@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 
 from .._attempt.reports import name_of
 from .._transport.bridge import resolved, run_blocking, running_loop
+from .._transport.cancellation import Cancellation
 from .._transport.telemetry import start_detached
 from .._values.former import former_names
 from ..errors import ConfigurationError, Pending, SemelError
@@ -120,6 +121,7 @@ class Worker:
 
     def stop(self) -> None:
         self._turn = None
+        self._host.waiting.cancel()  # Or the store could still give it a call, and hide that from other workers.
         _threaded.discard(self)
         _blocking.discard(self)  # Whoever stops it drains it, so the exit need not wait again.
         if self._host.runner and self._task and self._task.get_loop() is running_loop():
@@ -334,6 +336,7 @@ class Worker:
     def _after_fork(self) -> None:
         self._turn, self._slots, self._is_cleaning, self._is_inherited = None, Slots(), False, True
         self._host.attempts.clear()
+        self._host.waiting = Cancellation()  # A shutdown of the inherited socket would end the parent's wait.
         if self in _threaded:
             self._start_thread(IDLE_S)  # A child that ends at once, or starts another program, takes nothing.
 
