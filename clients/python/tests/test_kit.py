@@ -14,7 +14,7 @@ from semel.testing import temporary_store
 from semel.testing._node import dev_node
 
 from .node import LONG_S, port, until
-from .support import must_not_run
+from .support import must_not_run, raising
 
 BUILT_AT_IMPORT = semel.Client(f"127.0.0.1:{port()}", token="production", cluster_id="production")
 
@@ -108,6 +108,26 @@ def test_a_crash_waits_for_the_step_that_it_names(semel_store, step):
     assert ran[-1] == step
     checkout(key="k", principal="ann")
     assert sorted(ran) == sorted(["price", "charge", "stock", "ship", step])
+
+
+def test_a_crash_in_an_attempt_that_replays_steps(semel_store):
+    ran, paid = [], []
+
+    @semel_store.client.durable("checkout")
+    def checkout(steps):
+        steps.once("order", lambda: ran.append("order"))
+        steps.retry("paid", lambda: ran.append("paid") if paid else raising(semel.Later(3600))())
+        steps.resend("ship", lambda _: ran.append("ship"), within=3600)
+
+    pytest.raises(semel.Pending, checkout, key="k", principal="ann")
+    paid.append(True)
+    for step in ("paid", "ship"):
+        semel_store.make_due()
+        semel_store.crash_after_effect(step)
+        pytest.raises(semel.Pending, checkout, key="k", principal="ann")
+        assert ran[-1] == step
+    checkout(key="k", principal="ann")
+    assert ran == ["order", "paid", "paid", "ship", "ship"]
 
 
 def test_a_crash_at_a_step_that_never_runs_fails_the_test():
