@@ -6,6 +6,7 @@ import asyncio
 import math
 import re
 import time
+from collections.abc import Awaitable, Callable
 from itertools import pairwise
 from typing import Any
 
@@ -46,6 +47,12 @@ async def step(lane: Lane, kind: str, do: str = "return") -> None:
     await lane.order(do, value=lane.id)
 
 
+async def without_running(lane: Lane, kind: str, result: str) -> str:
+    event = await lane.order("step", kind=kind, name=kind, item="", optional=False)
+    expect(f"in {event}", event.get("result"), result)
+    return event.get("value") or ""
+
+
 async def ends(call: asyncio.Future[Json], result: str) -> str:
     done = await call
     expect(f"in {done}", done["result"], result)
@@ -70,43 +77,73 @@ async def an_error_before_any_effect_frees_the_key(f: Fixture) -> None:
     expect("the state", (await f.record(key))["state"], "absent")
 
 
-async def expect_five_writes(f: Fixture, *kinds: str) -> None:
-    """The function's start, its three effects and its answer each follow one round trip and one log entry.
+class Meter:
+    """Counts the round trips and log entries of each part of one call."""
+
+    def __init__(self, f: Fixture) -> None:
+        self._f = f
+        self.totals: list[tuple[int, float]] = []
+        #: For each part, how long a step's result has waited for its last order.
+        self.delays: list[float] = []
+        self._held_at = math.inf
+
+    async def mark(self) -> None:
+        self.totals.append((self._f.relay.requests, await self._f.log_index()))
+
+    async def part[T](self, last_order: Awaitable[T]) -> T:
+        self.delays.append(time.monotonic() - self._held_at)
+        self._held_at, result = math.inf, await last_order
+        await self.mark()
+        return result
+
+    async def step(self, lane: Lane, kind: str, item: str = "") -> None:
+        """The start of an effect ends a part."""
+        if kind == "retry":
+            await start(lane, kind, item)
+        else:
+            await self.part(start(lane, kind, item))
+            self._held_at = time.monotonic()
+        await lane.order("return", value=lane.id)
+
+
+async def finish(call: asyncio.Future[Json], lane: Lane, do: str = "return", result: str = "ok") -> None:
+    lane.end(do, "done")
+    await ends(call, result)
+
+
+async def expect_writes(f: Fixture, parts: int, play: Callable[[Meter], Awaitable[None]]) -> None:
+    """Each part of a call costs one round trip and one log entry.
 
     On a busy machine, a timer may send a completion alone or renew a lease. So each part may pass in another call.
     If most calls outlast that timer just in getting a part's orders to the driver, the part may have its one write too.
     """
     passed: set[int] = set()
     #: For each part, the calls in which its orders came too late, less those in which they did not.
-    late = [0] * 5
-
-    async def totals() -> tuple[int, float]:
-        return f.relay.requests, await f.log_index()
+    late = [0] * parts
 
     async def count() -> None:
-        marks = [await totals()]
-        call, lane = await enter(f, f.new_key())
-        marks.append(await totals())
-        delays, held_at = [0.0] * 5, math.inf
-        for number, kind in enumerate(kinds):
-            delays[len(marks) - 1] = time.monotonic() - held_at
-            await start(lane, kind, str(number))
-            if kind != "retry":
-                marks.append(await totals())
-                held_at = time.monotonic()
-            await lane.order("return", value=lane.id)
-        delays[-1] = time.monotonic() - held_at
-        lane.end("return", "done")
-        await ends(call, "ok")
-        marks.append(await totals())
-        costs = [(after[0] - before[0], after[1] - before[1]) for before, after in pairwise(marks)]
+        await (meter := Meter(f)).mark()
+        await play(meter)
+        costs = [(after[0] - before[0], after[1] - before[1]) for before, after in pairwise(meter.totals)]
         for part, cost in enumerate(costs):
-            late[part] += 1 if delays[part] > HOLD_S else -1
+            late[part] += 1 if meter.delays[part] > HOLD_S else -1
             if cost == (1, 1) or (late[part] >= LATE_CALLS_MIN and max(cost) == 2):
                 passed.add(part)
-        expect(f"the parts with one round trip and log entry (the last call had {costs})", len(passed), 5)
+        expect(f"the parts with one round trip and log entry (the last call had {costs})", len(passed), parts)
 
     await eventually(count)
+
+
+async def expect_five_writes(f: Fixture, *kinds: str) -> None:
+    """One comes before the function's start, each of its three effects, and its answer."""
+
+    async def play(meter: Meter) -> None:
+        call, lane = await meter.part(enter(f, f.new_key()))
+        for number, kind in enumerate(kinds):
+            await meter.step(lane, kind, str(number))
+        await meter.part(finish(call, lane))
+
+    await expect_writes(f, 5, play)
 
 
 async def a_checkout_takes_five_round_trips_and_writes(f: Fixture) -> None:
@@ -115,6 +152,53 @@ async def a_checkout_takes_five_round_trips_and_writes(f: Fixture) -> None:
 
 async def retry_steps_add_no_round_trip_or_write(f: Fixture) -> None:
     await expect_five_writes(f, "retry", "transaction", "retry", "resend", "once", "retry")
+
+
+async def a_checkout_with_a_webhook_takes_eight_round_trips_and_writes(f: Fixture) -> None:
+    """The wait, the wake and the second attempt's claim add one each."""
+
+    async def play(meter: Meter) -> None:
+        call, lane = await meter.part(enter(f, key := f.new_key()))
+        await meter.step(lane, "transaction")
+        await meter.step(lane, "resend")
+        await start(lane, "retry")
+        await lane.order("later", value="a redirect", ms=LONG_WAIT_MS)
+        await meter.part(finish(call, lane, "rethrow", "pending"))
+        expect("the calls that are woken", await meter.part(wake(key)), "1")
+
+        call, lane = await meter.part(enter(f, key))
+        await without_running(lane, "transaction", "ok")
+        await without_running(lane, "resend", "ok")
+        await meter.step(lane, "retry")
+        await meter.step(lane, "once")
+        await meter.part(finish(call, lane))
+
+    async def wake(key: str) -> str:
+        return await ends(f.call(key, "wake"), "ok")
+
+    await expect_writes(f, 8, play)
+
+
+async def a_replay_takes_no_round_trip_for_a_finished_step(f: Fixture) -> None:
+    steps = {"transaction": "return", "retry": "return", "once": "decline", "resend": "return"}
+
+    async def count() -> None:
+        call, lane = await enter(f, key := f.new_key())
+        for kind, do in steps.items():
+            await step(lane, kind, do)
+        value = lane.id
+        await finish(call, lane, "throw", "pending")
+
+        call, lane = await eventually(lambda: enter(f, key))
+        before = f.relay.requests
+        replays = [await without_running(lane, kind, "ok" if steps[kind] == "return" else "declined") for kind in steps]
+        requests = f.relay.requests - before
+        # The store would hold the call if it did not hear that these steps were reached.
+        await finish(call, lane)
+        expect("the replays and their round trips", (replays, requests), ([value] * len(steps), 0))
+
+    # On a busy machine, a timer may renew the lease meanwhile.
+    await eventually(count)
 
 
 async def a_finished_step_is_recorded_while_the_function_waits(f: Fixture) -> None:
@@ -245,11 +329,14 @@ async def a_started_call_waits_until_it_is_woken(f: Fixture) -> None:
     expect("the result", await ends(result, "ok"), "paid")
 
 
+WITH_LATER = (a_checkout_with_a_webhook_takes_eight_round_trips_and_writes,)
 WITHOUT_A_WORKER = (
     mistakes_are_refused_before_the_function_runs,
     an_error_before_any_effect_frees_the_key,
     a_checkout_takes_five_round_trips_and_writes,
     retry_steps_add_no_round_trip_or_write,
+    *WITH_LATER,
+    a_replay_takes_no_round_trip_for_a_finished_step,
     a_finished_step_is_recorded_while_the_function_waits,
     reads_before_an_effect_are_replayed,
     a_caller_that_hangs_up_does_not_stop_the_function,

@@ -14,16 +14,9 @@ from runner.steps import expect
 from runner.waiting import eventually
 
 from .fixture import PRINCIPAL, Fixture
-from .process import Lane
-from .scenarios import ends, enter, start, step
+from .scenarios import ends, enter, start, step, without_running
 
 KEYS = json.loads((ROOT / "tests/vectors/step-keys.json").read_bytes())["cases"]
-
-
-async def without_running(lane: Lane, kind: str, result: str) -> str:
-    event = await lane.order("step", kind=kind, name=kind, item="", optional=False)
-    expect(f"in {event}", event.get("result"), result)
-    return event.get("value") or ""
 
 
 async def steps_have_the_published_keys(f: Fixture) -> None:

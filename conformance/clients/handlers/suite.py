@@ -66,7 +66,7 @@ class Suite:
         fixture = self._fixture
         if play is scenarios.a_caller_that_hangs_up_does_not_stop_the_function and not fixture.process.can_hang_up:
             return "its calls can't be cancelled"
-        if play in worker_scenarios.WITH_LATER and "later" not in fixture.process.supports:
+        if play in (*scenarios.WITH_LATER, *worker_scenarios.WITH_LATER) and "later" not in fixture.process.supports:
             return "its driver does not declare support"
         if play is step_scenarios.a_step_that_is_resolved_without_a_body_gives_no_value and fixture.sdk == "rust":
             return "its steps return a `String`, which can't be without a value"
