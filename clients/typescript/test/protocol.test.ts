@@ -5,8 +5,8 @@ import { it } from 'node:test';
 import { type Action, mayTryAgain, Protocol } from '../src/attempt/protocol.js';
 import { ROOT } from './server.js';
 
-function textOf({ do: verb, step, what, after, reads, ending }: Action): string {
-  const named = Object.entries({ after, reads: reads?.join(), ending }).map(
+function textOf({ do: verb, step, what, after, reads, ending, reached }: Action): string {
+  const named = Object.entries({ after, reads: reads?.join(), ending, reached: reached?.join() }).map(
     ([name, value]) => value && `${name}=${value}`,
   );
   return [verb, verb !== 'settle' && step, what, ...named].filter(Boolean).join(' ');
@@ -32,12 +32,13 @@ function ask(protocol: Protocol, now: number, name: string, [subject = '', insid
 
 function replay([title, grant = '', ...lines]: string[]): void {
   const has = (word: string) => grant.split(' ').includes(word);
-  const order = /order=(\S+)/.exec(grant)?.[1]?.split(',') ?? [];
-  const terms = { isFirst: has('takes_reads'), hasResult: has('has_result'), settles: has('settles') };
+  const list = (name: string) => new RegExp(` ${name}=(\\S+)`).exec(grant)?.[1]?.split(',');
+  const terms = { takesReads: has('takes_reads'), hasResult: has('has_result'), settles: has('settles') };
+  const replays = { takesReached: has('takes_reached'), results: list('results'), openReads: list('open_reads') };
   const links = Array.from({ length: Number(/links=(\d+)/.exec(grant)?.[1] ?? 0) }, (_, number) => `l${number}`);
   const plain = { isPlain: has('is_plain'), isStaged: has('is_staged') };
-  const past = { earlier: /earlier=(\S+)/.exec(grant)?.[1]?.split(','), mayLackSteps: has('may_lack_steps') };
-  const protocol = new Protocol({ order, links, ...past, patienceMs: 15_000, ...terms, ...plain });
+  const past = { order: list('order'), earlier: list('earlier'), mayLackSteps: has('may_lack_steps') };
+  const protocol = new Protocol({ links, ...past, patienceMs: 15_000, ...terms, ...replays, ...plain });
   let last = 0;
   for (const line of lines) {
     const [event = '', expected = ''] = line.split(' -> ');
@@ -61,7 +62,7 @@ function replay([title, grant = '', ...lines]: string[]): void {
   }
 }
 
-for (const file of readdirSync(`${ROOT}conformance/traces`).filter((name) => !name.startsWith('replays'))) {
+for (const file of readdirSync(`${ROOT}conformance/traces`)) {
   it(`replays the traces of ${file}`, () => {
     const traces = readFileSync(`${ROOT}conformance/traces/${file}`, 'utf8').split(/^## /m).slice(1);
     assert.ok(traces.length > 0);

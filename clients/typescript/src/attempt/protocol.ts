@@ -83,6 +83,8 @@ export interface Action {
   reads?: readonly string[];
   /** How the call's attempt ends, or `checked` or `needs_person` in a step's report. */
   ending?: string;
+  /** The steps that a write reports as reached without a claim. */
+  reached?: readonly string[];
 }
 
 export interface Terms {
@@ -93,8 +95,11 @@ export interface Terms {
   /** The grant's `begun_steps`, which a restore has left incomplete if it `mayLackSteps`. */
   earlier?: readonly string[];
   mayLackSteps?: boolean;
-  /** The grant's `takes_reads`. */
-  isFirst?: boolean;
+  /** The grant's members of these names. The lists count only if it `takesReached`. */
+  takesReads?: boolean;
+  takesReached?: boolean;
+  results?: Iterable<string>;
+  openReads?: Iterable<string>;
   /** The attempt does not own the key: only optional steps are left, or a proxy reports for it. */
   hasResult?: boolean;
   /** The steps share an event loop. */
@@ -179,6 +184,10 @@ export class Protocol {
   readonly #order: string[];
   readonly #recorded: Set<string>;
   readonly #links: Set<string>;
+  readonly #results: Set<string>;
+  readonly #openReads: Set<string>;
+  /** Whether a result may travel with a later write. */
+  readonly #carries: boolean;
   /** The steps that `added` was asked about, and the one that must begin next, because the answer was yes. */
   readonly #asked = new Set<string>();
   #expected: string | undefined;
@@ -200,6 +209,7 @@ export class Protocol {
   #heldUntil = NEVER;
   #mustFlush = false;
   #reads: readonly string[] = [];
+  #reached: readonly string[] = [];
   /** What the function has just been given, until its code has reacted. */
   #given: string | undefined;
   #end: End | undefined;
@@ -219,6 +229,9 @@ export class Protocol {
     this.#order = [...(terms.order ?? [])];
     this.#recorded = new Set(terms.order);
     this.#links = new Set(terms.links);
+    this.#results = new Set(terms.takesReached ? terms.results : undefined);
+    this.#openReads = new Set(terms.takesReached ? terms.openReads : undefined);
+    this.#carries = Boolean(terms.takesReads || terms.takesReached) && !terms.hasResult;
     this.#isStaged = terms.isStaged === true;
     this.#mayBeBegun = !terms.isStaged;
   }
@@ -286,13 +299,18 @@ export class Protocol {
     const step = new Step(id, kind, isOptional, isEnclosed);
     this.begun.add(id);
     if (kind === 'link') this.#links.add(id);
+    for (const other of this.steps.values()) {
+      if (other.state === 'waiting' && !other.leaseMs) other.state = 'queued'; // It is no longer the attempt's last step.
+    }
     this.steps.set(id, step);
     this.#movedAt = this.#now;
     if (this.#hasLostRace(step)) {
       step.state = 'blocked';
       step.retryAt = this.#now + PARALLEL_ORDER_WAIT_MS;
-    } else if (step.isRead && this.#terms.isFirst && this.#reads.length < READS_MAX) {
-      if (this.#now < this.call.lastStartAt && !(this.failure || this.#isHandingOver)) this.#run(step);
+    } else if (step.isRead && this.#needsNoClaim(id)) {
+      if (this.#now >= this.call.lastStartAt || this.failure || this.#isHandingOver) return;
+      if (this.#openReads.has(id)) this.#reached = [...this.#reached, id];
+      this.#run(step);
     }
   }
 
@@ -327,7 +345,7 @@ export class Protocol {
       this.#postpone(step);
     } else if (ending === 'paused') {
       this.#fail(this.#isHandingOver ? 'hand_over' : 'lease', id);
-    } else if (ending !== 'needs_person' && canWait && this.#terms.isFirst && this.steps.size === 1 && !this.failure) {
+    } else if (ending !== 'needs_person' && canWait && this.#carries && this.steps.size === 1 && !this.failure) {
       if (!step.leaseMs && this.#reads.length < READS_MAX) {
         this.#reads = [...this.#reads, id];
         this.#makeReady(step);
@@ -357,7 +375,7 @@ export class Protocol {
     if (!step?.isRead || step.ending !== 'later' || this.failure) return;
     step.ending = 'refusal';
     this.#movedAt = this.#now;
-    if (step.state === 'waiting') step.state = 'ended';
+    if (step.state === 'waiting') step.state = step.leaseMs ? 'ended' : 'queued';
   }
 
   /** `ms` is the length of a lease, or how long the store says to wait. */
@@ -373,6 +391,10 @@ export class Protocol {
     if (step?.state === 'claiming') step.state = 'queued';
     if (step && answer === 'ok' && isLease) this.#extend(step, sentAt, ms);
     if (answer !== 'in_progress') this.#movedAt = this.#now;
+    if (write.what === 'replay') this.#reached = [...this.#reached, id];
+    else if (write.reached?.length && answer !== 'lost' && answer !== 'refused') {
+      this.#reached = this.#reached.slice(write.reached.length);
+    }
     if (write.after && answer === 'refused') {
       this.#mustFlush = true; // Either part may be at fault, so each goes alone.
       return;
@@ -388,7 +410,7 @@ export class Protocol {
       if (answer !== 'ok') this.#fail('store', id);
     } else if (this.#terms.isPlain) this.#plainAnswered(write, answer);
     else if (id === CALL) this.#callAnswered(write, answer);
-    else if (isLease) this.#claimAnswered(step, write, answer, ms);
+    else if (isLease || write.what === 'replay') this.#claimAnswered(step, write, answer, ms);
     else this.#reportAnswered(step, write, answer);
   }
 
@@ -407,9 +429,11 @@ export class Protocol {
     const reactsTo = step?.isAbandoned ? undefined : this.#given;
     if (step) step.isAbandoned = true;
     if (reactsTo && step?.isRead) {
-      // The store wants a result for each step that it has granted.
+      // The store wants a result for each step that it has granted, to this attempt or to an earlier one.
       if (step.state === 'running' && step.leaseMs) this.#run(step);
-      else if (this.#terms.isFirst && (step.state === 'running' || step.state === 'queued')) this.#drop(step);
+      else if (this.#terms.takesReads && this.#isNew(id) && ['running', 'queued'].includes(step.state))
+        this.#drop(step);
+      else if (step.state === 'running') step.state = 'queued';
       else if (step.state === 'blocked' && this.#hasLostRace(step)) this.#drop(step);
       else this.abandoned(id);
     } else if (reactsTo === 'refusal' && step && ['queued', 'blocked', 'declined'].includes(step.state)) {
@@ -593,7 +617,10 @@ export class Protocol {
     const done: Step[] = [];
     const waiting: Step[] = [];
     for (const step of steps.values()) {
-      if (failure && step.state === 'waiting') step.state = 'ended';
+      if (failure && step.state === 'waiting') {
+        if (!step.leaseMs) this.#reads = [...this.#reads, step.id];
+        step.state = step.leaseMs ? 'ended' : 'failed';
+      }
       if (failure && (step.state === 'queued' || step.state === 'blocked')) step.state = 'failed';
       if (step.state === 'waiting') {
         waiting.push(step);
@@ -647,6 +674,10 @@ export class Protocol {
     if (step.isEnclosed) this.#fail('later', step.id);
     else if (step.isAbandoned) this.abandoned(step.id);
     else if (step.leaseMs && !step.isOptional) step.state = 'waiting';
+    else if (step.isRead && this.#terms.takesReached && this.steps.size === 1 && this.#reads.length < READS_MAX) {
+      step.state = 'waiting'; // Its wait travels with the call's, unless another step begins.
+      this.#settle();
+    }
   }
 
   #makeReady(step: Step): void {
@@ -692,14 +723,19 @@ export class Protocol {
       queued.push(step);
     }
     if (queued.length === 0) return this.#end !== undefined && this.call.state === 'running' && this.#close();
-    if (this.#held || this.#reads.length > 0) queued.length = 1;
-    const replays = queued.filter((one) => this.#recorded.has(one.id));
-    for (const step of replays.length > 0 ? replays : queued) {
+    const replays = queued.filter((one) => this.#results.has(one.id));
+    if (this.#held || this.#reads.length > 0 || this.#reached.length > 0) queued.length = 1;
+    const recorded = replays.length > 0 ? replays : queued.filter((one) => this.#recorded.has(one.id));
+    for (const step of recorded.length > 0 ? recorded : queued) {
       step.state = 'claiming';
       step.isOvertaken = false;
-      this.#send({ do: 'send', step: step.id, what: 'claim', after: this.#held, reads: this.#reads });
+      this.#send(replays.length > 0 ? { do: 'send', step: step.id, what: 'replay' } : this.#carrying(step.id, 'claim'));
     }
     return true;
+  }
+
+  #carrying(step: string, what: string): Action {
+    return { do: 'send', step, what, after: this.#held, reads: this.#reads, reached: this.#reached };
   }
 
   #close(): boolean {
@@ -712,12 +748,14 @@ export class Protocol {
     if (this.#terms.hasResult) {
       this.#finish(this.failure ? 'pending' : 'result');
     } else if (!this.failure) {
-      this.#send({ do: 'send', step: CALL, what: 'complete', after: this.#held, reads: this.#reads });
-    } else if (this.#held) {
+      this.#send(this.#carrying(CALL, 'complete'));
+    } else if (this.#held && !this.#terms.takesReached) {
       this.#mustFlush = true;
     } else {
-      const ending = ENDINGS[this.failure.cause] ?? (this.#end === 'code' ? 'hold' : undefined);
-      this.#send({ do: 'send', step: CALL, what: 'suspend', ending: this.#isInvalid ? 'hold' : ending });
+      const usual = ENDINGS[this.failure.cause] ?? (this.#end === 'code' ? 'hold' : undefined);
+      const ending = this.#isInvalid ? 'hold' : usual;
+      const reads = ending === 'wait' && this.#terms.takesReached ? this.#reads : [];
+      this.#send({ ...this.#carrying(CALL, 'suspend'), reads, ending });
     }
     return true;
   }
@@ -733,6 +771,17 @@ export class Protocol {
     this.call.state = 'ready';
     this.call.renewAt = NEVER;
     this.#actions.push({ do: 'give', step: CALL, what });
+  }
+
+  #isNew(id: string): boolean {
+    return !this.#terms.earlier?.includes(id) && !this.#recorded.has(id);
+  }
+
+  /** Whether a read may run at once. A new one is claimed while the store would find it off the path. */
+  #needsNoClaim(id: string): boolean {
+    const { takesReads, earlier = [] } = this.#terms;
+    if (!takesReads || this.#reads.length >= READS_MAX) return false;
+    return this.#openReads.has(id) || (this.#isNew(id) && earlier.every((one) => this.begun.has(one)));
   }
 
   /** Whether the call got its result without this read. The store would refuse its claim. */

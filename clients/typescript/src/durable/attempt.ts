@@ -88,14 +88,21 @@ export class Attempt extends Driver {
   ) {
     const order = grant.order ?? [];
     const links = [...order, ...(grant.earlier_steps ?? [])].filter(({ operation }) => operation === LINK).map(stepId);
-    const terms = { isFirst: grant.takes_reads, hasResult: grant.nested, patienceMs: host.transport.timeoutMs };
-    const past = {
+    const results = new Map(grant.results?.map(({ record, outcome }) => [stepId(record), outcome]));
+    const protocol = new Protocol({
       order: order.map(stepId),
       links,
       earlier: grant.begun_steps?.map(stepId),
       mayLackSteps: grant.may_lack_steps,
-    };
-    super(host.transport, new Protocol({ ...past, ...terms, settles: true }), clock);
+      takesReads: grant.takes_reads,
+      takesReached: grant.takes_reached,
+      results: results.keys(),
+      openReads: grant.open_reads?.map(stepId),
+      hasResult: grant.nested,
+      settles: true,
+      patienceMs: host.transport.timeoutMs,
+    });
+    super(host.transport, protocol, clock);
     this.earlierLinks = links;
     this.call = new Lane(CALL, claim);
     this.call.grant = grant;
@@ -104,7 +111,7 @@ export class Attempt extends Driver {
     this.#owner = { record: this.call.record, fence: grant.fence, unattended: true };
     this.handOverOn = stop;
     const trace: TraceContext | undefined = claim.resumes ? { traceparent: grant.traceparent } : undefined;
-    this.writes = new Writes(host, this.#lanes, trace);
+    this.writes = new Writes(host, this.#lanes, results, trace);
   }
 
   /** The attempt that has started the running code, unless that has outlived it or its step. No replay reaches such code. */

@@ -25,7 +25,7 @@ export class Host {
       throw new ConfigurationError('context must be an object with capture() and restore(value, run).');
     }
     this.context = context;
-    this.supports = context ? ['calls', 'later', 'context'] : ['calls', 'later'];
+    this.supports = ['calls', 'later', 'replays', ...(context ? ['context'] : [])];
   }
 
   /** The caller's context as JSON, if there is one. */

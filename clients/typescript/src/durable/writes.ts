@@ -1,5 +1,6 @@
 // Turns the protocol's writes into requests to the store, and the store's answers into the protocol's.
 import { randomUUID } from 'node:crypto';
+import * as timers from 'node:timers/promises';
 import { sendClaim } from '../attempt/claiming.js';
 import type { Answered } from '../attempt/driver.js';
 import { type Action, CALL } from '../attempt/protocol.js';
@@ -11,10 +12,13 @@ import type { Call } from '../transport/transport.js';
 import { hasCode, messageOf, NoEffectError, OFF_PATH } from '../values/errors.js';
 import { toNote } from '../values/limits.js';
 import { isDeclined, isStored, NO_RESULT_STATUS, notStored, type Outcome, UNSTORABLE } from '../values/outcome.js';
-import type { CallState, ClaimAnswer, ClaimCommand } from '../values/wire.js';
+import type { CallState, ClaimAnswer, ClaimCommand, WireOutcome } from '../values/wire.js';
 import type { Host } from './host.js';
 import { CallLabels } from './labels.js';
 import type { Lane } from './lane.js';
+
+/** Copied, so that an application's fake timers don't hold a replay forever. */
+const { setImmediate: nextTurn } = timers;
 
 type Body = Record<string, unknown>;
 
@@ -28,11 +32,14 @@ export class Writes {
   constructor(
     private readonly host: Host,
     private readonly lanes: ReadonlyMap<string, Lane>,
+    /** The outcomes that the grant has brought, by step. */
+    private readonly results: ReadonlyMap<string, WireOutcome>,
     readonly trace: TraceContext | undefined,
   ) {}
 
   async send(write: Action): Promise<Answered> {
     const lane = this.#lane(write.step);
+    if (write.what === 'replay') return this.#replay(lane);
     if (write.what === 'claim') return this.#claim(lane, write);
     // The caller need not wait out an outage, because a worker goes on after it.
     const { timeoutMs, reportTimeoutMs } = this.host.transport;
@@ -46,13 +53,14 @@ export class Writes {
     const lane = this.#lane(write.step);
     const method = write.what as Report['method'];
     const { record, grant, outcome } = lane;
-    if (method !== 'complete') {
-      const body = this.#failure(lane, write);
-      const send = (call: Call) => this.host.transport.call(method, body, { ...call, trace: this.trace });
-      return { method, status: method, record, fence: grant.fence, send };
-    }
-    let bytes = outcome?.body.length ?? 0;
+    let bytes = 0;
     for (const id of write.reads ?? []) bytes += this.#lane(id).outcome?.body.length ?? 0;
+    if (method !== 'complete') {
+      const body = this.#carrying(this.#failure(lane, write), write);
+      const send = (call: Call) => this.host.transport.call(method, body, { ...call, trace: this.trace });
+      return { method, status: method, record, fence: grant.fence, bytes, send };
+    }
+    bytes += outcome?.body.length ?? 0;
     const send = (call: Call) => this.#complete(lane, write, { ...call, trace: this.trace });
     return { method, status: String(outcome?.status), record, fence: grant.fence, bytes, send };
   }
@@ -99,6 +107,12 @@ export class Writes {
     return body;
   }
 
+  /** Takes a turn, as a claim does. Otherwise the result would overtake code that ran before it in the first attempt. */
+  async #replay(lane: Lane): Promise<Answered> {
+    await nextTurn();
+    return replayed(lane, { outcome: this.results.get(lane.id), not_stored: false });
+  }
+
   async #claim(lane: Lane, write: Action): Promise<Answered> {
     const { transport } = this.host;
     const labels = this.labels.unsent();
@@ -122,11 +136,7 @@ export class Writes {
       if (labels) this.labels.noteSent(labels);
       return ['ok', answer.lease_ms];
     }
-    if (answer.answer === 'completed') {
-      lane.outcome = replayedOutcome(answer);
-      lane.count('replayed');
-      return [isDeclined(lane.outcome) ? 'refusal' : 'result'];
-    }
+    if (answer.answer === 'completed') return replayed(lane, answer);
     lane.failure = { error: claimError(answer) };
     if (answer.answer === 'in_progress') return ['in_progress', answer.retry_after_ms];
     if (answer.answer !== 'indeterminate') throw lane.failure.error;
@@ -134,12 +144,13 @@ export class Writes {
     return [answer.held === 'diverged' || answer.held === 'stopped' ? 'refused' : 'held'];
   }
 
-  #carrying(body: Body, { after, reads }: Action): Body {
+  #carrying(body: Body, { after, reads, reached }: Action): Body {
     if (after) body.after = resultOf(this.#lane(after));
+    if (reached?.length) body.reached = reached.map((id) => this.#lane(id).record);
     if (!reads?.length) return body;
     body.reads = reads.map((id) => {
-      const { record, claim, outcome } = this.#lane(id);
-      return { record, fingerprints: claim.fingerprints, outcome };
+      const { record, claim, outcome, later } = this.#lane(id);
+      return { record, fingerprints: claim.fingerprints, ...(later ? { later_ms: later.retryAfterMs } : { outcome }) };
     });
     return body;
   }
@@ -153,6 +164,12 @@ export class Writes {
   #lane(id: string): Lane {
     return this.lanes.get(id) as Lane;
   }
+}
+
+function replayed(lane: Lane, answer: Parameters<typeof replayedOutcome>[0]): Answered {
+  lane.outcome = replayedOutcome(answer);
+  lane.count('replayed');
+  return [isDeclined(lane.outcome) ? 'refusal' : 'result'];
 }
 
 function resultOf({ record, grant, outcome, receiptFence }: Lane): Body {

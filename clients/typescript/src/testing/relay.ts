@@ -17,6 +17,7 @@ interface Command {
   settles_after_ms?: number;
   wait_ms?: number;
   reads?: { record: RecordId }[];
+  reached?: RecordId[];
   items?: Record<string, Command>[];
 }
 
@@ -57,6 +58,7 @@ export class Relay {
         link?.call,
         link?.inside,
         ...(command.reads ?? []).map((read) => read.record),
+        ...(command.reached ?? []),
       ]) {
         if (scope) scope.tenant = this.#rename(scope.tenant || 'default');
       }

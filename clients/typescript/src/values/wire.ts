@@ -162,6 +162,10 @@ export interface Grant {
   wants_receipt_fence?: boolean;
   /** A `retry` step may run without a claim, and leave its result to the next write. */
   takes_reads?: boolean;
+  /** The store accepts `reached`, and results in a suspend. The steps of the next two members then need no claim. */
+  takes_reached?: boolean;
+  results?: { record: RecordId; outcome: WireOutcome }[];
+  open_reads?: RecordId[];
   /** The test kit's relay adds it. */
   test_kit?: boolean;
   /** If the call existed before this claim: what its first claim brought, and its steps in the order in which they ended. */
