@@ -2,14 +2,14 @@ import { randomUUID } from 'node:crypto';
 import { Claim } from '../attempt/claim.js';
 import type { Client } from '../attempt/run.js';
 import { withoutTokens } from '../stored/form-tokens.js';
-import { identifyWithFormer, withFormerCaller } from '../stored/former-requests.js';
-import { storedNames } from '../stored/scheme1-requests.js';
+import { DEFERRED, identifyWithFormer, withFormerCaller, withoutDeferred } from '../stored/former-requests.js';
+import { storedFingerprints, storedNames } from '../stored/scheme1-requests.js';
 import { errorCode } from '../transport/telemetry.js';
 import type { Call } from '../transport/transport.js';
 import { ConfigurationError, ExpiredError, hasCode, InvalidInputError, SemelError } from '../values/errors.js';
 import { VALUE_HEADER } from '../values/outcome.js';
 import * as rules from '../values/rules.js';
-import type { ClaimCommand, NoGrant, RecordId, StoredRecord } from '../values/wire.js';
+import type { ClaimCommand, NoGrant, RecordId, StoredRecord, WireFingerprint } from '../values/wire.js';
 import { type ConsumedBody, rebuildBody } from './consumed-body.js';
 import { type Answer, refusal, respond } from './contract/answers.js';
 import { bind } from './contract/callers.js';
@@ -37,7 +37,17 @@ type Reply = HttpResponse & { isValue?: boolean };
 type Commands = [ClaimCommand, ClaimCommand?];
 /** The claim of a request as if it had been sent to this path with this key. */
 type CommandAt = (path: string, key: string) => Commands;
-type Claiming = { request: HttpRequest; resolved: Resolved; key: string; command: Commands; commandAt: CommandAt };
+/** The identities of a request's commands, with the fingerprints of release 0.2.0 that those lack. */
+type InFull = () => [Identity, Identity?];
+
+interface Claiming {
+  request: HttpRequest;
+  resolved: Resolved;
+  key: string;
+  command: Commands;
+  inFull: InFull | undefined;
+  commandAt: CommandAt;
+}
 
 const NO_USER =
   "the framework has found no user for this request, so it could get another caller's response. Add principal: " +
@@ -91,17 +101,23 @@ export class Guard<Context> {
       const resolved = await this.#resolve(context);
       if (this.#needsUser && !resolved.principal) refuse('principal', NO_USER);
       const bodies = { raw: body.raw, consumed: Buffer.isBuffer(read) ? undefined : (read.scheme1 ?? read.content) };
-      const identity = withoutTokens(request.headers, body, (counted) => {
-        const identifyAs = (caller: Resolved): Identity =>
-          identifyWithFormer(settings, request, counted, key, caller, () =>
-            storedNames(this.#options, head, bodies, key, caller),
-          );
-        const own = bind(settings, request, resolved, identifyAs(resolved));
-        if (!this.#addsPrincipal || !resolved.principal) return own;
-        const guest = { ...resolved, principal: undefined };
-        const outer = identifyAs(guest);
-        return withFormerCaller(own, { ...outer, bound: bind(settings, request, guest, outer).bound });
-      });
+      const identities = (stored: (caller: Resolved) => WireFingerprint[]) =>
+        withoutTokens(request.headers, body, (counted) => {
+          const identifyAs = (caller: Resolved): Identity =>
+            identifyWithFormer(settings, request, counted, key, caller, () =>
+              storedNames(this.#options, head, key, caller, stored(caller)),
+            );
+          const own = bind(settings, request, resolved, identifyAs(resolved));
+          if (!this.#addsPrincipal || !resolved.principal) return own;
+          const guest = { ...resolved, principal: undefined };
+          const outer = identifyAs(guest);
+          return withFormerCaller(own, { ...outer, bound: bind(settings, request, guest, outer).bound });
+        });
+      const identity = identities(() => DEFERRED);
+      const inFull =
+        settings.upgrade === 'done'
+          ? undefined
+          : () => identities((caller) => storedFingerprints(this.#options, head, bodies, caller));
       const commandAt: CommandAt = (path, otherKey) => {
         const moved = { ...request, path };
         const found = withoutTokens(moved.headers, body, (counted) =>
@@ -111,7 +127,7 @@ export class Guard<Context> {
       };
       const command = this.#commands(request, resolved, body, identity);
       return await this.#claim(request, resolved, (call) =>
-        this.#acquireOrFollow({ request, resolved, key, command, commandAt }, call),
+        this.#acquireOrFollow({ request, resolved, key, command, inFull, commandAt }, call),
       );
     } catch (error) {
       const emit = this.#semel.transport.telemetry.start('run', 'run', request.method);
@@ -142,7 +158,7 @@ export class Guard<Context> {
       // An empty tenant selects the token's and not the client's, as in every other call.
       record: resolved.tenant === '' ? identity.record : this.#semel.records.identify(identity.record),
       fingerprints: [identity.bound ?? identity.fingerprint],
-      formerly: identity.formerly,
+      formerly: withoutDeferred(identity.formerly),
       within: within(request),
       created_at: firstSent(request),
       never_retake: true,
@@ -162,14 +178,11 @@ export class Guard<Context> {
 
   /** Claims the key. After a conflict, looks whether the client has only followed a redirect. */
   async #acquireOrFollow(
-    { request, resolved, key, command, commandAt }: Claiming,
+    { request, resolved, key, command, inFull, commandAt }: Claiming,
     call: Call,
   ): Promise<Claim | NoGrant> {
-    const acquire = async ([first, second]: Commands): Promise<Claim | NoGrant> => {
-      const answer = await this.#semel.acquire(first, call);
-      return second && isConflict(answer) ? this.#semel.acquire(second, call) : answer;
-    };
-    let found = await acquire(command);
+    const acquire = (commands: Commands) => this.#acquire(commands, call);
+    let found = await this.#acquire(command, call, inFull);
     for (let hop = 0, current = key; hop < rules.LIMIT_REDIRECTS && isConflict(found); hop++) {
       const record = await this.#get({ ...command[0].record, key: current }, call);
       const first = record?.labels?.path;
@@ -185,6 +198,19 @@ export class Guard<Context> {
       if (target === foldPath(request.path)) found = await acquire(commandAt(request.path, current));
     }
     return found;
+  }
+
+  async #acquire([first, second]: Commands, call: Call, inFull?: InFull): Promise<Claim | NoGrant> {
+    let full: ReturnType<InFull> | undefined;
+    const send = async (command: ClaimCommand, at: number): Promise<Claim | NoGrant> => {
+      const found = await this.#semel.acquire(command, call);
+      // A cancellation answers `expired` for a record that doesn't match.
+      if (!inFull || found instanceof Claim || !['conflict', 'expired'].includes(found.answer)) return found;
+      full ??= inFull();
+      return this.#semel.acquire({ ...command, formerly: full[at]?.formerly }, call);
+    };
+    const found = await send(first, 0);
+    return second && isConflict(found) ? send(second, 1) : found;
   }
 
   /** The record without its outcome, if it exists and the token may read it. */

@@ -7,10 +7,17 @@ import type { HttpRequest } from '../http/contract/message.js';
 import { isScheme2Credential } from '../http/contract/names.js';
 import { unlessProblem } from '../http/contract/problems.js';
 import { recipes, type Settings } from '../http/contract/settings.js';
-import type { FormerIdentity } from '../values/wire.js';
+import type { FormerIdentity, WireFingerprint } from '../values/wire.js';
 
 /** The credentials that the proxy of release 0.2.0 hashed. */
 const FORMER_CREDENTIALS = { header: isScheme2Credential, cookie: () => true };
+
+/** Stands for fingerprints that are computed only after a conflict. It is not empty, so that no other takes their place. */
+export const DEFERRED: WireFingerprint[] = [{ scheme: 1, digest: '' }];
+
+export function withoutDeferred(formerly: FormerIdentity[]): FormerIdentity[] {
+  return formerly.map((one) => (one.fingerprints === DEFERRED ? { ...one, fingerprints: undefined } : one));
+}
 
 /**
  * `identify`, with the names of release 0.2.0. They are looked up, and never reserved. `ofMiddleware` returns those of

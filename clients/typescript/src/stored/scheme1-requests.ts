@@ -7,7 +7,7 @@ import { InvalidInputError } from '../values/errors.js';
 import { Fingerprint, type Part } from '../values/fingerprint.js';
 import { toName } from '../values/limits.js';
 import { HEADER_ORIGINAL_KEY } from '../values/rules.js';
-import type { FormerIdentity } from '../values/wire.js';
+import type { FormerIdentity, WireFingerprint } from '../values/wire.js';
 
 type HeaderMap = Record<string, string>;
 type RequestBody = Buffer | { parsed: unknown };
@@ -146,21 +146,29 @@ function bodyFingerprint(headers: HeaderMap, body: RequestBody, ignore?: readonl
   return parts ? Fingerprint.multipart(parts) : Fingerprint.raw(body);
 }
 
-/**
- * One identity for the operation and one for each of its former names. They have no fingerprint if that release refused
- * the body. `consumed` is the body that a parser had already read, which had no size limit.
- */
+/** One identity for the operation and one for each of its former names. */
 export function storedNames(
   options: Options,
   head: Head,
-  { raw, consumed }: { raw: Buffer; consumed: RequestBody | undefined },
   key: string,
   resolved: Resolved,
+  fingerprints: WireFingerprint[],
 ): FormerIdentity[] {
-  const headers = toHeaderMap(head.headers);
   const principal = resolved.principal ? toName(resolved.principal) : undefined;
+  const operations = [toName(resolved.operation || defaultOperation(head)), ...(options.formerly ?? [])];
+  return operations.map((operation) => ({ operation, principal, key, fingerprints }));
+}
+
+/** Empty if that release refused the body. `consumed` is the body that a parser had already read, which had no size limit. */
+export function storedFingerprints(
+  options: Options,
+  head: Head,
+  { raw, consumed }: { raw: Buffer; consumed: RequestBody | undefined },
+  resolved: Resolved,
+): WireFingerprint[] {
+  const headers = toHeaderMap(head.headers);
   const keyHeader = (options.header ?? options.keyHeaders?.[0] ?? 'idempotency-key').toLowerCase();
-  const isolated = principal === undefined && options.principal !== 'shared';
+  const isolated = !resolved.principal && options.principal !== 'shared';
   const isKey = (name: string): boolean => name === keyHeader || name === HEADER_ORIGINAL_KEY;
   const credentials = isolated ? credentialHeaders(headers).filter((name) => !isKey(name)) : [];
   const covers = [...(options.fingerprintHeaders ?? []), ...credentials].map((name) => name.toLowerCase());
@@ -181,6 +189,5 @@ export function storedNames(
   } catch (error) {
     if (!(error instanceof InvalidInputError)) throw error;
   }
-  const operations = [toName(resolved.operation || defaultOperation(head)), ...(options.formerly ?? [])];
-  return operations.map((operation) => ({ operation, principal, key, fingerprints }));
+  return fingerprints;
 }
