@@ -115,8 +115,8 @@ class _Handler(BaseHTTPRequestHandler):
                 command["wait_ms"] = DUE_WAIT_MS_MAX
             has_tenant = verb in _WITH_TENANT or (verb == "wake" and "record" not in command)
             scene.enter(command if has_tenant else command.get("record"))
-            for record in (*(read["record"] for read in command.get("reads", ())), *command.get("reached", ())):
-                scene.enter(record)
+            for read in command.get("reads", ()):
+                scene.enter(read["record"])
             if after := command.get("after"):
                 scene.enter(after["record"])
                 if scene.faults or after["fence"] in scene.crashed:  # The client then sends that completion alone.
