@@ -23,6 +23,8 @@ const (
 	maxCarriedBytes = 16 << 10
 	// innerWait is for an inner call in another tenant or cluster. Otherwise the store makes a call due when its inner one ends.
 	innerWait = time.Minute
+	// siblingPause lets a goroutine that has just been started reach its step, before a wait ends the attempt.
+	siblingPause = time.Millisecond
 )
 
 // errPaused ends a step with items between two of them.
@@ -270,7 +272,7 @@ func (a *durableAttempt) perform(ctx context.Context, l *lane) {
 	ctx = context.WithValue(context.WithValue(ctx, call.InStepKey{}, l), placeKey{}, place{a, l, l.from.branch})
 
 	a.driver.Lock()
-	terms := l.grant.Check
+	terms, isClaimed := l.grant.Check, l.grant.Fence != 0
 	l.grant.Check, l.cancel, l.err, l.later = nil, cancel, nil, nil
 	if l.kind != protocol.Link {
 		l.from.branch.running = append(l.from.branch.running, l)
@@ -292,7 +294,10 @@ func (a *durableAttempt) perform(ctx context.Context, l *lane) {
 	case ctx.Err() != nil:
 		err = NoEffect(ctx.Err())
 	case terms == nil:
-		outcome, err = l.work(ctx, l)
+		// The protocol can't see goroutines. If a step is claimed, they have the time of that write.
+		if outcome, err = l.work(ctx, l); !isClaimed && ErrorCode(err) == CodeLater {
+			time.Sleep(siblingPause)
+		}
 	case l.check == nil:
 		err = misconfigured("the step %q has an unknown outcome, and this code has no check for it; restore that", l.name)
 	default:
