@@ -3,9 +3,14 @@ package semel_test
 import (
 	"bytes"
 	"context"
+	"crypto/rand"
+	"encoding/json"
 	"fmt"
 	"io"
+	"log/slog"
 	"net/http"
+	"runtime/pprof"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -71,7 +76,7 @@ func TestDurableFunctionThatHangsLeavesSlotsToOthers(t *testing.T) {
 		<-t.Context().Done()
 		return 0, io.EOF
 	})
-	healthy := test.Must(semel.NewDurable(client, "mail", func(_ context.Context, n int) (int, error) { return n, nil }))
+	healthy := test.Must(semel.NewDurable(client, "mail", echo))
 	for i := range 12 {
 		test.NoError(t, slow.Start(t.Context(), semel.Caller{Key: fmt.Sprint(i), Principal: "ann"}, i))
 	}
@@ -79,6 +84,101 @@ func TestDurableFunctionThatHangsLeavesSlotsToOthers(t *testing.T) {
 	test.Eventually(t, func() bool { return hanging.Load() >= 6 })
 	test.NoError(t, healthy.Start(t.Context(), ann, 7))
 	test.Equal(t, []int64{int64(test.Must(healthy.Result(t.Context(), ann, time.Minute))), hanging.Load()}, []int64{7, 6})
+}
+
+// A waitingClient shows its requests that wait for due calls.
+type waitingClient struct {
+	*semel.Client
+	waits chan wait
+}
+
+type wait struct {
+	Service    string
+	Operations []string
+	WaitMS     int `json:"wait_ms"`
+
+	cut   func()
+	ended chan error
+}
+
+func newWaitingClient(t *testing.T, logger *slog.Logger, options ...semel.Option) waitingClient {
+	waits := make(chan wait, 100)
+	wrap := test.Intercept("due", func(r *http.Request, next http.RoundTripper) (*http.Response, error) {
+		ctx, cut := context.WithCancel(r.Context())
+		w := wait{cut: cut, ended: make(chan error, 1)}
+		if test.NoError(t, json.NewDecoder(test.Must(r.GetBody())).Decode(&w)); w.WaitMS > 0 {
+			slices.Sort(w.Operations)
+			waits <- w
+		}
+		response, err := next.RoundTrip(r.WithContext(ctx))
+		w.ended <- err
+		return response, err
+	})
+	return waitingClient{test.Client(t, semel.Config{WrapTransport: wrap, Logger: logger}, options...), waits}
+}
+
+func echo(_ context.Context, n int) (int, error) { return n, nil }
+
+func TestDurableWorkerAbandonsItsWaitAndLeavesNoGoroutine(t *testing.T) {
+	t.Parallel()
+	client := newWaitingClient(t, nil)
+	test.Must(semel.NewDurable(client.Client, "checkout", echo))
+	mark := rand.Text()
+	pprof.Do(t.Context(), pprof.Labels("worker", mark), func(context.Context) { client.StartWorker() })
+	hasGoroutines := func() bool {
+		var profile strings.Builder
+		test.NoError(t, pprof.Lookup("goroutine").WriteTo(&profile, 1))
+		return strings.Contains(profile.String(), mark)
+	}
+	first := <-client.waits
+	test.Must(semel.NewDurable(client.Client, "mail", echo))
+	second := <-client.waits
+	test.Equal(t, [][]string{first.Operations, second.Operations}, [][]string{{"checkout"}, {"checkout", "mail"}})
+	test.Equal(t, hasGoroutines(), true)
+	client.Close()
+	test.Equal(t, []error{<-first.ended, <-second.ended}, []error{context.Canceled, context.Canceled})
+	test.Eventually(t, func() bool { return !hasGoroutines() })
+	test.Equal(t, len(client.waits), 0)
+}
+
+func TestDurableWorkerWaitsForEachService(t *testing.T) {
+	t.Parallel()
+	client := newWaitingClient(t, nil)
+	functions := map[string]*semel.Durable[int, int]{}
+	for _, service := range []string{"billing", "mail"} {
+		functions[service] = test.Must(semel.NewDurable(test.Must(client.WithRecovery(semel.Recovery{Service: service})), service, echo))
+	}
+	client.StartWorker()
+	for service, f := range functions {
+		waits := []wait{<-client.waits, <-client.waits}
+		test.NoError(t, f.Start(t.Context(), ann, 7))
+		test.Equal(t, test.Must(f.Result(t.Context(), ann, time.Minute)), 7)
+		for _, w := range waits {
+			test.Equal(t, w.Operations, []string{w.Service})
+			test.Equal(t, <-w.ended == nil, w.Service == service)
+		}
+	}
+}
+
+func TestDurableWorkerRestsAfterACutWaitAndReportsNothing(t *testing.T) {
+	t.Parallel()
+	var log bytes.Buffer
+	var failures tally
+	client := newWaitingClient(t, slog.New(slog.NewTextHandler(&log, nil)), semel.WithOnEvent(func(_ context.Context, e semel.Event) {
+		if e.Kind == semel.EventCall && e.Result != "ok" {
+			failures.Add(1)
+		}
+	}))
+	f, startedAt := test.Must(semel.NewDurable(client.Client, "checkout", echo)), time.Now()
+	client.StartWorker()
+	for range 2 {
+		(<-client.waits).cut()
+	}
+	<-client.waits
+	test.Equal(t, time.Since(startedAt) >= time.Second, true)
+	test.Equal(t, []any{log.String(), failures.Load()}, []any{"", int64(0)})
+	test.NoError(t, f.Start(t.Context(), ann, 7))
+	test.Equal(t, test.Must(f.Result(t.Context(), ann, time.Minute)), 7)
 }
 
 // withAnswer makes a client get a fixed answer to the claims that contain a text.

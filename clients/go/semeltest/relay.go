@@ -30,6 +30,7 @@ var toNode = &http.Transport{MaxIdleConnsPerHost: 64}
 type relay struct {
 	node, tenant string
 	fail         func(format string, args ...any) // fails the test
+	test         context.Context                  // ends with the test
 
 	mu             sync.Mutex
 	down, crashing bool
@@ -63,7 +64,12 @@ func (r *relay) ServeHTTP(w http.ResponseWriter, request *http.Request) {
 		refuse(w, code, "semeltest: "+err.Error())
 		return
 	}
-	response, err := r.post(request.Context(), verb, body)
+	ctx, cancel := context.WithCancel(request.Context())
+	defer cancel()
+	if verb == "due" && body["wait_ms"] != nil { // A worker may outlive the test, and must then wait for the next one's calls.
+		defer context.AfterFunc(r.test, cancel)()
+	}
+	response, err := r.post(ctx, verb, body)
 	if err != nil {
 		refuse(w, "unavailable", "semeltest: "+err.Error())
 		return

@@ -35,7 +35,7 @@ func New(t testing.TB, options ...semel.Option) *Store {
 	if err != nil {
 		t.Fatal("semeltest: ", err)
 	}
-	r := &relay{node: node.URL, tenant: "test-" + strings.ToLower(rand.Text()[:12])}
+	r := &relay{node: node.URL, tenant: "test-" + strings.ToLower(rand.Text()[:12]), test: t.Context()}
 	r.crashed, r.owners, r.steps, r.fail = map[string]bool{}, map[string]object{}, map[string]bool{}, t.Errorf
 	server := httptest.NewServer(r)
 	t.Cleanup(func() { server.CloseClientConnections(); server.Close() })

@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"strings"
 	"testing"
+	"time"
 
 	semel "github.com/semel-db/semel/clients/go"
 	"github.com/semel-db/semel/clients/go/internal/devnode"
@@ -40,6 +41,28 @@ func TestEachTestHasItsOwnKeys(t *testing.T) {
 		})
 	}
 	test.Equal(t, charge(builtOnce, ""), "0unavailable")
+}
+
+// A worker that is started once would otherwise miss the calls of the next test.
+func TestWaitForDueCallsEndsWithItsTest(t *testing.T) {
+	statuses := make(chan int, 1)
+	t.Run("", func(t *testing.T) {
+		semeltest.New(t)
+		go func() {
+			const request = `{"operations": ["checkout"], "wait_ms": 12000}`
+			response := test.Must(http.Post(semeltest.Endpoint()+"/v1/due", "application/json", strings.NewReader(request)))
+			defer response.Body.Close()
+			statuses <- response.StatusCode
+		}()
+		select {
+		case status := <-statuses:
+			t.Fatal("it did not wait:", status)
+		case <-time.After(200 * time.Millisecond):
+		}
+	})
+	if !t.Failed() {
+		test.Equal(t, <-statuses, http.StatusServiceUnavailable)
+	}
 }
 
 func TestRelayDoesNotOfferSharedRequests(t *testing.T) {
