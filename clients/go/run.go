@@ -88,8 +88,8 @@ func (c *Client) do(
 	}
 	clock, wasStaged := c.store.Clock(), request.Staged
 	answer, err := c.claim(ctx, &request, params.Wait)
-	// This comes second, so that other claims don't pay for the lookup.
-	if err == nil && Code(answer.Answer) == CodeConflict && request.addFormerRequest() {
+	// This comes second, so that a new key does not pay for the records of earlier releases.
+	if err == nil && request.addFormerFingerprints(Code(answer.Answer), options.HTTP) {
 		answer, err = c.claim(ctx, &request, params.Wait)
 	}
 	if err != nil {

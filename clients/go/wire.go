@@ -77,6 +77,16 @@ func (r *claimRequest) addFormerRequest() bool {
 	return formerly != nil
 }
 
+// addFormerFingerprints adds those of earlier releases, if they could change an answer. It reports whether there are any.
+func (r *claimRequest) addFormerFingerprints(answer Code, middleware *call.HTTP) bool {
+	// A cancellation answers "expired" for a record that does not match.
+	if middleware != nil && middleware.InFull != nil && (answer == CodeConflict || answer == CodeExpired) {
+		r.Formerly = middleware.InFull()
+		return true
+	}
+	return answer == CodeConflict && r.addFormerRequest()
+}
+
 // stepOf names the attempt of a request that a claim is a step of, or that of a step that it is an item of.
 type stepOf struct {
 	Record         RecordID          `json:"record"`

@@ -76,12 +76,18 @@ func (b *bodyBudget) Write(p []byte) (int, error) {
 
 func (b *bodyBudget) free(bytes int) { b.used.Add(-int64(bytes)) }
 
+// awaitTurn comes before a body is parsed.
+func awaitTurn(headers contract.Headers, raw []byte) (done func()) {
+	if len(raw) < largeBodyBytes && len(headers.Codings()) == 0 {
+		return func() {}
+	}
+	largeBodies <- struct{}{}
+	return func() { <-largeBodies }
+}
+
 // parse calls a function with the decompressed body, which it must not keep.
 func (b *bodyBudget) parse(headers contract.Headers, raw []byte, use func(contract.Body) *problem) *problem {
-	if len(raw) >= largeBodyBytes || len(headers.Codings()) > 0 {
-		largeBodies <- struct{}{}
-		defer func() { <-largeBodies }()
-	}
+	defer awaitTurn(headers, raw)()
 	body, p := contract.DecodeBody(headers, raw, b.perRequest)
 	if p != nil {
 		return p

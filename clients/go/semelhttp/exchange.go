@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"net/http"
+	"slices"
 	"time"
 
 	semel "github.com/semel-db/semel/clients/go"
@@ -102,7 +103,13 @@ func (x *exchange) ask(option func(*http.Request) string) string {
 // prepare works out the claim of this identity.
 func (x *exchange) prepare(head *contract.Request, id contract.Identity) (_ semel.Params, p *problem) {
 	settings := x.settings
-	x.extras.Formerly, x.extras.Compared = id.Formerly, id.Bound
+	x.extras.Formerly, x.extras.Compared, x.extras.InFull = id.Formerly, id.Bound, nil
+	if slices.ContainsFunc(id.Formerly, contract.Former.IsDeferred) {
+		x.extras.InFull = func() []contract.Former {
+			defer awaitTurn(x.head.Headers, x.body)()
+			return contract.InFull(id.Formerly)
+		}
+	}
 	x.extras.IsHashed = settings.HashPrincipal && id.Principal != ""
 	x.extras.KeptRequest, p = settings.KeptRequest(x.head, x.body, x.scope)
 	return semel.Params{
@@ -146,7 +153,7 @@ func (x *exchange) identify(
 	fingerprints := append([]fingerprint.Fingerprint{old.Fingerprint}, bound.Bound...)
 	id.Formerly[len(id.Formerly)-1].Fingerprints = fingerprints // Bind has put that middleware's name last.
 	for _, former := range old.Formerly {
-		if former.Fingerprints == nil {
+		if !former.HasOwnFingerprints() {
 			former.Fingerprints = fingerprints
 		}
 		former.Shared, former.Optional = true, true

@@ -4,16 +4,19 @@ import (
 	"context"
 	"crypto/rand"
 	"crypto/x509"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"testing"
 
 	semel "github.com/semel-db/semel/clients/go"
 	"github.com/semel-db/semel/clients/go/fingerprint"
+	"github.com/semel-db/semel/clients/go/internal/call"
 	"github.com/semel-db/semel/clients/go/internal/contract"
 	"github.com/semel-db/semel/clients/go/internal/test"
 )
@@ -51,6 +54,51 @@ func TestRenamedRouteFindsARecordOfRelease020(t *testing.T) {
 	test.Equal(t, post(client, WithFormerly("old")), "200 replay")
 	test.Equal(t, post(renamed), "200 replay")
 	test.Equal(t, post(renamed, WithUpgrade(" Done")), "200")
+}
+
+func TestFingerprintOfRelease020WaitsUntilARecordMayNeedIt(t *testing.T) {
+	for name, value := range map[string]any{"net/http": nil, "an adapter": "its context"} {
+		t.Run(name, func(t *testing.T) {
+			var seen []string // the schemes under that release's name in each claim, and the run events
+			wrap := test.Intercept("claim", func(r *http.Request, next http.RoundTripper) (*http.Response, error) {
+				var claim struct{ Formerly []contract.Former }
+				test.NoError(t, json.NewDecoder(test.Must(r.GetBody())).Decode(&claim))
+				var schemes []uint32
+				for _, former := range claim.Formerly {
+					for _, one := range former.Fingerprints {
+						if one.Scheme == 1 || former.Principal == "ann" {
+							schemes = append(schemes, one.Scheme)
+						}
+					}
+				}
+				seen = append(seen, fmt.Sprint(slices.Compact(schemes)))
+				return next.RoundTrip(r)
+			})
+			client := test.Client(t, semel.Config{WrapTransport: wrap}, semel.WithOnEvent(func(_ context.Context, e semel.Event) {
+				if e.Kind == semel.EventRun {
+					seen = append(seen, e.Result)
+				}
+			}))
+			h := Middleware(client, Options{Operation: "pay", Principal: always("ann")}, WithFormerly("old"))(http.HandlerFunc(unique))
+			post := func(key, body string) string {
+				seen = nil
+				ctx := context.WithValue(t.Context(), call.FrameworkKey{}, value)
+				return fmt.Sprint(direct(h, httptest.NewRequestWithContext(ctx, "POST", "/", strings.NewReader(body)), key), seen)
+			}
+			old := []fingerprint.Fingerprint{fingerprint.HTTP("POST", "/", nil, nil, fingerprint.Raw(nil))}
+			for _, key := range []string{"old", "cancelled"} {
+				params := semel.Params{Operation: "old", Principal: "ann", Key: key, Fingerprints: old}
+				test.NoError(t, semel.Consume(t.Context(), client, params, func(context.Context, *semel.Claim) error { return nil }).Err)
+			}
+			// A cancellation misses the record, because it does not list that operation.
+			test.Must(client.Cancel(t.Context(), semel.KeyParams{Operation: "pay", Principal: "ann", Key: "cancelled", Formerly: []string{"pay"}}, ""))
+			test.Equal(t, post("new", ""), "200[[] ran]")
+			test.Equal(t, post("new", ""), "200 replay[[] replayed]")
+			test.Equal(t, post("old", ""), "200 replay[[] [1] replayed]")
+			test.Equal(t, post("old", "more"), "422[[] [1] conflict]")
+			test.Equal(t, post("cancelled", ""), "200 replay[[] [1] replayed]")
+		})
+	}
 }
 
 func TestRouteThatGainsAPrincipalRunsNoKeyAgain(t *testing.T) {

@@ -71,7 +71,7 @@ func TestRecordWithRetakeNeverRepeatsARequest(t *testing.T) {
 	options := Options{Operation: test.Params().Operation, Wait: time.Minute}
 	s := serve(t, semel.Config{}, options, unique)
 	crashed := semel.RecordID{Operation: options.Operation, Key: s.key}
-	old := options.stored().Names(httptest.NewRequest("POST", "/", nil), nil, s.key, contract.Scope{}, nil)[0]
+	old := contract.InFull(options.stored().Names(httptest.NewRequest("POST", "/", nil), nil, s.key, contract.Scope{}, nil))[0]
 	test.Call(t, "claim", test.Object{"record": crashed, "fingerprints": old.Fingerprints, "lease_ms": 100, "on_lapse": "retake"})
 	for range 2 {
 		test.Equal(t, s.post(request{}).summary, "409 outcome_indeterminate")

@@ -62,6 +62,8 @@ type Options struct {
 type HTTP struct {
 	Formerly            []contract.Former
 	Within, KeptRequest string
+	// InFull is set if Formerly has deferred fingerprints, and returns it with them.
+	InFull func() []contract.Former
 	// IsHashed says that the principal is the hash of the user's id.
 	IsHashed bool
 	// Compared, if set, is sent in place of the fingerprints that the handler and its receipts get.

@@ -68,7 +68,7 @@ func (s *Settings) bindCaller(r *Request, scope Scope, id Identity) Identity {
 	// Records and instances of earlier releases know only scheme 2.
 	id.Formerly = append([]Former{{Name: id.Name, Reserve: true, KeepFingerprints: true, Optional: true}}, id.Formerly...)
 	for i, former := range id.Formerly {
-		if len(former.Fingerprints) == 0 {
+		if !former.HasOwnFingerprints() {
 			id.Formerly[i].Fingerprints = []fingerprint.Fingerprint{id.Fingerprint}
 		}
 	}

@@ -3,6 +3,7 @@ package contract
 import (
 	"crypto/sha256"
 	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/semel-db/semel/clients/go/fingerprint"
@@ -32,6 +33,26 @@ type Former struct {
 	Shared           bool                      `json:"shared,omitempty"`
 	Optional         bool                      `json:"optional,omitempty"`
 	WindowS          int64                     `json:"window_s,omitempty"`
+
+	// Deferred stands for a fingerprint that takes a pass over the body. A first claim has no other in its place.
+	Deferred func() fingerprint.Fingerprint `json:"-"`
+}
+
+// IsDeferred reports whether it has yet to get its fingerprint.
+func (f Former) IsDeferred() bool { return f.Deferred != nil && f.Fingerprints == nil }
+
+// HasOwnFingerprints is false if the request had the same ones under this name.
+func (f Former) HasOwnFingerprints() bool { return f.Deferred != nil || len(f.Fingerprints) > 0 }
+
+// InFull returns the names with their deferred fingerprints.
+func InFull(formerly []Former) []Former {
+	formerly = slices.Clone(formerly)
+	for i, former := range formerly {
+		if former.IsDeferred() {
+			formerly[i].Fingerprints = []fingerprint.Fingerprint{former.Deferred()}
+		}
+	}
+	return formerly
 }
 
 // An Identity is what a request claims.

@@ -17,6 +17,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"unicode"
 
 	"github.com/semel-db/semel/clients/go/fingerprint"
@@ -49,7 +50,7 @@ type Middleware struct {
 	Shared                     bool
 }
 
-// Names returns what it claimed for a request, under its operation and each former one.
+// Names returns what it claimed for a request, under its operation and each former one. Their fingerprint is deferred.
 func (o Middleware) Names(
 	r *http.Request, body []byte, key string, scope contract.Scope, formerly []string,
 ) (claims []contract.Former) {
@@ -59,15 +60,17 @@ func (o Middleware) Names(
 			key = sent
 		}
 	}
-	headers := namedHeaders(r.Header, o.FingerprintHeaders)
-	if scope.Principal == "" && !o.Shared {
-		headers = append(headers, credentials(r, keyHeader)...)
-	}
 	target := originalURL(r)
-	fingerprints := []fingerprint.Fingerprint{requestFingerprint(r, target, headers, body, o.Ignore)}
+	deferred := sync.OnceValue(func() fingerprint.Fingerprint {
+		headers := namedHeaders(r.Header, o.FingerprintHeaders)
+		if scope.Principal == "" && !o.Shared {
+			headers = append(headers, credentials(r, keyHeader)...)
+		}
+		return requestFingerprint(r, target, headers, body, o.Ignore)
+	})
 	for _, each := range append([]string{cmp.Or(fit(scope.Operation), operation(r.Method, target.Path))}, formerly...) {
 		name := contract.Name{Operation: each, Principal: fit(scope.Principal), Key: key}
-		claims = append(claims, contract.Former{Name: name, Fingerprints: fingerprints})
+		claims = append(claims, contract.Former{Name: name, Deferred: deferred})
 	}
 	return claims
 }
