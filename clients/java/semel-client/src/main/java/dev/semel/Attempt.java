@@ -41,7 +41,7 @@ class Attempt<P extends Protocol> {
         this.client = client;
         this.clock = granted.clock();
         this.protocol = protocol;
-        this.writes = new Writes(client, lanes);
+        this.writes = new Writes(client, lanes, granted.json());
         this.call = new Lane(CALL, granted.claim(), granted.run());
         call.grant = granted.grant();
         lanes.put(CALL, call);

@@ -22,9 +22,6 @@ import java.util.Set;
  * order in which the function gets them.
  */
 final class CallProtocol extends Protocol {
-    /** How long a step's result waits for a write that can carry it. */
-    private static final int HOLD = 20;
-    private static final int MAX_READS = 16;
     /** How long a thread gets to reach its next step. */
     private static final int GRACE = 10;
     /** How long a replay waits for the next recorded step, which changed code may never reach. */
@@ -42,15 +39,11 @@ final class CallProtocol extends Protocol {
 
     private final List<String> order;
     private final Set<String> links;
-    private final List<String> reads = new ArrayList<>();
+    private final Piggyback unsent = new Piggyback();
     /** The steps that {@link #added} was asked about, and the one that must begin next because it has said yes. */
     private final Set<String> asked = new HashSet<>();
     private String expected;
     private double movedAt;
-    /** The step whose result waits for the next write, and when it goes alone. */
-    private String held;
-    private double heldUntil = NEVER;
-    private boolean mustFlush;
     /** What the function has just been given, until its tasks have reacted. */
     private String given;
     private End end;
@@ -94,7 +87,7 @@ final class CallProtocol extends Protocol {
         while (!mustWait() && (!steps.isEmpty() && giveNext() || writeNext())) {
             wakeAt = NEVER;
         }
-        wakeAt = Math.min(wakeAt, mustWait() ? NEVER : heldUntil);
+        wakeAt = Math.min(wakeAt, mustWait() ? NEVER : unsent.heldUntil);
     }
 
     @Override
@@ -122,14 +115,19 @@ final class CallProtocol extends Protocol {
         if (kind == Kind.LINK) {
             links.add(id);
         }
+        // A read that waits without a claim needs one, now that it is not the attempt's last step.
+        steps.values().stream().filter(StepState::waitsUnclaimed).forEach(read -> read.phase = Phase.QUEUED);
         StepState step = new StepState(id, kind, isOptional, isEnclosed);
         steps.put(id, step);
         movedAt = now;
         if (terms.hasLostRace(step)) {
             step.phase = Phase.BLOCKED;
             step.retryAt = now + PARALLEL_ORDER_WAIT;
-        } else if (step.isRead && terms.isFirst() && reads.size() < MAX_READS && call.isLive(now)
+        } else if (terms.needsNoClaim(step, begun) && unsent.hasRoomForRead() && call.isLive(now)
                 && failure == null && !isHandingOver) {
+            if (terms.openReads().contains(id)) {
+                unsent.reached.add(id);
+            }
             run(step);
         }
     }
@@ -167,14 +165,13 @@ final class CallProtocol extends Protocol {
             postpone(step);
         } else if (ending == Ending.PAUSED) {
             fail(isHandingOver ? Cause.HAND_OVER : Cause.LEASE, id);
-        } else if (ending != Ending.NEEDS_PERSON && canWait && terms.isFirst() && steps.size() == 1
+        } else if (ending != Ending.NEEDS_PERSON && canWait && terms.carriesResults() && steps.size() == 1
                 && failure == null) {
-            if (!step.hasLease && reads.size() < MAX_READS) {
-                reads.add(id);
+            if (!step.hasLease && unsent.hasRoomForRead()) {
+                unsent.reads.add(id);
                 makeReady(step);
             } else if (step.isLive(now)) {
-                held = id;
-                heldUntil = now + HOLD;
+                unsent.hold(id, now);
                 makeReady(step);
             }
         }
@@ -196,7 +193,7 @@ final class CallProtocol extends Protocol {
         StepState step = steps.get(id);
         if (step != null && step.isRead && step.ending == Ending.LATER && failure == null) {
             step.ending = Ending.REFUSAL;
-            step.phase = step.is(Phase.WAITING) ? Phase.ENDED : step.phase;
+            step.phase = step.waitsUnclaimed() ? Phase.QUEUED : step.is(Phase.WAITING) ? Phase.ENDED : step.phase;
             movedAt = now;
         }
     }
@@ -209,18 +206,21 @@ final class CallProtocol extends Protocol {
             step.phase = Phase.QUEUED;
         }
         movedAt = answer == Answer.IN_PROGRESS ? movedAt : now;
+        if (write.is("replay")) {
+            unsent.reached.add(id);
+        } else if (answer != Answer.LOST && answer != Answer.REFUSED) {
+            unsent.reached.removeAll(write.reached());
+        }
         if (write.after() != null && answer == Answer.REFUSED) {
-            mustFlush = true; // Either part may be at fault, so each goes alone.
+            unsent.mustFlush = true; // Either part may be at fault, so each goes alone.
             return;
         }
-        boolean isFlush = id.equals(held);
-        if (held != null && (write.after() != null || isFlush)) {
+        boolean isFlush = id.equals(unsent.held);
+        if (unsent.held != null && (write.after() != null || isFlush)) {
             if (answer == Answer.LOST) {
-                actions.add(new Action(Type.QUEUE, held, "complete"));
+                actions.add(unsent.flush().queued());
             }
-            held = null;
-            heldUntil = NEVER;
-            mustFlush = false;
+            unsent.dropHeld();
         }
         if (isFlush || step == null) {
             if (answer != Answer.OK) {
@@ -228,7 +228,7 @@ final class CallProtocol extends Protocol {
             }
         } else if (step == call) {
             callAnswered(write, answer);
-        } else if (write.asksForLease()) {
+        } else if (write.asksForLease() || write.is("replay")) {
             claimAnswered(step, write, answer, millis);
         } else {
             reportAnswered(step, write, answer);
@@ -248,9 +248,11 @@ final class CallProtocol extends Protocol {
         if (reactsTo != null && step.isRead) {
             if (step.is(Phase.RUNNING) && step.hasLease) {
                 run(step); // The store wants a result for each step that it has granted.
-            } else if (terms.isFirst() && step.is(Phase.RUNNING, Phase.QUEUED)
+            } else if (terms.takesReads() && terms.isNew(step) && step.is(Phase.RUNNING, Phase.QUEUED)
                     || step.is(Phase.BLOCKED) && terms.hasLostRace(step)) {
                 drop(step, "nothing");
+            } else if (step.is(Phase.RUNNING)) {
+                step.phase = Phase.QUEUED; // An earlier attempt has been granted it.
             } else {
                 abandoned(id);
             }
@@ -292,8 +294,8 @@ final class CallProtocol extends Protocol {
 
     @Override
     void tick() {
-        if (held != null && now >= heldUntil && !mustWait()) {
-            send(Action.send(held, "complete", null));
+        if (now >= unsent.heldUntil && !mustWait()) {
+            send(unsent.flush());
         } else {
             super.tick();
         }
@@ -315,7 +317,7 @@ final class CallProtocol extends Protocol {
         }
         boolean isGranted = answer == Answer.OK;
         if (isGranted) {
-            reads.removeAll(write.reads());
+            unsent.reads.removeAll(write.reads());
         }
         if (isGranted && step.ending != null) {
             step.phase = step.ending == Ending.LATER ? Phase.WAITING : Phase.ENDED;
@@ -391,7 +393,10 @@ final class CallProtocol extends Protocol {
         List<StepState> waiting = new ArrayList<>();
         for (StepState step : steps.values()) {
             if (failure != null && step.is(Phase.QUEUED, Phase.BLOCKED, Phase.WAITING)) {
-                step.phase = step.is(Phase.WAITING) ? Phase.ENDED : Phase.FAILED;
+                if (step.waitsUnclaimed()) {
+                    unsent.reads.add(step.id);
+                }
+                step.phase = step.is(Phase.WAITING) && step.hasLease ? Phase.ENDED : Phase.FAILED;
             }
             if (step.is(Phase.WAITING)) {
                 waiting.add(step);
@@ -459,6 +464,9 @@ final class CallProtocol extends Protocol {
             abandoned(step.id);
         } else if (step.hasLease && !step.isOptional) {
             step.phase = Phase.WAITING;
+        } else if (step.isRead && terms.takesReached() && steps.size() == 1 && unsent.hasRoomForRead()) {
+            step.phase = Phase.WAITING; // Its wait travels with the call's, unless another step begins.
+            settle();
         }
     }
 
@@ -489,8 +497,8 @@ final class CallProtocol extends Protocol {
 
     /** Reports come first, then replays, and then new steps. Returns whether anything has changed. */
     private boolean writeNext() {
-        if (mustFlush && held != null) {
-            return send(Action.send(held, "complete", null));
+        if (unsent.mustFlush && unsent.held != null) {
+            return send(unsent.flush());
         }
         List<StepState> queued = new ArrayList<>();
         for (StepState step : steps.values()) {
@@ -509,12 +517,13 @@ final class CallProtocol extends Protocol {
         if (queued.isEmpty()) {
             return end != null && call.is(Phase.RUNNING) && close();
         }
-        List<StepState> next = held != null || !reads.isEmpty() ? queued.subList(0, 1) : queued;
-        List<StepState> replays = next.stream().filter(terms::isRecorded).toList();
-        for (StepState step : replays.isEmpty() ? next : replays) {
+        List<StepState> replays = queued.stream().filter(one -> terms.results().contains(one.id)).toList();
+        List<StepState> next = unsent.isEmpty() ? queued : queued.subList(0, 1);
+        List<StepState> recorded = next.stream().filter(terms::isRecorded).toList();
+        for (StepState step : !replays.isEmpty() ? replays : recorded.isEmpty() ? next : recorded) {
             step.phase = Phase.CLAIMING;
             step.isOvertaken = false;
-            send(new Action(Type.SEND, step.id, "claim", held, List.copyOf(reads), null));
+            send(replays.isEmpty() ? unsent.on(step.id, "claim") : Action.send(step.id, "replay", null));
         }
         return true;
     }
@@ -532,11 +541,12 @@ final class CallProtocol extends Protocol {
         if (terms.hasResult()) {
             finish(failure == null ? "result" : "pending");
         } else if (failure == null) {
-            send(new Action(Type.SEND, CALL, "complete", held, List.copyOf(reads), null));
-        } else if (held != null) {
-            mustFlush = true;
+            send(unsent.on(CALL, "complete"));
+        } else if (unsent.held != null && !terms.takesReached()) {
+            unsent.mustFlush = true;
         } else {
-            send(Action.send(CALL, "suspend", isInvalid ? "hold" : failure.ending(end)));
+            String ending = isInvalid ? "hold" : failure.ending(end);
+            send(unsent.onSuspend(ending, "wait".equals(ending) && terms.takesReached()));
         }
         return true;
     }

@@ -83,16 +83,19 @@ final class DurableAttempt extends Attempt<CallProtocol> {
 
     private static Terms termsOf(ClaimAnswer granted) {
         JsonNode grant = granted.json();
-        List<String> order = new ArrayList<>();
-        grant.path("order").forEach(record -> order.add(Lane.idOf(record)));
+        List<String> order = idsOf(grant.path("order"));
         Set<String> links = new HashSet<>(order);
-        grant.path("earlier_steps").forEach(record -> links.add(Lane.idOf(record)));
+        links.addAll(idsOf(grant.path("earlier_steps")));
         links.removeIf(id -> !id.startsWith(LINK + " "));
-        Set<String> earlier = new HashSet<>();
-        grant.path("begun_steps").forEach(record -> earlier.add(Lane.idOf(record)));
-        return new Terms(order, links, earlier, grant.path("may_lack_steps").asBoolean(),
-                grant.path("takes_reads").asBoolean(), grant.path("nested").asBoolean(), false,
+        return new Terms(order, links, Set.copyOf(idsOf(grant.path("begun_steps"))),
+                grant.path("may_lack_steps").asBoolean(), Writes.resultsIn(grant).keySet(),
+                Set.copyOf(idsOf(grant.path("open_reads"))), grant.path("takes_reads").asBoolean(),
+                grant.path("takes_reached").asBoolean(), grant.path("nested").asBoolean(), false,
                 granted.run().callNanos() / 1e6);
+    }
+
+    private static List<String> idsOf(JsonNode records) {
+        return records.valueStream().map(Lane::idOf).toList();
     }
 
     /** Null outside durable functions. */

@@ -89,7 +89,7 @@ record DurableCalls(SemelClient client) {
     /** A copy that says what this client supports. */
     private ObjectNode withSupports(ObjectNode body) {
         ObjectNode whole = Wire.object().setAll(body);
-        whole.putArray("supports").add("calls").add("later");
+        whole.putArray("supports").add("calls").add("later").add("replays");
         if (client.context != null) {
             whole.withArray("supports").add("context");
         }

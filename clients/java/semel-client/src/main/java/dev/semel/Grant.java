@@ -20,7 +20,7 @@ final class Grant {
     static final String NOT_STARTED = "the handler was never started";
     static final String CANCELLED = "cancelled";
     /** The members of a claim that carry data, and are not needed to prove or withdraw it. */
-    static final Set<String> PAYLOADS = Set.of("kept_request", "after", "reads");
+    static final Set<String> PAYLOADS = Set.of("kept_request", "after", "reads", "reached");
     private static final int KEY_HASH_DIGITS = 16;
     private static final Set<String> OWNERSHIP_LOST =
             Set.of("stale_fence", "lease_lapsed", "wrong_state", "outcome_immutable", "not_found");

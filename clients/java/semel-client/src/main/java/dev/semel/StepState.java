@@ -108,6 +108,11 @@ final class StepState extends Lease {
         return false;
     }
 
+    /** Whether it is a read whose wait is to travel with the call's. */
+    boolean waitsUnclaimed() {
+        return phase == Phase.WAITING && !hasLease;
+    }
+
     /** Moves to a phase in which the lease is not renewed. */
     void rest(Phase next) {
         phase = next;

@@ -19,6 +19,7 @@ import dev.semel.internal.Throwables;
 import dev.semel.internal.Wire;
 import dev.semel.internal.values.Outcomes;
 import java.time.Duration;
+import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
@@ -35,10 +36,19 @@ final class Writes {
 
     private final SemelClient client;
     private final Map<String, Lane> lanes;
+    private final Map<String, JsonNode> results;
 
-    Writes(SemelClient client, Map<String, Lane> lanes) {
+    Writes(SemelClient client, Map<String, Lane> lanes, JsonNode grant) {
         this.client = client;
         this.lanes = lanes;
+        this.results = resultsIn(grant);
+    }
+
+    /** The outcomes that a call's grant has brought, by step. */
+    static Map<String, JsonNode> resultsIn(JsonNode grant) {
+        Map<String, JsonNode> results = new HashMap<>();
+        grant.path("results").forEach(one -> results.put(Lane.idOf(one.path("record")), one.path("outcome")));
+        return results;
     }
 
     /** {@code millis} is the length of a lease, or how long the store says to wait. */
@@ -50,6 +60,10 @@ final class Writes {
         Lane lane = lanes.get(write.step());
         Report report = null;
         try {
+            if (write.is("replay")) {
+                lane.count("replayed");
+                return replay(lane, Outcomes.fromJson(results.get(write.step())));
+            }
             if (write.is("claim")) {
                 return claim(lane, write);
             }
@@ -196,9 +210,7 @@ final class Writes {
         lane.count(claimed.event());
         lane.answer = answer;
         try {
-            lane.isReplayed = true;
-            Ending ending = lane.endWith(Replay.outcomeIn(answer));
-            return new Result(ending == Ending.RESULT ? Answer.RESULT : Answer.REFUSAL, 0);
+            return replay(lane, Replay.outcomeIn(answer));
         } catch (IndeterminateException e) {
             lane.error = e;
             boolean isOffPath = answer.path("held").asText().matches("diverged|stopped");
@@ -209,6 +221,11 @@ final class Writes {
         }
     }
 
+    private static Result replay(Lane lane, Outcome outcome) {
+        lane.isReplayed = true;
+        return new Result(lane.endWith(outcome) == Ending.RESULT ? Answer.RESULT : Answer.REFUSAL, 0);
+    }
+
     private ObjectNode carrying(ObjectNode body, Action write) {
         if (write.after() != null) {
             Lane step = lanes.get(write.after());
@@ -216,9 +233,11 @@ final class Writes {
         }
         for (String id : write.reads()) {
             Lane read = lanes.get(id);
-            body.withArray("reads").add(read.claim.deepCopy().retain("record", "fingerprints")
-                    .set("outcome", Outcomes.toJson(read.outcome)));
+            ObjectNode member = read.claim.deepCopy().retain("record", "fingerprints");
+            body.withArray("reads").add(read.later != null ? member.put("later_ms", millis(read.later))
+                    : member.set("outcome", Outcomes.toJson(read.outcome)));
         }
+        write.reached().forEach(id -> body.withArray("reached").add(lanes.get(id).claim.get("record")));
         return body;
     }
 }

@@ -19,7 +19,7 @@ import org.junit.jupiter.api.Test;
  */
 class LayersTest {
     private static final List<Layer> LAYERS = List.of(
-            new Layer("protocol", "Protocol CallProtocol PlainProtocol StepState Terms Action Lease"),
+            new Layer("protocol", "Protocol CallProtocol PlainProtocol Piggyback StepState Terms Action Lease"),
             new Layer("common", "exception.* internal.* ContextHook OnFailure Outcome RecordId SemelEvent"),
             new Layer("introspection", "internal.introspection.*"),
             new Layer("stored", "internal.stored.* Fingerprint"),

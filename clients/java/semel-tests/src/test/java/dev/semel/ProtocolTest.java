@@ -24,7 +24,7 @@ class ProtocolTest {
     List<DynamicTest> aSharedTraceIsReplayed() throws IOException {
         List<DynamicTest> tests = new ArrayList<>();
         try (Stream<Path> files = Files.list(TRACES)) {
-            for (Path file : files.filter(one -> !one.getFileName().toString().startsWith("replays")).toList()) {
+            for (Path file : files.toList()) {
                 Stream.of(Files.readString(file).split("## ")).skip(1).map(text -> text.strip().lines().toList())
                         .forEach(lines -> tests.add(DynamicTest.dynamicTest(lines.get(0), () -> replay(lines))));
             }
@@ -41,8 +41,10 @@ class ProtocolTest {
         Protocol protocol = grant.contains("is_plain")
                 ? new PlainProtocol(grant.contains("is_staged"), grant.contains("has_result"))
                 : new CallProtocol(new Terms(listed(grant, "order="), links, Set.copyOf(listed(grant, "earlier=")),
-                        grant.contains("may_lack_steps"), grant.contains("takes_reads"), grant.contains("has_result"),
-                        grant.contains("settles"), 15_000));
+                        grant.contains("may_lack_steps"), Set.copyOf(listed(grant, "results=")),
+                        Set.copyOf(listed(grant, "open_reads=")), grant.contains("takes_reads"),
+                        grant.contains("takes_reached"), grant.contains("has_result"), grant.contains("settles"),
+                        15_000));
         double before = 0;
         for (String line : lines.subList(2, lines.size())) {
             String event = line.split(" -> ")[0];
@@ -123,7 +125,8 @@ class ProtocolTest {
                         action.type() == Action.Type.SETTLE ? "" : action.step(), action.what(),
                         action.after() == null ? "" : "after=" + action.after(),
                         action.reads().isEmpty() ? "" : "reads=" + String.join(",", action.reads()),
-                        action.ending() == null ? "" : "ending=" + action.ending())
+                        action.ending() == null ? "" : "ending=" + action.ending(),
+                        action.reached().isEmpty() ? "" : "reached=" + String.join(",", action.reached()))
                 .filter(word -> !word.isEmpty()).collect(Collectors.joining(" "));
     }
 }

@@ -143,7 +143,9 @@ final class Relay {
         }
         boolean isWhole = call.matches("due|list|find|policy/.*") || call.equals("wake") && !command.has("record");
         JsonNode holder = isWhole ? command : command.path("record");
-        for (JsonNode record : List.of(holder, command.at("/link/call"), command.at("/link/inside"))) {
+        List<JsonNode> records = new ArrayList<>(List.of(holder, command.at("/link/call"), command.at("/link/inside")));
+        command.path("reached").forEach(records::add);
+        for (JsonNode record : records) {
             if (record instanceof ObjectNode named) {
                 named.put("tenant", test.tenant(named.path("tenant").asText("default")));
             }
