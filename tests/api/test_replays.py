@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 from durable import PRINTS, Api, Call, outcome
-from kit import Sandbox, start_dev
+from kit import Node, Sandbox, form, start_dev, until, write_tokens
+from test_corrections import RIGHT, give, mistyped
 
 REPLAYS = ["calls", "later", "replays"]
 DAY_MS = 86_400_000
@@ -61,10 +62,12 @@ def test_a_step_that_is_not_reported_stays_unreached(api: Api) -> None:
     assert call.finish(call.start("ship"))["state"] == "completed"
 
 
-def test_a_token_neither_gets_nor_reaches_a_step_that_it_may_not_claim(api: Api) -> None:
-    grant = {"tenant": "acme", "permissions": ["claim", "read"]}
+def test_a_token_neither_gets_nor_reaches_a_step_that_it_may_not_claim(box: Sandbox) -> None:
+    write_tokens(box)
+    [node] = form([Node(box).start()])
+    grant = {"tenant": "acme", "permissions": ["claim", "reconcile", "read_outcomes"]}
     whole, part = (
-        Api(api.node, api.node.api("token/create", grant | {"operations": operations}, "admin")["token"])
+        Api(node, node.api("token/create", grant | {"operations": operations}, "admin")["token"])
         for operations in (["*"], ["checkout", "order"])
     )
     call = Call(whole, supports=REPLAYS)
@@ -77,6 +80,37 @@ def test_a_token_neither_gets_nor_reaches_a_step_that_it_may_not_claim(api: Api)
     answer = wait(call, "paid")
     assert (answer["state"], answer.get("waiting")) == ("indeterminate", None)
     assert "may not claim the step `paid`" in call.read()["reason"]
+
+
+def test_an_attempt_that_has_lapsed_cannot_use_the_value_from_before_a_correction(api: Api) -> None:
+    call = mistyped(api)
+    call.attempt(supports=REPLAYS, lease_ms=1000)
+    assert results(call)["ship"] != RIGHT
+    until(lambda: give(call, "ship", RIGHT, correct=True).get("state"), "the attempt to lapse")
+    reached = names(call, "charge", "ship")
+    assert api("claim", **call.step_claim("mail"), reached=reached)["code"] == "lease_lapsed"
+    assert call.finish(reached=reached, reads=call.reads("tracked"))["code"] == "stale_fence"
+    wait(call, "delivered", *call.reads("tracked"), reached=reached)
+    assert [call.read(step).get("code") for step in ["tracked", "delivered"]] == ["not_found"] * 2
+    call.attempt(supports=REPLAYS)
+    assert results(call)["ship"] == RIGHT
+    assert call.finish(reached=reached)["state"] == "completed"
+
+
+def test_steps_are_shown_in_the_order_of_the_code_after_waits_without_a_claim(api: Api) -> None:
+    call = Call(api, supports=REPLAYS)
+    wait(call, "paid", *call.reads("quote"), after=call.start("order"))
+    call.attempt()
+    wait(call, "paid", reached=names(call, "order", "quote", "paid"))
+    call.attempt()
+    ship = api(
+        "claim", **call.step_claim("ship"), reads=call.reads("paid"), reached=names(call, "order", "quote", "paid")
+    )
+    after = {"record": call.name_of("ship"), "fence": ship["fence"], "outcome": outcome(1)}
+    for _ in range(2):
+        assert wait(call, "delivered", after=after)["waiting"], "also when the answer was lost"
+    shown = [step["record"]["operation"] for step in call.read()["steps"]]
+    assert shown == ["order", "quote", "paid", "ship", "delivered"]
 
 
 def test_results_beyond_the_limit_are_claimed_and_older_sdks_get_none(api: Api) -> None:
