@@ -100,6 +100,7 @@ describe('the time of creation', () => {
     for (const createdAt of [time, new Date(time), Date.parse(time), -1, undefined])
       await consume(client, { ...fresh(), createdAt }, mustNotRun);
     await post();
-    assert.deepEqual(sent, [time, time, time, time, undefined, undefined, undefined]);
+    // After a conflict, the middleware claims once more.
+    assert.deepEqual(sent, [time, time, time, time, time, undefined, undefined, undefined, undefined]);
   });
 });
