@@ -84,6 +84,7 @@ final class DurableWorker implements SemelClient.Worker {
             throw new IllegalStateException("This SemelClient is closed");
         }
         if (!isStarted.getAndSet(true)) {
+            client.reports().onDrain(this::noteChange);
             Background.detached(this::work, "semel-worker").start();
         }
     }
@@ -92,14 +93,16 @@ final class DurableWorker implements SemelClient.Worker {
     public void stop() {
         isStopped = true;
         noteChange();
-        long giveUp = System.nanoTime() + client.reports().drainNanosLeft();
-        for (long seen = changes; !slots.running().isEmpty() && giveUp - System.nanoTime() > 0; seen = changes) {
-            rest(seen, giveUp - System.nanoTime());
-        }
+        await(() -> slots.running().isEmpty(), client.reports().drainNanosLeft());
     }
 
     private synchronized void noteChange() {
         changes++;
+        notifyAll();
+    }
+
+    /** Makes each {@link #await} check its condition. Unlike a change, it ends no rest. */
+    private synchronized void recheck() {
         notifyAll();
     }
 
@@ -128,9 +131,7 @@ final class DurableWorker implements SemelClient.Worker {
             }
         } finally {
             Set<DurableSlots.Call> left = slots.running();
-            for (long seen = changes; !Collections.disjoint(left, slots.running()); seen = changes) {
-                rest(seen, REST_NANOS);
-            }
+            await(() -> Collections.disjoint(left, slots.running()), Long.MAX_VALUE);
         }
         return finished.get();
     }
@@ -166,7 +167,7 @@ final class DurableWorker implements SemelClient.Worker {
                 }
                 taken = take(due, this::takesWork, () -> { });
                 isFailing = false;
-            } catch (ExecutionException | RuntimeException e) {
+            } catch (ExecutionException | RuntimeException | OutOfMemoryError e) {
                 // A proxy may cut a wait, so only a request without one shows a failure.
                 if (!waits && !isFailing && takesWork()) {
                     Log.error("The worker cannot get due calls, and keeps trying. " + e.getMessage());
@@ -230,15 +231,10 @@ final class DurableWorker implements SemelClient.Worker {
         FutureTask<JsonNode> answer = new FutureTask<>(() -> new DurableCalls(client).waitForDue(query));
         Background.detached(() -> {
             answer.run();
-            synchronized (this) {
-                notifyAll();
-            }
+            recheck();
         }, "semel-wait").start();
         try {
-            // Nothing announces the exit of the JVM.
-            while (!answer.isDone() && !isUnwanted.getAsBoolean()) {
-                await(() -> answer.isDone() || isUnwanted.getAsBoolean(), REST_NANOS);
-            }
+            await(() -> answer.isDone() || isUnwanted.getAsBoolean(), Long.MAX_VALUE);
             return answer.isDone() ? answer.get() : MissingNode.getInstance();
         } catch (InterruptedException e) {
             Thread.currentThread().interrupt();
@@ -266,6 +262,7 @@ final class DurableWorker implements SemelClient.Worker {
             }
         } finally {
             unused.forEach(slots::release);
+            recheck();
         }
         return new Taken(unused.size() < chosen.size(), chosen.size() < records.size());
     }

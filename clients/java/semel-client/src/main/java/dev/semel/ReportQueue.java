@@ -46,6 +46,7 @@ final class ReportQueue {
     private volatile Long exitStartedAt;
     /** Null until the first drain, of the exit or of a close. */
     private volatile Long drainStartedAt;
+    private volatile Runnable onDrain = () -> { };
     // Guarded by this.
     private final Set<Report> queued = new LinkedHashSet<>();
     private long bytes;
@@ -142,10 +143,16 @@ final class ReportQueue {
         return queued.size() >= maxReports || bytes >= MAX_BYTES;
     }
 
+    /** Tells the client's worker when the client is closed or the JVM starts to exit. */
+    void onDrain(Runnable listener) {
+        onDrain = listener;
+    }
+
     /** From now on all waits share one drain timeout. A framework stops its server first, and then calls close. */
     void startExit() {
         exitStartedAt = System.nanoTime();
         drainStartedAt = Objects.requireNonNullElse(drainStartedAt, exitStartedAt);
+        onDrain.run();
     }
 
     /** Whether a drain has reached its last third, which is for the step that each call is in. */
@@ -187,6 +194,7 @@ final class ReportQueue {
 
     void close() {
         drainStartedAt = Objects.requireNonNullElse(drainStartedAt, System.nanoTime());
+        onDrain.run();
         drain(Log::warn);
         all().stream().filter(this::remove).forEach(report -> report.emit("dropped"));
         if (owners.isEmpty() && size() == 0) {

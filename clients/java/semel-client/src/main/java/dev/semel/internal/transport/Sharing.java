@@ -106,7 +106,8 @@ public final class Sharing {
     }
 
     Reply send(Outgoing call) throws IOException, InterruptedException {
-        if (!enabled) {
+        // A worker's request is nearly always in flight, and is no sign of other calls that could share one.
+        if (!enabled || call.verb().equals("due")) {
             return Reply.of(connections.send(call.request(), call.deadline()));
         }
         int maxCalls = maxCalls(call.target().node());

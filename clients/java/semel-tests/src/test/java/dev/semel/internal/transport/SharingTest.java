@@ -49,7 +49,7 @@ class SharingTest {
             String path = exchange.getRequestURI().getPath();
             String body = new String(exchange.getRequestBody().readAllBytes(), UTF_8);
             exchange.getResponseHeaders().set("Semel-Calls", "64");
-            if (!path.equals("/v1/silent")) {
+            if (!path.matches("/v1/(silent|due)")) {
                 paths.add(path);
                 FakeServer.reply(exchange, 200, body.replace("get - ", "200 "));
             }
@@ -84,6 +84,13 @@ class SharingTest {
     }
 
     @Test
+    void aWorkersWaitHoldsNoCaller() throws Exception {
+        busy(FOREVER, FOREVER, "due");
+        send("get");
+        assertThat(silent).as("the waits").allMatch(Thread::isAlive);
+    }
+
+    @Test
     void aGroupOfOneGoesToItsOwnRouteWhenItsTimeIsUp() throws Exception {
         busy(HOLD, FOREVER);
         send("get");
@@ -112,12 +119,16 @@ class SharingTest {
         assertThat(Background.cachedPool().submit(isNeutral).get()).isTrue();
     }
 
-    /** Leaves two requests in flight. */
     private void busy(Duration hold, Duration recent) throws Exception {
+        busy(hold, recent, "silent");
+    }
+
+    /** Leaves two requests in flight. */
+    private void busy(Duration hold, Duration recent, String verb) throws Exception {
         sharing = new Sharing(Connections.of(null), true, new Sharing.Timing(hold, recent, FOREVER));
         send("list");
         while (silent.size() < 2) {
-            silent.add(ConformanceDriver.untilWaiting(ConformanceDriver.start(() -> send("silent"))));
+            silent.add(ConformanceDriver.untilWaiting(ConformanceDriver.start(() -> send(verb))));
         }
     }
 
