@@ -10,6 +10,7 @@ import dev.semel.internal.transport.Api;
 import dev.semel.internal.values.Refusals;
 import dev.semel.internal.values.ValueCodec;
 import java.time.Duration;
+import java.util.Set;
 import java.util.concurrent.atomic.AtomicBoolean;
 
 /**
@@ -22,14 +23,17 @@ record ClaimAnswer(Api run, ObjectNode claim, JsonNode json, Clock clock) {
     /** The least time between two questions, if the node does not wait. */
     static final long PAUSE_NANOS = 200_000_000;
 
-    /** Claims a key, and waits this long for a concurrent attempt. Unless it is granted, emits the run's event. */
-    static ClaimAnswer await(SemelClient client, Api run, ObjectNode claim, Duration wait) {
+    /**
+     * Claims a key, and waits this long for a concurrent attempt. Emits the run's event, unless the key is granted or
+     * the answer is one of those after which the caller claims again.
+     */
+    static ClaimAnswer await(SemelClient client, Api run, ObjectNode claim, Duration wait, Set<String> provisional) {
         try {
             ClaimAnswer answer = ask(client, run, claim, wait);
             if (EmptyFields.listAsFormer(claim, answer.json)) {
                 answer = ask(client, run, claim, wait);
             }
-            if (!answer.is("new")) {
+            if (!answer.is("new") && provisional.stream().noneMatch(answer::is)) {
                 run.telemetry().endRun(answer.event());
             }
             return answer;

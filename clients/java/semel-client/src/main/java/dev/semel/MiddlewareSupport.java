@@ -15,6 +15,7 @@ import java.sql.SQLException;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
+import java.util.Set;
 import java.util.function.Consumer;
 import java.util.function.Function;
 import java.util.function.Supplier;
@@ -51,11 +52,14 @@ public final class MiddlewareSupport {
         claim.suspendAfter(error, advice);
     }
 
-    /** Claims and begins in one call, and waits for a concurrent attempt as long as the request says. */
-    public static Answer claim(
-            SemelClient client, RunRequest request, ObjectNode body, String eventOperation, Map<String, String> trace) {
+    /**
+     * Claims and begins in one call, and waits for a concurrent attempt as long as the request says. The caller claims
+     * again after a provisional answer, so that one ends no run for the hooks.
+     */
+    public static Answer claim(SemelClient client, RunRequest request, ObjectNode body, String eventOperation,
+            Map<String, String> trace, Set<String> provisional) {
         Api run = client.api().forRun(eventOperation, trace);
-        ClaimAnswer answer = ClaimAnswer.await(client, run, body.put("staged", false), request.maxWait());
+        ClaimAnswer answer = ClaimAnswer.await(client, run, body.put("staged", false), request.maxWait(), provisional);
         Claim claim = answer.is("new") ? new Claim(client, answer) : null;
         if (claim != null) {
             claim.enter(false);

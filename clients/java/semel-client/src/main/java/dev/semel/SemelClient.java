@@ -193,7 +193,8 @@ public final class SemelClient implements AutoCloseable {
     }
 
     ClaimAnswer ask(ObjectNode body, Duration maxWait) {
-        return ClaimAnswer.await(this, api.forRun(body.at("/record/operation").asText(), Map.of()), body, maxWait);
+        Api run = api.forRun(body.at("/record/operation").asText(), Map.of());
+        return ClaimAnswer.await(this, run, body, maxWait, Set.of());
     }
 
     /** Throws unless the key is free or replayable. */

@@ -37,7 +37,9 @@ import java.util.ArrayDeque;
 import java.util.Deque;
 import java.util.HexFormat;
 import java.util.List;
+import java.util.Map;
 import java.util.Random;
+import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.atomic.AtomicInteger;
 import org.junit.jupiter.api.AfterAll;
@@ -56,6 +58,7 @@ class ServletTest {
     private static final Semaphore PROCEED = new Semaphore(0);
     private static final String[] FORM = {"Content-Type", "application/x-www-form-urlencoded"};
     private static final Deque<AutoCloseable> RESOURCES = new ArrayDeque<>();
+    private static final List<SemelEvent> EVENTS = new CopyOnWriteArrayList<>();
     private static int port;
 
     private final Caller caller = new Caller(port);
@@ -91,6 +94,7 @@ class ServletTest {
             // It has no time to send a report again.
             filter(Fixtures.KIT.clientBuilder().reportTimeout(Duration.ofMillis(1)).build()).build()
                     .register(context, "/hasty");
+            filter(Fixtures.KIT.clientBuilder().onEvent(EVENTS::add).build()).build().register(context, "/upgraded.json");
             filter(client).build().register(context, "/answer");
             filter(client).resendFor(Duration.ofDays(1)).build().register(context, "/misconfigured");
             filter(client).operation(r -> "kept").keepRequest(true).keepHeaders("X-Region")
@@ -164,6 +168,36 @@ class ServletTest {
     void theContainersUserIsACredential() throws Exception {
         Caller.assertReplay(caller.post("/login", "", "Who", "a"), caller.post("/login", "", "Who", "a"));
         Caller.assertProblem(caller.post("/login", "", "Who", "b"), 422, "key_reused");
+    }
+
+    @Test
+    void theReleasedFingerprintIsSentOnlyIfTheKeyHasARecord() throws Exception {
+        // Only the operation of release 0.2.0 has the extension.
+        String path = "/upgraded.json";
+        assertThat(caller.post(path, "a").statusCode()).isEqualTo(200);
+        assertThat(takeEvents()).containsExactly("claim ok", "complete ok", "run ran");
+        for (boolean isCancelled : List.of(false, true)) {
+            Caller old = new Caller(port);
+            Fingerprint body = Fingerprint.ofBytes("a".getBytes(UTF_8));
+            Fixtures.client().runOnce(r -> r.operation("POST " + path).key(old.key())
+                    .fingerprint(Fingerprint.ofHttp("POST", path, null, Map.of(), body)), int.class, claim -> 7);
+            if (isCancelled) {
+                KeyStatus status = Fixtures.client().cancel(r -> r.operation("POST /upgraded").key(old.key()));
+                assertThat(status.state()).isEqualTo(KeyStatus.State.CANCELLED);
+            }
+            assertThat(old.post(path, "a", "Content-Type", "text/plain").body()).isEqualTo("7");
+            assertThat(takeEvents()).containsExactly("claim ok", "claim ok", "run replayed");
+            assertThat(old.post(path, "b", "Content-Type", "text/plain").statusCode()).isBetween(400, 499);
+            assertThat(takeEvents()).filteredOn(event -> event.startsWith("run"))
+                    .containsExactly(isCancelled ? "run expired" : "run conflict");
+        }
+    }
+
+    private static List<String> takeEvents() throws Exception {
+        Fixtures.await(() -> EVENTS.stream().anyMatch(event -> event.kind().equals("run")));
+        List<String> taken = EVENTS.stream().map(event -> event.name() + " " + event.result()).toList();
+        EVENTS.clear();
+        return taken;
     }
 
     @Test

@@ -20,6 +20,7 @@ import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
+import java.util.Set;
 import java.util.UUID;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Future;
@@ -146,7 +147,8 @@ class SpringBootTest {
         SemelClient proxy = Fixtures.client();
         RunRequest outer = Fixtures.request("POST /fail/advised").key(caller.key()).build();
         ObjectNode body = proxy.prepare(outer);
-        try (Claim claim = MiddlewareSupport.claim(proxy, outer, body, "POST", Map.of()).claim().orElseThrow()) {
+        try (Claim claim = MiddlewareSupport.claim(proxy, outer, body, "POST", Map.of(), Set.of())
+                .claim().orElseThrow()) {
             HttpResponse<String> inner = caller.post("/fail/advised", "", "Semel-Claim", Wire.text(body, "attempt_id"));
             assertThat(inner.statusCode()).isEqualTo(429);
             assertThat(inner.headers().firstValue("Semel-Effect")).contains("unknown");
@@ -160,7 +162,8 @@ class SpringBootTest {
             RunRequest outer = Fixtures.request("POST " + path).key(caller.key()).build();
             ObjectNode body = Fixtures.client().prepare(outer);
             String attempt = Wire.text(body, "attempt_id");
-            Claim proxy = MiddlewareSupport.claim(Fixtures.client(), outer, body, "", Map.of()).claim().orElseThrow();
+            Claim proxy = MiddlewareSupport.claim(Fixtures.client(), outer, body, "", Map.of(), Set.of())
+                    .claim().orElseThrow();
             assertThat(caller.post(path, "", "Semel-Claim", attempt).headers().allValues("Semel-Refused"))
                     .isEqualTo(path.equals("/fail/nested") ? List.of() : List.of(attempt + " POST " + path));
             proxy.close();

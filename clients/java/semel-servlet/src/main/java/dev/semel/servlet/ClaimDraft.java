@@ -14,6 +14,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
+import java.util.Set;
 import java.util.stream.Stream;
 
 /** Builds the claim for one request from the contract, the application's callbacks and the names of release 0.2.0. */
@@ -21,6 +22,10 @@ final class ClaimDraft {
     /** The store's limit. Only a handler's patterns, which come last, can exceed it. */
     private static final int MAX_FORMER_IDENTITIES = 32;
     private static final int MAX_LABELS = 16;
+    /** Stands for the fingerprint of release 0.2.0, which takes a second pass over the body. It is never sent. */
+    private static final Identity.Digest DEFERRED = new Identity.Digest(StoredNames.SCHEME, "");
+    /** The answers that this fingerprint may change. A cancellation hides a record that does not match. */
+    private static final Set<String> MISMATCHES = Set.of("conflict", "expired");
 
     private final Engine engine;
     private final Settings settings;
@@ -202,7 +207,37 @@ final class ClaimDraft {
         return answer.is("conflict") ? claim(asSent.withDerived(stable)) : answer;
     }
 
-    private MiddlewareSupport.Answer claim(FormTokens.Variant variant) {
+    /** See "Records of release 0.2.0" in conformance/http/NAMES.md. */
+    private MiddlewareSupport.Answer claim(FormTokens.Variant variant) throws IOException, ServletException, Problem {
+        if (variant.formerly().stream().noneMatch(ClaimDraft::isDeferred)) {
+            return claim(variant, variant.formerly(), Set.of());
+        }
+        MiddlewareSupport.Answer answer = claim(variant, resolved(variant.formerly(), null), MISMATCHES);
+        if (MISMATCHES.stream().noneMatch(answer::is)) {
+            return answer;
+        }
+        Identity.Digest released = body.parse(() -> engine.stored().fingerprint(request, storedHeaders, body));
+        return claim(variant, resolved(variant.formerly(), released), Set.of());
+    }
+
+    private static boolean isDeferred(ObjectNode former) {
+        return former.at("/fingerprints/0").equals(DEFERRED.toJson());
+    }
+
+    /** Puts this fingerprint in the place of the deferred one. With null, those names have none. */
+    private static List<ObjectNode> resolved(List<ObjectNode> formerly, Identity.Digest released) {
+        return formerly.stream().map(former -> {
+            if (!isDeferred(former)) {
+                return former;
+            }
+            ObjectNode copy = former.deepCopy().without("fingerprints");
+            Optional.ofNullable(released).ifPresent(digest -> copy.putArray("fingerprints").add(digest.toJson()));
+            return copy;
+        }).toList();
+    }
+
+    private MiddlewareSupport.Answer claim(
+            FormTokens.Variant variant, List<ObjectNode> formerly, Set<String> provisional) {
         identity = variant.identity();
         RunRequest run = builder.build();
         ObjectNode claim = prepare(run);
@@ -218,9 +253,9 @@ final class ClaimDraft {
         if (overrides.fingerprint().isEmpty()) {
             claim.putArray("fingerprints").add(variant.compared().toJson());
         }
-        claim.putArray("formerly").addAll(variant.formerly());
+        claim.putArray("formerly").addAll(formerly);
         return MiddlewareSupport.claim(engine.client(), run, claim,
-                Objects.requireNonNullElse(settings.fixedOperation, head.method()), details.trace());
+                Objects.requireNonNullElse(settings.fixedOperation, head.method()), details.trace(), provisional);
     }
 
     private boolean usesScheme3() {
@@ -250,9 +285,9 @@ final class ClaimDraft {
         return Stream.of(canonical.withOperation(alias).toJson().put("optional", true));
     }
 
-    private List<Identity.Shared> released(String key) throws IOException, ServletException {
-        List<Identity.Digest> fingerprints = enteredAsAnother() ? List.of() : List.of(overrides.fingerprint().orElse(
-                engine.stored().fingerprint(request, storedHeaders, body)));
+    private List<Identity.Shared> released(String key) {
+        List<Identity.Digest> fingerprints =
+                enteredAsAnother() ? List.of() : List.of(overrides.fingerprint().orElse(DEFERRED));
         List<Identity.Name> names =
                 StoredNames.names(request, operation, entryScope.principal(), callbacks.patterns(), key)
                 .stream().map(one -> overrides.applyTo(one.operation(), one.principal(), key)).toList();

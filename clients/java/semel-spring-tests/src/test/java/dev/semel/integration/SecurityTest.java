@@ -15,6 +15,7 @@ import java.net.http.HttpRequest;
 import java.net.http.HttpResponse;
 import java.util.List;
 import java.util.Map;
+import java.util.Set;
 import java.util.TreeMap;
 import java.util.zip.GZIPInputStream;
 import org.junit.jupiter.api.Test;
@@ -125,7 +126,8 @@ class SecurityTest extends ShopFixture {
     void behindAProxyADenialAfterTheEffectIsMarked(String advice) throws Exception {
         RunRequest outer = RunRequest.builder().operation("POST /pay").key("k").payload(1).build();
         ObjectNode body = MiddlewareSupport.prepare(semel.client(), outer);
-        try (Claim proxy = MiddlewareSupport.claim(semel.client(), outer, body, "", Map.of()).claim().orElseThrow()) {
+        try (Claim proxy = MiddlewareSupport.claim(semel.client(), outer, body, "", Map.of(), Set.of())
+                .claim().orElseThrow()) {
             Shop.DENYING.add("result");
             var response = post("/pay", "ann", "X-Advice", advice, "Semel-Claim", body.get("attempt_id").asText());
             assertThat(response.statusCode()).isEqualTo(403);
