@@ -94,7 +94,8 @@ class ServletTest {
             // It has no time to send a report again.
             filter(Fixtures.KIT.clientBuilder().reportTimeout(Duration.ofMillis(1)).build()).build()
                     .register(context, "/hasty");
-            filter(Fixtures.KIT.clientBuilder().onEvent(EVENTS::add).build()).build().register(context, "/upgraded.json");
+            filter(Fixtures.KIT.clientBuilder().onEvent(EVENTS::add).build()).build()
+                    .register(context, "/upgraded.json");
             filter(client).build().register(context, "/answer");
             filter(client).resendFor(Duration.ofDays(1)).build().register(context, "/misconfigured");
             filter(client).operation(r -> "kept").keepRequest(true).keepHeaders("X-Region")
