@@ -66,7 +66,7 @@ func TestFingerprintOfRelease020WaitsUntilARecordMayNeedIt(t *testing.T) {
 				var schemes []uint32
 				for _, former := range claim.Formerly {
 					for _, one := range former.Fingerprints {
-						if one.Scheme == 1 || former.Principal == "ann" {
+						if one.Scheme == 1 || former.Shared && !former.Reserve {
 							schemes = append(schemes, one.Scheme)
 						}
 					}
