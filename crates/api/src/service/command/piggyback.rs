@@ -169,14 +169,15 @@ impl Piggyback {
         Ok(())
     }
 
-    /// Proposes them and then `command`. Refused labels don't fail the call, and a step that stays unreached stops it anyway.
+    /// Proposes them and then `command`. Refused labels don't fail the call, and a refused report of reached steps comes from an
+    /// attempt that can't go on anyway.
     pub(crate) async fn propose(
         self,
         replica: &Replica<impl Log>,
         caller: &Caller,
         command: Logged,
     ) -> Result<Applied, Refusal> {
-        let first = usize::from(self.reached.is_some());
+        let has_reached = self.reached.is_some();
         let commands = self.reached.into_iter().chain(self.results).chain(self.labels).chain([command]);
         let commands = commands.map(|command| Arc::new(caller.commands(command))).collect();
         let mut results = replica.log.propose(commands).await.into_iter().map(|result| match result {
@@ -187,14 +188,16 @@ impl Piggyback {
         let own = results
             .next_back()
             .unwrap_or_else(|| Err(Refusal::new(Code::Internal, "the replicated log returned no result")))?;
-        for result in results.skip(first).take(self.required) {
+        // An SDK reports a step once. If the log has lost that, the call must be sent again, or it would seem to diverge.
+        has_reached.then(|| results.next()).flatten().transpose()?;
+        for result in results.take(self.required) {
             result?.answer?;
         }
         Ok(own)
     }
 }
 
-/// R91: the command that reports these steps. One that the caller may not claim stays unreached.
+/// R92: the command that reports these steps. One that the caller may not claim stays unreached.
 fn reached(caller: &Caller, (call, fence): (&Target, Fence), steps: &[RecordName]) -> Result<Option<Logged>, Refusal> {
     if steps.is_empty() {
         return Ok(None);
