@@ -39,7 +39,7 @@
 //!    or a verdict has found that nothing happened. R5, R6, R13, R15 to R20, R26, R27, R31, R60, R63, R67, R75, R76 and R78.
 //!    After a restore, also R21, R29, R35, R42, R43, R51, R65, R66, R86 and R87.
 //! 3. **One code path.** All attempts of a durable call together have the effects of one run of its function.
-//!    R32 to R34, R44 to R48, R50, R52, R54, R55, R64, R77, R91 and R92.
+//!    R32 to R34, R44 to R48, R50, R52, R54, R55, R64, R77, R92 and R93.
 //! 4. **Progress.** While a worker runs, its steps return and no quota is used up, each call finishes or is held for a
 //!    stated reason. R49, R53, R56 to R59, R61, R62, R68, R69 and R80 to R82.
 //! 5. **Final answers.** A recorded outcome never changes, except for a verdict's value on which nothing rests yet. No effect

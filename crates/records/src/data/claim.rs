@@ -78,7 +78,7 @@ pub struct ClaimOptions {
     pub after: Option<(Name, Fence)>,
     /// R46: the result of a `retry` step that has already run, encrypted with its request's fence.
     pub result: Option<Box<ProposedOutcome>>,
-    /// R92: such a step has no result, and wants to run again after this time.
+    /// R93: such a step has no result, and wants to run again after this time.
     pub later_ms: Option<u32>,
     /// What feature level 8 adds.
     pub call: CallOptions,

@@ -160,6 +160,6 @@ pub struct Path {
     pub has_strayed: bool,
     /// Whether a required step has been freed since this attempt began.
     pub has_freed: bool,
-    /// R91: the reads of earlier attempts that this one has run without a claim, until it claims them or brings their results.
+    /// R92: the reads of earlier attempts that this one has run without a claim, until it claims them or brings their results.
     pub unrecorded: Vec<Name>,
 }

@@ -71,7 +71,7 @@ pub enum OwnerOption {
     NeedsPerson,
     /// To a completion, or for its labels to a renewal.
     Details(OutcomeDetails),
-    /// R91, to the renewal of a call: its attempt has reached these steps. The lease stays as it is.
+    /// R92, to the renewal of a call: its attempt has reached these steps. The lease stays as it is.
     Reached(Vec<Name>),
 }
 

@@ -1,4 +1,4 @@
-//! What an attempt reports in place of claims (R91 and R92).
+//! What an attempt reports in place of claims (R92 and R93).
 
 use semel_core::{id::Fence, refusal::Code};
 

@@ -197,11 +197,11 @@ pub(crate) fn story_of_level_9() -> World {
         "trust-calls",
         "claim call steps runner=worker supports=calls",
         "end-doubt",
-        "claim order steps runner=caller supports=calls,later",
-        "claim paid of=order on_failure=retry later=1m",
-        "suspend order fence=own in_flight ending=wait",
-        "claim order steps runner=caller supports=calls,later",
-        "renew order fence=own reached=paid",
+        "claim cart steps runner=caller supports=calls,later",
+        "claim paid of=cart on_failure=retry later=1m",
+        "suspend cart fence=own in_flight ending=wait",
+        "claim cart steps runner=caller supports=calls,later",
+        "renew cart fence=own reached=paid",
     ];
     lines.iter().for_each(|line| drop(world.run(&Line::parse(line))));
     world

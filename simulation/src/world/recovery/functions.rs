@@ -295,15 +295,16 @@ impl Functions {
         reply
     }
 
-    /// Takes what is due. Sometimes a second worker has got the same call, and claims it a little later.
+    /// Takes what is due, or waits for it at the store. Sometimes a second worker has got the same call, and claims it a little later.
     /// Some workers can neither restore a context nor let a step wait, and must not be granted a call that needs that.
     async fn work(self: Rc<Self>) {
         let shop = &self.shop;
         while self.is_running() {
-            pause(1_000).await;
+            let wait_ms = if shop.one_in(3) { 900 } else { 0 };
+            pause(1_000 - wait_ms).await;
             let supports = &SUPPORTS[..if shop.one_in(4) { 1 } else { SUPPORTS.len() }];
             let operations = BTreeSet::from([FUNCTION.name, self.inner_operation().name]);
-            let ask = json!({"tenant": TENANT, "operations": operations, "limit": 32, "supports": supports});
+            let ask = json!({"tenant": TENANT, "operations": operations, "limit": 32, "supports": supports, "wait_ms": wait_ms});
             let due = shop.post("due", ask).await.unwrap_or_default();
             for record in due["records"].as_array().into_iter().flatten() {
                 let [argument, _]: [usize; 2] =

@@ -166,7 +166,7 @@ impl<L: Log> Reply<'_, L> {
         Ok(())
     }
 
-    /// Adds what spares the steps of a call their claims (R46, R91 and R92).
+    /// Adds what spares the steps of a call their claims (R46, R92 and R93).
     fn add_replays(&self, recovery: &mut AnswerRecovery, head: &Head) -> Result<(), Refusal> {
         let Self { replica, caller, request, target, .. } = *self;
         let (replays, offers_reads) = {

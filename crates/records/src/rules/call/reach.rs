@@ -1,6 +1,6 @@
 //! Tracks which steps of earlier attempts the running one has reached, for calls and unqueued requests alike.
 //!
-//! An attempt *reaches* a step by claiming it, even if it only gets the stored result, or by a report (R91). A step that may not run before
+//! An attempt *reaches* a step by claiming it, even if it only gets the stored result, or by a report (R92). A step that may not run before
 //! others are reached waits for them. If they run beside it, they arrive. If they don't, the code has gone another way.
 
 use semel_core::{

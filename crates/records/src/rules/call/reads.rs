@@ -1,4 +1,4 @@
-//! Records a `retry` step that has run without a claim, in one command (R46 and R92).
+//! Records a `retry` step that has run without a claim, in one command (R46 and R93).
 //!
 //! Its outcome has the fence of its request. The next step names that in `after`, so no effect follows an unrecorded read.
 //!
@@ -11,7 +11,7 @@
 //!
 //! From feature level 9:
 //!
-//! - R92 nor need a later attempt, unless a restore may have lost steps. Such a step may also bring its wait. If that is
+//! - R93 nor need a later attempt, unless a restore may have lost steps. Such a step may also bring its wait. If that is
 //!   refused, the attempt has failed
 
 use semel_core::{
@@ -40,7 +40,7 @@ fn are_taken(state: &impl State, request: &Head) -> bool {
         && matches!(&request.stored, Stored::InProgress(grant) if !grant.begun_before || (is_known && is_later(state, request)))
 }
 
-/// Whether a call has had an earlier attempt, and R92 applies.
+/// Whether a call has had an earlier attempt, and R93 applies.
 fn is_later(state: &impl State, call: &Head) -> bool {
     call.grant().is_some_and(|grant| grant.begun_before) && Feature::Replays.is_on(state.globals())
 }
@@ -71,7 +71,7 @@ pub(crate) fn apply(
         calls::edit(state, &request, now, Function::note_reread);
     }
     let answer = record(state, read, &of, outcome, moment);
-    // R91: but it must not rest on a value that an earlier attempt's read has not got, as after a verdict.
+    // R92: but it must not rest on a value that an earlier attempt's read has not got, as after a verdict.
     if answer.is_err()
         && let Some(call) = state.load(&request).filter(|head| open_call(head))
         && call.terms.reads().contains(&Name::of(step))
@@ -117,7 +117,7 @@ fn record(
     }
 }
 
-/// R92: applies a claim that brings its wait. It is granted and released, and gets the answer of that release.
+/// R93: applies a claim that brings its wait. It is granted and released, and gets the answer of that release.
 pub(crate) fn wait(state: &mut impl State, read: &Request<'_>, ms: u32, moment: Moment) -> Result<Answer, Refusal> {
     let (record, now) = (&read.claim.record, moment.at);
     let of = read.options.step_of.ok_or_else(must_be_claimed)?;

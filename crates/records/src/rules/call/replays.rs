@@ -1,4 +1,4 @@
-//! Lets a later attempt at a call go past the steps of earlier ones without a claim for each (R91).
+//! Lets a later attempt at a call go past the steps of earlier ones without a claim for each (R92).
 //!
 //! The claim of a finished step changes only the call's path. A listed step answers whatever its kind and fingerprints are,
 //! also after a stop and in a quarantine, and keeps its result while the call is open. So the grant can bring the results, and
@@ -8,13 +8,14 @@
 //!
 //! From feature level 9:
 //!
-//! - R91 an attempt also reaches a finished step or an open read by reporting it. Such a read has not failed while it runs,
+//! - R92 an attempt also reaches a finished step or an open read by reporting it. Such a read has not failed while it runs,
 //!   but the call gets no result without that read's own
 
 use std::collections::BTreeSet;
 
 use semel_core::{
     id::{Tenant, Time},
+    planted,
     refusal::Refusal,
 };
 
@@ -66,7 +67,7 @@ pub(crate) fn apply(
         let (named, mut call) = (BTreeSet::from_iter(steps), Terms::clone(&head.terms));
         let path = &mut call.path;
         let mut stays = |step: &Name| {
-            if !named.contains(step) {
+            if !named.contains(step) && !planted!(ReportReachesAll) {
                 return true;
             }
             let is_finished = read::completion(state, &step.within(tenant), now).is_some();
