@@ -1,8 +1,9 @@
-"""Installs and builds each language's application, with the SDKs of this working tree or of an earlier release.
+"""Installs and builds each language's application with the SDKs of this working tree.
 
 An application listens on $PORT, and reads $POSTGRES_URL, $POOL_SIZE and $PROVIDER_URL. $SYSTEM is `plain`, `semel`,
 `dbos` or `restate`. `POST /checkout` takes {"id": CART}, and returns the numbers of the order, charge and mail.
 With Restate, that route calls $RESTATE_URL, and the same process serves the handler on $SERVICE_PORT.
+With $SYSTEM set to `mail`, it serves the routes that features.py describes.
 """
 
 from __future__ import annotations
@@ -18,14 +19,11 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kit import ROOT
-from kit.releases import extract_release
 
 HERE = Path(__file__).resolve().parent
 GO_PROGRAMS = ROOT / "clients/go/bench/build"
 NODE_MODULES = HERE / "typescript/node_modules"
-#: The release of Semel that runs as a peer.
-RELEASE = "0.5.0"
-RELEASE_TREE = ROOT / "target/checkout" / RELEASE
+FEATURES = ("middleware", "run", "durable", "steps", "each", "import")
 
 #: Returns the command that starts the application for a system.
 Command = Callable[[str], list[object]]
@@ -34,15 +32,17 @@ Command = Callable[[str], list[object]]
 @dataclass(frozen=True)
 class Application:
     title: str
-    #: Takes the source tree whose SDK to use.
-    build: Callable[[Path], Command]
+    build: Callable[[], Command]
     #: For each variant.
     warm_up_s: float
-    runs_on_release: bool = True
     has_rivals: bool = False
     restate_over_http1: bool = False
     #: Whether one process serves every variant at /VARIANT, so that only one JVM has to warm up.
     is_shared: bool = False
+    #: Whether it only sends the mail, with `run`, beside a table of keys and a keyed handler of Restate.
+    has_one_effect: bool = False
+    #: The routes that `--features` measures. It puts the proxy in front of /plain.
+    features: tuple[str, ...] = FEATURES
 
 
 def run(directory: Path, *command: object) -> None:
@@ -63,91 +63,75 @@ def install_npm_packages() -> None:
             run(HERE / "typescript", "npm", "ci", "--ignore-scripts")
 
 
-def release_tree() -> Path:
-    if not RELEASE_TREE.exists():
-        extract_release(RELEASE, RELEASE_TREE.with_name("partial")).rename(RELEASE_TREE)
-    return RELEASE_TREE
+def build_go(program: str = "shop") -> Command:
+    run(ROOT / "clients/go/bench", "go", "build", "-o", "build/", f"./{program}")
+    return lambda _: [GO_PROGRAMS / program]
 
 
-def build_release_server() -> Path:
-    variable = "SEMEL_BIN_" + RELEASE.replace(".", "_")
-    if not (given := os.environ.get(variable)):
-        run(release_tree(), *"cargo build --release --locked --bin=semel --target-dir=target".split())
-        return RELEASE_TREE / "target/release/semel"
-    if RELEASE not in subprocess.check_output([server := Path(given).resolve(), "--version"], text=True).split():
-        sys.exit(f"{variable} must name a server of release {RELEASE}")
-    return server
-
-
-def build_go(tree: Path, program: str = "shop") -> Command:
-    run(tree / "clients/go/bench", "go", "build", "-o", "build/", f"./{program}")
-    return lambda _: [tree / "clients/go/bench/build" / program]
-
-
-def build_python(tree: Path, *arguments: str) -> Command:
+def build_python(*arguments: str) -> Command:
     install_npm_packages()  # For Restate's server.
     pins, python = HERE / "python/requirements.txt", HERE / ".venv/bin/python"
     with installation(pins, HERE / ".venv") as is_stale:
         if is_stale:
             run(HERE, sys.executable, "-m", "venv", ".venv")
             run(HERE, python, "-m", "pip", "install", "--quiet", "--requirement", pins)
-    sdk = f"PYTHONPATH={tree / 'clients/python/src'}"
+    sdk = f"PYTHONPATH={ROOT / 'clients/python/src'}"
     return lambda system: ["env", sdk, python, HERE / f"python/{system}_shop.py", *arguments]
 
 
-def link(path: Path, target: Path) -> None:
-    path.parent.mkdir(exist_ok=True)
-    path.unlink(missing_ok=True)
-    path.symlink_to(target)
-
-
-def build_typescript(tree: Path) -> Command:
+def build_typescript() -> Command:
     install_npm_packages()
-    sdk, shop = tree / "clients/typescript", tree / "benches/checkout/typescript"
+    sdk, shop, link = ROOT / "clients/typescript", HERE / "typescript", NODE_MODULES / "semel"
     run(sdk, "node", "build.js", "--if-stale")
-    link(shop / "node_modules/semel", sdk)
-    if tree != ROOT:  # Node.js looks for the other packages in the parent directory.
-        link(shop.parent / "node_modules", NODE_MODULES)
+    link.unlink(missing_ok=True)
+    link.symlink_to(sdk)
     run(shop, sdk / "node_modules/.bin/tsc")
     return lambda system: ["node", shop / f"build/{system}-shop.js"]
 
 
-def build_java(tree: Path) -> Command:
-    target = tree / "clients/java/bench/target"
+def build_java() -> Command:
+    target = ROOT / "clients/java/bench/target"
     shutil.rmtree(target / "dependency", ignore_errors=True)  # Maven leaves the JARs of earlier builds there.
-    run(tree / "clients/java", *"mvn --batch-mode --quiet -P bench --projects bench --also-make package".split())
+    run(ROOT / "clients/java", *"mvn --batch-mode --quiet -P bench --projects bench --also-make package".split())
     # The JIT compiler would otherwise still be starting on methods after the warm-up.
     flag = "-XX:CompileThresholdScaling=0.2"
-    return lambda _: ["java", flag, "-cp", f"{target}/classes:{target}/dependency/*", "dev.semel.bench.Shop"]
+    java = ["java", flag, "-cp", f"{target}/classes:{target}/dependency/*"]
+    return lambda system: [*java, f"dev.semel.bench.{'Mail' if system == 'mail' else 'Shop'}"]
 
 
-def build_rust(tree: Path) -> Command:
+def build_rust() -> Command:
     if not (path := os.environ.get("CHECKOUT_RUST_BIN", "")):
         command = "cargo bench --locked --bench checkout --no-run --message-format=json-render-diagnostics".split()
-        messages = map(json.loads, subprocess.check_output(command, cwd=tree).splitlines())
+        messages = map(json.loads, subprocess.check_output(command, cwd=ROOT).splitlines())
         [path] = (one["executable"] for one in messages if one.get("executable") and "bench" in one["target"]["kind"])
     binary = Path(path).resolve(strict=True)
     return lambda _: [binary]
 
 
-def python_application(title: str, *arguments: str) -> Application:
+def python_application(
+    title: str, *arguments: str, has_one_effect: bool = False, features: tuple[str, ...] = ()
+) -> Application:
     return Application(
         title,
-        lambda tree: build_python(tree, *arguments),
+        lambda: build_python(*arguments),
         1,
-        runs_on_release="webhook" not in arguments,  # The release cannot wait.
         has_rivals=True,
         restate_over_http1=True,
+        has_one_effect=has_one_effect,
+        features=features,
     )
 
 
 APPLICATIONS = {
-    "python": python_application("Python", "blocking"),
-    "python-async": python_application("Python, async", "async"),
+    "python": python_application("Python", "blocking", features=FEATURES),
+    # An import only takes the blocking client.
+    "python-async": python_application("Python, async", "async", features=FEATURES[:-1]),
     "python-webhook": python_application("Python, webhook", "blocking", "webhook"),
     "python-async-webhook": python_application("Python, async, webhook", "async", "webhook"),
+    "python-run": python_application("Python, one effect", "blocking", has_one_effect=True),
+    "python-async-run": python_application("Python, async, one effect", "async", has_one_effect=True),
     "typescript": Application("TypeScript", build_typescript, 25, has_rivals=True),
-    "go": Application("Go", build_go, 0.5),
+    "go": Application("Go", build_go, 0.5, features=(*FEATURES, "proxy")),
     "java": Application("Java", build_java, 25, is_shared=True),
-    "rust": Application("Rust", build_rust, 0.5, runs_on_release=False),
+    "rust": Application("Rust", build_rust, 0.5),
 }

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ctypes
 import json
 import os
 import subprocess
@@ -11,6 +10,7 @@ import time
 from collections.abc import Iterable
 from dataclasses import dataclass
 
+import clocks
 from applications import GO_PROGRAMS
 from kit import Process
 from variants import MANY_CALLERS, Variant
@@ -23,8 +23,9 @@ SETTLE_S = 0.1
 class Load:
     median_ms: float
     per_second: float
-    #: The application's CPU time for each checkout.
+    #: The application's CPU time for each checkout, and its store's.
     cpu_ms: float
+    store_cpu_ms: float
 
 
 @dataclass(frozen=True)
@@ -40,27 +41,22 @@ Results = dict[str, list[Turn]]
 
 
 def cpu_s(processes: Iterable[Process]) -> float:
-    """Reads the CPU clocks of the processes, because /proc only counts in steps of 10 ms."""
-    total, clock = 0.0, ctypes.c_int()
-    for process in processes:
-        if error := ctypes.CDLL(None).clock_getcpuclockid(process.pid, ctypes.byref(clock)):
-            raise OSError(error, os.strerror(error))
-        total += time.clock_gettime(clock.value)
-    return total
+    return sum(clocks.cpu_s(process.pid) for process in processes)
 
 
 def load(variant: Variant, callers: int, seconds: float) -> Load:
     flags = [f"-url={variant.url}", f"-callers={callers}", f"-duration={seconds:f}s"]
-    flags.append(f"-replays={variant.name != 'plain'}")
-    before = cpu_s([variant.application])
+    flags += [f"-replays={variant.replays}", f"-items={variant.items}", f"-effects={variant.effects}"]
+    spenders = [variant.application], variant.store
+    before = [*map(cpu_s, spenders)]
     done = subprocess.run([GO_PROGRAMS / "load", *flags], env=variant.env, stdout=subprocess.PIPE)
     processes = variant.processes
     if done.returncode or any(process.poll() is not None for process in processes):
         logs = (f"{process.log.name} ends with:\n{process.log.read_text()[-2000:]}" for process in processes)
         sys.exit("\n".join([f"The variant {variant.name} failed.", *logs]))
     result = json.loads(done.stdout)
-    spent_ms = 1000 * (cpu_s([variant.application]) - before)
-    return Load(result["median_ms"], result["per_second"], spent_ms / result["requests"])
+    spent_ms = (1000 * (cpu_s(one) - then) / result["requests"] for one, then in zip(spenders, before, strict=True))
+    return Load(result["median_ms"], result["per_second"], *spent_ms)
 
 
 def warm_up(variants: list[Variant], seconds: float) -> None:

@@ -71,11 +71,11 @@ def start_postgres(box: Sandbox) -> str:
     return url
 
 
-def start_semel(box: Sandbox, name: str, size: int, binary: Path) -> Store:
+def start_semel(box: Sandbox, name: str, size: int) -> Store:
     """The endpoint lists the nodes, with the leader first."""
     own = box.enter_context(Sandbox(box.dir / name))
     write_tokens(own, "acme", permissions="claim finish")
-    nodes = [Node(own, number + 1, binary=binary, wal_segment_bytes=WAL_SEGMENT_BYTES) for number in range(size)]
+    nodes = [Node(own, number + 1, wal_segment_bytes=WAL_SEGMENT_BYTES) for number in range(size)]
     form([node.start() for node in nodes])
     leader = leader_of(nodes)
     nodes.sort(key=lambda node: node is not leader)

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from statistics import median
 
-from applications import RELEASE
 from rounds import Results
 from variants import MANY_CALLERS
 
@@ -13,14 +12,11 @@ TITLES = {
     "plain": "Unprotected",
     "semel-1": "Semel, one node",
     "semel-3": "Semel, three nodes",
-    "release-1": f"Semel {RELEASE}, one node",
-    "release-3": f"Semel {RELEASE}, three nodes",
+    "table": "A table of keys",
     "dbos": "DBOS",
     "restate": "Restate, called directly",
     "restate-route": "Restate, behind the route",
 }
-#: The variants by which a row is divided, in the order of the columns.
-PEERS = {"semel-1": ("release-1", "restate"), "semel-3": ("release-3", "restate")}
 COLUMNS = (
     "Language",
     "Variant",
@@ -28,8 +24,6 @@ COLUMNS = (
     "Added (ms)",
     f"Checkouts/s at {MANY_CALLERS}",
     "Application CPU (ms)",
-    f"Added ÷ {RELEASE}",
-    f"Rate ÷ {RELEASE}",
     "Added ÷ direct Restate",
     "Rate ÷ direct Restate",
 )
@@ -41,9 +35,9 @@ def print_row(*cells: str) -> None:
     print("|", " | ".join(cells), "|", flush=True)
 
 
-def print_header() -> None:
-    print_row(*COLUMNS)
-    print_row(*("---" for _ in COLUMNS))
+def print_header(columns: tuple[str, ...]) -> None:
+    print_row(*columns)
+    print_row(*("---" for _ in columns))
 
 
 def ratio(figures: dict[str, float], name: str, peer: str) -> str:
@@ -62,7 +56,7 @@ def print_rows(language: str, results: Results) -> None:
             f"{added[name]:.1f}" if name != "plain" else "",
             f"{rates[name]:,.0f}",
             f"{median(turn.many.cpu_ms for turn in turns):.2f}",
-            *(ratio(figures, name, peer) for peer in PEERS.get(name, ("", "")) for figures in (added, rates)),
+            *(ratio(figures, name, "restate") if name.startswith("semel") else "" for figures in (added, rates)),
         )
 
 

@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 import socket
-from dataclasses import dataclass, replace
-from pathlib import Path
-from typing import NamedTuple
-from urllib.parse import urljoin
+from dataclasses import dataclass
 
 from applications import GO_PROGRAMS, Application, Command
 from kit import Process, Sandbox, token
@@ -24,22 +21,22 @@ class Variant:
     store: list[Process]
     #: Tells the load generator where to look for the effects.
     env: dict[str, str]
+    #: Those of one request.
+    effects: str = "order,charge,mail"
+    #: The size of a request's cart.
+    items: int = 0
+    #: Whether a repeated key must get the first answer.
+    replays: bool = True
 
     @property
     def processes(self) -> list[Process]:
         return [self.application, *self.store]
 
 
-class Build(NamedTuple):
-    """A server of Semel, and the application with the SDK of the same version."""
-
-    server: Path
-    command: Command
-
-
-def start_variants(box: Sandbox, application: Application, build: Build, release: Build | None) -> list[Variant]:
+def start_effects(box: Sandbox) -> dict[str, str]:
+    """Starts PostgreSQL and the provider, and returns the variables of every application."""
     provider_port = box.port()
-    env = {
+    return {
         "POSTGRES_URL": start_postgres(box),
         "PROVIDER_URL": box.serve(provider_port, GO_PROGRAMS / "provider", PORT=str(provider_port)),
         "POOL_SIZE": str(MANY_CALLERS),
@@ -48,39 +45,49 @@ def start_variants(box: Sandbox, application: Application, build: Build, release
         "RESTATE_LOGGING": "WARN",
     }
 
-    def serve(command: Command, system: str, *arguments: str, **more: str) -> tuple[str, Process]:
-        port = box.port()
-        variables = env | more | {"SYSTEM": system, "PORT": str(port)}
-        process = box.spawn(f"{system}-{port}", *command(system), *arguments, env=variables)
-        process.until(lambda: socket.create_connection(("127.0.0.1", port)), f"the {system} application").close()
-        return f"http://127.0.0.1:{port}", process
 
-    def start(name: str, command: Command, system: str, store: list[Process], **more: str) -> Variant:
-        url, process = serve(command, system, **more)
-        return Variant(name, f"{url}/checkout", process, store, env)
+def serve(box: Sandbox, command: list[object], system: str, **env: str) -> tuple[str, Process]:
+    port = box.port()
+    process = box.spawn(f"{system}-{port}", *command, env=env | {"SYSTEM": system, "PORT": str(port)})
+    process.until(lambda: socket.create_connection(("127.0.0.1", port)), f"the {system} application").close()
+    return f"http://127.0.0.1:{port}", process
 
-    def start_on_semel(prefix: str, server: Path, command: Command) -> list[Variant]:
-        stores = {f"{prefix}-{size}": start_semel(box, f"{prefix}-{size}", size, server) for size in (1, 3)}
-        if application.is_shared:
-            url, process = serve(command, "semel", *(f"{name}={one.endpoint}" for name, one in stores.items()))
-            return [Variant(name, f"{url}/{name}", process, one.processes, env) for name, one in stores.items()]
-        return [
-            start(name, command, "semel", one.processes, SEMEL_ENDPOINT=one.endpoint) for name, one in stores.items()
-        ]
 
-    command, variants = build.command, start_on_semel("semel", *build)
+def start_variants(box: Sandbox, application: Application, command: Command) -> list[Variant]:
+    env = start_effects(box)
+    stores = {f"semel-{size}": start_semel(box, f"semel-{size}", size) for size in (1, 3)}
+    handler, effects = ("mail", "mail") if application.has_one_effect else ("checkout", Variant.effects)
+    variants: list[Variant] = []
+
+    def start(system: str, *arguments: str, **more: str) -> tuple[str, Process]:
+        return serve(box, [*command(system), *arguments], system, **env, **more)
+
+    def add(name: str, served: tuple[str, Process], path: str, store: list[Process]) -> None:
+        url, process = served
+        variants.append(Variant(name, f"{url}/{path}", process, store, env, effects, replays=name != "plain"))
+
     if application.is_shared:
-        variants.insert(0, replace(variants[0], name="plain", url=urljoin(variants[0].url, "plain"), store=[]))
+        served = start("semel", *(f"{name}={store.endpoint}" for name, store in stores.items()))
+        add("plain", served, "plain", [])
+        for name, store in stores.items():
+            add(name, served, name, store.processes)
+    elif application.has_one_effect:
+        by_store = {name: start("mail", SEMEL_ENDPOINT=store.endpoint) for name, store in stores.items()}
+        add("plain", by_store["semel-1"], "plain", [])
+        for name, store in stores.items():
+            add(name, by_store[name], "run", store.processes)
+        add("table", by_store["semel-1"], "table", [])
     else:
-        variants.insert(0, start("plain", command, "plain", []))
-    if release:
-        variants += start_on_semel("release", *release)
+        add("plain", start("plain"), "checkout", [])
+        for name, store in stores.items():
+            add(name, start("semel", SEMEL_ENDPOINT=store.endpoint), "checkout", store.processes)
+        if application.has_rivals:
+            add("dbos", start("dbos"), "checkout", [])
     if application.has_rivals:
-        variants.append(start("dbos", command, "dbos", []))
         ingress, service = box.port(), box.port()
-        url, process = serve(command, "restate", RESTATE_URL=f"http://127.0.0.1:{ingress}", SERVICE_PORT=str(service))
+        url, process = start("restate", RESTATE_URL=f"http://127.0.0.1:{ingress}", SERVICE_PORT=str(service))
         deployment = {"uri": f"http://127.0.0.1:{service}", "use_http_11": application.restate_over_http1}
-        endpoint, store = start_restate(box, ingress, deployment)
-        variants.append(Variant("restate", f"{endpoint}/restate/call/Shop/checkout", process, store, env))
-        variants.append(Variant("restate-route", f"{url}/checkout", process, store, env))
+        endpoint, processes = start_restate(box, ingress, deployment)
+        add("restate", (endpoint, process), f"restate/call/Shop/{handler}", processes)
+        add("restate-route", (url, process), handler, processes)
     return variants

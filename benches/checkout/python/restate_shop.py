@@ -1,4 +1,4 @@
-"""The checkout as a Restate service, and a FastAPI route that calls it.
+"""The checkout and its mail alone as handlers of a Restate service, and FastAPI routes that call them.
 
 Restate's handlers are always async, and it runs blocking effects in threads.
 """
@@ -17,6 +17,7 @@ from shop import Cart, FromHeader, Purchase
 
 RESTATE_URL = os.environ["RESTATE_URL"]
 CHECKOUT = "/restate/call/Shop/checkout"
+MAIL = "/restate/call/Shop/mail"
 RESOLVE = "/restate/awakeables/{}/resolve"
 
 app = FastAPI()
@@ -28,7 +29,7 @@ class Call(Cart):
     is_routed: bool = False
 
 
-def add_handler(commit_order: Callable[..., Any], post: Callable[..., Any]) -> None:
+def add_handlers(commit_order: Callable[..., Any], post: Callable[..., Any]) -> None:
     @service.handler()
     async def checkout(ctx: restate.Context, call: Call) -> Purchase:
         order, url = await ctx.run_typed("order", commit_order, cart=call.id), ""
@@ -41,11 +42,15 @@ def add_handler(commit_order: Callable[..., Any], post: Callable[..., Any]) -> N
         mail = await ctx.run_typed("mail", post, path="/mails", cart=call.id)
         return {"order": order, "charge": charge, "mail": mail}
 
+    @service.handler(name="mail")
+    async def send_mail(ctx: restate.Context, cart: Cart) -> Purchase:
+        return {"mail": await ctx.run_typed("mail", post, path="/mails", cart=cart.id)}
+
 
 def set_up() -> None:
     shop.pool.open(wait=True)
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(shop.POOL_SIZE))
-    add_handler(shop.commit_order, shop.post)
+    add_handlers(shop.commit_order, shop.post)
     # Every caller may have a checkout and a webhook under way.
     ingress = urllib3.connection_from_url(RESTATE_URL, maxsize=2 * shop.POOL_SIZE, retries=False)
 
@@ -57,6 +62,10 @@ def set_up() -> None:
     def route(cart: Cart, idempotency_key: FromHeader) -> Response:
         return forward(CHECKOUT, {"id": cart.id, "is_routed": True}, {"Idempotency-Key": idempotency_key})
 
+    @app.post("/mail")
+    def mail(cart: Cart, idempotency_key: FromHeader) -> Response:
+        return forward(MAIL, {"id": cart.id}, {"Idempotency-Key": idempotency_key})
+
     @app.post("/webhook/{name}")
     def webhook(name: str) -> Response:
         return forward(RESOLVE.format(name), "paid", {})
@@ -64,7 +73,7 @@ def set_up() -> None:
 
 async def set_up_async() -> None:
     await shop.async_pool.open(wait=True)
-    add_handler(shop.commit_order_async, shop.post_async)
+    add_handlers(shop.commit_order_async, shop.post_async)
     ingress = shop.async_session(RESTATE_URL, 2 * shop.POOL_SIZE)
 
     async def forward(path: str, body: object, headers: dict[str, str]) -> Response:
@@ -74,6 +83,10 @@ async def set_up_async() -> None:
     @app.post("/checkout")
     async def route(cart: Cart, idempotency_key: FromHeader) -> Response:
         return await forward(CHECKOUT, {"id": cart.id, "is_routed": True}, {"Idempotency-Key": idempotency_key})
+
+    @app.post("/mail")
+    async def mail(cart: Cart, idempotency_key: FromHeader) -> Response:
+        return await forward(MAIL, {"id": cart.id}, {"Idempotency-Key": idempotency_key})
 
     @app.post("/webhook/{name}")
     async def webhook(name: str) -> Response:

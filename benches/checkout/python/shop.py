@@ -42,6 +42,15 @@ class Cart(BaseModel):
     id: str
 
 
+class Item(BaseModel):
+    sku: str
+    quantity: int
+
+
+class Order(Cart):
+    items: list[Item] = []
+
+
 @functools.cache
 def async_session(url: str, connections: int = POOL_SIZE) -> aiohttp.ClientSession:
     connector = aiohttp.TCPConnector(limit=connections, keepalive_timeout=KEEP_ALIVE_S)

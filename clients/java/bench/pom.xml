@@ -17,8 +17,12 @@
   <dependencies>
     <dependency>
       <groupId>dev.semel</groupId>
-      <artifactId>semel-client</artifactId>
+      <artifactId>semel-servlet</artifactId>
       <version>${project.version}</version>
+    </dependency>
+    <dependency>
+      <groupId>org.apache.tomcat.embed</groupId>
+      <artifactId>tomcat-embed-core</artifactId>
     </dependency>
     <dependency>
       <groupId>com.zaxxer</groupId>

@@ -42,9 +42,8 @@ func takeEffects() (found effects, err error) {
 	return found, err
 }
 
-// check fails unless the effects are exactly the three that each checkout's response names.
-func (found effects) check(checkouts []checkout) error {
-	kinds := []string{"order", "charge", "mail"}
+// check fails unless the effects are exactly those that each checkout's response names.
+func (found effects) check(checkouts []checkout, kinds []string) error {
 	for _, one := range checkouts {
 		for _, kind := range kinds {
 			if numbers := found[kind+" "+one.key]; !slices.Equal(numbers, []int{one.purchase[kind]}) {

@@ -18,6 +18,7 @@ import (
 	"os"
 	"runtime"
 	"slices"
+	"strings"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -25,9 +26,30 @@ import (
 
 const requestTimeout = time.Minute
 
+// A route is what the callers send their checkouts to.
+type route struct {
+	*url.URL
+	// items is the JSON member that follows the cart's id, if any.
+	items string
+	// kinds are the effects of one checkout.
+	kinds   []string
+	replays bool
+}
+
+func itemsMember(count int) string {
+	if count <= 0 {
+		return ""
+	}
+	items := make([]string, count)
+	for at := range items {
+		items[at] = fmt.Sprintf(`{"sku":"sku-%06d","quantity":%d}`, at, 1+at%9)
+	}
+	return `,"items":[` + strings.Join(items, ",") + "]"
+}
+
 // A caller has one connection. It uses no http.Client, whose goroutines would take CPU from the servers.
 type caller struct {
-	route  *url.URL
+	route
 	conn   net.Conn
 	reader *bufio.Reader
 }
@@ -73,7 +95,7 @@ type checkout struct {
 }
 
 func (c *caller) checkOut(key string) (checkout, error) {
-	cart, start := fmt.Sprintf(`{"id":%q}`, key), time.Now()
+	cart, start := fmt.Sprintf(`{"id":%q%s}`, key, c.items), time.Now()
 	body, err := c.send(fmt.Sprintf("POST %s HTTP/1.1\r\nHost: %s\r\nIdempotency-Key: %s\r\n"+
 		"Content-Type: application/json\r\nContent-Length: %d\r\n\r\n%s", c.route.Path, c.route.Host, key, len(cart), cart))
 	done := checkout{key: key, took: time.Since(start)}
@@ -84,7 +106,7 @@ func (c *caller) checkOut(key string) (checkout, error) {
 }
 
 // shop sends at least one checkout, and more until the end.
-func shop(route *url.URL, end time.Time) (checkouts []checkout, err error) {
+func shop(route route, end time.Time) (checkouts []checkout, err error) {
 	c := caller{route: route}
 	defer c.close()
 	for len(checkouts) == 0 || time.Now().Before(end) {
@@ -97,7 +119,7 @@ func shop(route *url.URL, end time.Time) (checkouts []checkout, err error) {
 	return checkouts, nil
 }
 
-func checkReplay(route *url.URL, first checkout) error {
+func checkReplay(route route, first checkout) error {
 	c := caller{route: route}
 	defer c.close()
 	again, err := c.checkOut(first.key)
@@ -113,7 +135,7 @@ type result struct {
 	MedianMs  float64 `json:"median_ms"`
 }
 
-func measure(route *url.URL, callers int, duration time.Duration, replays bool, take func() (effects, error)) (result, error) {
+func measure(route route, callers int, duration time.Duration, take func() (effects, error)) (result, error) {
 	var group errgroup.Group
 	byCaller := make([][]checkout, callers)
 	start := time.Now()
@@ -127,7 +149,7 @@ func measure(route *url.URL, callers int, duration time.Duration, replays bool, 
 		return result{}, err
 	}
 	elapsed, all := time.Since(start), slices.Concat(byCaller...)
-	if replays {
+	if route.replays {
 		if err := checkReplay(route, all[0]); err != nil {
 			return result{}, err
 		}
@@ -137,7 +159,7 @@ func measure(route *url.URL, callers int, duration time.Duration, replays bool, 
 		return result{}, err
 	}
 	slices.SortFunc(all, func(a, b checkout) int { return cmp.Compare(a.took, b.took) })
-	return result{len(all), float64(len(all)) / elapsed.Seconds(), 1000 * all[len(all)/2].took.Seconds()}, found.check(all)
+	return result{len(all), float64(len(all)) / elapsed.Seconds(), 1000 * all[len(all)/2].took.Seconds()}, found.check(all, route.kinds)
 }
 
 func main() {
@@ -145,13 +167,15 @@ func main() {
 	callers := flag.Int("callers", 1, "the number of concurrent callers")
 	duration := flag.Duration("duration", time.Second, "how long new requests are started")
 	replays := flag.Bool("replays", true, "whether a repeated key must replay")
+	items := flag.Int("items", 0, "the number of items in a cart")
+	kinds := flag.String("effects", "order,charge,mail", "the effects of one checkout")
 	flag.Parse()
-	route, err := url.ParseRequestURI(*address)
+	target, err := url.ParseRequestURI(*address)
 	if err != nil || *callers < 1 || os.Getenv("POSTGRES_URL") == "" || os.Getenv("PROVIDER_URL") == "" {
 		log.Fatal("set POSTGRES_URL, PROVIDER_URL, -url, and -callers to at least 1")
 	}
 	runtime.GOMAXPROCS(1) // Further threads would spin while they look for work.
-	measured, err := measure(route, *callers, *duration, *replays, takeEffects)
+	measured, err := measure(route{target, itemsMember(*items), strings.Split(*kinds, ","), *replays}, *callers, *duration, takeEffects)
 	if err != nil {
 		log.Fatal(err)
 	}

@@ -32,7 +32,8 @@ func TestABrokenCheckoutGetsNoResult(t *testing.T) {
 				fmt.Fprintf(w, `{"order":%d,"charge":2,"mail":3}`, order)
 			}))
 			defer server.Close()
-			_, err := measure(&url.URL{Host: server.Listener.Addr().String(), Path: "/"}, 1, 0, true, func() (effects, error) {
+			target := &url.URL{Host: server.Listener.Addr().String(), Path: "/"}
+			_, err := measure(route{target, "", []string{"order", "charge", "mail"}, true}, 1, 0, func() (effects, error) {
 				key := <-keys
 				found := effects{"order " + key: {1}, "charge " + key: {2}, "mail " + key: shop.mails}
 				if shop.hasStray {

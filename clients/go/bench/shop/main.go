@@ -119,8 +119,11 @@ func main() {
 	db.SetMaxOpenConns(poolSize)
 	db.SetMaxIdleConns(poolSize)
 	checkout := route(unprotected)
-	if os.Getenv("SYSTEM") == "semel" {
+	switch os.Getenv("SYSTEM") {
+	case "semel":
 		checkout = durable()
+	case "mail":
+		handleMails()
 	}
 	http.Handle("POST /checkout", checkout)
 	log.Fatal(http.ListenAndServe("127.0.0.1:"+os.Getenv("PORT"), nil))

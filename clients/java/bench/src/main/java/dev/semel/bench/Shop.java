@@ -49,7 +49,7 @@ public final class Shop {
         }
     }
 
-    private static int post(String path, String cart, String key) throws IOException {
+    static int post(String path, String cart, String key) throws IOException {
         var request = URI.create(PROVIDER_URL + path).toURL().openConnection();
         request.setRequestProperty("Idempotency-Key", key);
         request.setDoOutput(true);
