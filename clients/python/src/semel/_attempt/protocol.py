@@ -623,9 +623,10 @@ class Protocol:
             self.abandoned(step.id)
         elif step.lease_ms and not step.is_optional:
             step.state = "waiting"
-        elif step.is_read and self._takes_reached and len(self.steps) == 1 and len(self._reads) < READS_MAX:
-            step.state = "waiting"  # Its wait travels with the call's, unless another step begins.
-            self._settle()
+        elif step.is_read and self._takes_reached and not self.failure:
+            if len(self.steps) == 1 and len(self._reads) < READS_MAX:
+                step.state = "waiting"  # Its wait travels with the call's, unless another step begins.
+                self._settle()
 
     def _make_ready(self, step: Step) -> None:
         step.state, step.renew_at = "ready", inf
