@@ -102,7 +102,7 @@ func (a *Attempt) postpone(s *step) {
 		a.Abandoned(s.id)
 	case s.length > 0 && !s.isOptional:
 		s.state = waiting
-	case s.isRead && a.grant.TakesReached && len(a.steps) == 1 && len(a.reads) < maxReads:
+	case s.isRead && a.grant.TakesReached && a.Failure == "" && len(a.steps) == 1 && len(a.reads) < maxReads:
 		s.state = waiting // Its wait travels with the call's, unless another step begins.
 		a.settle()
 	}
