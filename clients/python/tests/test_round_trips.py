@@ -1,9 +1,10 @@
 """How many requests the later attempts of a call take."""
 
+import asyncio
 from datetime import timedelta
 
 import pytest
-from semel import Declined, Later, Outcome, Pending
+from semel import AsyncClient, Declined, Later, Outcome, Pending
 from semel._attempt import protocol
 
 from .effects import Effects
@@ -64,6 +65,38 @@ def test_each_round_of_a_loop_takes_two_requests(client, events):
         events.clear()
     assert loop(**ANN) == arrived
     assert take_requests(events) == ["claim", "complete"]
+
+
+@pytest.mark.parametrize("is_gathered", [False, True])
+def test_a_replayed_result_does_not_overtake_the_code_beside_its_step(client, is_gathered):
+    attempts = []
+
+    async def checkout(steps):
+        async def order():
+            await steps.once("order", int)
+            seen.append("order")
+
+        async def beside():
+            if is_gathered:
+                await asyncio.gather(asyncio.sleep(0))
+            seen.append("beside")
+
+        attempts.append(seen := [])
+        task = asyncio.create_task(beside())
+        await (asyncio.gather(order()) if is_gathered else order())
+        await task
+        await steps.retry("paid", lambda: attempts[1:] or raising(Later(DAY))())
+
+    async def main():
+        async with AsyncClient(client) as own:
+            call = own.durable("checkout")(checkout)
+            with pytest.raises(Pending):
+                await call(**ANN)
+            await own.wake("checkout", "k", principal="ann")
+            await call(**ANN)
+
+    asyncio.run(main())
+    assert attempts == [["beside", "order"]] * 2
 
 
 def test_a_read_that_a_person_declines_while_it_runs_is_not_used(client):

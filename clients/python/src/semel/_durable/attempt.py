@@ -53,6 +53,8 @@ CARRIED_BYTES_MAX = 16 << 10
 #: The turns of the event loop in which the code after a result reaches its next step. Each task between takes two.
 TURNS = 16
 POLL_S = 0.01
+#: Lets a pool's thread reach its step before a read without a claim ends the attempt with its wait.
+SIBLING_PAUSE_S = 0.0002
 #: The operation of the step that stands for an inner call.
 LINK = "semel.call"
 
@@ -328,6 +330,8 @@ class Attempt(Driver):
             current.set(outer)
         if isinstance(lane.error, NeedsPerson) and ending in ("error", "no_effect"):
             lane.needs_person, ending = lane.error, "needs_person"
+        if ending == "later" and not (lane.grant or self._loop or self.protocol.is_parallel):
+            time.sleep(SIBLING_PAUSE_S)
         result = _RESULTS.get(ending, "failed")
         lane.count("no_effect" if ending == "error" and lane.claim["on_failure"] == "retry" else result)
         is_small = lane.outcome is not None and len(lane.outcome.body or b"") <= CARRIED_BYTES_MAX
@@ -354,6 +358,12 @@ class Attempt(Driver):
         try:
             if lane is self.call and write.what == "suspend":
                 self.writes.reason = self._reason()
+            if write.what == "replay" and lane.host.runner and records is lane.host.records:
+                # The step's claim once let other tasks run, and its result must not overtake them now.
+                for _ in range(TURNS if self.protocol.is_parallel else 1):
+                    await asyncio.sleep(0)
+                if self._is_answered(write):
+                    return
             if write.what == "renew":
                 answer: Answered = "ok", await self._send_renewal(write.step, records)
             else:
