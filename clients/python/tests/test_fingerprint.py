@@ -24,6 +24,13 @@ class Vectors(unittest.TestCase):
                 self.assertEqual(Fingerprint.json_text(vector["text"]).hex, vector["digest"])
                 self.assertEqual(Fingerprint.json_text(vector["canonical"].encode()).hex, vector["digest"])
 
+    def test_every_character_is_escaped_and_sorted_as_published(self) -> None:
+        short = {'"': '\\"', "\\": "\\\\", "\b": "\\b", "\t": "\\t", "\n": "\\n", "\f": "\\f", "\r": "\\r"}
+        for codes in (range(0x80), [*range(0x100), 0x2028, 0xD7FF, 0x10000, 0x10FFFF, 0xE000, 0xFFFF]):
+            texts = [short.get(chr(code)) or (chr(code) if code >= 0x20 else f"\\u{code:04x}") for code in codes]
+            members = ",".join(f'"{text}":"{text}"' for text in texts)
+            self.assertEqual(canonical({chr(code): chr(code) for code in reversed(codes)}), f"{{{members}}}")
+
     def test_refused(self) -> None:
         self.assertGreater(len(VECTORS["json_refused"]), 5)
         for text in VECTORS["json_refused"]:

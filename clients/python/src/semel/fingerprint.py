@@ -18,6 +18,7 @@ import hashlib
 import json
 import re
 from dataclasses import dataclass
+from json.encoder import encode_basestring
 from typing import Any, Dict, Iterable, List, NoReturn, Optional, Sequence, Tuple, Union
 
 __all__ = ["SCHEME", "Fingerprint", "FingerprintError", "Part", "canonical", "canonical_text"]
@@ -41,8 +42,6 @@ _EXPONENT_DIGITS_MAX = 18
 _ABSENT = b"\xff\xff\xff\xff"
 
 _NUMBER = re.compile(r"(-?)(0|[1-9][0-9]*)(?:\.([0-9]+))?(?:[eE]([+-]?[0-9]+))?\Z", re.ASCII)
-_ESCAPED = re.compile('["\\\\\x00-\x1f]')
-_SHORT = {'"': '\\"', "\\": "\\\\", "\b": "\\b", "\t": "\\t", "\n": "\\n", "\f": "\\f", "\r": "\\r"}
 
 Bytes = Union[bytes, bytearray, memoryview]
 Text = Union[str, Bytes]
@@ -93,12 +92,7 @@ def _string(text: str) -> str:
         text.encode("utf-8")
     except UnicodeEncodeError:
         raise FingerprintError("a string contains an unpaired surrogate") from None
-
-    def escape(found: "re.Match[str]") -> str:
-        character = found.group()
-        return _SHORT.get(character) or f"\\u{ord(character):04x}"
-
-    return '"' + _ESCAPED.sub(escape, text) + '"'
+    return encode_basestring(text)
 
 
 def _number(text: str) -> str:
@@ -221,8 +215,17 @@ def _name(name: Any) -> str:
     return _string(name)
 
 
+def _code_units(name: str) -> bytes:
+    return name.encode("utf-16-be")
+
+
 def _write(out: List[str], value: Any, rests: _Rests, depth_left: int) -> None:
-    if value is None:
+    kind = type(value)
+    if kind is str:
+        out.append(_string(value))
+    elif kind is int and value.bit_length() <= 64:
+        out.append(repr(value))
+    elif value is None:
         out.append("null")
     elif value is True:
         out.append("true")
@@ -250,7 +253,7 @@ def _write(out: List[str], value: Any, rests: _Rests, depth_left: int) -> None:
         depth_left = _deeper(depth_left)
         names = {name: _name(name) for name in value}
         separator = "{"
-        for name in sorted(names, key=lambda name: name.encode("utf-16-be")):
+        for name in sorted(names, key=str.encode if "".join(names).isascii() else _code_units):
             inner = _step(rests, name) if rests else rests
             if inner is _IGNORED:
                 _check(value[name], depth_left)

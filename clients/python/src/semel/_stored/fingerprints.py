@@ -7,6 +7,7 @@ import contextlib
 import datetime
 import decimal
 import enum
+import functools
 import inspect
 from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass
@@ -14,7 +15,7 @@ from typing import Any
 
 from .._introspection.private import has_own_parameter
 from .._values.models import defaults_of, fields_of, generated_fields, hidden_inputs, is_named_tuple
-from .._values.plain import SCALARS, contains, has_repeated_keys, multi_values
+from .._values.plain import JSON_SCALARS, SCALARS, contains, has_repeated_keys, multi_values
 from .._values.recovery import MISSING
 from .._values.signatures import signature_of
 from ..errors import ConfigurationError
@@ -29,6 +30,7 @@ FILLED_SCHEME = 4
 FILLED_CALL_SCHEME = 103
 
 _JSON_TYPES = (dict, frozendict, list, tuple, str, int, float, decimal.Decimal)
+_defaults_of = functools.lru_cache(1024)(defaults_of)
 
 
 def fingerprints_of(
@@ -110,11 +112,11 @@ def _is_empty(plain: Any, default: Any, factory: Callable[[], Any] | None = None
 
 def _without_empty(kind: type, plain: Any, omit: _Omissions) -> Any:
     """The JSON form of a typed object without its empty fields. A named tuple can lose only its last ones."""
-    size, defaults = len(plain), defaults_of(kind)
+    size, defaults = len(plain), _defaults_of(kind)
     if isinstance(plain, list):
         while plain and _is_empty(plain[-1], *list(defaults.values())[len(plain) - 1]):
             plain.pop()
-    else:
+    elif any(map(_is_zero, plain.values())):
         plain = {
             name: item for name, item in plain.items() if not (name in defaults and _is_empty(item, *defaults[name]))
         }
@@ -130,10 +132,17 @@ def _is_lossy(value: Any) -> bool:
     return isinstance(value, Mapping) and has_repeated_keys(value)
 
 
+def _key_text(key: Any, depth: int, omit: _Omissions | None) -> str:
+    plain = _normalize(key, depth, omit)
+    return plain if isinstance(plain, str) else canonical(plain)
+
+
 def _normalize(value: Any, depth: int, omit: _Omissions | None = None) -> Any:
     """One JSON form for equal values. An unsupported object is left in place, where `ignore` can still exclude it."""
     if depth > DEPTH_MAX:
         raise FingerprintError(f"the request is circular or nested more than {DEPTH_MAX} deep")
+    if type(value) in JSON_SCALARS:
+        return value
     if isinstance(value, decimal.Decimal) and _is_lossy(value):
         return str(value.normalize(decimal.Context(decimal.MAX_PREC, None, decimal.MIN_EMIN, decimal.MAX_EMAX, 1)))
     if value is None or isinstance(value, (str, int, float, decimal.Decimal)):
@@ -150,9 +159,9 @@ def _normalize(value: Any, depth: int, omit: _Omissions | None = None) -> Any:
         )
     if isinstance(value, Set):
         return sorted((_normalize(item, depth, omit) for item in value), key=canonical)
-    if isinstance(value, Mapping) and (hasattr(value, "getlist") or has_repeated_keys(value)):
+    if (is_mapping := isinstance(value, Mapping)) and (hasattr(value, "getlist") or has_repeated_keys(value)):
         value = multi_values(value) or value
-    fields = value if isinstance(value, Mapping) else fields_of(value)
+    fields = value if is_mapping else fields_of(value)
     if fields is not None and fields is not value:
         fields = {**fields, **hidden_inputs(value)}
         if omit:
@@ -160,16 +169,12 @@ def _normalize(value: Any, depth: int, omit: _Omissions | None = None) -> Any:
                 omit.has_generated = True
                 fields.pop(name, None)
     if fields is not None:
-        keys = (_normalize(key, depth, None if omit and omit.of_empty else omit) for key in fields)
-        names = [key if isinstance(key, str) else canonical(key) for key in keys]
+        in_keys = None if omit and omit.of_empty else omit
+        names = [key if type(key) is str else _key_text(key, depth, in_keys) for key in fields]
         if len(set(names)) != len(names):
             raise FingerprintError("two dictionary keys have the same JSON form")
         plain = {name: _normalize(item, depth, omit) for name, item in zip(names, fields.values(), strict=False)}
-        return (
-            _without_empty(type(value), plain, omit)
-            if omit and omit.of_empty and not isinstance(value, Mapping)
-            else plain
-        )
+        return _without_empty(type(value), plain, omit) if omit and omit.of_empty and not is_mapping else plain
     if isinstance(value, datetime.datetime) and value.utcoffset() is not None:
         value = value.astimezone(datetime.timezone.utc)
     for tag, (kind, to_json, _) in SCALARS.items():

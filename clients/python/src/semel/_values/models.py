@@ -41,7 +41,7 @@ def fields_of(value: Any) -> dict[str, Any] | None:
     if is_model(type(value)):
         declared = _model_fields(type(value)) if hasattr(value, "model_dump") else vars(value)
         own = {name: item for name, item in vars(value).items() if name in declared}  # Without cached properties.
-        return {**own, **(getattr(value, "__pydantic_extra__", None) or {})}
+        return {**own, **extra} if (extra := getattr(value, "__pydantic_extra__", None)) else own
     names = field_names(type(value))
     return None if names is None else {name: getattr(value, name) for name in names}
 
@@ -98,7 +98,9 @@ def defaults_of(kind: Any) -> dict[str, tuple[Any, Callable[[], Any] | None]]:
 
 def generated_fields(value: Any) -> list[str]:
     """The unset fields that got a new id or the current time, and so differ when a retry is parsed."""
-    factories = {name: _model_fields(type(value))[name].default_factory for name in unset_fields(value)}
+    if not (unset := unset_fields(value)):
+        return []
+    factories = {name: _model_fields(type(value))[name].default_factory for name in unset}
     return [name for name, make in factories.items() if make and _is_generated(make, getattr(value, name, None))]
 
 
