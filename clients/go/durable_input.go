@@ -3,6 +3,7 @@ package semel
 // The input and the context of a call as stored data. See FORMAT.md.
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -81,6 +82,9 @@ func checkEncodesAs(value any, text []byte) error {
 
 func isSameJSON(a, b []byte) bool {
 	first, firstErr := fingerprint.JSON(a)
+	if bytes.Equal(a, b) {
+		return firstErr == nil
+	}
 	second, secondErr := fingerprint.JSON(b)
 	return cmp.Or(firstErr, secondErr) == nil && first == second
 }
@@ -104,8 +108,8 @@ func restoreInput[In any](text []byte) (input In, digest fingerprint.Fingerprint
 // it has the same fingerprint.
 func inputOf[In any](l *lane) (input In, err error) {
 	for _, kept := range []string{l.grant.KeptRequest, l.claim.KeptRequest} {
-		input, digest, err := restoreInput[In]([]byte(kept))
-		if err != nil || !slices.Contains(l.claim.Fingerprints, digest) {
+		input, fits := readInput[In](l.claim, kept)
+		if !fits {
 			continue
 		}
 		var note struct {
@@ -119,6 +123,16 @@ func inputOf[In any](l *lane) (input In, err error) {
 		return input, nil
 	}
 	return input, misconfigured("the stored input does not fit %T; keep its fields while calls are open", input)
+}
+
+// readInput reports whether a kept input has the claim's fingerprint after it is decoded.
+func readInput[In any](claim claimRequest, kept string) (input In, fits bool) {
+	if kept != "" && kept == claim.KeptRequest && !strings.Contains(kept, zonesMember) { // The fingerprint was made from this text.
+		err := jsonvalue.Decode([]byte(kept), nil, &input)
+		return input, err == nil
+	}
+	input, digest, err := restoreInput[In]([]byte(kept))
+	return input, err == nil && slices.Contains(claim.Fingerprints, digest)
 }
 
 // WithCallContext carries values of a caller's context, such as a tenant or a language, to every attempt at a durable

@@ -96,7 +96,10 @@ func (p Params) identify(keep bool) (fingerprints []fingerprint.Fingerprint, kep
 		}
 		fingerprints = append(fingerprints, body.Fingerprint)
 		if filled := jsonvalue.WithoutZeroFields(p.Request, text); filled != nil {
-			if body, err := fingerprint.JSON(filled, p.Ignore...); err == nil {
+			if len(filled) < len(text) {
+				body, err = fingerprint.JSON(filled, p.Ignore...)
+			}
+			if err == nil {
 				fingerprints = append(fingerprints, fingerprint.Fingerprint{Scheme: stored.FilledScheme, Digest: body.Digest})
 			}
 		}

@@ -39,10 +39,17 @@ var (
 	usesV2 = rawMessage.PkgPath() != "encoding/json"
 )
 
-// marshals reports whether encoding/json lets a type encode itself.
+var marshalsCache sync.Map // from reflect.Type to bool
+
+// marshals reports whether encoding/json lets a type encode itself. It is asked for every value of a request.
 func marshals(t reflect.Type) bool {
+	if cached, ok := marshalsCache.Load(t); ok {
+		return cached.(bool)
+	}
 	_, streams := t.MethodByName("MarshalJSONTo")
-	return t.Implements(jsonMarshaler) || t.Implements(textMarshaler) || usesV2 && (streams || t.Implements(textAppender))
+	does := t.Implements(jsonMarshaler) || t.Implements(textMarshaler) || usesV2 && (streams || t.Implements(textAppender))
+	marshalsCache.Store(t, does)
+	return does
 }
 
 // hasOwnJSON reports whether a type decodes its own JSON.
