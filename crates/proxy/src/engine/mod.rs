@@ -61,7 +61,7 @@ use crate::{
         bounds, claim,
         credentials::Credentials,
         encoding::{Accepted, Content},
-        fingerprint::{self, BodyDigests, Fingerprints},
+        fingerprint::{self, BodyDigests, Fingerprints, Hashing},
         grpc, identity, json_rpc,
         key::Key,
         names::{Name, Names},
@@ -69,7 +69,7 @@ use crate::{
         problem::{self, Naming, Problem},
         replay,
         route::Route,
-        route_rules::{ErrorFormat, Rules},
+        route_rules::{ErrorFormat, Rules, Upgrade},
         rules,
         selection::Selection,
     },
@@ -369,7 +369,7 @@ impl Door {
 
     async fn claim(&self, intent: &Intent<'_>, upstream: &mut impl Upstream) -> Result<Claiming, Problem> {
         let rules = &intent.keyed.rules;
-        let ((names, fingerprints), as_sent) = self.identify(intent).await?;
+        let ((names, fingerprints), mut as_sent) = self.identify(intent, false).await?;
         let mut claimant = Claimant {
             store: &self.0.store,
             intent,
@@ -380,6 +380,14 @@ impl Door {
             ownership: self.ownership(),
         };
         let mut claimed = claimant.claim_for(upstream).await.map_err(|error| unclaimed(&error))?;
+        // A record of release 0.1.0 conflicts without its fingerprint, and then ranks below a cancellation.
+        let lacks_scheme1 = fingerprints.scheme1.is_none() && rules.upgrade != Upgrade::Done && !rules.key_only;
+        if lacks_scheme1
+            && matches!(claimed, Claimed::Conflict | Claimed::Contended | Claimed::Existing(_, Found::Expired(_)))
+        {
+            ((claimant.names, _), as_sent) = Box::pin(self.identify(intent, true)).await?;
+            claimed = claimant.claim().await.map_err(|error| unclaimed(&error))?;
+        }
         if let (Claimed::Conflict, Some((names, sent))) = (&claimed, as_sent) {
             (claimant.names, claimant.fingerprint) = (names, sent.bound.unwrap_or(sent.current));
             claimed = claimant.claim().await.map_err(|error| unclaimed(&error))?;
@@ -389,21 +397,22 @@ impl Door {
     }
 
     /// What to claim, and what to claim after a conflict: releases up to 0.4.0 hashed a form's tokens too.
-    async fn identify(&self, intent: &Intent<'_>) -> Result<(Identity, Option<Identity>), Problem> {
+    async fn identify(&self, intent: &Intent<'_>, twice: bool) -> Result<(Identity, Option<Identity>), Problem> {
         let key = intent.key();
-        let (mut sent, as_sent) = self.names(intent, &key, &[]).await?;
+        let (mut sent, as_sent) = self.names(intent, &key, Hashing { tokens: &[], twice }).await?;
         // Under a duplicate window tokens count, or an instance of release 0.4.0 would run a double click again.
         if !as_sent.has_token || intent.keyed.rules.duplicate_window.is_some() {
             return Ok(((sent, as_sent), None));
         }
-        let (mut names, fingerprints) = Box::pin(self.names(intent, &key, rules::FORM_TOKENS)).await?;
+        let (mut names, fingerprints) =
+            Box::pin(self.names(intent, &key, Hashing { tokens: rules::FORM_TOKENS, twice })).await?;
         names.add_derived(&sent, &as_sent);
         sent.add_derived(&names, &fingerprints);
         Ok(((names, fingerprints), Some((sent, as_sent))))
     }
 
-    async fn names(&self, intent: &Intent<'_>, key: &Key, tokens: Tokens) -> Result<Identity, Problem> {
-        let fingerprints = self.fingerprints(intent, tokens).await?;
+    async fn names(&self, intent: &Intent<'_>, key: &Key, hashing: Hashing) -> Result<Identity, Problem> {
+        let fingerprints = self.fingerprints(intent, hashing).await?;
         let mut names = intent.names(key, &fingerprints);
         if let Some(earlier) = &intent.keyed.earlier {
             let mut head = Box::new(intent.head.clone());
@@ -417,7 +426,7 @@ impl Door {
                 body: Spooled { bytes: intent.body.bytes.clone() },
             });
             let unmounted =
-                if head.uri == intent.head.uri { None } else { Some(self.fingerprints(&old, tokens).await?) };
+                if head.uri == intent.head.uri { None } else { Some(self.fingerprints(&old, hashing).await?) };
             let old_names = old.names(&old.key(), &unmounted.unwrap_or(fingerprints));
             names.add_earlier(old_names, unmounted);
         }
@@ -427,7 +436,7 @@ impl Door {
             let old = Box::new(Intent { keyed, who, onward, body: Spooled { bytes }, ..*intent });
             // Scheme 2 has no credentials of a user, so the body is not hashed again for one.
             let found =
-                if old.binds_credentials() { Box::pin(self.scheme_2(&old, tokens)).await? } else { fingerprints };
+                if old.binds_credentials() { Box::pin(self.scheme_2(&old, hashing)).await? } else { fingerprints };
             let found = old.with_scheme_3(found);
             names.add_with_logins(old.names(key, &found), &found);
         }
@@ -435,11 +444,11 @@ impl Door {
         Ok((names, fingerprints))
     }
 
-    async fn fingerprints(&self, intent: &Intent<'_>, tokens: Tokens) -> Result<Fingerprints, Problem> {
-        Ok(intent.with_scheme_3(self.scheme_2(intent, tokens).await?))
+    async fn fingerprints(&self, intent: &Intent<'_>, hashing: Hashing) -> Result<Fingerprints, Problem> {
+        Ok(intent.with_scheme_3(self.scheme_2(intent, hashing).await?))
     }
 
-    async fn scheme_2(&self, intent: &Intent<'_>, tokens: Tokens) -> Result<Fingerprints, Problem> {
+    async fn scheme_2(&self, intent: &Intent<'_>, hashing: Hashing) -> Result<Fingerprints, Problem> {
         let Intent { route, keyed, head, body, .. } = intent;
         let credentials = if intent.binds_credentials() {
             Credentials::of(head, &route.key_headers, &keyed.rules)
@@ -459,7 +468,7 @@ impl Door {
             let normal = call.as_ref().and_then(|call| call.normalized(content.decoded?));
             let comparable = call.as_ref().and_then(|call| call.comparable(normal.as_deref().or(content.decoded)?));
             let digest =
-                |content: Content<'_>| BodyDigests::of(&headers, content, &rules, &without, &scheme1_without, tokens);
+                |content: Content<'_>| BodyDigests::of(&headers, content, &rules, &without, &scheme1_without, hashing);
             let of_text = |text: Vec<u8>| digest(Content { raw: &text, decoded: Some(&text) });
             let has_token = content.decoded.is_some_and(|body| fingerprint::has_token(&headers, body));
             Ok((has_token, digest(content)?, normal.map(of_text).transpose()?, comparable.map(of_text).transpose()?))
@@ -531,9 +540,6 @@ impl Door {
 }
 
 type Identity = (Names, Fingerprints);
-
-/// The fields of a form that its fingerprint leaves out.
-type Tokens = &'static [&'static str];
 
 /// The result of a claim.
 struct Claiming {

@@ -282,13 +282,15 @@ async fn operation() {
     .await;
 }
 
+const AS_SENT: Hashing = Hashing { tokens: &[], twice: true };
+
 #[tokio::test]
 async fn fingerprint() {
     // Only application servers have a logged-in user.
     let has_user = |case: &Value| items(&case["request"]["peer"]).iter().any(|pair| pair[0] == "user:name");
     check(load("fingerprint").into_iter().filter(|case| !has_user(case)), async |case| {
         let run = Run::new(case);
-        Ok(run.engine.fingerprints(&run.intent().await?, &[]).await?.current.hex().into())
+        Ok(run.engine.fingerprints(&run.intent().await?, AS_SENT).await?.current.hex().into())
     })
     .await;
 }
@@ -301,11 +303,11 @@ async fn identity_and_caller() {
         async |case| {
             let run = Run::new(case);
             let intent = run.intent().await?;
-            let mut fingerprints = run.engine.fingerprints(&intent, &[]).await?;
+            let mut fingerprints = run.engine.fingerprints(&intent, AS_SENT).await?;
             let mut names = intent.names(&intent.key(), &fingerprints);
             let is_bound = case["expect"].get("bound").is_some();
             if is_bound {
-                (names, fingerprints) = run.engine.identify(&intent).await?.0;
+                (names, fingerprints) = run.engine.identify(&intent, true).await?.0;
             }
             let is_listed = |wanted: &&Value| {
                 let is_guest_name = [rules::CALLER_GUEST_KEY_PREFIX, rules::CALLER_USER_KEY_PREFIX]

@@ -32,7 +32,7 @@ pub(crate) struct Fingerprints {
     pub bound: Option<Fingerprint>,
     /// What release 0.2.0 computed, if that differs.
     pub released: Option<Fingerprint>,
-    /// What release 0.1.0 computed. `None` if the key alone counts or the upgrade is done.
+    /// What release 0.1.0 computed. `None` if the key alone counts, the upgrade is done, or [`Hashing`] has left it out.
     pub scheme1: Option<Fingerprint>,
     /// See [`has_token`].
     pub has_token: bool,
@@ -111,6 +111,15 @@ pub(crate) fn header_fields<'a>(headers: &HeaderMap, names: impl Iterator<Item =
     fields
 }
 
+/// How a body is hashed.
+#[derive(Clone, Copy)]
+pub(crate) struct Hashing {
+    /// The fields of a form that its fingerprint leaves out.
+    pub tokens: &'static [&'static str],
+    /// Whether scheme 1 is wanted even if it takes a second pass over the body.
+    pub twice: bool,
+}
+
 /// A body's digest in both schemes: the expensive part of a fingerprint.
 pub(crate) struct BodyDigests {
     current: [u8; 32],
@@ -124,10 +133,10 @@ impl BodyDigests {
         rules: &Rules,
         without: &Ignore,
         scheme1_without: &Ignore,
-        tokens: &[&str],
+        Hashing { tokens, twice }: Hashing,
     ) -> Result<Self, Problem> {
         let needs_scheme1 = rules.upgrade != Upgrade::Done;
-        let scheme1 = || needs_scheme1.then(|| scheme1::body_form(headers, scheme1_without, content.raw));
+        let scheme1 = || (needs_scheme1 && twice).then(|| scheme1::body_form(headers, scheme1_without, content.raw));
         let is_uncounted = |name: &[u8]| is_among(tokens, name) || rules.uncounted().any(|source| source.is_form(name));
         let Some(body) = content.decoded else {
             let mut hash = Hasher::new(b'e');

@@ -157,3 +157,14 @@ async fn a_route_that_gains_a_principal_runs_no_key_again() {
     }
     assert_eq!(setting.upstream.calls(), 0);
 }
+
+#[tokio::test]
+async fn an_old_record_replays_beside_a_cancellation_that_has_missed_it() {
+    let config = "[proxy]\nroute = [{ match = 'POST /named', operation = 'named' }]";
+    let setting = Setting::with(config, Upstream::counting().await).await;
+    assert_eq!(setting.ask(order("/named", "other")).await.status, 201);
+    setting.client.operation("named").key("k").cancel("the customer has left").await.unwrap();
+    record(old_claim(&setting, "/Named", "k")).await;
+    assert_eq!(setting.ask(order("/Named", "k")).await.text(), "old");
+    assert_eq!(setting.ask(Asked::post("/Named").key("k").form("b=3")).await.status, 410);
+}

@@ -37,7 +37,12 @@ async fn the_published_vectors_hold() {
         let credentials = Credentials::of(&head, &route.key_headers, &rules);
         let (headers, body) = (head.headers.clone(), Bytes::from(vector.body_bytes.unwrap_or(vector.body.into())));
         let digest = move |content: Content<'_>| {
-            BodyDigests::of(&headers, content, &Rules::default(), &Ignore::default(), &Ignore::default(), &[])
+            let (rules, without) = (Rules::default(), Ignore::default());
+            let of =
+                |twice| BodyDigests::of(&headers, content, &rules, &without, &without, Hashing { tokens: &[], twice });
+            let once = of(false)?;
+            assert!(once.scheme1.is_none_or(|it| *it.digest() == once.current), "the body is hashed once");
+            of(true)
         };
         let digests = Parsers::new().run(&head.headers, &body, 1000, digest).await.unwrap();
         let whole = Fingerprints::of(&head, &route, &rules, None, &credentials, &digests);
