@@ -307,7 +307,8 @@ impl<Id: Copy + Ord> Protocol<Id> {
     }
 
     fn postpone(&mut self, id: Id) {
-        let can_travel = self.setup.takes_reached && self.steps.len() == 1 && self.reads.len() < READS_MAX;
+        let is_alone = self.steps.len() == 1 && self.failure.is_none();
+        let can_travel = self.setup.takes_reached && is_alone && self.reads.len() < READS_MAX;
         let step = under_way(&mut self.steps, id);
         if step.is_enclosed {
             // The enclosing step can't end before it has this error.
