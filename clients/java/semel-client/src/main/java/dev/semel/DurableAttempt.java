@@ -41,6 +41,8 @@ import java.util.function.Consumer;
 final class DurableAttempt extends Attempt<CallProtocol> {
     /** The largest result that travels with a later write. */
     private static final int MAX_CARRIED_BYTES = 16 << 10;
+    /** Lets a thread that has just been started reach its step, before a wait ends the attempt. */
+    private static final Duration SIBLING_PAUSE = Duration.ofMillis(1);
     /** The step that stands for an inner call. See "A call inside a call" in conformance/durable.md. */
     static final String LINK = "semel.call";
     private static final ThreadLocal<Place> CURRENT = new ThreadLocal<>();
@@ -338,6 +340,10 @@ final class DurableAttempt extends Attempt<CallProtocol> {
             return;
         }
         Ending own = within(lane, lane.work::get, Ending.ERROR);
+        if (own == Ending.LATER && lane.grant == null) {
+            // The protocol cannot see such a thread. Beside a step with a claim, it has the time of that write.
+            pause(SIBLING_PAUSE);
+        }
         boolean hasFailed = own == Ending.ERROR || own == Ending.NO_EFFECT;
         lane.needsPerson = hasFailed && Throwables.unwrap(lane.error) instanceof NeedsPersonException why ? why : null;
         Ending ending = lane.needsPerson == null ? own : Ending.NEEDS_PERSON;
@@ -356,6 +362,14 @@ final class DurableAttempt extends Attempt<CallProtocol> {
             protocol.ended(lane.id, ending, canWait);
             abandonReads(protocol);
         });
+    }
+
+    private static void pause(Duration time) {
+        try {
+            Thread.sleep(time);
+        } catch (InterruptedException e) {
+            Thread.currentThread().interrupt();
+        }
     }
 
     private <R> R within(Lane lane, Callable<R> work, R otherwise) {

@@ -7,10 +7,12 @@ import dev.semel.exception.DeclinedException;
 import dev.semel.exception.LaterException;
 import dev.semel.exception.PendingException;
 import java.io.IOException;
+import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.concurrent.atomic.AtomicLong;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
@@ -112,6 +114,26 @@ class DurableReplaysTest extends DurableFixture {
         assertThat(runs()).containsExactly("report replayed", "voucher replayed", "paid ran", "checkout ran");
         assertThat(takeRequests()).containsExactly("claim checkout", "claim report", "complete checkout");
         assertThat(effects).containsExactly("report", "voucher");
+    }
+
+    @Test
+    void aWaitWithoutAClaimLeavesAnotherThreadTimeToReachItsStep() {
+        List<Duration> pauses = new CopyOnWriteArrayList<>();
+        var checkout = watch((steps, none) -> {
+            AtomicLong thrownAt = new AtomicLong();
+            try {
+                return steps.retry("approved", String.class, () -> {
+                    thrownAt.set(System.nanoTime());
+                    throw new LaterException(HOUR);
+                });
+            } finally {
+                pauses.add(Duration.ofNanos(System.nanoTime() - thrownAt.get()));
+            }
+        });
+        for (String key : List.of("a", "b", "c", "d")) {
+            assertThrows(PendingException.class, () -> checkout.call(null, key, "ann"));
+        }
+        assertThat(pauses).hasSize(4).allMatch(pause -> pause.toMillis() >= 1);
     }
 
     /** In a later attempt, the result that the crash must lose travels with the next claim or the call's report. */
