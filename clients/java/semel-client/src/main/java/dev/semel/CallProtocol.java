@@ -464,7 +464,8 @@ final class CallProtocol extends Protocol {
             abandoned(step.id);
         } else if (step.hasLease && !step.isOptional) {
             step.phase = Phase.WAITING;
-        } else if (step.isRead && terms.takesReached() && steps.size() == 1 && unsent.hasRoomForRead()) {
+        } else if (step.isRead && terms.takesReached() && failure == null && steps.size() == 1
+                && unsent.hasRoomForRead()) {
             step.phase = Phase.WAITING; // Its wait travels with the call's, unless another step begins.
             settle();
         }
