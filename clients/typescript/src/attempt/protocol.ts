@@ -674,7 +674,8 @@ export class Protocol {
     if (step.isEnclosed) this.#fail('later', step.id);
     else if (step.isAbandoned) this.abandoned(step.id);
     else if (step.leaseMs && !step.isOptional) step.state = 'waiting';
-    else if (step.isRead && this.#terms.takesReached && this.steps.size === 1 && this.#reads.length < READS_MAX) {
+    else if (step.isRead && this.#terms.takesReached && !this.failure) {
+      if (this.steps.size > 1 || this.#reads.length >= READS_MAX) return;
       step.state = 'waiting'; // Its wait travels with the call's, unless another step begins.
       this.#settle();
     }
