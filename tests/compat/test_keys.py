@@ -129,7 +129,7 @@ def without_reserving_0_2_0(entry, case):
     return records, claims
 
 
-def reserving_the_name_without_a_principal(claims):
+def reserving_the_name_without_a_principal(claims, folds):
     """A route's user now reserves the key's name without a principal, in place of the `guest:` and `user:` names."""
     for claim in claims:
         own = claim["record"]
@@ -138,7 +138,7 @@ def reserving_the_name_without_a_principal(claims):
         formerly = [one for one in claim.get("formerly") or () if not one["key"].startswith(("guest:", "user:"))]
         # The proxy and the layer name a record by its path as sent, and reserve the folded path too.
         hashed = [one for one in formerly if re.fullmatch("[0-9a-f]{64}", one.get("principal") or "")]
-        folded = [one for one in hashed if one.get("optional") and one.get("reserve", True)]
+        folded = [one for one in hashed if folds and one.get("optional") and one.get("reserve", True)]
         for operation in {one["operation"] for one in (own, *folded) if one["key"] == own["key"]}:
             unknown = {"operation": operation, "key": own["key"], "shared": True, "optional": True}
             # An adapter that takes over from middleware has listed it before, with that middleware's fingerprints.
@@ -198,7 +198,7 @@ def new_key_failures(programs, name, node, one_in):
         elif records or "records" in case:
             old_records, old_claims = without_reserving_0_2_0(entry, case)
             if "path" in case["request"]:
-                reserving_the_name_without_a_principal(old_claims)
+                reserving_the_name_without_a_principal(old_claims, folds=not isinstance(programs.tap, HttpTap))
                 if isinstance(programs.tap, HttpTap):
                     old_claims = without_digests_of_0_2_0(old_claims)
                     claims[1:] = without_digests_of_0_2_0(claims[1:])
