@@ -59,7 +59,7 @@ tagged_words! {
 pub struct Function {
     /// Who runs the last attempt.
     pub runner: Runner,
-    /// When it began, or when a person last let it go on.
+    /// When it began, last went on after a wait, or was let go on by a person.
     pub since: Time,
     /// When its last attempt began.
     pub taken_at: Time,
@@ -109,7 +109,7 @@ impl Function {
         }
     }
 
-    /// R49: the earliest start of the next attempt. The delay is half of the call's age, so it grows with an outage.
+    /// R49: the earliest start of the next attempt. The delay is half of the time from `since`, so it grows with an outage.
     pub(crate) fn next_attempt_at(&self) -> Time {
         self.taken_at.plus_ms(match self.progress.attempt {
             _ if self.progress.waits.woken_at.is_some() => 0,

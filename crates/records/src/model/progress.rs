@@ -154,6 +154,7 @@ impl Model {
             attempts,
             delays,
             supports_later: options.call.supports.later,
+            since: if self.level >= 9 && call.ends_with_wait() { self.now } else { call.since },
             tried_at: self.now,
             makes_links: options.call.supports.calls,
             is_hopeless: false,

@@ -22,8 +22,8 @@ use semel_core::{
 use super::{call_path, path, steps};
 use crate::{
     data::{
-        Attempt, FAILURES_WITHOUT_BACKOFF, Function, Grant, Head, Held, Moment, Name, Progress, RecordRef, Reread,
-        Runner, Standing, Started, StepOf, Stored, Terms, WHILE_OPEN, Waits,
+        Attempt, FAILURES_WITHOUT_BACKOFF, Feature, Function, Grant, Head, Held, Moment, Name, Progress, RecordRef,
+        Reread, Runner, Standing, Started, StepOf, Stored, Terms, WHILE_OPEN, Waits,
     },
     rules::{
         index::change::amend,
@@ -35,7 +35,10 @@ use crate::{
 /// Passes a record's terms to a new attempt at a call. `grant` is the last attempt's, and `new` is what a first one gets.
 pub(crate) fn take_over(state: &impl State, terms: &mut Terms, grant: &Grant, new: Function) {
     terms.function = Some(match terms.function.take() {
-        Some(Function { since, reads, reread, wanted, .. }) => {
+        Some(Function { since, reads, reread, wanted, progress, .. }) => {
+            // R49: waiting is no outage, so it must not lengthen the delay after a failure.
+            let has_waited = progress.attempt == Some(Attempt::Waiting) && Feature::FreshBackoff.is_on(state.globals());
+            let since = if has_waited { new.since } else { since };
             // What an operator has accepted doesn't cover a later restore.
             let is_outdated = reread == Reread::Accepted && grant.granted.position < losses::loss(state).floor;
             let wanted = if new.runner == Runner::Worker { wanted } else { new.wanted };

@@ -49,6 +49,7 @@ const EXEMPT: &[(&str, Unnoticed)] = &[
     ("rules/key/late_report.rs apply LostCalls", Unnoticed::Off),
     ("rules/call/links.rs keep LinkedCalls", Unnoticed::Off),
     ("rules/call/reads.rs is_later Replays", Unnoticed::Off),
+    ("rules/call/calls.rs take_over FreshBackoff", Unnoticed::Off),
     ("rules/call/released.rs keep ReleasedSteps", Unnoticed::Off),
     ("rules/restore/backup_calls.rs intact_from TrustedCalls", Unnoticed::Off),
     ("rules/key/completion.rs prepare OutcomeKinds", Unnoticed::Off),
