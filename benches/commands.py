@@ -10,7 +10,9 @@ A NAME chooses the rows that begin with it.
 from __future__ import annotations
 
 import argparse
+import html
 import logging
+import re
 import sys
 import tempfile
 import time
@@ -85,7 +87,8 @@ def actions(box: kit.Sandbox, node: kit.Node, scale: int) -> dict[str, Callable[
 
         return load
 
-    held = HELD * scale
+    held, search = HELD * scale, "/console/records?q=long"
+    link = re.findall(r'href="(/console/record\?[^"]*)"', node.get(search).text)[0]
     box.file("ran.csv", "id,reference\n" + "".join(f"po_{number},held-{number}\n" for number in range(held)))
     box.file("body.json", '{"payout":"{{id}}"}')
     plan = "resolve --file=ran.csv --operation=payout --match=key=reference --ran=all --completed=body.json"
@@ -100,7 +103,8 @@ def actions(box: kit.Sandbox, node: kit.Node, scale: int) -> dict[str, Callable[
         "run": command("done", "run", "job", "NEW", "--", "echo", "done"),
         "console, overview": page("Overview", "/console/overview"),
         "console, queue": page("held-", "/console/queue"),
-        "console, the long call": page("step 18", "/console/records?open=1&q=long"),
+        "console, search": page("checkout", search),
+        "console, the long call": page("step 18", html.unescape(link)),
         "resolve --file": command("ran.csv.plan", *plan.split(), "--status=201", "--evidence=the bank"),
         APPLY: command(f"Completed: {held}.", "resolve", "--apply=ran.csv.plan"),
     }
