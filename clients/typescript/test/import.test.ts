@@ -2,8 +2,8 @@ import assert from 'node:assert/strict';
 import { randomUUID } from 'node:crypto';
 import { describe, it } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { InProgressError, importRows, NoEffectError, UnrecordedError } from 'semel';
-import { intercept, mustNotRun, RESEND, SHORT_LEASE_MS } from './faults.js';
+import { type ImportItem, InProgressError, importRows, NoEffectError, UnrecordedError } from 'semel';
+import { gate, intercept, mustNotRun, RESEND, SHORT_LEASE_MS, timeOut } from './faults.js';
 import { startKit } from './server.js';
 
 const kit = await startKit();
@@ -60,6 +60,141 @@ describe('importRows', () => {
     });
     assert.equal((await importRows(kit.connect({ fetch }), job(3), () => {})).imported, 3);
     assert.equal(calls, 6);
+  });
+});
+
+describe('importRows with one row in a batch', { concurrency: true }, () => {
+  type Item = ImportItem<{ id: string; cents: number }>;
+  const byRow = (length: number) => ({ ...job(length), batchSize: 1, waitMs: 0 });
+  const range = (from: number, to: number) => Array.from({ length: to - from }, (_, at) => from + at);
+
+  /** A handler that notes its rows. Rows 8 to 15 are claimed together, and `atTen` runs inside row 10. */
+  function noting(atTen: () => unknown = () => {}) {
+    const seen: number[] = [];
+    const handler = (items: Item[]) => {
+      seen.push(...items.map(({ row }) => row.cents));
+      return seen.at(-1) === 10 ? atTen() : undefined;
+    };
+    return { seen, handler };
+  }
+
+  async function resume(params: ReturnType<typeof byRow>): Promise<number[]> {
+    const { seen, handler } = noting();
+    await importRows(semel, params, handler);
+    return seen;
+  }
+
+  it('makes about one request a row, and has only the running row begun', async () => {
+    const open = new Set<string>();
+    const progress: number[] = [];
+    let requests = 0;
+    const fetch = intercept(async (_, send, body) => {
+      requests++;
+      const response = await send();
+      for (const { begin, complete } of JSON.parse(body).items) {
+        if (begin) open.add(begin.record.key);
+        if (complete) open.delete(complete.record.key);
+      }
+      return response;
+    });
+    const params = { ...byRow(100), onProgress: ({ imported }: { imported: number }) => progress.push(imported) };
+    await importRows(kit.connect({ fetch }), params, (items) => {
+      assert.deepEqual(
+        [...open],
+        items.map(({ row }) => row.id),
+      );
+    });
+    assert.deepEqual(progress, range(1, 101));
+    assert.ok(requests <= 130, `${requests} requests`);
+  });
+
+  it('frees the rows that were claimed ahead after an error', async () => {
+    const params = byRow(20);
+    await assert.rejects(importRows(semel, params, noting(timeOut).handler), /timeout/);
+    assert.deepEqual(await resume(params), range(11, 20));
+  });
+
+  for (const where of ['handler', 'onProgress']) {
+    it(`starts no row after an abort in ${where}`, async () => {
+      const [params, controller] = [byRow(20), new AbortController()];
+      const { seen, handler } = noting(() => where === 'handler' && controller.abort());
+      const onProgress = () => seen.length === 11 && controller.abort();
+      await assert.rejects(importRows(semel, { ...params, signal: controller.signal, onProgress }, handler), {
+        name: 'AbortError',
+      });
+      assert.deepEqual([seen, await resume(params)], [range(0, 11), range(11, 20)]);
+    });
+  }
+
+  it('starts no row after another worker has failed', async () => {
+    const [params, failed] = [{ ...byRow(200), concurrency: 2 }, gate()];
+    let calls = 0;
+    const handler = async () => {
+      if (++calls === 50) await failed.opened.then(() => sleep(1000));
+      else if (calls === 51) await timeOut().finally(failed.open);
+    };
+    await assert.rejects(importRows(semel, params, handler), /timeout/);
+    assert.deepEqual([calls, (await resume(params)).length], [51, 149]);
+  });
+
+  it('fails a row that is cancelled while it waits, and skips a repeated one', async () => {
+    const params = byRow(20);
+    params.rows[14] = { id: 'row-13', cents: 13 };
+    const { seen, handler } = noting(() => semel.cancel({ operation: params.operation, key: 'row-11' }));
+    const { failures, ...counts } = await importRows(semel, params, handler);
+    assert.deepEqual(seen, [...range(0, 11), 12, 13, ...range(15, 20)]);
+    assert.deepEqual(counts, { imported: 18, skipped: 1, failed: 1 });
+    assert.deepEqual([failures[0]?.index, Object(failures[0]?.error).reason], [11, 'cancelled']);
+  });
+
+  it('takes up the rows whose claims have lapsed behind a slow row, unless another run has', async () => {
+    const params = { ...byRow(20), leaseMs: SHORT_LEASE_MS };
+    const other = { ...params, rows: params.rows.slice(12, 13), waitMs: 60_000 };
+    const { seen, handler } = noting(() => resume(other));
+    const { imported, skipped } = await importRows(semel, params, handler);
+    assert.deepEqual([seen, imported, skipped], [[...range(0, 12), ...range(13, 20)], 19, 1]);
+  });
+
+  it('holds no recovering row while another runs', async () => {
+    const params = { ...byRow(20), ...RESEND };
+    await assert.rejects(importRows(semel, { ...params, rows: params.rows.slice(9), batchSize: 20 }, timeOut));
+    const { seen, handler } = noting(async () => {
+      const record = await semel.records.get({ operation: params.operation, key: 'row-11' });
+      assert.equal(record?.state, 'indeterminate');
+    });
+    await importRows(semel, params, handler);
+    assert.deepEqual(seen, range(0, 20));
+  });
+
+  it('handles the rows that it has read when the source waits or fails', async () => {
+    const params = byRow(14);
+    const reached = gate();
+    async function* rows() {
+      yield* params.rows.slice(0, 11);
+      await reached.opened;
+      yield* params.rows.slice(11);
+      throw new Error('a broken file');
+    }
+    const { seen, handler } = noting(reached.open);
+    await assert.rejects(importRows(semel, { ...params, rows: rows() }, handler), /a broken file/);
+    assert.deepEqual(seen, range(0, 14));
+  });
+
+  it('throws without waiting for the source, and closes it', async () => {
+    const params = byRow(12);
+    const [more, closed] = [gate(), gate()];
+    async function* rows() {
+      try {
+        yield* params.rows.slice(0, 11);
+        await more.opened;
+        yield* params.rows.slice(11);
+      } finally {
+        closed.open();
+      }
+    }
+    await assert.rejects(importRows(semel, { ...params, rows: rows() }, noting(timeOut).handler), /timeout/);
+    more.open();
+    await closed.opened;
   });
 });
 

@@ -1,3 +1,5 @@
+import { randomUUID } from 'node:crypto';
+import { setImmediate } from 'node:timers/promises';
 import { NOT_STARTED } from '../attempt/claiming.js';
 import { Clock } from '../attempt/driver.js';
 import { PlainAttempt } from '../attempt/plain.js';
@@ -7,7 +9,7 @@ import { claimCommand, type RunParams, type Windows } from '../attempt/run.js';
 import type { Semel } from '../client.js';
 import { checkRename, type RenameOptions } from '../stored/former-operations.js';
 import { claimError } from '../transport/answers.js';
-import { lostToCancel } from '../transport/key-status.js';
+import { isDisowned, lostToCancel } from '../transport/key-status.js';
 import type { Report } from '../transport/reports.js';
 import { backoffMs, sleep } from '../transport/retry.js';
 import type { Call } from '../transport/transport.js';
@@ -24,6 +26,10 @@ const FAILURES_KEPT_MAX = 1000;
 /** A batch ends early at this size of kept requests, so that its claims fit into one call. */
 const BATCH_KEPT_BYTES_MAX = 1 << 20;
 const LEASE_MS_DEFAULT = 30_000;
+/** Batches of one row are claimed together, but only a few: no other worker can take a row that waits its turn. */
+const AHEAD_ROWS_MAX = 32;
+const AHEAD_MS_MAX = 100;
+const NO_ROW_YET = Symbol();
 
 export interface ImportParams<Row>
   extends Windows,
@@ -35,7 +41,7 @@ export interface ImportParams<Row>
   key: (row: Row) => MessageId;
   /**
    * Rows in each call of the handler: at most 256, which is the default. A crash leaves all rows of a call in doubt, so
-   * use 1 if each row has a separate effect, such as a mail.
+   * use 1 if each row has a separate effect, such as a mail. With 1, up to 32 rows are still read and claimed ahead.
    */
   batchSize?: number;
   /** Batches handled at once. Defaults to 1. */
@@ -45,7 +51,7 @@ export interface ImportParams<Row>
    * With `onFailure: 'retry'`, set it above the lease plus `effect_ms_max`, 90 s by default.
    */
   waitMs?: number;
-  /** Called after each batch. */
+  /** Called after each batch. Rows that are claimed together and don't run may share a call. */
   onProgress?: (report: Readonly<ImportReport<Row>>) => void;
   /** Called for each row that cannot be imported. */
   onRowFailure?: (failure: ImportFailure<Row>) => void;
@@ -82,7 +88,9 @@ export interface ImportReport<Row> {
 
 type Handler<Row> = (items: Required<ImportItem<Row>>[], context: { signal: AbortSignal }) => unknown;
 type Entry<Row> = { row: Row; index: number; record: RecordId; claim: ClaimCommand };
-type Owned<Row> = Entry<Row> & Held;
+type Owned<Row> = Entry<Row> & Held & { untrack(): void };
+/** The answer to a `begin` that was sent with the previous row's report, and a clock from before that. */
+type Begun = { answer: Extended; clock: Clock };
 
 /**
  * Passes each row to `handler` once, in batches. Run it again to resume.
@@ -107,8 +115,34 @@ function recoveryMethod<Row>({ onFailure }: ImportParams<Row>): RecoveryOptions[
   return typeof onFailure === 'function' ? undefined : (onFailure ?? undefined);
 }
 
+/** Yields the rows, and `NO_ROW_YET` before it waits for one or throws the source's error. */
+async function* withPauses<Row>(rows: ImportParams<Row>['rows']): AsyncGenerator<Row | typeof NO_ROW_YET> {
+  const source = (async function* () {
+    yield* rows;
+  })();
+  let isReady = true;
+  try {
+    while (true) {
+      const next = source.next();
+      isReady = await Promise.race([next.then(Boolean, () => false), setImmediate(false)]);
+      if (!isReady) yield NO_ROW_YET;
+      const { done, value } = await next;
+      isReady = true;
+      if (done) return;
+      yield value;
+    }
+  } finally {
+    // A source closes only after the read that it is in, which may never end.
+    const closed = source.return().catch(() => {});
+    if (isReady) await closed;
+  }
+}
+
 class Import<Row> {
   readonly #report: ImportReport<Row> = { imported: 0, skipped: 0, failed: 0, failures: [] };
+  /** The time that the handler has taken for the imported rows. */
+  #handlerMs = 0;
+  #hasFailed = false;
 
   constructor(
     private readonly semel: Semel,
@@ -121,8 +155,13 @@ class Import<Row> {
     const batches = this.#batches();
     const workers = Array.from({ length: this.params.concurrency ?? 1 }, async () => {
       for await (const batch of batches) {
-        await this.#importBatch(batch);
-        this.params.onProgress?.({ ...this.#report });
+        try {
+          await this.#importBatch(batch);
+          this.params.onProgress?.({ ...this.#report });
+        } catch (error) {
+          this.#hasFailed = true;
+          throw error;
+        }
       }
     });
     await Promise.allSettled(workers);
@@ -130,24 +169,38 @@ class Import<Row> {
     return this.#report;
   }
 
+  get #isByRow(): boolean {
+    return this.params.batchSize === 1;
+  }
+
+  /** How many batches of one row to claim together. It is at most as many as have shown the handler's pace. */
+  #rowsAhead(): number {
+    const { imported } = this.#report;
+    return Math.min(AHEAD_ROWS_MAX, imported, (imported * AHEAD_MS_MAX) / Math.max(this.#handlerMs, 1));
+  }
+
+  /** Yields the rows that are claimed together. */
   async *#batches(): AsyncGenerator<Entry<Row>[]> {
     const { rows, key, batchSize = BATCH_ITEMS_MAX, ...shared } = this.params;
     let batch: Entry<Row>[] = [];
     let keptBytes = 0;
     let index = 0;
-    for await (const row of rows) {
-      try {
-        const params = { ...shared, onFailure: recoveryMethod(this.params), key: messageKey(key(row)), request: row };
-        const record = this.semel.records.identify(params);
-        const claim = claimCommand(record, params, this.semel.defaultService);
-        batch.push({ row, index, record, claim });
-        keptBytes += Buffer.byteLength(claim.kept_request ?? '');
-      } catch (error) {
-        if (!(error instanceof SemelError && hasCode(error, 'invalid_input', 'request_too_large'))) throw error;
-        this.#fail({ row, index }, error);
+    for await (const row of this.#isByRow ? withPauses(rows) : rows) {
+      if (row !== NO_ROW_YET) {
+        try {
+          const params = { ...shared, onFailure: recoveryMethod(this.params), key: messageKey(key(row)), request: row };
+          const record = this.semel.records.identify(params);
+          const claim = claimCommand(record, params, this.semel.defaultService);
+          batch.push({ row, index, record, claim });
+          keptBytes += Buffer.byteLength(claim.kept_request ?? '');
+        } catch (error) {
+          if (!(error instanceof SemelError && hasCode(error, 'invalid_input', 'request_too_large'))) throw error;
+          this.#fail({ row, index }, error);
+        }
+        index++;
       }
-      index++;
-      if (batch.length === batchSize || keptBytes >= BATCH_KEPT_BYTES_MAX) {
+      const isFull = batch.length >= (this.#isByRow ? this.#rowsAhead() : batchSize);
+      if (batch.length > 0 && (isFull || row === NO_ROW_YET || keptBytes >= BATCH_KEPT_BYTES_MAX)) {
         yield batch;
         batch = [];
         keptBytes = 0;
@@ -163,47 +216,91 @@ class Import<Row> {
     for (let round = 0; pending.length > 0; round++) {
       if (round > 0) await sleep(backoffMs(round), signal);
       signal?.throwIfAborted();
+      if (this.#isByRow && this.#hasFailed) return;
       // The first round always gets a second: a key that occurs twice in a batch waits for its own first row.
       const mayWait = round === 0 || performance.now() < waitUntil;
       const claims = pending.map((entry) => entry.claim);
       const answers = await claimRows(this.semel.transport, claims, signal);
-      const owned: Owned<Row>[] = [];
+      const granted: (Entry<Row> & Held)[] = [];
       const busy: Entry<Row>[] = [];
       let fatal: SemelError | undefined;
       for (const [position, answer] of answers.entries()) {
         const entry = pending[position] as Entry<Row>;
         if (answer instanceof SemelError) {
           if (answer.code === 'invalid_argument') this.#fail(entry, answer);
-          else fatal = answer;
+          else {
+            fatal = answer;
+            busy.push(entry);
+          }
         } else if (answer.answer === 'new')
-          owned.push({ ...entry, record: answer.record ?? entry.record, grant: answer });
+          granted.push({ ...entry, record: answer.record ?? entry.record, grant: answer });
         else if (answer.answer === 'completed' || (answer.answer === 'expired' && answer.reason !== 'cancelled'))
           this.#report.skipped++;
         else if (answer.answer === 'in_progress' && mayWait) busy.push(entry);
         else this.#fail(entry, claimError(answer));
       }
-      const tracked = owned.map(({ record, grant }) =>
-        this.semel.transport.reports.track({ record, fence: grant.fence }),
-      );
+      const { reports } = this.semel.transport;
+      const owned = granted.map((row) => ({
+        ...row,
+        untrack: reports.track({ record: row.record, fence: row.grant.fence }),
+      }));
       try {
-        if (owned.length > 0) await this.#apply(owned);
+        if (this.#isByRow && owned.length > 1) await this.#applyEach([...owned]);
+        else if (owned.length > 0) await this.#apply(owned);
       } finally {
-        for (const untrack of tracked) untrack();
+        for (const { untrack } of owned) untrack();
       }
-      if (fatal) throw fatal;
+      // A limit may refuse rows that are claimed ahead, and admit them in their turn.
+      if (fatal && !(this.#isByRow && owned.length > 0)) throw fatal;
       pending = busy;
     }
   }
 
+  /**
+   * Handles rows one at a time. One request completes a row and begins the next. The claims that wait are not renewed:
+   * they are staged, so one that lapses leaves nothing in doubt.
+   */
+  async #applyEach(rest: Owned<Row>[]): Promise<void> {
+    const { transport } = this.semel;
+    // A kill or a lapse uses up an attempt of every recovering row that is claimed, even if it never started.
+    const isSingly = rest.some(({ grant }) => grant.recovering);
+    if (isSingly) {
+      await this.#release(rest, NOT_STARTED);
+      for (const { untrack } of rest) untrack();
+    }
+    let begun: Begun | undefined;
+    try {
+      for (let row = rest[0]; row && !this.#hasFailed; row = rest[0]) {
+        this.params.signal?.throwIfAborted();
+        if (!isSingly)
+          begun ??= { clock: new Clock(), answer: (await extendRows(transport, 'begin', [row], {}))[0] as Extended };
+        rest.shift();
+        if (begun && !isDisowned(begun.answer)) begun = await this.#apply([row], begun, rest[0]);
+        else {
+          // A new claim also tells whether the row has been cancelled, or imported by another run.
+          begun = undefined;
+          row.untrack();
+          const claim = { ...row.claim, attempt_id: randomUUID() };
+          await this.#importBatch([{ ...row, claim, record: claim.record }]);
+        }
+        row.untrack();
+        if (rest.length > 0) this.params.onProgress?.({ ...this.#report });
+      }
+    } finally {
+      if (!isSingly) await this.#release(rest, NOT_STARTED);
+    }
+  }
+
   /** Begins the rows that have not been cancelled since their claim. They share one attempt, with the shortest of their leases. */
-  async #begin(claimed: Owned<Row>[]): Promise<{ owned: Owned<Row>[]; attempt?: PlainAttempt }> {
+  async #begin(claimed: Owned<Row>[], sent?: Begun): Promise<{ owned: Owned<Row>[]; attempt?: PlainAttempt }> {
     const { transport } = this.semel;
     let owned = claimed;
     let attempt: PlainAttempt | undefined;
     try {
-      const clock = new Clock();
+      const clock = sent?.clock ?? new Clock();
+      const answers = sent ? [sent.answer] : await extendRows(transport, 'begin', claimed, {});
       const begun: Extended[] = [];
-      for (const [position, answer] of (await extendRows(transport, 'begin', claimed, {})).entries()) {
+      for (const [position, answer] of answers.entries()) {
         const entry = claimed[position] as Owned<Row>;
         if (await lostToCancel(transport, entry.record, answer)) {
           owned = owned.filter((other) => other !== entry);
@@ -223,9 +320,11 @@ class Import<Row> {
     }
   }
 
-  async #apply(claimed: Owned<Row>[]): Promise<void> {
-    const { owned, attempt } = await this.#begin(claimed);
-    if (!attempt) return;
+  /** Begins `next` with the completion, unless the import is stopping. */
+  async #apply(claimed: Owned<Row>[], sent?: Begun, next?: Held): Promise<Begun | undefined> {
+    const { owned, attempt } = await this.#begin(claimed, sent);
+    if (!attempt) return undefined;
+    const startedAt = performance.now();
     try {
       const items = owned.map(({ row, grant }) => ({
         row,
@@ -249,10 +348,19 @@ class Import<Row> {
       throw error;
     }
     const outcome = fromValue(null);
-    const error = await this.#end('complete', owned, { outcome: outcome.toJSON() });
+    const clock = new Clock();
+    const goesOn = !this.#hasFailed && !this.params.signal?.aborted;
+    const { error, begun } = await this.#end(
+      'complete',
+      owned,
+      { outcome: outcome.toJSON() },
+      goesOn ? next : undefined,
+    );
     attempt.stop();
     if (error) throw new UnrecordedError(outcome, error);
     this.#report.imported += owned.length;
+    this.#handlerMs += clock.startedAt - startedAt;
+    return begun ? { answer: begun as Extended, clock } : undefined;
   }
 
   async #release(owned: Owned<Row>[], evidence: string): Promise<void> {
@@ -262,10 +370,9 @@ class Import<Row> {
     await Promise.all(reports.map((report) => sendOrQueue(transport, report, transport.timeoutMs)));
   }
 
-  /** Returns the first error of a completion. */
-  async #end(method: Report['method'], owned: Owned<Row>[], params: object): Promise<unknown> {
+  #end(method: Report['method'], owned: Owned<Row>[], params: object, next?: Held) {
     const reports = owned.map((row) => ({ row, method, params }));
-    return (await reportRows(this.semel.transport, reports)).error;
+    return reportRows(this.semel.transport, reports, next);
   }
 
   #fail({ row, index }: { row: Row; index: number }, error: SemelError): void {
