@@ -158,6 +158,18 @@ def without_digests_of_0_2_0(claims):
     return claims
 
 
+def without_digests_of_0_1_0(claims):
+    """The proxy and the layer defer those that take a second pass. A claim's own name then needs no entry."""
+    claims = copy.deepcopy(claims)
+    for claim in claims:
+        for former in filter(is_of_0_2_0, claim.get("formerly") or ()):
+            former["fingerprints"] = [one for one in former["fingerprints"] if one["scheme"] != 1]
+        own, *names = names_in(claim)
+        listed = zip(names, claim.get("formerly") or (), strict=True)
+        claim["formerly"] = [one for name, one in listed if name != own or one.get("fingerprints")]
+    return claims
+
+
 def comparable(records, claims):
     """A claim always takes its own name, so it makes no difference whether a former entry for it says `reserve`."""
     claims = copy.deepcopy(claims)
@@ -202,6 +214,8 @@ def new_key_failures(programs, name, node, one_in):
                 if isinstance(programs.tap, HttpTap):
                     old_claims = without_digests_of_0_2_0(old_claims)
                     claims[1:] = without_digests_of_0_2_0(claims[1:])
+                elif not any(map(is_of_0_2_0, claims[0].get("formerly") or ())):
+                    old_claims, claims = map(without_digests_of_0_1_0, (old_claims, claims))
             then, now = comparable(old_records, old_claims), comparable(records, claims)
             only_then, only_now = ([one for one in a if one not in b] for a, b in ((then, now), (now, then)))
             if only_then or only_now:
