@@ -96,6 +96,8 @@ impl Search {
                 }
             }
         }
+        // The index has every record with this label or id. Similar ones are not worth a long scan, unless the user asks.
+        let is_found = self.list.cursor.is_none() && indexed.iter().any(|one| Some(&one.id.key) != self.key.as_ref());
         for record in indexed {
             if !exact.contains(&record.id) {
                 exact.push(record.id.clone());
@@ -103,7 +105,7 @@ impl Search {
                 results.records.extend(is_shown.then_some(record));
             }
         }
-        let (mut scanned, cursor) = self.scan(calls, caller, &exact).await?;
+        let (mut scanned, cursor) = self.scan(calls, caller, &exact, if is_found { 1 } else { SCAN_CALLS_MAX }).await?;
         // An exact key under a principal that the user did not name is found only by the scan.
         scanned.sort_by_key(|record| Some(&record.id.key) != self.key.as_ref());
         results.records.extend(scanned);
@@ -151,10 +153,11 @@ impl Search {
         calls: &impl Calls,
         caller: &Caller,
         skipped: &[RecordId],
+        calls_max: usize,
     ) -> Result<(Vec<Record>, Option<String>), Refusal> {
         let (mut request, mut found, started) = (self.list.clone(), Vec::new(), Instant::now());
         let is_wanted = |record: &Record| self.matches(record) && !skipped.contains(&record.id);
-        for _ in 0..SCAN_CALLS_MAX {
+        for _ in 0..calls_max {
             let mut page = calls.list(caller, request.clone()).await?;
             let surplus = (0..page.records.len()).filter(|at| is_wanted(&page.records[*at])).nth(ROWS - found.len());
             if let Some(at) = surplus {

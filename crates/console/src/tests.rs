@@ -14,6 +14,7 @@ use semel_api::{
         answer::{Outcome, RecordRecovery, *},
         describe::{DescribeAnswer, DescribeRequest, Detail, entry::Entry, view::View},
         held::triage::{Action, Triage, WaitsFor},
+        read::search::FindRequest,
         request::*,
     },
 };
@@ -36,6 +37,7 @@ const NASTY: &str = "<img src=x onerror=alert(1)>\"'&";
 #[derive(Default)]
 struct Fake {
     settled: Mutex<Vec<ResolveRequest>>,
+    lists: Mutex<usize>,
 }
 
 fn record(with_outcome: bool) -> Record {
@@ -125,10 +127,23 @@ impl Calls for Fake {
     async fn list(&self, caller: &Caller, request: ListRequest) -> Result<ListAnswer, Refusal> {
         caller.permit(Method::List)?;
         caller.tenant(request.tenant.as_ref())?;
+        *self.lists.lock() += 1;
         let is_endless = request.operation.is_some_and(|operation| operation.as_str() == "endless");
         Ok(ListAnswer {
             records: vec![record(false)],
             cursor: is_endless.then(|| "more".to_owned()),
+            index: Position(12),
+            is_in_quarantine: false,
+            gap_start: None,
+            held_requests: None,
+        })
+    }
+    async fn find(&self, _: &Caller, request: FindRequest) -> Result<ListAnswer, Refusal> {
+        let mut found = record(false);
+        found.id.operation = Operation::parse("endless").unwrap();
+        Ok(ListAnswer {
+            records: Vec::from_iter((request.text == "labelled").then_some(found)),
+            cursor: None,
             index: Position(12),
             is_in_quarantine: false,
             gap_start: None,
@@ -514,6 +529,21 @@ async fn a_search_is_bounded_and_says_when_it_is_incomplete() {
         assert_eq!(get(bad).await.0, StatusCode::BAD_REQUEST, "{bad}");
     }
     assert_eq!(browser.get("/console/records", &browser.sign_in(READER).await).await.0, StatusCode::FORBIDDEN);
+}
+
+#[tokio::test]
+async fn a_search_that_the_index_answers_scans_one_page_and_offers_the_rest() {
+    let browser = Browser::new(false);
+    let cookie = browser.sign_in(TOKEN).await;
+    let lists_for = async |query: &str| {
+        *browser.calls.lists.lock() = 0;
+        let (_, page) = browser.get(&format!("/console/records?operation=endless&{query}"), &cookie).await;
+        assert!(page.contains("Search the remaining records"), "{page}");
+        *browser.calls.lists.lock()
+    };
+    assert_eq!(lists_for("q=labelled").await, 1);
+    assert!(lists_for("q=labelled&cursor=more").await > 1);
+    assert!(lists_for("q=missing").await > 1);
 }
 
 /// A form with this session's CSRF token and `count` selected records.
