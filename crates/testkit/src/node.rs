@@ -1,6 +1,6 @@
 //! One node in the test's process.
 
-use std::{cell::RefCell, net::SocketAddr, ops::Deref, path::Path, sync::Arc};
+use std::{cell::RefCell, net::SocketAddr, ops::Deref, path::Path, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
@@ -11,7 +11,10 @@ use semel_node::{
     config::{Config, Exposure, Forming, Overrides, Purpose, Source},
 };
 use tempfile::TempDir;
-use tokio::net::TcpStream;
+use tokio::{
+    net::TcpStream,
+    time::{Instant, sleep},
+};
 
 use crate::{PATIENCE, Port, until_within};
 
@@ -68,9 +71,18 @@ impl TestNode {
     }
 
     pub async fn start_again(&mut self) {
-        let mut world = World::real(&self.config);
-        world.feature_level = self.older_level.unwrap_or(world.feature_level);
-        self.node = Some(Node::start_in(self.config.clone(), world).await.unwrap());
+        let until = Instant::now() + PATIENCE;
+        self.node = loop {
+            let mut world = World::real(&self.config);
+            world.feature_level = self.older_level.unwrap_or(world.feature_level);
+            match Node::start_in(self.config.clone(), world).await {
+                // A stopped node's last tasks hold its store a moment longer. A real process has exited by then.
+                Err(error) if format!("{error:?}").contains("Locked") && Instant::now() < until => {
+                    sleep(Duration::from_millis(10)).await;
+                }
+                started => break Some(started.unwrap()),
+            }
+        };
         if self.config.forming == Forming::ByItself && self.config.tls.admin.is_none() {
             self.wait_until_ready().await;
         }
