@@ -43,8 +43,9 @@ impl Model {
                 }
             }
         }
-        let is_covered =
-            staged.is_empty() && all.iter().all(|name| !is_blocked(name) || !self.records_under(name).is_empty());
+        let is_covered = !found.is_empty()
+            && staged.is_empty()
+            && all.iter().all(|name| !is_blocked(name) || !self.records_under(name).is_empty());
         let cleared = |name| self.records.get(name).filter(|old| !old.is_over(self.now)).map_or(0, |old| old.cleared);
         let is_lost = found.is_empty() && all.iter().all(|name| self.may_be_lost(claim, options, cleared(name)));
         if is_covered || all.iter().any(|name| self.is_crowded(name)) {
