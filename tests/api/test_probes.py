@@ -76,19 +76,23 @@ def test_first_retries_are_paced_only_while_nearly_all_of_them_fail(box: Sandbox
     def due() -> set[str]:
         return {one["record"]["key"] for one in api.due(limit=32)}
 
+    def full() -> set[str]:
+        """One answer may be short on a slow machine, where the first calls are paced before the others are read."""
+        return until(lambda: keys if len(keys := due()) == 32 else None, "a full answer")
+
     # Calls that are only handed out cost nothing.
     until(lambda: len(due()) == 32, "the first retries")
     assert [len(due()) for _ in range(3)] == [32] * 3
     # Time forgives a miss in each interval. So the second answer straddles the limit by as much as it can, which keeps
     # the function down for more than a minute.
-    began, retries, keys = time.monotonic(), 0, set(list(due())[: MISSES_MAX - 1])
+    began, retries, keys = time.monotonic(), 0, set(list(full())[: MISSES_MAX - 1])
     while keys:
         for call in map(calls.__getitem__, keys):
             call.attempt(resumes=True, kept_request=None)
             call.fail()
         retries += len(keys)
         assert retries <= MISSES_MAX + 32 + BURST + 2 * (1 + (time.monotonic() - began) / INTERVAL_S)
-        keys = due()
+        keys = full() if retries < MISSES_MAX else due()
     assert retries >= MISSES_MAX - 1 + 32
 
     # Neither a call that has not failed nor a resend window waits for a token.
