@@ -37,7 +37,7 @@ durable('each', async (steps, order) => {
 });
 route('import', async (order) => {
   const key = (item: Order['items'][number]) => `${order.id} ${item.sku}`;
-  // As in the other SDKs, each row is an effect of its own.
+  // As in the other SDKs, each row has a separate effect.
   const report = await importRows(semel, { operation: 'row', rows: order.items, key, batchSize: 1 }, () => {});
   if (report.imported !== order.items.length) throw new Error(`The import ended with ${JSON.stringify(report)}.`);
   return send(order);

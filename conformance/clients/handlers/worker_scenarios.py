@@ -48,7 +48,7 @@ async def an_idle_worker_waits_at_the_store(f: Fixture) -> None:
         expect("the requests and log entries", (f.relay.requests - requests, await f.log_index() - entries), (0, 0))
 
     await f.start_worker()
-    # The store writes an entry of its own now and then, and each wait ends.
+    # Retried, because a background log entry or the end of a long poll can fall into one measurement.
     await eventually(watch)
 
 
