@@ -158,17 +158,17 @@ def _optional_names(history: History) -> set[str]:
     return {node.name for version in _versions(history) for node in nodes(version.code) if node.is_optional}
 
 
-def _was_open_at_a_refusal(history: History, step: str) -> bool:
-    """R64: whether an optional step was called before its own call got a refusal, which may have led to its undo."""
+def _may_be_undone(history: History, step: str) -> bool:
+    """R64: whether an optional step's own call has a refusal, and a step that may be the undo has followed."""
     attempts, optional = history.attempts + history.inner_attempts, _optional_names(history)
     refused = history.stored_refusals | {act.step for act in history.acts if act.result == "declined"}
     refused = {one for one in refused if one.partition("#")[0] not in optional}
     refused |= {_as_step(inner.key) for inner in history.inner_attempts if inner.is_declined}
     for attempt in (one for one in attempts if step in one.called):
         of_its_call = [one for one in attempts if one.key == attempt.key]
-        later = {_as_step(name) for one in of_its_call for name in one.called} - attempt.ended_before[step] - {step}
-        # The call's own refusal counts only if another step may be the undo.
-        if later & refused or (later and any(one.is_declined for one in of_its_call)):
+        called = {_as_step(name) for one in of_its_call for name in one.called}
+        later = called - attempt.ended_before[step] - {step}
+        if later and (called & refused or any(one.is_declined for one in of_its_call)):
             return True
     return False
 
@@ -196,6 +196,6 @@ def _why_unfinished(history: History, fitting: list[Path], is_answered: bool) ->
         return "it is completed, but a retry gets no result"
     # Code that no longer calls an optional step can't run it, but the step must stay listed.
     excused = history.queued - history.attempts[-1].reached if _may_diverge(history) else set()
-    excused |= {step for step in history.held_steps if _was_open_at_a_refusal(history, step)}
+    excused |= {step for step in history.held_steps if _may_be_undone(history, step)}
     left = min((path.left - excused for path in fitting), key=len)
     return f"the optional steps {sorted(left)} never ran" if left else None

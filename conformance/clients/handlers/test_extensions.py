@@ -127,10 +127,12 @@ def caught(node):
     return Node("on_declined", "", ((node,), ()))
 
 
-def test_an_optional_step_may_stay_open_only_if_it_was_called_before_a_refusal():
+def test_an_optional_step_may_stay_open_only_if_the_call_has_a_refusal_and_a_later_step():
     refused = [harmless("b", "declined", "no")], returned(b="no")
     assert left_open((MAIL, caught(B)), *refused, "mail", "b") is None
     assert left_open((caught(B), MAIL), *refused, "b", "mail") == "ends"
+    undone = [*refused[0], effect("a")], returned(b="no", a="A")
+    assert left_open((caught(B), MAIL, A), *undone, "b", "mail", "a") is None
     assert left_open((MAIL, B), [effect("b")], returned(b="B"), "mail", "b") == "ends"
     assert left_open((MAIL, caught(B)), *refused, "mail", "b", held_steps=set()) == "ends"
 

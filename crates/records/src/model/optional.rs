@@ -1,6 +1,6 @@
 //! Optional steps that must not run late (R64).
 
-use super::{Grant, Model};
+use super::{Grant, Model, State};
 use crate::data::RecordRef;
 
 impl Model {
@@ -22,6 +22,23 @@ impl Model {
         };
         let open: Vec<_> = self.unfinished(grant).map(|(step, _)| step.clone()).filter(may_be_undone).collect();
         self.call_mut(&call).expect("it was just read").superseded.extend(open);
+    }
+
+    /// The call `of` is about to list a new step.
+    pub(super) fn expect_undo(&mut self, of: &RecordRef) {
+        let grant = &self.records[of].grant;
+        let Some(steps) = grant.steps.as_ref().filter(|_| grant.call().is_some_and(|it| it.attempts.is_some())) else {
+            return;
+        };
+        let is_optional = |step: &RecordRef| steps.started.contains(&(step.clone(), true));
+        let has_refusal = steps
+            .all()
+            .filter(|step| !is_optional(step) && self.has_result(step))
+            .any(|step| matches!(&self.records[step].state, State::Done(done) if done.is_refusal == Some(true)));
+        if has_refusal {
+            let open: Vec<_> = self.unfinished(grant).map(|(step, _)| step.clone()).filter(is_optional).collect();
+            self.call_mut(of).expect("it was just read").superseded.extend(open);
+        }
     }
 
     pub(super) fn is_superseded(&self, step: &RecordRef, grant: &Grant) -> bool {

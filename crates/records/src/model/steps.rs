@@ -101,6 +101,9 @@ impl Model {
     pub(super) fn enlist(&mut self, step: &RecordRef, of: &StepOf) {
         let request = of.request.within(&step.tenant);
         self.note_start(step, &request);
+        if self.steps_mut(&request).started.iter().all(|(one, _)| one != step) {
+            self.expect_undo(&request);
+        }
         let mut record = self.records[&request].clone();
         let Steps { started, no_receipt_before, call, path, .. } =
             record.grant.steps.as_mut().expect("it may start steps");

@@ -64,17 +64,13 @@ fn same_order(earlier: &Journal, later: &Journal) -> Judged {
     Err(("R54", format!("the attempt at {from} acted on {acted_on:?}, and the one at {to} got {replayed:?}")))
 }
 
-/// R64: an optional step that the handler had gone past before a refusal doesn't start again once a step has followed that.
+/// R64: an optional step doesn't start again once the handler has gone past it and a refusal, and has then started a step.
 fn none_after_undo(earlier: &Journal, later: &Journal) -> Judged {
     let entries = &earlier.entries;
     let is_refusal = |entry: &Entry| matches!(entry, Entry::Given { step, is_refusal: true, has_failed: false } if !step.is_optional);
-    let last_start = entries.iter().rposition(|entry| matches!(entry, Entry::Started(step) if !step.is_read()));
-    let Some(refused_at) = entries[..last_start.unwrap_or(0)].iter().position(is_refusal) else {
-        return Ok(());
-    };
-    // A replayed refusal may be older than the step.
-    let Entry::Given { step: refused, .. } = entries[refused_at] else { return Ok(()) };
-    let mut passed = results(&entries[..refused_at]).into_iter().filter(|_| entries.contains(&Entry::Started(refused)));
+    let is_undo = |entry: &Entry| matches!(entry, Entry::Reached(step) if !step.is_read() && entries.contains(&Entry::Started(*step)));
+    let before_undo = &entries[..entries.iter().rposition(is_undo).unwrap_or(0)];
+    let mut passed = results(before_undo).into_iter().filter(|_| before_undo.iter().any(is_refusal));
     match passed.find(|step| step.is_optional && later.entries.contains(&Entry::Started(*step))) {
         Some(step) => Err(("R64", format!("{step:?} ran in the attempt at {}, after its undo", later.granted_at))),
         None => Ok(()),
@@ -152,6 +148,17 @@ mod tests {
         assert_eq!(broken(&[journal(1, &entries)], &[]), None);
         entries.swap(2, 3);
         assert_eq!(broken(&[journal(1, &entries)], &[]), Some("refusal"));
+    }
+
+    #[test]
+    fn an_optional_step_on_either_side_of_a_refusal_does_not_run_after_the_next_step() {
+        let (mail, refusal) =
+            (Step { is_optional: true, ..FLIGHT }, Entry::Given { step: HOTEL, is_refusal: true, has_failed: false });
+        let then_mail = |first: &[Entry]| broken(&[journal(1, first), journal(9, &[Started(mail)])], &[]);
+        assert_eq!(then_mail(&[given(mail), refusal, Reached(NEXT), Started(NEXT)]), Some("R64"));
+        assert_eq!(then_mail(&[refusal, given(mail), Reached(NEXT), Started(NEXT)]), Some("R64"));
+        assert_eq!(then_mail(&[refusal, Reached(NEXT), Started(NEXT), given(mail)]), None);
+        assert_eq!(then_mail(&[given(HOTEL), given(mail), Reached(NEXT), Started(NEXT)]), None);
     }
 
     #[test]

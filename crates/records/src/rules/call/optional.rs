@@ -1,7 +1,8 @@
 //! Keeps an optional step of a call from running after the function may have undone it (R64).
 //!
 //! The function can't tell whether such a step has failed, so it answers a refusal by undoing that step too. The store
-//! can't recognize an undo. It therefore holds every optional step that was still open at the refusal.
+//! can't recognize an undo, and doesn't know when the function acts on a refusal: `map` raises it only after its other items.
+//! So it holds every optional step that is open at a refusal, or when any later step starts.
 //!
 //! # Rules
 //!
@@ -9,11 +10,15 @@
 //!
 //! - R64 an optional step that is open at a refusal never runs again, because it may have been undone. The call's own
 //!   refusal counts only if another step has started after that one
+//!
+//! From feature level 9, whose records keep the kind of their outcome (R89):
+//!
+//! - R64 the same holds for one that is open when a new step other than a read starts after a required step's refusal
 
 use semel_core::{id::Time, planted};
 
 use crate::{
-    data::{Command, Feature, Name, OwnerOption, RecordRef, Terms},
+    data::{Command, Feature, Name, OutcomeKind, OwnerOption, RecordRef, Standing, Started, Terms},
     rules::{index::change::amend_progress, key::read, replay::fallbacks::is_optional, state::State},
 };
 
@@ -44,12 +49,34 @@ pub(crate) fn supersede(state: &mut impl State, refused: &RecordRef, now: Time) 
         all if terms.has_step(name) && !is_optional(terms, name) => all,
         _ => return,
     };
-    let is_open = |step: Name| read::is_open(state, &step.within(&call.tenant), now);
-    let open: Vec<_> = earlier.iter().filter(|one| one.is_optional && is_open(one.name)).map(|one| one.name).collect();
+    let open = open_among(state, &call, earlier, now);
+    hold(state, &call, open, now);
+}
+
+/// Holds the open optional steps of a call with these terms, if the new step that it starts may be an undo.
+pub(crate) fn note_new_step(state: &mut impl State, call: &RecordRef, terms: &Terms, now: Time) {
+    let is_refused = |step: Name| {
+        let head = read::head(state, &step.within(&call.tenant), now);
+        matches!(Standing::of(head.as_deref(), now, state.globals()), Standing::Completed { done, .. }
+            if done.kind == OutcomeKind::Refusal && !is_optional(terms, step))
+    };
+    let open = open_among(state, call, terms.started(), now);
+    if !open.is_empty() && terms.progress().is_some() && terms.all_steps().any(is_refused) {
+        hold(state, call, open, now);
+    }
+}
+
+/// Those of a call's steps that are optional and open.
+fn open_among(state: &impl State, call: &RecordRef, steps: &[Started], now: Time) -> Vec<Name> {
+    let optional = steps.iter().filter(|one| one.is_optional).map(|one| one.name);
+    optional.filter(|step| read::is_open(state, &step.within(&call.tenant), now)).collect()
+}
+
+fn hold(state: &mut impl State, call: &RecordRef, steps: Vec<Name>, now: Time) {
     if !planted!(OptionalStepAfterUndo) {
-        amend_progress(state, &call, now, |progress| {
-            progress.superseded.retain(|step| !open.contains(step));
-            progress.superseded.extend(open);
+        amend_progress(state, call, now, |progress| {
+            progress.superseded.retain(|step| !steps.contains(step));
+            progress.superseded.extend(steps);
         });
     }
 }

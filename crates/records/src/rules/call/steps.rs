@@ -212,6 +212,9 @@ pub(crate) fn enlist(state: &mut impl State, of: &StepOf, step: &RecordRef, mome
         terms.function.iter_mut().for_each(|function| function.reads.retain(|name| *name != entry.name));
     });
     change(state, &request, Some(&old), Some(new), moment.at);
+    if entry_in(&old, step).is_none() {
+        optional::note_new_step(state, &request, &old.terms, moment.at);
+    }
 }
 
 /// R43: if a request's first two steps are both open, neither of them waits for the other's receipt.
