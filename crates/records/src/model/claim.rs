@@ -90,6 +90,7 @@ impl Model {
             && ![Found::Conflict, Found::Enclosing].contains(&found)
             && self.is_due(of)
             && self.records[of].grant.needs_more_than(options)
+            && self.records[of].grant.call().is_some_and(|call| !call.lacks_worker)
         {
             self.call_mut(of).into_iter().for_each(|call| call.lacks_worker = true);
             self.end_quiet(of);

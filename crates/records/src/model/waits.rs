@@ -76,7 +76,8 @@ impl Model {
         let Some(steps) = &mut grant.steps else { return };
         let Some(call) = steps.call.as_mut().filter(|call| call.ends_with_wait()) else { return };
         (call.has_waited, call.needs_later) = (true, true);
-        grant.is_waiting = !(call.is_held(now) || call.is_hopeless || call.is_unsure) && steps.path.missed.is_empty();
+        let may_need_person = call.is_held(now) || call.is_hopeless || call.is_unsure || call.lacks_worker;
+        grant.is_waiting = !may_need_person && steps.path.missed.is_empty();
     }
 
     /// A call and its steps count as indeterminate again.

@@ -71,7 +71,8 @@ pub(crate) fn note_wait(state: &mut impl State, call: &RecordRef, data: Option<&
         }
         head.terms.edit(|terms| {
             let Some(function) = &mut terms.function else { return };
-            let may_need_person = function.is_stopped
+            let may_need_person = terms.needs_person
+                || function.is_stopped
                 || function.is_overdue(now)
                 || function.progress.is_refused
                 || function.reread == Reread::Maybe
