@@ -132,7 +132,8 @@ fn advice(code: &str) -> Option<&'static str> {
         "unauthenticated" => "Pass a token with --token @FILE or SEMEL_TOKEN.",
         "forbidden" => {
             "Check --tenant, the operation and the token's permissions. A `cluster` token has no access to records, \
-             but can create a token that has: `semel token create --tenant NAME --permission reconcile`."
+             but can create a token that has: `semel token create --tenant NAME --permission reconcile`. Outcomes \
+             also need `read_outcomes`, and `forget` and policies need `administer`."
         }
         "not_found" => {
             "Check the tenant, principal, operation and key: all four name the record. `semel list` \

@@ -62,7 +62,7 @@ pub(super) struct Dev {
     /// Require tokens. The first admin token is written to DATA_DIR/admin.token.
     #[arg(long)]
     auth: bool,
-    /// Encrypt data at rest with a key generated in DATA_DIR/seal.keys. Needs a new data directory.
+    /// Encrypt data at rest with the key in DATA_DIR/seal.keys, which is generated for a new data directory.
     #[arg(long)]
     sealed: bool,
     /// Short for --auth --tls --sealed.
