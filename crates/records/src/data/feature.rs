@@ -95,6 +95,7 @@ features! {
     9 Replays           "R92 and R93: an attempt reports the steps that it has replayed, and a later one need not claim its reads."
     9 FreshBackoff      "R49: a call's backoff starts anew after a wait."
     9 TrustedCalls      "R86 and R87: the calls of a backup go on once the operator has stated that none did in the gap."
-    9 OutcomeKinds      "R64 and R89: a completed record keeps whether its outcome was a refusal, so a later step may be an undo."
+    9 OutcomeKinds      "R89: a completed record keeps whether its outcome was a refusal."
+    9 LateUndos         "R64: an optional step that another has followed runs only after a result, and after no refusal."
     9 Corrections       "R90 and R91: the value that a verdict gave a step can be corrected until something rests on it."
 }

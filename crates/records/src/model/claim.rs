@@ -155,7 +155,8 @@ impl Model {
             }
             (_, Word::Owned { .. } | Word::Unsettled(_)) => {
                 let (declared, runs_at) = self.takeover(claim, options, &word, record)?;
-                Ok(match (runs_at.filter(|_| !options.identities.read_only && !self.is_paused(of, &word)), &word) {
+                let is_put_off = self.is_paused(of, &word) || self.is_deferred(of, grant);
+                Ok(match (runs_at.filter(|_| !options.identities.read_only && !is_put_off), &word) {
                     (Some(at), _) if at <= self.now => {
                         if self.was_never_lost(of, grant) {
                             may_start?;

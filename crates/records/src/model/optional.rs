@@ -1,6 +1,6 @@
 //! Optional steps that must not run late (R64).
 
-use super::{Grant, Model, State};
+use super::{Grant, Model, State, steps::is_open};
 use crate::data::RecordRef;
 
 impl Model {
@@ -39,6 +39,16 @@ impl Model {
             let open: Vec<_> = self.unfinished(grant).map(|(step, _)| step.clone()).filter(is_optional).collect();
             self.call_mut(of).expect("it was just read").superseded.extend(open);
         }
+    }
+
+    /// Whether an optional step must wait until its call has a result.
+    pub(super) fn is_deferred(&self, step: &RecordRef, grant: &Grant) -> bool {
+        let Some((word, call)) = grant.step_of.as_ref().and_then(|call| self.read(call)) else { return false };
+        let mut from_it = call.grant.steps.iter().flat_map(|steps| &steps.started).skip_while(|(one, _)| one != step);
+        self.level >= 9
+            && is_open(&word)
+            && call.grant.call().is_some_and(|it| it.attempts.is_some())
+            && matches!((from_it.next(), from_it.next()), (Some((_, true)), Some(_)))
     }
 
     pub(super) fn is_superseded(&self, step: &RecordRef, grant: &Grant) -> bool {

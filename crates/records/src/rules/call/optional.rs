@@ -11,9 +11,10 @@
 //! - R64 an optional step that is open at a refusal never runs again, because it may have been undone. The call's own
 //!   refusal counts only if another step has started after that one
 //!
-//! From feature level 9, whose records keep the kind of their outcome (R89):
+//! From feature level 9:
 //!
-//! - R64 the same holds for one that is open when a new step other than a read starts after a required step's refusal
+//! - R64 the same holds for one that is open when a new step other than a read starts after a required step's refusal.
+//!   In any call, one that such a step has followed waits for the call's result, which may yet be a refusal
 
 use semel_core::{id::Time, planted};
 
@@ -55,6 +56,7 @@ pub(crate) fn supersede(state: &mut impl State, refused: &RecordRef, now: Time) 
 
 /// Holds the open optional steps of a call with these terms, if the new step that it starts may be an undo.
 pub(crate) fn note_new_step(state: &mut impl State, call: &RecordRef, terms: &Terms, now: Time) {
+    // Below feature level 9, no outcome has a kind.
     let is_refused = |step: Name| {
         let head = read::head(state, &step.within(&call.tenant), now);
         matches!(Standing::of(head.as_deref(), now, state.globals()), Standing::Completed { done, .. }
@@ -81,7 +83,16 @@ fn hold(state: &mut impl State, call: &RecordRef, steps: Vec<Name>, now: Time) {
     }
 }
 
-/// Whether a record is such a step.
+/// Whether a record is an optional step that waits for the result of its call, because a later step may be its undo.
+pub(crate) fn is_deferred(state: &impl State, step: &RecordRef, terms: &Terms, now: Time) -> bool {
+    let Some(call) = terms.step_of.map(|call| call.within(&step.tenant)) else { return false };
+    let is_followed = state.load(&call).filter(|call| call.terms.progress().is_some()).is_some_and(|call| {
+        matches!(call.terms.started(), [earlier @ .., _] if earlier.contains(&Started { name: Name::of(step), is_optional: true }))
+    });
+    is_followed && read::is_open(state, &call, now) && Feature::LateUndos.is_on(state.globals())
+}
+
+/// Whether a record is an optional step that must not run again.
 pub(crate) fn is_superseded(state: &impl State, step: &RecordRef, terms: &Terms) -> bool {
     let call = terms.step_of.and_then(|call| state.load(&call.within(&step.tenant)));
     call.is_some_and(|call| call.terms.progress().is_some_and(|it| it.superseded.contains(&Name::of(step))))

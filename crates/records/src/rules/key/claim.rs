@@ -37,7 +37,7 @@ use crate::{
             tenant::open_tenant,
         },
         call::{
-            attempts, call_path, call_schedule, calls, checks, items, links, notes::Note, path, reach, steps,
+            attempts, call_path, call_schedule, calls, checks, items, links, notes::Note, optional, path, reach, steps,
             wait_events,
         },
         index::{
@@ -335,7 +335,9 @@ fn by_precedence<'a>(
             };
             let change = if steps::is_held_in_vain(state, &claim.record, head, now) { Change::Again } else { change };
             let sender = Sender::of_claim(state, request, policy)?;
-            let may_run = !options.identities.read_only && !call_schedule::is_paused(state, &claim.record, head, now);
+            let may_run = !options.identities.read_only
+                && !call_schedule::is_paused(state, &claim.record, head, now)
+                && !optional::is_deferred(state, &claim.record, &head.terms, now);
             match sender.decide(state, head, now).runs_at.ok().filter(|_| may_run) {
                 Some(at) if now >= at => Decided::Change(change, sender.declared),
                 Some(at) => in_progress(state, grant, at.since_ms(now)),

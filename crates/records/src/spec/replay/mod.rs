@@ -48,6 +48,7 @@ const EXEMPT: &[(&str, Unnoticed)] = &[
     ("rules/call/notes.rs of_worker NeedsPerson", Unnoticed::Off),
     ("rules/key/late_report.rs apply LostCalls", Unnoticed::Off),
     ("rules/call/links.rs keep LinkedCalls", Unnoticed::Off),
+    ("rules/call/optional.rs is_deferred LateUndos", Unnoticed::Off),
     ("rules/call/reads.rs is_later Replays", Unnoticed::Off),
     ("rules/call/calls.rs take_over FreshBackoff", Unnoticed::Off),
     ("rules/call/released.rs keep ReleasedSteps", Unnoticed::Off),
