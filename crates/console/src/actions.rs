@@ -210,7 +210,14 @@ impl Forms<'_> {
             } @else if let Some(at) = triage.no_effect_at {
                 p.notice { "If you can't find it, it may still be on its way. Reload this page " (relative(at.plus_ms(1000), self.now)) ", and then look again." }
             } @else if !record.recovery.has_steps {
-                p.notice { "Nothing will run this step again. If it didn't happen and is still wanted, do it by hand. In any case, close it with “It happened”." }
+                p.notice {
+                    "Nothing will run this step again. If it didn't happen and is still wanted, do it by hand. "
+                    @if triage.offers(Action::Declined) {
+                        "If it is not wanted, drop it with “It was refused”. If it took effect after its undo, undo it by hand."
+                    } @else {
+                        "In any case, close it with “It happened”."
+                    }
+                }
             }
             @if triage.offers(Action::Declined) && !(is_step && triage.no_effect_at.is_some()) {
                 label {

@@ -146,6 +146,10 @@ fn question(entry: &Entry, caller: &Caller) -> Advice {
         Some(at) => {
             text += &format!(" If you can't find it, look again after {}: it may still be on its way.", at.text())
         }
+        None if triage.offers(Action::Declined) && entry.is_optional && entry.is_passed_over() => {
+            text += " Nothing will run it again. If it took effect after its undo, undo it by hand.";
+            commands.push(verdict(entry, "It didn't; drop it", "--declined=null"));
+        }
         None if triage.offers(Action::Declined) => commands.push(verdict(entry, "It was refused", "--declined=null")),
         None => {}
     }
