@@ -130,7 +130,7 @@ describe('importRows with one row in a batch', { concurrency: true }, () => {
     const [params, failed] = [{ ...byRow(200), concurrency: 2 }, gate()];
     let calls = 0;
     const handler = async () => {
-      if (++calls === 50) await failed.opened.then(() => sleep(1000));
+      if (++calls === 50) await failed.opened.then(() => sleep(0));
       else if (calls === 51) await timeOut().finally(failed.open);
     };
     await assert.rejects(importRows(semel, params, handler), /timeout/);

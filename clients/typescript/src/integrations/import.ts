@@ -337,6 +337,8 @@ class Import<Row> {
       // Cancellation takes effect between batches, so that it leaves no row in doubt.
       await this.handler(items, { signal: attempt.signal });
     } catch (error) {
+      // The other workers must not start rows while this failure is reported.
+      this.#hasFailed = true;
       const ended = !attempt.signal.aborted;
       attempt.stop();
       attempt.revoke(error);
