@@ -50,9 +50,9 @@ interface Claiming {
 }
 
 const NO_USER =
-  "the framework has found no user for this request, so it could get another caller's response. Add principal: " +
-  '(request) => request.user?.id, which returns the id of the user, and undefined for a guest. If the route has no ' +
-  "users, add credentialHeaders: ['Authorization'], with every header that identifies a caller.";
+  "the framework has found no user for this request, so it could get another caller's response. Add " +
+  "credentialHeaders: ['Authorization'], with every header that identifies a guest. Or add principal: ({ user }) => " +
+  'user?.sub ?? user?.userId ?? user?.id, which keeps the keys of users. With another id, their retries run again.';
 
 /** Decides whether a request runs, is replayed or is rejected. Each framework's middleware is an adapter around it. */
 export class Guard<Context> {
