@@ -69,6 +69,7 @@ from rest_framework.decorators import action, api_view
 from rest_framework.request import Request
 from rest_framework.response import Response
 from semel._stored import former_requests
+from semel.django import exempt
 from semel.drf import idempotent
 
 receipts, faults = Receipts(None, Django()), []
@@ -164,6 +165,11 @@ def sign_up(request):
     return HttpResponseRedirect("/me")
 
 
+@exempt
+def checkout(request):
+    return JsonResponse(insert(), status=201)
+
+
 def log_out(request):
     auth.logout(request)
     return HttpResponseRedirect("/me")
@@ -177,6 +183,14 @@ def parse_uploads(get_response):
     return lambda request: get_response(request) if request.FILES["file"].size else None
 
 
+def reroute(get_response):
+    def call(request):
+        request.path_info = "/me"
+        return get_response(request)
+
+    return call
+
+
 router = routers.SimpleRouter(trailing_slash=False)
 router.register("orders", Orders)
 router.register("groups", Groups, "groups")
@@ -184,7 +198,7 @@ router.register("eager-groups", EagerGroups, "eager-groups")
 router.register("own-dispatch", OwnDispatch, "own-dispatch")
 router.register("own-request", OwnRequest, "own-request")
 urlpatterns = [*router.urls, path("required", required), path("hidden", lambda request: required(request))]
-urlpatterns += [path("sign-up", sign_up), path("log-out", log_out), path("me", me)]
+urlpatterns += [path("sign-up", sign_up), path("log-out", log_out), path("me", me), path("checkout", checkout)]
 
 
 class Tests(unittest.TestCase):
@@ -253,6 +267,14 @@ class Tests(unittest.TestCase):
         self.assertEqual((self.post(), self.post(token="b")), (1, 2))
         self.http.cookies.clear()
         self.assertEqual((self.post(), self.post(token="b")), (1, 2))
+
+    def test_the_django_middleware_claims_nothing_for_an_exempt_view(self):
+        self.serve(OUTER, required=True)
+        self.assertEqual([self.post("/checkout", key=key) for key in ("k", "k", None)], [1, 2, 3])
+        self.assertEqual([self.post(), self.post()], [4, 4])
+        self.assertRaisesRegex(semel.ConfigurationError, "as_view", exempt, Orders)
+        self.serve(OUTER, f"{__name__}.reroute")
+        self.assertEqual(self.post("/checkout"), 500)
 
     def test_keys_of_release_0_2_0_do_not_run_again(self):
         headers = {"authorization": "Token a", "cookie": "", "content-type": "application/json"}

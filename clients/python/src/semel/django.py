@@ -36,7 +36,18 @@ from ._values import rules
 from .aio import _for_middleware
 from .errors import ConfigurationError
 
-__all__ = ["IdempotencyMiddleware"]
+__all__ = ["IdempotencyMiddleware", "exempt"]
+
+
+def exempt[View: Callable[..., Any]](view: View) -> View:
+    """Keeps the middleware off a view that protects itself, such as one that calls a durable function.
+
+    For a class, pass the result of `as_view()`.
+    """
+    if isinstance(view, type):
+        raise ConfigurationError("exempt takes a view function; for a class, write exempt(View.as_view())")
+    vars(view)["_semel_is_exempt"] = True
+    return view
 
 
 class IdempotencyMiddleware:
@@ -96,6 +107,8 @@ class IdempotencyMiddleware:
         plan = getattr(request, "_semel_plan", None)
         if plan and plan.admit and not rest.is_view_class(getattr(view, "cls", None)):
             raise ConfigurationError(rest.UNEXPECTED_VIEW)
+        if hasattr(request, "_semel_is_exempt") and not hasattr(view, "_semel_is_exempt"):
+            raise ConfigurationError(rest.UNEXPECTED_VIEW)
 
     def process_exception(self, request: Any, error: Exception) -> Any:
         """Answers `Declined` and the errors of durable functions."""
@@ -112,10 +125,14 @@ class IdempotencyMiddleware:
     async def _handle(self, native: Any) -> Any:
         if native.method in self._ignored_methods:
             return await resolved(self._get_response(native))
+        view = rest.view_of(native)
+        if hasattr(view, "_semel_is_exempt"):
+            native._semel_is_exempt = True
+            return await resolved(self._get_response(native))
+        view = view if rest.is_view_class(getattr(view, "cls", None)) else None
         root, query = native.META.get("SCRIPT_NAME", ""), native.META.get("QUERY_STRING", "").encode()
         decoded = former_requests.Request(native.method, native.path, root, query, wsgi_headers(native.META))
         incoming = FromEnviron(native, native.META, decoded)
-        view = rest.view_of(native)
         plan = rest.Plan(view and rest.options_of(view.cls, getattr(view, "actions", None), native.method))
         if getattr(native, "_semel_plan", None) and view:  # Listed twice. The outer one claims in the view.
             return await resolved(self._get_response(native))

@@ -58,11 +58,10 @@ def is_view_class(kind: object) -> bool:
 
 
 def view_of(request: Any) -> Any:
-    """The REST framework view that the request is for, if any."""
+    """The view that the request is for, if any. It need not be the framework's."""
     with contextlib.suppress(Resolver404):
         if urlconf := getattr(request, "urlconf", None) or getattr(settings, "ROOT_URLCONF", None):
-            view = resolve(request.path_info, urlconf).func
-            return view if is_view_class(getattr(view, "cls", None)) else None
+            return resolve(request.path_info, urlconf).func
     return None
 
 
