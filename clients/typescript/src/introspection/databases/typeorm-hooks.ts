@@ -6,6 +6,9 @@ import { ConfigurationError } from '../../values/errors.js';
 
 /** Where `addTransactionalDataSource` keeps a data source's name. */
 const NAME = '@transactional/data-source';
+const EVENTS = ['commit', 'rollback', 'end'];
+
+type Listener = (error?: unknown) => unknown;
 
 /** Returns a function that gives the hooks of the innermost `@Transactional()` around its caller. */
 async function findHooks(dataSource: object): Promise<(() => EventEmitter | undefined) | undefined> {
@@ -26,28 +29,37 @@ export async function postponeHooks(dataSource: object, scope: Scope, transactio
   const seen = new Set([current?.()]);
   return () => {
     if (!current) {
-      const advice = 'Install version 0.5 where semel can import it, and bundle both or neither.';
+      const advice = 'Install version 0.5 or 0.6 where semel can import it, and bundle both or neither.';
       throw scope.fail(new ConfigurationError(`Receipts cannot reach the hooks of typeorm-transactional. ${advice}`));
     }
     const hooks = current();
     if (!hooks || seen.has(hooks)) return;
     seen.add(hooks);
-    const emit = hooks.emit.bind(hooks);
-    hooks.emit = (event, ...args) => {
-      if (event !== 'commit') return Scope.outside(() => emit(event, ...args));
-      const [commit = [], rollback = [], end = []] = ['commit', 'rollback', 'end'].map((one) => hooks.listeners(one));
-      hooks.removeAllListeners();
-      const call = (listeners: typeof end, error?: unknown): void => {
-        for (const listener of [...listeners, ...end]) Scope.outside(() => setImmediate(() => listener(error)));
-      };
-      Promise.resolve(transaction).then(
-        () => call(commit),
-        (error) =>
-          error instanceof HookFailed
-            ? call(commit)
-            : call(rollback, error instanceof CommitUnknown ? error.cause : error),
-      );
-      return true;
-    };
+    postpone(hooks, transaction);
   };
+}
+
+/** Takes the listeners as they are added, because the library calls them with or without `emit`, depending on its version. */
+function postpone(hooks: EventEmitter, transaction: unknown): void {
+  const taken = new Map<unknown, Listener[]>(EVENTS.map((event) => [event, hooks.listeners(event) as Listener[]]));
+  const call = (event: string, error?: unknown): void => {
+    for (const listener of [event, 'end'].flatMap((one) => taken.get(one) ?? []))
+      Scope.outside(() => setImmediate(() => listener(error)));
+  };
+  hooks.removeAllListeners();
+  hooks.once('rollback', (error) => call('rollback', error));
+  hooks.once('commit', () =>
+    Promise.resolve(transaction).then(
+      () => call('commit'),
+      (error) =>
+        error instanceof HookFailed
+          ? call('commit')
+          : call('rollback', error instanceof CommitUnknown ? error.cause : error),
+    ),
+  );
+  const take = (event: unknown, listener: Listener): EventEmitter => {
+    taken.get(event)?.push(listener);
+    return hooks;
+  };
+  Object.assign(hooks, { on: take, once: take });
 }
