@@ -21,9 +21,6 @@ long_cluster_tests=(behind::a_node_that_the_log full::one_full_disk restore::wha
     partitions::a_slow_and_flapping partitions::a_leader_that_hears_but shredding::three_nodes_shred)
 # shellcheck disable=SC2034
 long_backup_tests='total_loss or several or idle or retention'
-# The kit's plugin makes a skipped test fail when CI=true.
-# shellcheck disable=SC2034
-python_sdk_options='-o pythonpath=../../tests -p kit.plugin'
 
 # Parts can run in background processes, so their results are files in the directory $results:
 #   PART/N.log, PART/steps    the output of each step, and their times
