@@ -168,10 +168,10 @@ def test_an_async_function_reads_async_items_on_its_own_loop_and_can_be_cancelle
 
 def test_memory_does_not_grow_with_the_items_that_are_done(client, events, monkeypatch):
     monkeypatch.setattr(each, "BATCH_ROWS_MAX", 10)
-    sizes = {}
+    sizes, early, late = {}, (80, 90, 100), (380, 390, 400)
 
     def send(item, key):
-        if item in (100, 400):
+        if item in early + late:
             events.clear()
             _parse_head.cache_clear()
             gc.collect()
@@ -182,7 +182,8 @@ def test_memory_does_not_grow_with_the_items_that_are_done(client, events, monke
         client.durable("mailing")(lambda steps: steps.each("mail", send, range(401), id=str).done)(**ANN)
     finally:
         tracemalloc.stop()
-    assert sizes[400] - sizes[100] < 300 * 100
+    # A sample may include the buffers of a renewal that is in flight.
+    assert min(map(sizes.get, late)) - min(map(sizes.get, early)) < 300 * 100
 
 
 @pytest.mark.parametrize(("before", "count"), [(0, 257), (1, 256)])
