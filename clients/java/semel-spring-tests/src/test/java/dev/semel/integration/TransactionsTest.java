@@ -149,10 +149,19 @@ class TransactionsTest extends ShopFixture {
     }
 
     @Test
-    void aHandlerThatRollsBackItselfNeverRunsAgain() {
-        assertThrows(NotStoredException.class, () -> saveWith(receipts, () -> sql.execute("ROLLBACK")));
-        assertThrows(NotStoredException.class, () -> saveWith(receipts, NOTHING));
+    void aHandlerThatRollsBackItselfIsNoSuccess() throws SQLException {
+        Throwable error = catchThrowable(() -> saveWith(receipts, () -> sql.execute("ROLLBACK")));
         assertThat(rows()).isZero();
+        if (getClass() == TransactionsTest.class) {
+            assertThat(error).isInstanceOf(NotStoredException.class);
+            assertThrows(NotStoredException.class, () -> saveWith(receipts, NOTHING));
+            assertThat(rows()).isZero();
+        } else {
+            // In the other databases, a deadlock that the handler has caught looks the same.
+            assertThat(error).hasMessageContaining("rolled back");
+            saveWith(receipts, NOTHING);
+            assertThat(rows()).isOne();
+        }
     }
 
     @Test
