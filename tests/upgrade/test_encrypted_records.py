@@ -8,7 +8,7 @@ from kit.releases import release_binary
 from mixed_cluster import NODES, Cluster
 
 # The position, and the fields that release 0.2.0 did not compute for an answer.
-IGNORED = ("index", "may_act_from", "may_act_until", "waits_for", "actions")
+IGNORED = ("index", "may_act_from", "may_act_until", "waits_for", "actions", "outcome_kind")
 
 
 def write_records(node):

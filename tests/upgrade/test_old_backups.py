@@ -1,6 +1,7 @@
 """Today's binary restores the backup of each release."""
 
 import tarfile
+from datetime import UTC, datetime
 
 import pytest
 from kit import ROOT, start_dev
@@ -11,7 +12,7 @@ from kit.releases import COMMITS
 def test_the_quarantine_comes_first_and_its_end_keeps_the_wait_for_lost_owners(box, version):
     with tarfile.open(ROOT / "tests/compat" / COMMITS[version] / "backup.tar.xz") as archive:
         archive.extractall(box.dir, filter="data")
-    box.run("restore", "backup", "--data-dir=restored")
+    box.run("restore", "backup", "--data-dir=restored", f"--confirm-time={datetime.now(UTC).isoformat()}")
 
     node = start_dev(box, name="restored")
     unknown = {"record": {"tenant": "acme", "operation": "pay", "key": "unknown"}, "request": {}}

@@ -3,7 +3,7 @@
 import json
 import shutil
 
-from kit import SEMEL, Node, form, start_dev, until, write_tokens
+from kit import SEMEL, Node, form, until, write_tokens
 from kit.releases import release_binary
 
 
@@ -36,20 +36,18 @@ def test_a_lost_cancellation_waits_for_its_feature_level(box):
     for node in nodes[:2]:
         node.launch()
     until(lambda: all(node.metric("semel_in_doubt") for node in nodes[:2]), "the quarantine")
-    until(lambda: any("cancellation" in node.log.read_text() for node in nodes[:2]), "the lost cancellation")
+    until(
+        lambda: any("could not repeat lost revocations" in node.log.read_text() for node in nodes[:2]),
+        "the lost cancellation",
+    )
     for node in nodes[:2]:
         answer = node.post("claim", {"record": {"operation": "pay", "key": "given-up"}, "request": {}, **resend})
         assert answer.status == 503, answer.text
-    # Backups work meanwhile, so an erasure must not wait behind the cancellation.
-    box.run("backup", "--out=meanwhile", *nodes[0].admin_flags())
-    box.run("restore", "meanwhile", "--data-dir=copy")
-    assert (
-        start_dev(box, name="copy").api("get", {"record": {"tenant": "acme", "operation": "pay", "key": "kept"}})[
-            "state"
-        ]
-        == "expired"
-    )
+        # The erasure waits with the cancellation, so its outcome must not be readable meanwhile.
+        answer = node.post("get", {"record": {"operation": "pay", "key": "kept"}, "with_outcome": True})
+        assert answer.status == 503, answer.text
 
     nodes[2].start()
     assert [node.claim("given-up", **resend)["answer"] for node in nodes] == ["indeterminate"] * 3
+    assert [node.call("get", "kept")["state"] for node in nodes] == ["expired"] * 3
     assert nodes[0].claim("fresh", **resend)["answer"] == "new"
