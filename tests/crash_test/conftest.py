@@ -15,7 +15,9 @@ SEED = int(os.environ.get("SEMEL_TEST_SEED") or 1)
 #: Multiplies the whole runs that depend on the seed.
 SEEDS = int(os.environ.get("SEMEL_TEST_CRASH_SEEDS") or 1)
 PYTHON = shlex.quote(sys.executable)
-ORDERS = "import sqlite3; print(*sqlite3.connect('shop.db', timeout=60).execute('SELECT count(*) FROM orders').fetchone())"
+ORDERS = (
+    "import sqlite3; print(*sqlite3.connect('shop.db', timeout=60).execute('SELECT count(*) FROM orders').fetchone())"
+)
 COUNTS = {"mails": "wc -l < mails", "charges": "ls charges | wc -l", "orders": f'{PYTHON} -IS -c "{ORDERS}"'}
 REQUEST = """POST http://localhost:8000/orders
 Authorization: Bearer a.0.signature

@@ -9,12 +9,9 @@
 //! From feature level 8:
 //!
 //! - R64 an optional step that is open at a refusal never runs again, because it may have been undone. The call's own
-//!   refusal counts only if another step has started after that one
-//!
-//! From feature level 9:
-//!
-//! - R64 the same holds for one that is open when a new step other than a read starts after a required step's refusal.
-//!   In any call, one that such a step has followed waits for the call's result, which may yet be a refusal
+//!   refusal counts only if another step has started after that one. From level 9, neither does one that is open when a
+//!   new step other than a read starts after a required step's refusal. And in any call, one that such a step has
+//!   followed waits for the call's result, which may yet be a refusal
 
 use semel_core::{id::Time, planted};
 
