@@ -100,5 +100,7 @@ fn appends_reads_and_purges_run_side_by_side_on_a_real_disk() {
     assert!(std::fs::read_dir(&dir).unwrap().count() < 12, "segments are used again or removed");
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     runtime.block_on(wal.save_vote(Bytes::from_static(b"60"))).unwrap();
+    // An open log removes its purged segments in the background, perhaps between the listing and the read.
+    wal.close();
     assert_eq!(Wal::identity(&OsDisk, &dir).unwrap(), Some(identity()));
 }
