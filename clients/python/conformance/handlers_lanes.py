@@ -22,6 +22,9 @@ async def run(
     if how in ("completed", "race"):
         tasks = [asyncio.create_task(limited(number)) for number in numbers]
         if how == "completed":
+            for task in tasks:
+                # The loop ends at the first refusal. A second one that nobody retrieves would hold the call.
+                task.add_done_callback(lambda task: task.cancelled() or task.exception())
             for result in asyncio.as_completed(tasks):
                 await take(await result)
             return
