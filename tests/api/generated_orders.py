@@ -49,14 +49,20 @@ class Step:
 
     @property
     def shown(self) -> str:
+        # No other step sends its id, so it goes by the start of that id's hash.
+        is_readable = self.id is not None and self.kind in ("once", "resend")
+        return f"{self.name}/{', '.join(self._parts)}" if is_readable else self.hashed
+
+    @property
+    def hashed(self) -> str:
         if self.id is None:
             return self.name
-        parts = self.id if isinstance(self.id, tuple) else (self.id,)
-        if self.kind in ("once", "resend"):
-            return f"{self.name}/{', '.join(parts)}"
-        # No other step sends its id, so it goes by the start of that id's hash.
-        digest = hashlib.sha256("".join(f"{len(part.encode())}:{part}" for part in parts).encode())
+        digest = hashlib.sha256("".join(f"{len(part.encode())}:{part}" for part in self._parts).encode())
         return f"{self.name}/{digest.hexdigest()[:8]}"
+
+    @property
+    def _parts(self) -> tuple[str, ...]:
+        return self.id if isinstance(self.id, tuple) else (self.id,)
 
 
 def program(chance: random.Random, trouble: tuple[str, str] | None, prefix: str = "") -> tuple[Step, ...]:
@@ -91,6 +97,10 @@ class Order:
 
     def __post_init__(self) -> None:
         self.key = f"5d0c7a9e-41f3-4c3d-9776-{self.number:012}"
+
+    def step_name(self, shown: str) -> str:
+        """A step that had no effect is freed with its labels, so a stopped call shows it by its hash."""
+        return next((one.shown for one in self.steps if one.fate == "down" and one.hashed == shown), shown)
 
     def note(self, name: str, event: str) -> None:
         with (self.directory / f"order-{self.number}").open("a") as trace:

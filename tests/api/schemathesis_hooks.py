@@ -4,7 +4,7 @@ import json
 import re
 
 import schemathesis
-from schemathesis.core.failures import AcceptedNegativeData, Failure
+from schemathesis.core.failures import AcceptedNegativeData, Failure, ResponseTimeExceeded
 from schemathesis.openapi.checks import RejectedPositiveData
 
 # Reasons for which a request that matches the schema is rightly rejected.
@@ -34,7 +34,7 @@ BEYOND_THE_SCHEMA = re.compile(
             "durable needs (steps|kept_request)",
             "resumes needs durable",
             "context and keep need durable",
-            "(start|settles_after_ms|data) needs",
+            "(start|settles_after_ms|data|item_of|needs_person) needs",
             "give later_ms or retry_after_ms",
             "give either record and its formerly, or exactly one label",
             "(later_ms|retry_after_ms|checked) cannot be combined",
@@ -70,4 +70,7 @@ def filter_failure(
     if isinstance(failure, AcceptedNegativeData) and case.path == "/v1/batch":
         # A batch reports an invalid item inside a 200 response.
         return all(item.get("refused", {}).get("code") != "invalid_argument" for item in response.json()["items"])
+    if isinstance(failure, ResponseTimeExceeded) and case.path == "/v1/due":
+        # It waits for a due call for as long as it is asked to.
+        return not case.body.get("wait_ms")
     return True

@@ -73,7 +73,7 @@ class Truth:
         self.rows, self.ending = list(rows_of(order.steps, events)), ENDINGS.get(events[""])
         self.held_items = [row for row in self.rows if re.match(r"each\d+/", row.name)]
         self.is_held = order.is_stopped or any(row.state == "needs a person" for row in self.rows if row.depth == 1)
-        self.is_stopped = order.is_stopped
+        self.is_stopped, self.step_name = order.is_stopped, order.step_name
 
     def check_state(self, shown: str, sees_steps: bool = True) -> None:
         words = set(shown.split(", "))
@@ -84,6 +84,7 @@ class Truth:
 
     def check_rows(self, shown: list[tuple[int, str, str, str]], is_whole: bool = True) -> None:
         """`shown` has the depth, name, state and note of each row. Held items come in any order."""
+        shown = [(depth, self.step_name(name), state, note) for depth, name, state, note in shown]
         names = [name for _, name, _, _ in shown]
         wanted = [row for row in self.rows if row.name in names or (is_whole and not row.may_be_absent)]
         assert sorted(names) == sorted(row.name for row in wanted)
@@ -169,7 +170,7 @@ class Person:
         events = re.findall(r"UTC</time></span> ([^<]*) <strong>(completed|refused|finished)<", page)
         ended = {row.name: row.state for row in truth.rows if row.state in ENDINGS.values()}
         ended |= {"The request": truth.ending} if truth.ending else {}
-        assert {unescape(name): word for name, word in events} == ended
+        assert {order.step_name(unescape(name)): word for name, word in events} == ended
         for link in re.findall(r'data-depth="1"><a href="/console/record\?([^"]+)', page):
             inner = request(f"{self.url}/console/record?{unescape(link)}", headers=self.cookie).text
             assert f"Part of order order={order.label}" in text_of(inner)
@@ -291,7 +292,7 @@ class Scene:
         words = shlex.split(command)
         if words[1] == "resolve":
             event = {"--completed=RESULT_FILE": "ok", "--declined=null": "declined", "--no-effect": "down"}[words[3]]
-            order.note(words[2].removeprefix("--step="), event)
+            order.note(order.step_name(words[2].removeprefix("--step=")), event)
         elif words[1] == "continue":
             order.is_stopped = False
             for name in [name for name, event in events.items() if event == "asks"]:
