@@ -40,13 +40,17 @@ token_file = "{tokens}"
 """
 
 ROUTE = """
+[proxy]
+principal = "shared"  # this shop has no login
+release = []
+
 [[proxy.route]]
 match = "POST /checkout"
 operation = "checkout"
 key = "required"
 service = "shop"
 keep_request = true
-keep_anonymous = true  # this shop has no login
+keep_anonymous = true
 """
 RESEND = 'on_failure = "resend"\nresend_for = "23h"\n'
 HOLD = 'on_failure = "hold"\n'
