@@ -170,6 +170,20 @@ def without_digests_of_0_1_0(claims):
     return claims
 
 
+def adding_scheme_7(records):
+    """`semel run` also stores a digest of the command and its standard input, which is empty here."""
+    for record in records:
+        [command] = record["fingerprints"]
+        record["fingerprints"].append({"scheme": 7, "digest": sha(bytes.fromhex(command["digest"]))})
+
+
+def dropping_the_lookup_by_login(claim):
+    """The proxy now lists `Authorization`. With that setting, the release had that header in a webhook's digest too."""
+    own, *names = names_in(claim)
+    listed = zip(names, claim["formerly"], strict=True)
+    claim["formerly"] = [one for name, one in listed if name != own or one.get("reserve", True) or is_of_0_2_0(one)]
+
+
 def comparable(records, claims):
     """A claim always takes its own name, so it makes no difference whether a former entry for it says `reserve`."""
     claims = copy.deepcopy(claims)
@@ -209,6 +223,10 @@ def new_key_failures(programs, name, node, one_in):
             yield f"{request}\n  had {effects} effects, and in {LAST} {case['effects']}. It got {answer}"
         elif records or "records" in case:
             old_records, old_claims = without_reserving_0_2_0(entry, case)
+            if name == "cli" and entry != "identity":
+                adding_scheme_7(old_records)
+            if entry in ("subscribers", "proxy/webhook") and "Authorization" in case["request"]["headers"]:
+                dropping_the_lookup_by_login(claims[0])
             if "path" in case["request"]:
                 reserving_the_name_without_a_principal(old_claims, folds=not isinstance(programs.tap, HttpTap))
                 if isinstance(programs.tap, HttpTap):
