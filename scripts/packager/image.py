@@ -34,11 +34,11 @@ def check_host() -> None:
 def libraries(release: Release) -> Tree:
     if "(NEEDED)" not in run("readelf", "--dynamic", release.binary):
         return {}
-    listing = run("ldd", release.binary, LD_LIBRARY_PATH="", LD_PRELOAD="")
-    if "not found" in listing:
-        raise PackageError(f"{release.binary} needs a library that this system lacks:\n{listing}")
+    [loader] = re.findall(r"program interpreter: (.+)\]", run("readelf", "--program-headers", release.binary))
+    # The image has no ld.so.cache, so it would not find a library that this system has in a directory of its own.
+    listing = run(loader, "--inhibit-cache", "--list", release.binary, LD_LIBRARY_PATH="", LD_PRELOAD="")
     paths = [Path(path) for path in re.findall(r"(/\S+) \(0x", listing)]
-    # Before 2.34, glibc loads its resolver at run time, so ldd doesn't list it.
+    # Before 2.34, glibc loads its resolver at run time, so the loader doesn't list it.
     for libc in [path for path in paths if path.name == "libc.so.6"]:
         paths += [libc.with_name(f"lib{name}.so.2") for name in ("nss_dns", "nss_files", "resolv")]
     return {str(path.relative_to("/")): File(path.read_bytes(), 0o755) for path in paths if path.exists()}
