@@ -115,7 +115,7 @@ def run_typescript(box: Sandbox, page: Page) -> None:
     for example in page.examples:
         text = example.text.replace("'semel-fetch'", "'./fetch/index.js'")
         box.file(f"line{example.line}.mts", text + JS_CONTEXT * (example.language == "js"))
-    flags = ["--strict", "--experimentalDecorators", "--skipLibCheck", "--module", "node16"]
+    flags = ["--strict", "--experimentalDecorators", "--skipLibCheck", "--module", "node16", "--types", "node"]
     run(box.dir, "node", "node_modules/typescript/bin/tsc", *flags, *box.dir.glob("*.mts"))
     env = {"SEMEL_ENDPOINT": start_dev(box).url, "RESOLVER_SECRET": "example"}
     for example in page:
