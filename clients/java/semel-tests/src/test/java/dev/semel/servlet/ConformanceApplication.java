@@ -105,7 +105,7 @@ public final class ConformanceApplication {
     }
 
     @RestController
-    @EnableAutoConfiguration(excludeName = "org.springframework.boot.autoconfigure.jdbc.DataSourceAutoConfiguration")
+    @EnableAutoConfiguration(excludeName = "org.springframework.boot.jdbc.autoconfigure.DataSourceAutoConfiguration")
     static class Routes {
         @Bean
         IdempotencyFilterCustomizer principal() {
