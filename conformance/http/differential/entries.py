@@ -59,6 +59,11 @@ class Entry:
     def is_last_release(self) -> bool:
         return "@" in self.name
 
+    @property
+    def is_entered_by_last_release(self) -> bool:
+        """Whether that release gets the request first, and so owns its key."""
+        return "@" in self.name.partition("+")[0]
+
     def url_for(self, profile: str) -> str:
         return self.url
 

@@ -532,6 +532,8 @@ def store_calls(t: Trial, a: Entry, b: Entry) -> None:
 
 @scenario(parts="cases behind")
 def a_relayed_refusal_frees_no_key(t: Trial, a: Entry, b: Entry) -> None:
+    if a.is_entered_by_last_release:  # That release frees these keys.
+        return
     asks_for_retry = ORDER.responds(409, ("x-should-retry", "true"))
     for request, then in [(ORDER.responds(403), "replayed"), (ORDER.responds(429), HELD), (asks_for_retry, HELD)]:
         t.first(a, request)
@@ -633,6 +635,8 @@ def a_key_counts_in_every_unsafe_method(t: Trial, a: Entry, b: Entry) -> None:
 
 @scenario(parts="cases behind")
 def the_key_of_a_request_without_a_body_has_two_names(t: Trial, a: Entry, b: Entry) -> None:
+    if b.is_entered_by_last_release:  # That release knows only the first name.
+        return
     request = ORDER.but(body=b"")
     t.first(a, request)
     t.expect(b, request.header("Idempotency-Key").header("Original-Idempotency-Key", KEY), "replayed")
