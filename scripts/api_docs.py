@@ -41,9 +41,14 @@ def typedoc(out: Path) -> None:
     if not (package / "node_modules").exists():
         run(package, "npm", "ci", "--ignore-scripts", "--prefer-offline", "--loglevel=error")
     tool = ["npx", "--yes", "--prefer-offline", *TYPEDOC, "typedoc"]
-    project = "src" if (package / "src/tsconfig.json").exists() else "."
     options = ["--readme", "none", "--excludeInternal", "--excludeExternals", "--disableSources", "--includeVersion"]
-    run(package, *tool, *options, "--logLevel", "Error", "--tsconfig", project, "--out", out, *entries)
+    # That compiler has the features of ES2026 only under the name ESNext.
+    compiler = json.loads((package / "tsconfig.json").read_text("utf-8").replace("es2026", "esnext"))["compilerOptions"]
+    compiler |= {"rootDir": str(package), "typeRoots": [str(package / "node_modules/@types")]}
+    with tempfile.TemporaryDirectory() as directory:
+        project = Path(directory, "tsconfig.json")
+        project.write_text(json.dumps({"compilerOptions": compiler, "include": [str(package / "src")]}), "utf-8")
+        run(package, *tool, *options, "--logLevel", "Error", "--tsconfig", project, "--out", out, *entries)
 
 
 def go_doc(out: Path) -> None:
