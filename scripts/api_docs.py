@@ -42,7 +42,8 @@ def typedoc(out: Path) -> None:
         run(package, "npm", "ci", "--ignore-scripts", "--prefer-offline", "--loglevel=error")
     tool = ["npx", "--yes", "--prefer-offline", *TYPEDOC, "typedoc"]
     options = ["--readme", "none", "--excludeInternal", "--excludeExternals", "--disableSources", "--includeVersion"]
-    # That compiler has the features of ES2026 only under the name ESNext.
+    # That compiler lacks ES2026 and a few of its types, so it only reads the code, which TypeScript 7 has checked.
+    options.append("--skipErrorChecking")
     compiler = json.loads((package / "tsconfig.json").read_text("utf-8").replace("es2026", "esnext"))["compilerOptions"]
     compiler |= {"rootDir": str(package), "typeRoots": [str(package / "node_modules/@types")]}
     with tempfile.TemporaryDirectory() as directory:
