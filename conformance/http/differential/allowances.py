@@ -27,6 +27,12 @@ def repeats_a_header(request: Request) -> bool:
     return len({name.lower() for name, _ in request.headers}) < len(request.headers)
 
 
+def is_empty_form_with_a_bad_query(request: Request) -> bool:
+    """The filter asks the container for the fields of an empty form, since an earlier filter may have read them."""
+    is_form = any("x-www-form-urlencoded" in value.lower() for value in request.values("Content-Type"))
+    return is_form and not request.body and bool(re.search(f"%ff|{BAD_ESCAPE}", request.target.partition("?")[2], re.I))
+
+
 def adds_a_credential(request: Request) -> bool:
     return any(name.lower() in ("x-amzn-oidc-data", "x-signature-key") for name, _ in request.headers)
 
@@ -44,6 +50,7 @@ REJECTED = [
     Allowance("Tomcat: an encoded separator or NUL", TOMCAT, path_has("%2f|%5c|%00")),
     Allowance("Tomcat: a path above the root", TOMCAT, path_has(r"/(\.|%2e){2}")),
     Allowance("Tomcat: a character outside RFC 3986", TOMCAT, lambda request: re.search(r"[][{}|\\]", request.target)),
+    Allowance("Tomcat: a query that it can't decode, beside an empty form", TOMCAT, is_empty_form_with_a_bad_query),
 ]
 #: The middleware can't see such a request as it was sent, so it may conflict with the same request from elsewhere.
 REWRITTEN = [
