@@ -5,7 +5,7 @@
 //! that keeps those promises, [`fjall`] the default one, [`sled`] the other; [`directory`] opens them and lets
 //! one take the place of another.
 //! Above them, [`overlay`] is the replicated state that apply works on, and [`records`] what the node does with it.
-//! [`snapshot`] is the other half: files that hold a whole state. [`dump`] tells a state as text, the same on every replica; [`describe`] is what it says of each row.
+//! [`snapshot`] is the other half: files that hold a whole state. [`dump`] tells a state as text, the same on every replica.
 
 mod deadlines;
 pub mod directory;
