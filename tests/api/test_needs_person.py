@@ -84,6 +84,19 @@ def take_as_worker(call: Call) -> None:
     call.owner["fence"] = call.grant["fence"]
 
 
+def test_a_call_that_skips_its_held_inner_call_is_no_longer_listed(box: Sandbox) -> None:
+    cluster = Cluster(box, SEED)
+    inner = cluster.store.bad_code()
+    outer = cluster.store.around(inner)
+    assert cluster.compare("a waiting outer call", quick=True) == {outer.key}
+    outer.grant = outer.api("claim", **outer.claim)
+    outer.owner["fence"] = outer.grant["fence"]
+    assert "diverged" in outer.finish()["detail"]
+    outer.fail()
+    cluster.store.act(outer.record, "skip_steps", cluster.store.api)
+    assert cluster.compare("a skipped inner call", quick=True) == {inner.key}
+
+
 def test_all_places_agree(box: Sandbox) -> None:
     cluster = Cluster(box, SEED)
     assert not cluster.compare("an empty store", quick=True)
@@ -120,8 +133,7 @@ def test_a_held_call_stays_listed_while_workers_try_it(box: Sandbox, has_outer_c
     cluster = Cluster(box, SEED)
     store = cluster.store
     diverged, bad_code = store.diverged(), store.bad_code()
-    held = {diverged.key, bad_code.key}
-    held |= {store.around(call).key for call in (diverged, bad_code) if has_outer_calls}
+    held = {(store.around(call) if has_outer_calls else call).key for call in (diverged, bad_code)}
     assert cluster.compare("the first attempts", quick=True) == held
     for number in range(3):
         for call in (diverged, bad_code):
@@ -142,22 +154,21 @@ def test_they_follow_what_changes_without_a_write_to_the_request(box: Sandbox, s
     cluster = Cluster(box, SEED, size)
     store = cluster.store
     retried, inner = store.key("receipt"), store.failing()
-    middle = store.around(inner)
-    calls = [inner.record, middle.record, store.around(middle).record]
+    outermost = store.around(store.around(inner))
     expect("the start")
     store.set_policy(attempts_max=1)
     expect("a stricter policy", retried)
     store.set_policy(attempts_max=50)
     expect("the old policy")
     store.act(inner.record, "stop", store.api)
-    expect("a held inner call", *calls)
+    expect("a held inner call", outermost.record)
     store.act(inner.record, "completed", store.api)
     expect("a verdict on the inner call")
 
     # Each place is asked before and after these times pass, so that a remembered answer would show.
     inner = store.shipping(lease_ms=10_000)
     timed = [store.key("hold", lapses=True, lease_ms=10_000), store.key("resend", lease_ms=5000, resend_for_s=10)]
-    timed += [inner.record, store.around(inner).record]
+    timed += [store.around(inner).record]
     cluster.compare("open leases and windows", quick=True)
     for record in timed:
         wait_for_person(store, record)

@@ -57,7 +57,9 @@ impl View {
             if matches!(entry.status, Status::Waiting | Status::Finishing) || is_running_in_vain {
                 entry.status = inside.unwrap_or(entry.status);
             }
-            let is_awaited = entry.kind == Kind::InnerCall && entry.ending.is_none();
+            // An inner call that no call waits for, such as a skipped one, counts and is listed by itself.
+            let is_awaited =
+                entry.kind == Kind::InnerCall && entry.ending.is_none() && entry.record.recovery.outer_call.is_some();
             match entry.status {
                 _ if is_awaited && entry.is_held() => below[entry.depth] = Some(Status::NeedsPerson),
                 Status::ItemsHeld => drop(below[entry.depth].get_or_insert(Status::ItemsHeld)),
