@@ -162,6 +162,7 @@ pub(crate) fn message(name: &str) -> Value {
         }),
         "FormerIdentity" => json!({"required": ["operation", "key"]}),
         "Fingerprint" => json!({"required": ["scheme", "digest"]}),
+        "Label" => json!({"required": ["name", "value"]}),
         "Outcome" => json!({
             "required": ["status"],
             "anyOf": not_both("body", "body_text"),
