@@ -17,7 +17,7 @@ from typing import Any
 from urllib.parse import urlencode
 
 import pytest
-from durable import Api, Call, interrupted
+from durable import Api, Call, interrupted, outcome
 from generated_orders import ITEMS, Order, Shop, Step
 from kit import SEMEL, Node, Sandbox, form, request, start_dev, token, until
 
@@ -397,6 +397,41 @@ def test_a_call_that_fails_on_a_verdict_gets_the_command_that_corrects_it(box: S
     assert "needs a person" in shown.stdout and "the value in that verdict may be wrong" in shown.stdout
     box.run("-c", f"{SEMEL} {re.findall('Correct it: +semel (.*)', shown.stderr)[0]}", binary="/bin/sh")
     assert "DH 1" in box.run("get", "checkout", call.key, "--step=ship", "--with-outcome").stdout
+
+
+def test_a_route_is_advised_with_its_whole_response_and_an_idle_store_notices_the_end_of_the_wait(
+    box: Sandbox, api: Api
+) -> None:
+    record = {"operation": "POST /orders", "key": "k"}
+    api("policy/set", policy={"effect_ms_max": 3000})
+    api("suspend", record=record, fence=api("claim", record=record, request=1)["fence"], in_flight=True, ended=True)
+    until(lambda: "no_effect" in api("get", record=record)["actions"], "the verdict to be offered without a write")
+    advice = box.run("get", "POST /orders", "k").stderr
+    assert "--completed=RESULT_FILE --status=STATUS --content-type=TYPE" in advice and "--no-effect" in advice
+
+
+@pytest.mark.parametrize("is_in_flight", [False, True])
+def test_an_optional_step_is_offered_to_be_dropped_only_when_that_works(
+    box: Sandbox, api: Api, is_in_flight: bool
+) -> None:
+    api("policy/set", policy={"effect_ms_max": 600_000})
+    call = Call(api)
+    call.run("charge")
+    owner = {"record": call.name_of("reserve"), "fence": call.start("reserve", optional=True)["fence"]}
+    if is_in_flight:
+        api("suspend", **owner, in_flight=True, ended=True)
+    else:
+        api("release", **owner, evidence="refused")
+    call.run("refund")
+    api("complete", **call.owner, outcome=outcome(None) | {"status": 422, "headers": {"semel-declined": "true"}})
+    if is_in_flight:
+        advice = box.run("get", "checkout", call.key).stderr
+        assert "may still be on its way" in advice and "--declined" not in advice
+        api("policy/set", policy={"effect_ms_max": 0})
+    advice = box.run("get", "checkout", call.key).stderr
+    assert ("Find out whether" in advice) == is_in_flight
+    box.run("-c", f"{SEMEL} {re.findall('[Dd]rop it: +semel (.*)', advice)[0]}", binary="/bin/sh")
+    assert api("list", needs_person=True)["held_requests"] == "0"
 
 
 def test_calls_that_wait_for_each_other_are_still_counted(box: Sandbox, api: Api) -> None:

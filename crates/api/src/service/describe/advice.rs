@@ -7,7 +7,7 @@ use semel_core::id::RecordId;
 use super::entry::{Entry, Kind, Status};
 use crate::{
     auth::{Caller, Method},
-    service::{held::triage::Action, request::is_link},
+    service::{cancel::wrong_names::route, held::triage::Action, request::is_link},
 };
 
 /// The most pieces of advice in one view.
@@ -134,11 +134,21 @@ fn question(entry: &Entry, caller: &Caller) -> Advice {
     if let Some(other) = entry.record.investigation.as_ref().filter(|other| other.actor != caller.actor(None)) {
         return text(format!("{} is checking {it}, and has reserved it until {}.", other.actor, other.deadline.text()));
     }
+    let may_be_dropped = triage.offers(Action::Declined) && entry.is_optional && entry.is_passed_over();
+    if may_be_dropped && entry.record.reason.as_ref().is_some_and(|reason| reason.0 == "unfinished") {
+        let done = verdict(entry, "It is done", "--completed=RESULT_FILE");
+        let commands = vec![done, verdict(entry, "Drop it", "--declined=null")];
+        return Advice { text: format!("If {it} is still wanted, do it by hand."), commands, is_warning: false };
+    }
     let (mut text, done) = match entry.is_read() {
         true => (format!("Decide what {it} returns."), "It has a result"),
         false => (format!("Find out whether {it} took effect."), "It happened"),
     };
-    let mut commands = vec![verdict(entry, done, "--completed=RESULT_FILE")];
+    let is_route = entry.kind == Kind::Request
+        && !entry.record.recovery.is_durable
+        && route(entry.record.id.operation.as_str()).is_some();
+    let response = if is_route { " --status=STATUS --content-type=TYPE" } else { "" };
+    let mut commands = vec![verdict(entry, done, &format!("--completed=RESULT_FILE{response}"))];
     if triage.offers(Action::NoEffect) && !entry.is_read() {
         commands.push(verdict(entry, "It didn't", "--no-effect"));
     }
@@ -146,7 +156,7 @@ fn question(entry: &Entry, caller: &Caller) -> Advice {
         Some(at) => {
             text += &format!(" If you can't find it, look again after {}: it may still be on its way.", at.text())
         }
-        None if triage.offers(Action::Declined) && entry.is_optional && entry.is_passed_over() => {
+        None if may_be_dropped => {
             text += " Nothing will run it again. If it took effect after its undo, undo it by hand.";
             commands.push(verdict(entry, "It didn't; drop it", "--declined=null"));
         }

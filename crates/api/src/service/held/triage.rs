@@ -96,7 +96,7 @@ pub struct Triage {
     pub waits_for: Option<WaitsFor>,
     /// What will work now.
     pub actions: Vec<Action>,
-    /// When `no_effect` joins the actions, if it only waits for a request that may be in flight.
+    /// When a person can say that it did not happen, if that only waits for a request that may be in flight.
     pub no_effect_at: Option<Time>,
     /// Whether it is a call that keeps failing after a verdict. Its steps that offer [`Action::Correct`] are the likely cause.
     pub fails_after_verdict: bool,
@@ -176,7 +176,8 @@ pub(crate) fn next_change(state: &impl State, record: &RecordRef) -> Option<Time
     let head = read::head(state, record, now)?;
     let subject = Subject { state, known: &Known::default(), record, head: &head, now };
     let steps = head.terms.started().iter().filter_map(|step| subject.load(step.name));
-    let times = steps.flat_map(|step| subject.other(&step).deadlines()).chain(subject.deadlines());
+    let changes = |one: &Subject<'_, _>| one.deadlines().into_iter().chain([one.in_flight_until()]);
+    let times = steps.flat_map(|step| changes(&subject.other(&step))).chain(changes(&subject));
     times.flatten().filter(|at| *at > now).min()
 }
 
@@ -268,6 +269,12 @@ impl<S: State> Subject<'_, S> {
         ]
     }
 
+    /// When a failed attempt can no longer take effect, so that more verdicts are possible.
+    fn in_flight_until(&self) -> Option<Time> {
+        matches!(self.standing(), Standing::Indeterminate { .. })
+            .then(|| self.now.plus_ms(owner_may_act_ms(self.state, self.record, self.head, self.now)))
+    }
+
     fn waits_for(&self) -> Option<WaitsFor> {
         // A request that has its result has no required step open.
         let is_open = self.standing().is_open();
@@ -346,10 +353,10 @@ impl<S: State> Subject<'_, S> {
         if terms.started().is_empty()
             && !terms.has_waited()
             && terms.items().is_none_or(|items| items.finished() == 0)
-            && !steps::is_passed_over(self.state, self.record, terms, self.now)
             && !links::has_inner_call(self.state, self.record, terms, self.now)
         {
             match owner_may_act_ms(self.state, self.record, self.head, self.now) {
+                0 if steps::is_passed_over(self.state, self.record, terms, self.now) => {}
                 0 => triage.actions.push(Action::NoEffect),
                 wait_ms => triage.no_effect_at = Some(self.now.plus_ms(wait_ms)),
             }

@@ -60,7 +60,7 @@ pub(crate) async fn get(
     }
     let Some(target) = replica.known_target(id).await? else { return Err(not_found(replica.position())) };
     let target = settled(replica, caller, target, passed).await?;
-    // Time alone can make a request need a person, and the record is read at the applied time.
+    // Time alone can make a request need a person or allow a verdict, and the record is read at the applied time.
     let changes_at = triage::next_change(&*replica.records.read(), &target.record);
     if let Some(at) = changes_at
         && at <= replica.settle(&target.record, passed).await?
