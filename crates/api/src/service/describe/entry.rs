@@ -226,7 +226,7 @@ impl Entry {
 
     pub(super) fn set_held_items(&mut self, count: usize) {
         self.held_items = count;
-        if count > 0 && matches!(self.status, Status::Waiting | Status::Finishing) {
+        if count > 0 && matches!(self.status, Status::Waiting | Status::Finishing | Status::OnHold) {
             self.status = Status::ItemsHeld;
         }
     }
