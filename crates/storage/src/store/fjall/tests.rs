@@ -288,6 +288,12 @@ fn layout_2_is_read_as_it_was_released() {
 fn fuzz_store_manifest() {
     let run = RunInfo { id: 7, tier: 1, is_adopted: false, checksum: 9 };
     let good = manifest::encode(&[run; 3]);
-    Target { name: "store-manifest", good: vec![good], words: &[], cases: 1000 }
-        .run(|_| {}, |bytes| manifest::decode(bytes).inspect(|runs| assert_eq!(*runs, [run; 3])).is_some());
+    // libFuzzer learns the checksum from the comparison, so it finds other valid manifests.
+    let is_intact = |bytes: &[u8]| {
+        bytes.split_last_chunk().is_some_and(|(body, checksum)| crc32fast::hash(body).to_le_bytes() == *checksum)
+    };
+    Target { name: "store-manifest", good: vec![good], words: &[], cases: 1000 }.run(
+        |_| {},
+        |bytes| manifest::decode(bytes).inspect(|runs| assert!(*runs == [run; 3] || is_intact(bytes))).is_some(),
+    );
 }
