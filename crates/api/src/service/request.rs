@@ -456,6 +456,13 @@ pub(crate) fn is_link(operation: &Operation) -> bool {
     operation.as_str() == "semel.call"
 }
 
+/// The method and path of an operation that is written like a route.
+pub(crate) fn route(operation: &str) -> Option<(&str, &str)> {
+    let (method, target) = operation.split_once(' ')?;
+    let is_route = target.starts_with('/') && method.bytes().all(|byte| byte.is_ascii_alphabetic());
+    is_route.then(|| (method, target.split('?').next().unwrap_or(target)))
+}
+
 /// The longest context of a call, bytes.
 pub(crate) const CONTEXT_BYTES_MAX: usize = 8 << 10;
 

@@ -19,7 +19,7 @@ use semel_records::{
 use semel_storage::seal::Field;
 
 use super::wrong_names::{
-    Sample, Unused, as_guest, check_not_a_pattern, omitted_former_names, route, was_claimed_and_cancelled, window_s,
+    Sample, Unused, as_guest, check_not_a_pattern, omitted_former_names, was_claimed_and_cancelled, window_s,
 };
 use crate::{
     auth::{Caller, Method},
@@ -34,7 +34,7 @@ use crate::{
         },
         read,
         replica::{Passed, Replica, Target, log::Log},
-        request::{ClaimRecovery, ClaimRequest, Labels, Statement},
+        request::{ClaimRecovery, ClaimRequest, Labels, Statement, route},
     },
 };
 

@@ -27,6 +27,7 @@ use crate::{
         },
         read::{lookup, search},
         replica::{Replica, Target, log::Log, names::DOWNSTREAM_KEY_PREFIX},
+        request::route,
     },
 };
 
@@ -42,13 +43,6 @@ const UUIDS_MIN: usize = 3;
 const SAMPLE_ROUTES: usize = 4;
 /// The principal of a durable function's guests.
 const ANONYMOUS: &str = "anonymous";
-
-/// The method and path of an operation that is written like a route.
-pub(crate) fn route(operation: &str) -> Option<(&str, &str)> {
-    let (method, target) = operation.split_once(' ')?;
-    let is_route = target.starts_with('/') && method.bytes().all(|byte| byte.is_ascii_alphabetic());
-    is_route.then(|| (method, target.split('?').next().unwrap_or(target)))
-}
 
 fn is_pattern(path: &str) -> bool {
     path.contains(['{', '<']) || path.contains("/:")

@@ -7,7 +7,10 @@ use semel_core::id::RecordId;
 use super::entry::{Entry, Kind, Status};
 use crate::{
     auth::{Caller, Method},
-    service::{cancel::wrong_names::route, held::triage::Action, request::is_link},
+    service::{
+        held::triage::Action,
+        request::{is_link, route},
+    },
 };
 
 /// The most pieces of advice in one view.
