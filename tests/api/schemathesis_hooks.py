@@ -39,7 +39,7 @@ BEYOND_THE_SCHEMA = re.compile(
             "give either record and its formerly, or exactly one label",
             "(later_ms|retry_after_ms|checked|wait_ms) cannot be combined",
             "step_of.(each needs|link needs|link.inside must)",
-            "(after|reads) needs step_of",
+            "(after|reads|reached) needs step_of",
             "reads (must name steps of the same request|names a step twice|needs the ending wait)",
             "reads: only the last read",
             "after must name a step of the same request",
