@@ -139,6 +139,7 @@ class Page:
             stderr=subprocess.STDOUT,
             text=True,
             bufsize=1,
+            process_group=0,
         )
         if self.setting.startswith("dev"):
             self.start(f"semel {self.setting}")
@@ -147,7 +148,7 @@ class Page:
         assert self.shell.stdin and self.shell.stdout
         self.shell.stdin.close()
         self.shell.stdout.close()
-        self.shell.kill()
+        os.killpg(self.shell.pid, signal.SIGKILL)  # A page that has failed leaves its own servers running.
         self.shell.wait()
         for process in self.background:
             process.send_signal(signal.SIGTERM)
