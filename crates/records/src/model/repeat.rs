@@ -40,7 +40,7 @@ impl Model {
             }
             operations.push(called.operation);
         }
-        if (grant.is_barred && !self.has_finished_step(grant))
+        if (grant.is_barred && (grant.is_inferred || !self.has_finished_step(grant)))
             || grant.needs_more_than(options)
             || self.is_superseded(of, grant)
             || grant.asks_for_person
@@ -106,7 +106,7 @@ impl Model {
         let is_of_call = self.is_of_call(of, grant) || grant.is_item();
         let asks = has_check && is_of_call;
         if (method.on_failure == OnFailure::Hold && !asks && !(self.never_ran(record) && self.is_needed(of, grant)))
-            || (grant.is_barred && !has_finished_step)
+            || (grant.is_barred && (grant.is_inferred || !has_finished_step))
             || (!is_job && !self.has_run_here(record) && self.may_have_run_elsewhere(of, has_other_names))
             || (grant.steps.is_none()
                 && !is_of_call
