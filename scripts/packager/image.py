@@ -35,7 +35,7 @@ def libraries(release: Release) -> Tree:
     if "(NEEDED)" not in run("readelf", "--dynamic", release.binary):
         return {}
     [loader] = re.findall(r"program interpreter: (.+)\]", run("readelf", "--program-headers", release.binary))
-    # The image has no ld.so.cache, so it would not find a library that this system has in a directory of its own.
+    # The image has no ld.so.cache, so resolve shared libraries only from the default search path.
     listing = run(loader, "--inhibit-cache", "--list", release.binary, LD_LIBRARY_PATH="", LD_PRELOAD="")
     paths = [Path(path) for path in re.findall(r"(/\S+) \(0x", listing)]
     # Before 2.34, glibc loads its resolver at run time, so the loader doesn't list it.
