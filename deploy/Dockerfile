@@ -1,5 +1,5 @@
 # The same image as `scripts/package image` builds. From the root of a checkout:
-#   docker build --file deploy/Dockerfile --tag localhost/semel:0.7.0 .
+#   docker build --file deploy/Dockerfile --tag localhost/semel:0.8.0 .
 FROM docker.io/library/rust:1.100-slim-bookworm AS build
 RUN apt-get update && apt-get install --yes --no-install-recommends binutils ca-certificates nginx-light python3
 RUN rustup component add llvm-tools

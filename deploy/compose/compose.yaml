@@ -3,7 +3,7 @@
 name: semel
 
 x-container: &container
-  image: ${SEMEL_IMAGE:-localhost/semel:0.7.0}
+  image: ${SEMEL_IMAGE:-localhost/semel:0.8.0}
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]

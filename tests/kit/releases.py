@@ -19,6 +19,7 @@ COMMITS = {
     "0.4.0": "ac250e3c",
     "0.5.0": "0ba3a178",
     "0.6.0": "3df070fd",
+    "0.7.0": "82bc1009",
 }
 PROGRAMS = ("semel", "examples/orders")
 

@@ -7,7 +7,7 @@ replace github.com/semel-db/semel/clients/go => ../
 
 require (
 	github.com/jackc/pgx/v5 v5.14.1
-	github.com/semel-db/semel/clients/go v0.7.0
+	github.com/semel-db/semel/clients/go v0.8.0
 	golang.org/x/sync v0.25.0
 )
 

@@ -7,7 +7,7 @@ replace github.com/semel-db/semel/clients/go => ../
 
 require (
 	github.com/labstack/echo/v4 v4.10.2
-	github.com/semel-db/semel/clients/go v0.7.0
+	github.com/semel-db/semel/clients/go v0.8.0
 )
 
 require (

@@ -7,5 +7,5 @@ replace github.com/semel-db/semel/clients/go => ../
 
 require (
 	github.com/labstack/echo/v5 v5.0.4
-	github.com/semel-db/semel/clients/go v0.7.0
+	github.com/semel-db/semel/clients/go v0.8.0
 )

@@ -6,7 +6,7 @@ go 1.27
 replace github.com/semel-db/semel/clients/go => ../
 
 require (
-	github.com/semel-db/semel/clients/go v0.7.0
+	github.com/semel-db/semel/clients/go v0.8.0
 	gorm.io/gorm v1.25.7
 )
 

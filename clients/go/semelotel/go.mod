@@ -6,7 +6,7 @@ go 1.27
 replace github.com/semel-db/semel/clients/go => ../
 
 require (
-	github.com/semel-db/semel/clients/go v0.7.0
+	github.com/semel-db/semel/clients/go v0.8.0
 	go.opentelemetry.io/otel v1.21.0
 	go.opentelemetry.io/otel/metric v1.21.0
 	go.opentelemetry.io/otel/trace v1.21.0

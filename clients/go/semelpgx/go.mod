@@ -7,7 +7,7 @@ replace github.com/semel-db/semel/clients/go => ../
 
 require (
 	github.com/jackc/pgx/v5 v5.5.4
-	github.com/semel-db/semel/clients/go v0.7.0
+	github.com/semel-db/semel/clients/go v0.8.0
 )
 
 require (

@@ -4,7 +4,7 @@
   <parent>
     <groupId>dev.semel</groupId>
     <artifactId>semel-parent</artifactId>
-    <version>0.7.0</version>
+    <version>0.8.0</version>
   </parent>
   <artifactId>semel-servlet</artifactId>
   <name>Semel servlet filter</name>

@@ -4,7 +4,7 @@
   <parent>
     <groupId>dev.semel</groupId>
     <artifactId>semel-parent</artifactId>
-    <version>0.7.0</version>
+    <version>0.8.0</version>
   </parent>
   <artifactId>semel-spring-tests</artifactId>
   <description>Slow tests with Spring Security, JPA, Kafka and RabbitMQ</description>

@@ -11,9 +11,9 @@ replace (
 require (
 	github.com/gin-contrib/gzip v1.2.5 // v1.2.12 writes a 200 while a panic unwinds
 	github.com/gin-gonic/gin v1.13.0
-	github.com/semel-db/semel/clients/go v0.7.0
-	github.com/semel-db/semel/clients/go/semelgin v0.7.0
-	github.com/semel-db/semel/clients/go/semelgorm v0.7.0
+	github.com/semel-db/semel/clients/go v0.8.0
+	github.com/semel-db/semel/clients/go/semelgin v0.8.0
+	github.com/semel-db/semel/clients/go/semelgorm v0.8.0
 	golang.org/x/crypto v0.62.0
 	gorm.io/driver/postgres v1.6.3
 	gorm.io/gorm v1.31.2

@@ -13,7 +13,7 @@
 
   <properties>
     <java.version>25</java.version>
-    <semel.version>0.7.0</semel.version>
+    <semel.version>0.8.0</semel.version>
     <argLine>-XX:TieredStopAtLevel=1 -XX:+UseSerialGC</argLine>
   </properties>
 

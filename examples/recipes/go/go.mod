@@ -3,7 +3,7 @@ module example.com/recipes
 go 1.27
 
 require (
-	github.com/semel-db/semel/clients/go v0.7.0
+	github.com/semel-db/semel/clients/go v0.8.0
 	google.golang.org/grpc v1.86.0
 	google.golang.org/protobuf v1.36.12
 )

@@ -17,12 +17,12 @@ require (
 	github.com/gin-gonic/gin v1.11.0
 	github.com/labstack/echo/v4 v4.10.2
 	github.com/labstack/echo/v5 v5.0.4
-	github.com/semel-db/semel/clients/go v0.7.0
-	github.com/semel-db/semel/clients/go/semelecho v0.7.0
-	github.com/semel-db/semel/clients/go/semelecho5 v0.7.0
-	github.com/semel-db/semel/clients/go/semelgin v0.7.0
-	github.com/semel-db/semel/clients/go/semelgorm v0.7.0
-	github.com/semel-db/semel/clients/go/semelotel v0.7.0
+	github.com/semel-db/semel/clients/go v0.8.0
+	github.com/semel-db/semel/clients/go/semelecho v0.8.0
+	github.com/semel-db/semel/clients/go/semelecho5 v0.8.0
+	github.com/semel-db/semel/clients/go/semelgin v0.8.0
+	github.com/semel-db/semel/clients/go/semelgorm v0.8.0
+	github.com/semel-db/semel/clients/go/semelotel v0.8.0
 	go.opentelemetry.io/otel/sdk v1.21.0
 	go.opentelemetry.io/otel/sdk/metric v1.21.0
 	gorm.io/driver/mysql v1.5.7

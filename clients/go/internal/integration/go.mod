@@ -12,9 +12,9 @@ replace (
 require (
 	github.com/go-sql-driver/mysql v1.11.0
 	github.com/jackc/pgx/v5 v5.14.1
-	github.com/semel-db/semel/clients/go v0.7.0
-	github.com/semel-db/semel/clients/go/semelgorm v0.7.0
-	github.com/semel-db/semel/clients/go/semelpgx v0.7.0
+	github.com/semel-db/semel/clients/go v0.8.0
+	github.com/semel-db/semel/clients/go/semelgorm v0.8.0
+	github.com/semel-db/semel/clients/go/semelpgx v0.8.0
 	golang.org/x/mod v0.44.0
 	golang.org/x/sync v0.25.0
 	gorm.io/driver/mysql v1.6.1

@@ -11,8 +11,8 @@ replace (
 require (
 	github.com/go-sql-driver/mysql v1.11.0
 	github.com/jackc/pgx/v5 v5.5.4
-	github.com/semel-db/semel/clients/go v0.7.0
-	github.com/semel-db/semel/clients/go/semelpgx v0.7.0
+	github.com/semel-db/semel/clients/go v0.8.0
+	github.com/semel-db/semel/clients/go/semelpgx v0.8.0
 	golang.org/x/mod v0.41.0
 )
 

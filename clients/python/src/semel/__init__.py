@@ -56,7 +56,7 @@ from .records import Records, record_id
 # gRPC stubs generated from proto/ are the package `semel.v1`, in a directory of the application.
 __path__ = _extend_path(__path__, __name__)
 
-__version__ = "0.7.0"
+__version__ = "0.8.0"
 
 __all__ = [
     "AsyncClaim",

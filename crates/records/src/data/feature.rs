@@ -12,7 +12,7 @@ use super::globals::Globals;
 pub const FEATURE_LEVEL: u32 = 9;
 
 /// The lowest feature level at which a node serves calls: that of the last release. Lower levels are only replayed.
-pub const SERVED_LEVEL: u32 = 8;
+pub const SERVED_LEVEL: u32 = 9;
 
 macro_rules! features {
     ($($level:literal $Feature:ident $doc:literal)*) => {
