@@ -1,10 +1,8 @@
-"""Runs programs, and reads the manual's commands."""
+"""Runs programs."""
 
 import functools
 import os
-import re
 import subprocess
-import textwrap
 from pathlib import Path
 
 import kit
@@ -37,10 +35,3 @@ def refused(*command, **options):
     done = attempt(*command, **options)
     assert done.returncode != 0, f"{command} succeeded:\n{done.stdout}"
     return done.stderr
-
-
-def manual(page, heading, language="sh"):
-    """The code blocks under a heading of an operations page."""
-    text = (ROOT / "docs/operations" / f"{page}.md").read_text()
-    section = re.search(rf"^##+ {re.escape(heading)}\n(.*?)(?=^##|\Z)", text, re.M | re.S)[1]
-    return [textwrap.dedent(block) for block in re.findall(rf"^ *```{language}\n(.*?)^ *```$", section, re.M | re.S)]

@@ -7,7 +7,8 @@ import time
 import pytest
 import yaml
 from kit import SEMEL, need_tools, until
-from shell import CHART, manual, refused, run
+from kit.manual import code_of
+from shell import CHART, refused, run
 
 IMAGE = "--set=image.repository=localhost/semel"
 PROXY = "proxy.enabled=true,proxy.upstream=http://a,proxy.tokenSecret=a"
@@ -64,7 +65,7 @@ def test_manifests_do_not_change_with_time():
 
 def test_a_node_serves_with_the_files_of_cert_manager(box):
     need_tools("openssl")
-    kinds = render(EVERYTHING, "--values=-", input=manual("deployment", "Renew the Secrets", "yaml")[0])
+    kinds = render(EVERYTHING, "--values=-", input=code_of("helm-cert-manager"))
     box.run("certs", "--out=ca", "--node=1=unused")
     secrets = {}
     for spec in (item["spec"] for item in kinds["Certificate"]):

@@ -10,7 +10,8 @@ import time
 
 from containers import Container, fetch, trusting
 from kit import ROOT, need_tools
-from shell import attempt, manual, refused, run, until
+from kit.manual import code_of
+from shell import attempt, refused, run, until
 
 
 class Compose:
@@ -85,7 +86,8 @@ class Compose:
 def test_the_manual(tmp_path, image, network):
     need_tools("docker-compose")
     compose = Compose(tmp_path, image, network)
-    setup, [restore] = (block.replace("\\\n", "").splitlines() for block in manual("deployment", "Docker Compose"))
+    setup = code_of("compose-setup").replace("\\\n", "").splitlines()
+    [restore] = code_of("compose-restore").replace("\\\n", "").splitlines()
 
     def answer(key):
         return json.loads(compose.run("cli", "claim", "charge", key, "--token=@acme.token", "--json"))["answer"]

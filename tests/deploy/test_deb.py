@@ -11,7 +11,8 @@ from pathlib import Path
 import pytest
 from hosts import LOCAL_BACKUP, S3_BACKUP
 from kit import Sandbox, need_tools
-from shell import TOOLS, WAIT_S, attempt, manual, run, until
+from kit.manual import code_of
+from shell import TOOLS, WAIT_S, attempt, run, until
 
 WITHOUT_SETUP = """sudo systemctl enable --now semel
 semel cluster init --allow-unencrypted --admin-token-file admin.token --node 1=127.0.0.1:7172,127.0.0.1:7171
@@ -85,7 +86,7 @@ def test_from_install_to_purge(machine, capsys):
     def wait_for_restart(count):
         until(lambda: unit("NRestarts") == str(count) and unit("SubState") == "running", "a restart")
 
-    block = manual("deployment", "Debian package")[0] + WITHOUT_SETUP
+    block = code_of("install-deb") + WITHOUT_SETUP
     install, enable, *_, replay = block.splitlines()
     start = time.monotonic()
     *_, first, second = machine(block).splitlines()
@@ -136,7 +137,7 @@ def test_from_install_to_purge(machine, capsys):
 
 def test_a_message_arrives_although_its_command_delivers_in_the_background(machine):
     """As `mail` does with Exim. The second delivery takes longer than `semel maintain` waits."""
-    machine(manual("deployment", "Debian package")[0])
+    machine(code_of("install-deb"))
     machine("echo 127.0.0.1 localhost > /etc/hosts")
     deliver = "(sleep 1; cp /tmp/spool soon; sleep 32; cp soon late) > /dev/null 2>&1 &"
     notify = shlex.quote(f"cat > /tmp/spool; setsid sh -c {shlex.quote(deliver)}")
@@ -146,7 +147,7 @@ def test_a_message_arrives_although_its_command_delivers_in_the_background(machi
 
 
 def test_the_tarball_installs_on_a_minimal_system(machine):
-    machine(manual("deployment", "Tarball")[0])
+    machine(code_of("install-tarball"))
     machine("""
         useradd --system --user-group semel
         install -D -m 644 -t /etc/semel /usr/local/share/doc/semel/semel.toml
@@ -158,13 +159,13 @@ def test_the_tarball_installs_on_a_minimal_system(machine):
 
 @pytest.mark.parametrize("has_package", [False, True])
 def test_three_commands_to_production_on_one_host(machine, has_package):
-    install, rest = manual("deployment", "One host")[0].replace(S3_BACKUP, LOCAL_BACKUP).split("\n", 1)
+    install, rest = code_of("one-host-setup").replace(S3_BACKUP, LOCAL_BACKUP).split("\n", 1)
     machine("""
         mkdir -p /var/backups/semel; echo 127.0.0.1 localhost semel-1.example > /etc/hosts
         printf '#!/bin/sh\n{ echo "$2"; cat; } >> inbox\n' > /usr/bin/mail; chmod +x /usr/bin/mail
     """)
     unpack = "tar -xf target/packages/semel-*.tar.gz --strip-components 2 --wildcards '*/bin/semel'; "
-    machine(manual("deployment", "Debian package")[0] if has_package else unpack + install)
+    machine(code_of("install-deb") if has_package else unpack + install)
     assert "Semel is running" in machine(rest)
     inbox = "cat /var/lib/semel-maintain/inbox"
     assert "every check passes" in machine(inbox)

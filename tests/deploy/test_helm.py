@@ -7,11 +7,12 @@ import re
 import yaml
 from control_plane import ControlPlane
 from kit import ROOT, SEMEL, need_tools, s3_variables
+from kit.manual import code_of
 from kubelet import CORE
-from shell import manual, until
+from shell import until
 
 ACCOUNT = "/var/run/secrets/kubernetes.io/serviceaccount"
-RENEWAL = "Renew the Secrets"
+RENEWAL = code_of("helm-renew")
 
 
 class Terminal:
@@ -24,13 +25,13 @@ class Terminal:
     def sh(self, script, status=0):
         return self.box.run("-eo", "pipefail", "-c", script, binary="bash", status=status)
 
-    def follow(self, heading, block=0, status=0):
-        return self.sh(manual("deployment", heading)[block].replace(" --wait", ""), status)
+    def follow(self, script, status=0):
+        return self.sh(script.replace(" --wait", ""), status)
 
     def upgrade(self, status=0, **values):
         path = self.box.dir / "semel-cluster/values.yaml"
         path.write_text(yaml.safe_dump(yaml.safe_load(path.read_text()) | values))
-        return self.follow("Upgrade the chart", status=status)
+        return self.follow(code_of("helm-upgrade"), status=status)
 
     def nodes(self):
         path = f"{CORE}/pods?labelSelector=app.kubernetes.io/component=node"
@@ -44,10 +45,10 @@ def install(site):
     metadata = {"name": "disks", "annotations": {"storageclass.kubernetes.io/is-default-class": "true"}}
     disks = {"metadata": metadata, "provisioner": "test", "allowVolumeExpansion": True}
     site.api.call("POST", "/apis/storage.k8s.io/v1/storageclasses", disks)
-    site.follow("Install the chart")
+    site.follow(code_of("helm-secrets"))
     site.sh("kubectl label namespace semel pod-security.kubernetes.io/enforce=restricted")
-    site.follow("Install the chart", 1)
-    site.upgrade(**yaml.safe_load(manual("deployment", "Add the proxy and the reconciler", "yaml")[0]))
+    site.follow(code_of("helm-install"))
+    site.upgrade(**yaml.safe_load(code_of("helm-proxy")))
     secrets = site.secrets()
     for pod in until(lambda: len(pods := site.api.items(f"{CORE}/pods")) == 7 and pods, "all pods"):
         assert ACCOUNT not in json.dumps(pod)
@@ -67,7 +68,7 @@ def grow_the_volumes(site):
     site.upgrade(persistence={"size": "20480Mi"})
     for change in ({"storageClass": "other"}, {"size": "50Gi"}):
         assert "#grow-the-volumes" in site.upgrade(status=1, persistence=change).stderr
-    site.follow("Grow the volumes")
+    site.follow(code_of("helm-grow-volumes"))
     site.upgrade()
     path = "/apis/apps/v1/namespaces/semel/statefulsets/semel"
     until(lambda: site.api.call("GET", path)["status"].get("updatedReplicas") == 3, "adopted pods")
@@ -76,7 +77,7 @@ def grow_the_volumes(site):
 
 
 def accept_service_accounts(site):
-    [config] = manual("security", "Kubernetes", "toml")
+    config = code_of("kubernetes-issuer")
     site.upgrade(config=config)
     site.sh("kubectl -n semel delete pod semel-3")
     until(lambda: ACCOUNT in json.dumps(site.nodes()[2]["spec"]["containers"][0]["volumeMounts"]), "the mount")
@@ -104,8 +105,8 @@ def sync_like_argo_cd(site):
 def test_the_secrets_follow_the_directory(network):
     need_tools("helm", "kubectl")
     site = Terminal(network)
-    site.follow("Install the chart")
-    site.follow("Install the chart", 1)
+    site.follow(code_of("helm-secrets"))
+    site.follow(code_of("helm-install"))
     # No pod runs here, so a rollout would never finish.
     script = f'#!/bin/sh\n[ "$3 $4" = "rollout status" ] || PATH={network.env["PATH"]} exec kubectl "$@"\n'
     (network.dir / "bin").mkdir()

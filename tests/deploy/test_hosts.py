@@ -10,7 +10,8 @@ import pytest
 from containers import fetch, trusting
 from hosts import STEADY, Host, install_stand_ins
 from kit import s3_variables, start_s3
-from shell import manual, until
+from kit.manual import code_of
+from shell import until
 
 ADMIN = "source semel-cluster/admin.env; "
 
@@ -25,20 +26,20 @@ class Site:
         self.hosts = [Host(network, f"semel-{n}.example", network.attach()) for n in (1, 2, 3)]
         network.publish([(host.name, host.address) for host in self.hosts])
         self.dir, self.sh = self.laptop.dir / "home/semel-cluster", self.laptop.sh
-        write, self.install, self.init, self.check = manual("deployment", "Three nodes")
-        self.sh(write, **self.s3)
+        self.install, self.init, self.check = code_of("hosts-install"), code_of("hosts-init"), code_of("hosts-check")
+        self.sh(code_of("hosts-setup"), **self.s3)
         for path in self.dir.glob("node-*/semel.toml"):
             path.write_text(path.read_text() + STEADY)
         self.sh(self.install)
         for host in self.hosts:
             host.start()
 
-    def follow(self, heading, block=0, **options):
-        return self.sh(ADMIN + manual("deployment", heading)[block], **options)
+    def follow(self, script, **options):
+        return self.sh(ADMIN + script, **options)
 
-    def renew(self, heading="Keep the nodes current"):
+    def renew(self, script=None):
         """The commands that a renewal prints, but for the final `semel doctor`."""
-        return self.follow(heading).stdout.partition("Next:\n")[2].splitlines()[:-1]
+        return self.follow(script or code_of("hosts-renew")).stdout.partition("Next:\n")[2].splitlines()[:-1]
 
     def run(self, steps):
         for step in steps:
@@ -91,10 +92,10 @@ def test_a_year_with_the_manual(site):
     until(lambda: ssl.get_server_certificate((first.address, 7171)) == after["node-1-client.pem"], "the reload")
 
     shutil.copytree(site.dir, site.dir.with_name("january"))
-    site.follow("Rotate the encryption key")
+    site.follow(code_of("generate-key"))
     site.doctor_finds(r"(?s)seal.keys has key 1 .*key 2.*To hand the new key out")
     site.run(site.renew())
-    site.follow("Rotate the encryption key", 1)
+    site.follow(code_of("rotate-key"))
     until(lambda: "unused" in site.sh(ADMIN + "semel keys status").stdout, "the rotation")
     delete_entry(site.dir / "seal.keys", "id = 1\n")
     steps = site.renew()
@@ -117,7 +118,7 @@ def test_a_year_with_the_manual(site):
 
     site.network.publish([*site.network.records, ("db-3.example", third.address)])
     (site.network.dir / "db-3.example").symlink_to(third.dir)
-    site.run(site.renew("Rename or add a host"))
+    site.run(site.renew(code_of("hosts-rename")))
     site.network.publish([record for record in site.network.records if record[0] != third.name])
     third.name = "db-3.example"
     assert 'hosts = ["db-3.example"]' in third.files()["semel.toml"]
@@ -128,9 +129,9 @@ def test_a_year_with_the_manual(site):
         second.erase()
         site.sh(steps[1].replace("semel-cluster", copy))
         second.start()
-        assert reason in site.follow("Replace a lost disk", status=1).stderr
+        assert reason in site.follow(code_of("replace-disk"), status=1).stderr
     site.sh(steps[1])
-    until(lambda: site.follow("Replace a lost disk"), "the old disk to be forgotten", tolerate=AssertionError)
+    until(lambda: site.follow(code_of("replace-disk")), "the old disk to be forgotten", tolerate=AssertionError)
     site.sh(ADMIN + f"semel health --ready --admin-endpoint https://{second.name}:7173")
     assert site.accepts(second, "claim") and not site.accepts(second, "proxy")
     assert site.clean_report().splitlines()[0] == outcome
@@ -152,7 +153,7 @@ def test_a_year_with_the_manual(site):
     for host in site.hosts:
         host.start()
     now = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
-    restore = re.sub(r"--gap-end \S+", f"--gap-end {now}", "set -e\n" + manual("restore", "Run the restore")[0])
+    restore = re.sub(r"--gap-end \S+", f"--gap-end {now}", "set -e\n" + code_of("hosts-restore"))
     assert "node 2 has other static tokens" in site.sh(restore, status=1).stderr
     second.sh(f"sh {site.dir}/node-2/install --force")
     until(lambda: "--ignore-backup" in site.sh(site.init, status=1).stderr, "the reload")
@@ -192,7 +193,7 @@ def test_mistakes_are_named_and_lose_nothing(site):
     site.clean_report()
 
     # The key in use is deleted from the directory before the rotation.
-    site.follow("Rotate the encryption key")
+    site.follow(code_of("generate-key"))
     delete_entry(site.dir / "seal.keys", "id = 1\n")
     site.doctor_finds("critical +copies")
     assert "needs one of its keys" in site.sh(site.renew()[1], status=1).stderr

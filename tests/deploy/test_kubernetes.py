@@ -12,8 +12,9 @@ import yaml
 from containers import GATEWAY, fetch, trusting
 from control_plane import ControlPlane
 from kit import ROOT, need_tools, s3_variables, start_s3
+from kit.manual import code_of
 from kubelet import CORE, DOMAIN, Kubelet
-from shell import environment, manual, run, until
+from shell import environment, run, until
 
 NODES = ("semel-1", "semel-2", "semel-3")
 RELEASE = "semel deploy/helm/semel -n semel -f semel-cluster/values.yaml"
@@ -76,9 +77,6 @@ class Site:
         finally:
             self.check()
 
-    def follow(self, heading, block=0):
-        return self.sh(manual("deployment", heading)[block])
-
     def check(self):
         self.kubelet.raise_errors()
         if incidents := self.kubelet.incidents:
@@ -127,11 +125,11 @@ class Site:
 
 
 def install(site):
-    site.follow("Install the chart")
+    site.sh(code_of("helm-secrets"))
     assert not [name for name in site.kubelet.secret("semel-tls") if "ca-key" in name]
     site.sh("kubectl label namespace semel pod-security.kubernetes.io/enforce=restricted")
     site.values = yaml.safe_load((site.directory / "semel-cluster/values.yaml").read_text())
-    site.follow("Install the chart", 1)
+    site.sh(code_of("helm-install"))
     assert [site.status(pod)["node_id"] for pod in NODES] == [1, 2, 3]
     assert len({pod["spec"]["nodeName"] for pod in site.nodes()}) == 3
     assert "level" in json.loads((site.directory / "pods/by-name/semel-1/log").read_text().splitlines()[0])
@@ -140,8 +138,8 @@ def install(site):
 
 def add_proxy_and_reconciler(site):
     before = site.addresses()
-    site.values.update(yaml.safe_load(manual("deployment", "Add the proxy and the reconciler", "yaml")[0]))
-    site.follow("Upgrade the chart")
+    site.values.update(yaml.safe_load(code_of("helm-proxy")))
+    site.sh(code_of("helm-upgrade"))
     assert site.addresses() == before
     assert site.until(lambda: site.order("first"), "the proxy's name") == (200, "receipt for first")
     assert "outcome_indeterminate" in site.order("crash")[1]
@@ -187,7 +185,7 @@ def restart_all_at_once(site):
 
 
 def lose_one_volume(site):
-    site.follow("Replace a lost volume")
+    site.sh(code_of("helm-delete-volume"))
     site.until(lambda: site.status("semel-2")["role"] == "waiting_for_replace", "the empty node")
     assert site.order("degraded")[0] == 200
     # A 401 would keep clients from trying the other nodes.
@@ -198,7 +196,7 @@ def lose_one_volume(site):
     )
     assert not site.may_evict("semel-1")
     time.sleep(10)  # As the manual says.
-    site.follow("Replace a lost volume", 1)
+    site.sh(code_of("helm-replace-node"))
     site.wait_until_ready()
     assert int(site.status("semel-2")["records"]) == len(site.orders)
 
@@ -252,7 +250,7 @@ def lose_all_volumes(site):
 
 
 def restore(site):
-    site.follow("Restore after losing all volumes")
+    site.sh(code_of("helm-restore"))
     site.wait_until_ready()
     site.sh("kubectl -n semel rollout status deployment")
     site.replay_all()

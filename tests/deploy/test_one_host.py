@@ -14,7 +14,8 @@ import pytest
 from containers import fetch, trusting
 from hosts import LOCAL_BACKUP, S3_BACKUP, STEADY, Host, install_stand_ins
 from kit import ROOT, need, s3_variables, start_s3
-from shell import manual, run, until
+from kit.manual import code_of
+from shell import run, until
 
 SETUP = "/etc/semel/setup"
 ADMIN = f"source {SETUP}/admin.env; "
@@ -40,7 +41,7 @@ def run_start(host, script):
 
 
 def set_up(host, backup=S3_BACKUP, name=None, **env):
-    _, setup, start = manual("deployment", "One host")[0].replace("\\\n", "").splitlines()
+    _, setup, start = code_of("one-host-setup").replace("\\\n", "").splitlines()
     assert start in host.sh(setup.replace(S3_BACKUP, backup).replace(host.name, name or host.name), **env).stdout
     return start
 
@@ -99,7 +100,7 @@ def test_a_year_without_chores(network):
     host.sh(ADMIN + "semel backup --now")
     host.erase()
     host.sh(f"mkdir /etc/semel; cp -a copy {SETUP}")
-    assert "replaces a lost one" in run_start(host, manual("deployment", "If the host is lost")[0]).stderr
+    assert "replaces a lost one" in run_start(host, code_of("one-host-restore")).stderr
     assert host.sh(order).stdout == outcome
 
     # A host that was off for longer than its certificates last says so, and the timer repairs it.
@@ -181,7 +182,7 @@ def test_growing_to_three_nodes_under_load_loses_no_key(network, name):
     with ThreadPoolExecutor() as pool:
         workers = [pool.submit(work) for _ in range(4)]
         try:
-            printed = first.sh(manual("deployment", "Grow to three nodes")[0]).stdout
+            printed = first.sh(code_of("one-host-grow")).stdout
             *steps, doctor = printed.partition("Next:\n")[2].splitlines()
             for path in first.dir.glob("etc/semel/setup/node-[23]/semel.toml"):
                 path.write_text(path.read_text() + STEADY)

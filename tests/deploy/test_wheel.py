@@ -6,7 +6,8 @@ import sys
 import time
 
 from kit import ROOT, start_dev
-from shell import manual, run
+from kit.manual import code_of
+from shell import run
 
 CLIENT = "import semel, sys; print(semel.Client(sys.argv[1]).run('mail', 'a', lambda _: 1, request=1).replayed)"
 
@@ -16,7 +17,7 @@ def test_from_install_to_uninstall(box, checkout, tmp_path, capsys):
     semel, pip, python = (tmp_path / "venv/bin" / name for name in ("semel", "pip", "python"))
     start = time.monotonic()
     activate = f". '{tmp_path}/venv/bin/activate'; export PIP_NO_INDEX=1\n"
-    run("bash", "-ec", activate + manual("deployment", "Wheel")[0], cwd=checkout)
+    run("bash", "-ec", activate + code_of("install-wheel"), cwd=checkout)
     endpoint = start_dev(box, binary=semel).url
     job = [semel, "run", "--endpoint", endpoint, "report", "monday", "--", "date", "+%N"]
     first = run(*job)

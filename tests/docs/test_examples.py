@@ -30,7 +30,7 @@ class Examples(WithNode):
     def running(self, name: str) -> Iterator[Tuple[str, str]]:
         """An example's service, and what it says of itself at its head; its orders are counted at the end: one."""
         text = (ROOT / "examples" / f"{name}.rs").read_text("utf-8")
-        cargo = re.search(rf"^//! (cargo run --example {name})  +in another", text, re.M)
+        cargo = re.search(rf"^//! (cargo run --example {name})  ", text, re.M)
         assert cargo
         environment = {**os.environ, "SEMEL_ENDPOINT": self.node.endpoint, "LISTEN": "127.0.0.1:0"}
         process = subprocess.Popen(command(cargo.group(1)), cwd=ROOT, env=environment, stdout=subprocess.PIPE, text=True)

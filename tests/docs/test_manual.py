@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import re
+import sys
 import unittest
 from pathlib import Path
 
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+
+from kit.manual import split_at
 from test_links import PAGES, ROOT
 
 DOCS = ROOT / "docs"
@@ -19,10 +23,20 @@ def doc_tests(source: Path) -> list[str]:
     return [re.sub(r"^#( .*)?\n", "", code, flags=re.M) for kind, code in blocks if kind in ("", "no_run")]
 
 
-def table(text: str, first_column: str) -> list[dict[str, str]]:
-    lines = text[text.index(f"| {first_column} |") :].partition("\n\n")[0].splitlines()
+def first_table(text: str) -> list[dict[str, str]]:
+    lines = text[text.index("\n|") + 1 :].partition("\n\n")[0].splitlines()
     columns, _, *rows = ([cell.strip() for cell in line.strip("|").split("|")] for line in lines)
     return [dict(zip(columns, row, strict=False)) for row in rows]
+
+
+def name_of(row: dict[str, str]) -> str:
+    return next(iter(row.values()))
+
+
+def rate_of(row: dict[str, str]) -> tuple[str, str]:
+    """The unit and the value of a row's only rate, such as "Cycles" and "1,733" in a column "Cycles/s"."""
+    (rate,) = [(column.removesuffix("/s"), value) for column, value in row.items() if column.endswith("/s")]
+    return rate
 
 
 class Manual(unittest.TestCase):
@@ -33,7 +47,7 @@ class Manual(unittest.TestCase):
 
     def test_rust_code_is_an_excerpt_of_a_doc_test(self) -> None:
         # The tests in start/ build the blocks that a reader saves as files.
-        text = re.sub(r"as `\S+`:\n\n```rust\n.*?^```$", "", (DOCS / "rust.md").read_text("utf-8"), flags=re.M | re.S)
+        text = re.sub(r"<!-- test: [^\n]*\n```rust\n.*?\n```", "", (DOCS / "rust.md").read_text("utf-8"), flags=re.S)
         blocks = re.findall(r"^(?:<!-- excerpt: (\S+) -->\n)?```rust\n(.*?)^```$", text, re.M | re.S)
         self.assertTrue(blocks)
         for source, code in blocks:
@@ -42,7 +56,8 @@ class Manual(unittest.TestCase):
                 self.assertTrue(any(code in test for test in doc_tests(ROOT / source)), f"no doc test has:\n{code}")
 
     def test_one_page_lists_the_statuses_that_free_a_key(self) -> None:
-        pages = [page for page in PAGES if page.name != "CHANGELOG.md" and "421, 425" in page.read_text("utf-8")]
+        listing = re.compile(r"\b421\D{1,9}425\b")
+        pages = [page for page in PAGES if page.name != "CHANGELOG.md" and listing.search(page.read_text("utf-8"))]
         self.assertEqual(pages, [DOCS / "reference" / "http-contract.md"])
 
     def test_only_the_upgrade_page_names_a_release(self) -> None:
@@ -58,20 +73,21 @@ class Manual(unittest.TestCase):
             with self.subTest(page=page.relative_to(ROOT).as_posix()):
                 self.assertEqual([*named, *re.findall(r"feature\s+level\s+\d+", text)], [], "describe the present")
 
-    def test_ratios_follow_from_their_rates(self) -> None:
-        text = (DOCS / "performance.md").read_text("utf-8")
-        systems = table(text, "System")
-        http = next(row for row in systems if row["System"] == "Production, HTTP")
+    def test_ratios_to_other_stores_follow_from_their_rates(self) -> None:
+        systems = first_table(split_at("store-rates", DOCS / "performance.md")[1])
         for peer in ("etcd", "PostgreSQL"):
-            base = next(row["Cycles/s"] for row in systems if row["System"].startswith(peer))
+            (base,) = [rate_of(row)[1] for row in systems if peer in name_of(row)]
             for row in systems:
-                self.assert_ratio(row[f"÷ {peer}"], row["Cycles/s"], base)
-            for quoted in re.findall(rf"([\d.]+) times {peer}", (ROOT / "README.md").read_text("utf-8")):
-                self.assertEqual(quoted, http[f"÷ {peer}"])
-        (nginx,) = re.findall(r"which serves ([\d,]+) requests", text)
-        (with_tls,) = re.findall(r"or ([\d,]+) with TLS", text)
-        for row in table(text, "Store"):
-            self.assert_ratio(row["New keys ÷ nginx"], row["New keys/s"], with_tls if "TLS" in row["Store"] else nginx)
+                self.assert_ratio(row[f"÷ {peer}"], rate_of(row)[1], base)
+
+    def test_ratios_to_nginx_follow_from_their_rates(self) -> None:
+        _, text = split_at("proxy-rates", DOCS / "performance.md")
+        # The text between the marker and the table has nginx's two rates.
+        rates = re.findall(r"\d+(?:,\d{3})+", text.partition("\n|")[0])
+        with_tls, nginx = sorted(rates, key=lambda rate: int(rate.replace(",", "")))
+        for row in first_table(text):
+            unit, rate = rate_of(row)
+            self.assert_ratio(row[f"{unit} ÷ nginx"], rate, with_tls if "TLS" in name_of(row) else nginx)
 
     def assert_ratio(self, shown: str, rate: str, base: str) -> None:
         ratio = int(rate.replace(",", "")) / int(base.replace(",", ""))

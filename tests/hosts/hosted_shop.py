@@ -1,7 +1,6 @@
 """The shop under one host, with its own tenant, database and provider."""
 
 import os
-import re
 import shlex
 import signal
 import socket
@@ -15,16 +14,13 @@ from uuid import uuid4
 
 import psycopg
 from kit import ROOT, WAIT_S, need_tools, request, start_mock, start_redis, until
+from kit.manual import marked
 
 #: Set this to the source directory of another version of the SDK to test that one.
 SDK = os.environ.get("SEMEL_TEST_PYTHON_SDK") or ROOT / "clients/python/src"
 LEASE_MS = 3000
 SLOW_MAIL_S = 0.5
 CREATE_RECEIPTS = "import semel, semel.receipts as r; r.Receipts(semel.Client(), r.Psycopg('')).create_table()"
-
-
-def files_of(page):
-    return dict(re.findall(r"as\s`([^`\n]+)`:\n\n```\w*\n(.*?)^```$", (ROOT / page).read_text(), re.S | re.M))
 
 
 class Provider:
@@ -87,8 +83,8 @@ class Deployment:
     def start_worker_from(self, place):
         """`hook` uses the manual's files, and `import` none."""
         self.box.env["START"] = place
-        for name, text in files_of("docs/guides/production.md").items() if place == "hook" else ():
-            self.box.file(name, text)
+        for block in marked("server-hooks") if place == "hook" else ():
+            self.box.file(block.file, block.text)
 
     def start(self, command):
         words = shlex.split(command.format(port=self.port))

@@ -5,8 +5,9 @@ from concurrent.futures import ThreadPoolExecutor
 from signal import SIGINT, SIGTERM
 
 import pytest
-from hosted_shop import files_of, kill_group
+from hosted_shop import kill_group
 from kit import ROOT, request, until
+from kit.manual import marked
 
 MAILS = 30
 GUNICORN = "gunicorn --no-control-socket --bind 127.0.0.1:{port} --workers 2"
@@ -118,7 +119,8 @@ def test_an_idle_celery_child_takes_no_call_while_it_exits(shop):
 @pytest.mark.slow
 @pytest.mark.parametrize("leaves_a_connection", [False, True])
 def test_the_start_page_on_postgresql_with_preload(shop, box, leaves_a_connection):
-    program = files_of("clients/python/README.md")["shop.py"].replace("sqlite:///shop.db", "postgresql+psycopg://")
+    [program] = (block.text for block in marked("checkout", ROOT / "clients/python/README.md") if block.file)
+    program = program.replace("sqlite:///shop.db", "postgresql+psycopg://")
     program = program.replace("8025", str(box.port()))
     box.file("page.py", program + "engine.connect().close()\n" * leaves_a_connection)
     shop.db.execute("CREATE TABLE orders (id serial, customer text, item text, cancelled boolean)")

@@ -14,8 +14,9 @@ from signal import SIGINT, SIGKILL, SIGTERM
 
 import pytest
 from aiosmtpd.controller import Controller
-from hosted_shop import files_of, kill_group
+from hosted_shop import kill_group
 from kit import ROOT, WAIT_S, need_tools, request, start_mock, until
+from kit.manual import marked
 from test_servers import interrupt_mails
 
 pytestmark = pytest.mark.slow
@@ -97,7 +98,8 @@ class Page:
         self.mails, self.may_answer = queue.Queue(), threading.Event()
         provider, _ = start_mock(shop.box, lambda _: (200, json.dumps({"id": "ch_1", "status": self.status})))
         shop.box.env["PROVIDER_URL"] = f"http://{provider}"
-        build(shop, packages, files_of("clients/typescript/README.md")["shop.mts"].replace("8025", str(self.mail_port)))
+        [program] = (block.text for block in marked("checkout", SDK / "README.md") if block.file)
+        build(shop, packages, program.replace("8025", str(self.mail_port)))
         self.process = start(shop, "node shop.mjs")
 
     def start_mail_server(self):

@@ -7,10 +7,10 @@ from urllib.parse import urlencode
 
 import pytest
 from deployment import Node, eventually
-from kit import ROOT, SEMEL, request, s3_variables, start_s3
+from kit import SEMEL, request, s3_variables, start_s3
+from kit.manual import code_of
 
-PAGE = (ROOT / "docs/operations/deployment.md").read_text().partition("## On a platform")[2].partition("\n## ")[0]
-VARIABLES, SECRETS, RESTORE = re.findall(r"```(?:sh|ini)\n(.*?)```", PAGE, re.S)
+VARIABLES, SECRETS, RESTORE = code_of("platform-variables"), code_of("platform-secrets"), code_of("platform-restore")
 
 
 @pytest.fixture

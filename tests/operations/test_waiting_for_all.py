@@ -4,11 +4,11 @@ import re
 import shutil
 
 from deployment import eventually
-from kit import ROOT, start_cluster, token, until
+from kit import start_cluster, token, until
+from kit.manual import code_of
 from test_doctor import finds
 
-PAGE = (ROOT / "docs/operations/restore.md").read_text()
-SETTING = re.search(r"### Prevent the loss\n.*?```toml\n(.*?)```", PAGE, re.S)[1]
+SETTING = code_of("wait-for-all-members")
 
 
 def test_a_voter_is_lost_and_the_others_restart(box):

@@ -56,7 +56,7 @@ def run(program, directory=None):
 
 
 def test_the_start_page_patches_nothing_and_loads_no_middleware(client, tmp_path):
-    shop = re.search(r"`shop.py`:\n\n```python\n(.*?)```", START_PAGE.read_text(), re.DOTALL)[1]
+    shop = re.search(r"<!-- test: checkout shop.py -->\n```python\n(.*?)```", START_PAGE.read_text(), re.DOTALL)[1]
     run(BEFORE + shop + AFTER, tmp_path)
 
 

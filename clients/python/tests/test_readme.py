@@ -12,8 +12,8 @@ from unittest import mock
 from .node import WithNode
 
 README = (Path(__file__).resolve().parents[1] / "README.md").read_text("utf-8")
-#: All but the blocks that a reader saves as files.
-EXAMPLES = re.findall(r"(?<!\.py`:)\n\n```python\n(.*?)^```", README, re.S | re.M)
+#: All but the blocks with a marker, which tests/docs/start runs.
+EXAMPLES = re.findall(r"(?<!-->)\n```python\n(.*?)^```", README, re.S | re.M)
 
 
 class Readme(WithNode):

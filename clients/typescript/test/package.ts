@@ -12,12 +12,13 @@ const project = dirname(tarball);
 const read = (path: string) => readFileSync(join(ROOT, path), 'utf8');
 const manifest = JSON.parse(read('clients/typescript/package.json'));
 const page = read('clients/typescript/README.md');
-/** All but the servers that a reader saves as files, which tests/docs/start runs. */
-const examples = [...page.matchAll(/(?<!\.mts`:)\n\n```ts\n(.*?)```(?:\n\n```text\n(.*?)```)?/gs)].map(
+/** All but the blocks with a marker, which tests/docs/start runs. A `text` block next after one is its output. */
+const examples = [...page.matchAll(/(?<!-->)\n```ts\n(.*?)```(?:(?:(?!```).)*```text\n(.*?)```)?/gs)].map(
   ([, code = '', output = '']) => ({ code, output }),
 );
 /** The example that runs before any framework is installed, and what its first run prints. */
-const [, welcome = '', welcomeOutput] = /```js\n(.*?)```\n\n```console\n[^\n]*\n(.*?)\$ /s.exec(page) ?? assert.fail();
+const [, welcome = '', welcomeOutput] =
+  /<!-- test: function welcome.mjs -->\n```js\n(.*?)```.*?```console\n[^\n]*\n(.*?)\$ /s.exec(page) ?? assert.fail();
 
 const node = await startNode();
 const env: NodeJS.ProcessEnv = {

@@ -1,15 +1,15 @@
 """Follows the page of a language, or of the proxy, as a reader would, in one shell.
 
-To add a language, add its page to `LANGUAGES`, with the headings of `OUTLINE`. These blocks count in those sections,
-in the order of the page:
+To add a language, add its page to `LANGUAGES`, and mark its blocks with the names of `OUTLINE`, as kit/manual.py
+describes. The marked blocks are followed in the order of the page:
 
-- A block after a sentence that ends in "as `PATH`:" is saved as that file, relative to the shell's directory.
+- A block whose marker names a file is saved as that file, relative to the shell's directory.
 - An `sh` block must succeed. A line that ends in `&` starts a server, and the page goes on once the port that is named
   last in that line accepts connections.
 - A `console` block must succeed and print what the page says, where a line `…` stands for any lines.
 
 The shell starts in a stand-in for the repository. Free ports replace those of `PORTS` in commands and files.
-A page that asks for `DATABASE_URL` gets an empty PostgreSQL database there.
+A page whose code uses `DATABASE_URL` gets an empty PostgreSQL database there.
 A page with the comment `<!-- quick test -->` must also work with the tests' own Python packages instead of its
 installation, and scripts/test then runs it without the crash test.
 """
@@ -22,15 +22,14 @@ import shlex
 import socket
 import subprocess
 import threading
-from collections.abc import Iterator
-from dataclasses import dataclass
 from pathlib import Path
 
-from kit import ROOT, SEMEL, Sandbox, until
+from kit import ROOT, SEMEL, Sandbox, start_postgres, until
+from kit.manual import Block, marked
 
-ROUTE = ["Protect a route", "Run a function once"]
-CHECKOUT = ["Write the checkout", "Run the checkout", "Crash-test it"]
-OUTLINE = ["Install", *ROUTE, *CHECKOUT]
+ROUTE = ["route", "function"]
+CHECKOUT = ["checkout", "run-checkout", "crash-test"]
+OUTLINE = ["install", *ROUTE, *CHECKOUT]
 LANGUAGES = {name: ROOT / f"clients/{name}/README.md" for name in ("python", "typescript", "go", "java")}
 LANGUAGES["rust"] = ROOT / "docs/rust.md"
 PAGES = LANGUAGES | {"proxy": ROOT / "docs/proxy.md"}
@@ -38,7 +37,6 @@ QUICK = "<!-- quick test -->"
 #: A node's three ports, the shop's, the route's, the mail server's, the proxy's and the provider's.
 PORTS = (7171, 7172, 7173, 8000, 8001, 8025, 8080, 8090)
 COMMAND_S_MAX = 3600
-ELEMENT = re.compile(r"^## ([^\n]*)$|(?:as\s`([^`\n]+)`:\n\n)?^```(\w*)\n(.*?)^```$", re.S | re.M)
 COMMAND = re.compile(r"^\$ (.*(?:\n> .*)*)\n((?:(?!\$ ).*\n)*)", re.M)
 #: Gives the commands that listen on a default port a free one.
 WRAPPER = """#!/bin/sh
@@ -50,36 +48,30 @@ esac
 DEFAULT_PORTS = {"semel dev": "7171", "semel proxy": "8080"}
 
 
-@dataclass
-class Block:
-    section: str
-    file: str
-    language: str
-    text: str
+def sections(name: str, *markers: str) -> list[Block]:
+    """The blocks with these markers in one of `PAGES`."""
+    return [block for marker in markers for block in marked(marker, PAGES[name])]
 
 
-def blocks(page: Path) -> Iterator[Block]:
-    section = ""
-    for heading, file, language, text in ELEMENT.findall(page.read_text("utf-8")):
-        section = heading or section
-        if not heading:
-            yield Block(section, file, language, text)
+def outline(name: str) -> list[str]:
+    return OUTLINE if name in LANGUAGES else ["install", *CHECKOUT]
 
 
-def sections(name: str, *headings: str) -> list[Block]:
-    """The blocks below these headings of one of `PAGES`."""
-    return [block for block in blocks(PAGES[name]) if block.section in headings]
+def word_count(text: str) -> int:
+    """The words that a reader sees, with the code."""
+    return len(re.sub(r"<!--.*?-->", "", text).split())
 
 
 def installation(name: str) -> list[Block]:
     """What the checkout needs to be built, without the page's node."""
-    make_directory, *rest = sections(name, "Install", "Write the checkout")
+    make_directory, *rest = sections(name, "install", "checkout")
     make_directory.text = re.sub(r"semel dev .*\n", "", make_directory.text)
     return [make_directory, *rest]
 
 
 class Reader:
     def __init__(self, box: Sandbox) -> None:
+        self.box = box
         self.ports = {str(port): str(box.port()) for port in PORTS}
         repository = box.dir / "semel"
         (binary := repository / "target/debug/semel").parent.mkdir(parents=True)
@@ -133,6 +125,15 @@ class Reader:
                 pattern = "".join(r"(.*\n)*" if line == "…" else f"{shape(line)}\n" for line in expected.splitlines())
                 printed = "".join(f"{line}\n" for line in self.run(command.replace("\n> ", "\n")))
                 assert re.fullmatch(pattern, printed), f"$ {command}\nthe page says\n{expected}and it prints\n{printed}"
+
+    def provide_database(self, page_blocks: list[Block]) -> None:
+        if any("DATABASE_URL" in block.text for block in page_blocks):
+            self.run(f"export DATABASE_URL={start_postgres(self.box)}")
+
+    def start_node(self) -> None:
+        """For the README, which starts it in another terminal."""
+        self.run("target/debug/semel dev > semel.log 2>&1 &")
+        self.wait_for_server("semel dev")
 
     def follow_without_installing(self, page_blocks: list[Block]) -> None:
         """Uses the tests' own Python packages instead."""

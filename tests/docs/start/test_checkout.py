@@ -1,10 +1,11 @@
 """The checkouts of the languages and the proxy work as written, and so does the README. checkout.py reads the pages."""
 
-import re
+from itertools import groupby
 
 import pytest
-from checkout import CHECKOUT, LANGUAGES, OUTLINE, PAGES, QUICK, ROUTE, Reader, blocks, sections
-from kit import ROOT, start_postgres
+from checkout import CHECKOUT, LANGUAGES, OUTLINE, PAGES, QUICK, Reader, outline, sections, word_count
+from kit import ROOT
+from kit.manual import blocks, marked, split_at
 
 README = ROOT / "README.md"
 SHOP_WORDS_MAX = 5000
@@ -12,30 +13,32 @@ SHOP_WORDS_MAX = 5000
 
 @pytest.mark.parametrize("name", PAGES)
 def test_the_page_follows_the_outline(name):
-    headings = [heading for heading in re.findall(r"^## (.*)", PAGES[name].read_text(), re.M) if heading in OUTLINE]
-    assert headings == [heading for heading in OUTLINE if name in LANGUAGES or heading not in ROUTE]
-    assert any(block.text.startswith("$ semel crash-test") for block in sections(name, "Crash-test it"))
+    page = blocks(PAGES[name])
+    assert [marker for marker, _ in groupby(block.name for block in page if block.name in OUTLINE)] == outline(name)
+    assert any(block.text.startswith("$ semel crash-test") for block in sections(name, "crash-test"))
+    # console.py runs the blocks below its own comment.
+    above = PAGES[name].read_text().partition("<!-- console:")[0]
+    unmarked = [block for block in page if block.language in ("sh", "console") and not block.name]
+    assert [block.text for block in unmarked if block.text in above] == [], "no test runs these: give them a marker"
 
 
 @pytest.mark.parametrize("name", [name for name, page in PAGES.items() if QUICK in page.read_text()])
 def test_a_retry_is_replayed(box, name):
-    Reader(box).follow_without_installing(sections(name, "Install", *CHECKOUT[:2]))
+    Reader(box).follow_without_installing(sections(name, "install", *CHECKOUT[:2]))
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", PAGES)
 def test_from_installing_to_a_passing_crash_test(box, name):
-    reader = Reader(box)
-    if "`DATABASE_URL`" in PAGES[name].read_text():
-        reader.run(f"export DATABASE_URL={start_postgres(box)}")
-    for block in sections(name, *OUTLINE):
+    reader, followed = Reader(box), sections(name, *outline(name))
+    reader.provide_database(followed)
+    for block in followed:
         reader.follow(block)
 
 
 def test_the_readme_runs_a_key_once(box):
-    reader, first = Reader(box), next(blocks(README))
-    reader.run(start := "target/debug/semel dev > semel.log 2>&1 &")
-    reader.wait_for_server(start.removeprefix("target/debug/"))
+    reader, [first] = Reader(box), marked("first-run", README)
+    reader.start_node()
     assert first.text.count("semel run") == 2
     reader.follow(first)
 
@@ -50,12 +53,13 @@ def test_the_readme_quotes_code_that_is_run():
 def test_a_shop_is_protected_after_few_words(name):
     """Counts the README up to its links to the languages, and then the three pages that they lead to, with the code."""
     guides = ROOT / "docs/guides"
+    readme = README.read_text()
     parts = [
-        README.read_text().partition("**An HTTP route**")[0],
+        readme[: readme.index("\n\n", readme.index(f"({PAGES[name].relative_to(ROOT)})"))],
         PAGES[name].read_text(),
-        (guides / "durable-functions.md").read_text().partition("\n## Concurrent steps")[0],
-        (guides / "production.md").read_text().partition("\n## Telemetry")[0],
+        split_at("end-of-basics", guides / "durable-functions.md")[0],
+        split_at("end-of-basics", guides / "production.md")[0],
     ]
-    words = len(" ".join(parts).split())
+    words = word_count(" ".join(parts))
     print(f"{name}: {words} words")
     assert words <= SHOP_WORDS_MAX

@@ -33,7 +33,7 @@ class Shop:
         provider = box.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), Provider))
         threading.Thread(target=provider.serve_forever, daemon=True).start()
         box.callback(provider.shutdown)
-        [program] = [block.text for block in sections("python", "Write the checkout") if block.file]
+        [program] = [block.text for block in sections("python", "checkout") if block.file]
         box.file("shop.py", program.replace("8025", str(self.mail_port)))
         env = {"SEMEL_ENDPOINT": self.node.url, "PROVIDER_URL": f"http://127.0.0.1:{provider.server_port}"}
         env["PYTHONPATH"] = ROOT / "clients/python/src"

@@ -3,8 +3,9 @@
 import socket
 
 import pytest
-from checkout import LANGUAGES, ROUTE, Reader, sections
+from checkout import LANGUAGES, ROUTE, Reader, sections, word_count
 from kit import ROOT, request, until
+from kit.manual import split_at
 
 WORDS_MAX = 600
 
@@ -31,7 +32,7 @@ def check_both_jobs(reader, followed):
 
 
 def test_python_without_installing(box):
-    reader, followed = Reader(box), sections("python", "Install", *ROUTE)
+    reader, followed = Reader(box), sections("python", "install", *ROUTE)
     reader.follow_without_installing(followed)
     check_both_jobs(reader, followed)
 
@@ -39,17 +40,17 @@ def test_python_without_installing(box):
 @pytest.mark.slow
 @pytest.mark.parametrize("language", LANGUAGES)
 def test_from_installing_to_a_replay(box, language):
-    reader, followed = Reader(box), sections(language, "Install", *ROUTE)
+    reader, followed = Reader(box), sections(language, "install", *ROUTE)
     for block in followed:
         reader.follow(block)
     check_both_jobs(reader, followed)
 
 
 def test_an_exception_holds_the_key_until_it_is_settled(box):
-    route, start, _ = sections("python", "Protect a route")
+    route, start, _ = sections("python", "route")
     route.text = route.text.replace("next(orders)", "(number := next(orders)) + 0 // (number - 1)")  # The first fails.
     reader = Reader(box)
-    reader.follow_without_installing([*sections("python", "Install"), route, start])
+    reader.follow_without_installing([*sections("python", "install"), route, start])
     url = route_of(reader)
     assert order(url, "key-1").status == 500
     assert order(url, "key-1").json()["code"] == "outcome_indeterminate"
@@ -65,6 +66,6 @@ def test_a_route_is_protected_after_few_words(language):
     page = LANGUAGES[language]
     readme, link, _ = (ROOT / "README.md").read_text().partition(f"({page.relative_to(ROOT)})")
     assert link
-    words = len(f"{readme} {page.read_text().partition(f'## {ROUTE[1]}')[0]}".split())
+    words = word_count(readme) + word_count(split_at("end-of-route", page)[0])
     print(f"{language}: {words} words")
     assert words <= WORDS_MAX

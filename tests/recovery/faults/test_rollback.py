@@ -7,7 +7,8 @@ import subprocess
 from datetime import datetime
 
 import pytest
-from kit import ROOT, SEMEL, WAIT_S, leader_of, token, until
+from kit import SEMEL, WAIT_S, leader_of, token, until
+from kit.manual import marked
 
 
 def lose_key(a, b, c, restart=False, pause=False, write=lambda node: node.complete("order-7")):
@@ -52,8 +53,7 @@ def test_the_drill_after_a_leader_returns(box, cluster):
     assert_detected(a, b, c)
     assert "replace the node first" in b.run("end-doubt", status=1)
 
-    page = (ROOT / "docs/operations/restore.md").read_text().partition("## A rolled-back disk")[2]
-    status, save, serve, resolve, finish = re.findall(r"^```sh\n(.*?)^```", page, re.S | re.M)
+    status, save, serve, resolve, finish = (block.text for block in marked("recover-lost-writes"))
     (cluster.root / "semel").symlink_to(SEMEL)
     for name in ("admin", "acme"):
         (cluster.root / f"{name}.token").write_text(token(name))

@@ -38,7 +38,7 @@ func TestPackage(t *testing.T) {
 		return regexp.MustCompile("(?s)" + pattern).FindStringSubmatch(read("README.md"))[1]
 	}
 	fromCheckout := example("(go mod edit .*?)```")
-	program := example("`welcome/main.go`:\n\n```go\n(.*?)```")
+	program := example("<!-- test: function welcome/main.go -->\n```go\n(.*?)```")
 	printed := example(`\$ go run ./welcome\n(.*?)\$ `) + example(`\$ go run ./welcome\n.*?\$ go run ./welcome\n(.*?)`+"```")
 
 	// A module proxy on disk that has this module alone, so any dependency would fail the install.

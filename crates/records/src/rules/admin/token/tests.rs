@@ -211,8 +211,7 @@ fn the_format_of_tokens_stays_as_it_is() {
 #[test]
 fn the_worked_example_of_a_token_is_right() {
     let format = include_str!("../../../FORMAT.md");
-    let example =
-        format.split("## Example: a token ends").nth(1).and_then(|text| text.split("```hex\n").nth(1)).unwrap();
+    let example = format.split("```hex\n").nth(4).unwrap();
     let digits: Vec<u8> = example
         .split("```")
         .next()
