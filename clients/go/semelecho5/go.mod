@@ -6,6 +6,6 @@ go 1.27
 replace github.com/semel-db/semel/clients/go => ../
 
 require (
-	github.com/labstack/echo/v5 v5.0.4
+	github.com/labstack/echo/v5 v5.5.0
 	github.com/semel-db/semel/clients/go v0.8.0
 )

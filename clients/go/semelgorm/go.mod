@@ -7,10 +7,11 @@ replace github.com/semel-db/semel/clients/go => ../
 
 require (
 	github.com/semel-db/semel/clients/go v0.8.0
-	gorm.io/gorm v1.25.7
+	gorm.io/gorm v1.31.2
 )
 
 require (
 	github.com/jinzhu/inflection v1.0.0 // indirect
 	github.com/jinzhu/now v1.1.5 // indirect
+	golang.org/x/text v0.45.0 // indirect
 )

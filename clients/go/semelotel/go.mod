@@ -7,7 +7,9 @@ replace github.com/semel-db/semel/clients/go => ../
 
 require (
 	github.com/semel-db/semel/clients/go v0.8.0
-	go.opentelemetry.io/otel v1.21.0
-	go.opentelemetry.io/otel/metric v1.21.0
-	go.opentelemetry.io/otel/trace v1.21.0
+	go.opentelemetry.io/otel v1.48.0
+	go.opentelemetry.io/otel/metric v1.48.0
+	go.opentelemetry.io/otel/trace v1.48.0
 )
+
+require github.com/cespare/xxhash/v2 v2.3.0 // indirect
