@@ -8,6 +8,7 @@ from collections.abc import Callable
 import programs
 import sessions
 import settings
+from checkout import OUTLINE
 from kit import Sandbox
 from manual import Example, Manual, Page
 
@@ -15,6 +16,7 @@ Check = Callable[[Sandbox, Page], None]
 BY_LANGUAGE: dict[str, Check] = {
     "console": sessions.follow_console,
     "sh": settings.parse_commands,
+    "crontab": settings.parse_commands,
     "toml": settings.load_toml,
     "yaml": settings.load_yaml,
     "sql": programs.use_receipt_table,
@@ -22,9 +24,8 @@ BY_LANGUAGE: dict[str, Check] = {
     "python": programs.type_python,
     "js": programs.run_typescript,
     "ts": programs.run_typescript,
-    "go": programs.run_go,
-    "java": programs.run_java,
-    "xml": programs.run_java,
+    "go": programs.compile_go,
+    "java": programs.compile_java,
     "rust": programs.compile_rust,
 }
 
@@ -33,15 +34,15 @@ def checks_of(example: Example) -> list[Check]:
     page, language = example.page, example.language
     if language == "application":
         return [programs.serve_tower_layer if page.endswith(".rs") else programs.serve_application]
-    if page.startswith("docs/start/"):
+    if example.marker in OUTLINE:
         return [sessions.follow_checkout]
     if page == "README.md" and language in ("python", "console"):
-        return [sessions.find_quotation]
+        return [sessions.find_quotation if language == "python" else sessions.follow_readme]
     if page == "docs/reference/cli.md":
         return [settings.compare_help]
-    if language == "python" and page.startswith(("clients/", "docs/legacy/")):
+    if language == "python" and page.startswith("clients/"):
         return [programs.type_python, programs.run_python]
-    if re.match(r"# [\w-]+\.(py|toml)\n", example.text) and not page.startswith("docs/legacy/"):
+    if re.match(r"# [\w-]+\.(py|toml)\n", example.text):
         return [sessions.follow_console]  # The page's commands use this file.
     if language == "ini" and example.text.startswith("SEMEL_"):
         return [settings.load_variables]

@@ -9,11 +9,12 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from kit import ROOT
+from kit.manual import pages
 from kit.releases import COMMITS, extract_release
+from markers import add_markers
 
 RELEASE = [*COMMITS][-1]
 VERSION: str = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
-PAGES = ("README.md", "docs/**/*.md", "clients/*/README.md")
 #: The applications with protected routes, each with its programs (see `entry_points`) and their adapters.
 APPLICATIONS = {
     "tests/compat/programs/shop.py": {"asgi": ["fastapi", "django"], "wsgi": ["flask", "django"]},
@@ -28,8 +29,9 @@ APPLICATIONS = {
     "examples/orders_grpc.rs": {},
 }
 BLOCK = re.compile(
-    r"^(?:<!-- excerpt: (?P<excerpt>\S+) -->\n)?(?P<fence> *```)(?P<language>\w*)\n(?P<text>.*?)^ *```\n"
-    r"(?:\n(?:It prints\n\n```|```text)\n(?P<output>.*?)^```\n)?",
+    r"^(?:<!-- excerpt: (?P<excerpt>\S+) -->\n| *<!-- test: (?P<marker>[\w-]+)[^\n]*\n)?"
+    r"(?P<fence> *```)(?P<language>\w*)\n(?P<text>.*?)^ *```\n"
+    r"(?:\n```text\n(?P<output>.*?)^```\n)?",
     re.M | re.S,
 )
 REMOVED = "removed"
@@ -47,6 +49,8 @@ class Example:
     output: str = ""
     #: The file that it quotes.
     excerpt: str = ""
+    #: The name in its marker.
+    marker: str = ""
 
     def __str__(self) -> str:
         return f"{self.page}:{self.line}" if self.line else self.page
@@ -66,8 +70,9 @@ class Break:
 
 def listed_breaks(listing: str, changelog: str) -> list[Break]:
     unreleased = changelog.partition(f"\n## {RELEASE}\n")[0]
-    tables = "".join(re.findall(r"^### Breaks\n(.*?)(?=^#|\Z)", unreleased, re.M | re.S))
-    rows = {title.rstrip(".") for title in re.findall(r"^\| \*\*(.+?)\*\*", tables, re.M)}
+    # The first table of a version lists its breaks.
+    table = unreleased.partition("\n|")[2].partition("\n\n")[0]
+    rows = {title.rstrip(".") for title in re.findall(r"^\| \*\*(.+?)\*\*", table, re.M)}
     breaks = [Break(row, *entry) for row, entries in tomllib.loads(listing).items() for entry in entries.items()]
     for one in breaks:
         assert one.row in rows, f"the changelog has no break **{one.row}** since {RELEASE}, only {sorted(rows)}"
@@ -84,7 +89,7 @@ class Manual:
         self.dir = extract_release(RELEASE, directory, ".", ":!tests/compat/*xz", ":!conformance", ":!simulation")
         self._breaks = breaks
         self.examples: list[Example] = []
-        for path in sorted(path for pattern in PAGES for path in directory.glob(pattern)):
+        for path in pages(directory):
             self._read_page(path)
         for name in APPLICATIONS:
             for example in self._upgraded(Example(name, 0, "application", (directory / name).read_text("utf-8"))):
@@ -101,7 +106,7 @@ class Manual:
                 return block[0].replace(block["text"], example.text, 1)
             return ""
 
-        path.write_text(BLOCK.sub(upgrade, path.read_text("utf-8")), "utf-8")
+        path.write_text(BLOCK.sub(upgrade, add_markers(path.read_text("utf-8"))), "utf-8")
 
     def _upgraded(self, example: Example) -> Iterator[Example]:
         """Yields the example after its steps, unless one removes it."""

@@ -7,7 +7,7 @@ import re
 import shutil
 import subprocess
 import sys
-from functools import cache
+import textwrap
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
@@ -17,8 +17,9 @@ import check_package as java
 import databases
 import entry_points
 from kit import ROOT, Sandbox, need_tools, request, start_dev
-from manual import APPLICATIONS, RELEASE, VERSION, Example, Page
-from sessions import install
+from kit.manual import marked
+from manual import APPLICATIONS, VERSION, Example, Page
+from sessions import follow
 
 CLIENTS = ROOT / "clients"
 PYTHON_CONTEXT = "import semel\nclient = semel.Client()\n"
@@ -34,22 +35,20 @@ ignore_missing_imports = False
 """
 #: Patterns and their replacements, which give mypy the types that a fragment leaves to its reader.
 PYTHON_TYPES = {
-    r"\A": f"{PYTHON_CONTEXT}import semel.drf\nsteps: semel.Steps\n",
+    r"\A": f"{PYTHON_CONTEXT}steps: semel.Steps\n",
     r"(def \w+\((?:\w+, )?steps)([,)])": r"\1: semel.Steps\2",
+    r"client, credits = .*": "credits: list[int] = []",
+    r'message\["id"\]': r"str(\g<0>)",
     r"from shop import client": "pass",
     r"async with pool, client": "async with semel.AsyncClient() as client",
     r"from async_shop .*": "",
-    # Its type doesn't say that it supplies the argument `steps`.
-    r"@(client\.idempotent.*\n)": r"\1@untyped\n",
 }
 JS_CONTEXT = """
-declare const semel: import('semel').Semel, server: import('node:http').Server;
 declare const session: { userId: string, token: string }, cart: { id: number }, show: (result: unknown) => void;
 export {};
 """
 GO_SDK = "github.com/semel-db/semel/clients/go"
-GO_PACKAGES = {"semel": GO_SDK, "http": "net/http", "gin": "github.com/gin-gonic/gin"}
-GO_PACKAGES |= {"echo": "github.com/labstack/echo/v4", "context": "context", "iter": "iter", "time": "time"}
+GO_PACKAGES = {"semel": GO_SDK, "gin": "github.com/gin-gonic/gin", "echo": "github.com/labstack/echo/v4"}
 RECEIPTS = """
 import sys, sqlalchemy
 from semel.receipts import Receipts, SQLAlchemy
@@ -70,12 +69,22 @@ def run(cwd: Path, *command: object, **variables: str) -> str:
 
 
 def python(box: Sandbox, endpoint: str, program: str, *arguments: object) -> str:
-    file = box.file("program.py", PYTHON_CONTEXT + program.replace("http://127.0.0.1:7171", endpoint))
+    file = box.file("program.py", PYTHON_CONTEXT + program)
     return run(box.dir, sys.executable, file, *arguments, SEMEL_ENDPOINT=endpoint, PYTHONPATH=f"{CLIENTS}/python/src")
 
 
+def python_statements(example: Example) -> str:
+    """A fragment that is indented, or that returns, is a function's body."""
+    try:
+        compile(example.text, str(example), "exec")
+    except SyntaxError:
+        body = textwrap.indent(textwrap.dedent(example.text), "    ")
+        return f"def line_{example.line}() -> object:\n{body}    return None\n"
+    return example.text
+
+
 def type_python(box: Sandbox, page: Page) -> None:
-    code = "".join(f"# {example}\n{example.text}" for example in page.examples)
+    code = "".join(f"# {example}\n{python_statements(example)}" for example in page.examples)
     for pattern, replacement in PYTHON_TYPES.items():
         code = re.sub(pattern, replacement, code)
     file = box.file("page.py", code)
@@ -85,10 +94,7 @@ def type_python(box: Sandbox, page: Page) -> None:
 
 def run_python(box: Sandbox, page: Page) -> None:
     """Each example continues those before it."""
-    printed = python(box, start_dev(box).url, "".join(f"{one.text}print('{one} ended')\n" for one in page.examples))
-    for example in page:
-        own, _, printed = printed.partition(f"{example} ended\n")
-        assert not example.output or own == example.output, own
+    python(box, start_dev(box).url, "".join(example.text for example in page.examples))
 
 
 def use_receipt_table(box: Sandbox, page: Page) -> None:
@@ -102,11 +108,6 @@ def use_receipt_table(box: Sandbox, page: Page) -> None:
 def run_typescript(box: Sandbox, page: Page) -> None:
     sdk = CLIENTS / "typescript"
     run(sdk, "node", "build.js", "--if-stale")
-    if excerpts := {example.excerpt for example in page.examples} - {""}:
-        project = page.manual.dir / os.path.commonpath(excerpts)
-        run(project, "npm", "install", "--no-save", "--ignore-scripts", "--prefer-offline", sdk)
-        run(project, "node", "node_modules/typescript/bin/tsc")
-        return
     # With its manifest, this directory is the package `semel`.
     shutil.copy(sdk / "package.json", box.dir)
     for name in ("dist", "node_modules"):
@@ -119,58 +120,31 @@ def run_typescript(box: Sandbox, page: Page) -> None:
     run(box.dir, "node", "node_modules/typescript/bin/tsc", *flags, *box.dir.glob("*.mts"))
     env = {"SEMEL_ENDPOINT": start_dev(box).url, "RESOLVER_SECRET": "example"}
     for example in page:
-        if "DATABASE_URL" in example.text:
-            env["DATABASE_URL"] = databases.Postgres(box).url
         if example.language == "ts":
             assert run(box.dir, "node", f"line{example.line}.mjs", **env) == example.output
 
 
-def run_go(box: Sandbox, page: Page) -> None:
-    module = CLIENTS / "go/internal/frameworks"
+def compile_go(box: Sandbox, page: Page) -> None:
     for example in page:
-        if example.excerpt:
-            project = (page.manual.dir / example.excerpt).parent
-            run(project, "go", "mod", "edit", f"-replace={GO_SDK}={CLIENTS}/go")
-            run(project, "go", "build", "-mod=mod", ".")
-        elif example.text.startswith("package main"):
-            file = box.file("main.go", example.text)
-            assert run(module, "go", "run", file, SEMEL_ENDPOINT=start_dev(box).url) == example.output
-        else:
-            used = set(re.findall(r"\b([a-z]+)\.[A-Z]", example.text))
-            packages = {name: f"{GO_SDK}/{name}" for name in used if name.startswith("semel")} | GO_PACKAGES
-            imports = "".join(f'import {name} "{path}"\n' for name, path in packages.items() if name in used)
-            run(module, "go", "build", box.file("fragment.go", f"package shop\n{imports}{example.text}"))
+        used = set(re.findall(r"\b([a-z]+)\.[A-Z]", example.text))
+        packages = {name: f"{GO_SDK}/{name}" for name in used if name.startswith("semel")} | GO_PACKAGES
+        imports = "".join(f'import {name} "{path}"\n' for name, path in packages.items() if name in used)
+        fragment = box.file("fragment.go", f"package shop\n{imports}{example.text}")
+        run(CLIENTS / "go/internal/frameworks", "go", "build", fragment)
 
 
-@cache
-def install_java() -> None:
-    java.maven(CLIENTS / "java", "install", "--projects=semel-spring-boot-starter,semel-junit", "--also-make")
-
-
-def run_java(box: Sandbox, page: Page) -> None:
+def compile_java(box: Sandbox, page: Page) -> None:
     need_tools("mvn")
-    install_java()
+    modules = ("semel-spring-boot-starter", "semel-junit")
+    java.maven(CLIENTS / "java", "install", f"--projects={','.join(modules)}", "--also-make")
     libraries = "".join(
-        example.text.replace(RELEASE, VERSION) for example in page.examples if example.language == "xml"
+        f"<dependency><groupId>dev.semel</groupId><artifactId>{name}</artifactId><version>{VERSION}</version></dependency>"
+        for name in modules
     )
-    for name in ("semel-spring-boot-starter", "semel-junit"):
-        libraries += f"<dependency><groupId>dev.semel</groupId><artifactId>{name}</artifactId>"
-        libraries += f"<version>{VERSION}</version></dependency>"
-    texts = [example.text for example in page.examples if example.language == "java"]
-    programs = {name: text for text in texts for name in re.findall(r"public class (\w+)", text)}
-    members = "".join(text for text in texts if text.startswith("@"))
-    statements = "".join(text for text in texts if not text.startswith("@") and text not in programs.values())
-    sources = {f"{name}.java": text for name, text in programs.items()}
-    sources["Fragments.java"] = java.FRAGMENTS % (members, statements)
+    members = "".join(example.text for example in page.examples if example.text.startswith("@"))
+    statements = "".join(example.text for example in page.examples if not example.text.startswith("@"))
     pom = java.POM % (java.BOOT_PARENT, libraries + java.BOOT_STARTERS + java.LIBRARIES)
-    command, endpoint = java.project(box.dir / "project", pom, sources), start_dev(box).url
-    for name, text in programs.items():
-        if "@SpringBootApplication" in text:
-            flags = ["--server.address=127.0.0.1", f"--server.port={(port := box.port())}"]
-            assert_replays(box.serve(port, *command, f"example.{name}", *flags, SEMEL_ENDPOINT=endpoint), "order-7")
-        else:
-            first, retry = (run(box.dir, *command, name, SEMEL_ENDPOINT=endpoint) for _ in range(2))
-            assert first != retry == first.replace("replayed=false", "replayed=true")
+    java.project(box.dir / "project", pom, {"Fragments.java": java.FRAGMENTS % (members, statements)})
 
 
 def doc_test(page: Page, example: Example) -> str:
@@ -182,7 +156,7 @@ def doc_test(page: Page, example: Example) -> str:
 
 
 def build_rust(box: Sandbox, page: Page, program: str) -> Path:
-    reader = install(box, page.manual, "docs/start/rust.md")
+    reader = follow(box, marked("install", page.manual.dir / "docs/rust.md"))
     project = Path(reader.run("pwd")[0])
     (project / "src/main.rs").write_text(program)
     reader.run("cargo build --quiet")

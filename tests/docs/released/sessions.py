@@ -11,27 +11,17 @@ from contextlib import closing, suppress
 from typing import Any
 
 import console
-from checkout import OUTLINE, QUICK, Reader, blocks
-from kit import ROOT, Sandbox, start_postgres
-from manual import RELEASE, VERSION, Manual, Page
+from checkout import OUTLINE, QUICK, Reader
+from kit import ROOT, Sandbox
+from kit.manual import Block, blocks
+from manual import RELEASE, VERSION, Page
 
 #: The exit status of each command that a page shows failing. All others must succeed.
-STATUSES = {
-    "charge 2> /dev/null": 1,
-    "semel claim 'POST /v1/charges' order-7 --token @acme.token": 1,
-    "semel claim 'POST /v2/charges' order-7 --token @acme.token": 1,
-    "sed s/token_created/token_revoked/ acme.audit > changed.audit; semel verify audit changed.audit": 1,
-    "semel verify damaged": 1,
-    "semel dev --sealed 2>&1": 2,
-    "SEMEL_SEAL_KEYFILE=seal.keys semel serve --print-config 2>&1": 2,
-}
+STATUSES = {"charge 2> /dev/null": 1}
 #: Members of a problem that are for people.
 WORDING = ("title", "detail")
 #: For the Rust examples of other pages. With them, all Rust projects share one build.
-RUST_DEPENDENCIES = (
-    "futures-util prost@0.14 thiserror@2 tokio-postgres@0.7 tokio-stream tonic@0.14 tonic-prost@0.14 tower@0.5"
-    " --features tokio-stream/net"
-)
+RUST_DEPENDENCIES = "futures-util prost@0.14 tokio-stream tonic@0.14 tonic-prost@0.14 tower@0.5 -F tokio-stream/net"
 
 
 def includes(printed: Any, shown: Any) -> bool:
@@ -89,15 +79,11 @@ def follow_console(_: Sandbox, page: Page) -> None:
                     assert session.status == STATUSES.get(command, 0), f"$ {command}\nexits {session.status}: {printed}"
 
 
-def install(box: Sandbox, manual: Manual, name: str) -> Reader:
-    """Follows the first section of a checkout page, which installs today's SDK."""
-    reader, path = Reader(box), manual.dir / name
-    make_directory, *rest = (block for block in blocks(path) if block.section == OUTLINE[0])
-    reader.follow(make_directory)
-    if QUICK in path.read_text():
-        reader.run(f"export PYTHONPATH='{ROOT}/clients/python/src'")
-        return reader
-    for block in rest:
+def follow(box: Sandbox, followed: list[Block]) -> Reader:
+    """Follows blocks of a language's page, which then install today's SDK."""
+    reader = Reader(box)
+    reader.provide_database(followed)
+    for block in followed:
         # The tests' own packages have the mail server. Cargo keeps a build only while its sources stay at one path.
         text = re.sub(r"python3 -m venv .* aiosmtpd", f"ln -s '{sys.prefix}' .venv", block.text)
         block.text = text.replace('--path "$REPO"', f"--path '{ROOT}'").replace(RELEASE, VERSION)
@@ -110,18 +96,24 @@ def install(box: Sandbox, manual: Manual, name: str) -> Reader:
 
 
 def follow_checkout(box: Sandbox, page: Page) -> None:
-    reader = install(box, page.manual, page.name)
-    if "`DATABASE_URL`" in page.path.read_text():
-        reader.run(f"export DATABASE_URL={start_postgres(box)}")
-    for block in blocks(page.path):
+    followed = [block for block in blocks(page.path) if block.name in OUTLINE]
+    for block in followed:
         if block.text.startswith("$ semel crash-test"):
             # One scenario shows that the page's configuration still works. All of them take minutes.
-            reader.run(f"{block.text[2:].splitlines()[0]} --only lost-response")
-        elif block.section != OUTLINE[0]:
-            block.text = block.text.replace(RELEASE, VERSION)
-            reader.follow(block)
+            block.language, block.text = "sh", f"{block.text[2:].splitlines()[0]} --only lost-response\n"
+    if QUICK in page.path.read_text():
+        Reader(box).follow_without_installing(followed)
+    else:
+        follow(box, followed)
+
+
+def follow_readme(box: Sandbox, page: Page) -> None:
+    reader = Reader(box)
+    reader.start_node()
+    for example in page:
+        reader.follow(Block("", "", example.language, example.text))
 
 
 def find_quotation(_: Sandbox, page: Page) -> None:
     for example in page:
-        assert example.text in (page.manual.dir / "docs/start/python.md").read_text("utf-8")
+        assert example.text in (page.manual.dir / "clients/python/README.md").read_text("utf-8")

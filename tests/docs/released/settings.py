@@ -6,14 +6,13 @@ import base64
 import os
 import re
 import shlex
-import shutil
 import tomllib
 
 from kit import ROOT, SEMEL, Sandbox, need_tools, start_dev
 from manual import Page
 
 #: The arguments of `semel`, up to the first word that is for the shell or for another program.
-COMMAND = re.compile(r"(?:^ *|\| |-- |--rm (?=cli ))(?:semel|cli) (.*?)(?= \| | 2?> | \$\(| -- | &$|$)", re.M)
+COMMAND = re.compile(r"(?:^ *|\* |\| |-- |--rm (?=cli ))(?:semel|cli) (.*?)(?= \| | 2?> | \$\(| -- | &$|$)", re.M)
 PATH = re.compile(r"(?<![\w-])(?:clients|deploy|examples|simulation)/[\w/.-]+")
 
 
@@ -43,8 +42,8 @@ def compare_help(box: Sandbox, page: Page) -> None:
 def load_toml(box: Sandbox, page: Page) -> None:
     for example in page:
         settings, file = tomllib.loads(example.text), box.file("settings.toml", example.text)
-        if "crash-test" in page.name:
-            # These are parts of a file whose keys are the flags.
+        if page.name == "docs/guides/testing.md":
+            # These are parts of the crash test's file, whose keys are its flags.
             box.run("crash-test", *(f"--{key.replace('_', '-')}={value}" for key, value in settings.items()), "--help")
         elif "proxy" in settings:
             flags = [f"--endpoint={start_dev(box).url}", f"--upstream=http://{box.address()}", f"--config={file}"]
@@ -62,13 +61,7 @@ def load_variables(box: Sandbox, page: Page) -> None:
 
 
 def load_yaml(box: Sandbox, page: Page) -> None:
-    need_tools("helm", "promtool")
+    need_tools("helm")
+    chart = [ROOT / "deploy/helm/semel", "--set=image.repository=localhost/semel"]
     for example in page:
-        file = box.file("settings.yaml", example.text)
-        if "scrape_configs" in example.text:
-            shutil.copy(ROOT / "deploy/prometheus/alerts.yml", box.dir)
-            box.file("clients-ca.pem", "")
-            box.run("check", "config", file, binary="promtool")
-        else:
-            chart = [ROOT / "deploy/helm/semel", "--set=image.repository=localhost/semel"]
-            box.run("template", "semel", *chart, f"--values={file}", binary="helm")
+        box.run("template", "semel", *chart, f"--values={box.file('values.yaml', example.text)}", binary="helm")

@@ -7,7 +7,9 @@ from sessions import Session
 CHANGELOG = f"""
 ## Next
 ### Breaks
+| What changes | Who is affected | What they gain | The step |
 | **Routes have no steps.** More | a | b | c |
+
 ### Other changes
 | **Not a break** | a |
 
@@ -18,16 +20,16 @@ CHANGELOG = f"""
 
 
 def test_an_entry_names_its_row_and_one_example():
-    [listed] = listed_breaks('["Routes have no steps"]\n"docs/legacy/go.md:10" = "removed"', CHANGELOG)
-    assert (listed.row, listed.page, listed.step) == ("Routes have no steps", "docs/legacy/go.md", "removed")
+    [listed] = listed_breaks('["Routes have no steps"]\n"clients/go/README.md:10" = "removed"', CHANGELOG)
+    assert (listed.row, listed.page, listed.step) == ("Routes have no steps", "clients/go/README.md", "removed")
 
 
 @pytest.mark.parametrize(
     ("row", "entry", "error"),
     [
-        ("Not a break", '"docs/legacy/go.md:10" = "removed"', "has no break"),
-        ("An earlier break", '"docs/legacy/go.md:10" = "removed"', "has no break"),
-        ("Routes have no steps", '"docs/legacy/go.md" = "removed"', "name one example"),
+        ("Not a break", '"clients/go/README.md:10" = "removed"', "has no break"),
+        ("An earlier break", '"clients/go/README.md:10" = "removed"', "has no break"),
+        ("Routes have no steps", '"clients/go/README.md" = "removed"', "name one example"),
         ("Routes have no steps", '"examples/orders.rs" = "removed"', "give its replacements"),
     ],
 )
