@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
 """Reads scripts/paths.txt, which says what a change to each path can break.
 
-scripts/paths.py since COMMIT   each part that the changes can break, its extent, and a path that asks for it
-scripts/paths.py hash PART      a hash of the files that can break the part
+scripts/paths.py since COMMIT        each part that the changes can break, its extent, and a path that asks for it
+scripts/paths.py long-since COMMIT   the same, with the extents for scripts/test-long
+scripts/paths.py hash PART           a hash of the files that can break the part
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ ALWAYS = "@always"
 
 
 class Extent(enum.IntEnum):
-    """How much of a part `scripts/test --since` runs. A hash covers a part's files at every extent."""
+    """How much of a part `--since` runs. A hash covers a part's files at every extent."""
 
     NONE = 0
     #: A sample of the middleware's tests, and all the rest.
@@ -36,6 +37,8 @@ class Extent(enum.IntEnum):
 class Row:
     patterns: list[str]
     parts: dict[str, Extent]
+    #: The same parts, with their extents in scripts/test-long.
+    long_parts: dict[str, Extent]
 
 
 class Table:
@@ -52,9 +55,17 @@ class Table:
             if left.startswith("@"):
                 self.groups[left.strip()] = list(self._expand(right.split()))
             else:
-                self.rows.append(Row(left.split(), self._expand([ALWAYS, *right.split()])))
+                self.rows.append(self._row(left.split(), right))
         self.parts = {part for row in self.rows for part in row.parts}
         self._matchers = [re.compile("|".join(map(fnmatch.translate, row.patterns))) for row in self.rows]
+
+    def _row(self, patterns: list[str], text: str) -> Row:
+        words, bar, long_words = text.partition("|")
+        parts = self._expand([ALWAYS, *words.split()])
+        long = self._expand(long_words.split()) if bar else parts
+        if unknown := sorted(long.keys() - parts.keys()):
+            raise ValueError(f"name {unknown[0]} also before the `|` in the row of {patterns[0]}")
+        return Row(patterns, parts, dict.fromkeys(parts, Extent.NONE) | long)
 
     def _expand(self, words: list[str]) -> dict[str, Extent]:
         names = [word for word in words if not word.startswith("~")]
@@ -69,9 +80,10 @@ class Table:
     def row(self, path: str) -> Row | None:
         return next((row for row, matcher in zip(self.rows, self._matchers, strict=True) if matcher.match(path)), None)
 
-    def broken_by(self, path: str) -> dict[str, Extent]:
-        row = self.row(path)
-        return row.parts if row else dict.fromkeys(self.parts, Extent.WHOLE)
+    def broken_by(self, path: str, *, is_long: bool = False) -> dict[str, Extent]:
+        if row := self.row(path):
+            return row.long_parts if is_long else row.parts
+        return dict.fromkeys(self.parts, Extent.WHOLE)
 
 
 def git(*arguments: str) -> list[str]:
@@ -89,10 +101,10 @@ def changed_since(commit: str) -> list[str]:
     return sorted({*tracked, *git("ls-files", "-z", "--others", "--exclude-standard")})
 
 
-def print_parts(table: Table, commit: str) -> None:
+def print_parts(table: Table, commit: str, *, is_long: bool) -> None:
     chosen: dict[str, tuple[Extent, str]] = {}
     for path in changed_since(commit):
-        for part, extent in table.broken_by(path).items():
+        for part, extent in table.broken_by(path, is_long=is_long).items():
             if part not in chosen or extent > chosen[part][0]:
                 chosen[part] = extent, path
     for part, (extent, path) in sorted(chosen.items()):
@@ -118,13 +130,13 @@ def main() -> None:
         table = Table(TABLE.read_text("utf-8-sig"))
     except ValueError as error:
         sys.exit(f"scripts/paths.txt: {error}")
-    if len(sys.argv) != 3 or sys.argv[1] not in ("since", "hash"):
+    if len(sys.argv) != 3 or sys.argv[1] not in ("since", "long-since", "hash"):
         sys.exit(__doc__)
     try:
-        if sys.argv[1] == "since":
-            print_parts(table, sys.argv[2])
-        else:
+        if sys.argv[1] == "hash":
             print(hash_inputs(table, sys.argv[2]))
+        else:
+            print_parts(table, sys.argv[2], is_long=sys.argv[1] == "long-since")
     except (subprocess.CalledProcessError, FileNotFoundError) as error:
         sys.exit(f"could not list the files; this needs Git and a clone of the repository: {error}")
 

@@ -14,7 +14,7 @@ sha256() { python3 -c 'import hashlib, sys; print(hashlib.sha256(sys.stdin.buffe
 environment=$({
     rustc --version; go version; node --version; java -version 2>&1; python3 --version
     # These can select tests or change what they do, as PYTEST_ADDOPTS=--collect-only does.
-    env | grep -E '^(CI=true$|SEMEL_|PYTEST_|PYTHON|NODE_OPTIONS|GOFLAGS|MAVEN_|MVN_|JAVA_TOOL_|RUST(DOC)?FLAGS|PROPTEST_)' |
+    env | grep -E '^(CI=true$|SEMEL_|DRILL_(OUTAGE_S|RATE)=|PYTEST_|PYTHON|NODE_OPTIONS|GOFLAGS|MAVEN_|MVN_|JAVA_TOOL_|RUST(DOC)?FLAGS|PROPTEST_)' |
         grep -vE '^SEMEL_(BIN|PASSES|TOOLS)=' | sort
     # Another binary than the checkout's own is not described by its files.
     [[ $SEMEL_BIN == "$target/debug/semel" ]] || sha256 <"$SEMEL_BIN"

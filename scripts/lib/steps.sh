@@ -26,9 +26,29 @@ long_backup_tests='total_loss or several or idle or retention'
 #   PART/N.log, PART/steps    the output of each step, and their times
 #   PART/ended                written when the part ends
 #   started, passed, recalled, failed, skipped    a line for each part or step
-results='' chosen=() workers=() is_worker=0
+results='' chosen=() whole=() workers=() is_worker=0
 
 is_chosen() { [[ " ${chosen[*]} " == *" $1 "* ]]; }
+
+# choose_since QUERY COMMIT "ALL PARTS" OTHER_SCRIPT: adds to `chosen` the parts that the changes since COMMIT can break, and
+# to `whole` those for which a sample is not enough. QUERY is a command of scripts/paths.py. Exits if there is nothing to run.
+choose_since() {
+    local broken name extent path
+    broken=$(scripts/paths.py "$1" "$2") || exit 2
+    [[ -n $broken ]] || { echo "Nothing has changed since $2." && exit; }
+    while read -r name extent path; do
+        if [[ " $3 " != *" $name "* ]]; then
+            printf '%-12s is left to %s\n' "$name" "$4"
+        elif [[ $extent == none ]]; then
+            printf '%-12s is left to the whole of scripts/%s\n' "$name" "${0##*/}"
+        elif ! is_chosen "$name"; then
+            printf '%-12s runs for %s\n' "$name" "$path"
+            chosen+=("$name")
+            [[ $extent == sample ]] || whole+=("$name")
+        fi
+    done <<<"$broken"
+    ((${#chosen[@]})) || { echo "The changes since $2 need no part of scripts/${0##*/}." && exit; }
+}
 
 # hash_inputs: sets `inputs` to a hash of the files that can break this part, or to nothing without Python and Git.
 hash_inputs() { inputs=$(has python3 && scripts/paths.py hash "$part"); }

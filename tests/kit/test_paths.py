@@ -192,6 +192,60 @@ def test_a_pass_counts_until_its_inputs_change(long):
         assert long.run("test-long", "java", **env) == ["java"]
 
 
+@pytest.fixture
+def every_long(tmp_path):
+    checkout = Checkout(tmp_path)
+    checkout.replace_parts("test-long", "\n".join(f'part_{name}() {{ echo {name} >>"$LOG"; }}' for name in LONG))
+    checkout.commit()
+    return checkout
+
+
+def test_the_list_for_the_weekly_workflow_has_every_long_part(every_long):
+    assert every_long.run("test-long", "--list") == []
+    assert sorted(every_long.output.splitlines()) == sorted(LONG)
+
+
+@pytest.mark.parametrize(
+    ("changed", "expected"),
+    [
+        ([], []),
+        (["deny.toml"], []),
+        (["tests/upgrade/test_new.py", "tests/api/test_new.py"], ["api", "upgrade"]),
+        ([RULE], ["api", "cluster", "recovery", "simulation", "upgrade"]),
+        ([RULE, "tests/hosts/new.py"], ["api", "cluster", "hosts", "recovery", "simulation", "upgrade"]),
+        (["unheard/of.txt"], sorted(LONG)),
+    ],
+)
+def test_the_long_tests_since_a_commit_are_those_of_its_changes(every_long, changed, expected):
+    for path in changed:
+        every_long.write(path)
+    assert every_long.run("test-long", "--since", "HEAD") == expected
+
+
+@pytest.mark.parametrize(
+    "arguments", [["--since=no-such-commit"], ["--since"], ["--since", "HEAD", "go"], ["--list", "go"]]
+)
+def test_the_long_tests_refuse_a_wrong_argument(every_long, arguments):
+    assert every_long.run("test-long", *arguments, status=2) == []
+
+
+def test_a_long_part_must_be_among_the_parts_of_its_row():
+    with pytest.raises(ValueError, match="typo"):
+        paths.Table("@always: lint\nsrc/*: api | typo")
+
+
+def test_a_pass_at_the_smallest_volume_does_not_count_for_the_full_one(tmp_path):
+    checkout = Checkout(tmp_path)
+    # The real part, which runs the kept seeds and then new ones.
+    checkout.replace_parts("test-long", 'simulate() { echo "$2" >>"$LOG"; }; part_planted() { :; }')
+    checkout.commit()
+    checkout.write("simulation/src/main.rs")
+    assert checkout.run("test-long", "--since", "HEAD") == ["1", "20"]
+    assert checkout.run("test-long", "--since", "HEAD") == []
+    assert checkout.run("test-long", "--since", "HEAD", SEEDS="7") == ["7"]
+    assert checkout.run("test-long", "simulation") == ["100"]
+
+
 def test_a_change_to_a_rule_repeats_the_long_tests_of_every_sdk(long):
     long.run("test-long", "go", "java")
     long.write(RULE)
