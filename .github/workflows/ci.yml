@@ -21,7 +21,7 @@ jobs:
       image: rust:1.100-bookworm
       options: --init --cap-add SYS_ADMIN --security-opt apparmor=unconfined --shm-size 6g
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           # The compatibility checks read the commits of earlier releases.
           fetch-depth: 0
