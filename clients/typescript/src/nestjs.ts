@@ -13,8 +13,7 @@ import {
   type NestInterceptor,
   UseFilters,
 } from '@nestjs/common';
-import { Observable, throwError } from 'rxjs';
-import { tap } from 'rxjs/operators';
+import { type Observable, tap, throwError } from 'rxjs';
 import { NOT_STARTED } from './attempt/claiming.js';
 import { Semel } from './client.js';
 import { adapterAnswer, grpcStatus, isAnswerable } from './durable/answers.js';
@@ -211,13 +210,11 @@ function observe(attempt: Attempt, handled: Observable<unknown>): Observable<unk
 const innermost: NestInterceptor = {
   intercept(context: ExecutionContext, next: CallHandler): Observable<unknown> {
     const attempt = admitted.get(context.switchToHttp().getRequest());
-    if (!attempt) return new Observable((subscriber) => calling.run({}, () => next.handle().subscribe(subscriber)));
+    if (!attempt) return calling.run({}, () => next.handle());
     if (attempt.entered || attempt.rejected) refuseRepeat(attempt);
     attempt.entered = true;
-    // Some versions of Nest run the pipes in the context of handle(), and others in that of subscribe().
-    const handled = new Observable((subscriber) =>
-      calling.run(attempt, () => attempt.recorder.commits.collect(() => next.handle().subscribe(subscriber))),
-    );
+    // Nest runs the pipes and the handler in the async context of handle().
+    const handled = calling.run(attempt, () => attempt.recorder.commits.collect(() => next.handle()));
     const handler = context.getHandler();
     const untracked = untrackedCalls(handler);
     const error = (): void => {
@@ -242,8 +239,6 @@ function prepareRoutes(controller: object, options: Options, guard: Guard<never>
   }
 }
 
-let interceptors = 0;
-
 /** Each use of the decorator has its own class, so that Nest checks its options and the module at start-up. */
 function interceptorFor(options: Options, inherited: () => Options, prototype: object): object {
   class IdempotencyInterceptor implements NestInterceptor {
@@ -264,8 +259,6 @@ function interceptorFor(options: Options, inherited: () => Options, prototype: o
       return nearest === options ? intercept(this.#guard, context, next) : next.handle();
     }
   }
-  // Nest 7 tells providers apart by their names.
-  Object.defineProperty(IdempotencyInterceptor, 'name', { value: `IdempotencyInterceptor${++interceptors}` });
   Inject(Semel)(IdempotencyInterceptor, undefined, 0);
   Inject(DEFAULTS)(IdempotencyInterceptor, undefined, 1);
   Injectable()(IdempotencyInterceptor);

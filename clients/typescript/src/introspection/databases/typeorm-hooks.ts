@@ -29,7 +29,7 @@ export async function postponeHooks(dataSource: object, scope: Scope, transactio
   const seen = new Set([current?.()]);
   return () => {
     if (!current) {
-      const advice = 'Install version 0.5 or 0.6 where semel can import it, and bundle both or neither.';
+      const advice = 'Install version 0.6 where semel can import it, and bundle both or neither.';
       throw scope.fail(new ConfigurationError(`Receipts cannot reach the hooks of typeorm-transactional. ${advice}`));
     }
     const hooks = current();
@@ -39,7 +39,7 @@ export async function postponeHooks(dataSource: object, scope: Scope, transactio
   };
 }
 
-/** Takes the listeners as they are added, because the library calls them with or without `emit`, depending on its version. */
+/** Takes the listeners as they are added, because the library calls them without `emit`. */
 function postpone(hooks: EventEmitter, transaction: unknown): void {
   const taken = new Map<unknown, Listener[]>(EVENTS.map((event) => [event, hooks.listeners(event) as Listener[]]));
   const call = (event: string, error?: unknown): void => {
