@@ -20,14 +20,15 @@ import { startNode } from './server.js';
 const node = await startNode();
 const semel = node.client();
 
-it('refuses a removed option before any claim, and names its replacement', async () => {
+it('refuses a removed option before any claim, and names it', async () => {
   const client = node.client({ fetch: mustNotRun, timeoutMs: 50 });
-  for (const [options, message] of [
-    [{ steps: true }, /`steps` was removed: only durable functions have steps/],
-    [{ steps: ['/orders'] }, /`steps` was removed/],
-    [{ onLapse: 'retake' }, /`onLapse` was removed: use `onFailure: 'retry'`/],
-    [{ upgrade: 'rolling' }, /`upgrade: 'rolling'` was removed: stop every instance/],
-  ] as [object, RegExp][]) {
+  for (const options of [
+    { steps: true },
+    { steps: ['/orders'] },
+    { onLapse: 'retake' },
+    { upgrade: 'rolling' },
+  ] as object[]) {
+    const message = new RegExp(`\\b${Object.keys(options)}\\b`);
     const params = { ...fresh(), ...options };
     const uses = [
       () => client.run(params, mustNotRun),
@@ -112,34 +113,14 @@ describe('middleware that may meet a record of release 0.2.0', () => {
   });
 });
 
-/** Claims a request with steps and its first step, as release 0.6.0 does. */
-async function startWithSteps() {
+// Requests with steps of release 0.6.0 stored such outcomes. tests/compat/test_steps.py has real ones that are open.
+it('replays a stored refusal as a refusal', async () => {
   const params = fresh();
   const record = { operation: params.operation, key: params.key };
-  const claim = (members: object) =>
-    send('claim', { fingerprints: [Fingerprint.json(params.request)], attempt_id: randomUUID(), ...members });
-  const { fence, downstream_key: key } = await claim({ record, steps: true });
-  const step = { record: { operation: 'ship', key } };
-  const granted = await claim({ ...step, on_failure: 'hold', step_of: { record, fence } });
-  return { params, request: { record, fence }, step: { ...step, fence: granted.fence } };
-}
-
-it('does not run an open request with steps again', async () => {
-  const { params, request, step } = await startWithSteps();
-  await send('complete', { ...step, outcome: { status: 200 } });
-  await send('suspend', { ...request, reason: 'failed', in_flight: true, ended: true });
-  for (const onFailure of [undefined, 'retry'] as const) {
-    await assert.rejects(semel.run({ ...params, onFailure }, mustNotRun), {
-      code: 'indeterminate',
-      mayRunAgain: false,
-    });
-  }
-});
-
-it('replays the refusal of a request with steps as a refusal', async () => {
-  const { params, request, step } = await startWithSteps();
+  const fingerprints = [Fingerprint.json(params.request)];
+  const { fence } = await send('claim', { record, fingerprints, attempt_id: randomUUID() });
   const outcome = { status: 422, headers: { 'semel-declined': 'true' }, body: btoa('"card"') };
-  for (const owner of [step, request]) await send('complete', { ...owner, outcome });
+  await send('complete', { record, fence, outcome });
   await assert.rejects(semel.run(params, mustNotRun), { code: 'declined', data: 'card' });
   assert.deepEqual(await consume(semel, params, mustNotRun), { action: 'ack', duplicate: true });
 });

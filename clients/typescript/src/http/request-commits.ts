@@ -2,10 +2,7 @@
 import { AsyncLocalStorage } from 'node:async_hooks';
 import { shared } from '../values/copies.js';
 
-/** The copy of an earlier release may have left `storage` unset. */
-const context = shared<{ storage?: AsyncLocalStorage<RequestCommits> }>('requestCommits', () => ({}));
-context.storage ??= new AsyncLocalStorage();
-const { storage } = context;
+const { storage } = shared('requestCommits', () => ({ storage: new AsyncLocalStorage<RequestCommits>() }));
 
 /** It has no `#` members, because receipts of another copy of this package use it too. */
 export class RequestCommits {

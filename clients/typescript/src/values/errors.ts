@@ -326,7 +326,8 @@ shareClasses({ ConflictError, InProgressError, IndeterminateError, ExpiredError,
 shareClasses({ UnrecordedError, NoEffectError, DeclinedError, PendingError, UnusableResultError, LaterError });
 shareClasses({ NeedsPersonError });
 
-const REJECTED_OPTION = /\b(on_failure|resend_for_s|steps)\b/;
+// A refusal has no member for the field that it is about, so these look for the field's name in its detail.
+const REJECTED_OPTION = /\b(on_failure|resend_for_s)\b/;
 const REJECTED_LEVEL = /^(items\[\d+\]\.claim\.)?needs_level\b/;
 
 /** What a node's rejection of a claim's `needs_level` counts as. It is no fault of the request. */

@@ -1,18 +1,18 @@
-// Options that no longer exist. JavaScript would ignore them, and a key could then run again.
+// Options that no longer exist. `run` and its relatives ignore members that they don't know, so without this check a
+// JavaScript program would lose such an option silently, and a key could then run again.
 import { ConfigurationError } from './errors.js';
 
-/** Each with its replacement. With a `value`, only that one was removed. */
-const REMOVED: { option: string; value?: string; advice: string }[] = [
+export const UNKNOWN_OPTION = 'unknown option. Correct its spelling, or remove it.';
+
+/** With a `value`, only that one was removed. conformance/http/vectors/options.json pins each `advice`. */
+const REMOVED: { option: string; value?: string; advice?: string }[] = [
   {
     option: 'steps',
     advice:
       'only durable functions have steps. Write a durable function with `formerly`; see "From a route with steps" in ' +
       'the manual\'s page "Migrate and rename".',
   },
-  {
-    option: 'onLapse',
-    advice: "use `onFailure: 'retry'` in place of `retake`, and `onFailure: 'hold'` in place of `hold`.",
-  },
+  { option: 'onLapse' },
   { option: 'upgrade', value: 'rolling', advice: "stop every instance of 0.2.0, and use 'read'." },
 ];
 
@@ -20,6 +20,7 @@ export function refuseRemoved(options: object): void {
   for (const { option, value, advice } of REMOVED) {
     const given: unknown = Reflect.get(options, option);
     if (given == null || (value && given !== value)) continue;
+    if (!advice) throw new ConfigurationError(`${option}: ${UNKNOWN_OPTION}`);
     throw new ConfigurationError(`\`${value ? `${option}: '${value}'` : option}\` was removed: ${advice}`);
   }
 }

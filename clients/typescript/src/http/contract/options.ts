@@ -2,7 +2,7 @@
 import { inspect } from 'node:util';
 import { ConfigurationError } from '../../values/errors.js';
 import { RESEND_FORM, RESEND_SECONDS_MAX } from '../../values/recovery.js';
-import { refuseRemoved } from '../../values/removed.js';
+import { refuseRemoved, UNKNOWN_OPTION } from '../../values/removed.js';
 import * as rules from '../../values/rules.js';
 import { isCredential, isRecordable } from './names.js';
 import { keySources, type Settings, type Source, uncounted, withDefaults } from './settings.js';
@@ -153,7 +153,7 @@ export function parseOptions(options: object): Settings {
   const parsers = new Map<string, Parser<unknown>>(Object.entries(PARSERS));
   const given: Record<string, unknown> = {};
   for (const [option, value] of Object.entries(options)) {
-    const parse = parsers.get(option) ?? refuse(option, 'unknown option. Correct its spelling, or remove it.');
+    const parse = parsers.get(option) ?? refuse(option, UNKNOWN_OPTION);
     if (value != null) given[option] = parse(value, option);
   }
   const settings = withDefaults(given);
