@@ -54,9 +54,7 @@ export function classify(status: number, headers: Headers, text: string): Attemp
     // The call may be waiting for the user, as at a bank's page, so no retry would end it.
     if (error.effect === 'unknown' && error.data != null)
       return { kind: 'unknown', retry: false, reason, data: error.data };
-    // Release 0.3.0 calls a held key retryable in the body.
-    const isHeld = status === 409 && reason === 'outcome_indeterminate' && hint !== 'true';
-    const retry = mayRetry && !isHeld && (error.retryable ?? (isTransient || reason === 'in_progress')) === true;
+    const retry = mayRetry && (error.retryable ?? (isTransient || reason === 'in_progress')) === true;
     // Keys are random, so only an attempt of this intent can have used one. A replayed error was relayed by a handler.
     if (markedUnknown || replayed || error.effect !== 'none' || reason === 'key_reused')
       return { kind: 'unknown', retry, reason };

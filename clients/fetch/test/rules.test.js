@@ -136,14 +136,25 @@ test("each of the contract's errors is read from its body, in both shapes", () =
   const { codes, problems } = JSON.parse(read('../../../conformance/http/rules.json'));
   for (const [name, problem] of Object.entries(problems)) {
     const { code, status, effect, retryable, stripe_code } = { ...codes[problem.code], ...problem };
-    const isHeld = code === 'outcome_indeterminate' && status === 409;
     const isUnknown = effect === 'unknown' || code === 'key_reused';
     const expected = isUnknown
-      ? { kind: 'unknown', retry: retryable && !isHeld, reason: code }
+      ? { kind: 'unknown', retry: retryable, reason: code }
       : { kind: retryable ? 'no_effect' : 'refusal', retry: true, reason: code };
     assert.deepEqual(classify(status, new Headers(), JSON.stringify({ code, effect, retryable })), expected, name);
     const stripe = classify(status, new Headers(), JSON.stringify({ error: { code: stripe_code, effect } }));
     assert.deepEqual([stripe.kind === 'unknown', stripe.reason], [isUnknown, code], name);
+  }
+});
+
+test('a held key is not retried, also if CORS hides its headers', () => {
+  const { status, headers, json } = JSON.parse(read('../../../conformance/http/vectors/answer.json')).find(
+    (one) => one.name === 'indeterminate',
+  ).expect;
+  const expected = { kind: 'unknown', retry: false, reason: 'outcome_indeterminate' };
+  for (const body of [json, { error: { code: json.code, effect: json.effect } }]) {
+    for (const seen of [headers, {}]) {
+      assert.deepEqual(classify(status, new Headers(seen), JSON.stringify(body)), expected);
+    }
   }
 });
 
