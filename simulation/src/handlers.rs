@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use rand::{Rng, rngs::SmallRng, seq::IndexedRandom};
+use rand::{RngExt, rngs::SmallRng, seq::IndexedRandom};
 
 /// How deeply statements nest.
 const DEPTH_MAX: u32 = 2;

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use rand::{Rng, rngs::SmallRng};
+use rand::{RngExt, rngs::SmallRng};
 
 use crate::history::{Micros, Name, Watch};
 

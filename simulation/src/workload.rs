@@ -18,7 +18,7 @@ mod reconcile;
 
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
 
-use rand::{Rng, rngs::SmallRng};
+use rand::{RngExt, rngs::SmallRng};
 use semel_client::{Builder, Client, Error};
 use semel_proto::v1;
 

@@ -32,7 +32,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use rand::{Rng, seq::IndexedRandom};
+use rand::{RngExt, seq::IndexedRandom};
 use semel_client::Client;
 use semel_raft::RoleWord;
 use semel_records::{

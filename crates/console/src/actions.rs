@@ -1,6 +1,6 @@
 //! The forms on a request's page. They offer what [`semel_api::service::held::triage`] says will work.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use semel_api::{
     auth::Method,
     service::{
@@ -50,7 +50,7 @@ pub(super) struct Forms<'a> {
 }
 
 impl Forms<'_> {
-    pub(super) fn render(&self, questions: &[Question<'_>]) -> Markup {
+    pub(super) fn render(&self, questions: &[Question<'_>]) -> Html {
         let offers = |action| self.request.recovery.triage.offers(action);
         let (given, open): (Vec<_>, Vec<_>) = questions.iter().partition(|one| is_correctable(one.record));
         let (by_hand, effects): (Vec<_>, Vec<_>) = open.into_iter().partition(|one| one.record.recovery.has_steps);
@@ -99,7 +99,7 @@ impl Forms<'_> {
     }
 
     /// The fields that name a record, and the request to return to. A corrected form keeps the version that was checked.
-    fn target(&self, record: &Record, typed: Typed<'_>) -> Markup {
+    fn target(&self, record: &Record, typed: Typed<'_>) -> Html {
         html! {
             (hidden("csrf", &self.session.csrf))
             @for (name, value) in identity(&record.id) { (hidden(name, value)) }
@@ -108,7 +108,7 @@ impl Forms<'_> {
         }
     }
 
-    fn steer(&self, action: Action, button: &str, explanation: Markup) -> Markup {
+    fn steer(&self, action: Action, button: &str, explanation: Html) -> Html {
         let typed = self.typed_reason(action);
         html! {
             form.steer method="post" action="/console/steer" {
@@ -121,7 +121,7 @@ impl Forms<'_> {
         }
     }
 
-    fn skipping(&self) -> Markup {
+    fn skipping(&self) -> Html {
         let skipped = self.request.recovery.steps.iter().filter(|step| step.is_unreached);
         let names: Vec<_> = skipped.map(|step| self.view.name_of(&step.record.id)).collect();
         let warning = html! {
@@ -139,7 +139,7 @@ impl Forms<'_> {
         self.steer(Action::SkipSteps, "Skip and continue", consent)
     }
 
-    fn verdict(&self, question: &Question<'_>) -> Markup {
+    fn verdict(&self, question: &Question<'_>) -> Html {
         let (record, user) = (question.record, self.session.caller.actor(None));
         let typed = self.typed_verdict(record);
         let subject = match question.kind {
@@ -188,7 +188,7 @@ impl Forms<'_> {
         }
     }
 
-    fn choices(&self, question: &Question<'_>, typed: Typed<'_>) -> Markup {
+    fn choices(&self, question: &Question<'_>, typed: Typed<'_>) -> Html {
         let (record, request) = (question.record, self.request);
         let (triage, is_step) = (&record.recovery.triage, record.id != request.id || question.kind == Kind::Item);
         html! {
@@ -235,7 +235,7 @@ fn is_correctable(step: &Record) -> bool {
 }
 
 /// A result stays a result, and a refusal a refusal.
-fn correction_fields(question: &Question<'_>, typed: Typed<'_>) -> Markup {
+fn correction_fields(question: &Question<'_>, typed: Typed<'_>) -> Html {
     let is_refusal = question.record.outcome_kind == Some(OutcomeKind::Refusal);
     let (name, label) = if is_refusal { ("refusal", "The refusal's data") } else { ("result", "What it returned") };
     html! {
@@ -255,7 +255,7 @@ fn correction_fields(question: &Question<'_>, typed: Typed<'_>) -> Markup {
 }
 
 /// A result of another shape is refused unless the box is ticked.
-fn usual_shape(shape: &str, typed: Typed<'_>) -> Markup {
+fn usual_shape(shape: &str, typed: Typed<'_>) -> Html {
     html! {
         "In another request, it returned " code.shape { (shape) }
         (hidden("shape", shape))
@@ -263,7 +263,7 @@ fn usual_shape(shape: &str, typed: Typed<'_>) -> Markup {
     }
 }
 
-fn result_field(shape: Option<&str>, typed: Typed<'_>) -> Markup {
+fn result_field(shape: Option<&str>, typed: Typed<'_>) -> Html {
     html! {
         div.of {
             label { "What did it return? Write it as JSON. It is final once the next step begins." textarea name="result" rows="2" data-checked { (typed.lines("result")) } }
@@ -279,7 +279,7 @@ fn result_field(shape: Option<&str>, typed: Typed<'_>) -> Markup {
 }
 
 /// What to search the provider's records for.
-fn where_to_look(record: &Record) -> Markup {
+fn where_to_look(record: &Record) -> Html {
     html! {
         @if !record.recovery.has_steps {
             div.hint.prose {

@@ -5,7 +5,7 @@
 use axum::body::Body;
 use futures_util::future::join_all;
 use http::{Response, StatusCode};
-use maud::{Markup, html};
+use maud::{Html, html};
 use semel_api::{
     auth::Method,
     http::admin::Observed,
@@ -37,7 +37,7 @@ const FIELD_PREFIX: &str = "record.";
 type Selected = (RecordId, Position);
 
 /// The checkbox that selects a row.
-pub(super) fn checkbox(row: usize, record: &Record) -> Markup {
+pub(super) fn checkbox(row: usize, record: &Record) -> Html {
     let (name, value) = field(row, &record.id, record.version);
     html! { input type="checkbox" name=(name) value=(value) aria-label={ "Select " (record.id.key.as_str()) }; }
 }
@@ -112,13 +112,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
 }
 
 /// `pending` is given if verdicts need a second person.
-fn review(
-    session: &Session,
-    form: &Form,
-    selection: &[Selected],
-    pending: Option<&Pending>,
-    typed: Typed<'_>,
-) -> Markup {
+fn review(session: &Session, form: &Form, selection: &[Selected], pending: Option<&Pending>, typed: Typed<'_>) -> Html {
     let (mut rows, mut all, mut confirmable) = (Vec::new(), Vec::new(), Vec::new());
     for (row, (id, version)) in selection.iter().enumerate() {
         let (name, value) = field(row, id, *version);
@@ -130,7 +124,7 @@ fn review(
         all.push(hidden(&name, &value));
         rows.push([key_link(id), operation(&id.operation), waiting.as_ref().map(proposal).unwrap_or_default()]);
     }
-    let submit = |fields: &[Markup], content: Markup| {
+    let submit = |fields: &[Html], content: Html| {
         html! {
             form.card method="post" action="/console/resolve-many" {
                 (hidden("csrf", &session.csrf))
@@ -162,7 +156,7 @@ fn review(
     }
 }
 
-fn report(form: &Form, selection: &[Selected], results: &[Result<Option<StateWord>, Refusal>]) -> Markup {
+fn report(form: &Form, selection: &[Selected], results: &[Result<Option<StateWord>, Refusal>]) -> Html {
     let applied = results.iter().filter(|result| matches!(result, Ok(Some(_)))).count();
     let failed = results.iter().filter(|result| result.is_err()).count();
     let waiting = results.len() - applied - failed;

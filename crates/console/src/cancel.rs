@@ -1,6 +1,6 @@
 //! The page that tells what became of a key, and cancels it.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use semel_api::{
     auth::Method,
     http::admin::Observed,
@@ -85,7 +85,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
     }
 }
 
-fn question(form: &Form) -> Markup {
+fn question(form: &Form) -> Html {
     html! {
         form.filter method="get" action=(PATH) {
             @if let Some(tenant) = form.given("tenant") { (hidden("tenant", tenant)) }

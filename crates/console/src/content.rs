@@ -1,7 +1,7 @@
 //! Shows stored arguments and results in a readable form.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use maud::{Markup, html};
+use maud::{Html, html};
 use semel_api::service::{
     answer::Outcome,
     request::{DECLINED, Headers},
@@ -17,7 +17,7 @@ const LINE_BYTES_MAX: usize = 60;
 const INDENTS_MAX: usize = 6;
 
 /// JSON with indentation, other text as it is, and anything else as base64.
-pub(super) fn body(bytes: &[u8]) -> Markup {
+pub(super) fn body(bytes: &[u8]) -> Html {
     let shown = &bytes[..bytes.len().min(limits::CONSOLE_CONTENT_BYTES_MAX)];
     html! {
         @if shown.len() < bytes.len() { div.hint { "The first " (units::size(shown.len() as u64)) ":" } }
@@ -51,7 +51,7 @@ fn indented(json: &Json, depth: usize) -> String {
 }
 
 /// A kept request. That of a route has its body in base64.
-pub(super) fn arguments(kept: &[u8], is_durable: bool) -> Markup {
+pub(super) fn arguments(kept: &[u8], is_durable: bool) -> Html {
     let route = Json::parse(kept).ok().filter(|_| !is_durable).and_then(|json| {
         let text = |name| json.member(name).and_then(Json::as_str);
         let (sent, headers) = (STANDARD.decode(text("body")?).ok()?, json.member("headers")?);
@@ -74,7 +74,7 @@ pub(super) fn is_refusal(headers: &Headers) -> bool {
 }
 
 /// An outcome's body, if it was stored.
-pub(super) fn result(outcome: &Outcome) -> Markup {
+pub(super) fn result(outcome: &Outcome) -> Html {
     match outcome.body.as_ref().filter(|_| !outcome.headers.as_map().contains_key("semel-not-stored")) {
         Some(stored) => body(&stored.0),
         None => html! { div.hint { "The result was not stored." } },

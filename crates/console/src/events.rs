@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use semel_api::{
     auth::{Caller, Method},
     http::admin::Observed,
@@ -78,7 +78,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
     }
 
     /// Links to the records that are still stored, by their hashes.
-    async fn links(&self, caller: &Caller, query: HashQuery) -> Result<BTreeMap<KeyedHash, Markup>, Refusal> {
+    async fn links(&self, caller: &Caller, query: HashQuery) -> Result<BTreeMap<KeyedHash, Html>, Refusal> {
         let found = self.calls.find_hashes(caller, query).await?;
         let views = self.views(caller, found.iter().map(|(_, id)| id).collect(), Detail::Brief).await?;
         let link = |id| match views.iter().find(|view| view.record().id == id) {
@@ -96,7 +96,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
     }
 }
 
-fn guessable(counts: &[(Option<Operation>, u64)]) -> Markup {
+fn guessable(counts: &[(Option<Operation>, u64)]) -> Html {
     let rows = counts.iter().map(|(of, count)| {
         [of.as_ref().map_or_else(|| html! { "Other operations" }, operation), html! { (units::count(*count)) }]
     });
@@ -117,7 +117,7 @@ fn guessable(counts: &[(Option<Operation>, u64)]) -> Markup {
     }
 }
 
-fn conflicts(seen: &[Conflict]) -> Markup {
+fn conflicts(seen: &[Conflict]) -> Html {
     let rows = seen.iter().map(|Conflict { record, at, actor }| {
         [timestamp(*at), key_link(record), operation(&record.operation), prose(actor)]
     });
@@ -132,7 +132,7 @@ fn conflicts(seen: &[Conflict]) -> Markup {
     }
 }
 
-fn audit_row(event: &AuditEvent, links: &BTreeMap<KeyedHash, Markup>) -> [Markup; 6] {
+fn audit_row(event: &AuditEvent, links: &BTreeMap<KeyedHash, Html>) -> [Html; 6] {
     [
         html! { (event.seq) },
         timestamp(event.at),

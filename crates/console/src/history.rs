@@ -1,6 +1,6 @@
 //! A request's timeline, and the last verdict in it.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use semel_api::service::describe::{entry::Entry, timeline::Event};
 use semel_core::id::Time;
 
@@ -10,7 +10,7 @@ use super::html::{relative, timestamp};
 const UNFOLDED_MAX: usize = 30;
 
 /// The last verdict that a resolver or a person gave on the latest attempt, with its evidence.
-pub(super) fn last_answer(entry: &Entry, now: Time) -> Option<Markup> {
+pub(super) fn last_answer(entry: &Entry, now: Time) -> Option<Html> {
     let event = entry.last_answer()?;
     Some(html! {
         span.answer { (event.detail.as_deref().unwrap_or_default()) }
@@ -18,7 +18,7 @@ pub(super) fn last_answer(entry: &Entry, now: Time) -> Option<Markup> {
     })
 }
 
-pub(super) fn timeline(events: &[Event]) -> Markup {
+pub(super) fn timeline(events: &[Event]) -> Html {
     let list = |events: &[Event]| {
         html! {
             ol.timeline {

@@ -1,6 +1,6 @@
-//! Markup shared by the pages. `maud` escapes every value; nothing in the console bypasses it.
+//! Html shared by the pages. `maud` escapes every value; nothing in the console bypasses it.
 
-use maud::{Markup, Render, html};
+use maud::{Html, ToHtml, html};
 use semel_api::service::{
     answer::Record,
     describe::{
@@ -21,7 +21,7 @@ pub(super) fn without_controls(page: &str) -> String {
 }
 
 /// A table. Each cell repeats its heading, because narrow screens show rows as cards.
-pub(super) fn table<const N: usize>(headings: [&str; N], rows: impl IntoIterator<Item = [Markup; N]>) -> Markup {
+pub(super) fn table<const N: usize>(headings: [&str; N], rows: impl IntoIterator<Item = [Html; N]>) -> Html {
     html! {
         table.rows {
             thead { tr { @for heading in headings { th { (heading) } } } }
@@ -35,39 +35,39 @@ pub(super) fn table<const N: usize>(headings: [&str; N], rows: impl IntoIterator
 }
 
 /// An entry of a description list.
-pub(super) fn fact(name: &str, value: impl Render) -> Markup {
+pub(super) fn fact(name: &str, value: impl ToHtml) -> Html {
     html! { dt { (name) } dd { (value) } }
 }
 
 /// A hidden form field.
-pub(super) fn hidden(name: &str, value: &str) -> Markup {
+pub(super) fn hidden(name: &str, value: &str) -> Html {
     html! { input type="hidden" name=(name) value=(value); }
 }
 
 /// Free text in a table cell, which may wrap anywhere.
-pub(super) fn prose(text: &str) -> Markup {
+pub(super) fn prose(text: &str) -> Html {
     html! { div.prose { (text) } }
 }
 
 /// A date and time in UTC.
-pub(super) fn timestamp(at: Time) -> Markup {
+pub(super) fn timestamp(at: Time) -> Html {
     let exact = semel_api::http::moment_text(at);
     html! { time datetime=(exact) { (exact.get(..19).unwrap_or(&exact).replace('T', " ")) " UTC" } }
 }
 
 /// A time relative to now, with the exact time as its tooltip.
-pub(super) fn relative(at: Time, now: Time) -> Markup {
+pub(super) fn relative(at: Time, now: Time) -> Html {
     let exact = semel_api::http::moment_text(at);
     html! { time datetime=(exact) title=(exact) { (units::relative(at, now)) } }
 }
 
 /// The coloured name of a state.
-pub(super) fn state(state: StateWord) -> Markup {
+pub(super) fn state(state: StateWord) -> Html {
     badge(if state == StateWord::Absent { "free" } else { state.as_str() })
 }
 
 /// How a record has ended, and how it is doing if that differs.
-pub(super) fn badges(entry: &Entry) -> Markup {
+pub(super) fn badges(entry: &Entry) -> Html {
     html! {
         @if let Some(ending) = entry.ending.filter(|ending| *ending != entry.status) { (badge(ending.as_str())) " " }
         (badge(entry.status.as_str()))
@@ -75,12 +75,12 @@ pub(super) fn badges(entry: &Entry) -> Markup {
 }
 
 /// A sentence of a view, with its names in backticks as code.
-pub(super) fn sentence(text: &str) -> Markup {
+pub(super) fn sentence(text: &str) -> Html {
     html! { @for (place, part) in text.split('`').enumerate() { @if place % 2 == 1 { code { (part) } } @else { (part) } } }
 }
 
 /// What happens to a request next.
-pub(super) fn next(view: &View) -> Option<Markup> {
+pub(super) fn next(view: &View) -> Option<Html> {
     view.next().map(|(words, at)| html! { (words) @if let Some(at) = at { " " (timestamp(at)) } })
 }
 
@@ -91,31 +91,31 @@ pub(super) fn queue_of(id: &RecordId) -> String {
 }
 
 /// A word that the style sheet colours.
-pub(super) fn badge(word: &str) -> Markup {
+pub(super) fn badge(word: &str) -> Html {
     html! { strong.state data-state=(word) { (word.replace('_', " ")) } }
 }
 
 /// An operation that wraps after separators, not inside words.
-pub(super) fn operation(operation: &Operation) -> Markup {
+pub(super) fn operation(operation: &Operation) -> Html {
     html! { div.operation { @for part in operation.as_str().split_inclusive(['/', '.', '_', ':']) { (part) wbr; } } }
 }
 
 /// A key that links to its record, with its principal unless that is a hash.
-pub(super) fn key_link(id: &RecordId) -> Markup {
+pub(super) fn key_link(id: &RecordId) -> Html {
     titled_link(id, id.key.as_str())
 }
 
-pub(super) fn titled_link(id: &RecordId, title: &str) -> Markup {
+pub(super) fn titled_link(id: &RecordId, title: &str) -> Html {
     html! { div.key { a href=(address("/console/record", id)) { (title) } (principal(id)) } }
 }
 
-fn principal(id: &RecordId) -> Markup {
+fn principal(id: &RecordId) -> Html {
     let name = id.principal.as_str();
     html! { @if !name.is_empty() && !looks_hashed(name) { div.hint { "Principal: " (name) } } }
 }
 
 /// A link to a request, which goes by its labels if it has any.
-pub(super) fn request_link(request: &Record) -> Markup {
+pub(super) fn request_link(request: &Record) -> Html {
     let names: Vec<_> = own_labels(request).map(|(name, value)| format!("{name} {value}")).collect();
     let (id, key) = (&request.id, request.id.key.as_str());
     html! {
@@ -130,7 +130,7 @@ pub(super) fn request_link(request: &Record) -> Markup {
 }
 
 /// A link to the request that a view's record is a part of.
-pub(super) fn outer_link(view: &View) -> Markup {
+pub(super) fn outer_link(view: &View) -> Html {
     html! {
         @if let Some(outer) = &view.outer {
             div.outer.prose { "Part of " a href=(address("/console/record", &outer.id)) { (outer.title) } }
@@ -138,7 +138,7 @@ pub(super) fn outer_link(view: &View) -> Markup {
     }
 }
 
-pub(super) fn labels<'a>(all: impl IntoIterator<Item = (&'a String, &'a String)>) -> Markup {
+pub(super) fn labels<'a>(all: impl IntoIterator<Item = (&'a String, &'a String)>) -> Html {
     html! { @for (name, value) in all { span.label { (name) ": " (value) } " " } }
 }
 

@@ -1,6 +1,6 @@
 //! The two lists of requests: the queue of unfinished ones, and the search over every state.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use semel_api::{
     auth::{Caller, Method, Scope},
     http::admin::Observed,
@@ -124,7 +124,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
     }
 
     /// The last column of a row. It is about the step that holds the request, if there is one.
-    fn details(&self, view: &describe::view::View) -> Markup {
+    fn details(&self, view: &describe::view::View) -> Html {
         let (request, focus) = (view.record(), view.focus());
         let record = &focus.record;
         let blocked = if request.state == StateWord::Indeterminate { self.seen.blocked_of(&request.id) } else { 0 };
@@ -147,7 +147,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
         }
     }
 
-    fn rows(&self, session: &Session, form: &Form, free: &[RecordId], requests: &[describe::view::View]) -> Markup {
+    fn rows(&self, session: &Session, form: &Form, free: &[RecordId], requests: &[describe::view::View]) -> Html {
         // Each step needs a result of its own, so only requests without steps share a verdict.
         let can_resolve = |record: &Record| {
             record.recovery.triage.offers(Action::Completed)
@@ -186,7 +186,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
     }
 }
 
-fn introduction(caller: &Caller, form: &Form, guessable: u64) -> Markup {
+fn introduction(caller: &Caller, form: &Form, guessable: u64) -> Html {
     html! {
         p.hint {
             "Requests that were interrupted, oldest first, and then those that wait for an outcome."
@@ -203,7 +203,7 @@ fn introduction(caller: &Caller, form: &Form, guessable: u64) -> Markup {
 }
 
 /// How many requests pass the filters, and what can be done with all of them.
-fn selected(caller: &Caller, form: &Form, queue: &Queue) -> Markup {
+fn selected(caller: &Caller, form: &Form, queue: &Queue) -> Html {
     html! {
         div.card.headline {
             (super::overview::counts(form, &FILTERS, queue))
@@ -216,7 +216,7 @@ fn selected(caller: &Caller, form: &Form, queue: &Queue) -> Markup {
 }
 
 /// The filter form. `tenants` is given if the user may choose the tenant.
-fn filters(view: View, form: &Form, tenants: Option<Vec<String>>) -> Markup {
+fn filters(view: View, form: &Form, tenants: Option<Vec<String>>) -> Html {
     let option = |field: &str, value: &str, text: String| {
         html! { option value=(value) selected[form.text(field) == value] { (text) } }
     };

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use parking_lot::Mutex;
 use semel_api::{http::admin::Observed, service::Calls};
 use semel_core::{limits, refusal::Refusal};
@@ -158,7 +158,7 @@ async fn sampling<C: Calls, O: Observed>(console: Weak<Console<C, O>>) {
 }
 
 /// A sparkline with its latest value.
-fn plot(title: &str, values: &[f64]) -> Markup {
+fn plot(title: &str, values: &[f64]) -> Html {
     let last = values.last().copied().unwrap_or_default();
     let most = values.iter().copied().fold(0.0_f64, f64::max);
     let step = 120.0 / (limits::CONSOLE_SAMPLES_MAX as f64 - 1.0);

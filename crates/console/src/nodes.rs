@@ -1,6 +1,6 @@
 //! The cluster's nodes: role, lag, clock and disk.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use semel_api::{auth::Method, http::admin::Observed, service::Calls};
 use semel_core::{json::Json, refusal::Refusal};
 
@@ -69,7 +69,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
 }
 
 /// The notice of a cluster in quarantine. It tells nothing about any tenant.
-pub(super) fn quarantine(status: &Json) -> Markup {
+pub(super) fn quarantine(status: &Json) -> Html {
     html! {
         @if let Some(held) = status.member("still_held").and_then(Json::as_str) {
             p.notice { "The quarantine has ended. " (held) }
@@ -83,7 +83,7 @@ pub(super) fn quarantine(status: &Json) -> Markup {
     }
 }
 
-fn value(status: &Json, name: &str) -> Markup {
+fn value(status: &Json, name: &str) -> Html {
     let text = match status.member(name) {
         None | Some(Json::Null) => return html! { "–" },
         Some(Json::Bool(is_set)) => if *is_set { "yes" } else { "no" }.to_owned(),

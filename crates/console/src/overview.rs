@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use semel_api::{
     auth::Method,
     http::admin::Observed,
@@ -81,7 +81,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
 }
 
 /// On an open node the page shows one tenant of several, so an empty queue must not pass for the whole store's.
-fn tenant_choice(form: &Form, tenants: &[String]) -> Markup {
+fn tenant_choice(form: &Form, tenants: &[String]) -> Html {
     let current = form.given("tenant").unwrap_or(semel_api::auth::caller::OPEN_TENANT);
     html! {
         @if tenants.iter().any(|name| name != current) {
@@ -95,7 +95,7 @@ fn tenant_choice(form: &Form, tenants: &[String]) -> Markup {
 }
 
 /// How many requests need a person, and links to the others that keep the named filters.
-pub(super) fn counts(form: &Form, filters: &[&str], open: &Queue) -> Markup {
+pub(super) fn counts(form: &Form, filters: &[&str], open: &Queue) -> Html {
     let others = open.requests.len() - open.held - open.waiting;
     let awaits_retry = open.requests.iter().any(|(_, one)| one.awaits_retry);
     html! {
@@ -129,7 +129,7 @@ pub(super) fn counts(form: &Form, filters: &[&str], open: &Queue) -> Markup {
     }
 }
 
-fn held(session: &Session, form: &Form, open: &Queue, now: Time) -> Markup {
+fn held(session: &Session, form: &Form, open: &Queue, now: Time) -> Html {
     if open.held == 0 {
         return html! { div.card.headline { (counts(form, &["tenant"], open)) } };
     }
@@ -172,7 +172,7 @@ fn held(session: &Session, form: &Form, open: &Queue, now: Time) -> Markup {
 }
 
 /// Each row has a name, a link and a count.
-fn breakdown(by: &str, rows: Vec<(String, String, usize)>, total: usize) -> Markup {
+fn breakdown(by: &str, rows: Vec<(String, String, usize)>, total: usize) -> Html {
     html! {
         section.card.breakdown id={ "by-" (by) } {
             h2 { "By " (by) }

@@ -2,7 +2,7 @@
 
 use axum::body::Body;
 use http::{HeaderValue, Response, StatusCode, header};
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 use semel_api::auth::Method;
 use semel_core::refusal::{Code, Refusal};
 
@@ -29,8 +29,8 @@ const PAGES: [(&str, &str, Method); 9] = [
 /// A page being built.
 pub(super) struct Page {
     title: &'static str,
-    nav: Markup,
-    main: Vec<Markup>,
+    nav: Html,
+    main: Vec<Html>,
     refresh_s: Option<u32>,
 }
 
@@ -88,7 +88,7 @@ impl Page {
     }
 
     /// Adds content.
-    pub(crate) fn push(&mut self, content: Markup) {
+    pub(crate) fn push(&mut self, content: Html) {
         self.main.push(content);
     }
 
@@ -145,7 +145,7 @@ pub(super) fn status(refusal: &Refusal) -> StatusCode {
 }
 
 /// What went wrong and what to do, with a link to the error code's page.
-pub(super) fn error(refusal: &Refusal) -> Markup {
+pub(super) fn error(refusal: &Refusal) -> Html {
     let text = match (refusal.code, refusal.retry_after_ms) {
         (Code::OwnerMayAct, Some(ms)) => format!(
             "The original request may still take effect. Wait {}, then check again whether it happened.",

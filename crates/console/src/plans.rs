@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
-use maud::{Markup, html};
+use maud::{Html, html};
 use parking_lot::Mutex;
 use semel_api::{
     auth::{Caller, Method},
@@ -58,7 +58,7 @@ struct Progress {
     done: usize,
     refused: usize,
     /// Each with its key and operation.
-    first_refusals: Vec<([Markup; 2], Refusal)>,
+    first_refusals: Vec<([Html; 2], Refusal)>,
     /// Why it ended early.
     stopped: Option<Refusal>,
 }
@@ -113,7 +113,7 @@ impl Kept {
     }
 
     /// The key and operation of a verdict.
-    fn cells(&self, at: usize) -> [Markup; 2] {
+    fn cells(&self, at: usize) -> [Html; 2] {
         match self.plan.entries.get(at) {
             Some(entry) => [link(&self.plan, &entry.id), operation(&entry.id.operation)],
             None => lost_cells(&self.plan.lost[at - self.plan.entries.len()]),
@@ -158,7 +158,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
     }
 
     /// The tenant's recent plans, which an operator can confirm or resume.
-    pub(super) fn plan_list(&self, session: &Session, form: &Form) -> Result<Markup, Refusal> {
+    pub(super) fn plan_list(&self, session: &Session, form: &Form) -> Result<Html, Refusal> {
         let tenant = Self::tenant(session, form)?;
         let all = self.plans.current();
         let own = all.iter().rev().filter(|kept| Some(&kept.tenant) == tenant.as_ref() && kept.is_for(&session.caller));
@@ -304,7 +304,7 @@ pub(super) fn key_request(tenant: &Tenant, lost: &Lost) -> KeyRequest {
     }
 }
 
-fn lost_cells(lost: &Lost) -> [Markup; 2] {
+fn lost_cells(lost: &Lost) -> [Html; 2] {
     [prose(lost.key.as_str()), operation(&lost.operation)]
 }
 
@@ -312,7 +312,7 @@ fn count(number: usize) -> String {
     units::count(number as u64)
 }
 
-fn report(progress: &Progress, total: usize) -> Markup {
+fn report(progress: &Progress, total: usize) -> Html {
     let refusals = progress
         .first_refusals
         .iter()
@@ -331,11 +331,11 @@ fn report(progress: &Progress, total: usize) -> Markup {
     }
 }
 
-fn link(plan: &Plan, id: &RecordId) -> Markup {
+fn link(plan: &Plan, id: &RecordId) -> Html {
     titled_link(id, plan.title(id))
 }
 
-fn summary(plan: &Plan, shows_contents: bool) -> Markup {
+fn summary(plan: &Plan, shows_contents: bool) -> Html {
     let groups = plan.groups.iter().map(|(group, counts)| {
         let [completed, no_effect, held] = counts.map(|number| html! { (count(number)) });
         [prose(&group.to_string()), completed, no_effect, held]
@@ -363,7 +363,7 @@ fn summary(plan: &Plan, shows_contents: bool) -> Markup {
 }
 
 /// Every record of the plan, with what happens to it. Each list is shown from its row `skip` on.
-fn details(plan: &Plan, shows_contents: bool, form: &Form, skip: usize) -> Markup {
+fn details(plan: &Plan, shows_contents: bool, form: &Form, skip: usize) -> Html {
     let (completed, freed): (Vec<_>, Vec<_>) = plan.entries.iter().partition(|entry| entry.outcome.is_some());
     let end = skip.saturating_add(SHOWN_MAX);
     let longest = plan.left.values().map(Vec::len).chain([completed.len(), freed.len(), plan.lost.len()]).max();

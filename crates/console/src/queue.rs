@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use http::{HeaderValue, Response, header};
-use maud::{Markup, html};
+use maud::{Html, html};
 use semel_api::{
     auth::Caller,
     http::admin::Observed,
@@ -54,7 +54,7 @@ pub(super) fn selection(form: &Form) -> Result<Selection, Refusal> {
 }
 
 /// The inputs of the filters other than tenant, operation and principal.
-pub(super) fn filter_fields(form: &Form) -> Markup {
+pub(super) fn filter_fields(form: &Form) -> Html {
     html! {
         @for (name, text, example) in [("service", "Service", "any"), ("reason", "Reason", "any"), ("label", "Label", "name=value")] {
             label { (text) input name=(name) value=(form.text(name)) placeholder=(example); }

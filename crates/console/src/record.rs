@@ -1,6 +1,6 @@
 //! The page of one request: its steps, its contents, its timeline, and what a person can do about it.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use semel_api::{
     auth::{Caller, Method},
     http::admin::Observed,
@@ -112,7 +112,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
                     }
                     (history::timeline(&view.timeline()))
                 }
-                @if !forms.0.is_empty() { section id="actions" { (forms) } }
+                @if !forms.clone().into_string().is_empty() { section id="actions" { (forms) } }
             }
         });
         Ok(())
@@ -202,7 +202,7 @@ fn freed(id: &RecordId, events: &[HistoryEvent], page: &mut Page) -> Result<(), 
 }
 
 /// What a call waits for, and until when.
-fn waiting(view: &View, now: Time) -> Markup {
+fn waiting(view: &View, now: Time) -> Html {
     let Some(waiting) = &view.record().recovery.waiting else { return html! {} };
     let inner_call = |id: &RecordId| view.record().recovery.steps.iter().find(|it| it.record.id == *id)?.call.as_ref();
     let steps: Vec<_> = waiting.steps.iter().map(|step| view.name_of(inner_call(step).unwrap_or(step))).collect();
@@ -221,7 +221,7 @@ fn waiting(view: &View, now: Time) -> Markup {
 }
 
 /// The arguments and the result, which the store has left out if the user may not read them.
-fn contents(request: &Record) -> Markup {
+fn contents(request: &Record) -> Html {
     html! {
         @if request.recovery.has_kept_request {
             h2 { "Arguments" }
@@ -251,7 +251,7 @@ fn contents(request: &Record) -> Markup {
     }
 }
 
-fn names(id: &RecordId) -> Markup {
+fn names(id: &RecordId) -> Html {
     html! {
         (fact("Key", html! { code { (id.key.as_str()) } }))
         (fact("Operation", id.operation.as_str()))
@@ -260,7 +260,7 @@ fn names(id: &RecordId) -> Markup {
     }
 }
 
-fn facts(view: &View, now: Time) -> Markup {
+fn facts(view: &View, now: Time) -> Html {
     let record = view.record();
     let times = [
         ("Since", Some(record.since)),

@@ -1,7 +1,7 @@
 //! Reads and applies a person's decision on one record.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use maud::{Markup, html};
+use maud::{Html, html};
 use semel_api::{
     auth::{Caller, Method},
     http::admin::Observed,
@@ -288,7 +288,7 @@ pub(super) fn statement(text: String) -> Result<Statement, Refusal> {
 }
 
 /// A verdict that waits for confirmation.
-pub(super) fn proposal(waiting: &Waiting) -> Markup {
+pub(super) fn proposal(waiting: &Waiting) -> Html {
     let verdict = match &waiting.request.verdict {
         Verdict::Completed(outcome) if content::is_refusal(&outcome.headers) => "it was refused".to_owned(),
         Verdict::Completed(outcome) => format!("it took effect, with status {}", outcome.status),
@@ -301,7 +301,7 @@ pub(super) fn proposal(waiting: &Waiting) -> Markup {
 }
 
 /// The fields of the response that retries of a completed request get.
-pub(super) fn response_fields(typed: Typed<'_>) -> Markup {
+pub(super) fn response_fields(typed: Typed<'_>) -> Html {
     html! {
         div.of {
             div.hint { "Retries get this response. It can't be changed later." }
@@ -315,7 +315,7 @@ pub(super) fn response_fields(typed: Typed<'_>) -> Markup {
 }
 
 /// The fields that [`Decision::parse`] reads around the given choices, and the submit button.
-pub(super) fn verdict_fields(subject: &str, choices: Markup, two_person: bool, typed: Typed<'_>) -> Markup {
+pub(super) fn verdict_fields(subject: &str, choices: Html, two_person: bool, typed: Typed<'_>) -> Html {
     html! {
         // Submitting the same form twice returns the first result.
         (hidden("request_id", &entropy::uuid().hyphenated()))

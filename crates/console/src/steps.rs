@@ -1,6 +1,6 @@
 //! The steps of a request: at a glance in a list, and with their results on its page.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use semel_api::service::describe::{
     entry::{Entry, Kind, Status},
     view::View,
@@ -18,7 +18,7 @@ const GLANCE_MAX: usize = 8;
 const DEPTH_MAX: usize = 4;
 
 /// The names in order, each marked with its state. Of a long list, the completed ones are left out.
-pub(super) fn glance(view: &View) -> Markup {
+pub(super) fn glance(view: &View) -> Html {
     let count = view.steps().count();
     let named = view.steps().filter(|step| count <= GLANCE_MAX || step.status != Status::Completed);
     let named: Vec<_> = named.take(GLANCE_MAX).collect();
@@ -36,7 +36,7 @@ pub(super) fn glance(view: &View) -> Markup {
 }
 
 /// Each step with its result, or with why it is open. An inner call links to its own page.
-pub(super) fn table(view: &View) -> Markup {
+pub(super) fn table(view: &View) -> Html {
     let row = |entry: &Entry| {
         let id = &entry.record.id;
         let name = html! {

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use parking_lot::Mutex;
 use semel_api::{http::admin::Observed, service::Calls};
 use tokio::time::Instant;
@@ -48,7 +48,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
         }
     }
 
-    pub(super) fn traffic_chart(&self) -> Markup {
+    pub(super) fn traffic_chart(&self) -> Html {
         let mut samples: Vec<Counts> = self.traffic.0.lock().iter().copied().collect();
         samples.push(read(&self.node.metrics()));
         let minute = |pair: &[Counts]| std::array::from_fn(|at| pair[1][at].saturating_sub(pair[0][at]));
@@ -71,7 +71,7 @@ async fn sample<C: Calls, O: Observed>(console: Weak<Console<C, O>>) {
 }
 
 /// Stacked bars, the current minute last.
-fn chart(minutes: &[Counts]) -> Markup {
+fn chart(minutes: &[Counts]) -> Html {
     let peak = minutes.iter().map(|counts| counts.iter().sum::<u64>()).max().unwrap_or(0);
     let totals: Counts = std::array::from_fn(|at| minutes.iter().map(|counts| counts[at]).sum());
     let describe = |counts: &Counts| {

@@ -1,6 +1,6 @@
 //! Form fields that keep what was typed into them when the form is shown again.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use semel_core::{
     id::Tenant,
     refusal::{Code, Refusal},
@@ -19,7 +19,7 @@ pub(super) fn is_correctable(refusal: &Refusal) -> bool {
 
 /// What was typed into a form that has failed. After a temporary error it can be sent again, which its `request_id`
 /// makes safe.
-pub(super) fn unsent(path: &str, form: &Form, refusal: &Refusal) -> Markup {
+pub(super) fn unsent(path: &str, form: &Form, refusal: &Refusal) -> Html {
     let texts = [
         ("result", "Result"),
         ("body", "Body"),
@@ -68,17 +68,17 @@ impl<'a> Typed<'a> {
     }
 
     /// The content of a `textarea`. A browser drops a line break at its start.
-    pub(super) fn lines(self, name: &str) -> Markup {
+    pub(super) fn lines(self, name: &str) -> Html {
         let text = self.text_or(name, "");
         html! { @if text.starts_with(['\r', '\n']) { "\n" } (text) }
     }
 
-    pub(super) fn checkbox(self, name: &str) -> Markup {
+    pub(super) fn checkbox(self, name: &str) -> Html {
         html! { input type="checkbox" name=(name) value="1" checked[self.text_or(name, "") == "1"]; }
     }
 
     /// A radio button.
-    pub(super) fn verdict(self, value: &str) -> Markup {
+    pub(super) fn verdict(self, value: &str) -> Html {
         html! { input type="radio" name="verdict" value=(value) required checked[self.text_or("verdict", "") == value]; }
     }
 }

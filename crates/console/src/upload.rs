@@ -1,7 +1,7 @@
 //! The form that takes a file of verdicts or a provider's export, and its dry run. The rules are in [`semel_api::settle`].
 
 use futures_util::future::join_all;
-use maud::{Markup, html};
+use maud::{Html, html};
 use semel_api::{
     auth::Method,
     http::admin::Observed,
@@ -136,7 +136,7 @@ fn row_values(text: &str) -> Result<Vec<(String, String)>, Refusal> {
 }
 
 /// Errors name the CLI's flags, so the labels show them too.
-fn fields(session: &Session, form: &Form, step: &str) -> Markup {
+fn fields(session: &Session, form: &Form, step: &str) -> Html {
     let input = |name: &str, text: &str, flag: &str, example: &str| {
         html! { label.long { span { (text) " " code { (flag) } } input name=(name) value=(form.text(name)) placeholder=(example); } }
     };

@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, future::Future, rc::Rc};
 
-use rand::{Rng, rngs::SmallRng};
+use rand::{RngExt, rngs::SmallRng};
 use semel_client::{Client, Error};
 use semel_proto::v1;
 use tokio::time::Instant;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use rand::{Rng, seq::IndexedRandom};
+use rand::{RngExt, seq::IndexedRandom};
 use semel_core::limits;
 use semel_proto::v1;
 use tokio::time::Instant;

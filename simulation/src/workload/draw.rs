@@ -2,7 +2,7 @@
 //! number and intent, and a key tells which request it belongs to.
 
 use bytes::Bytes;
-use rand::{Rng, rngs::SmallRng, seq::IndexedRandom};
+use rand::{RngExt, rngs::SmallRng, seq::IndexedRandom};
 use semel_core::id::Uuid;
 use semel_proto::{v1, v1::OnLapse};
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rand::Rng;
+use rand::RngExt;
 use semel_core::limits;
 use semel_proto::v1;
 use tokio::time::Instant;

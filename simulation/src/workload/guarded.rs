@@ -1,6 +1,6 @@
 //! The library's own way: `Operation::run` with a handler that performs the effect. Its records belong to it alone.
 
-use rand::Rng;
+use rand::RngExt;
 use semel_client::{Done, Error, Outcome, Verdict};
 use semel_core::fingerprint::Fingerprint;
 

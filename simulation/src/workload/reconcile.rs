@@ -3,7 +3,7 @@
 
 use std::{rc::Rc, time::Duration};
 
-use rand::Rng;
+use rand::RngExt;
 use semel_client::{Error, Finding, Outcome, Reconciler, Unresolved};
 use semel_proto::v1;
 

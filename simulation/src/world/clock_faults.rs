@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rand::{Rng, seq::IndexedRandom};
+use rand::{RngExt, seq::IndexedRandom};
 use semel_core::id::Time;
 use semel_records::data::Feature;
 use semel_storage::disk::fault::Crash;

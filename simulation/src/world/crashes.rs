@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use rand::Rng;
+use rand::RngExt;
 use semel_storage::disk::fault::Crash;
 use turmoil::Sim;
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, io::Write, rc::Rc, sync::Arc, time::Duration};
 
-use rand::{Rng, seq::IteratorRandom};
+use rand::{RngExt, seq::IteratorRandom};
 use semel_core::id::{LineageId, Tenant};
 use semel_records::{
     codec::Logged,

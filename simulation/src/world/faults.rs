@@ -3,7 +3,7 @@
 use std::{cmp::Reverse, collections::BinaryHeap, rc::Rc, sync::Arc, time::Duration};
 
 use rand::{
-    Rng,
+    RngExt,
     rngs::SmallRng,
     seq::{IteratorRandom, SliceRandom},
 };

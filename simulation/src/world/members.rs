@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, rc::Rc};
 
-use rand::{Rng, rngs::SmallRng, seq::IteratorRandom};
+use rand::{RngExt, rngs::SmallRng, seq::IteratorRandom};
 use semel_raft::{MemberStanding, RoleWord, Status};
 
 use super::{faults::Asked, host::Slot};

@@ -10,7 +10,7 @@ use std::{
 };
 
 use futures_util::future::BoxFuture;
-use rand::{Rng, rngs::SmallRng};
+use rand::{RngExt, rngs::SmallRng};
 use semel_runtime::net::{Listener, Net, Stream};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},

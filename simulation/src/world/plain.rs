@@ -4,7 +4,7 @@
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
 
 use futures_util::future::join_all;
-use rand::{Rng, SeedableRng, rngs::SmallRng, seq::IteratorRandom};
+use rand::{RngExt, SeedableRng, rngs::SmallRng, seq::IteratorRandom};
 use semel_core::json::{Fields, Json};
 
 use super::{
@@ -73,7 +73,7 @@ impl Plain {
     /// replicas hold at the end is compared with the log besides.
     pub async fn scan(&mut self) -> u64 {
         let acknowledged = self.shelf.acknowledged.borrow().clone();
-        let chosen = acknowledged.iter().choose_multiple(&mut self.rng, SCANNED_MAX);
+        let chosen = acknowledged.iter().sample(&mut self.rng, SCANNED_MAX);
         let scans = chosen.chunks(SCANNED_IN_TURN).map(|part| {
             let mut client = Self { rng: SmallRng::from_rng(&mut self.rng), ..self.clone() };
             async move { client.read_back(part).await }

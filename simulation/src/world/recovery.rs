@@ -25,7 +25,7 @@ use std::{
 
 use futures_util::future::join_all;
 use rand::{
-    Rng,
+    RngExt,
     rngs::SmallRng,
     seq::{IndexedRandom, IteratorRandom},
 };

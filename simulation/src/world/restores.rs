@@ -8,7 +8,7 @@ use std::{
 };
 
 use rand::{
-    Rng,
+    RngExt,
     rngs::SmallRng,
     seq::{IndexedRandom, IteratorRandom},
 };

@@ -8,7 +8,7 @@ use std::{rc::Rc, sync::Arc, time::Duration};
 
 use futures_util::FutureExt;
 use rand::{
-    Rng,
+    RngExt,
     rngs::SmallRng,
     seq::{IndexedRandom, SliceRandom},
 };

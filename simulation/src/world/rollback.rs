@@ -19,7 +19,7 @@ use std::{
     time::Duration,
 };
 
-use rand::{Rng, seq::SliceRandom};
+use rand::{RngExt, seq::SliceRandom};
 use semel_core::json::Json;
 use semel_records::rules::State as _;
 use semel_storage::disk::fault::{Crash, FaultDisk};

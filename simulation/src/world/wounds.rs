@@ -3,7 +3,7 @@
 
 use std::{path::PathBuf, rc::Rc};
 
-use rand::{Rng, rngs::SmallRng, seq::IndexedRandom};
+use rand::{RngExt, rngs::SmallRng, seq::IndexedRandom};
 use semel_raft::{MemberStanding, RoleWord, Status};
 use semel_storage::{disk::fault::FaultDisk, wal::inspect};
 
