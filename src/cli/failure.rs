@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use semel_core::json::Json;
+use semel_core::{json::Json, refusal::Obstacle};
 use semel_records::rules::admin::token::NO_SUCH_TOKEN;
 
 use super::show::{self, printable};
@@ -75,6 +75,12 @@ impl Failure {
             Failure::Differ => String::new(),
             Failure::Failed(error) => with_causes(error),
         }
+    }
+
+    /// What keeps a node from being ready, if this is its answer to `/readyz`.
+    pub(super) fn obstacle(&self) -> Option<Obstacle> {
+        let (Failure::Refused { problem, .. } | Failure::Unavailable { problem, .. }) = self else { return None };
+        Obstacle::parse(problem.member("obstacle")?.as_str()?)
     }
 
     /// The exit status.

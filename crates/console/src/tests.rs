@@ -207,7 +207,7 @@ struct Watched {
 }
 
 impl Observed for Watched {
-    async fn ready(&self) -> Result<(), String> {
+    async fn ready(&self) -> Result<(), Refusal> {
         Ok(())
     }
     async fn status(&self) -> Json {

@@ -142,6 +142,67 @@ impl fmt::Display for Code {
     }
 }
 
+macro_rules! obstacles {
+    ($($(#[$doc:meta])* $Obstacle:ident $word:literal;)*) => {
+        /// What stands in a request's way, where Semel's own code must tell apart refusals that share a [`Code`].
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[non_exhaustive]
+        pub enum Obstacle { $($(#[$doc])* $Obstacle,)* }
+
+        impl Obstacle {
+            /// Its name in an answer of the admin port's `/readyz`.
+            pub fn as_str(self) -> &'static str {
+                match self { $(Self::$Obstacle => $word,)* }
+            }
+
+            /// The obstacle of this name.
+            pub fn parse(word: &str) -> Option<Self> {
+                match word { $($word => Some(Self::$Obstacle),)* _ => None }
+            }
+        }
+    };
+}
+
+obstacles! {
+    // Found by the state machine.
+
+    /// R22: the claim was not addressed to the record that answers for its names. Nothing has changed.
+    Moved "moved";
+    /// The step may not start yet, but steps beside it may still be reached.
+    Waits "waits";
+    /// R45: a step of an earlier attempt was not reached.
+    Diverged "diverged";
+    /// R47: the step has failed, and the handler has gone on without it.
+    Passed "passed";
+    /// R50: an operator has stopped the call.
+    Stopped "stopped";
+    /// R50: an operator's `continue` would skip steps that may have acted.
+    SkipsEffects "skips_effects";
+
+    // Found by a node.
+
+    /// The call would delay the others that share its request, so the client should send it alone.
+    DelaysOthers "delays_others";
+    /// After a long stop, the cluster waits for an operator to confirm the time.
+    TimeUnconfirmed "time_unconfirmed";
+    /// The node is reading its backup, to learn whether its disk is an old copy.
+    CheckingBackup "checking_backup";
+    /// Claims wait until the backup can be read, or until an operator resumes them.
+    WaitsForBackup "waits_for_backup";
+    /// The node's last write is damaged, and only another voter can show whether it was acknowledged.
+    LogCut "log_cut";
+    /// Under `raft.wait_for_all_members`, the node waits for every voter.
+    WaitsForVoters "waits_for_voters";
+    /// A voter keeps the cluster below the feature level from which it serves.
+    WaitsForLevel "waits_for_level";
+    /// The node has not yet applied what the leader has committed.
+    BehindLeader "behind_leader";
+}
+
+/// How a node says that an address has sent too many wrong credentials. The proxy counts that apart from other rate limits.
+pub const TOO_MANY_FAILED_LOGINS: &str =
+    "too many failed authentication attempts from this address; valid credentials are still accepted";
+
 /// A request that was refused, and why.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{code}: {detail}")]
@@ -150,6 +211,8 @@ pub struct Refusal {
     pub code: Code,
     /// What is wrong and what to do, for people. Names fields, never quotes their values.
     pub detail: Cow<'static, str>,
+    /// The cause, where Semel itself acts on it. Clients don't receive it.
+    pub obstacle: Option<Obstacle>,
     /// When a retry can help, ms.
     pub retry_after_ms: Option<u64>,
     /// The position at which it was decided, where it came from the log.
@@ -172,12 +235,23 @@ pub struct Leader {
 impl Refusal {
     /// A refusal without a time to retry after.
     pub fn new(code: Code, detail: impl Into<Cow<'static, str>>) -> Self {
-        Self { code, detail: detail.into(), retry_after_ms: None, index: None, attempt_id: None, leader: None }
+        let detail = detail.into();
+        Self { code, detail, obstacle: None, retry_after_ms: None, index: None, attempt_id: None, leader: None }
     }
 
     /// `invalid_argument` with this detail.
     pub fn invalid(detail: impl Into<Cow<'static, str>>) -> Self {
         Self::new(Code::InvalidArgument, detail)
+    }
+
+    /// The same with its cause.
+    pub fn because(self, obstacle: Obstacle) -> Self {
+        Self { obstacle: Some(obstacle), ..self }
+    }
+
+    /// Whether this is its cause.
+    pub fn is(&self, obstacle: Obstacle) -> bool {
+        self.obstacle == Some(obstacle)
     }
 
     /// The same with a time to retry after, ms.

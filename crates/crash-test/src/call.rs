@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-/// From the reason with which the SDKs up to 0.6.0 suspend a request that has skipped a step.
-const SKIPPED: &str = "ended without reaching its step";
+/// The word before the store's reason for holding a diverged call, which an SDK repeats when it suspends the call.
+pub(super) const DIVERGED: &str = "diverged: ";
 /// The header that marks an outcome as a refusal.
 pub(super) const DECLINED: &str = "semel-declined";
 
@@ -154,8 +154,7 @@ impl Call {
 
     /// How the attempt has left the path of an earlier one, as the store or the SDK says.
     pub(super) fn divergence(&self) -> Option<&str> {
-        let is_divergence = |reason: &&str| reason.contains(SKIPPED) || reason.starts_with("diverged:");
-        let skipped = self.details.reason.as_deref().filter(is_divergence);
+        let skipped = self.details.reason.as_deref().filter(|reason| reason.starts_with(DIVERGED));
         skipped.or_else(|| self.answer.as_ref()?.divergence.as_deref())
     }
 

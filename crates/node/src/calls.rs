@@ -421,8 +421,13 @@ impl NodeCalls {
         let timed_out = |_| Err(Refusal::new(Code::Unavailable, "timed out waiting for a leader; retry shortly"));
         passed.unwrap_or_else(timed_out).map_err(|refusal| {
             let Topology { quorum_problem, read_failure, .. } = Topology::of(&self.consensus);
-            match quorum_problem.or(read_failure).filter(|cause| *cause != refusal.detail) {
-                Some(cause) => Refusal { detail: format!("{} ({cause})", refusal.detail).into(), ..refusal },
+            let cause = quorum_problem.map(|problem| Refusal::new(Code::Unavailable, problem)).or(read_failure);
+            match cause.filter(|cause| cause.detail != refusal.detail) {
+                Some(cause) => Refusal {
+                    detail: format!("{} ({})", refusal.detail, cause.detail).into(),
+                    obstacle: refusal.obstacle.or(cause.obstacle),
+                    ..refusal
+                },
                 None => refusal,
             }
         })?;
@@ -446,7 +451,7 @@ impl NodeCalls {
         let reason = |checked: Result<(), Refusal>| checked.err().map(|refusal| refusal.detail.into_owned());
         reason(self.check_local())
             .or_else(|| topology.quorum_problem.clone())
-            .or_else(|| topology.read_failure.clone())
+            .or_else(|| topology.read_failure.as_ref().map(|refusal| refusal.detail.to_string()))
             .or_else(|| reason(self.check_cluster()))
     }
 

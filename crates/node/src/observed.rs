@@ -1,6 +1,7 @@
 //! Provides a node's readiness, status and metrics to operators.
 
 use std::{
+    borrow::Cow,
     net::SocketAddr,
     sync::{Arc, atomic::Ordering},
     time::Duration,
@@ -220,8 +221,9 @@ impl Observing {
 }
 
 impl Observed for Observing {
-    async fn ready(&self) -> Result<(), String> {
-        self.calls.ready().await.map_err(|refusal| self.secure.explain(refusal.detail.into_owned()))
+    async fn ready(&self) -> Result<(), Refusal> {
+        let explain = |detail: Cow<'_, str>| self.secure.explain(detail.into_owned()).into();
+        self.calls.ready().await.map_err(|refusal| Refusal { detail: explain(refusal.detail), ..refusal })
     }
 
     async fn status(&self) -> Json {

@@ -52,7 +52,11 @@ use std::{sync::Arc, time::Duration};
 
 use arc_swap::ArcSwapOption;
 use futures_util::FutureExt;
-use semel_core::{id::Time, limits, refusal::Refusal};
+use semel_core::{
+    id::Time,
+    limits,
+    refusal::{Obstacle, Refusal},
+};
 use semel_records::{codec::Logged, data::Applied, rules::State};
 use semel_runtime::net::Listener;
 pub use semel_runtime::settings::Addresses;
@@ -450,11 +454,12 @@ impl Consensus {
             NodeState::Unvouched if !self.diverged_members().is_empty() => running::proposals::diverged(),
             NodeState::Unvouched if !self.shared.standing.lock().awaited.is_empty() => {
                 let detail = cluster::cut::waiting_for(&self.shared.standing.lock().awaited);
-                Refusal { detail: detail.into(), ..unavailable("") }
+                Refusal { detail: detail.into(), ..unavailable("") }.because(Obstacle::LogCut)
             }
             NodeState::Unvouched if self.shared.rejoin == Rejoin::AllVoters => unavailable(
                 "this node has restarted and is waiting for all voters to confirm its log (raft.wait_for_all_members)",
-            ),
+            )
+            .because(Obstacle::WaitsForVoters),
             NodeState::Unvouched => {
                 unavailable("this node has restarted and is waiting for other members to confirm its log")
             }

@@ -8,8 +8,8 @@ use std::{
 
 use anyhow::anyhow;
 use clap::Args;
-use semel_core::{id::Time, json::Json, limits};
-use semel_raft::{FormError, Gate, RoleWord};
+use semel_core::{id::Time, json::Json, limits, refusal::Obstacle};
+use semel_raft::{FormError, RoleWord};
 use semel_runtime::clock::{Clock, SystemClock};
 use semel_storage::backup::manifest::parse_time;
 
@@ -127,7 +127,9 @@ fn attempt(connection: &Connection, request: &Json, not_after: Option<Time>) -> 
 /// A new cluster is ready once it has checked its backup. An existing one may be unready for good, so only that counts.
 fn wait_for_backup_check(connection: &Connection, until: Instant) -> Result<(), Failure> {
     let node = Node::of(connection)?;
-    while let Some(failure) = node.get_text("/readyz").err().filter(|why| why.summary().contains(Gate::CHECKING)) {
+    while let Some(failure) =
+        node.get_text("/readyz").err().filter(|why| why.obstacle() == Some(Obstacle::CheckingBackup))
+    {
         if Instant::now() >= until {
             return Err(failure);
         }

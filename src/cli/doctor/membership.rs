@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, net::SocketAddr};
 
-use semel_raft::Gate;
+use semel_core::refusal::{Code, Obstacle};
 
 use super::{
     finding::{
@@ -37,30 +37,8 @@ fn has_expired_certificate(node: &Probe) -> bool {
     why.is_some_and(|why| why.contains("certificate") && why.contains("expired"))
 }
 
-fn has_cut_its_log(node: &Probe) -> bool {
-    node.ready.as_ref().is_err_and(|why| why.contains("last write is damaged"))
-}
-
-fn waits_for_all(node: &Probe) -> bool {
-    node.ready.as_ref().is_err_and(|why| why.contains("raft.wait_for_all_members"))
-}
-
-fn waits_for_level(node: &Probe) -> bool {
-    node.ready.as_ref().is_err_and(|why| why.contains("serves from level"))
-}
-
 fn is_inactive(node: &Probe) -> bool {
     node.metrics.as_ref().is_ok_and(|metrics| is_set(metrics, "semel_cluster_inactive"))
-}
-
-fn is_checking(node: &Probe) -> bool {
-    node.ready.as_ref().is_err_and(|why| why.contains(Gate::CHECKING))
-}
-
-/// Why a node's claims wait for its backup, with what to do.
-fn waits_for_backup(node: &Probe) -> Option<&str> {
-    let why = node.ready.as_ref().err()?;
-    why.find(Gate::WAITING).map(|start| &why[start..])
 }
 
 pub(super) fn quorum(survey: &Survey) -> Finding {
@@ -94,10 +72,12 @@ pub(super) fn quorum(survey: &Survey) -> Finding {
     }
     let voters: Vec<_> = survey.members.iter().filter(|one| member(one, "role") != "learner").collect();
     let (total, needed) = (voters.len(), voters.len() / 2 + 1);
-    if let Some(why) = survey.nodes.iter().find_map(waits_for_backup).filter(|_| !survey.has_quorum()) {
+    let waiting = survey.nodes.iter().find(|node| node.meets(Obstacle::WaitsForBackup) && !survey.has_quorum());
+    if let Some(Probe { ready: Err(why), .. }) = waiting {
+        let why = why.trim_start_matches(&format!("{}: ", Code::Unavailable));
         return Finding::new(Critical, "the cluster grants no claim", format!("Its {why}."));
     }
-    if !survey.has_quorum() && survey.nodes.iter().any(is_checking) {
+    if !survey.has_quorum() && survey.meets(Obstacle::CheckingBackup) {
         let advice = "Try again shortly, or search the log for `continuous backup`.";
         return Finding::new(Unknown, "the cluster is checking its backup before it serves", advice);
     }
@@ -107,11 +87,11 @@ pub(super) fn quorum(survey: &Survey) -> Finding {
             if total == 0 { String::new() } else { format!(": {up} of {total} voters respond, {needed} needed") };
         let advice = if survey.nodes.iter().any(has_expired_certificate) {
             RENEW
-        } else if survey.nodes.iter().any(has_cut_its_log) {
+        } else if survey.meets(Obstacle::LogCut) {
             CONFIRM_CUT
-        } else if survey.nodes.iter().any(waits_for_all) {
+        } else if survey.meets(Obstacle::WaitsForVoters) {
             START_ALL
-        } else if survey.nodes.iter().any(waits_for_level) {
+        } else if survey.meets(Obstacle::WaitsForLevel) {
             RAISE_LEVEL
         } else {
             REGAIN_QUORUM
@@ -165,7 +145,7 @@ fn problem(survey: &Survey, node: &Probe) -> Option<Finding> {
             format!("{name} has a committed log that contradicts the cluster's"),
             "Keep its data directory, and follow docs/operations/restore.md.",
         ),
-        (_, Err(why)) if waits_for_all(node) => {
+        (_, Err(why)) if node.meets(Obstacle::WaitsForVoters) => {
             Finding::new(Critical, format!("{name} is not ready: {why}"), START_ALL)
         }
         ("unreachable", _) if node.responds => Finding::new(
@@ -187,10 +167,10 @@ fn problem(survey: &Survey, node: &Probe) -> Option<Finding> {
         (_, Err(_)) if unconfirmed_time(survey).is_some() => {
             Finding::blocked(&format!("{name} waits for a confirmation of the time"))
         }
-        _ if waits_for_backup(node).is_some() && !survey.has_quorum() => {
+        _ if node.meets(Obstacle::WaitsForBackup) && !survey.has_quorum() => {
             Finding::blocked(&format!("{name} waits for its backup"))
         }
-        _ if is_checking(node) => Finding::blocked(&format!("{name} is checking its backup")),
+        _ if node.meets(Obstacle::CheckingBackup) => Finding::blocked(&format!("{name} is checking its backup")),
         (_, Err(why)) => Finding::new(
             Critical,
             format!("{name} is not ready: {why}"),

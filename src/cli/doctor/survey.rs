@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, thread, time::Duration};
 
-use semel_core::json::Json;
+use semel_core::{json::Json, refusal::Obstacle};
 
 use super::samples::Samples;
 use crate::cli::{args::Connection, call::Node, client::millis, failure::Failure, show::member};
@@ -17,6 +17,8 @@ pub(super) struct Probe {
     pub(super) responds: bool,
     pub(super) status: Result<Json, String>,
     pub(super) ready: Result<(), String>,
+    /// Why it is not ready, if that has its own advice.
+    pub(super) obstacle: Option<Obstacle>,
     pub(super) metrics: Result<Samples, String>,
     /// Its wall clock minus this machine's.
     pub(super) clock_ahead_s: Option<i64>,
@@ -34,21 +36,35 @@ impl Probe {
             Err(failure) if !failure.summary().starts_with("not_found") => Err(failure.summary()),
             _ => return Self::silent(endpoint, format!("{endpoint} is not a node's admin port")),
         };
-        let get = |path| node.get_text(path).map_err(|failure| failure.summary());
+        let ready = node.get_text("/readyz");
         Self {
             endpoint: endpoint.to_owned(),
             id: status.as_ref().ok().map(|status| member(status, "node_id")),
             responds: true,
             status,
-            ready: get("/readyz").map(drop),
-            metrics: get("/metrics").map(Samples),
+            obstacle: ready.as_ref().err().and_then(Failure::obstacle),
+            ready: ready.map(drop).map_err(|failure| failure.summary()),
+            metrics: node.get_text("/metrics").map(Samples).map_err(|failure| failure.summary()),
             clock_ahead_s: node.clock_ahead_s(),
         }
     }
 
     fn silent(endpoint: &str, why: String) -> Self {
         let (status, ready, metrics) = (Err(why.clone()), Err(why.clone()), Err(why));
-        Self { endpoint: endpoint.to_owned(), id: None, responds: false, status, ready, metrics, clock_ahead_s: None }
+        Self {
+            endpoint: endpoint.to_owned(),
+            id: None,
+            responds: false,
+            status,
+            ready,
+            obstacle: None,
+            metrics,
+            clock_ahead_s: None,
+        }
+    }
+
+    pub(super) fn meets(&self, obstacle: Obstacle) -> bool {
+        self.obstacle == Some(obstacle)
     }
 
     pub(super) fn name(&self) -> String {
@@ -148,7 +164,7 @@ impl Survey {
         let listed = self.members.iter().find(|one| member(one, "disk_id") == node.field("disk_id"));
         let is_behind = match listed.map(|one| member(one, "state")).as_deref() {
             Some("catching_up") => true,
-            Some("ok") => node.field("role") == "unformed" || node.field("problem").contains("not caught up"),
+            Some("ok") => node.field("role") == "unformed" || node.meets(Obstacle::BehindLeader),
             _ => false,
         };
         is_behind && node.responds && node.ready.is_err()
@@ -163,6 +179,11 @@ impl Survey {
             "" => node.is_some_and(|node| node.ready.is_ok()),
             _ => false,
         }
+    }
+
+    /// Whether any node is not ready for this reason.
+    pub(super) fn meets(&self, obstacle: Obstacle) -> bool {
+        self.nodes.iter().any(|node| node.meets(obstacle))
     }
 
     /// A node is ready only after a majority has confirmed the leader.

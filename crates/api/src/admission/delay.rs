@@ -14,12 +14,11 @@ use std::{cell::Cell, time::Duration};
 
 use semel_core::{
     limits,
-    refusal::{Code, Refusal},
+    refusal::{Code, Obstacle, Refusal},
 };
 
 /// A delay that is never refused. An owner's command may be throttled for as long.
 const BRIEF: Duration = Duration::from_millis(limits::FLOOD_OWNER_WAIT_MS_MAX);
-const REFUSED: &str = "this call would have delayed the others in its request; retry it, or send it alone";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Mode {
@@ -54,7 +53,9 @@ pub(crate) fn longest() -> Duration {
 /// Announces that the current call is about to be delayed for up to this long.
 pub(crate) fn announce(delay: Duration) -> Result<(), Refusal> {
     if delay > longest() {
-        return Err(Refusal::new(Code::RateLimited, REFUSED).retry_after_ms(limits::RETRY_AFTER_UNAVAILABLE_MS));
+        let detail = "this call would have delayed the others in its request; retry it, or send it alone";
+        let refusal = Refusal::new(Code::RateLimited, detail).because(Obstacle::DelaysOthers);
+        return Err(refusal.retry_after_ms(limits::RETRY_AFTER_UNAVAILABLE_MS));
     }
     if !is_refusing() {
         // A call that nobody watches has no mode.
@@ -65,5 +66,5 @@ pub(crate) fn announce(delay: Duration) -> Result<(), Refusal> {
 
 /// Whether the current call is part of a shared request, and was refused only so that the client sends it alone.
 pub fn goes_alone(refusal: &Refusal) -> bool {
-    is_refusing() && refusal.detail == REFUSED
+    is_refusing() && refusal.is(Obstacle::DelaysOthers)
 }

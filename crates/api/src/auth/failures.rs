@@ -34,7 +34,7 @@ impl Failures {
         let burst_s = limits::AUTHENTICATION_FAILURES_BURST_S.get();
         let counted = self.buckets.lock().entry(network(from.ip())).try_add(self.per_s, burst_s, Instant::now());
         let Err(ms) = counted else { return refusal };
-        let detail = "too many failed authentication attempts from this address; valid credentials are still accepted";
+        let detail = semel_core::refusal::TOO_MANY_FAILED_LOGINS;
         Refusal::new(Code::RateLimited, detail).retry_after_ms(ms)
     }
 }

@@ -21,7 +21,7 @@ use crate::auth::{Authenticator, Caller, origin};
 /// What the operators' port shows of a node.
 pub trait Observed: Send + Sync + 'static {
     /// Whether a claim would be proposed; else why not, in a few words.
-    fn ready(&self) -> impl Future<Output = Result<(), String>> + Send;
+    fn ready(&self) -> impl Future<Output = Result<(), Refusal>> + Send;
     /// What the node is, as `GET /v1/status` tells it.
     fn status(&self) -> impl Future<Output = Json> + Send;
     /// Refuses whoever may not see what the node is: its members, and where they are.
@@ -70,7 +70,7 @@ pub async fn guard(
 async fn ready<O: Observed>(State(node): State<Arc<O>>) -> Response<Body> {
     match node.ready().await {
         Ok(()) => text("ready\n"),
-        Err(why) => problem::problem(&Refusal::new(Code::Unavailable, why)),
+        Err(refusal) => problem::unready(refusal),
     }
 }
 

@@ -15,9 +15,13 @@ use crate::rpc::status::retry_after_ms;
 const PROBLEM_JSON: HeaderValue = HeaderValue::from_static("application/problem+json");
 
 pub(super) fn document(refusal: &Refusal) -> Json {
+    Json::object(members(refusal))
+}
+
+fn members(refusal: &Refusal) -> [(&'static str, Json); 11] {
     let code = refusal.code;
     let retry_after_ms = retry_after_ms(refusal);
-    Json::object([
+    [
         ("type", problems::url(code).into()),
         ("title", code.title().into()),
         ("status", u32::from(code.http()).into()),
@@ -29,11 +33,22 @@ pub(super) fn document(refusal: &Refusal) -> Json {
         ("attempt_id", refusal.attempt_id.map(|id| id.hyphenated()).into()),
         ("index", refusal.index.map(|index| index.to_string()).into()),
         ("leader", refusal.leader.as_deref().map_or(Json::Null, leader)),
-    ])
+    ]
 }
 
 /// The response that tells this refusal.
 pub fn problem(refusal: &Refusal) -> Response<Body> {
+    respond(refusal, &document(refusal))
+}
+
+/// The admin port's answer to `/readyz`. It is always `unavailable`, and names the obstacle for `semel doctor`.
+pub(super) fn unready(Refusal { detail, obstacle, .. }: Refusal) -> Response<Body> {
+    let refusal = Refusal::new(Code::Unavailable, detail);
+    let obstacle = obstacle.map(|obstacle| ("obstacle", obstacle.as_str().into()));
+    respond(&refusal, &Json::object(members(&refusal).into_iter().chain(obstacle)))
+}
+
+fn respond(refusal: &Refusal, document: &Json) -> Response<Body> {
     let code = refusal.code;
     let mut response = Response::builder()
         .status(code.http())
@@ -45,7 +60,7 @@ pub fn problem(refusal: &Refusal) -> Response<Body> {
     if code == Code::Unauthenticated {
         response = response.header(header::WWW_AUTHENTICATE, "Bearer");
     }
-    response.body(Body::from(document(refusal).to_text())).expect("the table's statuses and these fields are valid")
+    response.body(Body::from(document.to_text())).expect("the table's statuses and these fields are valid")
 }
 
 fn leader(leader: &Leader) -> Json {

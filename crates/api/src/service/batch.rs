@@ -7,13 +7,9 @@ use std::{sync::Arc, time::Duration};
 use semel_core::{
     id::{Position, Uuid},
     limits,
-    refusal::{Code, Refusal},
+    refusal::{Code, Obstacle, Refusal},
 };
-use semel_records::{
-    self,
-    codec::{Logged, is_moved},
-    data::Applied,
-};
+use semel_records::{self, codec::Logged, data::Applied};
 use tokio::{task::yield_now, time::Instant};
 
 use super::{
@@ -171,7 +167,7 @@ impl<'a, L: Log> Batch<'a, L> {
         attempt_id: Uuid,
         decided: Result<Decided, Refusal>,
     ) -> Result<ItemAnswer, Refusal> {
-        if decided.as_ref().is_err_and(is_moved) {
+        if decided.as_ref().is_err_and(|refusal| refusal.is(Obstacle::Moved)) {
             self.may_go_on()?;
             let request = ClaimRequest { wait_ms: 0, ..request.clone() };
             return Box::pin(self.claims.follow(self.caller, &request, self.began)).await.map(ItemAnswer::Claim);

@@ -270,6 +270,7 @@ impl Error {
             Some(code) => Error::Refused(Refusal {
                 code,
                 detail: refused.detail.into(),
+                obstacle: None,
                 retry_after_ms: refused.retry_after_ms.map(u64::from),
                 index: refused.index.map(Position),
                 attempt_id: refused.attempt_id.as_deref().and_then(Uuid::parse_hyphenated),

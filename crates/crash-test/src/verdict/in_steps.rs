@@ -30,7 +30,7 @@ fn diverged(evidence: &Evidence) -> Option<Finding> {
     let held = evidence.unsettled.iter().find(|open| open.is_diverged).map(|open| open.reason.as_str());
     let reported = evidence.calls.iter().find_map(Call::divergence).filter(|_| !evidence.ending.is_success());
     let reason = reported.or(held)?;
-    let reason = reason.split(';').next().unwrap_or(reason).trim_start_matches("diverged: ");
+    let reason = reason.split(';').next().unwrap_or(reason).trim_start_matches(crate::call::DIVERGED);
     Some(Finding::new(Verdict::Stuck, format!("the retry took another path: {reason}")).because(
         "A check, a branch or a step's id outside the steps has another result in a retry, for example because it sees \
          the first attempt's effects. Move it into a step, and use that step's result.",

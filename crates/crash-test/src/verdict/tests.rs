@@ -128,8 +128,8 @@ fn a_retry_that_never_runs_proves_nothing() {
 
 #[test]
 fn a_diverged_request_fails() {
-    let reason = "the handler ended without reaching its step `order`, which an earlier attempt has started";
-    check(&format!("suspend checkout {reason}"), [1, 0, 0], 503, Verdict::Stuck, "its step `order`");
+    let reason = "diverged: the code reached its end without the step `order`, which an earlier attempt has started";
+    check(&format!("suspend checkout {reason}"), [1, 0, 0], 503, Verdict::Stuck, "the step `order`");
     check("diverged checkout", [1, 0, 0], 409, Verdict::Stuck, "another path");
 }
 

@@ -80,7 +80,9 @@ pub(crate) fn store_cause(error: &Error) -> Cause {
         Error::Refused(refusal) => match refusal.code {
             Code::Unauthenticated => Cause::Unauthenticated,
             // A node limits the rate at which an address may fail to authenticate.
-            Code::RateLimited if refusal.detail.contains("failed authentication") => Cause::Unauthenticated,
+            Code::RateLimited if refusal.detail == semel_core::refusal::TOO_MANY_FAILED_LOGINS => {
+                Cause::Unauthenticated
+            }
             Code::RateLimited => Cause::RateLimited,
             Code::Forbidden => Cause::Forbidden,
             Code::QuotaExceeded => Cause::of_quota(&refusal.detail),

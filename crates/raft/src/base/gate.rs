@@ -9,7 +9,7 @@ use std::{sync::OnceLock, time::Duration};
 use semel_core::{
     id::{ClusterId, LineageId, Position},
     limits,
-    refusal::{Code, Refusal},
+    refusal::{Code, Obstacle, Refusal},
 };
 use semel_records::{
     codec::Logged,
@@ -74,11 +74,6 @@ pub struct Gate {
 }
 
 impl Gate {
-    /// The reason that a node gives during its start-up check.
-    pub const CHECKING: &str = "the node is checking its backup; retry shortly";
-    /// How every reason begins that may last until an operator acts.
-    pub const WAITING: &str = "claims wait";
-
     /// Whether a closed gate refuses this command.
     pub fn guards(command: &Logged) -> bool {
         command.concerns_effect()
@@ -178,18 +173,24 @@ impl Gate {
         let reasons = self.reasons.borrow();
         match (reasons.wait(), &reasons.failure) {
             (None, _) => Ok(()),
-            (Some(Wait::Check), None) => refuse(Self::CHECKING),
-            (Some(Wait::Check), Some(failure)) => refuse(&format!(
-                "{} until the backup is read, because no node has stayed up, and only the backup can show that the \
+            (Some(Wait::Check), None) => {
+                refuse_for(Obstacle::CheckingBackup, "the node is checking its backup; retry shortly")
+            }
+            (Some(Wait::Check), Some(failure)) => refuse_for(
+                Obstacle::WaitsForBackup,
+                &format!(
+                    "claims wait until the backup is read, because no node has stayed up, and only the backup can show that the \
                  disks are not old copies: {failure}. Make it reachable. If you are sure of the disks, run `semel \
-                 cluster resume-claims`",
-                Self::WAITING
-            )),
-            (Some(Wait::Repair(_)), Some(failure)) => refuse(&format!(
-                "{} until the cancellations and stops of lost writes are repeated: {failure}. Mend that, or repeat \
-                 every `cancel` and `stop` since the gap's start and then run `semel cluster resume-claims`",
-                Self::WAITING
-            )),
+                 cluster resume-claims`"
+                ),
+            ),
+            (Some(Wait::Repair(_)), Some(failure)) => refuse_for(
+                Obstacle::WaitsForBackup,
+                &format!(
+                    "claims wait until the cancellations and stops of lost writes are repeated: {failure}. Mend that, or repeat \
+                 every `cancel` and `stop` since the gap's start and then run `semel cluster resume-claims`"
+                ),
+            ),
             (Some(Wait::Quarantine | Wait::Repair(_)), _) => {
                 refuse("the backup has writes that this cluster lacks; retry once it has accounted for them")
             }
@@ -213,6 +214,10 @@ impl Gate {
         }
         Ok(())
     }
+}
+
+fn refuse_for(obstacle: Obstacle, detail: &str) -> Result<(), Refusal> {
+    refuse(detail).map_err(|refusal| refusal.because(obstacle))
 }
 
 fn refuse(detail: &str) -> Result<(), Refusal> {

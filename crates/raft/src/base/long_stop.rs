@@ -64,9 +64,6 @@ pub struct Unconfirmed {
 }
 
 impl Unconfirmed {
-    /// How every message about it begins.
-    pub(crate) const PREFIX: &str = "the time needs confirmation";
-
     /// The time to confirm. It has whole minutes, so that a message doesn't change with every request.
     pub(crate) fn time_text(self) -> String {
         Time(self.shown.0 - self.shown.0 % MINUTE_MS).text().replace(".000Z", "Z")
@@ -80,12 +77,11 @@ impl fmt::Display for Unconfirmed {
             ms if ms >= 2 * HOUR_MS => (HOUR_MS, "hours"),
             _ => (MINUTE_MS, "minutes"),
         };
-        let (prefix, time, count) =
-            (Self::PREFIX, self.time_text(), self.skipped_ms.saturating_add(unit_ms / 2) / unit_ms);
+        let (time, count) = (self.time_text(), self.skipped_ms.saturating_add(unit_ms / 2) / unit_ms);
         write!(
             f,
-            "{prefix}: the clocks show {time}, as if the cluster had been stopped for {count} {unit}. If they are wrong, \
-             correct them, or keys would be forgotten early"
+            "the time needs confirmation: the clocks show {time}, as if the cluster had been stopped for {count} {unit}. \
+             If they are wrong, correct them, or keys would be forgotten early"
         )
     }
 }

@@ -2,7 +2,11 @@
 
 use std::sync::Arc;
 
-use semel_core::{id::Position, json::Json, refusal::Refusal};
+use semel_core::{
+    id::Position,
+    json::Json,
+    refusal::{Obstacle, Refusal},
+};
 use semel_records::{
     codec::Logged,
     data::{Command, Revocation, RevocationsRepeated},
@@ -18,7 +22,6 @@ use crate::{
 /// Each has a few names of 32 bytes, so a command stays far below the limit of an entry.
 const REVOCATIONS_PER_COMMAND: usize = 128;
 
-#[doc(hidden)]
 impl Consensus {
     /// This node's gate.
     pub fn gate(&self) -> &Gate {
@@ -45,7 +48,7 @@ impl Consensus {
         self.read_barrier().await?;
         self.gate().check_active(self.running()?.identity.cluster_id)?;
         let reason = match self.check_gate() {
-            Err(refusal) if refusal.detail.starts_with(Gate::WAITING) => refusal.detail.to_string(),
+            Err(refusal) if refusal.is(Obstacle::WaitsForBackup) => refusal.detail.to_string(),
             Err(refusal) => return Err(refusal),
             Ok(()) => return Err(wrong_state("claims don't wait on this node; `semel doctor` shows every node")),
         };

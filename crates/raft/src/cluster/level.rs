@@ -5,12 +5,11 @@
 
 use semel_core::{
     id::NodeId,
-    limits,
-    refusal::{Code, Refusal},
+    refusal::{Obstacle, Refusal},
 };
 use semel_records::{data::SERVED_LEVEL, rules::State};
 
-use crate::{cluster::shared::Consensus, running::Running};
+use crate::{cluster::shared::Consensus, pipeline::propose::unavailable, running::Running};
 
 impl Consensus {
     /// Refuses unless the cluster has reached [`SERVED_LEVEL`]. A node that is only behind catches up first.
@@ -29,11 +28,13 @@ impl Consensus {
             return Ok(());
         }
         let running = self.running()?;
-        let detail = awaited_voters(&running).unwrap_or_else(|| match running.proposals.is_formed() {
-            true => "the cluster is raising its feature level; retry shortly".to_owned(),
-            false => "the cluster is not formed yet; retry shortly".to_owned(),
-        });
-        Err(Refusal::new(Code::Unavailable, detail).retry_after_ms(limits::RETRY_AFTER_UNAVAILABLE_MS))
+        Err(match awaited_voters(&running) {
+            Some(detail) => Refusal { detail: detail.into(), ..unavailable("") }.because(Obstacle::WaitsForLevel),
+            None if running.proposals.is_formed() => {
+                unavailable("the cluster is raising its feature level; retry shortly")
+            }
+            None => unavailable("the cluster is not formed yet; retry shortly"),
+        })
     }
 
     /// The highest feature level that this node understands, at which it forms a new cluster.

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use semel_core::id::NodeId;
+use semel_core::{id::NodeId, refusal::Refusal};
 
 use crate::{
     base::placement::Placement,
@@ -30,7 +30,7 @@ pub struct Topology {
     /// Why this node lacks a working leader and quorum.
     pub quorum_problem: Option<String>,
     /// Why the last linearizable read failed, if it did so recently.
-    pub read_failure: Option<String>,
+    pub read_failure: Option<Refusal>,
 }
 
 impl Topology {
@@ -67,7 +67,7 @@ impl Topology {
             is_leader_misplaced: consensus.leads() && best > Some(placement.priority()),
             is_leader_pinned: preference::is_pinned(&running),
             quorum_problem: quorum_problem(consensus, &running),
-            read_failure: running.barrier.failure().map(|refusal| refusal.detail.into_owned()),
+            read_failure: running.barrier.failure(),
             placement,
         }
     }

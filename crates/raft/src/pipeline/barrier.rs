@@ -5,7 +5,10 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
 use parking_lot::Mutex;
-use semel_core::{limits, planted, refusal::Refusal};
+use semel_core::{
+    limits, planted,
+    refusal::{Obstacle, Refusal},
+};
 use tokio::{
     sync::{mpsc, watch},
     time::Instant,
@@ -13,12 +16,7 @@ use tokio::{
 
 use crate::{
     base::codec::message::Asked,
-    pipeline::{
-        forward::Forward,
-        leadership::{Lead, is_time_unconfirmed},
-        propose::unavailable,
-        read_index,
-    },
+    pipeline::{forward::Forward, leadership::Lead, propose::unavailable, read_index},
 };
 
 /// How long one barrier takes at most.
@@ -137,7 +135,7 @@ async fn pass(forward: Arc<Forward>) -> Result<u64, Refusal> {
             Lead::There(_) => pass_there(forward, left).await,
         };
         match passed {
-            Err(refusal) if until > Instant::now() && !is_time_unconfirmed(&refusal) => {
+            Err(refusal) if until > Instant::now() && !refusal.is(Obstacle::TimeUnconfirmed) => {
                 tokio::time::sleep(Duration::from_millis(limits::FORWARD_PAUSE_MS)).await;
             }
             passed => return passed,

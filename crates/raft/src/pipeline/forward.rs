@@ -14,7 +14,7 @@ use openraft::{Instant as _, async_runtime::WatchReceiver};
 use semel_core::{
     id::NodeId,
     limits,
-    refusal::{Code, Refusal},
+    refusal::{Code, Obstacle, Refusal},
 };
 use semel_records::codec::wire::Answers;
 use semel_storage::wal::Identity;
@@ -26,7 +26,7 @@ use crate::{
         types::Member,
     },
     pipeline::{
-        leadership::{Lead, Leadership, is_time_unconfirmed},
+        leadership::{Lead, Leadership},
         propose::{unavailable, unknown},
     },
     storage::state_machine::Raft,
@@ -116,7 +116,9 @@ impl Forward {
     pub(crate) async fn applied_here(&self, index: u64, at_most: Duration) -> Result<(), Refusal> {
         let waiting = self.raft.wait(Some(at_most));
         let applied = waiting.applied_index_at_least(Some(index), "an entry reported by the leader").await;
-        applied.map(|_| ()).map_err(|_| unavailable("this node has not caught up with the leader; retry"))
+        applied.map(|_| ()).map_err(|_| {
+            unavailable("this node has not caught up with the leader; retry").because(Obstacle::BehindLeader)
+        })
     }
 
     /// Asks the leader, and whoever leads next, until `at_most` is over. The answer is `None` where this node leads.
@@ -147,7 +149,9 @@ impl Forward {
                 match told.map(|told| Told::<Reached>::decode(&told)) {
                     Ok(Ok(Told::Done(reached))) => return Ok(Some(reached)),
                     Ok(Ok(Told::Refused(refused)))
-                        if !is_repeatable || refused.code != Code::Unavailable || is_time_unconfirmed(&refused) =>
+                        if !is_repeatable
+                            || refused.code != Code::Unavailable
+                            || refused.is(Obstacle::TimeUnconfirmed) =>
                     {
                         return Err(refused);
                     }

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use semel_core::{
     id::{NodeId, Time},
     limits, planted,
-    refusal::Refusal,
+    refusal::{Obstacle, Refusal},
 };
 use semel_records::data::Leads;
 use semel_runtime::{
@@ -390,16 +390,11 @@ impl Leadership {
     }
 }
 
-/// The error for every call while the time waits for a confirmation.
+/// The error for every call while the time waits for a confirmation. It lasts, so nodes pass it on instead of retrying.
 pub(crate) fn time_unconfirmed(unconfirmed: Unconfirmed) -> Refusal {
     let time = unconfirmed.time_text();
     let detail = format!("{unconfirmed}. If they are right, run `semel cluster confirm-time {time}`");
-    Refusal { detail: detail.into(), ..unavailable("") }
-}
-
-/// Whether this is that error. It lasts, so nodes pass it on instead of retrying.
-pub(crate) fn is_time_unconfirmed(refusal: &Refusal) -> bool {
-    refusal.detail.starts_with(Unconfirmed::PREFIX)
+    Refusal { detail: detail.into(), ..unavailable("") }.because(Obstacle::TimeUnconfirmed)
 }
 
 fn ahead_ms(wall: Time, of: Time) -> i64 {

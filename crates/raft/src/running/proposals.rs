@@ -12,7 +12,7 @@ use semel_core::{
     id::{NodeId, Position, Time},
     json::Json,
     limits, planted,
-    refusal::Refusal,
+    refusal::{Obstacle, Refusal},
 };
 use semel_records::{
     codec::{self, Logged, wire::Answers},
@@ -33,7 +33,6 @@ use crate::{
     pipeline::{
         barrier::Barrier,
         forward::{Forward, left},
-        leadership::is_time_unconfirmed,
         propose::{Queue, unavailable, unknown, wrong_state},
     },
     running::members::Members,
@@ -220,7 +219,7 @@ impl Proposals {
         let leadership = &self.forward.leadership;
         // A tick compares the clocks.
         match self.queue.tick(self.timeout).await {
-            Err(refusal) if !is_time_unconfirmed(&refusal) => return Err(refusal),
+            Err(refusal) if !refusal.is(Obstacle::TimeUnconfirmed) => return Err(refusal),
             _ => {}
         }
         let shown = leadership.unconfirmed().map_or_else(|| leadership.now(), |unconfirmed| unconfirmed.shown);

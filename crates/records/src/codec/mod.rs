@@ -24,5 +24,4 @@ pub mod wire;
 pub(crate) use head::has_unreadable_terms;
 pub use key_table::{KeyRow, KeyTable};
 pub use logged::{Entry, Logged};
-pub use obstacle::{is_moved, obstacle_of};
 pub use value::{CodecError, FORMAT_VERSION, decode, encode, encode_globals, encode_onto};

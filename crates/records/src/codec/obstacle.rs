@@ -1,43 +1,41 @@
-//! Converts between an [`Obstacle`] and the refusal that carries it.
+//! How an [`Obstacle`] travels from the leader to the node that forwarded the command.
 //!
-//! [`Refusal`] is a released type without a field for the kind, and nodes send each other nothing else. So an obstacle
-//! is encoded as a fixed code and text. These are a wire format: after a change, a node of another release would pass
-//! the refusal to its client instead of acting on it.
+//! An encoded refusal has no field for it, and a node of 0.7.0 rejects one with further bytes. So an obstacle is sent
+//! as a fixed text in place of the detail. These texts are a wire format, apart from the messages that the rules write:
+//! if one changed, a node of another release would pass the refusal to its client instead of acting on it.
 
-use semel_core::refusal::{Code, Refusal};
+use std::borrow::Cow;
 
-use crate::data::Obstacle;
+use semel_core::refusal::{Code, Obstacle, Refusal};
 
-macro_rules! obstacles {
-    ($($Obstacle:ident $Code:ident $detail:literal)*) => {
-        impl From<Obstacle> for Refusal {
-            fn from(obstacle: Obstacle) -> Self {
-                match obstacle { $(Obstacle::$Obstacle => Self::new(Code::$Code, $detail),)* }
-            }
-        }
+#[rustfmt::skip]
+const TEXTS: [(Obstacle, Code, &str); 6] = [
+    (Obstacle::Moved, Code::Unavailable, "the key's record moved to another of its identities; retry the claim"),
+    (Obstacle::Waits, Code::WrongState, "the step waits for the steps of an earlier attempt; claim it again"),
+    (Obstacle::Diverged, Code::WrongState, "diverged: the code did not reach a step of an earlier attempt; deploy code that does, or run `semel continue`"),
+    (Obstacle::Passed, Code::WrongState, "this step has failed and the request has gone on without it, so it does not run again"),
+    (Obstacle::Stopped, Code::WrongState, "an operator has stopped this request; run `semel continue` to let it go on"),
+    (Obstacle::SkipsEffects, Code::WrongState, "continuing would skip steps that have or may have taken effect"),
+];
 
-        /// The obstacle that a refusal of the state machine carries, if any.
-        pub fn obstacle_of(refusal: &Refusal) -> Option<Obstacle> {
-            match (refusal.code, &*refusal.detail) {
-                $((Code::$Code, $detail) => Some(Obstacle::$Obstacle),)*
-                _ => None,
-            }
-        }
-    };
+/// The detail of [`Obstacle::TimeUnconfirmed`] has the time to confirm, so it is kept and only begins with a fixed text.
+const TIME_UNCONFIRMED: &str = "the time needs confirmation";
+
+/// The text that is sent for this refusal. Other obstacles matter only to the node that finds them, and are not sent.
+pub(super) fn text_of(refusal: &Refusal) -> Cow<'_, str> {
+    if refusal.is(Obstacle::TimeUnconfirmed) && !refusal.detail.starts_with(TIME_UNCONFIRMED) {
+        return format!("{TIME_UNCONFIRMED}: {}", refusal.detail).into();
+    }
+    let fixed = TEXTS.iter().find(|(obstacle, ..)| refusal.is(*obstacle));
+    fixed.map_or(&*refusal.detail, |(.., text)| text).into()
 }
 
-obstacles! {
-    Moved        Unavailable "the key's record moved to another of its identities; retry the claim"
-    Waits        WrongState  "the step waits for the steps of an earlier attempt; claim it again"
-    Diverged     WrongState  "diverged: the code did not reach a step of an earlier attempt; deploy code that does, or run `semel continue`"
-    Passed       WrongState  "this step has failed and the request has gone on without it, so it does not run again"
-    Stopped      WrongState  "an operator has stopped this request; run `semel continue` to let it go on"
-    SkipsEffects WrongState  "continuing would skip steps that have or may have taken effect"
-}
-
-/// Whether a refusal carries [`Obstacle::Moved`].
-pub fn is_moved(refusal: &Refusal) -> bool {
-    obstacle_of(refusal) == Some(Obstacle::Moved)
+/// The obstacle that a received code and text stand for, if any.
+pub(super) fn parse(code: Code, text: &str) -> Option<Obstacle> {
+    if code == Code::Unavailable && text.starts_with(TIME_UNCONFIRMED) {
+        return Some(Obstacle::TimeUnconfirmed);
+    }
+    TEXTS.iter().find(|row| (row.1, row.2) == (code, text)).map(|(obstacle, ..)| *obstacle)
 }
 
 #[cfg(test)]
@@ -45,32 +43,19 @@ mod tests {
     use super::*;
     use crate::codec::wire::{decode_refusal, encode_refusal};
 
-    /// The texts are repeated here on purpose: they are what nodes of release 0.5.0 send and expect.
+    /// What a node of 0.7.0 sends and expects: a line for each obstacle, with its name, its code and its text.
+    const RELEASED: &str = include_str!("../../../../tests/golden/obstacles.txt");
+
     #[test]
-    fn obstacles_travel_as_released() {
-        let released = [
-            (Obstacle::Moved, "unavailable: the key's record moved to another of its identities; retry the claim"),
-            (Obstacle::Waits, "wrong_state: the step waits for the steps of an earlier attempt; claim it again"),
-            (
-                Obstacle::Diverged,
-                "wrong_state: diverged: the code did not reach a step of an earlier attempt; deploy code that does, or \
-                 run `semel continue`",
-            ),
-            (
-                Obstacle::Passed,
-                "wrong_state: this step has failed and the request has gone on without it, so it does not run again",
-            ),
-            (
-                Obstacle::Stopped,
-                "wrong_state: an operator has stopped this request; run `semel continue` to let it go on",
-            ),
-            (Obstacle::SkipsEffects, "wrong_state: continuing would skip steps that have or may have taken effect"),
-        ];
-        for (obstacle, text) in released {
-            let received = decode_refusal(&encode_refusal(&obstacle.into())).unwrap();
-            assert_eq!(received.to_string(), text);
-            assert_eq!(obstacle_of(&received), Some(obstacle));
-            assert_eq!(obstacle_of(&Refusal { code: Code::Internal, ..received }), None);
+    fn obstacles_travel_as_released_however_they_are_worded() {
+        for line in RELEASED.lines() {
+            let [obstacle, code, text] = line.splitn(3, ' ').collect::<Vec<_>>()[..] else { panic!("{line}") };
+            let (obstacle, code) = (Obstacle::parse(obstacle).unwrap(), Code::parse(code).unwrap());
+            let released = encode_refusal(&Refusal::new(code, text));
+            assert_eq!(encode_refusal(&Refusal::new(code, "reworded").because(obstacle)), released, "{line}");
+            assert_eq!(decode_refusal(&released).unwrap().obstacle, Some(obstacle), "{line}");
+            assert_eq!(decode_refusal(&encode_refusal(&Refusal::new(Code::Internal, text))).unwrap().obstacle, None);
         }
+        assert_eq!(RELEASED.lines().count(), TEXTS.len() + 1);
     }
 }

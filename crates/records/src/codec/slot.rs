@@ -18,7 +18,7 @@ use super::value;
 use crate::data::{
     Blob, CallEnding, CallOptions, Cancellation, ClaimOptions, Delay, EachClaim, Freed, Function, Holder, Identities,
     Identity, Leads, LostReport, Name, NameOwner, OutcomeDetails, Path, Progress, RecoveryPatch, ResolverOptions,
-    Sealed, SearchTerm, SharedTerms, Steering, Terms,
+    Sealed, SearchTerm, SharedTerms, Steering, Terms, unknown_tag,
 };
 
 /// Data keys are numbered from 1 and never reach this id.
@@ -277,7 +277,7 @@ impl Extension<'static> {
             POLICY => Self::Policy(Decode::decode(from)?),
             GAP_START => Self::GapStart(Decode::decode(from)?),
             CLOCKS => Self::Clocks(Decode::decode(from)?),
-            _ => return Err(DecodeError::Other("unknown tag of Extension")),
+            tag => return Err(unknown_tag("Extension", tag)),
         })
     }
 }

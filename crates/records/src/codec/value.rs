@@ -64,10 +64,9 @@ pub enum CodecError {
 impl CodecError {
     /// Whether a newer release wrote it, as far as can be told: another version, or a tag that is not known.
     pub fn is_of_newer_release(&self) -> bool {
-        let is_tag = |error: &DecodeError| matches!(error, DecodeError::Other(text) if text.starts_with("unknown tag"));
         match self {
             CodecError::Version { .. } => true,
-            CodecError::Malformed(error) => is_tag(error),
+            CodecError::Malformed(error) => matches!(error, DecodeError::UnexpectedVariant { .. }),
             CodecError::Empty | CodecError::Trailing { .. } | CodecError::Key => false,
         }
     }

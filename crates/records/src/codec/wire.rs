@@ -13,8 +13,11 @@ use semel_core::{
     refusal::{Code, Refusal},
 };
 
-use super::value::{self, CodecError};
-use crate::data::{Answer, Applied, ClaimAnswer, ExpiredReason, Head, Phase, Point};
+use super::{
+    obstacle,
+    value::{self, CodecError},
+};
+use crate::data::{Answer, Applied, ClaimAnswer, ExpiredReason, Head, Phase, Point, unknown_tag};
 
 /// What became of each command, in the order in which they were sent.
 pub type Answers = Vec<Result<Applied, Refusal>>;
@@ -73,19 +76,18 @@ impl Encode for Item {
 
 impl<C> Decode<C> for Item {
     fn decode<D: Decoder<Context = C>>(decoder: &mut D) -> Result<Self, DecodeError> {
-        let unknown = DecodeError::Other("unknown tag of an answered command");
         match u8::decode(decoder)? {
             TAG_APPLIED => {
                 let (index, now) = Decode::decode(decoder)?;
                 let answer = match u8::decode(decoder)? {
                     TAG_APPLIED => Ok(Answer::decode(decoder)?),
                     TAG_REFUSED => Err(WireRefusal::decode(decoder)?.0),
-                    _ => return Err(unknown),
+                    tag => return Err(unknown_tag("an answered command", tag)),
                 };
                 Ok(Self(Ok(Applied { index, now, answer })))
             }
             TAG_REFUSED => Ok(Self(Err(WireRefusal::decode(decoder)?.0))),
-            _ => Err(unknown),
+            tag => Err(unknown_tag("an answered command", tag)),
         }
     }
 }
@@ -96,8 +98,8 @@ struct WireRefusal(Refusal);
 
 impl Encode for WireRefusal {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
-        let Refusal { code, detail, retry_after_ms, index, attempt_id, leader: _ } = &self.0;
-        (code.as_str(), &**detail).encode(encoder)?;
+        let Refusal { code, detail: _, obstacle: _, retry_after_ms, index, attempt_id, leader: _ } = &self.0;
+        (code.as_str(), &*obstacle::text_of(&self.0)).encode(encoder)?;
         (*retry_after_ms, *index, *attempt_id).encode(encoder)
     }
 }
@@ -107,7 +109,8 @@ impl<C> Decode<C> for WireRefusal {
         let (code, detail): (String, String) = Decode::decode(decoder)?;
         let code = Code::parse(&code).ok_or(DecodeError::Other("unknown code of a refusal"))?;
         let (retry_after_ms, index, attempt_id) = Decode::decode(decoder)?;
-        Ok(Self(Refusal { code, detail: detail.into(), retry_after_ms, index, attempt_id, leader: None }))
+        let obstacle = obstacle::parse(code, &detail);
+        Ok(Self(Refusal { code, detail: detail.into(), obstacle, retry_after_ms, index, attempt_id, leader: None }))
     }
 }
 
@@ -148,7 +151,7 @@ impl<C> Decode<C> for Answer {
             4 => Answer::Policy(Decode::decode(decoder)?),
             5 => Answer::Done,
             6 => Answer::Token(Decode::decode(decoder)?),
-            _ => return Err(DecodeError::Other("unknown tag of Answer")),
+            tag => return Err(unknown_tag("Answer", tag)),
         })
     }
 }
@@ -187,7 +190,7 @@ impl<C> Decode<C> for ClaimAnswer {
     fn decode<D: Decoder<Context = C>>(decoder: &mut D) -> Result<Self, DecodeError> {
         Ok(match u8::decode(decoder)? {
             1 => {
-                // The head has all of these values but one. Nodes up to 0.6.0 read them.
+                // The head has all of these values but one. They stay, because the last release expects them here.
                 let (.., repeated): (Fence, u32, Uuid, Phase, Position, bool) = Decode::decode(decoder)?;
                 let (.., head): (u32, Time, Option<Point>, Head) = Decode::decode(decoder)?;
                 if head.grant().is_none() {
@@ -213,7 +216,7 @@ impl<C> Decode<C> for ClaimAnswer {
                 (_, None, Some(until)) => ClaimAnswer::Cancelled { until },
                 (reason, completed_at, evidence_until) => ClaimAnswer::Expired { reason, completed_at, evidence_until },
             },
-            _ => return Err(DecodeError::Other("unknown tag of ClaimAnswer")),
+            tag => return Err(unknown_tag("ClaimAnswer", tag)),
         })
     }
 }

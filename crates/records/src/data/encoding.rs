@@ -73,8 +73,7 @@ macro_rules! tagged_words {
         }
 
         semel_core::encoded_as!($Name, u8, |v| v.tag(), |tag| {
-            let unknown = concat!("unknown tag of ", stringify!($Name));
-            $Name::from_tag(tag).ok_or(bincode::error::DecodeError::Other(unknown))
+            $Name::from_tag(tag).ok_or_else(|| $crate::data::unknown_tag(stringify!($Name), tag))
         });
     };
 }
@@ -104,7 +103,7 @@ macro_rules! tagged_values {
                 $(let tag = if matches!(tag, $prefixes) { u8::decode(decoder)? } else { tag };)?
                 match tag {
                     $($tag => Ok(Self::$Variant(<$Value as bincode::Decode<C>>::decode(decoder)?)),)*
-                    _ => Err(bincode::error::DecodeError::Other(concat!("unknown tag of ", stringify!($Name)))),
+                    _ => Err($crate::data::unknown_tag(stringify!($Name), tag)),
                 }
             }
         }
@@ -112,3 +111,9 @@ macro_rules! tagged_values {
     };
 }
 pub(crate) use tagged_values;
+
+/// The error for a tag that this release doesn't know, which usually means that a newer one wrote it.
+pub(crate) fn unknown_tag(type_name: &'static str, tag: u8) -> bincode::error::DecodeError {
+    let allowed = &bincode::error::AllowedEnumVariants::Allowed(&[]);
+    bincode::error::DecodeError::UnexpectedVariant { type_name, allowed, found: tag.into() }
+}

@@ -1,11 +1,8 @@
 //! Answers in a form that can be compared.
 
-use semel_core::refusal::{Code, Refusal};
+use semel_core::refusal::{Code, Obstacle, Refusal};
 
-use crate::{
-    codec::is_moved,
-    data::{Answer, ClaimAnswer, ExpiredReason, KeyedDigest, Phase, ReasonTag, Sealed, StateWord},
-};
+use crate::data::{Answer, ClaimAnswer, ExpiredReason, KeyedDigest, Phase, ReasonTag, Sealed, StateWord};
 
 /// An answer. The fields are those of [`Answer`].
 #[derive(Clone, Debug, PartialEq)]
@@ -73,7 +70,7 @@ impl Said {
     /// What the core answered.
     pub fn of(answer: &Result<Answer, Refusal>) -> Self {
         match answer {
-            Err(refusal) if is_moved(refusal) => Said::Moved,
+            Err(refusal) if refusal.is(Obstacle::Moved) => Said::Moved,
             Err(Refusal { code: Code::OwnerMayAct, retry_after_ms, .. }) => {
                 Said::OwnerMayAct { retry_after_ms: retry_after_ms.map_or(0, u64::from) }
             }

@@ -16,6 +16,7 @@ mod answers;
 pub mod call;
 pub mod index;
 pub mod key;
+mod obstacle;
 pub(crate) mod replay;
 pub mod restore;
 mod state;

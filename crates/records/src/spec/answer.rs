@@ -4,15 +4,14 @@ use std::fmt::Write as _;
 
 use semel_core::{
     id::{Position, Tenant, Time},
-    refusal::{Code, Refusal},
+    refusal::{Code, Obstacle, Refusal},
 };
 
 use super::world::{START_MS, World};
 use crate::{
-    codec::obstacle_of,
     data::{
-        Answer, Applied, BodyPlace, Changed, ClaimAnswer, Completed, Effective, Event, Head, Indeterminate, Obstacle,
-        Point, Reason, RecordRef, Sealed, SinceList, Standing, StateWord, Terms, WHILE_OPEN,
+        Answer, Applied, BodyPlace, Changed, ClaimAnswer, Completed, Effective, Event, Head, Indeterminate, Point,
+        Reason, RecordRef, Sealed, SinceList, Standing, StateWord, Terms, WHILE_OPEN,
     },
     rules::{
         State,
@@ -94,8 +93,8 @@ pub(super) fn steps(world: &World, record: &RecordRef) -> String {
 }
 
 fn refused(refusal: &Refusal) -> String {
-    if let Some(obstacle) = obstacle_of(refusal).filter(|obstacle| *obstacle != Obstacle::SkipsEffects) {
-        return format!("{obstacle:?}").to_lowercase();
+    if let Some(obstacle) = refusal.obstacle.filter(|obstacle| *obstacle != Obstacle::SkipsEffects) {
+        return obstacle.as_str().to_owned();
     }
     let mut words = refusal.code.as_str().to_owned();
     if refusal.code == Code::QuotaExceeded {

@@ -6,11 +6,10 @@ use std::{pin::pin, time::Duration};
 use semel_core::{
     id::{Position, Tenant, Time},
     limits, planted,
-    refusal::{Code, Refusal},
+    refusal::{Code, Obstacle, Refusal},
 };
 use semel_records::{
-    codec::obstacle_of,
-    data::{self, Answer, Applied, Obstacle},
+    data::{self, Answer, Applied},
     rules::{State, key::claim::Decision},
 };
 use tokio::time::{Instant, sleep};
@@ -120,7 +119,7 @@ impl<L: Log> Decider<'_, L> {
         claim: &Draft<'_>,
         until: Option<Instant>,
     ) -> Result<Decided, Refusal> {
-        let waits = |refusal: &Refusal| matches!(obstacle_of(refusal), Some(Obstacle::Waits));
+        let waits = |refusal: &Refusal| refusal.is(Obstacle::Waits);
         if request.has_piggyback() {
             match self.with_piggyback(request, step, claim.clone()).await {
                 Ok(Decided { answer: data::ClaimAnswer::InProgress { .. }, .. }) if until.is_some() => {}

@@ -17,8 +17,11 @@ pub(super) mod waiters;
 
 use std::{sync::Arc, time::Duration};
 
-use semel_core::{id::Uuid, limits, refusal::Refusal};
-use semel_records::codec::is_moved;
+use semel_core::{
+    id::Uuid,
+    limits,
+    refusal::{Obstacle, Refusal},
+};
 use tokio::time::Instant;
 
 use self::{
@@ -53,7 +56,7 @@ impl<L: Log> Claims<L> {
         let received = Instant::now();
         // Boxed to keep the future of every other call small.
         match Box::pin(self.pass(caller, request, Address::AsNamed, received)).await {
-            Err(refusal) if is_moved(&refusal) => Box::pin(self.follow(caller, request, received)).await,
+            Err(refusal) if refusal.is(Obstacle::Moved) => Box::pin(self.follow(caller, request, received)).await,
             answer => answer,
         }
     }
@@ -70,7 +73,7 @@ impl<L: Log> Claims<L> {
             let mut request = request.clone();
             request.has_waited(received.elapsed());
             match self.pass(caller, &request, Address::Holder, Instant::now()).await {
-                Err(refusal) if is_moved(&refusal) && moves < MOVES_MAX => moves += 1,
+                Err(refusal) if refusal.is(Obstacle::Moved) && moves < MOVES_MAX => moves += 1,
                 answer => return answer,
             }
         }

@@ -4,14 +4,14 @@ use semel_core::{
     fingerprint::Fingerprint,
     id::{Fence, Time, Uuid},
     limits,
-    refusal::Refusal,
+    refusal::{Obstacle, Refusal},
 };
 use semel_records::{
     codec::{self, Logged, bundle::reference},
     data::{
         Blob, CallOptions, Claim, ClaimAnswer, ClaimOptions, Command, EachClaim, Fingerprints, Held, Identities,
-        Identity, Link, Name, NameOwner, ORIGIN_FENCE, Obstacle, Origin, Reason, ReasonTag, RecordRef, Request, Sealed,
-        Standing, StepOf,
+        Identity, Link, Name, NameOwner, ORIGIN_FENCE, Origin, Reason, ReasonTag, RecordRef, Request, Sealed, Standing,
+        StepOf,
     },
     rules::{
         State,
@@ -170,9 +170,7 @@ impl<'a> Draft<'a> {
     /// Whether a wait has ended between applied time and `now`, so that only the log can answer. `decision` is the one at
     /// applied time. These waits depend on other records, so the addressed one has no deadline for them.
     pub(crate) fn is_outdated(&self, state: &impl State, decision: &Result<Decision, Refusal>, now: Time) -> bool {
-        let waits = |decision: &Result<_, _>| {
-            matches!(decision.as_ref().err().and_then(codec::obstacle_of), Some(Obstacle::Waits))
-        };
+        let waits = |decision: &Result<_, Refusal>| decision.as_ref().is_err_and(|refusal| refusal.is(Obstacle::Waits));
         if waits(decision) {
             return !waits(&claim::decide(state, &self.unsealed, now));
         }

@@ -3,9 +3,12 @@
 //! The restored cluster has no trace of the grant, so the report brings the claim again, with the proof that the lost
 //! cluster gave for it. A proof is keyed with the secret behind downstream keys, which every restore keeps.
 
-use semel_core::{id::Fence, refusal::Refusal};
+use semel_core::{
+    id::Fence,
+    refusal::{Obstacle, Refusal},
+};
 use semel_records::{
-    codec::{Logged, is_moved},
+    codec::Logged,
     data::{Claim, Command, LostReport},
     rules::State,
 };
@@ -89,7 +92,7 @@ async fn report(
         let claim = claim.searchable(&target, Some(outcome)).sealed(caller, &target);
         let command = Logged::from(Command::LateReport(claim, report));
         match changed(replica.propose_by(caller, command).await?) {
-            Err(refusal) if is_moved(&refusal) && moves < MOVES_MAX => moves += 1,
+            Err(refusal) if refusal.is(Obstacle::Moved) && moves < MOVES_MAX => moves += 1,
             answer => return answer,
         }
     }

@@ -4,11 +4,10 @@ use std::borrow::Cow;
 
 use semel_core::{
     id::{Position, Time, Uuid},
-    refusal::{Code, Refusal},
+    refusal::{Code, Obstacle, Refusal},
 };
 use semel_records::{
-    codec,
-    data::{Command, Head, Obstacle, Resolve, Steering, Verdict},
+    data::{Command, Head, Resolve, Steering, Verdict},
     rules::{
         State,
         call::{call_schedule, path::skipped_effects},
@@ -47,7 +46,7 @@ pub struct SteerRequest {
 
 /// Names the steps for which the store has refused to continue a request.
 fn explain_skipped(replica: &Replica<impl Log>, caller: &Caller, request: &Target, refusal: Refusal) -> Refusal {
-    let skips_effects = codec::obstacle_of(&refusal) == Some(Obstacle::SkipsEffects);
+    let skips_effects = refusal.is(Obstacle::SkipsEffects);
     let head = replica.records.read().load(&request.record).filter(|_| skips_effects);
     let Some(skipped) = head.map(|head| skipped_effects(&head.terms)) else { return refusal };
     let shown = skipped.iter().take(NAMED_STEPS_MAX).filter_map(|step| step_id(replica, caller, request, *step));

@@ -2,13 +2,9 @@
 
 use semel_core::{
     id::{Operation, Uuid},
-    refusal::Refusal,
+    refusal::{Obstacle, Refusal},
 };
-use semel_records::{
-    codec::obstacle_of,
-    data::Obstacle,
-    rules::{State, call::path},
-};
+use semel_records::rules::{State, call::path};
 
 use crate::{
     auth::Caller,
@@ -43,14 +39,14 @@ pub(crate) fn obstacle_answer(
     let held = |word, reason| {
         (Some(word), Found::Indeterminate { since, reason: Reason(reason), retry_after_ms: HELD_RETRY_AFTER_MS })
     };
-    let (held, found) = match obstacle_of(refusal)? {
+    let (held, found) = match refusal.obstacle? {
         Obstacle::Waits => (None, Found::InProgress { retry_after_ms: POLL_MS, since }),
         Obstacle::Diverged => {
             held("diverged", divergence(replica, caller, &request_target(of, step), Some(&step.id.operation)))
         }
         Obstacle::Passed => held("passed", PASSED.to_owned()),
         Obstacle::Stopped => held("stopped", STOPPED.to_owned()),
-        Obstacle::Moved | Obstacle::SkipsEffects => return None,
+        _ => return None,
     };
     let index = refusal.index.unwrap_or_else(|| replica.position());
     Some(ClaimAnswer { attempt_id, index, found, recovery: AnswerRecovery { held, ..AnswerRecovery::default() } })
@@ -63,10 +59,10 @@ pub(crate) fn explain_obstacle(
     request: &Target,
     refusal: Refusal,
 ) -> Refusal {
-    match obstacle_of(&refusal) {
+    match refusal.obstacle {
         Some(Obstacle::Diverged) => Refusal { detail: divergence(replica, caller, request, None).into(), ..refusal },
         Some(Obstacle::Stopped) => Refusal { detail: STOPPED.into(), ..refusal },
-        Some(Obstacle::Moved | Obstacle::Waits | Obstacle::Passed | Obstacle::SkipsEffects) | None => refusal,
+        _ => refusal,
     }
 }
 

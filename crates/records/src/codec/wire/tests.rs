@@ -31,6 +31,7 @@ fn samples() -> Answers {
     let refusal = Refusal {
         code: Code::StaleFence,
         detail: "another owns it".into(),
+        obstacle: None,
         retry_after_ms: Some(5),
         index: Some(Position(8)),
         attempt_id: Some(Uuid([4; 16])),

@@ -23,8 +23,8 @@ use semel_core::{
 
 use super::{links, reach};
 use crate::{
-    data::{Function, Head, Name, Obstacle, OnFailure, Path, RecordRef, Request, Reread, StepOf, Stored, Terms},
-    rules::{index::change::amend, replay::fallbacks, restore::losses, state::State},
+    data::{Function, Head, Name, OnFailure, Path, RecordRef, Request, Reread, StepOf, Stored, Terms},
+    rules::{index::change::amend, obstacle, replay::fallbacks, restore::losses, state::State},
 };
 
 /// The steps that the attempt has yet to reach.
@@ -148,7 +148,7 @@ pub(crate) fn check_result(
     let diverged: Vec<_> = missing(state, &record.tenant, call, now).collect();
     if !diverged.is_empty() && !planted!(SkippedStepIgnored) {
         reach::store(state, record, Path { diverged, ..call.path.clone() }, now);
-        return Err(Obstacle::Diverged.into());
+        return Err(obstacle::diverged());
     }
     let may_lack_steps =
         call.steps.as_ref().is_some_and(|steps| steps.is_incomplete) && !losses::had_no_receipt(state, call);
@@ -191,8 +191,8 @@ fn has_failed(state: &impl State, tenant: &Tenant, call: &Terms, now: Time) -> b
     })
 }
 
-fn check_running(function: &Function) -> Result<(), Obstacle> {
-    if function.is_stopped && !planted!(StopIgnored) { Err(Obstacle::Stopped) } else { Ok(()) }
+fn check_running(function: &Function) -> Result<(), Refusal> {
+    if function.is_stopped && !planted!(StopIgnored) { Err(obstacle::stopped()) } else { Ok(()) }
 }
 
 fn lost(call: &Terms) -> Refusal {

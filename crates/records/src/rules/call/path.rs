@@ -83,7 +83,7 @@ pub(crate) fn check_known(state: &impl State, request: &Terms, claim: &Request<'
         Role::Call(_) => call_path::is_off_path(state, request, claim, now),
         _ => request_path::is_off_path(request, Name::of(&claim.claim.record)),
     };
-    if is_off_path { Err(reach::obstacle(&request.path, now).into()) } else { Ok(()) }
+    if is_off_path { Err(reach::off_path(&request.path, now)) } else { Ok(()) }
 }
 
 /// Refuses a step that is about to run.
@@ -96,7 +96,7 @@ pub(crate) fn check_start(
 ) -> Result<(), Refusal> {
     match request.terms.role() {
         Role::Call(function) => call_path::check_start(state, request, function, of, claim, now),
-        _ => Ok(fallbacks::check_start(request, Name::of(&claim.claim.record), now)?),
+        _ => fallbacks::check_start(request, Name::of(&claim.claim.record), now),
     }
 }
 

@@ -10,8 +10,8 @@ use semel_core::{
 };
 
 use crate::{
-    data::{Failed, Name, Obstacle, Path, RecordRef, Standing, StateWord, Terms},
-    rules::{index::change::amend, key::read, state::State},
+    data::{Failed, Name, Path, RecordRef, Standing, StateWord, Terms},
+    rules::{index::change::amend, key::read, obstacle, state::State},
 };
 
 /// How long a step waits while no other step of its attempt runs or is reached, ms. Replicas must agree on it.
@@ -78,8 +78,8 @@ pub(crate) fn has_waited(path: &Path, now: Time) -> bool {
 }
 
 /// R45: why a new step may not start while others are missing.
-pub(crate) fn obstacle(path: &Path, now: Time) -> Obstacle {
-    if has_waited(path, now) { Obstacle::Diverged } else { Obstacle::Waits }
+pub(crate) fn off_path(path: &Path, now: Time) -> Refusal {
+    if has_waited(path, now) { obstacle::diverged() } else { obstacle::waits() }
 }
 
 /// The state of a step, and whether the attempt with this fence has run it.

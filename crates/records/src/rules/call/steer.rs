@@ -10,14 +10,13 @@ use semel_core::refusal::Refusal;
 
 use super::{calls, path, person, steps, wait_events};
 use crate::{
-    data::{
-        Answer, AuditKind, Feature, Head, Moment, Obstacle, Resolve, Role, Row, RowKind, Standing, Steering, Terms,
-    },
+    data::{Answer, AuditKind, Feature, Head, Moment, Resolve, Role, Row, RowKind, Standing, Steering, Terms},
     rules::{
         admin::tenant::open_tenant,
         answers::{not_found, wrong_state},
         index::{change::load_for_update, history::add_row},
         key::reconcile,
+        obstacle,
         restore::other_names,
         state::State,
     },
@@ -50,7 +49,7 @@ pub(crate) fn apply(
         }
     }
     if steering == Steering::Continue && !path::skipped_effects(&old.terms).is_empty() {
-        return Err(Obstacle::SkipsEffects.into());
+        return Err(obstacle::skips_effects());
     }
     let mut new = Head { version: moment.position, ..(*old).clone() };
     new.terms.edit(|terms| match (steering, &mut terms.function) {

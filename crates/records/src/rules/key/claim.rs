@@ -28,8 +28,8 @@ use crate::{
     data::{
         Attempt, Claim, ClaimAnswer, ClaimOptions, Completed, EARLIER_FENCES_MAX, Effective, ExpiredClaims,
         ExpiredReason, Feature, Fingerprints, Function, Globals, Grant, Head, Held, Identities, Indeterminate,
-        LapseRule, Moment, Name, Obstacle, OnFailure, Path, Progress, Reason, ReasonTag, RecordRef, Recovery, Replay,
-        Request, Role, Runner, Standing, StateWord, Steps, Stored, Terms,
+        LapseRule, Moment, Name, OnFailure, Path, Progress, Reason, ReasonTag, RecordRef, Recovery, Replay, Request,
+        Role, Runner, Standing, StateWord, Steps, Stored, Terms,
     },
     rules::{
         admin::{
@@ -45,6 +45,7 @@ use crate::{
             history::{self, add_row},
             search,
         },
+        obstacle,
         restore::{
             backup_calls, first_effect, losses, other_names,
             quarantine::{self, Gap},
@@ -258,7 +259,7 @@ fn by_precedence<'a>(
     let standing = Standing::of(head.map(|head| &**head), now, state.globals());
     let (holder, relation) = locate(state, request, &options.identities, head, now);
     if holder != Name::of(&claim.record) {
-        return Err(Obstacle::Moved.into());
+        return Err(obstacle::moved());
     }
     items::check_claim(state, request, now)?;
     if let Some(of) = &options.step_of

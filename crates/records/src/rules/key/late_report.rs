@@ -32,14 +32,15 @@ use super::{
 };
 use crate::{
     data::{
-        Answer, Ending, Feature, Grant, Head, LostReport, Moment, Name, Obstacle, OnFailure, ProposedOutcome,
-        RecordRef, Request, Role, Standing, StepOf,
+        Answer, Ending, Feature, Grant, Head, LostReport, Moment, Name, OnFailure, ProposedOutcome, RecordRef, Request,
+        Role, Standing, StepOf,
     },
     rules::{
         admin::tenant::open_tenant,
         answers::{changed, stale},
         call::{checks, late_step, steps},
         index::change::{change, load_for_update, rewrite},
+        obstacle,
         replay::request_outcome,
         restore::losses::loss,
         state::State,
@@ -69,7 +70,7 @@ pub(crate) fn apply(
     let head = load_for_update(state, &claim.record, now);
     let (holder, relation) = locate(state, request, head.as_ref(), now);
     if holder != Name::of(&claim.record) {
-        return Err(Obstacle::Moved.into());
+        return Err(obstacle::moved());
     }
     let is_lost = report.fence.0 < state.globals().fence_floor.0;
     let standing = Standing::of(head.as_deref(), now, state.globals());

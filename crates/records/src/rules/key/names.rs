@@ -2,7 +2,7 @@
 //!
 //! One request can be known under several names, for example before and after its operation was renamed. A claim lists
 //! them all. Its fields are encrypted for one record, so a claim that was addressed to another is refused as
-//! [moved](crate::data::Obstacle::Moved), and the service sends it again to the [holder](super::claim::holder).
+//! [moved](semel_core::refusal::Obstacle::Moved), and the service sends it again to the [holder](super::claim::holder).
 //!
 //! # Rules
 //!

@@ -9,11 +9,11 @@
 //! - R47 in other requests with steps, a failed step runs again only once all that started after its failure are reached,
 //!   and R45 applies to new steps once an attempt has been seen to diverge
 
-use semel_core::{id::Time, planted};
+use semel_core::{id::Time, planted, refusal::Refusal};
 
 use crate::{
-    data::{Head, Name, Obstacle, Path, Terms},
-    rules::call::reach::has_waited,
+    data::{Head, Name, Path, Terms},
+    rules::{call::reach::has_waited, obstacle},
 };
 
 /// How much longer the step waits that [`waits_longest`], ms. Both waits must fit into one call, which SDKs give 5 s.
@@ -31,13 +31,13 @@ pub(crate) fn is_passed(request: &Terms, step: Name) -> bool {
 }
 
 /// Refuses such a step.
-pub(crate) fn check_start(head: &Head, step: Name, now: Time) -> Result<(), Obstacle> {
+pub(crate) fn check_start(head: &Head, step: Name, now: Time) -> Result<(), Refusal> {
     let request = &head.terms;
     if is_passed(request, step) {
         let attempt = head.grant().map_or(0, |grant| grant.attempt as usize);
         let extra_ms = if waits_longest(request, step, attempt) { EXTRA_WAIT_MS } else { 0 };
         let is_over = has_waited(&request.path, Time(now.0.saturating_sub(extra_ms)));
-        return Err(if is_over { Obstacle::Passed } else { Obstacle::Waits });
+        return Err(if is_over { obstacle::passed() } else { obstacle::waits() });
     }
     Ok(())
 }

@@ -10,10 +10,8 @@ use semel_core::{
 
 use super::fallbacks::{blockers, is_optional, is_passed};
 use crate::{
-    data::{
-        Ending, Failed, Feature, Head, Name, Obstacle, Path, RecordRef, Standing, StateWord, StepOf, Stored, Terms,
-    },
-    rules::{call::reach, index::change::amend, key::read, state::State},
+    data::{Ending, Failed, Feature, Head, Name, Path, RecordRef, Standing, StateWord, StepOf, Stored, Terms},
+    rules::{call::reach, index::change::amend, key::read, obstacle, state::State},
 };
 
 /// The steps that the attempt has yet to reach. It may leave out those that are optional or were freed.
@@ -162,5 +160,5 @@ pub(crate) fn check_refusal(
         return Ok(());
     }
     reach::store(state, record, Path { diverged: skipped(request), ..request.path.clone() }, now);
-    Err(Obstacle::Diverged.into())
+    Err(obstacle::diverged())
 }

@@ -10,7 +10,7 @@
 use semel_core::{
     id::{KeyedHash, Position, Time},
     planted,
-    refusal::{Code, Refusal},
+    refusal::{Code, Obstacle, Refusal},
 };
 
 use super::{losses::loss, quarantine::Gap};
@@ -149,7 +149,7 @@ pub fn check_none_missing(state: &impl State) -> Result<(), Refusal> {
         "claims wait, because a cancellation or a stop may be lost: part of the backup was unreadable, or its tenant is \
          newer than this cluster's data. Repeat every `cancel` and `stop` since the gap's start, and then run \
          `semel cluster resume-claims`",
-    ))
+    ).because(Obstacle::WaitsForBackup))
 }
 
 /// Applies the command.

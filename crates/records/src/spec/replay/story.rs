@@ -43,7 +43,7 @@ fn answer_bytes(mut applied: Applied) -> Bytes {
     let mut cut = 0;
     match &mut applied.answer {
         // A message may be reworded.
-        Err(refusal) => refusal.detail = "".into(),
+        Err(refusal) => (refusal.detail, refusal.obstacle) = ("".into(), None),
         // The answer ends with a copy of the record. When a worker resumes a completed call, 0.5.0 copied it before
         // the claim had changed it, and later releases do so afterwards. They store the same record.
         Ok(Answer::Claim(ClaimAnswer::New { head, .. })) if matches!(head.stored, Stored::Completed(..)) => {
