@@ -278,6 +278,28 @@ fn the_core_is_pure() {
     }
 }
 
+/// The variants of the enum whose definition has this first line.
+fn variants(path: &str, first_line: &str) -> BTreeSet<String> {
+    let text = fs::read_to_string(root().join(path)).expect("a file of the project");
+    let body =
+        text.lines().map(str::trim).skip_while(|line| *line != first_line).skip(1).take_while(|line| *line != "}");
+    let name = |line: &str| line.chars().take_while(char::is_ascii_alphanumeric).collect::<String>();
+    body.map(name).filter(|name| name.starts_with(char::is_uppercase)).collect()
+}
+
+/// These commands are logged inside a field of another, as a correction is in the actor of a verdict. Released logs
+/// contain them, so they stay. Never add to this list.
+const COMMANDS_IN_SLOTS: [&str; 9] =
+    ["AllRecorded", "Cancel", "ClocksRead", "Correct", "LateReport", "Moved", "ReceiptsTrusted", "Steer", "Wake"];
+
+#[test]
+fn a_new_command_has_a_tag_of_its_own() {
+    let commands = variants("crates/records/src/data/command.rs", "pub enum Command<'a> {");
+    let tagged = variants("crates/records/src/codec/entry.rs", "Command in super {");
+    let in_slots: Vec<_> = commands.difference(&tagged).collect();
+    assert_eq!(in_slots, COMMANDS_IN_SLOTS, "give a new command a variant and a tag in codec/entry.rs");
+}
+
 /// openraft is a choice of one module; it does not leak into the others.
 #[test]
 fn consensus_stays_in_its_module() {

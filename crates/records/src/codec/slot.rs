@@ -3,6 +3,9 @@
 //! The structs of release 0.2.0 cannot gain fields. What later levels add is stored in one of their sealed fields
 //! instead: under a reserved key id, that field holds an [`Extension`] and its usual content. A value is written in the
 //! form of the lowest feature level that can hold it.
+//!
+//! Up to level 9, whole commands were hidden in a slot too: a correction is logged as a verdict with a special actor.
+//! Those stay, because logs contain them. A new command gets a tag of its own in `entry`, which `tests/tidy.rs` checks.
 
 use std::borrow::Cow;
 
