@@ -6,7 +6,6 @@
 
 /// Whether this bug is the one that this process has.
 #[cfg(not(feature = "planted"))]
-#[doc(hidden)]
 #[macro_export]
 macro_rules! planted {
     ($bug:ident) => {
@@ -16,7 +15,6 @@ macro_rules! planted {
 
 /// Whether this bug is the one that this process has.
 #[cfg(feature = "planted")]
-#[doc(hidden)]
 #[macro_export]
 macro_rules! planted {
     ($bug:ident) => {

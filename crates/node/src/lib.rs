@@ -229,7 +229,6 @@ impl Node {
     }
 
     /// The members whose committed log contradicts this node's.
-    #[doc(hidden)]
     pub fn diverged_members(&self) -> Vec<NodeId> {
         self.consensus.diverged_members()
     }

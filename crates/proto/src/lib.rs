@@ -6,7 +6,6 @@
 mod convert;
 pub mod frames;
 #[cfg(feature = "json")]
-#[doc(hidden)]
 pub mod json;
 mod options;
 
@@ -27,14 +26,12 @@ pub mod v1 {
 pub const DESCRIPTOR: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/semel.bin"));
 
 /// The room that a call begins with. Tonic's own is 8 KiB each way, also for each of thousands that wait.
-#[doc(hidden)]
 pub fn buffers() -> BufferSettings {
     BufferSettings::new(limits::MESSAGE_BYTES_USUAL, limits::MESSAGES_JOINED_BYTES)
 }
 
 /// Protobuf in those buffers: how a client writes requests and reads answers.
 #[derive(Default)]
-#[doc(hidden)]
 pub struct AnswerCodec<T, U>(PhantomData<(T, U)>);
 
 impl<T: Message + 'static, U: Message + Default + 'static> Codec for AnswerCodec<T, U> {

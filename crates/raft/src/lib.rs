@@ -120,7 +120,6 @@ impl Consensus {
     }
 
     /// As [`Consensus::start`], with a choice of whom a restarted node waits for.
-    #[doc(hidden)]
     pub async fn start_with(rejoin: Rejoin, options: Options) -> Result<Self, StartError> {
         // A restore that was broken off leaves nothing that a node in no cluster may hold.
         let (disk, dir) = (Arc::clone(&options.disk), options.dir.clone());
@@ -291,7 +290,6 @@ impl Consensus {
     }
 
     /// Like [`Consensus::now`], but it keeps running on an idle follower. Never decide about a record by it.
-    #[doc(hidden)]
     pub fn estimated_now(&self) -> Time {
         self.shared.running.load().as_ref().map_or(Time::default(), |running| running.leadership.estimated_now())
     }
@@ -371,7 +369,6 @@ impl Consensus {
     }
 
     /// Returns once Raft's event loop has handled a message and the records can be read. Needs no quorum.
-    #[doc(hidden)]
     pub async fn ping(&self) {
         if let Some(raft) = self.shared.running.load_full().map(|running| running.raft.clone()) {
             // A loop that has stopped doesn't hang: the node is healing itself or exiting.

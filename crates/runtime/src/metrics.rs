@@ -42,14 +42,12 @@ pub struct Why {
 }
 
 /// Why a request with a key failed.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct OfCause {
     cause: &'static str,
 }
 
 /// `served`, or why a request with a key failed.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct OfResult {
     result: &'static str,
@@ -57,7 +55,6 @@ pub struct OfResult {
 
 /// Copies a report into the metrics of a node or proxy. Every cause is exported from the start, because Prometheus
 /// can't see the increase that creates a series.
-#[doc(hidden)]
 pub fn export_failures(
     report: &Report,
     requests: &Counter,
@@ -77,17 +74,18 @@ pub fn export_failures(
 }
 
 /// An identity provider, by its name in the configuration.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct OfIssuer {
+    /// The provider's name.
     pub issuer: String,
 }
 
 /// Whose JWT was rejected, and why.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, EncodeLabelSet)]
 pub struct JwtRejection {
+    /// The provider's name.
     pub issuer: String,
+    /// The check that failed.
     pub reason: &'static str,
 }
 
@@ -141,10 +139,11 @@ impl OfTenant {
 }
 
 /// A tenant's operation. Both are empty for the sum of those that are not named.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct OfOperation {
+    /// The tenant.
     pub tenant: String,
+    /// The operation.
     pub operation: String,
 }
 
@@ -157,7 +156,6 @@ fn seconds() -> Histogram {
 }
 
 /// Declares the fields, their names and their meaning once.
-#[doc(hidden)]
 #[macro_export]
 macro_rules! declare_metrics {
     ($about:literal $Name:ident; $($field:ident: $Type:ty = $new:expr, $name:literal, $help:literal;)*) => {

@@ -225,13 +225,11 @@ impl Listener for TcpListener {
 }
 
 /// Whether `HOST:PORT` is a wildcard such as `0.0.0.0:7171`, which can be listened on but names no machine.
-#[doc(hidden)]
 pub fn is_wildcard(address: &str) -> bool {
     address.parse::<SocketAddr>().is_ok_and(|address| address.ip().to_canonical().is_unspecified())
 }
 
 /// `address`, with the host of `other` in place of a wildcard. None if `other` has no usable host either.
-#[doc(hidden)]
 pub fn without_wildcard(address: &str, other: &str) -> Option<String> {
     if !is_wildcard(address) {
         return Some(address.to_owned());
@@ -241,7 +239,6 @@ pub fn without_wildcard(address: &str, other: &str) -> Option<String> {
 }
 
 /// What counts as one address: IPv4 as it is, of IPv6 the first 64 bits, which one client has to itself.
-#[doc(hidden)]
 pub fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V4(address) => IpAddr::V4(address),

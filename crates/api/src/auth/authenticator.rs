@@ -135,14 +135,12 @@ impl Authenticator {
     ///
     /// # Errors
     /// [`KeySetError`] when the file of keys can't be read, or says something that it may not.
-    #[doc(hidden)]
     pub fn with_issuers(self, rules: Option<Rules>, providers: &[Provider]) -> Result<Self, KeySetError> {
         let is_enabled = rules.is_some() || !providers.is_empty();
         Ok(Self { jwt: is_enabled.then(|| JwtCallers::new(rules, providers)).transpose()?, ..self })
     }
 
     /// Checks JWTs against this clock whenever it is ahead of cluster time, which lags until a leader is heard.
-    #[doc(hidden)]
     pub fn with_clock(self, clock: Arc<dyn Clock>) -> Self {
         Self { clock: Some(clock), ..self }
     }
@@ -152,7 +150,6 @@ impl Authenticator {
     }
 
     /// Updates the metrics of JWT issuers.
-    #[doc(hidden)]
     pub fn export_metrics(&self, metrics: &Metrics) {
         self.jwt.iter().for_each(|jwt| jwt.export(metrics));
     }
@@ -197,14 +194,12 @@ impl Authenticator {
     }
 
     /// The [summary](TokenFile::summary) and the actors of the static tokens that are in force.
-    #[doc(hidden)]
     pub fn static_tokens(&self) -> (String, Vec<String>) {
         let file = self.token_file_in_force();
         (file.summary().to_owned(), file.actors(self.key().as_ref()))
     }
 
     /// Empty if the node has no token file.
-    #[doc(hidden)]
     pub fn token_file_in_force(&self) -> Arc<TokenFile> {
         match &self.mode {
             Mode::Tokens(tokens) => tokens.current.load_full(),

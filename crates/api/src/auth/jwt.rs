@@ -24,12 +24,10 @@ use cache::KeyCache;
 use claims::Claims;
 use error::{JwtError, quote};
 use futures_util::future::join_all;
-#[doc(hidden)]
 pub use provider::Provider;
 use rejections::Rejections;
 use semel_core::{id::Time, json::Json};
 use semel_runtime::metrics::Metrics;
-#[doc(hidden)]
 pub use settings::IssuerSettings;
 pub use settings::Rules;
 
@@ -148,7 +146,6 @@ impl JwtCallers {
 ///
 /// # Errors
 /// Why the token would be rejected, or why its issuer's keys can't be fetched.
-#[doc(hidden)]
 pub async fn explain(rules: Option<Rules>, providers: &[Provider], token: &str, now: Time) -> Result<Json, String> {
     let callers = JwtCallers::new(rules, providers).map_err(|error| error.to_string())?;
     let mut result = callers.caller(token.as_bytes(), now);

@@ -192,13 +192,11 @@ impl TokenFile {
     }
 
     /// One digest of all entries, in any order. Only a right guess of every token at once can be checked against it.
-    #[doc(hidden)]
     pub fn summary(&self) -> &str {
         &self.summary
     }
 
     /// Whether `semel setup` drew one of the tokens. Then nobody can make that guess.
-    #[doc(hidden)]
     pub fn has_random_token(&self) -> bool {
         self.has_random_token
     }

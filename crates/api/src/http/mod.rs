@@ -13,7 +13,6 @@ pub mod client;
 mod cluster_pin;
 mod envelope;
 pub mod operations;
-#[doc(hidden)]
 pub mod problem;
 mod read;
 pub mod serve;
@@ -27,7 +26,6 @@ pub use body::Lingering;
 pub use write::ToJson;
 
 /// A time as JSON carries it.
-#[doc(hidden)]
 pub fn moment_text(time: semel_core::id::Time) -> String {
     semel_proto::json::field::Rfc3339::text(&crate::rpc::answer::time(time))
 }

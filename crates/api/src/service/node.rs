@@ -141,33 +141,28 @@ impl<L: Log> Service<L> {
     }
 
     /// The requests that need a person at `now`. It doesn't wait for a long recount, but says that one is running.
-    #[doc(hidden)]
     pub fn held_requests(&self, now: Time) -> HeldRequests {
         let _ = (0..MEASURE_STEPS_MAX).any(|_| self.replica.attention.advance(&self.replica.records, now));
         self.replica.attention.total()
     }
 
     /// Works on that count, so that its readers find little left to do. Call it about once a second.
-    #[doc(hidden)]
     pub async fn count_held_requests(&self, now: Time) {
         // A recount that takes longer goes on with the next call.
         let _ = self.replica.attention.catch_up(&self.replica.records, now).await;
     }
 
     /// The operations with the most requests that need a person, [`backlog::NAMED_MAX`] at most, and how many each has.
-    #[doc(hidden)]
     pub fn held_by_operation(&self) -> Vec<(Tenant, Operation, usize)> {
         backlog::held_by_operation(&self.replica)
     }
 
     /// The earliest time at which a running call of this tenant last made progress.
-    #[doc(hidden)]
     pub fn oldest_progress(&self, tenant: &Tenant, now: Time) -> Option<Time> {
         backlog::oldest_progress(&self.replica, tenant, now)
     }
 
     /// The functions of these tenants with running calls that have made no progress since `before`.
-    #[doc(hidden)]
     pub fn hung_calls(&self, tenants: &[Tenant], before: Time) -> Vec<HungCalls> {
         backlog::hung_calls(&self.replica, tenants, before)
     }
@@ -199,13 +194,11 @@ impl<L: Log> Service<L> {
     }
 
     /// Counts a request against the node's configured limits.
-    #[doc(hidden)]
     pub fn check_request_rate(&self, caller: &Caller, rates: RequestRates) -> Result<(), Refusal> {
         self.throttle.limiter.check_request(caller, rates)
     }
 
     /// Whether a command reports a failure that a caller sees. A worker's attempt has no caller.
-    #[doc(hidden)]
     pub fn fails_a_caller(&self, caller: &Caller, request: &OwnerRequest) -> bool {
         let method = request.action.kind().method();
         let target =

@@ -44,6 +44,7 @@ impl<T> Visitor<'_> for Parsed<T> {
 pub struct Decimal;
 
 impl Decimal {
+    /// For serde's `serialize_with`.
     pub fn serialize<'a, S: Serializer>(value: impl Into<Option<&'a u64>>, out: S) -> Result<S::Ok, S::Error> {
         match value.into() {
             Some(number) => out.collect_str(number),
@@ -51,6 +52,7 @@ impl Decimal {
         }
     }
 
+    /// For serde's `deserialize_with`.
     pub fn deserialize<'de, D: Deserializer<'de>, F: From<u64>>(reader: D) -> Result<F, D::Error> {
         let expected =
             "a decimal number in quotes, like \"42\", from 0 to 18446744073709551615, without sign or leading zero,";
@@ -62,6 +64,7 @@ impl Decimal {
 pub struct Base64;
 
 impl Base64 {
+    /// For serde's `serialize_with`.
     pub fn serialize<'a, S: Serializer>(value: impl Into<Option<&'a Bytes>>, out: S) -> Result<S::Ok, S::Error> {
         match value.into() {
             Some(bytes) => out.serialize_bytes(bytes),
@@ -69,6 +72,7 @@ impl Base64 {
         }
     }
 
+    /// For serde's `deserialize_with`.
     pub fn deserialize<'de, D: Deserializer<'de>, F: From<Bytes>>(reader: D) -> Result<F, D::Error> {
         Parsed { expected: "a string of standard base64 with padding", parse: Self::parse }.read(reader)
     }
@@ -82,6 +86,7 @@ impl Base64 {
 pub struct Utf8;
 
 impl Utf8 {
+    /// For serde's `deserialize_with`.
     pub fn deserialize<'de, D: Deserializer<'de>>(reader: D) -> Result<Option<Bytes>, D::Error> {
         String::deserialize(reader).map(|text| Some(text.into()))
     }
@@ -91,10 +96,12 @@ impl Utf8 {
 pub struct Digest;
 
 impl Digest {
+    /// For serde's `serialize_with`.
     pub fn serialize<S: Serializer>(digest: &Bytes, out: S) -> Result<S::Ok, S::Error> {
         out.serialize_str(&hex(digest))
     }
 
+    /// For serde's `deserialize_with`.
     pub fn deserialize<'de, D: Deserializer<'de>>(reader: D) -> Result<Bytes, D::Error> {
         let parse = |text: &str| Some(Fingerprint::from_hex(1, text).ok()?.digest().to_vec());
         Parsed { expected: "a string of 64 lower-case hexadecimal digits", parse }.read(reader)
@@ -105,10 +112,12 @@ impl Digest {
 pub struct Word<E>(PhantomData<E>);
 
 impl<E: Serialize + de::DeserializeOwned + TryFrom<i32> + Into<i32>> Word<E> {
+    /// For serde's `serialize_with`.
     pub fn serialize<'a, S: Serializer>(value: impl Into<Option<&'a i32>>, out: S) -> Result<S::Ok, S::Error> {
         value.into().filter(|number| **number != 0).and_then(|number| E::try_from(*number).ok()).serialize(out)
     }
 
+    /// For serde's `deserialize_with`.
     pub fn deserialize<'de, D: Deserializer<'de>, F: From<i32>>(reader: D) -> Result<F, D::Error> {
         E::deserialize(reader).map(|value| F::from(value.into()))
     }
@@ -118,10 +127,12 @@ impl<E: Serialize + de::DeserializeOwned + TryFrom<i32> + Into<i32>> Word<E> {
 pub struct Rfc3339;
 
 impl Rfc3339 {
+    /// For serde's `serialize_with`.
     pub fn serialize<'a, S: Serializer>(value: impl Into<Option<&'a Timestamp>>, out: S) -> Result<S::Ok, S::Error> {
         value.into().map(Self::text).serialize(out)
     }
 
+    /// For serde's `deserialize_with`.
     pub fn deserialize<'de, D: Deserializer<'de>, F: From<Timestamp>>(reader: D) -> Result<F, D::Error> {
         Parsed { expected: "an RFC 3339 time like \"2026-01-31T09:30:00.000Z\"", parse: Self::parse }.read(reader)
     }

@@ -20,13 +20,11 @@ pub trait Upstream: Send + 'static {
     fn open(&mut self) -> impl Future<Output = Result<Self::Way, String>> + Send;
 
     /// Sets a live connection aside for [`open`](Self::open), and says whether there was one.
-    #[doc(hidden)]
     fn reserve(&mut self) -> bool {
         false
     }
 
     /// Whether a panic while sending is the handler's own, and so shows that it has ended.
-    #[doc(hidden)]
     fn is_in_process(&self) -> bool {
         false
     }

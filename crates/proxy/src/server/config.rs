@@ -16,7 +16,6 @@ use std::{
 };
 
 use semel_core::limits;
-#[doc(hidden)]
 pub use semel_runtime::duration;
 use semel_runtime::{text_file, tls::TlsFiles};
 use serde::Deserialize;
@@ -112,7 +111,6 @@ impl Config {
     }
 
     /// For tests: reads this text of a file of that name, and doesn't ask for missing settings.
-    #[doc(hidden)]
     pub fn parse(path: &Path, text: &str) -> Result<Self, ConfigError> {
         Self::parse_with(path, text, &Flags::default())
     }
@@ -140,13 +138,11 @@ impl Config {
     }
 
     /// Declares that the store is an embedded node.
-    #[doc(hidden)]
     pub fn set_own_store(&mut self, is_embedded: bool) {
         self.routes.server.has_own_store = is_embedded;
     }
 
     /// Leaves the tenant to the store unless the file names one. That is the token's, and without tokens `default`.
-    #[doc(hidden)]
     pub fn default_to_token_tenant(&mut self) {
         self.routes.server.uses_token_tenant = !self.routes.server.has_tenant;
     }
@@ -161,7 +157,6 @@ impl Config {
     }
 
     /// The services that records are marked with, for the start-up banner.
-    #[doc(hidden)]
     pub fn services(&self, upstream: &str) -> String {
         let automatic = self.ownership(upstream);
         let names = self.routes.iter().map(|(_, rules)| rules.recovery.service.as_deref().unwrap_or(automatic.name()));
@@ -169,7 +164,6 @@ impl Config {
     }
 
     /// Who can get a recorded response, for the start-up banner.
-    #[doc(hidden)]
     pub fn isolation(&self) -> String {
         review::isolation(self)
     }

@@ -23,7 +23,6 @@ impl Inside {
     }
 
     /// Hands this real listener to whoever listens on its address.
-    #[doc(hidden)]
     pub fn with_bound(self, listener: Option<TcpListener>) -> Self {
         Self { bound: Arc::new(Mutex::new(listener)), ..self }
     }

@@ -35,7 +35,6 @@ pub struct Became {
 }
 
 /// What came of asking a resolver.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct Resolved {
     result: &'static str,

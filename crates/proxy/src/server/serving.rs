@@ -249,7 +249,6 @@ impl Serving {
     }
 
     /// Reads the certificates of its port again. If they can't be used, that is logged and the previous ones stay.
-    #[doc(hidden)]
     pub async fn reload(&self) {
         if let Some(certificates) = &self.certificates {
             let _ = certificates.reload().await;

@@ -20,7 +20,6 @@ use tokio::{
 };
 
 /// The operating system's network, for connections to an upstream.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default)]
 pub struct UpstreamNet;
 

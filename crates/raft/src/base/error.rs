@@ -226,7 +226,6 @@ impl From<RestoreError> for Refusal {
 }
 
 /// Logs why a restore failed, and returns the error for its caller.
-#[doc(hidden)]
 pub fn failed(error: &dyn std::error::Error) -> Refusal {
     tracing::error!(error = %ErrorChain(error), "a backup could not be restored");
     Refusal::new(Code::Internal, "the backup could not be restored; the node's log says why")

@@ -12,7 +12,6 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 use crate::base::codec;
 
 /// Bits of a position below the milliseconds of a restore.
-#[doc(hidden)]
 pub const POSITION_BITS: u32 = 20;
 
 /// The types of the consensus core.

@@ -13,9 +13,10 @@ use crate::{
 };
 
 /// A committed log entry.
-#[doc(hidden)]
 pub struct CommittedEntry {
+    /// Its place in the log.
     pub index: u64,
+    /// The term of the leader that wrote it.
     pub term: u64,
     /// None for a blank or membership entry.
     pub entry: Option<Entry>,
@@ -23,7 +24,6 @@ pub struct CommittedEntry {
     pub payload: Bytes,
 }
 
-#[doc(hidden)]
 impl Consensus {
     /// The cluster's id, once its first command is applied. Until then, a restored state has the old cluster's id.
     pub fn applied_cluster_id(&self) -> Option<ClusterId> {

@@ -4,7 +4,6 @@ use semel_core::{id::Time, json::Json, refusal::Refusal};
 
 use crate::{base::codec::message::Asked, cluster::shared::Consensus, pipeline::leadership::time_unconfirmed};
 
-#[doc(hidden)]
 impl Consensus {
     /// Refuses while this node leads and the time waits for a confirmation. Followers learn that from a read barrier.
     pub fn check_time(&self) -> Result<(), Refusal> {

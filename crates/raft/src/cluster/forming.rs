@@ -126,7 +126,6 @@ impl Consensus {
     ///
     /// # Errors
     /// `unavailable` while other nodes are still forming it.
-    #[doc(hidden)]
     pub async fn existing_cluster(&self, members: &BTreeMap<NodeId, Addresses>) -> Result<Option<ClusterId>, Refusal> {
         if members.len() > limits::MEMBERS_MAX {
             return Ok(None);

@@ -43,7 +43,6 @@ impl Consensus {
     ///
     /// # Errors
     /// `wrong_state`, with nothing changed, unless each member answers at its new peer address; `unavailable` without a quorum.
-    #[doc(hidden)]
     pub async fn set_addresses(
         &self,
         nodes: BTreeMap<NodeId, Addresses>,

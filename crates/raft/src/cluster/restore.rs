@@ -48,7 +48,6 @@ pub struct Incoming<R> {
 
 impl Consensus {
     /// Whether the cluster id in this node's state is still the backup's, because the restore is not applied yet.
-    #[doc(hidden)]
     pub fn is_replacing(&self, stored: ClusterId) -> bool {
         self.shared.running.load().as_ref().is_some_and(|running| running.identity.cluster_id != stored)
     }

@@ -32,7 +32,6 @@ const FORK_ENTRIES_MAX: usize = 16;
 
 impl Consensus {
     /// The members whose committed log contradicts this node's.
-    #[doc(hidden)]
     pub fn diverged_members(&self) -> Vec<NodeId> {
         let diverged = match &*self.shared.running.load() {
             Some(running) => running.members.diverged(),
@@ -42,14 +41,12 @@ impl Consensus {
     }
 
     /// Refuses while such a member keeps a quarantine from ending.
-    #[doc(hidden)]
     pub fn check_no_member_diverged(&self) -> Result<(), Refusal> {
         self.diverged_members().first().map_or(Ok(()), |node| Err(holds_lost_writes(*node)))
     }
 
     /// Starts a quarantine for lost writes that came after `kept_until` and have positions up to `lost`. Does nothing if
     /// one has already covered them, or after a final backup.
-    #[doc(hidden)]
     pub async fn quarantine(&self, lost: Position, kept_until: Option<Time>) -> Result<(), Refusal> {
         let running = self.running()?;
         let is_needed = || {

@@ -14,7 +14,6 @@ const WARN_AFTER: Duration = Duration::from_secs(2);
 
 impl Consensus {
     /// The age of the oldest log write that is still waiting for the disk.
-    #[doc(hidden)]
     pub fn wal_stall(&self) -> Duration {
         self.shared.running.load().as_ref().map_or(Duration::ZERO, |running| running.log.stall())
     }

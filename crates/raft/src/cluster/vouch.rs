@@ -39,7 +39,6 @@ use crate::{
 };
 
 /// Whom a restarted node waits for before it takes part.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rejoin {
     /// A majority of the voters, itself included.

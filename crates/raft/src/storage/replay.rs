@@ -109,7 +109,6 @@ pub fn state_at(
 /// history the cluster would have had with this node as its next leader, and the quarantine after a restore covers
 /// whatever happened instead. The exception is an end of writes, which would allow a restore without quarantine: the
 /// replay stops before one that is not known to be committed.
-#[doc(hidden)]
 pub fn salvage(disk: &dyn Disk, dir: &Path, engine: MakeEngine<'_>) -> Result<Records, ReplayError> {
     Replay { includes_tail: true, ..open(disk, dir, None, None, engine)? }.run()
 }

@@ -132,7 +132,6 @@ impl FirstCommand {
     ///
     /// # Errors
     /// [`RestoreError::ClockBehind`].
-    #[doc(hidden)]
     pub fn check_clock(wall: Time, last_write: Time, gap: Gap) -> Result<(), RestoreError> {
         if gap == Gap::Unknown && wall < last_write && !planted!(RestoreClockTrusted) {
             let (first_position, least) = (position_at(wall), position_at(last_write));
@@ -146,7 +145,6 @@ impl FirstCommand {
     ///
     /// # Errors
     /// [`RestoreError::TimeUnconfirmed`].
-    #[doc(hidden)]
     pub fn check_time(&self, backup: &Globals, window_s: u32, stated: Option<Time>) -> Result<(), RestoreError> {
         if stated.is_some_and(|stated| confirms(stated, self.time)) {
             return Ok(());
@@ -157,7 +155,6 @@ impl FirstCommand {
 
     /// Extends the gap to what another machine's clock shows (T4). Cluster time stays, because that clock may be the wrong
     /// one, and a jump would expire records.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_clock(mut self, clock: Time) -> Self {
         if self.ends_now && clock > self.gap_end.unwrap_or(self.time) && !planted!(RestoreClockTrusted) {
@@ -179,7 +176,6 @@ impl FirstCommand {
     }
 
     /// Adds the operator's statement about receipts. The backup must have [`Feature::ReceiptEvidence`].
-    #[doc(hidden)]
     #[must_use]
     pub fn trusting_receipts(self, detail: Sealed) -> Self {
         Self { statement: Some(receipts_trusted(self.actor.clone(), detail)), ..self }
@@ -214,18 +210,15 @@ fn position_at(time: Time) -> Position {
 }
 
 /// The audit log's detail for [`receipts_trusted`].
-#[doc(hidden)]
 pub const RECEIPTS_TRUSTED: &[u8] = br#"{"receipts_trusted":true}"#;
 
 /// The command that records the operator's statement about receipts.
-#[doc(hidden)]
 pub fn receipts_trusted(actor: Sealed, detail: Sealed) -> Logged {
     // The command ignores the deed.
     Logged::from(Command::ReceiptsTrusted(Cow::Owned(Noted { deed: Deed::BackupMade, actor, detail })))
 }
 
 /// What an operator states with [`receipts_trusted`], as a clause.
-#[doc(hidden)]
 pub fn receipts_statement(gap_start: Option<Time>) -> String {
     let since = gap_start.map_or_else(|| "the gap's start".to_owned(), |start| start.text());
     format!(

@@ -1,6 +1,5 @@
 //! Accepting connections: bounded in number, also from one address, in head size and time; ended in order.
 
-#[doc(hidden)]
 pub mod chunks;
 mod connection;
 mod frames;

@@ -62,7 +62,6 @@ impl Trust {
     }
 
     /// Like [`new`](Self::new), or [`system`](Self::system) without authorities, but follows changes to the files.
-    #[doc(hidden)]
     pub fn renewing(authorities: Option<Pem>, shown: Option<[Pem; 2]>) -> Result<Self, TlsError> {
         let renewal = Renewal::new(authorities, shown);
         let trust = renewal.build()?;
@@ -91,13 +90,11 @@ impl Trust {
     }
 
     /// The same, but TLS 1.2 is accepted too. For servers other than Semel's nodes.
-    #[doc(hidden)]
     pub fn with_tls12(&self) -> Self {
         Self { config: Arc::clone(&self.with_tls12), allows_tls12: true, ..self.clone() }
     }
 
     /// For libraries that do the handshake themselves.
-    #[doc(hidden)]
     pub fn config(&self) -> Arc<ClientConfig> {
         let renewal = self.renewal.as_ref();
         let Some(latest) = renewal.and_then(|renewal| renewal.lock().unwrap_or_else(PoisonError::into_inner).latest())

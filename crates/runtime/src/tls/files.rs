@@ -188,7 +188,6 @@ impl Certificates {
     ///
     /// # Errors
     /// As [`read`](Self::read).
-    #[doc(hidden)]
     pub fn read_for_proxy(files: TlsFiles, clock: Arc<dyn Clock>) -> Result<Arc<Self>, TlsError> {
         Self::open(files, Role::Listener, true, clock)
     }
@@ -231,7 +230,6 @@ impl Certificates {
     }
 
     /// When the `cert` and the `ca` in use expire: a chain with its first certificate to expire, a bundle with its last.
-    #[doc(hidden)]
     pub fn expiries(&self) -> Vec<(&'static str, Time)> {
         self.current.load().expiries.clone()
     }

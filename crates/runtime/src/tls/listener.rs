@@ -74,7 +74,6 @@ impl TlsListener {
     }
 
     /// Also counts the handshakes that TLS itself ends, as over an untrusted certificate.
-    #[doc(hidden)]
     pub fn with_failures(self, failures: Option<Arc<Failures>>) -> Self {
         Self { failures, ..self }
     }

@@ -54,7 +54,6 @@ pub fn write(disk: &dyn Disk, path: &Path, view: View, told: &mut dyn FnMut(u64)
 }
 
 /// Appends `view` to an empty file. Also returns the key ring that it leaves out.
-#[doc(hidden)]
 pub fn stream(file: Arc<dyn File>, view: View, told: &mut dyn FnMut(u64)) -> Result<(Origin, Ring), BackupError> {
     let (origin, omitted) = write_view(file, view, told)?;
     let mut keys = KeyTable::default();

@@ -31,7 +31,6 @@ fn is_removed(file: &fs::File) -> bool {
 }
 
 /// Whether this process has closed every file that it removed, so that it can no longer read their contents.
-#[doc(hidden)]
 pub fn removed_files_are_closed() -> bool {
     let open = OPEN.lock().clone();
     !open.iter().filter_map(|(_, file)| file.upgrade()).any(|file| is_removed(&file))

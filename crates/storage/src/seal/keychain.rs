@@ -165,13 +165,11 @@ impl Keychain {
     ///
     /// # Errors
     /// If the file can't be written.
-    #[doc(hidden)]
     pub fn record_spare_keys(&self) -> Result<(), KeychainError> {
         self.install(self.outer.load_full())
     }
 
     /// Whether the node started without a key that `seal.json` listed, and which may have been retired since.
-    #[doc(hidden)]
     pub fn lacked_key_at_start(&self) -> bool {
         self.lacked_key_at_start
     }

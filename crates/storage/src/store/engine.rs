@@ -95,7 +95,6 @@ pub trait Engine: Send + Sync + 'static {
 
     /// Starts to rewrite the files without the values deleted or overwritten so far, while writes go on. The receiver is told
     /// when that is done, and closed if it fails or the disk has no space for it. `None` if this engine can't do that.
-    #[doc(hidden)]
     fn compact(&self) -> Option<tokio::sync::oneshot::Receiver<()>> {
         None
     }

@@ -247,7 +247,6 @@ impl Overlay {
     }
 
     /// For a listener: the head of a touched record, without the cost of decoding it. None if it was removed.
-    #[doc(hidden)]
     pub fn written(&self, record: &RecordRef) -> Option<&Head> {
         self.written.get(record)?.as_deref()
     }

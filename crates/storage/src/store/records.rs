@@ -79,7 +79,6 @@ struct StoredMark {
 
 impl Mark {
     /// As it is stored, under [`META_MARK`].
-    #[doc(hidden)]
     pub fn encode(&self) -> Bytes {
         let Self { index, term, node, membership } = self.clone();
         codec::encode(&StoredMark { index, term, node, membership: Blob(membership) })
@@ -299,7 +298,6 @@ impl Records {
     }
 
     /// Changes the state without a log entry. Only for a copy that is being restored.
-    #[doc(hidden)]
     pub fn edit(&self, change: impl FnOnce(&mut Overlay)) {
         change(&mut self.inner.write().overlay);
     }

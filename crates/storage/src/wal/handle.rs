@@ -300,7 +300,6 @@ impl Wal {
     ///
     /// # Errors
     /// A disk error, which stops the log.
-    #[doc(hidden)]
     pub fn exclude_from_recycling(&self) -> Result<(), WalError> {
         self.owner.shared.reserve.exclude_from_recycling().map_err(|error| {
             self.owner.shared.fail(error.into());
@@ -309,7 +308,6 @@ impl Wal {
     }
 
     /// Approximate size of the entries from this index on.
-    #[doc(hidden)]
     pub fn bytes_from(&self, index: u64) -> u64 {
         self.owner.shared.map.read().bytes_from(index)
     }

@@ -20,7 +20,6 @@
 //! (segments ahead of use), `tape` and `recovery` (opening), `read`, `scrub`, `inspect`; of a stopped node's log `verify`
 //! and `view`, which leave it as it lies.
 
-#[doc(hidden)]
 pub mod cut;
 mod error;
 mod frame;
@@ -120,11 +119,9 @@ impl Options {
     }
 
     /// The value of a node's `wal_segment_bytes` that selects [`Options::growing`]. No configuration file can set it.
-    #[doc(hidden)]
     pub const GROWING: u64 = 0;
 
     /// Segments that start at the minimum size and double up to the default as they fill, for `semel dev`.
-    #[doc(hidden)]
     pub fn growing() -> Self {
         Self { first_segment_bytes: WAL_SEGMENT_BYTES_MIN, ..Self::default() }
     }

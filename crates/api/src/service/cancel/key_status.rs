@@ -41,7 +41,6 @@ use crate::{
 /// The most former operations of one request.
 pub const FORMERLY_MAX: usize = 4;
 /// The refusal of a key that another user has sent.
-#[doc(hidden)]
 pub const OTHER_PRINCIPAL: &str = "this key belongs to another principal; give the id of the user who sent it";
 /// How often a call starts again because the key's record has changed under it.
 const TRIES_MAX: u32 = 8;

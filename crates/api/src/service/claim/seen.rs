@@ -50,7 +50,6 @@ impl Seen {
     }
 
     /// Claims that were answered `indeterminate` with the reason `restored`.
-    #[doc(hidden)]
     pub fn quarantined_total(&self) -> u64 {
         self.quarantined.load(Ordering::Relaxed)
     }

@@ -93,7 +93,6 @@ impl Overlay {
     }
 
     /// The names of the entries that follow a place in a list such as the queue, in order. This reads only memory.
-    #[doc(hidden)]
     pub fn entries_after<'a>(&'a self, place: &RecordRef) -> impl Iterator<Item = RecordRef> + use<'a> {
         self.lists.entries(&place.tenant, place.operation, Some(place))
     }

@@ -26,7 +26,6 @@ impl Records {
     ///
     /// # Errors
     /// The disk has no space for a second copy, or making it failed. The store is then unchanged.
-    #[doc(hidden)]
     pub fn compact(&self, engines: &dyn OpenEngine) -> Result<Option<oneshot::Receiver<()>>, StoreError> {
         let bytes = self.disk_bytes()?;
         if self.room_for.get().is_some_and(|room| !room.space.fits(bytes + bytes / 2)) {
@@ -40,7 +39,6 @@ impl Records {
     }
 
     /// Whether rows may have changed since the last call. The first call returns true.
-    #[doc(hidden)]
     pub fn take_changed(&self) -> bool {
         let is_unflushed = !self.read().active.is_empty();
         self.has_changed.swap(false, Ordering::Relaxed) || is_unflushed

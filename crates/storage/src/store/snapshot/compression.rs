@@ -12,11 +12,12 @@ use super::format::{self, Damage, FrameKind};
 const ZSTD_LEVEL: i32 = 1;
 
 /// The format version of a snapshot file.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u16)]
 pub enum Encoding {
+    /// Not compressed.
     Plain = format::VERSION,
+    /// Compressed with zstd.
     Zstd = 2,
 }
 

@@ -115,7 +115,6 @@ impl SnapshotRows {
     }
 
     /// Approximate size of the rows, from the footer, which is not verified yet.
-    #[doc(hidden)]
     pub fn uncompressed_bytes(&self) -> u64 {
         let mut footer = vec![0; format::TOTALS_BYTES];
         let read = self.file.read_exact_at(&mut footer, self.bytes.saturating_sub(format::TOTALS_BYTES as u64));

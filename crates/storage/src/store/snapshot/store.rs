@@ -364,7 +364,6 @@ impl SnapshotStore {
     }
 
     /// [`SnapshotStore::build_of`] in the given format version.
-    #[doc(hidden)]
     pub fn build_as(
         &self,
         meta: &SnapshotMeta,

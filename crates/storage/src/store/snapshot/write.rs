@@ -49,7 +49,6 @@ pub fn write_rows(
 }
 
 /// [`write_rows`] in the given format version.
-#[doc(hidden)]
 pub fn write_rows_as(
     file: Arc<dyn File>,
     meta: &SnapshotMeta,
