@@ -33,7 +33,7 @@ pub(super) enum Role {
     Candidate,
 }
 
-/// What changes while a predecessor runs. Release 0.2.0 answers no probe, so the end of its log counts too.
+/// What changes while a predecessor runs. One that uploads its log runs too, even if it answers no probe.
 struct Activity {
     answer: Option<Bytes>,
     log_ends: Vec<Option<EntryId>>,

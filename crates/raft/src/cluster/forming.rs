@@ -137,8 +137,7 @@ impl Consensus {
             let is_same = matches!(hello.state, NodeState::Taking | NodeState::Unvouched)
                 && (own == cluster_id || own == ClusterId::default())
                 && (hello.founders == founders || known(&hello.membership) == founders);
-            // A node of release 0.1.0 doesn't report `is_formed`.
-            if is_same && (hello.is_formed || hello.records > 0) {
+            if is_same && hello.is_formed {
                 return Ok(Some(cluster_id));
             }
             is_forming |= is_same;

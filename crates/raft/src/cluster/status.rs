@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use openraft::{ServerState, async_runtime::WatchReceiver};
 use semel_core::id::{ClusterId, DiskId, NodeId};
 use semel_records::rules::State;
-use semel_runtime::net::without_wildcard;
 
 use crate::{
     base::{
@@ -209,7 +208,7 @@ pub(crate) fn status(running: &Running) -> Status {
             MemberStanding::of(membership, *node)
         },
         matched: metrics.replication.as_ref().and_then(|all| all.get(node)).and_then(&index),
-        told: told(running, *node, member),
+        told: told(running, *node),
         instead: instead(running, *node),
     };
     let formed = running.records.read().globals().formed.clone();
@@ -247,7 +246,7 @@ fn instead(running: &Running, node: NodeId) -> Option<RoleWord> {
     }
 }
 
-fn told(running: &Running, node: NodeId, member: &Member) -> Option<MemberTold> {
+fn told(running: &Running, node: NodeId) -> Option<MemberTold> {
     let roster = &running.forward.peers.roster;
     let hello = roster.heard(node)?.hello;
     Some(MemberTold {
@@ -261,8 +260,7 @@ fn told(running: &Running, node: NodeId, member: &Member) -> Option<MemberTold> 
         disk_free_bytes: Some(hello.disk_free_bytes).filter(|bytes| *bytes != 0 || hello.disk_is_full),
         disk_is_full: hello.disk_is_full,
         records: hello.records,
-        // Release 0.1.0 announces its wildcard.
-        admin: without_wildcard(&hello.admin_addr, &member.peer_addr).unwrap_or_default(),
+        admin: hello.admin_addr.clone(),
     })
 }
 

@@ -42,7 +42,7 @@ use crate::{
     },
     running::{
         handover::Handover,
-        members::{Members, advertised, known},
+        members::{Members, known},
         proposals::Proposals,
     },
     transport::roster::REACHABLE_MIN,
@@ -113,11 +113,6 @@ impl Changes {
                     self.replace_here(node_id, addresses, force, until).await?
                 }
                 Change::Heal { node_id, old, new, addresses } => {
-                    // Release 0.1.0 sends its wildcards.
-                    let listed = known(&self.members.stored()).into_iter().find(|member| member.node_id == node_id);
-                    let addresses = advertised(addresses, listed.as_ref()).ok_or_else(|| {
-                        wrong_state("the node advertises a wildcard; set `advertise` and `peer_advertise`")
-                    })?;
                     self.heal(node_id, Some(old), new, addresses, until).await?
                 }
                 Change::Transfer { .. } => false,

@@ -6,13 +6,7 @@ use bytes::Bytes;
 use semel_core::limits;
 use semel_storage::{
     progress::{Jobs, Progress, Step},
-    store::{
-        inbox::{FileId, Inbox},
-        snapshot::{
-            SnapshotError,
-            store::{Snapshot, SnapshotReceiver},
-        },
-    },
+    store::{inbox::FileId, snapshot::SnapshotError},
 };
 use tokio::{sync::OwnedMutexGuard, time::timeout};
 use tonic::{Status, Streaming};
@@ -35,33 +29,10 @@ use crate::{
 /// Space needed per byte of the file: the file, and a store that compresses less well.
 const SPACE_FACTOR: u64 = 3;
 
-/// Where the pieces go.
-enum Sink {
-    Resumable(Arc<Inbox>, FileId),
-    /// For a leader of release 0.2.0. Dropping it deletes the file.
-    Once(SnapshotReceiver),
-}
-
-impl Sink {
-    fn append(&mut self, offset: u64, piece: &[u8]) -> Result<(), SnapshotError> {
-        match self {
-            Self::Resumable(inbox, id) => inbox.append(*id, offset, piece),
-            Self::Once(receiver) => receiver.piece(offset, piece),
-        }
-    }
-
-    fn finish(self) -> Result<Snapshot, SnapshotError> {
-        match self {
-            Self::Resumable(inbox, id) => inbox.finish(id),
-            Self::Once(receiver) => receiver.finish(),
-        }
-    }
-}
-
 /// Answers an offer with the number of bytes that are here already.
 pub(super) async fn offer(running: &Running, body: &[u8]) -> Result<Bytes, Status> {
     let id = decode_offer(body).ok_or_else(|| Status::invalid_argument("the snapshot offer is truncated"))?;
-    prepare(running, id.bytes, Some(id)).await.map(|(_, offset)| encode_offset(offset))
+    prepare(running, id).await.map(|(_, offset)| encode_offset(offset))
 }
 
 /// How far this node is with a snapshot from the leader; empty if it has none.
@@ -73,18 +44,14 @@ pub(super) fn progress(running: &Running) -> Bytes {
 }
 
 /// Excludes other transfers, deletes what they left and checks the disk space. Returns the offset to continue at.
-async fn prepare(running: &Running, bytes: u64, id: Option<FileId>) -> Result<(OwnedMutexGuard<()>, u64), Status> {
+async fn prepare(running: &Running, id: FileId) -> Result<(OwnedMutexGuard<()>, u64), Status> {
     let alone = Arc::clone(&running.receiving).try_lock_owned();
     let alone = alone.map_err(|_| Status::unavailable("another snapshot is being received"))?;
     let (state, node) = (running.state.clone(), running.identity.node_id);
     blocking(move || {
-        let offset = match id {
-            Some(id) => state.inbox.resume(id),
-            None => state.inbox.discard_if(|_| true).map(|()| 0),
-        };
-        let offset = offset.map_err(stopped)?;
-        let is_installed = offset == bytes && id.is_some_and(|id| Some(id.index) <= state.progress.applied());
-        if !is_installed && !state.space.fits(bytes.saturating_mul(SPACE_FACTOR) - offset) {
+        let offset = state.inbox.resume(id).map_err(stopped)?;
+        let is_installed = offset == id.bytes && Some(id.index) <= state.progress.applied();
+        if !is_installed && !state.space.fits(id.bytes.saturating_mul(SPACE_FACTOR) - offset) {
             let reason = format!("node {node} does not have enough free disk space for the snapshot");
             return Err(Status::resource_exhausted(reason));
         }
@@ -95,24 +62,20 @@ async fn prepare(running: &Running, bytes: u64, id: Option<FileId>) -> Result<(O
 
 /// Receives the stream that begins with `first`, and returns this node's vote once the snapshot is installed.
 pub(super) async fn receive(running: &Running, first: Frame, mut frames: Streaming<Frame>) -> Result<Vote, Status> {
-    let Some(Header { vote, bytes, offered }) = Header::decode(&first.body) else {
+    let Some(Header { vote, id }) = Header::decode(&first.body) else {
         return Err(Status::invalid_argument("a snapshot stream must start with its header"));
     };
-    let (alone, _) = prepare(running, bytes, offered).await?;
-    let (job, store) = (running.state.jobs.start(Jobs::CATCH_UP), Arc::clone(&running.state.snapshots));
-    let mut sink = match offered {
-        Some(id) => Sink::Resumable(Arc::clone(&running.state.inbox), id),
-        None => Sink::Once(blocking(move || store.receive(bytes)).await.map_err(stopped)?),
-    };
+    let (alone, _) = prepare(running, id).await?;
+    let (job, inbox) = (running.state.jobs.start(Jobs::CATCH_UP), Arc::clone(&running.state.inbox));
     while let Some((offset, piece)) = next_piece(&mut frames, &first.envelope).await? {
-        let job = job.clone();
-        sink = blocking(move || job.run(|| sink.append(offset, &piece)).map(|()| sink)).await.map_err(rejected)?;
+        let (job, inbox) = (job.clone(), Arc::clone(&inbox));
+        blocking(move || job.run(|| inbox.append(id, offset, &piece))).await.map_err(rejected)?;
     }
     let (raft, log, store) = (running.raft.clone(), running.log.clone(), Arc::clone(&running.state.snapshots));
     // This takes minutes for a large file, and goes on if the connection breaks.
     apart(async move {
         let _alone = alone;
-        let file = blocking(move || job.run(|| sink.finish())).await.map_err(rejected)?;
+        let file = blocking(move || job.run(|| inbox.finish(id))).await.map_err(rejected)?;
         let meta = core_meta(&file.meta).map_err(stopped)?;
         if meta.last_log_id.is_some_and(|last| last.leader_id > vote.leader_id) {
             return Err(Status::invalid_argument("the snapshot is from a later term than its sender"));

@@ -84,12 +84,12 @@ impl Sender {
             return Err(refused("it has not reported a matching commit history"));
         }
         let answer = self.client.offer_snapshot(encode_offer(id)).await?;
-        self.is_resumable = answer.is_some();
-        let offset = answer.map_or(Some(0), |body| decode_offset(&body)).filter(|offset| *offset <= id.bytes);
+        self.is_resumable = true;
+        let offset = decode_offset(&answer).filter(|offset| *offset <= id.bytes);
         let offset = offset.ok_or_else(|| refused("it asked for an invalid offset"))?;
         let pieces = self.read(move |file| file.pieces_from(offset)).await?;
         tracing::info!(to, index = id.index, bytes = id.bytes, offset, "sending a snapshot");
-        let header = Header { vote: self.vote, bytes: id.bytes, offered: self.is_resumable.then_some(id) };
+        let header = Header { vote: self.vote, id };
         // A piece is read while the one before is on its way, and no more than that.
         let ((parts, queued), read) = (mpsc::channel(1), Arc::new(OnceLock::new()));
         tokio::spawn(read_pieces(header, pieces, parts, Arc::clone(&read)));

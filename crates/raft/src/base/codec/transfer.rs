@@ -44,27 +44,21 @@ pub(crate) fn decode_progress(mut body: &[u8]) -> Option<Progress> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
     pub vote: Vote,
-    pub bytes: u64,
-    /// None if either node runs release 0.2.0, which can't resume.
-    pub offered: Option<FileId>,
+    /// The file that was offered.
+    pub id: FileId,
 }
 
 impl Header {
     pub(crate) fn encode(self) -> Bytes {
-        let head = SnapshotPart::Head { vote: self.vote, bytes: self.bytes }.encode();
-        match self.offered {
-            Some(id) => [&[RESUMABLE][..], &encode_offer(id), &head].concat().into(),
-            None => head,
-        }
+        let head = SnapshotPart::Head { vote: self.vote, bytes: self.id.bytes }.encode();
+        [&[RESUMABLE][..], &encode_offer(self.id), &head].concat().into()
     }
 
     pub(crate) fn decode(body: &Bytes) -> Option<Self> {
-        let (offered, head) = match body.split_first()? {
-            (&RESUMABLE, rest) => (Some(decode_offer(rest)?), body.slice(1 + OFFER_BYTES..)),
-            _ => (None, body.clone()),
-        };
-        let Ok(SnapshotPart::Head { vote, bytes }) = SnapshotPart::decode(&head) else { return None };
-        offered.is_none_or(|id| id.bytes == bytes).then_some(Self { vote, bytes, offered })
+        let id = decode_offer(body.strip_prefix(&[RESUMABLE])?)?;
+        let head = SnapshotPart::decode(&body.slice(1 + OFFER_BYTES..));
+        let Ok(SnapshotPart::Head { vote, bytes }) = head else { return None };
+        (id.bytes == bytes).then_some(Self { vote, id })
     }
 }
 
@@ -77,9 +71,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn transfer_messages_round_trip_and_truncated_ones_are_rejected(index: u64, bytes: u64, crc: u32, resumes: bool) {
+        fn transfer_messages_round_trip_and_truncated_ones_are_rejected(index: u64, bytes: u64, crc: u32) {
             let vote = Vote { leader_id: LeaderId { term: 3, node_id: 2 }, committed: true };
-            let header = Header { vote, bytes, offered: resumes.then_some(FileId { index, bytes, crc }) };
+            let header = Header { vote, id: FileId { index, bytes, crc } };
             let body = header.encode();
             prop_assert_eq!(Header::decode(&body), Some(header));
             prop_assert!((0..body.len()).all(|end| Header::decode(&body.slice(..end)).is_none()));

@@ -221,13 +221,12 @@ impl MemberClient {
         self.silent()
     }
 
-    /// Asks where the transfer of a snapshot continues. None from release 0.2.0, which lacks the call.
-    pub(crate) async fn offer_snapshot(&self, body: Bytes) -> Result<Option<Bytes>, LinkError> {
+    /// Asks where the transfer of a snapshot continues.
+    pub(crate) async fn offer_snapshot(&self, body: Bytes) -> Result<Bytes, LinkError> {
         let mut client = self.client(Traffic::Snapshot).await?;
         let at_most = Duration::from_millis(limits::PEER_SNAPSHOT_IDLE_MS);
         match tokio::time::timeout(at_most, client.offer_snapshot(self.frame(body))).await.map_err(|_| self.silent())? {
-            Ok(answer) => self.body(answer.get_ref()).map(Some),
-            Err(status) if status.code() == tonic::Code::Unimplemented => Ok(None),
+            Ok(answer) => self.body(answer.get_ref()),
             Err(status) => Err(self.failed(&status)),
         }
     }
