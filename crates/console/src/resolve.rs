@@ -193,7 +193,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
             version: Some(form.version()?),
             resolver: Default::default(),
         };
-        let record = self.calls.investigate(&session.caller, request).await?;
+        let (record, _) = self.calls.investigate(&session.caller, request).await?;
         Ok(to(&self.page_after(form, &record.id)?))
     }
 }

@@ -10,16 +10,23 @@ use semel_api::{
     auth::{Authenticator, Caller, Method},
     http::admin::Observed,
     service::{
-        Calls, Changes, Seen,
+        Calls, Changes, HashQuery, KeyQuery, Seen, StreamPlace,
         answer::{Outcome, RecordRecovery, *},
+        cancel::key_status::{KeyRequest, StatusAnswer},
         describe::{DescribeAnswer, DescribeRequest, Detail, entry::Entry, view::View},
+        durable::{
+            detached::ResultRequest,
+            due::{DueAnswer, DueRequest},
+            wake::{WakeAnswer, WakeRequest},
+        },
         held::triage::{Action, Triage, WaitsFor},
         read::search::FindRequest,
+        reconcile::steer::SteerRequest,
         request::*,
     },
 };
 use semel_core::{
-    id::{ClusterId, Fence, Key, Operation, Position, Principal, RecordId, Tenant, Time, Uuid},
+    id::{ClusterId, Fence, Key, KeyedHash, LineageId, Operation, Position, Principal, RecordId, Tenant, Time, Uuid},
     json::Json,
     refusal::{Code, Refusal},
 };
@@ -91,16 +98,43 @@ fn record(with_outcome: bool) -> Record {
     }
 }
 
-fn none<T>() -> Result<T, Refusal> {
-    Err(Refusal::new(Code::Internal, "not asked for in these tests"))
+/// The calls that these tests have no answer for.
+macro_rules! unscripted {
+    ($($call:ident($Request:ty) -> $Answer:ty;)*) => {$(
+        async fn $call(&self, _: &Caller, _: $Request) -> Result<$Answer, Refusal> {
+            Err(Refusal::new(Code::NotFound, "these tests have no answer for this call"))
+        }
+    )*};
 }
 
 impl Calls for Fake {
-    async fn claim(&self, _: &Caller, _: Box<ClaimRequest>) -> Result<ClaimAnswer, Refusal> {
-        none()
+    unscripted! {
+        claim(Box<ClaimRequest>) -> ClaimAnswer;
+        claim_in_line(Box<ClaimRequest>) -> ClaimAnswer;
+        owner(Box<OwnerRequest>) -> OwnerAnswer;
+        batch(BatchRequest) -> BatchAnswer;
+        forget(ForgetRequest) -> OwnerAnswer;
+        watch(WatchRequest) -> Changes;
+        get_policy(GetPolicyRequest) -> PolicyAnswer;
+        set_policy(SetPolicyRequest) -> PolicyAnswer;
+        result(ResultRequest) -> ClaimAnswer;
+        open_keys(OpenKeysRequest) -> OpenKeysAnswer;
+        key_status(KeyRequest) -> StatusAnswer;
+        cancel(KeyRequest) -> StatusAnswer;
+        due(DueRequest) -> DueAnswer;
+        continue_request(SteerRequest) -> OwnerAnswer;
+        stop_request(SteerRequest) -> OwnerAnswer;
+        wake(WakeRequest) -> WakeAnswer;
+        create_token(CreateTokenRequest) -> TokenAnswer;
+        list_tokens(ListTokensRequest) -> ListTokensAnswer;
+        revoke_token(RevokeTokenRequest) -> TokenAnswer;
+        audit(AuditRequest) -> AuditAnswer;
     }
-    async fn owner(&self, _: &Caller, _: Box<OwnerRequest>) -> Result<OwnerAnswer, Refusal> {
-        none()
+    async fn find_key(&self, _: &Caller, _: KeyQuery) -> Result<Vec<RecordId>, Refusal> {
+        Ok(Vec::new())
+    }
+    async fn find_hashes(&self, _: &Caller, _: HashQuery) -> Result<Vec<(KeyedHash, RecordId)>, Refusal> {
+        Ok(Vec::new())
     }
     async fn get(&self, caller: &Caller, request: GetRequest) -> Result<Record, Refusal> {
         caller.authorize(Method::Get, request.record.tenant.as_ref(), &request.record.operation)?;
@@ -120,9 +154,6 @@ impl Calls for Fake {
             views.push(View::new(vec![Entry { history, ..Entry::subject(found, Time(61_000)) }], None, caller));
         }
         Ok(DescribeAnswer { views, detail: request.detail })
-    }
-    async fn batch(&self, _: &Caller, _: BatchRequest) -> Result<BatchAnswer, Refusal> {
-        none()
     }
     async fn list(&self, caller: &Caller, request: ListRequest) -> Result<ListAnswer, Refusal> {
         caller.permit(Method::List)?;
@@ -150,8 +181,8 @@ impl Calls for Fake {
             held_requests: None,
         })
     }
-    async fn investigate(&self, _: &Caller, _: InvestigateRequest) -> Result<Record, Refusal> {
-        Ok(record(false))
+    async fn investigate(&self, _: &Caller, _: InvestigateRequest) -> Result<(Record, u64), Refusal> {
+        Ok((record(false), 0))
     }
     async fn resolve(&self, caller: &Caller, request: ResolveRequest) -> Result<OwnerAnswer, Refusal> {
         caller.authorize(Method::Resolve, request.record.tenant.as_ref(), &request.record.operation)?;
@@ -169,9 +200,6 @@ impl Calls for Fake {
             index,
         })
     }
-    async fn forget(&self, _: &Caller, _: ForgetRequest) -> Result<OwnerAnswer, Refusal> {
-        none()
-    }
     async fn history(&self, _: &Caller, request: HistoryRequest) -> Result<HistoryAnswer, Refusal> {
         if request.record.key.as_str() == "no-record" {
             return Ok(HistoryAnswer { events: Vec::new(), cursor: None, index: Position(12) });
@@ -186,14 +214,16 @@ impl Calls for Fake {
         };
         Ok(HistoryAnswer { events: vec![event], cursor: None, index: Position(12) })
     }
-    async fn watch(&self, _: &Caller, _: WatchRequest) -> Result<Changes, Refusal> {
-        none()
+    fn end_waits(&self) {}
+    fn stream(&self, _: &Caller) -> Result<Option<StreamPlace>, Refusal> {
+        Ok(None)
     }
-    async fn get_policy(&self, _: &Caller, _: GetPolicyRequest) -> Result<PolicyAnswer, Refusal> {
-        none()
+    fn sessions(&self, _: i64) {}
+    fn lineage(&self) -> Option<(LineageId, Position)> {
+        None
     }
-    async fn set_policy(&self, _: &Caller, _: SetPolicyRequest) -> Result<PolicyAnswer, Refusal> {
-        none()
+    fn leading(&self) -> Result<(), Refusal> {
+        Ok(())
     }
     fn cluster_id(&self) -> Option<ClusterId> {
         None

@@ -356,8 +356,7 @@ impl Calls for NodeCalls {
         find_key(KeyQuery) -> Vec<RecordId>, Method::List;
         find_hashes(HashQuery) -> Vec<(KeyedHash, RecordId)>, Method::List;
         describe(DescribeRequest) -> DescribeAnswer, "Describe";
-        investigate(InvestigateRequest) -> Record, Method::Investigate;
-        investigate_with_wait(InvestigateRequest) -> (Record, Option<u64>), Method::Investigate;
+        investigate(InvestigateRequest) -> (Record, u64), Method::Investigate;
         resolve(ResolveRequest) -> OwnerAnswer, Method::Resolve;
         open_keys(OpenKeysRequest) -> OpenKeysAnswer, "OpenKeys";
         key_status(KeyRequest) -> StatusAnswer, "KeyStatus";

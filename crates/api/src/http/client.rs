@@ -383,7 +383,7 @@ impl<C: Calls> Clients<C> {
             }
             Method::Investigate => {
                 let request = request::<v1::InvestigateRequest, InvestigateRequest>(body).await?;
-                let (record, wait_ms) = calls.investigate_with_wait(caller, request).await?;
+                let (record, wait_ms) = calls.investigate(caller, request).await?;
                 Ok(investigate_answer(record.into(), wait_ms))
             }
             Method::Resolve => {
@@ -548,10 +548,10 @@ async fn batch_answer(kept: &Arc<Account>, batch: v1::BatchAnswer) -> Result<Res
 }
 
 /// The record, with the time for which its owner may still act as both a member and a header.
-fn investigate_answer(record: v1::Record, wait_ms: Option<u64>) -> Response<Body> {
-    let owner_may_act_ms = wait_ms.map(|ms| u32::try_from(ms).unwrap_or(u32::MAX));
+fn investigate_answer(record: v1::Record, wait_ms: u64) -> Response<Body> {
+    let owner_may_act_ms = u32::try_from(wait_ms).unwrap_or(u32::MAX);
     let mut response = json_response(Investigated { record, owner_may_act_ms }.to_bytes());
-    response.headers_mut().extend(wait_ms.map(|ms| (HeaderName::from_static(OWNER_MAY_ACT_MS), ms.into())));
+    response.headers_mut().insert(HeaderName::from_static(OWNER_MAY_ACT_MS), wait_ms.into());
     response
 }
 

@@ -89,8 +89,7 @@ impl Answer for v1::BatchAnswer {
 pub(super) struct Investigated {
     #[serde(flatten)]
     pub(super) record: v1::Record,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) owner_may_act_ms: Option<u32>,
+    pub(super) owner_may_act_ms: u32,
 }
 
 /// A page of the audit log, which has no protobuf message.

@@ -157,11 +157,9 @@ impl<C: Calls> Records for Api<C> {
     ) -> Result<Response<v1::Record>, Status> {
         let (caller, message) = parts(request)?;
         let request = InvestigateRequest::try_from(message).map_err(status)?;
-        let (record, wait_ms) = self.calls.investigate_with_wait(&caller, request).await.map_err(status)?;
+        let (record, wait_ms) = self.calls.investigate(&caller, request).await.map_err(status)?;
         let mut response = Response::new(record.into());
-        if let Some(wait_ms) = wait_ms {
-            response.metadata_mut().insert(OWNER_MAY_ACT_MS, wait_ms.into());
-        }
+        response.metadata_mut().insert(OWNER_MAY_ACT_MS, wait_ms.into());
         Ok(response)
     }
 

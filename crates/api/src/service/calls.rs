@@ -2,7 +2,7 @@
 
 use semel_core::{
     id::{ClusterId, KeyedHash, LineageId, Position, RecordId},
-    refusal::{Code, Refusal},
+    refusal::Refusal,
 };
 
 use super::{
@@ -41,9 +41,7 @@ pub trait Calls: Send + Sync + 'static {
         &self,
         caller: &Caller,
         request: Box<ClaimRequest>,
-    ) -> impl Future<Output = Result<ClaimAnswer, Refusal>> + Send {
-        self.claim(caller, request)
-    }
+    ) -> impl Future<Output = Result<ClaimAnswer, Refusal>> + Send;
     /// A command of an owner.
     fn owner(
         &self,
@@ -61,47 +59,28 @@ pub trait Calls: Send + Sync + 'static {
     /// A page of a listing.
     fn list(&self, caller: &Caller, request: ListRequest) -> impl Future<Output = Result<ListAnswer, Refusal>> + Send;
     /// The records with exactly this key, including freed ones that still have a history. This is a shortcut for the
-    /// console's search, which also scans, so an implementation may find none.
-    #[doc(hidden)]
-    fn find_key(
-        &self,
-        _caller: &Caller,
-        _query: KeyQuery,
-    ) -> impl Future<Output = Result<Vec<RecordId>, Refusal>> + Send {
-        std::future::ready(Ok(Vec::new()))
-    }
-    /// The records with these hashes, by which the audit log names them. An implementation may find none.
-    #[doc(hidden)]
+    /// console's search, which also scans.
+    fn find_key(&self, caller: &Caller, query: KeyQuery)
+    -> impl Future<Output = Result<Vec<RecordId>, Refusal>> + Send;
+    /// The records with these hashes, by which the audit log names them.
     fn find_hashes(
         &self,
-        _caller: &Caller,
-        _query: HashQuery,
-    ) -> impl Future<Output = Result<Vec<(KeyedHash, RecordId)>, Refusal>> + Send {
-        std::future::ready(Ok(Vec::new()))
-    }
+        caller: &Caller,
+        query: HashQuery,
+    ) -> impl Future<Output = Result<Vec<(KeyedHash, RecordId)>, Refusal>> + Send;
     /// What a person is shown of these records.
     fn describe(
         &self,
-        _caller: &Caller,
-        _request: DescribeRequest,
-    ) -> impl Future<Output = Result<DescribeAnswer, Refusal>> + Send {
-        std::future::ready(Err(Refusal::new(Code::NotFound, "this server cannot describe records")))
-    }
-    /// Takes up an indeterminate record.
+        caller: &Caller,
+        request: DescribeRequest,
+    ) -> impl Future<Output = Result<DescribeAnswer, Refusal>> + Send;
+    /// Reserves an indeterminate record, and returns it with the time for which its owner may still act, in ms. A
+    /// reconciler needs this because "it did not happen" only counts if it was checked after that time.
     fn investigate(
         &self,
         caller: &Caller,
         request: InvestigateRequest,
-    ) -> impl Future<Output = Result<Record, Refusal>> + Send;
-    /// Like [`investigate`](Self::investigate), and also returns for how many more ms the owner may act, if known. A
-    /// reconciler needs this because "it did not happen" only counts if it was checked after that time.
-    fn investigate_with_wait(
-        &self,
-        caller: &Caller,
-        request: InvestigateRequest,
-    ) -> impl Future<Output = Result<(Record, Option<u64>), Refusal>> + Send {
-        async move { Ok((self.investigate(caller, request).await?, None)) }
-    }
+    ) -> impl Future<Output = Result<(Record, u64), Refusal>> + Send;
     /// Settles an indeterminate record.
     fn resolve(
         &self,
@@ -111,71 +90,45 @@ pub trait Calls: Send + Sync + 'static {
     /// Which downstream keys may belong to an open record.
     fn open_keys(
         &self,
-        _caller: &Caller,
-        _request: OpenKeysRequest,
-    ) -> impl Future<Output = Result<OpenKeysAnswer, Refusal>> + Send {
-        std::future::ready(Err(Refusal::new(Code::NotFound, "this server cannot list open keys")))
-    }
+        caller: &Caller,
+        request: OpenKeysRequest,
+    ) -> impl Future<Output = Result<OpenKeysAnswer, Refusal>> + Send;
     /// What has become of a key.
     fn key_status(
         &self,
-        _caller: &Caller,
-        _request: KeyRequest,
-    ) -> impl Future<Output = Result<StatusAnswer, Refusal>> + Send {
-        std::future::ready(Err(no_search()))
-    }
+        caller: &Caller,
+        request: KeyRequest,
+    ) -> impl Future<Output = Result<StatusAnswer, Refusal>> + Send;
     /// Cancels a key, or tells what has already happened.
     fn cancel(
         &self,
-        _caller: &Caller,
-        _request: KeyRequest,
-    ) -> impl Future<Output = Result<StatusAnswer, Refusal>> + Send {
-        std::future::ready(Err(no_search()))
-    }
+        caller: &Caller,
+        request: KeyRequest,
+    ) -> impl Future<Output = Result<StatusAnswer, Refusal>> + Send;
     /// The records that a text names.
-    fn find(
-        &self,
-        _caller: &Caller,
-        _request: FindRequest,
-    ) -> impl Future<Output = Result<ListAnswer, Refusal>> + Send {
-        std::future::ready(Err(no_search()))
-    }
+    fn find(&self, caller: &Caller, request: FindRequest) -> impl Future<Output = Result<ListAnswer, Refusal>> + Send;
     /// The calls of durable functions that a worker should go on with.
-    fn due(&self, _caller: &Caller, _request: DueRequest) -> impl Future<Output = Result<DueAnswer, Refusal>> + Send {
-        std::future::ready(Err(no_functions()))
-    }
+    fn due(&self, caller: &Caller, request: DueRequest) -> impl Future<Output = Result<DueAnswer, Refusal>> + Send;
     /// Lets a request with steps go on that was stopped, is overdue or has diverged.
     fn continue_request(
         &self,
-        _caller: &Caller,
-        _request: SteerRequest,
-    ) -> impl Future<Output = Result<OwnerAnswer, Refusal>> + Send {
-        std::future::ready(Err(no_functions()))
-    }
+        caller: &Caller,
+        request: SteerRequest,
+    ) -> impl Future<Output = Result<OwnerAnswer, Refusal>> + Send;
     /// Holds a call of a durable function.
     fn stop_request(
         &self,
-        _caller: &Caller,
-        _request: SteerRequest,
-    ) -> impl Future<Output = Result<OwnerAnswer, Refusal>> + Send {
-        std::future::ready(Err(no_functions()))
-    }
+        caller: &Caller,
+        request: SteerRequest,
+    ) -> impl Future<Output = Result<OwnerAnswer, Refusal>> + Send;
     /// Makes waiting calls due.
-    fn wake(
-        &self,
-        _caller: &Caller,
-        _request: WakeRequest,
-    ) -> impl Future<Output = Result<WakeAnswer, Refusal>> + Send {
-        std::future::ready(Err(no_functions()))
-    }
+    fn wake(&self, caller: &Caller, request: WakeRequest) -> impl Future<Output = Result<WakeAnswer, Refusal>> + Send;
     /// What has become of a call, by its key alone.
     fn result(
         &self,
-        _caller: &Caller,
-        _request: ResultRequest,
-    ) -> impl Future<Output = Result<ClaimAnswer, Refusal>> + Send {
-        std::future::ready(Err(no_functions()))
-    }
+        caller: &Caller,
+        request: ResultRequest,
+    ) -> impl Future<Output = Result<ClaimAnswer, Refusal>> + Send;
     /// Erases an outcome early.
     fn forget(
         &self,
@@ -205,70 +158,43 @@ pub trait Calls: Send + Sync + 'static {
     /// Makes a token.
     fn create_token(
         &self,
-        _caller: &Caller,
-        _request: CreateTokenRequest,
-    ) -> impl Future<Output = Result<TokenAnswer, Refusal>> + Send {
-        std::future::ready(Err(no_tokens()))
-    }
+        caller: &Caller,
+        request: CreateTokenRequest,
+    ) -> impl Future<Output = Result<TokenAnswer, Refusal>> + Send;
     /// A page of tokens.
     fn list_tokens(
         &self,
-        _caller: &Caller,
-        _request: ListTokensRequest,
-    ) -> impl Future<Output = Result<ListTokensAnswer, Refusal>> + Send {
-        std::future::ready(Err(no_tokens()))
-    }
+        caller: &Caller,
+        request: ListTokensRequest,
+    ) -> impl Future<Output = Result<ListTokensAnswer, Refusal>> + Send;
     /// Ends a token.
     fn revoke_token(
         &self,
-        _caller: &Caller,
-        _request: RevokeTokenRequest,
-    ) -> impl Future<Output = Result<TokenAnswer, Refusal>> + Send {
-        std::future::ready(Err(no_tokens()))
-    }
+        caller: &Caller,
+        request: RevokeTokenRequest,
+    ) -> impl Future<Output = Result<TokenAnswer, Refusal>> + Send;
     /// A page of an audit chain.
     fn audit(
         &self,
-        _caller: &Caller,
-        _request: AuditRequest,
-    ) -> impl Future<Output = Result<AuditAnswer, Refusal>> + Send {
-        std::future::ready(Err(Refusal::new(Code::Unavailable, "this server has no audit log")))
-    }
+        caller: &Caller,
+        request: AuditRequest,
+    ) -> impl Future<Output = Result<AuditAnswer, Refusal>> + Send;
     /// Ends all waiting, now and later: waiting claims are answered as things stand. For a node that stops.
-    fn end_waits(&self) {}
+    fn end_waits(&self);
     /// A place for a stream of this caller, held while it is open; none where it needs none.
     ///
     /// # Errors
     /// `rate_limited`.
-    fn stream(&self, _caller: &Caller) -> Result<Option<StreamPlace>, Refusal> {
-        Ok(None)
-    }
+    fn stream(&self, caller: &Caller) -> Result<Option<StreamPlace>, Refusal>;
     /// So many sessions were opened; fewer than none were closed.
-    fn sessions(&self, _opened: i64) {}
+    fn sessions(&self, opened: i64);
     /// Refuses, naming who leads where that is known, unless this node does: for callers that want no forwarding.
     ///
     /// # Errors
     /// `unavailable`.
-    fn leading(&self) -> Result<(), Refusal> {
-        Ok(())
-    }
+    fn leading(&self) -> Result<(), Refusal>;
     /// The cluster that answers; none while it isn't formed.
     fn cluster_id(&self) -> Option<ClusterId>;
     /// Its lineage, and the fence floor, which every restore raises.
-    fn lineage(&self) -> Option<(LineageId, Position)> {
-        None
-    }
-}
-
-/// What keeps no tokens answers so.
-pub fn no_tokens() -> Refusal {
-    Refusal::new(Code::Unavailable, "this server does not manage tokens")
-}
-
-fn no_search() -> Refusal {
-    Refusal::new(Code::NotFound, "this server cannot search, or tell and cancel by key")
-}
-
-fn no_functions() -> Refusal {
-    Refusal::new(Code::NotFound, "this server has no durable functions")
+    fn lineage(&self) -> Option<(LineageId, Position)>;
 }

@@ -51,13 +51,11 @@ pub mod view;
 
 #[cfg(any(test, feature = "test-util"))]
 pub(crate) use admin::audit::plain_event as audit_event;
-#[doc(hidden)]
 pub use admin::audit::sealed_as;
 pub use answer::Changes;
-pub use calls::{Calls, no_tokens};
+pub use calls::Calls;
 pub use claim::seen::{Conflict, Seen};
 pub use node::Service;
-#[doc(hidden)]
 pub use read::lookup::{HashQuery, KeyQuery};
 pub use replica::log::Log;
 pub use streams::{StreamPlace, Streams};

@@ -258,6 +258,11 @@ impl<L: Log> Calls for Service<L> {
         self.claims.claim(caller, &request).await
     }
 
+    /// The node sheds claims before they come here.
+    async fn claim_in_line(&self, caller: &Caller, request: Box<ClaimRequest>) -> Result<ClaimAnswer, Refusal> {
+        self.claim(caller, request).await
+    }
+
     async fn owner(&self, caller: &Caller, request: Box<OwnerRequest>) -> Result<OwnerAnswer, Refusal> {
         self.throttle.owner(caller, &request).await;
         if request.claim.is_some() {
@@ -275,17 +280,9 @@ impl<L: Log> Calls for Service<L> {
         self.throttle.batch(&self.claims, caller, request).await
     }
 
-    async fn investigate(&self, caller: &Caller, request: InvestigateRequest) -> Result<Record, Refusal> {
-        Ok(self.investigate_with_wait(caller, request).await?.0)
-    }
-
-    async fn investigate_with_wait(
-        &self,
-        caller: &Caller,
-        request: InvestigateRequest,
-    ) -> Result<(Record, Option<u64>), Refusal> {
+    async fn investigate(&self, caller: &Caller, request: InvestigateRequest) -> Result<(Record, u64), Refusal> {
         self.throttle.request(caller, &request.record).await?;
-        reconcile::investigate(&self.replica, caller, request).await.map(|(record, wait_ms)| (record, Some(wait_ms)))
+        reconcile::investigate(&self.replica, caller, request).await
     }
 
     async fn watch(&self, caller: &Caller, request: WatchRequest) -> Result<Changes, Refusal> {
@@ -342,6 +339,9 @@ impl<L: Log> Calls for Service<L> {
     fn stream(&self, caller: &Caller) -> Result<Option<StreamPlace>, Refusal> {
         self.streams.enter(caller)
     }
+
+    /// The node counts them.
+    fn sessions(&self, _opened: i64) {}
 
     fn leading(&self) -> Result<(), Refusal> {
         self.replica.log.leading()

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, sync::Mutex};
 use futures_util::stream;
 use semel_core::{
     fingerprint::Fingerprint,
-    id::{ClusterId, Fence, Key, Operation, Position, Principal, RecordId, Tenant, Time, Uuid},
+    id::{ClusterId, Fence, Key, KeyedHash, LineageId, Operation, Position, Principal, RecordId, Tenant, Time, Uuid},
     refusal::{Code, Leader, Refusal},
 };
 use semel_records::data::{ExpiredReason, LapseRule, Overrides, Oversize, Phase, Policy, StateWord};
@@ -14,8 +14,17 @@ use semel_records::data::{ExpiredReason, LapseRule, Overrides, Oversize, Phase, 
 use crate::{
     auth::Caller,
     service::{
-        Calls, Changes,
+        Calls, Changes, HashQuery, KeyQuery, StreamPlace,
         answer::{Outcome, *},
+        cancel::key_status::{KeyRequest, StatusAnswer},
+        describe::{DescribeAnswer, DescribeRequest},
+        durable::{
+            detached::ResultRequest,
+            due::{DueAnswer, DueRequest},
+            wake::{WakeAnswer, WakeRequest},
+        },
+        read::search::FindRequest,
+        reconcile::steer::SteerRequest,
         request::*,
     },
 };
@@ -183,7 +192,39 @@ pub(crate) fn record(whole: bool) -> Record {
     }
 }
 
+/// The calls that these tests have no answer for.
+macro_rules! unscripted {
+    ($($call:ident($Request:ty) -> $Answer:ty;)*) => {$(
+        async fn $call(&self, _: &Caller, _: $Request) -> Result<$Answer, Refusal> {
+            Err(Refusal::new(Code::NotFound, "these tests have no answer for this call"))
+        }
+    )*};
+}
+
 impl Calls for Scripted {
+    unscripted! {
+        find(FindRequest) -> ListAnswer;
+        find_key(KeyQuery) -> Vec<RecordId>;
+        find_hashes(HashQuery) -> Vec<(KeyedHash, RecordId)>;
+        describe(DescribeRequest) -> DescribeAnswer;
+        result(ResultRequest) -> ClaimAnswer;
+        open_keys(OpenKeysRequest) -> OpenKeysAnswer;
+        key_status(KeyRequest) -> StatusAnswer;
+        cancel(KeyRequest) -> StatusAnswer;
+        due(DueRequest) -> DueAnswer;
+        continue_request(SteerRequest) -> OwnerAnswer;
+        stop_request(SteerRequest) -> OwnerAnswer;
+        wake(WakeRequest) -> WakeAnswer;
+        create_token(CreateTokenRequest) -> TokenAnswer;
+        list_tokens(ListTokensRequest) -> ListTokensAnswer;
+        revoke_token(RevokeTokenRequest) -> TokenAnswer;
+        audit(AuditRequest) -> AuditAnswer;
+    }
+
+    async fn claim_in_line(&self, caller: &Caller, request: Box<ClaimRequest>) -> Result<ClaimAnswer, Refusal> {
+        self.claim(caller, request).await
+    }
+
     async fn claim(&self, _: &Caller, request: Box<ClaimRequest>) -> Result<ClaimAnswer, Refusal> {
         self.note(Asked::Claim((*request).clone()));
         refused(&request.record)?;
@@ -258,10 +299,10 @@ impl Calls for Scripted {
         })
     }
 
-    async fn investigate(&self, _: &Caller, request: InvestigateRequest) -> Result<Record, Refusal> {
+    async fn investigate(&self, _: &Caller, request: InvestigateRequest) -> Result<(Record, u64), Refusal> {
         self.note(Asked::Investigate(request.clone()));
         refused(&request.record)?;
-        Ok(record(true))
+        Ok((record(true), 0))
     }
 
     async fn resolve(&self, _: &Caller, request: ResolveRequest) -> Result<OwnerAnswer, Refusal> {
@@ -332,6 +373,18 @@ impl Calls for Scripted {
             recovery: Default::default(),
             recovery_overrides: Default::default(),
         })
+    }
+
+    fn end_waits(&self) {}
+
+    fn stream(&self, _: &Caller) -> Result<Option<StreamPlace>, Refusal> {
+        Ok(None)
+    }
+
+    fn sessions(&self, _: i64) {}
+
+    fn lineage(&self) -> Option<(LineageId, Position)> {
+        None
     }
 
     fn leading(&self) -> Result<(), Refusal> {
