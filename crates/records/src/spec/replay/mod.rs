@@ -20,6 +20,7 @@ const RELEASES: &[(&str, RangeInclusive<u32>)] = &[
     ("0.6.0", 1..=8),
     ("0.6.0-2", 8..=8),
     ("0.6.0-3", 8..=8),
+    ("0.7.0", 8..=9),
 ];
 
 /// The answers that a check can be given without changing a hash.
@@ -42,19 +43,6 @@ const EXEMPT: &[(&str, Unnoticed)] = &[
     ("rules/call/optional.rs refused_by OptionalSteps", Unnoticed::On),
     // Redundant: without a progress, only the options of level 8's commands would change anything.
     ("rules/call/attempts.rs note_end CallProgress", Unnoticed::On),
-    // No release has a log of level 9.
-    ("rules/key/names.rs follows GuestNames", Unnoticed::Off),
-    ("rules/call/waits.rs are_pauses_binding Pauses", Unnoticed::Off),
-    ("rules/call/notes.rs of_worker NeedsPerson", Unnoticed::Off),
-    ("rules/key/late_report.rs apply LostCalls", Unnoticed::Off),
-    ("rules/call/links.rs keep LinkedCalls", Unnoticed::Off),
-    ("rules/call/optional.rs is_deferred LateUndos", Unnoticed::Off),
-    ("rules/call/reads.rs is_later Replays", Unnoticed::Off),
-    ("rules/call/calls.rs take_over FreshBackoff", Unnoticed::Off),
-    ("rules/call/released.rs keep ReleasedSteps", Unnoticed::Off),
-    ("rules/restore/backup_calls.rs intact_from TrustedCalls", Unnoticed::Off),
-    ("rules/key/completion.rs prepare OutcomeKinds", Unnoticed::Off),
-    ("rules/key/reconcile.rs allow_correction Corrections", Unnoticed::Off),
     // These store the level and choose its version byte, and both are in the hash of the state.
     ("rules/admin/cluster.rs form level", Unnoticed::Both),
     ("rules/admin/cluster.rs raise_level level", Unnoticed::Both),
