@@ -114,7 +114,7 @@ def test_a_change_to_one_sdk_runs_it_whole(gate, change):
     if change == "commit":
         gate.commit()
     ran = gate.run("test", "--since", "HEAD~" if change == "commit" else "HEAD")
-    assert ran == sorted([*ALWAYS, "go"])
+    assert ran == sorted([*ALWAYS, "collect sample", "go"])
 
 
 def test_a_move_counts_for_both_places(gate):
@@ -129,7 +129,7 @@ RULE = "crates/records/src/rules/key/claim.rs"
 @pytest.mark.parametrize("path", [RULE, "crates/api/src/service/mod.rs", "crates/raft/src/lib.rs"])
 def test_a_change_behind_the_wire_runs_the_seeds_and_one_sdk(gate, path):
     gate.write(path)
-    others = {"typescript", "go", "java", "fetch", "conformance", "queues"}
+    others = {"typescript", "go", "java", "fetch", "conformance", "queues", "collect"}
     assert gate.run("test", "--since", "HEAD") == sorted(f"{name} sample" for name in GATE - others)
     assert re.search("java +is left to the whole of scripts/test", gate.output)
 
