@@ -49,6 +49,7 @@ class Run:
             for path in sorted(changed)
             if not layout.FIXED.match(path)
         }
+        self.saved: set[str] = set()
         self.doubts: list[str] = []
         self.pages: set[str] = set()
 
@@ -58,6 +59,7 @@ class Run:
             source = source[:start] + text + source[end:]
         if source != self.files[path]:
             self.files[path] = source
+            self.saved.add(path)
             Path(path).write_bytes(source.encode())
 
     def update_links(self) -> None:
@@ -113,7 +115,7 @@ def main() -> None:
     run.update_quotes()
     if run.doubts:
         print("Left unchanged. Check these yourself:", *run.doubts, sep="\n  ")
-    snapshots.rewrite([path for path in run.old if not layout.is_test(path)], run.pages)
+    snapshots.rewrite([path for path in {*run.old, *run.saved} if not layout.is_test(path)], run.pages)
 
 
 if __name__ == "__main__":

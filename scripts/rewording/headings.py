@@ -3,37 +3,59 @@
 import posixpath
 import re
 from collections.abc import Iterator
+from difflib import SequenceMatcher
 
 from . import layout
-from .literals import Literal
-from .pairing import pair
+from .pairing import SIMILAR_IN_FILE, best_pairs, likeness
 
-_LINK = re.compile(r"(?:(?P<page>[\w./-]+\.md)|(?<=\]\()|(?<=\]: ))#(?P<anchor>[\w-]+)")
+_LINK = re.compile(r"(?:(?<![\w./-])(?P<page>[\w./-]+\.md)|(?<=\]\()|(?<=\]: ))#(?P<anchor>[\w-]+)")
 
 
 def anchor(heading: str) -> str:
     return re.sub(r"[^\w\- ]", "", heading.lstrip("#").lower()).strip().replace(" ", "-")
 
 
-def _headings(path: str, page: str) -> list[Literal]:
-    """Each stands in front of its section's first words, which tell it from its neighbours after a rewrite."""
-    prose = re.sub(r"^ *```.*?^ *```$", "", page, flags=re.S | re.M)
-    found = re.finditer(r"^(#+ .*)(?=\s*((?!\s*#).{0,40}))", prose + "\n.", re.M)
-    return [Literal(path, 0, one[1], [], before=one[2]) for one in found]
+def _sections(page: str) -> dict[str, str]:
+    """Each heading with the text below it. Of two equal headings, links lead to the first."""
+    _, *parts = re.split(r"^(#+ .*)", re.sub(r"^ *```.*?^ *```$", "", page, flags=re.S | re.M), flags=re.M)
+    sections: dict[str, str] = {}
+    for heading, text in zip(parts[::2], parts[1::2], strict=True):
+        sections.setdefault(heading, text)
+    return sections
+
+
+def _reworded(old: dict[str, str], new: dict[str, str]) -> dict[str, str | None]:
+    """The headings that a page has lost, each with the new one that has its place, its section or its words."""
+    olds, news = list(old), list(new)
+    in_place = {
+        pair
+        for _, i, j, k, m in SequenceMatcher(None, olds, news, autojunk=False).get_opcodes()
+        if j - i == m - k
+        for pair in zip(olds[i:j], news[k:m], strict=True)
+    }
+    lost = [one for one in old if one not in new]
+    candidates = [
+        (likeness(old[one], new[other]) + (likeness(one, other) + ((one, other) in in_place)) / 2, one, other)
+        for one in lost
+        for other in new
+        if other not in old
+    ]
+    pairs = best_pairs(candidate for candidate in candidates if candidate[0] >= SIMILAR_IN_FILE)
+    return {one: pairs.get(one) for one in lost}
 
 
 class Headings:
     def __init__(self, old: dict[str, str], new: dict[str, str]) -> None:
         """`old` has the changed files as they were, and `new` every file."""
         self._files = new
-        #: For each page, the headings that it has lost, each with its new wording if there is one.
-        self._lost: dict[str, dict[str, str | None]] = {}
-        for path in (path for path in old if path.endswith(".md") and path in new):
-            olds, news = _headings(path, old[path]), _headings(path, new[path])
-            pairs, kept = pair(olds, news), {one.text for one in news}
-            self._lost[path] = {
-                one.text: pairs[one].text if one in pairs else None for one in olds if one.text not in kept
-            }
+        self._headings: dict[str, dict[str, str | None]] = {}
+        self._anchors: dict[tuple[str, str], str | None] = {}
+        for page in (path for path in old if path.endswith(".md") and path in new):
+            sections = _sections(new[page])
+            self._headings[page] = _reworded(_sections(old[page]), sections)
+            for was, now in self._headings[page].items():
+                if anchor(was) not in map(anchor, sections):
+                    self._anchors.setdefault((page, anchor(was)), now and anchor(now))
 
     def _page(self, path: str, link: str | None) -> str:
         """A link starts at its file, at the repository's root, or at a URL of that root."""
@@ -46,14 +68,11 @@ class Headings:
 
     def changes(self, path: str, source: str) -> Iterator[tuple[int, int, str | None]]:
         """The stretches to replace in a file. None stands for a heading that is gone."""
-        for link in _LINK.finditer(source) if any(self._lost.values()) else ():
-            page = self._page(path, link["page"])
-            lost = {anchor(old): new for old, new in self._lost.get(page, {}).items()}
-            if link["anchor"] in lost.keys() - {anchor(one.text) for one in _headings(page, self._files.get(page, ""))}:
-                new = lost[link["anchor"]]
-                yield *link.span("anchor"), new and anchor(new)
+        for link in _LINK.finditer(source) if self._anchors and "#" in source else ():
+            if (target := (self._page(path, link["page"]), link["anchor"])) in self._anchors:
+                yield *link.span("anchor"), self._anchors[target]
         if (layout.is_test(path) or path.endswith(".rs")) and not path.endswith(".md"):
-            for page, headings in self._lost.items():
+            for page, headings in self._headings.items():
                 for old, new in headings.items() if posixpath.basename(page) in source else ():
                     for quote in re.finditer(rf"(?<!#){re.escape(old)}(?=\\n|[\"'])", source):
                         yield *quote.span(), new if new and not re.search(r"""["'\\(){}?*+]""", new) else None

@@ -5,9 +5,10 @@ from functools import cache
 
 from .literals import Literal
 
-#: Stored data, wire formats and history. They never change with a message or a heading.
+#: Stored data, wire formats, and this command's own examples. They never change with a message or a heading.
 FIXED = re.compile(
     r"tests/(compat/[0-9a-f]{7,}/|golden/(?!.*README)|vectors/)|conformance/(receipts|traces)/.*\.(?!md)"
+    r"|tests/kit/test_reword"
 )
 #: These also run old releases, whose messages stay as they were.
 RUNS_RELEASES = re.compile(r"tests/(compat|upgrade|docs/released)/|clients/fetch/test/releases")
@@ -105,5 +106,8 @@ class Scope:
         there = _package(path)
         if there == self._home:
             return 0 if path in self._modules else 1 if path.startswith(self._folder) else 2
+        if self._home == "conformance" and re.search(r"/[rR]ules\.\w+$", path):
+            # conformance/http/generate.py writes these from the same rules as the vectors.
+            return 2
         is_server = there.startswith(("crates/", "src")) and there not in _SEPARATE
         return 3 if is_server or there in self.key else None

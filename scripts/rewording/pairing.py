@@ -2,8 +2,10 @@
 
 import re
 from collections import Counter, defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from difflib import SequenceMatcher
+from functools import cache
+from itertools import product
 
 from .literals import Literal
 
@@ -11,8 +13,26 @@ from .literals import Literal
 SIMILAR_IN_FILE, SIMILAR_ELSEWHERE = 0.5, 0.7
 
 
-def _words(literal: Literal) -> set[str]:
-    return set(re.findall(r"\w+", literal.text.lower()))
+@cache
+def _words(text: str) -> set[str]:
+    return set(re.findall(r"\w+", text.lower()))
+
+
+def likeness(old: str, new: str) -> float:
+    """The share of their words that two texts have in common."""
+    olds, news = _words(old), _words(new)
+    return 2 * len(olds & news) / (len(olds) + len(news) or 1)
+
+
+def best_pairs[T](candidates: Iterable[tuple[float, T, T]]) -> dict[T, T]:
+    """Takes the highest scores first, and each side once."""
+    pairs: dict[T, T] = {}
+    taken = set()
+    for _, one, other in sorted(candidates, key=lambda candidate: -candidate[0]):
+        if one not in pairs and other not in taken:
+            pairs[one] = other
+            taken.add(other)
+    return pairs
 
 
 def _place(literal: Literal) -> str:
@@ -34,25 +54,14 @@ def _by_path(literals: list[Literal]) -> dict[str, list[Literal]]:
 
 
 def _similar(old: list[Literal], new: list[Literal], least: float) -> Iterator[tuple[float, Literal, Literal]]:
-    theirs = [(other, _words(other)) for other in new]
-    for one in old:
-        words = _words(one)
-        for other, others in theirs:
-            if (share := 2 * len(words & others) / (len(words) + len(others))) >= least:
-                yield share + (one.text == other.text), one, other
+    for one, other in product(old, new):
+        if (share := likeness(one.text, other.text)) >= least:
+            yield share + (one.text == other.text), one, other
 
 
 def pair(old: list[Literal], new: list[Literal]) -> dict[Literal, Literal]:
     """Leaves out the texts that were removed. One that has only moved is paired with itself."""
     pairs: dict[Literal, Literal] = {}
-    taken: set[Literal] = set()
-
-    def choose(candidates: list[tuple[float, Literal, Literal]]) -> None:
-        for _, one, other in sorted(candidates, key=lambda candidate: -candidate[0]):
-            if one not in pairs and other not in taken:
-                pairs[one] = other
-                taken.add(other)
-
     news = _by_path(new)
     # Two texts that have changed places are not each other's new wording.
     kept = {one.text for one in old} & {one.text for one in new}
@@ -65,7 +74,7 @@ def pair(old: list[Literal], new: list[Literal]) -> dict[Literal, Literal]:
                 candidates.append((share + (1 if places[_place(one)] == 1 else 0.5), one, other))
             elif share >= SIMILAR_IN_FILE:
                 candidates.append((share, one, other))
-        choose(candidates)
+        pairs |= best_pairs(candidates)
+    taken = set(pairs.values())
     rest = [one for one in old if one not in pairs], [one for one in new if one not in taken]
-    choose(list(_similar(*rest, SIMILAR_ELSEWHERE)))
-    return pairs
+    return pairs | best_pairs(_similar(*rest, SIMILAR_ELSEWHERE))

@@ -27,14 +27,9 @@ def _is_quote(quote: str, match: Match, is_searched: bool) -> bool:
     is_inside = not (HOLE.sub("", quote[: match.quoted[0]] + quote[match.quoted[1] :]))
     is_whole = match.shown == (0, len(match.message.text))
     if words < 2:
-        # Such as "cancelled", or "65537 bytes".
-        return (
-            is_searched
-            and telling == 1
-            and bool(re.fullmatch(r"[\d\W]*[\w-]+[\d\W]*", quote))
-            and not HOLE.search(quote)
-            and share >= 0.5
-        )
+        # Such as "cancelled", "65537 bytes" or "lost `cents`".
+        is_plain = re.fullmatch(r"[\d\W]*[\w-]+[\d\W]*", quote) and not HOLE.search(quote) and share >= 0.5
+        return is_searched and telling == 1 and bool(is_plain or is_inside and "`\0" in match.fixed)
     if not is_searched and (" = " in match.fixed and telling < 5 or re.fullmatch(r"the \w+ \w+", quote)):
         # A line of configuration that a message gives as an example, or the name of what a test waits for.
         return False
