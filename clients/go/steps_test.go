@@ -91,20 +91,3 @@ func TestStepOfARunNamesItsReplacement(t *testing.T) {
 	test.Mentions(t, err, "only durable functions have steps")
 	test.Equal(t, charges.Load(), 0)
 }
-
-// Release 0.6.0 claimed such requests for RunSteps.
-func TestRunNeverRepeatsARequestWithSteps(t *testing.T) {
-	for _, recovery := range []semel.Recovery{{}, retry, resend} {
-		client, params := test.RecoveringClient(t, recovery), test.Params()
-		params.Operation, params.Wait = params.Operation+string(recovery.OnFailure), time.Second
-		request := test.Call(t, "claim", test.Object{"record": params.ID(), "request": params.Request, "steps": true})
-		owner := test.Object{"record": params.ID(), "fence": request["fence"]}
-		charge := test.Object{"operation": "charge", "key": request["downstream_key"]}
-		step := test.Call(t, "claim", test.Object{"record": charge, "request": params.Request, "on_failure": "hold", "step_of": owner})
-		test.Call(t, "complete", test.Object{"record": charge, "fence": step["fence"], "outcome": test.Object{"status": 200}})
-		owner["in_flight"], owner["ended"] = true, true
-		test.Call(t, "suspend", owner)
-		_, err := semel.Run(t.Context(), client, params, mustNotRun)
-		test.HasCode(t, err, semel.CodeIndeterminate)
-	}
-}

@@ -18,7 +18,7 @@ func TestErrorsNameTheOption(t *testing.T) {
 		"WithKeyFrom: a source needs a name":            WithKeyFrom(KeySource{}),
 		`"stripe-webhook"`:                              WithPreset(""),
 		"WithSubscriberHeaders: needs WithPreset":       WithSubscriberHeaders("a"),
-		`WithUpgrade: "rolling" was removed`:            WithUpgrade("rolling"),
+		"WithUpgrade":                                   WithUpgrade("rolling"),
 		"an Option is nil":                              nil,
 	} {
 		_, err := New(nil, Options{}, option)

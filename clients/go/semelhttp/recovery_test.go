@@ -67,12 +67,12 @@ func TestRefusalAfterAFailureDoesNotFreeTheKey(t *testing.T) {
 	test.Equal(t, s.post(status("200")).summary, "200")
 }
 
-func TestRecordWithRetakeNeverRepeatsARequest(t *testing.T) {
+func TestAbandonedRecordWithAStoredFingerprintNeverRepeatsARequest(t *testing.T) {
 	options := Options{Operation: test.Params().Operation, Wait: time.Minute}
 	s := serve(t, semel.Config{}, options, unique)
 	crashed := semel.RecordID{Operation: options.Operation, Key: s.key}
 	old := contract.InFull(options.stored().Names(httptest.NewRequest("POST", "/", nil), nil, s.key, contract.Scope{}, nil))[0]
-	test.Call(t, "claim", test.Object{"record": crashed, "fingerprints": old.Fingerprints, "lease_ms": 100, "on_lapse": "retake"})
+	test.Call(t, "claim", test.Object{"record": crashed, "fingerprints": old.Fingerprints, "lease_ms": 100})
 	for range 2 {
 		test.Equal(t, s.post(request{}).summary, "409 outcome_indeterminate")
 	}

@@ -88,7 +88,7 @@ type Problem struct {
 
 // The server calls these invalid arguments too, but they are no fault of the request at hand.
 var (
-	refusedSetting = regexp.MustCompile(`\b(on_failure|resend_for_s|steps)\b`)
+	refusedSetting = regexp.MustCompile(`\b(on_failure|resend_for_s)\b`)
 	refusedLevel   = regexp.MustCompile(`^(items\[\d+\]\.claim\.)?needs_level\b`)
 )
 
