@@ -73,8 +73,12 @@ final class DurableAttempt extends Attempt<CallProtocol> {
         }
     }
 
-    /** The first error, and the step that had it, or else the call. {@code isWait} if it only says to run later. */
-    private record Failure(Throwable error, Lane lane, boolean isWait) {
+    /** The first error, and the step that had it, or else the call. */
+    private record Failure(Throwable error, Lane lane, Cause cause) {
+        /** Whether it only says to run later. */
+        boolean isWait() {
+            return cause == Cause.LATER;
+        }
     }
 
     DurableAttempt(SemelClient client, ClaimAnswer granted, BooleanSupplier mustHandOver) {
@@ -202,7 +206,7 @@ final class DurableAttempt extends Attempt<CallProtocol> {
                 // Nobody may be left to catch it.
                 Log.error("A step has not run. " + error.getMessage());
             } else if (failure == null) {
-                failure = new Failure(error, step == null ? call : step, false);
+                failure = new Failure(error, step == null ? call : step, Cause.ERROR);
             }
             protocol.failed();
         });
@@ -247,7 +251,7 @@ final class DurableAttempt extends Attempt<CallProtocol> {
     private void holdForUnseenRefusal(Lane lane) {
         if (failure == null) {
             failure = new Failure(new ConfigurationException("The step '" + lane.name + "' was declined after its "
-                    + "function had returned. Wait for it there, or use steps.map."), call, false);
+                    + "function had returned. Wait for it there, or use steps.map."), call, Cause.ERROR);
             protocol.returned(End.CODE);
         }
     }
@@ -407,7 +411,7 @@ final class DurableAttempt extends Attempt<CallProtocol> {
             Throwable error = INTERRUPTIONS.containsKey(cause)
                     ? new SemelException("unavailable", INTERRUPTIONS.get(cause), Effect.NONE, Duration.ZERO, null)
                     : cause == Cause.SKIPPED ? skipped(protocol.failedStep) : lane.error;
-            failure = new Failure(error == null ? new LeaseLostException() : error, lane, cause == Cause.LATER);
+            failure = new Failure(error == null ? new LeaseLostException() : error, lane, cause);
         }
         return failure;
     }
@@ -424,7 +428,7 @@ final class DurableAttempt extends Attempt<CallProtocol> {
         return first.isWait() ? where + " waits for its outcome"
                 : Throwables.unwrap(error) instanceof NeedsPersonException why
                         ? where + " needs a person: " + why.getMessage()
-                : INTERRUPTIONS.containsValue(String.valueOf(error.getMessage())) ? error.getMessage()
+                : INTERRUPTIONS.containsKey(first.cause()) ? error.getMessage()
                 : error instanceof IndeterminateException doubt && !doubt.reason().isBlank() ? doubt.reason()
                 : where + " failed: " + writes.describe(error);
     }

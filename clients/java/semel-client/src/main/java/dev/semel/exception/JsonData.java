@@ -24,11 +24,17 @@ final class JsonData {
 
     /** {@code new DeclinedException(e)} reads like the usual way to keep a cause. */
     private static final class NoExceptions extends JsonSerializer<Throwable> {
-        static final String PROBLEM = "the caller would see an exception's message and stack trace";
-
         @Override
         public void serialize(Throwable error, JsonGenerator json, SerializerProvider provider) {
-            throw new IllegalArgumentException(PROBLEM);
+            throw new HasException();
+        }
+    }
+
+    private static final class HasException extends IllegalArgumentException {
+        private static final long serialVersionUID = 1;
+
+        HasException() {
+            super("the caller would see an exception's message and stack trace");
         }
     }
 
@@ -43,9 +49,8 @@ final class JsonData {
             }
             return new String(bytes, UTF_8);
         } catch (JsonProcessingException | StackOverflowError e) {
-            boolean hasException = e.getCause() != null && NoExceptions.PROBLEM.equals(e.getCause().getMessage());
-            throw new IllegalArgumentException(
-                    hasException ? NoExceptions.PROBLEM : data.getClass().getName() + " is not JSON-serializable", e);
+            throw new IllegalArgumentException(e.getCause() instanceof HasException cause
+                    ? cause.getMessage() : data.getClass().getName() + " is not JSON-serializable", e);
         }
     }
 
