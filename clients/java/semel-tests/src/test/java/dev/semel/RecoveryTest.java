@@ -106,27 +106,8 @@ class RecoveryTest {
     }
 
     @Test
-    void aRequestWithStepsOfAnEarlierReleaseIsHeldAndNeverRunsAgain() {
-        ObjectNode body = client.prepare(request.build()).put("staged", false).put("steps", true);
-        JsonNode grant = client.api().call("claim", body);
-        ObjectNode owner = body.deepCopy().retain("record").set("fence", grant.get("fence"));
-        ObjectNode step = new RecordId(null, null, "ship", grant.get("downstream_key").asText()).command()
-                .put("attempt_id", UUID.randomUUID().toString()).put("on_failure", "hold");
-        step.<ObjectNode>set("fingerprints", body.get("fingerprints")).set("step_of", owner);
-        JsonNode fence = client.api().call("claim", step).get("fence");
-        for (ObjectNode failed : List.of(step.retain("record").<ObjectNode>set("fence", fence), owner)) {
-            client.api().call("suspend", failed.put("reason", "failed").put("in_flight", true).put("ended", true));
-        }
-        for (OnFailure method : List.of(OnFailure.HOLD, OnFailure.RETRY)) {
-            request.onFailure(method);
-            assertThat(assertThrows(IndeterminateException.class, this::run).isHeld()).isTrue();
-        }
-        assertThat(attempts).isEmpty();
-    }
-
-    @Test
-    void theRefusalOfARequestWithStepsIsNotReplayedAsAValue() {
-        ObjectNode body = client.prepare(request.build()).put("staged", false).put("steps", true);
+    void aStoredRefusalIsNotReplayedAsAValue() {
+        ObjectNode body = client.prepare(request.build()).put("staged", false);
         Grant old = new Grant(client.api(), body, client.api().call("claim", body));
         Outcome refusal = Refusals.outcome(new DeclinedException("sold out"));
         client.api().call("complete", old.completeCommand(Outcomes.toJson(refusal)));

@@ -37,7 +37,7 @@ public final class Wire {
             .disable(JsonNodeFeature.STRIP_TRAILING_BIGDECIMAL_ZEROES)
             .build();
     private static final int MAX_STATEMENT_BYTES = 1024;
-    private static final Pattern REFUSED_SETTING = Pattern.compile("\\b(on_failure|resend_for_s|steps)\\b");
+    private static final Pattern REFUSED_SETTING = Pattern.compile("\\b(on_failure|resend_for_s)\\b");
     private static final Pattern REFUSED_LEVEL = Pattern.compile("(items\\[\\d+]\\.claim\\.)?needs_level\\b");
 
     private Wire() {

@@ -171,7 +171,7 @@ final class Exchange implements AsyncListener {
         }
         // The container's error page keeps these headers, unless it resets the response.
         if (async || interruption != null || !Throwables.isEvidence(error)) {
-            // A denial becomes a 4xx further out. With an invitation to retry, a proxy of 0.6.0 would free its key.
+            // A denial becomes a 401 or 403 further out, and an automatic retry would only be denied again.
             boolean invitesRetry = claim.onFailure().orElse(OnFailure.HOLD) != OnFailure.HOLD && !claim.isNested()
                     && !HandledErrors.isDenial(error)
                     && Rules.HEADER_SHOULD_RETRY.stream().noneMatch(response::containsHeader);

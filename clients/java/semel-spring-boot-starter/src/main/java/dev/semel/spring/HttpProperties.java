@@ -3,7 +3,6 @@ package dev.semel.spring;
 import dev.semel.servlet.ErrorStyle;
 import dev.semel.servlet.IdempotencyFilter;
 import dev.semel.servlet.Upgrade;
-import java.util.Locale;
 import java.util.Optional;
 import java.util.function.Consumer;
 import org.springframework.boot.context.properties.ConfigurationProperties;
@@ -12,7 +11,7 @@ import org.springframework.util.unit.DataSize;
 /** The {@code semel.http.*} properties: the filter's options for all handlers. An unknown one stops startup. */
 @ConfigurationProperties(prefix = "semel.http", ignoreUnknownFields = false)
 record HttpProperties(
-        String upgrade,
+        Upgrade upgrade,
         Boolean shared,
         Boolean hashPrincipal,
         String[] keyHeaders,
@@ -36,13 +35,8 @@ record HttpProperties(
         DataSize maxBufferedBytes,
         DataSize maxResponseBytes) {
 
-    /** Refuses a removed value even if no handler would use it. */
-    HttpProperties {
-        set(upgrade, HttpProperties::upgradeOf);
-    }
-
     void applyTo(IdempotencyFilter.Builder filter) {
-        set(upgrade, text -> filter.upgrade(upgradeOf(text)));
+        set(upgrade, filter::upgrade);
         set(shared, filter::shared);
         set(hashPrincipal, filter::hashPrincipal);
         set(keyHeaders, filter::keyHeaders);
@@ -65,16 +59,6 @@ record HttpProperties(
         set(maxBodyBytes, size -> filter.maxBodyBytes(saturated(size)));
         set(maxBufferedBytes, size -> filter.maxBufferedBytes(size.toBytes()));
         set(maxResponseBytes, size -> filter.maxResponseBytes(saturated(size)));
-    }
-
-    private static Upgrade upgradeOf(String text) {
-        return switch (text.strip().toLowerCase(Locale.ROOT)) {
-            case "read", "" -> Upgrade.READ;
-            case "done" -> Upgrade.DONE;
-            case "rolling" -> throw new IllegalArgumentException(
-                    "`semel.http.upgrade=rolling` was removed: stop every instance of 0.2.0, and use \"read\".");
-            default -> throw new IllegalArgumentException("semel.http.upgrade must be read or done, not " + text);
-        };
     }
 
     private static <T> void set(T value, Consumer<T> option) {

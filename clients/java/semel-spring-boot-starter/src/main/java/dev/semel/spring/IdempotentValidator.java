@@ -58,8 +58,7 @@ final class IdempotentValidator implements BeanPostProcessor {
         Assert.isTrue(!RecoveryAttributes.hasReceipt(annotation) || hasReceipts.getAsBoolean(),
                 "RECEIPT needs spring-jdbc, and one primary DataSource or a JdbcReceipts bean");
         Assert.isTrue(!List.of(method.getParameterTypes()).contains(Steps.class),
-                "`steps` was removed: only durable functions have steps. Write a durable function with `formerly`; "
-                + "see \"From a route with steps\" in the manual's page \"Migrate and rename\".");
+                "only durable functions have Steps; register one with DurableFunctions");
         if (!annotation.key().isEmpty()) {
             new KeyedMethod(method, target, annotation);
             return;

@@ -4,8 +4,10 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import dev.semel.SemelClientBuilder;
+import dev.semel.servlet.Upgrade;
 import java.util.Map;
 import org.junit.jupiter.api.Test;
+import org.springframework.boot.context.properties.bind.BindException;
 import org.springframework.boot.context.properties.bind.Binder;
 import org.springframework.boot.context.properties.source.MapConfigurationPropertySource;
 
@@ -23,9 +25,15 @@ class SemelPropertiesTest {
     }
 
     @Test
-    void aRollingUpgradeStopsStartup() {
-        Binder binder = new Binder(new MapConfigurationPropertySource(Map.of("semel.http.upgrade", "rolling")));
-        assertThatThrownBy(() -> binder.bind("semel.http", HttpProperties.class)).rootCause()
-                .hasMessageContaining("was removed: stop every instance of 0.2.0");
+    void anUnknownUpgradeStopsStartup() {
+        assertThat(bindUpgrade("read")).isEqualTo(Upgrade.READ);
+        assertThat(bindUpgrade(" Done ")).isEqualTo(Upgrade.DONE);
+        assertThat(bindUpgrade("")).isNull();
+        assertThatThrownBy(() -> bindUpgrade("rolling")).isInstanceOf(BindException.class);
+    }
+
+    private static Upgrade bindUpgrade(String value) {
+        return new Binder(new MapConfigurationPropertySource(Map.of("semel.http.upgrade", value)))
+                .bindOrCreate("semel.http", HttpProperties.class).upgrade();
     }
 }

@@ -31,7 +31,7 @@ class StepsStartupTest {
     void aHandlerThatTakesStepsStopsStartup() {
         IdempotentValidator validator = new IdempotentValidator(false, () -> true);
         assertThatThrownBy(() -> validator.postProcessBeforeInitialization(new WithParameter(), "bean"))
-                .hasMessageContaining("`steps` was removed: only durable functions have steps");
+                .isInstanceOf(IllegalStateException.class).hasMessageContaining("DurableFunctions");
     }
 
     static class WithoutSteps {
