@@ -135,7 +135,7 @@ impl<C, T: Decode<C>> Decode<C> for Patch<T> {
             0 => Ok(Patch::Keep),
             1 => Ok(Patch::Clear),
             2 => Ok(Patch::Set(T::decode(decoder)?)),
-            tag => Err(super::unknown_tag("Patch", tag)),
+            tag => Err(super::encoding::unknown_tag("Patch", tag)),
         }
     }
 }

@@ -62,7 +62,7 @@ impl<C> Decode<C> for Steps {
         let restored_by = match flags {
             0 | 1 => None,
             2 | 3 => Some(Decode::decode(from)?),
-            _ => return Err(super::unknown_tag("Steps", flags)),
+            _ => return Err(super::encoding::unknown_tag("Steps", flags)),
         };
         Ok(Self { started, is_incomplete: flags % 2 == 1, restored_by })
     }

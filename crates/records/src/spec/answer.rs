@@ -93,7 +93,9 @@ pub(super) fn steps(world: &World, record: &RecordRef) -> String {
 }
 
 fn refused(refusal: &Refusal) -> String {
-    if let Some(obstacle) = refusal.obstacle.filter(|obstacle| *obstacle != Obstacle::SkipsEffects) {
+    if let Some(obstacle) = refusal.obstacle
+        && !matches!(obstacle, Obstacle::SkipsEffects | Obstacle::WaitsForBackup)
+    {
         return obstacle.as_str().to_owned();
     }
     let mut words = refusal.code.as_str().to_owned();

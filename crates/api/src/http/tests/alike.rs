@@ -45,7 +45,12 @@ fn by_grpc<M: ToJson>(answer: Result<Response<M>, Status>) -> Said {
     let status = match answer {
         Ok(answer) => {
             assert!(answer.metadata().contains_key("semel-cluster-id"));
-            return Said::Answer(answer.get_ref().to_json());
+            let mut json = answer.get_ref().to_json();
+            // HTTP has it as a member too.
+            if let (Json::Object(members), Some(ms)) = (&mut json, answer.metadata().get("semel-owner-may-act-ms")) {
+                members.push(("owner_may_act_ms".to_owned(), Json::parse(ms.as_bytes()).unwrap()));
+            }
+            return Said::Answer(json);
         }
         Err(status) => status,
     };
