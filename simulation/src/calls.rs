@@ -63,8 +63,6 @@ pub struct Call {
     pub name: Name,
     /// Before and after a deploy.
     pub handler: [Vec<Statement>; 2],
-    /// Otherwise it is a plain request with steps.
-    pub is_durable: bool,
     /// Its attempts don't follow the SDKs' protocol.
     pub is_careless: bool,
     pub catches_errors: bool,

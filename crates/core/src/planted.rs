@@ -165,7 +165,6 @@ bugs! {
     FailedStepForgotten = "failed_step_forgotten": "A retry need not reach a step that has failed.";
     SkippedStepIgnored = "skipped_step_ignored": "A result is recorded while a step of an earlier attempt is unreached.";
     ReportReachesAll = "report_reaches_all": "A report of reached steps also counts for those that it leaves out.";
-    PassedStepRuns = "passed_step_runs": "A failed step runs after the steps that took its place.";
     OptionalStepDropped = "optional_step_dropped": "A durable function ends with its result, although an optional step is open.";
     StepAfterResult = "step_after_result": "A new step starts after a durable function's result.";
     LapseNeverDue = "lapse_never_due": "A durable function whose owner has died is never due.";

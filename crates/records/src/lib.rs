@@ -11,7 +11,7 @@
 //! latest attempt) and the **terms** (what is carried from one attempt to the next, such as its steps).
 //!
 //! The terms give the record its [**role**](data::Role): a plain key, a step, a **call** of a durable function, or an
-//! **unqueued request**, whose effects are steps too but which no worker takes. Only SDKs up to 0.6.0 make one. The rules
+//! **unqueued request**, whose effects are steps too but which no worker takes. Only earlier releases have stored one. The rules
 //! for calls are in `rules/call`, and those for unqueued requests in `rules/replay`.
 //!
 //! | Layer | Job |

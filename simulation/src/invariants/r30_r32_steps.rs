@@ -25,14 +25,14 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
         {
             if options.has_steps {
                 let request = requests.entry(record.clone()).or_insert_with(Request::default);
-                (request.fence, request.is_durable) = (new.fence().0, options.runner.is_some());
+                request.fence = new.fence().0;
             } else if let Some(of) = options.step_of
                 && let Some(request) = requests.get_mut(&of.request.within(&record.tenant))
             {
                 if request.fence != of.fence.0 {
                     return broken("R30", "an attempt that was taken over started a step");
                 }
-                if request.is_durable && options.on_failure == Some(OnFailure::Retry) && !of.is_optional {
+                if options.on_failure == Some(OnFailure::Retry) && !of.is_optional {
                     request.reads.insert(record.clone());
                 }
                 if request.steps.insert(record.clone(), false) == Some(true) {
@@ -65,7 +65,6 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
 #[derive(Default)]
 struct Request {
     fence: u64,
-    is_durable: bool,
     /// R46: the steps that count as no effect, and end with the request.
     reads: BTreeSet<RecordRef>,
     /// The steps that were granted and not freed, each with whether it has finished.

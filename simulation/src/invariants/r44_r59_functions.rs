@@ -95,7 +95,7 @@ fn judge(evidence: &Evidence, call: &Call, timeline: &Timeline) -> Judged {
         }
         if lost.is_some() {
             after_loss(evidence, call, timeline)?;
-        } else if call.is_durable || !call.has_changed() {
+        } else {
             let paths = one_path(call, &waived(call, timeline), call.answers.iter().map(|(_, outcome)| *outcome))?;
             optional_steps_ran(call, &paths)?;
         }
@@ -168,11 +168,7 @@ fn one_path(
     waived: &[Step],
     answers: impl Iterator<Item = Outcome>,
 ) -> Result<Vec<Path>, (&'static str, String)> {
-    let what = match (call.is_durable, call.has_changed()) {
-        (true, false) => "R44",
-        (true, true) => "R45",
-        (false, _) => "R47",
-    };
+    let what = if call.has_changed() { "R45" } else { "R44" };
     let mut paths = paths::of(call);
     for effect in call.effects().iter().filter(|effect| !waived.contains(&effect.step)) {
         // Other code may compute another input for the same step.
@@ -196,7 +192,7 @@ fn optional_steps_ran(call: &Call, paths: &[Path]) -> Judged {
     let is_whole = |path: &Path| {
         path.steps.iter().all(|(step, _)| call.first_run(*step).is_some() || call.given_up.contains(step))
     };
-    if call.is_durable && call.is_finished && !paths.iter().any(is_whole) {
+    if call.is_finished && !paths.iter().any(is_whole) {
         return Err(("R48", "the call is finished, but an optional step has never run".to_owned()));
     }
     Ok(())
@@ -249,7 +245,6 @@ mod tests {
         let runs = [(PRICE, 0, Value(10))].iter().chain(runs).zip((10..).step_by(10));
         Call {
             handler: [code, Vec::new()],
-            is_durable: true,
             variants: [Variant::default()].into(),
             runs: runs.map(|(&(step, input, outcome), fence)| Run { step, fence, input, outcome, at: 0 }).collect(),
             answers: answer.map(|outcome| (100, outcome)).into_iter().collect(),
@@ -263,15 +258,10 @@ mod tests {
     }
 
     #[test]
-    fn a_fallback_follows_a_refusal_and_only_outside_durable_functions_an_error() {
+    fn a_fallback_follows_a_refusal_and_never_an_error() {
         let invoice = (INVOICE, 10, Value(2));
         assert_eq!(broken(&checkout(&[(CARD, 10, Declined(1)), invoice], None)), None);
         assert_eq!(broken(&checkout(&[invoice], None)), Some("R44"));
-        assert_eq!(broken(&Call { is_durable: false, ..checkout(&[invoice], None) }), None);
-        assert_eq!(
-            broken(&Call { is_durable: false, ..checkout(&[invoice, (CARD, 10, Value(1))], None) }),
-            Some("R47")
-        );
     }
 
     #[test]

@@ -116,12 +116,18 @@ async fn a_reconciler_asks_about_its_service_and_stops_resending_after_no_effect
     assert_eq!(state(&client, "bank").await, State::Indeterminate);
 }
 
-/// Release 0.6.0 had requests with steps, and `run` must not do again what such a request has begun.
+/// `run` must not do again what a durable function of the same name has begun.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_open_request_with_steps_is_held_and_does_not_run() {
+async fn an_open_call_with_steps_is_held_and_does_not_run() {
     let single = TestNode::start().await;
     let client = single.client().await;
-    let old = v1::ClaimRequest { steps: Some(true), staged: Some(false), lease_ms: None, ..doomed_claim("k") };
+    let call = v1::ClaimRequest {
+        steps: Some(true),
+        durable: Some(true),
+        kept_request: Some("[]".into()),
+        ..doomed_claim("k")
+    };
+    let old = v1::ClaimRequest { staged: Some(false), lease_ms: None, ..call };
     let (record, fingerprints) = (old.record.clone(), vec![v1::Fingerprint { scheme: 1, digest: vec![7; 32].into() }]);
     let grant = client.claim(old).await.unwrap();
     let step = v1::ClaimRequest {

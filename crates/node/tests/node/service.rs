@@ -56,8 +56,8 @@ struct Shaken {
     barriers: AtomicUsize,
     claims: AtomicUsize,
     is_cut_off: AtomicBool,
-    /// Whether claims are proposed as by a node of 0.6.0, with `on_lapse = retake`.
-    retakes: AtomicBool,
+    /// Turns each claim into one that only an earlier release has proposed.
+    as_released: Mutex<Option<stored::Change>>,
 }
 
 impl Shaken {
@@ -74,8 +74,8 @@ impl Log for Shaken {
                 return vec![Err(refusal); commands.len()];
             }
         }
-        if self.retakes.load(Ordering::SeqCst) {
-            commands.iter_mut().for_each(|command| *command = Arc::new(stored::with_retake(command)));
+        if let Some(change) = *self.as_released.lock() {
+            commands.iter_mut().for_each(|command| *command = Arc::new(stored::changed(command, change)));
         }
         self.consensus.propose_many(commands).await
     }
@@ -166,7 +166,7 @@ impl Running {
             barriers: AtomicUsize::new(0),
             claims: AtomicUsize::new(0),
             is_cut_off: AtomicBool::new(false),
-            retakes: AtomicBool::new(false),
+            as_released: Default::default(),
         });
         let service = Arc::new(Service::new(
             Arc::clone(&log),

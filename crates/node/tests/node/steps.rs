@@ -13,7 +13,10 @@ fn request() -> Value {
 }
 
 async fn claim_request(node: &Running) -> Value {
-    node.call("claim", json!({"record": request(), "request": 1, "steps": true, "lease_ms": 600_000})).await
+    let call = json!({
+        "record": request(), "request": 1, "steps": true, "durable": true, "kept_request": "[]", "lease_ms": 600_000,
+    });
+    node.call("claim", call).await
 }
 
 fn step(grant: &Value, name: &str, optional: bool) -> Value {

@@ -56,8 +56,7 @@ impl Search<'_> {
             Statement::Try(step, fallback) => {
                 let catch = |path: Path| match path.end {
                     Outcome::Declined(_) => self.extend(&path, fallback, value),
-                    // R44: in a durable function, no path leads on from an error.
-                    Outcome::Failed if !self.call.is_durable => self.extend(&path, fallback, value),
+                    // R44: no path leads on from an error.
                     _ => vec![path],
                 };
                 self.step(*step, value).into_iter().flat_map(catch).collect()

@@ -79,7 +79,11 @@ impl Cart<'_> {
             "lease_ms": 1_000,
         });
         let is_begun = !has_steps && shop.one_in(3);
-        claim[if has_steps { "steps" } else { "staged" }] = (!is_begun).into();
+        if has_steps {
+            (claim["steps"], claim["durable"], claim["kept_request"]) = (true.into(), true.into(), "[]".into());
+        } else {
+            claim["staged"] = (!is_begun).into();
+        }
         let answer = shop.post("claim", claim).await.filter(|answer| answer["answer"] == "new")?;
         let record = if answer["record"].is_object() { &answer["record"] } else { &named };
         let owner = json!({"record": record, "fence": answer["fence"]});

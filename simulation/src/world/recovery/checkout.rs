@@ -1,4 +1,4 @@
-//! Requests with steps. Each step is an order of its own, so the same handlers, resolvers and checks apply to it.
+//! Calls with three fixed steps. Each step is an order of its own, so the same handlers, resolvers and checks apply to it.
 //!
 //! The request's handler takes no care at all: it ignores its lease, answers while steps are open, and releases or
 //! suspends as it likes. Only the store keeps each effect to once.
@@ -63,6 +63,7 @@ async fn run(shop: &Rc<Shop>, name: &Name, is_mail_optional: bool) -> bool {
         "attempt_id": shop.attempt_id(),
         "lease_ms": CHECKOUT.lease_ms,
         "steps": true,
+        "durable": true,
         "service": SERVICES[0],
         "kept_request": AMOUNT.to_string(),
     });

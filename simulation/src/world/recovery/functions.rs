@@ -1,4 +1,4 @@
-//! Calls of generated handlers, most of them durable functions (R44 to R62).
+//! Calls of durable functions with generated handlers (R44 to R62).
 //!
 //! This file has the callers and the worker. Unlike the rest of the shop, they go on after the faults until every call has
 //! ended or is held.
@@ -183,10 +183,9 @@ impl Functions {
     fn add_case(&self, is_inner: bool) -> Rc<Case> {
         let (shop, argument) = (&self.shop, self.cases.borrow().len());
         let has_restores = self.has_restores();
-        let is_durable = is_inner || !shop.one_in(4);
-        let is_careless = !is_durable || (!is_inner && shop.one_in(3));
+        let is_careless = !is_inner && shop.one_in(3);
         // A restore or a `continue` makes the store forget an error. Only an SDK ends the attempt then.
-        let catches_errors = if is_careless { !is_durable || !has_restores } else { shop.one_in(3) };
+        let catches_errors = if is_careless { !has_restores } else { shop.one_in(3) };
         let has_links = !is_careless && !is_inner && !has_restores && shop.one_in(2);
         let handler = handlers::generate(&mut shop.rng.borrow_mut(), self.may_trust_receipts(), has_links);
         let operation = if is_inner { self.inner_operation() } else { FUNCTION };
@@ -196,17 +195,17 @@ impl Functions {
         let began_in_quarantine = losses_before > 0 && !self.shelf.is_sure.get();
         let case = Rc::new(Case {
             argument,
-            call: RefCell::new(Call { name, handler, is_durable, is_careless, catches_errors, ..Call::default() }),
+            call: RefCell::new(Call { name, handler, is_careless, catches_errors, ..Call::default() }),
             started_at: shop.now(),
             span: Cell::new(Span { losses_before, began_in_quarantine, finished_at: None }),
             outage_from: if shop.one_in(4) { shop.choose(&[1, 1, 2, 3]) } else { u32::MAX },
-            changes: shop.one_in(if is_durable { 2 } else { 4 }),
+            changes: shop.one_in(2),
             variant: self.draw_variant(),
             has_context: !is_careless && shop.one_in(2),
             later: (shop.setting.options.later && !is_careless && shop.one_in(2)).then(|| Later::draw(shop, is_inner)),
             waited_at: Cell::default(),
             callers: Cell::default(),
-            is_neglected: (is_durable && is_careless && catches_errors) || (!is_inner && shop.one_in(8)),
+            is_neglected: (is_careless && catches_errors) || (!is_inner && shop.one_in(8)),
             was_stopped: Cell::default(),
             was_continued: Cell::default(),
             reached_after_result: RefCell::default(),
@@ -246,11 +245,11 @@ impl Functions {
         (self.shop.setting.is_faulty)() && self.shop.now() < case.started_at + lasts_ms
     }
 
-    /// Half of the callers of durable functions never retry. The others also repeat their request after a restore.
+    /// Half of the callers never retry. The others also repeat their request after a restore.
     async fn call(self: Rc<Self>, case: Rc<Case>) {
         let (shop, losses) = (&self.shop, self.shelf.losses.get());
-        let retries = !case.call.borrow().is_durable || shop.one_in(2);
-        if case.call.borrow().is_durable && shop.one_in(5) {
+        let retries = shop.one_in(2);
+        if shop.one_in(5) {
             spawn_local(on_call::stop(Rc::clone(&self), Rc::clone(&case)));
         }
         if !case.call.borrow().is_careless && shop.one_in(4) {
@@ -348,7 +347,7 @@ impl Functions {
             "attempt_id": self.shop.attempt_id(),
             "lease_ms": FUNCTION.lease_ms,
             "steps": true,
-            "durable": call.is_durable.then_some(true),
+            "durable": true,
             "supports": (!call.is_careless).then_some(SUPPORTS),
         })
     }

@@ -164,13 +164,15 @@ impl Story<'_> {
 
     async fn function_is_named_like_its_step(&self) -> Finding {
         let record = name("ann", LOOKALIKE, &self.key);
-        let call = self.claim(&record, json!({"steps": true})).await.filter(|answer| answer["answer"] == "new")?;
+        let durable = json!({"steps": true, "durable": true, "kept_request": "[]"});
+        let call = self.claim(&record, durable.clone()).await.filter(|answer| answer["answer"] == "new")?;
         let (owner, key) = (json!({"record": record, "fence": call["fence"]}), call["downstream_key"].as_str()?);
         let step = self.own(&name("", LOOKALIKE, key), json!({"on_failure": "hold", "step_of": owner})).await?;
         self.complete(step, 201).await?;
         self.complete(owner, 200).await?;
         let guest = json!({"principal": "", "operation": LOOKALIKE, "key": key, "shared": true, "reserve": false});
-        let options = json!({"formerly": [guest], "steps": self.shop.one_in(2)});
+        let mut options = if self.shop.one_in(2) { durable } else { json!({}) };
+        options["formerly"] = json!([guest]);
         let answer = self.claim(&name("bob", LOOKALIKE, key), options).await?;
         (answer["answer"] == "completed").then(|| format!("R39: a user got the step of another: {answer}"))
     }

@@ -76,7 +76,7 @@ pub(crate) async fn prepare<'a>(
     }
     let policy = replica.policy(&target.record.tenant, Some(target.record.operation));
     if !request.recovery.resumes()
-        && let Err(refusal) = admit_key(&target.id, &policy, seen)
+        && let Err(refusal) = admit_steps(request).and_then(|()| admit_key(&target.id, &policy, seen))
         && !Box::pin(is_recorded(replica, &claim)).await?
     {
         return Err(refusal);
@@ -123,13 +123,23 @@ fn check_claim_rate(
     limiter.check_claim(&record.tenant, operation, per_s, Instant::now())
 }
 
-/// Whether there is a record. One that was made under an older policy answers its retries: whoever was told that the
+/// Whether there is a record. One that was made under an older policy or release answers its retries: whoever was told that the
 /// key is bad would take another one, and run again.
 async fn is_recorded(replica: &Replica<impl Log>, claim: &Draft<'_>) -> Result<bool, Refusal> {
     replica.settle(claim.record(), &mut Passed::default()).await?;
     let state = replica.records.read();
     let head = state.load(&claim.holder(&*state, state.globals().time));
     Ok(Standing::of(head.as_deref(), state.globals().time, state.globals()).present().is_some())
+}
+
+/// Rejects steps outside a durable function, because no worker would finish that request.
+fn admit_steps(request: &ClaimRequest) -> Result<(), Refusal> {
+    if request.recovery.has_steps && request.recovery.runner.is_none() {
+        return Err(Refusal::invalid(
+            "only a durable function has steps; move them into one, or send `steps` with `durable` and `kept_request`",
+        ));
+    }
+    Ok(())
 }
 
 /// Rejects a placeholder. Counts a guessable key, and rejects a short or guessable one if the policy says so.

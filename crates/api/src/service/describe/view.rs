@@ -20,7 +20,8 @@ use crate::{
 const NAMED_STEPS_MAX: usize = 6;
 const STEPS_CHARS_MAX: usize = 64;
 
-const OLDER_SDK: &str = "Only the SDKs of 0.6.0 can run its remaining steps. Use one, or finish it by hand and end it.";
+const BY_HAND: &str =
+    "It is not a durable function, so no worker runs its remaining steps. Do them by hand, and end it.";
 
 /// The request that a view's record is a part of.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -152,7 +153,7 @@ impl View {
             Status::OnHold => words("waits for its call"),
             _ if runs_at == Some(WHILE_OPEN) => words("waits for a call inside it"),
             Status::Waiting => Some(("waits until".to_owned(), recovery.waiting.as_ref().map(|it| it.until))),
-            _ if runs_at.is_some() && self.needs_older_sdk() => words("finish by hand or with 0.6.0's SDK"),
+            _ if runs_at.is_some() && self.has_no_worker() => words("finish by hand"),
             Status::NeedsPerson if runs_at.is_some() && !self.subject().is_passed_over() => {
                 words("held: no retry has come")
             }
@@ -170,7 +171,7 @@ impl View {
 
     /// Whether it is, or belongs to, a request with steps outside a durable function. What a restore has left of a call
     /// looks the same, but any retry finishes that.
-    fn needs_older_sdk(&self) -> bool {
+    fn has_no_worker(&self) -> bool {
         let Record { recovery, reason, .. } = self.record();
         let is_such_step = recovery.step_count > Some(0) && recovery.triage.waits_for == Some(WaitsFor::Retry);
         (is_such_step || (recovery.has_steps && !recovery.is_durable))
@@ -211,7 +212,7 @@ impl View {
                 Some("One of its steps may have taken effect, and its code no longer runs that step.".into())
             }
             Some(_) => Some("One of its steps is held, and your token doesn't cover that step.".into()),
-            None if subject.is_held() && self.needs_older_sdk() => Some(OLDER_SDK.into()),
+            None if subject.is_held() && self.has_no_worker() => Some(BY_HAND.into()),
             None if subject.is_held() && subject.ending.is_some() => Some("An optional step is still open.".into()),
             None if subject.is_held() => {
                 Some("No retry has come. Have its caller send it again with the same key, or settle it by hand.".into())
@@ -237,7 +238,7 @@ impl View {
         let then = match &self.record().recovery {
             _ if entry.is_optional => "",
             call if call.is_durable => " Once that is settled, the call goes on by itself.",
-            _ if self.needs_older_sdk() => " After that, only the SDKs of 0.6.0 can run its remaining steps.",
+            _ if self.has_no_worker() => " After that, do its remaining steps by hand, because no worker runs them.",
             _ if entry.kind == Kind::Request => match recovery.outlook.map(|outlook| outlook.on_failure) {
                 Some(OnFailure::Resend | OnFailure::Retry) => " No further attempt is allowed until that is settled.",
                 _ => " Retries are blocked until that is settled.",
@@ -278,7 +279,7 @@ impl View {
                 format!("It waits for {inner}, and then goes on by itself.")
             }
             Status::Finishing => "A worker goes on with it. If it stays here, check that one is running.".to_owned(),
-            _ if self.needs_older_sdk() => OLDER_SDK.to_owned(),
+            _ if self.has_no_worker() => BY_HAND.to_owned(),
             _ if record.recovery.has_steps => "It stopped between its steps. A retry goes on from there.".to_owned(),
             _ => {
                 let until = record.recovery.outlook.and_then(|outlook| outlook.resend_until);

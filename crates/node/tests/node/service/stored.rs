@@ -1,21 +1,29 @@
 //! What earlier releases have stored: leases and policies with `on_lapse = retake`, and requests with steps.
 
-use std::borrow::Cow;
-
 use semel_api::service::{
-    admin::upgrade::{PolicyOf, UpgradeStatus},
-    request::{GetPolicyRequest, ResolveRequest, Verdict},
+    admin::upgrade::UpgradeStatus,
+    request::{self, BatchRequest, GetPolicyRequest, ResolveRequest, Verdict},
 };
 use semel_records::data::{self, LapseRule, OnFailure, StateWord};
 
 use super::*;
 
-/// A logged claim as a node of 0.6.0 would have proposed it for `on_lapse = retake`.
-pub(super) fn with_retake(command: &Logged) -> Logged {
+pub(super) type Change = fn(&mut data::Request<'_>);
+
+pub(super) fn changed(command: &Logged, change: Change) -> Logged {
     let Command::Claim(mut request) = command.command() else { return command.clone() };
-    request.claim = Cow::Owned(data::Claim { on_lapse: Some(LapseRule::Retake), ..request.claim.into_owned() });
-    request.options.never_retake = false;
+    change(&mut request);
     Command::Claim(request).into()
+}
+
+/// As a node of 0.6.0 proposed a claim for `on_lapse = retake`.
+fn with_retake(request: &mut data::Request<'_>) {
+    (request.claim.to_mut().on_lapse, request.options.never_retake) = (Some(LapseRule::Retake), false);
+}
+
+/// As a node of 0.7.0 proposed a claim with `steps` and without `durable`.
+fn with_steps(request: &mut data::Request<'_>) {
+    (request.options.has_steps, request.options.on_failure) = (true, Some(OnFailure::Retry));
 }
 
 impl Running {
@@ -25,9 +33,9 @@ impl Running {
 
     /// Claims the key through a node of 0.6.0.
     async fn own_with_retake(&self, lease_ms: u32) -> Fence {
-        self.log.retakes.store(true, Ordering::SeqCst);
+        *self.log.as_released.lock() = Some(with_retake);
         let found = self.send(Box::new(ClaimRequest { lease_ms: Some(lease_ms), ..*request(0) })).await;
-        self.log.retakes.store(false, Ordering::SeqCst);
+        *self.log.as_released.lock() = None;
         let Found::New(new) = found else { panic!("not a grant: {found:?}") };
         new.fence
     }
@@ -102,18 +110,23 @@ async fn a_policy_with_retake_acts_as_hold() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_policy_with_retake_is_named_by_a_record_or_by_the_audit_log() {
+async fn a_new_request_with_steps_is_refused_and_a_stored_one_answers_its_retry() {
     let running = Running::start().await;
-    running.own().await;
-    for operation in [None, Some("charge"), Some("no: records")] {
-        running.set_policy(operation, retake()).await;
-    }
-    running.set_policy(Some("other"), PolicyPatch { on_lapse: Patch::Set(LapseRule::Hold), ..retake() }).await;
-    let found: Vec<_> = running.upgrade_status().await.retake_policies.into_iter().map(|(_, of)| of).collect();
-    let of = |name| PolicyOf::Operation(Operation::parse(name).unwrap());
-    assert!(
-        found.len() == 3 && [PolicyOf::Tenant, of("charge"), of("no: records")].iter().all(|it| found.contains(it))
-    );
+    let retry = || {
+        let mut claim = request(0);
+        claim.recovery.has_steps = true;
+        claim
+    };
+    let refusal = running.service.claim(&Caller::open(), retry()).await.unwrap_err();
+    assert_eq!(refusal.code, Code::InvalidArgument);
+    let batch = BatchRequest { items: vec![Ok(request::Command::Claim(retry()))] };
+    let answer = running.service.batch(&Caller::open(), batch).await.unwrap();
+    assert!(matches!(&answer.items[..], [Err(refusal)] if refusal.code == Code::InvalidArgument), "{answer:?}");
+
+    *running.log.as_released.lock() = Some(with_steps);
+    assert!(matches!(running.send(request(0)).await, Found::New(_)));
+    *running.log.as_released.lock() = None;
+    assert!(matches!(running.send(retry()).await, Found::InProgress { .. }));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -121,13 +134,14 @@ async fn requests_with_steps_are_counted_over_several_pages_until_the_time_is_up
     let running = Running::start().await;
     running.own().await;
     let count = limits::PAGE_STEP_RECORDS as u32 + 1;
-    let with_steps = |number: u32| {
+    *running.log.as_released.lock() = Some(with_steps);
+    let send = |number: u32| {
         let mut claim = request(0);
-        (claim.record.key, claim.recovery.has_steps) = (Key::parse(&number.to_string()).unwrap(), true);
+        claim.record.key = Key::parse(&number.to_string()).unwrap();
         claim.lease_ms = Some(3_600_000);
         running.send(claim)
     };
-    futures_util::future::join_all((0..count).map(with_steps)).await;
+    futures_util::future::join_all((0..count).map(send)).await;
     let status = running.upgrade_status().await;
     let [group] = &status.requests_with_steps[..] else { panic!("{status:?}") };
     assert_eq!((group.operation.as_str(), group.state, group.count), ("charge", StateWord::InProgress, count));

@@ -342,7 +342,7 @@ fn check_no_effect(
              let it finish or resolve it as completed"
         } else {
             "a step of this request may have taken effect, so the key can't be freed; resolve its open steps, do the \
-             rest by hand and resolve it as completed, because only the SDKs of 0.6.0 can finish it"
+             rest by hand and resolve it as completed, because no worker runs it"
         };
         return Err(Refusal::new(Code::WrongState, detail));
     }

@@ -9,7 +9,7 @@
 //! - R47 in other requests with steps, a failed step runs again only once all that started after its failure are reached,
 //!   and R45 applies to new steps once an attempt has been seen to diverge
 
-use semel_core::{id::Time, planted, refusal::Refusal};
+use semel_core::{id::Time, refusal::Refusal};
 
 use crate::{
     data::{Head, Name, Path, Terms},
@@ -21,7 +21,7 @@ const EXTRA_WAIT_MS: u64 = 1_500;
 
 /// R47: the steps that have started after this one failed, and that may stand in for it.
 pub(crate) fn followers(request: &Terms, step: Name) -> impl Iterator<Item = Name> {
-    let failed = request.path.failed.iter().find(|one| one.name == step && !planted!(PassedStepRuns));
+    let failed = request.path.failed.iter().find(|one| one.name == step);
     request.started().iter().skip(failed.and_then(|one| one.started_before).unwrap_or(usize::MAX)).map(|one| one.name)
 }
 

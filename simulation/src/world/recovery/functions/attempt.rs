@@ -96,10 +96,6 @@ impl Attempt {
         self.grant["nested"] == true
     }
 
-    pub fn is_durable(&self) -> bool {
-        self.claim["durable"] == true
-    }
-
     pub fn owner(&self) -> Value {
         json!({"record": self.claim["record"], "fence": self.grant["fence"]})
     }

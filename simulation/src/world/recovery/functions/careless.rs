@@ -1,7 +1,6 @@
 //! Runs an attempt with less care than an SDK, so that only the store keeps it on its path.
 //!
-//! It goes on after any error that the store knows of, and after its lease has lapsed. It uses nothing of feature level 8,
-//! and also runs the plain requests with steps.
+//! It goes on after any error that the store knows of, and after its lease has lapsed. It uses nothing of feature level 8.
 
 use std::cell::Cell;
 
@@ -44,7 +43,7 @@ pub async fn run(attempt: &Attempt) -> Reply {
     if attempt.has_result() {
         return Reply::Done(outcome);
     }
-    attempt.risk_process(if attempt.is_durable() { 6 } else { 3 }).await;
+    attempt.risk_process(6).await;
     if attempt.is_dead.get() { Reply::Pending } else { steps.end(outcome).await }
 }
 
@@ -82,8 +81,6 @@ impl Careless<'_> {
                 ("new", _) => return self.run(Reached { grant: answer, ..step }, sent_at).await,
                 ("completed", _) => return Some(decode(&answer["outcome"])),
                 (_, Some("diverged" | "stopped")) => return None,
-                (_, Some("passed")) => return Some(Outcome::Failed),
-                ("in_progress", _) if is_optional && !attempt.is_durable() => return Some(Outcome::Failed),
                 ("indeterminate", _) if is_optional => return Some(Outcome::Failed),
                 ("in_progress", _) => pause(answer["retry_after_ms"].as_u64().filter(|ms| *ms <= PAUSE_MS_MAX)?).await,
                 _ => return None,
@@ -102,7 +99,7 @@ impl Careless<'_> {
             _ if attempt.is_dead.get() => return None,
             (Ok(outcome), _) => {
                 self.held_back.set(Some(Reached { outcome, ..granted }.completion(attempt)));
-                if !attempt.is_durable() || attempt.has_result() || is_beside || shop.one_in(4) {
+                if attempt.has_result() || is_beside || shop.one_in(4) {
                     self.flush().await;
                 }
                 return Some(outcome);
@@ -112,8 +109,7 @@ impl Careless<'_> {
         };
         // A verdict, a late report or a second copy of the claim would hide the failure from the store.
         let was_sent_once = now < sent_at + RETRY_PAUSE_MS;
-        let stays_failed =
-            attempt.case.call.borrow().first_run(step).is_none() && (was_sent_once || !attempt.is_durable());
+        let stays_failed = attempt.case.call.borrow().first_run(step).is_none() && was_sent_once;
         (step.is_optional || (answer.is_some() && stays_failed)).then_some(Outcome::Failed)
     }
 
@@ -121,11 +117,8 @@ impl Careless<'_> {
     async fn end(&self, outcome: Outcome) -> Reply {
         let attempt = self.attempt;
         attempt.case.call.borrow_mut().has_declined |= matches!(outcome, Outcome::Declined(_));
-        // Outside durable functions, this check is the SDK's.
-        let mut earlier = attempt.grant["earlier_steps"].as_array().into_iter().flatten();
-        let has_skipped = !attempt.is_durable() && earlier.any(|step| !attempt.reached.borrow().contains(&step["key"]));
         let mut suspend = suspension(attempt.owner());
-        if outcome != Outcome::Failed && !self.is_broken.get() && !has_skipped {
+        if outcome != Outcome::Failed && !self.is_broken.get() {
             let report = completion(&attempt.claim, &attempt.grant, outcome);
             let Some(answer) = self.write("complete", &report).await else {
                 if !self.is_broken.get() {

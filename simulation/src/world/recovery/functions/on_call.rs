@@ -119,7 +119,7 @@ fn has_ended(case: &Case, record: &Value, exposure: Exposure) -> bool {
         return may_be_absent(case, exposure) || call.name.operation == SHORT_LIVED.name;
     }
     // A step's late report brings a lost request back without its arguments.
-    let needs_caller = record["state"].is_string() && (!call.is_durable || may_be_lost);
+    let needs_caller = record["state"].is_string() && may_be_lost;
     record["durable"] != true && (record["state"] == "completed" || needs_caller)
 }
 
@@ -160,7 +160,7 @@ fn held_steps(case: &Case, record: &Value, exposure: Exposure) -> Vec<(Name, Ste
         _ if case.has_check(*step) => may_be_skipped,
         Kind::Once => true,
         Kind::Link => false,
-        _ => may_have_run || may_be_skipped || !call.is_durable,
+        _ => may_have_run || may_be_skipped,
     };
     names.filter_map(|name| call.steps.get(&name).copied().filter(has_reason).map(|step| (name, step))).collect()
 }
