@@ -127,7 +127,7 @@ Start the nodes at their new addresses first. If a majority has moved, name them
     ///
     /// Do this only when no request that the old cluster handled after the backup can still be retried, or when you have
     /// recorded them all. It prints which unknown requests stay held, and until when.
-    #[command(after_help = "Example: semel cluster end-quarantine", visible_alias = "end-doubt")]
+    #[command(after_help = "Example: semel cluster end-quarantine")]
     EndQuarantine {
         /// State that every request which had an effect in the gap is now resolved or continued.
         ///

@@ -137,7 +137,7 @@ impl Serve {
         let source = self.config.as_deref().map_or_else(|| Ok(Source::default()), Source::read)?;
         let environment = Environment::new(std::env::vars_os());
         let misspellings = environment.misspellings();
-        // Release 0.1.0 needed a file and ignored unknown variables, so with a file they only get a warning.
+        // Without a file, variables are the whole configuration, so a misspelt one is an error and not a warning.
         if self.config.is_none() && !misspellings.is_empty() {
             return Err(Failure::Usage(misspellings.join("\n")));
         }

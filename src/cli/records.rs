@@ -85,8 +85,6 @@ pub(super) struct Claim {
     /// Promise to call `semel begin` before the effect. If the lease expires before that, the key is free again.
     #[arg(long)]
     staged: bool,
-    #[arg(long, hide = true, value_name = "RULE")]
-    on_lapse: Option<String>,
     /// Attempt id. Reuse it to retry a claim whose response was lost. Default: a random UUID.
     #[arg(long, value_name = "UUID", value_parser = uuid)]
     attempt: Option<Uuid>,
@@ -116,10 +114,6 @@ pub(super) struct Claim {
 
 impl Claim {
     pub(super) fn body(&self, attempt: Uuid) -> Result<Json, Failure> {
-        if self.on_lapse.is_some() {
-            let advice = "use `--on-failure retry` in place of `retake`, and `--on-failure hold` in place of `hold`";
-            return Err(Failure::Usage(format!("--on-lapse was removed: {advice}")));
-        }
         self.recovery.validate()?;
         let mut members = Members::of(&self.record);
         match &self.fingerprint {

@@ -203,12 +203,6 @@ fn a_claim_sends_exactly_what_it_was_told() {
 }
 
 #[test]
-fn on_lapse_names_its_replacement() {
-    let Command::Claim(claim) = parse(&["claim", "op", "k", "--on-lapse=hold"]).unwrap() else { panic!("not a claim") };
-    assert!(matches!(claim.body(Uuid([0; 16])), Err(Failure::Usage(text)) if text.contains("--on-failure hold")));
-}
-
-#[test]
 fn a_completion_sends_its_outcome() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("body");
@@ -347,7 +341,7 @@ fn a_verdict_is_given_on_the_version_as_read() {
 fn values_of_a_policy_have_their_types() {
     assert_eq!(policy::typed("replay_s", "5").to_text(), "5");
     assert_eq!(policy::typed("records_max", "5").to_text(), "\"5\"");
-    assert_eq!(policy::typed("on_lapse", "hold").to_text(), "\"hold\"");
+    assert_eq!(policy::typed("on_failure", "hold").to_text(), "\"hold\"");
     assert_eq!(policy::typed("records_max", "null"), Json::Null);
 }
 
@@ -394,7 +388,6 @@ fn every_change_of_a_cluster_says_what_it_wants() {
         ),
         (&["transfer", "4"], "transfer", r#"{"id":4}"#),
         (&["end-quarantine"], "end_doubt", "{}"),
-        (&["end-doubt"], "end_doubt", "{}"),
         (&["confirm-time", "2026-01-31T10:30:00+01:00"], "confirm_time", r#"{"time":"2026-01-31T09:30:00.000Z"}"#),
         (&["snapshot"], "snapshot", "{}"),
     ] {

@@ -1,6 +1,5 @@
 //! Asks a node for the view of a request, and prints it. The words are the node's.
 
-use anyhow::anyhow;
 use semel_api::service::describe::{DESCRIBED_MAX, advice::quoted};
 use semel_core::json::Json;
 
@@ -32,12 +31,7 @@ fn ask(node: &Node, records: &[Json], is_detailed: bool) -> Result<Vec<Json>, Fa
     let mut members = Members::default();
     members.value("records", Json::Array(records.to_vec()));
     members.flag("detailed", is_detailed);
-    match node.post("/v1/describe", &members.json(), 0) {
-        Err(Failure::Refused { problem, .. }) if member(&problem, "code") == "not_found" => {
-            Err(anyhow!("the node runs an older release; use that release's `semel`, or add --json").into())
-        }
-        answer => Ok(elements(&answer?.json, "views").to_vec()),
-    }
+    Ok(elements(&node.post("/v1/describe", &members.json(), 0)?.json, "views").to_vec())
 }
 
 /// Whether a record has steps or is one. A view tells more of those than their fields do.

@@ -95,7 +95,7 @@ def test_a_quarantine(shop):
     assert not any(shop.order() for _ in range(20))
     finds(shop, ["callers critical 20 of the last 20 claims failed, mostly with quarantine"])
     until(lambda: lines(node.log, "claims were held"))
-    shop.run("cluster", "end-doubt")
+    shop.run("cluster", "end-quarantine")
     until(lambda: lines(node.log, "the quarantine has ended.*held_claims=20"))
     assert len(lines(node.log, "claims were held")) == 1
 

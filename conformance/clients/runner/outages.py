@@ -450,7 +450,7 @@ async def an_outcome_is_recorded_after_a_restore_that_lost_its_claim(s: Session)
         await asyncio.to_thread(node.launch().wait_ready)
         for run in (kept, lost):
             await s.end(run, result="ran")
-        await asyncio.to_thread(s.box.run, "cluster", "end-doubt", *node.admin_flags())
+        await asyncio.to_thread(s.box.run, "cluster", "end-quarantine", *node.admin_flags())
         for key in ("kept", "lost"):
             await s.done(s.send(s.run(key)), "replayed", value=7)
         await s.close()

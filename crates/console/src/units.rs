@@ -72,7 +72,7 @@ mod tests {
             ("clock_offset_ms", "-12", "-12 ms"),
             ("claims_per_s", "1002003", "1,002,003"),
             ("node_id", "1000", "1000"),
-            ("on_lapse", "hold", "hold"),
+            ("on_failure", "hold", "hold"),
         ] {
             assert_eq!(field(name, value), shown);
         }

@@ -106,7 +106,7 @@ impl Operations {
             Some(actor) => actor,
             None => self.permitted(&request, Method::Restore)?.actor(None).to_owned(),
         };
-        // In the query, because nodes before 0.5.0 ignore that but refuse an unknown field.
+        // In the query, because the body is the backup.
         let clock =
             request.uri().query().and_then(|query| query.split('&').find_map(|pair| pair.strip_prefix("clock=")));
         let parse =

@@ -1,5 +1,4 @@
-//! The check for what earlier releases have stored that needs an operator: policies with `on_lapse = retake`, and open
-//! requests with steps.
+//! The check for open requests with steps that earlier releases have stored outside a durable function.
 
 use std::cmp::Reverse;
 
@@ -8,7 +7,7 @@ use semel_core::{json::Json, limits};
 use super::{
     finding::{
         Finding,
-        Status::{self, Unknown, Warning},
+        Status::{Unknown, Warning},
         or_ok,
     },
     membership::PASS_TOKEN,
@@ -18,29 +17,26 @@ use semel_api::service::describe::advice::quoted;
 
 use crate::cli::{args::Members, failure::Failure, show::member};
 
-/// Further policies and groups of requests are only counted.
+/// Further groups of requests are only counted.
 const NAMED_MAX: usize = 20;
-const MEND_POLICY: &str =
-    "It acts as `hold`, and that command says so. Add `on_failure=retry` if a repeat is harmless.";
-const END_REQUESTS: &str = "The SDKs of 0.7.0 can't finish them. Let 0.6.0's SDK finish them, or settle \
-    each open step with `semel resolve --step`, perform the missing ones by hand, and then settle the request.";
+const END_REQUESTS: &str = "No worker takes them. Settle each open step with `semel resolve --step`, perform the \
+    missing ones by hand, and then settle the request.";
 
 pub(super) fn check(survey: &Survey) -> Vec<Finding> {
     let status = match status(survey) {
         Ok(status) => status,
         Err(finding) => return vec![finding],
     };
-    let mut found = policies(items(&status, "retake_policies"));
-    found.extend(requests(items(&status, "requests_with_steps")));
+    let mut found = requests(items(&status, "requests_with_steps"));
     if member(&status, "partial") == "true" {
         let advice = "For each route or function that has `steps`, run `semel list --operation OP --state STATE` with \
                       `indeterminate` and `in_progress`. Then pass `--skip upgrade`.";
         found.push(Finding::new(Unknown, "the store is too large to search at once, so there may be more", advice));
     }
-    or_ok(found, "no policy has on_lapse=retake, and only durable functions have open steps")
+    or_ok(found, "only durable functions have open steps")
 }
 
-/// Asks the ready nodes in turn, because one of an earlier release can't answer.
+/// Asks the ready nodes in turn, until one answers.
 fn status(survey: &Survey) -> Result<Json, Finding> {
     let ask = |node: &Probe| {
         let node = client(&node.endpoint, &survey.connection)?;
@@ -55,7 +51,6 @@ fn status(survey: &Survey) -> Result<Json, Finding> {
         let code =
             if let Failure::Refused { problem, .. } = &failure { member(problem, "code") } else { String::new() };
         let advice = match code.as_str() {
-            "not_found" => "Upgrade the nodes, and run this again before you upgrade an SDK.",
             "unauthenticated" | "forbidden" => PASS_TOKEN,
             _ => "Run this again once the other checks pass.",
         };
@@ -64,25 +59,10 @@ fn status(survey: &Survey) -> Result<Json, Finding> {
     Err(finding)
 }
 
-/// The flags that name the tenant and the operation of a policy or a group.
+/// The flags that name the tenant and the operation of a group.
 fn flags(subject: &Json) -> String {
     let flag = |name| Some(format!("--{name}={}", quoted(subject.member(name)?.as_str()?)));
     ["tenant", "operation"].into_iter().filter_map(flag).collect::<Vec<_>>().join(" ")
-}
-
-fn policies(all: &[Json]) -> Vec<Finding> {
-    let (unnamed, named): (Vec<_>, Vec<_>) = all.iter().partition(|one| one.member("operation") == Some(&Json::Null));
-    let describe =
-        |one: &&Json| format!("a policy has on_lapse=retake: `semel policy set {} on_lapse=hold`", flags(one));
-    let rest = (named.len() > NAMED_MAX).then(|| format!("{} more policies have it", named.len() - NAMED_MAX));
-    let summaries = named.iter().take(NAMED_MAX).map(describe).chain(rest);
-    let mut found: Vec<_> = summaries.map(|summary| Finding::new(Warning, summary, MEND_POLICY)).collect();
-    // No command can name these, and they do no harm.
-    if !unnamed.is_empty() {
-        let summary = format!("operations without records whose policy has on_lapse=retake: {}", unnamed.len());
-        found.push(Finding::new(Status::Ok, summary, "It acts as `hold`. This check names each once it has a record."));
-    }
-    found
 }
 
 fn requests(groups: &[Json]) -> Vec<Finding> {

@@ -240,7 +240,7 @@ def test_a_rolled_back_disk_does_not_overwrite_the_backup(site):
     node.start().wait_ready()
     until(lambda: "rolled back" in node.log.read_text(), "the refusal")
     assert node.answers("a") == ["indeterminate"]
-    node.run("cluster end-doubt")
+    node.run("cluster end-quarantine")
     node.complete("b")
     for key in "cdef":
         node.complete(key)

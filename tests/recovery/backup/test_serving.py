@@ -92,7 +92,7 @@ def test_reverting_all_disks_starts_the_quarantine_before_any_claim(site):
         fence = int(resent["fence"])
     assert "the disks were rolled back" in node.run("doctor", None).stdout
 
-    node.run("cluster end-doubt")
+    node.run("cluster end-quarantine")
     restart(nodes)
     node.complete("after")
     assert node.metric("semel_unreadable_fields_total") == 0
@@ -129,7 +129,7 @@ def test_a_superseded_cluster_refuses_until_it_takes_over(site, relay):
     for node in old[:2]:
         node.kill()
     new = site.restore(url, backup_config(url))
-    new.run("cluster end-doubt")
+    new.run("cluster end-quarantine")
     revoke_and_forget(new, token, "a")
     position = new.complete("b")
     reason = f"superseded by cluster {backed_up(site, url, position)['cluster_id']}"
@@ -151,7 +151,7 @@ def test_a_superseded_cluster_refuses_until_it_takes_over(site, relay):
     assert leader.answers("b") == ["indeterminate"]
     until(lambda: new.metric("semel_cluster_inactive"), "the successor to stop")
     refuses(new, f"superseded by cluster {old_id}")
-    leader.run("cluster end-doubt")
+    leader.run("cluster end-quarantine")
     assert json.loads(leader.run("cluster take-over --json").stdout) == {"changed": False}
     assert (later := leader.complete("c")) > position
     assert backed_up(site, url, later)["cluster_id"] == old_id

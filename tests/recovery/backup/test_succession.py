@@ -53,7 +53,7 @@ def test_a_predecessor_that_served_on_brings_one_more_quarantine(site, relay, th
     backed_up(site, url, old.complete("kept"))
     relay.drops = True
     new = site.restore(url, backup_config(url))
-    new.run("cluster end-doubt")
+    new.run("cluster end-quarantine")
     lost_at = datetime.now(UTC)
     old.complete("lost")
     assert [old.call("cancel", key)["state"] for key in ("given-up", "lost")] == ["cancelled", "completed"]
@@ -71,7 +71,7 @@ def test_a_predecessor_that_served_on_brings_one_more_quarantine(site, relay, th
     if then == "reconnects":
         assert [new.claim(key, **RESEND)["answer"] for key in ("given-up", "lost")] == ["indeterminate"] * 2
 
-    new.run("cluster end-doubt")
+    new.run("cluster end-quarantine")
     restart([old, new])
     refuses(old, "superseded")
     new.wait_ready().complete("fresh")
@@ -121,7 +121,7 @@ def test_old_nodes_neither_stop_nor_replace_their_successor(site, config, reason
         node.kill()
     new = standby(site, "archive", config)
     new.ports = old[0].ports
-    new.start().wait_ready().run("cluster end-doubt")
+    new.start().wait_ready().run("cluster end-quarantine")
 
     leader = leader_of([node.start() for node in old[1:]])
     if config:

@@ -73,7 +73,7 @@ def test_new_work_runs_and_operators_see_what_is_held(box, old):
     for text in [*pages, node.log.read_text(), admin(node, "cluster", "status"), admin(node, "doctor", status=None)]:
         assert shown["summary"] in text and shown["advice"] in text
 
-    ended = json.loads(admin(node, "cluster", "end-doubt", "--json"))
+    ended = json.loads(admin(node, "cluster", "end-quarantine", "--json"))
     assert int(ended["indeterminate"]) >= 4 and "semel resolve" in ended["next_step"]
     assert node.status()["quarantine"] is None
     assert node.claim("ancient", created_at="1999-01-01T00:00:00Z")["answer"] == "new"

@@ -51,7 +51,7 @@ def test_the_drill_after_a_leader_returns(box, cluster):
     b.complete("meanwhile")
     a.launch()
     assert_detected(a, b, c)
-    assert "replace the node first" in b.run("end-doubt", status=1)
+    assert "replace the node first" in b.run("end-quarantine", status=1)
 
     status, save, serve, resolve, finish = (block.text for block in marked("recover-lost-writes"))
     (cluster.root / "semel").symlink_to(SEMEL)
@@ -163,7 +163,7 @@ def test_the_new_leader_does_not_overwrite_the_lost_writes(cluster, pause, compa
     assert_detected(a, b, c)
     assert int(a.status()["last_log"]) < int(b.status()["purged" if compact else "last_log"])
     b.run("replace", a.id)
-    b.run("end-doubt")
+    b.run("end-quarantine")
     a.complete("afterwards")
 
 

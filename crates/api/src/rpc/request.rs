@@ -93,7 +93,6 @@ fn positive(ms: Option<u32>) -> Option<u32> {
 fn lapse_rule(rule: Option<i32>) -> Checked<Option<LapseRule>> {
     match rule.map(v1::OnLapse::try_from) {
         None | Some(Ok(v1::OnLapse::Unspecified)) => Ok(None),
-        // The SDKs of 0.6.0 may still send `retake`.
         Some(Ok(v1::OnLapse::Hold | v1::OnLapse::Retake)) => Ok(Some(LapseRule::Hold)),
         Some(Err(_)) => Err(Refusal::invalid("on_lapse must be hold")),
     }

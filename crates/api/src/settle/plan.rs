@@ -363,7 +363,6 @@ struct Planner<'a> {
     successes: Vec<&'a Row>,
     outcome_bytes: usize,
     lacks_outcome: bool,
-    lacks_time: bool,
 }
 
 impl<'a> Planner<'a> {
@@ -383,7 +382,6 @@ impl<'a> Planner<'a> {
             successes: Vec::new(),
             outcome_bytes: 0,
             lacks_outcome: false,
-            lacks_time: false,
         }
     }
 
@@ -392,11 +390,6 @@ impl<'a> Planner<'a> {
         if self.lacks_outcome {
             return fail(
                 "the file lists held requests, and their retries need an answer; give the outcome to replay (--completed)",
-            );
-        }
-        if self.lacks_time {
-            return fail(
-                "the node does not say until when a request may take effect; upgrade every node to 0.4.0 first",
             );
         }
         if let (Some(one), Some(other)) = (self.templated.first(), self.templated.iter().nth(1)) {
@@ -566,7 +559,6 @@ impl<'a> Planner<'a> {
     /// S2. The store checks that the owner is done when the verdict arrives, but can't know when the evidence was made.
     fn free(&mut self, record: &Held, as_of: Time, evidence: String) -> Decision {
         let Some(conclusive_at) = record.freeing.may_act_until else {
-            self.lacks_time = true;
             return Decision::Left(Left::TooEarly);
         };
         if as_of < conclusive_at {

@@ -67,8 +67,8 @@ fn evidence_counts_from_the_last_moment_of_a_possible_effect() {
     assert_eq!((freed(&early), early.conclusive_at), (vec![], Some(Time(1060))));
 
     let freeing = Freeing { may_act_until: None, ..records[1].freeing };
-    let of_old_node = [held(0, "a"), Held { freeing, ..held(1, "b") }];
-    assert!(plan(b"key\na\n", rest("key", 1, 1060), &of_old_node).unwrap_err().to_string().contains("upgrade"));
+    let without_time = [held(0, "a"), Held { freeing, ..held(1, "b") }];
+    assert!(freed(&plan(b"key\na\n", rest("key", 1, 1060), &without_time).unwrap()).is_empty());
 }
 
 #[test]
