@@ -180,14 +180,6 @@ def test_vectors(function):
     assert {case["name"]: run(function, case) for case in cases} == {case["name"]: case["expect"] for case in cases}
 
 
-def test_a_removed_option_names_its_replacement():
-    cases = [case for case in load("options") if "says" in case]
-    assert cases
-    for case in cases:
-        with pytest.raises(options.OptionError, match=re.escape(case["says"])):
-            Run(case)
-
-
 def test_scheme_2_is_unchanged():
     for case in json.loads((ROOT / "tests/vectors/fingerprint-v2.json").read_bytes())["requests"]:
         request = {**case, "headers": case["headers"].items(), **body_member(bytes(case.get("body_bytes", ())))}

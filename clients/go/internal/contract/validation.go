@@ -115,7 +115,6 @@ func (v *validator) checkNames() {
 	v.Methods = v.tokens("methods", v.Methods, LimitNames, strings.ToUpper)
 	v.FingerprintHeaders = v.tokens("fingerprint_headers", v.FingerprintHeaders, LimitNames, lower)
 	v.RecordHeaders = v.tokens("record_headers", v.RecordHeaders, LimitNames, lower)
-	v.refuse(v.Upgrade == "rolling", "upgrade", `"rolling" was removed: stop every instance of 0.2.0, and use "read"`)
 	v.choice("upgrade", v.Upgrade, ChoiceUpgrade)
 	v.choice("key", v.Key, ChoiceKey)
 	v.choice("fingerprint", v.Fingerprint, ChoiceFingerprint)

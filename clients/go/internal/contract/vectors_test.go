@@ -50,7 +50,7 @@ func (m message) headers() contract.Headers {
 }
 
 type vector struct {
-	Name, Says, First, Key   string
+	Name, First, Key         string
 	Outcome                  *contract.Outcome
 	Untyped                  bool
 	Options, Attempt, Answer object
@@ -153,9 +153,7 @@ func (r *run) configure() string {
 			panic(err)
 		}
 	}
-	if err := r.settings.Validate(); err != nil && !strings.Contains(err.Reason, r.Says) {
-		return err.Reason
-	} else if err != nil {
+	if err := r.settings.Validate(); err != nil {
 		return err.Option
 	}
 	return r.configureClient()

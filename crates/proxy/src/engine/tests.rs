@@ -212,7 +212,6 @@ async fn options() {
     check(cases, async |case| {
         let refused = text(&case["expect"]["refused"]);
         match config(&case["options"]) {
-            Err(error) if !error.to_string().contains(text(&case["says"])) => return Ok(error.to_string().into()),
             Err(ConfigError::Value { key: "resend_for", .. }) => return Ok(json!({"refused": "resend_for_s"})),
             Err(ConfigError::Value { key, .. }) => return Ok(json!({"refused": key})),
             // The TOML parser gives a wrong type's position instead of its key.

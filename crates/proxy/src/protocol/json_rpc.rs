@@ -130,7 +130,7 @@ impl Call {
         }
     }
 
-    /// A problem as a JSON-RPC error. Its own members stay at the top too, where programs for release 0.2.0 read them.
+    /// A problem as a JSON-RPC error. Its own members stay at the top too, where the HTTP contract has them.
     pub(crate) fn error(&self, problem: &Value) -> (&'static str, Vec<u8>) {
         let mut response = problem.clone();
         response["jsonrpc"] = "2.0".into();

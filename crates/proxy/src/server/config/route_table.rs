@@ -23,10 +23,6 @@ use crate::protocol::{
     who::{PrincipalSource, Sources},
 };
 
-const STEPS_REMOVED: &str = "was removed: only durable functions have steps. Write a durable function with `formerly`; \
-                             see \"From a route with steps\" in the manual's page \"Migrate and rename\"";
-const ROLLING_REMOVED: &str = r#"= "rolling" was removed: stop every instance of 0.2.0, and use "read""#;
-
 /// Declares a table that also has the inheritable settings. `#[serde(flatten)]` would lose their places in the file and
 /// the check for unknown keys.
 macro_rules! with_inheritable {
@@ -36,7 +32,7 @@ macro_rules! with_inheritable {
             keep_request: bool, keep_headers: Vec<String>, resolver_url: String, resolver_secret: String,
             tenant: Value, principal: Value, hash_principal: bool, upgrade: String,
             credential_headers: Vec<String>, ignore_cookies: Vec<String>, keep_anonymous: bool,
-            upstream_key_header: String, release: Vec<Value>, steps: Value);
+            upstream_key_header: String, release: Vec<Value>);
     };
     ($Name:ident { $($fields:tt)* } $($shared:ident: $Type:ty),*) => {
         #[derive(Deserialize)]
@@ -85,19 +81,11 @@ pub(super) struct Inheritable<'a> {
     pub resolver_secret: &'a Setting<String>,
     pub upstream_key_header: &'a Setting<String>,
     pub release: &'a Setting<Vec<Value>>,
-    /// Read only to be refused.
-    pub steps: &'a Setting<Value>,
 }
 
 impl Inheritable<'_> {
     pub(super) fn options(&self) -> Result<Options, Wrong> {
         let formats = [("problem", ErrorFormat::Problem), ("stripe", ErrorFormat::Stripe)];
-        if let Some(steps) = self.steps {
-            return Err(wrong(steps, "steps", STEPS_REMOVED));
-        }
-        if let Some(stage) = self.upgrade.as_ref().filter(|stage| stage.get_ref() == "rolling") {
-            return Err(wrong(stage, "upgrade", ROLLING_REMOVED));
-        }
         let stages = [("read", Upgrade::Read), ("done", Upgrade::Done)];
         Ok(Options {
             hash_principal: given(self.hash_principal),

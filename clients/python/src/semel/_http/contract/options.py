@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
 from ..._values import rules
-from ..._values.recovery import REMOVED, RESEND_FOR_S_MAX
+from ..._values.recovery import RESEND_FOR_S_MAX
 from ...errors import ConfigurationError
 from . import names
 from .settings import Settings, Source
@@ -82,12 +82,6 @@ def _principal(value: Any) -> Any:
     return _fixed_or_function(_text(f"[ -~]{{1,{rules.NAME_PRINCIPAL_BYTES_MAX}}}", expected))(value)
 
 
-def _upgrade(value: Any) -> Any:
-    if value == "rolling":
-        raise ValueError('"rolling" was removed: stop every instance of 0.2.0, and use "read"')
-    return _choice(rules.CHOICE_UPGRADE)(value)
-
-
 _header = _text(f" *{_TOKEN} *", "a header name", lambda name: name.strip().lower())
 _pointer = _text(r"/([^~]|~[01])*", "a JSON pointer such as /data/id")
 _operation = _text(
@@ -118,7 +112,7 @@ _PARSERS: dict[str, Parser] = {
     "principal": _principal,
     "hash_principal": _flag,
     "formerly": _list(_operation, rules.LIMIT_FORMER_OPERATIONS),
-    "upgrade": _upgrade,
+    "upgrade": _choice(rules.CHOICE_UPGRADE),
     "preset": lambda value: _PRESETS[_choice(list(_PRESETS))(value)],
     "subscriber_headers": _list(_header),
     "key": _choice(rules.CHOICE_KEY),
@@ -158,15 +152,16 @@ _PARSERS: dict[str, Parser] = {
 }
 
 
+def unknown_option(option: str, similar: Sequence[str]) -> OptionError:
+    return OptionError(option, "unknown option; " + (f"did you mean {similar[0]}?" if similar else "remove it"))
+
+
 def parse(options: Mapping[str, Any]) -> Settings:
     """Raises `OptionError`. None stands for an option's default."""
     given: dict[str, Any] = {}
     for option, value in options.items():
-        if option in REMOVED:
-            raise OptionError(option, REMOVED[option])
         if option not in _PARSERS:
-            similar = difflib.get_close_matches(option, list(_PARSERS), 1)
-            raise OptionError(option, "unknown option; " + (f"did you mean {similar[0]}?" if similar else "remove it"))
+            raise unknown_option(option, difflib.get_close_matches(option, list(_PARSERS), 1))
         if option == "principal" and value in ("shared", "anonymous"):
             given["shared"] = value == "shared"
         elif value is not None:
