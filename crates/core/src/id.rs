@@ -116,6 +116,7 @@ macro_rules! text_id {
         impl Eq for $Name {}
 
         impl Ord for $Name {
+            #[inline]
             fn cmp(&self, other: &Self) -> Ordering {
                 if Arc::ptr_eq(&self.0, &other.0) {
                     return Ordering::Equal;
@@ -349,10 +350,12 @@ macro_rules! drawn_id {
             }
         }
 
-        // As the bytes are ordered, in one comparison.
+        // As the bytes are ordered. They are random, so the first half nearly always decides.
         impl Ord for $Name {
+            #[inline]
             fn cmp(&self, other: &Self) -> Ordering {
-                u128::from_be_bytes(self.0).cmp(&u128::from_be_bytes(other.0))
+                let halves = |number: u128| ((number >> 64) as u64, number as u64);
+                halves(u128::from_be_bytes(self.0)).cmp(&halves(u128::from_be_bytes(other.0)))
             }
         }
 
