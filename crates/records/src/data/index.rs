@@ -23,6 +23,7 @@ pub struct Counters {
 
 impl Counters {
     /// These counts and `more`, less `less`. Counters never go below zero: R8 holds them equal to a recount.
+    #[inline]
     pub fn changed(self, more: Counters, less: Counters) -> Self {
         let step =
             |now: u64, more: u64, less: u64| (now + more).checked_sub(less).expect("R8: counters equal a recount");

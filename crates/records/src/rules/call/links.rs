@@ -93,9 +93,12 @@ pub(crate) fn keep_for_older_links(state: &mut impl State, tenant: &Tenant, call
 
 /// R67: a call's claim may show that the name which its links know stands for a record under another one.
 pub(crate) fn follow_name(state: &mut impl State, claim: &Request<'_>, now: Time) {
+    if claim.options.runner.is_none() {
+        return;
+    }
     let record = &claim.claim.record;
     let named = claim.options.identities.first(record).within(&record.tenant);
-    if claim.options.runner.is_some() && named != *record {
+    if named != *record {
         for link in Vec::from_iter(linked::links_to(state, &named)) {
             linked::keep(state, record, &link, now);
         }
