@@ -29,7 +29,7 @@ ENTRY_POINTS = {
         semel.AsyncClient(client).claim("pay", "k", request=1, **options)
     ),
     "records": lambda client, **options: client.records.claim(semel.record_id("pay", "k"), request=1, **options),
-    "decorator": lambda client, **options: client.idempotent("pay", key=str, **options),
+    "decorator": lambda client, **options: client.idempotent("pay", key=str, **options)(must_not_run)("k"),
     "consume": lambda client, **options: consume(client, "pay", "k", must_not_run, request=1, **options),
     "receipts": lambda client, **options: Receipts(client, SQLite("unused.db")).run(
         "pay", "k", must_not_run, request=1, **options
@@ -41,12 +41,11 @@ ENTRY_POINTS = {
 
 
 @pytest.mark.parametrize("entry_point", ENTRY_POINTS)
-@pytest.mark.parametrize(
-    "option, advice", [({"steps": True}, "durable function"), ({"on_lapse": "retake"}, 'on_failure="retry"')]
-)
-def test_a_removed_option_names_its_replacement_before_any_claim(client, entry_point, option, advice):
-    with pytest.raises(semel.ConfigurationError, match=f"removed.*{advice}"):
-        ENTRY_POINTS[entry_point](client, **option)
+@pytest.mark.parametrize("option", ["steps", "never_retake", "on_failur"])
+def test_an_unknown_option_is_refused_before_any_claim(client, entry_point, option):
+    """`steps` and `never_retake` are members of the API's claim, which an option must not reach."""
+    with pytest.raises((TypeError, semel.ConfigurationError), match=option):
+        ENTRY_POINTS[entry_point](client, **{option: True})
     assert not list(client.records.list())
 
 

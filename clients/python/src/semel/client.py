@@ -37,7 +37,7 @@ from ._attempt.reports import ReportQueue, name_of
 from ._transport.retry import Budget
 from ._transport.settings import endpoints_and_tls, flag
 from ._stored.message_keys import MessageId
-from ._values.recovery import check_recovery, check_service, refuse_options
+from ._values.recovery import check_recovery, check_service
 from .claim import Claim, Once, found
 from .errors import ConfigurationError
 from .fingerprint import Fingerprint
@@ -204,7 +204,7 @@ class Client:
         formerly: Sequence[str] = (),
         reserve_former: bool = True,
         created_at: Union[datetime, float, str, None] = None,
-        **internal: Any,
+        _follows_answer: bool = False,
     ) -> Once:
         """Claims a record, to be driven by hand: the guard is staged, and `begin` comes before the first effect. Its lease
         is renewed in the background until it is reported or closed.
@@ -226,8 +226,6 @@ class Client:
 
         Raises `Conflict`, `InProgress`, `Indeterminate` or `Expired` where the key isn't free.
         """
-        follows_answer = internal.pop("_follows_answer", False)
-        refuse_options(internal)
         if wait_s > 0 and running_loop() is not None:
             warnings.warn("wait_s blocks the running event loop; use semel.AsyncClient", RuntimeWarning, stacklevel=2)
         fingerprints, kept_request = identify(request, fingerprint, ignore, keep_request)
@@ -252,7 +250,7 @@ class Client:
                 created_at=created_at,
                 replay_s=replay_s,
                 evidence_s=evidence_s,
-                _follows_answer=follows_answer,
+                _follows_answer=_follows_answer,
             )
         )
         if answer.get("answer") == "new":

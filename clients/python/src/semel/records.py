@@ -20,7 +20,7 @@ from ._transport.retry import Repeats, Backoff, repeat
 from ._transport.session import Session
 from ._transport.tries import Tries
 from ._values.recovery import MISSING
-from ._values.recovery import creation_time, refuse_options, resend_seconds
+from ._values.recovery import creation_time, resend_seconds
 from .errors import Refused, SemelError, clarified
 from .errors import refused as refusal_of
 from .fingerprint import Fingerprint
@@ -154,12 +154,10 @@ class Commands(Generic[R]):
         _follows_answer: bool = False,
         _is_hashed: bool = False,
         _send: Optional[Callable[[Answer, int], Coroutine[Any, Any, Answer]]] = None,
-        **unknown: Any,
     ) -> R:
         """May I? The answer's `answer` is `new`, `completed`, `in_progress`, `conflict`, `indeterminate` or `expired`.
         Without an attempt id one is made, so that every try is one and the same claim. If the answer has a `record`,
         later calls must name that one."""
-        refuse_options(unknown)
         client = self._client
         client.check_open()
         body: Dict[str, Any] = given(

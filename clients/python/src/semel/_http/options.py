@@ -11,9 +11,9 @@ from typing import Any
 
 from .._stored.former_requests import canonical_path
 from .._values import rules
-from .._values.recovery import REMOVED, check_recovery, resend_seconds
+from .._values.recovery import check_recovery, resend_seconds
 from ..errors import ConfigurationError
-from .contract.options import OptionError, parse, require_callers
+from .contract.options import OptionError, parse, require_callers, unknown_option
 from .contract.settings import Settings
 
 #: The default `methods` of a route that is marked by itself.
@@ -71,11 +71,8 @@ class Options:
 
 
 def _normal(name: str, value: Any) -> Any:
-    if name in REMOVED:
-        raise OptionError(name, REMOVED[name])
     if name not in _KNOWN:
-        similar = difflib.get_close_matches(_PYTHON_NAMES.get(name, name), _KNOWN, 1)
-        raise OptionError(name, "unknown option; " + (f"did you mean {similar[0]}?" if similar else "remove it"))
+        raise unknown_option(name, difflib.get_close_matches(_PYTHON_NAMES.get(name, name), _KNOWN, 1))
     if name == "resend_for_s":
         return resend_seconds(value)
     if isinstance(value, timedelta) and name.endswith(("_s", "_s_max")):

@@ -6,7 +6,7 @@ import hashlib
 import logging
 import re
 import uuid
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -22,14 +22,6 @@ MISSING: Any = object()
 SERVICE_BYTES_MAX = 128
 RESEND_FOR_S_MAX = 2**32 - 1
 
-#: Ignoring one of these could change what a retry does, so each is refused with its replacement.
-REMOVED = {
-    "steps": "it was removed: only durable functions have steps. Write a durable function with `formerly`; "
-    'see "From a route with steps" in the manual\'s page "Migrate and rename"',
-    "on_lapse": 'it was removed: use on_failure="retry" in place of "retake", and on_failure="hold" in place of "hold"',
-    "never_retake": "it was removed: no key is retaken, so leave it out",
-}
-
 _RESEND_FORM = 'for a provider that remembers keys for 24 hours, pass on_failure="resend", resend_for_s=82800 (23h)'
 
 
@@ -39,17 +31,8 @@ def downstream_uuid(downstream_key: str, step: str | None = None) -> str:
     return str(uuid.UUID(bytes=hashlib.sha256(name.encode()).digest()[:16], version=4))
 
 
-def refuse_options(names: Iterable[str]) -> None:
-    """Raises for the first of the options that a function does not take."""
-    for name in names:
-        if name in REMOVED:
-            raise ConfigurationError(f"{name}: {REMOVED[name]}")
-        raise TypeError(f"got an unexpected keyword argument {name!r}")
-
-
 def check_recovery(options: Mapping[str, Any], *, allow_receipt: bool = False) -> None:
     """Raises for recovery options that are wrong under any policy."""
-    refuse_options(name for name in REMOVED if name in options)
     on_failure, resend_for_s = options.get("on_failure"), resend_seconds(options.get("resend_for_s"))
     if on_failure not in (None, "hold", "resend", "retry", "receipt"):
         raise ConfigurationError(f'on_failure: expected "hold", "resend" or "retry", not {on_failure!r}')
