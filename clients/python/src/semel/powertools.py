@@ -12,8 +12,7 @@ from the layer for DynamoDB: a run that died, or that raised, isn't run again un
 The record's operation and key are the two halves of the Powertools key, `FUNCTION#HASH`. Semel's errors arrive as the
 `__cause__` of an `IdempotencyPersistenceLayerError`. These differ from DynamoDB too:
 
-- A result that cannot be serialized completes the key, and retries get `NotStored`. Powertools 3.37.0 does not tell the
-  layer when an `output_serializer` fails, so there the key becomes indeterminate when its lease expires.
+- A result that cannot be serialized completes the key, and retries get `NotStored`.
 - After `expires_after_seconds`, the key is `Expired` for the evidence window. See `evidence_s`.
 - The lease uses the cluster's clock, and is renewed.
 - A durable function that replays while its key is in progress gets `IdempotencyAlreadyInProgressError`. So a durable
@@ -153,17 +152,6 @@ class SemelPersistenceLayer(BasePersistenceLayer):  # type: ignore[misc, unused-
             raise
         finally:
             self._claiming.event = None
-
-    def save_success(self, data: Any, result: Any) -> None:
-        """Completes the key, even if the result cannot be serialized."""
-        try:
-            super().save_success(data, result)
-        except Exception:
-            # Older releases of Powertools report nothing after a serialization error.
-            key = self._get_hashed_idempotency_key(data)
-            if threading.get_ident() in self._owned.get(key, ()):
-                self._take(key).complete(not_stored())
-            raise
 
     def delete_record(self, data: Any, exception: Exception) -> None:
         """The handler raised: kept for what it says about its effect."""

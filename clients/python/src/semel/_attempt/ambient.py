@@ -22,11 +22,8 @@ def django_connections() -> Any:
 
 
 def used_connections() -> list[Any]:
-    if not (connections := django_connections()):
-        return []
-    return list(
-        connections.all(initialized_only=True) if sys.modules["django"].VERSION >= (4, 1) else connections.all()
-    )
+    connections = django_connections()
+    return list(connections.all(initialized_only=True)) if connections else []
 
 
 def open_connections() -> list[Any]:

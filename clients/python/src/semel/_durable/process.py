@@ -73,7 +73,7 @@ def is_importing_main() -> bool:
 def shutdown_timeout_s() -> float | None:
     """None until the server is told to stop. Its own hooks run only after its last request, which can be too late."""
     if (uvicorn := _signal_receiver("uvicorn.server", "Server")) and uvicorn.should_exit:
-        return getattr(uvicorn.config, "timeout_graceful_shutdown", None) or float("inf")
+        return uvicorn.config.timeout_graceful_shutdown or float("inf")
     if (gunicorn := _gunicorn_worker()) and not gunicorn.alive:
         return float(gunicorn.cfg.graceful_timeout)
     return None
@@ -110,7 +110,7 @@ def at_child_exit(pid: int, hook: Callable[..., None]) -> None:
 
 def _belongs_to_pool(is_inherited: bool) -> bool:
     if not _is_multiprocessing_child():
-        is_fork_server = any("multiprocessing.forkserver" in word for word in getattr(sys, "orig_argv", ()))
+        is_fork_server = any("multiprocessing.forkserver" in word for word in sys.orig_argv)
         return (is_fork_server or is_importing_main()) and not _is_celery_child()
     multiprocessing = sys.modules["multiprocessing"]
     current = multiprocessing.current_process()

@@ -61,7 +61,7 @@ def is_manual(connection: Any) -> bool:
 
 
 def blocks_of_test(connection: Any) -> int:
-    return sum(getattr(block, "_from_testcase", False) for block in getattr(connection, "atomic_blocks", ()))
+    return sum(getattr(block, "_from_testcase", False) for block in connection.atomic_blocks)
 
 
 def has_own_parameter(function: Callable[..., Any], name: str) -> bool:
