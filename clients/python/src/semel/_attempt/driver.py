@@ -57,12 +57,14 @@ class Driver(abc.ABC):
     def _tell(self, event: Callable[..., None], *details: Any) -> list[Action]:
         """Calls `_handle` under the lock, and returns the actions that are left to its caller."""
 
-    def _handle(self, event: Callable[..., None], *details: Any) -> list[Action]:
-        now, slept_ms = self._clock.read()
-        actions = self._protocol.handle(now, Protocol.slept, slept_ms) if slept_ms else []
-        actions += self._protocol.handle(now, event, *details)
-        if self._protocol.wake_at != self._timer_at or event is Protocol.tick:
-            self._set_timer(self._protocol.wake_at)
+    def _handle(self, event: Callable[..., None], details: tuple[Any, ...]) -> list[Action]:
+        protocol, (now, slept_ms) = self._protocol, self._clock.read()
+        if slept_ms:
+            actions = protocol.handle(now, Protocol.slept, slept_ms) + protocol.handle(now, event, *details)
+        else:
+            actions = protocol.handle(now, event, *details)
+        if protocol.wake_at != self._timer_at or event is Protocol.tick:
+            self._set_timer(protocol.wake_at)
         return actions
 
     def _is_live(self, id: str) -> bool:

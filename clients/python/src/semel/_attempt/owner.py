@@ -411,7 +411,7 @@ class Owner(Driver):
 
     def _tell(self, event: Callable[..., None], *details: Any) -> list[Action]:
         with self._lock:
-            return self._handle(event, *details)
+            return self._handle(event, details)
 
     async def _on_timer(self, action: Action, records: Commands[Any]) -> None:
         if time.monotonic() >= self._renew_until:

@@ -240,6 +240,11 @@ class Protocol:
         """Whether the call can have so many further steps."""
         return len(self.begun - self._links) + count <= STEPS_MAX
 
+    def is_answered(self, write: Action) -> bool:
+        """An equal write may have been sent since, so this compares by identity."""
+        sent = self._writes.get(write.step)
+        return sent is None or sent[0] is not write
+
     def writes_in_flight(self) -> list[Action]:
         return [write for write, _ in self._writes.copy().values()]
 

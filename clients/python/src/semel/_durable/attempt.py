@@ -129,7 +129,7 @@ class Attempt(Driver):
         )
         super().__init__(host.blocking, self.protocol, clock)
         self._lanes = {CALL: call}
-        self.writes = Writes(self._lanes, results, self._is_answered)
+        self.writes = Writes(self._lanes, results, self.protocol.is_answered)
         host.attempts.add(self)
 
     async def run(self, function: Callable[[], Awaitable[Outcome]]) -> Outcome:
@@ -215,17 +215,18 @@ class Attempt(Driver):
         """Reports an event, and passes each action to its lane. Returns those that are for whoever calls this."""
         protocol, own, routed = self.protocol, [], []
         with self._lock:
-            for action in self._handle(event, *details):
-                is_flush = action.do == "send" and action.step != CALL and action.step not in protocol.steps
-                if action.do in ("reject", "answer", "renew") or (is_flush and event is Protocol.tick):
+            for action in self._handle(event, details):
+                do, id = action.do, action.step
+                is_flush = do == "send" and id != CALL and id not in protocol.steps
+                if do in {"reject", "answer", "renew"} or (is_flush and event is Protocol.tick):
                     own.append(action)
                 elif is_flush:
                     waiting = (one.id for one in protocol.steps.values() if one.state != "running")
                     routed.append((next(waiting, CALL), action))
                 else:
-                    routed.append((action.step, action))
-                if action.do == "give" and action.what == "refusal" and self._has_succeeded and not protocol.failure:
-                    self._hold_for_unseen_refusal(self._lanes[action.step].record["operation"])
+                    routed.append((id, action))
+                if self._has_succeeded and do == "give" and action.what == "refusal" and not protocol.failure:
+                    self._hold_for_unseen_refusal(self._lanes[id].record["operation"])
             if protocol.failure and protocol.failure[0] != "misuse":
                 self._first_error()
         for id, action in routed:
@@ -288,11 +289,8 @@ class Attempt(Driver):
         else:
             await lane.wait(POLL_S)
 
-    def _is_answered(self, write: Action) -> bool:
-        return not any(one is write for one in self.protocol.writes_in_flight())
-
     def _answer(self, write: Action, *answer: Any) -> None:
-        self._tell(lambda protocol: self._is_answered(write) or protocol.answered(write.step, *answer))
+        self._tell(lambda protocol: protocol.is_answered(write) or protocol.answered(write.step, *answer))
 
     async def _run_function(self) -> None:
         call, outer = self.call, current.get()
@@ -352,7 +350,7 @@ class Attempt(Driver):
         self._tell(Protocol.checked, lane.id, finding, is_settled, terms.get("may_send") is True)
 
     async def _send(self, write: Action, records: Commands[Any]) -> None:
-        if self._is_answered(write):
+        if self.protocol.is_answered(write):
             return
         lane = self._lanes[write.step]
         try:
@@ -362,7 +360,7 @@ class Attempt(Driver):
                 # The step's claim once let other tasks run, and its result must not overtake them now.
                 for _ in range(TURNS if self.protocol.is_parallel else 1):
                     await asyncio.sleep(0)
-                if self._is_answered(write):
+                if self.protocol.is_answered(write):
                     return
             if write.what == "renew":
                 answer: Answered = "ok", await self._send_renewal(write.step, records)
@@ -373,7 +371,7 @@ class Attempt(Driver):
             is_invalid = is_refused and code_of(error) == "invalid_argument"
             if write.what in ("release", "suspend"):
                 self.writes.is_lost |= isinstance(error, SemelError) and ends_ownership(error)
-            elif not ((write.after and is_refused) or self._is_answered(write)):
+            elif not ((write.after and is_refused) or self.protocol.is_answered(write)):
                 if write.what == "claim":
                     lane.count(code_of(error))
                 lane.error = as_misuse(error) if is_invalid else error

@@ -34,6 +34,8 @@ class CallLabels(Labels):
 
     def replaced(self) -> dict[str, Any]:
         """The member of a write for the values that were replaced before they were sent, if there are any."""
+        if not self._values:
+            return {}
         with self._lock:
             unsent = [label for label, is_sent in self._values.items() if not is_sent]
             labels = [{"name": name, "value": value} for name, value in unsent if self._labels[name] != value]
@@ -41,6 +43,8 @@ class CallLabels(Labels):
 
     def members(self) -> dict[str, Any]:
         """The members of a write for all that the store lacks."""
+        if not self._labels:
+            return {}
         labels = {name: value for name, value in self.copy().items() if self._shown.get(name) != value}
         return {**({"labels": labels} if labels else {}), **self.replaced()}
 

@@ -102,7 +102,8 @@ class Writes:
             if answer["answer"] == "new":
                 lane.record = located(lane.record, answer)
                 lane.error = lane.needs_person or lane.error
-                self.labels.note_sent(labels)
+                if labels:
+                    self.labels.note_sent(labels)
                 return "ok", answer["lease_ms"]
             is_in_doubt = answer["answer"] == "indeterminate" and answer.get("held") not in _OFF_PATH
             if not (is_in_doubt and lane.transaction and records is lane.host.records):

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import re
-
 
 def is_printable(text: bytes, bytes_max: int) -> bool:
     """Whether it is 1 to `bytes_max` printable ASCII characters."""
-    return len(text) <= bytes_max and re.fullmatch(rb"[ -~]+", text) is not None
+    return 0 < len(text) <= bytes_max and text.isascii() and text.decode().isprintable()
