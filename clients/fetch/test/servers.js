@@ -77,7 +77,7 @@ export class Servers {
     const shop = await this.listen((...call) => this.#shop(...call));
     writeFileSync(join(this.dir, 'proxy.toml'), CONFIG);
     const flags = ['--config=proxy.toml', '--listen=127.0.0.1:0', `--endpoint=${node}`, `--upstream=${shop}`];
-    this.proxy = await this.run(SEMEL, ['proxy', ...flags], /(http:\S+) forwarding/);
+    this.proxy = await this.run(SEMEL, ['proxy', ...flags], /^semel proxy: (http:\S+)/m);
     this.gateway = await this.listen((...call) => this.#gateway(...call));
     this.node = node;
   }

@@ -69,7 +69,7 @@ def test_every_attempt_has_the_first_callers_context(client):
                 fails(Pending, call)
         assert fails(Pending, client.durable("pay")(pay)).held == "unsupported"
         finish(own, "pay")
-        for bad, advice in ((object(), "JSON value"), ("x" * 9000, "only ids")):
+        for bad, advice in ((object(), "must return a JSON value"), ("x" * 9000, "only ids")):
             with Tenant().restore(bad):
                 assert advice in str(fails(ConfigurationError, call, key="other"))
     assert seen == ["acme"] * 3

@@ -194,7 +194,7 @@ def test_a_cancelled_key_never_runs_and_nothing_says_that_it_did(semel_store):
         bool(status)
     decision = consume(client, "old", "é", must_not_run, request=1)
     assert (decision.action, decision.done, decision.error.effect) == (Action.ACK, None, "none")
-    assert "has not run" in str(decision.error)
+    assert "its request has not run" in str(decision.error)
 
     def handler(row, _):
         assert (row, client.cancel("pay", 2).state) in [(1, "cancelled"), (3, "cancelled")]

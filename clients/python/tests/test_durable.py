@@ -134,7 +134,7 @@ def test_bad_definitions_and_calls_name_their_fix(client, events):
         "AsyncClient": lambda: client.durable("g")(asyncio.sleep),
         "name the function": lambda: client.durable(must_not_run),
         "middleware in front": lambda: client.durable("g", formerly=["POST /orders/{id}"]),
-        "running event loop": semel.AsyncClient(client).start_worker,
+        "in the running event loop": semel.AsyncClient(client).start_worker,
     }.items():
         with pytest.raises(ConfigurationError, match=advice):
             bad()
@@ -332,7 +332,7 @@ def test_a_result_of_standard_types_needs_no_annotation(client):
 
 
 @pytest.mark.parametrize(
-    ("value", "hint"), [([uuid.uuid4(), HTTPStatus.OK], "a return annotation"), (object(), "return an id")]
+    ("value", "hint"), [([uuid.uuid4(), HTTPStatus.OK], "a return annotation"), (object(), "return an id or a dict")]
 )
 def test_the_fix_for_an_unusable_result_is_logged_once(client, caplog, value, hint):
     order, app = client.durable("order")(lambda steps: value), FastAPI()
@@ -378,9 +378,9 @@ def test_catching_the_use_of_a_missing_result_starts_no_fallback(client):
         except Exception:
             return steps.once("backup", effects("backup"))
 
-    assert "return an id" in str(fails(Pending, pay))
+    assert "return an id or a dict" in str(fails(Pending, pay))
     assert effects == []
-    assert "return an id" in str(fails(semel.NotStored, client.durable("page")(lambda steps: object())))
+    assert "return an id or a dict" in str(fails(semel.NotStored, client.durable("page")(lambda steps: object())))
 
 
 def test_an_async_function_labels_without_await(client):

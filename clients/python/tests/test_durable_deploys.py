@@ -283,5 +283,5 @@ def test_the_fixes_that_errors_name_work():
 
 
 def test_returning_a_missing_result_uses_it():
-    with pytest.raises(UnusableResult, match="not stored"):
+    with pytest.raises(UnusableResult, match="so it was not stored"):
         outcome_of("order", [replayed(object(), Any)], (UnusableResult,))

@@ -278,7 +278,7 @@ MISTAKES = {
     "only the step's key": lambda steps: steps.once("a", must_not_run, check=lambda a, b: 1, settles_after=1),
     "Later: .* 28 days": lambda steps: steps.retry("a", lambda: Later(28 * DAY + timedelta(seconds=1))),
     "pass an id": lambda steps: steps.retry("a", lambda: Later(1, "x" * 20_000)),
-    "a JSON value": lambda steps: steps.retry("a", lambda: Later(1, object())),
+    "must be a JSON value": lambda steps: steps.retry("a", lambda: Later(1, object())),
     "outside a step": raising(Later(1)),
 }
 
@@ -327,7 +327,7 @@ def test_later_without_a_way_to_go_on_names_its_fix_and_sends_nothing_twice(form
 
 def test_later_in_a_transaction_names_its_fix(client, receipts):
     order = client.durable("order")(lambda steps: steps.transaction("a", receipts, raising(Later(1))))
-    assert "wait in a `retry` step" in str(fails(ConfigurationError, order))
+    assert "raised Later; wait in a `retry` step" in str(fails(ConfigurationError, order))
 
 
 @pytest.mark.parametrize("how", ["map", *["group"] * hasattr(asyncio, "TaskGroup")])

@@ -51,10 +51,10 @@ def test_downstream_uuid_vectors():
         ({"on_failure": "receipt"}, "semel.receipts"),
         ({"on_failure": "resend"}, "resend_for_s=82800"),
         ({**RESEND, **RETRY}, "does not apply"),
-        ({**RESEND, "resend_for_s": "a day"}, "number of seconds"),
-        ({**RESEND, "resend_for_s": float("nan")}, "number of seconds"),
+        ({**RESEND, "resend_for_s": "a day"}, "number of seconds from 1"),
+        ({**RESEND, "resend_for_s": float("nan")}, "number of seconds from 1"),
         ({"service": "my shop"}, "without spaces"),
-        ({"keep_request": "false"}, "True or False"),
+        ({"keep_request": "false"}, "keep_request: expected True or False"),
     ],
 )
 def test_wrong_options_fail_without_a_server(options, advice):

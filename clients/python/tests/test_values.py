@@ -415,7 +415,7 @@ class Decorator(ClientTest):
         def opaque(key) -> list[Opaque]:
             return []
 
-        self.assertWarnsRegex(UserWarning, "cannot be stored", self.decorate, opaque)
+        self.assertWarnsRegex(UserWarning, "a type that cannot be stored", self.decorate, opaque)
         self.assertWarnsRegex(UserWarning, "nothing to fingerprint", self.decorate, lambda: 1)
 
 

@@ -148,7 +148,7 @@ def test_a_pass_stops_at_its_deadline_and_passes_on_no_context(client, is_async)
 @pytest.mark.parametrize("deadline_s", ["5", True, float("nan")])
 def test_a_bad_deadline_is_refused(client, deadline_s):
     define(client, print)
-    with pytest.raises(semel.ConfigurationError, match="number of seconds"):
+    with pytest.raises(semel.ConfigurationError, match="number of seconds from now"):
         client.finish_due(deadline_s=deadline_s)
 
 

@@ -20,7 +20,7 @@ const define = (body: (steps: Steps) => unknown) => durableCall(semel, body);
 
 it('refuses `added` in a map, and with an id in place of its options', async () => {
   const inMap = define((steps) => steps.map([1], (id) => steps.added('new', { id })));
-  await assert.rejects(inMap(), { code: 'configuration', message: /in steps\.map/ });
+  await assert.rejects(inMap(), { code: 'configuration', message: /or in steps\.map/ });
   for (const id of ['a', 7, ['a', 7]]) {
     const bareId = define((steps) => steps.added('new', id as never) && steps.once('new', mustNotRun));
     await assert.rejects(bareId(), { code: 'configuration', message: /\{ id \}/ });

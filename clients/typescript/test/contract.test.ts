@@ -159,7 +159,7 @@ it('computes the published keys of steps', () => {
   }
   assert.deepEqual([stepKey('k', 7), stepKey('k', 7n)], [stepKey('k', ['7']), stepKey('k', '7')]);
   for (const id of [1.5, 2 ** 53, null, {}, [['a']]])
-    assert.throws(() => stepKey('k', id as never), /must be a string/);
+    assert.throws(() => stepKey('k', id as never), /id must be a string/);
 });
 
 it('decompresses br within the limit', () => {

@@ -68,14 +68,18 @@ it('refuses bad arguments of a step before any effect, and a result by its type'
     define((steps) => steps.resend('charge', mustNotRun, undefined as never))(),
     /needs withinSeconds/,
   );
-  await assert.rejects(define((steps) => steps.once('mail', Promise.resolve() as never))(), /not a promise/);
+  await assert.rejects(
+    define((steps) => steps.once('mail', Promise.resolve() as never))(),
+    /needs a plain or async function, not a promise/,
+  );
   const bodies: ((steps: Steps) => Promise<unknown>)[] = [
     // @ts-expect-error A response cannot be stored.
     (steps) => steps.once('mail', async () => new Response('sent')),
     // @ts-expect-error Nor can an error, such as that of a declined card.
     (steps) => steps.once('mail', async (): Promise<number | RangeError> => new RangeError('declined')),
   ];
-  for (const body of bodies) await assert.rejects(define((steps) => body(steps).then(String))(), /was not stored/);
+  for (const body of bodies)
+    await assert.rejects(define((steps) => body(steps).then(String))(), /so it was not stored/);
 });
 
 it('gives the caller the error itself if nothing has acted', async () => {
@@ -188,10 +192,11 @@ it('fails only code that uses a result that is not stored, even if it catches th
         .then((charge) => Object(charge).id)
         .catch(() => steps.once('backup', backup)),
     );
-    for (const _ of [1, 2]) await assert.rejects(call(), { code: 'pending', message: /"charge".*Return an id/ });
+    for (const _ of [1, 2])
+      await assert.rejects(call(), { code: 'pending', message: /"charge".*not stored\. Return an id/ });
   }
   assert.equal(backup.mock.callCount(), 0);
-  await assert.rejects(define(() => Number.NaN)(), { code: 'not_stored', message: /return an id/ });
+  await assert.rejects(define(() => Number.NaN)(), { code: 'not_stored', message: /return an id or plain data/ });
 });
 
 it('sends a held completion alone if the store refuses its size, and keeps a refusal', async () => {
@@ -426,9 +431,12 @@ describe('transactions', { skip: skipWithoutPostgres }, async () => {
       ],
       [
         (steps) => db.transaction((trx) => steps.transaction('a', inKnex.transacting(trx) as never, mustNotRun)),
-        /by itself/,
+        /commits by itself/,
       ],
-      [(steps) => steps.transaction('order', receipts, mustNotRun, { optional: true as never }), /cannot be optional/],
+      [
+        (steps) => steps.transaction('order', receipts, mustNotRun, { optional: true as never }),
+        /transaction, so it cannot be optional/,
+      ],
     ] as [(steps: Steps) => unknown, RegExp][]) {
       await assert.rejects(define(body)(), { code: 'configuration', message });
     }
