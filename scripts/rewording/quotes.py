@@ -22,7 +22,7 @@ _FILLERS = set("a an and as at by for from in is it its of on or that the this t
 
 def _is_quote(quote: str, match: Match, is_searched: bool) -> bool:
     """Whether the two have more in common than chance explains."""
-    found = WORD.findall(re.sub(r"\S*/\S*", "", match.fixed).lower())
+    found = WORD.findall(re.sub(r"(?<!\S)/\S*", "", match.fixed).lower())
     words, telling, share = len(found), len(set(found) - _FILLERS), match.size / len(quote)
     is_inside = not (HOLE.sub("", quote[: match.quoted[0]] + quote[match.quoted[1] :]))
     is_whole = match.shown == (0, len(match.message.text))
@@ -30,8 +30,8 @@ def _is_quote(quote: str, match: Match, is_searched: bool) -> bool:
         # Such as "cancelled", "65537 bytes" or "lost `cents`".
         is_plain = re.fullmatch(r"[\d\W]*[\w-]+[\d\W]*", quote) and not HOLE.search(quote) and share >= 0.5
         return is_searched and telling == 1 and bool(is_plain or is_inside and "`\0" in match.fixed)
-    if not is_searched and (" = " in match.fixed and telling < 5 or re.fullmatch(r"the \w+ \w+", quote)):
-        # A line of configuration that a message gives as an example, or the name of what a test waits for.
+    if not is_searched and re.search(r"(?m)^\W*\w+ = ", quote) and telling < 5:
+        # A line of configuration that a message gives as an example.
         return False
     if is_searched and is_inside:
         return share >= 0.5 or words >= 3 or telling == 2 and share >= 0.3
