@@ -1,6 +1,7 @@
 """Decides which quotes of one file are safe to change."""
 
 from collections.abc import Iterator
+from contextlib import suppress
 
 from . import layout
 from .literals import Edit, Literal, Unsure, shown
@@ -56,12 +57,12 @@ class Editor:
         texts, old_texts = ({one.text for one in side} for side in (self._file, was))
         gone = [one for one in was if one.text not in texts and not layout.is_message(one)]
         for old, new in pair(gone, [one for one in self._tests if one.text not in old_texts]).items():
-            if (
-                old.before == new.before
-                and self._quotes_changed(old)
-                and not self._rewording.is_current(self._scope, new)
-            ):
-                self._doubt(new, f"it was {shown(old.text)}, and quotes no message now")
+            if old.before == new.before and self._quotes_changed(old):
+                with suppress(Unsure):
+                    if self._rewording.rewrite(self._scope, old) == new.text:
+                        continue
+                if not self._rewording.is_current(self._scope, new):
+                    self._doubt(new, f"it was {shown(old.text)}, and quotes no message now")
 
     def _is_comparison(self, literal: Literal) -> bool:
         return (
