@@ -7,6 +7,7 @@ import uuid
 
 import pytest
 from kit import request
+from test_settle import CALL, DECLINED
 
 RESEND = ["--on-failure=resend", "--resend-for=24h"]
 FAILS_ONCE = "echo $SEMEL_ATTEMPT $SEMEL_RECOVERING $SEMEL_DOWNSTREAM_UUID >> ran; $SEMEL_RECOVERING"
@@ -98,32 +99,31 @@ def test_get_and_list_say_what_happens_next(cli):
     assert cli.json("investigate", "--service=shop", "--resend")["resend_ms_left"] > 0
 
 
-def test_an_optional_step_that_never_ran_waits_for_a_retry_until_its_request_completes(cli, node):
+def test_an_optional_step_that_never_ran_stays_open_until_its_call_may_have_undone_it(cli, node):
     def shown():
         page = request(f"{node.admin}/console/record?operation={cli.operation}&key={mail['key']}").text
         return cli.box.in_terminal("list", "--operation", cli.operation) + page
 
     order = {"operation": f"order-{uuid.uuid4()}", "key": "k"}
-    grant = node.api("claim", {"record": order, "request": {}, "steps": True, "lease_ms": 600_000})
+    grant = node.api("claim", {"record": order, "lease_ms": 600_000} | CALL)
     mail = {"operation": cli.operation, "key": grant["downstream_key"]}
     step_of = {"record": order, "fence": grant["fence"]}
     claim = {"record": mail, "request": {}, "on_failure": "hold", "step_of": step_of | {"optional": True}}
     node.api("release", {"record": mail, "fence": node.api("claim", claim)["fence"], "evidence": "not sent"})
-    assert ">awaits a retry<" in shown() and "(open)" in shown()
-    node.api("complete", step_of | {"outcome": {"status": 200}})
+    assert "Nothing will run the step" not in shown() and "(open)" in shown()
+    undo = mail | {"operation": f"undo-{uuid.uuid4()}"}
+    fence = node.api("claim", claim | {"record": undo, "step_of": step_of})["fence"]
+    node.api("complete", {"record": undo, "fence": fence, "outcome": {"status": 200}})
+    node.api("complete", step_of | {"outcome": DECLINED})
     assert "Nothing will run the step" in shown() and "(held)" in shown()
 
 
-def test_nobody_is_advised_to_retry_a_request_with_steps_that_only_an_older_sdk_can_finish(cli, node):
-    order = {"operation": cli.operation, "key": "k"}
-    owner = {"record": order, "fence": node.api("claim", {"record": order, "request": {}, "steps": True})["fence"]}
-    charge = {"operation": f"charge-{uuid.uuid4()}", "key": node.api("get", {"record": order})["downstream_key"]}
-    grant = node.api("claim", {"record": charge, "request": {}, "on_failure": "hold", "step_of": owner})
-    node.api("complete", {"record": charge, "fence": grant["fence"], "outcome": {"status": 200}})
-    node.api("suspend", owner)
-    assert "finish by hand or with 0.6.0's SDK" in cli.box.run("list", "--operation", cli.operation).stdout
-    refused = cli.box.run("resolve", cli.operation, "k", "--no-effect", "--evidence=none", status=1)
-    assert "only the SDKs of 0.6.0 can finish it" in " ".join(refused.stderr.split())
+def test_only_json_shows_on_lapse(cli, node):
+    cli("claim")
+    texts = [cli.box.run("policy", "get").stdout, cli("get", "--details").stdout]
+    for text in [*texts, request(f"{node.admin}/console/tenants").text]:
+        assert "lease" in text and not re.search("on.lapse", text), text
+    assert cli.box.json("policy", "get")["policy"]["on_lapse"] == cli.json("get")["on_lapse"] == "hold"
 
 
 def test_a_missing_receipt_frees_a_record_of_the_named_service(cli):

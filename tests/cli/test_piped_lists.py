@@ -5,7 +5,7 @@ import re
 
 import pytest
 from kit import start_dev
-from test_settle import Queue
+from test_settle import CALL, Queue
 
 NO_EFFECT = ["--no-effect", "--evidence=the log"]
 COMPLETED = ["--completed=body.json", "--evidence=the log"]
@@ -50,7 +50,7 @@ def test_a_pipe_gets_headings_and_rows_whatever_the_store_holds(queue):
 
 
 def test_a_row_never_cuts_off_the_held_step(queue):
-    claim = queue.call("claim", "order-7", request={}, steps=True)
+    claim = queue.call("claim", "order-7", **CALL)
     options = {
         "request": {},
         "on_failure": "hold",

@@ -16,6 +16,8 @@ from kit import SEMEL, Node, form, request, start_cluster, token, until, write_t
 
 BODY = ["--completed=body.json", "--status=201"]
 MAIL = "--operation=mail"
+CALL = {"request": {}, "steps": True, "durable": True, "kept_request": "[]"}
+DECLINED = {"status": 422, "headers": {"semel-declined": "true"}, "body_text": "null"}
 LONG_AGO = "2020-01-01T00:00Z"
 
 
@@ -51,8 +53,8 @@ class Queue:
         return claim["downstream_key"]
 
     def hold_mail(self, *name, sent=0, held=1, labels=None):
-        """A request that stops at its `once` steps. Returns the keys of the held ones."""
-        claim = self.call("claim", *name, request={}, steps=True, labels=labels or {})
+        """A call that stops at its `once` steps. Returns the keys of the held ones."""
+        claim = self.call("claim", *name, labels=labels or {}, **CALL)
         options = {
             "request": {},
             "on_failure": "hold",
@@ -66,6 +68,13 @@ class Queue:
             self.call("suspend", key, "mail", fence=fence, in_flight=True)
         self.call("suspend", *name, fence=claim["fence"])
         return keys[sent:]
+
+    def undo_and_decline(self, key, claim, **fields):
+        """Ends a call so that its open optional steps never run again, because it may have undone them."""
+        step_of = {"record": self.name(key), "fence": claim["fence"]}
+        undo = self.call("claim", claim["downstream_key"], "undo", request={}, on_failure="hold", step_of=step_of)
+        self.call("complete", claim["downstream_key"], "undo", fence=undo["fence"], outcome={"status": 200})
+        self.call("complete", key, fence=claim["fence"], outcome=DECLINED, **fields)
 
     def batch(self, method, requests):
         """Repeats the batch until every item has succeeded, because a change of leader fails some."""
@@ -357,7 +366,7 @@ def test_the_rest_is_only_what_the_file_could_have_listed(queue):
     queue.hold("unlabelled")
     queue.hold("other-service", service="mail", labels={"order": "3"})
     queue.hold("other-provider", labels={"order": "4", "provider": "b"})
-    claim = queue.call("claim", "steps", request={}, steps=True, labels={"order": "5"})
+    claim = queue.call("claim", "steps", labels={"order": "5"}, **CALL)
     step_of = {"record": queue.name("steps"), "fence": claim["fence"]}
     step = queue.call("claim", claim["downstream_key"], "card", request={}, on_failure="hold", step_of=step_of)
     queue.call("suspend", claim["downstream_key"], "card", fence=step["fence"])
@@ -497,15 +506,17 @@ def test_a_file_must_start_before_the_first_attempt(queue):
 
 
 def test_a_step_that_nothing_would_run_again_stays_held(queue):
-    fences, steps = {}, {}
+    claims, steps = {}, {}
     for key in ("finished", "open", "ran"):
-        claim = queue.call("claim", key, request={}, steps=True)
-        fences[key], steps[key] = claim["fence"], claim["downstream_key"]
-        step_of = {"record": queue.name(key), "fence": fences[key], "optional": True}
+        claim = queue.call("claim", key, **CALL)
+        claims[key], steps[key] = claim, claim["downstream_key"]
+        step_of = {"record": queue.name(key), "fence": claim["fence"], "optional": True}
         ran = queue.hold(steps[key], "mail", on_failure="hold", step_of=step_of)
-    queue.call("complete", "finished", fence=fences["finished"], outcome={"status": 200})
-    queue.call("suspend", "open", fence=fences["open"])
-    queue.call("suspend", "ran", fence=fences["ran"])
+    queue.undo_and_decline("finished", claims["finished"])
+    for key in ("open", "ran"):
+        queue.call("suspend", key, fence=claims[key]["fence"])
+        # Otherwise it waits for a worker, and no plan has it.
+        queue.call("stop", key, reason="fraud")
     plan = queue.rest(f"ref\n{ran}\n", "downstream_key=ref")
     assert (totals(plan), left(plan, "gone on without")) == ((1, 1, 3), [steps["finished"]])
     queue.save([row | {"verdict": "no_effect"} for row in queue.export()])
@@ -551,10 +562,10 @@ def test_a_step_goes_by_the_key_and_labels_of_its_request(queue, match):
 
 def test_a_label_that_came_with_the_outcome_names_an_optional_step(queue):
     for order in "12":
-        claim = queue.call("claim", order, request={}, steps=True)
+        claim = queue.call("claim", order, **CALL)
         step_of = {"record": queue.name(order), "fence": claim["fence"], "optional": True}
         queue.hold(claim["downstream_key"], "mail", on_failure="hold", step_of=step_of)
-        queue.call("complete", order, fence=claim["fence"], outcome={"status": 200}, labels={"order": order})
+        queue.undo_and_decline(order, claim, labels={"order": order})
     plan = queue.rest("order\n1\n", "label.order=order", MAIL)
     assert (totals(plan), len(left(plan, "gone on without"))) == ((1, 0, 1), 1)
 

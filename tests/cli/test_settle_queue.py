@@ -12,7 +12,7 @@ from datetime import timedelta
 
 import pytest
 from kit import ROOT, until
-from test_settle import Console, Queue, left, totals
+from test_settle import CALL, Console, Queue, left, totals
 
 sys.path.insert(0, str(ROOT / "clients/python/src"))
 import semel
@@ -173,11 +173,10 @@ def test_a_dry_run_lists_exactly_what_is_applied(shop, seed):
         shop.order(number, kind)
         if number % 2 == seed % 2:
             shop.box.run("stop", "checkout", f"cart-{number}", "--principal=ann", "--reason=r", status=None)
-        # These are not durable, and the last one goes on without its step.
         shop.hold(f"key-{number}")
     for number in range(4):
         shop.hold_mail(f"request-{number}")
-        claim = shop.call("claim", f"optional-{number}", request={}, steps=True)
+        claim = shop.call("claim", f"optional-{number}", **CALL)
         step_of = {"record": shop.name(f"optional-{number}"), "fence": claim["fence"], "optional": True}
         shop.hold(claim["downstream_key"], "mail", on_failure="hold", step_of=step_of)
         shop.call("suspend", f"optional-{number}", fence=claim["fence"])

@@ -1,20 +1,22 @@
-"""What release 0.6.0 has stored and today's refuses to make: `on_lapse = retake`, and requests with steps."""
+"""What earlier releases have stored and today's refuses to make: `on_lapse = retake`, and requests with steps."""
 
 import re
 import shlex
+from urllib.parse import urlencode
 
 import pytest
 from kit import SEMEL, request, start_dev, until
 from kit.releases import release_binary
 
 pytestmark = pytest.mark.slow
+GOES_ON_ALONE = re.compile(r"\ba worker|by itself", re.IGNORECASE)
 
 
 class Store:
-    """One node with encryption at rest, which starts on release 0.6.0."""
+    """One node with encryption at rest, which starts on an earlier release."""
 
-    def __init__(self, box):
-        self.box, self.node = box, start_dev(box, "--sealed", binary=release_binary("0.6.0"))
+    def __init__(self, box, release):
+        self.box, self.node = box, start_dev(box, "--sealed", binary=release_binary(release))
         box.env |= {"SEMEL_ENDPOINT": self.node.url, "SEMEL_ADMIN_ENDPOINT": self.node.admin}
         self.post("policy/set", policy={"effect_ms_max": 0})
 
@@ -44,15 +46,9 @@ class Store:
         return [one["status"] for one in self.findings()]
 
 
-@pytest.fixture
-def store(box):
-    return Store(box)
-
-
-def test_a_policy_with_retake_acts_as_hold_until_the_doctors_command_mends_it(box, store):
-    for operation in [{}, {"operation": "POST /it's"}]:
-        store.post("policy/set", policy={"on_lapse": "retake"}, **operation)
-    assert store.statuses() == ["unknown"]
+def test_a_policy_with_retake_acts_as_hold(box):
+    store = Store(box, "0.6.0")
+    store.post("policy/set", policy={"on_lapse": "retake"})
     store.upgrade()
 
     store.claim("pay", "k", lease_ms=100)
@@ -60,16 +56,11 @@ def test_a_policy_with_retake_acts_as_hold_until_the_doctors_command_mends_it(bo
     assert "on_failure=retry" in box.run("policy", "set", "on_lapse=retake", status=1).stderr
     edited = box.json("policy", "set", "replay_s=60")
     assert (edited["policy"]["on_lapse"], edited["overrides"]["on_lapse"]) == ("hold", "retake")
-    assert store.commands() == [
-        ["policy", "set", "--tenant=default", *flags, "on_lapse=hold"] for flags in ([], ["--operation=POST /it's"])
-    ]
-    box.run("policy", "set", "on_lapse=null")
-    [command] = store.commands()
-    box.run(*command)
-    assert store.statuses() == ["ok"]
+    assert box.json("policy", "set", "on_lapse=null")["overrides"]["on_lapse"] is None
 
 
-def test_a_lapsed_record_with_retake_runs_on_no_path_and_needs_a_verdict(box, store):
+def test_a_lapsed_record_with_retake_runs_on_no_path_and_needs_a_verdict(box):
+    store = Store(box, "0.6.0")
     store.claim("pay", "k", on_lapse="retake", lease_ms=100, formerly=[{"operation": "former", "key": "k"}])
     until(lambda: store.call("get", "pay", "k")["reason"] == "abandoned", "the lease to lapse")
     store.upgrade()
@@ -93,7 +84,7 @@ def test_a_lapsed_record_with_retake_runs_on_no_path_and_needs_a_verdict(box, st
     assert store.claim("pay", "k")["answer"] == "new"
 
 
-def test_open_requests_with_steps_are_listed_and_can_be_settled(box, store):
+def test_open_requests_with_steps_are_listed_and_can_be_settled(box):
     def start(key, **options):
         """A request whose step `charge` has failed."""
         grant = store.claim("POST /orders", key, steps=True, lease_ms=600_000, **options)
@@ -102,6 +93,16 @@ def test_open_requests_with_steps_are_listed_and_can_be_settled(box, store):
         store.call("suspend", "charge", grant["downstream_key"], fence=step["fence"])
         store.call("suspend", "POST /orders", key, fence=grant["fence"])
 
+    def advice(key):
+        """What `semel list`, `semel get` and the console say about a request."""
+        [row] = re.findall(rf"POST /orders +{key} .*", box.run("list").stdout)
+        page = request(f"{store.node.admin}/console/record?{urlencode({'operation': 'POST /orders', 'key': key})}")
+        return [" ".join(text.split()) for text in (row, box.run("get", "POST /orders", key).stdout, page.text)]
+
+    def resolve(key, *flags):
+        box.run("resolve", "POST /orders", key, *flags, f"--completed={box.file('result.json', '{}')}", "--evidence=e")
+
+    store = Store(box, "0.7.0")
     start("a")
     start("b")
     start("call", durable=True, kept_request="[]")
@@ -112,16 +113,25 @@ def test_open_requests_with_steps_are_listed_and_can_be_settled(box, store):
 
     findings = store.findings()
     assert [re.search(r"\d+", one["summary"])[0] for one in findings] == ["3", "2", "1"]
-    assert all(one["status"] == "warning" and "0.6.0's SDK" in one["advice"] for one in findings)
+    assert all(one["status"] == "warning" for one in findings)
     listed = [{one["record"]["key"] for one in box.json(*command)["records"]} for command in store.commands()]
     assert listed[0] >= {"a", "b"} and "running" in listed[1]
 
     store.call("complete", "refund", "running", fence=running["fence"], outcome={"status": 200})
-    result = box.file("result.json", "{}")
+    assert store.claim("refund", "new", steps=True)["code"] == "invalid_argument"
+    # No worker takes them, so nobody may be told to wait for one, as for the call.
+    resolve("call", "--step=charge")
+    assert all(map(GOES_ON_ALONE.search, advice("call")))
     for key in "ab":
         plain = store.claim("POST /orders", key, on_failure="retry")
         assert (plain["answer"], plain["held"]) == ("indeterminate", "method_changed")
-        for flags in (["--step=charge"], []):
-            box.run("resolve", "POST /orders", key, *flags, f"--completed={result}", "--evidence=charged")
+        with_held_step = advice(key)
+        resolve(key, "--step=charge")
+        refused = box.run("resolve", "POST /orders", key, "--no-effect", "--evidence=none", status=1)
+        between_steps = [*advice(key), " ".join(refused.stderr.split())]
+        assert all("by hand" in text for text in between_steps)
+        texts = [*with_held_step, *between_steps, *(one["advice"] for one in findings)]
+        assert list(filter(GOES_ON_ALONE.search, texts)) == []
+        resolve(key)
         assert store.claim("POST /orders", key)["answer"] == "completed"
     assert store.statuses() == ["ok"]

@@ -140,6 +140,8 @@ def test_a_mistake_in_the_name_is_not_reported_as_a_cancellation(node):
         "record": request,
         "request": 1,
         "steps": True,
+        "durable": True,
+        "kept_request": "[]",
         "formerly": [request | {"operation": "POST /pay", "shared": True, "optional": True}],
     }
     grant = node.api("claim", claim)
