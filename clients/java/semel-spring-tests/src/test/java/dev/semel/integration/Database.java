@@ -27,6 +27,10 @@ public final class Database {
         String variable = "SEMEL_TEST_" + (server.equals("postgresql") ? "POSTGRES" : server.toUpperCase(Locale.ROOT));
         URI uri = URI.create(requireNonNull(System.getenv(variable), "run clients/java/check-long"));
         String url = "jdbc:" + driver + "://" + uri.getHost() + ":" + uri.getPort() + "%s?user=" + uri.getUserInfo();
+        if (driver.equals("mariadb")) {
+            // This driver requires TLS by default, and the test's MariaDB has none.
+            url += "&sslMode=disable";
+        }
         String name = "java_" + UUID.randomUUID().toString().replace("-", "");
         try (Connection db = DriverManager.getConnection(url.formatted(uri.getPath()))) {
             db.createStatement().execute("CREATE DATABASE " + name);
