@@ -27,7 +27,7 @@ HOLD_S = 0.02
 LATE_CALLS_MIN = 5
 
 
-async def enter(f: Fixture, key: str, **members: Any) -> tuple[asyncio.Future[Json], Lane]:
+async def enter(f: Fixture, key: str, /, **members: Any) -> tuple[asyncio.Future[Json], Lane]:
     entered: asyncio.Future[Any] = asyncio.Future()
     f.functions[key] = entered.set_result
     await asyncio.wait([entered, call := f.call(key, **members)], return_when=asyncio.FIRST_COMPLETED)

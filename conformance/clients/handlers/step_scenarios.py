@@ -41,11 +41,15 @@ async def a_call_under_a_former_name_keeps_its_steps(f: Fixture) -> None:
         expect(f"in {answer}", answer.get("answer"), "new")
         return {"record": record, "fence": answer["fence"]}
 
-    # Another call with the same argument gives the fingerprint.
-    f.functions[key := f.new_key()] = lambda lane: lane.end("return", "done")
-    await ends(f.call(other := f.new_key(), argument=key), "ok")
-    fingerprints = (await f.record(other))["fingerprints"]
-    request = await claim(name := {"operation": "durable", "key": key, "principal": PRINCIPAL}, steps=True)
+    # Another call with the same argument gives the fingerprint, and the arguments as this SDK stores them.
+    key, other = f.new_key(), f.new_key()
+    call, lane = await enter(f, key, key=other)
+    stored = await f.api("get", record=(await f.record(other))["record"], with_outcome=True)
+    lane.end("return", "done")
+    await ends(call, "ok")
+    fingerprints = stored["fingerprints"]
+    name = {"operation": "durable", "key": key, "principal": PRINCIPAL}
+    request = await claim(name, steps=True, durable=True, kept_request=stored["kept_request"])
     step_key = (await f.api("get", record=name))["downstream_key"]
     sent = await claim({"operation": "once", "key": step_key}, on_failure="hold", step_of=request)
     await f.api("complete", **sent, outcome={"status": 200, "content_type": "application/json", "body_text": '"sent"'})
