@@ -337,6 +337,7 @@ fn welcome(config: &Config, node: &Running) {
     });
     let shown = token.as_ref().map_or("", |_| " -H \"Authorization: Bearer $(cat acme.token)\"");
     let given = token.as_ref().map_or("", |_| " --token @acme.token");
+    // The SDKs' test kits, also released ones, take the address from `clients URL`. Keep that word.
     println!(
         "semel dev: one node, {who}. Data directory: {data}
 
