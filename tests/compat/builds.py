@@ -21,10 +21,7 @@ UNUSED_JARS = re.compile("jpa|hibernate-core|boot-hibernate|boot-health|spring-o
 # A program gets the brokers' types of messages, but no connection.
 NO_BROKERS = "-Dspring.autoconfigure.exclude=" + ",".join(
     f"org.springframework.boot.{name}AutoConfiguration"
-    for name in (
-        *("kafka.autoconfigure.Kafka", "rabbitmq.autoconfigure.Rabbit"),
-        *("autoconfigure.kafka.Kafka", "autoconfigure.amqp.Rabbit"),  # In the Spring Boot 3 of earlier releases.
-    )
+    for name in ("kafka.autoconfigure.Kafka", "rabbitmq.autoconfigure.Rabbit")
 )
 _own_directory = tempfile.TemporaryDirectory(prefix="semel-builds-")
 #: Holds this run's builds. conftest.py gives all workers of pytest the same one.

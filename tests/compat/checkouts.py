@@ -28,6 +28,7 @@ OPERATIONS = {
     "decorator": "buy",
     "call": "purchase",
     "place": "place",
+    "mailing": "mailing",
 }
 #: Each SDK's entry points, and fingerprint schemes that their records must have.
 SCHEMES = {
@@ -57,16 +58,7 @@ class Case(TypedDict):
 
 
 class Checkout:
-    def __init__(
-        self,
-        box: Sandbox,
-        sdk: str,
-        clients: Path,
-        node: Node,
-        database_url: str,
-        sources: Path = SOURCES,
-        **settings: str,
-    ) -> None:
+    def __init__(self, box: Sandbox, sdk: str, clients: Path, node: Node, database_url: str, **settings: str) -> None:
         #: What the provider has received for each cart.
         self.calls: defaultdict[str, list[Call]] = defaultdict(list)
         #: The carts and points at which the provider acts and then fails, or waits for `unblocked`.
@@ -81,12 +73,12 @@ class Checkout:
         env = {"SEMEL_ENDPOINT": node.url, "DATABASE_URL": database_url, "PROVIDER_URL": f"http://{provider}"}
         command: list[object]
         if sdk == "python":
-            command, env["PYTHONPATH"] = [sys.executable, sources / "checkout.py"], str(clients / "python/src")
+            command, env["PYTHONPATH"] = [sys.executable, SOURCES / "checkout.py"], str(clients / "python/src")
         elif sdk == "rust":
             command = [example := SEMEL.parent / "examples/compat_checkout"]
             need(example.exists(), f"{example}: run cargo build --examples")
         else:
-            command = [*BUILDERS[sdk](clients / sdk, "checkout", sources)]
+            command = [*BUILDERS[sdk](clients / sdk, "checkout", SOURCES)]
         port = box.port()
         self.url = box.serve(port, *command, port, **env | settings)
 

@@ -79,6 +79,10 @@ def is_waiting_for_voters(node):
     return "waiting for node" in node.get("/readyz").text
 
 
+def asks_for_the_time(node):
+    return "confirm-time" in node.get("/readyz").text
+
+
 def export_audit(node, reason, **env):
     """Adds a row to the audit log, and runs `semel maintain`. Returns the files that hold that log."""
     token = good(node.api("token/create", {"tenant": "acme", "operations": ["*"], "permissions": ["claim"]}, "admin"))

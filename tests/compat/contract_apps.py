@@ -34,6 +34,7 @@ PROFILES = {
     "done": USER | {"upgrade": "done"},
     "other-key": {"key_headers": ["X-Request-Key"], "methods": ["POST", "PUT", "DELETE"]},
     "form-key": {"key_from": {"form": "ref"}, "fingerprint": "none"},
+    "login": USER | {"credential_headers": ["Authorization", "X-Merchant-Id"]},
 }
 # The step of release 0.7.0 for a route that doesn't say who its callers are.
 for _options in PROFILES.values():

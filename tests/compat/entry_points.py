@@ -32,9 +32,9 @@ PROGRAMS = {
     "tower": (["layer"], []),
     "grpc": ([], ["layer"]),
     "rust": ([], ["run"]),
-    "rust-shop": (["layer-user", "layer-shared", "nested"], [*CALLS[:3], *MORE_CALLS, "renamed", "moved"]),
+    "rust-shop": (["layer-user", "layer-shared", "nested"], [*CALLS[:3], *MORE_CALLS, "renamed", "moved", "wide"]),
     "rust-receipts": ([], ["receipts"]),
-    "cli": ([], ["run", "identity", "renamed"]),
+    "cli": ([], ["run", "identity", "renamed", "input"]),
     "claim": ([], ["claim"]),
     "python": ([], [*CALLS, *MORE_CALLS, *ASYNC_CALLS, "once", "decorator", "powertools", "batches"]),
     "psycopg": ([], ["receipts", "batches", "async-receipts", "consumer-receipts"]),
@@ -109,7 +109,12 @@ class CommandLine:
             name = [f"--formerly={case['operation']}", "order.place", case["key"]]
         flags += [f"--identity={text}"] if entry == "identity" else []
         command = ["sh", "-c", "echo $SEMEL_FENCE | tee -a effects", text]
-        done = self.box.run("run", *flags, *name, "--", *command, status=None)
+        arguments = ["run", *flags, *name, "--", *command]
+        if entry == "input":
+            self.box.file("input", text)
+            done = self.box.run("-c", '"$@" <input', "sh", SEMEL, *arguments, binary="sh", status=None)
+        else:
+            done = self.box.run(*arguments, status=None)
         return {"status": done.returncode, "body": done.stdout}
 
     def claim(self, arguments, text):

@@ -118,13 +118,16 @@ def request(port, method, path, body=None, headers=None, read=True):
 
 
 def post(port, path, value, token=None):
-    """A call's JSON answer. What is refused for now and without effect (an election) is sent again."""
+    """A call's JSON answer. What an election has refused or interrupted is sent again, as by a client."""
     headers = {"content-type": "application/json", **({"authorization": f"Bearer {token}"} if token else {})}
 
     def answered():
+        nonlocal value
         answer = json.loads(request(port, "POST", path, json.dumps(value).encode(), headers)[2])
         refused = answer.get("code") in ("unavailable", "rate_limited") and answer.get("effect") == "none"
-        return None if refused else [answer]
+        if is_unknown := answer.get("code") == "result_unknown":
+            value = value | ({"attempt_id": answer["attempt_id"]} if path == "/v1/claim" else {})
+        return None if refused or is_unknown else [answer]
 
     return until(answered, path)[0]
 

@@ -274,6 +274,13 @@ def profile_cases(program, entry):
         changes = [[{"headers": {"X-Shop": TENANT} | user}], [{"headers": {"X-Shop": TENANT}, "path": "/Orders/"}]]
     elif profile in ("done", "read"):
         changes += [[{"headers": user_header(name)}] for name in ("user-7", *HASHED_IDS)]
+    elif profile == "default":
+        changes += [[{"method": method}] for method in ("PUT", "DELETE")]
+    elif profile == "login":
+        headers = user | CREDENTIALS[0] | CREDENTIALS[3]
+        changes = [[{"headers": headers}, {"headers": headers | {"Authorization": "Bearer renewed"}}]]
+    elif profile == "secret":
+        changes = [[{"headers": {"X-Api-Key": secret}}] for secret in ("made-up", "ab" * 32)]
     elif profile == "other-key":
         changes = [[{"key_header": "X-Request-Key", "method": method}] for method in ("POST", "PUT", "DELETE")]
     elif profile == "tuned":

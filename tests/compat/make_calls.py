@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from calls import DurableCase, path_of, steer
-from checkouts import EFFECTS, SCHEMES, Checkout, record_of
+from checkouts import EFFECTS, SCHEMES, Case, Checkout, record_of
 from databases import Postgres
 from harness import HERE, scratch, within
 from kit import Node, Sandbox, start_dev, until
@@ -80,7 +80,7 @@ def check_state(checkout: Checkout, node: Node, case: DurableCase) -> None:
     within(expected, record_of(node, case), case["name"])
 
 
-def run_until_blocked(checkout: Checkout, pool: ThreadPoolExecutor, case: DurableCase) -> None:
+def run_until_blocked(checkout: Checkout, pool: ThreadPoolExecutor, case: Case) -> None:
     checkout.blocking.add((case["name"], case["point"]))
     pool.submit(checkout.send, case)
     until(lambda: case["point"] in [call["point"] for call in checkout.calls[case["name"]]], case["name"])

@@ -38,6 +38,8 @@ WITH_JSON = [
     "list --needs-person --operation late-progress-code",
     "get payment=late-progress-waiting --with-outcome",
     "get payment=late-progress-nested-stopped",
+    "get payment=late-mailing-held",
+    "get payment=late-mailing-held --details",
     f"status late-progress-waiting late-progress-waiting --principal {HASHED}",
     # Not a text that is also a decoy's key: the search for keys has a time limit, so a busy machine can miss that one.
     "find charge=ch_late-labelled-completed",
@@ -52,6 +54,7 @@ WITH_JSON = [
 OTHERS = [
     "list --tenant globex --csv",
     "list --label order=late-call-held --csv",
+    "list --needs-person --operation late-mailing-held --csv",
     "audit export --tenant globex",
     "health",
 ]

@@ -6,6 +6,7 @@ import json
 import shutil
 import struct
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 from clusters import (
@@ -13,6 +14,7 @@ from clusters import (
     RESEND,
     SEALED_CONTINUOUS,
     SetupNode,
+    asks_for_the_time,
     call_claim,
     export_audit,
     first_step,
@@ -22,7 +24,7 @@ from clusters import (
     resolve,
     step_claim,
 )
-from harness import HERE, b64, scratch, within
+from harness import DAY_S, HERE, b64, clock, scratch, within
 from kit import Node, Sandbox, form, until, write_tokens
 from writing import LEASE_MS, LONGEST, good, pack, stamp
 
@@ -114,7 +116,7 @@ def superseded(box):
     copy.kill()
     original.stop()
     successor = restore(box, "continuous", "successor", CONTINUOUS).wait_ready()
-    box.run("cluster", "end-doubt", *successor.admin_flags())
+    box.run("cluster", "end-quarantine", *successor.admin_flags())
     upload(successor, successor.complete("of-the-successor"))
     active = successor.status()["cluster_id"]
     successor.stop()
@@ -138,7 +140,7 @@ def rolled_back(box):
     (box.dir / "earlier").rename(node.data)
     assert node.start().wait_ready().claim("lost")["answer"] == "indeterminate"
     until(lambda: list(box.dir.glob("continuous/*/diverged")), "the marker")
-    box.run("cluster", "end-doubt", *node.admin_flags())
+    box.run("cluster", "end-quarantine", *node.admin_flags())
     node.complete("after-the-rollback")
     return {}
 
@@ -155,6 +157,33 @@ def trusted_receipts(box):
     for name in ("original", "backup"):
         shutil.rmtree(box.dir / name)
     return {"lost_fence": lost["fence"]}
+
+
+def trusted_calls(box):
+    """A restore after which the operator has stated that the backup's calls did not go on in the gap."""
+    original = start_original(box)
+    within({"answer": "in_progress"}, original.api("claim", call_claim("started") | {"start": True}))
+    box.run("backup", "--out=backup", *original.admin_flags())
+    original.kill()
+    node = restore(box, "backup", "restored").wait_ready()
+    within({"held": "restored"}, node.call("get", "started"))
+    box.run("cluster", "trust-calls", *node.admin_flags())
+    for name in ("original", "backup"):
+        shutil.rmtree(box.dir / name)
+    return {}
+
+
+def unconfirmed(box):
+    """A node that waits for `confirm-time` after two stops of two days. Only their sum in `measured-time` is long."""
+    node, made_at = start_original(box), stamp()
+    within({"answer": "new"}, node.claim("running", lease_ms=3 * DAY_S * 1000))
+    node.stop().env = clock(time.time() + 2 * DAY_S)
+    node.start().wait_ready().complete("between-the-stops")
+    until(lambda: int((node.data / "measured-time").read_text().split()[2]) > DAY_S * 1000, "the measured time")
+    node.stop().env = clock(time.time() + 4 * DAY_S)
+    node.start().process.until(lambda: asks_for_the_time(node), "the question")
+    assert node.post("claim", {"record": {"operation": "pay", "key": "refused"}, "request": {}}).status == 503
+    return {"made_at": made_at}
 
 
 def ended_quarantine(box):
@@ -241,7 +270,7 @@ def main():
     if (folder / "clusters.tar.xz").exists():
         sys.exit(f"{folder.name} has its clusters already, and a release's fixtures are never made twice")
     makers = (quarantine, lost_requests, superseded, rolled_back, trusted_receipts, cut, maintained, setup)
-    makers += (ended_quarantine, lost_stops)
+    makers += (ended_quarantine, lost_stops, trusted_calls, unconfirmed)
     with scratch() as root:
 
         def write(make):

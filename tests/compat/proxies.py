@@ -12,6 +12,7 @@ import grpc
 from harness import WINDOW_S
 from key_cases import CERTIFICATES, MOVED, WEBHOOKS
 from kit import WAIT_S, need_tools, request, start_mock, start_proxy
+from kit.nodes import with_statements
 
 ROUTES = """
 [[proxy.route]]
@@ -74,6 +75,8 @@ SETTINGS = {
         "proxy/read": USER + 'upgrade = "read"',
         "proxy/done": USER + 'upgrade = "done"',
         "proxy/form-key": route('key_from = { form = "ref" }', 'fingerprint = "none"'),
+        "proxy/login": USER + 'credential_headers = ["Authorization", "X-Merchant-Id"]',
+        "proxy/secret": 'principal = { header = "X-Api-Key", secret = true }',
     },
 }
 
@@ -117,7 +120,7 @@ class Proxy:
         (address, self.paths), (auth, _) = start_mock(box, respond), start_mock(box, lambda _: (200, ""))
         self.dir, self.urls = box.dir, {}
         for entry, text in SETTINGS[name].items():
-            settings = text.replace("AUTH_URL", f"http://{auth}/")
+            settings = with_statements(text.replace("AUTH_URL", f"http://{auth}/"))
             self.urls[entry] = start_proxy(box, endpoint, f"http://{address}", settings, binary=binary)
 
     def send(self, entry, case):

@@ -10,7 +10,7 @@ from harness import DAY_S, HERE, clock, scratch, unix_s
 from kit import ROOT, Sandbox, request, start_dev, until
 
 # For scripts/test.
-QUICK = ("3df070fd-python-hour",)
+QUICK = ("82bc1009-python-hour",)
 # The node's clock is set this long after the recording, so today's date doesn't matter. After a year, every resend
 # window has ended.
 AGES_S = {"hour": 3600, "year": 365 * DAY_S}

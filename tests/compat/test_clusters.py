@@ -15,6 +15,7 @@ from clusters import (
     SEALED_CONTINUOUS,
     SetupNode,
     archives_with,
+    asks_for_the_time,
     call_claim,
     export_audit,
     first_step,
@@ -93,7 +94,7 @@ def test_a_quarantine_continues(unpack, without_store):
                 same_key = expected["downstream_keys"][key]
                 within({"answer": "new", "recovering": True, "downstream_key": same_key}, answer, key)
 
-    box.run("cluster", "end-doubt", *node.admin_flags())
+    box.run("cluster", "end-quarantine", *node.admin_flags())
     assert_held(node, "running", "held-early", "held-late", "held-unseen")
     node.complete("new")
 
@@ -138,17 +139,60 @@ def test_a_rollback_is_remembered_and_gets_no_second_quarantine(unpack):
     assert_replays(serve(box, "restored"), "lost")
 
 
+@having("rolled_back/original/backup-url")
+def test_an_empty_backup_counts_as_a_missing_mount(unpack):
+    box, _ = unpack("rolled_back")
+    mounted = (box.dir / "continuous").rename(box.dir / "elsewhere")
+    (box.dir / "continuous").mkdir()
+    node = Node(box, name="original", config=CONTINUOUS, confirms_time=True).start()
+
+    def has_noticed():
+        node.is_ready()  # It confirms the time.
+        return "semel backup --now" in node.log.read_text()
+
+    until(has_noticed, "the node to notice")
+    assert node.post("claim", {"record": {"operation": "pay", "key": "new"}, "request": {}}).status == 503
+    # This fails if the node has uploaded anything to the empty directory.
+    mounted.replace(box.dir / "continuous")
+    assert_replays(node.wait_ready(), "after-the-rollback")
+    node.complete("new")
+
+
 @having("trusted_receipts")
 def test_receipts_stay_trusted(unpack):
     box, expected = unpack("trusted_receipts")
     node = serve(box, "restored")
-    for key, answer in {"new": "new", "lost": "indeterminate"}.items():
-        parent = node.claim(key, steps=True)
+    for key, answer in {"new": {"answer": "new"}, "lost": {"code": "wrong_state"}}.items():
+        parent = good(node.api("claim", call_claim(key)))
         order = step_claim(key, parent, "order") | {"on_failure": "receipt"}
         fence = good(node.api("claim", order))["fence"]
         receipt = {"receipt_fence": expected["lost_fence"] if key == "lost" else fence, "outcome": {"status": 200}}
         good(node.api("complete", {"record": order["record"], "fence": fence, **receipt}))
-        within({"answer": answer}, node.api("claim", step_claim(key, parent, "ship")), key)
+        within(answer, node.api("claim", step_claim(key, parent, "ship")), key)
+    within({"held": "restored"}, node.call("get", "lost"))
+
+
+@having("trusted_calls")
+def test_calls_stay_trusted(unpack):
+    node = serve(unpack("trusted_calls")[0], "restored")
+    within({"answer": "new"}, first_step(node, "started"))
+    assert_held(node, "unknown")
+
+
+@pytest.mark.parametrize("cure", ["confirmed", "corrected"])
+@having("unconfirmed")
+def test_a_node_that_waits_for_the_time_goes_on(unpack, cure):
+    """Its last entry is two days old by the clock that it was left with, and a lease has a day left from then."""
+    box, expected = unpack("unconfirmed")
+    age_s = {"confirmed": 4 * DAY_S, "corrected": 2 * DAY_S}[cure] + 1800
+    node = Node(box, name="original", env=clock(unix_s(expected["made_at"]) + age_s)).start()
+    if cure == "confirmed":
+        node.process.until(lambda: asks_for_the_time(node), "the question")
+        assert node.post("claim", {"record": {"operation": "pay", "key": "refused"}, "request": {}}).status == 503
+        node.confirms_time = True
+    assert_replays(node.wait_ready(), "backed-up", "between-the-stops")
+    within({"answer": "indeterminate" if cure == "confirmed" else "in_progress"}, node.claim("running"))
+    node.complete("refused")
 
 
 @pytest.mark.parametrize(

@@ -5,33 +5,21 @@ import subprocess
 import sys
 
 import pytest
-from harness import HERE
-from kit import ROOT, start_dev
-from kit.releases import extract_release
+from harness import HERE, clock, scratch, unix_s
+from kit import ROOT, Sandbox, start_dev
 
-#: The last release whose routes, runs and consumers had steps.
-RELEASE = "0.6.0"
+#: At each entry point, 0.6.0's SDK has completed the key `finished`, and left the key `open` between two steps.
+ARCHIVE = HERE / "82bc1009/moved.tar.xz"
 ENTRIES = ("/Users/", "/nobody", "/webhook", "run", "run without users", "consume")
+AGE_S = 3600
 
 
-@pytest.mark.parametrize("upgraded", ["durable", "plain"])
-def test_no_key_runs_again(box, upgraded):
-    extract_release(RELEASE, box.dir, "clients/python/src")
-    node = start_dev(box)
-
-    def run(root, form, *keys):
-        env = box.env | {"SEMEL_ENDPOINT": node.url, "PYTHONPATH": str(root / "clients/python/src")}
-        return json.loads(subprocess.check_output([sys.executable, HERE / "programs/moved.py", form, *keys], env=env))
-
-    def each(*keys):
-        return sorted(f"{entry} {key}" for entry in ENTRIES for key in keys)
-
-    assert run(box.dir, "released", "finished", "open") == {
-        "charged": each("finished", "open"),
-        "shipped": each("finished"),
-    }
-    assert run(ROOT, upgraded, "finished", "open", "new") == {"charged": each("new"), "shipped": each("new")}
-    # During a rolling deploy, a retry may reach the old code.
-    assert run(box.dir, "released", "new") == {"charged": [], "shipped": []}
-    assert run(box.dir, "finish") == {"charged": [], "shipped": each("open")}
-    assert run(ROOT, upgraded, "finished", "open", "new") == {"charged": [], "shipped": []}
+@pytest.mark.parametrize("form", ["durable", "plain"])
+def test_no_key_runs_again(form):
+    with scratch(ARCHIVE) as root, Sandbox(root) as box:
+        made_at = unix_s((root / "made-at").read_text())
+        node = start_dev(box, name="data", env=clock(made_at + AGE_S), confirms_time=True)
+        env = box.env | {"SEMEL_ENDPOINT": node.url, "PYTHONPATH": str(ROOT / "clients/python/src")}
+        command = [sys.executable, HERE / "programs/moved.py", form, "finished", "open", "new"]
+        for carts in (sorted(f"{entry} new" for entry in ENTRIES), []):
+            assert json.loads(subprocess.check_output(command, env=env)) == {"charged": carts, "shipped": carts}

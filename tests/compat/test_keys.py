@@ -1,10 +1,8 @@
 """Today's entry points replay every key that a release has recorded, and give a new key the last release's names."""
 
-import copy
 import difflib
 import itertools
 import json
-import re
 import shutil
 import zlib
 from typing import NamedTuple
@@ -14,12 +12,10 @@ import pytest
 import vectors
 from databases import start_databases
 from entry_points import attempt, start_tap
-from harness import sha
-from key_cases import HASHED_IDS, UNREPORTED, with_new_key
+from key_cases import UNREPORTED, with_new_key
 from kit import ROOT, Sandbox, start_dev
-from names import Store, claim_lines, derived, name_of, names_in
+from names import Store, claim_lines, derived
 from recordings import LAST, RECORDINGS, Nodes, describe, stem_of, stored_records
-from taps import HttpTap
 
 NEW = "new"
 # For scripts/test: programs that need no build and no database, the releases whose keys they get, and one in how many.
@@ -97,144 +93,18 @@ def report(heading, sections):
     return "\n".join([heading, *lines])
 
 
-def is_of_0_2_0(former):
-    return former.get("optional") and any(one["scheme"] == 1 for one in former.get("fingerprints") or ())
-
-
-def is_only_of_0_2_0(claim, former):
-    """Whether no later release has this former name."""
-    if not former.get("optional") or former["key"].startswith(("guest:", "user:")):
-        return False
-    if former.get("shared"):
-        # A preset's old key has no digest of scheme 1. Nor has middleware without a principal, which is still in use.
-        return is_of_0_2_0(former) or name_of(former)[2] == name_of(claim["record"])[2]
-    # The proxy and the tower layer add that release's digests to current names too. Only the readable user is old.
-    return is_of_0_2_0(former) and sha(name_of(former)[2].encode()) == name_of(claim["record"])[2]
-
-
-def without_reserving_0_2_0(entry, case):
-    """The release's records and claims, except that 0.2.0's names are only looked up, and its digests not stored."""
-    records, claims = copy.deepcopy((case.get("records", []), case["claims"]))
-    for claim in claims:
-        for former in claim.get("formerly") or ():
-            if is_of_0_2_0(former) and former.pop("keep_fingerprints", False):
-                dropped = [one for one in former["fingerprints"] if one not in claim["fingerprints"]]
-                for record in records:
-                    record["fingerprints"] = [one for one in record["fingerprints"] if one not in dropped]
-            if is_only_of_0_2_0(claim, former):
-                former["reserve"] = False
-            elif entry == "nestjs/read" and former.get("shared") and former.get("fingerprints"):
-                # "read" is the default now, so it keeps that default's reservation for middleware without a principal.
-                former |= {"reserve": True, "keep_fingerprints": True}
-    return records, claims
-
-
-def reserving_the_name_without_a_principal(claims, folds):
-    """A route's user now reserves the key's name without a principal, in place of the `guest:` and `user:` names."""
-    for claim in claims:
-        own = claim["record"]
-        if not own.get("principal"):
-            continue
-        formerly = [one for one in claim.get("formerly") or () if not one["key"].startswith(("guest:", "user:"))]
-        # The proxy and the layer name a record by its path as sent, and reserve the folded path too.
-        hashed = [one for one in formerly if re.fullmatch("[0-9a-f]{64}", one.get("principal") or "")]
-        folded = [one for one in hashed if folds and one.get("optional") and one.get("reserve", True)]
-        for operation in {one["operation"] for one in (own, *folded) if one["key"] == own["key"]}:
-            unknown = {"operation": operation, "key": own["key"], "shared": True, "optional": True}
-            # An adapter that takes over from middleware has listed it before, with that middleware's fingerprints.
-            listed = [one for one in formerly if name_of(one) == name_of(unknown) and not is_of_0_2_0(one)]
-            for former in listed:
-                former["reserve"] = True
-            formerly += [] if listed else [unknown]
-        claim["formerly"] = formerly
-
-
-def without_digests_of_0_2_0(claims):
-    """An SDK's middleware sends them only in a second claim. The retries of that release's keys check them."""
-    claims = copy.deepcopy(claims)
-    for claim in claims:
-        for former in filter(is_of_0_2_0, claim.get("formerly") or ()):
-            former["fingerprints"] = [one for one in former["fingerprints"] if one in claim["fingerprints"]]
-    return claims
-
-
-def without_digests_of_0_1_0(claims):
-    """The proxy and the layer defer those that take a second pass. A claim's own name then needs no entry."""
-    claims = copy.deepcopy(claims)
-    for claim in claims:
-        for former in filter(is_of_0_2_0, claim.get("formerly") or ()):
-            former["fingerprints"] = [one for one in former["fingerprints"] if one["scheme"] != 1]
-        own, *names = names_in(claim)
-        listed = zip(names, claim.get("formerly") or (), strict=True)
-        claim["formerly"] = [one for name, one in listed if name != own or one.get("fingerprints")]
-    return claims
-
-
-def adding_scheme_7(records):
-    """`semel run` also stores a digest of the command and its standard input, which is empty here."""
-    for record in records:
-        [command] = record["fingerprints"]
-        record["fingerprints"].append({"scheme": 7, "digest": sha(bytes.fromhex(command["digest"]))})
-
-
-def dropping_the_lookup_by_login(claim):
-    """The proxy now lists `Authorization`. With that setting, the release had that header in a webhook's digest too."""
-    own, *names = names_in(claim)
-    listed = zip(names, claim["formerly"], strict=True)
-    claim["formerly"] = [one for name, one in listed if name != own or one.get("reserve", True) or is_of_0_2_0(one)]
-
-
-def comparable(records, claims):
-    """A claim always takes its own name, so it makes no difference whether a former entry for it says `reserve`."""
-    claims = copy.deepcopy(claims)
-    for claim in claims:
-        own, *names = names_in(claim)
-        for name, former in zip(names, claim.get("formerly") or (), strict=True):
-            if name == own:
-                former.pop("reserve", None)
-    return derived(records, claims)
-
-
-def names_of_lookalikes(cases):
-    """A user whose id is another's hash reserved it as a name of 0.2.0, so the release refused that other user."""
-    ran = [claim for _, case in cases if case["effects"] for claim in case["claims"]]
-    reserved = {
-        name_of(former, name_of(claim["record"])[0])
-        for claim in ran
-        for former in claim.get("formerly") or ()
-        if former.get("principal") in HASHED_IDS and former.get("reserve", True) and is_only_of_0_2_0(claim, former)
-    }
-    return reserved - {name_of(claim["record"]) for claim in ran}
-
-
 def new_key_failures(programs, name, node, one_in):
     """The last release's requests go to an empty store, so that their keys are new and their names the same."""
     programs.at(name, node)
     cases = [(entry, case) for entry, case in RECORDINGS[name][LAST].cases() if is_chosen(case, one_in)]
     sent = [programs.attempt(entry, case["request"]) for entry, case in cases]
     made = Store(node.ports["client"]).take_each([{"effects": one.effects, "claims": one.claims} for one in sent])
-    lookalikes = names_of_lookalikes(cases)
     for (entry, case), (answer, effects, claims), records in zip(cases, sent, made, strict=True):
         request = f"{name} {entry}: {describe(case['request'])}"
-        if case["answer"] is None and lookalikes & {name_of(claim["record"]) for claim in case["claims"]}:
-            if effects != 1:
-                yield f"{request}\n  is another user's first request, and had {effects} effects. It got {answer}"
-        elif effects != case["effects"]:
+        if effects != case["effects"]:
             yield f"{request}\n  had {effects} effects, and in {LAST} {case['effects']}. It got {answer}"
         elif records or "records" in case:
-            old_records, old_claims = without_reserving_0_2_0(entry, case)
-            if name == "cli" and entry != "identity":
-                adding_scheme_7(old_records)
-            if entry in ("subscribers", "proxy/webhook") and "Authorization" in case["request"]["headers"]:
-                dropping_the_lookup_by_login(claims[0])
-            if "path" in case["request"]:
-                reserving_the_name_without_a_principal(old_claims, folds=not isinstance(programs.tap, HttpTap))
-                if isinstance(programs.tap, HttpTap):
-                    old_claims = without_digests_of_0_2_0(old_claims)
-                    claims[1:] = without_digests_of_0_2_0(claims[1:])
-                elif not any(map(is_of_0_2_0, claims[0].get("formerly") or ())):
-                    old_claims, claims = map(without_digests_of_0_1_0, (old_claims, claims))
-            then, now = comparable(old_records, old_claims), comparable(records, claims)
+            then, now = derived(case.get("records", []), case["claims"]), derived(records, claims)
             only_then, only_now = ([one for one in a if one not in b] for a, b in ((then, now), (now, then)))
             if only_then or only_now:
                 yield report(request, {f"only in {LAST}": only_then, "only today": only_now})

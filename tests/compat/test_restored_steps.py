@@ -109,7 +109,7 @@ def test_a_restore_holds_the_lost_orders_and_no_others(shop: Shop) -> None:
     shop.assert_held("early", "restored")
     check_late_step(shop)
 
-    shop.admin("cluster", "end-doubt")
+    shop.admin("cluster", "end-quarantine")
     stored = shop.lost["running"][0]["record"]
     refused = shop.node.api("cancel", {"record": stored})
     assert "another principal" in refused.get("detail", ""), refused

@@ -13,19 +13,14 @@ from checkouts import (
     Checkout,
     about,
     fingerprints,
-    last_step,
     record_of,
-    resolve_last_step,
 )
 from databases import Postgres
-from harness import EDGE_S, HERE, left_s, scratch
-from kit import ROOT, Sandbox, request, start_dev, until
-from kit.releases import extract_commit, extract_release
+from harness import HERE, scratch
+from kit import ROOT, Sandbox, start_dev, until
 
 # For scripts/test.
 QUICK = ("3df070fd-python",)
-#: The last release whose routes had steps, and the commit of the programs that recorded its fixtures.
-RELEASE, ITS_PROGRAMS = "0.6.0", "c99adf1f"
 ONCE = Counter(EFFECTS)
 #: The status of a retry by the state of its key, where the function lists the key's operation in `formerly`...
 AT_THE_FUNCTION = {"completed": 422, "indeterminate": 422, "cancelled": 410}
@@ -125,45 +120,6 @@ def shop(request):
         yield Shop(box, sdk)
 
 
-@pytest.fixture(scope="module")
-def release(tmp_path_factory):
-    root = extract_release(RELEASE, tmp_path_factory.mktemp("release"), "clients")
-    return extract_commit(ITS_PROGRAMS, root, "tests/compat/programs")
-
-
-def finish_by_a_retry(shop, old, case):
-    """The release's SDK runs only the steps that are left, and today's store holds what it held."""
-    point, results = case["point"], results_of(case)
-    if point == "charge" and left_s(last_step(shop.node, case)["resend_until"]) > EDGE_S:
-        del results[point]
-    elif point == "charge":
-        resolve_last_step(shop.node, case)
-    elif point in ("parcel", "pallet"):
-        assert old.send(case).status >= 400, case
-        assert not old.calls[case["name"]], f"RAN WHILE HELD: {case}"
-        resolve_last_step(shop.node, case)
-
-    response, calls = old.send(case), effects(old.calls[case["name"]])
-    assert [call["point"] for call in calls] == [one for one in EFFECTS if one not in results], (case, response)
-    assert counts(case["calls"] + calls) == ONCE, f"CHARGED AGAIN: {case}"
-    results |= {call["point"]: call["result"] for call in calls}
-    shop.answers[case["name"]] = [results[one] for one in EFFECTS]
-    assert (response.status, response.json()) == (200, shop.answers[case["name"]]), (case, response)
-    found = shop.node.api("find", {"text": results["order"]})["records"]
-    assert case["name"] in [one["record"]["key"] for one in found], case
-
-
-def finish_with_the_release(shop, old):
-    abandoned = [case for case in shop.open if case["ending"] == "abandoned"]
-    for case in shop.open:
-        if case not in abandoned:
-            finish_by_a_retry(shop, old, case)
-    assert request(f"{old.url}/finish", {}).json() == len(abandoned)
-    for case in abandoned:
-        assert old.calls[case["name"]][0]["argument"] == USER, case
-        finish_by_a_retry(shop, old, case)
-
-
 def name_of(step):
     """As the CLI shows it, with the start of its item's hash."""
     item = step["record"]["key"].partition("/")[2]
@@ -209,22 +165,13 @@ def assert_pending_calls_finish(shop, checkout, cases):
         assert counts(checkout.calls[case["name"]]) == ONCE, case
 
 
-def test_a_move_to_durable_functions(shop, release):
-    """It is deployed before anybody has finished the open requests."""
+def test_a_move_to_durable_functions(shop):
+    """It is deployed before anybody has settled the open requests."""
     today = shop.start("durable")
     shop.assert_no_key_runs(today, "durable")
     new, pending = shop.assert_new_keys_run_once(today), leave_pending(shop, today)
 
-    # No release's Rust program is built.
-    if shop.sdk == "rust":
-        settle_with_the_cli(shop)
-    else:
-        sources = release / "tests/compat/programs"
-        old = Checkout(shop.box, shop.sdk, release / "clients", shop.node, shop.database.url, sources)
-        for case in new + pending:
-            response = old.send(case)
-            assert not old.calls[case["name"]], f"RAN AGAIN AT THE OLD CODE: {case}, {response}"
-        finish_with_the_release(shop, old)
+    settle_with_the_cli(shop)
     shop.assert_no_key_runs(today, "durable")
     assert_pending_calls_finish(shop, today, pending)
 

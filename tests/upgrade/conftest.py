@@ -1,4 +1,4 @@
-"""These tests run the last release's binary and Python SDK. Those of older data also run the binary that wrote it."""
+"""These tests run the last release's binary and Python SDK."""
 
 import os
 import sys

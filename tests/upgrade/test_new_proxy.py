@@ -3,20 +3,20 @@
 import uuid
 
 from kit import SEMEL, request, start_cluster, start_dev, start_mock, start_proxy, token, until
+from kit.nodes import with_statements
 
 
 def post(url, key, **headers):
     return request(url, {}, headers={"Idempotency-Key": key, **headers})
 
 
-def test_nothing_is_forwarded_until_the_nodes_are_upgraded(box, last):
+def test_a_key_runs_once_while_the_nodes_are_upgraded(box, last):
     nodes = start_cluster(box, binary=last)
     upstream, paths = start_mock(box, lambda path: (201, ""))
     endpoints = ",".join(node.url for node in nodes)
     url = start_proxy(box, endpoints, f"http://{upstream}", "", f"--token={token('acme')}") + "/orders"
     key = str(uuid.uuid4())
-    assert (post(url, key).status, paths) == (503, [])
-    assert any("upgrade the nodes" in log.read_text() for log in box.dir.glob("*.log"))
+    assert (post(url, key).status, paths) == (201, ["/orders"])
     for node in nodes:
         node.stop().binary = SEMEL
         node.launch().wait_ready()
@@ -29,6 +29,7 @@ def test_nothing_is_forwarded_until_the_nodes_are_upgraded(box, last):
 def test_spellings_and_webhooks_run_once_across_releases(box, last):
     store, (upstream, paths) = start_dev(box), start_mock(box, lambda path: (201, ""))
     settings = 'route = [{ match = "POST /orders" }, { match = "POST /hook", preset = "shopify-webhook" }]'
+    settings = with_statements(settings)
     proxies = [start_proxy(box, store.url, f"http://{upstream}", settings, binary=one) for one in (last, SEMEL)]
     for spellings in (["/orders", "/%6Frders", "/ord%65rs"], ["/hook", "/hook/", "/Hook"]):
         urls = [proxy + path for proxy in proxies for path in spellings]

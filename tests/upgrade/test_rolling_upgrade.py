@@ -16,7 +16,7 @@ from traffic import TENANTS, Traffic
 COMMANDS = (ROOT / "crates/records/src/data/feature.rs").read_text()
 # A release serves from the level of the one before it.
 LAST_LEVEL, FEATURE_LEVEL = (int(re.search(rf"{it}_LEVEL: u32 = (\d+)", COMMANDS)[1]) for it in ("SERVED", "FEATURE"))
-SNAPSHOT_INSTALLED = "(the snapshot is installed there|the member installed the snapshot)"
+SNAPSHOT_INSTALLED = "the member installed the snapshot"
 
 
 def post(cluster, node, token, verb, **body):

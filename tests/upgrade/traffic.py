@@ -12,6 +12,7 @@ from contextlib import contextmanager
 
 import semel
 from kit import request, start_mock, start_proxy, until
+from kit.nodes import with_statements
 
 TENANTS = ("acme", "globex", "initech")
 CALLERS = (*TENANTS, "proxy")
@@ -32,9 +33,8 @@ class Traffic:
         self.stopping = threading.Event()
         self.workers = []
         upstream, _ = start_mock(cluster.box, lambda path: (201, self.effect("proxy", int(path.partition("?")[2]))))
-        self.proxy = start_proxy(
-            cluster.box, ",".join(endpoints), f"http://{upstream}", "", "--token=@default.token", binary=cluster.old
-        )
+        arguments = (",".join(endpoints), f"http://{upstream}", with_statements(""), "--token=@default.token")
+        self.proxy = start_proxy(cluster.box, *arguments, binary=cluster.old)
 
     def effect(self, caller, number):
         receipt = uuid.uuid4().hex * (1 + number % 100)

@@ -20,6 +20,7 @@ import java.sql.SQLException;
 import java.time.Duration;
 import java.util.List;
 import java.util.UUID;
+import java.util.function.Function;
 import java.util.stream.Stream;
 import org.springframework.boot.SpringApplication;
 import org.springframework.boot.autoconfigure.SpringBootApplication;
@@ -41,12 +42,14 @@ public class Checkout {
     private final DurableFunctions functions;
     private final DurableFunction<Cart, String[]> purchase;
     private final DurableFunction<Cart, String[]> placing;
+    private final DurableFunction<Cart, String[]> mailing;
     private final DurableFunction<Cart, String> careless;
 
     Checkout(SemelClient semel, DurableFunctions functions) throws SQLException {
         this.functions = functions;
         purchase = functions.register("purchase", Cart.class, String[].class, this::buy);
         placing = functions.register("place", Cart.class, String[].class, this::place);
+        mailing = functions.register("mailing", Cart.class, String[].class, Checkout::mail);
         careless = functions.register("careless", Cart.class, String.class, this::ignoreTheOrder);
         URI url = URI.create(System.getenv("DATABASE_URL"));
         String jdbc = "jdbc:postgresql://" + url.getHost() + ":" + url.getPort() + url.getPath();
@@ -101,6 +104,20 @@ public class Checkout {
         }
         steps.optional().resend("notify", Duration.ofDays(90), String.class, key -> call(cart, "notify", key));
         return Stream.concat(Stream.of(cart.note(), price), Stream.of(results)).toArray(String[]::new);
+    }
+
+    static String[] mail(Steps steps, Cart cart) {
+        Duration within = Duration.ofDays(90);
+        Function<String, String> id = point -> "\u00e9/" + point;
+        Steps.ItemAction<String, RuntimeException> send = (point, key) -> call(cart, point, key);
+        steps.optional().resend("notify", within, String.class, key -> call(cart, "notify", key));
+        Steps.Counts letters = steps.each("letter", points("letter"), id, send);
+        Steps.Counts texts = steps.each("text", within, points("text"), id, send);
+        return Stream.of(letters, texts).map(one -> one.done() + "/" + one.declined()).toArray(String[]::new);
+    }
+
+    static List<String> points(String name) {
+        return Stream.of(1, 2, 3, 4, 5).map(number -> name + "-" + number).toList();
     }
 
     String ignoreTheOrder(Steps steps, Cart cart) {
@@ -176,6 +193,12 @@ public class Checkout {
     String[] callPlace(@RequestBody Cart cart, @RequestHeader("Idempotency-Key") String key,
             @RequestHeader("X-User") String user) {
         return placing.call(cart, key, user);
+    }
+
+    @PostMapping("/mailing")
+    String[] callMailing(@RequestBody Cart cart, @RequestHeader("Idempotency-Key") String key,
+            @RequestHeader("X-User") String user) {
+        return mailing.call(cart, key, user);
     }
 
     @PostMapping("/careless")

@@ -94,6 +94,31 @@ func purchase(ctx context.Context, receipts *semelsql.Receipts, cart Cart) ([]st
 	return append([]string{cart.Note, price}, results[:]...), err
 }
 
+func mailing(ctx context.Context, cart Cart) (results [2]string, err error) {
+	each := func(name string, within time.Duration) (string, error) {
+		points := func(yield func(string, error) bool) {
+			for number := 1; number <= 5 && yield(fmt.Sprintf("%s-%d", name, number), nil); number++ {
+			}
+		}
+		send := func(_ context.Context, point, key string) error {
+			_, err := cart.call(point, key)
+			return err
+		}
+		id := func(point string) string { return "é/" + point }
+		counts, err := semel.Each(ctx, name, points, semel.EachParams[string]{ID: id, Apply: send, Within: within})
+		return fmt.Sprintf("%d/%d", counts.Done, counts.Declined), err
+	}
+	notify := func(_ context.Context, key string) (string, error) { return cart.call("notify", key) }
+	if _, err = semel.Resend(ctx, "notify", 90*24*time.Hour, notify, semel.Optional()); err != nil {
+		return results, err
+	}
+	if results[0], err = each("letter", 0); err != nil {
+		return results, err
+	}
+	results[1], err = each("text", 90*24*time.Hour)
+	return results, err
+}
+
 func serve(handler func(*http.Request, Cart) (any, error)) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if value, err := handler(r, must(parse(must(io.ReadAll(r.Body))))); err != nil {
@@ -152,6 +177,7 @@ func main() {
 	http.Handle("POST /call", calling(must(semel.NewDurable(client, "purchase", func(ctx context.Context, cart Cart) ([]string, error) {
 		return purchase(ctx, receipts, cart)
 	}))))
+	http.Handle("POST /mailing", calling(must(semel.NewDurable(client, "mailing", mailing))))
 	http.Handle("POST /careless", calling(must(semel.NewDurable(client, "careless", func(ctx context.Context, cart Cart) (string, error) {
 		semelsql.Transaction(ctx, receipts, "order", func(context.Context, semelsql.Tx) (string, error) { return cart.call("order", "") })
 		return semel.Once(ctx, "ship", func(context.Context) (string, error) { return cart.call("parcel", "") })

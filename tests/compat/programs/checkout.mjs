@@ -49,6 +49,17 @@ const purchase = semel.durable('purchase', async (steps, cart) => {
   return [cart.note, price, ...results];
 });
 
+const mailing = semel.durable('mailing', async (steps, cart) => {
+  async function each(name, options) {
+    const points = [1, 2, 3, 4, 5].map((number) => `${name}-${number}`);
+    const send = (point, key) => call(cart, point, key);
+    const counts = await steps.each(name, points, send, { id: (point) => `é/${point}`, ...options });
+    return `${counts.done}/${counts.declined}`;
+  }
+  await steps.resend('notify', (key) => call(cart, 'notify', key), { withinSeconds: 90 * 86400, optional: true });
+  return [await each('letter'), await each('text', { withinSeconds: 90 * 86400 })];
+});
+
 const careless = semel.durable('careless', async (steps, cart) => {
   await steps.transaction('order', receipts, () => call(cart, 'order')).catch(() => {});
   return steps.once('ship', () => call(cart, 'parcel'));
@@ -71,6 +82,7 @@ const app = express()
   .use(express.json())
   .post('/place', calling(placing))
   .post('/call', calling(purchase))
+  .post('/mailing', calling(mailing))
   .post('/careless', calling(careless))
   .post('/finish-due', async (_, res) => res.json(await semel.finishDue()))
   .post('/start-worker', (_, res) => {

@@ -66,6 +66,17 @@ def purchase(steps: semel.Steps, cart: Cart, currency: str = "EUR") -> list[str]
     return [cart.note, price, *results]
 
 
+@client.durable("mailing")
+def mailing(steps: semel.Steps, cart: Cart) -> list[str]:
+    def each(name: str, within: timedelta | None = None) -> semel.Counts:
+        points = (f"{name}-{number}" for number in range(1, 6))
+        return steps.each(name, lambda point, key: call(cart, point, key), points, id="é/{}".format, within=within)
+
+    steps.resend("notify", lambda key: call(cart, "notify", key), within=timedelta(days=90), optional=True)
+    counts = [each("letter"), each("text", timedelta(days=90))]
+    return [f"{one.done}/{one.declined}" for one in counts]
+
+
 @client.durable("careless")
 def careless(steps: semel.Steps, cart: Cart) -> str:
     with contextlib.suppress(Exception):
@@ -122,6 +133,7 @@ def serve_durably() -> None:
 placing = client.durable("place")(place)
 app.post("/place")(calling(placing))
 app.post("/call")(calling(purchase))
+app.post("/mailing")(calling(mailing))
 app.post("/careless")(calling(careless))
 if os.environ.get("UPGRADE") == "plain":
     serve_without_steps()

@@ -81,6 +81,16 @@ async fn purchase(steps: Steps, cart: Cart) -> Result<Vec<String>, StepFailure> 
     Ok([cart.note, price].into_iter().chain(results).collect())
 }
 
+async fn mailing(steps: Steps, cart: Cart) -> Result<Vec<String>, StepFailure> {
+    let (cart, within) = (&cart, Duration::from_hours(90 * 24));
+    let points = |name| (1..=5).map(move |number| (format!("é/{name}-{number}"), format!("{name}-{number}")));
+    let send = |point: String, key| async move { call(cart, &point, key).await.map(drop) };
+    steps.optional().resend("notify", within, |key| call(cart, "notify", key)).await?;
+    let letters = steps.each("letter", points("letter").collect::<Vec<_>>(), send).await?;
+    let texts = steps.resend_each("text", within, points("text").collect::<Vec<_>>(), send).await?;
+    Ok([letters, texts].map(|counts| format!("{}/{}", counts.done, counts.declined)).to_vec())
+}
+
 async fn checkout(steps: Steps, cart: Cart) -> Result<Vec<String>, StepFailure> {
     Ok(place(&cart, steps).await?.to_vec())
 }
@@ -134,6 +144,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let app: Router<Client> = Router::new()
         .route("/place", post(call_function).with_state(placing.clone()))
         .route("/call", post(call_function).with_state(semel.durable("purchase", purchase)?))
+        .route("/mailing", post(call_function).with_state(semel.durable("mailing", mailing)?))
         .route("/finish-due", post(finish_due))
         .route("/start-worker", post(async |State(semel): State<Client>| semel.start_worker()));
     let app = if env::var("UPGRADE").is_ok_and(|form| form == "plain") {

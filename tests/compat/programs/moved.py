@@ -1,6 +1,6 @@
-"""One checkout before and after it loses its steps: `moved.py FORM KEY...`. Prints its effects.
+"""A checkout that has lost its steps: `moved.py FORM KEY...`. Prints its effects.
 
-The forms `released` and `finish` need the SDK of 0.6.0. `durable` and `plain` are the two ways to upgrade.
+The forms `durable` and `plain` are the two ways to upgrade.
 """
 
 import contextlib
@@ -25,7 +25,7 @@ ENTRIES = {
     "consume": ("order.import", None),
 }
 OPTIONS: dict[str, dict[str, Any]] = {
-    "/nobody": {} if FORM == "released" else {"credential_headers": ["Authorization"]},
+    "/nobody": {"credential_headers": ["Authorization"]},
     "/webhook": {"preset": "stripe-webhook", "operation": "webhook"},
 }
 client = semel.Client()
@@ -34,8 +34,6 @@ effects: dict[str, list[str]] = {"charged": [], "shipped": []}
 
 def place(steps: semel.Steps, cart: str) -> None:
     steps.once("charge", lambda: effects["charged"].append(cart))
-    if FORM == "released" and cart.endswith("open"):
-        raise InterruptedError
     steps.once("ship", lambda: effects["shipped"].append(cart))
 
 
@@ -68,14 +66,6 @@ def run(entry: str, cart: str, handler: Callable[[Any], object], **options: Any)
         client.run(operation, cart, handler, **options)
 
 
-def released(entry: str, cart: str) -> None:
-    if entry.startswith("/"):
-        options = {"steps": [entry], "keep_request": True, "keep_anonymous": True}
-        post(entry, cart, lambda environ: place(semel.Steps.of(environ), cart), **options)
-    else:
-        run(entry, cart, lambda steps: place(steps, cart), steps=True)
-
-
 def plain(entry: str, cart: str) -> None:
     (post if entry.startswith("/") else run)(entry, cart, lambda _: place_without_steps(cart))
 
@@ -87,18 +77,10 @@ def durable(entry: str, cart: str) -> None:
         checkout(cart, key=cart, principal="ann")
 
 
-def resume(left: Any, steps: semel.Steps) -> None:
-    # A preset adds a hash of the subscriber to the key.
-    place(steps, left.record["key"].partition("@")[0])
-
-
-if FORM == "finish":
-    for operation, _ in ENTRIES.values():
-        client.finish(operation, resume, older_than_s=0)
 if FORM == "durable":
     checkout = client.durable("checkout", formerly=["POST /Users/", "POST /nobody", "order.import"])(place)
 for entry in ENTRIES:
     for key in KEYS:
-        with contextlib.suppress(InterruptedError, semel.Conflict, semel.Indeterminate):
-            {"released": released, "plain": plain, "durable": durable}[FORM](entry, f"{entry} {key}")
+        with contextlib.suppress(semel.Conflict, semel.Indeterminate):
+            {"plain": plain, "durable": durable}[FORM](entry, f"{entry} {key}")
 print(json.dumps({name: sorted(carts) for name, carts in effects.items()}))

@@ -52,6 +52,7 @@ impl<Set: Default + FromIterator<String>> Invoice<Set> {
 }
 
 type Function = Durable<Invoice<HashSet<String>>, String>;
+type Wide = Durable<(Invoice<HashSet<String>>, u128), String>;
 
 /// A client registers each name once.
 static FUNCTIONS: Mutex<Vec<(String, Function)>> = Mutex::new(Vec::new());
@@ -71,6 +72,17 @@ fn function(semel: &Client, name: &str, formerly: &[&str]) -> Result<Function, F
     let function: Function = formerly.iter().try_fold(function, |function, name| function.formerly(name))?;
     functions.push((name.to_owned(), function.clone()));
     Ok(function)
+}
+
+/// Its input has a set in a random order, beside an integer of more than 64 bits.
+fn wide(semel: &Client) -> Result<Wide, Failure> {
+    static WIDE: Mutex<Option<Wide>> = Mutex::new(None);
+    let mut known = WIDE.lock().expect("nothing panics under the lock");
+    let function = match known.take() {
+        Some(function) => function,
+        None => semel.durable("wide", async |steps, _| Ok(steps.once("order", async || Ok(effect())).await?))?,
+    };
+    Ok(known.insert(function).clone())
 }
 
 async fn run(operation: Operation) -> Result<String, Failure> {
@@ -102,6 +114,7 @@ async fn call(semel: &Client, body: &str) -> Result<String, Failure> {
             summary.is_complete().to_string()
         }
         "durable" => function(semel, &operation, &[])?.call(&key, user, Invoice::of(request)).await?,
+        "wide" => wide(semel)?.call(&key, user, (Invoice::of(request), u128::MAX)).await?,
         "moved" => {
             let moved = function(semel, "order.moved", &["order.submit", "POST /Carts/"])?;
             moved.call(&key, user, Invoice::of(request)).await?
