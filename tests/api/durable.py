@@ -41,7 +41,7 @@ class Api:
 
 
 class Call:
-    """A request with steps, in its latest attempt."""
+    """A call of a durable function, in its latest attempt."""
 
     def __init__(self, api: Api, operation: str = "checkout", **fields: Any) -> None:
         self.api, self.key = api, str(uuid.uuid4())

@@ -90,10 +90,9 @@ class Store:
         self.created[record["key"]] = self.now()
         return record
 
-    def call(self, operation: str, durable: bool = True, **fields: Any) -> Call:
+    def call(self, operation: str, **fields: Any) -> Call:
         before = self.now()
-        fields |= {"supports": SUPPORTS} if durable else {"durable": None}
-        call = Call(self.api, operation, **fields)
+        call = Call(self.api, operation, supports=SUPPORTS, **fields)
         self.records["acme"].append(call.record)
         self.created[call.key] = before
         self.calls.append(call)
@@ -132,10 +131,10 @@ class Store:
         return optional
 
     def with_steps(self) -> Call:
-        """A request that runs random steps, and then ends in a random way."""
-        pick, durable = self.chance.choice, self.chance.random() < 0.6
+        """A call that runs random steps, and then ends in a random way."""
+        pick = self.chance.choice
         ending, goes_on = pick(["finishes", "fails", "fails", "lapses", "runs"]), True
-        call = self.call("checkout" if durable else "order", durable, lease_ms=1500 if ending == "lapses" else LEASE_MS)
+        call = self.call("checkout", lease_ms=1500 if ending == "lapses" else LEASE_MS)
         for at in range(pick([1, 2, 3])):
             method, end = pick(["hold", "receipt", "resend", "retry"]), pick(["done", "lost", "released", "lapses"])
             if not (goes_on := self.try_step(call, f"s{at}", method, end, optional=self.chance.random() < 0.3)):

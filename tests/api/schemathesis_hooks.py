@@ -28,6 +28,7 @@ BEYOND_THE_SCHEMA = re.compile(
             # Compares values with each other.
             "without a user, `result` needs a key that can't be guessed",
             "on_failure replaces on_lapse",
+            "only a durable function has steps",
             "steps cannot be combined with",
             "step_of needs on_failure",
             "a step's key must start with",

@@ -123,7 +123,6 @@ def test_malformed_members_are_refused(api: Api) -> None:
         "on_failure=retry": call.step_claim(LINK, None, "hold", link={}),
         "a required step": call.step_claim(LINK, None, "retry", link={}, optional=True),
         "of the same request": call.step_claim(LINK, None, "retry", link={"inside": call.record}),
-        "needs a call": Call(api, durable=False).step_claim(LINK, None, "retry", link={}),
     }
     for text, claim in refused.items():
         assert text in api("claim", **claim)["detail"]

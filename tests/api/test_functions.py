@@ -2,11 +2,10 @@
 
 import base64
 import hashlib
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
-from durable import ARGUMENTS, Api, Call, interrupted, outcome
+from durable import ARGUMENTS, PRINTS, Api, Call, interrupted, outcome
 from kit import Node, Sandbox, form, leader_of, request, start_dev, token, until, write_tokens
 
 
@@ -109,6 +108,23 @@ def test_bad_fields_are_refused_but_not_in_the_claim_of_a_report(api: Api) -> No
     assert call.finish(charge, **report)["state"] == "completed"
 
 
+def test_new_steps_outside_a_durable_function_are_refused_without_a_write(api: Api) -> None:
+    record, former = {"operation": "checkout", "key": "k"}, {"operation": "POST /orders", "key": "k"}
+    claim = {"record": record, "fingerprints": PRINTS, "steps": True, "kept_request": ARGUMENTS}
+
+    def entries(send: Any, fields: dict[str, Any]) -> float:
+        before = api.entries()
+        assert send("claim", **claim | fields).get("code") == "invalid_argument"
+        return api.entries() - before
+
+    for send in (api, api.batched):
+        for fields in ({}, {"durable": False}, {"formerly": [former]}):
+            # A new node writes a few entries of its own.
+            assert min(entries(send, fields) for _ in range(3)) == 0, (send, fields)
+    assert [api("get", record=name).get("code") for name in (record, former)] == ["not_found"] * 2
+    assert api("claim", **claim, formerly=[former], durable=True)["answer"] == "new"
+
+
 def test_workers_get_what_is_due_by_function_and_service(api: Api, box: Sandbox) -> None:
     start = api("due", operations=["checkout"])["time"]
     many = [interrupted(api, service="shop") for _ in range(6)]
@@ -147,23 +163,16 @@ def test_the_backlog_of_another_service_hides_no_call(api: Api) -> None:
 
 
 def test_a_step_off_the_path_waits_and_is_then_held(api: Api, box: Sandbox) -> None:
-    renamed, beside, fallback = interrupted(api), interrupted(api), Call(api, durable=None)
-    fallback.fail_step("first", may_have_acted=False)
-    fallback.run("second")
-    fallback.fail()
-    for call in [renamed, beside, fallback]:
+    renamed, beside = interrupted(api), interrupted(api)
+    for call in [renamed, beside]:
         call.attempt()
     before = api.entries()
     assert api.shared("claim", **renamed.step_claim("pay")) is None
     assert api.batched("claim", **beside.step_claim("mail"))["answer"] == "in_progress"
     assert [beside.reach(step)["answer"] for step in ["charge", "mail"]] == ["completed", "new"]
-    with ThreadPoolExecutor() as pool:
-        diverged, passed = pool.map(Call.reach, [renamed, fallback], ["pay", "first"])
+    diverged = renamed.reach("pay")
     assert api.entries() - before < 15, "polls must stay out of the log"
-    assert [(one["answer"], one["held"]) for one in [diverged, passed]] == [
-        ("indeterminate", "diverged"),
-        ("indeterminate", "passed"),
-    ]
+    assert (diverged["answer"], diverged["held"]) == ("indeterminate", "diverged")
     assert diverged["reason"].startswith("diverged: the code reached the step `pay` without the step `charge`")
     assert "step" not in diverged
     assert renamed.finish()["detail"].startswith("diverged: the code reached its end without the step `charge`")

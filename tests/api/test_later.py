@@ -303,7 +303,7 @@ def test_a_result_without_a_user_needs_a_key_that_cannot_be_guessed(api: Api) ->
     assert code("ann", "order-1") == "not_found"
 
     record = {"operation": "checkout", "key": "order-2"}
-    fence = api("claim", record=record, fingerprints=PRINTS, steps=True)["fence"]
+    fence = api("claim", record=record, fingerprints=PRINTS, steps=True, durable=True, kept_request="[]")["fence"]
     assert api("complete", record=record, fence=fence, outcome=outcome("address"))["state"] == "completed"
     answer = api("result", record=record)
     assert (answer.get("code"), answer.get("outcome")) == ("invalid_argument", None)

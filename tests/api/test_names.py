@@ -14,6 +14,7 @@ from kit import ROOT, WAIT_S, start_dev, until
 
 DOCUMENT = json.loads((ROOT / "crates/api/openapi.json").read_text("utf-8"))
 PRINTS = [{"scheme": 2, "digest": "ab" * 32}]
+CALL = {"steps": True, "durable": True, "kept_request": "[]"}
 OUTCOME = {"status": 201, "body": "c2VjcmV0"}
 
 
@@ -284,7 +285,7 @@ def test_an_id_that_the_application_has_hashed_itself_is_its_user(post):
 def test_result_does_not_take_a_readable_id_for_the_user_with_that_hash(post):
     name = {"principal": hashed("bob"), "operation": "checkout", "key": "k"}
     formerly = [{**name, "principal": hashed(hashed("bob"))}]
-    fence = post("claim", {"record": name, "formerly": formerly, "fingerprints": PRINTS, "steps": True})["fence"]
+    fence = post("claim", {"record": name, "formerly": formerly, "fingerprints": PRINTS} | CALL)["fence"]
     assert post("complete", {"record": name, "fence": fence, "outcome": OUTCOME})["state"] == "completed"
     assert post("result", {"record": name}).get("code") == "not_found"
 
@@ -296,7 +297,7 @@ def test_no_request_gets_the_step_of_another_that_is_named_like_it(post, user):
         if not (principal or has_steps):
             continue  # That is how older code claims the same step.
         call = {"principal": "carol", "operation": "charge", "key": str(uuid.uuid4())}
-        grant = post("claim", {"record": call, "fingerprints": PRINTS, "steps": True})
+        grant = post("claim", {"record": call, "fingerprints": PRINTS} | CALL)
         step = {"operation": "charge", "key": grant["downstream_key"]}
         own = {"record": step, "fingerprints": PRINTS, "step_of": {"record": call, "fence": grant["fence"]}}
         owner = {"record": step, "fence": post("claim", {**own, "on_failure": "hold"})["fence"]}
@@ -306,7 +307,7 @@ def test_no_request_gets_the_step_of_another_that_is_named_like_it(post, user):
             post("suspend", owner)
         formerly = [{**step, "principal": who, "shared": shared} for who in {*others, ""} - {principal}]
         claim = {"record": {**step, "principal": principal}, "formerly": formerly, "fingerprints": PRINTS}
-        answer = post("claim", {**claim, "steps": has_steps})
+        answer = post("claim", claim | (CALL if has_steps else {}))
         assert answer["answer"] == "conflict", (state, has_steps, shared, answer)
         assert post("get", {"record": step})["state"] == state
 

@@ -56,6 +56,7 @@ class Person:
 
 @dataclass(frozen=True)
 class Case:
+    #: `durable`, or the method of a request without steps.
     kind: str
     #: The method of each step, whether it is optional, and how its first attempt ends.
     steps: tuple[tuple[str, bool, str], ...]
@@ -66,8 +67,8 @@ def all_cases() -> list[Case]:
     steps = list(itertools.product(["hold", "receipt"], [False, True], ["done", "lost", "released"]))
     pairs = [(one, other) for one in steps for other in steps if one[1] or one[2] == "done"]
     programs = [(("hold", False, "done"), step) for step in steps] + [(step,) for step in steps if step[2] == "lost"]
-    endings = [("steps", ""), ("steps", "diverges"), ("durable", ""), ("durable", "stopped"), ("durable", "diverges")]
-    cases = [Case(kind, program, then) for program in dict.fromkeys(programs + pairs) for kind, then in endings]
+    endings = ["", "stopped", "diverges"]
+    cases = [Case("durable", program, then) for program in dict.fromkeys(programs + pairs) for then in endings]
     return [Case(method, ()) for method in ["hold", "receipt"]] + cases
 
 
@@ -76,8 +77,8 @@ class Order:
 
     def __init__(self, api: Api, case: Case) -> None:
         self.api, self.case, self.corrections = api, case, 0
-        fields: dict[str, Any] = {} if case.steps else {"steps": None, "on_failure": case.kind}
-        self.call = call = Call(api, durable=case.kind == "durable" or None, **fields)
+        fields: dict[str, Any] = {} if case.steps else {"steps": None, "durable": None, "on_failure": case.kind}
+        self.call = call = Call(api, **fields)
         self.code = {f"s{at}": {"method": step[0], "optional": step[1]} for at, step in enumerate(case.steps)}
         for (name, options), (_, _, end) in zip(self.code.items(), case.steps, strict=False):
             call.run(name, **options) if end == "done" else call.fail_step(name, end == "lost", **options)
@@ -87,11 +88,10 @@ class Order:
             self.give_up()
         if case.then == "stopped":
             api("stop", record=call.record, reason="fraud")
-        if case.then == "diverges" and call.read().get("waits_for") in ("worker", "retry"):
+        if case.then == "diverges" and call.read().get("waits_for") == "worker":
             call.attempt()
             self.code = {name: options for name, options in self.code.items() if options["optional"]}
-            if case.kind == "durable":
-                call.finish()
+            call.finish()
             self.give_up()
 
     def give_up(self) -> None:
@@ -142,7 +142,7 @@ class Order:
 @pytest.mark.parametrize("batch", [0, *(pytest.param(batch, marks=pytest.mark.slow) for batch in range(7, 61, 9))])
 def test_each_offered_action_works_and_the_request_then_finishes(api: Api, box: Sandbox, batch: int) -> None:
     person, cases = Person(api.node), all_cases()
-    cases = cases[:7] + cases[7 + batch :: 61]
+    cases = cases[:5] + cases[5 + batch :: 61]
 
     def prepare(case: Case) -> list[tuple[Order, Any]]:
         """One order for each action, and one on which nobody acts unless it is needed."""
@@ -152,7 +152,7 @@ def test_each_offered_action_works_and_the_request_then_finishes(api: Api, box: 
         assert set(offered) == {(act, one["record"]["operation"]) for one in parts for act in one.get("actions", [])}
         if any(step[0] == "hold" and step[2] == "lost" for step in case.steps) or case.kind == "hold":
             assert record["waits_for"] == "person", case
-        elif not case.then and (case.kind == "durable" or not any(step[1] for step in case.steps)):
+        elif not case.then:
             assert record.get("waits_for") != "person", case
         return [(first, None), *((Order(api, case), choice) for choice in offered)]
 
@@ -217,17 +217,17 @@ def test_what_does_not_finish_by_itself_needs_a_person_in_the_end(api: Api, box:
         return [one["status"] for one in findings if " a person" in one["summary"]]
 
     step = (("receipt", False, "lost"),)
-    orders = [Order(api, case) for case in [Case("receipt", ()), Case("steps", step), Case("durable", step)]]
-    assert (restart("+2m"), doctor()) == (["retry", "retry", "worker"], ["ok"])
-    assert (restart("+20m"), doctor()) == (["person", "person", "worker"], ["warning"])
-    assert restart("+25h") == ["person", "person", "worker"]
-    overdue = orders[2]
+    orders = [Order(api, case) for case in [Case("receipt", ()), Case("durable", step)]]
+    assert (restart("+2m"), doctor()) == (["retry", "worker"], ["ok"])
+    assert (restart("+20m"), doctor()) == (["person", "worker"], ["warning"])
+    assert restart("+25h") == ["person", "worker"]
+    overdue = orders[1]
     for hour in range(26, 50):
         assert overdue.call.read()["waits_for"] == "worker"
         overdue.call.resume()
         overdue.call.fail()
         restart(f"+{hour}h")
-    assert overdue.call.read()["held"] == "overdue" and api.node.metric("semel_held_requests") == 3
+    assert overdue.call.read()["held"] == "overdue" and api.node.metric("semel_held_requests") == 2
     person = Person(api.node)
     person.send(person.choices(overdue.call.record)["continue", "checkout"])
     assert overdue.call.read()["waits_for"] == "worker"
