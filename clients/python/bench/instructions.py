@@ -5,7 +5,7 @@
 The checkout is a whole durable call with a transaction on PostgreSQL, a `resend` and a `once`, one at a time.
 Its provider calls do nothing, and it has no web framework. Cachegrind counts the user-space instructions of all
 threads after a warm-up, and the same checkout without Semel is subtracted. The receipt's statements count as the SDK's.
-Timers fire more often than at full speed, so the result is a little high.
+The SDK's short timers are stretched, so that they fire as rarely as at full speed, even on a busy machine.
 
 The counts depend on how Python was built. So the limits are ratios to release 0.5.0, which is counted in the same run.
 """
@@ -23,14 +23,19 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
-#: About 5% above the measured ratios. Lower one when the path gets shorter, and give the reason for raising one.
-RATIOS_MAX = {"psycopg": 0.86, "sqlalchemy": 0.73, "async": 0.96}
+#: About 3% above the measured ratios. Lower one when the path gets shorter, and give the reason for raising one.
+#: They include two readings of the clocks for each event, by which an owner notices that its machine has slept.
+RATIOS_MAX = {"psycopg": 0.83, "sqlalchemy": 0.69, "async": 0.92}
 RELEASE_COMMIT = "0ba3a178"
 WARM_UP, COUNTED = 30, 100
 SDK = Path(__file__).resolve().parents[1]
 CREATE = "CREATE TABLE IF NOT EXISTS bench_orders (id serial)"
 INSERT = "INSERT INTO bench_orders DEFAULT VALUES RETURNING id"
 WINDOW_S = 82_800
+#: About how much slower a program runs under Cachegrind.
+SLOWDOWN = 50
+#: How long a result waits for the next write, and how often the timers' thread wakes. `HOLD_S` is 0.5.0's name.
+SHORT_TIMERS = ("HOLD_MS", "HOLD_S", "TICK_S")
 
 
 def shop(library: str, is_durable: bool) -> Callable[[], object]:
@@ -105,10 +110,21 @@ async def async_shop(is_durable: bool) -> Callable[[], Awaitable[object]]:
     return (lambda: checkout("tea", key=uuid.uuid4().hex, principal="user")) if is_durable else plain
 
 
+def stretch_timers() -> None:
+    """Otherwise a slow run sends results in requests of their own, and the count depends on the machine's load."""
+    modules = [vars(module) for name, module in sys.modules.items() if name.startswith("semel.")]
+    timers = [(module, name) for module in modules for name in SHORT_TIMERS if name in module]
+    if len(timers) != 2:
+        sys.exit(f"expected two of {SHORT_TIMERS} in the SDK, but found {len(timers)}; update SHORT_TIMERS")
+    for module, name in timers:
+        module[name] *= SLOWDOWN
+
+
 def check_out(library: str, is_durable: bool, counts: list[int]) -> None:
     """After each count of checkouts, a fork ends at once, which makes Cachegrind print the total so far."""
     loop = asyncio.new_event_loop()
     order: Any = loop.run_until_complete(async_shop(is_durable)) if library == "async" else shop(library, is_durable)
+    stretch_timers()
 
     async def repeat(count: int) -> None:
         for _ in range(count):
