@@ -69,10 +69,18 @@ class MySQL:
         self.box.run(*self.flags, "--default-character-set=utf8mb4", statements, binary="mariadb")
 
 
+class MySQLForJava(MySQL):
+    """MariaDB's driver wants TLS, which this server lacks. A release's program copies only the URL's path."""
+
+    def __init__(self, box):
+        super().__init__(box)
+        self.url += "%3FsslMode=disable"
+
+
 USED_BY = {
     **{name: [Postgres] for name in ("psycopg", "typescript", "go", "java", "rust-receipts")},
     **{f"{sdk}-adapters": [Postgres, MySQL] for sdk in ("python", "typescript", "go")},
-    "java-adapters": [MySQL],
+    "java-adapters": [MySQLForJava],
 }
 
 
