@@ -21,6 +21,7 @@ COMMITS = {
     "0.6.0": "3df070fd",
     "0.7.0": "82bc1009",
 }
+LAST = list(COMMITS)[-1]
 PROGRAMS = ("semel", "examples/orders")
 
 
@@ -79,5 +80,5 @@ def _build(source: Path) -> Path:
 
 
 if __name__ == "__main__":
-    for name in sys.argv[1:] or list(COMMITS)[-1:]:
+    for name in sys.argv[1:] or [LAST]:
         print(name, release_binary(name), flush=True)

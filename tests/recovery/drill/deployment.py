@@ -11,7 +11,7 @@ import psycopg
 from checkout.shop import ORDERS_TABLE
 from checkout.systems import HOLD, RESEND
 from checkout.timing import DEFAULT
-from kit.releases import extract_release, release_binary
+from kit.releases import LAST, extract_release, release_binary
 
 BACKUP_URL = "s3://backups/drill"
 RECOVERY = {"hold": HOLD, "resend": RESEND, "receipt": 'on_failure = "receipt"\n'}
@@ -30,12 +30,12 @@ class Node(kit.Node):
 
 
 class Site:
-    """Starts the original cluster on release 0.6.0. The standby nodes stay down until the restore."""
+    """Starts the original cluster on the last release. The standby nodes stay down until the restore."""
 
     def __init__(self, box: kit.Sandbox) -> None:
         self.box = box
-        self.old_binary = release_binary("0.6.0")
-        self.old_source = extract_release("0.6.0", box.dir / "release", "clients/python/src")
+        self.old_binary = release_binary(LAST)
+        self.old_source = extract_release(LAST, box.dir / "release", "clients/python/src")
         self.postgres = kit.start_postgres(box)
         s3_port = kit.start_s3(box.enter_context(kit.Sandbox(box.dir / "s3")))
         box.env |= kit.s3_variables(s3_port)
@@ -124,8 +124,7 @@ class Service:
             route += f'service = "{self.name}"\nkeep_request = true\nkeep_anonymous = true\n{RECOVERY[self.name]}'
         config = self._box.file(f"{self.name}-{role}.toml", route)
         binary = kit.SEMEL if self._upgraded else self._site.old_binary
-        flags = [f"--config={config}", f"--listen=127.0.0.1:{port}", f"--upstream={self.shop_url}"]
-        flags += kit.PROXY_FLAGS if self._upgraded else ()
+        flags = [f"--config={config}", f"--listen=127.0.0.1:{port}", f"--upstream={self.shop_url}", *kit.PROXY_FLAGS]
         return self._serve(role, port, [binary, "proxy", *flags], env)
 
     def _start_shop(self, sdk_source: Path) -> kit.Process:

@@ -58,7 +58,7 @@ class CreditShop(CardShop):
 
 
 class SdkShop(CardShop):
-    """Claims its keys itself. Until the upgrade, it runs on the SDK of release 0.6.0."""
+    """Claims its keys itself. Until the upgrade, it runs on the SDK of the last release."""
 
     def __init__(self) -> None:
         super().__init__()

@@ -49,7 +49,7 @@ class Drill:
         self.early = [shop.confirmed() for shop in self.shops]
         await self.each(lambda shop: to_thread(shop.service.upgrade))
         await self.each(Workload.order, self.early)
-        report("orders through 0.6.0, repeated after the upgrade", map(len, self.early))
+        report("orders through the last release, repeated after the upgrade", map(len, self.early))
         shop = self.shops[0]
         self.stale_proxy = shop.session(await to_thread(shop.service.start_stale_proxy))
         assert await shop.customers.attempt(self.stale_proxy, self.early[0][0])

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from kit import Ledger, Node, leader_of, need, request, start_cluster, start_dev, start_proxy, token, until
-from kit.releases import release_binary
+from kit.releases import LAST, release_binary
 
 HOUR_S, DAY_S = 3600, 24 * 3600
 YEAR_S = 365 * DAY_S
@@ -280,7 +280,7 @@ def test_a_restore_on_a_clock_that_is_ahead_is_refused(box, place):
 
 @pytest.mark.slow
 def test_the_guard_and_its_override_work_during_an_upgrade(box):
-    nodes = start_cluster(box, binary=release_binary("0.6.0"))
+    nodes = start_cluster(box, binary=release_binary(LAST))
     nodes[0].complete("order")
     upgraded = [node.kill() for node in nodes][:2]
     for node in upgraded:
@@ -288,5 +288,5 @@ def test_the_guard_and_its_override_work_during_an_upgrade(box):
     restart(upgraded, 5 * DAY_S, 5 * DAY_S)
     assert all(map(asks, upgraded))
     confirm(upgraded[0], 5 * DAY_S)
-    assert [row["kind"] for row in overrides(upgraded[0])] == ["leader_transferred"]
+    assert [row["kind"] for row in overrides(upgraded[0])] == ["guard_overridden"]
     assert nodes[2].start(**clock(5 * DAY_S)).wait_ready().claim("order")["answer"] == "expired"

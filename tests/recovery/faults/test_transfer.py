@@ -9,7 +9,7 @@ import time
 
 import pytest
 from kit import SEMEL, WAIT_S, Node, Relay, form, until, write_tokens
-from kit.releases import release_binary
+from kit.releases import LAST, release_binary
 
 pytestmark = pytest.mark.slow
 MIB = 1 << 20
@@ -140,9 +140,9 @@ def test_replace_waits_beyond_a_minute_while_there_is_progress(box):
 
 
 @pytest.mark.parametrize("old_sends", [False, True])
-def test_snapshots_pass_to_and_from_release_0_2_0(box, old_sends):
+def test_snapshots_pass_to_and_from_the_last_release(box, old_sends):
     write_tokens(box, "acme")
-    nodes = [Node(box, number, STEADY, binary=release_binary("0.2.0")).start() for number in (1, 2, 3)]
+    nodes = [Node(box, number, STEADY, binary=release_binary(LAST)).start() for number in (1, 2, 3)]
     leader, _, behind = form(nodes)
     box.run("cluster", "transfer", 1, *leader.admin_flags())
     behind.stop()
@@ -156,7 +156,6 @@ def test_snapshots_pass_to_and_from_release_0_2_0(box, old_sends):
     behind.start()
     until(lambda: "the member installed the snapshot" in leader.log.read_text(), "the transfer")
 
-    # Today's nodes serve only once every voter is upgraded.
     for node in nodes:
         node.stop().binary = SEMEL
     for node in nodes:
