@@ -56,8 +56,8 @@ fn collect(rows: &mut Vec<(String, String)>, prefix: &str, value: &Json) {
         let label = format!("{prefix} {}", printable(short).replace('_', " ")).trim_start().to_owned();
         match value {
             Json::Null => {}
-            // The API keeps this field, but `on_failure` has replaced it.
-            _ if name == "on_lapse" => {}
+            // `on_failure` has replaced this field. A policy that sets it still overrides its tenant's `on_failure`.
+            _ if name == "on_lapse" && prefix != "overrides" => {}
             // Only a refusal, or the doubt whether it was one, adds anything to the state.
             Json::String(kind) if name == "outcome_kind" && kind == "success" => {}
             Json::String(state) if name == "state" && state == "completed" && is_refused => {

@@ -118,12 +118,16 @@ def test_an_optional_step_that_never_ran_stays_open_until_its_call_may_have_undo
     assert "Nothing will run the step" in shown() and "(held)" in shown()
 
 
-def test_only_json_shows_on_lapse(cli, node):
+def test_text_shows_on_lapse_only_where_a_policy_sets_it(cli, node):
     cli("claim")
     texts = [cli.box.run("policy", "get").stdout, cli("get", "--details").stdout]
     for text in [*texts, request(f"{node.admin}/console/tenants").text]:
         assert "lease" in text and not re.search("on.lapse", text), text
     assert cli.box.json("policy", "get")["policy"]["on_lapse"] == cli.json("get")["on_lapse"] == "hold"
+    # It then keeps the tenant's `on_failure` from applying, which a person must be able to find.
+    text = cli.box.run("policy", "set", "--operation", cli.operation, "on_lapse=hold").stdout
+    assert len(re.findall("on.lapse", text)) == 1
+    assert "on_lapse" in request(f"{node.admin}/console/tenants?operation={cli.operation}").text
 
 
 def test_a_missing_receipt_frees_a_record_of_the_named_service(cli):

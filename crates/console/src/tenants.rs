@@ -23,16 +23,13 @@ impl<C: Calls, O: Observed> Console<C, O> {
         let tenant = Self::tenant(session, form)?;
         let request = GetPolicyRequest { tenant: tenant.clone(), operation: form.operation()? };
         let answer = self.calls.get_policy(&session.caller, request).await?;
-        let rows = semel_api::http::policy_rows(answer).into_iter().filter(|(name, ..)| name != "on_lapse").map(
-            |(name, effective, own)| {
-                let value = |exact: &str| html! { span title=(exact) { (units::field(&name, exact)) } };
-                [
-                    html! { code { (name) } },
-                    value(if effective.is_empty() { "no limit" } else { &effective }),
-                    value(&own),
-                ]
-            },
-        );
+        let mut rows = semel_api::http::policy_rows(answer);
+        // `on_failure` has replaced this field, so it matters only where a policy still sets it.
+        rows.retain(|(name, _, own)| name != "on_lapse" || !own.is_empty());
+        let rows = rows.into_iter().map(|(name, effective, own)| {
+            let value = |exact: &str| html! { span title=(exact) { (units::field(&name, exact)) } };
+            [html! { code { (name) } }, value(if effective.is_empty() { "no limit" } else { &effective }), value(&own)]
+        });
         page.heading("Tenants and policies");
         page.push(html! {
             @if *session.caller.scope() == Scope::Open {
