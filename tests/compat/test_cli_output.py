@@ -12,8 +12,8 @@ FOLDER = HERE / [*COMMITS.values()][-1]
 UNSTABLE_MEMBERS = ("index", "cursor")
 # The same position in a table, and the `exported_at` that follows a version in a CSV row.
 UNSTABLE_TEXT = re.compile(r"(?<=^index) +\d+$|(?<=\d,')\d{4}-[\d:.T-]+Z")
-#: What differs on purpose: for a command, the release's text and today's. Empty this when you add a release.
-CHANGED: dict[str, tuple[str, str]] = {}
+#: The rows that are no longer printed, on purpose. Delete this when you add a release.
+REMOVED_ROWS = re.compile(r"(policy |overrides )?on lapse ")
 
 
 def documents(lines):
@@ -47,8 +47,8 @@ def differences(command, released, current):
 
 def test_piped_output_is_unchanged():
     released = json.loads((FOLDER / "cli-output.json").read_text())
-    for command, (then, now) in CHANGED.items():
-        released[command]["lines"] = "\n".join(released[command]["lines"]).replace(then, now, 1).split("\n")
+    for output in released.values():
+        output["lines"] = [line for line in output["lines"] if not REMOVED_ROWS.match(line)]
     current = outputs(FOLDER, released)
     failed = [text for command in released for text in differences(command, released[command], current[command])]
     assert not failed, "\n\n".join(failed)

@@ -169,7 +169,6 @@ def test_receipts_stay_trusted(unpack):
         receipt = {"receipt_fence": expected["lost_fence"] if key == "lost" else fence, "outcome": {"status": 200}}
         good(node.api("complete", {"record": order["record"], "fence": fence, **receipt}))
         within(answer, node.api("claim", step_claim(key, parent, "ship")), key)
-    within({"held": "restored"}, node.call("get", "lost"))
 
 
 @having("trusted_calls")

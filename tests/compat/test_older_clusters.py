@@ -16,6 +16,8 @@ from writing import good
 
 #: A completed key of each data directory, and its outcome.
 KEPT, OUTCOME = filler(0)
+#: This method lets an unknown key run in a quarantine, unless it was cancelled.
+RECEIPT = {"on_failure": "receipt"}
 
 pytestmark = pytest.mark.slow
 
@@ -70,9 +72,8 @@ def test_it_serves_once_its_last_voter_is_upgraded_removed_or_replaced(nodes: li
 
 
 def test_disks_that_go_back_to_before_the_upgrade_repeat_a_lost_cancellation(nodes: list[Node]) -> None:
-    """0.3.0 lets an unknown key resend in a quarantine, and has no cancellations."""
+    """0.3.0's feature level has no cancellations."""
     first, box, kept = nodes[0], nodes[0].box, {"record": KEPT["record"]}
-    resend = {"on_failure": "resend", "resend_for_s": 3600}
     for node in nodes:
         shutil.copytree(node.data, f"{node.data}.old")
         node.config = '[backup]\nurl = "archive"\n'
@@ -93,16 +94,16 @@ def test_disks_that_go_back_to_before_the_upgrade_repeat_a_lost_cancellation(nod
     for node in [node.start() for node in nodes[:2]]:
         node.process.until(lambda node=node: node.metric("semel_in_doubt"), "the quarantine")
     for node in nodes[:2]:
-        answer = node.post("claim", {"record": {"operation": "pay", "key": "given-up"}, "request": {}, **resend})
+        answer = node.post("claim", {"record": {"operation": "pay", "key": "given-up"}, "request": {}, **RECEIPT})
         assert answer.status == 503, answer.text
         # The erasure waits with the cancellation, so its outcome must not be readable meanwhile.
         answer = node.post("get", kept | {"with_outcome": True})
         assert answer.status == 503, answer.text
 
     nodes[2].start().wait_ready()
-    assert [node.claim("given-up", **resend)["answer"] for node in nodes] == ["indeterminate"] * 3
+    assert [node.claim("given-up", **RECEIPT)["answer"] for node in nodes] == ["indeterminate"] * 3
     assert [node.api("get", kept)["state"] for node in nodes] == ["expired"] * 3
-    assert first.claim("fresh", **resend)["answer"] == "new"
+    assert first.claim("fresh", **RECEIPT)["answer"] == "new"
 
 
 def test_records_that_were_encrypted_without_bundles_read_the_same_after_key_rotations() -> None:
