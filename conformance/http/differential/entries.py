@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from kit import ROOT, SEMEL, WAIT_S, Node, Sandbox, start_proxy
+from kit.nodes import with_statements
 
 from .messages import Answer, Effect, Request
 
@@ -54,15 +55,6 @@ class Entry:
     def __init__(self, name: str, url: str, effects: Effects, profiles: list[str]) -> None:
         self.name, self.url, self.effects, self.profiles = name, url, effects, profiles
         self._idle: defaultdict[str, list[tuple[HTTPConnection, float]]] = defaultdict(list)
-
-    @property
-    def is_last_release(self) -> bool:
-        return "@" in self.name
-
-    @property
-    def is_entered_by_last_release(self) -> bool:
-        """Whether that release gets the request first, and so owns its key."""
-        return "@" in self.name.partition("+")[0]
 
     def url_for(self, profile: str) -> str:
         return self.url
@@ -137,7 +129,7 @@ class Proxy(Entry):
         if profile not in self._urls:
             with self._lock:
                 if profile not in self._urls:
-                    node, settings = self._node, proxy_settings(profile)
+                    node, settings = self._node, with_statements(proxy_settings(profile))
                     self._urls[profile] = start_proxy(node.box, node.url, self.url, settings, binary=self._binary)
         return self._urls[profile]
 

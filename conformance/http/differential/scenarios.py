@@ -15,7 +15,6 @@ from typing import Any, NamedTuple
 
 from kit import until
 
-from .allowances import ADAPTERS
 from .entries import Entry
 from .messages import FORM, KEY, Answer, Request
 from .trial import Trial
@@ -120,7 +119,7 @@ def paths_name_one_record(t: Trial, a: Entry, b: Entry) -> None:
 
 @scenario("named", "mixed behind")
 def a_policy_on_the_path_of_a_named_route(t: Trial, a: Entry, b: Entry) -> None:
-    """Middleware of release 0.6.0 then records the key under the path, which is the name that 0.2.0 used."""
+    """The path is the name that 0.2.0 used, so the claim lists it. Its policy must not change the record."""
     request = Request("/refunds")
     answer = t.node.api("policy/set", {"operation": "POST /refunds", "policy": {"replay_s": 7200}})
     t.check("the policy's error", answer.get("detail"), None)
@@ -382,10 +381,6 @@ def a_relayed_error_frees_no_key(t: Trial, a: Entry, b: Entry) -> None:
 @scenario(parts="cases mixed behind")
 def the_202_of_a_pending_call_is_neither_recorded_nor_held(t: Trial, a: Entry, b: Entry) -> None:
     pending = ORDER.responds(202, ("semel-error", "pending"), ("semel-effect", "unknown"))
-    if a.is_last_release or b.is_last_release:  # That release may hold the key, but must not record the response.
-        t.first(a, pending)
-        t.check("a retry is no replay", t.send(b, ORDER).kind in ("ran", HELD), True)
-        return
     for answer in (t.first(a, pending), t.expect(b, pending, "ran")):
         marks = answer.status, answer.headers.get("semel-error"), answer.headers.get("semel-effect")
         t.check("the answer", marks, (202, "pending", "unknown"))
@@ -416,8 +411,7 @@ def a_login_expires_before_the_retry(t: Trial, a: Entry, b: Entry) -> None:
         for guest in (ORDER, ORDER.header("Cookie", "session=expired")):
             t.expect(b, guest, "key_reused")
         t.expect(b, user, "replayed")
-        if not a.is_last_release:  # That release reserved a user's key only against the same request.
-            t.expect(b, OTHER, "key_reused")
+        t.expect(b, OTHER, "key_reused")
         t.first(a, ORDER)
         t.expect(b, user, "key_reused")
         t.expect(b, ORDER, "replayed")
@@ -532,8 +526,6 @@ def store_calls(t: Trial, a: Entry, b: Entry) -> None:
 
 @scenario(parts="cases behind")
 def a_relayed_refusal_frees_no_key(t: Trial, a: Entry, b: Entry) -> None:
-    if a.is_entered_by_last_release:  # That release frees these keys.
-        return
     asks_for_retry = ORDER.responds(409, ("x-should-retry", "true"))
     for request, then in [(ORDER.responds(403), "replayed"), (ORDER.responds(429), HELD), (asks_for_retry, HELD)]:
         t.first(a, request)
@@ -564,14 +556,11 @@ def a_named_credential_keeps_callers_apart(t: Trial, a: Entry, b: Entry) -> None
 
 @scenario("guests", "cases mixed")
 def a_listed_login_tells_only_guests_apart(t: Trial, a: Entry, b: Entry) -> None:
-    # Release 0.6.0 compares a user's listed login too, so it refuses a renewed one, and today's records.
-    same = "key_reused" if b.is_last_release else "replayed"
-    renewed = "key_reused" if a.is_last_release else same
     for name in ("Authorization", "Cookie", "X-Auth-Token"):
         ann = ORDER.header("X-User", "ann").header("X-Api-Key", "shop-1").header(name, "id=old")
         t.first(a, ann)
-        t.expect(b, ann, same)
-        t.expect(b, ann.header(name, "id=renewed"), renewed)
+        t.expect(b, ann, "replayed")
+        t.expect(b, ann.header(name, "id=renewed"), "replayed")
         t.expect(b, ann.header("X-Api-Key", "shop-2"), "key_reused")
         t.expect(b, ann.header("X-User", "bob"), "ran")
         if not (a.is_proxy or b.is_proxy):  # The proxy refuses every request without a principal.
@@ -588,29 +577,23 @@ def listing_a_login_changes_no_record(t: Trial, a: Entry, b: Entry) -> None:
         ("user-window", "guests-window", request),
         ("webhook", "listed-webhook", request),
     ]:
-        t.profile = listed if b.is_last_release else plain
+        t.profile = plain
         t.first(a, sent)
-        t.profile = plain if b.is_last_release else listed
+        t.profile = listed
         t.expect(b, sent.header("Authorization", "Bearer renewed"), "replayed")
 
 
 @scenario("guests-window listed-webhook", "cases mixed")
 def a_record_with_a_listed_login_is_found(t: Trial, a: Entry, b: Entry) -> None:
-    if b.is_last_release:  # It knows only the records that it made with the header.
-        return
     request = KEYLESS.header("X-User", "42").header("Authorization", "Bearer a")
     for t.profile in ("guests-window", "listed-webhook"):
         t.first(a, request)
-        # An adapter has stored scheme 3 for a webhook, and only an adapter can derive that with the header.
-        changes_entry = a.name.startswith("fastapi-route@") and b.name not in ADAPTERS.split()
-        t.expect(b, request, "key_reused" if changes_entry and t.profile == "listed-webhook" else "replayed")
-    t.expect(b, request.header("Authorization", "Bearer b"), "key_reused" if a.is_last_release else "replayed")
+        t.expect(b, request, "replayed")
+    t.expect(b, request.header("Authorization", "Bearer b"), "replayed")
 
 
 @scenario(parts="cases mixed")
 def a_route_gains_a_principal(t: Trial, a: Entry, b: Entry) -> None:
-    if b.is_last_release:  # Only today's release finds the keys from before its principal.
-        return
     for request in (ORDER, PAY):
         ann, bob = (request.header("X-Remote-Uid", name) for name in ("ann", "bob"))
         t.profile = "default"
@@ -635,8 +618,6 @@ def a_key_counts_in_every_unsafe_method(t: Trial, a: Entry, b: Entry) -> None:
 
 @scenario(parts="cases behind")
 def the_key_of_a_request_without_a_body_has_two_names(t: Trial, a: Entry, b: Entry) -> None:
-    if b.is_entered_by_last_release:  # That release knows only the first name.
-        return
     request = ORDER.but(body=b"")
     t.first(a, request)
     t.expect(b, request.header("Idempotency-Key").header("Original-Idempotency-Key", KEY), "replayed")
