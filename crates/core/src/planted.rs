@@ -130,7 +130,6 @@ bugs! {
     StaleOwnerStartsStep = "stale_owner_starts_step": "An attempt that was taken over can still start a step.";
     StepsReleased = "steps_released": "A release frees a request of which a step has acted.";
     StepsResolvedAway = "steps_resolved_away": "A verdict frees a request of which a step has acted.";
-    IdleRequestKept = "idle_request_kept": "A request whose only step had no effect stays indeterminate.";
     BegunCancelled = "begun_cancelled": "A key is cancelled although its running attempt has begun.";
     CancelledNameOnly = "cancelled_name_only": "A cancellation blocks only the first of a key's names.";
     StepExpires = "step_expires": "A step's result expires while its request is open.";

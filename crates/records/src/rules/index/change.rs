@@ -236,9 +236,8 @@ fn remove_step(state: &mut impl State, request: &RecordRef, step: &RecordRef, ma
     let mut new = Head { version: moment.position, ..(*old).clone() };
     new.terms.edit(|terms| terms.remove_step(place, Feature::Functions.is_on(state.globals())));
     // R44: a durable function goes on until its caller is told of the failure.
-    let is_idle = new.terms.steps.iter().any(|steps| !losses::may_have_acted(state, steps, grant))
-        && !new.terms.is_call()
-        && !planted!(IdleRequestKept);
+    let is_idle =
+        new.terms.steps.iter().any(|steps| !losses::may_have_acted(state, steps, grant)) && !new.terms.is_call();
     if is_idle && matches!(old.stored, Stored::InProgress(_)) {
         new.stored = Stored::InProgress(Arc::new(Grant { begun: None, begun_before: false, ..(**grant).clone() }));
     } else if is_idle {
