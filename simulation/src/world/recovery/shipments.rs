@@ -73,7 +73,7 @@ fn claim(shop: &Shop, operation: &str, key: &Value) -> Value {
 impl Shipment {
     fn claim(&self, shop: &Shop) -> Value {
         let mut claim = claim(shop, "shipment", &self.key.clone().into());
-        claim["steps"] = true.into();
+        (claim["steps"], claim["durable"], claim["kept_request"]) = (true.into(), true.into(), "[]".into());
         claim
     }
 
