@@ -70,7 +70,7 @@ describe('Express after its parsers', { concurrency: true }, () => {
     const [parsed, raw, post] = [await serve([express.json()], options), await serve([], options), caller('')];
     assert.equal(await result(post(json('{"id":"evt_1"}'), parsed)), 200);
     assert.equal(await result(post(json('{"id":"evt_1"}'), raw)), 'replayed');
-    assert.match(await (await post(json('{"id":9007199254740993}'), parsed)).text(), /before the body's parser/);
+    assert.match(await (await post(json('{"id":9007199254740993}'), parsed)).text(), /cannot be read exactly/);
   });
 
   it("does not take Express 4's empty object for the body", async () => {
