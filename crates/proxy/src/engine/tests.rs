@@ -214,6 +214,9 @@ async fn options() {
         match config(&case["options"]) {
             Err(ConfigError::Value { key: "resend_for", .. }) => return Ok(json!({"refused": "resend_for_s"})),
             Err(ConfigError::Value { key, .. }) => return Ok(json!({"refused": key})),
+            Err(error) if error.to_string().contains(&format!("unknown field `{refused}`")) => {
+                return Ok(json!({"refused": refused}));
+            }
             // The TOML parser gives a wrong type's position instead of its key.
             Err(_) if case["options"].as_object().unwrap().len() == 1 => return Ok(json!({"refused": refused})),
             _ => {}
