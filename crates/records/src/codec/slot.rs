@@ -5,7 +5,7 @@
 //! form of the lowest feature level that can hold it.
 //!
 //! Up to level 9, whole commands were hidden in a slot too: a correction is logged as a verdict with a special actor.
-//! Those stay, because logs contain them. A new command gets a tag of its own in `entry`, which `tests/tidy.rs` checks.
+//! Those stay, because logs contain them. A new command gets its own tag in `entry`, which `tests/tidy.rs` checks.
 
 use std::borrow::Cow;
 

@@ -1,4 +1,4 @@
-//! Calls with three fixed steps. Each step is an order of its own, so the same handlers, resolvers and checks apply to it.
+//! Calls with three fixed steps. Each step counts as a separate order, so the orders' checks apply to it too.
 //!
 //! The request's handler takes no care at all: it ignores its lease, answers while steps are open, and releases or
 //! suspends as it likes. Only the store keeps each effect to once.

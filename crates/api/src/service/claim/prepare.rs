@@ -123,8 +123,8 @@ fn check_claim_rate(
     limiter.check_claim(&record.tenant, operation, per_s, Instant::now())
 }
 
-/// Whether there is a record. One that was made under an older policy or release answers its retries: whoever was told that the
-/// key is bad would take another one, and run again.
+/// Whether the key has a record. Such a key gets its usual answer even if a new one like it would be refused, because a
+/// caller who is told that its key is invalid may choose another, and the request would then run twice.
 async fn is_recorded(replica: &Replica<impl Log>, claim: &Draft<'_>) -> Result<bool, Refusal> {
     replica.settle(claim.record(), &mut Passed::default()).await?;
     let state = replica.records.read();
