@@ -41,6 +41,8 @@ pub const FIND_BYTES_MAX: usize = 512;
 pub const FOUND_MAX: usize = 100;
 /// Index entries that one search reads for a term. Some may be of operations that the caller can't see.
 const ENTRIES_MAX: usize = 2000;
+/// Index entries that a wake reads for its label's value, which finished requests and other labels may have too.
+const VALUE_ENTRIES_MAX: usize = 200_000;
 /// After this long, a search that has found nothing returns a cursor.
 const SCAN_TIME: Duration = Duration::from_millis(600);
 /// What binds a cursor to the search for a key among the operations.
@@ -153,6 +155,7 @@ pub(crate) async fn labelled_calls(
     }
     // A label that was stored below feature level 9 has no wake term until an attempt sends it again.
     let mut entries = Entries::of(&tenant, names.term(&normalized(&texts_of(value)[0])));
+    entries.pages_left = VALUE_ENTRIES_MAX / limits::PAGE_STEP_RECORDS;
     while let Some(records) = entries.next_page(replica).await {
         for (record, head) in records.into_iter().filter(|(_, head)| head.terms.is_call()) {
             let labels = names.opened_labels(&record, head.grant().and_then(|grant| grant.labels.as_ref()))?;
@@ -160,6 +163,13 @@ pub(crate) async fn labelled_calls(
                 calls.insert(record, head);
             }
         }
+    }
+    if entries.after.is_some() {
+        let detail = format!(
+            "nothing was woken: more than {VALUE_ENTRIES_MAX} requests have a label with this value; wake the call by \
+             its key, or by a label whose value names a single call"
+        );
+        return Err(Refusal::invalid(detail));
     }
     let mut found = Vec::new();
     for (record, head) in calls {
@@ -179,7 +189,7 @@ pub(crate) fn first_request(replica: &Replica<impl Log>, tenant: &Tenant, term: 
     steps.find_map(|(_, step)| step.terms.step_of)
 }
 
-/// Reads the index entries of one term, up to [`ENTRIES_MAX`].
+/// Reads the index entries of one term, by default up to [`ENTRIES_MAX`].
 struct Entries {
     term: SearchTerm,
     /// None once all of them are read.
