@@ -50,6 +50,8 @@ class DurableShop(Shop):
             check=lambda: self._find("parcels", cart),
             settles_after=self._settles_after_s,
         )
+        if self._release > 1 and steps.added("invoice"):  # The deploy adds this step.
+            await steps.transaction("invoice", self._receipts, lambda db: insert_invoice(db, cart))
         await steps.once(
             "mail",
             lambda: self._send("mails", cart),
@@ -57,8 +59,6 @@ class DurableShop(Shop):
             settles_after=self._settles_after_s,
             optional=True,
         )
-        if self._release > 1:  # The deploy adds this step.
-            await steps.transaction("invoice", self._receipts, lambda db: insert_invoice(db, cart))
         return order
 
     async def _route(self, request: web.Request) -> web.Response:
