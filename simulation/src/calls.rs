@@ -113,8 +113,19 @@ impl Call {
             .collect()
     }
 
+    /// R64: whether a step is optional, and something was declined or an attempt has reached a required step beside or after it.
+    pub fn may_have_undone(&self, step: Step) -> bool {
+        let is_followed = |journal: &Journal| {
+            let steps = journal.entries.iter().map(|entry| match *entry {
+                Entry::Reached(step) | Entry::Started(step) | Entry::Reported(step) | Entry::Given { step, .. } => step,
+            });
+            steps.skip_while(|one| *one != step).any(|later| !later.is_optional)
+        };
+        step.is_optional && (self.has_refusal() || self.journals.iter().any(is_followed))
+    }
+
     /// Whether the handler or one of its required steps has ended in a refusal.
-    pub fn has_refusal(&self) -> bool {
+    fn has_refusal(&self) -> bool {
         self.has_declined
             || self.runs.iter().any(|run| !run.step.is_optional && matches!(run.outcome, Outcome::Declined(_)))
             || self

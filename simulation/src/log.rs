@@ -34,6 +34,16 @@ pub struct Step {
     pub by: u64,
 }
 
+impl Step {
+    /// For how long the cluster was stopped before it, ms.
+    pub fn stopped_ms(&self) -> u64 {
+        match self.commands.last().and_then(|(command, _)| command.admin_command()) {
+            Some(Command::ClusterStopped(stopped)) => stopped.ms,
+            _ => 0,
+        }
+    }
+}
+
 #[derive(Debug, Default)]
 struct Inner {
     steps: BTreeMap<u64, Step>,

@@ -29,6 +29,9 @@ const SINGLE_NODE_FAULTS: [FaultKind; 9] = [
     FaultKind::HotKey,
 ];
 
+/// The stops of the whole cluster: a repair, a night, a weekend, and one that needs a confirmation.
+const IDLE_HOURS: [u8; 4] = [2, 14, 62, 100];
+
 /// All that a run depends on: the same options are the same run, byte for byte.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
@@ -72,6 +75,8 @@ pub struct Options {
     pub trust_calls: bool,
     /// For how long the cluster is switched off when the faults end.
     pub idle_hours: u8,
+    /// Whether those hours have really passed. Otherwise the clocks are wrong at the start, and are corrected soon after.
+    pub idle_is_real: bool,
     /// The faults, with their rates.
     pub faults: BTreeMap<FaultKind, u32>,
 }
@@ -121,6 +126,7 @@ impl Options {
             later: true,
             trust_calls: true,
             idle_hours: 0,
+            idle_is_real: true,
             faults: BTreeMap::new(),
         };
         // One run in sixteen is calm: what fails there fails without any fault.
@@ -148,6 +154,11 @@ impl Options {
             let (from, to) = FaultKind::HandlerFailure.rates();
             options.faults.insert(FaultKind::HandlerFailure, rng.random_range(from..=to));
             options.functions = FUNCTIONS;
+        }
+        // Two seeds in sixteen end with a stop, one of them without those workloads.
+        if matches!(seed % 16, 4 | 11) {
+            (options.idle_hours, options.idle_is_real) =
+                (IDLE_HOURS[(seed / 16 % 4) as usize], seed / 64 % 2 == u64::from(seed % 16 == 4));
         }
         options
     }
@@ -180,7 +191,7 @@ impl fmt::Display for Options {
             f,
             "seed={} nodes={} clients={} hot_keys={} cold_keys={} tenants={} reconcilers={} duration_ms={} \
              operations={} latency_ms={}-{} wan_ms={} checkouts={} cancels={} mistakes={} lookalikes={} \
-             functions={} later={} trust_calls={} idle_hours={} faults={}",
+             functions={} later={} trust_calls={} idle_hours={} idle_is_real={} faults={}",
             self.seed,
             self.nodes,
             self.clients,
@@ -201,6 +212,7 @@ impl fmt::Display for Options {
             u8::from(self.later),
             u8::from(self.trust_calls),
             self.idle_hours,
+            u8::from(self.idle_is_real),
             if faults.is_empty() { "none".to_owned() } else { faults.join(",") },
         )
     }
@@ -240,6 +252,7 @@ impl FromStr for Options {
                 "later" => options.later = number::<u8>(value)? != 0,
                 "trust_calls" => options.trust_calls = number::<u8>(value)? != 0,
                 "idle_hours" => options.idle_hours = number(value)?,
+                "idle_is_real" => options.idle_is_real = number::<u8>(value)? != 0,
                 "cancels" => options.cancels = number::<u8>(value)? != 0,
                 "checkouts" => options.checkouts = number::<u8>(value)? != 0,
                 "faults" => options.faults = faults(value)?,

@@ -164,6 +164,7 @@ fn proof(report: &Report) -> Option<String> {
 /// Only the bugs of checks and waits run with those, and the same holds for lookalikes and for trusted calls.
 fn options_for(bug: Bug, seed: u64) -> Options {
     const SHOP: &str = "operations=20 reconcilers=1 duration_ms=60000 functions=0";
+    const STOPPED: &str = "operations=50 reconcilers=0 duration_ms=5000 functions=0";
     const FUNCTIONS: &str = "operations=1 reconcilers=0 duration_ms=12000 functions=60";
     let later = (Bug::CheckCountsEarly..=Bug::LostCallTrusted).contains(&bug);
     let trust_calls = bug == Bug::LostCallTrusted;
@@ -189,13 +190,17 @@ fn options_for(bug: Bug, seed: u64) -> Options {
         Bug::RestoredCallResumed | Bug::RestoredWaitKept => (FUNCTIONS, "restore:30"),
         Bug::LostCallTrusted => ("operations=1 reconcilers=0 duration_ms=20000 functions=8", "restore:10"),
         Bug::OptionalStepAfterUndo => (FUNCTIONS, "none"),
-        Bug::LongStopTrusted => ("operations=1 reconcilers=0 duration_ms=60000 functions=0", "crash:20,clock_jump:30"),
-        Bug::IdleTimeCounts | Bug::InnerCallExpires => (FUNCTIONS, "none idle_hours=25"),
+        Bug::LongStopTrusted => (STOPPED, "none idle_hours=100 idle_is_real=0"),
+        Bug::StopCounts | Bug::StopUnlogged => (STOPPED, "none idle_hours=2 idle_is_real=0"),
+        Bug::NightAsks => (STOPPED, "none idle_hours=14"),
+        Bug::IdleTimeCounts | Bug::InnerCallExpires => (FUNCTIONS, "none idle_hours=100"),
         _ if (Bug::ResendWindowRestarted..Bug::ErrorCaught).contains(&bug) => (SHOP, "handler_failure:800"),
         _ if (Bug::ErrorCaught..=Bug::ResultOfOtherUser).contains(&bug) => (FUNCTIONS, "none"),
-        _ => return Options { later, lookalikes, trust_calls, ..Options::draw(seed) },
+        _ => return Options { later, lookalikes, trust_calls, idle_hours: 0, ..Options::draw(seed) },
     };
-    let line = format!("seed={seed} nodes=1 clients=1 latency_ms=10-12 {workload} faults={faults}");
+    let line = format!(
+        "seed={seed} nodes=1 clients=1 latency_ms=10-12 idle_hours=0 idle_is_real=1 {workload} faults={faults}"
+    );
     Options { later, lookalikes, trust_calls, ..line.parse().expect("these options are valid") }
 }
 

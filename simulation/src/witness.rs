@@ -44,7 +44,7 @@ pub fn check(evidence: &Evidence, names: &Names) -> Result<u64, Broken> {
             return Err(Broken::of("log", None, detail));
         }
         before = Some(step.position);
-        model.begin_entry(step.time);
+        model.begin_entry(step.time, step.stopped_ms());
         for (command, applied) in &step.commands {
             witness.command(&mut model, command, applied)?;
         }
@@ -265,7 +265,7 @@ fn differs(model: &Model, of: &RecordRef, read: &v1::Record) -> Option<String> {
     same("since", format!("{:?}", read.since.as_ref().map(ms)), format!("{:?}", Some(record.since(&found))));
     if let State::Done(done) = &record.state {
         let told = [read.completed_at, read.replay_until, read.evidence_until].map(|time| time.as_ref().map(ms));
-        let is = [done.at, done.replay_until, done.evidence_until].map(Some);
+        let is = [done.at, done.replay_until, done.evidence_until + record.lengthened_ms()].map(Some);
         same("windows", format!("{told:?}"), format!("{is:?}"));
         if let Some(outcome) = &read.outcome {
             let body = done.is_stored.then_some(&done.outcome.body);

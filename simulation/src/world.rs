@@ -443,11 +443,11 @@ impl<'a> Run<'a> {
         let now = self.now();
         self.faults.end(&mut self.sim, now);
         if self.options.idle_hours > 0 {
-            self.faults.idle(&mut self.sim, now, self.options.idle_hours);
-            self.watched.idle_ms = self.faults.idle_ms;
+            self.faults.idle(&mut self.sim, now, self.options);
+            self.watched.confirmed_ms = self.faults.confirmation.map_or(0, |(_, ms)| ms);
         }
         self.phase.set(Phase::Healed);
-        let until = self.now() + HEALED_MS;
+        let until = self.faults.confirmation.map_or(now, |(at, _)| at) + HEALED_MS;
         while self.now() < until {
             self.step()?;
         }

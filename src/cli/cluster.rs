@@ -182,7 +182,7 @@ Start the nodes at their new addresses first. If a majority has moved, name them
         #[command(flatten)]
         connection: AdminConnection,
     },
-    /// Confirm that the nodes' clocks are right after a long stop, so that the cluster serves again.
+    /// Confirm that the nodes' clocks are right after a stop of over three days, so that the cluster serves again.
     ///
     /// Check the date first. Every lease and window that has ended by that time ends for good, and its key can run again.
     /// If the clocks are wrong, correct them instead: the cluster then serves with all of its keys.

@@ -133,7 +133,7 @@ enum Command {
     Investigate(reconcile::Investigate),
     /// Settle one indeterminate record by hand, or many from a file.
     Resolve(Box<reconcile::Resolve>),
-    /// Let a request with steps go on that was stopped, is overdue or has diverged.
+    /// Let a call go on that was stopped, is overdue or has diverged, or retry its optional steps.
     #[command(after_help = steer::CONTINUE_HELP)]
     Continue(steer::Continue),
     /// Hold a call of a durable function, so that no further step starts.

@@ -97,7 +97,8 @@ pub(super) struct Restore {
     /// A time by which the old cluster had certainly stopped (RFC 3339).
     #[arg(long, value_name = "TIME", value_parser = moment)]
     gap_end: Option<Time>,
-    /// The current time (RFC 3339). An old backup needs it, because a clock that is ahead would expire its keys.
+    /// The current time (RFC 3339). A backup that is over three days old needs it. Without it, the time since the
+    /// backup counts as a stop, which lengthens the windows of its keys.
     #[arg(long, value_name = "TIME", value_parser = moment)]
     confirm_time: Option<Time>,
     /// Make the statement of `semel cluster trust-receipts` before the first request arrives. Read its help first.
@@ -171,7 +172,7 @@ impl Restore {
         let first = if is_trusted { first.trusting_receipts(Sealed::plain(restore::RECEIPTS_TRUSTED)) } else { first };
         match &self.data_dir {
             Some(data_dir) => {
-                first.check_time(&verified.globals, verified.window_s, self.confirm_time)?;
+                let first = first.with_confirmation(self.confirm_time)?;
                 let owner = owner::Owner::of(data_dir).with_context(|| data_dir.display().to_string())?;
                 let restored = self.offline(data_dir, &verified, first, &joining);
                 // Also after a failure, which leaves the lock file behind.

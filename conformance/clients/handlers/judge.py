@@ -159,7 +159,7 @@ def _optional_names(history: History) -> set[str]:
 
 
 def _may_be_undone(history: History, step: str) -> bool:
-    """R64: whether an optional step's own call has a refusal, and a step that may be the undo has followed."""
+    """R64: whether an optional step's own call has a refusal, or a required step has followed it."""
     attempts, optional = history.attempts + history.inner_attempts, _optional_names(history)
     refused = history.stored_refusals | {act.step for act in history.acts if act.result == "declined"}
     refused = {one for one in refused if one.partition("#")[0] not in optional}
@@ -168,7 +168,8 @@ def _may_be_undone(history: History, step: str) -> bool:
         of_its_call = [one for one in attempts if one.key == attempt.key]
         called = {_as_step(name) for one in of_its_call for name in one.called}
         later = called - attempt.ended_before[step] - {step}
-        if later and (called & refused or any(one.is_declined for one in of_its_call)):
+        is_followed = any(one.partition("#")[0] not in optional for one in later)
+        if is_followed or called & refused or any(one.is_declined for one in of_its_call):
             return True
     return False
 

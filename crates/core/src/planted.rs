@@ -187,6 +187,9 @@ bugs! {
     OptionalStepAfterUndo = "optional_step_after_undo": "An optional step runs late although the function may have undone it.";
     RestoredWaitKept = "restored_wait_kept": "A call keeps waiting although a restore may have lost its wake.";
     LostCallTrusted = "lost_call_trusted": "The statement about the calls of a backup covers one that the backup lacks.";
+    StopCounts = "stop_counts": "A stop of the cluster counts toward every deadline.";
+    StopUnlogged = "stop_unlogged": "Cluster time jumps over a stop, and the log doesn't say so.";
+    NightAsks = "night_asks": "A stop of some hours needs a confirmation.";
     LongStopTrusted = "long_stop_trusted": "A start follows the wall clocks however far they are ahead.";
 }
 

@@ -204,7 +204,7 @@ impl Restores {
             let checked = job.run(|| check_rows(Arc::clone(&file), &mut |_| {}))?;
             Ok::<_, BackupError>((checked, file))
         });
-        let (Content { origin, globals, keys, window_s }, file) = checked.await?.map_err(|error| match error {
+        let (Content { origin, globals, keys }, file) = checked.await?.map_err(|error| match error {
             BackupError::Damaged { offset, flaw, .. } => {
                 Refusal::invalid(format!("the backup is damaged at byte {offset}: {flaw}"))
             }
@@ -237,7 +237,7 @@ impl Restores {
         let took_ms = self.clock.monotonic().saturating_sub(began).as_millis() as u64;
         let confirmed_time = head.confirmed_time.map(|time| time.plus_ms(took_ms));
         let cluster_id = ClusterId(entropy::bytes());
-        let incoming = Incoming { cluster_id, globals, first, window_s, confirmed_time, rows };
+        let incoming = Incoming { cluster_id, globals, first, confirmed_time, rows };
         let formed = self.consensus.init_restored(head.nodes, incoming).await;
         let formed = formed.map_err(|error| match error {
             FormError::Refused(refusal) => refusal,

@@ -14,9 +14,13 @@ use super::{
     host::name,
     interpose,
 };
-use crate::fault::FaultKind;
+use crate::{fault::FaultKind, options::Options};
 
 const CONFIRM_TIME: &str = "POST /v1/admin/confirm_time";
+/// The longest stop that must need no confirmation, ms.
+pub(super) const UNCONFIRMED_MS_MAX: u64 = 72 * 3_600_000;
+/// A confirmation states that the time has passed, so it comes only when every request from before has arrived, ms.
+const CONFIRMS_AFTER_MS: u64 = 20_000;
 
 impl Faults {
     /// A node's clock jumps, drifts or strobes.
@@ -61,20 +65,29 @@ impl Faults {
         true
     }
 
-    /// All nodes are switched off, and start again so much later. Only their wall clocks show that.
-    pub(super) fn idle(&mut self, sim: &mut Sim<'_>, now: u64, hours: u8) {
-        self.idle_ms = u64::from(hours) * 3_600_000;
+    /// All nodes are switched off, and start again with their wall clocks so many hours ahead. Requests that are on their
+    /// way still arrive afterwards, as they would if the clocks were wrong.
+    pub(super) fn idle(&mut self, sim: &mut Sim<'_>, now: u64, options: &Options) {
+        let idle_ms = u64::from(options.idle_hours) * 3_600_000;
         for node in self.members.ids().collect::<Vec<_>>() {
             self.crash(sim, now, node, Crash::KeepUnsynced);
-            self.slot(node).clock.jump(self.idle_ms.cast_signed());
+            self.slot(node).clock.jump(idle_ms.cast_signed());
+        }
+        if !options.idle_is_real {
+            for node in self.members.ids().collect::<Vec<_>>() {
+                self.later(now, 4_000..=10_000, Undo::Clock(node));
+            }
+        } else if idle_ms > UNCONFIRMED_MS_MAX {
+            self.confirmation = Some((now + CONFIRMS_AFTER_MS, idle_ms));
         }
     }
 
-    /// The operator confirms that stop until cluster time has followed it. Nobody confirms a wrong clock.
+    /// The operator confirms a long stop until cluster time has followed it. Nobody confirms a shorter one, so the run
+    /// fails if that blocks the cluster. Nobody confirms a wrong clock either.
     pub(super) fn confirm_time(&mut self, now: u64) {
         let date = interpose::date_ms(now);
-        if self.idle_ms > 0 && self.log.time() < date + self.idle_ms / 2 {
-            let body = format!(r#"{{"time":"{}"}}"#, Time(date + self.idle_ms).text());
+        if let Some((_, idle_ms)) = self.confirmation.filter(|(at, ms)| now >= *at && self.log.time() < date + ms / 2) {
+            let body = format!(r#"{{"time":"{}"}}"#, Time(date + idle_ms).text());
             let running = self.members.ids().find(|node| !self.down.contains(node));
             self.asked.extend(running.map(|node| Asked::of(node, CONFIRM_TIME, body)));
         }

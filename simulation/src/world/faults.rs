@@ -112,8 +112,8 @@ pub struct Faults {
     pub(super) restores: Restores,
     pub(super) log: Log,
     pub(super) keeps_right_clocks: bool,
-    /// For how long all nodes were really switched off, ms.
-    pub idle_ms: u64,
+    /// From when the operator confirms a long stop, and how long that was, ms.
+    pub confirmation: Option<(u64, u64)>,
 }
 
 impl Faults {
@@ -142,7 +142,7 @@ impl Faults {
             restores: Restores::new(options, shelf, log.clone()),
             log,
             keeps_right_clocks: options.keeps_right_clocks(),
-            idle_ms: 0,
+            confirmation: None,
         }
     }
 

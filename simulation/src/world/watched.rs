@@ -6,12 +6,12 @@ use std::{
     rc::Rc,
 };
 
-use semel_core::id::DiskId;
+use semel_core::id::{DiskId, Time};
 use semel_raft::RoleWord;
-use semel_records::rules::{State, admin::policy::effective_of};
+use semel_records::{data::Feature, rules::State};
 use semel_runtime::clock::Clock as _;
 
-use super::{host::Slot, interpose};
+use super::{clock_faults::UNCONFIRMED_MS_MAX, host::Slot, interpose};
 use crate::log::Log;
 
 /// How often it is noted what the members have acknowledged, ms.
@@ -24,10 +24,8 @@ const AHEAD_MS: u64 = 500;
 const REMEMBERED_MS: u64 = 6_000;
 /// Cluster time may be ahead by so much where no quorum's clocks were: a leader's clock may run fast, and be found out, ms.
 const LEEWAY_MS: u64 = 3_000;
-/// The most that wrong clocks may gain under a short window, ms: the limit of 5 minutes, and stops too brief to be questioned.
-const UNCONFIRMED_MS_MAX: u64 = 600_000;
-/// Up to this evidence window, the limit is those 5 minutes, s.
-const SHORT_WINDOW_S_MAX: u32 = 3_000;
+/// What cluster time may gain on wrong clocks outside stops, by slewing and by jumps of under a second, ms.
+const SLEWED_MS_MAX: u64 = 30_000;
 
 /// Within this time all that can be reached know what a disk has acknowledged: so late the model has it noted, ms.
 const TOLD_MS: u64 = 1_000;
@@ -66,10 +64,10 @@ pub struct Watched {
     most_ahead_ms: u64,
     /// How far cluster time may be ahead by now, ms.
     allowed_ms: u64,
-    /// Whether a policy had a short window when a formed node was last seen.
-    has_short_window: bool,
-    /// For how long the cluster was really stopped, ms. The operator confirms that.
-    pub idle_ms: u64,
+    /// How far it was allowed to be ahead before the cluster could log a stop, ms.
+    unlogged_ms: u64,
+    /// The length of the stop that the operator confirms, ms.
+    pub confirmed_ms: u64,
 }
 
 impl Watched {
@@ -139,27 +137,28 @@ impl Watched {
         let has_just_started = slots[0].lives.get() > 1 && now < slots[0].started_ms.get() + REMEMBERED_MS;
         self.is_excused |= ahead.len() > founders / 2 && (founders > 1 || has_just_started);
         if self.is_excused {
-            let unasked_ms = if self.has_short_window { UNCONFIRMED_MS_MAX + self.idle_ms } else { u64::MAX };
-            self.allowed_ms = self.allowed_ms.max(self.most_ahead_ms.min(unasked_ms));
+            self.allowed_ms = self.allowed_ms.max(self.most_ahead_ms);
         }
-        let windows = slots.iter().filter_map(|slot| has_short_window(slot));
-        self.has_short_window = windows.max().unwrap_or(self.has_short_window);
+        if log.level() < Feature::Stops.level() {
+            self.unlogged_ms = self.allowed_ms;
+        }
         let by = log.time().saturating_sub(date);
-        (by > LEEWAY_MS + self.allowed_ms)
-            .then(|| format!("cluster time is {by} ms ahead, and only the clocks of {ahead:?} were of late"))
+        if by > LEEWAY_MS + self.allowed_ms {
+            return Some(format!("cluster time is {by} ms ahead, and only the clocks of {ahead:?} were of late"));
+        }
+        slots.iter().find_map(|slot| self.stops(slot, date))
     }
-}
 
-/// Whether a policy in this node's state has a short window. None unless the node runs and is formed.
-fn has_short_window(slot: &Slot) -> Option<bool> {
-    let records = slot.records()?;
-    let state = records.read();
-    state.globals().formed.as_ref()?;
-    let is_short = |tenant| {
-        let mut levels = state.policies_of(tenant, usize::MAX).into_iter();
-        levels.any(|level| {
-            (1..=SHORT_WINDOW_S_MAX).contains(&effective_of(&*state, tenant, level).policy.key_lifetime_s())
-        })
-    };
-    Some(state.tenants().any(|(tenant, of)| !of.closed && is_short(tenant)))
+    /// R94: whatever the clocks show, the time that counts toward deadlines is not ahead, unless the operator says so.
+    fn stops(&self, slot: &Slot, date: u64) -> Option<String> {
+        let records = slot.records()?;
+        let state = records.read();
+        let (time, stops) = (state.globals().time, &state.globals().stops);
+        if let Some(stop) = stops.all().iter().find(|stop| stop.ms > UNCONFIRMED_MS_MAX) {
+            return Some(format!("n{} has followed a stop of {} ms without a confirmation", slot.id, stop.ms));
+        }
+        let by = time.0.saturating_sub(stops.since(Time(0))).saturating_sub(date);
+        (by > SLEWED_MS_MAX + self.unlogged_ms + self.confirmed_ms)
+            .then(|| format!("deadlines on n{} end {by} ms early, because no stop accounts for that time", slot.id))
+    }
 }

@@ -22,7 +22,6 @@ use crate::{
             self,
             message::{End, Envelope, Extension, Hello, NodeState, PEER_VERSION},
         },
-        long_stop::Measured,
         types::{StoredMembership, Vote},
     },
     cluster::{level::awaited_voters, preference, shared::Shared, vouch::Unvouched},
@@ -229,10 +228,10 @@ impl Shared {
 }
 
 /// A leader's measured time. A release before 0.7.0 has none, and has already followed its clocks.
-fn measured_by(leader: &Hello) -> Option<Measured> {
+fn measured_by(leader: &Hello) -> Option<Time> {
     let is_older = leader.feature_level < Feature::Overrides.level();
     let measured = leader.extension.as_ref().and_then(|extension| extension.measured);
-    measured.or(is_older.then_some(Measured::at(leader.cluster_time)))
+    measured.or(is_older.then_some(leader.cluster_time))
 }
 
 /// Whether what this member says means that this node was removed.

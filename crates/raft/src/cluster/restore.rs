@@ -38,8 +38,6 @@ pub struct Incoming<R> {
     pub globals: Globals,
     /// The first command.
     pub first: FirstCommand,
-    /// The shortest evidence window of its policies, s.
-    pub window_s: u32,
     /// The current time, if the operator has stated it.
     pub confirmed_time: Option<Time>,
     /// The backup's rows, in key order.
@@ -94,7 +92,7 @@ impl Consensus {
         let shared = &self.shared;
         let _alone = shared.forming.lock().await;
         let options = &shared.options;
-        let Incoming { cluster_id, globals, first, window_s, confirmed_time, mut rows } = incoming;
+        let Incoming { cluster_id, globals, first, confirmed_time, mut rows } = incoming;
         let lineage_id = globals.formed.as_ref().ok_or(RestoreError::Unformed)?.lineage_id;
         let founders = founders(&members);
         if !members.contains_key(&options.node_id) {
@@ -114,7 +112,7 @@ impl Consensus {
         let faster_clocks = hellos.iter().map(|(_, _, hello)| hello.wall).filter(|clock| *clock > own_clock);
         let first = faster_clocks.fold(first, FirstCommand::with_clock);
         let first = first.with_majority(hellos.iter().map(|(_, _, hello)| hello.wall).collect());
-        first.check_time(&globals, window_s, confirmed_time)?;
+        let first = first.with_confirmation(confirmed_time)?;
         let plan = match shared.adopted(&founders, &hellos)? {
             Adopted::Free => Plan { lineage_id, cluster_id, founders },
             // An earlier attempt broke off behind its promises.

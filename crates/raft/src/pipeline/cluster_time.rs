@@ -16,8 +16,9 @@
 //! - T2. Between two comparisons time advances by at least half and at most 1.05 times what the monotonic clock did.
 //! - T3. Time jumps only to a time that a quorum of wall clocks has reached.
 //! - T4. After the first comparison of a term, time never jumps past the reference time.
-//! - T5. A jump over a [long stop](crate::base::long_stop) waits for an operator's confirmation. Until then the leader
-//!   discards the comparison, and neither changes nor reads a record.
+//! - T5. A jump past the [measured time](super::measured_time) is a stop, and time follows it only once the log has it
+//!   (R94). A [long stop](crate::base::long_stop) waits for an operator's confirmation. Until then the leader discards
+//!   the comparison, and neither changes nor reads a record.
 //!
 //! Nothing here reads a clock: every reading is an argument.
 

@@ -23,10 +23,7 @@ use semel_runtime::{
 use tokio::sync::watch;
 
 use crate::{
-    base::{
-        long_stop::{Measured, Unconfirmed},
-        types::LeaderId,
-    },
+    base::{long_stop::Unconfirmed, types::LeaderId},
     pipeline::{
         cluster_time::{ClusterTime, Comparison, ReferenceClock, quorum_time},
         measured_time::MeasuredTime,
@@ -60,6 +57,23 @@ struct Term {
     time: ClusterTime,
     /// Why the last comparison was discarded (T5).
     unconfirmed: Option<Unconfirmed>,
+}
+
+/// A comparison that has jumped over a stop. It counts once the log has that stop (T5).
+pub(crate) struct Jump {
+    pub leader: LeaderId,
+    /// The time at which the stop ended.
+    pub to: Time,
+    pub stop_ms: u64,
+    time: ClusterTime,
+}
+
+/// What the leader does about time before its next entry.
+pub(crate) enum Stamp {
+    /// The entry gets this term and time.
+    At(LeaderId, Time),
+    /// It first logs a stop, and then calls [`Leadership::follow`].
+    Stopped(Jump),
 }
 
 /// Follows who leads, and keeps cluster time while this node does.
@@ -243,7 +257,7 @@ impl Leadership {
     }
 
     /// The term in which this node leads, and the time for its next entry.
-    pub(crate) async fn stamp(&self, raft: &Raft) -> Result<(LeaderId, Time), Refusal> {
+    pub(crate) async fn stamp(&self, raft: &Raft) -> Result<Stamp, Refusal> {
         let Some(leader) = self.role().leading else { return Err(unavailable("this node is not the leader")) };
         let is_new = self.term.lock().as_ref().is_none_or(|term| term.leader != leader);
         if is_new {
@@ -253,10 +267,24 @@ impl Leadership {
         let mut term = self.term.lock();
         let Some(term) = term.as_mut() else { return Err(unavailable("this node is not the leader")) };
         term.time.applied(self.progress.applied_time());
-        if term.time.wants_comparison(at, wall) {
-            self.compare(term, at, wall, quorum_time(&self.voters_clocks(raft, wall)));
+        if term.time.wants_comparison(at, wall)
+            && let Some(jump) = self.compare(term, at, wall, quorum_time(&self.voters_clocks(raft, wall)))
+        {
+            return Ok(Stamp::Stopped(jump));
         }
-        Ok((leader, if planted!(LeaderStampsWallClock) { wall } else { term.time.now(at) }))
+        Ok(Stamp::At(leader, if planted!(LeaderStampsWallClock) { wall } else { term.time.now(at) }))
+    }
+
+    /// Lets time jump over a stop that the log has, and returns the time now.
+    pub(crate) fn follow(&self, jump: Jump) -> Time {
+        let now = jump.time.now(self.clock.monotonic());
+        if let Some(term) = self.term.lock().as_mut().filter(|term| term.leader == jump.leader) {
+            tracing::info!(stop_ms = jump.stop_ms, "the cluster was stopped; cluster time follows the clocks");
+            (term.time, term.unconfirmed) = (jump.time, None);
+            self.measured.set(now);
+            self.hear(now);
+        }
+        now
     }
 
     /// The time that waits for a confirmation, while this node leads. Only [`Self::stamp`] changes that.
@@ -276,22 +304,22 @@ impl Leadership {
         let wall = self.clock.wall();
         let quorum = quorum_time(&self.voters_clocks(raft, wall));
         let shown = if quorum == Time::default() { wall } else { quorum };
-        let followed = self.measured.follow(self.progress.applied_time(), shown);
+        let followed = self.measured.stop_ms(self.progress.applied_time(), shown);
         followed.map(drop).map_err(|_| unavailable("the new leader has not compared the clocks yet; retry"))
     }
 
     /// A leader has told its measured time.
-    pub(crate) fn copy_measured(&self, measured: Measured) {
+    pub(crate) fn copy_measured(&self, measured: Time) {
         if self.role().leading.is_none() {
             self.measured.set(measured);
         }
     }
 
-    /// Adjusts cluster time to the quorum's wall clocks, and reports jumps and steps.
-    fn compare(&self, term: &mut Term, at: Monotonic, wall: Time, quorum: Time) {
+    /// Adjusts cluster time to the quorum's wall clocks, and reports jumps and steps. A jump over a stop is only returned.
+    fn compare(&self, term: &mut Term, at: Monotonic, wall: Time, quorum: Time) -> Option<Jump> {
         let has_quorum = quorum != Time::default();
         if !has_quorum && term.unconfirmed.is_some() {
-            return;
+            return None;
         }
         let (mut time, before, is_first) = (term.time.clone(), term.time.now(at), term.time.is_fresh());
         let own = self.reference.now(at, self.clock.uptime());
@@ -305,17 +333,20 @@ impl Leadership {
         let comparison = time.compare(at, wall, quorum, reference);
         let now = time.now(at);
         // Without a quorum's clocks, only its own can show a new leader that its grants would be dated far too early.
-        match self.measured.follow(before, if is_first && !has_quorum { wall } else { now }) {
+        match self.measured.stop_ms(before, if is_first && !has_quorum { wall } else { now }) {
             Err(unconfirmed) => {
                 if term.unconfirmed.replace(unconfirmed).is_none() {
                     tracing::error!("{}", time_unconfirmed(unconfirmed).detail);
                 }
                 // Like a new leader's time, it wants a comparison before every entry.
                 term.time = ClusterTime::new(before, at);
-                return;
+                return None;
             }
-            Ok(measured) if has_quorum => {
-                self.measured.set(measured);
+            Ok(stop_ms) if has_quorum && stop_ms > limits::TIME_JUMP_MS => {
+                return Some(Jump { leader: term.leader, to: now, stop_ms, time });
+            }
+            Ok(_) if has_quorum => {
+                self.measured.set(now);
                 self.hear(now);
             }
             Ok(_) => {}
@@ -342,6 +373,7 @@ impl Leadership {
                 );
             }
         }
+        None
     }
 
     /// The last cluster time heard from a leader, advanced by this node's monotonic clock.

@@ -36,17 +36,21 @@ use semel_core::{
 };
 use semel_records::{
     codec::{self, Entry, Logged},
-    data::Command,
-    rules::admin::clocks,
+    data::{ClusterStopped, Command, Feature},
+    rules::{State, admin::clocks},
 };
 use semel_runtime::metrics::Metrics;
-use tokio::{sync::watch, task::yield_now, time::timeout};
+use tokio::{
+    sync::{oneshot, watch},
+    task::yield_now,
+    time::timeout,
+};
 
 use crate::{
-    base::types::{OnDone, Proposal, Types},
+    base::types::{LeaderId, OnDone, Proposal, Types},
     pipeline::{
         forward::Forward,
-        leadership::{Leadership, time_unconfirmed},
+        leadership::{Jump, Leadership, Stamp, time_unconfirmed},
         room::Room,
     },
     storage::state_machine::Raft,
@@ -197,7 +201,7 @@ impl Proposer {
             return;
         }
         let stamp = match self.room.takes(batch.commands.iter().map(|queued| queued.bytes.len()).sum()) {
-            true => self.leadership.stamp(&self.raft).await,
+            true => self.stamp().await,
             false => Err(unavailable("the disk is full, so the log cannot be written")),
         };
         let (leader, mut time) = match stamp {
@@ -255,6 +259,36 @@ impl Proposer {
         // This fails only if Raft has stopped. It then drops `done`, and the callers get `result_unknown`.
         if let Err(error) = self.raft.write(proposal).with_leader(leader).responder(done).await {
             tracing::error!(%error, "an entry could not be proposed");
+        }
+    }
+
+    /// The term and the time for the next entry.
+    async fn stamp(&self) -> Result<(LeaderId, Time), Refusal> {
+        match self.leadership.stamp(&self.raft).await? {
+            Stamp::At(leader, time) => Ok((leader, time)),
+            Stamp::Stopped(jump) => {
+                if Feature::Stops.is_on(self.room.records.read().globals()) && !planted!(StopUnlogged) {
+                    self.log_stop(&jump).await?;
+                }
+                Ok((jump.leader, self.leadership.follow(jump)))
+            }
+        }
+    }
+
+    /// R94: logs a stop in an entry of its own, and waits until that is applied. If a later entry moved time without
+    /// it, the stop would count.
+    async fn log_stop(&self, jump: &Jump) -> Result<(), Refusal> {
+        let stopped = Logged::from(Command::ClusterStopped(&ClusterStopped { ms: jump.stop_ms }));
+        let encoded = codec::encode(&stopped).slice(1..);
+        let (sender, is_applied) = oneshot::channel();
+        let done =
+            OnDone(Box::new(move |outcome: ClientWriteResult<Types>| sender.send(outcome.is_ok()).unwrap_or(())));
+        let proposal = proposal(vec![Arc::new(stopped)], &[encoded], jump.to);
+        // If Raft has stopped, it drops `done`.
+        let _ = self.raft.write(proposal).with_leader(jump.leader).responder(done).await;
+        match timeout(self.propose_timeout, is_applied).await {
+            Ok(Ok(true)) => Ok(()),
+            _ => Err(unavailable("the leader has not yet logged that the cluster was stopped; retry")),
         }
     }
 

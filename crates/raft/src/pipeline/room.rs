@@ -76,6 +76,7 @@ fn is_of_client(command: &Logged) -> bool {
         | Command::AllRecorded(_)
         | Command::CallsTrusted(_)
         | Command::ClocksRead(_)
+        | Command::ClusterStopped(_)
         | Command::RevocationsRepeated(_)
         | Command::ClaimsResumed(_)
         | Command::QuarantineEnded(_)

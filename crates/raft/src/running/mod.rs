@@ -96,7 +96,7 @@ impl Running {
         peers: &Arc<Peers>,
     ) -> Result<Self, StartError> {
         let file = measured_time::File::new(Arc::clone(&options.disk), &options.dir, identity.cluster_id);
-        let measured = MeasuredTime::load(file, Arc::clone(&options.clock), Arc::clone(&opened.state.records)).await;
+        let measured = MeasuredTime::load(file, Arc::clone(&options.clock)).await;
         let raft = options.core(&opened, identity, peers).await?;
         let Opened { wal, state, log } = opened;
         let records = Arc::clone(&state.records);

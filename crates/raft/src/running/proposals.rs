@@ -28,7 +28,7 @@ use tokio::time::{Instant, sleep};
 use crate::{
     base::{
         codec::message::{Asked, End, Told, encode_propose},
-        long_stop::{Measured, confirms},
+        long_stop::confirms,
     },
     pipeline::{
         barrier::Barrier,
@@ -231,7 +231,8 @@ impl Proposals {
             )));
         }
         self.note_override("clock", actor, Json::object([("time", Json::String(shown.text()))])).await?;
-        leadership.measured.set(Measured::at(shown));
+        // The time up to there is then no stop, so it lengthens nothing.
+        leadership.measured.set(shown);
         self.queue.tick(self.timeout).await
     }
 

@@ -27,7 +27,7 @@ use semel_core::{
 };
 use semel_records::{
     codec::{Entry, Logged, keys::StoreKey},
-    data::{Command, Deed, Feature, Globals, Noted, QuarantineEnded, Restored, Sealed},
+    data::{ClusterStopped, Command, Deed, Feature, Globals, Noted, QuarantineEnded, Restored, Sealed},
 };
 use semel_storage::{
     disk::{Disk, DiskError, Mode},
@@ -43,7 +43,7 @@ use crate::{
     base::{
         codec,
         error::RestoreError,
-        long_stop::{Measured, confirms},
+        long_stop::{self, confirms},
         types::{
             LeaderId, LogEntry, LogId, Member, Membership, POSITION_BITS, Payload, Proposal, StoredMembership, Vote,
             log_id,
@@ -87,6 +87,10 @@ pub struct FirstCommand {
     is_move: bool,
     /// The operator's statement about receipts.
     statement: Option<Logged>,
+    /// The backup's time, from which the cluster counts as stopped (R94). None once the operator has confirmed the time.
+    stopped_at: Option<Time>,
+    /// Whether the backup's feature level can record a stop.
+    logs_stop: bool,
 }
 
 impl FirstCommand {
@@ -124,7 +128,20 @@ impl FirstCommand {
             (gap == Gap::None && globals.quarantine.is_none()).then(|| QuarantineEnded { actor: actor.clone() });
         let gap_start = Feature::LostAttempts.is_on(globals).then_some(globals.time);
         let (ends_now, is_move) = (gap == Gap::Unknown, ended.is_some() && Feature::Moves.is_on(globals));
-        Ok(Self { time: wall, first_position, gap_start, gap_end, ends_now, actor, ended, is_move, statement: None })
+        let (stopped_at, logs_stop) = (Some(globals.time), Feature::Stops.is_on(globals));
+        Ok(Self {
+            time: wall,
+            first_position,
+            gap_start,
+            gap_end,
+            ends_now,
+            actor,
+            ended,
+            is_move,
+            statement: None,
+            stopped_at,
+            logs_stop,
+        })
     }
 
     /// Checks that the clock can date the gap's end (T4). One that is before a write is late by an unknown amount, unless
@@ -140,17 +157,14 @@ impl FirstCommand {
         Ok(())
     }
 
-    /// Checks that the time since the backup is no [long stop](crate::base::long_stop), or that the operator has `stated`
-    /// the current time. `window_s` is the shortest evidence window of the backup's policies.
+    /// Takes the current time that the operator may have `stated`. Without it, the time since the backup is a stop.
     ///
     /// # Errors
-    /// [`RestoreError::TimeUnconfirmed`].
-    pub fn check_time(&self, backup: &Globals, window_s: u32, stated: Option<Time>) -> Result<(), RestoreError> {
-        if stated.is_some_and(|stated| confirms(stated, self.time)) {
-            return Ok(());
-        }
-        let followed = Measured::at(backup.time).follow(backup.time, self.time, || window_s);
-        followed.map(drop).map_err(RestoreError::TimeUnconfirmed)
+    /// [`RestoreError::TimeUnconfirmed`] if that is a [long stop](crate::base::long_stop).
+    pub fn with_confirmation(self, stated: Option<Time>) -> Result<Self, RestoreError> {
+        let stopped_at = self.stopped_at.filter(|_| !stated.is_some_and(|stated| confirms(stated, self.time)));
+        long_stop::check(stopped_at.unwrap_or(self.time), self.time).map_err(RestoreError::TimeUnconfirmed)?;
+        Ok(Self { stopped_at, ..self })
     }
 
     /// Extends the gap to what another machine's clock shows (T4). Cluster time stays, because that clock may be the wrong
@@ -193,12 +207,14 @@ impl FirstCommand {
             gap_end: self.gap_end,
             actor: self.actor,
         };
+        let stop = self.stopped_at.filter(|_| self.logs_stop).map(|at| ClusterStopped { ms: self.time.since_ms(at) });
         let command = if self.is_move { Command::Moved } else { Command::Restored };
         let restored = Logged::from(command(Cow::Owned(restored), self.gap_start));
         let commands = [restored]
             .into_iter()
             .chain(self.ended.map(|ended| Command::QuarantineEnded(&ended).into()))
-            .chain(self.statement);
+            .chain(self.statement)
+            .chain(stop.map(|stopped| Command::ClusterStopped(&stopped).into()));
         let commands = commands.map(Arc::new).collect();
         Entry { time: self.time, commands }
     }

@@ -60,7 +60,7 @@ async fn restored(gap: Gap) -> (Node, Fence) {
     begin(&node.disk, Path::new(DIR)).unwrap();
     let first = first(&globals, gap);
     let rows = rows.into_iter().map(Ok);
-    let incoming = Incoming { cluster_id: NEW, globals, first, window_s: u32::MAX, confirmed_time: None, rows };
+    let incoming = Incoming { cluster_id: NEW, globals, first, confirmed_time: None, rows };
     let members = BTreeMap::from([(1, addresses())]);
     let formed = node.consensus.init_restored(members, incoming).await.unwrap();
     assert_eq!(formed, Forming { cluster_id: NEW, created: true });

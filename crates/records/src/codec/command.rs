@@ -65,7 +65,7 @@ macro_rules! conversions {
 conversions! {
     Forget QuarantineEnded Init SealedInit TenantOpened SealedTenantOpened TenantClosed TenantKeysDestroyed NodeRetired
     FeatureRaised WritesEnded TokenCreated TokenRevoked TokensDropped SealingEnabled KeyRotated RootsRewrapped
-    DataKeyAdded Resealed DataKeyRemoved RevocationsRepeated ClaimsResumed CallsTrusted
+    DataKeyAdded Resealed DataKeyRemoved RevocationsRepeated ClaimsResumed CallsTrusted ClusterStopped
 }
 
 fn unpack_by_token(packed: &CallerCommand) -> Command<'_> {

@@ -208,6 +208,8 @@ fn globals(words: Words, globals: &Globals) -> Words {
     let words = words.word("tenants", globals.tenants).chain("audit", globals.audit.as_ref());
     let retired: Vec<String> = globals.retired.iter().map(ToString::to_string).collect();
     let words = words.opt("retired", (!retired.is_empty()).then(|| retired.join(",")));
+    let stops: Vec<String> = globals.stops.all().iter().map(|stop| format!("{}:{}", stop.end.0, stop.ms)).collect();
+    let words = words.opt("stops", (!stops.is_empty()).then(|| stops.join(",")));
     let words = match &globals.quarantine {
         Some(quarantine) => words
             .word("doubt", quarantine.first_position)

@@ -5,10 +5,11 @@ use semel_core::id::Tenant;
 
 use super::{bundle, slot};
 use crate::data::{
-    CallsTrusted, Claim, DataKeyAdded, DataKeyRemoved, Deed, Feature, FeatureRaised, Forget, Init, Investigate,
-    KeyRotated, NodeRetired, Noted, OwnerAction, OwnerCommand, PolicySet, QuarantineEnded, Resealed, Resolve, Restored,
-    RevocationsRepeated, RootsRewrapped, Sealed, SealedInit, SealedTenantOpened, SealingEnabled, TenantClosed,
-    TenantKeysDestroyed, TenantOpened, TokenCreated, TokenRevoked, TokensDropped, WritesEnded, tagged_values,
+    CallsTrusted, Claim, ClusterStopped, DataKeyAdded, DataKeyRemoved, Deed, Feature, FeatureRaised, Forget, Init,
+    Investigate, KeyRotated, NodeRetired, Noted, OwnerAction, OwnerCommand, PolicySet, QuarantineEnded, Resealed,
+    Resolve, Restored, RevocationsRepeated, RootsRewrapped, Sealed, SealedInit, SealedTenantOpened, SealingEnabled,
+    TenantClosed, TenantKeysDestroyed, TenantOpened, TokenCreated, TokenRevoked, TokensDropped, WritesEnded,
+    tagged_values,
 };
 
 tagged_values! {
@@ -76,9 +77,11 @@ tagged_values! {
         ClaimsResumed(()) = 35,
         /// States that no call of the backup went on in the gap.
         CallsTrusted(CallsTrusted) = 39,
+        /// Records that the cluster was stopped.
+        ClusterStopped(ClusterStopped) = 40,
     }
     // An older release must stop at an extended command, not apply it without its extension.
-    prefix 29..=33 in prefix
+    prefix 29..=33 | 41 in prefix
 }
 
 tagged_values! {
@@ -175,6 +178,7 @@ impl Command {
             | Command::SealingEnabled(_) => Feature::KeyManagement.level(),
             Command::RevocationsRepeated(_) | Command::ClaimsResumed(_) => Feature::LostRevocations.level(),
             Command::CallsTrusted(_) => Feature::TrustedCalls.level(),
+            Command::ClusterStopped(_) => Feature::Stops.level(),
         }
     }
 
@@ -223,6 +227,7 @@ impl Command {
             | Command::SealingEnabled(_)
             | Command::RevocationsRepeated(_)
             | Command::CallsTrusted(_)
+            | Command::ClusterStopped(_)
             | Command::ClaimsResumed(_) => None,
         }
     }
@@ -275,7 +280,8 @@ fn prefix(command: &Command) -> Option<u8> {
         6 => 30,
         7 => 31,
         8 => 32,
-        9.. => 33,
+        9 => 33,
+        10.. => 41,
     };
     let reached = match command {
         Command::FeatureRaised(raised) => raised.level,

@@ -50,6 +50,15 @@ pub(super) struct Head {
     pub resolves: Vec<Resolved>,
     /// The state.
     pub stored: Stored,
+    /// R94: when the sweep looks at it again. It stands before the state, behind [`RECHECK`], and is left out if it is 0.
+    pub recheck_at: Time,
+}
+
+/// No state has this tag.
+const RECHECK: u8 = 6;
+
+fn encode_recheck<E: Encoder>(at: Time, to: &mut E) -> Result<(), EncodeError> {
+    if at == Time(0) { Ok(()) } else { (RECHECK, at).encode(to) }
 }
 
 fn grant_mut(stored: &mut Stored) -> Option<&mut Arc<Grant>> {
@@ -80,8 +89,8 @@ pub(super) fn pack_head(head: &data::Head) -> Head {
             Stored::Trace((*until, None))
         }
     };
-    let data::Head { version, cleared, rows, row_bytes, .. } = *head;
-    Head { id, version, cleared, rows, row_bytes, resolves: head.resolves.clone(), stored }
+    let data::Head { version, cleared, rows, row_bytes, recheck_at, .. } = *head;
+    Head { id, version, cleared, rows, row_bytes, resolves: head.resolves.clone(), stored, recheck_at }
 }
 
 fn pack_grant(grant: &Arc<Grant>, terms: &SharedTerms) -> Arc<Grant> {
@@ -114,7 +123,9 @@ pub(super) fn unpack_head(head: &Head) -> data::Head {
     unpack_owned(head.clone())
 }
 
-fn unpack_owned(Head { mut id, version, cleared, rows, row_bytes, resolves, mut stored }: Head) -> data::Head {
+fn unpack_owned(
+    Head { mut id, version, cleared, rows, row_bytes, resolves, mut stored, recheck_at }: Head,
+) -> data::Head {
     let mut terms = SharedTerms::default();
     if let Some(grant) = grant_mut(&mut stored)
         && let Some((Extension::Terms(found), labels)) = grant.labels.as_ref().and_then(slot::split)
@@ -140,7 +151,7 @@ fn unpack_owned(Head { mut id, version, cleared, rows, row_bytes, resolves, mut 
             _ => data::Stored::Trace { until, released, freed: None },
         },
     };
-    data::Head { id, version, cleared, rows, row_bytes, resolves, stored, terms }
+    data::Head { id, version, cleared, rows, row_bytes, resolves, stored, terms, recheck_at }
 }
 
 /// Whether the head was stored with terms that could not be read.
@@ -150,8 +161,9 @@ pub(crate) fn has_unreadable_terms(head: &data::Head) -> bool {
 
 impl Encode for Head {
     fn encode<E: Encoder>(&self, to: &mut E) -> Result<(), EncodeError> {
-        let Self { id, version, cleared, rows, row_bytes, resolves, stored } = self;
+        let Self { id, version, cleared, rows, row_bytes, resolves, stored, recheck_at } = self;
         (id, version, cleared, rows, row_bytes, resolves).encode(to)?;
+        encode_recheck(*recheck_at, to)?;
         let mut stored = stored.clone();
         if let Some(grant) = grant_mut(&mut stored) {
             bundle::refer(grant, id);
@@ -168,6 +180,8 @@ impl Encode for Head {
 impl<C> Decode<C> for Head {
     fn decode<D: Decoder<Context = C>>(from: &mut D) -> Result<Self, DecodeError> {
         let (id, version, cleared, rows, row_bytes, resolves): (Sealed, _, _, _, _, _) = Decode::decode(from)?;
+        let has_recheck = from.reader().peek_read(1) == Some(&[RECHECK]);
+        let (_, recheck_at): (u8, _) = if has_recheck { Decode::decode(from)? } else { Default::default() };
         let mut stored = match from.reader().peek_read(1) {
             Some([compact::TAG]) => Stored::Completed(compact::decode(version, cleared, from)?),
             _ => Stored::decode(from)?,
@@ -175,7 +189,7 @@ impl<C> Decode<C> for Head {
         if let Some(grant) = grant_mut(&mut stored).filter(|_| id.key_id != 0) {
             bundle::resolve_all(Arc::make_mut(grant), &id);
         }
-        Ok(Self { id, version, cleared, rows, row_bytes, resolves, stored })
+        Ok(Self { id, version, cleared, rows, row_bytes, resolves, stored, recheck_at })
     }
 }
 
@@ -183,13 +197,14 @@ bincode::impl_borrow_decode!(Head);
 
 impl Encode for data::Head {
     fn encode<E: Encoder>(&self, to: &mut E) -> Result<(), EncodeError> {
-        let Self { id, version, cleared, rows, row_bytes, resolves, stored, terms } = self;
+        let Self { id, version, cleared, rows, row_bytes, resolves, stored, terms, recheck_at } = self;
         match stored {
             // Most heads are written in this state, so it is spared the copy of its outcome.
             data::Stored::Completed(grant, done) if grant.is_compact() => {
                 let mut grant = pack_grant(grant, terms);
                 bundle::refer(&mut grant, id);
                 (id, version, cleared, rows, row_bytes, resolves).encode(to)?;
+                encode_recheck(*recheck_at, to)?;
                 compact::encode(*version, *cleared, &grant, done, to)
             }
             _ => pack_head(self).encode(to),

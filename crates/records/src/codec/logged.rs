@@ -9,7 +9,7 @@ use super::{
     command::{pack, unpack},
     entry::{CallerCommand, Command as Packed},
 };
-use crate::data::{Command, RecordRef};
+use crate::data::{ClusterStopped, Command, RecordRef};
 
 /// What one log entry holds: the leader's time and the commands of many callers. Without commands it is a tick.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -18,6 +18,14 @@ pub struct Entry {
     pub time: Time,
     /// In this order.
     pub commands: Vec<Arc<Logged>>,
+}
+
+impl Entry {
+    /// R94: the stop that ends at this entry's time.
+    #[inline]
+    pub fn stop(&self) -> Option<ClusterStopped> {
+        if let Packed::ClusterStopped(stopped) = self.commands.last()?.0 { Some(stopped) } else { None }
+    }
 }
 
 /// A [`Command`] on its way through the log, with the token that it was sent with.

@@ -9,7 +9,7 @@ use crate::{
     data::{Blob, Grant, Sealed},
     rules::State,
     spec::{
-        recovery::{story, story_of_level_6, story_of_level_7, story_of_level_8, story_of_level_9},
+        recovery::{story, story_of_level_6, story_of_level_7, story_of_level_8, story_of_level_9, story_of_level_10},
         world::World,
     },
 };
@@ -31,8 +31,9 @@ fn fuzz_extensions() {
     let field = heads.iter().find_map(|head| grant(head)?.labels.clone()).unwrap();
     let reserved = heads.iter().find(|head| split(&head.id).is_some()).unwrap().id.bytes.0.to_vec();
     let mut good = vec![reserved, field.bytes.0.to_vec(), format!("recovery/acme/{}", "0f".repeat(16)).into_bytes()];
-    for head in
-        [story_of_level_6(), story_of_level_7(), story_of_level_8(), story_of_level_9()].iter().flat_map(packed_heads)
+    for head in [story_of_level_6(), story_of_level_7(), story_of_level_8(), story_of_level_9(), story_of_level_10()]
+        .iter()
+        .flat_map(packed_heads)
     {
         let slot = grant(&head).map_or(Some(&head.id), |grant| grant.labels.as_ref());
         good.extend(slot.filter(|slot| slot.key_id == field.key_id).map(|slot| slot.bytes.0.to_vec()));

@@ -20,7 +20,9 @@ const LEVEL_7_VERSION: u8 = 4;
 /// The same for release 0.5.0.
 const LEVEL_8_VERSION: u8 = 5;
 /// The same for release 0.6.0.
-const LATEST_VERSION: u8 = 6;
+const LEVEL_9_VERSION: u8 = 6;
+/// The same for release 0.7.0.
+const LATEST_VERSION: u8 = 7;
 
 /// Room that is made for an encoding whose length nobody guesses, bytes.
 const ENCODED_BYTES_USUAL: usize = 64;
@@ -135,7 +137,8 @@ pub fn encode_globals(globals: &Globals) -> Bytes {
         6 => LEVEL_6_VERSION,
         7 => LEVEL_7_VERSION,
         8 => LEVEL_8_VERSION,
-        9.. => LATEST_VERSION,
+        9 => LEVEL_9_VERSION,
+        10.. => LATEST_VERSION,
     };
     bytes.into()
 }

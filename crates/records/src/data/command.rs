@@ -23,6 +23,7 @@ use super::{
     recovery::RecoveryPatch,
     reseal::Resealed,
     revocation::RevocationsRepeated,
+    stops::ClusterStopped,
     token::{TokenCreated, TokenRevoked, TokensDropped},
 };
 
@@ -69,6 +70,8 @@ pub enum Command<'a> {
     QuarantineEnded(&'a QuarantineEnded),
     /// R27: records what the members' clocks show.
     ClocksRead(Leads),
+    /// R94: records that the cluster was stopped until this entry.
+    ClusterStopped(&'a ClusterStopped),
     /// Initializes the cluster.
     Init(&'a Init),
     /// Initializes an encrypted cluster.

@@ -9,7 +9,7 @@ pub(crate) mod test_hook;
 use super::globals::Globals;
 
 /// The highest feature level that this release understands.
-pub const FEATURE_LEVEL: u32 = 9;
+pub const FEATURE_LEVEL: u32 = 10;
 
 /// The lowest feature level at which a node serves calls: that of the last release. Lower levels are only replayed.
 pub const SERVED_LEVEL: u32 = 9;
@@ -98,4 +98,8 @@ features! {
     9 OutcomeKinds      "R89: a completed record keeps whether its outcome was a refusal."
     9 LateUndos         "R64: an optional step that another has followed runs only after a result, and after no refusal."
     9 Corrections       "R90 and R91: the value that a verdict gave a step can be corrected until something rests on it."
+
+    10 Stops            "R94: a stop of the cluster lengthens the deadlines after which a key may run again."
+    10 LastSteps        "R64: an optional step is retried only after its call's result, and only if nothing may have undone it."
+    10 AgeByClocks      "R5: a request is not too old because cluster time is ahead of every clock."
 }

@@ -16,6 +16,7 @@ use super::{
     index::Counters,
     policy::{Limits, Policy},
     revocation::LostRevocations,
+    stops::Stops,
 };
 
 /// The quarantine after a restore.
@@ -157,6 +158,8 @@ pub struct Globals {
     pub audit: Option<ChainHead>,
     /// Ids of removed nodes: never used again. A restore begins with none.
     pub retired: BTreeSet<NodeId>,
+    /// R94: when the whole cluster was stopped. This must stay the last field.
+    pub stops: Stops,
 }
 
 /// What is known of a tenant.

@@ -174,6 +174,8 @@ pub struct Head {
     pub stored: Stored,
     /// Empty in a state without a grant.
     pub terms: SharedTerms,
+    /// R94: when the sweep looks at it again, if it has found that a stop has put off its end. Otherwise 0.
+    pub recheck_at: Time,
 }
 
 impl Head {
@@ -189,6 +191,7 @@ impl Head {
             resolves: Vec::new(),
             stored,
             terms: SharedTerms::default(),
+            recheck_at: Time(0),
         }
     }
 
@@ -196,7 +199,15 @@ impl Head {
     #[inline]
     pub(crate) fn moved_to(&self, version: Position, stored: Stored) -> Self {
         let terms = if stored.grant().is_some() { self.terms.clone() } else { SharedTerms::default() };
-        Self { id: self.id.clone(), version, resolves: self.resolves.clone(), stored, terms, ..*self }
+        Self {
+            id: self.id.clone(),
+            version,
+            resolves: self.resolves.clone(),
+            stored,
+            terms,
+            recheck_at: Time(0),
+            ..*self
+        }
     }
 
     /// The same record once it is completed, in the form of the feature level. `grant` is its own.
@@ -293,21 +304,46 @@ impl Head {
     }
 
     /// Whether the name is reserved for records that it doesn't list.
-    pub(crate) fn has_unlisted_holders(&self, now: Time) -> bool {
-        matches!(self.stored, Stored::Reserved { until, is_partial: true, .. } if now < until)
+    pub(crate) fn has_unlisted_holders(&self, now: Time, globals: &Globals) -> bool {
+        matches!(self.stored, Stored::Reserved { is_partial: true, .. }) && self.blocks_until(globals) > Some(now)
     }
 
     pub(crate) fn is_cancelled(&self) -> bool {
         matches!(self.stored, Stored::Cancelled { .. })
     }
 
-    /// The end of the evidence window, if the record is completed or cancelled.
+    /// The end of the evidence window as it is stored, if the record is completed or cancelled.
     pub fn evidence_until(&self) -> Option<Time> {
         match &self.stored {
             Stored::Completed(_, done) => Some(done.evidence_until),
             Stored::Cancelled { until, .. } => Some(*until),
             _ => None,
         }
+    }
+
+    /// R94: the end of the evidence window with the stops since it began. For a name that is blocked without a record
+    /// to point to, the end of that.
+    #[inline]
+    pub fn blocks_until(&self, globals: &Globals) -> Option<Time> {
+        match &self.stored {
+            Stored::Reserved { until, holders, is_partial } if *is_partial || holders.is_empty() => {
+                Some(until.plus_ms(globals.stops.since_position(self.version)))
+            }
+            _ => Some(self.evidence_until()?.plus_ms(self.stopped_ms(globals))),
+        }
+    }
+
+    /// R94: by how much stops have lengthened the windows of a completed or cancelled record, ms.
+    #[inline]
+    pub(crate) fn stopped_ms(&self, globals: &Globals) -> u64 {
+        let (since, until) = match &self.stored {
+            // R32: a step goes with the result of its request, whose own record keeps the key from running.
+            Stored::Completed(_, done) if self.terms.is_step() && done.evidence_until <= done.replay_until => return 0,
+            Stored::Completed(_, done) => (done.completed.at, done.evidence_until),
+            Stored::Cancelled { grant, until } => (grant.granted.at, *until),
+            _ => return 0,
+        };
+        if since < until && until < WHILE_OPEN { globals.stops.since(since) } else { 0 }
     }
 
     /// The stored outcome, whether it is recorded or is a late report that waits.

@@ -239,16 +239,6 @@ policy_fields! {
     claims_per_s: u32 = None, quota;
 }
 
-impl Policy {
-    /// For how long a completed key can't run again, unless its claim names windows of its own, s.
-    pub fn key_lifetime_s(&self) -> u32 {
-        match self.expired_claims {
-            ExpiredClaims::Reject => self.evidence_s.min(self.evidence_s_max),
-            ExpiredClaims::RunAsNew => self.replay_s.min(self.replay_s_max),
-        }
-    }
-}
-
 /// What one level (a tenant, or one operation of it) overrides, and what it remembers of a raised evidence window.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct PolicyLevel {

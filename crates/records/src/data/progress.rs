@@ -130,7 +130,7 @@ pub struct Progress {
     pub waits: Waits,
     /// R59: the same was true of the attempt before one that has not reported its end. It changes no answer to a claim.
     pub was_refused: bool,
-    /// R64: the optional steps that must not run again.
+    /// R64: the optional steps that must not run again until a person says so.
     pub superseded: Vec<Name>,
     /// R65: where an operator last let the call go on.
     pub continued: Position,
@@ -149,6 +149,12 @@ impl Progress {
             self.waits.restart_limit();
         }
         self.results = results;
+    }
+
+    /// R64: leaves these optional steps to a person.
+    pub(crate) fn supersede(&mut self, steps: Vec<Name>) {
+        self.superseded.retain(|step| !steps.contains(step));
+        self.superseded.extend(steps);
     }
 
     pub(crate) fn end_of(&self, step: Name) -> Option<Moment> {

@@ -53,6 +53,8 @@ pub enum Standing<'a> {
         done: &'a Completed,
         /// Since when its replay is over, if it is.
         expired_since: Option<Time>,
+        /// R94: how much later than its stored windows say the key may run again, ms.
+        stopped_ms: u64,
     },
     /// R37: the key must not run.
     Cancelled {
@@ -71,8 +73,10 @@ impl<'a> Standing<'a> {
     pub fn of(head: Option<&'a Head>, now: Time, globals: &Globals) -> Self {
         let Some(head) = head else { return Standing::Absent { trace: None } };
         match &head.stored {
-            Stored::Cancelled { grant, until } if now < *until => Standing::Cancelled { head, grant, until: *until },
-            Stored::Cancelled { .. } => Standing::Absent { trace: None },
+            Stored::Cancelled { grant, until } => match until.plus_ms(head.stopped_ms(globals)) {
+                until if now < until => Standing::Cancelled { head, grant, until },
+                _ => Standing::Absent { trace: None },
+            },
             Stored::Trace { until, .. } | Stored::Reserved { until, .. } => {
                 Standing::Absent { trace: (now < *until).then_some(head) }
             }
@@ -81,14 +85,15 @@ impl<'a> Standing<'a> {
                 Standing::Indeterminate { head, grant, since: stored.since, tag: stored.tag, stored: Some(stored) }
             }
             Stored::Completed(grant, done) => {
-                if now >= done.evidence_until {
+                let stopped_ms = head.stopped_ms(globals);
+                if now >= done.evidence_until.plus_ms(stopped_ms) {
                     return Standing::Absent { trace: None };
                 }
                 let expired_since = match done.forgotten {
                     Some(forgotten) => Some(forgotten.min(done.replay_until)),
                     None => (now >= done.replay_until).then_some(done.replay_until),
                 };
-                Standing::Completed { head, grant, done, expired_since }
+                Standing::Completed { head, grant, done, expired_since, stopped_ms }
             }
         }
     }
@@ -182,7 +187,10 @@ impl<'a> Standing<'a> {
                 (looked_at, staged.then(|| grant.staged_evidence_end()))
             }
             // A forgotten record may run again once its replay window is over, which it was to have.
-            Standing::Completed { done, .. } => (Some(done.replay_until), Some(done.evidence_until)),
+            Standing::Completed { done, stopped_ms, .. } => {
+                let later_ms = if now < done.replay_until { 0 } else { *stopped_ms };
+                (Some(done.replay_until.plus_ms(later_ms)), Some(done.evidence_until.plus_ms(*stopped_ms)))
+            }
             Standing::Cancelled { until, .. } => (Some(*until), None),
         };
         next.into_iter().chain(then).filter(|time| *time > now).min()

@@ -16,7 +16,7 @@ use crate::{
     data::{Answer, Applied, Command, Moment, OwnerOption},
     rules::{
         State,
-        admin::{clocks, closing, cluster, policy, rekey, reseal, sealing, tenant, token},
+        admin::{clocks, closing, cluster, policy, rekey, reseal, sealing, stops, tenant, token},
         call::{call_schedule, correction, items, links, optional, reads, replays, steer, wait_events},
         index::sweep,
         key::{cancel, claim, forget, late_report, owner, reconcile},
@@ -27,6 +27,9 @@ use crate::{
 /// Applies a committed entry: first sweeps what is due, and then runs each command at the next position.
 pub fn apply(state: &mut impl State, entry: &Entry) -> Vec<Applied> {
     let now = entry.time.max(state.globals().time);
+    if let Some(stopped) = entry.stop() {
+        stops::note(state, stopped, now);
+    }
     let position = advance(state, now);
     sweep::sweep(state, position, now);
     let mut answers = Vec::with_capacity(entry.commands.len());
@@ -95,6 +98,8 @@ fn run(
         Command::ClaimsResumed(()) => Ok(revocation::resume_claims(state)),
         Command::QuarantineEnded(ended) => restore::end_quarantine(state, ended, at, now),
         Command::ClocksRead(leads) => Ok(clocks::note(state, *leads, now)),
+        // `apply` has stored it before the sweep.
+        Command::ClusterStopped(_) => Ok(Answer::Done),
         Command::Init(init) => cluster::form(state, init, at, now),
         Command::SealedInit(sealed) => sealing::form(state, sealed, at, now),
         Command::TenantOpened(_) if state.key_table().sealing.is_some() => {
@@ -137,6 +142,7 @@ fn check_writable(state: &impl State, command: &Command<'_>) -> Result<(), Refus
             | Command::FeatureRaised(_)
             | Command::Noted(_)
             | Command::ClocksRead(_)
+            | Command::ClusterStopped(_)
     );
     if state.ended().is_some() && !is_exempt {
         let detail = "this cluster is read-only since its final backup; use the cluster restored from that backup";

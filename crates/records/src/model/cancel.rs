@@ -133,6 +133,7 @@ impl Model {
             has_lapsed: false,
             replay_until: until,
             evidence_until: until,
+            stopped_ms: 0,
             forgotten: Some(self.now),
         })
     }

@@ -142,7 +142,7 @@ impl Model {
             (Found::Conflict, _) if let State::Done(done) = &record.state => Ok(Said::Expired {
                 reason: ExpiredReason::Forgotten,
                 at: Some(done.at),
-                until: Some(done.evidence_until),
+                until: Some(done.evidence_until + record.lengthened_ms()),
             }),
             (_, Word::Owned { lapsed: false }) => match self.found(of, claim.attempt_id) {
                 waits @ Said::InProgress { .. } => declared.map(|_| waits),
@@ -210,7 +210,11 @@ impl Model {
             (Word::Expired { .. }, State::Done(done)) => {
                 let reason =
                     if done.forgotten.is_some() { ExpiredReason::Forgotten } else { ExpiredReason::ReplayOver };
-                Said::Expired { reason, at: (!grant.is_cancelled).then_some(done.at), until: Some(done.evidence_until) }
+                Said::Expired {
+                    reason,
+                    at: (!grant.is_cancelled).then_some(done.at),
+                    until: Some(done.evidence_until + record.lengthened_ms()),
+                }
             }
             _ => Said::Done,
         }
@@ -265,8 +269,9 @@ impl Model {
                     created.0 > gap_end + skew_ms + window_ms && created.0 <= self.now + ahead_ms
                 });
             let is_expected = ended_at.is_none_or(|gap_end| {
-                (window_ms > 0 && self.now <= gap_end + skew_ms + window_ms)
-                    || (self.now < gap_end + RETRIED_MS && self.may_lack_a_name(claim, options))
+                let now = self.now - super::stopped_ms(&self.stops, gap_end);
+                (window_ms > 0 && now <= gap_end + skew_ms + window_ms)
+                    || (now < gap_end + RETRIED_MS && self.may_lack_a_name(claim, options))
             });
             cleared < quarantine.first && !is_new && is_expected
         })
@@ -407,6 +412,7 @@ impl Model {
         self.records.insert(of.clone(), record);
         match step_of {
             Some(step_of) if self.is_read(of, options) => {
+                self.expect_undo_by_read(&step_of.request.within(&of.tenant), of);
                 let Steps { call, path, follows_loss, .. } = self.steps_mut(&step_of.request.within(&of.tenant));
                 path.failed.remove(of);
                 call.iter_mut().for_each(|call| call.is_unsure |= *follows_loss && !call.is_accepted);

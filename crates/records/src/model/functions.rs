@@ -201,6 +201,7 @@ impl Model {
     /// A request gets its result.
     pub(super) fn end_attempts(&mut self, grant: &mut Grant, done: &mut Done) {
         let (now, is_unfinished) = (self.now, self.unfinished(grant).next().is_some());
+        let in_doubt = self.in_doubt(grant, done);
         let windows_ms = (done.replay_until - now, done.evidence_until - now);
         if is_unfinished && grant.call().is_some() {
             (done.replay_until, done.evidence_until) = (WHILE_OPEN.0, WHILE_OPEN.0);
@@ -210,6 +211,7 @@ impl Model {
         steps.path = Default::default();
         let Some(mut call) = steps.call.take() else { return };
         call.start_over(now);
+        call.superseded.extend(in_doubt);
         if let Some(attempts) = &mut call.attempts {
             (attempts.skips_backoff, attempts.is_waiting, call.delays.has_new_label) = (false, false, true);
         }
@@ -281,12 +283,21 @@ impl Model {
         {
             record.cleared = self.position;
         }
+        let is_stuck = |(step, word)| matches!(word, Word::Unsettled(_)) && self.next_attempt_at(step, &word).is_none();
+        let is_in_doubt = |step| self.read(step).is_some_and(|(word, _)| is_open(&word));
+        let decides_on_optional = self.level >= 10
+            && !is_open(&word)
+            && self.unfinished(&record.grant).all(is_stuck)
+            && record.grant.call().is_some_and(|it| it.superseded.iter().any(is_in_doubt));
         let Some(steps) = &mut record.grant.steps else { return Said::Refused(Code::InvalidArgument) };
         let mut skipped = steps.path.missed.clone();
         match (&mut steps.call, steering) {
             (None, Steering::Stop) => return Said::Refused(Code::InvalidArgument),
             (Some(call), Steering::Stop) => (call.is_stopped, skipped) = (true, Default::default()),
             (Some(call), _) => {
+                if decides_on_optional && !call.is_stopped {
+                    call.superseded.clear();
+                }
                 (call.is_stopped, call.wanted) = (false, self.position);
                 call.continued = if self.level >= 8 { self.position } else { 0 };
                 call.start_over(self.now);

@@ -82,6 +82,8 @@ pub struct Model {
     renamed: BTreeMap<(Tenant, KeyedHash), u64>,
     /// From when on the members' clocks had which leads.
     readings: Vec<(u64, Leads)>,
+    /// When each stop of the cluster began and ended.
+    stops: Vec<(u64, u64)>,
     tenants: BTreeSet<Tenant>,
     /// The tenants whose data key was replaced, which refuses the commands that are on their way.
     rotated: BTreeSet<Tenant>,
@@ -113,8 +115,9 @@ pub struct Model {
 }
 
 impl Model {
-    /// Starts an entry with this time.
-    pub fn begin_entry(&mut self, time: u64) {
+    /// Starts an entry with this time, before which the cluster was stopped for so long.
+    pub fn begin_entry(&mut self, time: u64, stopped_ms: u64) {
+        self.note_stop(time.saturating_sub(stopped_ms).max(self.now), time);
         (self.now, self.before_entry) = (self.now.max(time), self.position);
         self.complete_waiting();
         self.expire_reservations();
@@ -143,6 +146,7 @@ impl Model {
                 | Command::ReceiptsTrusted(_)
                 | Command::AllRecorded(_)
                 | Command::ClocksRead(_)
+                | Command::ClusterStopped(_)
         );
         let forms = matches!(typed, Command::Init(_) | Command::SealedInit(_));
         if (!self.is_formed && !forms) || (self.has_ended && !goes_on) {
@@ -291,7 +295,7 @@ impl Model {
                 self.level = self.level.max(raised.level);
             }
             Command::ClocksRead(leads) => self.note_clocks(*leads),
-            Command::Noted(_) | Command::NodeRetired(_) => {}
+            Command::Noted(_) | Command::NodeRetired(_) | Command::ClusterStopped(_) => {}
             Command::SealedTenantOpened(sealed) if *actual == Said::Done => {
                 self.tenants.insert(sealed.opened.tenant.clone());
             }
@@ -353,6 +357,20 @@ impl Model {
         self.quarantine = None;
     }
 
+    /// R94: lengthens every window that has begun. The model keeps all stops, so it is exact only up to the core's limit.
+    fn note_stop(&mut self, start: u64, end: u64) {
+        if start >= end {
+            return;
+        }
+        self.stops.push((start, end));
+        for record in self.records.values_mut() {
+            if let State::Done(done) = &mut record.state {
+                done.stopped_ms += end - start.max(done.at).min(end);
+            }
+        }
+        self.lengthen_crowded(end - start);
+    }
+
     fn note_clocks(&mut self, new: Leads) {
         let (_, old) = self.leads_now();
         if old.least_ms.abs_diff(new.least_ms) <= TOLERANCE_MS && old.most_ms.abs_diff(new.most_ms) <= TOLERANCE_MS {
@@ -383,6 +401,11 @@ impl Model {
         let all = [&[(0, Leads::default())], &self.readings[..]].concat();
         widest(&all[all.iter().rposition(|(since, _)| *since <= then).unwrap_or(0)..])
     }
+}
+
+/// For how long the cluster was stopped since then.
+fn stopped_ms(stops: &[(u64, u64)], then: u64) -> u64 {
+    stops.iter().map(|(start, end)| end.saturating_sub(then.max(*start))).sum()
 }
 
 fn widest(readings: &[(u64, Leads)]) -> Leads {

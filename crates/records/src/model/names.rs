@@ -156,7 +156,8 @@ impl Model {
     }
 
     fn end_of(&self, of: &RecordRef) -> Option<u64> {
-        if let State::Done(done) = &self.records.get(of)?.state { Some(done.evidence_until) } else { None }
+        let record = self.records.get(of)?;
+        if let State::Done(done) = &record.state { Some(done.evidence_until + record.lengthened_ms()) } else { None }
     }
 
     /// The records that a name points to.
@@ -166,7 +167,7 @@ impl Model {
 
     fn is_in_window(&self, name: &Identity, record: &Record) -> bool {
         match (&record.state, name.window_s) {
-            (State::Done(done), Some(window_s)) => self.now < done.at + u64::from(window_s) * 1_000,
+            (State::Done(done), Some(window_s)) => self.now < done.at + u64::from(window_s) * 1_000 + done.stopped_ms,
             _ => true,
         }
     }
@@ -175,8 +176,9 @@ impl Model {
     pub(super) fn may_start_afresh(&self, of: &RecordRef) -> bool {
         match self.read(of) {
             Some((Word::Owned { lapsed }, record)) => lapsed && !record.grant.ever_begun(),
-            Some((_, Record { state: State::Done(done), .. })) => {
-                self.now >= done.replay_until && self.policy(of).expired_claims == ExpiredClaims::RunAsNew
+            Some((_, record @ Record { state: State::Done(done), .. })) => {
+                self.now >= done.replay_until + record.lengthened_ms()
+                    && self.policy(of).expired_claims == ExpiredClaims::RunAsNew
             }
             _ => false,
         }
@@ -236,6 +238,13 @@ impl Model {
     /// A record takes the place of its name's reservation.
     pub(super) fn unreserve(&mut self, of: &RecordRef) {
         self.reservations.entry(of.clone()).and_modify(|reservation| *reservation = Reservation::default());
+    }
+
+    /// R94: a stop lengthens the time for which a crowded name is blocked.
+    pub(super) fn lengthen_crowded(&mut self, ms: u64) {
+        for one in self.reservations.values_mut().filter(|one| self.now < one.crowded_until) {
+            (one.until, one.crowded_until) = (one.until + ms, one.crowded_until + ms);
+        }
     }
 
     pub(super) fn expire_reservations(&mut self) {

@@ -194,12 +194,13 @@ impl Model {
 
     /// Completes the records whose running attempt has lapsed or was restored while a report waited.
     pub(super) fn complete_waiting(&mut self) {
-        let Self { waiting, records, now, quarantine, .. } = self;
+        let Self { waiting, records, now, quarantine, stops, .. } = self;
         waiting.retain(|of| {
             let Some(record @ Record { state: State::Owned(Some(_)), .. }) = records.get_mut(of) else { return false };
             let is_running = matches!(record.word(*now, *quarantine), Some(Word::Owned { lapsed: false }));
             if let (false, State::Owned(Some(done))) = (is_running, record.state.clone()) {
-                record.state = State::Done(waited_until(done, record.grant.deadline, true));
+                let stopped_ms = super::stopped_ms(stops, record.grant.deadline);
+                record.state = State::Done(Done { stopped_ms, ..waited_until(done, record.grant.deadline, true) });
             }
             is_running
         });
@@ -338,6 +339,7 @@ impl Model {
             has_lapsed: record.has_lapsed(self.now),
             replay_until: end(replay_ms.max(grant.replay_ms) + lag_ms),
             evidence_until: end(evidence_ms.max(grant.evidence_ms) + self.evidence_lag_ms()),
+            stopped_ms: 0,
             forgotten: None,
         })
     }

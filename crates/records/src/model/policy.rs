@@ -163,7 +163,8 @@ impl Model {
         let possible = Some(raises([own, tenant])).filter(|all| is_refused && all.iter().any(|(at, ..)| sent < *at));
         let window_ms =
             certain.chain(possible.into_iter().flatten()).fold(window_ms, |least, (_, ms, _)| least.min(ms));
-        sent + window_ms < self.now
+        let ahead_ms = if self.level >= 10 { super::at_least_zero(-self.leads_now().1.most_ms) } else { 0 };
+        sent + window_ms + ahead_ms < self.now
     }
 
     /// Whether a quota refuses a new record. `is_refused` decides if the sweep may be behind, or bytes are limited.

@@ -4,7 +4,9 @@
 use semel_core::id::Uuid;
 
 use super::{Quarantine, items::Each, steps::Steps};
-use crate::data::{Ending, KeyedDigest, NameOwner, OnFailure, ProposedOutcome, ReasonTag, RecordRef, StateWord, Turn};
+use crate::data::{
+    Ending, KeyedDigest, NameOwner, OnFailure, ProposedOutcome, ReasonTag, RecordRef, StateWord, Turn, WHILE_OPEN,
+};
 
 /// The current or last attempt.
 #[derive(Clone, Debug)]
@@ -105,6 +107,8 @@ pub struct Done {
     pub replay_until: u64,
     pub evidence_until: u64,
     pub forgotten: Option<u64>,
+    /// R94: for how long the cluster was stopped since `at`.
+    pub stopped_ms: u64,
 }
 
 /// The state that the last command left.
@@ -165,9 +169,18 @@ impl Record {
         match &self.state {
             State::Owned(_) => self.grant.begun_at.is_none() && now >= self.grant.deadline + self.grant.evidence_ms,
             State::Unsettled(_) => false,
-            State::Done(done) => now >= done.evidence_until,
+            State::Done(done) => now >= done.evidence_until + self.lengthened_ms(),
             State::Gone { until, .. } => now >= *until,
         }
+    }
+
+    /// R94: how much later than its windows say its key may run again.
+    pub fn lengthened_ms(&self) -> u64 {
+        let State::Done(done) = &self.state else { return 0 };
+        let ends_with_request =
+            self.grant.step_of.is_some() && !self.grant.is_cancelled && done.evidence_until <= done.replay_until;
+        let has_window = (done.at + 1..WHILE_OPEN.0).contains(&done.evidence_until);
+        if has_window && !ends_with_request { done.stopped_ms } else { 0 }
     }
 
     /// How it reads. None if it is absent but has a history.

@@ -252,6 +252,9 @@ impl Model {
     /// R27: a time within a lease, plus what cluster time may have gained on the real time since that lease began.
     pub(super) fn at_the_latest(&self, grant: &Grant, time: u64) -> u64 {
         let (began, (changed, now)) = (time.saturating_sub(grant.lease_ms.into()), self.leads_now());
-        time + at_least_zero(self.leads_since(began).most_ms - now.least_ms).min(changed.saturating_sub(began))
+        let gained_ms =
+            at_least_zero(self.leads_since(began).most_ms - now.least_ms).min(changed.saturating_sub(began));
+        let restarted = self.stops.last().map_or(0, |(_, end)| *end);
+        time + (gained_ms + super::stopped_ms(&self.stops, began)).min(changed.max(restarted).saturating_sub(began))
     }
 }

@@ -241,7 +241,10 @@ pub(crate) fn view(world: &World, head: Option<&Head>, record: &RecordRef, now: 
             let _ = write!(words, " reason={}", owner.map_or(tag.as_str().to_owned(), text));
             stored.into_iter().for_each(|stored| indeterminate(&mut words, stored, now));
         }
-        Standing::Completed { done, expired_since, .. } => self::done(world, &mut words, done, expired_since, record),
+        Standing::Completed { done, expired_since, stopped_ms, .. } => {
+            let lengthened = Completed { evidence_until: done.evidence_until.plus_ms(stopped_ms), ..done.clone() };
+            self::done(world, &mut words, &lengthened, expired_since, record);
+        }
         Standing::Cancelled { until, .. } => {
             let (at, until) = (ms(grant.granted.at), ms(until));
             let _ = write!(words, " completed_at={at} replay_until={until} evidence_until={until}");

@@ -226,7 +226,7 @@ fn an_in_flight_suspend_keeps_its_bytes_and_requires_level_3() {
 #[test]
 fn other_versions_and_leftovers_are_refused() {
     let bytes = codec::encode(&Position(7));
-    assert!(matches!(codec::decode::<Position>(&[7, 7]), Err(CodecError::Version { found: 7 })));
+    assert!(matches!(codec::decode::<Position>(&[8, 7]), Err(CodecError::Version { found: 8 })));
     assert!(matches!(codec::decode::<Position>(&[]), Err(CodecError::Empty)));
     assert!(matches!(codec::decode::<Position>(&[&bytes[..], &[0]].concat()), Err(CodecError::Trailing { bytes: 1 })));
 }

@@ -17,7 +17,7 @@ use crate::{
 
 /// Gives the model an entry that the core has applied. Its answers must be the same, and so must the records after it.
 pub(super) fn entry(model: &mut Model, state: &MemoryState, entry: &Entry, applied: &[Applied]) {
-    model.begin_entry(entry.time.0);
+    model.begin_entry(entry.time.0, entry.stop().map_or(0, |stopped| stopped.ms));
     for (command, applied) in entry.commands.iter().zip(applied) {
         let actual = Said::of(&applied.answer);
         assert_eq!(actual, model.apply(command, applied.index.0, &actual), "the core and the model, on {command:?}");
@@ -35,7 +35,9 @@ fn record(model: &Model, state: &MemoryState, of: &RecordRef) {
     let standing = Standing::of(head.as_deref(), now, state.globals());
     let found = standing.present().map(|(head, grant)| {
         let windows = match standing {
-            Standing::Completed { done, .. } => Some([done.replay_until.0, done.evidence_until.0]),
+            Standing::Completed { done, stopped_ms, .. } => {
+                Some([done.replay_until.0, done.evidence_until.0].map(|end| end + stopped_ms))
+            }
             Standing::Cancelled { until, .. } => Some([until.0; 2]),
             _ => None,
         };
@@ -43,7 +45,9 @@ fn record(model: &Model, state: &MemoryState, of: &RecordRef) {
     });
     let expected = model.read(of).map(|(word, record)| {
         let windows = match &record.state {
-            model::State::Done(done) => Some([done.replay_until, done.evidence_until]),
+            model::State::Done(done) => {
+                Some([done.replay_until, done.evidence_until].map(|end| end + record.lengthened_ms()))
+            }
             _ => None,
         };
         (word.state(), Some(record.since(&word)), record.version, record.grant.fence, record.grant.attempt, windows)

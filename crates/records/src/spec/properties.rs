@@ -94,6 +94,13 @@ impl Writer {
         // A request must live long enough to start steps.
         let stays = self.steps && !step.is_multiple_of(3);
         self.now += if stays { 0 } else { STEPS_MS[usize::from(*step) % STEPS_MS.len()] };
+        if self.level >= 10 && !stays && more[6] % 4 == 0 {
+            self.lines.push(Line::parse(&format!(
+                "stopped for={} at={}ms",
+                pick(more[6] / 4, &["1s", "4s", "1h"]),
+                self.now
+            )));
+        }
         let has_steps = self.steps && self.level >= 6;
         let key = pick(*key, if has_steps { &["a", "a", "s", "s", "t"] } else { &["a", "a", "a", "b", "b", "c"] });
         let mut text = self.body(*verb, key, more);

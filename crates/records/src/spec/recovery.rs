@@ -1,4 +1,4 @@
-//! What feature levels 5 to 9 store. The scenarios check their answers.
+//! What feature levels 5 to 10 store. The scenarios check their answers.
 
 use semel_core::id::hex;
 
@@ -218,6 +218,26 @@ fn level_9_keeps_its_bytes_and_stops_older_releases() {
         commands.filter(|command| codec::encode(command)[1] == 33).map(|command| command.feature_level()).collect();
     assert_eq!(levels, [1, 9, 9, 9, 9, 9, 9, 9, 9, 9, 9, 9], "the raise, and the commands that need it");
     assert_eq!(world.state.dump()[b"\x0aglobals".as_slice()][0], 6, "a version that 0.6.0 rejects");
+}
+
+/// Writes every value of level 10.
+pub(crate) fn story_of_level_10() -> World {
+    let mut world = World::new(Sweeps::AsTold, None);
+    let lines = ["raise level=10", "claim a replay=1m evidence=1h", "complete a fence=own", "stopped for=8h at=8h"];
+    lines.iter().for_each(|line| drop(world.run(&Line::parse(line))));
+    world
+}
+
+#[test]
+fn level_10_keeps_its_bytes_and_stops_older_releases() {
+    let mut world = story_of_level_10();
+    world.restart_from_dump();
+    let rows = world.state.dump().into_iter().map(|(key, value)| format!("{} {}", hex(&key), hex(&value)));
+    is_golden("level-10.hex", &world.log.iter().map(|entry| hex(entry)).chain(rows).collect::<Vec<_>>());
+    let commands = world.log.iter().flat_map(|entry| codec::decode::<Entry>(entry).unwrap().commands);
+    let unknown = commands.filter(|command| codec::encode(command)[1] >= 40);
+    assert_eq!(Vec::from_iter(unknown.map(|command| command.feature_level())), [1, 10], "the raise, and the stop");
+    assert_eq!(world.state.dump()[b"\x0aglobals".as_slice()][0], 7, "a version that 0.7.0 rejects");
 }
 
 #[test]

@@ -8,6 +8,7 @@
 //! | Line | Meaning |
 //! | --- | --- |
 //! | `since level=5`, at the start | It needs that level, and runs at no older one. |
+//! | `until level=9`, next | It tests rules that only old logs still need, and runs at no newer level. |
 //! | `limits …`, next | It changes the cluster's limits, and so runs only with the sweep as written. |
 //! | `below level=6 → …` | Older levels give this answer to the line before. |
 //! | `raise` | It tests an upgrade: the cluster starts at level 1, and reaches the level of the run here. |
@@ -28,6 +29,7 @@ const FILES_MIN: usize = 260;
 struct Scenario {
     name: String,
     since: u32,
+    until: u32,
     limits: Option<Line>,
     /// The lines of each log entry.
     entries: Vec<Vec<Step>>,
@@ -62,7 +64,8 @@ fn scenarios_hold() {
 
 impl Scenario {
     fn parse(name: &str, text: &str) -> Self {
-        let mut scenario = Self { name: name.to_owned(), since: 1, limits: None, entries: Vec::new() };
+        let mut scenario =
+            Self { name: name.to_owned(), since: 1, until: FEATURE_LEVEL, limits: None, entries: Vec::new() };
         let lines = text.lines().map(|line| line.split('#').next().unwrap_or("").trim());
         for (number, text) in (1..).zip(lines).filter(|(_, text)| !text.is_empty()) {
             let (command, answer) = text.split_once('→').unwrap_or((text, "ok"));
@@ -70,9 +73,10 @@ impl Scenario {
             let level = || line.number("level").and_then(|level| u32::try_from(level).ok()).expect("a level");
             match (line.verb.as_str(), scenario.entries.last_mut()) {
                 ("since", None) => scenario.since = level(),
+                ("until", None) => scenario.until = level(),
                 ("limits", None) => scenario.limits = Some(line),
                 ("below", Some(entry)) => {
-                    let is_run = scenario.since < level() && level() <= FEATURE_LEVEL;
+                    let is_run = scenario.since < level() && level() <= scenario.until;
                     assert!(is_run, "{name}:{number}: both answers must apply at some level");
                     entry.last_mut().expect("an entry has a line").older.push((level(), answer));
                 }
@@ -80,7 +84,7 @@ impl Scenario {
                 _ => scenario.entries.push(vec![Step { number, line, answer, older: vec![] }]),
             }
         }
-        assert!(scenario.since <= FEATURE_LEVEL, "{name} runs at no level");
+        assert!(scenario.since <= scenario.until, "{name} runs at no level");
         scenario
     }
 
@@ -88,10 +92,8 @@ impl Scenario {
         let modes: &[_] =
             if self.limits.is_some() { &[Sweeps::AsTold] } else { &[Sweeps::AsTold, Sweeps::Never, Sweeps::Eagerly] };
         let modes_at =
-            |level| if [self.since, FEATURE_LEVEL].contains(&level) { modes } else { &modes[modes.len() - 1..] };
-        (self.since..=FEATURE_LEVEL)
-            .flat_map(|level| modes_at(level).iter().map(move |sweeps| (level, *sweeps)))
-            .collect()
+            |level| if [self.since, self.until].contains(&level) { modes } else { &modes[modes.len() - 1..] };
+        (self.since..=self.until).flat_map(|level| modes_at(level).iter().map(move |sweeps| (level, *sweeps))).collect()
     }
 
     /// Returns the answers that differ.

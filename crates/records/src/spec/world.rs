@@ -161,7 +161,10 @@ impl World {
         {
             self.model = None;
         }
-        self.sweep_eagerly(at);
+        // Nothing sweeps while the cluster is stopped.
+        if lines[0].verb != "stopped" {
+            self.sweep_eagerly(at);
+        }
         lines.iter().for_each(|line| self.open(line));
         if !is_command(&lines[0]) {
             self.entry(at, Vec::new());
@@ -389,6 +392,10 @@ impl World {
                     Leads { least_ms: line.ms("least").expect("a lead"), most_ms: line.ms("most").expect("a lead") };
                 Logged::from(Command::ClocksRead(leads))
             }
+            "stopped" => {
+                Command::ClusterStopped(&data::ClusterStopped { ms: line.ms("for").expect("a length").unsigned_abs() })
+                    .into()
+            }
             "end-writes" => Logged::from(Command::WritesEnded(&WritesEnded { actor: actor(line) })),
             "open" => Logged::from(Command::TenantOpened(&TenantOpened {
                 tenant: tenant(line.tenant()),
@@ -612,7 +619,8 @@ fn token() -> Token {
 
 /// Whether a line is proposed, not read.
 pub(crate) fn is_command(line: &Line) -> bool {
-    const VERBS: [&str; 14] = [
+    const VERBS: [&str; 15] = [
+        "stopped",
         "trust-calls",
         "resume-claims",
         "unreadable",

@@ -12,7 +12,7 @@ use semel_records::{
         self,
         keys::{META_ENDED, META_GLOBALS, StoreKey},
     },
-    data::{Globals, Policy, PolicyLevel},
+    data::Globals,
     driver::check::readable,
 };
 use sha2::{Digest, Sha256};
@@ -39,8 +39,6 @@ pub struct Verified {
     pub globals: Globals,
     /// What it holds of keys.
     pub keys: Keys,
-    /// The shortest time for which its policies keep a key, s.
-    pub window_s: u32,
 }
 
 /// What the rows of a backup say of the whole.
@@ -52,8 +50,6 @@ pub struct Content {
     pub globals: Globals,
     /// What it holds of keys.
     pub keys: Keys,
-    /// The shortest time for which its policies keep a key, s.
-    pub window_s: u32,
 }
 
 /// Reads the backup in `dir` to its end. `told` hears the bytes read so far, each of which is read twice.
@@ -89,12 +85,12 @@ pub fn verify(dir: &Path, told: &mut dyn FnMut(u64)) -> Result<Verified, BackupE
         return Err(BackupError::damaged(&manifest_path, 0, Flaw::Checksum));
     }
     let joined = Arc::new(joined(dir, &manifest));
-    let Content { origin, globals, keys, window_s } =
+    let Content { origin, globals, keys } =
         check_rows(Arc::<JoinedParts>::clone(&joined), &mut |bytes| told(done + bytes))
             .map_err(|error| placed(error, &joined))?;
     match differing(&manifest.origin, &origin) {
         Some(what) => Err(BackupError::damaged(&manifest_path, 0, Flaw::Differs(what))),
-        None => Ok(Verified { manifest, globals, keys, window_s }),
+        None => Ok(Verified { manifest, globals, keys }),
     }
 }
 
@@ -170,7 +166,6 @@ pub fn check_rows(file: Arc<dyn File>, told: &mut dyn FnMut(u64)) -> Result<Cont
     let mut rows = SnapshotRows::of(file).map_err(in_snapshot)?.verifying();
     let (mut globals, mut is_final, mut bytes) = (None, false, 0);
     let mut keys = Keys::default();
-    let mut window_s = u32::MAX;
     loop {
         let offset = rows.chunk_offset();
         let Some(row) = rows.next() else { break };
@@ -187,11 +182,6 @@ pub fn check_rows(file: Arc<dyn File>, told: &mut dyn FnMut(u64)) -> Result<Cont
         match decoded {
             Ok(StoreKey::Meta(name)) if name == META_GLOBALS => {
                 globals = Some(codec::decode::<Globals>(&value).map_err(|error| damaged(Flaw::Unreadable(error)))?);
-            }
-            Ok(StoreKey::Policy(..)) => {
-                let level: PolicyLevel = codec::decode(&value).map_err(|error| damaged(Flaw::Unreadable(error)))?;
-                let lifetime_s = Policy::default().under(&level.overrides).key_lifetime_s();
-                window_s = if lifetime_s > 0 { window_s.min(lifetime_s) } else { window_s };
             }
             Ok(StoreKey::Meta(name)) => is_final |= name == META_ENDED,
             _ => {}
@@ -211,7 +201,7 @@ pub fn check_rows(file: Arc<dyn File>, told: &mut dyn FnMut(u64)) -> Result<Cont
     };
     match differing(&header_origin(rows.meta(), is_final), &origin) {
         Some(what) => Err(BackupError::damaged(&path, 0, Flaw::Differs(what))),
-        None => Ok(Content { origin, globals, keys, window_s }),
+        None => Ok(Content { origin, globals, keys }),
     }
 }
 

@@ -64,13 +64,20 @@ fn same_order(earlier: &Journal, later: &Journal) -> Judged {
     Err(("R54", format!("the attempt at {from} acted on {acted_on:?}, and the one at {to} got {replayed:?}")))
 }
 
-/// R64: an optional step doesn't start again once the handler has gone past it and a refusal, and has then started a step.
+/// R64: an optional step doesn't start again once the handler has gone past it and has finished a required step, or has
+/// started any step after a refusal.
 fn none_after_undo(earlier: &Journal, later: &Journal) -> Judged {
     let entries = &earlier.entries;
     let is_refusal = |entry: &Entry| matches!(entry, Entry::Given { step, is_refusal: true, has_failed: false } if !step.is_optional);
-    let is_undo = |entry: &Entry| matches!(entry, Entry::Reached(step) if !step.is_read() && entries.contains(&Entry::Started(*step)));
-    let before_undo = &entries[..entries.iter().rposition(is_undo).unwrap_or(0)];
-    let mut passed = results(before_undo).into_iter().filter(|_| before_undo.iter().any(is_refusal));
+    let has_result =
+        |of: &Step| entries.iter().any(|it| matches!(it, Entry::Given { step, has_failed: false, .. } if step == of));
+    let is_undo = |(at, entry): &(usize, &Entry)| {
+        matches!(entry, Entry::Reached(step) if !step.is_read()
+            && entries.contains(&Entry::Started(*step))
+            && ((!step.is_optional && has_result(step)) || entries[..*at].iter().any(is_refusal)))
+    };
+    let before_undo = &entries[..entries.iter().enumerate().rfind(is_undo).map_or(0, |(at, _)| at)];
+    let mut passed = results(before_undo).into_iter();
     match passed.find(|step| step.is_optional && later.entries.contains(&Entry::Started(*step))) {
         Some(step) => Err(("R64", format!("{step:?} ran in the attempt at {}, after its undo", later.granted_at))),
         None => Ok(()),
@@ -159,6 +166,7 @@ mod tests {
         assert_eq!(then_mail(&[refusal, given(mail), Reached(NEXT), Started(NEXT)]), Some("R64"));
         assert_eq!(then_mail(&[refusal, Reached(NEXT), Started(NEXT), given(mail)]), None);
         assert_eq!(then_mail(&[given(HOTEL), given(mail), Reached(NEXT), Started(NEXT)]), None);
+        assert_eq!(then_mail(&[given(HOTEL), given(mail), Reached(NEXT), Started(NEXT), given(NEXT)]), Some("R64"));
     }
 
     #[test]

@@ -25,7 +25,9 @@ pub(super) fn judge(evidence: &Evidence, call: &Call, timeline: &Timeline) -> Ju
         let next = next_grant(timeline, asked).filter(|at| evidence.restores.range(asked.fence..*at).next().is_none());
         if let Some(next) = call.checks.iter().find(|check| Some(check.fence) == next)
             && next.settles_in_ms > asked.settles_in_ms
-            && next.settles_in_ms - asked.settles_in_ms > gained_ms(&readings(evidence), asked.fence..next.fence)
+            && next.settles_in_ms - asked.settles_in_ms
+                > gained_ms(&readings(evidence), asked.fence..next.fence)
+                    + stopped_ms(evidence, asked.fence..next.fence)
         {
             return Err(("R60", format!("a check that sent nothing has put off the next: {asked:?} and {next:?}")));
         }
@@ -38,6 +40,11 @@ fn is_second_effect(call: &Call, first: &Run, run: &Run) -> bool {
         Kind::Once => call.checks.iter().any(|check| check.step == run.step),
         _ => call.short_key_lives.contains(&run.step) && run.at >= first.at + KEY_LIFE_MS,
     }
+}
+
+/// R94: for how long the cluster was stopped between these positions, ms.
+fn stopped_ms(evidence: &Evidence, between: Range<u64>) -> u64 {
+    evidence.steps.iter().filter(|step| between.contains(&step.position)).map(|step| step.stopped_ms()).sum()
 }
 
 /// The readings of the clocks, by their log positions.

@@ -141,7 +141,11 @@ fn question(entry: &Entry, caller: &Caller) -> Advice {
     if may_be_dropped && entry.record.reason.as_ref().is_some_and(|reason| reason.0 == "unfinished") {
         let done = verdict(entry, "It is done", "--completed=RESULT_FILE");
         let commands = vec![done, verdict(entry, "Drop it", "--declined=null")];
-        return Advice { text: format!("If {it} is still wanted, do it by hand."), commands, is_warning: false };
+        return Advice {
+            text: format!("Decide whether {it} is still wanted. A later step may have undone it."),
+            commands,
+            is_warning: false,
+        };
     }
     let (mut text, done) = match entry.is_read() {
         true => (format!("Decide what {it} returns."), "It has a result"),
@@ -160,7 +164,7 @@ fn question(entry: &Entry, caller: &Caller) -> Advice {
             text += &format!(" If you can't find it, look again after {}: it may still be on its way.", at.text())
         }
         None if may_be_dropped => {
-            text += " Nothing will run it again. If it took effect after its undo, undo it by hand.";
+            text += " No worker retries it, because a later step may have undone it. If it took effect after its undo, undo it by hand.";
             commands.push(verdict(entry, "It didn't; drop it", "--declined=null"));
         }
         None if triage.offers(Action::Declined) => commands.push(verdict(entry, "It was refused", "--declined=null")),
@@ -189,7 +193,11 @@ fn continuations(entries: &[Entry]) -> impl Iterator<Item = Advice> {
     let is_stopped = entries[0].status == Status::Stopped;
     let calls = entries.iter().filter(move |call| call.depth == 0 || !(is_stopped && call.status == Status::Stopped));
     calls.filter(|call| call.record.recovery.triage.offers(Action::Continue)).map(|call| {
-        let meaning = if call.record.recovery.held == Some("restored") { "It is not new" } else { "Let it go on" };
+        let meaning = match call.record.recovery.held {
+            Some("restored") => "It is not new",
+            Some("step") if call.record.completed_at.is_some() => "Nothing has undone it; retry it",
+            _ => "Let it go on",
+        };
         let text = if call.depth > 0 { format!("For {}:", call.phrase()) } else { String::new() };
         Advice {
             text,

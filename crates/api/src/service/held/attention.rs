@@ -155,6 +155,7 @@ impl Attention {
                         | Command::CallsTrusted(_)
                         | Command::FeatureRaised(_)
                         | Command::ClocksRead(_)
+                        | Command::ClusterStopped(_)
                 )
             )
         };

@@ -387,6 +387,7 @@ impl<S: State> Subject<'_, S> {
         let (held, is_stopped) = (self.held(), terms.function.as_ref().map(|call| call.is_stopped));
         if is_stopped == Some(true)
             || terms.all_steps().any(|step| self.could_run_again(step))
+            || held::awaits_optional_steps(self.state, self.record, self.head, self.now)
             || matches!(held, Some(Held::Diverged | Held::Overdue | Held::Restored | Held::Code))
             || (held.is_none() && self.keeps_lapsing())
         {

@@ -13,7 +13,7 @@ use semel_core::{
 };
 use semel_records::{
     data::{self, Answer, Command, Forget, Investigate, Resolve, ResolverOptions, Standing, Started},
-    rules::{State, call::released, key::in_flight::owner_may_act_ms},
+    rules::{State, call::released, key::in_flight::owner_may_act_ms, restore::quarantine::stands_for_lost},
 };
 use semel_runtime::entropy;
 use semel_storage::seal::Field;
@@ -24,7 +24,7 @@ use super::{
     command::owner_command::{changed, outcome_details},
     identity::{links::authorize_record, resolution::reserved_for},
     replica::{Replica, Target, log::Log, mismatch, not_found},
-    request::{ForgetRequest, InvestigateRequest, Labels, Outcome, ResolveRequest, Verdict},
+    request::{ForgetRequest, Headers, InvestigateRequest, Labels, Outcome, Payload, ResolveRequest, Verdict},
     view::{
         self,
         advice::settling_order,
@@ -115,7 +115,8 @@ pub(crate) async fn resolve(
         Verdict::Completed(outcome) | Verdict::Corrected(outcome) => {
             check_step_result(replica, &target, outcome)?;
             let fence = fence_at(replica, &target, request.version).await?;
-            data::Verdict::Completed(target.names.outcome(&target.record, fence, outcome))
+            let withheld = may_be_another_callers(replica, &target, outcome)?.then(|| without_response(outcome));
+            data::Verdict::Completed(target.names.outcome(&target.record, fence, withheld.as_ref().unwrap_or(outcome)))
         }
         Verdict::NoEffect => data::Verdict::NoEffect(()),
         Verdict::Unknown { check_again_at } => data::Verdict::Unknown(*check_again_at),
@@ -178,6 +179,34 @@ async fn fence_at(replica: &Replica<impl Log>, target: &Target, version: Positio
     }
     replica.log.barrier().await?;
     Ok(at_version().unwrap_or(Fence(0)))
+}
+
+/// Whether a verdict's response could reach a caller who did not cause it. On a route without a principal, only the
+/// fingerprint tells callers apart. If a restore has lost the first request, the record has the fingerprint of whoever
+/// sent the key next, and that may be somebody else.
+fn may_be_another_callers(replica: &Replica<impl Log>, target: &Target, outcome: &Outcome) -> Result<bool, Refusal> {
+    let is_lost = |head: &Arc<data::Head>| {
+        head.terms.role() == data::Role::Key && stands_for_lost(&*replica.records.read(), head)
+    };
+    let head = judged_head(replica, target).filter(is_lost);
+    let has_response = !outcome.body.0.is_empty() || !outcome.headers.as_map().is_empty();
+    let Some(head) = head.filter(|_| has_response && target.id.principal.as_str().is_empty()) else { return Ok(false) };
+    // The proxy and every middleware label a request with its method.
+    let labels = target.names.opened_labels(&target.record, head.grant().and_then(|grant| grant.labels.as_ref()))?;
+    Ok(labels.as_map().contains_key("method"))
+}
+
+/// An outcome to which a route answers `outcome_not_stored`.
+fn without_response(outcome: &Outcome) -> Outcome {
+    let headers =
+        Headers::parse([("semel-not-stored".to_owned(), "true".to_owned())].into()).expect("it is a valid header");
+    Outcome {
+        status: outcome.status,
+        headers,
+        content_type: None,
+        body: Payload(Default::default()),
+        valid_until: None,
+    }
 }
 
 /// A handler goes on with a step's verdict, which is final from then on. So mistyped JSON must not pass as text.

@@ -244,7 +244,7 @@ pub(crate) fn record(
         outcome_kind: done.map(|done| outcome_kind(names, of, done, now)).transpose()?,
         completed_at: done.map(|done| done.completed.at),
         replay_until: done.map(|done| done.replay_until).filter(|end| *end < WHILE_OPEN),
-        evidence_until: head.evidence_until().filter(|end| *end < WHILE_OPEN),
+        evidence_until: head.blocks_until(globals).filter(|end| *end < WHILE_OPEN),
         investigation: investigation.transpose()?,
         check_again_at: indeterminate.and_then(|indeterminate| indeterminate.check_again_at),
         on_lapse: owned.then_some(grant.on_lapse),

@@ -11,10 +11,7 @@ use semel_records::data::OuterKey;
 use super::{
     LogCodecError, Reader, decode_entry, entry_room, put_entry, put_log_id, put_membership, put_text, put_u16, put_u64,
 };
-use crate::base::{
-    long_stop::Measured,
-    types::{LogId, Membership, StoredMembership, Types, Vote, log_id},
-};
+use crate::base::types::{LogId, Membership, StoredMembership, Types, Vote, log_id};
 
 /// The version of the messages that this release sends.
 pub(crate) const PEER_VERSION: u8 = 1;
@@ -394,7 +391,7 @@ pub(crate) struct Extension {
     /// The digest of the sender's token file. None from release 0.3.0.
     pub tokens_digest: Option<String>,
     /// The sender's measured time. It is sent only after a digest, and by releases since 0.7.0.
-    pub measured: Option<Measured>,
+    pub measured: Option<Time>,
     /// The position at which the backup was last [accounted for](crate::base::gate). None before release 0.7.0.
     pub accounted: Option<Position>,
 }
@@ -502,9 +499,8 @@ impl Hello {
             bytes.push(extension.is_receiver_retired.into());
             if let Some(digest) = &extension.tokens_digest {
                 put_text(&mut bytes, digest);
-                let measured = extension.measured.unwrap_or_default();
-                put_u64(&mut bytes, measured.time.0);
-                put_u64(&mut bytes, measured.skipped_ms);
+                put_u64(&mut bytes, extension.measured.unwrap_or_default().0);
+                put_u64(&mut bytes, 0);
                 extension.accounted.iter().for_each(|position| put_u64(&mut bytes, position.0));
             }
         }
@@ -584,13 +580,14 @@ impl Reader<'_> {
             pinned: Some(self.u64()?).filter(|node| *node != 0),
             is_receiver_retired: self.flag()?,
             tokens_digest: self.text().ok(),
-            measured: self.measured().ok().filter(|measured| *measured != Measured::default()),
+            measured: self.measured().ok().filter(|measured| *measured != Time::default()),
             accounted: self.u64().ok().map(Position),
         })
     }
 
-    fn measured(&mut self) -> Result<Measured, LogCodecError> {
-        Ok(Measured { time: Time(self.u64()?), skipped_ms: self.u64()? })
+    fn measured(&mut self) -> Result<Time, LogCodecError> {
+        let (time, _unused) = (self.u64()?, self.u64()?);
+        Ok(Time(time))
     }
 
     fn vote(&mut self) -> Result<Vote, LogCodecError> {

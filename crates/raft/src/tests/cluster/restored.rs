@@ -27,7 +27,7 @@ async fn incoming() -> (Incoming<impl Iterator<Item = Result<Row, EngineError>> 
     old.node(1).shutdown().await;
     let first = first(&globals, Gap::Unknown);
     let rows = rows.into_iter().map(Ok);
-    (Incoming { cluster_id: NEW, globals, first, window_s: u32::MAX, confirmed_time: None, rows }, fence)
+    (Incoming { cluster_id: NEW, globals, first, confirmed_time: None, rows }, fence)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -68,7 +68,6 @@ async fn where_a_member_is_not_there_or_formed_elsewhere_nothing_is_restored() {
         cluster_id: NEW,
         globals: globals.clone(),
         first: first_command.clone(),
-        window_s: u32::MAX,
         confirmed_time: None,
         rows: std::iter::empty(),
     };

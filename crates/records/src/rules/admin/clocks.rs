@@ -13,7 +13,7 @@
 use semel_core::{id::Time, planted};
 
 use crate::{
-    data::{Answer, Command, Feature, Leads, Reading},
+    data::{Answer, Command, Feature, Leads, Reading, Stops},
     rules::state::State,
 };
 
@@ -93,11 +93,14 @@ impl<'a> Clocks<'a> {
         if planted!(LateClockTrusted) { 0 } else { positive(uncounted) }
     }
 
-    /// How much less real time than cluster time may have passed since `then`, ms. Nothing was gained after the last change.
-    pub(crate) fn overcounted_ms(self, then: Time) -> u64 {
+    /// How much less real time than cluster time may have passed since `then`, ms: what cluster time has gained on the
+    /// clocks, and the stops (R94). Nothing was gained after the last of either.
+    pub(crate) fn overcounted_ms(self, stops: &Stops, then: Time) -> u64 {
         let current = self.current();
         let gained = positive(self.since(then).most_ms.saturating_sub(current.leads.least_ms));
-        if planted!(CatchUpShortensWait) { 0 } else { gained.min(current.since.since_ms(then)) }
+        let gained = if planted!(CatchUpShortensWait) { 0 } else { gained.min(current.since.since_ms(then)) };
+        let last_change = stops.all().last().map_or(current.since, |stop| stop.end.max(current.since));
+        gained.saturating_add(stops.since(then)).min(last_change.since_ms(then))
     }
 
     /// The most that cluster time may have been late at any moment since `then`, ms.
@@ -108,6 +111,11 @@ impl<'a> Clocks<'a> {
     /// How late cluster time is by every clock, ms.
     pub(crate) fn certain_lag_ms(self) -> u64 {
         positive(self.current().leads.least_ms)
+    }
+
+    /// How far cluster time is ahead by every clock, ms.
+    pub(crate) fn certain_lead_ms(self) -> u64 {
+        positive(self.current().leads.most_ms.saturating_neg())
     }
 
     fn current(self) -> Reading {

@@ -8,5 +8,6 @@ pub mod policy;
 pub(crate) mod rekey;
 pub mod reseal;
 pub(crate) mod sealing;
+pub(crate) mod stops;
 pub(crate) mod tenant;
 pub mod token;

@@ -229,6 +229,7 @@ pub(crate) fn admit_command(state: &impl State, command: &Command<'_>) -> Result
         | Command::ClaimsResumed(_)
         | Command::QuarantineEnded(_)
         | Command::ClocksRead(_)
+        | Command::ClusterStopped(_)
         | Command::Init(_)
         | Command::SealedInit(_)
         | Command::TenantOpened(_)

@@ -19,7 +19,7 @@ use semel_core::{
     planted,
 };
 
-use super::{call_path, path, steps};
+use super::{call_path, optional, path, steps};
 use crate::{
     data::{
         Attempt, FAILURES_WITHOUT_BACKOFF, Feature, Function, Grant, Head, Held, Moment, Name, Progress, RecordRef,
@@ -136,7 +136,11 @@ pub(crate) fn go_on(function: &mut Function, moment: Moment) {
 /// R46: adds a required `retry` step to its call.
 pub(crate) fn enlist_read(state: &mut impl State, of: &StepOf, step: &RecordRef, now: Time) {
     path::note_start(state, of, step, now);
-    amend(state, &of.request.within(&step.tenant), now, |head| {
+    let call = of.request.within(&step.tenant);
+    if state.load(&call).is_some_and(|head| !head.terms.reads().contains(&Name::of(step))) {
+        optional::note_new_read(state, &call, now);
+    }
+    amend(state, &call, now, |head| {
         head.terms.edit(|terms| {
             let Some(function) = &mut terms.function else { return };
             if !function.reads.contains(&Name::of(step)) {
@@ -168,7 +172,7 @@ pub(crate) fn complete(
     let windows = head.edit_completion(|done| {
         (replace(&mut done.replay_until, WHILE_OPEN), replace(&mut done.evidence_until, WHILE_OPEN))
     });
-    let progress = before.progress().map_or_else(Progress::default, |progress| Progress {
+    let mut progress = before.progress().map_or_else(Progress::default, |progress| Progress {
         attempt: Some(Attempt::Unreported),
         waiters: Vec::new(),
         was_refused: false,
@@ -176,6 +180,7 @@ pub(crate) fn complete(
         waits: Waits { data: None, has_new_label: true, ..progress.waits.clone() },
         ..progress.clone()
     });
+    progress.supersede(optional::in_doubt(state, tenant, before, head, now));
     let mut function =
         Function { taken_at: now, reads: Vec::new(), reread: Reread::No, windows, progress, ..*function };
     function.start_anew(now);

@@ -1,24 +1,90 @@
 //! Keeps an optional step of a call from running after the function may have undone it (R64).
 //!
-//! The function can't tell whether such a step has failed, so it answers a refusal by undoing that step too. The store
-//! can't recognize an undo, and doesn't know when the function acts on a refusal: `map` raises it only after its other items.
-//! So it holds every optional step that is open at a refusal, or when any later step starts.
+//! A function goes on when an optional step fails, and a worker retries that step later. By then a later step may have
+//! undone it. Say that `book` fails, and the function goes on to `cancel`: retrying `book` would leave a booking. The store
+//! can't recognize an undo, so it goes by the order of the steps, and lists those in doubt as *superseded*.
 //!
 //! # Rules
 //!
-//! From feature level 8:
+//! From feature level 10:
 //!
-//! - R64 an optional step that is open at a refusal never runs again, because it may have been undone. The call's own
-//!   refusal counts only if another step has started after that one. From level 9, neither does one that is open when a
-//!   new step other than a read starts after a required step's refusal. And in any call, one that such a step has
-//!   followed waits for the call's result, which may yet be a refusal
+//! - R64 a worker retries an optional step only after its call's result, if only optional steps began after it, and
+//!   nothing was declined. Otherwise a person decides: `continue` lets the call's optional steps run again
 
-use semel_core::{id::Time, planted};
+use semel_core::{
+    id::{Tenant, Time},
+    planted,
+};
 
 use crate::{
-    data::{Command, Feature, Name, OutcomeKind, OwnerOption, RecordRef, Standing, Started, Terms},
+    data::{Command, Feature, Head, Name, OutcomeKind, OwnerOption, RecordRef, Standing, Started, Stored, Terms},
     rules::{index::change::amend_progress, key::read, replay::fallbacks::is_optional, state::State},
 };
+
+/// The open optional steps that a call with the terms `before` leaves to a person when it gets the result in `completed`.
+pub(crate) fn in_doubt(state: &impl State, tenant: &Tenant, before: &Terms, completed: &Head, now: Time) -> Vec<Name> {
+    if !Feature::LastSteps.is_on(state.globals()) || planted!(OptionalStepAfterUndo) {
+        return Vec::new();
+    }
+    let is_declined = matches!(&completed.stored, Stored::Completed(_, done) if done.kind == OutcomeKind::Refusal)
+        || has_refused_step(state, tenant, before, now);
+    let all = before.started();
+    let last_required = all.iter().rposition(|one| !one.is_optional).unwrap_or(0);
+    open_among(state, tenant, if is_declined { all } else { &all[..last_required] }, now)
+}
+
+/// A call begins a new `retry` step, which may be an undo too. The call doesn't keep the place of such a step among the
+/// others, so its result would be too late to tell.
+pub(crate) fn note_new_read(state: &mut impl State, call: &RecordRef, now: Time) {
+    let Some(head) = state.load(call) else { return };
+    let open = open_among(state, &call.tenant, head.terms.started(), now);
+    if !open.is_empty() && Feature::LastSteps.is_on(state.globals()) {
+        hold(state, call, open, now);
+    }
+}
+
+/// Whether a record is an optional step that waits for the result of its call.
+pub(crate) fn is_deferred(state: &impl State, step: &RecordRef, terms: &Terms, now: Time) -> bool {
+    let Some(call) = terms.step_of.map(|call| call.within(&step.tenant)) else { return false };
+    let Some(head) = state.load(&call).filter(|call| call.terms.progress().is_some()) else { return false };
+    let (own, all) = (Started { name: Name::of(step), is_optional: true }, head.terms.started());
+    // At level 9, only a step waited that another had followed.
+    let is_followed = || all.last() != Some(&own) && Feature::LateUndos.is_on(state.globals());
+    all.contains(&own)
+        && read::is_open(state, &call, now)
+        && (Feature::LastSteps.is_on(state.globals()) || is_followed())
+}
+
+/// Whether a record is an optional step that must not run again until a person says so.
+pub(crate) fn is_superseded(state: &impl State, step: &RecordRef, terms: &Terms) -> bool {
+    let call = terms.step_of.and_then(|call| state.load(&call.within(&step.tenant)));
+    call.is_some_and(|call| {
+        call.terms.function.as_ref().is_some_and(|it| it.progress.superseded.contains(&Name::of(step)))
+    })
+}
+
+/// Whether a required step of a call has been declined. Below feature level 9, no outcome has a kind.
+fn has_refused_step(state: &impl State, tenant: &Tenant, call: &Terms, now: Time) -> bool {
+    call.all_steps().filter(|step| !is_optional(call, *step)).any(|step| {
+        let head = read::head(state, &step.within(tenant), now);
+        matches!(Standing::of(head.as_deref(), now, state.globals()), Standing::Completed { done, .. }
+            if done.kind == OutcomeKind::Refusal)
+    })
+}
+
+/// Those of a call's steps that are optional and open.
+fn open_among(state: &impl State, tenant: &Tenant, steps: &[Started], now: Time) -> Vec<Name> {
+    let optional = steps.iter().filter(|one| one.is_optional).map(|one| one.name);
+    optional.filter(|step| read::is_open(state, &step.within(tenant), now)).collect()
+}
+
+fn hold(state: &mut impl State, call: &RecordRef, steps: Vec<Name>, now: Time) {
+    if !planted!(OptionalStepAfterUndo) {
+        amend_progress(state, call, now, |progress| progress.supersede(steps));
+    }
+}
+
+// The rest replays the logs of feature levels 8 and 9, at which only a refusal superseded a step.
 
 /// The record that a command may complete with a refusal.
 #[inline]
@@ -47,50 +113,18 @@ pub(crate) fn supersede(state: &mut impl State, refused: &RecordRef, now: Time) 
         all if terms.has_step(name) && !is_optional(terms, name) => all,
         _ => return,
     };
-    let open = open_among(state, &call, earlier, now);
-    hold(state, &call, open, now);
+    let open = open_among(state, &call.tenant, earlier, now);
+    if !Feature::LastSteps.is_on(state.globals()) {
+        hold(state, &call, open, now);
+    }
 }
 
 /// Holds the open optional steps of a call with these terms, if the new step that it starts may be an undo.
 pub(crate) fn note_new_step(state: &mut impl State, call: &RecordRef, terms: &Terms, now: Time) {
-    // Below feature level 9, no outcome has a kind.
-    let is_refused = |step: Name| {
-        let head = read::head(state, &step.within(&call.tenant), now);
-        matches!(Standing::of(head.as_deref(), now, state.globals()), Standing::Completed { done, .. }
-            if done.kind == OutcomeKind::Refusal && !is_optional(terms, step))
-    };
-    let open = open_among(state, call, terms.started(), now);
-    if !open.is_empty() && terms.progress().is_some() && terms.all_steps().any(is_refused) {
+    let open = open_among(state, &call.tenant, terms.started(), now);
+    let may_be_undo =
+        !open.is_empty() && terms.progress().is_some() && has_refused_step(state, &call.tenant, terms, now);
+    if may_be_undo && !Feature::LastSteps.is_on(state.globals()) {
         hold(state, call, open, now);
     }
-}
-
-/// Those of a call's steps that are optional and open.
-fn open_among(state: &impl State, call: &RecordRef, steps: &[Started], now: Time) -> Vec<Name> {
-    let optional = steps.iter().filter(|one| one.is_optional).map(|one| one.name);
-    optional.filter(|step| read::is_open(state, &step.within(&call.tenant), now)).collect()
-}
-
-fn hold(state: &mut impl State, call: &RecordRef, steps: Vec<Name>, now: Time) {
-    if !planted!(OptionalStepAfterUndo) {
-        amend_progress(state, call, now, |progress| {
-            progress.superseded.retain(|step| !steps.contains(step));
-            progress.superseded.extend(steps);
-        });
-    }
-}
-
-/// Whether a record is an optional step that waits for the result of its call, because a later step may be its undo.
-pub(crate) fn is_deferred(state: &impl State, step: &RecordRef, terms: &Terms, now: Time) -> bool {
-    let Some(call) = terms.step_of.map(|call| call.within(&step.tenant)) else { return false };
-    let is_followed = state.load(&call).filter(|call| call.terms.progress().is_some()).is_some_and(|call| {
-        matches!(call.terms.started(), [earlier @ .., _] if earlier.contains(&Started { name: Name::of(step), is_optional: true }))
-    });
-    is_followed && read::is_open(state, &call, now) && Feature::LateUndos.is_on(state.globals())
-}
-
-/// Whether a record is an optional step that must not run again.
-pub(crate) fn is_superseded(state: &impl State, step: &RecordRef, terms: &Terms) -> bool {
-    let call = terms.step_of.and_then(|call| state.load(&call.within(&step.tenant)));
-    call.is_some_and(|call| call.terms.progress().is_some_and(|it| it.superseded.contains(&Name::of(step))))
 }

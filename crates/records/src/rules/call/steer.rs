@@ -8,7 +8,7 @@
 
 use semel_core::refusal::Refusal;
 
-use super::{calls, path, person, steps, wait_events};
+use super::{calls, held, path, person, steps, wait_events};
 use crate::{
     data::{Answer, AuditKind, Feature, Head, Moment, Resolve, Role, Row, RowKind, Standing, Steering, Terms},
     rules::{
@@ -58,6 +58,9 @@ pub(crate) fn apply(
     });
     if steering != Steering::Stop && Feature::SafeRestores.is_on(state.globals()) {
         new.terms.edit(|terms| terms.function.iter_mut().for_each(|call| call.progress.continued = moment.position));
+    }
+    if steering != Steering::Stop && held::awaits_optional_steps(state, record, &old, now) {
+        new.terms.edit(|terms| terms.function.iter_mut().for_each(|call| call.progress.superseded.clear()));
     }
     // R29: the operator confirms that the settled steps ran under this name.
     if steering != Steering::Stop

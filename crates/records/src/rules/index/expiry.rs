@@ -25,6 +25,19 @@ pub(crate) fn check_item(state: &mut impl State, record: &RecordRef, now: Time) 
     });
 }
 
+/// R94: keeps a head whose stored end has come, if stops have lengthened it. Returns whether it did.
+pub(crate) fn put_off(state: &mut impl State, record: &RecordRef, now: Time) -> bool {
+    if state.globals().stops.all().is_empty() {
+        return false;
+    }
+    let Some(head) = state.load(record) else { return false };
+    let Some(end) = head.blocks_until(state.globals()).filter(|end| now < *end) else { return false };
+    // The outcome goes by the clocks.
+    shrink(state, record, &head, now);
+    amend(state, record, now, |head| head.recheck_at = end);
+    true
+}
+
 /// Rewrites a completed head in the compact form, without its outcome if the replay window has ended.
 pub(crate) fn shrink(state: &mut impl State, record: &RecordRef, head: &Arc<Head>, now: Time) {
     let Stored::Completed(grant, done) = &head.stored else { return };

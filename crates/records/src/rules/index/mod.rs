@@ -8,7 +8,8 @@
 //! - R8 counters equal a recount; admission holds at every position
 //! - R12 every head with a next deadline has exactly one deadline entry, at it: in progress the lease; staged and
 //!   lapsed its evidence end; compact with an outcome its replay end; otherwise completed its evidence end; trace its
-//!   end; a finished item its next check. Indeterminate and lapsed `retake` heads have none
+//!   end; a finished item its next check. Indeterminate and lapsed `retake` heads have none. An end that the sweep has
+//!   found lengthened by a stop (R94) has its entry at the head's `recheck_at`
 
 pub(super) mod change;
 pub(crate) mod expiry;
@@ -59,6 +60,7 @@ pub(crate) fn indexed(head: &Head, swept: bool) -> Indexed {
     let deadline = |at: Time, kind, then, since| {
         Some((at, Deadline { kind, then, since, bytes, has_body: head.has_body(), rows: head.rows }))
     };
+    let end = |until: Time| until.max(head.recheck_at);
     let counts = Counters { records: 1, bytes, ..Counters::default() };
     match &head.stored {
         Stored::InProgress(grant) => {
@@ -108,12 +110,12 @@ pub(crate) fn indexed(head: &Head, swept: bool) -> Indexed {
             let deadline = if done.outcome.is_some() && done.replay_until < done.evidence_until {
                 deadline(done.replay_until, DeadlineKind::Replay, done.evidence_until, Time(0))
             } else {
-                deadline(done.evidence_until, DeadlineKind::Evidence, Time(0), Time(0))
+                deadline(end(done.evidence_until), DeadlineKind::Evidence, Time(0), Time(0))
             };
             Indexed { deadline, counts, ..Indexed::default() }
         }
         Stored::Completed(_, done) => {
-            let until = done.evidence_until;
+            let until = end(done.evidence_until);
             Indexed {
                 deadline: deadline(until, DeadlineKind::Evidence, until, done.completed.at),
                 counts,
@@ -121,12 +123,12 @@ pub(crate) fn indexed(head: &Head, swept: bool) -> Indexed {
             }
         }
         Stored::Cancelled { until, .. } => Indexed {
-            deadline: deadline(*until, DeadlineKind::Evidence, Time(0), Time(0)),
+            deadline: deadline(end(*until), DeadlineKind::Evidence, Time(0), Time(0)),
             counts,
             ..Indexed::default()
         },
         Stored::Trace { until, .. } | Stored::Reserved { until, .. } => Indexed {
-            deadline: deadline(*until, DeadlineKind::Trace, *until, *until),
+            deadline: deadline(end(*until), DeadlineKind::Trace, *until, *until),
             counts: Counters { bytes, ..Counters::default() },
             ..Indexed::default()
         },

@@ -13,9 +13,7 @@ use super::{
 };
 use crate::{
     codec::size,
-    data::{
-        Feature, Head, Holder, KeyedDigest, Moment, Name, NameOwner, RecordRef, Sealed, Standing, Stored, WHILE_OPEN,
-    },
+    data::{Feature, Head, Holder, KeyedDigest, Moment, Name, NameOwner, RecordRef, Sealed, Stored, WHILE_OPEN},
     rules::{key::read, state::State},
 };
 
@@ -51,12 +49,12 @@ pub(crate) fn store(
     until: Time,
     Moment { position: version, at: now }: Moment,
 ) {
-    let mut blocked_until = old
-        .filter(|old| old.has_unlisted_holders(now))
-        .and_then(|old| Standing::of(Some(old), now, state.globals()).next_change(now));
+    let globals = state.globals();
+    let mut blocked_until =
+        old.filter(|old| old.has_unlisted_holders(now, globals)).and_then(|old| old.blocks_until(globals));
     if holders.len() > HOLDERS_MAX && Feature::CrowdedNames.is_on(state.globals()) && !planted!(FullNameForgets) {
         // The record that ends first goes. Nobody knows when an open one ends, so that blocks the name for good.
-        let end = |holder| read::holder(state, &record.tenant, holder, now)?.1.evidence_until();
+        let end = |holder| read::holder(state, &record.tenant, holder, now)?.1.blocks_until(globals);
         let ends = holders[..HOLDERS_MAX].iter().map(|holder| end(holder).unwrap_or(WHILE_OPEN));
         let (end, place) = ends.zip(0..).min().expect("the list is full");
         holders.remove(place);
@@ -79,7 +77,7 @@ pub(crate) fn prolong(state: &mut impl State, record: &RecordRef, now: Time) -> 
     let existing = read::holders(state, &record.tenant, &head, now);
     let ends = existing.iter().map(|(_, holder)| {
         let is_end_known = !holder.terms.is_call() && !linked::is_kept(holder);
-        holder.evidence_until().filter(|_| is_end_known).unwrap_or(now.plus_s(RECHECK_S))
+        holder.blocks_until(state.globals()).filter(|_| is_end_known).unwrap_or(now.plus_s(RECHECK_S))
     });
     let Some(until) = ends.max().filter(|_| !planted!(ReservationExpires)) else { return false };
     // The history under this name has expired all the same.

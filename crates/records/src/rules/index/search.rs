@@ -67,7 +67,7 @@ pub fn found(state: &impl State, entry: &RecordRef, head: &Head, now: Time) -> V
     records
 }
 
-/// When a record is deleted, if that is known yet.
+/// When a record is deleted if no stop puts that off, if that is known yet.
 fn end_of(head: &Head) -> Option<Time> {
     head.evidence_until().filter(|until| *until < WHILE_OPEN)
 }
@@ -104,7 +104,8 @@ pub(crate) fn refresh(state: &mut impl State, entry: &RecordRef, added: Option<(
     let may_wait =
         |terms: &Terms| (terms.is_call() || terms.is_step()) && Feature::LaterOutcomes.is_on(state.globals());
     let recheck_at = |head: &Head| now.plus_s(if may_wait(&head.terms) { RECHECK_CALL_S } else { RECHECK_S });
-    let until = all.iter().map(|(_, head)| end_of(head).unwrap_or_else(|| recheck_at(head))).max();
+    let end = |head: &Head| end_of(head).and(head.blocks_until(state.globals()));
+    let until = all.iter().map(|(_, head)| end(head).unwrap_or_else(|| recheck_at(head))).max();
     let new = until.map(|until| {
         let holders = all.iter().map(|(record, _)| Holder::unbound(Name::of(record))).collect();
         Head::new(Sealed::default(), Position(0), Position(0), Stored::Reserved { until, holders, is_partial: false })
@@ -126,7 +127,7 @@ pub(crate) fn check<'a>(
         // The sweep removes a lapsed staged record before its entries, and the key may have a new record by then.
         let is_erased = |holder: &Holder| {
             head_of(&holder.name.within(&record.tenant)).is_some_and(|held| {
-                matches!(head.stored, Stored::Reserved { until, .. } if end_of(held) == Some(until))
+                matches!(head.stored, Stored::Reserved { until, .. } if end_of(held).and(held.blocks_until(globals)) == Some(until))
                     && held.terms.indexed().all(|term| *term != term_of(record))
             })
         };

@@ -1,6 +1,7 @@
 //! The expiry sweep: processes the deadline index, oldest first, and changes nothing that a caller can see. It reads a
-//! head to record a lapsed lease and to delete an outcome or a trace, but not to delete a whole record. It also trims
-//! expired rows from audit chains, for which it reads the row after the last one that it removes.
+//! head to record a lapsed lease and to delete an outcome or a trace. Before it deletes a whole record, it reads that only
+//! if the cluster was ever stopped (R94). It also trims expired rows from audit chains, for which it reads the row after
+//! the last one that it removes.
 
 use std::sync::Arc;
 
@@ -106,6 +107,7 @@ fn write_down(
                 expiry::shrink(state, record, &head, now);
             }
         }
+        DeadlineKind::Replay | DeadlineKind::Evidence | DeadlineKind::Trace if expiry::put_off(state, record, now) => {}
         DeadlineKind::Replay | DeadlineKind::Evidence => {
             remove(state, record, Indexed { since: None, counts, ..owned })
         }

@@ -114,7 +114,9 @@ pub fn fate(state: &impl State, request: &Request<'_>, now: Time) -> Fate {
             _ => return Fate::Recorded(record),
         }
     }
-    if all_names(request).any(|name| state.load(&name).is_some_and(|head| head.has_unlisted_holders(now))) {
+    if all_names(request)
+        .any(|name| state.load(&name).is_some_and(|head| head.has_unlisted_holders(now, state.globals())))
+    {
         return Fate::Crowded;
     }
     let may_be_lost = |name| quarantine::gap_for(state, request, state.load(&name).as_deref(), now).is_some();

@@ -5,7 +5,9 @@
 //!
 //! - R1 at most one owner (one live fence) per record; under `hold` at most one effect is permitted between two
 //!   statements that none happened (`no_effect`, release)
-//! - R5 within the evidence window, expired never becomes new, unless the policy in force at the claim says `run_as_new`
+//! - R5 within the evidence window, expired never becomes new, unless the policy in force at the claim says `run_as_new`.
+//!   An unknown key that was first sent before that window is refused, because it may have been forgotten. From level 10,
+//!   its age leaves out what cluster time is ahead of every clock, as after a start with a wrong one that was corrected
 //! - R7 another fingerprint is a conflict in every state of a record that exists
 
 use std::sync::Arc;
@@ -33,6 +35,7 @@ use crate::{
     },
     rules::{
         admin::{
+            clocks::Clocks,
             policy::{self, effective},
             tenant::open_tenant,
         },
@@ -286,7 +289,7 @@ fn by_precedence<'a>(
         // R37. A cancellation doesn't know its key's request, so it can neither replay to this one nor call it another.
         (Relation::Conflict, Some((head, _))) if head.terms.is_barred && !has_steps(state, head, now) => {
             if let Standing::Completed { done, .. } = standing {
-                let (completed_at, evidence_until) = (Some(done.completed.at), Some(done.evidence_until));
+                let (completed_at, evidence_until) = (Some(done.completed.at), head.blocks_until(state.globals()));
                 let reason = ExpiredReason::Forgotten;
                 return Ok(Decided::Answer(ClaimAnswer::Expired { reason, completed_at, evidence_until }));
             }
@@ -364,24 +367,25 @@ fn by_precedence<'a>(
         }
         Standing::Cancelled { until, .. } => Decided::Answer(ClaimAnswer::Cancelled { until }),
         Standing::Completed { head, done, expired_since: None, .. } => Decided::Replay(head, done),
-        Standing::Completed { done, expired_since: Some(_), .. } => {
+        Standing::Completed { done, expired_since: Some(_), stopped_ms, .. } => {
             // A forgotten record never runs again before its original replay window is over.
-            let may_run = policy.policy.expired_claims == ExpiredClaims::RunAsNew && now >= done.replay_until;
+            let may_run =
+                policy.policy.expired_claims == ExpiredClaims::RunAsNew && now >= done.replay_until.plus_ms(stopped_ms);
             if !may_run {
                 let reason =
                     if done.was_forgotten_early() { ExpiredReason::Forgotten } else { ExpiredReason::ReplayOver };
                 Decided::Answer(ClaimAnswer::Expired {
                     reason,
                     completed_at: Some(done.completed.at),
-                    evidence_until: Some(done.evidence_until),
+                    evidence_until: Some(done.evidence_until.plus_ms(stopped_ms)),
                 })
-            } else if is_too_old(claim, policy, now) {
+            } else if is_too_old(state, claim, policy, now) {
                 too_old()
             } else {
                 Decided::Change(Change::Again, declared()?)
             }
         }
-        Standing::Absent { .. } if is_too_old(claim, policy, now) => too_old(),
+        Standing::Absent { .. } if is_too_old(state, claim, policy, now) => too_old(),
         Standing::Absent { .. } => Decided::Change(Change::Fresh, declared()?),
     };
     if let (Decided::Change(..), Some(of)) = (&decided, &options.step_of) {
@@ -431,12 +435,14 @@ fn too_old() -> Decided<'static> {
     Decided::Answer(ClaimAnswer::Expired { reason, completed_at: None, evidence_until: None })
 }
 
-fn is_too_old(claim: &Claim, policy: &Effective, now: Time) -> bool {
+fn is_too_old(state: &impl State, claim: &Claim, policy: &Effective, now: Time) -> bool {
     claim.first_sent_at.is_some_and(|first_sent_at| {
         let (_, wanted_s) = policy.windows_s(claim.replay_s, claim.evidence_s);
         let evidence_s = if claim.evidence_s.is_some() { wanted_s } else { u32::MAX };
         let evidence_s = evidence_s.min(policy.evidence_s_at(first_sent_at));
-        first_sent_at.plus_s(evidence_s) < now
+        let ahead_ms =
+            if Feature::AgeByClocks.is_on(state.globals()) { Clocks::of(state).certain_lead_ms() } else { 0 };
+        first_sent_at.plus_s(evidence_s).plus_ms(ahead_ms) < now
     })
 }
 

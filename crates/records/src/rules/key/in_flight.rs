@@ -71,7 +71,8 @@ fn lost_lease_end(globals: &Globals, quarantine: Option<Quarantine>, head: &Head
     (may_be_lost && Feature::LostAttempts.is_on(globals)).then_some(lease_end)
 }
 
-/// R27: the end of a lease, or a time within it, moved by what cluster time may have gained since the lease began.
+/// R27 and R94: the end of a lease, or a time within it, moved by what cluster time may have gained since the lease began.
 fn at_the_latest(state: &impl State, grant: &Grant, sent: Time) -> Time {
-    sent.plus_ms(Clocks::of(state).overcounted_ms(Time(sent.0.saturating_sub(grant.lease_ms.into()))))
+    let began = Time(sent.0.saturating_sub(grant.lease_ms.into()));
+    sent.plus_ms(Clocks::of(state).overcounted_ms(&state.globals().stops, began))
 }

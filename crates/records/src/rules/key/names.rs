@@ -113,7 +113,7 @@ pub(crate) fn is_crowded(
     let counts = |one: &&Identity| !one.shared && one.window_s.is_none() && !matches!(one.owner, NameOwner::User(_));
     let others = names.all.iter().filter(counts).filter(|one| one.name != Name::of(&claim.record));
     let others = others.filter_map(|one| state.load(&one.name.within(&claim.record.tenant)));
-    own.cloned().into_iter().chain(others).any(|head| head.has_unlisted_holders(now))
+    own.cloned().into_iter().chain(others).any(|head| head.has_unlisted_holders(now, state.globals()))
 }
 
 /// Calls `found` for each record that one of the names has or points to.
@@ -144,7 +144,7 @@ fn visit(
                 continue;
             }
             let standing = Standing::of(Some(&head), now, state.globals());
-            let Some(grant) = finds(identity, standing, now) else { continue };
+            let Some(grant) = finds(state, identity, standing, now) else { continue };
             let is_running = matches!(standing, Standing::InProgress { lapsed: false, .. }) && grant.begun.is_some();
             let is_same = is_same_request(names, claim, identity, name, grant)
                 && is_same_user(state, names, claim, identity, owner, grant);
@@ -273,7 +273,8 @@ pub(crate) fn reserve(
         let mut holders = old.as_deref().and_then(Head::holders).unwrap_or_default().to_vec();
         holders.retain(|holder| {
             let head = read::holder(state, tenant, holder, now).map(|(_, head)| head);
-            holder.name != name && finds(identity, Standing::of(head.as_deref(), now, state.globals()), now).is_some()
+            holder.name != name
+                && finds(state, identity, Standing::of(head.as_deref(), now, state.globals()), now).is_some()
         });
         holders.push(reservation::holder(state, name, request, identity.owner));
         reservation::store(state, &record, old.as_ref(), holders, until, moment);
@@ -294,22 +295,24 @@ fn follows(state: &impl State, identity: &Identity, holder: &Holder) -> bool {
 }
 
 /// The grant of a record, if this name still finds it.
-fn finds<'a>(identity: &Identity, standing: Standing<'a>, now: Time) -> Option<&'a Grant> {
+fn finds<'a>(state: &impl State, identity: &Identity, standing: Standing<'a>, now: Time) -> Option<&'a Grant> {
     let (_, grant) = standing.present()?;
     let finished_at = match standing {
         Standing::Completed { done, .. } => done.completed.at,
         Standing::Cancelled { .. } => grant.granted.at,
         _ => return Some(grant),
     };
-    identity.window_s.is_none_or(|window_s| now < finished_at.plus_s(window_s)).then_some(grant)
+    let end = |window_s| finished_at.plus_s(window_s).plus_ms(state.globals().stops.since(finished_at));
+    identity.window_s.is_none_or(|window_s| now < end(window_s)).then_some(grant)
 }
 
 /// Whether the same request may start afresh although this record exists.
 fn is_vacant(state: &impl State, record: &RecordRef, standing: Standing<'_>, now: Time) -> bool {
     match standing {
         Standing::InProgress { grant, lapsed, .. } => lapsed && !grant.ever_begun(),
-        Standing::Completed { done, .. } => {
-            now >= done.replay_until && effective(state, record).policy.expired_claims == ExpiredClaims::RunAsNew
+        Standing::Completed { done, stopped_ms, .. } => {
+            now >= done.replay_until.plus_ms(stopped_ms)
+                && effective(state, record).policy.expired_claims == ExpiredClaims::RunAsNew
         }
         Standing::Absent { .. } | Standing::Indeterminate { .. } | Standing::Cancelled { .. } => false,
     }

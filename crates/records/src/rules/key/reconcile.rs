@@ -31,7 +31,7 @@ use crate::{
             tenant::open_tenant,
         },
         answers::{absent, changed, not_found, wrong_state},
-        call::{calls, checks, links, released, steps},
+        call::{calls, checks, links, optional, released, steps},
         index::{
             change::{change, load_for_update},
             history::{self, add_row, merge_row},
@@ -367,6 +367,11 @@ fn check_no_effect(
     {
         let detail =
             "this step stands for a call inside its request, which may take effect; settle or cancel that call";
+        return Err(Refusal::new(Code::WrongState, detail));
+    }
+    if optional::is_superseded(state, record, &head.terms) {
+        let detail = "a later step may have undone this optional step, so no worker would run it again; if it is still \
+                      wanted, `semel continue` its call once that has its result, and repeat this verdict";
         return Err(Refusal::new(Code::WrongState, detail));
     }
     if steps::is_passed_over(state, record, &head.terms, now) {

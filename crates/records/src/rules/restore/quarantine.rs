@@ -17,7 +17,7 @@ use semel_core::{id::Time, planted};
 
 use super::marks::Mark;
 use crate::{
-    data::{Feature, Globals, Head, Quarantine, ReasonTag, Request, Standing},
+    data::{Feature, Globals, Head, Quarantine, ReasonTag, Recovery, Request, Standing},
     rules::{admin::clocks::Clocks, state::State},
 };
 
@@ -93,10 +93,12 @@ pub(crate) fn gap_for(state: &impl State, request: &Request<'_>, head: Option<&H
     let windows = request.options.identities.all.iter().filter_map(|identity| identity.window_s);
     let window_s = windows.max().filter(|_| Feature::OtherNames.is_on(globals)).unwrap_or(0);
     let is_new = created_at.zip(gap.new_after).is_some_and(|(at, after)| after.plus_s(window_s) < at && at <= latest);
-    let may_be_duplicate = window_s > 0 && gap.new_after.is_some_and(|after| now <= after.plus_s(window_s));
+    // R94
+    let lengthened = |end: Time| end.plus_ms(globals.stops.since(gap.end));
+    let may_be_duplicate = window_s > 0 && gap.new_after.is_some_and(|after| now <= lengthened(after.plus_s(window_s)));
     let is_held = globals.quarantine.is_some()
         || (may_be_duplicate && !planted!(DuplicateAfterQuarantine))
-        || (now < gap.retried_until() && may_have_had_other_name(state, request, now));
+        || (now < lengthened(gap.retried_until()) && may_have_had_other_name(state, request, now));
     (is_held && !is_known && !is_new).then_some(gap)
 }
 
@@ -116,6 +118,18 @@ fn may_have_had_other_name(state: &impl State, request: &Request<'_>, now: Time)
 pub(crate) fn may_hide_writes(globals: &Globals, head: &Head, now: Time) -> bool {
     let Standing::Indeterminate { grant, tag, .. } = Standing::of(Some(head), now, globals) else { return false };
     grant.attempt == 0 || tag == ReasonTag::Restored || restored_at(globals, globals.quarantine, head).is_some()
+}
+
+/// Whether an open record stands for an attempt that a restore may have lost. It then has the fingerprints of the claim
+/// that made it, which need not be those of that attempt.
+pub fn stands_for_lost(state: &impl State, head: &Head) -> bool {
+    let began_with_gap = |recovery: Recovery| recovery.first_at == state.gap_start().unwrap_or(Time(0));
+    // A lost attempt has no number, but counts among the failures.
+    let failures = head.terms.recovery.map_or(0, |recovery| recovery.earlier_failures);
+    head.grant().is_some_and(|grant| {
+        grant.attempt <= failures
+            || (grant.granted.position >= loss(state).floor && head.terms.recovery.is_some_and(began_with_gap))
+    })
 }
 
 /// Why a record is indeterminate, as people are told. A lease that was still running at the last write before a restore

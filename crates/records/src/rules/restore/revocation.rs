@@ -17,7 +17,7 @@ use super::{losses::loss, quarantine::Gap};
 use crate::{
     data::{
         Answer, AuditKind, Command, Feature, Head, LostRevocations, Moment, Name, RecordRef, Request, Revocation,
-        RevocationsRepeated, Standing, Steering, Stored, Token,
+        RevocationsRepeated, Standing, Steering, Token,
     },
     rules::{
         admin::{audit, closing, cluster, policy::effective},
@@ -52,7 +52,7 @@ impl Bar {
 
     fn is_set(self, state: &impl State, record: &RecordRef, now: Time) -> bool {
         let bar = state.load(&self.place(record));
-        bar.is_some_and(|head| matches!(head.stored, Stored::Reserved { until, .. } if now < until))
+        bar.is_some_and(|head| head.blocks_until(state.globals()) > Some(now))
     }
 
     /// Returns whether it is new.
@@ -68,7 +68,8 @@ impl Bar {
 
     /// R70: the bar that a claim meets.
     pub(crate) fn of(state: &impl State, request: &Request<'_>, now: Time) -> Option<Self> {
-        if now >= loss(state).revocations.barred_until || request.options.step_of.is_some() {
+        let until = Some(loss(state).revocations.barred_until).filter(|until| *until > Time(0))?;
+        if now >= until.plus_ms(state.globals().stops.since(Time(0))) || request.options.step_of.is_some() {
             return None;
         }
         let (own, all) = (&request.claim.record, &request.options.identities.all);

@@ -21,6 +21,7 @@ const RELEASES: &[(&str, RangeInclusive<u32>)] = &[
     ("0.6.0-2", 8..=8),
     ("0.6.0-3", 8..=8),
     ("0.7.0", 8..=9),
+    ("0.7.0-2", 9..=9),
 ];
 
 /// The answers that a check can be given without changing a hash.
@@ -43,6 +44,14 @@ const EXEMPT: &[(&str, Unnoticed)] = &[
     ("rules/call/optional.rs refused_by OptionalSteps", Unnoticed::On),
     // Redundant: without a progress, only the options of level 8's commands would change anything.
     ("rules/call/attempts.rs note_end CallProgress", Unnoticed::On),
+    // No release has feature level 10 yet.
+    ("rules/key/claim.rs is_too_old AgeByClocks", Unnoticed::Off),
+    ("rules/call/held.rs awaits_optional_steps LastSteps", Unnoticed::Off),
+    ("rules/call/optional.rs in_doubt LastSteps", Unnoticed::Off),
+    ("rules/call/optional.rs note_new_read LastSteps", Unnoticed::Off),
+    ("rules/call/optional.rs is_deferred LastSteps", Unnoticed::Off),
+    ("rules/call/optional.rs supersede LastSteps", Unnoticed::Off),
+    ("rules/call/optional.rs note_new_step LastSteps", Unnoticed::Off),
     // These store the level and choose its version byte, and both are in the hash of the state.
     ("rules/admin/cluster.rs form level", Unnoticed::Both),
     ("rules/admin/cluster.rs raise_level level", Unnoticed::Both),

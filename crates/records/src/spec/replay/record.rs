@@ -103,7 +103,8 @@ fn scripts() -> Vec<(String, Script)> {
 fn parse(text: &str) -> Script {
     let mut script = Script::new();
     let lines = text.lines().filter_map(|line| line.split(['#', '→']).next()).map(str::trim);
-    for line in lines.filter(|line| !line.is_empty() && !line.starts_with("since ") && !line.starts_with("below ")) {
+    let is_directive = |line: &str| ["since ", "until ", "below "].iter().any(|word| line.starts_with(word));
+    for line in lines.filter(|line| !line.is_empty() && !is_directive(line)) {
         match line.strip_prefix('&') {
             Some(line) => script.last_mut().expect("an entry to share").push(Line::parse(line)),
             None => script.push(vec![Line::parse(line)]),

@@ -80,16 +80,7 @@ impl Overlay {
     /// The entries of the deadline index up to `now`, oldest first, at most `max`. The next look begins at the time of the last of
     /// `max`, else at `now`, so as not to step over all that was swept: whoever asks for several removes them.
     pub(super) fn first_due(&self, now: Time, max: usize) -> Vec<(Time, RecordRef, Deadline)> {
-        self.due_from(&mut self.frontier.lock(), now, max)
-    }
-
-    /// The first `max` entries of the deadline index, due or not. Unlike `State::due`, it hides none from the next sweep.
-    pub fn nearest_deadlines(&self, max: usize) -> Vec<(Time, RecordRef, Deadline)> {
-        let from = self.frontier.lock().from;
-        self.due_from(&mut Frontier::at(from), Time(u64::MAX), max)
-    }
-
-    fn due_from(&self, frontier: &mut Frontier, now: Time, max: usize) -> Vec<(Time, RecordRef, Deadline)> {
+        let mut frontier = self.frontier.lock();
         let from = frontier.from;
         let [active, flushing] = [Some(&self.active), self.flushing.as_deref()].map(|layer| {
             let changed = layer.into_iter().flat_map(|layer| layer.deadlines.between(from, now));

@@ -155,7 +155,7 @@ fn held_steps(case: &Case, record: &Value, exposure: Exposure) -> Vec<(Name, Ste
     let may_have_run = exposure != Exposure::Untouched;
     let has_reason = |step: &Step| match step.kind {
         // R64.
-        _ if step.is_optional && call.has_refusal() => true,
+        _ if call.may_have_undone(*step) => true,
         // R60: its check settles it, unless the code no longer reaches it.
         _ if case.has_check(*step) => may_be_skipped,
         Kind::Once => true,
@@ -174,7 +174,7 @@ async fn settle(shop: &Shop, case: &Case, name: &Name, step: Step) -> Option<Val
     }
     // R64: nothing would run it, so the operator decides that it is no longer wanted.
     let takes_no_effect = record["actions"].as_array().is_some_and(|actions| actions.contains(&"no_effect".into()));
-    let gives_up = outcome.is_none() && step.is_optional && !takes_no_effect && case.call.borrow().has_refusal();
+    let gives_up = outcome.is_none() && !takes_no_effect && case.call.borrow().may_have_undone(step);
     case.call.borrow_mut().given_up.extend(gives_up.then_some(step));
     let outcome = if gives_up { encode(Outcome::Declined(0)) } else { outcome };
     let verdict = json!({
