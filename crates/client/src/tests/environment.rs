@@ -7,7 +7,7 @@ use semel_proto::v1;
 use tokio::time::{sleep, timeout};
 
 use super::fake::{Call, Reply, serve, usual};
-use crate::{Builder, Client, Error};
+use crate::{Builder, Client, Error, transport::credential::read_secret};
 
 fn connect(variables: &[(&str, &str)]) -> Result<Client, Error> {
     let lookup = |name: &str| variables.iter().find(|(known, _)| *known == name).map(|(_, value)| (*value).to_owned());
@@ -38,6 +38,20 @@ async fn a_renewed_token_file_replaces_the_open_session() {
     };
     timeout(Duration::from_secs(30), renewed).await.unwrap();
     assert_eq!(server.authorizations(), ["Bearer first", "Bearer second"]);
+}
+
+#[test]
+fn a_token_file_is_read_as_its_byte_order_mark_says() {
+    let (file, text) = (tempfile::NamedTempFile::new().unwrap(), "\u{feff}token\r\n");
+    let read = |bytes: Vec<u8>| {
+        fs::write(&file, bytes).unwrap();
+        read_secret(file.path()).ok()
+    };
+    for order in [u16::to_le_bytes, u16::to_be_bytes] {
+        let bytes: Vec<_> = text.encode_utf16().flat_map(order).collect();
+        assert_eq!((read(bytes[2..].to_vec()), read(bytes)), (None, Some("token".to_owned())));
+    }
+    assert_eq!((read(b"t\xf6ken".to_vec()), read(text.into())), (None, Some("token".to_owned())));
 }
 
 #[tokio::test]

@@ -77,16 +77,17 @@ fn bearer(token: &str) -> Result<AsciiMetadataValue, String> {
     format!("Bearer {token}").parse().map_err(|_| "it contains a line break or another control character".to_owned())
 }
 
-/// The text of a file, without a byte order mark and surrounding white space.
+/// The text of a file, without surrounding white space. It is UTF-8, unless a byte-order mark says otherwise.
 pub(crate) fn read_secret(path: &Path) -> Result<String, String> {
-    let (mut text, name) = (String::new(), path.display());
-    let read = File::open(path).and_then(|file| file.take(SECRET_FILE_BYTES_MAX + 1).read_to_string(&mut text));
+    let (mut bytes, name) = (Vec::new(), path.display());
+    let read = File::open(path).and_then(|file| file.take(SECRET_FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
     if read.map_err(|error| format!("could not read {name}: {error}"))? as u64 > SECRET_FILE_BYTES_MAX {
         return Err(format!("{name} is larger than {SECRET_FILE_BYTES_MAX} bytes"));
     }
-    match text.trim_start_matches('\u{feff}').trim() {
+    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(&bytes);
+    match text.trim() {
         "" => Err(format!("{name} is empty")),
-        text if text.contains('\0') => Err(format!("{name} is not UTF-8 text")),
+        text if is_malformed || text.contains('\0') => Err(format!("{name} is not text; save it as UTF-8")),
         text => Ok(text.to_owned()),
     }
 }

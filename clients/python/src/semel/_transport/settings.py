@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import codecs
+import json
 import logging
 import os
 import re
@@ -102,8 +102,7 @@ def read_secret(setting: str, value: str) -> str:
             data = file.read(SECRET_FILE_BYTES_MAX + 1)
         if len(data) > SECRET_FILE_BYTES_MAX:
             raise ValueError(f"it is larger than {SECRET_FILE_BYTES_MAX} bytes")
-        utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-        return data.decode("utf-16" if utf16 else "utf-8-sig").strip()
+        return data.decode(json.detect_encoding(data)).strip()  # The standard library's reader of byte-order marks.
     except (OSError, ValueError) as error:
         raise ConfigurationError(f"{setting}: could not read {value[1:]!r}: {error}") from None
 
