@@ -12,7 +12,10 @@ use super::rules::{
 use crate::{
     CallError, Declined, Done, Error, StepError,
     transport::link::ms,
-    values::{done::CANCELLED, results::call_error::Panicked},
+    values::{
+        done::CANCELLED,
+        results::{call_error::Panicked, with_causes},
+    },
 };
 
 impl CallAnswer {
@@ -84,7 +87,7 @@ impl CallError {
         let answer = CallAnswer::named(self.answer_name());
         let has_just_failed = matches!(self, Self::Pending(pending) if pending.has_just_failed());
         if has_just_failed || !answer.log.is_empty() {
-            tracing::warn!(error = %self, "a call of a durable function is answered with an error");
+            tracing::warn!(error = %with_causes(self), "a call of a durable function is answered with an error");
         }
         answer
     }
@@ -113,8 +116,9 @@ impl CallError {
                 _ if matches!(source, Error::NoEffect { .. }) => "no_effect",
                 _ if source.effect() != Effect::None => "unfinished",
                 Some(code @ (Code::InvalidArgument | Code::QuotaExceeded | Code::RateLimited)) => code.as_str(),
-                _ if source.retryable() || matches!(source, Error::Closed | Error::LeaseSpent) => "store_down",
-                _ => "misconfigured",
+                _ if matches!(source, Error::Configuration { .. }) => "misconfigured",
+                // Even a final refusal, as of an expired token, says nothing about earlier attempts with this key.
+                _ => "store_down",
             },
         }
     }

@@ -318,7 +318,7 @@ impl Attempt {
         }
         let cause = cause.expect("an attempt without a result has failed");
         // If the function has passed the error on, it has the original, whose source still has its type.
-        let cause = own_error.filter(|own: &StepError| own.to_string() == cause.to_string()).unwrap_or(cause);
+        let cause = own_error.filter(|own: &StepError| own.copy().to_string() == cause.to_string()).unwrap_or(cause);
         run.end(if is_unrecorded {
             "unrecorded"
         } else if answer.waiting.is_some() {
@@ -358,12 +358,7 @@ impl Attempt {
                     None
                 }
             },
-            Err(failure) if has_refusal && !state.has_failed() && failure.get::<StepError>().is_none() => {
-                let problem = "it has returned Declined inside another error; return that alone, or implement \
-                               IntoFailure for the error and register the function with durable_with";
-                Some(StepError::semel(name, Error::setting("durable", problem)))
-            }
-            Err(failure) => Some(failure.named(name)),
+            Err(failure) => Some(failure.or_hidden_refusal(name, has_refusal && !state.has_failed()).named(name)),
         };
         if !state.has_failed() {
             state.call.error = error.as_ref().map(StepError::copy);

@@ -12,7 +12,7 @@ use crate::{
         Owner,
         protocol::{Event, Finding},
     },
-    values::results::WAIT_MAX,
+    values::results::{WAIT_MAX, watching_refusals, with_causes},
 };
 
 const PAUSE_MIN: Duration = Duration::from_secs(1);
@@ -87,7 +87,8 @@ impl Step<'_> {
                         Err(error) => outcome_of(Err::<(), _>(error)).map(Some),
                     }
                 };
-                self.enclose(asking).await
+                let (answer, has_refusal) = watching_refusals(Box::pin(self.enclose(asking))).await;
+                answer.map_err(|failure| failure.or_hidden_refusal(self.name, has_refusal))
             }
             None => Err(StepError::misuse(
                 self.name,
@@ -113,7 +114,7 @@ impl Step<'_> {
             },
         };
         if let Some(error) = &error {
-            tracing::warn!(%error, "the check of a step has failed");
+            tracing::warn!(error = %with_causes(error), "the check of a step has failed");
         }
         let mut state = self.attempt.lock();
         let lane = &mut state.lanes[self.id];

@@ -21,7 +21,10 @@ use crate::{
         protocol::{Ending, Kind},
     },
     stored::item_ids::ItemIds,
-    values::{results, value::lossless_json},
+    values::{
+        results::{self, watching_refusals},
+        value::lossless_json,
+    },
 };
 
 const LEVEL: u32 = 9;
@@ -172,11 +175,14 @@ impl Pass<'_> {
                 self.seen.is_refused = true;
                 continue;
             };
-            let result = claim.supervise(function(row.1.clone(), claim.downstream_key().to_owned())).await;
+            let work = claim.supervise(function(row.1.clone(), claim.downstream_key().to_owned()));
+            let (result, has_refusal) = watching_refusals(Box::pin(work)).await;
             match result.map_err(|error| error.into_failure().refusal()) {
                 Ok(()) => completion = Some(claim.complete(Outcome::json_value("null"))),
                 Err(Ok(refusal)) => completion = Some(claim.complete(refusal.outcome())),
-                Err(Err(failure)) => self.item_failed(claim, failure).await,
+                Err(Err(failure)) => {
+                    self.item_failed(claim, failure.or_hidden_refusal(self.step.name, has_refusal)).await
+                }
             }
             self.seen.may_sleep = completion.is_some();
             left.extend(self.seen.sleep.map(|_| row));
@@ -192,8 +198,12 @@ impl Pass<'_> {
             self.seen.failure = self.seen.sleep.is_none().then_some(failure);
             return;
         }
-        tracing::warn!(step = self.step.name, %failure, "an item has an unknown outcome");
-        let reason = failure.get::<NeedsPerson>().map_or("the item failed with an error", |it| &it.reason).to_owned();
+        tracing::warn!(step = self.step.name, failure = %failure.with_causes(), "an item has an unknown outcome");
+        let reason = match (failure.get::<NeedsPerson>(), failure.get::<StepError>()) {
+            (Some(needs_person), _) => needs_person.reason.clone(),
+            (_, Some(mistake @ StepError::Semel { source: Error::Configuration { .. }, .. })) => mistake.reason(),
+            _ => "the item failed with an error".to_owned(),
+        };
         // Without this report, its lease runs out.
         drop(claim.fail(reason).await);
         self.seen.is_held = true;

@@ -18,7 +18,7 @@ use crate::{
     CallError, Client, Error, IntoFailure, Outcome, StepError, StepFailure,
     stored::{input::Input, message_key::message_key, names},
     transport::{leader::Node, link::ms, retry::Kind},
-    values::results,
+    values::{results, value::lossless_json},
     with_traceparent,
 };
 
@@ -42,7 +42,7 @@ impl<I: Serialize + DeserializeOwned + PartialEq, O: DeserializeOwned> Durable<I
         function: impl FnOnce(Arc<Attempt>, I) -> F + Clone + Send + Sync + 'static,
     ) -> Result<Self, Error>
     where
-        O: Serialize,
+        O: Serialize + PartialEq,
         F: Future<Output = Result<O, E>> + Send + 'static,
     {
         let body: Body = Arc::new(move |attempt, stored, given| {
@@ -50,7 +50,15 @@ impl<I: Serialize + DeserializeOwned + PartialEq, O: DeserializeOwned> Durable<I
             let name = &attempt.record.operation;
             let input = stored.restore(name).or_else(|error| given.ok_or(error)?.restore(name))?;
             let running = function.clone()(attempt, input);
-            let outcome_of = |value: O| results::outcome_of(serde_json::to_string(&value).ok());
+            let outcome_of = |value: O| {
+                let json = lossless_json(&value);
+                if json.is_none() {
+                    tracing::error!(
+                        "a result is not stored, because JSON would change it; remove NaN and skipped fields"
+                    );
+                }
+                results::outcome_of(json)
+            };
             Ok(async move { running.await.map(outcome_of).map_err(E::into_failure) }.boxed())
         });
         client.link.functions().add(name, &body)?;

@@ -31,7 +31,7 @@ use crate::{
     },
     values::{
         recovery,
-        results::{self, Method, members, watching_waits},
+        results::{self, Method, members, watching_refusals, watching_waits},
         value::lossless_json,
     },
 };
@@ -207,12 +207,17 @@ impl Attempt {
                     tokio::task::yield_now().await;
                 }
                 step.with(|lane| lane.later = None);
-                let (result, has_later) = watching_waits(step.enclose(async { outcome_of(function(key).await) })).await;
+                let work = Box::pin(step.enclose(async { outcome_of(function(key).await) }));
+                let ((result, has_later), has_refusal) = watching_refusals(watching_waits(work)).await;
                 let result = result.map_err(|failure| {
                     let problem = "it has returned Later inside another error; return that alone, or unwrap it in \
                                    the error's IntoFailure";
                     let is_hidden = has_later && failure.get::<Later>().is_none();
-                    if is_hidden { StepError::misuse(name, problem).into() } else { failure }
+                    if is_hidden {
+                        StepError::misuse(name, problem).into()
+                    } else {
+                        failure.or_hidden_refusal(name, has_refusal)
+                    }
                 });
                 own_error = step.end(result, window.filter(|_| settles_after.is_none()));
             } else {

@@ -16,7 +16,10 @@ use crate::{
         protocol::{Ending, Given, Kind, Subject},
     },
     receipts::{Connection, Database, Pooled, ReceiptError, Receipts, Transacted, Writer, unfinished},
-    values::outcome::NOT_STORED,
+    values::{
+        outcome::NOT_STORED,
+        results::{watching_refusals, with_causes},
+    },
 };
 
 impl Attempt {
@@ -33,7 +36,7 @@ impl Attempt {
         if let Turn::Unknown(record, tried) = turn {
             let client = Client { link: Arc::clone(&self.link) };
             if let Err(error) = Box::pin(receipts.settle_held(&client, None, record, db)).await {
-                tracing::warn!(%error, "could not settle an indeterminate record from its receipt");
+                tracing::warn!(error = %with_causes(&error), "could not settle an indeterminate record from its receipt");
             }
             drop(tried);
             turn = step.next().await;
@@ -79,7 +82,11 @@ impl<'a> Step<'a> {
         }
         let (name, mut writer) = (self.name, self.writer());
         let transact = receipts.transact(&mut writer, db, async |tx| storable(name, function(tx).await));
-        let transacted = self.enclose(Box::pin(transact)).await;
+        let (transacted, has_refusal) = watching_refusals(self.enclose(Box::pin(transact))).await;
+        let transacted = transacted.map_err(|error| match error {
+            ReceiptError::Handler(failure) => ReceiptError::Handler(failure.or_hidden_refusal(name, has_refusal)),
+            error => error,
+        });
         let error = self.end_transaction(writer, transacted);
         let Turn::Give(given) = self.next().await else { unreachable!("a transaction runs once in an attempt") };
         // A function that has ended its transaction has an outcome, and an error too.

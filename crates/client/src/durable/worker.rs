@@ -31,7 +31,7 @@ use crate::{
         retry::Kind,
         telemetry::EventKind,
     },
-    values::results::WAIT_MAX,
+    values::results::{WAIT_MAX, with_causes},
     with_traceparent,
 };
 
@@ -364,7 +364,9 @@ async fn resume(
         {
             Ok(_) => finished.send_modify(|count| *count += 1),
             Err(CallError::Pending(pending)) if pending.waits_until().is_some() => {}
-            Err(error) => tracing::warn!(function = slot.record.operation, %error, "could not finish a call"),
+            Err(error) => {
+                tracing::warn!(function = slot.record.operation, error = %with_causes(&error), "could not finish a call")
+            }
         }
         drop(slot);
     };

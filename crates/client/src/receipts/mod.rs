@@ -63,7 +63,7 @@ pub enum ReceiptError<E = Infallible> {
     #[error(transparent)]
     Database(#[from] tokio_postgres::Error),
     /// A call to Semel failed.
-    #[error(transparent)]
+    #[error("{0}")]
     Semel(#[from] Error),
     /// This attempt was so slow that it lost its claim. The handler did not run.
     #[error("this attempt lost its claim before it could start; retry with the same key")]

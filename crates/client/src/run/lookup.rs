@@ -1,6 +1,6 @@
 //! An operation's own resolver, which is asked when its claim finds the key held.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
 use semel_core::refusal::Code;
@@ -45,11 +45,5 @@ impl Lookup {
             }
             result => result.map(|()| settles),
         }
-    }
-}
-
-impl fmt::Debug for Lookup {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Lookup")
     }
 }

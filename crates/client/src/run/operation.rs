@@ -1,6 +1,7 @@
 //! An operation that is to happen once: how it is claimed and run.
 
 use std::{
+    fmt,
     sync::Arc,
     time::{Duration, SystemTime},
 };
@@ -48,7 +49,7 @@ const YEAR_10000: Duration = Duration::from_secs(253_402_300_800);
 ///
 /// The caller chooses the key and keeps it (in a database row, a message or a form) until the outcome is known. A new
 /// key is a new request, and may charge again.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 #[must_use = "nothing happens before run or claim"]
 pub struct Operation {
     link: Arc<Link>,
@@ -539,6 +540,13 @@ impl Operation {
 
     pub(crate) fn client(&self) -> crate::Client {
         crate::Client { link: self.link.clone() }
+    }
+}
+
+// The request, the key and the labels are the caller's data, which a log must not get.
+impl fmt::Debug for Operation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Operation").field("name", &self.name()).finish_non_exhaustive()
     }
 }
 

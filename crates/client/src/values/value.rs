@@ -11,8 +11,9 @@ use crate::{Done, Error, Outcome};
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ValueError {
-    /// An error of [`Operation::run`](crate::Operation::run).
-    #[error(transparent)]
+    /// An error of [`Operation::run`](crate::Operation::run). It is the source, so that [`Error::Unrecorded`] can be found
+    /// among the causes of another error.
+    #[error("{0}")]
     Semel(#[from] Error),
     /// The key is in conflict, in progress, indeterminate or expired.
     #[error("the key has no outcome for this request: {0:?}")]

@@ -94,6 +94,18 @@ async fn values_survive_or_are_refused() {
     assert!(matches!(nested().await, Err(ValueError::NotStored)));
 }
 
+#[tokio::test]
+async fn an_unrecorded_effect_is_among_the_causes_and_an_operation_hides_its_request() {
+    let node = TestNode::start().await;
+    let store = node.store();
+    let operation = charge(&store.client(), "secret").label("card", "secret").request_value(&"secret".to_owned());
+    let operation = operation.unwrap();
+    assert!(!format!("{operation:?}").contains("secret"), "{operation:?}");
+    store.crash_after_effect();
+    let error = anyhow::Error::from(operation.run_value(async |_| Ok(1)).await.unwrap_err());
+    assert!(error.chain().any(|cause| matches!(cause.downcast_ref(), Some(Error::Unrecorded { .. }))), "{error:?}");
+}
+
 #[test]
 fn the_directory_of_a_test_node_outlives_its_tasks_and_is_then_removed() {
     let test = || {

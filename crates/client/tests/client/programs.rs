@@ -14,6 +14,7 @@ use semel_testkit::{TestNode, until};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
+use tracing_subscriber::util::SubscriberInitExt;
 
 const HOUR: Duration = Duration::from_hours(1);
 
@@ -93,6 +94,86 @@ async fn a_refusal_counts_through_an_error_type_that_has_opted_in_and_is_named_i
         let open = pending(hidden.call(how.to_string(), "ann", how).await);
         let is_named = open.to_string().contains("IntoFailure");
         assert_eq!((open.held(), is_named), ((how < 3).then_some("code"), how < 3), "{open}");
+    }
+}
+
+#[tokio::test]
+async fn a_refusal_that_a_step_hides_in_another_error_is_held_with_that_reason() {
+    #[derive(Debug, thiserror::Error)]
+    #[error(transparent)]
+    struct Transparent(Declined);
+
+    fn hidden(how: u8) -> StepFailure {
+        match how {
+            0 => anyhow::Error::from(Declined::new(1)).into(),
+            1 => anyhow::Error::from(Declined::new(1)).context("paying").into(),
+            2 => Transparent(Declined::new(1)).into(),
+            _ => format!("only the text of {}", Declined::new(1)).into(),
+        }
+    }
+    let node = TestNode::start().await;
+    let client = node.client().await;
+    let function = client.durable("f", async |steps, (kind, how): (u8, u8)| {
+        steps.once("order", async || Ok(())).await?;
+        let pay = async move || Err::<(), _>(hidden(how));
+        match kind {
+            0 => steps.once("pay", pay).await?,
+            1 => steps.resend("pay", HOUR, |_| pay()).await?,
+            _ => steps.retry("pay", pay).await?,
+        }
+        Ok(())
+    });
+    let function = function.unwrap();
+    for (kind, how) in (0..3).flat_map(|kind| (0..4).map(move |how| (kind, how))) {
+        let open = pending(function.call(format!("{kind}-{how}"), "ann", (kind, how)).await);
+        let is_named = open.to_string().contains("IntoFailure");
+        assert_eq!((open.held().is_some(), is_named), (how < 3 || kind == 0, how < 3), "{kind}, {how}: {open}");
+    }
+}
+
+#[tokio::test]
+async fn no_caller_gets_a_result_that_json_has_changed() {
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    struct Quote {
+        rate: Option<f64>,
+        #[serde(skip)]
+        cents: u8,
+    }
+    let node = TestNode::start().await;
+    let function = node.client().await.durable("f", async |_, (is_nan, cents): (bool, u8)| {
+        Ok(Quote { rate: Some(if is_nan { f64::NAN } else { 0.5 }), cents })
+    });
+    let function = function.unwrap();
+    for _ in 0..2 {
+        assert_eq!(function.call("k", "ann", (false, 0)).await.unwrap(), Quote { rate: Some(0.5), cents: 0 });
+        for (key, input) in [("nan", (true, 0)), ("skipped", (false, 7))] {
+            let result = function.call(key, "ann", input).await;
+            assert!(matches!(result, Err(CallError::Other(StepError::NoValue { .. }))), "{result:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_log_has_each_cause_of_a_failed_step_once() {
+    let node = TestNode::start().await;
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let lines = tracing_subscriber::fmt().with_env_filter("semel_client=warn");
+    let _logging = lines.with_writer(Arc::new(log.reopen().unwrap())).set_default();
+    let function = node.client().await.durable_with("f", async |steps: Steps<anyhow::Error>, how: String| {
+        let fail = async || Err::<(), _>(anyhow::anyhow!("{how}-root").context(format!("{how}-context")));
+        match &*how {
+            "optional" => drop(steps.optional().once("pay", fail).await?),
+            "caught" => drop(steps.once("pay", fail).await),
+            "freed" => steps.retry("pay", fail).await?,
+            _ => steps.once("pay", fail).await?,
+        }
+        Ok(())
+    });
+    let function = function.unwrap();
+    for how in ["optional", "caught", "freed", "held"] {
+        drop(function.call(how, "ann", how.to_owned()).await.map_err(|error| error.http_response()));
+        let text = std::fs::read_to_string(log.path()).unwrap();
+        assert_eq!(["root", "context"].map(|part| text.matches(&format!("{how}-{part}")).count()), [1, 1], "{text}");
     }
 }
 

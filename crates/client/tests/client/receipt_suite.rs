@@ -366,7 +366,8 @@ async fn only_a_definite_commit_error_frees_the_key() {
 async fn a_function_that_ends_its_transaction_never_has_its_rows_twice() {
     Suite::with(async |suite, node| {
         let cases = load("lending");
-        let cases = list(&cases).iter().filter(|case| !case["do"].to_string().contains(r#"["end","#));
+        let cases = list(&cases).iter().filter(|case| allows(&case["databases"], "postgresql"));
+        let cases = cases.filter(|case| !case["do"].to_string().contains(r#"["end","#));
         for (case, through_trait) in cases.flat_map(|case| [(case, false), (case, true)]) {
             suite.schema("reset").await;
             let (store, script) = (node.store(), case["do"].to_string());

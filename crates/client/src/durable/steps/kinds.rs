@@ -16,7 +16,8 @@ use crate::{
 impl Client {
     /// Registers a durable function. After a failure, a [worker](Self::start_worker) or a retry runs it from the top,
     /// and each finished step returns its stored result. So **put each effect, and each read that a later step uses, in
-    /// a step.** Each attempt calls a clone of the closure.
+    /// a step.** Each attempt calls a clone of the closure. A result that doesn't read back from JSON as an equal value is
+    /// not stored, and every caller gets [`StepError::NoValue`].
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -46,7 +47,7 @@ impl Client {
     ) -> Result<Durable<I, O>, Error>
     where
         I: Serialize + DeserializeOwned + PartialEq,
-        O: Serialize + DeserializeOwned,
+        O: Serialize + DeserializeOwned + PartialEq,
         F: Future<Output = Result<O, StepFailure>> + Send + 'static,
     {
         self.durable_with(name, function)
@@ -65,7 +66,7 @@ impl Client {
     where
         E: IntoFailure,
         I: Serialize + DeserializeOwned + PartialEq,
-        O: Serialize + DeserializeOwned,
+        O: Serialize + DeserializeOwned + PartialEq,
         F: Future<Output = Result<O, E>> + Send + 'static,
     {
         Durable::register(self, name, move |attempt, input| function(Steps::new(attempt), input))

@@ -33,7 +33,8 @@ pub enum CallError {
         problem: &'static str,
     },
     /// The function took effect but its result can't be read ([`StepError::NoValue`]), or the key is in conflict or has
-    /// expired ([`StepError::NoOutcome`]). After any other error, this call has had no effect.
+    /// expired ([`StepError::NoOutcome`]). After any other error, retry with the same key: this attempt has had no effect,
+    /// but if Semel could not be asked, an earlier one may have.
     #[error(transparent)]
     Other(StepError),
 }

@@ -1,6 +1,6 @@
 //! The errors of steps.
 
-use std::fmt;
+use std::{fmt, iter};
 
 use crate::{
     CallError, Declined, Done, Error, Indeterminate, Later, NeedsPerson, NoEffect, ValueError, values::done::CANCELLED,
@@ -39,6 +39,21 @@ impl StepFailure {
             | (_, _, Some(CallError::Declined(refusal))) => Ok(refusal.clone()),
             _ => Err(self),
         }
+    }
+
+    /// Takes a failure that is no refusal itself, and what [`watching_refusals`](super::watching_refusals) has seen. A
+    /// refusal inside it is a mistake of the code, which would otherwise pass for an unknown outcome.
+    pub(crate) fn or_hidden_refusal(self, name: &str, has_refusal: bool) -> Self {
+        if !has_refusal || self.get::<StepError>().is_some() {
+            return self;
+        }
+        let problem = "it has returned Declined inside another error; return that alone, or implement IntoFailure for \
+                       the error and register the function with durable_with";
+        StepError::semel(name, Error::setting("durable", problem)).into()
+    }
+
+    pub(crate) fn with_causes(&self) -> String {
+        with_causes(&*self.0)
     }
 
     /// The error of a step that a handler has passed on keeps that step's name.
@@ -212,13 +227,13 @@ impl StepError {
         }
     }
 
-    /// A clone, except that it has only the text of the function's own error.
+    /// A clone, except that it has only the text of the function's own error and of its causes.
     pub(crate) fn copy(&self) -> Self {
         match self {
             Self::Failed { name, .. } if let Some(pause) = self.pause() => {
                 Self::Failed { name: name.clone(), source: pause.clone().into() }
             }
-            Self::Failed { name, source } => Self::Failed { name: name.clone(), source: source.to_string().into() },
+            Self::Failed { name, source } => Self::Failed { name: name.clone(), source: with_causes(&**source).into() },
             Self::NoOutcome { name, done } => Self::NoOutcome { name: name.clone(), done: done.clone() },
             Self::NoValue { name, source } => Self::NoValue { name: name.clone(), source: source.clone() },
             Self::Semel { name, source } => Self::semel(name, source.clone()),
@@ -235,6 +250,12 @@ impl StepError {
             _ => self.indeterminate().map_or_else(|| self.to_string(), |open| open.reason.clone()),
         }
     }
+}
+
+/// The text of an error and of its causes, for a log. Many errors quote their cause, which is then not repeated.
+pub(crate) fn with_causes(error: &dyn std::error::Error) -> String {
+    let causes = iter::successors(error.source(), |&cause| cause.source()).map(ToString::to_string);
+    causes.fold(error.to_string(), |text, cause| if text.contains(&cause) { text } else { format!("{text}: {cause}") })
 }
 
 fn explain(done: &Done) -> String {

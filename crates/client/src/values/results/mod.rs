@@ -20,6 +20,7 @@ pub use self::{
 };
 pub(crate) use self::{
     declined::watching_refusals,
+    error::with_causes,
     later::{WAIT_MAX, watching_waits},
 };
 use super::outcome::{DECLINED, NOT_STORED};
@@ -43,8 +44,7 @@ impl Method {
     }
 }
 
-/// The outcome for the JSON of a durable function's value or a step's. A later step may save the latter, so that must
-/// be lossless.
+/// The outcome for the lossless JSON of a durable function's value or a step's.
 pub(crate) fn outcome_of(json: Option<String>) -> Outcome {
     match json {
         Some(json) if json.len() <= OUTCOME_BYTES_MAX_DEFAULT as usize => {
