@@ -67,13 +67,13 @@ def test_a_held_call_gets_no_advice_to_retry(form):
         assert "retry" not in json.loads(semel.http_answer(error).body)["detail"] + semel.grpc_status(error).message
 
 
-def test_a_wrong_token_has_had_no_effect(request):
+def test_a_wrong_token_asks_for_a_retry(request):
     node = Node("--auth")
     request.addfinalizer(node.stop)
     with semel.Client(node.endpoint, token="wrong") as client:
         error = fails(semel.Refused, client.durable("order")(lambda steps: must_not_run()))
     status, headers, body = semel.http_answer(error)
-    assert (status, json.loads(body)["effect"], {"semel-effect", "retry-after"} & {*headers}) == (500, "none", set())
+    assert (status, json.loads(body)["code"], headers["x-should-retry"]) == (503, "store_unavailable", "true")
 
 
 @pytest.mark.parametrize("adapter", ["wsgi", "wsgi error handler", "asgi", "asgi error handler", "route"])

@@ -44,6 +44,28 @@ class Environment(unittest.TestCase):
             file.write_text(self.token("b") + "\r\n", "utf-16")
             self.assertEqual(asyncio.run(semel.AsyncClient(client).run("op", "k", lambda _: "b", request=1)).value, "b")
 
+    def test_a_token_file_is_read_as_its_byte_order_mark_says(self):
+        file, token = Path(self.node.directory, "marked-token"), self.token("c")
+        for encoding in ("utf-8", "utf-16-le", "utf-16-be"):
+            file.write_bytes(f"\ufeff{token}\r\n".encode(encoding))
+            with semel.Client(self.node.endpoint, ca=self.ca, token=f"@{file}") as client:
+                self.assertFalse(client.run("op", encoding, id, request=1).replayed)
+
+    def test_a_call_that_cannot_read_its_key_asks_for_a_retry(self):
+        def answer(error):
+            status, headers, _ = semel.http_answer(error)
+            return status, headers["semel-error"], headers["x-should-retry"]
+
+        with semel.Client(self.node.endpoint, ca=self.ca, token="expired") as client:
+            pay = client.durable("pay")(lambda steps: 1)
+            for ask in (pay, pay.start, pay.result):
+                with self.assertRaises(semel.Refused) as refused:
+                    ask(key="k", principal="ann")
+                self.assertEqual(answer(refused.exception), (503, "store_unavailable", "true"))
+        with self.assertRaises(semel.ConfigurationError) as closed:
+            pay(key="k", principal="ann")
+        self.assertEqual(answer(closed.exception), (503, "store_unavailable", "true"))
+
     def test_a_replaced_ca_file_is_read_again(self):
         file = Path(self.node.directory, "ca.pem")
         file.write_bytes((self.data / "certs" / "peers-ca.pem").read_bytes())

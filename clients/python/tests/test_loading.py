@@ -95,3 +95,57 @@ with django.db.connection.cursor() as cursor:
     assert cursor.execute("SELECT count(*) FROM semel_receipts").fetchone() == (1,)
 """
     run(program, tmp_path)
+
+
+DATABASE = """
+from sqlalchemy import create_engine, orm, text
+session = orm.Session(create_engine("sqlite://"))
+session.execute(text("CREATE TABLE orders (id integer)"))
+insert = text("INSERT INTO orders VALUES (1)")
+"""
+
+
+@pytest.mark.parametrize("place", ["module", "handler"])
+def test_an_orm_that_the_handler_imports_is_watched(client, tmp_path, place):
+    (tmp_path / "db.py").write_text(DATABASE)
+    program = f"""
+import semel
+{"lazy import db" * (place == "module")}
+
+def handler(_):
+    {"import db" * (place == "handler")}
+    db.session.execute(db.insert)
+
+assert "sqlalchemy" not in sys.modules
+semel.Client().run("order", "k", handler, request=1)
+sys.modules["db"].session.rollback()
+assert "semel" not in type(sys.modules["sqlalchemy"].__loader__).__module__
+"""
+    run(program, tmp_path)
+    assert client.status("order", "k").state == "indeterminate"
+
+
+def test_a_new_process_restores_a_class_that_is_imported_lazily_and_imports_no_other(client, tmp_path):
+    (tmp_path / "shop").mkdir()
+    (tmp_path / "shop/__init__.py").write_text("lazy from .models import Order")
+    (tmp_path / "shop/models.py").write_text("import dataclasses\n@dataclasses.dataclass\nclass Order: id: int")
+    (tmp_path / "service.py").write_text("from shop.models import Order")
+    call = "import semel; value = semel.Client().run('order', 'k', lambda _: Order(7), request=1).value"
+    for module in ("shop.models", "shop.models", "shop", "service"):
+        run(f"lazy from {module} import Order\n{call}; assert value == Order(7)", tmp_path)
+    run(f"{call}; assert value == {{'id': 7}} and 'shop' not in sys.modules", tmp_path)
+
+
+@pytest.mark.parametrize("future", ["", "from __future__ import annotations"])
+def test_a_durable_function_may_name_a_class_that_is_imported_lazily(client, tmp_path, future):
+    (tmp_path / "models.py").write_text("import dataclasses\n@dataclasses.dataclass\nclass Order: id: int")
+    (tmp_path / "shop.py").write_text(f"""{future}
+import semel
+lazy from models import Order
+
+@semel.Client().durable("order")
+def order(steps) -> list[Order]:
+    return [Order(7)]
+""")
+    for _ in range(2):
+        run("import shop; assert shop.order(key='k', principal='ann')[0].id == 7", tmp_path)

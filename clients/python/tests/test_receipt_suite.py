@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import dataclasses
 import functools
@@ -9,6 +10,8 @@ import json
 import re
 import uuid
 
+import fastapi
+import httpx2
 import psycopg
 import pymysql
 import pytest
@@ -16,6 +19,7 @@ import semel
 from semel._attempt.orm_writes import is_write
 from semel._stored.fingerprints import fingerprints_of
 from semel._transport.bridge import resolved
+from semel.fastapi import idempotent, install
 from semel.receipts import Psycopg, Receipts
 from semel.receipts._conflicts import is_conflict
 from semel.resolver import Question
@@ -45,6 +49,10 @@ def types_of(error):
 
 def flattened(actions):
     return [one for action in actions for one in (flattened(action[1]) if action[0] == "try" else [action])]
+
+
+def may_roll_back(actions):
+    return ["sql", "ROLLBACK"] in actions or any(one[0] == "try" and one[1][0][0] == "sql" for one in actions)
 
 
 class Suite:
@@ -182,7 +190,7 @@ class Suite:
 
     def test_writes_after_a_rollback_are_not_repeated(self):
         for case in self.cases("lending"):
-            if ["sql", "ROLLBACK"] in case["do"] and ["insert", "b"] in case["do"]:
+            if may_roll_back(case["do"]) and ["insert", "b"] in case["do"]:
                 with self.subTest(case["name"]), contextlib.closing(self.kind(self.client, self.url)) as self.layer:
                     self.check_lending(case["do"])
         if "guard" in self.kind.has:  # An ORM refuses it, so not even a crash can repeat a later write.
@@ -211,7 +219,7 @@ class Suite:
         elif not rows and retry == "retry":
             assert (retry, self.rows()) == ("retry", ["retry"]), seen
         else:
-            assert ["sql", "COMMIT"] in actions or ["sql", "ROLLBACK"] in actions, seen
+            assert ["sql", "COMMIT"] in actions or may_roll_back(actions), seen
             assert isinstance(first, semel.Pending) and isinstance(retry, semel.Pending), seen
             assert (retry.held, self.rows()) == ("code", rows), seen
 
@@ -226,6 +234,49 @@ class Suite:
             added = [sql for sql in statements if not re.match(TRANSACTION_CONTROL, sql) and "items" not in sql]
             settings = int(self.database == "postgresql" and mode != "durable" and not self.layer.joins)
             assert (len(added), self.rows()) == (settings + 2 + read_back, ["first"]), (mode, added)
+
+    def test_routes(self):
+        for case in self.cases("routes"):
+            with self.subTest(case["name"]), contextlib.closing(self.kind(self.client, self.url)) as self.layer:
+                self.reset()
+                self.sql("DELETE FROM semel_receipts")
+                if case.get("after_crash"):
+                    self.post_and_fail(None)
+                self.post_and_fail(case["do"])
+                state, rows = self.client.status(self.operation, "k", principal="ann").state, self.rows()
+                assert {"state": state.replace("not_started", "absent"), "rows": rows} in case["ends"]
+                if state == "not_started":
+                    assert self.sql("SELECT count(*) FROM semel_receipts WHERE outcome IS NULL") == ["1"]
+                self.post_and_fail([["insert", "retry"]])
+                assert self.rows() == (rows or ["retry"])
+
+    def post_and_fail(self, actions):
+        layer = self.layer
+
+        async def function(tx):
+            await self.perform(tx, actions)
+
+        async def commit_and_fail(request):
+            if actions:
+                async with layer.options() as options:
+                    await resolved(layer.receipts.commit(request, layer.native(function), **options))
+            raise Failure
+
+        app = fastapi.FastAPI()
+        install(app, client=self.client)
+
+        @app.post("/")
+        @idempotent(operation=self.operation, principal=lambda _: "ann", on_failure="receipt")
+        async def route(request: fastapi.Request):
+            work = commit_and_fail(request)
+            await (work if layer.is_async else asyncio.to_thread(layer.wait, work))
+
+        async def post():
+            transport = httpx2.ASGITransport(app, raise_app_exceptions=False)
+            async with httpx2.AsyncClient(transport=transport) as http:
+                return await http.post("http://shop/", headers={"idempotency-key": "k", "prefer": "wait=20"})
+
+        assert layer.loop.run_until_complete(post()).status_code == 500
 
     def test_protocol(self):
         direct = self.connect(self.url)

@@ -206,9 +206,22 @@ class SQLite(Cases, ClientTest):
                 tx.execute("INSERT OR ROLLBACK INTO semel_receipts (id) VALUES (NULL)")
             shop.insert(tx, self.operation)
 
-        shop = self.kind(self.client, lambda: sqlite3.connect(self.url, isolation_level=None))
-        self.assertRaises(semel.ConfigurationError, shop.call, "run", self.operation, "k", handler, request=1)
-        self.assertEqual((self.orders(), self.state()), (0, "absent"))
+        # On the application's own connection a commit would go unseen, so that key must not run again.
+        own = self.kind(self.client, lambda: sqlite3.connect(self.url, isolation_level=None))
+        for shop, state in ((self.shop, "absent"), (own, "completed")):
+            self.assertRaises(semel.ConfigurationError, shop.call, "run", self.operation, "k", handler, request=1)
+            self.assertEqual((self.orders(), self.state()), (0, state))
+
+    def test_a_write_that_commits_after_a_rollback_is_not_repeated(self):
+        def handler(tx, _):
+            tx.rollback()
+            with tx:
+                shop.insert(tx, self.operation)
+
+        shop = self.kind(self.client, lambda: sqlite3.connect(self.url))
+        for error in (semel.ConfigurationError, semel.NotStored):
+            self.assertRaises(error, shop.call, "run", self.operation, "k", handler, request=1)
+        self.assertEqual(self.orders(), 1)
 
     def test_clean_up_refuses_a_negative_or_non_finite_age(self):
         for age in (-1, -0.5, float("nan"), float("inf"), float("-inf")):

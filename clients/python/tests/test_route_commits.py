@@ -3,7 +3,7 @@
 import flask
 import pytest
 import semel
-from fastapi import Depends, FastAPI, Request
+from fastapi import Depends, FastAPI, HTTPException, Request
 from fastapi.testclient import TestClient
 from semel import asgi, wsgi
 from semel.fastapi import idempotent, install
@@ -119,3 +119,25 @@ def test_a_request_commits_again_after_a_rollback_but_never_twice(db, receipts, 
         is_refused()
 
     assert (three_statuses(TestClient(app)), orders(db)) == ([200, "replay", "replay"], 1)
+
+
+@pytest.mark.parametrize("joins", [False, True])
+@pytest.mark.parametrize(
+    "then, state", [("fails", "not_started"), ("refuses", "completed"), ("commits and fails", "indeterminate")]
+)
+def test_a_rolled_back_request_is_freed_only_if_it_ends_so(semel_store, db, receipts, joins, then, state):
+    app, session = FastAPI(), {"session": db} if joins else {}
+    install(app)
+
+    @app.post("/")
+    @idempotent(on_failure="receipt", principal=lambda _: "ann")
+    def route(request: Request):
+        pytest.raises(ZeroDivisionError, receipts.commit, request, lambda _: 1 / 0, **session)
+        db.rollback()
+        if then == "commits and fails":
+            receipts.commit(request, insert, **session)
+            db.commit()
+        raise HTTPException(422 if then == "refuses" else 500)
+
+    TestClient(app).post("/", headers=HEADERS)
+    assert semel_store.client.status("POST /", "k", principal="ann").state == state

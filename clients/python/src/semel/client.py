@@ -21,7 +21,7 @@ from ._attempt.claiming import claim_key
 from ._attempt.decorator import decorator
 from ._http.key_status import KeyStatus, ask, wake
 from ._stored.kept import identify
-from ._values.signatures import check_plain
+from ._values.signatures import check_parameters, check_plain
 from ._attempt.timers import Renewals
 from ._durable.context import ContextHook, checked
 from ._durable.host import Host
@@ -39,7 +39,7 @@ from ._transport.settings import endpoints_and_tls, flag
 from ._stored.message_keys import MessageId
 from ._values.recovery import check_recovery, check_service
 from .claim import Claim, Once, found
-from .errors import ConfigurationError
+from .errors import ConfigurationError, _Closed
 from .fingerprint import Fingerprint
 from .outcome import Outcome
 from .records import MISSING, Answer, Records, record_id
@@ -286,6 +286,7 @@ class Client:
         the handler raised, and then the record is indeterminate. Anything else means that the handler did not run.
         """
         check_plain(handler)
+        check_parameters(handler, "claim")
         with self.once(operation, key, **options) as once:
             if once.claim is not None:
                 return run_blocking(once.claim._record(handler(once.claim)))
@@ -398,7 +399,7 @@ class Client:
     def check_open(self) -> None:
         """Raises where nothing new may be claimed."""
         if self._closed:
-            raise ConfigurationError("the client is closed")
+            raise _Closed("the client is closed")
 
     def close(self) -> None:
         """Stops the worker, claims nothing more, and waits up to `drain_timeout_s` for handlers in other threads and for queued reports.

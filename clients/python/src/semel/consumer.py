@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from ._stored.message_keys import MessageId, message_key
 from ._stored.results import Done
 from ._transport.bridge import resolved
-from ._values.signatures import check_plain, refuse_generator
+from ._values.signatures import check_parameters, check_plain, refuse_generator
 from .aio import AsyncClient
 from .client import Client
 from .errors import ConfigurationError, Conflict, Declined, Expired, Indeterminate, NotStored, RefusedAtLast, SemelError
@@ -69,6 +69,7 @@ def consume(
     check_plain(handler)
     if inspect.iscoroutinefunction(client.run):
         raise ConfigurationError("use consume_async with an async client")
+    check_parameters(handler, *_parameters(client))
     entered = False
 
     def handle(*args: Any) -> Any:
@@ -95,6 +96,7 @@ async def consume_async(
     refuse_generator(handler)
     if not inspect.iscoroutinefunction(client.run):
         raise ConfigurationError("consume_async needs an AsyncClient or AsyncReceipts")
+    check_parameters(handler, *_parameters(client))
     entered = False
 
     async def handle(*args: Any) -> Any:
@@ -106,6 +108,10 @@ async def consume_async(
         return Decision(Action.ACK, done=await client.run(operation, message_key(key), handle, **options))
     except Exception as error:
         return _decide(error, entered, dead_letter_indeterminate)
+
+
+def _parameters(client: object) -> tuple[str, ...]:
+    return ("connection", "claim") if hasattr(client, "create_table") else ("claim",)
 
 
 def _decide(error: Exception, entered: bool, dead_letter_indeterminate: bool) -> Decision:

@@ -144,6 +144,12 @@ class ConfigurationError(SemelError, ValueError):
     effect = NONE
 
 
+class _Closed(ConfigurationError):
+    """The client is closed, as during a shutdown. Another process may serve a retry."""
+
+    retryable = True
+
+
 class Refused(SemelError):
     """The service refused the command."""
 

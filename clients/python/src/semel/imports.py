@@ -13,7 +13,7 @@ from typing import Any
 from ._attempt.ambient import open_connections
 from ._attempt.answers import describe, proves_no_effect
 from ._attempt.importer import Batch, Importer, ImportReport, Row, RowProblem
-from ._values.signatures import check_plain
+from ._values.signatures import check_parameters, check_plain
 from .client import Client
 from .errors import ConfigurationError
 
@@ -43,6 +43,7 @@ def import_rows(
     `reserve_former` are as in `Client.claim`.
     """
     check_plain(handler)
+    check_parameters(handler, "row", "key")
     if isinstance(client, Client) and client._wait_for_commit and open_connections():
         raise ConfigurationError("a rollback would leave rows marked as imported; call import_rows outside atomic()")
 

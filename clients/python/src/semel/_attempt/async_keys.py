@@ -11,7 +11,7 @@ from .._stored.kept import identify
 from .._stored.results import Done
 from .._transport.bridge import resolved
 from .._values.recovery import check_recovery
-from .._values.signatures import refuse_generator
+from .._values.signatures import check_parameters, refuse_generator
 from ..fingerprint import Fingerprint
 from ..records import MISSING, record_id
 from .answers import replay, replayed_outcome
@@ -64,6 +64,7 @@ class AsyncKeys(AsyncRunner):
     async def run(self, operation: str, key: str, handler: Callable[[Any], Any], **options: Any) -> Done:
         """Awaits the handler if the key is new, and records its result. See `Client.run`."""
         refuse_generator(handler)
+        check_parameters(handler, "claim")
         check_recovery(options)
         once = await self.claim(operation, key, **options)
         if once.claim is None:

@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import functools
 import re
-import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any
 
+from .._introspection.imports import after_import
 from .ambient import used_connections
 
 #: Gets the SQLAlchemy or Django connection, before the statement runs. It refuses the write by raising.
 Observer = Callable[[Any], None]
+#: Likewise for every statement, with its text.
+SqlObserver = Callable[[Any, str], None]
 
 CACHED_STATEMENTS_MAX = 256
 CACHED_SQL_CHARS_MAX = 4096
@@ -33,8 +35,16 @@ _WRITE = re.compile(
     re.DOTALL,
 )
 _ROLLBACK = re.compile(r"\s*(rollback|abort)(\s+(work|transaction))?(\s+and\b|\s*(;|$))", re.IGNORECASE)
+#: Statements that never commit. Others may, as MySQL's DDL and procedures do.
+_STAYS_OPEN = re.compile(
+    r"\s*(select|with|show|insert|update|delete|replace|savepoint|release|rollback"
+    r"|set(?!.*\b(autocommit|password|statement)\b))\b",
+    re.IGNORECASE | re.DOTALL,
+)
 
-_observers: ContextVar[tuple[tuple[Observer, Observer | None], ...]] = ContextVar("semel.write_observers", default=())
+_observers: ContextVar[tuple[tuple[Observer, SqlObserver | None], ...]] = ContextVar(
+    "semel.write_observers", default=()
+)
 #: The `Commits` of each enclosing middleware.
 watchers: ContextVar[tuple[Any, ...]] = ContextVar("semel.commits", default=())
 _lock = threading.Lock()
@@ -43,6 +53,14 @@ _lock = threading.Lock()
 def is_write(sql: str, dialect: str = "postgresql") -> bool:
     """Whether SQL may change rows by itself. See conformance/receipts/README.md."""
     return (_parse_once if len(sql) <= CACHED_SQL_CHARS_MAX else _parse)(sql, dialect)
+
+
+def is_rollback(sql: str) -> bool:
+    return _ROLLBACK.match(sql) is not None
+
+
+def may_commit(sql: str) -> bool:
+    return _STAYS_OPEN.match(sql) is None
 
 
 def _parse(sql: str, dialect: str) -> bool:
@@ -54,10 +72,10 @@ _parse_once = functools.lru_cache(CACHED_STATEMENTS_MAX)(_parse)
 
 
 @contextmanager
-def observing(on_write: Observer, on_rollback: Observer | None = None) -> Iterator[None]:
+def observing(on_write: Observer, on_statement: SqlObserver | None = None) -> Iterator[None]:
     """Has no effect until `hook` has been called."""
     outer = _observers.get()
-    _observers.set((*outer, (on_write, on_rollback)))
+    _observers.set((*outer, (on_write, on_statement)))
     try:
         yield
     finally:
@@ -75,20 +93,30 @@ def expect_commit(receipt: str) -> list[Callable[[bool], None]]:
 
 
 def hook() -> None:
-    """Hooks the ORMs that the application has imported. In Django, that covers this thread and later connections."""
-    with _lock:
-        engine, event = (
-            getattr(sys.modules.get("sqlalchemy.engine"), "Engine", None),
-            sys.modules.get("sqlalchemy.event"),
-        )
-        if engine and event and not event.contains(engine, "before_cursor_execute", _before_execute):
-            event.listen(engine, "before_cursor_execute", _before_execute)
-    if "django.db" in sys.modules:
-        from django.db.backends.signals import connection_created
+    """Hooks each ORM once the application imports it. In Django, that covers this thread and later connections."""
+    hook_sqlalchemy()
+    after_import("django.db", _hook_connections)
 
-        connection_created.connect(_add_wrapper)
-        for connection in used_connections():
-            _add_wrapper(connection)
+
+def hook_sqlalchemy() -> None:
+    after_import("sqlalchemy", _hook_engines)
+
+
+def _hook_engines() -> None:
+    from sqlalchemy import event
+    from sqlalchemy.engine import Engine
+
+    with _lock:
+        if not event.contains(Engine, "before_cursor_execute", _before_execute):
+            event.listen(Engine, "before_cursor_execute", _before_execute)
+
+
+def _hook_connections() -> None:
+    from django.db.backends.signals import connection_created
+
+    connection_created.connect(_add_wrapper)
+    for connection in used_connections():
+        _add_wrapper(connection)
 
 
 def _add_wrapper(connection: Any, **_: object) -> None:
@@ -109,9 +137,9 @@ def _notify(connection: Any, cursor: object, sql: Any, dialect: str) -> None:
     if observers := _observers.get():
         text = sql.as_string(cursor) if hasattr(sql, "as_string") else sql  # Composed with psycopg.
         text = text.decode("latin-1") if isinstance(text, bytes) else str(text)
-        for _, on_rollback in observers:
-            if on_rollback and _ROLLBACK.match(text):
-                on_rollback(connection)
+        for _, on_statement in observers:
+            if on_statement:
+                on_statement(connection, text)
         if is_write(text, dialect):
             for on_write, _ in observers:
                 on_write(connection)

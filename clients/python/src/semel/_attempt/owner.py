@@ -76,6 +76,8 @@ class Owner(Driver):
     #: Set by middleware: for other middleware inside it, and for `Receipts.commit`.
     _attempt_id: str | None = None
     _receipt_fingerprint: Fingerprint | None = None
+    #: Set by `Receipts.commit`: its transaction has rolled back, and a fence row stands in place of the receipt.
+    _is_fenced = False
     #: Whether its report is left to other code, or to the lapse of the lease.
     _is_left = False
     _is_counted = False

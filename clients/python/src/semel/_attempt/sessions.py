@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import functools
-import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any
 
+from .._introspection.imports import after_import
 from . import orm_writes
 
 _running: ContextVar[tuple[Touched, ...]] = ContextVar("semel.touched", default=())
@@ -24,10 +24,8 @@ class Touched:
 
     @contextmanager
     def watching(self) -> Iterator[None]:
-        if "sqlalchemy.engine" in sys.modules:
-            orm_writes.hook()
-        if "sqlalchemy.orm" in sys.modules:
-            _hook_sessions()
+        orm_writes.hook_sqlalchemy()
+        after_import("sqlalchemy.orm", _hook_sessions)
         outer = _running.get()
         _running.set((*outer, self))
         try:

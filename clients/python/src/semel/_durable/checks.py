@@ -11,6 +11,7 @@ from typing import Any
 
 from .._attempt.answers import outcome_of_refusal
 from .._attempt.protocol import Finding
+from .._values.signatures import takes
 from ..errors import WAIT_S_MAX, ConfigurationError, Declined, Later, NeedsPerson, delay_ms
 from ..outcome import Outcome
 from .lane import Lane
@@ -52,8 +53,8 @@ class Check:
         if not self.settles_after_ms:
             raise ConfigurationError("settles_after: a request may still be on its way, so give more than 0 seconds")
         # A check runs rarely, so a wrong signature must show now.
-        self._name, self._function, self._takes_key = name, function, not _takes(function)
-        if self._takes_key and not _takes(function, "key"):
+        self._name, self._function, self._takes_key = name, function, not takes(function, 0)
+        if self._takes_key and not takes(function, 1):
             raise ConfigurationError(f"the check of the step {name!r} must take no argument, or only the step's key")
 
     async def ask(
@@ -91,13 +92,3 @@ class Check:
             log.warning("the check of the step %r has failed: %r", self._name, error)
             lane.error = error
             return "undecided"
-
-
-def _takes(function: Callable[..., Any], *arguments: object) -> bool:
-    try:
-        inspect.signature(function).bind(*arguments)
-    except TypeError:
-        return False
-    except ValueError:  # Some built-in functions have no signature.
-        pass
-    return True

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import contextvars
-import inspect
 import itertools
 import logging
 import threading
@@ -23,6 +22,7 @@ from .._stored.step_keys import StepId, step_key, texts_of
 from .._transport.bridge import run_blocking
 from .._values.labels import VALUE_BYTES_MAX, label_text
 from .._values.recovery import resend_seconds
+from .._values.signatures import takes
 from .._values.unusable import Unusable
 from ..errors import ConfigurationError, Declined, Later, LeaseSpent, NeedsPerson, NoEffect, refused
 from ..outcome import Outcome
@@ -276,11 +276,5 @@ def _check_arguments(function: Callable[..., Any], id: object) -> None:
     """A wrong call of the function would look like an item's unknown outcome."""
     if not (callable(function) and callable(id)):
         raise ConfigurationError('pass two functions, as in steps.each("mail", send, users, id=lambda user: user.id)')
-    try:
-        inspect.signature(function).bind("item", "key")
-    except TypeError:
-        raise ConfigurationError(
-            "the function of steps.each takes an item and its key, as in send(user, key)"
-        ) from None
-    except ValueError:  # A built-in function may have no signature.
-        pass
+    if not takes(function, 2):
+        raise ConfigurationError("the function of steps.each takes an item and its key, as in send(user, key)")

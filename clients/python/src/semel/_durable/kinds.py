@@ -21,6 +21,7 @@ from .._values import rules
 from .._values.labels import VALUE_BYTES_MAX, label_text
 from .._values.plain import EntityError
 from .._values.recovery import resend_seconds
+from .._values.signatures import check_parameters
 from .._values.text import is_printable
 from .._values.unusable import Unusable
 from ..errors import ConfigurationError, Declined, Later, Pending
@@ -143,6 +144,7 @@ class Kinds:
                 raise ConfigurationError(
                     f"a rollback would not undo the step {name!r}; call it outside any transaction"
                 )
+            check_parameters(function, *["key"] * (on_failure == "resend"), what=f"the step {name!r}")
             lane = self._new_step(name, item, function, on_failure, is_optional)
             lane.work = work
             if on_failure != "retry" and (text := label_text(", ".join(texts_of(item)), VALUE_BYTES_MAX)):
@@ -200,6 +202,7 @@ class Kinds:
             if getattr(receipts, "_is_async", None) is not self._is_async:
                 kind = "AsyncReceipts" if self._is_async else "Receipts"
                 raise ConfigurationError(f"the step {name!r} needs a semel.receipts.{kind} as its second argument")
+            check_parameters(function, "connection", what=f"the step {name!r}")
             attempt.host.note_receipts(receipts)
             lane = self._new_step(name, item, function, "receipt", False)
             lane.work, lane.transaction = work, None if attempt.enclosing() else receipts._new_step(session)

@@ -189,7 +189,9 @@ class Recorder:
         )
 
     async def fail(self, reason: str, *, ended: bool) -> None:
-        if not (self.claim._reported or self.claim._is_nested):
+        if self.claim._is_fenced and not self.claim._reported:
+            await self.claim._give_up("no_effect", f"no receipt, and fenced off: {reason}")
+        elif not (self.claim._reported or self.claim._is_nested):
             log.warning(
                 "%s is indeterminate (%r, downstream key %s); %s",
                 self.claim.record["operation"],

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import datetime
 import enum
 import json
 import sys
+from importlib import import_module
 from typing import Any
 from zoneinfo import ZoneInfo
 
@@ -74,7 +76,25 @@ def _rebuild(kind: Any, fields: dict[str, Any]) -> Any:
 
 
 def _find(name: str) -> Any:
-    """A class that is loaded, or that a loaded package exports lazily. No other module is imported."""
+    """Imports only what the program has declared with `lazy`, because a stored name must not choose code to run."""
+    package, tried = name.partition(":")[0].partition(".")[0], set[str]()
+    while True:
+        try:
+            return _loaded(name)
+        except KeyError:
+            waiting = sys.lazy_modules - tried - sys.modules.keys()
+            own = [one for one in waiting if one.partition(".")[0] == package]
+            # The class may also come with a module of another package, which imports it.
+            others = [one for one in waiting if one.partition(".")[0] not in sys.stdlib_module_names]
+            if name.partition(":")[0] in sys.modules or not (own or others):
+                raise
+        tried.add(module := min(own or others))
+        with contextlib.suppress(Exception):  # The list also has names that are no modules, and optional libraries.
+            import_module(module)
+
+
+def _loaded(name: str) -> Any:
+    """A class that is loaded, or that a loaded package exports lazily."""
     module, _, path = name.partition(":")
     found: Any = sys.modules.get(module)
     for part in path.split("."):

@@ -55,3 +55,21 @@ def check_plain(function: Callable[..., Any]) -> None:
     if inspect.iscoroutinefunction(function):
         raise ConfigurationError("handler: use semel.AsyncClient to run an async function")
     refuse_generator(function)
+
+
+def takes(function: Callable[..., Any], count: int, *, follow_wrapped: bool = True) -> bool:
+    """Whether the function can be called with so many positional arguments."""
+    try:
+        signature_of(function, follow_wrapped=follow_wrapped).bind(*range(count))
+    except TypeError:
+        return False
+    except ValueError:  # Some built-in functions have no signature.
+        pass
+    return True
+
+
+def check_parameters(function: Callable[..., Any], *names: str, what: str = "the handler") -> None:
+    """After the claim, the `TypeError` of a wrong call would look like an unknown outcome, and hold the key."""
+    # A decorator may supply further arguments, so only the outermost function counts.
+    if not takes(function, len(names), follow_wrapped=False):
+        raise ConfigurationError(f"{what} is called as function({', '.join(names)}); give it those parameters")

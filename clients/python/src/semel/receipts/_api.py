@@ -33,7 +33,8 @@ class Receipts(_Receipts[Tx]):
       result is reported in the background.
     - It raises `Rollback(result)`. Its changes are undone, and `result` is recorded and replayed.
     - It raises, or returns what cannot be stored. Its changes are undone, the error propagates, and a retry runs. So it
-      is if it catches an error that has ended the transaction, and goes on.
+      is if it catches an error that has ended the transaction, and goes on. But if a later write may have committed,
+      the key is completed without a result.
     - It hits a serialization failure, a deadlock or MariaDB's error 1020. Unless it has joined your transaction, it is
       called again, up to five times in all.
     - It writes through another SQLAlchemy session or engine, or another Django database. That statement raises
@@ -80,7 +81,8 @@ class Receipts(_Receipts[Tx]):
 
         Give the route `on_failure="receipt"`, which requires a key. After a failure the route runs again and gets the
         stored result, so put every write, and any validation that the write itself would fail, into this one handler.
-        Once the receipt has committed, the caller gets the response even if Semel is down.
+        Once the receipt has committed, the caller gets the response even if Semel is down. If the first attempt's
+        transaction rolls back and the route fails, its key is freed. Behind the proxy, that takes a reconciler.
 
         A route that succeeds without calling this logs a warning. If it has written through SQLAlchemy or Django
         instead, retries of its failed requests get 409 until one of its requests does call this. Each process learns
@@ -109,7 +111,7 @@ class Receipts(_Receipts[Tx]):
 
         A later run settles the batch that a crash interrupted, so every row is imported exactly once.
         """
-        Claimed(self)._check_handler(handler)
+        Claimed(self)._check_handler(handler, "rows")
         declare_receipt(options)
         importer = Importer(self._client, operation, key, **options)
         return importer.run(

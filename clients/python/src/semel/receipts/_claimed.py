@@ -18,7 +18,7 @@ from .._stored.kept import identify
 from .._stored.results import NOT_STORED, Done
 from .._transport.bridge import resolved
 from .._values.former import located
-from .._values.signatures import check_plain, refuse_generator
+from .._values.signatures import check_parameters, check_plain, refuse_generator
 from ..errors import ConfigurationError, Indeterminate, NotStored, SemelError
 from ..fingerprint import SCHEME, Fingerprint
 from ..records import record_id
@@ -37,10 +37,13 @@ class Claimed(Generic[Tx]):
     def __init__(self, receipts: ReceiptProtocol[Tx]) -> None:
         self._receipts = receipts
         self._table, self._database, self._is_async = receipts._table, receipts._database, receipts._is_async
-        self._check_handler = refuse_generator if self._is_async else check_plain
+
+    def _check_handler(self, handler: Callable[..., Any], *parameters: str) -> None:
+        (refuse_generator if self._is_async else check_plain)(handler)
+        check_parameters(handler, "connection", *parameters)
 
     async def _run(self, operation: str, key: str, handler: Callable[[Tx, Any], Any], options: dict[str, Any]) -> Done:
-        self._check_handler(handler)
+        self._check_handler(handler, "claim")
         declare_receipt(options)
         transaction = Transaction(self._receipts, options.pop("session", None))
         request = {name: options.pop(name) for name in ("request", "fingerprint", "ignore") if name in options}
@@ -151,6 +154,7 @@ class Claimed(Generic[Tx]):
         self._check_handler(handler)
         joined = self._database._join(session)
         attempt, claim = attempt_of(request)
+        has_started = False
         note_receipt()
         if claim and claim._is_nested and claim.recovering:  # The proxy may have matched an earlier release's digest.
             attempt = await self._with_record(claim, attempt)
@@ -177,11 +181,24 @@ class Claimed(Generic[Tx]):
                 for tell in listeners:
                     tell(committed)
 
+        async def work(tx: Tx) -> Any:
+            nonlocal has_started
+            has_started = True
+            return await self._call(handler, tx)
+
+        async def fence(can_read: bool) -> None:
+            # The row gets this attempt's own fence, so that the request can still try another transaction.
+            row = await self._receipts._final_receipt(attempt._replace(fence=attempt.fence - 1)) if can_read else None
+            if claim and row and claim._receipt_fingerprint:
+                claim._is_fenced = row.outcome is None
+
         guard = functools.partial(_confirm, claim, self._is_async)
         try:
-            done, _ = await self._receipts._commit(attempt, lambda tx: self._call(handler, tx), guard, joined)
+            done, _ = await self._receipts._commit(attempt, work, guard, joined)
         except Exception:
             allow_another()
+            if has_started and claim and claim.on_failure == "receipt" and not (claim.recovering or claim._is_nested):
+                await (joined.after_end(fence) if joined else fence(True))
             raise
         if joined is None:
             note_commit()
@@ -225,7 +242,7 @@ def attempt_of(request: Any) -> tuple[Attempt, Owner | None]:
     if claim is None:
         raise ConfigurationError('this request has no claim; give its route @idempotent(on_failure="receipt")')
     # Taken before the handler runs: a call that overlaps it would replay its result instead of writing.
-    fingerprint, claim._receipt_fingerprint = claim._receipt_fingerprint, None
+    fingerprint, claim._receipt_fingerprint, claim._is_fenced = claim._receipt_fingerprint, None, False
     if fingerprint is None:
         raise ConfigurationError("a request has one receipt; make all its writes in one call of `commit`")
     return Attempt(claim.downstream_key, int(claim.fence), [fingerprint]), claim

@@ -81,6 +81,8 @@ class Database(abc.ABC, Generic[Tx]):
     """
 
     is_async = False
+    #: Whether a handler's `COMMIT` is seen or ignored.
+    _watches_commits = False
 
     @property
     def dialect(self) -> str:
@@ -123,14 +125,23 @@ class Database(abc.ABC, Generic[Tx]):
 
 
 @contextmanager
-def only_writer(tx: object, connection: Any, *, is_guarded: bool) -> Iterator[None]:
-    """If the block `is_guarded`, a write of an ORM on another connection raises. Its `ROLLBACK` always does."""
+def only_writer(
+    tx: object, connection: Any, *, is_guarded: bool, on_commit: Callable[[], None] = lambda: None
+) -> Iterator[None]:
+    """If the block `is_guarded`, a write of an ORM on another connection raises. Its `ROLLBACK` always does.
 
-    def refuse_rollback(other: Any) -> None:
-        if current and _writer.get() is current and other is connection:
+    `on_commit` is called before a statement of the ORM that may commit this connection's transaction.
+    """
+
+    def check_own(other: Any, sql: str) -> None:
+        if not current or _writer.get() is not current or other is not connection:
+            return
+        if writes.is_rollback(sql):
             raise ConfigurationError(
                 "the handler must not send ROLLBACK; raise an error to roll back, or use a savepoint"
             )
+        if writes.may_commit(sql):
+            on_commit()
 
     def check(other: Any) -> None:
         if not current or _writer.get() is not current:
@@ -146,7 +157,7 @@ def only_writer(tx: object, connection: Any, *, is_guarded: bool) -> Iterator[No
     previous, current = _writer.get(), [tx, connection, is_guarded]
     _writer.set(current)
     try:
-        with writes.observing(check, refuse_rollback):
+        with writes.observing(check, check_own):
             yield
     finally:
         current.clear()  # Tasks that the handler started have a copy of the context.
@@ -288,7 +299,7 @@ class SQLite(Database[sqlite3.Connection]):
     def __init__(self, connect: str | os.PathLike[str] | Callable[[], sqlite3.Connection]) -> None:
         if isinstance(connect, sqlite3.Connection) or connect in ("", ":memory:"):
             raise ConfigurationError("SQLite takes the path of a database file, or a function that connects to one")
-        self._connect = connect
+        self._connect, self._watches_commits = connect, not callable(connect)
 
     @asynccontextmanager
     async def transaction(self) -> AsyncIterator[sqlite3.Connection]:

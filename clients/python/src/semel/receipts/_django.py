@@ -20,6 +20,8 @@ T = TypeVar("T")
 class Django(Database[Any]):
     """A Django database alias. The handler gets the connection and may use the ORM. An open `atomic()` is joined."""
 
+    _watches_commits = True
+
     def __init__(self, using: str = "default") -> None:
         self._using = using
 

@@ -46,6 +46,8 @@ _written: weakref.WeakSet[Any] = weakref.WeakSet()
 
 
 class _Sessions(Database[Tx]):
+    _watches_commits = True
+
     def __init__(self, engine: Any) -> None:
         from sqlalchemy import event
         from sqlalchemy.orm import Session

@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import json
 import re
+import sqlite3
 import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
@@ -133,16 +134,25 @@ class Table(Generic[Tx]):
             if not (allowed := [one for one in attempts if one.id not in stopped]):
                 return stopped
             writes.hook()
+            connection, is_guarded = await self._database._connection_of(tx), not self._allow_other_writes
+            may_have_committed = not self._database._watches_commits or (self._postgres and joined is None)
+
+            def note_commit() -> None:
+                nonlocal may_have_committed
+                may_have_committed = True
+
             try:
-                with only_writer(tx, await self._database._connection_of(tx), is_guarded=not self._allow_other_writes):
+                with only_writer(tx, connection, is_guarded=is_guarded, on_commit=note_commit):
                     outcome = await work(tx, allowed)
                 # The provisional receipt is gone after a rollback, such as MySQL's for a deadlock that was caught.
                 if await self._replace_provisional(tx, [one.id for one in allowed], _serialize(outcome)) != len(
                     allowed
                 ):
                     raise rolled_back()
-            except BaseException:
-                if self._postgres and joined is None and await self._has_left(tx, allowed[0]):
+            except BaseException as error:
+                # In PostgreSQL no error ends a transaction. Elsewhere, one that propagates has had no later writes.
+                is_from_database = not self._postgres and (is_conflict(error) or isinstance(error, sqlite3.Error))
+                if may_have_committed and not is_from_database and await self._has_left(tx, allowed[0]):
                     await self._hold(tx, allowed)
                 raise
             return stopped
@@ -187,14 +197,16 @@ class Table(Generic[Tx]):
         return deleted
 
     async def _has_left(self, tx: Tx, attempt: Attempt) -> bool:
-        """In PostgreSQL, a transaction that works but lacks its provisional receipt follows the handler's ROLLBACK."""
+        """A connection that works but lacks its provisional receipt has had a rollback inside the handler."""
         sql = f"SELECT 1 FROM {self.name} WHERE id = ? AND outcome IS NOT NULL"
         with suppress(Exception):
             return not await self._execute(tx, sql, [attempt.id])
         return False
 
     async def _hold(self, tx: Tx, attempts: Sequence[Attempt]) -> None:
-        """Commits only the provisional receipts, because writes after a ROLLBACK may have committed."""
+        """Commits only the provisional receipts, because writes after a rollback may have committed."""
+        if self._database.dialect == "sqlite":  # It refuses a ROLLBACK outside a transaction, and this begins one.
+            await self._execute(tx, "SAVEPOINT semel_hold")
         await self._execute(tx, "ROLLBACK")
         await self._execute(tx, "BEGIN")
         await self._take_over(tx, attempts)

@@ -135,6 +135,7 @@ def _name_of(error: SemelError) -> str:
         return "unfinished"
     if error.code in CALLER_ERRORS and not isinstance(error, ConfigurationError):
         return error.code
-    if not error.retryable:
-        return "misconfigured"
-    return "failed" if error.code == "other_key" else "store_down"
+    if error.code == "other_key":
+        return "failed" if error.retryable else "misconfigured"
+    # Even a final refusal, as of an expired token, says nothing about earlier attempts with this key.
+    return "misconfigured" if isinstance(error, ConfigurationError) and not error.retryable else "store_down"
