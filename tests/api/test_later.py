@@ -15,6 +15,7 @@ from kit import WAIT_S, Node, Sandbox, form, leader_of, request, start_dev, toke
 HOUR_MS, LIMIT_MS = 3_600_000, 28 * 86_400_000
 DATA = '{"redirect":"secret-url"}'
 LATER = ["calls", "later"]
+WAKE_TERMS_MAX = 512
 
 
 @pytest.fixture
@@ -65,6 +66,20 @@ def test_a_wake_finds_exactly_the_calls_that_it_names_and_writes_once(api: Api) 
     assert api("wake", record=by_key.record) == {"woken": 1}
     assert sorted(due(api)) == sorted([by_label.key, by_key.key])
     assert api.due() == [], "a worker without support for waits gets none"
+
+
+def test_a_wake_finds_calls_without_a_wake_term_among_thousands_of_requests_with_that_value(api: Api) -> None:
+    """A label from before feature level 9 has no such term, and neither has one beyond a call's limit."""
+    calls = [Call(api, supports=LATER) for _ in range(12)]
+    for call in calls:
+        replaced = [{"name": "page", "value": f"p{number}"} for number in range(WAKE_TERMS_MAX)]
+        assert "state" in api("suspend", **call.owner, ending="hand_over", replaced_labels=replaced)
+        call.attempt(labels={"payment": "1"})
+        wait(call)
+    for _ in range(42):
+        claims = [{"record": {"operation": "pay", "key": str(uuid.uuid4())}, "request": {}} for _ in range(100)]
+        api("batch", items=[{"claim": claim | {"labels": {"quantity": "1"}}} for claim in claims])
+    assert api("wake", labels={"payment": "1"}) == {"woken": len(calls)}
 
 
 def test_a_wake_during_the_attempt_counts_and_none_releases_a_stopped_call(api: Api) -> None:

@@ -179,8 +179,9 @@ def unconfirmed(box):
     within({"answer": "new"}, node.claim("running", lease_ms=3 * DAY_S * 1000))
     node.stop().env = clock(time.time() + 2 * DAY_S)
     node.start().wait_ready().complete("between-the-stops")
-    until(lambda: int((node.data / "measured-time").read_text().split()[2]) > DAY_S * 1000, "the measured time")
-    node.stop().env = clock(time.time() + 4 * DAY_S)
+    saved_s = lambda: int((node.data / "measured-time").read_text().split()[1]) / 1000  # noqa: E731
+    until(lambda: saved_s() > time.time() + DAY_S, "the measured time")
+    node.stop().env = clock(time.time() + 6 * DAY_S)
     node.start().process.until(lambda: asks_for_the_time(node), "the question")
     assert node.post("claim", {"record": {"operation": "pay", "key": "refused"}, "request": {}}).status == 503
     return {"made_at": made_at}

@@ -183,7 +183,7 @@ def test_calls_stay_trusted(unpack):
 def test_a_node_that_waits_for_the_time_goes_on(unpack, cure):
     """Its last entry is two days old by the clock that it was left with, and a lease has a day left from then."""
     box, expected = unpack("unconfirmed")
-    age_s = {"confirmed": 4 * DAY_S, "corrected": 2 * DAY_S}[cure] + 1800
+    age_s = {"confirmed": 6 * DAY_S, "corrected": 2 * DAY_S}[cure] + 1800
     node = Node(box, name="original", env=clock(unix_s(expected["made_at"]) + age_s)).start()
     if cure == "confirmed":
         node.process.until(lambda: asks_for_the_time(node), "the question")
@@ -222,7 +222,8 @@ def test_holds_outlast_a_quarantine_until_their_time(unpack, name, held):
     box, expected = unpack("ended_quarantine")
     assert held_after(600) == held
     if name != "quarantined":
-        assert held_after(2 * DAY_S) == set()
+        # A shorter stop needs no confirmation, and so would lengthen the holds.
+        assert held_after(4 * DAY_S) == set()
 
 
 @pytest.mark.parametrize("name", ["rolled-back", "restored", "restored-today"])

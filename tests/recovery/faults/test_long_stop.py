@@ -1,4 +1,4 @@
-"""Starts with clocks that are ahead. A wrong clock must forget no key, and a real stop must still end every window."""
+"""Stops of the whole cluster. A wrong clock must forget no key, and an ordinary stop must not block the cluster."""
 
 import json
 import os
@@ -165,40 +165,55 @@ def test_a_wrong_node_that_leads_later_follows_no_second_wrong_clock(box):
     assert all(node.wait_ready().claim("order")["answer"] == "completed" for node in nodes)
 
 
-@pytest.mark.parametrize(
-    ("source", "window_s", "limit_s"),
-    [
-        ("policy", 30 * DAY_S, 3 * DAY_S),
-        ("policy", 10 * HOUR_S, HOUR_S),
-        ("claim", 10 * HOUR_S, HOUR_S),
-        ("claim", 900, 300),
-    ],
-)
-def test_the_limit_follows_the_shortest_window(box, source, window_s, limit_s):
-    [node] = start_cluster(box, 1)
-    windows = {"replay_s": window_s, "evidence_s": window_s}
-    node.complete("order", **windows if source == "claim" else {})
-    if source == "policy":
-        assert "code" not in node.api("policy/set", {"operation": "refund", "policy": windows})
-    restart([node], limit_s + 10)
-    assert asks(node)
-    restart([node], limit_s - 100)
-    assert not asks(node) and node.claim("order")["answer"] in ("completed", "expired")
-
-
 @pytest.mark.parametrize("size", [1, 3])
-def test_starts_below_the_limit_add_up(box, size):
-    nodes = start_cluster(box, size)
+def test_stops_of_up_to_three_days_never_ask_and_forget_no_key(box, size):
+    nodes, windows = start_cluster(box, size), {"replay_s": HOUR_S, "evidence_s": HOUR_S}
+    assert "code" not in nodes[0].api("policy/set", {"operation": "refund", "policy": windows})
+    nodes[0].complete("order", **windows)
+    offset_s = 0
+    for stop_s in [420, 9000, 3 * DAY_S - 100, 3 * DAY_S - 100]:
+        offset_s += stop_s
+        restart(nodes, *(offset_s for _ in nodes))
+        assert not any(map(asks, nodes))
+        assert nodes[-1].claim("order", **windows)["answer"] == ("completed" if stop_s < HOUR_S else "expired")
+    restart(nodes, *(offset_s + 3 * DAY_S + 100 for _ in nodes))
+    assert all(map(asks, nodes))
+
+
+def test_a_clock_that_is_ahead_ends_no_wait(box):
+    [node] = start_cluster(box, 1)
+    fence = node.claim("parcel")["fence"]
+    version = node.call("suspend", "parcel", fence=fence, reason="timeout", in_flight=True)["version"]
+    assert node.claim("job", on_failure="retry")["answer"] == "new"
+    restart([node], HOUR_S)
+    assert not asks(node)
+    verdict = node.call("resolve", "parcel", version=version, verdict="no_effect", evidence="not found")
+    assert verdict["code"] == "owner_may_act"
+    assert node.claim("job", on_failure="retry")["answer"] == "in_progress"
+
+
+def test_a_confirmation_outlasts_the_leader_that_took_it(box):
+    nodes = start_cluster(box)
     nodes[0].complete("order")
-    restart(nodes, *(2 * DAY_S for _ in nodes))
-    assert not any(map(asks, nodes))
-    for node in nodes:
-        until(lambda node=node: skipped_s(node) > DAY_S, "the stop to be saved")
-    # The leader that has seen the first stop is not needed.
-    leader = leader_of(nodes).kill()
-    rest = [node for node in nodes if node is not leader] or nodes
-    restart(rest, *(4 * DAY_S for _ in rest))
-    assert all(map(asks, rest))
+    restart(nodes, *(5 * DAY_S for _ in nodes))
+    assert all(map(asks, nodes))
+    leader = leader_of(nodes)
+    confirm(leader, 5 * DAY_S)
+    rest = [node.kill() for node in nodes if node is not leader.kill()]
+    restart(rest, *(5 * DAY_S + 100 for _ in rest))
+    assert not any(map(asks, rest))
+    assert rest[0].claim("order")["answer"] == "expired"
+
+
+def test_a_new_request_is_not_too_old_after_a_wrong_clock_was_corrected(box):
+    [node] = start_cluster(box, 1)
+    node.complete("order")
+    restart([node], DAY_S)
+    node.wait_ready().complete("ahead")
+    restart([node], 0)
+    windows = {"replay_s": HOUR_S, "evidence_s": HOUR_S}
+    assert node.wait_ready().claim("new", first_sent_at=moment(0), **windows)["answer"] == "new"
+    assert node.claim("old", first_sent_at=moment(-2 * HOUR_S), **windows)["reason"] == "too_old"
 
 
 @pytest.mark.parametrize("stop_s", [2 * DAY_S, 5 * DAY_S], ids=["unasked", "confirmed"])
@@ -215,22 +230,19 @@ def test_every_node_sweeps_what_has_ended_during_a_stop(box, stop_s):
     assert [node.metric("semel_indeterminate") for node in nodes] == [1, 1, 1]
 
 
-def skipped_s(node):
-    fields = (node.data / "measured-time").read_text().split()
-    return int(fields[2]) / 1000 if fields else 0
-
-
 def test_idle_time_is_no_stop(box):
     [node] = start_cluster(box, 1)
-    node.complete("order", replay_s=3000, evidence_s=3000)
+    node.complete("order", replay_s=300, evidence_s=300)
     began = time.time()
     # Both clocks run faster, and nothing is written.
     node.kill().start(LD_PRELOAD=faketime()["LD_PRELOAD"], FAKETIME="+0 x60")
     measured_s = lambda: int((node.data / "measured-time").read_text().split()[1]) / 1000  # noqa: E731
-    until(lambda: measured_s() > began + 400, "more than the limit to pass")
-    restart([node], round(measured_s() - time.time()) + 100)
-    assert not asks(node)
-    assert node.claim("order")["answer"] == "completed"
+    until(lambda: measured_s() > began + 200, "time to pass")
+    node.kill()
+    idle_s = measured_s() - began
+    node.start(**clock(round(measured_s() - time.time()) + 1000))
+    until_s = datetime.fromisoformat(node.wait_ready().claim("order")["evidence_until"]).timestamp()
+    assert 1000 - 5 < until_s - began - 300 < 1000 + idle_s - 5
 
 
 def test_a_restored_cluster_with_a_backup_names_the_clock_as_the_cause(box):
@@ -252,12 +264,10 @@ def test_dev_after_a_holiday_prints_the_command(box):
 
 
 @pytest.mark.parametrize("place", ["offline", "online"])
-def test_a_restore_on_a_clock_that_is_ahead_is_refused(box, place):
+@pytest.mark.parametrize("is_confirmed", [False, True])
+def test_a_restore_counts_as_a_stop_unless_its_time_is_confirmed(box, place, is_confirmed):
     [old] = start_cluster(box, 1, name="old")
-    old.complete("order")
-    assert "code" not in old.api(
-        "policy/set", {"operation": "refund", "policy": {"replay_s": 60, "evidence_s": 36_000}}
-    )
+    old.complete("order", replay_s=HOUR_S, evidence_s=HOUR_S)
     box.run("backup", "--out=full", "--final", *old.admin_flags())
     old.kill()
     node = Node(box, name="new")
@@ -272,10 +282,11 @@ def test_a_restore_on_a_clock_that_is_ahead_is_refused(box, place):
         node.kill()
         return done
 
-    for offset_s, flags in [(YEAR_S, []), (2 * HOUR_S, []), (YEAR_S, [f"--confirm-time={moment(0)}"])]:
+    for offset_s, flags in [(YEAR_S, []), (YEAR_S, [f"--confirm-time={moment(0)}"])]:
         assert "restore with --confirm-time" in restore(offset_s, *flags, status=1).stderr
-    restore(2 * HOUR_S, f"--confirm-time={moment(2 * HOUR_S)}")
-    assert node.start(**clock(2 * HOUR_S)).wait_ready().claim("order")["answer"] == "completed"
+    restore(2 * HOUR_S, *[f"--confirm-time={moment(2 * HOUR_S)}"] * is_confirmed)
+    answer = node.start(**clock(2 * HOUR_S)).wait_ready().claim("order")["answer"]
+    assert answer == ("new" if is_confirmed else "expired")
 
 
 @pytest.mark.slow

@@ -5,7 +5,7 @@ from contextlib import suppress
 
 import pytest
 from calls import CALL, connect, needing_a_person, semel, start
-from kit import Sandbox
+from kit import Sandbox, until
 from test_restore import clock
 from test_restored_holds import restore
 
@@ -55,6 +55,10 @@ def test_a_mail_that_was_not_sent_is_sent_or_listed(box: Sandbox, kept: str, los
 
     with suppress(semel.Pending):
         checkout(**CALL)
-    client.finish_due()
+
+    def is_settled() -> bool:
+        client.finish_due()
+        return effects["mail"] == 1 or (kind == "once" and is_listed())
+
+    until(is_settled, "a worker to send the mail, after the result")
     assert effects["charge"] == 1
-    assert effects["mail"] == 1 or (kind == "once" and is_listed())

@@ -42,7 +42,8 @@ def old(box):
 
 
 def restore(old):
-    old.kill().box.run("restore", "backup", "--data-dir=new", f"--gap-end={from_now(-300)}")
+    times = [f"--gap-end={from_now(-300)}", f"--confirm-time={from_now(0)}"]
+    old.kill().box.run("restore", "backup", "--data-dir=new", *times)
     return start_dev(old.box, name="new")
 
 

@@ -17,7 +17,8 @@ MARGIN = timedelta(seconds=45)
 
 def restore(node: Node, *arguments: str) -> Node:
     """Replaces the node, whose clock was ten minutes late, and puts the gap's end so early that its owners are gone."""
-    node.kill().box.run("restore", *arguments, "--data-dir=restored", f"--gap-end={moment(-300)}")
+    times = [f"--gap-end={moment(-300)}", f"--confirm-time={moment(0)}"]
+    node.kill().box.run("restore", *arguments, "--data-dir=restored", *times)
     node.name = "restored"
     return node.start().wait_ready()
 
