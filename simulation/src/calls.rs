@@ -121,7 +121,9 @@ impl Call {
             });
             steps.skip_while(|one| *one != step).any(|later| !later.is_optional)
         };
-        step.is_optional && (self.has_refusal() || self.journals.iter().any(is_followed))
+        // A careless caller keeps no journal.
+        let may_be_followed = self.is_careless && self.steps.values().any(|one| !one.is_optional);
+        step.is_optional && (self.has_refusal() || may_be_followed || self.journals.iter().any(is_followed))
     }
 
     /// Whether the handler or one of its required steps has ended in a refusal.

@@ -363,6 +363,7 @@ impl<'a> Run<'a> {
                 slots: slots.clone(),
                 number,
                 answering: None,
+                replay_s: (options.idle_hours > 0).then(|| (u32::from(options.idle_hours) + 48) * 3_600),
                 rng: options.rng(&format!("plain {number}")),
                 shelf: Rc::clone(&shelf),
                 broken: Rc::clone(&plain.broken),
@@ -446,8 +447,13 @@ impl<'a> Run<'a> {
             self.faults.idle(&mut self.sim, now, self.options);
             self.watched.confirmed_ms = self.faults.confirmation.map_or(0, |(_, ms)| ms);
         }
+        // A long stop blocks the cluster until the operator has confirmed the time or corrected the clocks.
+        let is_blocked = u64::from(self.options.idle_hours) * 3_600_000 > clock_faults::UNCONFIRMED_MS_MAX;
+        while is_blocked && self.now() < now + clock_faults::CONFIRMS_AFTER_MS {
+            self.step()?;
+        }
         self.phase.set(Phase::Healed);
-        let until = self.faults.confirmation.map_or(now, |(at, _)| at) + HEALED_MS;
+        let until = self.now() + HEALED_MS;
         while self.now() < until {
             self.step()?;
         }

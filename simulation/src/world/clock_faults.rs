@@ -20,7 +20,7 @@ const CONFIRM_TIME: &str = "POST /v1/admin/confirm_time";
 /// The longest stop that must need no confirmation, ms.
 pub(super) const UNCONFIRMED_MS_MAX: u64 = 72 * 3_600_000;
 /// A confirmation states that the time has passed, so it comes only when every request from before has arrived, ms.
-const CONFIRMS_AFTER_MS: u64 = 20_000;
+pub(super) const CONFIRMS_AFTER_MS: u64 = 20_000;
 
 impl Faults {
     /// A node's clock jumps, drifts or strobes.

@@ -41,6 +41,8 @@ pub struct Plain {
     pub number: u64,
     /// Who answered last.
     pub answering: Option<u64>,
+    /// The replay window that it asks for, if its outcomes must outlast a stop.
+    pub replay_s: Option<u32>,
     /// Its randomness.
     pub rng: SmallRng,
     /// What it and the others were acknowledged, and how often all of it was lost.
@@ -128,8 +130,9 @@ impl Plain {
         let text = format!("{attempt:032x}");
         let attempt =
             format!("{}-{}-4{}-8{}-{}", &text[..8], &text[8..12], &text[13..16], &text[17..20], &text[20..32]);
+        let window = self.replay_s.map_or(String::new(), |replay_s| format!(",\"replay_s\":{replay_s}"));
         let body = format!(
-            "{{\"record\":{},\"request\":{{\"key\":\"{key}\"}},\"attempt_id\":\"{attempt}\",\"lease_ms\":60000}}",
+            "{{\"record\":{},\"request\":{{\"key\":\"{key}\"}},\"attempt_id\":\"{attempt}\",\"lease_ms\":60000{window}}}",
             record(key)
         );
         let (answer, is_first) = self.asked("POST /v1/claim", &body).await?;

@@ -126,9 +126,7 @@ impl Functions {
         if let hours @ 1.. = u32::from(self.shop.setting.options.idle_hours) {
             // Outcomes are read again after that time.
             let policy = json!({"replay_s": (hours + 24) * 3_600});
-            for tenant in ["plain", TENANT] {
-                self.shop.insist("policy/set", json!({"tenant": tenant, "policy": policy})).await;
-            }
+            self.shop.insist("policy/set", json!({"tenant": TENANT, "policy": policy})).await;
             let policy = json!({"replay_s": SHORT_WINDOW_S, "evidence_s": SHORT_WINDOW_S});
             self.shop.set_policy(Some(SHORT_LIVED.name), policy).await;
         }
