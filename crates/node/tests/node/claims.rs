@@ -62,10 +62,14 @@ async fn the_retry_hint_counts_down_on_an_idle_node() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_placeholder_is_no_key() {
     let node = Running::start().await;
-    for key in ["undefined", "None", "null", "<nil>", "[object Object]"] {
+    let zero = "00000000-0000-0000-0000-000000000000";
+    let (plain, braced, urn) = (zero.replace('-', ""), format!("{{{zero}}}"), format!("URN:UUID:{zero}"));
+    for key in ["undefined", "None", "null", "<nil>", "[object Object]", zero, &plain, &braced, &urn] {
         assert_eq!(node.call("claim", claim(key)).await["code"], "invalid_argument", "{key}");
     }
-    assert_eq!(node.call("claim", claim("null-7")).await["answer"], "new");
+    for key in ["null-7", "00000000-0000-0000-0000-000000000001"] {
+        assert_eq!(node.call("claim", claim(key)).await["answer"], "new", "{key}");
+    }
     node.node.stop().await;
 }
 

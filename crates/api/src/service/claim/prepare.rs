@@ -29,6 +29,13 @@ use crate::{
 
 /// What languages print for a missing value. All requests that lack their key would share such a one.
 const PLACEHOLDER_KEYS: [&str; 8] = ["undefined", "null", "NULL", "None", "nil", "<nil>", "NaN", "[object Object]"];
+/// What a UUID that was never set looks like. Compared without regard to case.
+const ZERO_UUIDS: [&str; 4] = [
+    "00000000-0000-0000-0000-000000000000",
+    "00000000000000000000000000000000",
+    "{00000000-0000-0000-0000-000000000000}",
+    "urn:uuid:00000000-0000-0000-0000-000000000000",
+];
 
 /// Which record a claim is sent to.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -145,7 +152,7 @@ fn admit_steps(request: &ClaimRequest) -> Result<(), Refusal> {
 /// Rejects a placeholder. Counts a guessable key, and rejects a short or guessable one if the policy says so.
 fn admit_key(id: &RecordId, policy: &Effective, seen: &Seen) -> Result<(), Refusal> {
     let (key, policy) = (id.key.as_str(), &policy.policy);
-    if PLACEHOLDER_KEYS.contains(&key) {
+    if PLACEHOLDER_KEYS.contains(&key) || ZERO_UUIDS.iter().any(|zero| zero.eq_ignore_ascii_case(key)) {
         return Err(Refusal::invalid(format!(
             "the key is `{key}`, which stands for a missing value; send each request's own key, such as a UUID"
         )));
