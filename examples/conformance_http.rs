@@ -53,8 +53,9 @@ async fn handle(headers: HeaderMap, body: Bytes) -> Response {
     } else {
         Body::from(bytes)
     };
-    let response =
-        script.headers.into_iter().fold(Response::builder(), |response, (name, value)| response.header(name, value));
+    let latin1 = |text: String| Vec::from_iter(text.chars().map(|c| u8::try_from(c).expect("one byte each")));
+    let headers = script.headers.into_iter();
+    let response = headers.fold(Response::builder(), |response, (name, value)| response.header(name, latin1(value)));
     response.status(script.status).body(body).expect("a valid response")
 }
 

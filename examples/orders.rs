@@ -48,7 +48,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     // Orders without a key are refused here; elsewhere a key is looked at where there is one.
     let orders = Route { pattern: Some(Pattern::parse("POST /orders")?), key: KeyRule::Required, ..Route::default() };
-    let options = Options::default().credential_headers(["Authorization"]);
+    let options = Options::default().credential_headers(["Authorization"]).release([401]);
     let layer =
         IdempotencyLayer::connect(store)?.routes(Routes::new(vec![orders], Route::default())).options(options)?;
     let app = Router::new().route("/orders", post(make_order)).layer(layer.clone());

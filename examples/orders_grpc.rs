@@ -84,7 +84,9 @@ async fn serve(listen: &str) -> Result<(), Box<dyn std::error::Error>> {
     if let Ok(token) = env::var("SEMEL_TOKEN") {
         store = store.token(token);
     }
-    let layer = IdempotencyLayer::connect(store)?.options(Options::default().credential_headers(["Authorization"]))?;
+    // 401 also stands for UNAUTHENTICATED.
+    let options = Options::default().credential_headers(["Authorization"]).release([401]);
+    let layer = IdempotencyLayer::connect(store)?.options(options)?;
     let listener = tokio::net::TcpListener::bind(listen).await?;
     println!("listening on http://{}", listener.local_addr()?);
     let ended = async { drop(tokio::signal::ctrl_c().await) };

@@ -76,6 +76,7 @@ impl Server {
         let (port, mut command, data) = (free_port(), Command::new(bin), dir.join(name));
         command.arg("proxy").arg(format!("--listen=127.0.0.1:{port}"));
         command.arg(format!("--upstream=http://127.0.0.1:{}", upstream.port));
+        command.args(["--credential-headers=Authorization", "--release=401"]);
         if store == "embedded" {
             return Self::start(dir, port, command.args(["--dev", "--no-api", "--data-dir"]).arg(data), None).await;
         }

@@ -14,7 +14,7 @@ from emitters.model import sections
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 #: Stored names and digests depend on the frozen sections. A change would run keys again or refuse their retries.
-FROZEN_DIGEST = "b610a2137a64875c"
+FROZEN_DIGEST = "59ec2addaead2dc5"
 
 
 def frozen_digest(rules: dict[str, Any]) -> str:

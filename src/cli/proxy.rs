@@ -42,7 +42,7 @@ use super::{
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   semel proxy --dev --upstream http://127.0.0.1:3000 \\
-      --credential-headers Authorization --release none
+      --credential-headers Authorization --release 401
   semel proxy --dev --upstream http://127.0.0.1:3000 --config proxy.toml \\
       --admin-listen 127.0.0.1:7173
   semel proxy --endpoint http://127.0.0.1:7171 --token @proxy.token \\
@@ -72,7 +72,7 @@ pub(super) struct Proxy {
     /// Replay a response to any caller who sends the same key and request.
     #[arg(long, conflicts_with = "credential_headers")]
     shared: bool,
-    /// The statuses that always come before any effect, and so free the key: 403,429 or none, for example.
+    /// The statuses that always come before any effect, and so free the key: 401 or 401,403,429, for example.
     #[arg(long, value_name = "STATUSES", value_delimiter = ',')]
     release: Option<Vec<String>>,
     /// After a 5xx, a time-out or a crash: hold the key, resend (the provider deduplicates by the downstream key),

@@ -56,7 +56,7 @@ async fn so_does_the_layer() {
         Route { pattern: Some(Pattern::parse("POST /wanting").unwrap()), key: KeyRule::Required, ..Route::default() };
     let layer = IdempotencyLayer::new(Door::new(store.connect_lazy().unwrap(), Settings::default()))
         .routes(Routes::new(vec![wanting], Route::default()))
-        .options(semel::proxy::layer::Options::default().credential_headers(["Authorization"]))
+        .options(semel::proxy::layer::Options::default().credential_headers(["Authorization"]).release([401]))
         .unwrap();
     let calls = Arc::<AtomicUsize>::default();
     let order = async move |uri: Uri| {

@@ -35,7 +35,7 @@ impl Process {
             .args([
                 "proxy",
                 "--credential-headers=Authorization",
-                "--release=none",
+                "--release=401",
                 "--dev",
                 "--listen",
                 "127.0.0.1:0",

@@ -31,7 +31,8 @@ TLS = '[proxy.tls]\ncert = "dns.pem"\nkey = "key.pem"\nca = "ca.pem"\nclient_cer
 
 def presets(*names):
     return "".join(
-        f'[[proxy.route]]\nmatch = "POST /{one}"\npreset = "{one}"\nreplay_s = {WINDOW_S}\n' for one in names
+        f'[[proxy.route]]\nmatch = "POST /{one}"\npreset = "{one}"\nrelease = [401]\nreplay_s = {WINDOW_S}\n'
+        for one in names
     )
 
 
@@ -67,7 +68,9 @@ SETTINGS = {
         "proxy/window": route(f"duplicate_window = {WINDOW_S}"),
         "proxy/user-window": USER + route(f"duplicate_window = {WINDOW_S}"),
         "proxy/parts": route('key_from = [{ json = "/ref" }, { query = "line" }]'),
-        "proxy/webhook": route('preset = "webhook"', 'key_from = { json = "/ref" }', f"replay_s = {WINDOW_S}"),
+        "proxy/webhook": route(
+            'preset = "webhook"', 'key_from = { json = "/ref" }', "release = [401]", f"replay_s = {WINDOW_S}"
+        ),
         "proxy/tuned": 'credential_headers = ["X-Badge"]\nignore_cookies = ["_ga*"]\n'
         + route('fingerprint_headers = ["X-Currency"]', 'fingerprint_without = ["/sent_at"]'),
         "proxy/tenant": USER + 'tenant = { header = "X-Shop" }',

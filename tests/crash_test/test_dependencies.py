@@ -93,7 +93,7 @@ def test_its_scenario_exposes_a_mistake(shop, mistake):
 
 @pytest.mark.parametrize(("release", "verdicts"), [([403, 429], ["twice", "twice"]), ([], ["once", "held"])])
 def test_a_false_release_is_found(shop, release, verdicts):
-    shop.box.file("proxy.toml", f'[proxy]\ncredential_headers = ["Authorization"]\nrelease = {release}')
+    shop.box.file("proxy.toml", f'[proxy]\ncredential_headers = ["Authorization"]\nrelease = {[401, *release]}')
     scenarios = ["forbid-provider.1", "rate-limit-provider.1"]
     options = ["--proxy=proxy.toml", f"--dependency={charges(shop.box)[0]}", f"--only={','.join(scenarios)}"]
     report = shop.report("relays_the_providers_status", "mails", *options)
@@ -104,7 +104,7 @@ def test_a_false_release_is_found(shop, release, verdicts):
 
 @pytest.mark.slow
 def test_a_whole_run_finds_a_false_release(shop):
-    shop.box.file("proxy.toml", '[proxy]\ncredential_headers = ["Authorization"]\nrelease = [403, 429]')
+    shop.box.file("proxy.toml", '[proxy]\ncredential_headers = ["Authorization"]\nrelease = [401, 403, 429]')
     options = ["--proxy=proxy.toml", f"--dependency={charges(shop.box)[0]}"]
     verdicts = shop.report("relays_the_providers_status", "mails", *options)["verdicts"]
     assert [name for name in verdicts if verdicts[name] == "twice"] == ["forbid-provider.1", "rate-limit-provider.1"]

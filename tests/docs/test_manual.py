@@ -56,7 +56,7 @@ class Manual(unittest.TestCase):
                 self.assertTrue(any(code in test for test in doc_tests(ROOT / source)), f"no doc test has:\n{code}")
 
     def test_one_page_lists_the_statuses_that_free_a_key(self) -> None:
-        listing = re.compile(r"\b421\D{1,9}425\b")
+        listing = re.compile(r"\b421\D{1,9}(423\D{1,9})?425\b")
         pages = [page for page in PAGES if page.name != "CHANGELOG.md" and listing.search(page.read_text("utf-8"))]
         self.assertEqual(pages, [DOCS / "reference" / "http-contract.md"])
 

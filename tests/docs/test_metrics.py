@@ -50,7 +50,7 @@ class Metrics(WithNode):
         directory = scratch("semel-door-")
         command = [str(BINARY), "proxy", "--dev", "--data-dir", directory, "--upstream", "http://127.0.0.1:1"]
         listen = ["--listen", "127.0.0.1:0", "--metrics-listen", "127.0.0.1:0"]
-        process = subprocess.Popen([*command, *listen, "--shared", "--release=none"], stdout=subprocess.PIPE, text=True)
+        process = subprocess.Popen([*command, *listen, "--shared", "--release=401"], stdout=subprocess.PIPE, text=True)
         try:
             assert process.stdout
             said = "".join(itertools.takewhile(lambda line: "Ctrl-C" not in line, process.stdout))

@@ -90,7 +90,7 @@ def test_a_reply_over_the_servers_send_limit_does_not_run_again(call, shop):
 
 
 def test_a_route_can_release_resource_exhausted(call):
-    route = '[[proxy.route]]\nmatch = "POST /test.Shop/Order"\nrelease = ["RESOURCE_EXHAUSTED"]'
+    route = '[[proxy.route]]\nmatch = "POST /test.Shop/Order"\nrelease = ["RESOURCE_EXHAUSTED", "UNAUTHENTICATED"]'
     assert [call(b"RESOURCE_EXHAUSTED", settings=route).result() for _ in range(2)] == [b"order 2"] * 2
 
 

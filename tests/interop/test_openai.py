@@ -66,7 +66,7 @@ def test_a_rate_limit_outside_release_holds_the_key(chat, gunicorn, responses):
 
 def test_an_upstream_that_asks_for_a_retry_gets_one_under_release(chat, gunicorn):
     gunicorn.script(reply(429), reply(409, headers={"X-Should-Retry": "true"}), reply(body={"id": "third"}))
-    assert chat("release = [409, 429]").id == "third"
+    assert chat("release = [401, 409, 429]").id == "third"
 
 
 @pytest.mark.parametrize("other", ["api_key", "organization", "project"])

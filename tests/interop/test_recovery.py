@@ -40,7 +40,7 @@ def leave_open(semel, key, **options):
     semel.call("suspend", key, fence=semel.claim(key, **options)["fence"], in_flight=True)
 
 
-@pytest.mark.parametrize("preset", ["", 'preset = "github-webhook"', 'preset = "json-rpc"'])
+@pytest.mark.parametrize("preset", ["", 'preset = "github-webhook"\nrelease = [400]', 'preset = "json-rpc"'])
 @pytest.mark.parametrize(("status", "headers"), [(408, {}), (500, {}), (503, {}), (503, {"X-Should-Retry": "true"})])
 def test_every_failure_is_in_flight(proxy, gunicorn, store, key, resolve_no_effect, preset, status, headers):
     gunicorn.script(reply(status, headers=headers))

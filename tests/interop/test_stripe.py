@@ -82,7 +82,7 @@ def test_an_unknown_outcome_ends_the_retries_with_a_readable_error(sdk, gunicorn
 
 
 @pytest.mark.parametrize(
-    ("status", "settings"), [(409, "release = [409]"), (503, 'on_failure = "resend"\nresend_for = "24h"')]
+    ("status", "settings"), [(409, "release = [401, 409]"), (503, 'on_failure = "resend"\nresend_for = "24h"')]
 )
 def test_an_upstream_that_asks_for_a_retry_gets_one(sdk, gunicorn, responses, status, settings):
     gunicorn.script(reply(status, FAILURE, {"Stripe-Should-Retry": "true"}), reply(body={"id": "second"}))

@@ -14,10 +14,11 @@ PRESETS = {
     "twilio": "twilio",
 }
 ROUTES = "".join(
-    f'[[proxy.route]]\nmatch = "POST /hooks/{path}"\npreset = "{name}"\n' for path, name in PRESETS.items()
+    f'[[proxy.route]]\nmatch = "POST /hooks/{path}"\npreset = "{name}"\nrelease = [400]\n'
+    for path, name in PRESETS.items()
 )
 RETRYING = 'on_failure = "retry"\n' + ROUTES
-GENERIC = '[[proxy.route]]\nmatch = "POST /billing"\npreset = "webhook"\n'
+GENERIC = '[[proxy.route]]\nmatch = "POST /billing"\npreset = "webhook"\nrelease = [400]\n'
 # Their libraries come from npm, which takes long to install.
 NODE_SENDERS = [pytest.param(name, marks=pytest.mark.slow) for name in ("github", "shopify", "shopify_events")]
 

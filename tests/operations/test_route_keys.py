@@ -76,7 +76,7 @@ def test_a_record_with_the_exact_principal_comes_first(box):
 @pytest.mark.parametrize("upgrade", ["read", "done"])
 def test_no_webhook_runs_after_its_event_was_cancelled(box, upgrade):
     node, ledger = start_dev(box), Ledger(box)
-    route = f'upgrade = "{upgrade}"\n[[proxy.route]]\nmatch = "POST /hooks"\npreset = "stripe-webhook"'
+    route = f'upgrade = "{upgrade}"\n[[proxy.route]]\nmatch = "POST /hooks"\npreset = "stripe-webhook"\nrelease = [400]'
     proxy = start_proxy(box, node.url, ledger.url, route)
 
     def deliver(event, subscriber="a"):

@@ -28,7 +28,9 @@ def test_a_key_runs_once_while_the_nodes_are_upgraded(box, last):
 
 def test_spellings_and_webhooks_run_once_across_releases(box, last):
     store, (upstream, paths) = start_dev(box), start_mock(box, lambda path: (201, ""))
-    settings = 'route = [{ match = "POST /orders" }, { match = "POST /hook", preset = "shopify-webhook" }]'
+    settings = (
+        'route = [{ match = "POST /orders" }, { match = "POST /hook", preset = "shopify-webhook", release = [401] }]'
+    )
     settings = with_statements(settings)
     proxies = [start_proxy(box, store.url, f"http://{upstream}", settings, binary=one) for one in (last, SEMEL)]
     for spellings in (["/orders", "/%6Frders", "/ord%65rs"], ["/hook", "/hook/", "/Hook"]):

@@ -13,8 +13,9 @@ import time
 from collections import defaultdict
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
+from functools import cache, partial
 from http.client import HTTPConnection, HTTPException
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
@@ -51,6 +52,8 @@ class Effects:
 
 class Entry:
     is_proxy = False
+    #: Nothing between the client and the handler is newer than the last release.
+    is_old = False
 
     def __init__(self, name: str, url: str, effects: Effects, profiles: list[str]) -> None:
         self.name, self.url, self.effects, self.profiles = name, url, effects, profiles
@@ -99,10 +102,33 @@ def toml(value: Any) -> str:
     return f"[{', '.join(map(toml, value))}]" if isinstance(value, list) else json.dumps(value)
 
 
+@cache
+def auth_url() -> str:
+    """A login that lets everybody pass. With it the proxy identifies users, as a principal function does."""
+
+    class Login(BaseHTTPRequestHandler):
+        protocol_version = "HTTP/1.1"
+
+        def do_GET(self) -> None:
+            self.send_response_only(204)
+            self.end_headers()
+
+    class Server(ThreadingHTTPServer):
+        request_queue_size = 128
+
+    server = Server(("127.0.0.1", 0), Login)
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    return f"http://127.0.0.1:{server.server_port}"
+
+
 def proxy_settings(profile: str) -> str:
     route = dict(PROFILES[profile])
     route.pop("hash_principal", None)  # The proxy's header principal is readable already.
     settings = {name: route.pop(name) for name in PROXY_WIDE if name in route}
+    if "header" in settings.get("principal", ""):
+        settings["auth_url"] = auth_url()
+    if "preset" not in route:
+        settings["release"] = route.pop("release", [])
     # The proxy would learn CORS grants from other cases. Middleware leaves them to the application.
     settings["cors_origins"] = []
     if route:

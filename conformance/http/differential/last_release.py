@@ -24,6 +24,8 @@ class LastRelease:
             entry.name += f"@{VERSION}"
         # A proxy's `url` and `effects` are those of its upstream.
         self.proxy = Proxy(f"proxy@{VERSION}", node, proxy, self._binary)
+        for entry in (self.proxy, *self.adapters):
+            entry.is_old = True
 
     def proxy_before(self, entry: Entry) -> Proxy:
         return Proxy(f"{self.proxy.name}+{entry.name}", self._node, entry, self._binary)

@@ -179,6 +179,7 @@ def verdicts(t: Trial, a: Entry, b: Entry) -> None:
         (ORDER.responds(503, ("x-should-retry", "true")), "outcome_indeterminate"),
         (ORDER.responds(404), "replayed"),
         (ORDER.responds(408), "outcome_indeterminate"),
+        (ORDER.responds(423, ("retry-after", "5")), "outcome_indeterminate"),
         (ORDER.responds(307, ("location", "/orders/7/confirmation")), "replayed"),
         (ORDER.responds(307, ("location", "/orders?done=1")), "replayed"),
         (ORDER.responds(307, ("location", "/orders")), "replayed"),
@@ -319,7 +320,7 @@ def the_duplicate_window_ends(t: Trial, a: Entry, b: Entry) -> None:
 
 @scenario("webhook", "cases mixed")
 def webhooks(t: Trial, a: Entry, b: Entry) -> None:
-    t.first(a, KEYLESS.responds(301, ("location", "/new")))
+    t.first(a, KEYLESS.responds(400))
     t.expect(a, KEYLESS.header("Authorization", "Bearer old"), "ran")
     t.expect(b, KEYLESS.header("Authorization", "Bearer rotated"), "replayed")
     t.expect(b, KEYLESS.header("Host", "other.test"), "ran")
@@ -379,13 +380,10 @@ def a_relayed_error_frees_no_key(t: Trial, a: Entry, b: Entry) -> None:
 
 
 @scenario(parts="cases mixed behind")
-def the_202_of_a_pending_call_is_neither_recorded_nor_held(t: Trial, a: Entry, b: Entry) -> None:
-    pending = ORDER.responds(202, ("semel-error", "pending"), ("semel-effect", "unknown"))
-    for answer in (t.first(a, pending), t.expect(b, pending, "ran")):
-        marks = answer.status, answer.headers.get("semel-error"), answer.headers.get("semel-effect")
-        t.check("the answer", marks, (202, "pending", "unknown"))
-    t.expect(a, ORDER, "ran")
-    t.expect(b, ORDER, "replayed")
+def a_relayed_202_frees_no_key(t: Trial, a: Entry, b: Entry) -> None:
+    if not a.is_old:
+        t.first(a, ORDER.responds(202, ("semel-error", "pending"), ("semel-effect", "unknown")))
+        t.expect(b, ORDER, HELD)
 
 
 @scenario("user", "cases mixed behind")
@@ -534,17 +532,95 @@ def a_relayed_refusal_frees_no_key(t: Trial, a: Entry, b: Entry) -> None:
 
 @scenario("limited", "cases behind")
 def a_status_in_release_frees_its_key(t: Trial, a: Entry, b: Entry) -> None:
-    for status in (403, 429):
+    for status in (401, 403, 429):
         t.first(a, ORDER.responds(status))
         t.expect(b, ORDER, "ran")
         t.expect(a, ORDER, "replayed")
 
 
-@scenario("webhook")
-def only_a_webhooks_router_and_signature_check_free_its_key(t: Trial, a: Entry, b: Entry) -> None:
-    for status, then in [(400, "ran"), (403, "ran"), (404, "ran"), (409, HELD), (422, HELD), (429, HELD)]:
+@scenario("user", "cases mixed behind")
+def a_users_401_is_not_the_logins(t: Trial, a: Entry, b: Entry) -> None:
+    user = ORDER.header("X-User", "42")
+    if not a.is_old:
+        answer = t.first(a, user.responds(401))
+        t.check("Semel-Effect", answer.headers.get("semel-effect"), "unknown")
+        t.expect(b, user, HELD)
+
+
+@scenario("user", "cases behind")
+def an_expired_login_holds_no_key(t: Trial, a: Entry, b: Entry) -> None:
+    # The proxy refuses every request without a principal.
+    for guest in [ORDER.header("X-User", "anonymousUser"), *([] if a.is_proxy else [ORDER])]:
+        t.first(a, guest.responds(401))
+        t.expect(b, ORDER.header("X-User", "42"), "ran")
+
+
+@scenario(parts="cases mixed behind")
+def a_status_that_asks_for_another_try_is_a_failure(t: Trial, a: Entry, b: Entry) -> None:
+    for status in [] if a.is_old else [421, 425]:
+        t.first(a, ORDER.responds(status))
+        t.expect(b, ORDER, HELD)
+
+
+@scenario()
+def a_replayed_refusal_invites_no_retry(t: Trial, a: Entry, b: Entry) -> None:
+    for status, retry_after in [(409, None), (202, "5")]:
+        t.first(a, ORDER.responds(status, ("retry-after", "5")))
+        t.check("Retry-After", t.expect(b, ORDER, "replayed").headers.get("retry-after"), retry_after)
+
+
+@scenario("default limited", "cases behind")
+def a_301_frees_its_key_only_if_it_is_listed(t: Trial, a: Entry, b: Entry) -> None:
+    for t.profile, then in [("default", "replayed"), ("limited", "ran")]:
+        t.first(a, ORDER.responds(301, ("location", "/orders/")))
+        t.expect(b, ORDER.but(target="/orders/"), then)
+
+
+@scenario("webhook", "cases behind")
+def only_a_listed_status_frees_a_webhooks_key(t: Trial, a: Entry, b: Entry) -> None:
+    for status in [400, 404] + ([] if a.is_old else [301, 401, 403, 405, 422, 429]):
         t.first(a, KEYLESS.responds(status))
-        t.expect(b, KEYLESS, then)
+        t.expect(b, KEYLESS, "ran" if status in (400, 404) else HELD)
+
+
+@scenario(parts="cases mixed")
+def a_header_is_replayed_with_its_bytes(t: Trial, a: Entry, b: Entry) -> None:
+    for name in [] if a.is_old or b.is_old else ["Müller", "Müller".encode().decode("latin-1")]:
+        first = t.first(a, ORDER.responds(200, ("content-disposition", f'attachment; filename="{name}.txt"')))
+        replay = t.expect(b, ORDER, "replayed")
+        t.check("the header", replay.headers.get("content-disposition"), first.headers["content-disposition"])
+
+
+@scenario()
+def no_session_id_is_recorded(t: Trial, a: Entry, b: Entry) -> None:
+    first = t.first(a, ORDER.responds(303, ("location", "/done;jsessionid=5EC2E7?n=1")))
+    t.check("the first caller's id", "5EC2E7" in first.headers["location"], True)
+    t.check("the replay", t.expect(b, ORDER, "replayed").headers["location"], "/done?n=1")
+    record = stored(t)
+    t.check("the record", (record.get("state"), "5EC2E7" in json.dumps(record)), ("completed", False))
+
+
+@scenario()
+def a_query_is_passed_on(t: Trial, a: Entry, b: Entry) -> None:
+    for entry in (a, b):
+        t.check("the handler's claim", t.expect(entry, ORDER.but(method="QUERY"), "ran").effects[0].attempt, "-")
+
+
+@scenario()
+def a_zero_uuid_is_no_key(t: Trial, a: Entry, b: Entry) -> None:
+    t.expect(a, ORDER.header("Idempotency-Key", str(uuid.UUID(int=0))), "invalid_argument", 400)
+
+
+@scenario()
+def a_request_from_before_the_evidence_window_is_refused(t: Trial, a: Entry, b: Entry) -> None:
+    old = ORDER.header("Idempotency-First-Sent", "2020-01-01T00:00:00Z")
+    refusal = t.expect(a, old, "key_expired", 410)
+    t.check("the effect", (refusal.headers.get("semel-effect"), json.loads(refusal.body)["effect"]), ("unknown",) * 2)
+    # A key that the store knows is answered, however old its request says it is.
+    t.expect(a, ORDER, "ran")
+    t.expect(b, old, "replayed")
+    for value in ("9999-12-31T23:59:59Z", "1969-12-31T23:59:59Z", "yesterday"):
+        t.first(a, ORDER.header("Idempotency-First-Sent", value))
 
 
 @scenario("remote")

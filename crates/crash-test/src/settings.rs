@@ -27,8 +27,8 @@ use super::{
 const FILE_BYTES_MAX: u64 = 16 << 20;
 /// Unlike the other keys, these are also valid names of effects.
 pub(super) const HOOK_KEYS: [&str; 5] = ["prepare", "prepare_other_user", "check", "confirm", "may_differ"];
-/// The proxy's configuration if no file is given. It claims nothing about the application's statuses.
-const PROXY_DEFAULT: &str = "[proxy]\ncredential_headers = [\"Authorization\"]\nrelease = []\n";
+/// The proxy's configuration if no file is given. It takes only a 401 for a refusal before any effect.
+const PROXY_DEFAULT: &str = "[proxy]\ncredential_headers = [\"Authorization\"]\nrelease = [401]\n";
 const WAIT_DEFAULT: Duration = Duration::from_secs(30);
 const WAIT_MIN: Duration = Duration::from_secs(1);
 

@@ -12,7 +12,7 @@
 //! use axum::{Router, routing::post};
 //! use semel::{client::Builder, proxy::{IdempotencyLayer, layer::Options}};
 //!
-//! let options = Options::default().credential_headers(["Authorization"]);
+//! let options = Options::default().credential_headers(["Authorization"]).release([401]);
 //! let layer = IdempotencyLayer::connect(Builder::from_env()?)?.options(options)?;
 //! let app: Router = Router::new().route("/orders", post(make_order)).layer(layer);
 //! # Ok(()) }
@@ -26,6 +26,20 @@
 //! The layer must be told how to tell callers apart, or adding it to a service panics. With `credential_headers`, a recorded
 //! response goes only to a caller with the same credentials and cookies. Use [`IdempotencyLayer::who`] if tokens are renewed
 //! between retries, and [`IdempotencyLayer::shared`] if all callers may get the same responses.
+//!
+//! Without `who`, the layer can't tell your login's 401 from one that a handler passes on after it has acted. So it also
+//! panics unless 401 is in [`Options::release`], which frees the key, or in [`Options::in_flight_statuses`], which holds it.
+//!
+//! # Slow handlers and task-locals
+//!
+//! The layer never cancels a handler, because that could stop it between two effects. After [`Options::upstream_timeout`]
+//! the caller gets a 504, retries get 409 while the handler runs, and its response is recorded when it comes. So give the
+//! handler's own calls time-outs: one that never ends keeps its key, and one of the layer's 2,048 places for requests.
+//!
+//! Tokio can't carry a `tokio::task_local!` into another task. If a layer outside this one sets one, the handler doesn't
+//! see it, and `LocalKey::with` panics. The same goes for contexts that an outer layer attaches to its future, such as
+//! OpenTelemetry's `Context` and Sentry's `Hub`. Put the value into the request's extensions, which do arrive, or move the
+//! layer that sets it inside this one.
 
 use std::{
     any::type_name,
@@ -71,8 +85,10 @@ use crate::{
         replay,
         route::KeyRule,
         router::Routes,
+        rules,
         selection::{HeadKey, Selection},
         stored::names::Earlier,
+        verdict::Question,
     },
 };
 
@@ -81,6 +97,14 @@ say how IdempotencyLayer tells callers apart, or one could get another's respons
     .who(|head| Ok(Who { tenant: None, principal: user_id(head) }))
     .options(Options::default().credential_headers([\"Authorization\"]))?  // every header that identifies a caller
     .shared()  // all callers may get the same responses";
+
+const LOGIN_LINES: &str = "Add one of these to IdempotencyLayer's Options:
+    .release([401])             // yes: a 401 frees the key, so the retry after a new login runs
+    .in_flight_statuses([401])  // no: a 401 holds the key until a person settles it
+Or put your login outside the layer, and name its user with .who(…).";
+
+const WEBHOOK_LINES: &str = "Add them to IdempotencyLayer's Options:
+    .release([400, 404])  // if a wrong signature gets 400, and an unknown path 404";
 
 type Asked = dyn Fn(&request::Parts) -> Result<Who, Problem> + Send + Sync;
 type Named = dyn Fn(&request::Parts) -> Option<String> + Send + Sync;
@@ -157,7 +181,8 @@ impl IdempotencyLayer {
     /// # fn example(store: semel_client::Builder) -> Result<(), semel_client::Error> {
     /// use semel::proxy::layer::Options;
     ///
-    /// let options = Options::default().credential_headers(["Cookie"]).duplicate_window(Duration::from_secs(10));
+    /// let options = Options::default().credential_headers(["Cookie"]).release([401]);
+    /// let options = options.duplicate_window(Duration::from_secs(10));
     /// let layer = IdempotencyLayer::connect(store)?.options(options)?;
     /// # Ok(()) }
     /// ```
@@ -223,6 +248,12 @@ impl IdempotencyLayer {
         self.who.is_some() || self.shared || routes.all(|(_, rules)| rules.states_callers())
     }
 
+    /// The first question about statuses that a route leaves open.
+    fn open_question(&self) -> Option<Question> {
+        let mut routes = self.routes.iter().filter(|(route, _)| route.key != KeyRule::Ignore);
+        routes.find_map(|(route, rules)| Question::of(route, rules, self.who.is_some()))
+    }
+
     fn checked(self) -> Result<Self, Error> {
         self.routes
             .iter()
@@ -233,7 +264,8 @@ impl IdempotencyLayer {
 
     /// With this way to say whose a request is. Default: the store's own tenant, and no principal.
     ///
-    /// Whatever it reads must have been checked by then: by a layer outside of this one.
+    /// Whatever it reads must have been checked by then: by a layer outside of this one. A request without a principal
+    /// is a guest's, and a 401 frees its key. So if `who` only ever names a tenant, put 401 into a status list.
     pub fn who(self, who: impl Fn(&request::Parts) -> Result<Who, Problem> + Send + Sync + 'static) -> Self {
         Self { who: Some(Arc::new(who)), ..self }
     }
@@ -315,10 +347,15 @@ impl<S> Layer<S> for IdempotencyLayer {
     type Service = Idempotent<S>;
 
     /// # Panics
-    /// If nothing says how to tell callers apart. The message shows the line to add.
+    /// If nothing says how to tell callers apart, what a 401 means, or which statuses refuse a webhook's delivery. The
+    /// message shows the line to add.
     fn layer(&self, inner: S) -> Idempotent<S> {
         assert!(self.states_callers(), "{NO_CALLERS}");
-        Idempotent { layer: self.clone(), inner }
+        match self.open_question() {
+            Some(Question::Login) => panic!("{} {LOGIN_LINES}", rules::QUESTION_LOGIN),
+            Some(Question::Webhook) => panic!("{} {WEBHOOK_LINES}", rules::QUESTION_WEBHOOK),
+            None => Idempotent { layer: self.clone(), inner },
+        }
     }
 }
 

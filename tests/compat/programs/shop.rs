@@ -139,11 +139,11 @@ fn user(head: &Parts) -> Option<String> {
 async fn main() -> Result<(), Failure> {
     let port = env::args().nth(1).ok_or("expected PORT")?;
     let layer = IdempotencyLayer::connect(Builder::from_env()?)?;
-    let plain = layer.clone().options(Options::default().credential_headers(["Authorization"]))?;
+    let plain = layer.clone().options(Options::default().credential_headers(["Authorization"]).release([401]))?;
     let protect = |layer| Router::new().route("/{*path}", any(async || effect())).layer(layer);
     let apps: HashMap<&str, Router> = HashMap::from([
         ("layer-user", protect(layer.clone().who(|head| Ok(Who { tenant: None, principal: user(head) })))),
-        ("layer-shared", protect(layer.clone().shared())),
+        ("layer-shared", protect(layer.clone().shared().options(Options::default().release([401]))?)),
         ("nested", Router::new().nest("/customers", protect(plain.clone())).merge(protect(plain))),
     ]);
     let by_key = move |request: Request| {

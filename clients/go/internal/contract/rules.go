@@ -150,13 +150,14 @@ const PageRefused = "This form was not accepted. Go back, and check what you hav
 
 // What a response's status does to its key.
 
-var StatusReleased = []int{401, 407, 421, 425}
-var StatusReleasedAfterException = []int{401}
-var StatusReleasedByWebhook = []int{400, 403, 404, 405, 413, 415}
-var StatusFailed = []int{429}
+const StatusUnauthenticated = 401
+
+var StatusFailed = []int{401, 407, 421, 423, 425, 429}
 
 const StatusReleaseAdvice = "if that status always comes before any effect, list it in `release`"
+const StatusRelayedAdvice = "if this route calls a durable function, give it no middleware, and key = \"ignore\" in the proxy"
 
+var StatusMarkedBehindProxy = []int{202, 401, 407, 421, 425}
 var StatusRedirects = []int{307, 308}
 var StatusInFlight = []int{408, 502, 504}
 
@@ -164,6 +165,11 @@ const StatusInFlightFrom = 520
 
 var StatusRecoveryCompletes = []int{402}
 var StatusWithoutBody = []int{204, 304}
+
+// What start-up asks if a route's status lists leave it open. Each entry point adds the lines that answer it.
+
+const QuestionLogin = "Does a 401 always come from your login, before any effect? Semel identifies no user here, so it can't tell your login's 401 from one that a handler passes on from a provider after it has acted."
+const QuestionWebhook = "Which statuses do this webhook's signature check, body parser and router send? They must free the key, or a forged delivery could use up an event's id. Leave out any that the handler may send after it has acted."
 
 // Header names, in lower case.
 
@@ -183,7 +189,7 @@ var HeaderRequestIDs = []string{
 }
 var HeaderKept = []string{"content-type", "content-encoding"}
 
-// Headers that give a claim its `created_at`, and patterns for their whole value.
+// Headers that give a claim its `first_sent_at`, and patterns for their whole value.
 
 var FirstSentHeaders = []string{
 	"idempotency-first-sent", "repeatability-first-sent",
@@ -220,6 +226,11 @@ var ReplayNever = []string{
 	"proxy-connection", "set-cookie", "set-cookie2", "te", "trailer", "transfer-encoding", "upgrade",
 	"via", "www-authenticate",
 }
+var ReplayNotWith4xx = []string{"retry-after", "retry-after-ms"}
+var ReplaySessionNames = []string{"jsessionid", "phpsessid"}
+
+const ReplaySessionEnds = "/?#;&, <>\"'"
+
 var ReplayOfEncoding = []string{
 	"content-encoding", "content-digest", "content-md5", "digest", "grpc-encoding", "repr-digest",
 }
@@ -238,6 +249,10 @@ const OutcomeOrigin = "semel-origin"
 const OutcomeNotStored = "semel-not-stored"
 const OutcomeFixedEncoding = "semel-fixed-encoding"
 const OutcomeTrailerPrefix = "semel-trailer-"
+
+// A recorded header that is not text is stored under this prefix and its name, in base64. Frozen.
+
+const RawHeaderPrefix = "semel-bytes-"
 
 // Inclusive upper limits.
 
@@ -265,7 +280,9 @@ const LimitRetryHintMs = 30000
 // Defaults of options and timers.
 
 var DefaultMethods = []string{"POST", "PATCH"}
-var DefaultSafeMethods = []string{"GET", "HEAD", "OPTIONS", "TRACE"}
+var DefaultSafeMethods = []string{
+	"GET", "HEAD", "OPTIONS", "QUERY", "TRACE",
+}
 var DefaultKeyHeaders = []string{"idempotency-key"}
 
 const DefaultExpiredStatus = 410
@@ -309,7 +326,7 @@ const HeldStep = "the request waits for its step `{value}`, which may have taken
 
 const StripeKeyReusedStatus = 400
 
-// Answers to the errors of durable functions. A response with the accepted status and code frees a route's key.
+// Answers to the errors of durable functions. A zero UUID, compared in lower case, is no principal.
 
 const CallAcceptedStatus = 202
 const CallAcceptedCode = "pending"
@@ -318,6 +335,11 @@ var CallAcceptedStates = []string{"queued", "running", "waiting"}
 
 const CallAcceptedExposed = "Retry-After, Stripe-Should-Retry, X-Should-Retry, Semel-Error, Semel-Effect"
 const CallGrpcDataBytesMax = 7680
+
+var CallZeroUuids = []string{
+	"00000000-0000-0000-0000-000000000000", "00000000000000000000000000000000",
+	"{00000000-0000-0000-0000-000000000000}", "urn:uuid:00000000-0000-0000-0000-000000000000",
+}
 
 // Error codes.
 

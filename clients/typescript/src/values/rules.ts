@@ -133,16 +133,20 @@ export const PAGE_SENT: string = "This form was already sent. Check whether it t
 export const PAGE_REFUSED: string = "This form was not accepted. Go back, and check what you have entered.";
 
 // What a response's status does to its key.
-export const STATUS_RELEASED: ReadonlyArray<number> = [401, 407, 421, 425];
-export const STATUS_RELEASED_AFTER_EXCEPTION: ReadonlyArray<number> = [401];
-export const STATUS_RELEASED_BY_WEBHOOK: ReadonlyArray<number> = [400, 403, 404, 405, 413, 415];
-export const STATUS_FAILED: ReadonlyArray<number> = [429];
+export const STATUS_UNAUTHENTICATED: number = 401;
+export const STATUS_FAILED: ReadonlyArray<number> = [401, 407, 421, 423, 425, 429];
 export const STATUS_RELEASE_ADVICE: string = "if that status always comes before any effect, list it in `release`";
+export const STATUS_RELAYED_ADVICE: string = "if this route calls a durable function, give it no middleware, and key = \"ignore\" in the proxy";
+export const STATUS_MARKED_BEHIND_PROXY: ReadonlyArray<number> = [202, 401, 407, 421, 425];
 export const STATUS_REDIRECTS: ReadonlyArray<number> = [307, 308];
 export const STATUS_IN_FLIGHT: ReadonlyArray<number> = [408, 502, 504];
 export const STATUS_IN_FLIGHT_FROM: number = 520;
 export const STATUS_RECOVERY_COMPLETES: ReadonlyArray<number> = [402];
 export const STATUS_WITHOUT_BODY: ReadonlyArray<number> = [204, 304];
+
+// What start-up asks if a route's status lists leave it open. Each entry point adds the lines that answer it.
+export const QUESTION_LOGIN: string = "Does a 401 always come from your login, before any effect? Semel identifies no user here, so it can't tell your login's 401 from one that a handler passes on from a provider after it has acted.";
+export const QUESTION_WEBHOOK: string = "Which statuses do this webhook's signature check, body parser and router send? They must free the key, or a forged delivery could use up an event's id. Leave out any that the handler may send after it has acted.";
 
 // Header names, in lower case.
 export const HEADER_OWN_PREFIX: string = "semel-";
@@ -160,7 +164,7 @@ export const HEADER_REQUEST_IDS: ReadonlyArray<string> = [
 ];
 export const HEADER_KEPT: ReadonlyArray<string> = ["content-type", "content-encoding"];
 
-// Headers that give a claim its `created_at`, and patterns for their whole value.
+// Headers that give a claim its `first_sent_at`, and patterns for their whole value.
 export const FIRST_SENT_HEADERS: ReadonlyArray<string> = [
   "idempotency-first-sent", "repeatability-first-sent",
 ];
@@ -194,6 +198,9 @@ export const REPLAY_NEVER: ReadonlyArray<string> = [
   "proxy-connection", "set-cookie", "set-cookie2", "te", "trailer", "transfer-encoding", "upgrade",
   "via", "www-authenticate",
 ];
+export const REPLAY_NOT_WITH_4XX: ReadonlyArray<string> = ["retry-after", "retry-after-ms"];
+export const REPLAY_SESSION_NAMES: ReadonlyArray<string> = ["jsessionid", "phpsessid"];
+export const REPLAY_SESSION_ENDS: string = "/?#;&, <>\"'";
 export const REPLAY_OF_ENCODING: ReadonlyArray<string> = [
   "content-encoding", "content-digest", "content-md5", "digest", "grpc-encoding", "repr-digest",
 ];
@@ -209,6 +216,9 @@ export const OUTCOME_ORIGIN: string = "semel-origin";
 export const OUTCOME_NOT_STORED: string = "semel-not-stored";
 export const OUTCOME_FIXED_ENCODING: string = "semel-fixed-encoding";
 export const OUTCOME_TRAILER_PREFIX: string = "semel-trailer-";
+
+// A recorded header that is not text is stored under this prefix and its name, in base64. Frozen.
+export const RAW_HEADER_PREFIX: string = "semel-bytes-";
 
 // Inclusive upper limits.
 export const LIMIT_NAMES: number = 32;
@@ -234,7 +244,7 @@ export const LIMIT_RETRY_HINT_MS: number = 30000;
 
 // Defaults of options and timers.
 export const DEFAULT_METHODS: ReadonlyArray<string> = ["POST", "PATCH"];
-export const DEFAULT_SAFE_METHODS: ReadonlyArray<string> = ["GET", "HEAD", "OPTIONS", "TRACE"];
+export const DEFAULT_SAFE_METHODS: ReadonlyArray<string> = ["GET", "HEAD", "OPTIONS", "QUERY", "TRACE"];
 export const DEFAULT_KEY_HEADERS: ReadonlyArray<string> = ["idempotency-key"];
 export const DEFAULT_EXPIRED_STATUS: number = 410;
 export const DEFAULT_WAIT_MS_MAX: number = 30000;
@@ -273,12 +283,16 @@ export const HELD_STEP: string = "the request waits for its step `{value}`, whic
 // Stripe's SDKs raise their IdempotencyError only for this status.
 export const STRIPE_KEY_REUSED_STATUS: number = 400;
 
-// Answers to the errors of durable functions. A response with the accepted status and code frees a route's key.
+// Answers to the errors of durable functions. A zero UUID, compared in lower case, is no principal.
 export const CALL_ACCEPTED_STATUS: number = 202;
 export const CALL_ACCEPTED_CODE: string = "pending";
 export const CALL_ACCEPTED_STATES: ReadonlyArray<string> = ["queued", "running", "waiting"];
 export const CALL_ACCEPTED_EXPOSED: string = "Retry-After, Stripe-Should-Retry, X-Should-Retry, Semel-Error, Semel-Effect";
 export const CALL_GRPC_DATA_BYTES_MAX: number = 7680;
+export const CALL_ZERO_UUIDS: ReadonlyArray<string> = [
+  "00000000-0000-0000-0000-000000000000", "00000000000000000000000000000000",
+  "{00000000-0000-0000-0000-000000000000}", "urn:uuid:00000000-0000-0000-0000-000000000000",
+];
 
 // Error codes.
 export const CODES: ReadonlyArray<ErrorCode> = [

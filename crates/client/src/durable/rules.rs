@@ -16,13 +16,18 @@ pub(crate) struct CallAnswer {
     pub log: &'static str,
 }
 
-// Answers to the errors of durable functions. A response with the accepted status and code frees a route's key.
+// Answers to the errors of durable functions. A zero UUID, compared in lower case, is no principal.
 pub(crate) const CALL_ACCEPTED_STATUS: u16 = 202;
 pub(crate) const CALL_ACCEPTED_CODE: &str = "pending";
 pub(crate) const CALL_ACCEPTED_STATES: &[&str] = &["queued", "running", "waiting"];
 #[rustfmt::skip]
 pub(crate) const CALL_ACCEPTED_EXPOSED: &str = "Retry-After, Stripe-Should-Retry, X-Should-Retry, Semel-Error, Semel-Effect";
 pub(crate) const CALL_GRPC_DATA_BYTES_MAX: usize = 7_680;
+#[rustfmt::skip]
+pub(crate) const CALL_ZERO_UUIDS: &[&str] = &[
+    "00000000-0000-0000-0000-000000000000", "00000000000000000000000000000000",
+    "{00000000-0000-0000-0000-000000000000}", "urn:uuid:00000000-0000-0000-0000-000000000000",
+];
 
 // What the caller of a durable function is told. `log` is the level at which to log the error, if any.
 #[rustfmt::skip]

@@ -182,8 +182,8 @@ fn cause_of_repeat(scenario: &Scenario, calls: &[Call], settings: &Settings) -> 
              effect, or lets its lock expire. Commit the key and the effect in one transaction, or use Semel."
         }
         _ if calls.iter().any(|call| call.name == "release") => {
-            "The key was freed after the effect. A 401, a 307, NoEffect and each status in `release` say that nothing \
-             happened. Take the status out of `release`, or let a handler that has acted answer otherwise."
+            "The key was freed after the effect. A guest's 401, a 307, NoEffect and each status in `release` say that \
+             nothing happened. Take the status out of `release`, or let a handler that has acted answer otherwise."
         }
         _ if grants.iter().filter_map(|grant| grant.answer.as_ref()).any(|answer| answer.has_steps) => {
             "The effect is outside a step, so a retry runs it again. If it is inside one, check that a `resend` step \

@@ -96,8 +96,8 @@ impl Claimant<'_> {
         if self.intent.keyed.is_hashed && self.names.own.principal.is_some() {
             operation = operation.hashed_principal();
         }
-        if let Some(at) = first_sent::created_at(&head.headers) {
-            operation = operation.created_at(at);
+        if let Some(at) = first_sent::first_sent_at(&head.headers) {
+            operation = operation.first_sent_at(at);
         }
         if let Some(attempt) = self.within {
             operation = operation.within(attempt);

@@ -113,8 +113,9 @@ impl Intent<'_> {
 
 /// The response to a request whose key is used up or cancelled, and has no outcome to replay.
 pub(crate) fn unreplayable(rules: &Rules, expired_status: u16, text: ProblemText) -> Result<Response<Body>, Problem> {
-    // A webhook sender takes anything but a 2xx for a failed delivery, and may disable the endpoint.
-    if rules.traffic == Traffic::Webhook {
+    // A webhook sender takes anything but a 2xx for a failed delivery, and may disable the endpoint. But a 2xx for an
+    // event that is too old to look up could drop one that has never run.
+    if rules.traffic == Traffic::Webhook && text != rules::PROBLEM_TOO_OLD {
         let mut response = Response::new(body::empty());
         if text.detail != rules::PROBLEM_CANCELLED.detail {
             response.headers_mut().insert(replay::IDEMPOTENT_REPLAYED, HeaderValue::from_static("true"));

@@ -336,7 +336,8 @@ impl Door {
                 let work = Work::new(self.clone(), &intent, &claim, slot);
                 let request = work::request(intent, &claim, fingerprint, upstream.is_in_process());
                 let (told, tell) = oneshot::channel();
-                // Outlives the client. It ends with the upstream's time-out and the report's deadline; `drain` waits for it.
+                // Outlives the client. It ends with the upstream's time-out, or in the layer with the handler, and then
+                // the report's deadline; `drain` waits for it.
                 tokio::spawn(with_traceparent(None, work.run(told, claim, upstream, request)));
                 // The task panicked or the runtime is stopping. Dropping the claim has suspended it.
                 tell.await.map(Answer::First).map_err(|_| Problem::of(rules::PROBLEM_INTERRUPTED))

@@ -173,8 +173,11 @@ impl<'a> Run<'a> {
 
     fn classifier(&self) -> Classifier {
         let given = &self.case["attempt"];
-        let attempt =
-            Attempt { on_failure: text(&given["on_failure"]).parse().ok(), recovering: given["recovering"] == true };
+        let attempt = Attempt {
+            on_failure: text(&given["on_failure"]).parse().ok(),
+            recovering: given["recovering"] == true,
+            is_nested: given["is_nested"] == true,
+        };
         Classifier::new(&self.route, &self.rules, &self.head, attempt).for_guest(given["is_guest"] == true)
     }
 
@@ -254,15 +257,20 @@ async fn startup() {
         let (given, mut options) = (&case["options"], crate::layer::Options::default());
         options.credential_headers = serde_json::from_value(given["credential_headers"].clone()).unwrap();
         options.ignore_cookies = serde_json::from_value(given["ignore_cookies"].clone()).unwrap();
+        options.release = serde_json::from_value(given["release"].clone()).unwrap();
+        options.record_statuses = serde_json::from_value(given["record_statuses"].clone()).unwrap();
+        options.in_flight_statuses = serde_json::from_value(given["in_flight_statuses"].clone()).unwrap();
         options.preset = given["preset"].as_str().map(str::to_owned);
         let mut layer = IdempotencyLayer::new(engine(Settings::default())).options(options).unwrap();
-        if given["principal"] == "shared" {
+        if given["principal"] == "shared" || given["principal"]["fixed"].is_string() {
             layer = layer.shared();
         } else if given["principal"].is_object() {
             layer = layer.who(|_| Ok(Who::default()));
         }
         let start = std::panic::AssertUnwindSafe(|| drop(tower::Layer::layer(&layer, ())));
-        Ok(std::panic::catch_unwind(start).map_or(json!({"refused": "principal"}), |()| json!({})))
+        let Err(panic) = std::panic::catch_unwind(start) else { return Ok(json!({})) };
+        let asks_for_release = panic.downcast_ref::<String>().is_some_and(|message| message.contains(".release("));
+        Ok(json!({"refused": if asks_for_release { "release" } else { "principal" }}))
     })
     .await;
 }
@@ -484,6 +492,11 @@ async fn answer() {
 fn first_sent_times() {
     for case in load("first_sent") {
         let expected = case["expect"].as_str().map(|at| OffsetDateTime::parse(at, &Rfc3339).unwrap().into());
-        assert_eq!(crate::protocol::first_sent::created_at(&headers(&case["request"])), expected, "{}", case["name"]);
+        assert_eq!(
+            crate::protocol::first_sent::first_sent_at(&headers(&case["request"])),
+            expected,
+            "{}",
+            case["name"]
+        );
     }
 }

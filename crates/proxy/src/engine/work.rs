@@ -16,7 +16,7 @@ use semel_proto::v1;
 use semel_runtime::failures::Cause;
 use sha2::{Digest, Sha256};
 use tokio::{
-    sync::OwnedSemaphorePermit,
+    sync::{OwnedSemaphorePermit, oneshot},
     time::{Instant, timeout, timeout_at},
 };
 
@@ -33,9 +33,7 @@ use crate::{
     },
     protocol::{
         body::Body,
-        bounds,
-        callers::CallerKind,
-        grpc,
+        bounds, grpc,
         key::ORIGINAL_KEY,
         problem::Problem,
         replay::{self, Recording},
@@ -125,8 +123,7 @@ impl Work {
             timeout: route.upstream_timeout,
             expired_status: route.expired_status,
             rules: rules.clone(),
-            classifier: Classifier::new(route, rules, intent.head, attempt(claim))
-                .for_guest(intent.keyed.caller_kind == Some(CallerKind::Guest)),
+            classifier: Classifier::new(route, rules, intent.head, attempt(claim)).for_guest(intent.keyed.is_guest),
             reader: Reader::of(&intent.keyed),
             recording: Recording::new(route, headers),
             _slot: slot,
@@ -164,14 +161,26 @@ impl Work {
         let mut exchange = Box::pin(async {
             Received::read(send(&claim, &mut upstream, way, request).await?, is_head, bytes_max).await
         });
-        let Ok(result) = timeout_at(due, &mut exchange).await else {
-            // A handler in this process is cancelled, so that it can't overlap its retry.
-            let exchange = (!is_in_process).then_some(exchange);
-            self.time_out(told, &claim).await;
-            if let Some((decision, outcome)) = Box::pin(self.late_outcome(exchange)).await {
-                self.conclude(claim, decision, outcome, Caller::Told).await;
+        let (result, told) = match timeout_at(due, &mut exchange).await {
+            Ok(result) => (result, told),
+            // Cancelling a handler could stop it between two effects. So only its client stops waiting. The claim is
+            // still renewed, which keeps a retry from running beside the handler.
+            Err(_) if is_in_process => {
+                tracing::warn!(
+                    operation = self.record.operation,
+                    "a handler has exceeded upstream_timeout, and goes on"
+                );
+                drop(told.send(self.engine.tell(&upstream::timed_out())));
+                let (nobody, _) = oneshot::channel();
+                ((&mut exchange).await, nobody)
             }
-            return;
+            Err(_) => {
+                self.time_out(told, &claim).await;
+                if let Some((decision, outcome)) = Box::pin(self.late_outcome(exchange)).await {
+                    self.conclude(claim, decision, outcome, Caller::Told).await;
+                }
+                return;
+            }
         };
         drop(exchange);
         match result {
@@ -200,12 +209,12 @@ impl Work {
     /// Waits a little longer for a response that completes the key. Any other leaves it indeterminate.
     async fn late_outcome(
         &mut self,
-        exchange: Option<impl Future<Output = Result<Received, Failure>>>,
+        exchange: impl Future<Output = Result<Received, Failure>>,
     ) -> Option<(Decision, Outcome)> {
         let (least, most) = bounds::LATE_RESPONSE_WAIT;
         let bytes_max = self.engine.settings().outcome_bytes_max;
         let read = async {
-            let mut received = exchange?.await.ok()?;
+            let mut received = exchange.await.ok()?;
             let fits = received.read_to_end(bytes_max).await.ok()?;
             Some((received, fits))
         };
@@ -435,7 +444,7 @@ impl End {
 }
 
 fn attempt(claim: &Claim) -> Attempt {
-    Attempt { on_failure: claim.on_failure(), recovering: claim.recovering() }
+    Attempt { on_failure: claim.on_failure(), recovering: claim.recovering(), is_nested: claim.is_nested() }
 }
 
 /// Sends the request once. Where the way turned out to be closed before a byte was handed to it, there is a second one; what

@@ -1,4 +1,5 @@
-//! When the client says that it first sent a request. After a restore, this proves that a key is new.
+//! When the client says that it first sent a request. The store refuses an unknown key that is older than its evidence
+//! window, and after a restore the time proves that a key is new.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -11,8 +12,8 @@ use crate::protocol::rules;
 
 const FRACTION_DIGITS_MAX: usize = 9;
 
-/// The claim's `created_at`. The first of the headers that is present decides, even if it is malformed.
-pub(crate) fn created_at(headers: &HeaderMap) -> Option<SystemTime> {
+/// The claim's `first_sent_at`. The first of the headers that is present decides, even if it is malformed.
+pub(crate) fn first_sent_at(headers: &HeaderMap) -> Option<SystemTime> {
     let name = rules::FIRST_SENT_HEADERS.iter().find(|name| headers.contains_key(**name))?;
     let lines: Option<Vec<_>> = headers.get_all(*name).iter().map(|line| line.to_str().ok()).collect();
     let text = lines?.join(", ");
@@ -49,7 +50,7 @@ mod tests {
         ) {
             let mut headers = HeaderMap::new();
             headers.insert(rules::FIRST_SENT_HEADERS[0], text.into_bytes().try_into().unwrap());
-            let year = created_at(&headers).map(|at| OffsetDateTime::from(at).year());
+            let year = first_sent_at(&headers).map(|at| OffsetDateTime::from(at).year());
             prop_assert!(year.is_none_or(|year| (1970..=9999).contains(&year)));
         }
     }

@@ -36,6 +36,7 @@ const META_DEPTH_MAX: usize = 4;
 const CONNECTION_CLOSED: i64 = -32000;
 const REQUEST_TIMEOUT: i64 = -32001;
 const HEADER_MISMATCH: i64 = -32020;
+const MISSING_CLIENT_CAPABILITY: i64 = -32021;
 const UNSUPPORTED_PROTOCOL_VERSION: i64 = -32022;
 const URL_ELICITATION_REQUIRED: i64 = -32042;
 const INVALID_PARAMS: i64 = -32602;
@@ -124,7 +125,9 @@ impl Call {
             _ if !self.is_mcp => Reading::Error,
             Some(CONNECTION_CLOSED) if says("/message", "Connection closed") => Reading::Unfinished,
             Some(REQUEST_TIMEOUT) => Reading::Unfinished,
-            Some(HEADER_MISMATCH | UNSUPPORTED_PROTOCOL_VERSION | URL_ELICITATION_REQUIRED) => Reading::Rejected,
+            Some(
+                HEADER_MISMATCH | MISSING_CLIENT_CAPABILITY | UNSUPPORTED_PROTOCOL_VERSION | URL_ELICITATION_REQUIRED,
+            ) => Reading::Rejected,
             Some(INVALID_PARAMS) if says("/data/reason", "invalid_request_state") => Reading::Rejected,
             _ => Reading::Error,
         }

@@ -70,7 +70,8 @@ options! {
         wait: Duration,
         /// The upper limit for `Prefer: wait`. Default: 30 s.
         wait_max: Duration,
-        /// The time for the whole response, or for a pause in a stream. Default: 60 s.
+        /// How long a caller waits for the whole response before it gets a 504. The handler goes on, and its response is
+        /// recorded. A stream that pauses for so long is dropped. Default: 60 s.
         upstream_timeout: Duration,
         /// The format of Semel's own errors.
         errors: ErrorFormat,
@@ -102,7 +103,8 @@ options! {
         credential_headers: impl Into<String> => String,
         /// Cookies that identify nobody. A name may end in `*`.
         ignore_cookies: impl Into<String> => String,
-        /// Statuses that always come before any effect. In all three lists, 1 to 16 are gRPC codes.
+        /// Statuses that always come before any effect, and so free the key. In all three lists, 1 to 16 are gRPC codes,
+        /// and 401 also stands for `UNAUTHENTICATED`.
         release: u16 => u16,
         /// Statuses that are always recorded.
         record_statuses: u16 => u16,

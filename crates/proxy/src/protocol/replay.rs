@@ -5,6 +5,7 @@
 
 use std::{collections::BTreeMap, time::SystemTime};
 
+use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header, response};
 use http_body_util::StreamBody;
@@ -96,7 +97,7 @@ impl Recording {
         whole.unwrap_or_else(|| Outcome::new(status).header(rules::OUTCOME_NOT_STORED, "true"))
     }
 
-    /// Status and fields; none where they are more than an outcome holds, or no text.
+    /// Status and fields; none where they are more than an outcome holds.
     fn fields(
         &self,
         head: &response::Parts,
@@ -118,18 +119,20 @@ impl Recording {
             .chain(no_retry)
             .map(|name| HeaderName::from_static(name));
         for name in always.chain(self.more.iter().filter(|name| is_recordable(name)).cloned()) {
-            if let Some(value) = joined(&head.headers, &name)? {
-                fields.insert(name.as_str().to_owned(), value);
-            }
+            let Some(value) = joined(&head.headers, &name).map(|value| without_session_ids(&value)) else { continue };
+            match text(&value) {
+                Some(text) => fields.insert(name.as_str().to_owned(), text),
+                None => fields.insert(format!("{}{name}", rules::RAW_HEADER_PREFIX), STANDARD.encode(value)),
+            };
         }
         // Of gRPC the status stands behind the body; of everything else a replay ends with its body.
         let trailers = trailers.filter(|_| grpc::is_grpc(&head.headers));
         for name in trailers.into_iter().flat_map(HeaderMap::keys) {
-            let value = joined(trailers?, name)?;
-            fields.insert(format!("{}{name}", rules::OUTCOME_TRAILER_PREFIX), value.unwrap_or_default());
+            let value = text(&joined(trailers?, name)?)?;
+            fields.insert(format!("{}{name}", rules::OUTCOME_TRAILER_PREFIX), value);
         }
         if let Some(origin) = &self.origin {
-            fields.insert(rules::OUTCOME_ORIGIN.to_owned(), text(origin)?);
+            fields.insert(rules::OUTCOME_ORIGIN.to_owned(), text(origin.as_bytes())?);
         }
         let bytes: usize = fields.iter().map(|(name, value)| name.len() + value.len()).sum();
         if fields.len() > rules::LIMIT_OUTCOME_HEADERS || bytes > rules::LIMIT_OUTCOME_HEADER_BYTES {
@@ -137,7 +140,8 @@ impl Recording {
         }
         let mut outcome = Outcome::new(i32::from(head.status.as_u16()));
         outcome.headers = fields;
-        if let Some(content_type) = joined(&head.headers, &header::CONTENT_TYPE)? {
+        if let Some(content_type) = joined(&head.headers, &header::CONTENT_TYPE) {
+            let content_type = text(&content_type)?;
             if content_type.len() > rules::LIMIT_CONTENT_TYPE_BYTES {
                 return None;
             }
@@ -147,16 +151,48 @@ impl Recording {
     }
 }
 
-/// All lines of a field as one, none where there are none. Not even that where one is no text.
-fn joined(headers: &HeaderMap, name: &HeaderName) -> Option<Option<String>> {
-    let lines: Option<Vec<String>> = headers.get_all(name).iter().map(text).collect();
-    let lines = lines?;
-    Some((!lines.is_empty()).then(|| lines.join(", ")))
+/// All lines of a field as one, with spaces for tabs. None where there are none.
+fn joined(headers: &HeaderMap, name: &HeaderName) -> Option<Vec<u8>> {
+    let lines: Vec<_> = headers.get_all(name).iter().map(HeaderValue::as_bytes).collect();
+    let spaced = |byte| if byte == b'\t' { b' ' } else { byte };
+    (!lines.is_empty()).then(|| lines.join(&b", "[..]).into_iter().map(spaced).collect())
 }
 
-fn text(value: &HeaderValue) -> Option<String> {
-    let text = std::str::from_utf8(value.as_bytes()).ok()?.replace('\t', " ");
+/// The value, if the store takes it as text.
+fn text(value: &[u8]) -> Option<String> {
+    let text = str::from_utf8(value).ok()?.replace('\t', " ");
     (!text.chars().any(char::is_control)).then_some(text)
+}
+
+/// Removes the session ids that servers write into URLs for a visitor without a cookie, as in `/done;jsessionid=1A`.
+/// Whoever got one in a replay could use that session.
+fn without_session_ids(value: &[u8]) -> Vec<u8> {
+    let (mut kept, mut rest) = (Vec::with_capacity(value.len()), value);
+    while let Some((&byte, after)) = rest.split_first() {
+        kept.push(byte);
+        rest = after;
+        while let Some(&separator @ (b';' | b'?' | b'&')) = kept.last()
+            && let Some(after) = after_session_id(rest)
+        {
+            if let (b'?', [b'&', others @ ..]) = (separator, after) {
+                rest = others;
+            } else {
+                kept.pop();
+                rest = after;
+            }
+        }
+    }
+    kept
+}
+
+/// What follows the session id with which `text` starts.
+fn after_session_id(text: &[u8]) -> Option<&[u8]> {
+    let id = rules::REPLAY_SESSION_NAMES.iter().find_map(|name| {
+        let (start, rest) = text.split_at_checked(name.len())?;
+        rest.strip_prefix(b"=").filter(|_| start.eq_ignore_ascii_case(name.as_bytes()))
+    })?;
+    let end = id.iter().position(|byte| rules::REPLAY_SESSION_ENDS.as_bytes().contains(byte));
+    Some(&id[end.unwrap_or(id.len())..])
 }
 
 /// The fields of an outcome whose body isn't kept.
@@ -181,19 +217,24 @@ pub(crate) fn replay(outcome: &Outcome, origin: Option<&HeaderValue>) -> Option<
         || outcome.headers.get("access-control-allow-origin").is_some_and(|allowed| allowed == "*");
     let (mut headers, mut trailers) = (HeaderMap::new(), HeaderMap::new());
     for (name, value) in &outcome.headers {
+        let (name, value) = match name.strip_prefix(rules::RAW_HEADER_PREFIX) {
+            Some(name) => (name, STANDARD.decode(value).ok()?),
+            None => (name.as_str(), value.clone().into_bytes()),
+        };
         let (into, name) = match name.strip_prefix(rules::OUTCOME_TRAILER_PREFIX) {
             Some(name) => (&mut trailers, name),
-            None if name.starts_with(OWN_PREFIX)
-                || (!same_origin && rules::REPLAY_SAME_ORIGIN.contains(&name.as_str())) =>
-            {
+            None if name.starts_with(OWN_PREFIX) || (!same_origin && rules::REPLAY_SAME_ORIGIN.contains(&name)) => {
                 continue;
             }
             // A resolver or an operator may have supplied the outcome.
-            None if rules::REPLAY_NEVER.contains(&name.as_str()) => continue,
-            None if name == "grpc-status" && !body.is_empty() => (&mut trailers, name.as_str()),
-            None => (&mut headers, name.as_str()),
+            None if rules::REPLAY_NEVER.contains(&name) => continue,
+            // A retry would only get the same refusal.
+            None if status.is_client_error() && rules::REPLAY_NOT_WITH_4XX.contains(&name) => continue,
+            None if name == "grpc-status" && !body.is_empty() => (&mut trailers, name),
+            None => (&mut headers, name),
         };
-        into.insert(name.parse::<HeaderName>().ok()?, HeaderValue::from_bytes(value.as_bytes()).ok()?);
+        // Release 0.7.0 recorded session ids.
+        into.insert(name.parse::<HeaderName>().ok()?, HeaderValue::from_bytes(&without_session_ids(&value)).ok()?);
     }
     if let Some(content_type) = &outcome.content_type {
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_bytes(content_type.as_bytes()).ok()?);

@@ -137,17 +137,24 @@ pub(crate) const PAGE_SENT: &str = "This form was already sent. Check whether it
 pub(crate) const PAGE_REFUSED: &str = "This form was not accepted. Go back, and check what you have entered.";
 
 // What a response's status does to its key.
-pub(crate) const STATUS_RELEASED: &[u16] = &[401, 407, 421, 425];
-pub(crate) const STATUS_RELEASED_AFTER_EXCEPTION: &[u16] = &[401];
-pub(crate) const STATUS_RELEASED_BY_WEBHOOK: &[u16] = &[400, 403, 404, 405, 413, 415];
-pub(crate) const STATUS_FAILED: &[u16] = &[429];
+pub(crate) const STATUS_UNAUTHENTICATED: u16 = 401;
+pub(crate) const STATUS_FAILED: &[u16] = &[401, 407, 421, 423, 425, 429];
 #[rustfmt::skip]
 pub(crate) const STATUS_RELEASE_ADVICE: &str = "if that status always comes before any effect, list it in `release`";
+#[rustfmt::skip]
+pub(crate) const STATUS_RELAYED_ADVICE: &str = "if this route calls a durable function, give it no middleware, and key = \"ignore\" in the proxy";
+pub(crate) const STATUS_MARKED_BEHIND_PROXY: &[u16] = &[202, 401, 407, 421, 425];
 pub(crate) const STATUS_REDIRECTS: &[u16] = &[307, 308];
 pub(crate) const STATUS_IN_FLIGHT: &[u16] = &[408, 502, 504];
 pub(crate) const STATUS_IN_FLIGHT_FROM: u16 = 520;
 pub(crate) const STATUS_RECOVERY_COMPLETES: &[u16] = &[402];
 pub(crate) const STATUS_WITHOUT_BODY: &[u16] = &[204, 304];
+
+// What start-up asks if a route's status lists leave it open. Each entry point adds the lines that answer it.
+#[rustfmt::skip]
+pub(crate) const QUESTION_LOGIN: &str = "Does a 401 always come from your login, before any effect? Semel identifies no user here, so it can't tell your login's 401 from one that a handler passes on from a provider after it has acted.";
+#[rustfmt::skip]
+pub(crate) const QUESTION_WEBHOOK: &str = "Which statuses do this webhook's signature check, body parser and router send? They must free the key, or a forged delivery could use up an event's id. Leave out any that the handler may send after it has acted.";
 
 // Header names, in lower case.
 pub(crate) const HEADER_OWN_PREFIX: &str = "semel-";
@@ -166,7 +173,7 @@ pub(crate) const HEADER_REQUEST_IDS: &[&str] = &[
 ];
 pub(crate) const HEADER_KEPT: &[&str] = &["content-type", "content-encoding"];
 
-// Headers that give a claim its `created_at`, and patterns for their whole value.
+// Headers that give a claim its `first_sent_at`, and patterns for their whole value.
 #[rustfmt::skip]
 pub(crate) const FIRST_SENT_HEADERS: &[&str] = &[
     "idempotency-first-sent", "repeatability-first-sent",
@@ -208,6 +215,9 @@ pub(crate) const REPLAY_NEVER: &[&str] = &[
     "proxy-connection", "set-cookie", "set-cookie2", "te", "trailer", "transfer-encoding", "upgrade",
     "via", "www-authenticate",
 ];
+pub(crate) const REPLAY_NOT_WITH_4XX: &[&str] = &["retry-after", "retry-after-ms"];
+pub(crate) const REPLAY_SESSION_NAMES: &[&str] = &["jsessionid", "phpsessid"];
+pub(crate) const REPLAY_SESSION_ENDS: &str = "/?#;&, <>\"'";
 #[rustfmt::skip]
 pub(crate) const REPLAY_OF_ENCODING: &[&str] = &[
     "content-encoding", "content-digest", "content-md5", "digest", "grpc-encoding", "repr-digest",
@@ -226,6 +236,9 @@ pub(crate) const OUTCOME_ORIGIN: &str = "semel-origin";
 pub(crate) const OUTCOME_NOT_STORED: &str = "semel-not-stored";
 pub(crate) const OUTCOME_FIXED_ENCODING: &str = "semel-fixed-encoding";
 pub(crate) const OUTCOME_TRAILER_PREFIX: &str = "semel-trailer-";
+
+// A recorded header that is not text is stored under this prefix and its name, in base64. Frozen.
+pub(crate) const RAW_HEADER_PREFIX: &str = "semel-bytes-";
 
 // Inclusive upper limits.
 pub(crate) const LIMIT_NAMES: usize = 32;
@@ -251,7 +264,7 @@ pub(crate) const LIMIT_RETRY_HINT_MS: u64 = 30_000;
 
 // Defaults of options and timers.
 pub(crate) const DEFAULT_METHODS: &[&str] = &["POST", "PATCH"];
-pub(crate) const DEFAULT_SAFE_METHODS: &[&str] = &["GET", "HEAD", "OPTIONS", "TRACE"];
+pub(crate) const DEFAULT_SAFE_METHODS: &[&str] = &["GET", "HEAD", "OPTIONS", "QUERY", "TRACE"];
 pub(crate) const DEFAULT_KEY_HEADERS: &[&str] = &["idempotency-key"];
 pub(crate) const DEFAULT_EXPIRED_STATUS: u16 = 410;
 pub(crate) const DEFAULT_WAIT_MS_MAX: u64 = 30_000;
@@ -294,13 +307,18 @@ pub(crate) const HELD_STEP: &str = "the request waits for its step `{value}`, wh
 // Stripe's SDKs raise their IdempotencyError only for this status.
 pub(crate) const STRIPE_KEY_REUSED_STATUS: u16 = 400;
 
-// Answers to the errors of durable functions. A response with the accepted status and code frees a route's key.
+// Answers to the errors of durable functions. A zero UUID, compared in lower case, is no principal.
 pub(crate) const CALL_ACCEPTED_STATUS: u16 = 202;
 pub(crate) const CALL_ACCEPTED_CODE: &str = "pending";
 pub(crate) const CALL_ACCEPTED_STATES: &[&str] = &["queued", "running", "waiting"];
 #[rustfmt::skip]
 pub(crate) const CALL_ACCEPTED_EXPOSED: &str = "Retry-After, Stripe-Should-Retry, X-Should-Retry, Semel-Error, Semel-Effect";
 pub(crate) const CALL_GRPC_DATA_BYTES_MAX: usize = 7_680;
+#[rustfmt::skip]
+pub(crate) const CALL_ZERO_UUIDS: &[&str] = &[
+    "00000000-0000-0000-0000-000000000000", "00000000000000000000000000000000",
+    "{00000000-0000-0000-0000-000000000000}", "urn:uuid:00000000-0000-0000-0000-000000000000",
+];
 
 // Error codes.
 #[rustfmt::skip]

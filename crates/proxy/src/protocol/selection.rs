@@ -59,6 +59,8 @@ pub struct Keyed {
     pub(crate) is_authenticated: bool,
     /// None unless the principal depends on the request.
     pub(crate) caller_kind: Option<CallerKind>,
+    /// The principal depends on the request, and is missing or a placeholder.
+    pub(crate) is_guest: bool,
     pub(crate) call: Option<Call>,
     /// Whether `key` is derived for a round of an MCP call.
     pub(crate) is_later_round: bool,
@@ -69,6 +71,7 @@ impl Keyed {
     /// Notes that the application has taken the principal from the request. Call it before [`identify`](Self::identify).
     pub(crate) fn classify_caller(&mut self, who: &Who) {
         let kind = CallerKind::of(who.principal.as_deref().unwrap_or_default().as_bytes());
+        self.is_guest = kind != CallerKind::User;
         // Where callers share their responses, their credentials never count.
         self.caller_kind = Some(if self.shared && kind == CallerKind::Placeholder { CallerKind::User } else { kind });
     }
@@ -237,6 +240,7 @@ impl Selection<'_> {
             is_hashed: false,
             is_authenticated: false,
             caller_kind: None,
+            is_guest: false,
             call: None,
             is_later_round: false,
             earlier: None,

@@ -1,8 +1,11 @@
-//! What a complete upstream response says about the effect. Every status that frees a key is in this file.
+//! What a complete upstream response says about the effect.
+//!
+//! A key is freed only by a status that the user has listed in `release`, or by evidence that the handler didn't run. A
+//! status alone is no evidence, because a handler may act and then pass on a provider's.
 
 use std::sync::Arc;
 
-use http::{HeaderMap, HeaderValue, Method, Uri, request, response};
+use http::{HeaderMap, HeaderValue, Method, Uri, header, request, response};
 use semel_client::OnFailure;
 use semel_core::refusal::{self, Effect};
 use tonic::Code;
@@ -58,6 +61,8 @@ impl NoEffect {
 pub(crate) struct Attempt {
     pub on_failure: Option<OnFailure>,
     pub recovering: bool,
+    /// The attempt is that of a proxy in front, which records the response.
+    pub is_nested: bool,
 }
 
 impl Attempt {
@@ -77,6 +82,46 @@ pub(crate) struct Decision {
     pub status: String,
     /// Whether to add the Should-Retry headers.
     pub invites_retry: bool,
+    /// Whether a proxy may take this status for a refusal: it knows no user, or is of release 0.7.0.
+    may_mislead_proxy: bool,
+}
+
+/// What start-up must ask about a route, because only the user knows it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Question {
+    /// Whether a 401 always comes from the login.
+    Login,
+    /// Which statuses refuse a forged or misrouted delivery.
+    Webhook,
+}
+
+impl Question {
+    /// `identifies_users`: a principal function or `auth_url` has seen each request's login before its key is claimed.
+    pub(crate) fn of(route: &Route, rules: &Rules, identifies_users: bool) -> Option<Self> {
+        if rules.traffic == Traffic::Webhook {
+            return route.release.is_empty().then_some(Self::Webhook);
+        }
+        let is_listed = listed(&route.release, rules, rules::STATUS_UNAUTHENTICATED).is_some();
+        (!identifies_users && !is_listed).then_some(Self::Login)
+    }
+}
+
+const GRPC_UNAUTHENTICATED: u16 = Code::Unauthenticated as u16;
+
+/// The user's verdict on a status. 401 and gRPC's `UNAUTHENTICATED` stand for each other, because start-up can't know
+/// which protocol a route will carry.
+fn listed(release: &[u16], rules: &Rules, status: u16) -> Option<Verdict> {
+    let lists = [
+        (release, Verdict::Released),
+        (&rules.record_statuses, Verdict::Completed),
+        (&rules.in_flight_statuses, Verdict::InFlight),
+    ];
+    let find = |status| lists.into_iter().find_map(|(list, verdict)| list.contains(&status).then_some(verdict));
+    find(status).or_else(|| match status {
+        rules::STATUS_UNAUTHENTICATED => find(GRPC_UNAUTHENTICATED),
+        GRPC_UNAUTHENTICATED => find(rules::STATUS_UNAUTHENTICATED),
+        _ => None,
+    })
 }
 
 /// The status rules for one request.
@@ -103,15 +148,16 @@ impl Classifier {
             rules: Arc::clone(rules),
             is_grpc: grpc::is_grpc(request),
             has_mcp_session: rules.traffic == Traffic::JsonRpc && request.contains_key(MCP_SESSION),
-            has_origin: request.contains_key(http::header::ORIGIN),
+            has_origin: request.contains_key(header::ORIGIN),
             is_guest: false,
             forwarded: None,
         }
     }
 
-    /// A guest's request has no principal, although other requests have one.
+    /// A guest has no principal, or a placeholder, on a route whose users have one. A webhook's sender never signs in,
+    /// so its missing principal shows nothing.
     pub(crate) fn for_guest(self, is_guest: bool) -> Self {
-        Self { is_guest, ..self }
+        Self { is_guest: is_guest && self.rules.traffic != Traffic::Webhook, ..self }
     }
 
     /// Lets middleware in the upstream prove that it refused this very request.
@@ -130,6 +176,10 @@ impl Classifier {
             return;
         }
         response.entry(rules::HEADER_EFFECT).or_insert(HeaderValue::from_static(Effect::Unknown.as_str()));
+        if self.attempt.is_nested && decision.may_mislead_proxy {
+            response
+                .append(rules::HEADER_ERROR, HeaderValue::from_static(refusal::Code::OutcomeIndeterminate.as_str()));
+        }
         for &name in rules::HEADER_SHOULD_RETRY.iter().filter(|_| decision.invites_retry) {
             response.insert(name, HeaderValue::from_static("true"));
         }
@@ -158,15 +208,26 @@ impl Classifier {
             && !rules::HEADER_SHOULD_RETRY.iter().any(|name| headers.contains_key(*name));
         let is_premature = verdict == Verdict::Completed && self.attempt.is_resent() && !self.ends_recovery(code);
         let verdict = if is_premature { Verdict::Failed } else { verdict };
-        if verdict == Verdict::Failed && ((400..500).contains(&code) || code == Code::ResourceExhausted as u16) {
+        let may_be_refusal =
+            (300..500).contains(&code) || [Code::ResourceExhausted as u16, GRPC_UNAUTHENTICATED].contains(&code);
+        if verdict == Verdict::Failed && may_be_refusal {
             status = format!("{status}; {}", rules::STATUS_RELEASE_ADVICE);
+        } else if verdict == Verdict::InFlight && headers.contains_key(rules::HEADER_ERROR) {
+            status = format!("{status}; {}", rules::STATUS_RELAYED_ADVICE);
         }
-        Decision { verdict, status, invites_retry }
+        let may_mislead_proxy = rules::STATUS_MARKED_BEHIND_PROXY.contains(&code)
+            || code == GRPC_UNAUTHENTICATED
+            || (self.rules.traffic == Traffic::Webhook && (300..500).contains(&code));
+        Decision { verdict, status, invites_retry, may_mislead_proxy }
     }
 
     /// Corrects the decision on a response's status by what its body says about the call.
     pub(crate) fn refine(&self, decision: Decision, status: u16, reading: Reading) -> Decision {
-        if decision.verdict != Verdict::Completed || self.configured(status).is_some() {
+        // A GraphQL server may send its own refusal of a login with a 401.
+        let is_refused_login = decision.verdict == Verdict::Failed
+            && status == rules::STATUS_UNAUTHENTICATED
+            && reading == Reading::Rejected;
+        if !(decision.verdict == Verdict::Completed || is_refused_login) || self.listed(status).is_some() {
             return decision;
         }
         let (verdict, reason) = match reading {
@@ -187,49 +248,43 @@ impl Classifier {
             || self.rules.record_statuses.contains(&status)
     }
 
-    fn configured(&self, status: u16) -> Option<Verdict> {
-        let lists = [
-            (&self.release, Verdict::Released),
-            (&self.rules.record_statuses, Verdict::Completed),
-            (&self.rules.in_flight_statuses, Verdict::InFlight),
-        ];
-        lists.into_iter().find_map(|(list, verdict)| list.contains(&status).then_some(verdict))
+    fn listed(&self, status: u16) -> Option<Verdict> {
+        listed(&self.release, &self.rules, status)
     }
 
     fn http(&self, status: u16, headers: &HeaderMap) -> Verdict {
         if headers.contains_key(rules::HEADER_ERROR) {
-            // A pending call has its own record, and only the handler can ask for its result.
-            let is_accepted_call = status == rules::CALL_ACCEPTED_STATUS
-                && only_line(headers, rules::HEADER_ERROR) == Some(rules::CALL_ACCEPTED_CODE);
-            let is_free = is_accepted_call || self.is_proven_refusal(headers);
-            return if is_free { Verdict::Released } else { Verdict::InFlight };
+            return if self.is_proven_refusal(headers) { Verdict::Released } else { Verdict::InFlight };
         }
         let asks_for_retry = rules::HEADER_SHOULD_RETRY
             .iter()
             .any(|name| headers.get(*name).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"true")));
-        let is_webhook = self.rules.traffic == Traffic::Webhook;
-        self.configured(status).unwrap_or(match status {
+        self.listed(status).unwrap_or(match status {
             // A time-out or a gateway gave up on the handler.
             ..200 | rules::STATUS_IN_FLIGHT_FROM.. => Verdict::InFlight,
             _ if rules::STATUS_IN_FLIGHT.contains(&status) => Verdict::InFlight,
-            _ if rules::STATUS_RELEASED.contains(&status) => Verdict::Released,
-            // A forged or misrouted delivery must not use up the id of the real one.
-            300..=399 if is_webhook => Verdict::Released,
-            _ if is_webhook && rules::STATUS_RELEASED_BY_WEBHOOK.contains(&status) => Verdict::Released,
-            400..=499 if is_webhook => Verdict::Failed,
-            // The transport rejects an unknown session before it dispatches the call.
-            400 | 404 if self.has_mcp_session => Verdict::Released,
-            _ if rules::STATUS_REDIRECTS.contains(&status) && is_same_resource_elsewhere(&self.uri, headers) => {
-                Verdict::Released
-            }
-            _ if self.is_guest && rules::LOGIN_STATUSES.contains(&status) && asks_for_login(&self.uri, headers) => {
-                Verdict::Released
-            }
-            // The handler may have acted, and then relayed a provider's rate limit.
-            400..=499 if asks_for_retry || rules::STATUS_FAILED.contains(&status) => Verdict::Failed,
+            _ if self.did_not_run(status, headers) => Verdict::Released,
             500.. => Verdict::Failed,
+            // These ask the caller to try again, which a replay would make pointless. So does a webhook's every error.
+            400.. if asks_for_retry || rules::STATUS_FAILED.contains(&status) => Verdict::Failed,
+            300.. if self.rules.traffic == Traffic::Webhook => Verdict::Failed,
             _ => Verdict::Completed,
         })
+    }
+
+    /// Whether the response shows that the request was turned away before its handler.
+    fn did_not_run(&self, status: u16, headers: &HeaderMap) -> bool {
+        let is_for_login = status == rules::STATUS_UNAUTHENTICATED
+            || (rules::LOGIN_STATUSES.contains(&status) && asks_for_login(&self.uri, headers));
+        // MCP's transport checks the session and the token's scope before it dispatches a call.
+        let is_from_mcp_transport = match status {
+            400 | 404 => self.has_mcp_session,
+            403 => self.rules.traffic == Traffic::JsonRpc && asks_for_scope(headers),
+            _ => false,
+        };
+        (self.is_guest && is_for_login)
+            || (rules::STATUS_REDIRECTS.contains(&status) && is_same_resource_elsewhere(&self.uri, headers))
+            || is_from_mcp_transport
     }
 
     /// Whether middleware behind this proxy refused the request before its handler ran. Any other error may have been
@@ -247,15 +302,25 @@ impl Classifier {
     }
 
     fn grpc(&self, code: Code, has_messages: bool) -> Verdict {
-        self.configured(code as u16).unwrap_or(match code {
-            Code::Unauthenticated if has_messages => Verdict::Failed,
-            Code::Unauthenticated => Verdict::Released,
+        let verdict = self.listed(code as u16).unwrap_or(match code {
+            Code::Unauthenticated if self.is_guest => Verdict::Released,
             // Servers also send RESOURCE_EXHAUSTED after the handler ran, when its reply is too large.
-            Code::ResourceExhausted | Code::Unknown | Code::Internal | Code::DataLoss => Verdict::Failed,
+            Code::Unauthenticated | Code::ResourceExhausted | Code::Unknown | Code::Internal | Code::DataLoss => {
+                Verdict::Failed
+            }
             Code::Cancelled | Code::DeadlineExceeded | Code::Unavailable => Verdict::InFlight,
             _ => Verdict::Completed,
-        })
+        });
+        // No login sends a message before it refuses.
+        let has_run = verdict == Verdict::Released && code == Code::Unauthenticated && has_messages;
+        if has_run { Verdict::Failed } else { verdict }
     }
+}
+
+/// Whether the challenge has the error `insufficient_scope` of RFC 6750.
+fn asks_for_scope(headers: &HeaderMap) -> bool {
+    let mut lines = headers.get_all(header::WWW_AUTHENTICATE).iter().filter_map(|line| line.to_str().ok());
+    lines.any(|line| line.replace('"', "").contains("error=insufficient_scope"))
 }
 
 fn only_line<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
@@ -291,7 +356,7 @@ mod tests {
     use super::*;
 
     fn classifier() -> Classifier {
-        let attempt = Attempt { on_failure: Some(OnFailure::Resend), recovering: true };
+        let attempt = Attempt { on_failure: Some(OnFailure::Resend), recovering: true, is_nested: false };
         Classifier::new(&Route::default(), &Arc::default(), &http::Request::new(()).into_parts().0, attempt)
     }
 
@@ -308,14 +373,32 @@ mod tests {
     fn every_grpc_status_has_its_verdict() {
         for (verdict, codes) in [
             (Verdict::Completed, &[0, 3, 5, 6, 7, 9, 10, 11, 12][..]),
-            (Verdict::Released, &[16]),
-            (Verdict::Failed, &[2, 8, 13, 15, 99]),
+            (Verdict::Failed, &[2, 8, 13, 15, 16, 99]),
             (Verdict::InFlight, &[1, 4, 14]),
         ] {
             for code in codes {
                 assert_eq!(classifier().grpc(Code::from_i32(*code), false), verdict, "{code}");
             }
         }
-        assert_eq!(classifier().grpc(Code::Unauthenticated, true), Verdict::Failed, "a message shows that it ran");
+    }
+
+    #[test]
+    fn unauthenticated_is_judged_like_401_until_a_message_shows_that_the_handler_ran() {
+        let listing = |status| Classifier { release: vec![status], ..classifier() };
+        for classifier in [listing(401), listing(16), classifier().for_guest(true)] {
+            assert_eq!(classifier.http(401, &HeaderMap::new()), Verdict::Released);
+            assert_eq!(classifier.grpc(Code::Unauthenticated, false), Verdict::Released);
+            assert_eq!(classifier.grpc(Code::Unauthenticated, true), Verdict::Failed);
+        }
+        let rules = Arc::new(Rules { in_flight_statuses: vec![16], ..Rules::default() });
+        assert_eq!(Classifier { rules, ..listing(401) }.grpc(Code::Unauthenticated, false), Verdict::InFlight);
+    }
+
+    #[test]
+    fn a_body_that_shows_that_nothing_ran_frees_the_key_of_a_401() {
+        let head = http::Response::builder().status(401).body(()).unwrap().into_parts().0;
+        for (reading, verdict) in [(Reading::Rejected, Verdict::Released), (Reading::Error, Verdict::Failed)] {
+            assert_eq!(classifier().refine(classifier().classify(&head, None, true), 401, reading).verdict, verdict);
+        }
     }
 }

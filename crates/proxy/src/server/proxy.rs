@@ -32,6 +32,7 @@ use crate::{
         body::{self, Body, Unidle},
         browser,
         call::Call,
+        callers::CallerKind,
         grpc, path,
         problem::Problem,
         route_rules::Rules,
@@ -214,7 +215,8 @@ impl Proxy {
             (Ok((Some(keyed), body)), Ok(identified)) => {
                 let Identified { who, is_known, is_hashed, unhashed_principal, caller_kind } = identified;
                 let is_authenticated = is_known || self.authorizer.is_some();
-                (Keyed { unhashed_principal, is_hashed, is_authenticated, caller_kind, ..keyed }, who, body)
+                let is_guest = caller_kind.is_some_and(|kind| kind != CallerKind::User);
+                (Keyed { unhashed_principal, is_hashed, is_authenticated, caller_kind, is_guest, ..keyed }, who, body)
             }
         };
         if let Some(refused) = self.clear_for_upstream(rules, &mut onward).await {

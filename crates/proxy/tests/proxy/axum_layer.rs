@@ -1,17 +1,24 @@
 //! The tower layer inside an axum application.
 
-use std::{io, sync::Arc};
+use std::{
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
 
-use axum::{Router, body::Body, routing::post};
+use axum::{Extension, Router, body::Body, routing::post};
 use futures_util::{StreamExt, stream};
 use http::{Request, Response, StatusCode};
 use http_body_util::BodyExt;
-use semel_client::Client;
+use semel_client::{Client, OnFailure};
 use semel_proto::v1::{self, State};
 use semel_proxy::{
     Door, IdempotencyLayer, Settings,
     engine::Who,
-    layer::{NoEffect, Options},
+    layer::{NoEffect, Options, Recovery},
 };
 use semel_testkit::{TestNode, until};
 use tokio::sync::Semaphore;
@@ -19,7 +26,7 @@ use tower::ServiceExt;
 
 fn layer(client: &Client, options: Options) -> IdempotencyLayer {
     IdempotencyLayer::new(Door::new(client.clone(), Settings::default()))
-        .options(options.credential_headers(["Authorization"]))
+        .options(options.credential_headers(["Authorization"]).release([401]))
         .unwrap()
 }
 
@@ -95,6 +102,44 @@ async fn no_effect_frees_the_key_whatever_the_status() {
     for (path, first, second) in [("/free", 502, 502), ("/grpc", 200, 200), ("/held", 502, 409)] {
         assert_eq!([ask(&app, path, "k").await, ask(&app, path, "k").await], [(first, false), (second, false)]);
     }
+}
+
+#[tokio::test]
+async fn a_slow_handler_finishes_alone_and_is_recorded_late() {
+    static GO_ON: Semaphore = Semaphore::const_new(0);
+    static DEBITS: AtomicUsize = AtomicUsize::new(0);
+    let transfer = async |Extension(account): Extension<&'static str>| {
+        DEBITS.fetch_add(1, Ordering::SeqCst);
+        GO_ON.acquire().await.unwrap().forget();
+        format!("credited {account}")
+    };
+    let node = TestNode::start().await;
+    let layer = layer(&node.store().client(), Options::default().upstream_timeout(Duration::from_secs(1)));
+    // This lets a retry run at once after a failure, so it shows that the time-out is none.
+    let resend = Recovery::default().on_failure(OnFailure::Resend).resend_for(Duration::from_hours(1));
+    let app = Router::new().route("/", post(transfer)).layer(layer.recovery(resend).unwrap()).layer(Extension("ann"));
+
+    let timed_out = send(&app, "/", "k", Body::empty()).await;
+    assert_eq!(timed_out.status(), 504);
+    assert_eq!([&timed_out.headers()["semel-effect"], &timed_out.headers()["x-should-retry"]], ["unknown", "true"]);
+    let impatient = Request::post("/").header("idempotency-key", "k").body(Body::empty()).unwrap();
+    assert_eq!(app.clone().oneshot(impatient).await.unwrap().headers()["semel-error"], "in_progress");
+    GO_ON.add_permits(1);
+    assert_eq!(send(&app, "/", "k", Body::empty()).await.collect().await.unwrap().to_bytes(), "credited ann");
+    assert_eq!(DEBITS.load(Ordering::SeqCst), 1);
+}
+
+#[tokio::test]
+async fn a_401_frees_only_a_guests_key_and_a_users_names_the_cure() {
+    let node = TestNode::start().await;
+    let client = node.store().client();
+    for (key, principal, retry) in [("a", None, 401), ("b", Some("anonymousUser"), 401), ("c", Some("ann"), 409)] {
+        let layer = IdempotencyLayer::new(Door::new(client.clone(), Settings::default()))
+            .who(move |_| Ok(Who { tenant: None, principal: principal.map(str::to_owned) }));
+        let app = Router::new().route("/", post(async || StatusCode::UNAUTHORIZED)).layer(layer);
+        assert_eq!([ask(&app, "/", key).await, ask(&app, "/", key).await], [(401, false), (retry, false)], "{key}");
+    }
+    assert!(format!("{:?}", records(&client, State::Indeterminate).await).contains("`release`"));
 }
 
 #[tokio::test]

@@ -27,7 +27,7 @@ fn layer(setting: &Setting) -> IdempotencyLayer {
 }
 
 fn by_credentials() -> Options {
-    Options::default().credential_headers(["Authorization"])
+    Options::default().credential_headers(["Authorization"]).release([401])
 }
 
 /// A proxy in front of a layer on the same store. Also returns the layer's address and the number of effects.

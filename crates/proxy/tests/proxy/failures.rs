@@ -125,7 +125,7 @@ async fn a_late_response_that_another_attempt_could_contradict_leaves_the_key_op
 
 #[tokio::test]
 async fn a_service_that_failed_leaves_it_open_and_its_answer_is_passed_on() {
-    let statuses = [408, 500, 502, 503, 504];
+    let statuses = [401, 407, 408, 421, 423, 425, 500, 502, 503, 504];
     let answers = statuses.map(|status| Answer::of(status, "X-Own: 1\r\n", "sorry")).to_vec();
     let setting = Setting::before(Upstream::these(answers).await).await;
     for status in statuses {
@@ -137,9 +137,9 @@ async fn a_service_that_failed_leaves_it_open_and_its_answer_is_passed_on() {
 }
 
 #[tokio::test]
-async fn a_service_that_did_not_even_begin_frees_the_key() {
-    let statuses = [401, 403, 407, 421, 425, 429, 503];
-    let config = "[[proxy.route]]\nmatch = \"POST /orders\"\nrelease = [403, 429, 503]\n";
+async fn a_status_in_release_frees_the_key() {
+    let statuses = [401, 403, 423, 429, 503];
+    let config = "[[proxy.route]]\nmatch = \"POST /orders\"\nrelease = [401, 403, 423, 429, 503]\n";
     let answers = statuses.iter().flat_map(|status| [*status, 201]).map(|status| Answer::of(status, "", "said"));
     let setting = Setting::with(config, Upstream::these(answers.collect()).await).await;
     for status in statuses {

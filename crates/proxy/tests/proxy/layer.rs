@@ -17,9 +17,16 @@ use axum::{
 };
 use semel_client::{Client, OnFailure};
 use semel_proto::v1::State;
-use semel_proxy::{Door, IdempotencyLayer, Settings, engine, layer::Recovery};
+use semel_proxy::{
+    Door, IdempotencyLayer, Settings, engine,
+    layer::{Options, Recovery},
+};
 use semel_testkit::{Asked, Setting, Upstream, until};
 use tokio::{io::AsyncWriteExt, net::TcpStream, sync::Notify};
+
+fn shared(engine: &Door) -> IdempotencyLayer {
+    IdempotencyLayer::new(engine.clone()).shared().options(Options::default().release([401])).unwrap()
+}
 
 /// A service behind the layer, over a real port, before the node of a setting.
 struct Service {
@@ -54,9 +61,7 @@ impl Service {
             (StatusCode::CREATED, location, format!("order {call}"))
         };
         let orders = move |headers, body| order(headers, body, count.clone(), wait.clone());
-        let app = Router::new()
-            .route("/orders", post(orders))
-            .layer(IdempotencyLayer::new(engine.clone()).shared().recovery(recovery).unwrap());
+        let app = Router::new().route("/orders", post(orders)).layer(shared(&engine).recovery(recovery).unwrap());
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         tokio::spawn(async move { axum::serve(listener, app).await });
@@ -144,7 +149,7 @@ async fn calls_of_grpc_are_replayed_with_their_status() {
 
     let service = Service::start().await;
     let bare = Bare::default();
-    let layered = IdempotencyLayer::new(service.engine.clone()).shared().layer(bare.clone());
+    let layered = shared(&service.engine).layer(bare.clone());
     let call = async |path: &str, key: &str, message: &'static [u8]| {
         let request = http::Request::post(path)
             .header("content-type", "application/grpc")
@@ -174,14 +179,17 @@ async fn callers_are_isolated_unless_the_layer_is_shared_or_knows_their_principa
     use tower::ServiceExt;
 
     let service = Service::start().await;
-    let options = semel_proxy::layer::Options::default().credential_headers(["Authorization"]);
+    let options = Options::default().credential_headers(["Authorization"]).release([401]);
     let plain = IdempotencyLayer::new(service.engine.clone());
     let layer = plain.clone().options(options).unwrap();
     let by_principal = plain.clone().who(|_| Ok(engine::Who { tenant: None, principal: Some("user-1".into()) }));
     let by_tenant = layer.clone().who(|_| Ok(engine::Who { tenant: Some("acme".into()), principal: None }));
-    for (key, layer, other) in
-        [("a", layer.clone(), 422), ("b", by_tenant, 422), ("c", by_principal, 200), ("d", plain.shared(), 200)]
-    {
+    for (key, layer, other) in [
+        ("a", layer.clone(), 422),
+        ("b", by_tenant, 422),
+        ("c", by_principal, 200),
+        ("d", shared(&service.engine), 200),
+    ] {
         let app: Router = Router::new().fallback(async || "secret").layer(layer);
         for (token, status, is_replay) in [("a", 200, false), ("b", other, other == 200), ("a", 200, true)] {
             let request = http::Request::post("/").header("idempotency-key", key).header("authorization", token);

@@ -69,3 +69,21 @@ async fn every_attempt_gives_its_receipt_the_records_fingerprint() {
     semel_testkit::until("the second attempt", async || attempt(2).await == 200).await;
     assert_eq!(setting.upstream.last_fields("semel-fingerprint"), first);
 }
+
+#[tokio::test]
+async fn a_call_runs_once_it_has_the_scope_or_capability_that_it_lacked() {
+    let scope = "WWW-Authenticate: Bearer error=\"insufficient_scope\", scope=\"orders\"\r\n";
+    for (refusal, calls) in [
+        (Answer::of(403, scope, ""), 2),
+        (Answer::of(400, "", r#"{"id":1,"error":{"code":-32021}}"#), 2),
+        (Answer::of(403, "", ""), 1),
+    ] {
+        let upstream = Upstream::these(vec![refusal, Answer::of(200, "", r#"{"id":1,"result":2}"#)]).await;
+        let setting = Setting::routed("preset = 'json-rpc'", upstream).await;
+        for token in ["narrow", "wide", "wide"] {
+            let headers = format!("Mcp-Protocol-Version: 2026-07-28\nAuthorization: Bearer {token}");
+            setting.ask(checkout(Value::Null).key("k").headers(&headers)).await;
+        }
+        assert_eq!(setting.upstream.calls(), calls);
+    }
+}

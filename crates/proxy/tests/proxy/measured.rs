@@ -20,7 +20,8 @@ async fn requests_are_counted_by_how_they_were_answered() {
         Answer::of(401, "", "later"),
         Answer::of(200, "", &large),
     ];
-    let setting = Setting::with("[proxy]\noutcome_bytes_max = 1000\n", Upstream::these(answers).await).await;
+    let setting =
+        Setting::with("[proxy]\nrelease = [401]\noutcome_bytes_max = 1000\n", Upstream::these(answers).await).await;
     let requests = async |answer: &str| {
         value(&setting, &format!("semel_door_requests_total{{answer=\"{answer}\"}}")).await.unwrap_or_default()
     };

@@ -43,7 +43,8 @@ async fn a_request_with_a_key_gets_503_and_does_not_run() {
 
     let has_run = Arc::new(AtomicBool::new(false));
     let note = Arc::clone(&has_run);
-    let layer = IdempotencyLayer::connect(Client::builder().endpoint(endpoint)).map(IdempotencyLayer::shared);
+    let layer = IdempotencyLayer::connect(Client::builder().endpoint(endpoint)).unwrap();
+    let layer = layer.shared().options(semel_proxy::layer::Options::default().release([401]));
     let app = Router::new().route("/orders", post(async move || note.store(true, Ordering::SeqCst)));
     let request = http::Request::post("/orders").header("idempotency-key", "k").body(Body::empty()).unwrap();
     let response = app.layer(layer.unwrap()).oneshot(request).await.unwrap();

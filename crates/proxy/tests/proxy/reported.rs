@@ -33,8 +33,8 @@ async fn a_refusal_that_is_replayed_shows_that_it_is_and_from_when() {
 
 #[tokio::test]
 async fn what_was_refused_before_anything_happened_can_be_corrected_under_its_key() {
-    let setting =
-        Setting::before(Upstream::these(vec![Answer::of(401, "", "later"), Answer::of(201, "", "done")]).await).await;
+    let upstream = Upstream::these(vec![Answer::of(401, "", "later"), Answer::of(201, "", "done")]).await;
+    let setting = Setting::routed("release = [401]", upstream).await;
     assert_eq!(order(&setting, "{\"amount\":1}").await.status, 401);
     assert_eq!(order(&setting, "{\"amount\":2}").await.status, 201);
     assert_eq!(order(&setting, "{\"amount\":1}").await.refusal(), conflict());

@@ -60,7 +60,7 @@ const DELIVERIES: [(&str, &str, &str); 10] = [
 async fn each_event_is_delivered_once_and_a_rejected_delivery_does_not_block_it() {
     for (preset, headers, body) in DELIVERIES {
         let upstream = Upstream::new(|call| Answer::of(if call == 1 { 400 } else { 200 }, "", call.to_string())).await;
-        let setting = Setting::routed(&format!("preset = '{preset}'"), upstream).await;
+        let setting = Setting::routed(&format!("preset = '{preset}'\nrelease = [400]"), upstream).await;
         for (event, attempt, call) in [("a", "1", "1"), ("a", "2", "2"), ("a", "3", "2"), ("b", "3", "3")] {
             let [headers, body] = [headers, body].map(|text| text.replace("EVENT", event).replace("TRY", attempt));
             let reply = setting.ask(post().headers(&headers).body(&body)).await;
@@ -91,7 +91,7 @@ async fn slack_requests_without_an_event_pass_and_late_duplicates_are_acknowledg
 #[tokio::test]
 async fn each_subscriber_gets_an_event_once_despite_a_redirect_and_a_new_password() {
     let upstream = Upstream::new(|call| Answer::of(if call == 1 { 301 } else { 200 }, "", call.to_string())).await;
-    let setting = Setting::routed("preset = 'github-webhook'", upstream).await;
+    let setting = Setting::routed("preset = 'github-webhook'\nrelease = [301]", upstream).await;
     for (query, headers, call) in [
         ("", "", "1"),
         ("", "", "2"),

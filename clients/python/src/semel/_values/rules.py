@@ -138,16 +138,20 @@ PAGE_SENT: Final[str] = "This form was already sent. Check whether it took effec
 PAGE_REFUSED: Final[str] = "This form was not accepted. Go back, and check what you have entered."
 
 # What a response's status does to its key.
-STATUS_RELEASED: Final[Sequence[int]] = [401, 407, 421, 425]
-STATUS_RELEASED_AFTER_EXCEPTION: Final[Sequence[int]] = [401]
-STATUS_RELEASED_BY_WEBHOOK: Final[Sequence[int]] = [400, 403, 404, 405, 413, 415]
-STATUS_FAILED: Final[Sequence[int]] = [429]
+STATUS_UNAUTHENTICATED: Final[int] = 401
+STATUS_FAILED: Final[Sequence[int]] = [401, 407, 421, 423, 425, 429]
 STATUS_RELEASE_ADVICE: Final[str] = "if that status always comes before any effect, list it in `release`"
+STATUS_RELAYED_ADVICE: Final[str] = "if this route calls a durable function, give it no middleware, and key = \"ignore\" in the proxy"
+STATUS_MARKED_BEHIND_PROXY: Final[Sequence[int]] = [202, 401, 407, 421, 425]
 STATUS_REDIRECTS: Final[Sequence[int]] = [307, 308]
 STATUS_IN_FLIGHT: Final[Sequence[int]] = [408, 502, 504]
 STATUS_IN_FLIGHT_FROM: Final[int] = 520
 STATUS_RECOVERY_COMPLETES: Final[Sequence[int]] = [402]
 STATUS_WITHOUT_BODY: Final[Sequence[int]] = [204, 304]
+
+# What start-up asks if a route's status lists leave it open. Each entry point adds the lines that answer it.
+QUESTION_LOGIN: Final[str] = "Does a 401 always come from your login, before any effect? Semel identifies no user here, so it can't tell your login's 401 from one that a handler passes on from a provider after it has acted."
+QUESTION_WEBHOOK: Final[str] = "Which statuses do this webhook's signature check, body parser and router send? They must free the key, or a forged delivery could use up an event's id. Leave out any that the handler may send after it has acted."
 
 # Header names, in lower case.
 HEADER_OWN_PREFIX: Final[str] = "semel-"
@@ -165,7 +169,7 @@ HEADER_REQUEST_IDS: Final[Sequence[str]] = [
 ]
 HEADER_KEPT: Final[Sequence[str]] = ["content-type", "content-encoding"]
 
-# Headers that give a claim its `created_at`, and patterns for their whole value.
+# Headers that give a claim its `first_sent_at`, and patterns for their whole value.
 FIRST_SENT_HEADERS: Final[Sequence[str]] = [
     "idempotency-first-sent", "repeatability-first-sent",
 ]
@@ -199,6 +203,9 @@ REPLAY_NEVER: Final[Sequence[str]] = [
     "proxy-connection", "set-cookie", "set-cookie2", "te", "trailer", "transfer-encoding", "upgrade",
     "via", "www-authenticate",
 ]
+REPLAY_NOT_WITH_4XX: Final[Sequence[str]] = ["retry-after", "retry-after-ms"]
+REPLAY_SESSION_NAMES: Final[Sequence[str]] = ["jsessionid", "phpsessid"]
+REPLAY_SESSION_ENDS: Final[str] = "/?#;&, <>\"'"
 REPLAY_OF_ENCODING: Final[Sequence[str]] = [
     "content-encoding", "content-digest", "content-md5", "digest", "grpc-encoding", "repr-digest",
 ]
@@ -214,6 +221,9 @@ OUTCOME_ORIGIN: Final[str] = "semel-origin"
 OUTCOME_NOT_STORED: Final[str] = "semel-not-stored"
 OUTCOME_FIXED_ENCODING: Final[str] = "semel-fixed-encoding"
 OUTCOME_TRAILER_PREFIX: Final[str] = "semel-trailer-"
+
+# A recorded header that is not text is stored under this prefix and its name, in base64. Frozen.
+RAW_HEADER_PREFIX: Final[str] = "semel-bytes-"
 
 # Inclusive upper limits.
 LIMIT_NAMES: Final[int] = 32
@@ -239,7 +249,7 @@ LIMIT_RETRY_HINT_MS: Final[int] = 30000
 
 # Defaults of options and timers.
 DEFAULT_METHODS: Final[Sequence[str]] = ["POST", "PATCH"]
-DEFAULT_SAFE_METHODS: Final[Sequence[str]] = ["GET", "HEAD", "OPTIONS", "TRACE"]
+DEFAULT_SAFE_METHODS: Final[Sequence[str]] = ["GET", "HEAD", "OPTIONS", "QUERY", "TRACE"]
 DEFAULT_KEY_HEADERS: Final[Sequence[str]] = ["idempotency-key"]
 DEFAULT_EXPIRED_STATUS: Final[int] = 410
 DEFAULT_WAIT_MS_MAX: Final[int] = 30000
@@ -278,12 +288,16 @@ HELD_STEP: Final[str] = "the request waits for its step `{value}`, which may hav
 # Stripe's SDKs raise their IdempotencyError only for this status.
 STRIPE_KEY_REUSED_STATUS: Final[int] = 400
 
-# Answers to the errors of durable functions. A response with the accepted status and code frees a route's key.
+# Answers to the errors of durable functions. A zero UUID, compared in lower case, is no principal.
 CALL_ACCEPTED_STATUS: Final[int] = 202
 CALL_ACCEPTED_CODE: Final[str] = "pending"
 CALL_ACCEPTED_STATES: Final[Sequence[str]] = ["queued", "running", "waiting"]
 CALL_ACCEPTED_EXPOSED: Final[str] = "Retry-After, Stripe-Should-Retry, X-Should-Retry, Semel-Error, Semel-Effect"
 CALL_GRPC_DATA_BYTES_MAX: Final[int] = 7680
+CALL_ZERO_UUIDS: Final[Sequence[str]] = [
+    "00000000-0000-0000-0000-000000000000", "00000000000000000000000000000000",
+    "{00000000-0000-0000-0000-000000000000}", "urn:uuid:00000000-0000-0000-0000-000000000000",
+]
 
 # Error codes.
 CODES: Final[Sequence[ErrorCode]] = [

@@ -20,6 +20,7 @@ fn only_errors_that_mcp_defines_free_a_key() {
         (json!({ "code": 0, "message": "Request cancelled" }), [Unfinished, Unfinished]),
         (json!({ "code": -32000, "message": "Connection closed" }), [Unfinished, Error]),
         (json!({ "code": -32020 }), [Rejected, Error]),
+        (json!({ "code": -32021 }), [Rejected, Error]),
         (json!({ "code": -32042 }), [Rejected, Error]),
         (json!({ "code": -32602, "data": { "reason": "invalid_request_state" } }), [Rejected, Error]),
         (json!({ "code": -32602 }), [Error, Error]),

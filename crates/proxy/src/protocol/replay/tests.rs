@@ -84,9 +84,13 @@ fn what_does_not_fit_is_not_kept_and_says_so() {
     assert!(kept(&lines[..2], Some(Bytes::new())));
     assert!(!kept(&lines, Some(Bytes::new())), "more than an outcome holds");
     assert!(!kept(&[], None), "no body");
-    let mut latin = head(200, &[]);
-    latin.headers.insert("location", HeaderValue::from_bytes(b"/\xe9").unwrap());
-    assert!(!is_stored(&recording.outcome(&latin, Some(Bytes::new()), None)), "not text");
+}
+
+proptest::proptest! {
+    #[test]
+    fn no_session_id_is_left(value in "(/a|[;?&#]|[;?&](jsessionid|PHPSESSID)=Z){0,12}") {
+        assert!(!without_session_ids(value.as_bytes()).contains(&b'Z'));
+    }
 }
 
 #[test]

@@ -32,7 +32,7 @@ macro_rules! with_inheritable {
             keep_request: bool, keep_headers: Vec<String>, resolver_url: String, resolver_secret: String,
             tenant: Value, principal: Value, hash_principal: bool, upgrade: String,
             credential_headers: Vec<String>, ignore_cookies: Vec<String>, keep_anonymous: bool,
-            upstream_key_header: String, release: Vec<Value>);
+            upstream_key_header: String, release: Vec<Value>, in_flight_statuses: Vec<Value>);
     };
     ($Name:ident { $($fields:tt)* } $($shared:ident: $Type:ty),*) => {
         #[derive(Deserialize)]
@@ -81,6 +81,7 @@ pub(super) struct Inheritable<'a> {
     pub resolver_secret: &'a Setting<String>,
     pub upstream_key_header: &'a Setting<String>,
     pub release: &'a Setting<Vec<Value>>,
+    pub in_flight_statuses: &'a Setting<Vec<Value>>,
 }
 
 impl Inheritable<'_> {
@@ -97,6 +98,7 @@ impl Inheritable<'_> {
             wait: given(self.wait_s).map(Duration::from_secs),
             upstream_timeout: given(self.upstream_timeout_s).map(Duration::from_secs),
             release: statuses("release", self.release)?,
+            in_flight_statuses: statuses("in_flight_statuses", self.in_flight_statuses)?,
             errors: one_of("errors", self.errors, &formats)?,
             ..Options::default()
         })
@@ -187,7 +189,6 @@ route_table! {
     fingerprint_headers: Vec<String>,
     fingerprint_without: Vec<String>,
     record_statuses: Vec<Value>,
-    in_flight_statuses: Vec<Value>,
     lease_s: u64,
     replay_s: u64,
     evidence_s: u64,
@@ -212,6 +213,10 @@ impl RouteTable {
         }
         let (own, options) = (self.inheritable(), self.options()?);
         options.apply(&mut route, &mut rules).map_err(|invalid| self.place(invalid))?;
+        // What an API's login and rate limiter send says nothing about a webhook's signature check.
+        if rules.traffic == Traffic::Webhook && options.release.is_none() {
+            route.release.clear();
+        }
         self.apply_calls(&mut rules).map_err(|invalid| self.place(invalid))?;
         rules.upstream_key_header = own.upstream_key_header()?.or(rules.upstream_key_header);
         own.apply_recovery(top, &mut rules, &mut server.resolvers)?;
@@ -262,7 +267,6 @@ impl RouteTable {
             fingerprint_without: given(&self.fingerprint_without),
             record_headers: given(&self.record_headers),
             record_statuses: statuses("record_statuses", &self.record_statuses)?,
-            in_flight_statuses: statuses("in_flight_statuses", &self.in_flight_statuses)?,
             lease: given(&self.lease_s).map(Duration::from_secs),
             replay: given(&self.replay_s).map(Duration::from_secs),
             evidence: given(&self.evidence_s).map(Duration::from_secs),

@@ -186,26 +186,26 @@ fn missing(text: &str, flags: &Flags) -> String {
 fn each_missing_statement_is_asked_for() {
     for (text, wanted) in [
         ("", "credential_headers release"),
-        ("release = []\ncredential_headers = []", "credential_headers"),
+        ("release = [401]\ncredential_headers = []", "credential_headers"),
         ("principal = 'shared'\nroute = [{ match = 'POST /a', release = [429] }]", "release"),
-        ("release = []\nroute = [{ match = 'POST /a', preset = 'twilio' }]", "credential_headers"),
+        ("release = [401]\nroute = [{ match = 'POST /a', preset = 'twilio', release = [403] }]", "credential_headers"),
         (
-            "release = []\nprincipal = 'shared'\nroute = [{ match = 'POST /a', principal = 'none' }]",
+            "release = [401]\nprincipal = 'shared'\nroute = [{ match = 'POST /a', principal = 'none' }]",
             "credential_headers",
         ),
-        ("release = []\nprincipal.header = 'X-User'", "trusted_proxies"),
-        ("release = []\nprincipal = { header = 'X-Jwt-Sub', hash = true }\ntrusted_proxies = []", "trusted_proxies"),
+        ("release = [401]\nprincipal.header = 'X-User'", "trusted_proxies"),
+        ("release = [401]\nprincipal = { header = 'X-Jwt-Sub', hash = true }\ntrusted_proxies = []", "trusted_proxies"),
         (
-            "release = []\nprincipal = 'shared'\nroute = [{ match = 'POST /a', tenant.header = 'X-Shop' }]",
+            "release = [401]\nprincipal = 'shared'\nroute = [{ match = 'POST /a', tenant.header = 'X-Shop' }]",
             "trusted_proxies",
         ),
-        ("release = []\nprincipal.header = 'X-User'\ntrusted_proxies = ['::1']", ""),
-        ("release = []\nprincipal = { header = 'X-Token', hash = true, secret = false }", "trusted_proxies"),
+        ("release = [401]\nprincipal.header = 'X-User'\ntrusted_proxies = ['::1']", ""),
+        ("release = [401]\nprincipal = { header = 'X-Token', hash = true, secret = false }", "trusted_proxies"),
         (
-            "release = []\nprincipal = { header = 'X-Badge', secret = true }\ntenant.header = 'X-Shop'",
+            "release = [401]\nprincipal = { header = 'X-Badge', secret = true }\ntenant.header = 'X-Shop'",
             "trusted_proxies",
         ),
-        ("release = [403]\nprincipal = { header = 'X-Badge', secret = true }", ""),
+        ("release = [401, 403]\nprincipal = { header = 'X-Badge', secret = true }", ""),
     ] {
         let said = missing(text, &Flags::default());
         let asked = ["credential_headers", "release", "trusted_proxies"].into_iter();
@@ -217,7 +217,7 @@ fn each_missing_statement_is_asked_for() {
 proptest! {
     #[test]
     fn no_name_makes_a_header_a_secret(name in "([a-z]{1,6}-)?(authorization|api-key|apikey|token|secret|user|[a-z]{1,6})") {
-        let said = |flag| missing(&format!("release = []\nprincipal = {{ header = '{name}', {flag} = true }}"), &Flags::default());
+        let said = |flag| missing(&format!("release = [401]\nprincipal = {{ header = '{name}', {flag} = true }}"), &Flags::default());
         let advice = format!("principal = {{ header = \"{name}\", secret = true }}");
         assert!(said("hash").contains("trusted_proxies = ") && said("hash").contains(&advice), "{}", said("hash"));
         assert_eq!(said("secret"), "");
@@ -227,7 +227,7 @@ proptest! {
 #[test]
 fn flags_answer_too_and_are_asked_for_without_a_file() {
     let said = Config::load(None, &Flags::default()).unwrap_err().to_string();
-    assert!(said.contains("--credential-headers Authorization") && said.contains("--release none"), "{said}");
+    assert!(said.contains("--credential-headers Authorization") && said.contains("--release 401"), "{said}");
     let flags = |words: &str| Flags {
         shared: true,
         release: Some(words.split(',').map(str::to_owned).collect()),
@@ -236,10 +236,39 @@ fn flags_answer_too_and_are_asked_for_without_a_file() {
     let release = |words| {
         Ok::<_, ConfigError>(Config::load(None, &flags(words))?.routes.find(&Method::POST, "/").release.clone())
     };
-    assert_eq!(release("403, permission_denied").unwrap(), [403, 7]);
-    assert!(release("none").unwrap().is_empty());
+    assert_eq!(release("401, permission_denied").unwrap(), [401, 7]);
+    for (words, advice) in [("none", "--release 401 "), ("429", "--release 401,429 ")] {
+        assert!(release(words).unwrap_err().to_string().contains(advice), "{words}");
+    }
     assert!(release("none,403").is_err() && release("200").is_err());
     assert!(Config::parse_with(Path::new(""), "proxy.principal.header = 'X-User'", &flags("none")).is_err());
+}
+
+#[test]
+fn each_route_must_say_what_a_401_means_and_how_a_webhook_refuses() {
+    let route = |top: &str, own: &str| format!("{top}\nroute = [{{ match = 'POST /a', {own} }}]");
+    let (auth_url, hook) = ("release = []\nauth_url = 'http://127.0.0.1:9000'", "preset = 'twilio'");
+    for (text, wanted) in [
+        ("release = []".to_owned(), &["release = [401] ", "in_flight_statuses = [401]"][..]),
+        ("release = [429, 'PERMISSION_DENIED']".to_owned(), &["release = [401, 429, \"PERMISSION_DENIED\"]"]),
+        ("release = ['UNAUTHENTICATED']".to_owned(), &[]),
+        ("release = []\nin_flight_statuses = [401]".to_owned(), &[]),
+        (route("release = [401]", "release = [422]"), &["/a", "release = [401, 422]"]),
+        (route("release = [401]", "release = [422], in_flight_statuses = [401]"), &[]),
+        (route("release = [401]", "release = [422], key = 'ignore'"), &[]),
+        (route("release = []\nin_flight_statuses = [401]", "in_flight_statuses = [409]"), &["/a"]),
+        (route(auth_url, "release = [422]"), &[]),
+        (route(auth_url, hook), &["/a", "release = [400, 404]"]),
+        (route("release = [400, 401]", hook), &["/a", "release = [400, 404]"]),
+        (route("release = [401]", &format!("{hook}, release = []")), &["release = [400, 404]"]),
+        (route("release = [401]", &format!("{hook}, release = [403]")), &[]),
+    ] {
+        let said = missing(&format!("principal = 'shared'\n{text}"), &Flags::default());
+        assert_eq!(said.is_empty(), wanted.is_empty(), "{text}\n{said}");
+        assert!(wanted.iter().all(|part| said.contains(part)), "{text}\n{said}");
+    }
+    let inherited = missing(&route("principal = 'shared'\nrelease = []", "key = 'required'"), &Flags::default());
+    assert!(!inherited.contains("/a"), "{inherited}");
 }
 
 #[test]
@@ -248,7 +277,7 @@ fn a_route_inherits_the_statements_that_fit_it() {
         "[proxy]\nrelease = [403, 429]\ncredential_headers = ['Authorization', 'Cookie', 'X-Remote-Uid']\nroute = [
             { match = 'POST /plain' },
             { match = 'POST /user', principal.header = 'X-User', release = [] },
-            { match = 'POST /hook', preset = 'twilio', record_statuses = [403] },
+            { match = 'POST /recorded', record_statuses = [403] },
         ]",
     );
     let config = config.unwrap();

@@ -111,16 +111,26 @@ final class Rules {
     static final String PAGE_REFUSED = "This form was not accepted. Go back, and check what you have entered.";
 
     // What a response's status does to its key.
-    static final List<Integer> STATUS_RELEASED = List.of(401, 407, 421, 425);
-    static final List<Integer> STATUS_RELEASED_AFTER_EXCEPTION = List.of(401);
-    static final List<Integer> STATUS_RELEASED_BY_WEBHOOK = List.of(400, 403, 404, 405, 413, 415);
-    static final List<Integer> STATUS_FAILED = List.of(429);
+    static final int STATUS_UNAUTHENTICATED = 401;
+    static final List<Integer> STATUS_FAILED = List.of(401, 407, 421, 423, 425, 429);
     static final String STATUS_RELEASE_ADVICE = "if that status always comes before any effect, list it in `release`";
+    static final String STATUS_RELAYED_ADVICE = "if this route calls a durable function, give it no middleware, and key"
+        + " = \"ignore\" in the proxy";
+    static final List<Integer> STATUS_MARKED_BEHIND_PROXY = List.of(202, 401, 407, 421, 425);
     static final List<Integer> STATUS_REDIRECTS = List.of(307, 308);
     static final List<Integer> STATUS_IN_FLIGHT = List.of(408, 502, 504);
     static final int STATUS_IN_FLIGHT_FROM = 520;
     static final List<Integer> STATUS_RECOVERY_COMPLETES = List.of(402);
     static final List<Integer> STATUS_WITHOUT_BODY = List.of(204, 304);
+
+    // What start-up asks if a route's status lists leave it open. Each entry point adds the lines that answer it.
+    static final String QUESTION_LOGIN = "Does a 401 always come from your login, before any effect? Semel "
+        + "identifies no user here, so it can't tell your login's 401 from one "
+        + "that a handler passes on from a provider after it has acted.";
+    static final String QUESTION_WEBHOOK = "Which statuses do this webhook's signature check, body parser and "
+        + "router send? They must free the key, or a forged delivery could use up"
+        + " an event's id. Leave out any that the handler may send after it has "
+        + "acted.";
 
     // Header names, in lower case.
     static final String HEADER_OWN_PREFIX = "semel-";
@@ -137,7 +147,7 @@ final class Rules {
         "x-request-id", "request-id", "x-correlation-id", "x-amzn-trace-id", "traceparent");
     static final List<String> HEADER_KEPT = List.of("content-type", "content-encoding");
 
-    // Headers that give a claim its `created_at`, and patterns for their whole value.
+    // Headers that give a claim its `first_sent_at`, and patterns for their whole value.
     static final List<String> FIRST_SENT_HEADERS = List.of(
         "idempotency-first-sent", "repeatability-first-sent");
     static final List<String> FIRST_SENT_MONTHS = List.of(
@@ -169,6 +179,9 @@ final class Rules {
         "idempotent-replayed", "keep-alive", "proxy-authenticate", "proxy-authentication-info",
         "proxy-connection", "set-cookie", "set-cookie2", "te", "trailer", "transfer-encoding", "upgrade",
         "via", "www-authenticate");
+    static final List<String> REPLAY_NOT_WITH_4XX = List.of("retry-after", "retry-after-ms");
+    static final List<String> REPLAY_SESSION_NAMES = List.of("jsessionid", "phpsessid");
+    static final String REPLAY_SESSION_ENDS = "/?#;&, <>\"'";
     static final List<String> REPLAY_OF_ENCODING = List.of(
         "content-encoding", "content-digest", "content-md5", "digest", "grpc-encoding", "repr-digest");
     static final String REPLAY_EXPOSED = "Idempotent-Replayed, Semel-Completed-At, Retry-After, Stripe-Should-"
@@ -183,6 +196,9 @@ final class Rules {
     static final String OUTCOME_NOT_STORED = "semel-not-stored";
     static final String OUTCOME_FIXED_ENCODING = "semel-fixed-encoding";
     static final String OUTCOME_TRAILER_PREFIX = "semel-trailer-";
+
+    // A recorded header that is not text is stored under this prefix and its name, in base64. Frozen.
+    static final String RAW_HEADER_PREFIX = "semel-bytes-";
 
     // Inclusive upper limits.
     static final int LIMIT_NAMES = 32;
@@ -208,7 +224,8 @@ final class Rules {
 
     // Defaults of options and timers.
     static final List<String> DEFAULT_METHODS = List.of("POST", "PATCH");
-    static final List<String> DEFAULT_SAFE_METHODS = List.of("GET", "HEAD", "OPTIONS", "TRACE");
+    static final List<String> DEFAULT_SAFE_METHODS = List.of(
+        "GET", "HEAD", "OPTIONS", "QUERY", "TRACE");
     static final List<String> DEFAULT_KEY_HEADERS = List.of("idempotency-key");
     static final int DEFAULT_EXPIRED_STATUS = 410;
     static final int DEFAULT_WAIT_MS_MAX = 30000;
@@ -250,13 +267,16 @@ final class Rules {
     // Stripe's SDKs raise their IdempotencyError only for this status.
     static final int STRIPE_KEY_REUSED_STATUS = 400;
 
-    // Answers to the errors of durable functions. A response with the accepted status and code frees a route's key.
+    // Answers to the errors of durable functions. A zero UUID, compared in lower case, is no principal.
     static final int CALL_ACCEPTED_STATUS = 202;
     static final String CALL_ACCEPTED_CODE = "pending";
     static final List<String> CALL_ACCEPTED_STATES = List.of("queued", "running", "waiting");
     static final String CALL_ACCEPTED_EXPOSED = "Retry-After, Stripe-Should-Retry, X-Should-Retry, Semel-Error, Semel-"
         + "Effect";
     static final int CALL_GRPC_DATA_BYTES_MAX = 7680;
+    static final List<String> CALL_ZERO_UUIDS = List.of(
+        "00000000-0000-0000-0000-000000000000", "00000000000000000000000000000000",
+        "{00000000-0000-0000-0000-000000000000}", "urn:uuid:00000000-0000-0000-0000-000000000000");
 
     // Error codes.
     static final List<ErrorCode> CODES = List.of(
