@@ -47,6 +47,8 @@ export function classify(status: number, headers: Headers, text: string): Attemp
 
   if (status === 422 && !markedUnknown && isDeclined(text))
     return { kind: 'replayed_refusal', retry: false, recorded: true, reason: 'declined' };
+  // Only a new login helps, and a handler may have acted before it passed on a provider's 401. So none is repeated.
+  if (status === 401 && !replayed) return { kind: 'unknown', retry: false, reason: 'status' };
   const error = (status >= 400 || status === 202) && semelError(text);
   // An application's own 202 may have any body, so only that of a pending call counts.
   if (error && (status !== 202 || (error.code === 'pending' && error.effect === 'unknown'))) {
@@ -69,6 +71,11 @@ export function classify(status: number, headers: Headers, text: string): Attemp
   return { kind: 'refusal', retry: true, reason };
 }
 
+/** Whether it is a 401 that the server has not marked as a failure of the handler. */
+export function asksForLogin({ kind, response }: Attempt): boolean {
+  return kind === 'unknown' && response?.status === 401 && response.headers.get('semel-effect') !== 'unknown';
+}
+
 /** Any other expired key has an unknown effect. */
 export function isCancelled({ kind, reason }: Attempt): boolean {
   return reason === 'key_expired' && kind !== 'unknown';
@@ -88,8 +95,8 @@ export function combine(before: Attempt | undefined, now: Attempt): Attempt {
   // A handler may relay another service's cancellation, so that too counts only if it is repeated.
   const isAlike = now.response?.status === status && isCancelled(now) === isCancelled(before);
   if (now.kind === 'refusal' && isAlike) return { ...now, ...repeated };
-  // A refusal that sets a cookie makes its own repeat another caller's request. A 401 or 403 may free its key.
-  const isRecorded = now.reason === 'key_reused' && before.reason === 'status' && status !== 401 && status !== 403;
+  // A refusal that sets a cookie makes its own repeat another caller's request. A 403 may free its key.
+  const isRecorded = now.reason === 'key_reused' && before.reason === 'status' && status !== 403;
   return isRecorded ? { ...before, ...repeated, recorded: true } : now;
 }
 

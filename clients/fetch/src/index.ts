@@ -1,6 +1,6 @@
 // `fetch` with one idempotency key for each intent. README.md explains the rules.
 
-import { type Attempt, attempt, combine, isCancelled, retryAfterMs, showsUse } from './attempt.js';
+import { type Attempt, asksForLogin, attempt, combine, isCancelled, retryAfterMs, showsUse } from './attempt.js';
 import { checksumOf, isSameTarget, newKey, type SendInit, serialize } from './request.js';
 import { type Intent, type KeyValueStorage, openStorage } from './storage.js';
 
@@ -72,7 +72,8 @@ export function createIntents({ user, login, storage, timeoutMs = 30_000, maxAge
     }
     // Browsers and gateways repeat requests unseen, so even a 401 could hide an effect. The same request keeps its key.
     const keepsKey = old?.checksum === checksum && isFresh(old);
-    const isCorrected = old?.invalid && old.request && old.checksum !== checksum && isSameTarget(old.request, request);
+    const mayChange = old?.invalid || (old?.unauthorized && old.unauthorized === old.unknown);
+    const isCorrected = mayChange && old.request && old.checksum !== checksum && isSameTarget(old.request, request);
     if (old && !isCorrected && (old.state !== 'refused' || (keepsKey && old.spent))) return old;
     const requests = [request, ...intents.flatMap((one) => (one === old ? [] : (one.request ?? [])))];
     if (requests.length > PENDING_MAX || JSON.stringify(requests).length > PENDING_CHARS_MAX) {
@@ -83,6 +84,7 @@ export function createIntents({ user, login, storage, timeoutMs = 30_000, maxAge
     const unknown = isCorrected ? old.unknown : 0;
     const intent: Intent = { name, key, firstSent, state: 'pending', request, checksum, unknown };
     if (isCorrected && old.used) intent.used = true;
+    if (isCorrected && old.unauthorized) intent.unauthorized = old.unauthorized;
     remove(intents, (one) => one === old);
     intents.push(intent);
     return intent;
@@ -98,7 +100,7 @@ export function createIntents({ user, login, storage, timeoutMs = 30_000, maxAge
       const headers = new Headers(init.headers);
       new Headers(current.headers).forEach((value, name) => void headers.set(name, value));
       headers.set('idempotency-key', intent.key);
-      headers.set('idempotency-first-sent', intent.firstSent);
+      if (!intent.undated) headers.set('idempotency-first-sent', intent.firstSent);
       return attempt(url, { ...init, headers, signal });
     } catch (error) {
       return { kind: 'no_effect', retry: true, reason: 'login_failed', error };
@@ -139,7 +141,7 @@ export function createIntents({ user, login, storage, timeoutMs = 30_000, maxAge
         const intent = await step((stored) => {
           obstacle = stored.spent ? 'key_expired' : isFresh(stored) ? undefined : 'too_old';
           if (obstacle) return;
-          // After a 401, the request can be corrected only until its next attempt.
+          // Release 0.7.0 set `invalid` after a 401. Such a request can be corrected only until its next attempt.
           if (stored.unknown++ === 0) delete stored.invalid;
         });
         if (!intent) return { state: 'pending', key, reason: 'forgotten' };
@@ -148,6 +150,14 @@ export function createIntents({ user, login, storage, timeoutMs = 30_000, maxAge
         request = intent.request;
 
         const now = combine(last, await sendOnce(intent, controller.signal, aborted));
+        // A key can't have expired before its first attempt, so this device's clock is far behind the server's.
+        // With no other attempt that may have acted, the request is safe to send without the date.
+        if (now.kind === 'unknown' && now.reason === 'key_expired' && intent.unknown === 1 && !intent.undated) {
+          const stored = await step((one) => {
+            if (one.unknown === 1) one.undated = true;
+          });
+          if (stored?.undated) continue;
+        }
         last = now;
         const { kind, retry, recorded: _, ...details } = now;
         // Another call may have corrected the request meanwhile. This attempt then stays counted as unknown.
@@ -203,17 +213,16 @@ function keyOf(intent: { key: string }): string {
 function settle(intents: Intent[], intent: Intent, now: Attempt): void {
   const { kind, retry, reason, recorded, response } = now;
   if (showsUse(now)) intent.used = true;
+  if (asksForLogin(now)) intent.unauthorized = (intent.unauthorized ?? 0) + 1;
   if (kind === 'no_effect') intent.unknown -= 1;
   if (kind === 'repeated_refusal') intent.unknown -= 2;
   // A cancel succeeds only if no attempt has begun. So if one is known to have, it ran for another principal or route.
   const isVoid = kind === 'repeated_refusal' && isCancelled(now) && !intent.used;
   const hadNoEffect = intent.unknown === 0 && !retry;
-  // A 401 refuses the login and not the request, which stays pending so that it is resumed with the next login.
-  const needsLogin = response?.status === 401;
-  const isRefused = kind === 'replayed_refusal' || isVoid || (hadNoEffect && !needsLogin);
+  const isRefused = kind === 'replayed_refusal' || isVoid || hadNoEffect;
   if ((reason === 'key_expired' && kind !== 'refusal') || (isRefused && recorded)) intent.spent = true;
   const isInvalid = kind === 'repeated_refusal' && reason === 'status' && [400, 422].includes(response?.status ?? 0);
-  if ((isInvalid || hadNoEffect) && !isRefused) intent.invalid = true;
+  if (isInvalid && !isRefused) intent.invalid = true;
   if (kind !== 'success' && !isRefused) return;
   intent.state = isRefused ? 'refused' : 'done';
   if (kind === 'success' || kind === 'replayed_refusal') intent.replayable = true;

@@ -21,8 +21,12 @@ export interface Intent {
   spent?: boolean;
   /** A response has shown that the key was used, so a cancellation does not prove that nothing happened. */
   used?: boolean;
-  /** The request is invalid but an earlier attempt is unknown, or all attempts got 401. A correction keeps the key. */
+  /** The request is invalid but an earlier attempt is unknown. A correction keeps the key. */
   invalid?: boolean;
+  /** How many of the `unknown` attempts got a 401. If all did, a correction keeps the key. */
+  unauthorized?: number;
+  /** The server took `firstSent` of the first attempt for too old, so it is no longer sent. */
+  undated?: boolean;
   /** It ended with a response that the server has recorded, so another call can ask for the replay. */
   replayable?: boolean;
 }

@@ -109,7 +109,7 @@ describe('in Chromium', () => {
 
   test('after a reload in mid-request, a 401 is pending and the resumed intent gets the response', async () => {
     const step = held();
-    const route = servers.route({ shop: [step], faults: [undefined, [401], [401]] });
+    const route = servers.route({ shop: [step], faults: [undefined, [401]] });
     await startSending(route.url);
     await until(() => route.calls.length, 'the first call');
     await reload();

@@ -39,8 +39,8 @@ describe('an open call', { concurrency: true }, () => {
   after(() => servers.stop());
 
   for (const name of ['today', 'released']) {
-    test(`${name}: a 202 keeps the intent open, and the proxy lets its retry through`, async () => {
-      const route = servers.route({ shop: ['202: running', '202: waiting'].map(answerOf) });
+    test(`${name}: a 202 keeps the intent open, and a route that ignores keys lets its retry through`, async () => {
+      const route = servers.route({ kind: 'durable', shop: ['202: running', '202: waiting'].map(answerOf) });
       const intents = open(name);
       const { state, key, response } = await intents.send('a', route.url);
       assert.deepEqual([state, response.status, route.calls.length], ['pending', 202, 2]);
@@ -50,7 +50,7 @@ describe('an open call', { concurrency: true }, () => {
     });
 
     test(`${name}: a refusal after a 202 is final`, async () => {
-      const route = servers.route({ shop: ['202: running', 'declined'].map(answerOf) });
+      const route = servers.route({ kind: 'durable', shop: ['202: running', 'declined'].map(answerOf) });
       const { state, reason } = await open(name).send('a', route.url);
       assert.deepEqual([state, reason], ['refused', 'declined']);
     });
@@ -73,7 +73,7 @@ describe('an open call', { concurrency: true }, () => {
 
   for (const vector of ['waiting', '202: waiting']) {
     test(`the data of "${vector}" is returned at once, also if CORS hides the headers`, async () => {
-      const route = servers.route({ shop: [answerOf(vector)], hideHeaders: true });
+      const route = servers.route({ kind: 'durable', shop: [answerOf(vector)], hideHeaders: true });
       const { state, data } = await open('today').send('a', route.url);
       assert.deepEqual([state, data, route.sent.length], ['pending', { redirect: 'https://bank.test/3ds' }, 1]);
     });

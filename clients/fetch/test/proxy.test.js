@@ -104,7 +104,49 @@ describe('through the proxy', { concurrency: true }, () => {
       if (first) await fetch(route.direct, { ...tea, method: 'POST', headers: { 'idempotency-key': first.key } });
       return { user: 'u1', headers: { authorization: `token-${route.sent.length}` } };
     };
-    assert.deepEqual(outcome(await open({ login }).send('a', route.url, tea)), ['pending', 'key_reused', 422]);
+    const intents = open({ login });
+    const first = await intents.send('a', route.url, tea);
+    assert.deepEqual(outcome(await intents.resume(first)), ['pending', 'key_reused', 422]);
+  });
+
+  test('a 401 is never retried, even if the server invites that', async () => {
+    for (const kind of ['orders', 'relaying']) {
+      const route = servers.route({ kind, shop: [401] });
+      assert.deepEqual(outcome(await open().send('a', route.url, tea)), ['pending', 'status', 401]);
+      assert.equal(route.sent.length, 1);
+    }
+  });
+
+  test("after a 401 that may be a provider's, the request cannot change", async () => {
+    const route = servers.route({ kind: 'relaying', shop: [401] });
+    const intents = open();
+    await intents.send('a', route.url, tea);
+    assert.equal((await intents.send('a', route.url, { body: 'coffee' })).reason, 'request_changed');
+  });
+
+  test('a clock that is far behind is left out, unless an earlier attempt may have acted', async () => {
+    const firstSent = '2020-01-01T00:00:00.000Z';
+    async function sendBackdated(route) {
+      const storage = asyncStorage();
+      // While the login hangs, the intent is only stored.
+      const intent = await open({ storage, login: () => new Promise(() => {}), timeoutMs: 50 }).send(
+        'a',
+        route.url,
+        tea,
+      );
+      const stored = JSON.parse(storage.items.get('semel-fetch:u1'));
+      stored.intents[0].firstSent = firstSent;
+      storage.items.set('semel-fetch:u1', JSON.stringify(stored));
+      return open({ storage, maxAgeMs: Infinity }).resume(intent);
+    }
+    const route = servers.route();
+    assert.equal((await sendBackdated(route)).state, 'done');
+    const dates = route.sent.map(({ headers }) => headers['idempotency-first-sent']);
+    assert.deepEqual([dates, route.keys().length, route.calls.length], [[firstSent, undefined], 1, 1]);
+
+    const lost = servers.route({ faults: ['drop'] });
+    assert.deepEqual(outcome(await sendBackdated(lost)), ['pending', 'key_expired', 410]);
+    assert.equal(lost.calls.length, 0);
   });
 
   test('a resend route is retried after a 500', async () => {
@@ -136,7 +178,7 @@ describe('through the proxy', { concurrency: true }, () => {
   });
 
   test('after an expired token, the intent is pending and is resumed to one effect', async () => {
-    const route = servers.route({ faults: times(2, [401]) });
+    const route = servers.route({ faults: [[401]] });
     const intents = open();
     assert.deepEqual(outcome(await intents.send('a', route.url, tea)), ['pending', 'status', 401]);
     const [intent] = await intents.pending();
@@ -149,7 +191,7 @@ describe('through the proxy', { concurrency: true }, () => {
       [[], undefined],
       [['lose', GIVE_UP], 'request_changed'],
     ]) {
-      const route = servers.route({ faults: [...times(2, [401]), ...faults] });
+      const route = servers.route({ faults: [[401], ...faults] });
       const intents = open();
       const first = await intents.send('a', route.url, tea);
       if (reason) assert.equal((await intents.resume(first)).state, 'pending');
@@ -180,7 +222,7 @@ describe('through the proxy', { concurrency: true }, () => {
 
   test('a 401 is no refusal while another call is in flight', async () => {
     const step = held();
-    const route = servers.route({ shop: [step], faults: [undefined, ...times(2, [401])] });
+    const route = servers.route({ shop: [step], faults: [undefined, [401]] });
     const intents = open();
     const first = intents.send('a', route.url, tea);
     await until(() => route.calls.length, 'the first call');

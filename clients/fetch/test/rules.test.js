@@ -136,6 +136,7 @@ test("each of the contract's errors is read from its body, in both shapes", () =
   const { codes, problems } = JSON.parse(read('../../../conformance/http/rules.json'));
   for (const [name, problem] of Object.entries(problems)) {
     const { code, status, effect, retryable, stripe_code } = { ...codes[problem.code], ...problem };
+    if (status === 401) continue;
     const isUnknown = effect === 'unknown' || code === 'key_reused';
     const expected = isUnknown
       ? { kind: 'unknown', retry: retryable, reason: code }
@@ -144,6 +145,15 @@ test("each of the contract's errors is read from its body, in both shapes", () =
     const stripe = classify(status, new Headers(), JSON.stringify({ error: { code: stripe_code, effect } }));
     assert.deepEqual([stripe.kind === 'unknown', stripe.reason], [isUnknown, code], name);
   }
+});
+
+test('no 401 is retried, whatever it says', () => {
+  const bodies = fc.oneof(fc.json(), fc.constant('{"code":"invalid_argument","effect":"none","retryable":true}'));
+  const headers = fc.subarray([
+    ['semel-effect', 'unknown'],
+    ['x-should-retry', 'true'],
+  ]);
+  fc.assert(fc.property(headers, bodies, (pairs, body) => !classify(401, new Headers(pairs), body).retry));
 });
 
 test('a held key is not retried, also if CORS hides its headers', () => {

@@ -15,7 +15,7 @@ export const WAIT_MS = 60_000;
 const CONFIG = `
 [proxy]
 credential_headers = ["Authorization"]
-release = []
+release = [401]
 [[proxy.route]]
 match = "POST /stripe/{id}"
 errors = "stripe"
@@ -30,8 +30,16 @@ replay_s = 1
 match = "POST /inflight/{id}"
 in_flight_statuses = [409]
 [[proxy.route]]
+match = "POST /relaying/{id}"
+in_flight_statuses = [401]
+on_failure = "resend"
+resend_for = "23h"
+[[proxy.route]]
 match = "POST /validated/{id}"
-release = [422]
+release = [401, 422]
+[[proxy.route]]
+match = "POST /durable/{id}"
+key = "ignore"
 [[proxy.route]]
 match = "POST /small/{id}"
 body_bytes_max = 8
