@@ -25,7 +25,7 @@ struct Cart {
     id: String,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 struct Purchase {
     order: i32,
     charge: i32,

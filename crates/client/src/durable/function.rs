@@ -124,7 +124,7 @@ impl<I: Serialize + DeserializeOwned + PartialEq, O: DeserializeOwned> Durable<I
         wait: Duration,
     ) -> Result<O, CallError> {
         let (link, name, until) = (&self.client.link, &self.names[0], Instant::now() + wait.min(results::WAIT_MAX));
-        let mut record = names::identify(&self.names, key.as_ref(), &principal.to_string(), "")?.record;
+        let mut record = names::identify(&self.names, key.as_ref(), known_user(&principal.to_string()), "")?.record;
         link.options.name(&mut record);
         loop {
             // The node must answer within the time limit of one try.
@@ -184,8 +184,12 @@ impl<I: Serialize + DeserializeOwned + PartialEq, O: DeserializeOwned> Durable<I
 
     fn claim(&self, key: &[u8], principal: &str, input: &I) -> Result<v1::ClaimRequest, CallError> {
         let (link, name) = (&self.client.link, &self.names[0]);
-        let named =
-            names::identify(&self.names, key, principal, link.options.principal.as_deref().unwrap_or_default())?;
+        let named = names::identify(
+            &self.names,
+            key,
+            known_user(principal),
+            link.options.principal.as_deref().unwrap_or_default(),
+        )?;
         let Input { json, fingerprints } = Input::keep(name, input)?;
         let context = link.options.context.as_ref().map_or(Ok(None), |hook| hook.capture());
         let context = context.map_err(|error| CallError::Other(StepError::semel(name, error)))?;
@@ -222,4 +226,9 @@ impl<I, O> fmt::Debug for Durable<I, O> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Durable").field("name", &self.names[0]).finish_non_exhaustive()
     }
+}
+
+/// An unset UUID names no user, so it is refused like an empty principal.
+pub(super) fn known_user(principal: &str) -> &str {
+    if super::rules::CALL_ZERO_UUIDS.iter().any(|zero| zero.eq_ignore_ascii_case(principal)) { "" } else { principal }
 }

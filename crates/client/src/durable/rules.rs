@@ -190,7 +190,7 @@ pub(crate) const CALL_ANSWERS: &[CallAnswer] = &[
     CallAnswer {
         name: "misconfigured", type_uri: "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#internal",
         title: "Internal error", status: 500,
-        detail: "the request has had no effect, because of a fault in the server's setup or code",
+        detail: "a fault in the server's setup or code has stopped this attempt; keep its key",
         code: "internal", retryable: false, effect: "none", state: "", grpc: 13, log: "error",
     },
     CallAnswer {

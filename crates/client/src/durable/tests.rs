@@ -88,7 +88,12 @@ fn record_names() {
     check("call", |case| {
         let all: Vec<_> =
             [&case["operation"]].into_iter().chain(case["formerly"].as_array().unwrap()).map(text).collect();
-        let claim = match names::identify(&all, text(&case["key"]).as_bytes(), &text(&case["principal"]), "") {
+        let claim = match names::identify(
+            &all,
+            text(&case["key"]).as_bytes(),
+            super::function::known_user(&text(&case["principal"])),
+            "",
+        ) {
             Err(CallError::Invalid { code: Code::Unauthenticated, .. }) => {
                 return json!({ "invalid": "principal_missing" });
             }

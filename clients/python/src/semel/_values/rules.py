@@ -629,7 +629,7 @@ CALL_ANSWERS: Final[Sequence[CallAnswer]] = [
     ),
     CallAnswer(
         "misconfigured", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#internal", "Internal error", 500,
-        "the request has had no effect, because of a fault in the server's setup or code", "internal", False,
+        "a fault in the server's setup or code has stopped this attempt; keep its key", "internal", False,
         "none", "", 13, "error",
     ),
     CallAnswer(

@@ -558,8 +558,8 @@ final class Rules {
             "store_unavailable", true, "none", "", 14, "warning"),
         new CallAnswer(
             "misconfigured", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#internal", "Internal error", 500,
-            "the request has had no effect, because of a fault in the server's "
-                + "setup or code",
+            "a fault in the server's setup or code has stopped this attempt; keep "
+                + "its key",
             "internal", false, "none", "", 13, "error"),
         new CallAnswer(
             "interrupted", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#outcome-indeterminate",
