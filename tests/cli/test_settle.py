@@ -247,9 +247,10 @@ def test_what_the_provider_lists_completed_and_the_rest_did_not_happen(queue, ma
         "add --ran COLUMN=VALUE" in error
         and "`Status` has `Paid` (1), `paid` (1), `pending` (1), `failed` (2)" in error
     )
-    plan = queue.rest(
-        text, match, "--ran=status=paid", "--ignore=status=failed", "--header=location=/{{status}}", rows=5
-    )
+    flags = ["--ran=status=paid", "--ignore=status=failed", "--header=location=/{{status}}"]
+    plan = queue.rest(text, match, *flags, rows=5, status=1)
+    assert (totals(plan), lines(plan)) == ((1, 0, 4), [7])
+    plan = queue.rest(text, match, *flags, "--ignore=id=po_4", rows=5)
     assert (totals(plan), plan["rows"], plan["unmatched"]) == ((1, 2, 2), 5, 1)
     assert queue.apply() == {"completed": 1, "no_effect": 2, "refused": []}
     assert queue.held() == ["k1", "k2"]
@@ -278,7 +279,7 @@ def test_what_the_provider_lists_completed_and_the_rest_did_not_happen(queue, ma
         ("k", ",1"),
         ("k", "NULL,1"),
         ("k", "#REF!,1"),
-        ("k", "k"),
+        ("k", "x"),
         ("k", "x,k,1"),
         ("k", 'x,"1\nk,1'),
     ],
@@ -483,7 +484,9 @@ def test_after_a_restore_a_file_must_start_with_the_gap(box):
         shown = box.run("resolve", "--file=f.csv", f"--since={retried_at}", f"--as-of={plan['start_by']}", *flags)
         assert f"no later than {gap_start}" in shown.stdout
         assert ("\n  key not-retried of pay\n" in shown.stdout) == is_in_quarantine
-        assert totals(queue.rest(text, "key", since=gap_start)) == (1, 2, 0)
+        # After the quarantine, the row without a record is no lost request any more.
+        plan = queue.rest(text, "key", since=gap_start, status=int(not is_in_quarantine))
+        assert totals(plan) == ((1, 2, 0) if is_in_quarantine else (1, 0, 2))
         box.run("cluster", "end-quarantine", *new.admin_flags())
 
 
@@ -890,9 +893,10 @@ def test_a_column_names_the_operation_of_each_lost_request(box):
 def test_ten_thousand_keys_take_two_commands(box):
     nodes = start_cluster(box)
     queue = Queue(box, nodes[0], "acme")
-    text = "\n".join(["ref", *queue.hold_many(10_000)[::2000], *(str(uuid.uuid4()) for _ in range(20_000)), ""])
+    others = (f"{uuid.uuid4()},transfer" for _ in range(20_000))
+    text = "\n".join(["ref,type", *queue.hold_many(10_000)[::2000], *others, ""])
     started = time.monotonic()
-    assert totals(queue.rest(text, "downstream_key=ref")) == (5, 9995, 0)
+    assert totals(queue.rest(text, "downstream_key=ref", "--ignore=type=transfer")) == (5, 9995, 0)
     planned = time.monotonic()
     assert queue.apply() == {"completed": 5, "no_effect": 9995, "refused": []}
     print(f"dry run {planned - started:.1f} s, apply {time.monotonic() - planned:.1f} s, load {os.getloadavg()[0]:.1f}")

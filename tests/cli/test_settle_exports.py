@@ -154,7 +154,8 @@ def test_a_reference_with_a_prefix_or_a_suffix_frees_nothing(queue):
     queue.hold("74012")
     for reference in ("74012-1", "ORD-74012", "WC74012", "shop_2-74012a", "lost_2"):
         assert lines(queue.rest(f"ref\npaid\n{reference}\n", "key=ref", status=1)) == [3], reference
-    assert left(queue.rest("ref\npaid\n174012\nlostx\n", "key=ref"), "letters and digits") == ["74012", "lost"]
+    plan = queue.rest("ref\npaid\n174012\nlostx\n", "key=ref", "--ignore=ref=174012,lostx")
+    assert left(plan, "letters and digits") == ["74012", "lost"]
 
 
 @pytest.mark.parametrize(
@@ -163,9 +164,33 @@ def test_a_reference_with_a_prefix_or_a_suffix_frees_nothing(queue):
 )
 def test_a_key_whose_letters_and_digits_are_in_a_row_is_not_freed(queue, row):
     queue.hold("payout-2030-0018")
-    plan = queue.rest(f"ref,purpose\npaid,\n{row}\n", "key=ref")
+    plan = queue.rest(f"ref,purpose,type\npaid\n{row},other\n", "key=ref", "--ignore=type=other")
     assert (totals(plan), left(plan, "letters and digits")) == ((1, 2, 1), ["payout-2030-0018"])
     assert "payout-2030-0018 stays held: line 3 has" in plan["notes"][0]
+
+
+@pytest.mark.parametrize("match", ["key", "downstream_key", "label.order"])
+def test_a_reference_that_the_bank_has_cut_is_not_freed_even_if_its_row_is_excluded(queue, match):
+    def name(key, claim):
+        return claim["downstream_key"] if match == "downstream_key" else key
+
+    done, cut = (f"payout-2030-01-acme-trading-invoice-000{n}" for n in (1, 2))
+    claim = queue.call("claim", done, request={}, labels={"order": done})
+    queue.call("complete", done, fence=claim["fence"], outcome={"status": 201})
+    reference = ("EREF+" + name(cut, {"downstream_key": queue.hold(cut, labels={"order": cut})})).upper()[:35]
+    # The row of a finished request starts like the held key, and has its own record.
+    text = f"ref,type\n{name(done, claim)},own\n"
+    assert {"record": queue.name(cut), "verdict": "no_effect"} in queue.rest(text, f"{match}=ref")["verdicts"]
+    text += f"{reference},other\n"
+    assert totals(queue.rest(text, f"{match}=ref", status=None))[1] == 0
+    assert left(queue.rest(text, f"{match}=ref", "--ignore=type=other"), "letters and digits") == [cut]
+
+
+def test_a_downstream_key_of_another_operation_matches_its_record(queue):
+    claim = queue.call("claim", "r-1", "refund", request={})
+    queue.call("complete", "r-1", "refund", fence=claim["fence"], outcome={"status": 201})
+    text = f"ref\n{queue.call('get', 'paid')['downstream_key']}\n{claim['downstream_key']}\n"
+    assert totals(queue.rest(text, "downstream_key=ref", "--operation=pay")) == (1, 2, 0)
 
 
 @pytest.mark.parametrize(("good", "bad"), [("2", "-2"), ("-2", "2"), ("2", "\u22122"), ("1.5", "15"), ("+", "-")])

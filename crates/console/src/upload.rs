@@ -71,7 +71,9 @@ impl<C: Calls, O: Observed> Console<C, O> {
                 settle::Page::Completed(operation) => {
                     ListRequest { state: Some(StateWord::Completed), operation: Some(operation), ..request }
                 }
-                settle::Page::All => ListRequest { state: None, principal: None, services: Vec::new(), ..request },
+                settle::Page::All(operation) => {
+                    ListRequest { state: None, operation, principal: None, services: Vec::new(), ..request }
+                }
             };
             let page = self.calls.list(caller, request).await?;
             draft.take_page(&page.records.iter().map(Held::from).collect::<Vec<_>>(), page.cursor);

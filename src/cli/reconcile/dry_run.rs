@@ -5,7 +5,7 @@ use std::{fs::File, io::Read, path::Path, time::UNIX_EPOCH};
 use clap::Args;
 use semel_api::settle::{self, Draft, Matching, Options, Outcome, Page, Plan, Ran, Selection, Source, parse_time};
 use semel_core::{
-    id::{RecordId, Time},
+    id::{Operation, RecordId, Time},
     json::Json,
 };
 use semel_runtime::clock::{Clock, SystemClock};
@@ -48,6 +48,7 @@ pub(super) struct FromFile {
     #[arg(long, value_name = "COLUMN=VALUES", value_parser = pair)]
     ignore: Vec<(String, String)>,
     /// Free the selected records that the provider's export lacks. Needs --since (its start), --as-of and --rows.
+    /// Every row that ran must match a record, or be excluded with --ignore.
     #[arg(long)]
     rest_no_effect: bool,
     /// The time up to which the file is complete: when it was made, less the provider's reporting delay.
@@ -111,7 +112,7 @@ pub(super) fn run(command: &Resolve, path: &str) -> Result<(), Failure> {
     while let Some((wanted, cursor)) = draft.wanted_page() {
         let query = match wanted {
             Page::Completed(name) => query(Some("completed"), Some(name.as_str()), command.principal.as_deref()),
-            Page::All => query(None, listed_operation(command), None),
+            Page::All(name) => query(None, name.as_ref().map(Operation::as_str), None),
         };
         let (records, cursor) = queue::page(&node, query, cursor.as_deref())?;
         draft.take_page(&records, cursor);

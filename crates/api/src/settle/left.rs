@@ -13,7 +13,7 @@ pub enum Left {
     Status,
     /// A row says that it ran, but the file also suggests otherwise.
     Reversed,
-    /// No row names it, but one has the letters and digits of its name.
+    /// No row names it, but one has the letters and digits of its name, or of one end of it.
     Mentioned,
     /// It has changed since its row was exported.
     Changed,
@@ -59,7 +59,9 @@ impl Left {
                 "it ran, but may have been reversed; check it and give it a verdict, or --ignore a status \
                  that changes nothing"
             }
-            Self::Mentioned => "a row has the letters and digits of its name; check that row, and give it a verdict",
+            Self::Mentioned => {
+                "a row has the letters and digits of its name, or of one end of it; check that row, and give it a verdict"
+            }
             Self::Changed => "it has changed since the export; export it again",
             Self::TooEarly => "it may have taken effect after the file was made; get a newer file",
             Self::StartsLate => "it may have been sent before the file starts; get a file that starts earlier",

@@ -1,5 +1,5 @@
-//! Rows that no record knows. In a quarantine they may be requests that the restore has lost and that nobody has retried
-//! yet, and the end of the quarantine would let that retry run (S9).
+//! Rows that no record knows. They may be held requests whose names the provider has changed (S15). In a quarantine they
+//! may also be requests that the restore has lost, and the end of the quarantine would let their retries run (S9).
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
@@ -23,7 +23,7 @@ use crate::service::{
 };
 
 /// Pages of records that are searched for the rows that can't be looked up by key.
-const PAGES_MAX: usize = 200;
+const PAGES_MAX: usize = 2000;
 /// Operations of a step's requests under which its rows are looked up.
 const REQUEST_OPERATIONS_MAX: usize = 8;
 
@@ -251,7 +251,9 @@ pub(super) struct Search {
     cursor: Option<String>,
     pages: usize,
     has_read_all: bool,
-    has_found_one: bool,
+    /// The lines that match the record of a known request.
+    pub with_record: HashSet<usize>,
+    is_in_quarantine: bool,
     /// The lost requests with their lines.
     lost: Vec<(usize, Lost)>,
     /// The lines whose keys may be damaged.
@@ -279,9 +281,12 @@ impl Source {
 }
 
 impl Search {
-    pub(super) fn new(source: &Source, held: &[Held], rows: impl Iterator<Item = (usize, Claim)>) -> Self {
-        let mut search = Self { may_be_rounded: source.may_be_rounded(), ..Self::default() };
-        for (at, claim) in rows.filter(|(at, _)| source.selects(&source.table.rows[*at])) {
+    pub(super) fn new(source: &Source, held: &[Held], rows: Vec<(usize, Claim)>, is_in_quarantine: bool) -> Self {
+        let mut search = Self { may_be_rounded: source.may_be_rounded(), is_in_quarantine, ..Self::default() };
+        if !is_in_quarantine && !source.options.frees_rest {
+            return search;
+        }
+        for (at, claim) in rows.into_iter().filter(|(at, _)| source.selects(&source.table.rows[*at])) {
             let row = &source.table.rows[at];
             search.rows.insert(at, claim);
             let sample = search.samples.entry(kind_of(source.operation_of(row))).or_default();
@@ -335,7 +340,7 @@ impl Search {
                 };
                 for at in rows.extract_if(.., fits) {
                     self.rows.remove(&at);
-                    self.has_found_one |= !record.lacks_request;
+                    self.with_record.extend((!record.lacks_request).then_some(source.table.rows[at].line));
                 }
             }
         }
@@ -399,7 +404,7 @@ impl Search {
     /// Takes the answers for [`Search::wanted_keys`], in its order. An error is the detail of a refusal.
     pub(super) fn take_keys(&mut self, source: &Source, answers: Vec<Result<Status, String>>, problems: &mut Problems) {
         let wanted = self.wanted_keys(source);
-        let ran = self.rows.iter().filter(|(_, claim)| **claim == Claim::Completed);
+        let ran = self.rows.iter().filter(|(_, claim)| **claim == Claim::Completed && self.is_in_quarantine);
         let unusable: Vec<_> = ran.filter_map(|(at, _)| Some((*at, self.requests(source, *at).err()?))).collect();
         for (at, problem) in unusable {
             self.rows.remove(&at);
@@ -412,6 +417,15 @@ impl Search {
             }
         }
         for ((at, lost), answer) in wanted.into_iter().zip(answers) {
+            let row = &source.table.rows[at];
+            let has_request = answer.as_ref().is_ok_and(|it| it.record.as_ref().is_some_and(|it| !it.lacks_request));
+            self.with_record.extend(has_request.then_some(row.line));
+            if !self.is_in_quarantine {
+                if answer.is_ok_and(|it| it.record.is_some()) {
+                    self.rows.remove(&at);
+                }
+                continue;
+            }
             // The row does not say which operation a step's request had, so it is never recorded on a guess.
             if self.sample(source, at).has_step {
                 let stops_retry = |it: Status| it.record.is_some() && it.state != KeyState::NotStarted;
@@ -420,8 +434,7 @@ impl Search {
                 }
                 continue;
             }
-            let (row, has_run) = (&source.table.rows[at], self.rows[&at] == Claim::Completed);
-            let has_request = answer.as_ref().is_ok_and(|it| it.record.as_ref().is_some_and(|it| !it.lacks_request));
+            let has_run = self.rows[&at] == Claim::Completed;
             let state = answer.as_ref().map(|status| status.state).ok();
             let problem = |text: &str| Err(Error(format!("{}: {text}", quoted(lost.key.as_str()))));
             let found = match answer.map(|status| Recording::Ask.after(status)) {
@@ -446,7 +459,6 @@ impl Search {
                 Err(detail) => problem(&detail),
             };
             self.rows.remove(&at);
-            self.has_found_one |= has_request;
             match found {
                 Ok(evidence) => self.lost.extend(evidence.map(|evidence| (row.line, Lost { evidence, ..lost }))),
                 Err(problem) => problems.add(row.line, problem),
@@ -461,15 +473,28 @@ impl Search {
             let key = quoted(lost.key.as_str());
             (line, Error(format!("{key} has no record, but its row may mean a held one; correct the row")))
         });
-        for (line, problem) in resembling.chain(self.damaged.drain(..)) {
-            if problems.first.iter().all(|(known, _)| *known != line) {
-                problems.add(line, problem);
-            }
+        resembling.chain(self.damaged.drain(..)).for_each(|(line, problem)| problems.add_once(line, problem));
+    }
+
+    /// Makes a problem of each row that ran and has no record (S15).
+    pub(super) fn report_unmatched(&self, source: &Source, problems: &mut Problems) {
+        let scope = if self.pages == PAGES_MAX { " among those that could be searched" } else { "" };
+        for (at, _) in self.rows.iter().filter(|(_, claim)| **claim == Claim::Completed) {
+            let row = &source.table.rows[*at];
+            let text = format!(
+                "{} ran and matches no record{scope}, so it may be a held request whose name was changed; correct the \
+                 row, or if it is none of them, exclude it with --ignore COLUMN=VALUE",
+                quoted(row.value(Some(source.column)))
+            );
+            problems.add_once(row.line, Error(text));
         }
     }
 
     /// The lost requests, each once, and what remains.
     pub(super) fn finish(&self, source: &Source, has_match: bool) -> (Vec<Lost>, Unknown) {
+        if !self.is_in_quarantine {
+            return Default::default();
+        }
         let (all, mut seen) = (self.lost.iter().map(|(_, lost)| lost), HashSet::new());
         let lost: Vec<Lost> = all
             .filter(|lost| seen.insert((lost.operation.as_str(), &lost.principal, lost.key.as_str())))
@@ -482,10 +507,11 @@ impl Search {
         let is_unseen = |operation: &&Operation| self.samples[&kind_of(operation.as_str())].records == 0;
         let unknown = Unknown {
             unnamed: samples.len(),
-            unsure: self.rows.len() - samples.len(),
+            unsure: self.rows.keys().filter(|at| !source.kinds.is_ignored(&source.table.rows[**at])).count()
+                - samples.len(),
             is_upper_bound: !self.has_read_all && !self.samples.values().all(is_looked_up)
                 || requests.iter().copied().any(has_id),
-            is_unconfirmed: !lost.is_empty() && !self.has_found_one && !has_match,
+            is_unconfirmed: !lost.is_empty() && self.with_record.is_empty() && !has_match,
             unseen: lost.iter().map(|lost| &lost.operation).find(is_unseen).cloned(),
             requests: requests.into_iter().take(REQUEST_OPERATIONS_MAX).cloned().collect(),
         };

@@ -9,7 +9,6 @@ use super::{
     cell::{self, quoted},
     fail,
     kinds::{Counts, Meaning},
-    mentions,
     reversal::Reversals,
     source::{Claim, Field},
     table::Row,
@@ -45,6 +44,13 @@ impl Problems {
             self.first.push((line, problem.0));
         }
     }
+
+    /// Adds a problem unless its line is shown with another.
+    pub(super) fn add_once(&mut self, line: usize, problem: Error) {
+        if self.first.iter().all(|(known, _)| *known != line) {
+            self.add(line, problem);
+        }
+    }
 }
 
 /// What the file says about one record.
@@ -58,8 +64,6 @@ pub(super) struct Finding {
     pub is_shared: bool,
     /// The line and text of a cell that may mean this record, but does not match it.
     pub resembles: Option<(usize, String)>,
-    /// A line that has the letters and digits of its name (S13).
-    pub mentioned_at: Option<usize>,
 }
 
 #[derive(Default)]
@@ -71,7 +75,7 @@ pub(super) struct Matches {
     pub reversals: Reversals,
     /// Rows that name no held record.
     pub unmatched: usize,
-    /// Those of them that say that a request ran or may run, by their index in the table.
+    /// Those of them whose record is to be looked for, by their index in the table.
     pub without_record: Vec<(usize, Claim)>,
 }
 
@@ -187,11 +191,6 @@ pub(super) fn find(source: &Source, records: &[Held]) -> Result<Matches, Error> 
             matcher.suspect(found, row, source.column);
         }
     }
-    if source.options.frees_rest {
-        for (finding, line) in matcher.matches.findings.iter_mut().zip(mentions::find(source, records)?) {
-            finding.mentioned_at = line;
-        }
-    }
     Ok(matcher.matches)
 }
 
@@ -278,6 +277,8 @@ impl<'a> Matcher<'a> {
         match found[..] {
             [] if source.kinds.is_ignored(row) && cell::damage(value).is_none() => {
                 self.matches.unmatched += 1;
+                let is_wanted = source.options.frees_rest && !cell::is_missing(value);
+                self.matches.without_record.extend(is_wanted.then_some((at, claim)));
                 Ok(())
             }
             [] if cell::is_missing(value) => fail(format!(

@@ -19,8 +19,10 @@
 //! - S10 such a row is not recorded if its key looks unlike the operation's other keys
 //! - S11 a success completes a record only if nothing in the file reverses or contradicts it
 //! - S12 an ignored row completes nothing and needs no reference, but a record that it names is not freed
-//! - S13 absence counts only if the letters and digits of the record's name are in no row
+//! - S13 absence counts only if the letters and digits of the record's name are in no row, and neither end of them is in a
+//!   row that matches no record
 //! - S14 a plan has only verdicts that their records offer, and none that another of its verdicts could get refused
+//! - S15 absence counts only if every row that ran matches a record, is recorded as lost, or is ignored
 
 mod cell;
 mod export;

@@ -12,6 +12,7 @@ use super::{
     held::passive,
     lost::Search,
     matching::{self, Finding, Matches},
+    mentions,
     source::{Claim, Field},
     table::Row,
 };
@@ -143,8 +144,8 @@ impl Plan {
 pub enum Page {
     /// The operation's completed records, of the chosen services and principal.
     Completed(Operation),
-    /// All records of the chosen operation, whatever their state, service and principal.
-    All,
+    /// All records of this operation or of any, whatever their state, service and principal.
+    All(Option<Operation>),
 }
 
 /// A file that has been matched with the held records.
@@ -160,7 +161,7 @@ pub struct Draft {
     values: HashSet<(String, String)>,
     cursor: Option<String>,
     pages: [usize; 2],
-    /// Empty outside a quarantine.
+    /// Empty outside a quarantine, unless the rest is to be freed.
     search: Search,
     quarantine: Option<Quarantine>,
 }
@@ -186,8 +187,7 @@ impl Draft {
     /// If another column fits better than the matched one.
     pub fn new(source: Source, records: Vec<Held>, quarantine: Option<Quarantine>) -> Result<Self, Error> {
         let mut matches = matching::find(&source, &records)?;
-        let without_record = std::mem::take(&mut matches.without_record).into_iter().filter(|_| quarantine.is_some());
-        let search = Search::new(&source, &records, without_record);
+        let search = Search::new(&source, &records, std::mem::take(&mut matches.without_record), quarantine.is_some());
         let selection = &source.options.selection;
         let listed =
             records.iter().zip(&matches.findings).filter(|(_, found)| !found.rows.is_empty() || found.is_ambiguous);
@@ -220,7 +220,9 @@ impl Draft {
     /// The next page and its cursor, to pass to [`Draft::take_page`].
     pub fn wanted_page(&self) -> Option<(Page, Option<String>)> {
         let completed = self.wanted_completed().map(|operation| (Page::Completed(operation), self.cursor.clone()));
-        completed.or_else(|| Some((Page::All, self.search.wanted_page(&self.source)?)))
+        // A downstream key names one record by itself, so the file may list other operations too.
+        let operation = self.source.options.operation.clone().filter(|_| self.source.field != Field::DownstreamKey);
+        completed.or_else(|| Some((Page::All(operation), self.search.wanted_page(&self.source)?)))
     }
 
     /// The requests to pass to `KeyStatus` once no page is wanted.
@@ -272,10 +274,14 @@ impl Draft {
         let mut decisions = Vec::new();
         let is_selected = |record: &Held| self.source.options.selection.includes(record);
         let is_passive = passive(self.records.iter().filter(|record| is_selected(record)));
-        for (record, finding) in self.records.iter().zip(&self.matches.findings) {
+        let mentions = match self.source.options.frees_rest {
+            true => mentions::find(&self.source, &self.records, &search.with_record)?,
+            false => vec![None; self.records.len()],
+        };
+        for ((record, finding), mentioned_at) in self.records.iter().zip(&self.matches.findings).zip(mentions) {
             let is_named = finding.resembles.is_some() || finding.rows.iter().any(|(_, claim)| *claim != Claim::Open);
             if is_selected(record) && (is_named || !is_passive(record)) {
-                let decision = planner.decide(record, finding).unwrap_or_else(|(line, problem)| {
+                let decision = planner.decide(record, finding, mentioned_at).unwrap_or_else(|(line, problem)| {
                     problems.add(line, problem);
                     Decision::Left(Left::Problem)
                 });
@@ -287,6 +293,10 @@ impl Draft {
         let unlisted = self.matches.findings.iter().filter(|found| found.rows.is_empty());
         let suspect_lines = unlisted.filter_map(|found| Some(found.resembles.as_ref()?.0)).collect();
         search.suspect(&suspect_lines, &mut problems);
+        let frees = |decision: &Decision| matches!(decision, Decision::Verdict(Entry { outcome: None, .. }));
+        if self.source.options.frees_rest && decisions.iter().any(|(_, decision)| frees(decision)) {
+            search.report_unmatched(&self.source, &mut problems);
+        }
         let (lost, unknown) = search.finish(&self.source, !self.covered.is_empty());
         let is_useless = unmatched == rows && self.covered.is_empty() && lost.is_empty();
         if is_useless && !decisions.is_empty() && problems.count == 0 {
@@ -404,8 +414,13 @@ impl<'a> Planner<'a> {
         Ok(())
     }
 
-    /// An error names the line of an unusable row.
-    fn decide(&mut self, record: &'a Held, finding: &Finding) -> Result<Decision, (usize, Error)> {
+    /// `mentioned_at` is a line that may name the record (S13). An error names the line of an unusable row.
+    fn decide(
+        &mut self,
+        record: &'a Held,
+        finding: &Finding,
+        mentioned_at: Option<usize>,
+    ) -> Result<Decision, (usize, Error)> {
         let source = &self.draft.source;
         let is_export = source.verdicts.is_none();
         if finding.is_ambiguous {
@@ -423,11 +438,11 @@ impl<'a> Planner<'a> {
                 return Err((*line, Error(text)));
             }
             let decision = self.decide_absent(record).map_err(|error| (source.table.headings.line, error))?;
-            return Ok(match (decision, finding.mentioned_at) {
+            return Ok(match (decision, mentioned_at) {
                 (Decision::Verdict(_), Some(line)) => self.suspect(
                     record,
                     Left::Mentioned,
-                    &format!("line {line} has the letters and digits of its name"),
+                    &format!("line {line} has the letters and digits of its name, or of one end of it"),
                 ),
                 (decision, _) => decision,
             });

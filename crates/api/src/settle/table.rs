@@ -72,10 +72,12 @@ impl Table {
     /// Takes out the totals and notes that follow the provider's `count` of rows.
     pub(super) fn separate_totals(&mut self, matched: usize, count: Option<usize>) {
         let (width, last_line) = (self.headings.width(), self.rows.last().map(|row| row.line));
+        let counted = self.rows.iter().take(count.unwrap_or_default());
+        let shortest = counted.map(|row| row.cells.len()).fold(width, usize::min);
         let is_note = |row: &Row| {
             let (name, filled) = (row.value(Some(matched)), row.cells.iter().filter(|cell| !cell.trim().is_empty()));
             let is_sparse = 2 * filled.count() <= width && (name.is_empty() || name.contains(' '));
-            (row.cells.len() < width || is_sparse) && !row.has_open_quote
+            (row.cells.len() < shortest || is_sparse) && !row.has_open_quote
         };
         let is_footer = |rest: &[Row]| rest.len() <= FOOTER_ROWS_MAX && rest.iter().all(is_note);
         if let Some(count) = count.filter(|count| self.rows.get(*count..).is_some_and(is_footer)) {
@@ -114,15 +116,25 @@ impl Table {
         cell::quoted(self.headings.value(Some(column)))
     }
 
-    /// Why a row's cells can't be trusted to be under their headings. Spreadsheets may omit empty cells at the end.
-    pub(super) fn defect(&self, row: &Row, may_be_short: bool) -> Option<String> {
+    /// Whether the file ends within a row that has fewer cells than the headings and than every other row.
+    fn is_cut_short(&self, row: &Row) -> bool {
+        let Some((last, others)) = self.rows.split_last() else { return false };
+        let is_shortest = || others.iter().all(|other| row.cells.len() < other.cells.len());
+        self.ends_abruptly && last.line == row.line && row.cells.len() < self.headings.width() && is_shortest()
+    }
+
+    /// Why a row's cells can't be trusted to be under their headings. A row may omit empty cells at its end.
+    /// `may_be_cut` says that losing its last cells could not change a verdict.
+    pub(super) fn defect(&self, row: &Row, may_be_cut: bool) -> Option<String> {
         let (found, wanted) = (row.cells.len(), self.headings.width());
         if row.has_open_quote {
             Some("a quote is never closed; correct the row".to_owned())
-        } else if row.width() > wanted || found < wanted && !may_be_short {
+        } else if row.width() > wanted {
+            Some(format!("the row has {found} cells under {wanted} headings; correct it"))
+        } else if !may_be_cut && self.is_cut_short(row) {
             Some(format!(
-                "the row has {found} cells under {wanted} headings; correct it. If it is a footer, give the number of \
-                 rows above it (--rows), and if it is another note, --ignore it"
+                "the file ends after {found} of {wanted} cells, so it may be cut off; check the row, and add a line \
+                 break. If it is a footer, give the number of rows above it (--rows)"
             ))
         } else {
             None

@@ -129,7 +129,81 @@ fn a_file_that_is_not_utf_8_needs_its_encoding() {
     }
 }
 
+/// Long keys as applications make them. Those of one kind differ only in `number`.
+fn long_key(kind: usize, number: usize) -> String {
+    match kind {
+        0 => format!("payout-2030-01-acme-trading-limited-invoice-{number:04}"),
+        1 => format!("{number}f3a9c1e-77b2-4d0e-9a41-0c5e8b6d2f1{number}"),
+        _ => format!("{number:04}/Northwind/monthly_settlement/EUR/2030-01"),
+    }
+}
+
+/// What banks do to a reference: they cut it at either end, wrap it, and change its case and punctuation.
+fn mangled(key: &str, (length, keeps_start): (usize, bool), wrapping: [&str; 2], spelling: usize) -> String {
+    let cut = if keeps_start { &key[..length] } else { &key[key.len() - length..] };
+    let text = [wrapping[0], cut, wrapping[1]].concat();
+    match spelling {
+        0 => text,
+        1 => text.to_uppercase(),
+        2 => text.replace(['-', '_', '/'], " "),
+        _ => text.replace(['-', '_', '/'], "").to_uppercase(),
+    }
+}
+
+/// A plan that has also been shown these completed records.
+fn plan_beside(file: &str, options: Options, records: &[Held], completed: &[Held]) -> Plan {
+    let options = Options { evidence: "the bank".to_owned(), written_at: Time(u64::MAX / 2), ..options };
+    let mut draft = Draft::new(Source::read(file.as_bytes(), options).unwrap(), records.to_vec(), None).unwrap();
+    while draft.wanted_page().is_some() {
+        draft.take_page(completed, None);
+    }
+    draft.plan().unwrap()
+}
+
+#[test]
+fn a_row_that_ran_needs_a_record_or_an_exclusion() {
+    let [ran, lost, done] = [0, 1, 2].map(|number| held(number, &long_key(0, number)));
+    let file = format!("key,type\n{},a\n{},a\nREF-8841,b\n", ran.id.key, done.id.key);
+    let (records, completed) = ([ran, lost.clone()], [Held { state: "completed".to_owned(), ..done }]);
+    let stopped = plan_beside(&file, rest("key", 3, 2000), &records, &completed);
+    assert_eq!((stopped.totals(), Vec::from_iter(stopped.problems.iter().map(|it| it.0))), ([1, 0, 1], vec![4]));
+    let options = Options { ignore: vec![("type".to_owned(), "b".to_owned())], ..rest("key", 3, 2000) };
+    assert_eq!(freed(&plan_beside(&file, options, &records, &completed)), [lost.id.key.as_str()]);
+}
+
+#[test]
+fn a_row_may_omit_its_last_empty_cells() {
+    let records = ["a", "b", "c", "zz"].map(|key| held(key.as_bytes()[0].into(), key));
+    let totals = |file: &str| {
+        let options = Options { ran: vec![r#"refund="""#.parse().unwrap()], ..rest("key", 3, 2000) };
+        plan(file.as_bytes(), options, &records).unwrap().totals()
+    };
+    for end in ["", "\n", "\nRows: 3\n"] {
+        assert_eq!(totals(&format!("key,sum,refund,note\na,1\nb,1,1\nc,1{end}")), [2, 1, 1], "{end:?}");
+    }
+    assert_eq!(totals("key,sum,refund,note\na,1,\nb,1,1\nc,1"), [1, 0, 3], "the refund may be cut off");
+}
+
 proptest! {
+    #[test]
+    fn a_key_that_the_bank_has_mangled_is_never_freed(
+        kind in 0..4_usize,
+        cut in (18..=35_usize, any::<bool>()),
+        wrapping in prop::sample::select(&[["", ""], ["EREF+", ""], ["EREF+", "KREF+7"], ["Ref. ", "..."], ["NR", "X"]][..]),
+        spelling in 0..4_usize,
+        (is_excluded, is_in_purpose) in any::<(bool, bool)>(),
+    ) {
+        let records = [held(0, "first"), held(1, &long_key(kind, 1))];
+        let by_downstream_key = kind == 3;
+        let name = |record: &Held| if by_downstream_key { record.downstream_key.clone() } else { record.id.key.to_string() };
+        let reference = mangled(&name(&records[1]), cut, wrapping, spelling);
+        let cells = if is_in_purpose { format!("NOTPROVIDED,{reference}") } else { format!("{reference},") };
+        let file = format!("ref,purpose,type\n{},,own\n{cells},other\n", name(&records[0]));
+        let ignore = Vec::from_iter(is_excluded.then(|| ("type".to_owned(), "other".to_owned())));
+        let options = Options { ignore, ..rest(if by_downstream_key { "downstream_key=ref" } else { "key=ref" }, 2, 2000) };
+        prop_assert_eq!(plan_beside(&file, options, &records, &[]).totals(), [1, 0, 1], "{}", file);
+    }
+
     #[test]
     fn an_export_in_a_code_page_settles_as_in_utf_8(
         (encoding, [order, status, paid, failed]) in prop::sample::select(&CODE_PAGES[..]),
