@@ -5,6 +5,7 @@ mod full;
 mod replay;
 mod restore;
 mod scrub;
+mod stale_tail;
 
 use std::{
     path::Path,

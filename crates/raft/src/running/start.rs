@@ -170,6 +170,12 @@ impl Options {
         progress.set_applied_time(records.read().globals().time);
         records.follow(log.durable());
         let newest = snapshots.newest_presumed(progress.applied())?;
+        // The core installs a snapshot that is newer than the store.
+        let saved = newest.as_ref().map(|file| state_machine::core_meta(&file.meta)).transpose();
+        let saved = saved.map_err(StartError::of_log_read)?.and_then(|meta| meta.last_log_id);
+        if let Some(committed) = saved.max(state_machine::applied(&records.mark())) {
+            log.discard_conflicts(committed).map_err(StartError::of_log_read)?;
+        }
         progress.found(wal.bytes_from(newest.map_or(0, |Snapshot { meta, .. }| meta.index + 1)));
         let space = Space::new(Arc::clone(&self.disk), &self.dir, self.limits.disk_reserve_bytes());
         space.look();

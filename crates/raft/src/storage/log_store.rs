@@ -11,6 +11,8 @@
 //!   only when its writer has come to it.
 //! - L5. Before entries are truncated, the log notes how far it had come, in a mark of this node itself. The others remember
 //!   those entries: without the note, a node that crashes before their replacements come looks like one that has lost them.
+//! - L6. A snapshot's last entry is committed, so entries that contradict it are truncated before the log goes on from it.
+//!   openraft 0.10.2 misses a shorter tail of a later term, and any tail that a crash during the installation has left.
 
 mod commits;
 
@@ -284,6 +286,47 @@ impl LogStore {
         kept.await.map_err(io::Error::other)?.map_err(stop)
     }
 
+    /// Truncates the entries that can't be in one log with this committed one (L6). What is left ends before it, so the core
+    /// purges that when it starts. Call it before anything else writes to the log. Blocks on the disk.
+    ///
+    /// # Errors
+    /// When the log can't be read.
+    pub(crate) fn discard_conflicts(&self, committed: LogId) -> io::Result<()> {
+        let (mut kept, Some(last)) = (self.purged(), self.last()) else { return Ok(()) };
+        let id_at = |index: u64| io::Result::Ok(read_wal(&self.wal, index..index + 1, 0)?.pop().map(|it| it.log_id));
+        let mut start = kept.map_or(0, |id| id.index + 1);
+        // Two entries of one leader are always in one log.
+        let agrees = last.leader_id == committed.leader_id
+            || committed.index < start
+            || if last.index < committed.index { last < committed } else { id_at(committed.index)? == Some(committed) };
+        if agrees {
+            return Ok(());
+        }
+        // Binary search for the last entry that is before `committed` in both index and term.
+        let mut end = committed.index.min(last.index + 1);
+        while start < end {
+            let middle = start.midpoint(end);
+            match id_at(middle)?.filter(|id| *id < committed) {
+                Some(id) => (kept, start) = (Some(id), middle + 1),
+                None => end = middle,
+            }
+        }
+        tracing::warn!(%last, %committed, "truncating uncommitted entries that an installed snapshot has replaced");
+        self.truncate_tail(kept);
+        self.wal.truncate_after(kept.map(|id| id.index), stop_if_failed);
+        Ok(())
+    }
+
+    /// Truncates in memory, and notes on the disk how far the log had come (L5). Returns whether anything was truncated.
+    fn truncate_tail(&self, last_kept: Option<LogId>) -> bool {
+        let truncated = self.tail.lock().truncate(last_kept);
+        if truncated.is_some() {
+            let own = End { node_id: self.identity.node_id, disk_id: self.identity.disk_id };
+            self.wal.note_peer(codec::mark(own, Acknowledged { vote: None, log: truncated }), stop_if_failed);
+        }
+        truncated.is_some()
+    }
+
     /// The last vote that was saved.
     pub(crate) fn vote(&self) -> Option<Vote> {
         self.tail.lock().vote
@@ -508,10 +551,7 @@ impl RaftLogStorage<Types> for LogStore {
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {
         self.wal.room().await.map_err(stop)?;
-        let truncated = self.tail.lock().truncate(last_log_id);
-        if truncated.is_some() {
-            let own = End { node_id: self.identity.node_id, disk_id: self.identity.disk_id };
-            self.wal.note_peer(codec::mark(own, Acknowledged { vote: None, log: truncated }), stop_if_failed);
+        if self.truncate_tail(last_log_id) {
             self.wal.room().await.map_err(stop)?;
         }
         self.wal.truncate_after(last_log_id.map(|id| id.index), stop_if_failed);
@@ -519,6 +559,10 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
+        // L6. The snapshot is installed by now, and covers every index of the log.
+        if self.last().is_some_and(|last| last.index < log_id.index && last > log_id) {
+            self.truncate_after(self.purged()).await?;
+        }
         self.wal.room().await.map_err(stop)?;
         // An installed snapshot is committed too.
         self.history.record(log_id.into());

@@ -198,6 +198,25 @@ async fn a_purge_leaves_the_log_where_it_ends() {
     assert_eq!((state.last_purged_log_id, state.last_log_id), (Some(log_id(1, 1, 9)), Some(log_id(1, 1, 10))));
 }
 
+/// The core truncates nothing before it installs a snapshot that ends beyond the log, whatever the log's last term is.
+#[tokio::test]
+async fn a_purge_beyond_a_tail_of_a_later_term_ends_the_log_at_the_snapshot() {
+    let disk = FaultDisk::new();
+    let shared: Arc<dyn Disk> = Arc::new(disk.clone());
+    let mut log = create(&shared, Path::new("/wal"));
+    log.blocking_append([entry(1, 0, 0), entry(3, 1, 0), entry(3, 2, 0)]).await.unwrap();
+    let (snapshot, stale) = (log_id(2, 1, 6), log_id(3, 1, 2));
+    log.purge(snapshot).await.unwrap();
+    log.keep_purged().await.unwrap();
+    let crashed: Arc<dyn Disk> = Arc::new(disk.crashed(Crash::LoseUnsynced));
+    for mut log in [open(&crashed, Path::new("/wal")), log] {
+        // Peers remember the stale entry, and would take a log without its note for one that was rolled back.
+        assert_eq!((log.last(), log.highest_held()), (Some(snapshot), Some(stale)));
+        log.blocking_append([entry(2, 7, 0)]).await.unwrap();
+        assert_eq!(log.durable_last(), Some(log_id(2, 1, 7)));
+    }
+}
+
 #[tokio::test]
 async fn the_tail_is_bounded_and_what_left_it_is_read_from_the_disk() {
     const ENTRIES: u64 = 40;
