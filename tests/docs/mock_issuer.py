@@ -35,7 +35,7 @@ class SigningKey:
         """A token that lasts 24 hours and is two hours old. `None` removes a claim."""
         issued = int(time.time()) - 7200
         claims = without_none({"iat": issued, "exp": issued + 86400, "sub": "billing"} | claims)
-        return jwt.encode(claims, self.private, self.algorithm, {"kid": self.kid} | header)
+        return jwt.encode(claims, self.private, header.get("alg", self.algorithm), {"kid": self.kid} | header)
 
 
 def without_none(members: dict[str, Any]) -> dict[str, Any]:

@@ -88,7 +88,8 @@ class IdentityProviders(unittest.TestCase):
 
     def serve(self, config: str, *others: str) -> None:
         members = [self.start(config), *others]
-        init = ["cluster", "init", "--allow-unencrypted", f"--admin-endpoint=http://{self.node.admin}", *members]
+        waivers = ["--allow-unencrypted", "--no-backup"]
+        init = ["cluster", "init", *waivers, f"--admin-endpoint=http://{self.node.admin}", *members]
         until(lambda: self.semel(*init).returncode == 0, "the cluster is formed")
         self.wait_for("s" * 16, 200)
 
@@ -269,7 +270,11 @@ class IdentityProviders(unittest.TestCase):
                 self.check(config, self.token(key, **own), 0 if key in keys[:3] else 1)
                 signed, signature = self.token(key).rpartition(".")[0], self.token(key, sub="x").rpartition(".")[2]
                 self.assertIn("signature is invalid", self.check(config, f"{signed}.{signature}", 1))
-        self.assertIn("`alg`", self.check(config, KEY.sign({"iss": self.issuer, "aud": "semel"}, alg="PS256"), 1))
+        # A key that names no algorithm verifies any of its type, and one that names one verifies only that.
+        claims = {"iss": self.issuer, "aud": "semel"}
+        self.check(config, KEY.sign(claims, alg="PS256"))
+        self.assertIn("`alg`", self.check(config, KEY.sign(claims | own, alg="PS256"), 1))
+        self.assertIn("`alg`", self.check(config, keys[0].sign(claims, alg="PS256"), 1))
         for changed in ({"semel_permissions": "claim"}, {"iat": int(time.time()) - 7200}, {"padding": "x" * 7000}):
             self.check(config, self.token(**own | changed), 1)
         colliding = self.token(**own | {"semel_tenant": "acme"})

@@ -1,4 +1,4 @@
-//! JSON Web Key Sets (RFC 7517): which of an issuer's keys may verify tokens, each with one algorithm.
+//! JSON Web Key Sets (RFC 7517): which of an issuer's keys may verify tokens, and with which algorithms.
 
 use std::{io, sync::Arc};
 
@@ -11,8 +11,8 @@ use serde_json::Value;
 
 /// Members that only a private or a symmetric key has.
 const SECRET: [&str; 2] = ["d", "k"];
-/// The members that are read. Others, such as certificate chains, can't invalidate a key.
-const USED: [&str; 10] = ["kid", "kty", "use", "key_ops", "alg", "crv", "x", "y", "n", "e"];
+/// The members that the library reads. Others, such as certificate chains, can't invalidate a key.
+const USED: [&str; 9] = ["kid", "kty", "use", "key_ops", "crv", "x", "y", "n", "e"];
 const INVALID: &str = "a key parameter is missing, invalid or has the wrong length";
 
 /// Why a file of keys can't be used. Says which key by its place.
@@ -53,7 +53,8 @@ pub(super) enum Origin {
 #[derive(Debug)]
 pub(super) struct Key {
     pub id: String,
-    pub algorithm: Algorithm,
+    /// None for an RSA key that names no algorithm, and so verifies any of RSA.
+    algorithm: Option<Algorithm>,
     pub decoding: DecodingKey,
     jwk: Jwk,
 }
@@ -66,7 +67,16 @@ impl PartialEq for Key {
 
 impl Eq for Key {}
 
+/// The algorithm of this `alg`. RFC 9864 renames EdDSA after its curve, and Ed25519 is the only one that is supported.
+pub(super) fn algorithm(name: &str) -> Option<Algorithm> {
+    if name == "Ed25519" { Some(Algorithm::EdDSA) } else { name.parse().ok() }
+}
+
 impl Key {
+    pub(super) fn verifies(&self, algorithm: Algorithm) -> bool {
+        self.algorithm.map_or(algorithm.family() == AlgorithmFamily::Rsa, |own| own == algorithm)
+    }
+
     /// `None` for a key without an id, of an unsupported type, or for another use.
     fn parse(mut json: Value, origin: Origin) -> Result<Option<Self>, &'static str> {
         let (implied, point_bytes) = match (json["kty"].as_str(), json["crv"].as_str()) {
@@ -81,6 +91,7 @@ impl Key {
         {
             return Ok(None);
         }
+        let named = (!json["alg"].is_null()).then(|| json["alg"].as_str().and_then(algorithm));
         if let Some(members) = json.as_object_mut() {
             members.retain(|name, _| USED.contains(&name.as_str()));
         }
@@ -89,11 +100,12 @@ impl Key {
         let verifies = common.public_key_use.as_ref().is_none_or(|usage| *usage == PublicKeyUse::Signature)
             && common.key_operations.as_ref().is_none_or(|all| all.contains(&KeyOperations::Verify));
         let Some(id) = common.key_id.clone().filter(|id| verifies && !id.is_empty()) else { return Ok(None) };
-        let Ok(algorithm) = common.key_algorithm.map_or(Ok(implied), Algorithm::try_from) else { return Ok(None) };
+        let Some(algorithm) = named.unwrap_or(Some(implied)) else { return Ok(None) };
         let both_are_rsa = [algorithm.family(), implied.family()] == [AlgorithmFamily::Rsa; 2];
         if algorithm != implied && (origin == Origin::BasicFile || !both_are_rsa) {
             return Ok(None);
         }
+        let algorithm = Some(algorithm).filter(|_| named.is_some() || !both_are_rsa || origin == Origin::BasicFile);
         let decoded = DecodingKey::from_jwk(&jwk).map_err(|_| INVALID)?;
         let decoding = match decoded.kind() {
             DecodingKeyKind::RsaModulusExponent { n, e } => {

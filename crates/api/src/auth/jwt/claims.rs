@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Arc, time::Duration};
 
-use jsonwebtoken::{Validation, errors::ErrorKind};
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use semel_core::{id::Time, limits};
 use serde::{Deserialize, Deserializer, de};
 use serde_json::{Map, Value};
@@ -11,7 +11,17 @@ use super::{
     crypto,
     error::{JwtError, quote},
 };
-use crate::auth::jwks::Key;
+use crate::auth::jwks::{self, Key};
+
+/// A token's header. The library's own type rejects the `alg` Ed25519.
+#[derive(Deserialize)]
+struct Header {
+    alg: String,
+    kid: Option<String>,
+    typ: Option<String>,
+    #[serde(flatten)]
+    others: Map<String, Value>,
+}
 
 /// A JSON object in which no claim appears twice.
 pub(super) struct Claims(Value);
@@ -27,17 +37,17 @@ impl Claims {
         claims.map(|claims| claims.iss).map_err(|_| JwtError::Shape)
     }
 
-    /// Checks the header and the signature. The key decides the algorithm; the token never does.
+    /// Checks the header and the signature. The token can name only an algorithm that its key allows.
     pub(super) fn verify(
         token: &[u8],
         find_key: impl FnOnce(&str) -> Result<Option<Arc<Key>>, JwtError>,
     ) -> Result<(Self, Arc<Key>), JwtError> {
-        let header = jsonwebtoken::decode_header(token).map_err(|error| match error.kind() {
-            // The library reports an unknown `alg`, such as `none`, as a parse error.
-            ErrorKind::Json(error) if error.to_string().starts_with("unknown variant") => JwtError::Algorithm,
-            _ => JwtError::Shape,
-        })?;
-        if header.crit.is_some() || header.extras.inner().contains_key("b64") {
+        let text = str::from_utf8(token).map_err(|_| JwtError::Shape)?;
+        let (signed, signature) = text.rsplit_once('.').ok_or(JwtError::Shape)?;
+        let header = signed.split_once('.').and_then(|(header, _)| URL_SAFE_NO_PAD.decode(header).ok());
+        let header: Header = header.and_then(|json| serde_json::from_slice(&json).ok()).ok_or(JwtError::Shape)?;
+        let algorithm = jwks::algorithm(&header.alg).ok_or(JwtError::Algorithm)?;
+        if ["crit", "b64"].iter().any(|name| header.others.contains_key(*name)) {
             return Err(JwtError::Header("an unsupported `crit` or `b64` parameter"));
         }
         let kind = header.typ.as_deref().unwrap_or("jwt").to_ascii_lowercase();
@@ -46,17 +56,17 @@ impl Claims {
         }
         let key = header.kid.as_deref().map_or(Ok(None), find_key)?;
         let key = key.ok_or_else(|| JwtError::UnknownKey(quote(header.kid.map(Value::from).as_ref())))?;
-        // The library would use the system clock instead of the node's, and the audience is not always in `aud`.
-        let mut validation = Validation::new(key.algorithm);
-        validation.required_spec_claims.clear();
-        (validation.validate_exp, validation.validate_nbf, validation.validate_aud) = (false, false, false);
+        if !key.verifies(algorithm) {
+            return Err(JwtError::Algorithm);
+        }
         crypto::install();
-        let data = jsonwebtoken::decode(token, &key.decoding, &validation).map_err(|error| match error.kind() {
-            ErrorKind::InvalidAlgorithm => JwtError::Algorithm,
-            ErrorKind::InvalidSignature => JwtError::Signature,
-            _ => JwtError::Shape,
-        })?;
-        Ok((data.claims, key))
+        match jsonwebtoken::crypto::verify(signature, signed.as_bytes(), &key.decoding, algorithm) {
+            Ok(true) => {}
+            Ok(false) => return Err(JwtError::Signature),
+            Err(_) => return Err(JwtError::Shape),
+        }
+        let claims = jsonwebtoken::dangerous::insecure_decode_claims(token).map_err(|_| JwtError::Shape)?;
+        Ok((claims, key))
     }
 
     /// The top-level claim with exactly this name.

@@ -110,6 +110,17 @@ fn the_algorithm_is_the_keys() {
 }
 
 #[test]
+fn ed25519_and_eddsa_are_one_algorithm() {
+    for of_key in ["", r#""alg":"EdDSA","#, r#""alg":"Ed25519","#] {
+        let set = Set::new(&Issuer::set(&[&issuer()]).replacen(r#""kty""#, &format!(r#"{of_key}"kty""#), 1));
+        for (alg, is_valid) in [("EdDSA", true), ("Ed25519", true), ("Ed448", false)] {
+            let token = issuer().signed(&format!(r#"{{"alg":"{alg}","kid":"one"}}"#), &claims(&[]));
+            assert_eq!(set.caller(&token).is_ok(), is_valid, "{of_key} {alg}");
+        }
+    }
+}
+
+#[test]
 fn a_header_that_wants_more_is_refused() {
     let set = Set::new(&Issuer::set(&[&issuer()]));
     let header = |more: &str| issuer().signed(&format!(r#"{{"alg":"EdDSA","kid":"one"{more}}}"#), &claims(&[]));
