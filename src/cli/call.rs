@@ -397,9 +397,8 @@ fn bearer(argument: &str) -> Result<HeaderValue, Failure> {
 /// A token as it was given, or from the file that was.
 pub(super) fn secret(argument: &str) -> Result<String, Failure> {
     let token = match argument.strip_prefix('@') {
-        Some(path) => {
-            semel_runtime::text_file::read(path).with_context(|| format!("could not read the token file {path}"))?
-        }
+        Some(path) => semel_runtime::text_file::read_tokens(path)
+            .with_context(|| format!("could not read the token file {path}"))?,
         None => argument.to_owned(),
     };
     let token = token.trim_start_matches('\u{feff}').trim();

@@ -161,8 +161,8 @@ pub(super) fn keep(path: &Path, token: &TokenText) -> io::Result<()> {
 
 /// The token of a file; a new one, written to it, where there is no such file.
 pub(super) fn kept_or_drawn(path: &Path) -> Result<TokenText, Failure> {
-    match semel_runtime::text_file::read(path) {
-        Ok(text) => TokenText::parse(text.trim_start_matches('\u{feff}').trim().as_bytes())
+    match semel_runtime::text_file::read_tokens(path) {
+        Ok(text) => TokenText::parse(text.trim().as_bytes())
             .ok_or_else(|| Failure::Usage(format!("{} does not contain a Semel token", path.display()))),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let token = TokenText::draw();

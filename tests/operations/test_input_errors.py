@@ -8,7 +8,7 @@ from http.client import HTTPConnection
 
 import pytest
 from deployment import Node
-from kit import WAIT_S, start_dev
+from kit import WAIT_S, start_dev, token, write_tokens
 
 
 @pytest.mark.parametrize(
@@ -51,7 +51,7 @@ def test_files_are_found_in_the_working_directory_then_beside_the_configuration(
 def test_every_toml_file_names_encodings_and_lookalikes(box, reader):
     proxy = ["proxy", "--config=file", f"--upstream={box.address()}"]
     for text, encoding, line, cause in [
-        ("a = 'secret'", "utf-16", 1, "UTF-16"),
+        *[("a = 'secret'", "utf-16", 1, "UTF-16")] * (reader != "SEMEL_TOKEN_FILE"),
         ("a = 'secret'", "utf-16-be", 1, "UTF-16"),
         ("\n# é secret", "cp1252", 2, "as UTF-8"),
         ("\na\u00a0= 'secret'", "utf-8", 2, "no-break"),
@@ -63,6 +63,27 @@ def test_every_toml_file_names_encodings_and_lookalikes(box, reader):
             *(proxy if reader == "proxy" else ["serve"]), status=2, **Node(box, **{reader: "file"}).env
         ).stderr
         assert f"line {line}" in error and cause in error and "secret" not in error
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
+def test_a_token_file_is_read_as_its_byte_order_mark_says(box, encoding):
+    def save(name, text):
+        box.file(name, "").write_text("\ufeff" + text, encoding, newline="\r\n")
+
+    write_tokens(box, "acme")
+    save("tokens.toml", (box.dir / "tokens.toml").read_text())
+    save("acme.token", token("acme") + "\n")
+    save("admin.token", first := f"semel_{'a' * 16}.{'a' * 52}\n")
+    node = Node(box, SEMEL_TOKEN_FILE="tokens.toml").start()
+    box.run("cluster", "init", "--wait", f"--node={node.member}", *node.admin_flags(), "--admin-token-file=admin.token")
+    box.run("token", "list", f"--token={first}", f"--endpoint={node.url}")
+    box.run("claim", "pay", "1", "--token=@acme.token", f"--endpoint={node.url}")
+
+    box.run("setup", "--hosts=a", "--no-backup")
+    tokens = (box.dir / "semel-cluster/tokens.toml").read_text()
+    save("semel-cluster/tokens.toml", tokens)
+    box.run("setup", "--renew")
+    assert (box.dir / "semel-cluster/node-1/tokens.toml").read_text().split() == tokens.split()
 
 
 def test_json_errors_name_the_member(box):

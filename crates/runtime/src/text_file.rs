@@ -2,6 +2,7 @@
 
 use std::{fs, io, iter, path::Path};
 
+use encoding_rs::UTF_8;
 use semel_core::text_position::line_and_column;
 use toml_parser::{
     Source,
@@ -13,8 +14,28 @@ use toml_parser::{
 /// # Errors
 /// The system's, or `InvalidData` with the line and the encoding.
 pub fn read(path: impl AsRef<Path>) -> io::Result<String> {
-    let invalid = |(line, reason)| io::Error::new(io::ErrorKind::InvalidData, format!("line {line}: {reason}"));
     decode(&fs::read(path)?).map(str::to_owned).map_err(invalid)
+}
+
+/// Reads a file of tokens: see [`decode_tokens`].
+///
+/// # Errors
+/// As [`read`].
+pub fn read_tokens(path: impl AsRef<Path>) -> io::Result<String> {
+    decode_tokens(&fs::read(path)?)
+}
+
+/// Decodes UTF-8, or the encoding that a byte order mark names: PowerShell saves a command's output as UTF-16.
+///
+/// # Errors
+/// `InvalidData` with the line and the encoding.
+pub fn decode_tokens(bytes: &[u8]) -> io::Result<String> {
+    let (text, _, is_malformed) = UTF_8.decode(bytes);
+    decode(if is_malformed { bytes } else { text.as_bytes() }).map(str::to_owned).map_err(invalid)
+}
+
+fn invalid((line, reason): (usize, &str)) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("line {line}: {reason}"))
 }
 
 /// Checks that a file's contents are UTF-8.

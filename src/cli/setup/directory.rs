@@ -45,7 +45,9 @@ impl Directory {
     }
 
     pub(super) fn read(&self, name: &str) -> Result<String> {
-        text_file::read(self.path(name)).with_context(|| self.path(name).display().to_string())
+        let (path, has_tokens) = (self.path(name), name.ends_with(".token") || name.ends_with(super::TOKENS));
+        let text = if has_tokens { text_file::read_tokens(&path) } else { text_file::read(&path) };
+        text.with_context(|| path.display().to_string())
     }
 
     /// Reads a file if it exists.

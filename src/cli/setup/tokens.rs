@@ -106,7 +106,7 @@ pub(super) fn add_missing(copies: &mut Copies<'_>, wants_maintenance: bool) -> R
 
 /// The `cluster` token in a node's token file that `semel maintain` uses.
 pub(in crate::cli) fn maintenance_token(path: &str) -> Result<String> {
-    let entries = entries(&text_file::read(path).with_context(|| path.to_owned())?);
+    let entries = entries(&text_file::read_tokens(path).with_context(|| path.to_owned())?);
     let candidates = entries.into_iter().filter(|entry| entry.allows("cluster"));
     let entry = candidates.max_by_key(|entry| entry.name.as_deref() == Some(MAINTAIN.0));
     Ok(entry.with_context(|| format!("{path} needs a [[token]] with {CLUSTER_GRANT}"))?.token)
@@ -114,7 +114,7 @@ pub(in crate::cli) fn maintenance_token(path: &str) -> Result<String> {
 
 /// For each tenant in a node's token file, a token that can list its records: the one with the fewest other permissions.
 pub(in crate::cli) fn listing_tokens(path: &str) -> Vec<String> {
-    let mut entries = entries(&text_file::read(path).unwrap_or_default());
+    let mut entries = entries(&text_file::read_tokens(path).unwrap_or_default());
     entries.retain(|entry| entry.allows("reconcile"));
     entries.sort_by_key(|entry| (entry.tenant.clone(), entry.permissions.len()));
     entries.dedup_by_key(|entry| entry.tenant.clone());

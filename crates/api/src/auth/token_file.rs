@@ -159,7 +159,7 @@ impl TokenFile {
     /// # Errors
     /// [`TokenFileError`]; then nothing of the file is used.
     pub fn read(path: &Path, reading: u64) -> Result<Self, TokenFileError> {
-        let text = text_file::read(path).map_err(|source| TokenFileError::unread(path, source))?;
+        let text = text_file::read_tokens(path).map_err(|source| TokenFileError::unread(path, source))?;
         Self::parse(&text, reading)
     }
 

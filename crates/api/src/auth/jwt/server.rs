@@ -2,7 +2,7 @@
 
 use std::{
     error::Error,
-    io, iter,
+    iter,
     net::IpAddr,
     path::{Path, PathBuf},
 };
@@ -160,7 +160,8 @@ fn with_causes(error: &(dyn Error + 'static)) -> String {
 }
 
 fn read_text(key: &str, path: &Path) -> Result<String, String> {
-    let text = read_file(path, CREDENTIAL_FILE_BYTES_MAX).and_then(|bytes| io::read_to_string(bytes.as_slice()));
+    let text =
+        read_file(path, CREDENTIAL_FILE_BYTES_MAX).and_then(|bytes| semel_runtime::text_file::decode_tokens(&bytes));
     let text = text.map_err(|error| format!("`{key}` {}: {error}", path.display()))?;
-    Ok(text.trim_start_matches('\u{feff}').trim().to_owned())
+    Ok(text.trim().to_owned())
 }
