@@ -13,7 +13,8 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use object_store::{
     Error, ObjectStore, ObjectStoreExt, PutMode, aws::AmazonS3, local::LocalFileSystem, path::Path as Key,
 };
-use semel_core::id::Time;
+use semel_core::id::{Time, hex};
+use semel_runtime::entropy;
 use semel_storage::disk::{Disk, OsDisk};
 use tokio::{runtime::Runtime, sync::watch};
 
@@ -167,16 +168,18 @@ impl Store {
         }
     }
 
-    /// Writes a marker. Returns false if it exists already and the server supports conditional writes.
+    /// Writes a marker. Returns false if somebody else has written it, and the server supports conditional writes.
     pub(super) fn put_marker(&self, name: &str) -> Result<bool> {
-        let key = self.key(name);
-        self.request(("write", name), REQUEST_TIMEOUT, async {
-            match self.upload(&key, "\n".into(), PutMode::Create).await {
-                Ok(_) => Ok(true),
+        let (key, own) = (self.key(name), Bytes::from(hex(&entropy::bytes::<16>())));
+        let is_new = self.request(("write", name), REQUEST_TIMEOUT, async {
+            match self.upload(&key, own.clone(), PutMode::Create).await {
+                Ok(()) => Ok(true),
                 Err(Error::AlreadyExists { .. }) => Ok(false),
-                Err(_) => self.upload(&key, "\n".into(), PutMode::Overwrite).await.map(|_| true),
+                Err(_) => self.upload(&key, own.clone(), PutMode::Overwrite).await.map(|()| true),
             }
-        })
+        })?;
+        // A server can store an upload and still answer 500. The client's retry then meets its own marker.
+        Ok(is_new || self.find(name, own.len() as u64)? == Some(own))
     }
 
     /// Reads an object, if it exists.

@@ -42,8 +42,24 @@ class Restricted(BaseHTTPRequestHandler):
     do_PUT = do_POST = do_DELETE = do_GET
 
 
-def restricted(site, s3_port, lock_code="InvalidRequest"):
-    bucket = site.box.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), Restricted))
+class Flaky(Restricted):
+    """Stores the first upload of each object, and answers that it has failed."""
+
+    def answer(self):
+        body = self.rfile.read(int(self.headers.get("content-length", 0)))
+        if self.path in self.server.stored and "if-none-match" in self.headers:
+            return error(412, "PreconditionFailed", "The object exists")
+        with closing(HTTPConnection("127.0.0.1", self.server.s3_port)) as server:
+            server.request(self.command, self.path, body, dict(self.headers))
+            got = server.getresponse()
+            if self.command == "PUT" and self.path not in self.server.stored:
+                self.server.stored.add(self.path)
+                return error(500, "InternalError", "Please try again")
+            return got.status, {n: got.headers[n] for n in ("etag", "last-modified") if n in got.headers}, got.read()
+
+
+def restricted(site, s3_port, lock_code="InvalidRequest", handler=Restricted):
+    bucket = site.box.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), handler))
     bucket.s3_port, bucket.deletes, bucket.lock_code = s3_port, False, lock_code
     threading.Thread(target=bucket.serve_forever, daemon=True).start()
     site.box.callback(bucket.shutdown)
@@ -58,6 +74,17 @@ def test_object_lock_in_any_words(site, s3_port, code):
     node.complete("a")
     node.run(f"backup --out s3://backups/locked-{code} --s3-endpoint {endpoint}")
     site.run(f"verify s3://backups/locked-{code}")
+
+
+def test_an_upload_that_is_stored_and_reported_as_failed(site, s3_port):
+    bucket, endpoint = restricted(site, s3_port, handler=Flaky)
+    bucket.stored = set()
+    [node] = site.cluster("")
+    node.run(f"backup --out s3://backups/flaky --s3-endpoint {endpoint}")
+    site.run("verify s3://backups/flaky")
+    # As if another backup had reserved the prefix just after the listing.
+    bucket.stored.add("/backups/taken/incomplete")
+    node.run(f"backup --out s3://backups/taken --s3-endpoint {endpoint}", 1)
 
 
 @pytest.mark.slow
