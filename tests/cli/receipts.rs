@@ -28,6 +28,15 @@ async fn reconcile_reads_the_table() {
     let reconcile =
         async |flag| shell.semel(&["reconcile", "--postgres", &shop.url, "--operation", "charge.create", flag]).await;
     reconcile("--table=missing").await.expect(1, "does not exist");
+    // As Prisma and SQLAlchemy write the URL.
+    let schema: String = shop.db.query_one("SELECT current_schema()::text", &[]).await.unwrap().get(0);
+    let (_, address) = shop.url.split_once("://").unwrap();
+    let separator = if address.contains('?') { '&' } else { '?' };
+    for (schema, status, text) in [(schema.as_str(), 0, "1 completed"), ("missing", 1, "does not exist")] {
+        let url = format!("postgresql+psycopg://{address}{separator}schema={schema}&connection_limit=5");
+        let line = ["reconcile", "--postgres", &url, "--operation=charge.create", "--dry-run"];
+        shell.semel(&line).await.expect(status, text);
+    }
     for (flag, tombstones) in [("--dry-run", 0), ("--once", 1)] {
         reconcile(flag).await.expect(0, "1 completed, 1 no_effect, 1 resolver_failed");
         assert_eq!(shop.count("semel_receipts WHERE outcome IS NULL AND fence > 0").await, tombstones);

@@ -285,14 +285,14 @@ impl Reconcile {
                  there even when it took effect, and would run twice",
             ));
         }
-        let receipts = Receipts::new(&self.table).map_err(failure)?.adopt(self.adopt);
         let limit = millis(self.resolver_timeout);
         let (checked, resolver): (_, Arc<dyn Resolver>) = if self.mysql.is_some() {
+            let receipts = Receipts::new(&self.table).map_err(failure)?.adopt(self.adopt);
             let resolver =
                 MysqlResolver::new(database, &self.table, receipts, self.resolver_ca.as_deref(), self.dry_run)?;
             (tokio::time::timeout(limit, resolver.check().map_err(|error| error.to_string())).await, Arc::new(resolver))
         } else {
-            let resolver = PostgresResolver::new(database, receipts, trust, self.dry_run)?;
+            let resolver = PostgresResolver::new(database, &self.table, self.adopt, trust, self.dry_run)?;
             (tokio::time::timeout(limit, resolver.check()).await, Arc::new(resolver))
         };
         let checked = checked.unwrap_or_else(|_| Err("the database did not respond in time".to_owned()));

@@ -19,7 +19,19 @@ use tokio_postgres::{
 };
 use tokio_postgres_rustls::MakeRustlsConnect;
 
-use crate::cli::{call::secret, client::read_pem, failure::Failure};
+use crate::cli::{
+    call::secret,
+    client::{failure, read_pem},
+    failure::Failure,
+};
+
+/// libpq's name for the CA bundle.
+const ROOT_CERT: &str = "sslrootcert";
+/// Prisma's name for the schema of the application's tables.
+const SCHEMA: &str = "schema";
+/// Settings in an application's URL that only configure Prisma's connection pool.
+const POOL_SETTINGS: [&str; 5] =
+    ["connection_limit", "pool_timeout", "socket_timeout", "statement_cache_size", "pgbouncer"];
 
 pub(super) struct PostgresResolver {
     config: Config,
@@ -43,9 +55,21 @@ impl Drop for Connection {
 }
 
 impl PostgresResolver {
-    pub(super) fn new(url: &str, receipts: Receipts, trust: Option<Trust>, dry_run: bool) -> Result<Self, Failure> {
+    /// A `table` without a schema is in the URL's, if that names one.
+    pub(super) fn new(
+        url: &str,
+        table: &str,
+        adopt: bool,
+        trust: Option<Trust>,
+        dry_run: bool,
+    ) -> Result<Self, Failure> {
         let url = if url.starts_with('@') { secret(url)? } else { url.to_owned() };
-        let (url, root_cert) = without_root_cert(url.trim());
+        let (url, root_cert) = without_setting(&without_driver(url.trim()), ROOT_CERT);
+        let (url, schema) = without_setting(&url, SCHEMA);
+        let url = POOL_SETTINGS.iter().fold(url, |url, key| without_setting(&url, key).0);
+        let schema = schema.filter(|schema| !schema.is_empty() && !table.contains('.'));
+        let table = schema.map_or_else(|| table.to_owned(), |schema| format!("{schema}.{table}"));
+        let receipts = Receipts::new(&table).map_err(failure)?.adopt(adopt);
         let trust = match (trust, root_cert.as_deref()) {
             (None, Some("system")) => Some(Trust::system(None).map_err(anyhow::Error::new)?),
             (None, Some(path)) if !path.is_empty() => {
@@ -113,28 +137,35 @@ impl Resolver for PostgresResolver {
     }
 }
 
-/// Takes libpq's `sslrootcert`, which tokio-postgres does not know, out of a URL or a list of `key=value` settings.
-fn without_root_cert(url: &str) -> (String, Option<String>) {
-    const KEY: &str = "sslrootcert";
+/// SQLAlchemy's URLs name a driver, as in `postgresql+psycopg://`.
+fn without_driver(url: &str) -> String {
+    match url.split_once('+').zip(url.split_once("://")) {
+        Some((("postgresql" | "postgres", _), (_, rest))) => format!("postgresql://{rest}"),
+        _ => url.to_owned(),
+    }
+}
+
+/// Takes a setting that tokio-postgres does not know out of a URL or a list of `key=value` settings.
+fn without_setting(url: &str, name: &str) -> (String, Option<String>) {
     let mut found = None;
     if url.starts_with("postgres://") || url.starts_with("postgresql://") {
         // A password may hold a question mark.
         let host = url.find('@').unwrap_or(0);
         let Some(mark) = url[host..].find('?').map(|at| host + at) else { return (url.to_owned(), None) };
         let (own, rest): (Vec<_>, Vec<_>) =
-            url[mark + 1..].split('&').partition(|pair| pair.split('=').next() == Some(KEY));
+            url[mark + 1..].split('&').partition(|pair| pair.split('=').next() == Some(name));
         if let Some(pair) = own.last() {
             // A plus sign is no space here.
             found = url::form_urlencoded::parse(pair.replace('+', "%2B").as_bytes())
                 .next()
-                .map(|(_, path)| path.into_owned());
+                .map(|(_, value)| value.into_owned());
         }
         return (format!("{}?{}", &url[..mark], rest.join("&")), found);
     }
     let (mut kept, mut rest) = (String::new(), url);
     while let Some((key, after)) = rest.split_once('=') {
         let (value, after) = setting_value(after.trim_start());
-        if key.trim() == KEY {
+        if key.trim() == name {
             found = Some(value);
         } else {
             kept.push_str(&rest[..rest.len() - after.len()]);
@@ -209,7 +240,7 @@ mod tests {
             (r"sslrootcert = '/my ca\'s.pem' host=db password='a?b' dbname=shop", Some("/my ca's.pem")),
             ("host=db options='sslrootcert=x' password=a?b dbname=shop", None),
         ] {
-            let (url, found) = without_root_cert(given);
+            let (url, found) = without_setting(given, ROOT_CERT);
             let config = parse(&url, found.is_some()).unwrap();
             assert_eq!((found.as_deref(), config.get_dbname()), (path, Some("shop")), "{given}");
             assert_eq!(config.get_password(), Some(&b"a?b"[..]), "{given}");
@@ -220,7 +251,7 @@ mod tests {
     proptest::proptest! {
         #[test]
         fn a_url_only_loses_its_sslrootcert(text in r"(postgres://)?([ a'\\=?&@é%]|sslrootcert){0,20}") {
-            let (url, found) = without_root_cert(&text);
+            let (url, found) = without_setting(&text, ROOT_CERT);
             proptest::prop_assert!(found.is_some() || url == text);
         }
     }
