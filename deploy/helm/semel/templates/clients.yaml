@@ -6,8 +6,8 @@
 {{- $metadata := include "semel.metadata" (list $ (print "-" $component) $component) }}
 {{- $selector := include "semel.selector" (list $ $component) }}
 {{- $tokenSecret := required (print $component ".tokenSecret is required: a Secret with the key `token`") $values.tokenSecret }}
-{{- if not (or $isProxy (regexMatch "(^| )--(url|postgres|exec)[= ]" (join " " $values.args))) }}
-{{- fail "reconciler.args needs --url or --postgres" }}
+{{- if not (or $isProxy (regexMatch "(^| )--(url|postgres|mysql|exec)[= ]" (join " " $values.args))) }}
+{{- fail "reconciler.args needs --url, --postgres or --mysql" }}
 {{- end }}
 {{- if $isProxy }}
 {{- /* The proxy decides. These checks only report what is plainly missing before a pod fails to start. */}}
@@ -16,7 +16,7 @@
 {{- fail "proxy.config must say how callers are told apart: under [proxy], add credential_headers = [\"Authorization\"] or a principal" }}
 {{- end }}
 {{- if not (regexMatch "release\\s*=|--release" $given) }}
-{{- fail "proxy.config must list the statuses that always come before any effect: under [proxy], add release = [403, 429] or release = []" }}
+{{- fail "proxy.config must list the statuses that always come before any effect: under [proxy], add release = [401] if only your login sends that status" }}
 {{- end }}
 {{- if and (regexMatch "(principal|tenant)\\s*(=\\s*\\{|\\.)\\s*header\\s*=" $given) (not (regexMatch "trusted_proxies|secret\\s*=\\s*true" $given)) }}
 {{- fail "proxy.config takes callers from a header, which only your gateway may send: under [proxy], add trusted_proxies = [\"CIDR\"] with its addresses. If a principal's header is a token or an API key, add secret = true to it instead" }}

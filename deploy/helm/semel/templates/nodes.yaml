@@ -12,6 +12,7 @@
 {{- fail "backup.url is required with the other backup values" }}
 {{- end }}
 {{- include "semel.checkVolumes" . }}
+{{- include "semel.checkRollout" . }}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
