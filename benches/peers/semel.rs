@@ -79,7 +79,7 @@ impl Semel {
         }));
         std::fs::write(&tokens, text).expect("the directory can be written");
         let mut init = Command::new(bin);
-        init.args(["cluster", "init", "--allow-unencrypted"]).env("SEMEL_TOKEN", OPERATOR);
+        init.args(["cluster", "init", "--allow-unencrypted", "--no-backup"]).env("SEMEL_TOKEN", OPERATOR);
         let nodes: Vec<Node> = (1..=count)
             .map(|id| {
                 let (client, peer, admin) = (free_port(), free_port(), free_port());

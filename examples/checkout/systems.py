@@ -43,6 +43,7 @@ ROUTE = """
 [proxy]
 principal = "shared"  # this shop has no login
 release = []
+in_flight_statuses = [401]  # without a login, a 401 can only be a provider's
 
 [[proxy.route]]
 match = "POST /checkout"
@@ -156,7 +157,7 @@ class SemelSystem(System):
 
     async def _start_cluster(self) -> None:
         tokens = self.processes.file("tokens.toml", TOKENS.format(token=self._token))
-        init = [self._binary, "cluster", "init", "--allow-unencrypted", f"--timeout={STALL_S}s"]
+        init = [self._binary, "cluster", "init", "--allow-unencrypted", "--no-backup", f"--timeout={STALL_S}s"]
         for number, address in enumerate(self._addresses, 1):
             name, peer, admin_port = f"node-{number}", f"127.0.0.1:{self.processes.port()}", self.processes.port()
             data = self.processes.directory / name

@@ -632,7 +632,7 @@ async fn operate(
             format!("\"{}\":{{\"peer\":\"{}\",\"client\":\"{}\"}}", slot.id, slot.peer_address(), slot.client_address())
         })
         .collect();
-    let body = format!("{{\"allow_unencrypted\":true,\"nodes\":{{{}}}}}", members.join(","));
+    let body = format!("{{\"allow_unencrypted\":true,\"no_backup\":true,\"nodes\":{{{}}}}}", members.join(","));
     while phase.get() == Phase::Forming {
         let answer = operator::ask(&net, &format!("n1:{ADMIN_PORT}"), "POST /v1/admin/init", &body).await;
         trace::tell(|| format!("init: {answer:?}"));

@@ -43,7 +43,7 @@ pub(super) enum ClusterCommand {
   semel cluster init --admin-token-file admin.token \\
       --node 1=10.0.0.1:7172,10.0.0.1:7171
 
-Without --wait, every node must already be running. Of two concurrent attempts, at most one succeeds.")]
+A backup in a directory must have a file named semel-backup, which shows that its disk is mounted. Without --wait, every node must already be running. Of two concurrent attempts, at most one succeeds.")]
     Init(init::Init),
     /// Show each node's role, replication lag, disk space and clock offset.
     #[command(after_help = "Example: semel cluster status --json")]

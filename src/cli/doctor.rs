@@ -1,8 +1,9 @@
 //! `semel doctor`: checks a cluster and says what to do.
 //!
-//! `survey` collects what every node reports; `membership`, `topology`, `callers`, `gauges`, `hung`, `tokens` and `upgrade` turn
-//! that into findings. Missing data is a finding of its own, and never passes a check.
+//! `survey` collects what every node reports, and each other module turns a part of that into findings.
+//! Missing data is a finding of its own, and never passes a check.
 
+mod authorities;
 mod callers;
 mod copies;
 mod finding;
@@ -163,7 +164,13 @@ impl Doctor {
             Check::Recovery => gauges::recovery(survey),
             Check::Clocks => gauges::clocks(survey),
             Check::Disks => gauges::disks(survey),
-            Check::Certificates => gauges::certificates(survey, now, self.expiry_warning.into()),
+            Check::Certificates => {
+                let (mut found, expiry) = (authorities::check(survey), self.expiry_warning.into());
+                let is_fine = found.is_empty();
+                let expiries = gauges::certificates(survey, now, expiry).into_iter();
+                found.extend(expiries.filter(|finding| is_fine || finding.status != Status::Ok));
+                found
+            }
             Check::Tokens => tokens::check(survey, endpoint, now, self.expiry_warning),
             Check::Copies => copies::check(survey),
             Check::Issuers => gauges::issuers(survey),

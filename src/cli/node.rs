@@ -88,7 +88,8 @@ impl NodeFlags {
   semel serve --print-config > semel.toml
   semel serve --config semel.toml
   # once, in another terminal
-  semel cluster init --allow-unencrypted --node 1=127.0.0.1:7172,127.0.0.1:7171
+  semel cluster init --allow-unencrypted --no-backup \\
+      --admin-token-file admin.token --node 1=127.0.0.1:7172,127.0.0.1:7171
 
 Every key has a variable, such as SEMEL_TLS_PEER_CERT for tls.peer.cert, and with SEMEL_DATA_DIR no file is needed. \
 Flags override variables, which override the file. Set SEMEL_LOG=debug for more logging. SIGHUP reloads the token file, \

@@ -138,11 +138,12 @@ impl Plan {
         }
         tokens::add_missing(&mut copies, has_recipient && self.hosts().is_some())?;
         tokens::update_files(&mut copies, matches!(self.target, Target::Kubernetes(_)))?;
+        certificates::update_bundle(&mut copies, "clients", certificates::APP_BUNDLE)?;
         directory.replace("app/app.env", &self.app_variables())?;
         let next = match &self.target {
             Target::Hosts(hosts) => {
                 hosts.write(&mut copies, self, previous, &authorities)?;
-                hosts.next_steps(out, previous.and_then(Plan::hosts))
+                hosts.next_steps(out, self.backup.as_ref(), previous.and_then(Plan::hosts))
             }
             Target::Kubernetes(release) => {
                 release.write(&mut copies, self, previous, &authorities)?;

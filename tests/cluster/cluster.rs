@@ -55,7 +55,7 @@ impl Cluster {
     pub async fn init(&self) {
         self.wait_until_up().await;
         let names: Vec<String> = self.nodes.iter().flat_map(|node| ["--node".to_owned(), node.named()]).collect();
-        let mut arguments = vec!["init", "--allow-unencrypted"];
+        let mut arguments = vec!["init", "--allow-unencrypted", "--no-backup"];
         arguments.extend(names.iter().map(String::as_str));
         let done = self.operate(0, &arguments).await;
         assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));

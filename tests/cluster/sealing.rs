@@ -367,7 +367,7 @@ async fn a_member_without_the_key_replicates_and_is_not_ready() {
     cluster.nodes.iter_mut().for_each(Node::start);
     cluster.wait_until_up().await;
     let names: Vec<String> = cluster.nodes.iter().flat_map(|node| ["--node".to_owned(), node.named()]).collect();
-    let arguments: Vec<&str> = std::iter::once("init").chain(names.iter().map(String::as_str)).collect();
+    let arguments: Vec<&str> = ["init", "--no-backup"].into_iter().chain(names.iter().map(String::as_str)).collect();
     let done = cluster.operate(0, &arguments).await;
     assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
     let all = cluster.client_addresses();

@@ -14,7 +14,7 @@ IMAGE = "--set=image.repository=localhost/semel"
 PROXY = "proxy.enabled=true,proxy.upstream=http://a,proxy.tokenSecret=a"
 EVERYTHING = (
     "--set=serviceMonitor.enabled=true,proxy.enabled=true,proxy.upstream=http://orders,proxy.tokenSecret=claim,"
-    "proxy.args={--shared,--release=none},"
+    "proxy.args={--shared,--release=401},"
     "reconciler.enabled=true,reconciler.args={--url=http://orders/resolve},reconciler.tokenSecret=reconcile,"
     "encryption.secret=keys,backup.url=s3://a/b,backup.keyringUrl=s3://c/d,backup.credentialsSecret=s3"
 )
@@ -53,6 +53,18 @@ def test_only_an_install_before_the_deadline_initializes():
         assert pods(render(flag.replace("T", " ").replace("Z", offset)), "Job") == [job]
     for flags in ([], [flag, "--is-upgrade"]):
         assert "Job" not in render(*flags)
+
+
+def test_the_init_job_waives_only_what_the_values_say():
+    for flags, waivers in (([], set()), (["--set=backup.disabled=true"], {"--no-backup"})):
+        [job] = pods(render(deadline(900), *flags), "Job")
+        assert {"--no-backup", "--ignore-backup", "--allow-unencrypted"} & set(job["containers"][0]["args"]) == waivers
+
+
+@pytest.mark.parametrize("resolver", ["--url=http://a", "--postgres=@/db", "--mysql=@/db"])
+def test_the_reconciler_takes_each_kind_of_resolver(resolver):
+    kinds = render(f"--set=reconciler.enabled=true,reconciler.tokenSecret=a,reconciler.args={{{resolver}}}")
+    assert resolver in pods(kinds, "Deployment")[0]["containers"][0]["args"]
 
 
 def test_manifests_do_not_change_with_time():
@@ -178,12 +190,12 @@ def test_optional_values_arrive_unchanged():
         ("backup.credentialsSecret=s3", "backup.url is required"),
         ("backup.url=s3://a,encryption.secret=keys", "backup.keyringUrl is required"),
         ("backup.url=s3://a,backup.endpoint=http://s3", "backup.allowHttp"),
-        ("proxy.enabled=true,proxy.tokenSecret=a,proxy.args={--shared,--release=none}", "proxy.upstream is required"),
-        (f"{PROXY},proxy.args={{--release=none}}", "credential_headers = "),
+        ("proxy.enabled=true,proxy.tokenSecret=a,proxy.args={--shared,--release=401}", "proxy.upstream is required"),
+        (f"{PROXY},proxy.args={{--release=401}}", "credential_headers = "),
         (f"{PROXY},proxy.args={{--shared}}", "release = "),
-        (f"{PROXY},proxy.args={{--release=none}},proxy.config=proxy.principal.header='X-User'", "trusted_proxies = "),
+        (f"{PROXY},proxy.args={{--release=401}},proxy.config=proxy.principal.header='X-User'", "trusted_proxies = "),
         ("proxy.enabled=true,proxy.upstream=http://a", "proxy.tokenSecret is required"),
-        ("reconciler.enabled=true,reconciler.tokenSecret=a", "--url or --postgres"),
+        ("reconciler.enabled=true,reconciler.tokenSecret=a", "reconciler.args needs"),
     ],
 )
 def test_bad_values_are_refused(values, message):

@@ -80,6 +80,9 @@ class Compose:
     def follow(self, line, **options):
         if line == "docker compose up --detach":
             return self.up()
+        if copy := re.fullmatch(r"docker compose cp (\S+) (\S+):(\S+)", line):
+            [volume] = [one for one in self.services[copy[2]]["volumes"] if one["target"] == copy[3]]
+            return shutil.copy(ROOT / "deploy/compose" / copy[1], self.volume(volume["source"], copy[3]))
         return self.run(*shlex.split(re.fullmatch("docker compose run --rm (.*)", line)[1]), **options)
 
 

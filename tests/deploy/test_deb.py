@@ -15,7 +15,7 @@ from kit.manual import code_of
 from shell import TOOLS, WAIT_S, attempt, run, until
 
 WITHOUT_SETUP = """sudo systemctl enable --now semel
-semel cluster init --allow-unencrypted --admin-token-file admin.token --node 1=127.0.0.1:7172,127.0.0.1:7171
+semel cluster init --allow-unencrypted --no-backup --admin-token-file admin.token --node 1=127.0.0.1:7172,127.0.0.1:7171
 semel token create --token @admin.token --tenant acme --permission claim --out acme.token
 semel run --token @acme.token report monday -- date +%N
 semel run --token @acme.token report monday -- date +%N

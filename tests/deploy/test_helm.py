@@ -12,6 +12,7 @@ from kubelet import CORE
 from shell import until
 
 ACCOUNT = "/var/run/secrets/kubernetes.io/serviceaccount"
+NODES = "/apis/apps/v1/namespaces/semel/statefulsets/semel"
 RENEWAL = code_of("helm-renew")
 
 
@@ -36,6 +37,17 @@ class Terminal:
     def nodes(self):
         path = f"{CORE}/pods?labelSelector=app.kubernetes.io/component=node"
         return until(lambda: len(pods := self.api.items(path)) == 3 and pods, "three pods")
+
+    def report(self, *are_ready):
+        """Sets the readiness of the three pods, as their kubelets would."""
+        for pod, is_ready in zip(self.nodes(), are_ready, strict=True):
+            status = {"phase": "Running", "conditions": [{"type": "Ready", "status": str(is_ready)}]}
+            status["conditions"][0]["lastTransitionTime"] = "2020-01-01T00:00:00Z"
+            self.api.call("PATCH", f"{CORE}/pods/{pod['metadata']['name']}/status", {"status": status})
+        until(lambda: self.api.call("GET", NODES)["status"].get("readyReplicas", 0) == sum(are_ready), "the count")
+
+    def pod_ids(self):
+        return [pod["metadata"]["uid"] for pod in self.nodes()]
 
     def secrets(self):
         return {item["metadata"]["name"]: item["data"] for item in self.api.items(f"{CORE}/secrets")}
@@ -70,8 +82,7 @@ def grow_the_volumes(site):
         assert "#grow-the-volumes" in site.upgrade(status=1, persistence=change).stderr
     site.follow(code_of("helm-grow-volumes"))
     site.upgrade()
-    path = "/apis/apps/v1/namespaces/semel/statefulsets/semel"
-    until(lambda: site.api.call("GET", path)["status"].get("updatedReplicas") == 3, "adopted pods")
+    until(lambda: site.api.call("GET", NODES)["status"].get("updatedReplicas") == 3, "adopted pods")
     assert [pod["metadata"]["uid"] for pod in site.nodes()] == before
     assert {claim["spec"]["resources"]["requests"]["storage"] for claim in site.api.items(claims)} == {"50Gi"}
 
@@ -118,7 +129,7 @@ def test_the_secrets_follow_the_directory(network):
         return base64.b64decode(site.secrets()[f"semel-{secret}"][name]).decode()
 
     def has_restarted():
-        return "restartedAt" in json.dumps(site.api.call("GET", "/apis/apps/v1/namespaces/semel/statefulsets/semel"))
+        return "restartedAt" in json.dumps(site.api.call("GET", NODES))
 
     site.sh("cp -a semel-cluster old")
     table = (directory / "tokens.toml").read_text()
@@ -143,8 +154,42 @@ def test_the_secrets_follow_the_directory(network):
     site.sh("cp by-hand semel-cluster/seal.keys")
     site.follow(RENEWAL)
 
+    for step in (code_of("ca-add"), code_of("ca-switch"), code_of("ca-remove")):
+        site.sh(step)
+        site.follow(RENEWAL)
+        assert live("tls", "peers-ca.pem") == (directory / "ca/peers-ca.pem").read_text()
+
     site.sh("semel setup --kubernetes semel --image localhost/semel --no-backup --out other")
     assert "another cluster" in site.sh("sh other/install --force", status=1).stderr
+
+
+def test_no_working_node_is_restarted_while_another_is_down(network):
+    need_tools("helm", "kubectl")
+    site = Terminal(network)
+    site.follow(code_of("helm-secrets"))
+    site.follow(code_of("helm-install"))
+    before = site.pod_ids()
+
+    def wait_until_replaced(*expected):
+        until(lambda: tuple(map(str.__ne__, site.pod_ids(), before, strict=True)) == expected, f"new pods: {expected}")
+
+    for are_ready in ((True, False, True), (False, True, True)):
+        site.report(*are_ready)
+        assert "#upgrade-while-a-node-is-down" in site.upgrade(status=1, logFormat="text").stderr
+    site.sh("semel keys generate --out semel-cluster/seal.keys")
+    assert "rollout restart" in site.follow(RENEWAL, status=1).stderr
+    assert site.pod_ids() == before
+
+    site.follow(code_of("helm-upgrade-one"))
+    wait_until_replaced(True, False, False)
+    site.report(True, True, True)
+    site.follow(code_of("helm-upgrade-rest"))
+    wait_until_replaced(True, False, True)
+
+    # The restarted last pod is unready, as after a bad setting. The correction replaces only that pod.
+    before = site.pod_ids()
+    site.upgrade(logFormat="json", config="# corrected")
+    wait_until_replaced(False, False, True)
 
 
 def test_install_and_upgrade(network):

@@ -4,7 +4,10 @@ import json
 import re
 import shutil
 import ssl
+import threading
 import time
+import uuid
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from containers import fetch, trusting
@@ -73,6 +76,52 @@ def delete_entry(path, marker):
 @pytest.fixture
 def site(network):
     return Site(network)
+
+
+def test_every_ca_is_replaced_under_load(site):
+    site.sh(site.init)
+    site.clean_report()
+    headers = {"authorization": f"Bearer {(site.dir / 'app/claim.token').read_text().strip()}"}
+    headers["content-type"] = "application/json"
+    first_cas, is_over, claimed = [path.read_text() for path in site.dir.glob("ca/*-ca.pem")], threading.Event(), []
+
+    def claim_without_retries():
+        while not is_over.wait(0.05):
+            host, tls = site.hosts[len(claimed) % 3], trusting((site.dir / "app/clients-ca.pem").read_text())
+            record = {"operation": "pay", "key": f"order-{len(claimed)}"}
+            body = json.dumps({"record": record, "request": {}, "attempt_id": str(uuid.uuid4())})
+            status, text = fetch(host.address, 7171, "/v1/claim", body, headers, tls=tls, name=host.name)
+            assert status == 200, text
+            claimed.append(json.loads(text)["answer"])
+
+    with ThreadPoolExecutor() as pool:
+        load = pool.submit(claim_without_retries)
+        try:
+            for step in (code_of("ca-add"), code_of("ca-switch"), code_of("ca-remove")):
+                site.sh(step)
+                for install in site.renew():
+                    site.sh(install)
+                    enough = len(claimed) + 6
+                    until(lambda enough=enough: load.done() or len(claimed) > enough, "claims through each node")
+                site.clean_report()
+        finally:
+            is_over.set()
+        load.result()
+    assert set(claimed) == {"new"}
+    in_use = [text for host in site.hosts for text in host.files().values()]
+    assert not [ca for ca in first_cas if any(ca in text for text in in_use)]
+
+
+def test_a_skipped_step_of_replacing_a_ca_is_refused_or_found(site):
+    site.sh(site.init)
+    site.sh(code_of("ca-add").replace("peers clients operators", "peers"))
+    site.renew()
+    site.doctor_finds(r"warning +certificates .*node 1, node 2, node 3")
+    site.sh(code_of("ca-switch").replace("peers clients operators", "peers"))
+    install = site.renew()[0]
+    assert "#replace-a-ca" in site.sh(install, status=1).stderr
+    site.hosts[0].sh("cp node-1/tls/* /etc/semel/tls; systemctl reload semel")
+    site.doctor_finds(r"critical +certificates .*node 1 .* node 2, node 3")
 
 
 def test_a_year_with_the_manual(site):

@@ -125,6 +125,7 @@ def test_a_rebuilt_host_without_its_backup_gets_no_empty_cluster(network):
     host.sh("rm -r /var/lib/semel/* /var/backups/semel/*")
     host.start()
     assert "replaces a lost one" in host.sh(start, status=1).stderr
+    assert "semel-backup" in host.sh(f"sh {SETUP}/init", status=1).stderr
     host.sh(ADMIN + "semel health --ready", status=1)
 
 
@@ -142,6 +143,9 @@ def test_a_copy_from_before_the_first_start_creates_no_cluster(network, backup):
         assert "replaces a lost one" in run_start(host, f"! {start}").stderr
         host.sh(ADMIN + "semel health --ready", status=1)
     fix = host.sh(start, status=1).stderr.partition("create an empty one: ")[2]
+    if backup == LOCAL_BACKUP:
+        assert "semel-backup" in host.sh(fix, status=1).stderr
+        host.sh("install -d -o semel /var/backups/semel/data; touch /var/backups/semel/data/semel-backup")
     assert "Semel is running" in host.sh(fix).stdout
 
 

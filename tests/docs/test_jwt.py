@@ -62,7 +62,7 @@ class Tokens(unittest.TestCase):
         self.node = subprocess.Popen([str(BINARY), "serve", "--config", str(self.directory / "semel.toml")])
         self.addCleanup(self.node.wait)
         self.addCleanup(self.node.terminate)
-        init = ["cluster", "init", "--allow-unencrypted", "--admin-endpoint", f"http://127.0.0.1:{ports[2]}"]
+        init = ["cluster", "init", "--allow-unencrypted", "--no-backup", f"--admin-endpoint=http://127.0.0.1:{ports[2]}"]
         init += ["--node", f"1=127.0.0.1:{ports[1]},127.0.0.1:{ports[0]}"]
         until("the cluster is formed", lambda: self.semel(*init).returncode == 0)
 

@@ -20,7 +20,7 @@ from .web import Response, request
 
 N = TypeVar("N", bound="Node")
 #: What a proxy without a configuration file must be told.
-PROXY_FLAGS = ("--credential-headers=Authorization", "--release=none")
+PROXY_FLAGS = ("--credential-headers=Authorization", "--release=401")
 
 
 @functools.cache
@@ -93,6 +93,13 @@ class Node:
             {self.config}
         """
         return ["serve", f"--config={self.box.file(f'{self.name}.toml', config)}"]
+
+    def set_up_backup(self) -> None:
+        """Marks the directory of its backup, if it has one, as `cluster init` demands."""
+        url = self.env.get("SEMEL_BACKUP_URL") or tomllib.loads(self.config).get("backup", {}).get("url")
+        if url and "://" not in url:
+            (self.box.dir / url).mkdir(exist_ok=True)
+            (self.box.dir / url / "semel-backup").touch()
 
     def place_flags(self) -> list[str]:
         """The data directory and the ports, for a subclass that writes no configuration."""
@@ -194,6 +201,7 @@ def start_cluster(box: Sandbox, size: int = 3, config: str = "", **fields: Any) 
 def form(nodes: Sequence[N], command: str = "cluster init") -> list[N]:
     """Makes a cluster of running nodes."""
     first, members = nodes[0], [f"--node={node.member}" for node in nodes]
+    first.set_up_backup()
     first.box.run(*command.split(), *members, *first.admin_flags(), binary=first.binary)
     return [node.wait_ready() for node in nodes]
 
@@ -206,7 +214,7 @@ def leader_of(nodes: Sequence[N]) -> N:
 def with_statements(settings: str) -> str:
     """Adds the lines of `[proxy]` without which the proxy doesn't start, where `settings` has none of its own."""
     given = tomllib.loads(f"[proxy]\n{settings}")["proxy"]
-    lines = {"release": "[]", "trusted_proxies": '["127.0.0.0/8", "::1"]'}
+    lines = {"release": "[401]", "trusted_proxies": '["127.0.0.0/8", "::1"]'}
     if given.get("principal", "none") == "none":
         lines["credential_headers"] = '["Authorization"]'
     return "".join(f"{name} = {value}\n" for name, value in lines.items() if name not in given) + settings

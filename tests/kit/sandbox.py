@@ -62,8 +62,8 @@ class Sandbox(ExitStack):
         directory.mkdir(parents=True, exist_ok=True)
         self.dir = directory
         #: Leaves out the developer's own variables, which could point a command at a real cluster or bucket.
-        #: Most test clusters have no encryption key.
-        self.env = {"PATH": os.environ["PATH"], "SEMEL_ALLOW_UNENCRYPTED": "true"}
+        #: Most test clusters have no encryption key and no backup.
+        self.env = {"PATH": os.environ["PATH"], "SEMEL_ALLOW_UNENCRYPTED": "true", "SEMEL_NO_BACKUP": "true"}
 
     def port(self) -> int:
         """Reserves a port on every IP, also while its server is down.

@@ -15,6 +15,7 @@ class Deployment(kit.Sandbox):
     def init(self, nodes):
         """Initializes a cluster, and points later commands at its first node with the admin token."""
         self.env.update(SEMEL_ENDPOINT=nodes[0].client, SEMEL_ADMIN_ENDPOINT=nodes[0].admin)
+        nodes[0].set_up_backup()
         members = [f"--node={node.member}" for node in nodes]
         eventually(lambda: self.run("cluster", "init", *members, "--admin-token-file=admin.token"))
         self.env["SEMEL_TOKEN"] = "@admin.token"

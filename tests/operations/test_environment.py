@@ -125,7 +125,7 @@ def test_nor_does_the_variable_of_a_flag(box):
         "verify backup": "BACKUP_ENDPOINT BACKUP_REGION",
     }
     others = "TENANT SERVICE NOTIFY NODE_ID LOG_FORMAT FOLLOW_RESTORES MAINTAIN_SKIP BACKUP_INSTANCE_CREDENTIALS"
-    others += " ALLOW_UNENCRYPTED"
+    others += " ALLOW_UNENCRYPTED NO_BACKUP"
     documented = re.findall(r"\[env:\s+SEMEL_(\w+)", (ROOT / "docs/reference/cli.md").read_text())
     assert set(documented) <= set(" ".join([*commands.values(), others]).split())
     for command, names in commands.items():

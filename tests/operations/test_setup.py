@@ -136,6 +136,32 @@ def test_a_mistake_is_named_and_nothing_is_written(box, flags, message):
     assert not list(box.dir.iterdir())
 
 
+def test_the_scripts_waive_the_backup_only_if_setup_did(box):
+    local = ["--backup=/var/backups/semel/data", "--keyring=/var/backups/semel/ring"]
+    for out, backup in {"none": ["--no-backup"], "s3": [*S3, "--copy-credentials"], "local": local}.items():
+        steps = box.json("setup", *HOSTS, *backup, f"--out={out}")["next"]
+        assert ("--no-backup" in (box.dir / out / "init").read_text()) == (out == "none")
+        assert ("touch /var/backups/semel/data/semel-backup" in "".join(steps)) == (out == "local")
+    for out, backup in {"chart-none": ["--no-backup"], "chart-s3": S3}.items():
+        box.run("setup", *CHART, *backup, f"--out={out}")
+        assert ("disabled: true" in (box.dir / out / "values.yaml").read_text()) == (out == "chart-none")
+
+
+@pytest.mark.parametrize(
+    ("target", "ca"), [(HOSTS, "peers"), (HOSTS, "clients"), (HOSTS, "operators"), (CHART, "peers")]
+)
+def test_a_ca_is_not_replaced_in_one_step(box, target, ca):
+    box.run("setup", *target, "--no-backup")
+    box.run("setup", *HOSTS, "--no-backup", "--out=new")
+    old, new = ((box.dir / name / f"ca/{ca}-ca.pem").read_text() for name in ("semel-cluster", "new"))
+    box.file(f"semel-cluster/ca/{ca}-ca-key.pem", (box.dir / f"new/ca/{ca}-ca-key.pem").read_text())
+    for bundle in (new, new + old, old + new):
+        box.file(f"semel-cluster/ca/{ca}-ca.pem", bundle)
+        before = files(box)
+        assert f"ca/{ca}-ca.pem" in box.run("setup", "--renew", status=1).stderr
+        assert files(box) == before
+
+
 def edit(box, name, old, new):
     path = box.dir / "semel-cluster" / name
     assert old in path.read_text()

@@ -47,6 +47,9 @@ const LOOK_PATIENCE: Duration = Duration::from_secs(5);
 /// How long a stopping node waits for its last upload.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The file by which an operator marks a directory as the backup's. An empty mount point lacks it.
+pub const DIRECTORY_MARKER: &str = "semel-backup";
+
 /// Where a node backs up to, and how often.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
@@ -295,6 +298,13 @@ pub(super) fn check_not_full_backup(root: &Store) -> Result<()> {
     Ok(())
 }
 
+fn shell_word(text: &str) -> String {
+    match text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-:=,".contains(c)) {
+        true => text.to_owned(),
+        false => format!("'{}'", text.replace('\'', r"'\''")),
+    }
+}
+
 /// The command that restores this backup into these nodes.
 fn restore_command(config: &Settings, members: &BTreeMap<NodeId, Addresses>) -> String {
     let options = [
@@ -303,33 +313,43 @@ fn restore_command(config: &Settings, members: &BTreeMap<NodeId, Addresses>) -> 
         ("--s3-region", config.s3.s3_region.clone()),
     ];
     let nodes = members.iter().map(|(id, at)| ("--node", Some(format!("{id}={},{}", at.peer, at.client))));
-    let word = |text: &str| match text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-:=,".contains(c)) {
-        true => text.to_owned(),
-        false => format!("'{}'", text.replace('\'', r"'\''")),
-    };
-    let flags = options.into_iter().chain(nodes).filter_map(|(flag, value)| Some(format!(" {flag} {}", word(&value?))));
-    format!("semel restore {}{}", word(&config.url.to_string()), flags.collect::<String>())
+    let flags =
+        options.into_iter().chain(nodes).filter_map(|(flag, value)| Some(format!(" {flag} {}", shell_word(&value?))));
+    format!("semel restore {}{}", shell_word(&config.url.to_string()), flags.collect::<String>())
 }
 
-/// Refuses to form an empty cluster where a backup shows that there was one: it would answer `new` for every old key.
+/// Refuses to form an empty cluster unless the backup shows that there was none: it would answer `new` for every old key.
 pub async fn check_unused(config: Settings, members: &BTreeMap<NodeId, Addresses>) -> Result<(), Refusal> {
     let (url, restore) = (config.url.clone(), restore_command(&config, members));
+    // The cluster that the URL holds, and whether the URL is known to be the backup's.
     let found = work::run(move || {
         if let Some(keyring) = config.keyring_url.as_ref().filter(|url| creatable(url).is_none()) {
             Store::open(keyring, &config.s3)?.children()?;
         }
-        if creatable(&config.url).is_some() {
-            return Ok(None);
-        }
+        let is_marked = match &config.url {
+            Location::Local(path) if !path.try_exists()? => return Ok((None, false)),
+            Location::Local(path) => path.join(DIRECTORY_MARKER).try_exists()?,
+            // A missing bucket is an error.
+            Location::S3 { .. } => true,
+        };
         let root = Store::open(&config.url, &config.s3)?;
         if snapshot::exists(&root)? {
-            return Ok(Some(snapshot::manifest(&root)?.origin.cluster_id));
+            return Ok((Some(snapshot::manifest(&root)?.origin.cluster_id), is_marked));
         }
-        anyhow::Ok(clusters(&root)?.pop())
+        anyhow::Ok((clusters(&root)?.pop(), is_marked))
     });
     match found.await.unwrap_or_else(|error| Err(error.into())) {
-        Ok(None) => Ok(()),
-        Ok(Some(id)) => Err(Refusal::new(
+        Ok((None, true)) => Ok(()),
+        Ok((None, false)) => Err(Refusal::new(
+            Code::WrongState,
+            format!(
+                "{url} is not set up as a backup's directory, so its disk may not be mounted. If there was a cluster, \
+                 mount it and run `{restore}`. For a first cluster, create the directory for the node's user, and run \
+                 `touch {}` once",
+                shell_word(&format!("{url}/{DIRECTORY_MARKER}"))
+            ),
+        )),
+        Ok((Some(id), _)) => Err(Refusal::new(
             Code::WrongState,
             format!(
                 "{url} holds a backup of cluster {id}; run `{restore}` instead, or pass --ignore-backup \

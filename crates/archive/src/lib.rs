@@ -48,7 +48,7 @@ pub mod verify;
 
 pub use self::{
     catalog::{Catalog, clusters},
-    continuous::{ContinuousBackup, Settings, check_unused},
+    continuous::{ContinuousBackup, DIRECTORY_MARKER, Settings, check_unused},
     control::Control,
     location::{Location, may_hold_secret},
     s3::S3Options,

@@ -255,6 +255,7 @@ impl Observed for Observing {
             diverged: self.consensus.diverged_members(),
             wal_stall: self.consensus.wal_stall(),
             client_tls: self.secure.has_client_tls(),
+            peer_cas: self.secure.peer_cas(),
             keys: self.consensus.keys().held(),
             static_tokens: self.auth.static_tokens(),
         };

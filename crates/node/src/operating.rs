@@ -22,7 +22,7 @@ use super::{
     keys::Keys,
     quarantine_end, upgrade,
 };
-use crate::config::{BackupConfig, MemberAt};
+use crate::config::{Access, BackupConfig, Config, MemberAt};
 
 /// A node, operated.
 #[derive(Clone)]
@@ -32,6 +32,8 @@ pub(super) struct Operating {
     cluster_name: String,
     keys: Keys,
     backup: Option<BackupConfig>,
+    /// Whether the configuration lets anybody in, without a token of the log.
+    admits_somebody: bool,
     calls: Arc<NodeCalls>,
 }
 
@@ -51,15 +53,10 @@ impl Operated for Operating {
 }
 
 impl Operating {
-    pub(crate) fn new(
-        consensus: Consensus,
-        node_id: NodeId,
-        cluster_name: String,
-        keys: Keys,
-        backup: Option<BackupConfig>,
-        calls: Arc<NodeCalls>,
-    ) -> Self {
-        Self { consensus, node_id, cluster_name, keys, backup, calls }
+    pub(crate) fn new(consensus: Consensus, config: &Config, keys: Keys, calls: Arc<NodeCalls>) -> Self {
+        let Config { node_id, cluster_name, backup, access, certified, jwt, issuers, .. } = config.clone();
+        let admits_somebody = access != Access::Closed || !certified.is_empty() || jwt.is_some() || !issuers.is_empty();
+        Self { consensus, node_id, cluster_name, keys, backup, admits_somebody, calls }
     }
 
     async fn done(&self, caller: &Caller, operation: Operation) -> Result<Json, Refusal> {
@@ -124,8 +121,9 @@ impl Operating {
         &self,
         nodes: BTreeMap<NodeId, MemberAddresses>,
         first_token: Option<TokenText>,
-        InitOptions { wait, ignore_backup, allow_unencrypted }: InitOptions,
+        options: InitOptions,
     ) -> Result<Json, Refusal> {
+        let wait = options.wait;
         if !nodes.contains_key(&self.node_id) {
             return Err(Refusal::invalid(format!("nodes must include this node (id {})", self.node_id)));
         }
@@ -142,22 +140,8 @@ impl Operating {
                 _ => Ok(initialized(Forming { cluster_id, created: false })),
             };
         }
-        if !allow_unencrypted && !self.consensus.keys().has_keys() && !self.consensus.has_log() {
-            return Err(Refusal::new(
-                Code::WrongState,
-                "this node has no encryption key, so keys, arguments and responses would be stored as plain text. Run \
-                 `semel keys generate --out seal.keys`, and restart every node with key_file = \"seal.keys\" in [seal]. \
-                 To do without, add --allow-unencrypted (allow_unencrypted in the API)",
-            ));
-        }
-        if let Some(backup) = &self.backup
-            && !ignore_backup
-            && !self.consensus.has_log()
-        {
-            #[cfg(feature = "archive")]
-            semel_archive::check_unused(backup.0.clone(), &members).await?;
-            #[cfg(not(feature = "archive"))]
-            match *backup {}
+        if !self.consensus.has_log() {
+            self.check_new_cluster(&members, first_token.is_some(), options).await?;
         }
         let founding = Founding { cluster_name: self.cluster_name.clone(), first_token };
         match form(&self.consensus, members, &founding).await {
@@ -177,6 +161,44 @@ impl Operating {
             // Also where a named node can't be reached: nothing was written, and asking again by oneself helps nobody.
             Err(error) => Err(Refusal::new(Code::WrongState, error.to_string())),
         }
+    }
+
+    /// Refuses a cluster that may replace a lost one, that nobody could use, or that lacks a protection unasked.
+    #[cfg_attr(not(feature = "archive"), expect(unused_variables, reason = "only the backup's check needs `members`"))]
+    async fn check_new_cluster(
+        &self,
+        members: &BTreeMap<NodeId, Addresses>,
+        has_token: bool,
+        options: InitOptions,
+    ) -> Result<(), Refusal> {
+        let mut missing = Vec::new();
+        if !options.allow_unencrypted && !self.consensus.keys().has_keys() {
+            missing.push(
+                "this node has no encryption key, so keys, arguments and responses would be stored as plain text. Run \
+                 `semel keys generate --out seal.keys`, and restart every node with key_file = \"seal.keys\" in [seal]. \
+                 To do without, add --allow-unencrypted (allow_unencrypted in the API)",
+            );
+        }
+        if !options.no_backup && self.backup.is_none() {
+            missing.push(
+                "this node has no continuous backup, so it can't tell a first start from a lost disk, after which every \
+                 old key would run again. Restart every node with url = \"s3://BUCKET/PREFIX\" in [backup]. To do \
+                 without, add --no-backup (no_backup in the API)",
+            );
+        }
+        if !has_token && !self.admits_somebody {
+            missing.push(
+                "this node has no token file or other credential, so nobody could use the cluster. Add \
+                 --admin-token-file admin.token (token in the API)",
+            );
+        }
+        if let Some(backup) = self.backup.as_ref().filter(|_| !options.ignore_backup) {
+            #[cfg(feature = "archive")]
+            semel_archive::check_unused(backup.0.clone(), members).await?;
+            #[cfg(not(feature = "archive"))]
+            match *backup {}
+        }
+        if missing.is_empty() { Ok(()) } else { Err(Refusal::new(Code::WrongState, missing.join(". Also, "))) }
     }
 
     async fn snapshot(&self, node: Option<NodeId>) -> Result<Json, Refusal> {

@@ -8,7 +8,7 @@ use semel_runtime::{
     failures::Failures,
     metrics::{Metrics, OfTlsFile, gauge_value},
     net::{Listener, Net},
-    tls::{Bounds, Certificates, Role, TlsError, TlsFiles, TlsListener, TlsNet},
+    tls::{Bounds, Certificates, PeerCas, Role, TlsError, TlsFiles, TlsListener, TlsNet},
 };
 use semel_storage::backup::manifest::time_text;
 use tokio::time::{MissedTickBehavior, interval};
@@ -32,6 +32,10 @@ pub(super) struct Secure {
 impl Secure {
     pub(crate) fn has_client_tls(&self) -> bool {
         self.client.is_some()
+    }
+
+    pub(crate) fn peer_cas(&self) -> Option<PeerCas> {
+        self.peer.as_ref()?.peer_cas()
     }
 
     pub(crate) fn read(config: &Config, clock: &Arc<dyn Clock>) -> Result<Self, TlsError> {

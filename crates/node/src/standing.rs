@@ -123,6 +123,7 @@ pub(super) struct Whole {
     pub diverged: Vec<NodeId>,
     pub wal_stall: Duration,
     pub client_tls: bool,
+    pub peer_cas: Option<semel_runtime::tls::PeerCas>,
     pub keys: Vec<OuterKey>,
     /// Their digest and their names.
     pub static_tokens: (String, Vec<String>),
@@ -166,6 +167,7 @@ pub(super) fn shown(status: &Status, whole: &Whole) -> Json {
         ("wal_stall_ms", number(whole.wal_stall.as_millis())),
         ("jobs", Json::Array(whole.jobs.iter().map(job).collect())),
         ("client_tls", Json::Bool(whole.client_tls)),
+        ("peer_cas", whole.peer_cas.as_ref().map_or(Json::Null, peer_cas)),
         ("encryption_keys", Json::Array(whole.keys.iter().map(key).collect())),
         ("static_tokens", static_tokens),
         ("store", text(kind)),
@@ -175,6 +177,11 @@ pub(super) fn shown(status: &Status, whole: &Whole) -> Json {
         ("disk_is_full", room.map_or(Json::Null, |room| Json::Bool(room.is_full))),
         ("records", decimal(Some(records))),
     ])
+}
+
+fn peer_cas(cas: &semel_runtime::tls::PeerCas) -> Json {
+    let list = |fingerprints: &[String]| Json::Array(fingerprints.iter().cloned().map(Json::String).collect());
+    object(vec![("trusted", list(&cas.trusted)), ("issuers", list(&cas.issuers))])
 }
 
 fn job((node_id, name, progress): &(NodeId, &'static str, Progress)) -> Json {

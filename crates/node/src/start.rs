@@ -248,14 +248,7 @@ impl Parts {
             restores: Restores::new(consensus.clone(), disk, config.data_dir.clone(), clock, id),
         });
         let keys = Keys::new(consensus.clone(), Arc::clone(keeper));
-        let operating = Arc::new(Operating::new(
-            consensus.clone(),
-            id,
-            config.cluster_name.clone(),
-            keys,
-            config.backup.clone(),
-            Arc::clone(calls),
-        ));
+        let operating = Arc::new(Operating::new(consensus.clone(), config, keys, Arc::clone(calls)));
         let console = Console::new(
             Arc::clone(calls),
             Arc::clone(&observing),

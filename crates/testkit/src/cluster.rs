@@ -38,7 +38,7 @@ impl TestCluster {
             members[id.to_string()] = json!({"peer": node.peer_listen(), "client": node.listen()});
             nodes.push(node);
         }
-        let init = json!({"nodes": members, "allow_unencrypted": true}).to_string();
+        let init = json!({"nodes": members, "allow_unencrypted": true, "no_backup": true}).to_string();
         let (status, formed) = request("POST", nodes[0].admin_listen(), "/v1/admin/init", init).await;
         assert_eq!(status, 200, "{formed}");
         Self { nodes }

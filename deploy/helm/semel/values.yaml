@@ -51,6 +51,8 @@ persistence:
 backup:
   # s3://bucket/prefix. Turns on continuous backup.
   url: ""
+  # Without a URL, a new cluster is created only if this is true. Nothing then notices if it replaces a lost one.
+  disabled: false
   # Required with encryption: another s3:// URL, for the key ring.
   keyringUrl: ""
   endpoint: ""
@@ -129,7 +131,7 @@ reconciler:
   # Secret with `token`, which needs the reconcile permission.
   tokenSecret: ""
   terminationGracePeriodSeconds: 30
-  # Arguments of `semel reconcile`, with --url or --postgres, and --service or --operation. The image has no shell for --exec.
+  # Arguments of `semel reconcile`, with --url, --postgres or --mysql, and --service or --operation. The image has no shell for --exec.
   args: []
   extraEnv: []
   extraVolumes: []

@@ -33,6 +33,7 @@ pub(in crate::cli) struct Init {
     #[arg(long = "node", required = true, value_name = "ID=PEER,CLIENT", value_parser = member)]
     nodes: Vec<Member>,
     /// Create a token with the `cluster` permission in this file. An existing file's token is reused.
+    /// Required unless the nodes' configuration has tokens or other credentials.
     #[arg(long, value_name = "FILE")]
     admin_token_file: Option<PathBuf>,
     /// Wait until all nodes are up, for 10 minutes or --timeout. Succeeds if they already are a cluster, unless
@@ -42,12 +43,15 @@ pub(in crate::cli) struct Init {
     /// After this time (RFC 3339), only check that a cluster exists. Keeps a rerun from replacing a lost cluster with an empty one.
     #[arg(long, value_name = "TIME", value_parser = time)]
     not_after: Option<Time>,
-    /// Create an empty cluster even if the backup URL holds another cluster's backup or can't be read.
+    /// Create an empty cluster even if the backup URL holds another cluster's backup, can't be read or is not set up.
     #[arg(long)]
     ignore_backup: bool,
     /// Create the cluster even if the nodes have no encryption key. It then stores callers' data as plain text.
     #[arg(long, env = "SEMEL_ALLOW_UNENCRYPTED")]
     allow_unencrypted: bool,
+    /// Create the cluster even if the nodes have no continuous backup. Nothing then notices if it replaces a lost one.
+    #[arg(long, env = "SEMEL_NO_BACKUP")]
+    no_backup: bool,
     #[command(flatten)]
     connection: AdminConnection,
 }
@@ -64,6 +68,7 @@ impl Init {
         request.flag("wait", self.wait);
         request.flag("ignore_backup", self.ignore_backup);
         request.flag("allow_unencrypted", self.allow_unencrypted);
+        request.flag("no_backup", self.no_backup);
         check_founders(&self.nodes, &BTreeSet::new(), &connection)?;
         let new_token_file = self.admin_token_file.as_deref().filter(|path| !path.exists());
         if let Some(path) = &self.admin_token_file {

@@ -135,7 +135,8 @@ fn formed(nodes: &[Looked]) -> Forming {
     let Some(first) = nodes.first() else { return Forming::NotYet };
     let token = first.way.first_token.as_ref().map(|token| ("token", Json::String(token.reveal())));
     let founders = ("nodes", Json::object(nodes.iter().map(member)));
-    let request = Json::object([founders, ("allow_unencrypted", Json::Bool(true))].into_iter().chain(token));
+    let waivers = ["allow_unencrypted", "no_backup"].map(|name| (name, Json::Bool(true)));
+    let request = Json::object([founders].into_iter().chain(waivers).chain(token));
     match admin_of(first).and_then(|admin| admin.post("/v1/admin/init", &request, limits::CLUSTER_CHANGE_MS)) {
         Ok(answer) => {
             let created = answer.json.member("created") == Some(&Json::Bool(true));

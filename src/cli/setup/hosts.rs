@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, net::IpAddr, path::Path};
 
 use anyhow::{Context, Result, ensure};
 use rustls::pki_types::DnsName;
+use semel_archive::DIRECTORY_MARKER;
 use semel_core::{
     id::{NodeId, parse_decimal},
     limits::MEMBERS_MAX,
@@ -13,9 +14,10 @@ use serde::{Deserialize, Serialize};
 use super::{
     ADMIN_TOKEN, Authorities, Backup, Copies, HISTORY, Plan, SEAL_KEYS, TOKENS, VERSIONS_SCRIPT,
     backup::CREDENTIALS,
+    certificates::{self, CA_NAMES},
     first_start::{INITIALIZED, PERMIT},
     maintenance::{RESIDENT, UNITS, is_resident},
-    node_directories, quoted, tokens,
+    node_directories, quoted, shell_path, tokens,
 };
 
 /// DNS names and IP addresses, which need no escaping in TOML or in a shell's quotes.
@@ -75,9 +77,8 @@ impl Hosts {
     ) -> Result<()> {
         let directory = copies.directory;
         for (&id, host) in &self.0 {
-            for name in ["clients", "peers", "operators"] {
-                directory
-                    .add(&format!("node-{id}/tls/{name}-ca.pem"), &directory.read(&format!("ca/{name}-ca.pem"))?)?;
+            for name in CA_NAMES {
+                certificates::update_bundle(copies, name, &format!("node-{id}/tls/{name}-ca.pem"))?;
             }
             for (name, text) in authorities.node(id, std::slice::from_ref(host))? {
                 directory.replace(&format!("node-{id}/tls/{name}"), &text)?;
@@ -123,17 +124,18 @@ impl Hosts {
         }
         authorities.operator()?.iter().try_for_each(|(name, text)| directory.replace(name, text))?;
         directory.replace("admin.env", &self.admin_variables())?;
-        directory.replace("start", include_str!("start.sh"))?;
+        let mark = plan.backup.as_ref().and_then(mark_command).unwrap_or_else(|| ":".to_owned());
+        directory.replace("start", &include_str!("start.sh").replace("MARK_THE_BACKUP", &mark))?;
         directory.replace("renew", include_str!("renew.sh"))?;
         let has_grown = self.0.len() > 1 && previous.and_then(Plan::hosts).is_some_and(|old| old.0.len() == 1);
         if has_grown && plan.backup.as_ref().is_some_and(|backup| backup.url.starts_with('/')) {
             copies.notes.push("every host must mount the same /var/backups/semel before it joins".to_owned());
         }
-        directory.replace("init", &self.init_script())?;
+        directory.replace("init", &self.init_script(plan))?;
         directory.replace("restore", &self.restore_script(plan.backup.as_ref()))
     }
 
-    pub(super) fn next_steps(&self, out: &str, previous: Option<&Self>) -> Vec<String> {
+    pub(super) fn next_steps(&self, out: &str, backup: Option<&Backup>, previous: Option<&Self>) -> Vec<String> {
         if is_resident(out) && self.0.len() == 1 && previous.is_none_or(|old| old.0 == self.0) {
             return vec![format!("sh {out}/start")];
         }
@@ -153,7 +155,13 @@ impl Hosts {
         let mut steps: Vec<String> = self.0.iter().map(install).collect();
         let admin = format!("source {out}/admin.env && semel");
         match previous {
-            None => steps.push(format!("sh {out}/init")),
+            None => {
+                let mark = backup.and_then(mark_command).zip(self.0.values().next());
+                let remote = |(command, host): (String, _)| {
+                    format!("ssh -t {host} {}", shell_word(&format!("sudo {}", command.replace(" && ", " && sudo "))))
+                };
+                steps.extend(mark.map(remote).into_iter().chain([format!("sh {out}/init")]));
+            }
             Some(Self(old)) => {
                 let moved = self.0.iter().filter(|(id, host)| old.get(id).is_some_and(|old| old != *host));
                 let moved: Vec<String> = moved.map(member).collect();
@@ -165,6 +173,10 @@ impl Hosts {
         }
         steps.push(format!("{admin} doctor"));
         steps
+    }
+
+    pub(super) fn ids(&self) -> impl Iterator<Item = NodeId> {
+        self.0.keys().copied()
     }
 
     pub(super) fn endpoints(&self, port: u16) -> String {
@@ -199,13 +211,14 @@ semel() {{
         self.0.iter().map(|node| format!("    --node {} \\\n", member(node))).collect()
     }
 
-    fn init_script(&self) -> String {
+    fn init_script(&self, plan: &Plan) -> String {
+        let no_backup = if plan.backup.is_none() { " --no-backup" } else { "" };
         format!(
             r#"#!/bin/sh
 # Creates an empty cluster. After the loss of all disks, run `restore` instead.
 set -eu
 . "$(dirname -- "$0")/admin.env"
-semel cluster init --wait --admin-token-file "$semel_setup/{ADMIN_TOKEN}" \
+semel cluster init --wait{no_backup} --admin-token-file "$semel_setup/{ADMIN_TOKEN}" \
 {}    "$@"
 # From now on, `start` creates no cluster.
 if [ "$semel_setup" = {RESIDENT} ]; then
@@ -248,6 +261,12 @@ fi
 /// A node as one shell word for `semel cluster`.
 fn member((id, host): (&NodeId, &String)) -> String {
     format!("'{id}={0}:7172,{0}:7171'", bracketed(host))
+}
+
+/// The command by which root sets up a backup's directory, before the first cluster. None for a bucket.
+fn mark_command(backup: &Backup) -> Option<String> {
+    let [directory, marker] = [&backup.url, &format!("{}/{DIRECTORY_MARKER}", backup.url)].map(|path| shell_path(path));
+    backup.url.starts_with('/').then(|| format!("install -d -o semel -g semel -m 0700 {directory} && touch {marker}"))
 }
 
 fn shell_word(text: &str) -> String {

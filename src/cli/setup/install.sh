@@ -26,7 +26,7 @@ recorded() {
 }
 
 record() {
-    install -d -m 0700 $etc/installed
+    install -d -m 0700 $etc/installed $etc/installed/tls
     record_of "$(checksum <"$1")" >"$etc/installed/$1"
 }
 
@@ -89,10 +89,14 @@ start_timers() {
 [ "$(id -u)" = 0 ] || fail "run this as root"
 
 set -- tls/node-*-peer.pem
-if [ -e "$etc/$1" ] && cmp -s tls/peers-ca.pem $etc/tls/peers-ca.pem; then
+if [ -e "$etc/$1" ] && [ -e $etc/tls/peers-ca.pem ] &&
+    check_peer_cas "$(cat $etc/tls/peers-ca.pem)" "$(cat tls/peers-ca.pem)"; then
     if is_newer "$(recorded tokens.toml)" && ! is_forced; then
         fail "this host has newer files than $PWD: use the current setup directory"
     fi
+    for name in tls/*-ca.pem; do
+        update "$name"
+    done
     put tls/node-*
     echo "Updated the certificates."
     for name in seal.keys tokens.toml semel.env semel.toml; do

@@ -17,6 +17,8 @@ use super::{
 
 /// The chart's limit on the prefix of its objects' names.
 const NAME_BYTES_MAX: usize = 47;
+/// The manifest of the Secret with the nodes' certificates and the CA bundles.
+pub(super) const TLS_SECRET: &str = "secrets/tls.yaml";
 /// Starts the last section of a Secret's manifest.
 const DATA: &str = "\ndata:\n";
 /// How long the printed install command can create a cluster. The chart allows an hour.
@@ -137,7 +139,7 @@ impl Release {
             ];
             tls.extend(authorities.node(id.into(), &hosts)?);
         }
-        directory.replace("secrets/tls.yaml", &self.secret("tls", tls))
+        directory.replace(TLS_SECRET, &self.secret("tls", tls))
     }
 
     pub(super) fn next_steps(&self, out: &str, is_renewal: bool) -> Vec<String> {
@@ -221,13 +223,15 @@ encryption:
             text.extend(
                 backup.instance_credentials.then_some("config: |\n  [backup]\n  instance_credentials = true\n"),
             );
+        } else {
+            text += "backup:\n  disabled: true\n";
         }
         text
     }
 }
 
 /// The files of a manifest that `Release::secret` wrote.
-fn secret_data(manifest: &str) -> Files {
+pub(super) fn secret_data(manifest: &str) -> Files {
     let lines = manifest.split_once(DATA).map_or("", |(_, data)| data).lines();
     let file = |(name, value): (&str, &str)| {
         let bytes = STANDARD.decode(value.trim().trim_matches('"')).unwrap_or_else(|_| value.into());

@@ -29,7 +29,12 @@ if grep -q '"/var/backups/semel' setup.json; then
 fi
 
 set -- --timeout 60s
-[ ! -e initialized ] || set -- "$@" --not-after 2000-01-01T00:00:00Z
+if [ -e initialized ]; then
+    set -- "$@" --not-after 2000-01-01T00:00:00Z
+else
+    # Only the first start sets up a backup's directory. Later, an empty one is a disk that is not mounted.
+    MARK_THE_BACKUP
+fi
 sh ./init "$@" >/dev/null || fail "Semel does not serve yet. If this host replaces a lost one, run: sh $PWD/restore
 Only if this directory has never had a cluster, create an empty one: sh $PWD/init && sh $PWD/start"
 systemctl start semel-maintain.service ||

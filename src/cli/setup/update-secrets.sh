@@ -36,7 +36,7 @@ update() {
 
 ca=$(live tls '{{index .data "peers-ca.pem" | base64decode}}')
 [ -n "$ca" ] || fail "there is no Secret $prefix-tls in $namespace: for a new release, run kubectl create -f $PWD/secrets"
-[ "$ca" = "$(cat ca/peers-ca.pem)" ] || fail "the Secret $prefix-tls belongs to another cluster: check the kubectl context"
+check_peer_cas "$ca" "$(cat ca/peers-ca.pem)" || fail "the Secret $prefix-tls belongs to another cluster: check the kubectl context"
 if is_newer "$(live admin "$record")" && ! is_forced; then
     fail "the Secrets are newer than $PWD: use the current setup directory"
 fi
@@ -47,6 +47,12 @@ for name in keys admin claim reconcile proxy backup; do
 done
 # Nodes reload certificates and tokens, but read the keys and the variables only when they start.
 if $restart && [ -n "$(kubectl -n $namespace get statefulset $prefix --ignore-not-found -o name)" ]; then
+    # Kubernetes would restart the last pod although an earlier one is unready, which can cost the quorum.
+    ready=$(kubectl -n $namespace get statefulset $prefix -o 'jsonpath={.status.readyReplicas}')
+    if [ "${ready:-0}" != 0 ] && [ "$ready" != "$(kubectl -n $namespace get statefulset $prefix -o 'jsonpath={.spec.replicas}')" ]; then
+        echo "The Secrets are updated, but a node is not ready, so none was restarted. Once all are ready, run: kubectl -n $namespace rollout restart statefulset $prefix" >&2
+        exit 1
+    fi
     kubectl -n $namespace rollout restart statefulset $prefix
     kubectl -n $namespace rollout status statefulset $prefix --timeout=30m
 fi

@@ -31,6 +31,21 @@ is_unedited() {
     if [ -n "$2" ]; then [ "$1" = "${2#* }" ]; else grep -q "^$1 " history; fi
 }
 
+# has_issuer BUNDLE OTHER: whether BUNDLE has the first certificate of OTHER, which is the CA that issues.
+has_issuer() {
+    issuer=$(printf '%s\n' "$2" | sed -n '/-BEGIN CERTIFICATE-/,/-END CERTIFICATE-/{p;/-END /q;}' | tr -d ' \r\n')
+    [ -n "$issuer" ] && printf '%s\n' "$1" | tr -d ' \r\n' | grep -qF -- "$issuer"
+}
+
+# check_peer_cas OLD NEW: nodes with either bundle must accept each other. Returns false for another cluster's bundle.
+check_peer_cas() {
+    if has_issuer "$1" "$2" && has_issuer "$2" "$1"; then return 0; fi
+    if has_issuer "$1" "$2" || has_issuer "$2" "$1"; then
+        fail "a step of replacing the peers' CA was not installed here: see docs/operations/deployment.md#replace-a-ca"
+    fi
+    return 1
+}
+
 case ${1-} in
 '') force=false ;;
 --force) force=true ;;

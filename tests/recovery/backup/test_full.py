@@ -69,11 +69,13 @@ def test_wrong_settings_stop_the_start(site, config, message):
     assert not node.data.exists()
 
 
-@pytest.mark.parametrize("url", ["s3://typo/semel", "not/mounted"])
-def test_init_refuses_a_url_that_it_cannot_read(site, url):
+@pytest.mark.parametrize(
+    ("url", "status", "advice"), [("s3://typo/semel", 3, "--ignore-backup"), ("not/mounted", 1, "semel-backup")]
+)
+def test_init_refuses_a_url_that_it_cannot_read(site, url, status, advice):
     node = Node(site, 1, backup_config(url)).start()
-    error = node.run(f"cluster init --timeout 2s --node {node.member}", 3).stderr
-    assert url in error and "--ignore-backup" in error
+    error = node.run(f"cluster init --timeout 2s --node {node.member}", status).stderr
+    assert url in error and advice in error
     assert not (site.root / "not").exists()
 
 

@@ -22,6 +22,7 @@ class Cluster:
         self._numbers = range(1, size + 1)
         for name in ("bin", "backups/log", "backups/ring"):
             (box.dir / name).mkdir(parents=True)
+        (box.dir / "backups/log/semel-backup").touch()
         (box.dir / "bin/semel").symlink_to(kit.SEMEL)
         box.env["PATH"] = f"{box.dir}/bin:{box.env['PATH']}"
         hosts = "--hosts=" + ",".join(f"127.0.0.{number}" for number in self._numbers)

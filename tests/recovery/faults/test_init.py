@@ -4,7 +4,7 @@ import json
 import shutil
 
 import pytest
-from kit import WAIT_S, Node, until
+from kit import WAIT_S, Node, until, write_tokens
 
 EXPIRED = "--not-after=2020-01-01T00:00:00Z"
 
@@ -60,16 +60,60 @@ def test_init_through_all_nodes_at_once_forms_one_cluster(cluster):
     cluster.nodes[0].complete("first")
 
 
+def init(node, *flags, status=0):
+    return node.box.run("cluster", "init", f"--node={node.member}", *node.admin_flags(), *flags, status=status).stderr
+
+
 def test_a_cluster_without_an_encryption_key_must_be_asked_for(box):
     del box.env["SEMEL_ALLOW_UNENCRYPTED"]
+    write_tokens(box)
     box.run("keys", "generate", "--out=seal.keys")
     plain, sealed = Node(box, name="plain").start(), Node(box, config='seal.key_file = "seal.keys"').start()
-
-    def init(node, *flags, status=0):
-        return box.run("cluster", "init", f"--node={node.member}", *node.admin_flags(), *flags, status=status).stderr
-
     assert "--allow-unencrypted" in init(plain, "--wait", status=1)
     assert not plain.is_ready()
     init(plain, "--allow-unencrypted")
     init(plain)
     init(sealed)
+
+
+def test_a_cluster_without_a_backup_must_be_asked_for(box):
+    del box.env["SEMEL_NO_BACKUP"]
+    write_tokens(box)
+    node = Node(box).start()
+    for flags in (["--wait"], ["--ignore-backup"]):
+        assert "--no-backup" in init(node, *flags, status=1)
+    init(node, "--no-backup")
+    init(node)
+
+
+@pytest.mark.parametrize("url", ["mount", "mount/backup", "mount/semel/backup"])
+def test_a_disk_that_is_not_mounted_is_not_taken_for_an_unused_backup(box, url):
+    write_tokens(box, "acme")
+    (mount := box.dir / "mount").mkdir()
+    node = Node(box, config=f'backup.url = "{url}"').start()
+    assert f"touch {url}/semel-backup" in init(node, "--no-backup", status=1)
+    (box.dir / url).mkdir(parents=True, exist_ok=True)
+    (box.dir / url / "semel-backup").touch()
+    init(node, "--wait")
+    node.complete("paid")
+    until(lambda: list(mount.rglob("manifest.json")), "the backup")
+
+    node.kill()
+    shutil.rmtree(node.data)
+    mount.rename(box.dir / "unmounted")
+    mount.mkdir()
+    assert "semel restore" in init(node.start(), "--wait", status=1)
+    (box.dir / "unmounted").rename(mount)
+    # As release 0.7.0 left it.
+    (box.dir / url / "semel-backup").unlink()
+    assert "--ignore-backup" in init(node, status=1)
+    box.run("restore", url, f"--node={node.member}", *node.admin_flags())
+    node.wait_ready()
+
+
+def test_a_cluster_that_nobody_could_use_is_refused(box):
+    node = Node(box).start()
+    assert "--admin-token-file" in init(node, status=1)
+    init(node, "--admin-token-file=admin.token")
+    create = ["token", "create", "--token=@admin.token", "--tenant=a", "--permission=claim"]
+    box.run(*create, f"--endpoint={node.wait_ready().url}")

@@ -43,6 +43,8 @@ pub struct InitOptions {
     pub ignore_backup: bool,
     /// Forms a cluster even if this node has no encryption key.
     pub allow_unencrypted: bool,
+    /// Forms a cluster even if this node has no continuous backup.
+    pub no_backup: bool,
 }
 
 /// Something that an operator asks for.
@@ -164,6 +166,7 @@ impl Operation {
                     wait: flag(&mut fields, "wait")?,
                     ignore_backup: flag(&mut fields, "ignore_backup")?,
                     allow_unencrypted: flag(&mut fields, "allow_unencrypted")?,
+                    no_backup: flag(&mut fields, "no_backup")?,
                 };
                 Operation::Init { nodes, first_token, options }
             }

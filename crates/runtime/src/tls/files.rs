@@ -57,6 +57,33 @@ struct Loaded {
     client: Option<Arc<ClientConfig>>,
     verifier: Option<Arc<dyn ClientCertVerifier>>,
     expiries: Vec<(&'static str, Time)>,
+    peer_cas: Option<PeerCas>,
+}
+
+/// The CA bundle of a peer port, by fingerprints. Two nodes can connect if each trusts an issuer of the other.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PeerCas {
+    /// All of the bundle.
+    pub trusted: Vec<String>,
+    /// Those of them that have issued the node's own certificate.
+    pub issuers: Vec<String>,
+}
+
+impl PeerCas {
+    /// `at` is a time at which the chain is valid, so that an expired certificate still has its issuer.
+    fn of(bundle: &[CertificateDer<'static>], chain: &[CertificateDer<'_>], at: Time) -> Self {
+        let has_issued = |ca: &&CertificateDer<'static>| {
+            let mut roots = RootCertStore::empty();
+            roots.add_parsable_certificates([(*ca).clone()]);
+            let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider().into()).build();
+            let at = UnixTime::since_unix_epoch(Duration::from_millis(at.0));
+            verifier.is_ok_and(|verifier| verifier.verify_client_cert(&chain[0], &chain[1..], at).is_ok())
+        };
+        Self {
+            trusted: bundle.iter().map(identity::fingerprint).collect(),
+            issuers: bundle.iter().filter(has_issued).map(identity::fingerprint).collect(),
+        }
+    }
 }
 
 /// For which port certificates are.
@@ -234,6 +261,11 @@ impl Certificates {
         self.current.load().expiries.clone()
     }
 
+    /// The CAs in use, if this is a peer port.
+    pub fn peer_cas(&self) -> Option<PeerCas> {
+        self.current.load().peer_cas.clone()
+    }
+
     /// How often the files could not be used.
     pub fn reload_failures(&self) -> u64 {
         self.failures.load(Ordering::Relaxed)
@@ -309,9 +341,12 @@ fn load(
         }
     }
     let not_after = |one: &CertificateDer<'_>| Some(identity::shown(std::slice::from_ref(one)).ok()?.not_after);
-    let mut expiries = Vec::from_iter(chain.iter().filter_map(not_after).min().map(|at| ("cert", at)));
+    let valid_until = chain.iter().filter_map(not_after).min();
+    let (mut expiries, mut peer_cas) = (Vec::from_iter(valid_until.map(|at| ("cert", at))), None);
     if let Some((name, bundle)) = files.ca.as_deref().map(text) {
-        expiries.extend(certificates(&name, bundle)?.iter().filter_map(not_after).max().map(|at| ("ca", at)));
+        let bundle = certificates(&name, bundle)?;
+        expiries.extend(bundle.iter().filter_map(not_after).max().map(|at| ("ca", at)));
+        peer_cas = valid_until.filter(|_| *role != Role::Listener).map(|at| PeerCas::of(&bundle, &chain, at));
     }
     let verifier = match &files.ca {
         Some(ca) => Some(verifier(files, text(ca), files.crl.as_ref().map(|crl| text(crl)))?),
@@ -347,7 +382,7 @@ fn load(
         }
         _ => None,
     };
-    Ok(Loaded { texts: texts.clone(), server: Arc::new(server), client, verifier, expiries })
+    Ok(Loaded { texts: texts.clone(), server: Arc::new(server), client, verifier, expiries, peer_cas })
 }
 
 fn verifier(

@@ -1,11 +1,24 @@
 //! Whom a certificate names.
 
 use rustls::pki_types::CertificateDer;
-use semel_core::id::{NodeId, Time, parse_decimal};
+use semel_core::id::{NodeId, Time, hex, parse_decimal};
+use sha2::{Digest, Sha256};
 use x509_parser::{extensions::GeneralName, parse_x509_certificate};
 
-use super::{TlsError, unfit};
+use super::{TlsError, certificates, unfit};
 use crate::net::Shown;
+
+/// The SHA-256 fingerprint of each certificate of a PEM text, in its order. There is at least one.
+///
+/// # Errors
+/// [`TlsError::Pem`], which names `what`.
+pub fn fingerprints(what: &str, text: &[u8]) -> Result<Vec<String>, TlsError> {
+    Ok(certificates(what, text)?.iter().map(fingerprint).collect())
+}
+
+pub(super) fn fingerprint(certificate: &CertificateDer<'_>) -> String {
+    hex(&Sha256::digest(certificate))
+}
 
 /// What the first certificate of a chain says.
 pub(super) fn shown(chain: &[CertificateDer<'_>]) -> Result<Shown, TlsError> {

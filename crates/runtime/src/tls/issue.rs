@@ -5,12 +5,13 @@ use std::{net::IpAddr, time::Duration};
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, SanType,
+    KeyUsagePurpose, PublicKeyData, SanType,
 };
 use semel_core::id::Time;
 use time::OffsetDateTime;
+use x509_parser::parse_x509_certificate;
 
-use super::{TlsError, unfit};
+use super::{TlsError, certificates, unfit};
 
 /// How long an authority lasts.
 const AUTHORITY: Duration = Duration::from_secs(3653 * 24 * 3600);
@@ -79,13 +80,18 @@ impl Authority {
         Ok((Self(Issuer::new(params, key)), issued))
     }
 
-    /// The authority that was kept so.
+    /// The authority that was kept so. Of a bundle, it is the first certificate.
     ///
     /// # Errors
     /// [`TlsError`] where it can't be read.
     pub fn of(kept: &Issued) -> Result<Self, TlsError> {
         let unreadable = |error| unfit("the authority", error);
         let key = KeyPair::from_pem(&kept.key).map_err(unreadable)?;
+        let bundle = certificates("the authority", kept.cert.as_bytes())?;
+        let public = key.subject_public_key_info();
+        if !parse_x509_certificate(&bundle[0]).is_ok_and(|(_, first)| first.public_key().raw == public) {
+            return Err(unfit("the authority", "its key must be that of the file's first certificate"));
+        }
         Ok(Self(Issuer::from_ca_cert_pem(&kept.cert, key).map_err(unreadable)?))
     }
 

@@ -25,7 +25,9 @@ use std::{io, path::PathBuf};
 
 pub use dial::{ClientStream, Trust};
 #[cfg(feature = "server")]
-pub use files::{Asked, Certificates, Role, TlsFiles};
+pub use files::{Asked, Certificates, PeerCas, Role, TlsFiles};
+#[cfg(feature = "server")]
+pub use identity::fingerprints;
 #[cfg(feature = "server")]
 pub use listener::{Bounds, TlsListener};
 #[cfg(feature = "server")]

@@ -27,6 +27,9 @@ spec:
         {{- if .Values.encryption.allowUnencrypted }}
         - --allow-unencrypted
         {{- end }}
+        {{- if .Values.backup.disabled }}
+        - --no-backup
+        {{- end }}
         - --not-after={{ dateInZone "2006-01-02T15:04:05Z" (include "semel.initDeadline" . | int64) "UTC" }}
         - --admin-endpoint=https://{{ include "semel.hosts" . | splitList " " | first }}:7173
         {{- include "semel.members" . | splitList " " | toYaml | nindent 8 }}
