@@ -115,7 +115,7 @@ def check(bank, count, directory, shots, faint):
     look(bank, shots, "settle", faint)
     text = f"id,reference\npo_1,{charges[0]}\npo_2,{charges[1]}\npo_3,somebody else's\n"
     fields = {"evidence": "<b>the bank</b>", "column": "reference", "status": "201", "body": '{"id":"{{id}}"}'}
-    fields["ran"] = "all"
+    fields |= {"ran": "all", "ignore": "id=po_3"}
     fields["as_of"] = as_of.strftime("%Y-%m-%dT%H:%M:%S")
     browser.click("[name=rest]")
     upload(bank, path, text, **fields, rows="4")
