@@ -49,12 +49,13 @@ const functions: Record<string, (vector: Json) => unknown> = {
   },
 };
 
-it('logs the error behind a 500, and no other', (t) => {
+it('logs the error behind a 500 or a refusal by the store, and no other', (t) => {
   const log = t.mock.method(console, 'error', () => {});
   for (const one of vectors.filter((vector) => vector.function === 'failure')) {
     log.mock.resetCalls();
     functions.failure?.(one);
-    assert.deepEqual([one.name, log.mock.callCount()], [one.name, one.expect.status === 500 ? 2 : 0]);
+    const isRefused = one.expect.json.code === 'store_unavailable' && !one.error.retryable;
+    assert.deepEqual([one.name, log.mock.callCount()], [one.name, one.expect.status === 500 || isRefused ? 2 : 0]);
   }
 });
 

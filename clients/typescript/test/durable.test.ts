@@ -121,6 +121,49 @@ it('finishes with the first read, and sends an optional mail later', async (t) =
   assert.deepEqual([await call(), effects], [null, [1, 'mail']]);
 });
 
+it('leaves an optional step to a person if a required one has followed it', async (t) => {
+  const client = node.client();
+  const book = t.mock.fn((_name: string) => Promise.reject(new NoEffectError('refused')));
+  const call = define(async (steps) => {
+    await steps.once('book', () => book('book'), { optional: true });
+    await steps.once('cancel', () => 1);
+    await steps.once('mail', () => (book.mock.callCount() > 1 ? undefined : book('mail')), { optional: true });
+    return 'done';
+  }, client);
+  assert.equal(await call(), 'done');
+  await until(async () => (await client.finishDue()) > 0);
+  assert.deepEqual(
+    book.mock.calls.flatMap((one) => one.arguments),
+    ['book', 'mail'],
+  );
+});
+
+it("logs a failed step's causes once, and names the fix for a wrapped refusal", async () => {
+  const warnings: string[] = [];
+  const client = node.client({ logger: { warn: (text) => warnings.push(text) } });
+  const failing = (cause: Error) =>
+    define((steps) => steps.once('charge', () => Promise.reject(new Error('outer', { cause }))), client);
+  await assert.rejects(failing(new Error('middle: inner', { cause: new Error('inner') }))(), { code: 'pending' });
+  assert.deepEqual(warnings.join().match(/outer|middle|inner/g), ['outer', 'middle', 'inner']);
+  await assert.rejects(failing(new DeclinedError('card'))(), { code: 'pending', message: /DeclinedError/ });
+});
+
+it('asks for a retry if the store refuses to read the key', async (t) => {
+  const log = t.mock.method(console, 'error', () => {});
+  const refusal = { code: 'unauthenticated', detail: 'the token has expired', retryable: false, effect: 'none' };
+  const client = node.client({ fetch: async () => Response.json(refusal, { status: 401 }) });
+  const order = client.durable('unread', mustNotRun);
+  for (const use of [() => order(null, ann()), () => order.start(null, ann()), () => order.result(ann())]) {
+    const response = await new Hono()
+      .onError((_, c) => c.text('', 500))
+      .use(forHono)
+      .post('/', async (c) => c.json((await use()) ?? null))
+      .request('/', { method: 'POST' });
+    assert.deepEqual([response.status, response.headers.get('x-should-retry')], [503, 'true']);
+  }
+  assert.equal(log.mock.callCount(), 3);
+});
+
 describe('a retry step without a claim', () => {
   it('has its event, and is sent only until a claim has recorded it', async () => {
     const [sent, runs] = [[] as number[], [] as string[]];

@@ -7,6 +7,7 @@ import { test } from 'node:test';
 import { setFlagsFromString } from 'node:v8';
 import { runInNewContext } from 'node:vm';
 import { ClusterChangedError, ConfigurationError, Semel } from 'semel';
+import { Token } from '../src/transport/credentials.js';
 import { fresh, gate, mustNotRun } from './faults.js';
 import { cli, listen, startNode, until } from './server.js';
 
@@ -128,6 +129,14 @@ test('takes TLS, tenant and a renewed token file from the environment', async ()
   await assert.rejects(client.run(fresh(), mustNotRun), { code: 'unauthenticated' });
   writeFileSync(file, `\ufeff${JSON.parse(created).token}\r\n`);
   assert.equal((await client.run(fresh(), (claim) => claim.record.tenant)).value, 'acme');
+});
+
+test('reads a token file as its byte-order mark says', () => {
+  const [file, littleEndian] = [join(node.directory, 'marked.token'), Buffer.from('\ufeffsecret\r\n', 'utf16le')];
+  for (const bytes of ['secret\n', '\ufeffsecret\r\n', littleEndian, Buffer.from(littleEndian).swap16()]) {
+    writeFileSync(file, bytes);
+    assert.equal(new Token(`@${file}`).current(), 'secret');
+  }
 });
 
 test('presents a client certificate', async () => {

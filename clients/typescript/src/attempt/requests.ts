@@ -2,7 +2,7 @@
 import { className } from '../introspection/runtime/class-source.js';
 import type { Report } from '../transport/reports.js';
 import type { Call, Transport } from '../transport/transport.js';
-import { hasCode, messageOf, UnusableResultError } from '../values/errors.js';
+import { causesOf, DeclinedError, hasCode, messageOf, UnusableResultError } from '../values/errors.js';
 import { toNote } from '../values/limits.js';
 import type { ClaimCommand, Grant, RecordId } from '../values/wire.js';
 
@@ -48,6 +48,9 @@ export function releaseReport(transport: Transport, record: RecordId, fence: str
 
 /** What is stored about a handler's error. */
 export function failureReason({ storeErrorText }: Transport, error: unknown): string {
+  const [, ...causes] = causesOf(error);
+  if (causes.some((cause) => cause instanceof DeclinedError))
+    return 'a DeclinedError is the cause of another error, so it does not count as a refusal; throw it alone';
   if (storeErrorText || error instanceof UnusableResultError) return messageOf(error);
   // AbortSignal.timeout throws this, and its class alone would hide the cause.
   if (error instanceof DOMException && error.name === 'TimeoutError') return error.name;

@@ -3,7 +3,14 @@
 import { EXPOSE_HEADERS, mergeHeader } from '../http/contract/outcomes.js';
 import { shouldRetryHeaders } from '../http/contract/problems.js';
 import { shared } from '../values/copies.js';
-import { DeclinedError, ExpiredError, hasCode, PendingError, SemelError } from '../values/errors.js';
+import {
+  ConfigurationError,
+  DeclinedError,
+  ExpiredError,
+  hasCode,
+  PendingError,
+  SemelError,
+} from '../values/errors.js';
 import { fromValue } from '../values/outcome.js';
 import * as rules from '../values/rules.js';
 
@@ -83,10 +90,12 @@ export function adapterAnswer(error: SemelError, header: (name: string) => unkno
   return answer;
 }
 
-/** The answer hides the error's text, so nobody would learn the cause of a 500. */
+/** The answer hides the error's text, so nobody would learn the cause of a 500, or of a 503 that is no outage. */
 function loggedAnswerOf(error: SemelError): rules.CallAnswer {
   const answer = ANSWERS.get(nameOf(error)) as rules.CallAnswer;
   if (answer.log === 'error') console.error('semel: a call is answered with an internal error:', error);
+  else if (answer.name === 'store_down' && !error.retryable)
+    console.error('semel: the store has refused a call:', error);
   return answer;
 }
 
@@ -99,6 +108,7 @@ function nameOf(error: SemelError): string {
   if (isAboutKey(error) || hasCode(error, ...INVALID_CALLS, 'invalid_input', 'no_effect')) return error.code;
   if (error.effect !== 'none') return 'unfinished';
   if (hasCode(error, 'invalid_argument', 'quota_exceeded', 'rate_limited')) return error.code;
-  if (!error.retryable) return 'misconfigured';
-  return hasCode(error, 'other_key') ? 'failed' : 'store_down';
+  if (hasCode(error, 'other_key')) return error.retryable ? 'failed' : 'misconfigured';
+  // Even a final refusal, as of an expired token, says nothing about earlier attempts with this key.
+  return error instanceof ConfigurationError ? 'misconfigured' : 'store_down';
 }

@@ -23,12 +23,12 @@ import {
   ConfigurationError,
   DeclinedError,
   ExpiredError,
+  explain,
   hasCode,
   IndeterminateError,
   isInvalid,
   LaterError,
   LeaseLostError,
-  messageOf,
   NeedsPersonError,
   PendingError,
   provesNoEffect,
@@ -350,7 +350,7 @@ export class Attempt extends Driver {
     const changes = error instanceof TypeError || error instanceof UnusableResultError ? [...this.changes] : [];
     if (!writes.state.waiting) {
       // An adapter answers the error, so the framework will not log its cause.
-      const detail = JSON.stringify([messageOf(error), ...changes].join('; '));
+      const detail = JSON.stringify([explain(error), ...changes].join('; '));
       transport.logger.warn(`semel: a call of ${call.record.operation} is pending (${reason}): ${detail}`);
     }
     const state = { held: error instanceof IndeterminateError ? error.held : undefined, ...writes.state };

@@ -5,8 +5,8 @@ import type { Logger } from '../transport/options.js';
 import {
   ConfigurationError,
   DeclinedError,
+  explain,
   LaterError,
-  messageOf,
   NeedsPersonError,
   WAIT_MS_MAX,
 } from '../values/errors.js';
@@ -70,7 +70,7 @@ export class Check {
         lane.needsPerson = error;
         return 'needs_person';
       }
-      logger.warn(`semel: the check of the step "${this.name}" has failed: ${JSON.stringify(messageOf(error))}`);
+      logger.warn(`semel: the check of the step "${this.name}" has failed: ${JSON.stringify(explain(error))}`);
       return 'undecided';
     }
   }

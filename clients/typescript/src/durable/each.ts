@@ -14,10 +14,10 @@ import type { Call } from '../transport/transport.js';
 import {
   ConfigurationError,
   DeclinedError,
+  explain,
   isInvalid,
   LaterError,
   LeaseLostError,
-  messageOf,
   NeedsPersonError,
   provesNoEffect,
   SemelError,
@@ -183,7 +183,7 @@ export class Pass<Item> {
       if (error instanceof DeclinedError) return { row, method: 'complete', params: { outcome: fromValue(error) } };
       if (provesNoEffect(error)) return error;
       transport.logger.warn(
-        `semel: an item of the step "${operation}" has an unknown outcome: ${JSON.stringify(messageOf(error))}`,
+        `semel: an item of the step "${operation}" has an unknown outcome: ${JSON.stringify(explain(error))}`,
       );
       this.#isHeld = true;
       if (this.each.withinSeconds) this.#failure ??= { error };

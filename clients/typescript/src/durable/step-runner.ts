@@ -6,8 +6,8 @@ import { type StepId, stepKey } from '../stored/step-keys.js';
 import {
   ConfigurationError,
   DeclinedError,
+  explain,
   LaterError,
-  messageOf,
   NotStoredError,
   PendingError,
 } from '../values/errors.js';
@@ -112,7 +112,7 @@ export class StepRunner {
         }),
       (error, promise) => {
         if (!attempt.protocol.isClosed) attempt.unawaited.push({ step: name, error, promise });
-        else this.#warn(`has ended, and nothing awaits the step "${name}": ${JSON.stringify(messageOf(error))}`);
+        else this.#warn(`has ended, and nothing awaits the step "${name}": ${JSON.stringify(explain(error))}`);
       },
     );
   }
@@ -146,7 +146,7 @@ export class StepRunner {
     );
     if (outcome) return this.#valueOf(name, outcome);
     if (!lane.failure) return undefined;
-    return this.#warn(`goes on without its optional step "${name}": ${JSON.stringify(messageOf(lane.failure.error))}`);
+    return this.#warn(`goes on without its optional step "${name}": ${JSON.stringify(explain(lane.failure.error))}`);
   }
 
   async transaction<Tx>(request: Request, receipts: Transactions<Tx>, work: (tx: Tx) => unknown) {

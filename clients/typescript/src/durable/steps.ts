@@ -17,7 +17,10 @@ export interface StepOptions {
 }
 
 export interface OnceOptions<Optional extends boolean = boolean> extends StepOptions {
-  /** The step returns undefined. If it fails, it waits in the queue, and the call goes on. */
+  /**
+   * The step returns undefined, and the call goes on if it fails. Put it last: a worker retries it after the call's result,
+   * but only if just optional steps began after it and nothing was declined. Otherwise it waits for a person.
+   */
   optional?: Optional;
 }
 

@@ -61,7 +61,8 @@ function keysOf(key: unknown): [bare: string, sent: string] {
 
 function userOf(principal: unknown): string {
   const user = nameText(principal, 'principal must be');
-  const isNobody = !user || rules.CALLER_PLACEHOLDERS.includes(lowerAscii(user)) || user.startsWith('[object ');
+  const unset = [...rules.CALLER_PLACEHOLDERS, ...rules.CALL_ZERO_UUIDS];
+  const isNobody = !user || unset.includes(lowerAscii(user)) || user.startsWith('[object ');
   if (user && (user === 'anonymous' || !isNobody)) return user;
   throw invalidCall(
     'principal_missing',

@@ -9,12 +9,13 @@ import { env, type SemelOptions } from './options.js';
 const TOKEN_CACHE_MS = 5000;
 const TLS_CACHE_MS = 1000;
 const TLS_OPTIONS = ['ca', 'cert', 'key'] as const;
+/** Windows PowerShell redirects output as UTF-16. `TextDecoder` removes a mark, but doesn't choose the encoding by it. */
+const BYTE_ORDER_MARKS: Record<string, string> = { fffe: 'utf-16le', feff: 'utf-16be' };
 
 function readText(path: string, what: string): string {
   try {
     const bytes = readFileSync(path);
-    // Windows PowerShell redirects output as UTF-16. trim() also removes a byte order mark.
-    return bytes.toString(bytes[0] === 0xff && bytes[1] === 0xfe ? 'utf16le' : 'utf8').trim();
+    return new TextDecoder(BYTE_ORDER_MARKS[bytes.toString('hex', 0, 2)]).decode(bytes).trim();
   } catch (error) {
     throw new ConfigurationError(`Could not read the ${what} file: ${messageOf(error)}`);
   }

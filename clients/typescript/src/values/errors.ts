@@ -6,6 +6,7 @@ import type { Activity, RecordId, Refusal } from './wire.js';
 /** The longest delay of a call, and the most JSON that it shows meanwhile. */
 export const WAIT_MS_MAX = 28 * 86_400_000;
 const WAIT_DATA_BYTES_MAX = 16 << 10;
+const CAUSES_MAX = 8;
 
 type Effect = 'none' | 'unknown';
 
@@ -23,7 +24,7 @@ export class SemelError extends Error {
   readonly retryable: boolean;
   /** How long to wait before that, if the server said so. */
   readonly retryAfterMs: number | undefined;
-  /** `none` if the call did not and will not take effect. */
+  /** `none` if this attempt did not and will not take effect. An earlier one with its key may have, so keep the key. */
   effect: Effect;
 
   constructor(code: string, message: string, details: Details = {}) {
@@ -365,6 +366,21 @@ export const OFF_PATH = ['diverged', 'passed', 'stopped', 'overdue'];
 /** Whether the store holds a claim for one of these reasons. */
 export function isHeld(error: unknown, ...reasons: string[]): boolean {
   return error instanceof IndeterminateError && reasons.includes(error.held ?? '');
+}
+
+/** An error, and then its causes. */
+export function causesOf(error: unknown): unknown[] {
+  const chain = [error];
+  for (let at = error; at instanceof Error && at.cause !== undefined && chain.length < CAUSES_MAX; at = at.cause)
+    chain.push(at.cause);
+  return chain;
+}
+
+/** The messages of an error and its causes, each once, for the log. `fetch failed` alone would not say why. */
+export function explain(error: unknown): string {
+  return causesOf(error)
+    .map(messageOf)
+    .reduce((text, cause) => (text.includes(cause) ? text : `${text}: ${cause}`));
 }
 
 export function messageOf(error: unknown): string {
