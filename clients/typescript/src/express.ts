@@ -32,7 +32,7 @@ export type IdempotencyOptions = StaticOptions<Request>;
  *
  * After a body parser it uses `req.rawBody`, or rebuilds the body from `req.body`. If that respells it, as with an
  * integer from 2^53 on, a repeated member or `a[]=1&a[]=2`, a retry through the proxy or another SDK gets 422 and no
- * `duplicateWindowSeconds` matches there. It decompresses gzip, deflate and br, but not zstd.
+ * `duplicateWindowSeconds` matches there. It decompresses a request in gzip, deflate or br, but not in zstd.
  *
  * If the caller leaves, a file is read to its end and recorded. So is a stream without Content-Length, unless it may
  * have ended early, which leaves the key indeterminate. That is assumed over HTTP/2; if the handler listens for `close`

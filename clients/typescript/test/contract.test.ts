@@ -4,7 +4,7 @@ import assert from 'node:assert/strict';
 import { isUtf8 } from 'node:buffer';
 import { readFileSync } from 'node:fs';
 import { it } from 'node:test';
-import { brotliCompressSync } from 'node:zlib';
+import { brotliCompressSync, zstdCompressSync } from 'node:zlib';
 import * as fc from 'fast-check';
 import { optionName, translate } from '../conformance/options.js';
 import { respond } from '../src/http/contract/answers.js';
@@ -16,7 +16,7 @@ import { type Identity, identify, operationName } from '../src/http/contract/ide
 import { canonicalJson } from '../src/http/contract/json.js';
 import { findKey, needsBody } from '../src/http/contract/keys.js';
 import { cut, HeaderLines } from '../src/http/contract/message.js';
-import { parseOptions, requireCallers } from '../src/http/contract/options.js';
+import { parseOptions, requireStatements } from '../src/http/contract/options.js';
 import { isStream, toOutcome } from '../src/http/contract/outcomes.js';
 import { Problem } from '../src/http/contract/problems.js';
 import { nextKey, redirectTarget, relation } from '../src/http/contract/redirects.js';
@@ -76,7 +76,7 @@ function functions(vector: Json): Record<string, () => unknown> {
   return {
     options: () => pick(settings, inCamelCase(vector.expect)),
     startup() {
-      requireCallers(settings);
+      requireStatements(settings);
       return {};
     },
     key: () => (new Set([key(), key()]).size > 1 ? { random: true } : (key() ?? null)),
@@ -168,6 +168,11 @@ it('decompresses br within the limit', () => {
   assert.deepEqual(decodeBody(headers, compressed, 100).decoded, Buffer.alloc(100));
   assert.equal(decodeBody(headers, Buffer.concat([compressed, compressed]), 100).decoded, undefined);
   assert.throws(() => decodeBody(headers, compressed, 99), /decompressed body is larger/);
+});
+
+it('counts a request in zstd by its bytes, as stored fingerprints do', () => {
+  const headers = new HeaderLines([['content-encoding', 'zstd']]);
+  assert.equal(decodeBody(headers, zstdCompressSync('paid'), 100).decoded, undefined);
 });
 
 it('gives JSON text the canonical form of its value', () => {

@@ -1,10 +1,12 @@
 // One key at two entry points, in the setups that the conformance application does not have.
 import assert from 'node:assert/strict';
-import { createServer, type Server } from 'node:http';
+import { randomUUID } from 'node:crypto';
+import { once } from 'node:events';
+import { createServer, type IncomingMessage, request, type Server, type ServerResponse } from 'node:http';
 import { createRequire } from 'node:module';
-import { text } from 'node:stream/consumers';
+import { buffer, text } from 'node:stream/consumers';
 import { describe, it } from 'node:test';
-import { gzipSync } from 'node:zlib';
+import { gzipSync, zstdCompressSync } from 'node:zlib';
 import { createAdaptorServer } from '@hono/node-server';
 import express from 'express';
 import { Hono } from 'hono';
@@ -116,7 +118,82 @@ it('names a record by the whole path in a mounted Hono application', async () =>
   assert.equal(await result(post({}, `${await serve([])}/7`)), 'replayed');
 });
 
+/** Unlike fetch, it decodes neither headers nor the body. */
+async function postRaw(url: string, headers: Record<string, string>): Promise<IncomingMessage> {
+  const [response] = await once(request(url, { method: 'POST', headers, agent: false }).end(), 'response');
+  return response;
+}
+
+/** The two headers of a first response, and those of its replay. */
+async function namesOfFile(url: string): Promise<unknown[][]> {
+  const [key, seen] = [randomUUID(), [] as unknown[][]];
+  for (const replayed of [undefined, 'true']) {
+    const response = await postRaw(url, { 'idempotency-key': key });
+    await text(response);
+    assert.equal(response.headers['idempotent-replayed'], replayed);
+    seen.push([response.headers['content-disposition'], response.headers.link]);
+  }
+  return seen;
+}
+
+const FILE_NAMES = ['Müller.txt', Buffer.from('Müller.txt').toString('latin1')];
+
+it('replays a header with the bytes of the first response, however Node.js has encoded it', async () => {
+  const endings: ((res: ServerResponse) => unknown)[] = [
+    (res) => res.end('ab'),
+    (res) => res.end('ab', 'latin1'),
+    (res) => res.end(Buffer.from('ab')),
+    (res) => res.writeHead(200).end('ab'),
+    (res) => res.write('a', () => res.end('b')),
+    (res) => [res.flushHeaders(), res.end('ab')],
+  ];
+  let respond: (res: ServerResponse) => unknown;
+  const protect = forExpress(semel, { ...CALLERS, storeTimeoutMs: 30_000 });
+  const url = await listen(createServer(express().use(protect, (_, res) => void respond(res))));
+  for (const end of endings)
+    for (const name of FILE_NAMES)
+      for (const length of [{}, { 'content-length': '2' }]) {
+        const headers = new Map(Object.entries({ ...length, 'content-disposition': name, link: name }));
+        respond = (res) => end(res.setHeaders(headers as Map<string, string>));
+        const [first, replay] = await namesOfFile(url);
+        assert.deepEqual(replay, first, `${end} ${[...headers]}`);
+      }
+});
+
 for (const [name, app] of Object.entries(apps)) {
+  it(`${name}: replays a file name with its bytes`, async () => {
+    for (const body of ['ab', Buffer.from('ab')])
+      for (const file of FILE_NAMES) {
+        const headers = { 'content-disposition': `attachment; filename="${file}"`, link: file };
+        const [first, replay] = await namesOfFile(
+          await app(semel, { storeTimeoutMs: 30_000 }, () => ({ headers, body })),
+        );
+        assert.deepEqual(replay, first);
+      }
+  });
+
+  it(`${name}: replays zstd only to a caller that offers it`, async () => {
+    const reply = { headers: { 'content-encoding': 'zstd' }, body: zstdCompressSync('paid') };
+    const [url, key] = [await app(semel, { storeTimeoutMs: 30_000 }, () => reply), randomUUID()];
+    for (const offer of ['zstd', 'gzip', 'zstd']) {
+      const response = await postRaw(url, { 'idempotency-key': key, 'accept-encoding': offer });
+      const expected = offer === 'zstd' ? [offer, reply.body] : [undefined, Buffer.from('paid')];
+      assert.deepEqual([response.headers['content-encoding'], await buffer(response)], expected);
+    }
+  });
+
+  it(`${name}: keeps the proxy in front from freeing a key after a user's 401 or a relayed 202`, async (t) => {
+    const replies = [{ status: 401 }, { status: 202, headers: { 'semel-error': 'pending' } }];
+    const inner = await app(semel, { principal: () => 'ann', storeTimeoutMs: 30_000 }, () => replies.shift() ?? {});
+    const proxy = await startProxy(node.endpoint, inner);
+    t.after(proxy.stop);
+    for (const marks of ['outcome_indeterminate', 'pending, outcome_indeterminate']) {
+      const post = caller(proxy.endpoint);
+      assert.equal((await post()).headers.get('semel-error'), marks);
+      assert.equal(await result(post()), 'outcome_indeterminate');
+    }
+  });
+
   it(`${name}: tells the proxy in front what an exception means`, async (t) => {
     const errors = [new NoEffectError('refused'), Object.assign(new Error('provider'), { statusCode: 429 })];
     const inner = await app(semel, { storeTimeoutMs: 30_000 }, ({ claim }) => {

@@ -24,9 +24,10 @@ export async function result(pending: Response | Promise<Response>): Promise<str
   return response.headers.has('idempotent-replayed') ? 'replayed' : response.status;
 }
 
-export const CALLERS = { credentialHeaders: ['Authorization'] };
+export const CALLERS = { credentialHeaders: ['Authorization'], release: [401] };
 
-/** Names the credentials of a route that has no principal, as start-up demands. */
+/** Adds what start-up demands of a route that has no principal function. */
 export function withCallers<Options extends object>(options: Options): Options {
-  return 'principal' in options ? options : { ...CALLERS, ...options };
+  if (!('principal' in options)) return { ...CALLERS, ...options };
+  return typeof options.principal === 'function' ? options : { release: CALLERS.release, ...options };
 }

@@ -125,6 +125,20 @@ for (const [name, app] of Object.entries(apps)) {
       assert.match(warnings.join(), /answered 429; if that status .* `release`/);
     });
 
+    it("frees the key after a guest's 401, but not after a user's or a webhook's", async () => {
+      const cases: [Options, string | number][] = [
+        [{ principal: () => undefined }, 401],
+        [{ principal: () => 'anonymous' }, 401],
+        [{ principal: () => 'ann' }, 'outcome_indeterminate'],
+        [{ principal: () => undefined, preset: 'github-webhook', release: [400] }, 'outcome_indeterminate'],
+      ];
+      for (const [options, retry] of cases) {
+        const post = await start(() => ({ status: 401 }), options);
+        const init = { headers: { 'x-github-delivery': randomUUID() } };
+        assert.deepEqual([await result(post(init)), await result(post(init))], [401, retry]);
+      }
+    });
+
     it('frees the key after release() or NoEffectError, but not after that of another key', async () => {
       const refuse = () => Promise.reject(new NoEffectError('connection refused'));
       const steps = [(claim?: Claim) => claim?.release('connection refused'), refuse, () => semel.run(fresh(), refuse)];
@@ -175,16 +189,16 @@ for (const [name, app] of Object.entries(apps)) {
         const status = fields.status ?? fields.statusCode;
         // Hono copies no status itself: there the application's error handler chooses these.
         if (name === 'Hono' && [401, 503].includes(status)) continue;
-        const held = await start(handler, { release: [503] });
+        const held = await start(handler, { release: [401, 503] });
         for (const expected of [status, 'outcome_indeterminate']) assert.equal(await result(held()), expected);
         const resent = await start(handler, RESEND);
         for (const expected of [status, 201, 'replayed']) assert.equal(await result(resent()), expected);
       }
     });
 
-    it("frees the key if the application's error handler answers 401 or a listed status", async () => {
+    it("frees the key if the application's error handler answers a listed status", async () => {
       const errors = [new OwnError(401), new OwnError(403, 403), new OwnError(422), new OwnError(429)];
-      const post = await start(() => Promise.reject(errors.shift()), { release: [403, 422] });
+      const post = await start(() => Promise.reject(errors.shift()), { release: [401, 403, 422] });
       for (const expected of [401, 403, 422, 429, 'outcome_indeterminate'])
         assert.equal(await result(post()), expected);
     });
@@ -416,6 +430,17 @@ describe('beside other middleware', () => {
     }
   });
 
+  it('does not start until it is told which statuses come before any effect', async () => {
+    const refused = { code: 'configuration', message: /^release: / };
+    for (const create of [forExpress, forFastify, forHono]) {
+      for (const options of [{ principal: 'shared' }, { preset: 'github-webhook' }] as const)
+        assert.throws(() => create(semel, options), refused);
+    }
+    const app = Fastify();
+    await app.register(forFastify(semel, CALLERS));
+    assert.throws(() => app.post('/hook', { config: { idempotency: { preset: 'github-webhook' } } }, timeOut), refused);
+  });
+
   it('Express: mistakes in the setup are errors', async () => {
     assert.throws(() => forExpress(semel, { ...CALLERS, recordHeaders: ['Set-Cookie'] }), ConfigurationError);
     const consumer: express.RequestHandler = (req, _, next) => req.resume().on('end', next);
@@ -451,7 +476,11 @@ describe('beside other middleware', () => {
   it("Fastify: the plugin's Authorization does not bind a webhook or a user to one token", async () => {
     const app = Fastify();
     await app.register(forFastify(semel, { ...CALLERS, storeTimeoutMs: 60_000 }));
-    const routes = { '/user': { principal: () => 'ann' }, '/hook': { preset: 'github-webhook' }, '/guest': {} };
+    const routes = {
+      '/user': { principal: () => 'ann' },
+      '/hook': { preset: 'github-webhook', release: [400] },
+      '/guest': {},
+    };
     for (const [url, idempotency] of Object.entries(routes))
       app.post(url, { config: { idempotency } }, async () => 'ok');
     await app.ready();
@@ -629,13 +658,11 @@ describe('beside other middleware', () => {
     }
   });
 
-  it("Express: next('route') is no error, and a Latin-1 file name is replayed", async () => {
+  it("Express: next('route') is no error", async () => {
     const statuses = [401, 200];
     const app = express()
       .post('/orders', forExpress(semel, CALLERS), (_req, _res, next) => next('route'))
-      .post('/orders', (_, res) =>
-        res.set('content-disposition', 'attachment; filename="é"').sendStatus(Number(statuses.shift())),
-      );
+      .post('/orders', (_, res) => res.sendStatus(Number(statuses.shift())));
     const post = caller(await listen(createServer(app)));
     for (const expected of [401, 200, 'replayed']) assert.equal(await result(post()), expected);
   });

@@ -86,11 +86,12 @@ describe('background reports', () => {
   }
 });
 
-describe('the time of creation', () => {
+describe('the time of a request', () => {
   it("sends the sender's time, and never one of its own", async () => {
     const sent: unknown[] = [];
     const fetch = intercept(async (method, _send, body) => {
-      if (method === 'claim') sent.push(JSON.parse(body).created_at);
+      const { first_sent_at, created_at } = JSON.parse(body);
+      if (method === 'claim') sent.push([first_sent_at, created_at]);
       return Response.json({ index: '1', answer: 'conflict' });
     });
     const client = kit.connect({ fetch });
@@ -101,6 +102,11 @@ describe('the time of creation', () => {
       await consume(client, { ...fresh(), createdAt }, mustNotRun);
     await post();
     // After a conflict, the middleware claims once more.
-    assert.deepEqual(sent, [time, time, time, time, time, undefined, undefined, undefined, undefined]);
+    const [header, option, none] = [
+      [time, undefined],
+      [undefined, time],
+      [undefined, undefined],
+    ];
+    assert.deepEqual(sent, [header, header, option, option, option, none, none, none, none]);
   });
 });

@@ -128,7 +128,7 @@ describe('recovery options', () => {
     for (const options of mistakes) {
       await assert.rejects(client.run({ ...fresh(), ...options }, mustNotRun), ConfigurationError);
       await assert.rejects(importRows(client, { ...job(), ...options }, mustNotRun), ConfigurationError);
-      assert.throws(() => idempotency(client, { principal: 'shared', ...options }), ConfigurationError);
+      assert.throws(() => idempotency(client, { principal: 'shared', release: [401], ...options }), ConfigurationError);
       assert.throws(() => new SemelPersistenceLayer({ client, ...options }), ConfigurationError);
     }
     assert.throws(() => idempotency(client, { keepRequest: true, keepHeaders: ['X-Api-Key'] }), /x-api-key/);

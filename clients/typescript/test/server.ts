@@ -40,7 +40,7 @@ export async function cli(...args: string[]): Promise<string> {
 
 export async function startProxy(store: string, upstream: string) {
   const flags = ['--endpoint', store, '--upstream', upstream, '--listen', '127.0.0.1:0'];
-  const child = spawn(BINARY, ['proxy', ...flags, '--credential-headers', 'Authorization', '--release', '403,429']);
+  const child = spawn(BINARY, ['proxy', ...flags, '--credential-headers', 'Authorization', '--release', '401,403,429']);
   const stop = () => child.kill('SIGKILL');
   process.once('exit', stop);
   const [stderr, stdout] = [text(child.stderr), [] as Buffer[]];

@@ -42,7 +42,7 @@ it('refuses a removed option before any claim, and names it', async () => {
       () => forFastify(client, options),
       async () => {
         const app = Fastify();
-        await app.register(forFastify(client, { principal: 'shared' }));
+        await app.register(forFastify(client, { principal: 'shared', release: [401] }));
         app.post('/', { config: { idempotency: options } }, mustNotRun);
       },
       () => SemelModule.forRoot({ client, ...options }),

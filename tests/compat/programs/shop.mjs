@@ -50,9 +50,9 @@ const frameworks = {
 };
 const apps = {};
 for (const [name, create] of Object.entries(frameworks)) {
-  apps[name] = await create({ credentialHeaders: ['Authorization'] });
+  apps[name] = await create({ credentialHeaders: ['Authorization'], release: [401] });
   apps[`${name}-user`] = await create({ principal });
-  apps[`${name}-shared`] = await create({ principal: 'shared' });
+  apps[`${name}-shared`] = await create({ principal: 'shared', release: [401] });
 }
 
 const typed = { due: new Date(0), cents: 1990n, scan: Buffer.from([0, 255]) };

@@ -12,7 +12,7 @@ import * as rules from '../values/rules.js';
 import type { ClaimCommand, NoGrant, RecordId, StoredRecord, WireFingerprint } from '../values/wire.js';
 import { type ConsumedBody, rebuildBody } from './consumed-body.js';
 import { type Answer, refusal, respond } from './contract/answers.js';
-import { bind } from './contract/callers.js';
+import { bind, isGuest } from './contract/callers.js';
 import { keptRequest, labels, waitMs, within } from './contract/claims.js';
 import { type Body, decodeBody } from './contract/encoding.js';
 import { firstSent } from './contract/first-sent.js';
@@ -160,7 +160,7 @@ export class Guard<Context> {
       fingerprints: [identity.bound ?? identity.fingerprint],
       formerly: withoutDeferred(identity.formerly),
       within: within(request),
-      created_at: firstSent(request),
+      first_sent_at: firstSent(request),
       never_retake: true,
       hashed_principal: (settings.hashPrincipal && Boolean(identity.record.principal)) || undefined,
       attempt_id: randomUUID(),
@@ -237,8 +237,8 @@ export class Guard<Context> {
         waitMs: waitMs(settings, request),
         timeoutMs: settings.storeTimeoutMs ?? Math.min(rules.DEFAULT_STORE_TIMEOUT_MS, timeoutMs),
       });
-      const isGuest = typeof settings.principal === 'function' && !resolved.principal;
-      if (found instanceof Claim) return new Recorder(found, request, settings, logger, emit, isGuest);
+      if (found instanceof Claim)
+        return new Recorder(found, request, settings, logger, emit, isGuest(settings, resolved));
       if (found.answer === 'completed') emit(found.not_stored ? 'not_stored' : 'replayed');
       else emit(found.answer);
       const answer = toAnswer(found);

@@ -1,7 +1,7 @@
 import type { Windows } from '../attempt/run.js';
 import { checkRange } from '../values/limits.js';
 import type { RecoveryOptions } from '../values/recovery.js';
-import { headerName, parseOptions, refuse, requireCallers } from './contract/options.js';
+import { headerName, parseOptions, refuse, requireStatements } from './contract/options.js';
 import type { Settings } from './contract/settings.js';
 
 type Principal = string | number | bigint | null | undefined;
@@ -25,13 +25,13 @@ export interface MiddlewareOptions<Context> extends Windows, RecoveryOptions {
   formerly?: readonly string[];
   /** Whether the record names of release 0.2.0 are looked up (the default) or ignored. */
   upgrade?: 'read' | 'done';
-  /** A webhook sender, such as `stripe-webhook`, or `webhook` with `keyFrom`. */
+  /** A webhook sender, such as `stripe-webhook`, or `webhook` with `keyFrom`. It needs `release` beside it. */
   preset?: string;
   /** Headers that tell a webhook's subscribers apart. Defaults to the preset's. */
   subscriberHeaders?: readonly string[];
   /** Rejects requests without a key. */
   required?: boolean;
-  /** Defaults to POST and PATCH. Unless it is set, a key header also counts in all but GET, HEAD, OPTIONS and TRACE. */
+  /** Defaults to POST and PATCH. Unless it is set, a key header also counts in all but GET, HEAD, OPTIONS, QUERY and TRACE. */
   methods?: readonly string[];
   /** Defaults to `Idempotency-Key`. */
   header?: string;
@@ -57,7 +57,11 @@ export interface MiddlewareOptions<Context> extends Windows, RecoveryOptions {
   keepAnonymous?: boolean;
   /** Response headers to replay besides the standard ones. */
   recordHeaders?: readonly string[];
-  /** Further statuses that always come before any effect, and so free the key, such as the 429 of your rate limiter. */
+  /**
+   * Statuses that always come before any effect, and so free the key, such as the 429 of your rate limiter. A webhook lists
+   * those of its signature check, body parser and router. Any other route without a `principal` function lists 401: here
+   * if only its login sends that, and otherwise in `inFlightStatuses`.
+   */
   release?: readonly number[];
   /** Further statuses that are recorded and replayed. */
   recordStatuses?: readonly number[];
@@ -108,7 +112,7 @@ export function toSettings(options: MiddlewareOptions<never>): GuardSettings {
     shared.keyHeaders = [headerName(header, 'header')];
   }
   const settings = parseOptions(shared);
-  requireCallers(settings);
+  requireStatements(settings);
   return { ...settings, storeTimeoutMs, abandonAfterMs };
 }
 
@@ -119,6 +123,8 @@ export function routeOptions<Context>(
 ): MiddlewareOptions<Context> {
   const inherited = { ...options };
   if (overrides.onFailure && overrides.onFailure !== 'resend') inherited.resendForSeconds = undefined;
+  // What other routes send before any effect says nothing about a webhook.
+  if (overrides.preset) inherited.release = undefined;
   if (overrides.keepRequest === false) inherited.keepHeaders = inherited.keepAnonymous = undefined;
   if (overrides.header || overrides.keyHeaders) inherited.header = inherited.keyHeaders = undefined;
   if (overrides.principal && overrides.principal !== 'anonymous' && typeof overrides.principal !== 'function') {

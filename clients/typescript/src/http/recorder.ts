@@ -1,4 +1,3 @@
-import { isUtf8 } from 'node:buffer';
 import type { Claim } from '../attempt/claim.js';
 import type { Logger } from '../transport/options.js';
 import { isTemporary } from '../transport/reports.js';
@@ -7,10 +6,10 @@ import { messageOf, provesNoEffect, UnrecordedError } from '../values/errors.js'
 import * as rules from '../values/rules.js';
 import { refusal } from './contract/answers.js';
 import { proofOfRefusal } from './contract/claims.js';
-import { encodeUtf8, HeaderLines, type HttpRequest, type HttpResponse, toBuffer } from './contract/message.js';
+import type { HeaderLines, HttpRequest, HttpResponse } from './contract/message.js';
 import { mergeHeader, toOutcome } from './contract/outcomes.js';
 import { Problem } from './contract/problems.js';
-import { type Decision, decide, instructions, isFailure } from './contract/verdicts.js';
+import { type Decision, decide, instructions, isFailure, type Verdict } from './contract/verdicts.js';
 import type { GuardSettings } from './options.js';
 import { RequestCommits } from './request-commits.js';
 
@@ -45,10 +44,10 @@ function isFromAuthentication(error: unknown): boolean {
   );
 }
 
-/** Node.js sends `é` in a header as Latin-1, as Express's `res.attachment` relies on. The store takes only UTF-8. */
-function inUtf8(headers: HeaderLines): HeaderLines {
-  const convert = (line: string): string => (isUtf8(toBuffer(line)) ? line : encodeUtf8(line));
-  return new HeaderLines([...headers.byName].map(([name, lines]) => [name, lines.map(convert)]));
+/** What to change, if a route fails with this response although nothing is wrong. */
+function adviceFor(verdict: Verdict, status: number, headers: HeaderLines): string {
+  if (headers.has(rules.HEADER_ERROR)) return `; ${rules.STATUS_RELAYED_ADVICE}`;
+  return verdict === 'failed' && status >= 300 && status < 500 ? `; ${rules.STATUS_RELEASE_ADVICE}` : '';
 }
 
 /** Collects the response to a key's first request, and reports it to Semel. */
@@ -144,11 +143,14 @@ export class Recorder {
     this.#responding = true;
     const changes: [string, string?][] = headers.has(rules.HEADER_REPLAYED) ? [[rules.HEADER_REPLAYED]] : [];
     const decision = this.#decide(status, headers);
-    const added = this.claim.nested
-      ? this.#forProxy(status, headers, decision)
-      : instructions(this.request, headers, decision);
-    // Another service's error says nothing about what the handler that relays it did.
-    if (headers.has(rules.HEADER_ERROR)) added[rules.HEADER_EFFECT] = 'unknown';
+    const added = instructions(this.request, headers, decision);
+    if (headers.has(rules.HEADER_ERROR)) {
+      // Another service's error says nothing about what the handler that relays it did.
+      added[rules.HEADER_EFFECT] = 'unknown';
+      added[rules.HEADER_ERROR] = [...headers.lines(rules.HEADER_ERROR), added[rules.HEADER_ERROR] ?? []]
+        .flat()
+        .join(', ');
+    } else if (this.claim.nested) Object.assign(added, this.#forProxy(status, headers, decision));
     for (const [name, value] of Object.entries(added))
       changes.push([name, mergeHeader(name, value, headers.joined(name))]);
     return changes;
@@ -156,21 +158,21 @@ export class Recorder {
 
   /** The proxy sees only the response, so tell it what the status does not show. */
   #forProxy(status: number, headers: HeaderLines, { verdict }: Decision): Record<string, string> {
-    const seen = decide(this.settings, this.request, status, headers, this.claim);
+    const { onFailure, recovering } = this.claim;
+    const seen = decide(this.settings, this.request, status, headers, { onFailure, recovering, isGuest: this.isGuest });
     // The proxy's `release` may list this status, which here can have followed an effect.
     const mayBeListed =
       verdict === 'failed' && status < 500 && (this.#raised || this.#replacesSuccess(status) || !this.seesErrors);
-    if ((verdict === seen.verdict && !mayBeListed) || headers.has(rules.HEADER_ERROR)) return {};
+    if (verdict === seen.verdict && !mayBeListed) return {};
     if (verdict === 'released') return { [rules.HEADER_ERROR]: 'unavailable', ...proofOfRefusal(this.request) };
     return { [rules.HEADER_ERROR]: 'outcome_indeterminate', [rules.HEADER_EFFECT]: 'unknown' };
   }
 
-  /** Returns the error to send instead of the response, if that could not be recorded. */
+  /** `headers` has the bytes that the caller gets. Returns the error to send instead, if the response could not be recorded. */
   async finish(status: number, headers: HeaderLines): Promise<HttpResponse | undefined> {
     const { verdict } = this.#decide(status, headers);
     const reason = `${this.#raised ? 'an uncaught error was answered with' : 'the handler answered'} ${status}`;
-    const advice = verdict === 'failed' && status >= 400 && status < 500 ? `; ${rules.STATUS_RELEASE_ADVICE}` : '';
-    if (isFailure(verdict)) return this.abandon(reason + advice, verdict === 'failed');
+    if (isFailure(verdict)) return this.abandon(reason + adviceFor(verdict, status, headers), verdict === 'failed');
     if (verdict === 'released') return this.#end(() => this.claim.release(this.#noEffect?.message ?? reason));
     if (this.#cut) return this.abandon(CUT_OFF);
     if (status < 400 && !this.commits.isEmpty && !(await this.commits.allCommitted())) {
@@ -181,14 +183,15 @@ export class Recorder {
     const mayRunAgain = (this.claim.onFailure ?? 'hold') !== 'hold';
     if (status < 400 && mayRunAgain && this.commits.hasReceipt) this.claim.relyOnReceipt();
     const body = this.#chunks && Buffer.concat(this.#chunks);
-    return this.#end(() => this.claim.complete(toOutcome(this.settings, this.request, status, inUtf8(headers), body)));
+    return this.#end(() => this.claim.complete(toOutcome(this.settings, this.request, status, headers, body)));
   }
 
   /** The contract's decision, corrected by what only the middleware sees. */
   #decide(status: number, headers: HeaderLines): Decision {
-    const { onFailure, recovering, gaveUp } = this.claim;
-    const attempt = { onFailure, recovering, raised: this.#raised, isGuest: this.isGuest && !this.claim.nested };
-    let { verdict, invitesRetry } = decide(this.settings, this.request, status, headers, attempt);
+    const { onFailure, recovering, gaveUp, nested } = this.claim;
+    const attempt = { onFailure, recovering, raised: this.#raised, isGuest: this.isGuest, isNested: nested };
+    const decision = decide(this.settings, this.request, status, headers, attempt);
+    let { verdict } = decision;
     if (verdict === 'completed' && this.#foreignStatus) verdict = 'failed';
     if (verdict === 'released' && this.#foreignStatus && !this.errorHandled) verdict = 'failed';
     // A 403 also tells the caller, and perhaps a proxy, that the handler has not run.
@@ -200,7 +203,7 @@ export class Recorder {
     if (this.#noEffect && !this.#raised) verdict = 'released';
     if (verdict !== 'completed' && (this.#timedOut || gaveUp === 'suspended')) verdict = 'in_flight';
     if (gaveUp === 'released') verdict = 'released';
-    return { verdict, invitesRetry };
+    return { ...decision, verdict };
   }
 
   #replacesSuccess(status: number): boolean {

@@ -52,7 +52,9 @@ it("holds the key if NestJS calls a failing handler without the request's contex
       return timeOut();
     }
   }
-  const imports = [SemelModule.forRoot({ client: kit.client, principal: 'shared', storeTimeoutMs: 30_000 })];
+  const imports = [
+    SemelModule.forRoot({ client: kit.client, principal: 'shared', release: [401], storeTimeoutMs: 30_000 }),
+  ];
   const root = { module: class Root {}, imports, controllers: [Orders] };
   const app = await NestFactory.create(root, new ExpressAdapter() as never, { logger: false, abortOnError: false });
   const post = caller(await listen((await (app as INestApplication).init()).getHttpServer()));
@@ -67,7 +69,7 @@ it("lists the key's header in the OpenAPI document of NestJS", async () => {
     @Get('read') read() {}
     @Put('unlisted') unlisted() {}
     @Patch('optional') @Idempotent({ required: false, header: 'x-request-key' }) optional() {}
-    @Post('webhook') @Idempotent({ preset: 'stripe-webhook' }) webhook() {}
+    @Post('webhook') @Idempotent({ preset: 'stripe-webhook', release: [400] }) webhook() {}
     @Post('declared') @ApiHeader({ name: 'idempotency-key' }) declared() {}
     @Post('taken') taken(@Headers('idempotency-key') _key: string) {}
   }

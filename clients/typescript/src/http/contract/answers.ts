@@ -35,7 +35,10 @@ export function respond(settings: Settings, request: HttpRequest, resolved: Reso
 }
 
 export function refusal(settings: Settings, request: HttpRequest, problem: Problem): HttpResponse {
-  if (settings.preset && ['key_expired', 'outcome_not_stored'].includes(problem.text.code)) {
+  // A request that is too old may never have run.
+  const isSettled =
+    ['key_expired', 'outcome_not_stored'].includes(problem.text.code) && problem.text !== rules.PROBLEM_TOO_OLD;
+  if (settings.preset && isSettled) {
     // A webhook sender takes anything but a 2xx for a failed delivery, and may disable the endpoint.
     const isCancelled = problem.text.effect === 'none';
     return { status: 200, headers: isCancelled ? {} : { [rules.HEADER_REPLAYED]: 'true' }, body: Buffer.alloc(0) };

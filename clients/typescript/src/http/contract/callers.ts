@@ -11,6 +11,15 @@ import type { Settings } from './settings.js';
 const fromHex = (hex: string): ByteString => Buffer.from(hex, 'hex').toString('latin1');
 const toHex = (bytes: ByteString): string => toBuffer(bytes).toString('hex');
 
+function isPlaceholder(principal: Resolved['principal']): boolean {
+  return rules.CALLER_PLACEHOLDERS.includes(lowerAscii(principal ?? ''));
+}
+
+/** Whether the route's principal function has found no user. */
+export function isGuest(settings: Settings, { principal }: Resolved): boolean {
+  return typeof settings.principal === 'function' && (!principal || isPlaceholder(principal));
+}
+
 /** Adds the key's name without a principal, last, and scheme 3 where the principal depends on the request. */
 export function bind(settings: Settings, request: HttpRequest, resolved: Resolved, identity: Identity): Identity {
   const { principal } = resolved;
@@ -57,9 +66,8 @@ function scheme3(
   { principal }: Resolved,
   of: WireFingerprint,
 ): WireFingerprint {
-  const isPlaceholder = rules.CALLER_PLACEHOLDERS.includes(lowerAscii(principal ?? ''));
   let caller = values('guest');
-  if (isPlaceholder) caller = values('placeholder') + fields(credentials(settings, request));
+  if (isPlaceholder(principal)) caller = values('placeholder') + fields(credentials(settings, request));
   else if (principal) caller = values('user') + headerFields(request.headers, accountHeaders(settings, request));
   return { scheme: 3, digest: toHex(digest('c', values(fromHex(of.digest)), caller)) };
 }

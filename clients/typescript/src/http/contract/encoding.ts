@@ -1,8 +1,16 @@
 // Content codings: bounded decompression, and Accept-Encoding.
-import { brotliDecompressSync, gunzipSync, inflateRawSync, inflateSync, type Zlib } from 'node:zlib';
+import {
+  brotliDecompressSync,
+  constants,
+  gunzipSync,
+  inflateRawSync,
+  inflateSync,
+  type Zlib,
+  zstdDecompressSync,
+} from 'node:zlib';
 import * as rules from '../../values/rules.js';
 import { cut, decodeUtf8, type HeaderLines, lowerAscii } from './message.js';
-import { Problem } from './problems.js';
+import { Problem, unlessProblem } from './problems.js';
 
 const PER_MESSAGE = 'grpc+';
 /** A gRPC message starts with a compression flag and a 32-bit length. */
@@ -14,6 +22,13 @@ const DECODERS = new Map<string, Decoder>([
   ['gzip', gunzipSync],
   ['deflate', (body, options) => (hasZlibHeader(body) ? inflateSync : inflateRawSync)(body, options)],
   ['br', brotliDecompressSync],
+]);
+
+const ZSTD_PARAMS = { [constants.ZSTD_d_windowLogMax]: Math.log2(rules.SCHEME2_ZSTD_WINDOW_BYTES_MAX) };
+/** A request in zstd counts by its bytes, because stored fingerprints do. */
+const REPLAY_DECODERS = new Map<string, Decoder>([
+  ...DECODERS,
+  ['zstd', (body, options) => zstdDecompressSync(body, { ...options, params: ZSTD_PARAMS })],
 ]);
 
 export interface Body {
@@ -55,20 +70,25 @@ export function accepts(request: HeaderLines, response: HeaderLines): boolean {
 }
 
 /** Throws `Problem` if the body exceeds the limit, before or after decompression. */
-export function decodeBody(headers: HeaderLines, raw: Buffer, maxBytes: number): Body {
+export function decodeBody(headers: HeaderLines, raw: Buffer, maxBytes: number, decoders = DECODERS): Body {
   if (raw.length > maxBytes) throw new Problem(rules.PROBLEM_BODY_TOO_LARGE, maxBytes);
   const applied = codings(headers);
   let decoded = applied.length > rules.SCHEME2_CODINGS_MAX ? undefined : raw;
   try {
     for (const coding of applied.reverse()) {
       const perMessage = coding.startsWith(PER_MESSAGE);
-      const decoder = DECODERS.get(perMessage ? coding.slice(PER_MESSAGE.length) : coding);
+      const decoder = decoders.get(perMessage ? coding.slice(PER_MESSAGE.length) : coding);
       decoded &&= decoder && (perMessage ? decompressMessages : decompress)(decoder, decoded, maxBytes);
     }
   } catch (error) {
     throw error instanceof TooLarge ? new Problem(rules.PROBLEM_DECODED_TOO_LARGE, maxBytes) : error;
   }
   return { raw, decoded };
+}
+
+/** The body of a recorded response, or undefined if it cannot be decompressed. */
+export function decodeReplay(headers: HeaderLines, body: Buffer): Buffer | undefined {
+  return unlessProblem(() => decodeBody(headers, body, rules.LIMIT_DECODED_REPLAY_BYTES, REPLAY_DECODERS).decoded);
 }
 
 function decompress(decoder: Decoder, body: Buffer, maxBytes: number): Buffer | undefined {

@@ -1,4 +1,4 @@
-// When a request was first sent, according to its sender. After a restore, this proves that a key is new.
+// When a request was first sent, according to its sender. The store refuses one that is older than the evidence window.
 
 import * as rules from '../../values/rules.js';
 import type { HttpRequest } from './message.js';
@@ -7,7 +7,7 @@ const HTTP_DATE = new RegExp(`^${rules.FIRST_SENT_HTTP_DATE}$`);
 const RFC_3339 = new RegExp(`^${rules.FIRST_SENT_RFC3339}$`);
 const YEAR_10000_MS = Date.UTC(10_000, 0);
 
-/** The claim's `created_at`. The first of the headers that is present decides, even if it is malformed. */
+/** The claim's `first_sent_at`. The first of the headers that is present decides, even if it is malformed. */
 export function firstSent({ headers }: HttpRequest): string | undefined {
   const name = rules.FIRST_SENT_HEADERS.find((one) => headers.has(one));
   return name && toCreatedAt(headers.joined(name));

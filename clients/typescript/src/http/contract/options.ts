@@ -163,14 +163,40 @@ export function parseOptions(options: object): Settings {
   return settings;
 }
 
-/** Only the user knows what tells a route's callers apart. A webhook's keys are scoped by their subscriber. */
-export function requireCallers({ principal, credentialHeaders, preset }: Settings): void {
+/** Refuses a route that leaves open what only its author knows. */
+export function requireStatements(settings: Settings): void {
+  requireCallers(settings);
+  requireRefusals(settings);
+}
+
+/** What tells a route's callers apart. A webhook's keys are scoped by their subscriber. */
+function requireCallers({ principal, credentialHeaders, preset }: Settings): void {
   if (principal !== undefined || credentialHeaders.length > 0 || preset) return;
   refuse(
     'principal',
     "say how to tell callers apart, or one could get another's response. Add principal: (request) => USER_ID, which " +
       "returns the id of the signed-in user; or credentialHeaders: ['Authorization'], with every header that " +
       "identifies a caller; or principal: 'shared' if all callers may get the same responses.",
+  );
+}
+
+/** Which statuses come before the handler, where no principal function can tell. */
+function requireRefusals({ preset, principal, release, inFlightStatuses, recordStatuses }: Settings): void {
+  if (preset && release.length === 0) {
+    refuse(
+      'release',
+      `${rules.QUESTION_WEBHOOK} Add them to the options that have the preset:\n` +
+        '    release: [400, 404]  // if a wrong signature gets 400, and an unknown path 404',
+    );
+  }
+  const isListed = [...release, ...inFlightStatuses, ...recordStatuses].includes(rules.STATUS_UNAUTHENTICATED);
+  if (preset || typeof principal === 'function' || isListed) return;
+  refuse(
+    'release',
+    `${rules.QUESTION_LOGIN} Add one of these to the options:\n` +
+      '    release: [401]           // yes: a 401 frees the key, so the retry after a new login runs\n' +
+      '    inFlightStatuses: [401]  // no: a 401 holds the key until a person settles it\n' +
+      'Or put your login before the middleware, and name its user with principal: (request) => USER_ID.',
   );
 }
 

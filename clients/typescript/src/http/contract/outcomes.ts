@@ -3,7 +3,7 @@ import { isUtf8 } from 'node:buffer';
 import { notStored, Outcome, type OutcomeInit } from '../../values/outcome.js';
 import * as rules from '../../values/rules.js';
 import type { WireOutcome } from '../../values/wire.js';
-import { accepts, decodeBody } from './encoding.js';
+import { accepts, decodeReplay } from './encoding.js';
 import {
   type ByteString,
   decodeUtf8,
@@ -14,11 +14,16 @@ import {
   toBuffer,
 } from './message.js';
 import { isRecordable } from './names.js';
-import { Problem, unlessProblem } from './problems.js';
+import { Problem } from './problems.js';
 import type { Settings } from './settings.js';
 
 const ALLOW_ORIGIN = 'access-control-allow-origin';
 export const EXPOSE_HEADERS = 'access-control-expose-headers';
+const SESSION_ID = new RegExp(
+  `([;?&])(?:${rules.REPLAY_SESSION_NAMES.join('|')})=[^${RegExp.escape(rules.REPLAY_SESSION_ENDS)}]*(&?)`,
+  'i',
+);
+const HEADER_VALUE = /^[\t -~\x80-\xff]*$/;
 
 export interface StoredOutcome extends WireOutcome {
   stale?: boolean;
@@ -62,7 +67,9 @@ function storedHead(request: HttpRequest, headers: HeaderLines, more: readonly s
   // A recorded `true` would make SDKs fetch the same replay again and again.
   const noRetry = rules.HEADER_SHOULD_RETRY.filter((name) => headers.first(name) === 'false');
   const wanted = [...rules.REPLAY_ALWAYS, ...rules.REPLAY_SAME_ORIGIN, ...noRetry, ...more];
-  const kept = new Map(wanted.filter((name) => headers.has(name)).map((name) => [name, headers.joined(name)]));
+  const kept = new Map(
+    wanted.filter((name) => headers.has(name)).map((name) => storedHeader(name, headers.joined(name))),
+  );
   if (!accepts(request.headers, headers)) kept.set(rules.OUTCOME_FIXED_ENCODING, 'true');
   if (request.headers.has('origin')) kept.set(rules.OUTCOME_ORIGIN, request.headers.first('origin'));
   const contentType = headers.joined('content-type');
@@ -75,6 +82,22 @@ function storedHead(request: HttpRequest, headers: HeaderLines, more: readonly s
     contentType: toText(contentType) || undefined,
     headers: Object.fromEntries([...kept].map(([name, value]) => [name, toText(value)])),
   };
+}
+
+function storedHeader(name: string, sent: ByteString): [name: string, value: ByteString] {
+  const value = withoutSessionIds(sent.replaceAll('\t', ' '));
+  return isText(value) ? [name, value] : [rules.RAW_HEADER_PREFIX + name, toBuffer(value).toString('base64')];
+}
+
+/**
+ * Removes the session ids that servers write into URLs for a visitor without a cookie, as in `/done;jsessionid=1A`.
+ * Whoever got one in a replay could use that session.
+ */
+function withoutSessionIds(value: ByteString): ByteString {
+  let rest = value;
+  while (SESSION_ID.test(rest))
+    rest = rest.replace(SESSION_ID, (_, before, after) => (before === '?' && after ? before : after));
+  return rest;
 }
 
 function toText(value: ByteString): string {
@@ -93,25 +116,45 @@ export function replay(request: HttpRequest, outcome: StoredOutcome): HttpRespon
     return new Problem(rules.PROBLEM_NOT_STORED);
   }
   const headers = replayedHeaders(request, outcome);
+  if (!headers) return new Problem(rules.PROBLEM_NOT_STORED);
   const body = Buffer.from(rules.STATUS_WITHOUT_BODY.includes(status) ? '' : (outcome.body ?? ''), 'base64');
   const recorded = new HeaderLines(Object.entries(headers));
   if (body.length === 0 || rules.OUTCOME_FIXED_ENCODING in stored || accepts(request.headers, recorded)) {
     return { status, headers, body };
   }
   // If it cannot be decompressed here, the recorded bytes are better than nothing.
-  const decoded = unlessProblem(() => decodeBody(recorded, body, rules.LIMIT_DECODED_REPLAY_BYTES).decoded);
+  const decoded = decodeReplay(recorded, body);
   if (decoded) for (const name of rules.REPLAY_OF_ENCODING) delete headers[name];
   return { status, headers, body: decoded ?? body };
 }
 
-function replayedHeaders(request: HttpRequest, outcome: StoredOutcome): Record<string, ByteString> {
-  const stored = new Map(Object.entries(outcome.headers ?? {}).map(([name, value]) => [name, encodeUtf8(value)]));
+/** The bytes of an outcome's headers by their names. Undefined if one is not valid base64. */
+function decodedHeaders({ headers }: StoredOutcome): Map<string, ByteString> | undefined {
+  const decoded = new Map<string, ByteString>();
+  for (const [name, value] of Object.entries(headers ?? {})) {
+    const bytes = name.startsWith(rules.RAW_HEADER_PREFIX) && Buffer.from(value, 'base64');
+    if (!bytes) decoded.set(name, encodeUtf8(value));
+    else if (bytes.toString('base64') !== value) return undefined;
+    else decoded.set(name.slice(rules.RAW_HEADER_PREFIX.length), bytes.toString('latin1'));
+  }
+  return decoded;
+}
+
+/** Undefined if one of them cannot be sent. */
+function replayedHeaders(request: HttpRequest, outcome: StoredOutcome): Record<string, ByteString> | undefined {
+  const stored = decodedHeaders(outcome);
+  if (!stored) return undefined;
   const [origin] = request.headers.lines('origin');
   const mayRead = stored.get(rules.OUTCOME_ORIGIN) === origin || stored.get(ALLOW_ORIGIN) === '*';
-  // A resolver or an operator may have supplied the outcome, so its headers are filtered again.
-  const headers = Object.fromEntries(
-    [...stored].filter(([name]) => isRecordable(name) && (mayRead || !rules.REPLAY_SAME_ORIGIN.includes(name))),
-  );
+  const dropped = [
+    ...(mayRead ? [] : rules.REPLAY_SAME_ORIGIN),
+    // A retry would only get the same refusal.
+    ...(outcome.status >= 400 && outcome.status < 500 ? rules.REPLAY_NOT_WITH_4XX : []),
+  ];
+  // A resolver or an operator may have supplied the outcome, and release 0.7.0 recorded session ids.
+  const kept = [...stored].filter(([name]) => isRecordable(name) && !dropped.includes(name));
+  if (!kept.every(([, value]) => HEADER_VALUE.test(value))) return undefined;
+  const headers = Object.fromEntries(kept.map(([name, value]) => [name, withoutSessionIds(value)]));
   if (origin !== undefined) {
     headers[EXPOSE_HEADERS] = [headers[EXPOSE_HEADERS], rules.REPLAY_EXPOSED].filter(Boolean).join(', ');
   }

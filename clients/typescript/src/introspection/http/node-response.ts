@@ -1,8 +1,8 @@
 // Sends and records responses of node:http, which Express and Fastify are built on.
 
 import { EventEmitter } from 'node:events';
-import type { OutgoingHttpHeaders, ServerResponse } from 'node:http';
-import { HeaderLines, type HttpResponse } from '../../http/contract/message.js';
+import { type OutgoingHttpHeaders, ServerResponse } from 'node:http';
+import { decodeUtf8, encodeUtf8, HeaderLines, type HttpResponse, toBuffer } from '../../http/contract/message.js';
 import { isStream, mergeHeader } from '../../http/contract/outcomes.js';
 import { allowsBody, isCorsHeader, type Recorder } from '../../http/recorder.js';
 import { hasLeft } from './awareness.js';
@@ -11,6 +11,7 @@ import { watchDisconnect } from './disconnect.js';
 export function send(res: ServerResponse, { status, headers, body }: HttpResponse): void {
   for (const [name, value] of Object.entries(headers))
     res.setHeader(name, mergeHeader(name, value, res.getHeader(name)));
+  // With the length last and a Buffer for a body, each character of a header is sent as one byte: see `onWire`.
   if (allowsBody(status)) res.setHeader('content-length', body.length);
   res.writeHead(status);
   res.end(allowsBody(status) ? body : undefined);
@@ -33,6 +34,25 @@ function chunkOf([chunk, encoding]: unknown[]): Uint8Array {
   if (chunk instanceof Uint8Array) return chunk;
   if (!chunk || typeof chunk === 'function') return Buffer.alloc(0);
   return Buffer.from(chunk as string, typeof encoding === 'string' ? (encoding as BufferEncoding) : 'utf8');
+}
+
+/**
+ * The bytes that node:http sends for these headers. It sends `é` as Latin-1, but as UTF-8 if the head goes out alone or in
+ * one piece with a string (`isText`). It also decodes a Content-Disposition as UTF-8 if that follows a Content-Length.
+ */
+function onWire(headers: HeaderLines, isText: boolean): HeaderLines {
+  let hasLength = false;
+  return new HeaderLines(
+    [...headers.byName].map(([name, lines]) => {
+      hasLength ||= name === 'content-length' && Number(lines[0]) > 0;
+      const texts = hasLength && name === 'content-disposition' ? lines.map(decodeUtf8) : lines;
+      return [name, texts.map((text) => (isText ? encodeUtf8(text) : toBuffer(text).toString('latin1')))];
+    }),
+  );
+}
+
+function isUtf8Text([chunk, encoding]: unknown[]): boolean {
+  return typeof chunk === 'string' && chunk !== '' && (typeof encoding !== 'string' || encoding === 'utf8');
 }
 
 function resetHeaders(res: ServerResponse, headers: OutgoingHttpHeaders): void {
@@ -66,6 +86,7 @@ export function record(res: ServerResponse, recorder: Recorder): void {
   let heldHead: { args: unknown[]; headers: OutgoingHttpHeaders } | undefined;
   const heldChunks: Buffer[] = [];
   let streamed = false;
+  let isHeadText = false;
 
   function sendHeld(): void {
     const head = heldHead;
@@ -120,6 +141,7 @@ export function record(res: ServerResponse, recorder: Recorder): void {
     if (state === 'reporting') return;
     if (!res.headersSent) res.writeHead(res.statusCode);
     streamed = true;
+    isHeadText ||= Boolean(heldHead);
     sendHeld();
     flushHeaders.call(res);
   };
@@ -170,9 +192,10 @@ export function record(res: ServerResponse, recorder: Recorder): void {
     const bodyLost = status >= 400 && res.destroyed && res.req.readableLength > 0;
     checkTimeout();
     if (mayBeCut()) recorder.cutOff();
+    isHeadText ||= !streamed && allowsBody(status) && headers.has('content-length') && isUtf8Text(args);
     const report = bodyLost
       ? recorder.abandon('the connection closed before the body was parsed')
-      : recorder.finish(status, headers);
+      : recorder.finish(status, res instanceof ServerResponse ? onWire(headers, isHeadText) : headers);
     report
       .then((problem) => {
         state = 'done';
