@@ -35,7 +35,7 @@ func TestNothingStartsOnALeaseFromBeforeASleep(t *testing.T) {
 		_, err := callOnce(t, suspendedAt(t, claim+1), func(ctx context.Context) (int64, error) { return semel.Once(ctx, "charge", charges.act) })
 		test.Equal(t, []any{err != nil, charges.Load()}, []any{true, int64(0)})
 	}
-	protected := semelhttp.Middleware(suspendedAt(t, 1), semelhttp.Options{Shared: true, Logger: test.Quiet})(http.NotFoundHandler())
+	protected := semelhttp.Middleware(suspendedAt(t, 1), semelhttp.Options{Shared: true, ReleaseStatuses: []int{401}, Logger: test.Quiet})(http.NotFoundHandler())
 	w, r := httptest.NewRecorder(), httptest.NewRequest("POST", "/", nil)
 	r.Header.Set("Idempotency-Key", "k")
 	protected.ServeHTTP(w, r)

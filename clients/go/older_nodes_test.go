@@ -55,7 +55,7 @@ func TestOlderNodeRunsNothingAndBlamesNoCaller(t *testing.T) {
 	request, response := httptest.NewRequest("POST", "/orders", nil), httptest.NewRecorder()
 	request.Header.Set("Idempotency-Key", "k")
 	handler := http.HandlerFunc(func(http.ResponseWriter, *http.Request) { t.Error("the handler ran") })
-	semelhttp.Middleware(client, semelhttp.Options{Shared: true, Logger: sdk.logger()})(handler).ServeHTTP(response, request)
+	semelhttp.Middleware(client, semelhttp.Options{Shared: true, ReleaseStatuses: []int{401}, Logger: sdk.logger()})(handler).ServeHTTP(response, request)
 	test.Equal(t, []any{response.Code, response.Header().Get("Semel-Error")}, []any{503, "store_unavailable"})
 	test.Equal(t, sdk.hasLoggedAdvice.Load(), true)
 

@@ -22,7 +22,7 @@ type Protect func(echo.HandlerFunc) echo.HandlerFunc
 
 // New returns a wrapper that runs a handler at most once for each key. Its routes answer 500 unless they are behind
 // [Record]. The principal returns the authenticated user's stable id, as [semelhttp.Options.Principal] does. It can be nil
-// only if the options say in another way how to tell callers apart.
+// only if the options say in another way how to tell callers apart, and what a 401 means: see [semelhttp.New].
 //
 // A handler frees its key by returning semel.NoEffect(err). Its claim is in c.Request().Context().
 func New(

@@ -19,7 +19,8 @@ type attempt struct {
 	out     *recorder
 	work    call.Work
 	verdict contract.Verdict
-	cut     bool // the response is not whole, so the client must not get it as if it were
+	advice  string // for the reason of a failure
+	cut     bool   // the response is not whole, so the client must not get it as if it were
 }
 
 // run calls the handler, and returns the outcome or error that its response stands for.
@@ -58,7 +59,7 @@ func (a *attempt) run(ctx context.Context) (none semel.Outcome, err error) {
 		// If the response is lost, a retry runs the route again, and gets its result from the receipt.
 		a.extras.Durable = a.claim.OnFailure.MayRunAgain() && a.work.HasReceipt()
 	}
-	switch failure := call.Reason(fmt.Sprint("it answered HTTP ", a.out.status)); a.verdict {
+	switch failure := call.Reason(fmt.Sprint("it answered HTTP ", a.out.status, a.advice)); a.verdict {
 	case contract.Completed:
 		stored := contract.NotStored(a.out.status)
 		if !a.out.overflowed {
@@ -68,9 +69,6 @@ func (a *attempt) run(ctx context.Context) (none semel.Outcome, err error) {
 	case contract.Released:
 		return none, semel.NoEffect(failure)
 	case contract.Failed:
-		if a.out.status >= http.StatusBadRequest && a.out.status < http.StatusInternalServerError {
-			failure += "; " + contract.StatusReleaseAdvice
-		}
 		return none, failure
 	default:
 		return none, fmt.Errorf("%w, and %w", failure, call.ErrMayStillRun)
@@ -130,23 +128,27 @@ func (a *attempt) decide() {
 		a.out.sent.Set(contract.HeaderEffect, "unknown")
 	}
 	found := a.out.observer.Findings()
-	state := contract.Attempt{OnFailure: string(a.claim.OnFailure), Recovering: a.claim.Recovering, Raised: found.Raised}
-	state.IsGuest = a.settings.IdentifiesCallers && a.scope.Principal == ""
-	var invitesRetry bool
-	a.verdict, invitesRetry = a.settings.Decide(a.head, a.out.status, lowerCase(a.out.sent), state)
-	if found.Running {
-		a.verdict = contract.InFlight
+	state := contract.Attempt{
+		OnFailure: string(a.claim.OnFailure), Recovering: a.claim.Recovering, Raised: found.Raised,
+		IsGuest: a.settings.IsGuest(a.scope), IsNested: a.extras.Nested,
 	}
-	switch {
-	case hadNoEffect(found):
+	if hadNoEffect(found) {
 		a.verdict = contract.Released
 		a.markNoEffect(a.out.sent)
-	case a.extras.Nested:
-		if found.Running || found.Raised && (a.verdict == contract.Failed || a.verdict == contract.InFlight) {
-			a.markUnknown(a.out.sent)
-		}
-	default:
-		setHeaders(a.out.sent, a.head.Instructions(lowerCase(a.out.sent), a.verdict, invitesRetry))
+		return
+	}
+	status, headers := a.out.status, lowerCase(a.out.sent)
+	verdict, invitesRetry := a.settings.Decide(a.head, status, headers, state)
+	if found.Running {
+		verdict = contract.InFlight
+	}
+	a.verdict, a.advice = verdict, contract.Advice(status, headers, verdict)
+	setHeaders(a.out.sent, a.head.Instructions(headers, verdict, invitesRetry))
+	switch {
+	case a.extras.Nested && (found.Running || found.Raised && (verdict == contract.Failed || verdict == contract.InFlight)):
+		a.markUnknown(a.out.sent)
+	case a.settings.NeedsMark(status, verdict, state):
+		a.out.sent.Add(contract.HeaderError, contract.ProblemInterrupted.Code)
 	}
 }
 

@@ -26,7 +26,7 @@ func TestCancelReachesEveryNameOfARoute(t *testing.T) {
 		key     key
 	}{
 		"no principal":          {more: []Option{byToken}},
-		"shared":                {options: Options{Shared: true}},
+		"shared":                {options: Options{Shared: true, ReleaseStatuses: []int{401}}},
 		"user":                  {options: user, key: key{Principal: "7"}},
 		"readable user":         {options: user, more: []Option{WithHashPrincipal(false)}, key: key{Principal: "7"}},
 		"long user":             {options: Options{Principal: always("é" + long)}, key: key{Principal: "é" + long}},

@@ -120,6 +120,7 @@ func (x *exchange) prepare(head *contract.Request, id contract.Identity) (_ seme
 		Fingerprints:   append([]fingerprint.Fingerprint{id.Fingerprint}, id.Bound...),
 		Labels:         head.Labels(),
 		Wait:           settings.Wait(x.head),
+		FirstSentAt:    x.head.FirstSentAt(),
 		Lease:          x.options.Lease,
 		ReplayWindow:   time.Duration(settings.ReplayS) * time.Second,
 		EvidenceWindow: time.Duration(settings.EvidenceS) * time.Second,
@@ -217,9 +218,8 @@ func (x *exchange) claimAs(ctx context.Context, head *contract.Request, id contr
 		return nil, p
 	}
 	x.claimed = params.ID()
-	client := x.client.WithCreatedAt(x.head.CreatedAt())
 	var started *attempt
-	result, err := client.Do(ctx, params, func(ctx context.Context, claim *semel.Claim) (semel.Outcome, error) {
+	result, err := x.client.Do(ctx, params, func(ctx context.Context, claim *semel.Claim) (semel.Outcome, error) {
 		if !x.detach() {
 			return semel.Outcome{}, semel.NoEffect(x.r.Context().Err())
 		}

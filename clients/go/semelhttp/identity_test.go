@@ -116,7 +116,7 @@ func TestRelayedRateLimitIsHeldWithAdvice(t *testing.T) {
 	client, key := test.Client(t, semel.Config{}), rand.Text()
 	var log strings.Builder
 	relays := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusTooManyRequests) })
-	h := Middleware(client, Options{Shared: true, Logger: slog.New(slog.NewTextHandler(&log, nil))})(relays)
+	h := Middleware(client, Options{Shared: true, ReleaseStatuses: []int{401}, Logger: slog.New(slog.NewTextHandler(&log, nil))})(relays)
 	for _, want := range []string{"429", "409"} {
 		test.Equal(t, direct(h, httptest.NewRequest("DELETE", "/", nil), key), want)
 	}
@@ -128,7 +128,7 @@ func TestRelayedRateLimitIsHeldWithAdvice(t *testing.T) {
 
 func TestInnerOptionsAreNeverIgnored(t *testing.T) {
 	client := test.Client(t, semel.Config{})
-	inner := test.Must(New(client, Options{Logger: test.Quiet}, WithCredentialHeaders("X-Badge")))
+	inner := test.Must(New(client, Options{Logger: test.Quiet}, WithCredentialHeaders("X-Badge"), WithInFlightStatuses(401)))
 	for want, outer := range map[string]func(http.Handler) http.Handler{"200": inner, "500": Middleware(client, Options{}, byToken)} {
 		test.Equal(t, direct(outer(inner(http.HandlerFunc(unique))), httptest.NewRequest("POST", "/", nil), rand.Text()), want)
 	}

@@ -17,7 +17,8 @@ import (
 
 // New returns middleware that runs a handler at most once for each key and replays its response to retries. The client's
 // [semel.Recovery] says what a retry does after a failure. It needs [Options.Principal], [WithCredentialHeaders],
-// [Options.Shared] or [WithPreset], which say how to tell callers apart.
+// [Options.Shared] or [WithPreset], which say how to tell callers apart. Without a principal it also needs 401 in
+// [Options.ReleaseStatuses] or [WithInFlightStatuses], and a preset always needs its own ReleaseStatuses.
 //
 // Put it inside authentication and CORS middleware, because a replay does not reach the handlers that it wraps. A client
 // that disconnects does not cancel the handler, so its retry gets the response.
@@ -78,6 +79,16 @@ var errNoCallers = errors.New("say how to tell callers apart, or one could get a
 	`or the last argument semelhttp.WithCredentialHeaders("Authorization"), with every header that identifies a caller; ` +
 	"or Options{Shared: true} if all callers may get the same responses")
 
+// answers has the lines that answer each question about the status lists.
+var answers = map[string]string{
+	contract.QuestionLogin: `Add one of these:
+    Options{ReleaseStatuses: []int{401}}  // yes: a 401 frees the key, so the retry after a new login runs
+    semelhttp.WithInFlightStatuses(401)   // no: a 401 holds the key until a person settles it
+Or put your login outside the middleware, and name its user with Options.Principal or an adapter's principal argument.`,
+	contract.QuestionWebhook: `Add them to the options:
+    Options{ReleaseStatuses: []int{400, 404}}  // if a wrong signature gets 400, and an unknown path 404`,
+}
+
 func newEngine(client *semel.Client, options Options, more []Option) (*engine, error) {
 	e := &engine{client: client, options: options, settings: options.settings(), ownOptions: len(more)}
 	recovery := client.Recovery()
@@ -94,6 +105,9 @@ func newEngine(client *semel.Client, options Options, more []Option) (*engine, e
 	}
 	if !e.settings.NamesCallers() {
 		return nil, errNoCallers
+	}
+	if question := e.settings.OpenQuestion(); question != "" {
+		return nil, fmt.Errorf("ReleaseStatuses: %s %s", question, answers[question])
 	}
 	e.bodies.perRequest, e.bodies.total = e.settings.BodyBytesMax, e.settings.BufferBytesMax
 	if e.settings.Preset != nil && recovery.OnFailure == "" {
@@ -122,6 +136,8 @@ func (e *engine) wrap(next http.Handler) http.Handler {
 func (e *engine) standsInFor(inner *engine) bool {
 	a, b := e.client.Recovery(), inner.client.Recovery()
 	isLost := func(header string) bool { return !slices.Contains(e.settings.CredentialHeaders, header) }
-	losesOption := inner.ownOptions > 0 || slices.ContainsFunc(inner.settings.CredentialHeaders, isLost)
+	isUnlisted := func(status int) bool { return !slices.Contains(e.settings.InFlightStatuses, status) }
+	losesOption := inner.ownOptions > 0 || slices.ContainsFunc(inner.settings.CredentialHeaders, isLost) ||
+		slices.ContainsFunc(inner.settings.InFlightStatuses, isUnlisted)
 	return e == inner || !losesOption && a.OnFailure == b.OnFailure && a.ResendFor == b.ResendFor && a.Service == b.Service
 }

@@ -21,7 +21,11 @@ import (
 
 func TestMain(m *testing.M) { test.Main(m) }
 
-var byToken = WithCredentialHeaders("Authorization")
+// byToken configures a service whose login is inside the middleware, and sends its only 401.
+func byToken(e *engine) {
+	WithCredentialHeaders("Authorization")(e)
+	extend(&e.settings.Release, []int{401})
+}
 
 // A service is a handler behind the middleware. All requests to it carry one key.
 type service struct {
@@ -242,14 +246,15 @@ func TestClaimHasTheRequestsTimeAndTrace(t *testing.T) {
 		test.Equal(t, r.Header.Get("Traceparent"), parent)
 		var claim test.Object
 		json.NewDecoder(test.Must(r.GetBody())).Decode(&claim)
-		times = append(times, claim["created_at"])
+		times = append(times, claim["first_sent_at"], claim["created_at"])
 		return next.RoundTrip(r)
 	})
 	hidesPath := semel.WithOnEvent(func(_ context.Context, event semel.Event) { test.Equal(t, event.Operation, "POST") })
 	s := serveWith(t, test.Client(t, semel.Config{WrapTransport: wrap}, hidesPath), Options{}, unique)
-	headers := "Idempotency-First-Sent: Wed, 04 Mar 2026 05:06:07 GMT\nTraceparent: " + parent
+	sent := time.Now().Add(-time.Minute).UTC()
+	headers := "Idempotency-First-Sent: " + sent.Format(http.TimeFormat) + "\nTraceparent: " + parent
 	test.Equal(t, s.post(request{path: "/users/7", headers: headers}).summary, "200")
-	test.Equal(t, times, []any{"2026-03-04T05:06:07Z"})
+	test.Equal(t, times, []any{sent.Format(time.RFC3339), nil})
 }
 
 func TestParsedUploadIsReplayed(t *testing.T) {

@@ -20,7 +20,7 @@ import (
 type Options struct {
 	// RequireKey rejects a request without a key. Otherwise it passes through unprotected.
 	RequireKey bool
-	// Methods are the protected methods. By default a key header counts in all but GET, HEAD, OPTIONS and TRACE, while
+	// Methods are the protected methods. By default a key header counts in all but GET, HEAD, OPTIONS, QUERY and TRACE, while
 	// RequireKey, [WithKeyFrom] and [WithDuplicateWindow] apply to POST and PATCH.
 	Methods []string
 	// KeyHeader is the header that carries the key (default Idempotency-Key).
@@ -30,6 +30,7 @@ type Options struct {
 
 	// Principal returns the id of the authenticated user, who gets keys of their own. If it is nil or returns "", a
 	// response is replayed only to a caller with the same credentials, and any other caller gets 422.
+	// "" or a placeholder such as "anonymous" stands for a guest, whose 401 frees the key. A known user's 401 is a failure.
 	Principal func(*http.Request) string
 	// Shared replays a response to any caller who sends the same key and request.
 	Shared bool
@@ -40,8 +41,8 @@ type Options struct {
 	Ignore []string
 	// RecordHeaders are response headers to replay besides the standard ones. Set-Cookie cannot be one.
 	RecordHeaders []string
-	// ReleaseStatuses mean that nothing happened, and free the key, besides the standard ones such as 401.
-	// List 403 or 429 only if it always comes before any effect, and is never a provider's that the handler relays.
+	// ReleaseStatuses mean that nothing happened, and free the key. List 401, 403 or 429 only if it always comes
+	// before any effect, and is never a provider's that the handler relays.
 	ReleaseStatuses []int
 
 	// Wait is how long a retry waits for a request in progress, unless it sends "Prefer: wait=N". MaxWait caps N

@@ -19,6 +19,7 @@ func TestErrorsNameTheOption(t *testing.T) {
 		`"stripe-webhook"`:                              WithPreset(""),
 		"WithSubscriberHeaders: needs WithPreset":       WithSubscriberHeaders("a"),
 		"WithUpgrade":                                   WithUpgrade("rolling"),
+		"ReleaseStatuses: []int{400, 404}":              WithPreset("stripe-webhook"),
 		"an Option is nil":                              nil,
 	} {
 		_, err := New(nil, Options{}, option)
@@ -26,6 +27,7 @@ func TestErrorsNameTheOption(t *testing.T) {
 	}
 	for want, options := range map[string]Options{
 		`WithCredentialHeaders("Authorization")`: {RequireKey: true},
+		"ReleaseStatuses: []int{401}":            {Shared: true},
 		"with a unit":                            {ReplayWindow: 3600},
 		"either Shared or Principal":             {Shared: true, Principal: (*http.Request).UserAgent},
 	} {

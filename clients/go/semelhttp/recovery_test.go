@@ -86,7 +86,7 @@ func recovering(next http.Handler) http.HandlerFunc {
 			if cause := recover(); cause == "expired token" {
 				w.WriteHeader(http.StatusUnauthorized)
 			} else if cause != nil {
-				http.Error(w, "try later", http.StatusTooManyRequests)
+				http.Redirect(w, r, "https://other.test"+r.URL.Path, http.StatusTemporaryRedirect)
 			}
 		}()
 		next.ServeHTTP(w, r)
@@ -102,10 +102,26 @@ var relays = http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 	w.WriteHeader(http.StatusServiceUnavailable)
 })
 
-func TestPanicAnsweredWith401FreesTheKey(t *testing.T) {
-	h, key := Middleware(test.Client(t, semel.Config{}), Options{}, byToken)(recovering(denies)), rand.Text()
-	for range 2 {
-		test.Equal(t, direct(h, httptest.NewRequest("POST", "/", nil), key), "401")
+func TestOnlyAGuestsOrAListed401FreesTheKey(t *testing.T) {
+	client := test.Client(t, semel.Config{})
+	as := func(user string) Options { return Options{Principal: always(user), Logger: test.Quiet} }
+	answers401 := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusUnauthorized) })
+	for name, c := range map[string]struct {
+		wrap  func(http.Handler) http.Handler
+		retry string
+	}{
+		"a guest":       {Middleware(client, as("")), "401"},
+		"a placeholder": {Middleware(client, as("Anonymous")), "401"},
+		"listed":        {Middleware(client, Options{}, byToken), "401"},
+		"a user":        {Middleware(client, as("ann")), "409"},
+		"in flight":     {Middleware(client, Options{Shared: true, Logger: test.Quiet}, WithInFlightStatuses(401)), "409"},
+	} {
+		for _, handler := range []http.Handler{answers401, recovering(denies)} {
+			key := rand.Text()
+			for _, want := range []string{"401", c.retry} {
+				test.Equal(t, name+": "+direct(c.wrap(handler), httptest.NewRequest("POST", "/", nil), key), name+": "+want)
+			}
+		}
 	}
 }
 
@@ -116,11 +132,11 @@ func TestRelayedErrorHoldsTheKey(t *testing.T) {
 	}
 }
 
-func TestPanicAnsweredWith429HoldsTheKey(t *testing.T) {
+func TestPanicAnsweredWithARedirectHoldsTheKey(t *testing.T) {
 	wrap := Middleware(test.Client(t, semel.Config{}), Options{Logger: test.Quiet}, byToken)
 	for _, h := range []http.Handler{wrap(recovering(panics)), recovering(wrap(panics))} {
 		key := rand.Text()
-		for _, want := range []string{"429", "409"} {
+		for _, want := range []string{"307", "409"} {
 			test.Equal(t, direct(h, httptest.NewRequest("POST", "/", nil), key), want)
 		}
 	}
@@ -139,10 +155,15 @@ func TestNestedClaimBelongsToTheProxy(t *testing.T) {
 	}
 	for _, h := range []http.Handler{wrap(recovering(panics)), recovering(wrap(panics))} {
 		w := post(h)
-		test.Equal(t, []any{w.Code, w.Header().Get("Semel-Error")}, []any{429, "outcome_indeterminate"})
+		test.Equal(t, []any{w.Code, w.Header().Get("Semel-Error")}, []any{307, "outcome_indeterminate"})
 		test.Equal(t, w.Header().Get("Semel-Effect"), "unknown")
 	}
 	test.Equal(t, post(wrap(recovering(denies))).Header().Get("Semel-Error"), "")
+	pending := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Semel-Error", "pending")
+		w.WriteHeader(202)
+	})
+	test.Equal(t, post(wrap(pending)).Header().Values("Semel-Error"), []string{"pending", "outcome_indeterminate"})
 	test.Equal(t, post(wrap(relays)).Header().Get("Semel-Effect"), "unknown")
 	test.Equal(t, post(wrap(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		ReportError(r.Context(), semel.NoEffect(io.EOF))

@@ -76,6 +76,8 @@ func WithDuplicateWindow(window time.Duration) Option {
 }
 
 // WithPreset sets the options for a webhook sender, such as "stripe-webhook". The preset "webhook" needs [WithKeyFrom].
+// Only a 2xx completes a delivery. List the statuses of the signature check, the body parser and the router in
+// [Options.ReleaseStatuses], so that a forged delivery cannot use up an event's id.
 func WithPreset(name string) Option {
 	name = choice(name)
 	return func(e *engine) { e.settings.Preset = &name }
@@ -111,7 +113,10 @@ func WithRecordStatuses(statuses ...int) Option {
 
 // WithInFlightStatuses adds statuses after which the handler's work may still be running.
 func WithInFlightStatuses(statuses ...int) Option {
-	return func(e *engine) { extend(&e.settings.InFlightStatuses, statuses) }
+	return func(e *engine) {
+		extend(&e.settings.InFlightStatuses, statuses)
+		e.ownOptions--
+	}
 }
 
 // WithExpiredStatus sets the status of a retry after the replay window (default 410).

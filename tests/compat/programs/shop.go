@@ -117,9 +117,9 @@ func main() {
 	respond := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, effect()) })
 	principal := func(r *http.Request) string { return must(url.PathUnescape(r.Header.Get("X-User"))) }
 	apps := map[string]http.Handler{
-		"http":        must(semelhttp.New(client, semelhttp.Options{}, semelhttp.WithCredentialHeaders("Authorization")))(respond),
+		"http":        must(semelhttp.New(client, semelhttp.Options{ReleaseStatuses: []int{401}}, semelhttp.WithCredentialHeaders("Authorization")))(respond),
 		"http-user":   semelhttp.Middleware(client, semelhttp.Options{Principal: principal})(respond),
-		"http-shared": semelhttp.Middleware(client, semelhttp.Options{Shared: true})(respond),
+		"http-shared": semelhttp.Middleware(client, semelhttp.Options{Shared: true, ReleaseStatuses: []int{401}})(respond),
 	}
 	log.Fatal(http.ListenAndServe("127.0.0.1:"+os.Args[1], http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path != "/call" {

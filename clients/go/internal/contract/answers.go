@@ -45,8 +45,9 @@ func (s *Settings) Respond(r *Request, scope Scope, a Answer) (response Response
 	}
 	switch {
 	case problem == nil:
-	case s.isWebhook() && (problem.Code == ProblemExpired.Code || problem.Code == ProblemNotStored.Code):
-		// A sender takes anything but a 2xx for a failed delivery, and may disable the endpoint.
+	case s.isWebhook() && problem.ProblemText != ProblemTooOld && (problem.Code == ProblemExpired.Code || problem.Code == ProblemNotStored.Code):
+		// A sender takes anything but a 2xx for a failed delivery, and may disable the endpoint. An event that is too old
+		// may never have run, so it is not acknowledged.
 		response = Response{Status: 200, Headers: map[string]string{}}
 		if problem.ProblemText != ProblemCancelled {
 			response.Headers[HeaderReplayed] = "true"

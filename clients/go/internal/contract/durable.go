@@ -31,7 +31,7 @@ func IdentifyCall(operations []string, key, user string) (own Name, formerly []F
 	switch {
 	case key == "":
 		return own, nil, "key_missing"
-	case user == "", user != "anonymous" && slices.Contains(CallerPlaceholders, lower(user)):
+	case user == "", user != "anonymous" && in(CallerPlaceholders, CallZeroUuids)(lower(user)):
 		return own, nil, "principal_missing"
 	case strings.HasPrefix(key, `"`):
 		var problem *Problem

@@ -13,9 +13,9 @@ var (
 	rfc3339  = regexp.MustCompile("^(?:" + FirstSentRfc3339 + ")$")
 )
 
-// CreatedAt returns when the client says that it first sent the request, or the zero time. The first of the headers that
+// FirstSentAt returns when the client says that it first sent the request, or the zero time. The first of the headers that
 // is present decides, even if it is malformed.
-func (r *Request) CreatedAt() (none time.Time) {
+func (r *Request) FirstSentAt() (none time.Time) {
 	i := slices.IndexFunc(FirstSentHeaders, r.Headers.has)
 	if i < 0 {
 		return none

@@ -1,6 +1,8 @@
 package contract
 
 import (
+	"encoding/base64"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -61,20 +63,23 @@ func recordedHeaders(r *Request, headers Headers, more []string) (kept map[strin
 	for name := range headers {
 		// A recorded "true" would make SDKs fetch the same replay again and again.
 		if wanted(name) || slices.Contains(HeaderShouldRetry, name) && headers.first(name) == "false" {
-			kept[name] = headers.joined(name)
+			value, isText := storedText(withoutSessionIDs(strings.ReplaceAll(headers.joined(name), "\t", " ")))
+			if !isText {
+				name, value = RawHeaderPrefix+name, base64.StdEncoding.EncodeToString([]byte(value))
+			}
+			kept[name] = value
 		}
 	}
 	if !r.Accepts(headers.Codings()...) {
 		kept[OutcomeFixedEncoding] = "true"
 	}
 	if r.Headers.has("origin") {
-		kept[OutcomeOrigin] = r.Headers.first("origin")
+		if kept[OutcomeOrigin], ok = storedText(r.Headers.first("origin")); !ok {
+			return nil, false
+		}
 	}
 	size := 0
 	for name, value := range kept {
-		if kept[name], ok = storedText(value); !ok {
-			return nil, false
-		}
 		size += len(name) + len(value)
 	}
 	return kept, len(kept) <= LimitOutcomeHeaders && size <= LimitOutcomeHeaderBytes
@@ -85,14 +90,49 @@ func storedText(value string) (string, bool) {
 	return value, utf8.ValidString(value) && !strings.ContainsFunc(value, unicode.IsControl)
 }
 
+// withoutSessionIDs removes the ids that servers write into URLs for a visitor without a cookie, as in /done;jsessionid=1A.
+// Whoever got one in a replay could use that session.
+func withoutSessionIDs(value string) string {
+	kept := make([]byte, 0, len(value))
+	for value != "" {
+		separator, rest := value[0], value[1:]
+		switch after, isID := cutSessionID(separator, rest); {
+		case !isID:
+			kept, value = append(kept, separator), rest
+		case separator == '?' && strings.HasPrefix(after, "&"):
+			value = "?" + after[1:]
+		default:
+			value = after
+		}
+	}
+	return string(kept)
+}
+
+// cutSessionID returns what follows the session id with which the text after a separator starts.
+func cutSessionID(separator byte, text string) (after string, found bool) {
+	if separator != ';' && separator != '?' && separator != '&' {
+		return "", false
+	}
+	for _, name := range ReplaySessionNames {
+		if len(text) > len(name) && lower(text[:len(name)+1]) == name+"=" {
+			if end := strings.IndexAny(text, ReplaySessionEnds); end >= 0 {
+				after = text[end:]
+			}
+			return after, true
+		}
+	}
+	return "", false
+}
+
 func (o *Outcome) replay(r *Request) (Response, *Problem) {
+	headers, areValid := o.replayedHeaders(r)
 	switch _, notStored := o.Headers[OutcomeNotStored]; {
 	case o.Stale:
 		return Response{}, ProblemStale.New()
-	case notStored || o.NotStored || o.Status < 200 || o.Status > 999:
+	case notStored || o.NotStored || o.Status < 200 || o.Status > 999 || !areValid:
 		return Response{}, ProblemNotStored.New()
 	}
-	response, recorded := Response{Status: o.Status, Headers: o.replayedHeaders(r)}, Headers{}
+	response, recorded := Response{Status: o.Status, Headers: headers}, Headers{}
 	if !slices.Contains(StatusWithoutBody, o.Status) {
 		response.Body = o.Body
 	}
@@ -111,14 +151,28 @@ func (o *Outcome) replay(r *Request) (Response, *Problem) {
 	return response, nil
 }
 
-func (o *Outcome) replayedHeaders(r *Request) map[string]string {
+func (o *Outcome) replayedHeaders(r *Request) (_ map[string]string, areValid bool) {
 	origin, hadOrigin := o.Headers[OutcomeOrigin]
 	mayRead := hadOrigin == r.Headers.has("origin") && origin == r.Headers.first("origin") || o.Headers[allowOrigin] == "*"
 	headers := map[string]string{HeaderReplayed: "true"}
 	// A resolver or an operator may have supplied the outcome, so its headers are filtered again.
-	for name, value := range o.Headers {
-		if isRecordable(name) && (mayRead || !slices.Contains(ReplaySameOrigin, name)) {
-			headers[name] = value
+	for _, stored := range slices.Sorted(maps.Keys(o.Headers)) {
+		value := o.Headers[stored]
+		name, isRaw := strings.CutPrefix(stored, RawHeaderPrefix)
+		if isRaw {
+			decoded, err := base64.StdEncoding.DecodeString(value)
+			if err != nil {
+				return nil, false
+			}
+			value = string(decoded)
+		}
+		switch {
+		case !isRecordable(name), !mayRead && slices.Contains(ReplaySameOrigin, name):
+		case o.Status/100 == 4 && slices.Contains(ReplayNotWith4xx, name): // A retry would only get the same refusal.
+		case strings.ContainsFunc(value, func(c rune) bool { return c < ' ' && c != '\t' || c == 0x7f }):
+			return nil, false
+		default:
+			headers[name] = withoutSessionIDs(value) // Release 0.7.0 recorded them.
 		}
 	}
 	r.expose(headers)
@@ -128,5 +182,5 @@ func (o *Outcome) replayedHeaders(r *Request) map[string]string {
 	if !o.CompletedAt.IsZero() {
 		headers[HeaderCompletedAt] = o.CompletedAt.UTC().Format("2006-01-02T15:04:05.000Z")
 	}
-	return headers
+	return headers, true
 }

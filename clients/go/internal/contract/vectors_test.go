@@ -231,6 +231,9 @@ func (r *run) startup() (any, *contract.Problem) {
 	if !r.settings.NamesCallers() {
 		return object{"refused": "principal"}, nil
 	}
+	if r.settings.OpenQuestion() != "" {
+		return object{"refused": "release"}, nil
+	}
 	return object{}, nil
 }
 
@@ -301,7 +304,11 @@ func (r *run) redirect() (any, *contract.Problem) {
 func (r *run) instruction() (any, *contract.Problem) {
 	attempt := convert[contract.Attempt](asFields(r.Attempt))
 	verdict, invites := r.settings.Decide(r.request, r.Response.Status, r.Response.headers(), attempt)
-	return r.request.Instructions(r.Response.headers(), verdict, invites), nil
+	lines := r.request.Instructions(r.Response.headers(), verdict, invites)
+	if r.settings.NeedsMark(r.Response.Status, verdict, attempt) {
+		lines[contract.HeaderError] = contract.ProblemInterrupted.Code
+	}
+	return lines, nil
 }
 
 func (r *run) describe(id contract.Identity) object {
@@ -411,7 +418,7 @@ func FuzzDamagedRequestGivesAResultOrAClientError(f *testing.F) {
 func TestFirstSent(t *testing.T) {
 	for _, v := range vectors("first_sent") {
 		got := v.result(func(r *run) (any, *contract.Problem) {
-			if at := r.request.CreatedAt(); !at.IsZero() {
+			if at := r.request.FirstSentAt(); !at.IsZero() {
 				return at.Format("2006-01-02T15:04:05.000Z07:00"), nil
 			}
 			return nil, nil

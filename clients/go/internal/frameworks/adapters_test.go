@@ -107,6 +107,7 @@ func TestFinalResponseDecides(t *testing.T) {
 		type W = http.ResponseWriter
 		for want, h := range map[[2]string]handler{
 			{"402", "402 replay"}: failing(statusError(402)),
+			{"401", "409"}:        failing(statusError(401)),
 			{"429", "409"}:        failing(statusError(429)),
 			{"503", "503"}:        failing(semel.NoEffect(statusError(503))),
 			{"200", "200 replay"}: failing(nil),
@@ -139,7 +140,7 @@ func TestHalfAnInstallationIsRefused(t *testing.T) {
 func TestMovingFromTheOuterMiddleware(t *testing.T) {
 	for _, app := range apps {
 		client := semeltest.New(t).Client
-		outer, adapted := semelhttp.Middleware(client, quiet, byToken), app(client, []string{"record"}, created)
+		outer, adapted := semelhttp.Middleware(client, ownLogin, byToken), app(client, []string{"record"}, created)
 		before := serve(t, outer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { created(w, r) })))
 		after, both := serve(t, adapted), serve(t, outer(adapted))
 		test.Equal(t, before.expect("201"), after.expect("201 replay"))
@@ -161,8 +162,8 @@ func TestEchoHTTPErrors(t *testing.T) {
 			err4, err5 = c.mark(err4), c.mark(err5)
 		}
 		e4, e5 := echo.New(), echo5.New()
-		e4.POST("/", test.Must(semelecho.New(semeltest.New(t).Client, nil, quiet, byToken))(func(echo.Context) error { return err4 }), semelecho.Record)
-		e5.POST("/", test.Must(semelecho5.New(semeltest.New(t).Client, nil, quiet, byToken))(func(*echo5.Context) error { return err5 }), semelecho5.Record)
+		e4.POST("/", test.Must(semelecho.New(semeltest.New(t).Client, nil, ownLogin, byToken))(func(echo.Context) error { return err4 }), semelecho.Record)
+		e5.POST("/", test.Must(semelecho5.New(semeltest.New(t).Client, nil, ownLogin, byToken))(func(*echo5.Context) error { return err5 }), semelecho5.Record)
 		for _, s := range []*site{serve(t, e4), serve(t, e5)} {
 			test.Equal(t, s.expect(fmt.Sprint(c.status)), s.expect(c.retry))
 		}
@@ -171,7 +172,7 @@ func TestEchoHTTPErrors(t *testing.T) {
 
 func TestWrapMiddlewareFailsClosed(t *testing.T) {
 	wrap := func() func(http.Handler) http.Handler {
-		return semelhttp.Middleware(semeltest.New(t).Client, quiet, byToken)
+		return semelhttp.Middleware(semeltest.New(t).Client, ownLogin, byToken)
 	}
 	e4, e5, mounted := echo.New(), echo5.New(), echo.New()
 	e4.POST("/", func(echo.Context) error { return echo.NewHTTPError(402) }, echo.WrapMiddleware(wrap()))
@@ -188,7 +189,7 @@ func TestWrapMiddlewareFailsClosed(t *testing.T) {
 
 func ginRoute(t *testing.T, h gin.HandlerFunc) *site {
 	router, bind := gin.New(), func(c *gin.Context) { c.ShouldBindBodyWith(new(int), binding.JSON) }
-	router.POST("/", semelgin.Record, bind, test.Must(semelgin.New(semeltest.New(t).Client, nil, quiet, byToken))(h))
+	router.POST("/", semelgin.Record, bind, test.Must(semelgin.New(semeltest.New(t).Client, nil, ownLogin, byToken))(h))
 	return serve(t, router)
 }
 

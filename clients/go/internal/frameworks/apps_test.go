@@ -37,10 +37,12 @@ func statusOf(err error) int {
 }
 
 var (
-	apps    = map[string]app{"gin": ginApp, "echo": echoApp, "echo5": echo5App}
-	users   = map[string]string{"a1": "a", "a2": "a", "b1": "b", "": ""}
-	quiet   = semelhttp.Options{Logger: test.Quiet}
-	byToken = semelhttp.WithCredentialHeaders("Authorization")
+	apps  = map[string]app{"gin": ginApp, "echo": echoApp, "echo5": echo5App}
+	users = map[string]string{"a1": "a", "a2": "a", "b1": "b", "": ""}
+	quiet = semelhttp.Options{Logger: test.Quiet}
+	// ownLogin is for a route without a principal, whose only 401 is its login's.
+	ownLogin = semelhttp.Options{ReleaseStatuses: []int{401}, Logger: test.Quiet}
+	byToken  = semelhttp.WithCredentialHeaders("Authorization")
 )
 
 func loginAndCommit(r *http.Request, next func(user string) error) error {

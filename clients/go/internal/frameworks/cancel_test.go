@@ -49,7 +49,7 @@ func TestLabelFindsTheClaimInAGinContext(t *testing.T) {
 	client := test.Store(t).Client
 	router := gin.New()
 	router.Use(semelgin.Record)
-	router.POST("/", test.Must(semelgin.New(client, nil, quiet, byToken))(func(c *gin.Context) {
+	router.POST("/", test.Must(semelgin.New(client, nil, ownLogin, byToken))(func(c *gin.Context) {
 		semel.Label(c, "order", "A-1007")
 		c.String(200, "paid")
 	}))

@@ -42,7 +42,7 @@ func TestRecordAnswersTheErrorsOfADurableFunction(t *testing.T) {
 
 func TestRecordStoresTheRefusalOfARoute(t *testing.T) {
 	refusal, g := semel.Declined("card"), gin.New()
-	once := test.Must(semelgin.New(semeltest.New(t).Client, nil, quiet, byToken))
+	once := test.Must(semelgin.New(semeltest.New(t).Client, nil, ownLogin, byToken))
 	g.POST("/", semelgin.Record, once(func(c *gin.Context) { c.Error(refusal) }))
 	for _, app := range []http.Handler{
 		g,

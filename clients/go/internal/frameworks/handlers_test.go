@@ -60,12 +60,12 @@ func TestEventsOutlastTheirClient(t *testing.T) {
 	inEachApp(t, check)
 	check(t, func(h handler) *site {
 		plain := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { semelhttp.ReportError(r.Context(), h(w, r)) })
-		return serve(t, semelhttp.Middleware(semeltest.New(t).Client, quiet, byToken)(plain))
+		return serve(t, semelhttp.Middleware(semeltest.New(t).Client, ownLogin, byToken)(plain))
 	})
 }
 
 func TestPanicOfACommitIsNoSuccess(t *testing.T) {
-	router, once := gin.New(), test.Must(semelgin.New(semeltest.New(t).Client, nil, quiet, byToken))
+	router, once := gin.New(), test.Must(semelgin.New(semeltest.New(t).Client, nil, ownLogin, byToken))
 	commit := func(c *gin.Context) { c.Next(); panic("the commit failed") }
 	router.POST("/", semelgin.Record, gin.RecoveryWithWriter(nil), commit, once(func(c *gin.Context) { c.JSON(201, gin.H{"id": 7}) }))
 	s := serve(t, router)
@@ -80,15 +80,15 @@ func inEachRoute(t *testing.T, check, read func(*http.Request) string, try func(
 		if check(c.Request) == "" {
 			c.AbortWithStatus(400)
 		}
-	}, test.Must(semelgin.New(semeltest.New(t).Client, nil, quiet, byToken))(func(c *gin.Context) { c.String(201, read(c.Request)) }))
-	once4 := test.Must(semelecho.New(semeltest.New(t).Client, nil, quiet, byToken))(func(c echo.Context) error { return c.String(201, read(c.Request())) })
+	}, test.Must(semelgin.New(semeltest.New(t).Client, nil, ownLogin, byToken))(func(c *gin.Context) { c.String(201, read(c.Request)) }))
+	once4 := test.Must(semelecho.New(semeltest.New(t).Client, nil, ownLogin, byToken))(func(c echo.Context) error { return c.String(201, read(c.Request())) })
 	e4.POST("/", func(c echo.Context) error {
 		if check(c.Request()) == "" {
 			return echo.ErrBadRequest
 		}
 		return once4(c)
 	}, semelecho.Record)
-	once5 := test.Must(semelecho5.New(semeltest.New(t).Client, nil, quiet, byToken))(func(c *echo5.Context) error { return c.String(201, read(c.Request())) })
+	once5 := test.Must(semelecho5.New(semeltest.New(t).Client, nil, ownLogin, byToken))(func(c *echo5.Context) error { return c.String(201, read(c.Request())) })
 	e5.POST("/", func(c *echo5.Context) error {
 		if check(c.Request()) == "" {
 			return echo5.ErrBadRequest
@@ -127,12 +127,12 @@ func TestNoEffectInsideAFrameworksError(t *testing.T) {
 	refused := semel.NoEffect(io.EOF)
 	for _, err := range []error{echo.NewHTTPError(503, refused), echo.NewHTTPError(503).SetInternal(refused)} {
 		e := echo.New()
-		e.POST("/", test.Must(semelecho.New(semeltest.New(t).Client, nil, quiet, byToken))(func(echo.Context) error { return err }), semelecho.Record)
+		e.POST("/", test.Must(semelecho.New(semeltest.New(t).Client, nil, ownLogin, byToken))(func(echo.Context) error { return err }), semelecho.Record)
 		s := serve(t, e)
 		test.Equal(t, s.expect("503"), s.expect("503"))
 	}
 	e := echo5.New()
-	e.POST("/", test.Must(semelecho5.New(semeltest.New(t).Client, nil, quiet, byToken))(func(*echo5.Context) error {
+	e.POST("/", test.Must(semelecho5.New(semeltest.New(t).Client, nil, ownLogin, byToken))(func(*echo5.Context) error {
 		return echo5.ErrServiceUnavailable.Wrap(refused)
 	}), semelecho5.Record)
 	for _, s := range []*site{serve(t, e), ginRoute(t, func(c *gin.Context) { c.AbortWithError(503, &gin.Error{Err: refused}) })} {

@@ -80,7 +80,11 @@ func Handle(w http.ResponseWriter, r *http.Request) {
 		panic("the script asked for it")
 	}
 	for _, line := range s.Headers {
-		w.Header().Add(line[0], line[1])
+		var value []byte
+		for _, character := range line[1] { // Each stands for one byte.
+			value = append(value, byte(character))
+		}
+		w.Header().Add(line[0], string(value))
 	}
 	w.WriteHeader(s.Status)
 	w.Write(s.Body[:len(s.Body)/2])

@@ -34,7 +34,7 @@ func TestCommittedReceiptAnswersWhileTheStoreIsDown(t *testing.T) {
 				return next.RoundTrip(r)
 			})
 		}})
-		protect := semelhttp.Middleware(test.Must(s.Client.WithRecovery(c.recovery)), semelhttp.Options{Shared: true, Logger: test.Quiet})
+		protect := semelhttp.Middleware(test.Must(s.Client.WithRecovery(c.recovery)), semelhttp.Options{Shared: true, ReleaseStatuses: []int{401}, Logger: test.Quiet})
 		route := protect(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			die := []func(semelsql.Tx) error{func(semelsql.Tx) error { down.Store(true); return nil }}
 			fmt.Fprint(w, test.Must(semelsql.Run(r.Context(), s.Receipts, semelhttp.Step(r.Context(), "order"), placeOrder(die))).Value)

@@ -43,6 +43,7 @@ func withEcho(client *semel.Client, options semelhttp.Options, more ...semelhttp
 	router := echo.New()
 	router.Use(middleware.Recover(), semelecho.Record)
 	router.Any("/*", once(echo.WrapHandler(handler)))
+	router.Add("QUERY", "/*", once(echo.WrapHandler(handler)))
 	return router, nil
 }
 
