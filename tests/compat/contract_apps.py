@@ -41,6 +41,10 @@ for _options in PROFILES.values():
     if not _options.keys() & {"principal", "credential_headers", "preset"}:
         _options["credential_headers"] = ["Authorization"]
 PRESET_PROFILES = {name: {"preset": name, "replay_s": WINDOW_S} for name in WEBHOOKS}
+# The step of release 0.8.0 for a webhook, and for a route that identifies no user.
+for _options in (PROFILES | PRESET_PROFILES).values():
+    if "header" not in _options.get("principal", ()):
+        _options["release"] = [401]
 FRAMEWORKS = {
     "rust": ["axum"],
     "python": ["fastapi", "flask", "django", "fastapi-route", "drf"],

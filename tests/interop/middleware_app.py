@@ -3,4 +3,4 @@
 from gunicorn_app import app as scripted
 from semel.wsgi import IdempotencyMiddleware
 
-app = IdempotencyMiddleware(scripted, credential_headers=["Authorization"])
+app = IdempotencyMiddleware(scripted, credential_headers=["Authorization"], release=[401])

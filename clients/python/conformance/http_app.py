@@ -19,7 +19,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "src"))
 from semel import asgi, wsgi
 from semel._http.gateway import asgi_headers, joined, to_asgi_lines, wsgi_headers
 
-METHODS = ["GET", "POST", "PUT", "PATCH", "DELETE"]
+METHODS = ["GET", "POST", "PUT", "PATCH", "DELETE", "QUERY"]
 PORTS = {name: int(port) for name, port in (one.split("=") for one in os.environ["CONFORMANCE_PORTS"].split(","))}
 URLS: dict[int, Any] = {}
 ASGI = [name for name in PORTS if name.startswith("fastapi")]

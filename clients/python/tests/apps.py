@@ -104,10 +104,13 @@ def fastapi_route_app():
     def resource():
         yield
 
+    def caller(request):
+        return request.headers.get("x-caller")
+
     outer = fastapi_app()
     app = FastAPI(exception_handlers=outer.exception_handlers, dependencies=[Depends(resource)])
     install(app)
-    app.post("/{path:path}")(idempotent(credential_headers=["Authorization"], **OPTIONS)(outer.routes[-1].endpoint))
+    app.post("/{path:path}")(idempotent(principal=caller, **OPTIONS)(outer.routes[-1].endpoint))
     return app
 
 

@@ -22,8 +22,9 @@ from semel.testing import temporary_store
 from .node import BINARY, Node, port, until
 
 ADAPTER, OUTER = "semel.drf.IdempotencyMiddleware", "semel.django.IdempotencyMiddleware"
+COMMON = "django.middleware.common.CommonMiddleware"
 GZIP = "django.middleware.gzip.GZipMiddleware"
-CALLERS = {"credential_headers": ["Authorization"]}
+CALLERS = {"credential_headers": ["Authorization"], "release": [401]}
 LOGIN = [
     "django.contrib.sessions.middleware.SessionMiddleware",
     "django.contrib.auth.middleware.AuthenticationMiddleware",
@@ -123,7 +124,7 @@ def required(request):
     return respond(insert())
 
 
-@idempotent(credential_headers=["Authorization"])
+@idempotent(**CALLERS)
 class OwnDispatch(viewsets.ViewSet):
     create = None
 
@@ -179,6 +180,18 @@ def me(request):
     return JsonResponse([request.user.username, request.session.get("needs_second_factor")], safe=False)
 
 
+def order(request):
+    return JsonResponse(insert(), status=201)
+
+
+def to_shop(get_response):
+    def call(request):
+        request.path_info = request.path_info.replace("/laden/", "/shop/")
+        return get_response(request)
+
+    return call
+
+
 def parse_uploads(get_response):
     return lambda request: get_response(request) if request.FILES["file"].size else None
 
@@ -199,6 +212,7 @@ router.register("own-dispatch", OwnDispatch, "own-dispatch")
 router.register("own-request", OwnRequest, "own-request")
 urlpatterns = [*router.urls, path("required", required), path("hidden", lambda request: required(request))]
 urlpatterns += [path("sign-up", sign_up), path("log-out", log_out), path("me", me), path("checkout", checkout)]
+urlpatterns += [path("shop/", order)]
 
 
 class Tests(unittest.TestCase):
@@ -275,6 +289,26 @@ class Tests(unittest.TestCase):
         self.assertRaisesRegex(semel.ConfigurationError, "as_view", exempt, Orders)
         self.serve(OUTER, f"{__name__}.reroute")
         self.assertEqual(self.post("/checkout"), 500)
+
+    def test_a_caller_that_follows_append_slash_with_its_key_gets_one_order(self):
+        for number, stack in enumerate([(COMMON, OUTER), (OUTER, COMMON), (COMMON, OUTER, ADAPTER)], 1):
+            self.serve(*stack)
+            self.assertEqual((self.post("/shop", key=str(number)), self.last["location"]), (301, "/shop/"))
+            self.assertEqual(len(list(self.store.client.records.list(state="completed"))), number - 1)
+            self.assertEqual([self.post("/shop/", key=str(number)) for _ in range(2)], [number] * 2)
+
+    def test_a_view_that_only_later_middleware_finds_runs_once(self):
+        for number, last in enumerate([(), (ADAPTER,)], 1):
+            self.serve(OUTER, f"{__name__}.to_shop", *last)
+            self.assertEqual([self.post("/laden/", key=str(number)) for _ in range(2)], [number] * 2)
+
+    def test_a_view_must_say_which_statuses_free_its_key(self):
+        refused = self.assertRaisesRegex
+        refused(semel.ConfigurationError, "^release", idempotent, credential_headers=["Authorization"])
+        self.serve(ADAPTER, release=[401])
+        idempotent(credential_headers=["Authorization"])
+        refused(semel.ConfigurationError, "^release", idempotent, preset="github-webhook")
+        idempotent(preset="github-webhook", release=[400])
 
     def test_keys_of_release_0_2_0_do_not_run_again(self):
         headers = {"authorization": "Token a", "cookie": "", "content-type": "application/json"}
@@ -359,7 +393,7 @@ class Tests(unittest.TestCase):
         self.stack.enter_context(override_settings(ALLOWED_HOSTS=["127.0.0.1"]))
         address = f"127.0.0.1:{port()}"
         flags = [f"--listen={address}", f"--upstream=http://127.0.0.1:{server.server_port}"]
-        flags += ["--credential-headers=Authorization", "--release=none"]
+        flags += ["--credential-headers=Authorization", "--release=401"]
         command = [BINARY, "proxy", *flags, f"--endpoint={node.endpoint}"]
         proxy = self.stack.enter_context(subprocess.Popen(command, stdout=subprocess.DEVNULL))
         self.stack.callback(proxy.kill)
@@ -398,7 +432,7 @@ class Tests(unittest.TestCase):
     def start_clicking(self, engine="db", stack=(*LOGIN, OUTER), **options):
         self.a.set_password("hunter2")
         self.a.save()
-        options = {"duplicate_window_s": 60, **options}
+        options = {"duplicate_window_s": 60, "release": [401], **options}
         engine = f"django.contrib.sessions.backends.{engine}"
         options.update({} if "principal" in options else {"credential_headers": ["Cookie"]})
         self.stack.enter_context(override_settings(MIDDLEWARE=list(stack), SEMEL=options, SESSION_ENGINE=engine))

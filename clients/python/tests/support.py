@@ -13,8 +13,9 @@ import semel
 from .node import WithNode, scratch, until
 
 PACKAGE = Path(__file__).resolve().parents[1]
-#: The least that a route must say about its callers.
-CALLERS = {"credential_headers": ["Authorization"]}
+#: The least that a route must say about its callers and their login.
+CALLERS = {"credential_headers": ["Authorization"], "release": [401]}
+SHARED = {"principal": "shared", "release": [401]}
 
 
 def missing(what):

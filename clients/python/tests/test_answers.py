@@ -11,11 +11,12 @@ import semel
 from fastapi import FastAPI, Header, Response
 from fastapi.testclient import TestClient
 from semel import NoEffect, Pending, asgi, wsgi
+from semel._values import rules
 from semel.fastapi import idempotent, install
 
 from .effects import Effects
 from .node import Node
-from .support import must_not_run, raising
+from .support import SHARED, must_not_run, raising
 from .test_durable import ANN, fails
 from .test_later import waiting_for
 
@@ -77,7 +78,7 @@ def test_a_wrong_token_asks_for_a_retry(request):
 
 
 @pytest.mark.parametrize("adapter", ["wsgi", "wsgi error handler", "asgi", "asgi error handler", "route"])
-def test_middleware_neither_records_a_202_nor_holds_its_key(client, adapter):
+def test_a_202_that_middleware_sees_frees_no_key_and_its_call_goes_on(client, adapter):
     effects, paid = Effects(), []
 
     @client.durable("order")
@@ -93,6 +94,7 @@ def test_middleware_neither_records_a_202_nor_holds_its_key(client, adapter):
         try:
             return {"paid": order(key=idempotency_key, principal="ann")}
         except Pending as error:
+            effects("view")()
             if "error handler" in adapter:
                 raise
             return answer(error)
@@ -100,15 +102,15 @@ def test_middleware_neither_records_a_202_nor_holds_its_key(client, adapter):
     if "wsgi" in adapter:
         app = flask.Flask(__name__)
         app.errorhandler(Pending)(answer)
-        app.wsgi_app = wsgi.IdempotencyMiddleware(app.wsgi_app, client, principal="shared")
+        app.wsgi_app = wsgi.IdempotencyMiddleware(app.wsgi_app, client, **SHARED)
         app.post("/")(lambda: view(flask.request.headers["idempotency-key"]))
     else:
         app = FastAPI(exception_handlers={Pending: lambda _, error: answer(error)})
         if adapter == "route":
             install(app, client)
-            view = idempotent(principal="shared")(view)
+            view = idempotent(**SHARED)(view)
         else:
-            app.add_middleware(asgi.IdempotencyMiddleware, client=client, principal="shared")
+            app.add_middleware(asgi.IdempotencyMiddleware, client=client, **SHARED)
         app.post("/")(view)
     web = app.test_client() if "wsgi" in adapter else TestClient(app)
 
@@ -116,7 +118,9 @@ def test_middleware_neither_records_a_202_nor_holds_its_key(client, adapter):
         response = web.post("/", headers={"idempotency-key": "k"})
         return response.status_code, response.headers.get("semel-effect"), response.headers.get("idempotent-replayed")
 
-    assert [post(), post()] == [(202, "unknown", None)] * 2
+    assert [post(), post()] == [(202, "unknown", None), (409, "unknown", None)]
+    [route] = client.records.list(operation="POST /")
+    assert rules.STATUS_RELAYED_ADVICE in route["reason"]
     paid.append("1.50")
     assert client.wake("order", "k", principal="ann") == client.finish_due() == 1
-    assert ([post(), post()], effects) == ([(200, None, None), (200, None, "true")], ["charge"])
+    assert (post()[0], effects) == (409, ["charge", "view"])

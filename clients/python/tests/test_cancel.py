@@ -110,8 +110,8 @@ NAMES = [
     ({"principal": lambda _: b"\xff"}, {"principal": b"\xff"}),
     ({"principal": lambda _: "ann", "hash_principal": False}, {"principal": "ann"}),
     ({"principal": lambda _: None}, {"principal": ""}),
-    ({"principal": "shared"}, {"principal": ""}),
-    ({"principal": {"fixed": "shop"}}, {"principal": "shop"}),
+    ({"principal": "shared", "release": [401]}, {"principal": ""}),
+    ({"principal": {"fixed": "shop"}, "release": [401]}, {"principal": "shop"}),
     ({"tenant": lambda _: 12, "principal": lambda _: 7}, {"tenant": 12, "principal": 7}),
     ({**CALLERS, "operation": "order.create", "upgrade": "done"}, {"operation": "order.create"}),
     ({**CALLERS, "operation": lambda _: "é" * 99}, {"operation": "é" * 99}),
@@ -139,7 +139,8 @@ def test_cancel_names_a_key_as_its_route_does(semel_store, serve):
 
 @every_framework
 def test_a_cancelled_webhook_is_acknowledged_but_not_replayed(semel_store, serve):
-    client, webhook = semel_store.client, {"preset": "webhook", "key_from": {"header": "idempotency-key"}}
+    client = semel_store.client
+    webhook = {"preset": "webhook", "key_from": {"header": "idempotency-key"}, "release": [400]}
     assert serve(client, lambda _: None, webhook)("/api/orders", "first").status_code == 200
     [record] = client.records.list()
     assert client.cancel("POST /api/orders", record["record"]["key"].replace("first", "k")).state == "cancelled"

@@ -81,6 +81,7 @@ class Run:
 
     def startup(self):
         options.require_callers(self.settings)
+        options.require_statuses(self.settings, identifies_users=callable(self.settings.principal))
         return {}
 
     def key(self):
@@ -137,7 +138,7 @@ class Run:
         return {name: found[name] for name in self.case["expect"]}
 
     def first_sent(self):
-        return claims.created_at(self.request)
+        return claims.first_sent_at(self.request)
 
     def head(self):
         return self.case["response"]["status"], Headers(self.case["response"].get("headers", ()))

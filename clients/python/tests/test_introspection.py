@@ -7,7 +7,7 @@ from unittest import mock
 import flask
 from semel import wsgi
 
-from .support import CALLERS, ClientTest
+from .support import CALLERS, SHARED, ClientTest
 
 
 def define(source, **names):
@@ -50,21 +50,21 @@ def bill(steps) -> Bill: return Bill(Decimal("1.50"), "ann")
         from semel.fastapi import idempotent
 
         app = FastAPI()
-        app.post("/")(idempotent(principal="shared")(self.shop["view"]))
+        app.post("/")(idempotent(**SHARED)(self.shop["view"]))
         assert [one["name"] for one in app.openapi()["paths"]["/"]["post"]["parameters"]] == ["self", "Idempotency-Key"]
 
 
 class Assumptions(ClientTest):
-    def test_no_status_frees_a_key_if_handled_errors_cannot_be_seen(self):
+    def test_no_redirect_frees_a_key_if_handled_errors_cannot_be_seen(self):
         app = flask.Flask(__name__)
-        app.post("/")(lambda: ("", 425))
+        app.post("/")(lambda: ("", 307, {"location": "https://shop.test/"}))
         app.wsgi_app = wsgi.IdempotencyMiddleware(app.wsgi_app, client=self.client, operation=self.operation, **CALLERS)
 
         def twice():
             return [app.test_client().post("/", headers={"Idempotency-Key": "k"}).status_code for _ in range(2)]
 
-        assert twice() == [425, 425]
+        assert twice() == [307, 307]
         with mock.patch.multiple(
             "semel._introspection.error_handlers", _pending=[("flask.app", "Flask", "gone")], _missing=[]
         ):
-            assert twice() == [425, 409]
+            assert twice() == [307, 409]

@@ -41,7 +41,7 @@ after = functions()
 assert not (patched := [name for name in before if after.get(name) is not before[name]]), patched
 
 @app.post("/late")
-@semel.fastapi.idempotent(principal="shared")
+@semel.fastapi.idempotent(principal="shared", release=[401])
 def late():
     return os.urandom(8).hex()
 

@@ -130,6 +130,14 @@ class Cases(Served):
                 path = f"{prefix}/orders?error={error}"
                 self.assertEqual((self.post(path).status, self.result(path)), (status, second), path)
 
+    def test_a_users_401_frees_no_key(self):
+        for prefix in self.prefixes:
+            for user, second in [("ann", "outcome_indeterminate"), ("AnonymousUser", "ran")]:
+                self.new_key()
+                path = f"{prefix}/orders?error=expired"
+                first = self.post(path, x_caller=user)
+                self.assertEqual((first.status, self.result(path, x_caller=user)), (401, second), path)
+
     def test_no_effect_frees_the_key_whatever_the_status(self):
         for error, status, second in [
             ("unhandled", 500, "ran"),
@@ -147,7 +155,8 @@ class Cases(Served):
             ("error=provider", (429, "outcome_indeterminate", "unknown")),
             ("error=unpaid", (402, "unavailable", None)),
             ("error=expired", (401, None, None)),
-            ("error=denied", (429, None, None)),
+            ("error=denied", (429, None, "unknown")),
+            ("status=425", (425, "outcome_indeterminate", "unknown")),
             ("status=503&relay=1", (503, "store_unavailable", "unknown")),
             ("status=201", (201, None, None)),
         ]:

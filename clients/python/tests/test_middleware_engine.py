@@ -19,7 +19,7 @@ from semel.wsgi import IdempotencyMiddleware
 from werkzeug.test import Client as WsgiClient
 
 from .node import port
-from .support import CALLERS, ClientTest, must_not_run
+from .support import CALLERS, SHARED, ClientTest, must_not_run
 
 FORM = "application/x-www-form-urlencoded"
 deterministic = settings(deadline=None, database=None, derandomize=True)
@@ -93,7 +93,7 @@ class Engine(ClientTest):
         return self.http.post(data=data, content_type="application/json", headers=headers, buffered=True)
 
     def test_shared_keys_and_other_options(self):
-        self.serve(principal="shared", ignore=["/at"], record_headers=["X-Order"], fingerprint_headers=["Mode"])
+        self.serve(**SHARED, ignore=["/at"], record_headers=["X-Order"], fingerprint_headers=["Mode"])
         self.post(b'{"at":1}', authorization="a", origin="a", **{"accept-encoding": "zstd, gzip"})
         again = self.post(b'{"at":2}', authorization="b", origin="b")
         self.assertEqual((again.data, again.headers["x-order"]), (b"accepts gzip", "1"))
@@ -139,7 +139,7 @@ class Engine(ClientTest):
         self.assertEqual(self.client.records.get(semel.record_id("POST /shop/orders", self.operation))["attempt"], 1)
 
     def test_users_that_the_server_authenticated_are_isolated(self):
-        for options in [{}, {"principal": "shared", "fingerprint_headers": ["Remote-User"]}]:
+        for options in [{}, {**SHARED, "fingerprint_headers": ["Remote-User"]}]:
             self.serve(**options)
             key = {"idempotency-key": uuid.uuid4().hex}
             responses = [self.http.post(headers=key, environ_base={"REMOTE_USER": user}) for user in "aba"]

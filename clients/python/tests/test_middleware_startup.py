@@ -9,6 +9,7 @@ import pytest
 import semel
 from fastapi import FastAPI
 from semel.asgi import IdempotencyMiddleware
+from semel.fastapi import idempotent
 
 from .support import PACKAGE
 
@@ -36,6 +37,13 @@ def test_no_request_runs_without_a_lifespan():
     for _ in range(2):
         with pytest.raises(semel.ConfigurationError, match="resend_for"):
             asyncio.run(app(scope, mock.AsyncMock(), mock.AsyncMock()))
+
+
+def test_a_route_that_may_know_no_user_must_say_what_a_401_means():
+    for options in [{"credential_headers": ["Authorization"]}, {"principal": "shared"}]:
+        with pytest.raises(semel.ConfigurationError, match=r"release=\[401\]"):
+            idempotent(**options)
+        idempotent(**options, in_flight_statuses=[401])
 
 
 def test_direct_construction_raises_even_in_an_event_loop():

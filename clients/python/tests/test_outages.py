@@ -127,8 +127,9 @@ def test_every_entry_point_sends_created_at_only_if_it_has_one(store):
         idempotent_function(lambda at: None, data_keyword_argument="at", persistence_store=layer)(at=60)
         app = wsgi.IdempotencyMiddleware(lambda _, start: start("200 OK", []) and [], client, **CALLERS)
         WsgiClient(app).post(headers={"idempotency-key": "k", "idempotency-first-sent": text}, buffered=True)
-        sent = [body.get("created_at", "-") for path, body, _ in store.seen if path == "/v1/claim"]
-        assert sent == ["-"] * 5 + [text] * 6
+        claims = [body for path, body, _ in store.seen if path == "/v1/claim"]
+        assert [body.get("created_at", "-") for body in claims] == ["-"] * 5 + [text] * 5 + ["-"]
+        assert claims[-1]["first_sent_at"] == text
         store.refusal = lambda body: {"items": [{}]}
         import_rows(client, "op", [60], lambda *_: None, key=str, created_at=int)
         assert store.seen[-3][1]["items"][0]["claim"]["created_at"] == text

@@ -25,8 +25,8 @@ ENTRIES = {
     "consume": ("order.import", None),
 }
 OPTIONS: dict[str, dict[str, Any]] = {
-    "/nobody": {"credential_headers": ["Authorization"]},
-    "/webhook": {"preset": "stripe-webhook", "operation": "webhook"},
+    "/nobody": {"credential_headers": ["Authorization"], "release": [401]},
+    "/webhook": {"preset": "stripe-webhook", "operation": "webhook", "release": [400]},
 }
 client = semel.Client()
 effects: dict[str, list[str]] = {"charged": [], "shipped": []}

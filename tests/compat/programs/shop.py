@@ -41,9 +41,9 @@ def modes(name, create, user_header):
         return int(user) if user.isdecimal() else user or None
 
     return {
-        name: create(credential_headers=["Authorization"]),
+        name: create(credential_headers=["Authorization"], release=[401]),
         f"{name}-user": create(principal=principal),
-        f"{name}-shared": create(principal="shared"),
+        f"{name}-shared": create(principal="shared", release=[401]),
     }
 
 

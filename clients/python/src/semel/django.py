@@ -57,6 +57,7 @@ class IdempotencyMiddleware:
     function of the request, or its dotted path. Views find the claim in `request.META["semel.claim"]`.
 
     For a view of Django REST framework, the key is claimed after the view's authentication and permission checks.
+    No key is claimed where no view matches, so a caller can follow the redirect of `APPEND_SLASH` with its key.
 
     `DATA_UPLOAD_MAX_MEMORY_SIZE` limits the body too. If other middleware has parsed an upload, its fields and files
     are fingerprinted.
@@ -83,7 +84,7 @@ class IdempotencyMiddleware:
             markcoroutinefunction(self)
         self._client = _for_middleware(_configured({})[0])
         self._engine_for = functools.cache(self._new_engine)
-        self._ignored_methods = {"GET", "HEAD", "OPTIONS"}.difference(self._engine_for(None)[0].settings.methods)
+        self._ignored_methods = set(rules.DEFAULT_SAFE_METHODS).difference(self._engine_for(None)[0].settings.methods)
         writes.hook()
         if self._is_for_rest_only:
             rest.hook()
@@ -102,13 +103,17 @@ class IdempotencyMiddleware:
             is_async=self._is_async,
         ), is_default
 
-    def process_view(self, request: Any, view: Any, *_: object) -> None:
-        """Refuses a view that would not make the claim that was left to it."""
+    def process_view(self, request: Any, view: Any, *_: object) -> Any:
+        """Claims for a view that was found only now, and refuses one that would not make the claim left to it."""
         plan = getattr(request, "_semel_plan", None)
+        if plan and plan.admit and plan.is_unrouted:
+            plan.admitted, plan.admit = plan.admit(), None
+            return HttpResponse(status=409) if isinstance(plan.admitted, Response) else None  # `_protect` replaces it.
         if plan and plan.admit and not rest.is_view_class(getattr(view, "cls", None)):
             raise ConfigurationError(rest.UNEXPECTED_VIEW)
         if hasattr(request, "_semel_is_exempt") and not hasattr(view, "_semel_is_exempt"):
             raise ConfigurationError(rest.UNEXPECTED_VIEW)
+        return None
 
     def process_exception(self, request: Any, error: Exception) -> Any:
         """Answers `Declined` and the errors of durable functions."""
@@ -129,14 +134,16 @@ class IdempotencyMiddleware:
         if hasattr(view, "_semel_is_exempt"):
             native._semel_is_exempt = True
             return await resolved(self._get_response(native))
+        is_unrouted = view is None
         view = view if rest.is_view_class(getattr(view, "cls", None)) else None
         root, query = native.META.get("SCRIPT_NAME", ""), native.META.get("QUERY_STRING", "").encode()
         decoded = former_requests.Request(native.method, native.path, root, query, wsgi_headers(native.META))
         incoming = FromEnviron(native, native.META, decoded)
         plan = rest.Plan(view and rest.options_of(view.cls, getattr(view, "actions", None), native.method))
-        if getattr(native, "_semel_plan", None) and view:  # Listed twice. The outer one claims in the view.
+        outer = getattr(native, "_semel_plan", None)
+        if outer and (view or outer.admit):  # Listed twice. The outer one claims at the view.
             return await resolved(self._get_response(native))
-        native._semel_plan = plan
+        native._semel_plan, plan.is_unrouted = plan, is_unrouted
         engine, has_default_principal = self._engine_for(plan.options)
         incoming.outer_principal = b"" if has_default_principal else None
         if view is None and self._is_for_rest_only:
@@ -172,6 +179,7 @@ class IdempotencyMiddleware:
                 rest.hook()
                 if incoming.outer_principal is None:
                     await engine.before_authentication(incoming)
+            if claims_in_view or plan.is_unrouted:
                 plan.admit = lambda: async_to_sync(admit)() if self._is_async else run_blocking(admit())
             else:
                 plan.admitted = await admit()
@@ -224,6 +232,8 @@ def _configured(overrides: Mapping[str, Any]) -> tuple[Any, dict[str, Any]]:
         options.pop("resend_for_s", None)
     if overrides.get("on_failure") == "receipt":
         options.pop("required", None)
+    if "preset" in overrides:
+        options.pop("release", None)  # The site's list says nothing about a webhook's signature check.
     options.update(overrides)
     if isinstance(principal := options.get("principal"), str) and "." in principal:
         options["principal"] = import_string(principal)

@@ -71,7 +71,9 @@ def idempotent(**options: Any) -> Callable[[V], V]:
 
 def _options(overrides: Mapping[str, Any] | None) -> Options:
     given = django._configured(overrides or {})[1]
-    return Options({**given, "principal": given.get("principal") or rest.user_id}, is_route=overrides is not None)
+    if is_default := given.get("principal") is None:
+        given["principal"] = rest.user_id
+    return Options(given, is_route=overrides is not None, has_default_principal=is_default)
 
 
 @functools.cache

@@ -4,7 +4,8 @@ The decorator `idempotent` protects a route, after its dependencies have authent
 
 - Put `@idempotent` directly above the function. Above `@app.post`, or without `install`, the route fails before it
   runs.
-- The default principal is `request.user.identity`. A request without a user then raises `ConfigurationError`.
+- The default principal is `request.user.identity`. A request without a user then raises `ConfigurationError`,
+  unless you list `credential_headers`, and 401 in `release` or `in_flight_statuses`.
 - Keys count for POST, PUT, PATCH and DELETE. To stream, return a `StreamingResponse`: a generator is refused.
 - While Semel doesn't answer, only one request waits inside dependencies with `yield`. The others leave them, which
   frees their database connections, and run them again once they have the key.

@@ -10,16 +10,15 @@ every route that it wraps, so to set `on_failure` for one path, use the policy o
 - `key_from` is a dictionary such as {"json": "/id"}, or a list of them.
 - Durations are seconds or a `timedelta`.
 
-`NoEffect` frees the key whatever the status, unless an earlier attempt failed. Another exception frees it only if your
-error handler answers 401 or a status in `release`. The status alone decides only for a framework's own HTTP errors:
-`HTTPException`, FastAPI's `RequestValidationError`, REST framework's `APIException`, and Django's `Http404`,
-`PermissionDenied`, `BadRequest`, `SuspiciousOperation` and `MultiPartParserError`. If a rate limit is checked inside
-the middleware, and no handler relays a provider's 429, list 429 in `release`.
+A key is freed only by a status in `release`, or by evidence that the handler didn't run: `NoEffect`, unless an earlier
+attempt failed; a guest's 401 or login redirect; or a router's 307 or 308. A handler may act and then pass on a
+provider's 401, so without a `principal` function you must list 401: in `release` if only your login sends it, and
+otherwise in `in_flight_statuses`. A webhook `preset` needs `release`, with the statuses of its signature check and
+router. If a rate limit is checked inside the middleware, and no handler relays a provider's 429, list 429 there too.
 
-To see handled exceptions, the middleware wraps the function with which each of those frameworks picks an error handler.
-With other frameworks only the status counts, so answer a provider's error with a 5xx there. Behind the proxy the same
-goes for an error handler outside the middleware, such as Starlette's for `Exception`, so give `NoEffect` a handler of
-its own.
+To see a `NoEffect` that an error handler answers, the middleware wraps the function with which Starlette, Flask, Django
+and REST framework pick that handler. With other frameworks only the status counts. Behind the proxy the same goes for
+an error handler outside the middleware, such as Starlette's for `Exception`, so give `NoEffect` a handler of its own.
 
 Limits:
 

@@ -76,6 +76,7 @@ def _unquoted(key: str) -> str:
 
 def _user(principal: object) -> bytes:
     user = principal_text(id_of(principal))
-    if not user or (user != b"anonymous" and user.lower().decode("latin-1") in rules.CALLER_PLACEHOLDERS):
+    is_unset = user.lower().decode("latin-1") in (*rules.CALLER_PLACEHOLDERS, *rules.CALL_ZERO_UUIDS)
+    if not user or (is_unset and user != b"anonymous"):
         raise _InvalidCall("principal_missing", 'pass principal=, the id of the caller, or "anonymous" without users')
     return user

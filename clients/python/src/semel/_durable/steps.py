@@ -48,7 +48,9 @@ class Steps(_Bulk):
     A step that has finished is not run again: a retry gets its stored result. For a definite refusal, such as a
     declined card, raise `Declined`. In a loop, `id` tells the items apart, and must be the same in every attempt.
 
-    An `optional` step returns None. If it fails, it waits in the queue, and the function goes on.
+    An `optional` step returns None, and the function goes on if it fails. Put such steps last. A worker retries one
+    after the call's result, but only if just optional steps began after it and nothing was declined. Otherwise a later
+    step may have undone it, so a person decides.
     """
 
     _is_async = False

@@ -176,7 +176,7 @@ class Engine:
                 return self.refuse(request, problem)
             writes.hook()
         incoming.grant(found)
-        is_guest = callable(settings.principal) and not scope.principal
+        is_guest = callers.is_guest(settings, scope)
         return Recorder(found, settings, request, incoming.commits, self._promise, is_guest=is_guest)
 
     async def _call(self, function: Callable[[Any], Any], incoming: Incoming) -> Any:
@@ -335,7 +335,7 @@ class Engine:
             _in_full=in_full if any(former.deferred for former in identity.formerly) else None,
             _is_hashed=settings.hash_principal and bool(name.principal),
             within=within,
-            created_at=claims.created_at(request),
+            first_sent_at=claims.first_sent_at(request),
             labels=claims.labels(request),
             wait_s=claims.wait_ms(settings, request) / 1000,
             lease_s=settings.lease_s,

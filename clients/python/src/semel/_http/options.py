@@ -13,7 +13,7 @@ from .._stored.former_requests import canonical_path
 from .._values import rules
 from .._values.recovery import check_recovery, resend_seconds
 from ..errors import ConfigurationError
-from .contract.options import OptionError, parse, require_callers, unknown_option
+from .contract.options import OptionError, parse, require_callers, require_statuses, unknown_option
 from .contract.settings import Settings
 
 #: The default `methods` of a route that is marked by itself.
@@ -59,6 +59,9 @@ class Options:
             raise OptionError(_PYTHON_NAMES.get(error.option, error.option), error.reason) from None
         #: Whether only the framework's login tells callers apart, which it can't do for a request without a user.
         self.needs_user = has_default_principal and not (self.settings.credential_headers or self.settings.preset)
+        # With `credential_headers`, the framework may know none of the users, who would then all be guests.
+        identifies_users = self.needs_user if has_default_principal else callable(self.settings.principal)
+        require_statuses(self.settings, identifies_users=identifies_users)
         if has_receipt:
             self.settings = replace(self.settings, on_failure="receipt")
         self._requiring = replace(self.settings, key="required")

@@ -93,20 +93,18 @@ class Recorder:
         self.passes_through &= not self._is_false_success
         self.is_event_stream = outcomes.is_stream(status, self._headers)
         has_raised = self._has_raised or may_miss_errors()
-        attempt = verdicts.Attempt(self.claim.on_failure, self.claim.recovering, has_raised, self._is_guest)
+        claim = self.claim
+        attempt = verdicts.Attempt(claim.on_failure, claim.recovering, has_raised, self._is_guest, claim._is_nested)
         self._verdict = verdicts.decide(self._settings, self.request, status, self._headers, attempt).verdict
         if self._had_no_effect:
             self._verdict = "released"
-        if self.claim._is_nested or self._frees_key_behind_proxy:
-            # The proxy cannot see the exception behind a status.
-            seen = verdicts.decide(self._settings, self.request, status, self._headers, verdicts.Attempt())
-            may_be_listed = self._has_raised and self._verdict == "failed" and status < 500  # In its `release`.
-            if may_be_listed or (seen.verdict == "released" and self._verdict != "released"):
-                lines += [(rules.HEADER_ERROR, rules.PROBLEM_INTERRUPTED.code), (rules.HEADER_EFFECT, "unknown")]
-            elif seen.verdict != "released" and self._had_no_effect and rules.HEADER_ERROR not in given:
-                lines.append((rules.HEADER_ERROR, "unavailable"))  # A code whose effect is `none`.
-                lines += claims.proof_of_refusal(self.request)
-        elif not (self._had_no_effect or self.claim._reported):
+            if (claim._is_nested or self._frees_key_behind_proxy) and rules.HEADER_ERROR not in given:
+                # The proxy cannot see the exception behind a status.
+                seen = verdicts.decide(self._settings, self.request, status, self._headers, verdicts.Attempt())
+                if seen.verdict != "released":
+                    lines.append((rules.HEADER_ERROR, "unavailable"))  # A code whose effect is `none`.
+                    lines += claims.proof_of_refusal(self.request)
+        elif claim._is_nested or not claim._reported:
             lines += verdicts.instructions(self._settings, self.request, status, self._headers, attempt)
         return lines
 
@@ -166,8 +164,8 @@ class Recorder:
                 "no_effect", reason if self._no_effect is None else self.claim._describe(self._no_effect)
             )
         else:
-            if self._verdict == "failed" and 400 <= self._status < 500:
-                reason += f"; {rules.STATUS_RELEASE_ADVICE}"
+            if advice := verdicts.advice(self._verdict, self._status, self._headers):
+                reason += f"; {advice}"
             await self.fail(reason, ended=self._verdict == "failed" and not self._may_still_run)
 
     async def raised(self, error: BaseException) -> None:

@@ -42,6 +42,8 @@ class Plan:
     admitted: Recorder | Response | None = None
     #: The request has a key, which is not claimed because it seemed to be for another kind of view.
     is_skipped: bool = False
+    #: No view matches the path, so the key is claimed only if middleware further down routes the request to one.
+    is_unrouted: bool = False
 
     def caught(self, error: BaseException) -> None:
         if isinstance(self.admitted, Recorder):

@@ -1,6 +1,6 @@
 """Sees the exceptions that a framework's error handlers turn into responses.
 
-An error handler may pass on a provider's 429 after the view has acted, and that must not free the key. No
+`NoEffect` frees the key whatever its status, and a redirect that answers any other exception is no router's. No
 framework tells middleware about a handled exception, so the function that picks its handler is wrapped, as error
 trackers do. The wrapper changes no argument or result.
 """
@@ -86,7 +86,7 @@ def _wrap_imported() -> None:
                 setattr(owner, name, _wrapped(getattr(owner, name)))
             else:
                 _missing.append(name)
-                log.error("%s has no %s, so no status frees a key; upgrade semel", module, name)
+                log.error("%s has no %s, so handled exceptions cannot be seen; upgrade semel", module, name)
 
 
 def _wrapped(function: Callable[..., Any]) -> Callable[..., Any]:

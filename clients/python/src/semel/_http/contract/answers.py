@@ -25,7 +25,8 @@ def respond(settings: Settings, request: Request, resolved: Resolved, answer: An
 
 
 def refuse(settings: Settings, request: Request, problem: Problem) -> Response:
-    if settings.preset and problem.code.name in ("key_expired", "outcome_not_stored"):
+    is_settled = problem.code.name in ("key_expired", "outcome_not_stored") and problem.text != rules.PROBLEM_TOO_OLD
+    if settings.preset and is_settled:
         # A webhook sender takes anything but a 2xx for a failed delivery, and may disable the endpoint.
         is_cancelled = problem.effect == "none"
         return Response(200, {} if is_cancelled else {rules.HEADER_REPLAYED: "true"}, b"")

@@ -43,6 +43,16 @@ def bind(settings: Settings, request: Request, resolved: Resolved, identity: Ide
     return identity._replace(formerly=[*formerly, *last], bound=bound)
 
 
+def is_guest(settings: Settings, resolved: Resolved) -> bool:
+    """Whether the application was asked for the request's user, and has found none."""
+    principal = principal_text(resolved.principal)
+    return callable(settings.principal) and (not principal or _is_placeholder(principal))
+
+
+def _is_placeholder(principal: bytes) -> bool:
+    return principal.lower().decode("latin-1") in rules.CALLER_PLACEHOLDERS
+
+
 def _with_logins(settings: Settings, request: Request, resolved: Resolved, identity: Identity) -> list[Former]:
     """Looks for the records of releases up to 0.6.0, where a listed login header counted for users and webhooks too."""
     principal = principal_text(resolved.principal)
@@ -62,7 +72,7 @@ def _with_logins(settings: Settings, request: Request, resolved: Resolved, ident
 def _caller(settings: Settings, request: Request, principal: bytes) -> bytes:
     if not principal:
         return _GUEST
-    if principal.lower().decode("latin-1") in rules.CALLER_PLACEHOLDERS:
+    if _is_placeholder(principal):
         return values(b"placeholder") + fields(credentials(settings, request))
     return values(b"user") + header_fields(request.headers, account_headers(settings, request))
 

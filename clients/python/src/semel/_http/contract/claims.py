@@ -89,8 +89,8 @@ def kept_request(settings: Settings, request: Request, raw_body: bytes, resolved
     return text
 
 
-def created_at(request: Request) -> str | None:
-    """The claim's `created_at`. The first of the headers that is present decides, even if it is malformed."""
+def first_sent_at(request: Request) -> str | None:
+    """The claim's `first_sent_at`. The first of the headers that is present decides, even if it is malformed."""
     name = next((name for name in rules.FIRST_SENT_HEADERS if name in request.headers), "")
     moment = times.parse(request.headers.joined(name).decode("latin-1"))
     return None if moment is None else times.to_wire(moment)

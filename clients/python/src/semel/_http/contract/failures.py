@@ -36,7 +36,8 @@ def http_answer(error: SemelError, *, allow_202: bool = False) -> HttpAnswer:
     """The response for an error of a durable function. It shows the error's `data`, and none of its text.
 
     So it logs a failure that gets a 5xx. With `allow_202`, a `Pending` call gets 202 if the store has promised that it
-    goes on. Pass that only if the route's callers know that a 202 is no success, and the route has no other effect.
+    goes on. Pass that only if the route's callers know that a 202 is no success, and neither middleware nor the proxy
+    protects the route. They would hold its key.
     """
     answer = _logged_answer(error)
     headers = {"cache-control": "no-store", "content-type": "application/problem+json"}

@@ -188,6 +188,25 @@ def require_callers(settings: Settings) -> None:
         )
 
 
+def require_statuses(settings: Settings, *, identifies_users: bool) -> None:
+    """Only the user knows which statuses refuse a request before its handler runs."""
+    if settings.preset and not settings.release:
+        raise OptionError(
+            "release",
+            f"{rules.QUESTION_WEBHOOK} Add them beside the preset:\n"
+            "    release=[400, 404]  # if a wrong signature gets 400, and an unknown path 404",
+        )
+    listed = (*settings.release, *settings.in_flight_statuses, *settings.record_statuses)
+    if not (settings.preset or identifies_users or rules.STATUS_UNAUTHENTICATED in listed):
+        raise OptionError(
+            "release",
+            f"{rules.QUESTION_LOGIN} Add one of these options:\n"
+            "    release=[401]             # yes: a 401 frees the key, so the retry after a new login runs\n"
+            "    in_flight_statuses=[401]  # no: a 401 holds the key until a person settles it\n"
+            "Or put your login outside the middleware, and name its user with principal=FUNCTION.",
+        )
+
+
 def _implied(given: Mapping[str, Any]) -> dict[str, Any]:
     """The defaults that depend on other options."""
     implied: dict[str, Any] = {"buffer_bytes_max": max(rules.DEFAULT_BUFFER_BYTES_MAX, given.get("body_bytes_max", 0))}

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import base64
 import contextlib
+import itertools
 import re
 from collections.abc import Sequence
 
@@ -16,6 +18,10 @@ from .settings import Settings
 
 _ALLOW_ORIGIN = "access-control-allow-origin"
 EXPOSE_HEADERS = "access-control-expose-headers"
+_SESSION_ID = re.compile(
+    f"([;?&])(?:{'|'.join(rules.REPLAY_SESSION_NAMES)})=[^{re.escape(rules.REPLAY_SESSION_ENDS)}]*(&?)".encode(),
+    re.IGNORECASE,
+)
 
 
 def is_stream(status: int, headers: Headers) -> bool:
@@ -37,7 +43,7 @@ def _head(request: Request, headers: Headers, more: Sequence[str]) -> tuple[str 
     # A recorded `true` would make SDKs fetch the same replay again and again.
     no_retry = [name for name in rules.HEADER_SHOULD_RETRY if headers.first(name) == b"false"]
     wanted = (*rules.REPLAY_ALWAYS, *rules.REPLAY_SAME_ORIGIN, *no_retry, *more)
-    kept = {name: headers.joined(name) for name in wanted if name in headers}
+    kept = dict(_recorded(name, headers.joined(name)) for name in wanted if name in headers)
     if not accepts(request.headers, headers):
         kept[rules.OUTCOME_FIXED_ENCODING] = b"true"
     if "origin" in request.headers:
@@ -50,6 +56,24 @@ def _head(request: Request, headers: Headers, more: Sequence[str]) -> tuple[str 
     ):
         raise ValueError("too large")
     return _text(content_type) or None, {name: _text(value) for name, value in kept.items()}
+
+
+def _recorded(name: str, value: bytes) -> tuple[str, bytes]:
+    """The store takes only text, so any other value is kept in base64."""
+    value = _without_session_ids(value.replace(b"\t", b" "))
+    try:
+        _text(value)
+    except ValueError:
+        return rules.RAW_HEADER_PREFIX + name, base64.b64encode(value)
+    return name, value
+
+
+def _without_session_ids(value: bytes) -> bytes:
+    """Servers write them into URLs, as in `/done;jsessionid=1A`. Whoever got one in a replay could use that session."""
+    while found := _SESSION_ID.search(value):
+        joint = b"?" if found.groups() == (b"?", b"&") else found[2]
+        value = value[: found.start()] + joint + value[found.end() :]
+    return value
 
 
 def _text(value: bytes) -> str:
@@ -78,14 +102,18 @@ def replay(request: Request, outcome: Outcome) -> Response:
 
 
 def _replayed_headers(request: Request, outcome: Outcome) -> dict[str, str]:
-    stored = {name: value.encode().decode("latin-1") for name, value in outcome.headers.items()}
-    origin = request.headers.first("origin").decode("latin-1") if "origin" in request.headers else None
-    may_read = stored.get(rules.OUTCOME_ORIGIN) == origin or stored.get(_ALLOW_ORIGIN) == "*"
-    # A resolver or an operator may have supplied the outcome, so its headers are filtered again.
+    origin = request.headers.first("origin") if "origin" in request.headers else None
+    first_origin = outcome.headers.get(rules.OUTCOME_ORIGIN)
+    is_same_origin = origin == (None if first_origin is None else first_origin.encode())
+    may_read = is_same_origin or outcome.headers.get(_ALLOW_ORIGIN) == "*"
+    dropped = [*(() if may_read else rules.REPLAY_SAME_ORIGIN)]
+    if 400 <= outcome.status < 500:
+        dropped += rules.REPLAY_NOT_WITH_4XX  # A retry would only get the same refusal.
+    # A resolver, an operator or release 0.7.0 may have supplied the outcome, so its headers are filtered again.
     headers = {
-        name: value
-        for name, value in stored.items()
-        if names.is_recordable(name) and (may_read or name not in rules.REPLAY_SAME_ORIGIN)
+        name: _without_session_ids(value).decode("latin-1")
+        for name, value in itertools.starmap(_as_sent, outcome.headers.items())
+        if names.is_recordable(name) and name not in dropped
     }
     if origin is not None:
         headers[EXPOSE_HEADERS] = ", ".join(filter(None, (headers.get(EXPOSE_HEADERS), rules.REPLAY_EXPOSED)))
@@ -94,3 +122,14 @@ def _replayed_headers(request: Request, outcome: Outcome) -> dict[str, str]:
     if outcome.completed_at:
         headers[rules.HEADER_COMPLETED_AT] = outcome.completed_at
     return {**headers, rules.HEADER_REPLAYED: "true"}
+
+
+def _as_sent(name: str, text: str) -> tuple[str, bytes]:
+    """Undoes `_recorded`. Raises `Problem` if that gives no header line."""
+    if not name.startswith(rules.RAW_HEADER_PREFIX):
+        return name, text.encode()
+    with contextlib.suppress(ValueError):
+        name, value = name.removeprefix(rules.RAW_HEADER_PREFIX), base64.b64decode(text, validate=True)
+        if name and not re.search(rb"[\x00-\x08\n-\x1f\x7f]", value):
+            return name, value
+    raise Problem(rules.PROBLEM_NOT_STORED)

@@ -45,6 +45,7 @@ class Problem(Exception):
         needs_operator: bool = False,
     ) -> None:
         self.code, self.status, self.effect = CODES[text.code], text.status, text.effect
+        self.text = text
         self.detail = text.detail if value is None else text.detail.replace("{value}", str(value))
         self.retry_after_ms = retry_after_ms or rules.DEFAULT_RETRY_AFTER_MS
         #: A retry helps only once the key is resolved, so an SDK should not block its caller on one.

@@ -1,4 +1,8 @@
-"""What a response says about the effect. Every status that frees a key is decided here."""
+"""What a response says about the effect.
+
+A key is freed only by a status that the user has listed in `release`, or by evidence that the handler didn't run. A
+status alone is no evidence, because a handler may act and then pass on a provider's.
+"""
 
 from __future__ import annotations
 
@@ -21,8 +25,10 @@ class Attempt(NamedTuple):
     recovering: bool = False
     #: An error handler made the response from an exception other than the framework's deliberate HTTP error.
     raised: bool = False
-    #: The principal depends on the request, and this one has none.
+    #: The principal depends on the request, and this one has none, or a placeholder.
     is_guest: bool = False
+    #: The attempt is that of a proxy in front, which records the response.
+    is_nested: bool = False
 
 
 class Decision(NamedTuple):
@@ -32,15 +38,7 @@ class Decision(NamedTuple):
 
 
 def decide(settings: Settings, request: Request, status: int, headers: Headers, attempt: Attempt) -> Decision:
-    if _is_accepted_call(status, headers):
-        return Decision("released")  # The call has its own record, and only the handler can ask for its result.
-    verdict = _classify(settings, request, status, headers)
-    if verdict == "completed" and attempt.is_guest and _asks_for_login(settings, request, status, headers):
-        return Decision("released")
-    if verdict == "released" and attempt.raised:
-        # Authentication often refuses by raising. Other statuses may be a provider's, after the handler has acted.
-        is_refusal = status in (*rules.STATUS_RELEASED_AFTER_EXCEPTION, *settings.release)
-        return Decision("released" if is_refusal else "failed")
+    verdict = _classify(settings, request, status, headers, attempt)
     if verdict == "completed" and attempt.recovering and attempt.on_failure in ("resend", "receipt"):
         # Any other response may have come before the provider was asked about the earlier attempt.
         is_final = 200 <= status < 300 or status in (*rules.STATUS_RECOVERY_COMPLETES, *settings.record_statuses)
@@ -57,6 +55,8 @@ def instructions(
     if decision.verdict in ("completed", "released"):
         return []
     lines = [] if rules.HEADER_EFFECT in headers else [(rules.HEADER_EFFECT, "unknown")]
+    if attempt.is_nested and _may_mislead_proxy(settings, status, attempt, decision.verdict):
+        lines.append((rules.HEADER_ERROR, rules.PROBLEM_INDETERMINATE.code))
     if decision.invites_retry:
         lines += [(name, "true") for name in rules.HEADER_SHOULD_RETRY]
     if "origin" in request.headers:
@@ -64,12 +64,22 @@ def instructions(
     return lines
 
 
-def _is_accepted_call(status: int, headers: Headers) -> bool:
-    codes = headers.lines(rules.HEADER_ERROR)
-    return status == rules.CALL_ACCEPTED_STATUS and codes == [rules.CALL_ACCEPTED_CODE.encode()]
+def advice(verdict: Verdict, status: int, headers: Headers) -> str | None:
+    """What the user can do about a failure that may be none."""
+    if rules.HEADER_ERROR in headers:
+        return rules.STATUS_RELAYED_ADVICE
+    return rules.STATUS_RELEASE_ADVICE if verdict == "failed" and 300 <= status < 500 else None
 
 
-def _classify(settings: Settings, request: Request, status: int, headers: Headers) -> Verdict:
+def _may_mislead_proxy(settings: Settings, status: int, attempt: Attempt, verdict: Verdict) -> bool:
+    """Whether a proxy may take this failure for a refusal: it sees no user and no exception, or is of release 0.7.0."""
+    has_hidden_cause = attempt.raised and verdict == "failed"
+    return status in rules.STATUS_MARKED_BEHIND_PROXY or (
+        300 <= status < 500 and (has_hidden_cause or settings.preset is not None)
+    )
+
+
+def _classify(settings: Settings, request: Request, status: int, headers: Headers, attempt: Attempt) -> Verdict:
     if rules.HEADER_ERROR in headers:
         return "in_flight"  # The handler may have acted, and then relayed another service's error.
     if status in settings.release:
@@ -81,17 +91,15 @@ def _classify(settings: Settings, request: Request, status: int, headers: Header
         or not 200 <= status < rules.STATUS_IN_FLIGHT_FROM
     ):
         return "in_flight"
-    if status >= 500:
-        return "failed"
-    if settings.preset and status >= 300:
-        # A forged or misrouted delivery must not use up the id of the real one.
-        is_refusal = status < 400 or status in (*rules.STATUS_RELEASED, *rules.STATUS_RELEASED_BY_WEBHOOK)
-        return "released" if is_refusal else "failed"
-    if status in rules.STATUS_REDIRECTS:
-        return "released" if _is_same_resource_elsewhere(request, headers) else "completed"
-    if status in rules.STATUS_RELEASED:
+    # A webhook's sender never signs in, so its missing principal shows nothing.
+    is_guest = attempt.is_guest and not settings.preset
+    if is_guest and (status == rules.STATUS_UNAUTHENTICATED or _asks_for_login(request, status, headers)):
         return "released"
-    # The handler may have acted, and then relayed a provider's rate limit.
+    if status in rules.STATUS_REDIRECTS and _is_same_resource_elsewhere(request, headers):
+        return "failed" if attempt.raised else "released"  # A router raises nothing.
+    if status >= (300 if settings.preset else 500):
+        return "failed"
+    # These ask the caller to try again, which a replay would make pointless.
     asks_for_retry = any(headers.first(name).lower() == b"true" for name in rules.HEADER_SHOULD_RETRY)
     return "failed" if status in rules.STATUS_FAILED or (status >= 400 and asks_for_retry) else "completed"
 
@@ -104,9 +112,9 @@ def _is_same_resource_elsewhere(request: Request, headers: Headers) -> bool:
     return _is_same_resource(request, path, query) and (bool(origin) or path != request.path)
 
 
-def _asks_for_login(settings: Settings, request: Request, status: int, headers: Headers) -> bool:
+def _asks_for_login(request: Request, status: int, headers: Headers) -> bool:
     """Whether it redirects to a login page that leads back here. Any other redirect may follow an effect."""
-    if status not in rules.LOGIN_STATUSES or status in settings.record_statuses or len(headers.lines("location")) != 1:
+    if status not in rules.LOGIN_STATUSES or len(headers.lines("location")) != 1:
         return False
     _, path, query = redirects.location(headers.first("location"), request.path) or (b"", b"", b"")
     value = forms.field(query)[1] or b""
