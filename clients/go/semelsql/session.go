@@ -40,6 +40,7 @@ func NewDatabase[S Session](begin func(context.Context) (S, error)) *Database[S]
 }
 
 // TransactionIn is [Transaction] for a [Database]. The handler must write through its session, and must not end it.
+// If it does, or goes on after a deadlock in MySQL, the call is held, because its later writes may have committed.
 func TransactionIn[S Session, T any](
 	ctx context.Context, db *Database[S], name string, handler func(context.Context, S) (T, error), options ...semel.StepOption,
 ) (none T, err error) {
@@ -48,7 +49,7 @@ func TransactionIn[S Session, T any](
 	}
 	return receipt.Step(ctx, &receipt.Receipts{Database: db.sessions}, name, options,
 		func(ctx context.Context, guard *receipt.Guard) (T, error) {
-			return handler(ctx, guard.Tx().Native().(S))
+			return handler(ctx, guard.Bypass().(S))
 		})
 }
 

@@ -39,14 +39,16 @@ func (c suiteCase) lend(t *testing.T, d *emptyDatabase, l layer, isSession bool)
 	_, err := call(s.body("first", c.Do...))
 	rows := d.rows()
 	again, againErr := call(s.body("retry", []any{"insert", "retry"}))
+	// Nothing sees what a Session does after it has sent ROLLBACK, or caught the error of a rollback.
+	isUnseen := isSession && (strings.Contains(actions, "sql ROLLBACK") || strings.Contains(actions, "try [[sql"))
 	switch {
 	case err == nil:
 		test.Equal(t, []any{strings.Contains(actions, "fail"), len(rows)}, []any{false, strings.Count(actions, "insert")})
 		test.Equal(t, []any{again, againErr, d.rows()}, []any{"first", nil, rows})
-	case len(rows) == 0 && !(isSession && strings.Contains(actions, "sql ROLLBACK") && isHeldForCode(againErr)):
+	case len(rows) == 0 && !(isUnseen && isHeldForCode(againErr)):
 		test.Equal(t, []any{again, againErr, d.rows()}, []any{"retry", nil, []string{"retry"}})
 	default:
-		ends := strings.Contains(actions, "sql COMMIT") || isSession && (strings.Contains(actions, "end commit") || strings.Contains(actions, "sql ROLLBACK"))
+		ends := strings.Contains(actions, "sql COMMIT") || isSession && strings.Contains(actions, "end commit") || isUnseen
 		test.Equal(t, []any{ends, semel.ErrorCode(err), isHeldForCode(againErr), d.rows()}, []any{true, semel.CodePending, true, rows})
 	}
 }

@@ -5,6 +5,7 @@ package integration
 import (
 	"context"
 	"database/sql"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -155,4 +156,67 @@ func TestMySQLKeepsTheWritesAfterDDL(t *testing.T) {
 	test.HasCode(t, errOf(s.order(statement("CREATE TABLE log (id int)"), statement(insertOrder))), semel.CodeIndeterminate)
 	test.HasCode(t, errOf(s.order()), semel.CodeNotStored)
 	test.Equal(t, s.count("orders"), 2)
+}
+
+// A procedure hides its ROLLBACK from the guard, and each of these statements then commits the order that follows it.
+func TestMySQLWritesAfterAnUnseenRollbackAreNotRepeated(t *testing.T) {
+	s, orders := newMySQLShop(t), 0
+	s.Client = test.DirectClient(t) // The kit's client would fail the test for a result that is not stored.
+	s.params.Wait = time.Minute     // The end of a joined transaction is reported in the background.
+	s.exec("CREATE PROCEDURE roll_back() ROLLBACK")
+	s.exec("CREATE PROCEDURE finish() COMMIT")
+	for _, commit := range []string{"/* done */ COMMIT", "CALL finish()", "DROP TABLE IF EXISTS missing", "SET autocommit = 1"} {
+		for _, ending := range []string{"returns", "fails", "panics"} {
+			handler := func(_ context.Context, tx semelsql.Tx) (int, error) {
+				for _, query := range []string{"CALL roll_back()", insertOrder, commit, "SELECT 1"} {
+					test.NoError(t, statement(query)(tx))
+				}
+				if ending == "panics" {
+					panic("a bug")
+				}
+				return 0, map[string]error{"fails": io.EOF}[ending]
+			}
+			for mode, run := range map[string]func(){
+				"own": func() { semelsql.Run(t.Context(), s.Receipts, s.params, handler) },
+				"joined": func() {
+					tx := s.begin()
+					defer tx.Rollback()
+					semelsql.Join(t.Context(), s.Receipts, tx, s.params, handler)
+				},
+			} {
+				s.params.Key = mode + ", " + commit + ", " + ending
+				for range 2 {
+					func() { defer func() { _ = recover() }(); run() }()
+				}
+				orders++
+				test.Equal(t, []any{s.params.Key, s.count("orders")}, []any{s.params.Key, orders})
+				test.HasCode(t, errOf(s.order()), semel.CodeNotStored)
+			}
+		}
+	}
+}
+
+func TestMySQLSessionThatWritesAfterARollbackIsHeld(t *testing.T) {
+	s := newMySQLShop(t)
+	s.DB.SetMaxIdleConns(0) // The other statements need autocommit.
+	db := semelsql.NewDatabase(func(context.Context) (sqlSession, error) {
+		tx := test.Must(s.DB.Begin())
+		return sqlSession{tx}, errOf(tx.Exec("SET autocommit = 0"))
+	})
+	f := test.Must(semel.NewDurable(test.DirectClient(t), s.params.Operation, func(ctx context.Context, ending string) (int, error) {
+		return semelsql.TransactionIn(ctx, db, "order", func(_ context.Context, tx sqlSession) (int, error) {
+			for _, query := range []string{"ROLLBACK", insertOrder, "COMMIT"} {
+				test.Must(tx.Exec(query))
+			}
+			if ending == "panics" {
+				panic("a bug")
+			}
+			return 0, map[string]error{"fails": io.EOF, "declines": semel.Declined(nil)}[ending]
+		})
+	}))
+	for i, ending := range []string{"returns", "fails", "declines", "panics"} {
+		caller := semel.Caller{Key: ending, Principal: "ann"}
+		test.HasCode(t, errOf(f.Call(t.Context(), caller, ending)), semel.CodePending)
+		test.Equal(t, []any{ending, isHeldForCode(errOf(f.Call(t.Context(), caller, ending))), s.count("orders")}, []any{ending, true, i + 1})
+	}
 }

@@ -257,8 +257,8 @@ func TestReceiptSuite(t *testing.T) {
 			l := connect(t, d, "")
 			t.Run("the statements of a new receipt", func(t *testing.T) { countStatements(t, name, d, l) })
 			for _, c := range load[[]suiteCase]("transactions") {
-				// Nothing sees whether a Session writes on after a ROLLBACK, so in PostgreSQL its call is held, as in lending.json.
-				if name == "session postgresql" && strings.Contains(fmt.Sprint(c.Do), "[sql ROLLBACK]") {
+				// Nothing sees whether a Session writes on after a ROLLBACK, so its call is held, as in lending.json.
+				if strings.HasPrefix(name, "session") && c.Databases.allows(d.name) && strings.Contains(fmt.Sprint(c.Do), "[sql ROLLBACK]") {
 					t.Run(c.Name, func(t *testing.T) { c.lend(t, d, connect(t, d, ""), true) })
 				} else if c.Databases.allows(d.name) && (c.Needs == "" || c.Needs == l.has) {
 					t.Run(c.Name, func(t *testing.T) { c.compareModes(t, d, connect(t, d, c.Isolation)) })

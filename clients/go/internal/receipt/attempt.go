@@ -115,7 +115,7 @@ func (a *attempt[T]) transact(ctx context.Context, claim *call.Grant) (semel.Out
 		return a.transact(ctx, claim)
 	}
 	if errors.Is(err, errTransactionLost) {
-		err = errors.Join(err, a.commitProvisional(ctx, tx, t, claim))
+		err = errors.Join(err, a.commitProvisional(ctx, tx, claim))
 	}
 	if err != nil {
 		return outcome, rolledBack(err)

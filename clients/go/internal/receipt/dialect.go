@@ -119,6 +119,7 @@ const (
 	constraintViolationClass = "23"
 
 	mysqlRecordChanged = 1020
+	mysqlLockTimeout   = 1205
 	mysqlDeadlock      = 1213
 	mysqlNoSavepoint   = 1305
 )
@@ -136,6 +137,9 @@ func sqlState(err error) string {
 func rolledBackByMySQL(err error) bool {
 	return introspect.MySQLNumber(err) == mysqlDeadlock || introspect.MySQLNumber(err) == mysqlRecordChanged
 }
+
+// isLockTimeout reports an error of MySQL that ends the transaction if innodb_rollback_on_timeout is set.
+func isLockTimeout(err error) bool { return introspect.MySQLNumber(err) == mysqlLockTimeout }
 
 // IsTransient reports whether a transaction has rolled back, and may succeed if it is repeated.
 func IsTransient(err error) bool {

@@ -34,10 +34,20 @@ type Guard struct {
 	broken  error
 	lastErr error // of the last statement that failed for a reason of its own
 	unsure  bool  // the server may have rolled back since the last check
+	// mayCommit is set once a statement may have run that could commit the writes that follow a rollback.
+	mayCommit bool
 }
 
 // Tx returns the transaction without the guard.
 func (g *Guard) Tx() Tx { return g.tx }
+
+// Bypass returns the driver's own transaction for a handler whose statements the guard will not see.
+func (g *Guard) Bypass() any {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.mayCommit = true
+	return g.tx.Native()
+}
 
 // Refuse makes the attempt fail, even if the handler ignores the error that it returns.
 func (g *Guard) Refuse(err error) error {
@@ -73,6 +83,9 @@ func (g *Guard) Check(ctx context.Context, query string) error {
 		}
 		g.broken = errServerRollback
 	}
+	if g.broken == nil && g.table.dialect.IsMySQL() {
+		g.mayCommit = g.mayCommit || mayCommitOnMySQL(query)
+	}
 	return g.broken
 }
 
@@ -106,11 +119,11 @@ func (g *Guard) NoteQuery(err error) error {
 	return g.Note(err)
 }
 
-// missedNothing reports whether no statement can have committed by itself after a rollback by the database.
+// missedNothing reports whether no write can have committed after a rollback. In PostgreSQL, pgx's Conn gets past the guard.
 func (g *Guard) missedNothing() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return !g.autocommits || g.unsure
+	return g.table.dialect != Postgres && !g.mayCommit && (!g.autocommits || g.unsure)
 }
 
 // withCause adds the error that ended the transaction, which the handler may have ignored.

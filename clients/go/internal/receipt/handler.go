@@ -19,12 +19,12 @@ var errUndoWrites = errors.New("the handler has declined, so its transaction mus
 func (a *attempt[T]) callHandler(ctx context.Context, guard *Guard, claim *call.Grant) (declines bool, err error) {
 	hasReturned := false
 	defer func() {
-		if !hasReturned && a.mayWriteUnseen(guard.table) {
+		if !hasReturned && !guard.missedNothing() {
 			ctx, cancel := UndoContext(ctx)
 			defer cancel()
 			// Its own transaction would see the provisional receipt.
 			if row, err := guard.table.read(ctx, readSQL, claim.DownstreamKey); row.outcome == nil && (err == nil || errors.Is(err, sql.ErrNoRows)) {
-				_ = a.commitProvisional(ctx, guard.tx, guard.table, claim) // The panic is what gets reported.
+				_ = a.commitProvisional(ctx, guard.tx, claim) // The panic is what gets reported.
 			}
 		}
 	}()
@@ -38,16 +38,9 @@ func (a *attempt[T]) callHandler(ctx context.Context, guard *Guard, claim *call.
 	return errors.Is(err, ErrDeclined) || a.refusal != nil, err
 }
 
-// mayWriteUnseen reports whether the handler can send ROLLBACK past the guard of its own transaction and write on, as through
-// a Session or pgx's Conn. In MySQL autocommit is off, and in SQLite the guard sees every statement.
-func (a *attempt[T]) mayWriteUnseen(t table) bool { return a.joined == nil && t.dialect == Postgres }
-
 // commitProvisional leaves the receipt that an early COMMIT would have left, for a transaction that has ended inside
-// its handler. The writes after a ROLLBACK have committed by themselves, so the handler must not run again.
-func (a *attempt[T]) commitProvisional(ctx context.Context, lost Tx, t table, claim *call.Grant) error {
-	if !a.mayWriteUnseen(t) {
-		return nil
-	}
+// its handler. The writes after a rollback may have committed, so the handler must not run again.
+func (a *attempt[T]) commitProvisional(ctx context.Context, lost Tx, claim *call.Grant) error {
 	rollBack(ctx, lost) // The pool may have no second connection.
 	ctx, cancel := UndoContext(ctx)
 	defer cancel()
@@ -154,7 +147,7 @@ func explainLoss(ctx context.Context, guard *Guard, claim *call.Grant, handlerEr
 		return errors.Join(errTransactionLost, handlerErr, err)
 	case !committed && guard.missedNothing() && t.dialect == SQLite: // Repeating would not help, as after ON CONFLICT ROLLBACK.
 		return errors.Join(guard.withCause(errors.New("SQLite rolled back the transaction")), handlerErr)
-	case !committed && guard.missedNothing():
+	case !committed && (guard.missedNothing() || isLockTimeout(handlerErr)):
 		return errors.Join(guard.withCause(errServerRollback), handlerErr)
 	case committed && handlerErr == nil && guard.Refuse(nil) == nil:
 		// The key will never run again, so keep what the handler wrote after its DDL.

@@ -2,6 +2,7 @@ package receipt
 
 import (
 	"context"
+	"errors"
 	"sync"
 
 	semel "github.com/semel-db/semel/clients/go"
@@ -51,6 +52,9 @@ func (a *attempt[T]) join(ctx context.Context, params semel.Params) (semel.Resul
 			}
 		}()
 		outcome, failure = a.mutateJoined(handlerCtx, claim, commit)
+		if errors.Is(failure, errTransactionLost) {
+			failure = errors.Join(failure, a.commitProvisional(handlerCtx, a.joined, a.granted(claim)))
+		}
 		failure = rolledBack(failure)
 	}()
 	if failure != nil {

@@ -16,7 +16,10 @@ var (
 	harmlessStart = regexp.MustCompile(`^[^a-z]*($|(select|with|values|table|show|explain|describe|desc|analyze|vacuum|pragma|use|` +
 		`set|reset|discard|begin|start|commit|end|rollback|abort|savepoint|release|lock|unlock|declare|fetch|move|close|prepare|` +
 		`deallocate|listen|unlisten|notify)($|[^a-z]))`)
-	innerWrite = regexp.MustCompile(
+	// These are the statements of MySQL that cannot commit, and the kinds of SET that can.
+	plainStart    = regexp.MustCompile(`^[^a-z]*($|(select|with|values|table|insert|replace|update|delete|do|show|explain|describe|desc|set|savepoint|release|rollback)\b)`)
+	committingSet = regexp.MustCompile(`(?s)^[^a-z]*set\b(\s*(password|default|statement)\b|.*(autocommit|\?\s*:?=))`)
+	innerWrite    = regexp.MustCompile(
 		`(?s)\binto\s+[^@\s]|[()]\s*(update|delete)\s|^\s*(explain|analyze|set\s+statement)\b.*\b(insert|update|delete|execute)\b`)
 )
 
@@ -42,6 +45,13 @@ func statements(query string, isMySQL bool) []string {
 func Writes(query string, isMySQL bool) bool {
 	return slices.ContainsFunc(statements(query, isMySQL), func(statement string) bool {
 		return !harmlessStart.MatchString(statement) || innerWrite.MatchString(statement)
+	})
+}
+
+// mayCommitOnMySQL reports whether SQL may commit, as COMMIT, BEGIN, DDL and CALL can even with autocommit off.
+func mayCommitOnMySQL(query string) bool {
+	return slices.ContainsFunc(statements(query, true), func(statement string) bool {
+		return !plainStart.MatchString(statement) || committingSet.MatchString(statement)
 	})
 }
 
