@@ -7,6 +7,11 @@
   <module name="FileLength">
     <property name="max" value="600"/>
   </module>
+  <!-- The HTTP rules are generated. -->
+  <module name="SuppressionSingleFilter">
+    <property name="checks" value="FileLength"/>
+    <property name="files" value="[/\\]Rules\.java$"/>
+  </module>
   <module name="LineLength">
     <property name="max" value="120"/>
   </module>

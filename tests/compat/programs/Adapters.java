@@ -133,7 +133,7 @@ public class Adapters {
             return effect();
         }
 
-        @Idempotent(preset = "webhook", keyFrom = "json:/ref", replayWindow = WINDOW)
+        @Idempotent(preset = "webhook", keyFrom = "json:/ref", replayWindow = WINDOW, releaseOn = {400, 404})
         @PostMapping(path = "/**", headers = "X-Profile=webhook")
         public String webhook() {
             return effect();

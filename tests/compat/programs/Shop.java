@@ -67,9 +67,9 @@ public class Shop {
     @Bean
     FilterRegistrationBean<Filter> servletFilters(SemelClient semel) {
         Map<String, Filter> filters = Map.of(
-                "servlet", IdempotencyFilter.builder(semel).credentialHeaders("Authorization").build(),
+                "servlet", IdempotencyFilter.builder(semel).credentialHeaders("Authorization").releaseOn(401).build(),
                 "servlet-user", IdempotencyFilter.builder(semel).principal(Shop::principal).build(),
-                "servlet-shared", IdempotencyFilter.builder(semel).shared(true).build());
+                "servlet-shared", IdempotencyFilter.builder(semel).shared(true).releaseOn(401).build());
         var registration = new FilterRegistrationBean<Filter>((request, response, chain) -> {
             String key = String.valueOf(((HttpServletRequest) request).getHeader("Idempotency-Key"));
             Filter filter = filters.get(key.replace("\"", "").split("\\.")[0]);

@@ -47,8 +47,11 @@ import javax.sql.DataSource;
  * thread are outside the transaction, so a retry repeats them.
  *
  * <p>Unless it has joined a transaction or runs under open-in-view, the handler is called up to five times after a
- * serialization failure, a deadlock, MariaDB's error 1020, a lost commit that left no receipt, or a caught error that
- * ended its transaction.
+ * serialization failure, a deadlock, MariaDB's error 1020, or a lost commit that left no receipt.
+ *
+ * <p>Let those errors propagate, and send no {@code COMMIT} or {@code ROLLBACK}. If the transaction ends inside the
+ * handler, as after a MySQL deadlock that it catches, later writes may commit without a receipt. The handler then
+ * never runs again: its key is completed without a result, and a durable function's step is held.
  *
  * <p>A failure with a joined receipt rolls the whole transaction back, even if you catch the exception. If that
  * transaction rolls back later, the enclosing run fails unless it repeats the call, and an enclosing handler's status
@@ -298,7 +301,7 @@ public final class JdbcReceipts implements Resolver {
             transaction.commit();
             return true;
         } catch (SQLException | RuntimeException e) {
-            Log.warn("Could not read the receipt of a step, which stays open for a retry. " + e.getMessage());
+            Log.warn("Could not read a receipt, so its key stays open for a retry. " + e.getMessage());
             return false;
         }
     }

@@ -6,6 +6,7 @@ import dev.semel.exception.ConfigurationException;
 import dev.semel.exception.DeclinedException;
 import dev.semel.exception.SemelException;
 import dev.semel.exception.UnrecordedException;
+import dev.semel.internal.jdbc.JpaSession;
 import dev.semel.internal.jdbc.ReceiptScope;
 import dev.semel.internal.stored.CanonicalJson;
 import dev.semel.internal.transport.Api;
@@ -78,10 +79,14 @@ public final class MiddlewareSupport {
     }
 
     /** A transaction in which a claim's receipt is locked. Closing it without a commit rolls back. */
-    public static final class Receipt implements AutoCloseable {
+    public static final class Receipt {
+        private final JdbcReceipts receipts;
+        private final Grant claim;
         private final ReceiptOwner.OpenReceipt open;
 
-        private Receipt(ReceiptOwner.OpenReceipt open) {
+        private Receipt(JdbcReceipts receipts, Grant claim, ReceiptOwner.OpenReceipt open) {
+            this.receipts = receipts;
+            this.claim = claim;
             this.open = open;
         }
 
@@ -91,15 +96,27 @@ public final class MiddlewareSupport {
         }
 
         public void commit(Outcome outcome) throws SQLException {
+            // Once the commit has begun, Spring may roll back before the receipt is looked at.
+            open.flush();
             RuntimeException hookError = open.commit(outcome);
             if (hookError != null) {
                 throw hookError;
             }
         }
 
-        @Override
-        public void close() {
+        /**
+         * Returns whether a first attempt was rolled back, and a fence row now proves that it had no effect. The
+         * failure is the handler's exception, or null.
+         */
+        public boolean close(Throwable failure) {
+            open.failure = failure;
             open.close();
+            if (claim.hasCommittedReceipt || claim.isRecovering() || claim.isNested()) {
+                return false;
+            }
+            // Under open-in-view, waiting for a second connection could exhaust the pool.
+            JpaSession.all().forEach(JpaSession::releaseConnection);
+            return receipts.fenceOffEarlier(claim);
         }
     }
 
@@ -109,7 +126,7 @@ public final class MiddlewareSupport {
             throw new ConfigurationException("A handler with onFailure = RECEIPT starts its own transaction. "
                     + "Remove the one that a filter, interceptor, aspect or test puts around it.");
         }
-        return new Receipt(new ReceiptRun(receipts, claim, fingerprint).routine.open());
+        return new Receipt(receipts, claim.grant, new ReceiptRun(receipts, claim, fingerprint).routine.open());
     }
 
     /** Like {@code runOnce}. Without {@code awaitsCommit}, the handler is known to leave an open transaction alone. */

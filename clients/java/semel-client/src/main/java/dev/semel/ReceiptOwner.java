@@ -107,9 +107,15 @@ final class ReceiptOwner {
             if (receipt.earlier != null) {
                 return new Written<>(receipt.earlier, null, true, null);
             }
-            T value = handler.handle(ReceiptScope.guarded(receipt.transaction.connection()));
-            // A flush gives entities their generated values.
-            receipt.transaction.flush();
+            T value;
+            try {
+                value = handler.handle(ReceiptScope.guarded(receipt.transaction.connection()));
+                // A flush gives entities their generated values.
+                receipt.flush();
+            } catch (SQLException | RuntimeException e) {
+                receipt.failure = e;
+                throw e;
+            }
             Outcome outcome = encode.apply(value);
             return new Written<>(outcome, value, false, receipt.commit(outcome));
         }
@@ -163,6 +169,11 @@ final class ReceiptOwner {
         return null;
     }
 
+    /** See {@link ReceiptTable#holdIfLeft}. */
+    void holdIfLeft(Connection db, Throwable failure) {
+        receipts.table().holdIfLeft(db, owner(), digest(), failure);
+    }
+
     private String digest() {
         return recorded.isEmpty() || recorded.contains(fingerprint) ? fingerprint : recorded.get(0);
     }
@@ -207,6 +218,8 @@ final class ReceiptOwner {
         private final Transaction transaction;
         /** The outcome that an earlier transaction has committed, or null. */
         final Outcome earlier;
+        /** The handler's exception, or null. */
+        Throwable failure;
         private final Runnable endWatch;
         private final ReceiptScope scope;
         /** From then on, the transaction's manager may have rolled it back. */
@@ -223,8 +236,8 @@ final class ReceiptOwner {
             }
         }
 
-        private void holdIfLeft() {
-            receipts.table().holdIfLeft(transaction.connection(), owner(), digest());
+        void flush() {
+            transaction.flush();
         }
 
         /** Returns what a hook has thrown after the commit, or null. */
@@ -240,7 +253,7 @@ final class ReceiptOwner {
                     try {
                         receipts.table().writeFinal(transaction.connection(), owner(), outcome);
                     } catch (SQLException e) {
-                        holdIfLeft();
+                        holdIfLeft(transaction.connection(), e);
                         throw e;
                     }
                     hasSentCommit = true;
@@ -266,7 +279,7 @@ final class ReceiptOwner {
             isolation = scope.neededIsolation() > 0 ? scope.neededIsolation() : isolation;
             endWatch.run();
             if (earlier == null && !hasBegunCommit) {
-                holdIfLeft();
+                holdIfLeft(transaction.connection(), failure);
             }
             transaction.close();
         }

@@ -67,12 +67,14 @@ final class ReceiptRun {
         AmbientTransaction ambient = AmbientTransaction.watch();
         ambient.setExclusive(true);
         AtomicBoolean wrote = new AtomicBoolean();
+        boolean hasStarted = false;
         try {
             Outcome earlier = routine.lock(db, false);
             if (earlier != null) {
                 return new ReceiptOwner.Written<>(earlier, null, true, null);
             }
             Runnable endWatch = ReceiptTable.watch(db);
+            hasStarted = true;
             T value;
             try {
                 value = handler.handle(ReceiptScope.guarded(db));
@@ -87,6 +89,9 @@ final class ReceiptRun {
             // Uses up the evidence, which says nothing about an enclosing handler.
             Throwables.provesNoEffect(e);
             ambient.preventCommit(e);
+            if (hasStarted) {
+                routine.holdIfLeft(db, e);
+            }
             throw e;
         } finally {
             ambient.setExclusive(false);

@@ -176,9 +176,11 @@ final class ReceiptSuite {
         assertThat(rows()).isEqualTo(rows.isEmpty() && !hidesRollback(test) ? List.of("retry") : rows);
     }
 
-    /** Whether the SDK must assume that writes after the case's ROLLBACK have committed. */
+    /** Whether the SDK must assume that writes after the case's rollback have committed. In SQLite it refuses them. */
     private boolean hidesRollback(JsonNode test) {
-        return database.equals("postgresql") && test.get("do").toString().contains("[\"sql\",\"ROLLBACK\"]");
+        return !database.equals("sqlite")
+                && Stream.of("[\"sql\",\"ROLLBACK\"]", "[\"try\",[[\"sql\",\"CALL deadlock()\"]]]")
+                        .anyMatch(test.get("do").toString()::contains);
     }
 
     /** Java refuses only the second connection's commit. Without one, its statement is part of the step. */
@@ -213,7 +215,7 @@ final class ReceiptSuite {
             layer.sql(db, "ROLLBACK");
             return insert(db, "late");
         }));
-        if (database.equals("postgresql")) {
+        if (!database.equals("sqlite")) {
             assertThrows(PendingException.class, () -> call("durable", db -> insert(db, "retry")));
             assertThat(rows()).isEmpty();
         } else {

@@ -46,7 +46,7 @@ class CancelRoutesTest {
         context = SpringApplication.run(new Class<?>[] {Routes.class, DurableRoutesTest.Servlets.class}, new String[] {
             "--server.address=127.0.0.1", "--server.port=0", "--server.tomcat.basedir=" + directory,
             "--server.shutdown=immediate", "--server.servlet.context-path=/shop", "--spring.autoconfigure.exclude=",
-            "--semel.http.credential-headers=Authorization",
+            "--semel.http.credential-headers=Authorization", "--semel.http.release-on=401",
             "--semel.endpoint=" + Fixtures.KIT.endpoint(), "--semel.api-call-timeout=1m"});
     }
 
@@ -133,14 +133,14 @@ class CancelRoutesTest {
                     "default", withoutPrincipal(client),
                     "hashed", IdempotencyFilter.builder(client).principal(Routes::user),
                     "unhashed", IdempotencyFilter.builder(client).principal(Routes::user).hashPrincipal(false),
-                    "fixed", IdempotencyFilter.builder(client).fixedPrincipal("everyone"),
+                    "fixed", IdempotencyFilter.builder(client).fixedPrincipal("everyone").releaseOn(401),
                     "tenant", withoutPrincipal(client).tenant(Routes::user),
                     "operation", withoutPrincipal(client).operation(request -> "for " + user(request)))
                     .forEach((name, filter) -> filter.build().register(container, "/filter/" + name));
         }
 
         private static IdempotencyFilter.Builder withoutPrincipal(SemelClient client) {
-            return IdempotencyFilter.builder(client).credentialHeaders("Authorization");
+            return IdempotencyFilter.builder(client).credentialHeaders("Authorization").releaseOn(401);
         }
 
         private static String user(HttpServletRequest request) {

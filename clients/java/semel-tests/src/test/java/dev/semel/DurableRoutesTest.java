@@ -73,7 +73,7 @@ class DurableRoutesTest {
         context = SpringApplication.run(sources, new String[] {
             "--server.address=127.0.0.1", "--server.port=0", "--server.tomcat.basedir=" + directory,
             "--server.shutdown=immediate", "--spring.autoconfigure.exclude=", "--semel.receipts.create-table=true",
-            "--semel.http.credential-headers=Authorization",
+            "--semel.http.credential-headers=Authorization", "--semel.http.release-on=401",
             "--semel.endpoint=" + Fixtures.KIT.endpoint(), "--semel.api-call-timeout=1m", "--semel.service=shop"});
     }
 
@@ -269,7 +269,7 @@ class DurableRoutesTest {
                 IdempotencyFilter.builder(client).principal(request -> request.getHeader("X-User")).build()
                         .register(container, "/servlet");
                 IdempotencyFilter.builder(client).operation("POST /orders").credentialHeaders("Authorization")
-                        .build().register(container, "/old");
+                        .releaseOn(401).build().register(container, "/old");
                 container.addServlet("plain", new Plain()).addMapping("/servlet", "/old");
             };
         }

@@ -122,7 +122,7 @@ class ServletTest {
     }
 
     private static IdempotencyFilter.Builder filter(SemelClient client) {
-        return IdempotencyFilter.builder(client).credentialHeaders("Authorization");
+        return IdempotencyFilter.builder(client).credentialHeaders("Authorization").releaseOn(401);
     }
 
     @AfterAll

@@ -137,6 +137,16 @@ class SpringBootTest {
     }
 
     @Test
+    void a401FreesOnlyAGuestsKey() throws Exception {
+        for (String user : List.of("anonymousUser", "ann")) {
+            Caller one = new Caller(caller.port());
+            assertThat(one.post("/fail/expired", "", "X-User", user).statusCode()).isEqualTo(401);
+            assertThat(one.post("/fail/expired", "", "X-User", user).statusCode())
+                    .isEqualTo(user.equals("ann") ? 409 : 401);
+        }
+    }
+
+    @Test
     void aRelayedErrorFreesNoKey() throws Exception {
         assertThat(caller.post("/relay", "").headers().firstValue("Semel-Effect")).contains("unknown");
         Caller.assertProblem(caller.post("/relay", ""), 409, "outcome_indeterminate");
@@ -263,10 +273,21 @@ class SpringBootTest {
 
     @Test
     void withoutALoginAHandlerMustSayWhoItsCallersAre() {
-        try (AnnotationConfigServletWebApplicationContext web = new AnnotationConfigServletWebApplicationContext()) {
-            web.register(NoCallers.class, RequestMappingHandlerMapping.class, SemelAutoConfiguration.class);
-            assertThatThrownBy(web::refresh).hasStackTraceContaining("semel.http.credential-headers=Authorization");
-        }
+        assertThatThrownBy(() -> startUp(NoCallers.class, Map.of()))
+                .hasStackTraceContaining("semel.http.credential-headers=Authorization");
+    }
+
+    @Test
+    void withoutALoginAHandlerMustSayWhatA401Means() {
+        Map<String, Object> credentials = Map.of("semel.http.credential-headers", "Authorization");
+        assertThatThrownBy(() -> startUp(NoCallers.class, credentials)).hasStackTraceContaining("release-on=401");
+        startUp(NoCallers.class, Map.of("semel.http.shared", "true", "semel.http.in-flight-statuses", "401"));
+    }
+
+    @Test
+    void theStatusesOfAllHandlersAreNotAWebhooksOwn() {
+        assertThatThrownBy(() -> startUp(NoRefusals.class, Map.of("semel.http.release-on", "401")))
+                .hasStackTraceContaining("releaseOn = {400, 404}");
     }
 
     @Test
@@ -280,11 +301,15 @@ class SpringBootTest {
     }
 
     private static void assertStartupFails(String message, Map<String, Object> properties, Object... beans) {
+        assertThatThrownBy(() -> startUp(KeepsCredential.class, properties, beans)).hasStackTraceContaining(message);
+    }
+
+    private static void startUp(Class<?> controller, Map<String, Object> properties, Object... beans) {
         try (AnnotationConfigServletWebApplicationContext web = new AnnotationConfigServletWebApplicationContext()) {
             web.getEnvironment().getPropertySources().addFirst(new MapPropertySource("test", properties));
             List.of(beans).forEach(bean -> web.getBeanFactory().registerSingleton(bean.toString(), bean));
-            web.register(KeepsCredential.class, RequestMappingHandlerMapping.class, SemelAutoConfiguration.class);
-            assertThatThrownBy(web::refresh).hasStackTraceContaining(message);
+            web.register(controller, RequestMappingHandlerMapping.class, SemelAutoConfiguration.class);
+            web.refresh();
         }
     }
 
@@ -389,6 +414,14 @@ class SpringBootTest {
         }
     }
 
+    @RestController
+    static class NoRefusals {
+        @Idempotent(preset = "github-webhook")
+        @PostMapping("/hook")
+        void run() {
+        }
+    }
+
     static class FailingCommits extends AbstractPlatformTransactionManager {
         private static final long serialVersionUID = 1L;
 
@@ -454,7 +487,7 @@ class SpringBootTest {
         }
 
         @PostMapping("/hook")
-        @Idempotent(preset = "webhook", keyFrom = "json:/id")
+        @Idempotent(preset = "webhook", keyFrom = "json:/id", releaseOn = 400)
         UUID hook() {
             return UUID.randomUUID();
         }

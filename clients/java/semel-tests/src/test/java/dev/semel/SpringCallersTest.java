@@ -48,7 +48,7 @@ class SpringCallersTest {
         context = SpringApplication.run(new Class<?>[] {Routes.class, DurableRoutesTest.Servlets.class}, new String[] {
             "--server.address=127.0.0.1", "--server.port=0", "--server.tomcat.basedir=" + directory,
             "--server.shutdown=immediate", "--spring.autoconfigure.exclude=", "--semel.receipts.create-table=true",
-            "--semel.http.credential-headers=X-Remote-Uid,Authorization",
+            "--semel.http.credential-headers=X-Remote-Uid,Authorization", "--semel.http.release-on=401",
             "--semel.endpoint=" + Fixtures.KIT.endpoint(), "--semel.api-call-timeout=1m"});
     }
 
@@ -139,7 +139,7 @@ class SpringCallersTest {
         static ServletContextInitializer filters(SemelClient client) {
             return container -> {
                 IdempotencyFilter.builder(client).operation("gains").fingerprint(FingerprintMode.NONE)
-                        .credentialHeaders("X-Remote-Uid").build().register(container, "/before");
+                        .credentialHeaders("X-Remote-Uid").releaseOn(401).build().register(container, "/before");
                 IdempotencyFilter.builder(client).operation("gains").fingerprint(FingerprintMode.NONE)
                         .principal(request -> request.getHeader("X-Remote-Uid")).upgrade(Upgrade.DONE)
                         .build().register(container, "/after");

@@ -61,7 +61,8 @@ class SpringResponsesTest {
         context = SpringApplication.run(Routes.class, "--server.address=127.0.0.1", "--server.port=0",
                 "--server.tomcat.basedir=" + directory, "--server.shutdown=immediate",
                 "--semel.endpoint=" + Fixtures.KIT.endpoint(), "--semel.api-call-timeout=1m",
-                "--spring.task.execution.pool.core-size=1", "--semel.http.credential-headers=Authorization");
+                "--spring.task.execution.pool.core-size=1", "--semel.http.credential-headers=Authorization",
+                "--semel.http.release-on=401");
     }
 
     @AfterAll

@@ -105,7 +105,7 @@ final class ClaimDraft {
         Optional.ofNullable(settings.lease).ifPresent(run::lease);
         Optional.ofNullable(settings.replayWindow).ifPresent(run::replayWindow);
         Optional.ofNullable(settings.evidenceWindow).ifPresent(run::evidenceWindow);
-        FirstSent.of(head.headers()).ifPresent(run::createdAt);
+        FirstSent.of(head.headers()).ifPresent(run::firstSentAt);
         details.labels().forEach(run::putLabel);
         callbacks.customizer().accept(request, run);
         return run;

@@ -124,10 +124,10 @@ public final class ClaimGate {
         uncommitted.deliver();
     }
 
-    /** Rolls back unless the receipt is committed. */
-    public void closeReceipt() {
-        if (receipt != null) {
-            receipt.close();
+    /** Rolls back unless the receipt is committed. The failure is the handler's exception, or null. */
+    public void closeReceipt(Throwable failure) {
+        if (receipt != null && receipt.close(failure)) {
+            exchange.fencedOff();
         }
     }
 

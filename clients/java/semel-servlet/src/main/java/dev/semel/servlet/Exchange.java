@@ -5,6 +5,7 @@ import dev.semel.internal.jdbc.JoinedReceipts;
 import dev.semel.MiddlewareSupport;
 import dev.semel.OnFailure;
 import dev.semel.Outcome;
+import dev.semel.internal.Background;
 import dev.semel.internal.Throwables;
 import dev.semel.exception.NoEffectException;
 import dev.semel.exception.SemelException;
@@ -18,6 +19,7 @@ import jakarta.servlet.ServletRequest;
 import jakarta.servlet.ServletResponse;
 import jakarta.servlet.http.HttpServletResponse;
 import java.io.IOException;
+import java.util.Map;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
@@ -41,6 +43,7 @@ final class Exchange implements AsyncListener {
     private volatile Reply answer;
     private volatile boolean hasReadReceipt;
     private volatile Outcome receipt;
+    private volatile boolean isFenced;
     private volatile boolean hasUndoneReceipt;
     private volatile boolean async;
     private volatile String interruption;
@@ -70,7 +73,7 @@ final class Exchange implements AsyncListener {
     }
 
     void own(Claim granted, Scope scope) {
-        isGuest = settings.takesPrincipalFromRequest() && scope.principal() == null;
+        isGuest = settings.takesPrincipalFromRequest() && (scope.principal() == null || scope.isPlaceholder(settings));
         claim = granted;
     }
 
@@ -95,14 +98,19 @@ final class Exchange implements AsyncListener {
         receipt = outcome;
     }
 
-    boolean completes(RecordingResponse written) {
-        StatusRules.Attempt first = new StatusRules.Attempt(OnFailure.HOLD, false, false);
-        return interruption == null && judge(written, first).meaning() == StatusRules.Meaning.COMPLETED;
+    /** The handler's transaction has rolled back for good, so a failure frees the key. */
+    void fencedOff() {
+        // What the handler has left to another thread is outside that transaction.
+        isFenced = asyncContext == null;
     }
 
-    private StatusRules.Decision judge(RecordingResponse written, StatusRules.Attempt attempt) {
-        return isGuest ? rules.decideForGuest(written.getStatus(), written.headers(), attempt)
-                : rules.decide(written.getStatus(), written.headers(), attempt);
+    boolean completes(RecordingResponse written) {
+        return interruption == null && classify(written) == StatusRules.Meaning.COMPLETED;
+    }
+
+    /** What the status and the headers say by themselves. */
+    private StatusRules.Meaning classify(RecordingResponse written) {
+        return rules.classify(written.getStatus(), written.headers(), StatusRules.Attempt.plain(isGuest));
     }
 
     void dispatch(ServletRequest request, ServletResponse wrapped, FilterChain chain)
@@ -179,7 +187,9 @@ final class Exchange implements AsyncListener {
         } else if (claim.isNested()) {
             markRefused();
         }
-        if (async || interruption != null) {
+        if (isFenced && !Throwables.isEvidence(error)) {
+            Background.bestEffort(() -> releaseFenced(error.getClass().getName()));
+        } else if (async || interruption != null) {
             // The asynchronous part of the handler may still be running.
             claim.suspend(error.getClass().getName());
         } else {
@@ -187,7 +197,11 @@ final class Exchange implements AsyncListener {
         }
     }
 
-    /** Notes an exception that the framework turns into a response, after which fewer statuses free the key. */
+    private void releaseFenced(String reason) {
+        claim.release("no receipt, and fenced off: " + reason);
+    }
+
+    /** Notes an exception that the framework turns into a response. */
     void onHandledError(Throwable error) {
         if (error == lateError) {
             return;
@@ -282,13 +296,12 @@ final class Exchange implements AsyncListener {
             return new StatusRules.Decision(
                     hadNoEffect ? StatusRules.Meaning.RELEASED : StatusRules.Meaning.FAILED, false);
         }
-        boolean isAcceptedCall = StatusRules.isAcceptedCall(response.getStatus(), response.headers());
-        if ((relaysError() && !isAcceptedCall) || swallowedError()) {
+        if (relaysError() || swallowedError()) {
             return new StatusRules.Decision(StatusRules.Meaning.IN_FLIGHT, false);
         }
         boolean recovering = claim.isRecovering() && !hasReadReceipt;
-        return judge(response, new StatusRules.Attempt(
-                claim.onFailure().orElse(OnFailure.HOLD), recovering, handledError != null));
+        return rules.decide(response.getStatus(), response.headers(), new StatusRules.Attempt(
+                claim.onFailure().orElse(OnFailure.HOLD), recovering, handledError != null, isGuest));
     }
 
     /** Spring takes any "broken pipe" for a caller that has left, and answers it with an empty 200. */
@@ -309,7 +322,7 @@ final class Exchange implements AsyncListener {
             response.setHeader(Rules.HEADER_EFFECT, "unknown");
         }
         StatusRules.Decision decision = decide();
-        boolean looksFree = rules.classify(response.getStatus(), response.headers()) == StatusRules.Meaning.RELEASED;
+        boolean looksFree = classify(response) == StatusRules.Meaning.RELEASED;
         // The proxy's own `release` may list the status.
         boolean mayBeListed = handledError != null && decision.meaning() == StatusRules.Meaning.FAILED
                 && response.getStatus() < HttpServletResponse.SC_INTERNAL_SERVER_ERROR;
@@ -323,11 +336,19 @@ final class Exchange implements AsyncListener {
             markInterrupted();
         } else if (decision.meaning() == StatusRules.Meaning.RELEASED && hadNoEffect && !looksFree) {
             markRefused();
+        } else {
+            // The proxy invites the retry.
+            addInstructions(new StatusRules.Decision(decision.meaning(), false));
         }
     }
 
     private void addInstructions(StatusRules.Decision decision) {
-        ServletMessages.setHeaders(rules.instructions(decision, response.headers()), response);
+        Map<String, String> lines =
+                rules.instructions(decision, response.getStatus(), response.headers(), claim.isNested());
+        if (lines.remove(Rules.HEADER_ERROR) != null) {
+            markInterrupted();
+        }
+        ServletMessages.setHeaders(lines, response);
     }
 
     /** Shows the proxy that the handler had no effect, whatever its status. */
@@ -338,9 +359,11 @@ final class Exchange implements AsyncListener {
         }
     }
 
-    /** The proxy cannot see the exception or time-out behind a status, and would let the key run again. */
+    /** The proxy cannot see the user, exception or time-out behind a status, and would let the key run again. */
     private void markInterrupted() {
-        response.setHeader(Rules.HEADER_ERROR, Rules.PROBLEM_INTERRUPTED.code());
+        if (!response.getHeaders(Rules.HEADER_ERROR).contains(Rules.PROBLEM_INTERRUPTED.code())) {
+            response.addHeader(Rules.HEADER_ERROR, Rules.PROBLEM_INTERRUPTED.code());
+        }
         response.setHeader(Rules.HEADER_EFFECT, Rules.PROBLEM_INTERRUPTED.effect());
     }
 
@@ -352,7 +375,13 @@ final class Exchange implements AsyncListener {
 
     private void report() {
         String reason = interruption == null ? "the application answered " + response.getStatus() : interruption;
-        switch (decide().meaning()) {
+        StatusRules.Decision decision = decide();
+        if (isFenced && decision.isIndeterminate()) {
+            releaseFenced(reason);
+            return;
+        }
+        String advice = StatusRules.advice(decision.meaning(), response.getStatus(), response.headers());
+        switch (decision.meaning()) {
             case COMPLETED -> {
                 if (receipt == null && isSuccess()) {
                     // A filter further out may have started a transaction.
@@ -364,7 +393,6 @@ final class Exchange implements AsyncListener {
             case RELEASED -> claim.fail(
                     handledError instanceof NoEffectException ? handledError : new NoEffectException(reason));
             case FAILED -> {
-                String advice = response.getStatus() / 100 == 4 ? "; " + Rules.STATUS_RELEASE_ADVICE : "";
                 warnIndeterminate(reason + advice);
                 if (handledError == null) {
                     claim.suspendEnded(reason + advice);
@@ -373,8 +401,8 @@ final class Exchange implements AsyncListener {
                 }
             }
             default -> {
-                warnIndeterminate(reason);
-                claim.suspend(reason);
+                warnIndeterminate(reason + advice);
+                claim.suspend(reason + advice);
             }
         }
     }

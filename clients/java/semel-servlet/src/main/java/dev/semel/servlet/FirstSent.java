@@ -10,10 +10,11 @@ import java.util.Optional;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 
-/** When the client says that it first sent a request. After a restore, this proves that a key is new. */
+/** When the client says that it first sent a request. One from before the evidence window is refused. */
 final class FirstSent {
     private static final Pattern HTTP_DATE = Pattern.compile(Rules.FIRST_SENT_HTTP_DATE);
     private static final Pattern RFC_3339 = Pattern.compile(Rules.FIRST_SENT_RFC3339);
+    private static final Instant YEAR_10000 = Instant.parse("+10000-01-01T00:00:00Z");
 
     private FirstSent() {
     }
@@ -21,7 +22,8 @@ final class FirstSent {
     /** The first of the headers that is present decides, even if it is malformed. */
     static Optional<Instant> of(Headers headers) {
         return Rules.FIRST_SENT_HEADERS.stream().filter(headers::has).findFirst()
-                .flatMap(name -> parse(headers.joined(name)));
+                .flatMap(name -> parse(headers.joined(name)))
+                .filter(time -> !time.isBefore(Instant.EPOCH) && time.isBefore(YEAR_10000));
     }
 
     private static Optional<Instant> parse(String text) {

@@ -42,11 +42,9 @@ import java.util.stream.Stream;
  * filter, a status below 400 is sent at once and recorded after the commit.
  *
  * <p>Failures. The key is indeterminate after an asynchronous time-out, a stream that ends with an exception, or a
- * Spring Security denial that no {@code @ExceptionHandler} answers. The response of an {@code @ExceptionHandler} frees
- * the key for a {@code NoEffectException}, and with 401 or a {@code releaseOn} status. Another status can free it
- * only for an {@code ErrorResponse}, an exception with {@code @ResponseStatus}, an unreadable body or argument, or a
- * denial other than by {@code @PostAuthorize}. With another framework's error handler the status decides, unless it
- * sets the attribute {@code RequestDispatcher.ERROR_EXCEPTION}.
+ * Spring Security denial that no {@code @ExceptionHandler} answers or that comes from {@code @PostAuthorize}. It is
+ * freed only by a {@code releaseOn} status, or by evidence that the handler didn't run: a {@code NoEffectException},
+ * a guest's 401 or login redirect, or a 307 or 308 to the same resource that no unexpected exception has caused.
  *
  * <p>If a caller leaves, the handler finishes and its whole stream is recorded. For an asynchronous handler, a
  * container thread waits up to 60 s or the asynchronous time-out. After that, or if Tomcat drops the request, the key
@@ -121,8 +119,9 @@ public final class IdempotencyFilter implements Filter {
 
     /**
      * Configures a filter. Say how to tell callers apart, with {@link #principal}, {@link #fixedPrincipal},
-     * {@link #credentialHeaders}, {@link #shared} or a {@link #preset}. A wrong value or combination
-     * throws {@link IllegalArgumentException}.
+     * {@link #credentialHeaders}, {@link #shared} or a {@link #preset}. Without a {@code principal} function, also list
+     * 401 in {@link #releaseOn} if only your login sends it, and otherwise in {@link #inFlightStatuses}. A wrong value
+     * or combination throws {@link IllegalArgumentException}.
      */
     public static final class Builder {
         private static final Duration MIN_LEASE = Duration.ofMillis(100);
@@ -182,7 +181,10 @@ public final class IdempotencyFilter implements Filter {
             return this;
         }
 
-        /** Uses the options for a webhook's sender, such as {@code stripe-webhook}. */
+        /**
+         * Uses the options for a webhook's sender, such as {@code stripe-webhook}. Only a 2xx then completes a key.
+         * List the statuses of the signature check, the body parser and the router in {@link #releaseOn}.
+         */
         public Builder preset(String name) {
             settings.preset = Options.preset(name);
             return this;
@@ -297,6 +299,7 @@ public final class IdempotencyFilter implements Filter {
             this.authenticatedUser = requireNonNull(authenticatedUser, "authenticatedUser");
             settings.hasImplicitPrincipal = true;
             settings.hasLogin = hasLogin;
+            settings.commonReleaseCount = settings.isWebhook() ? 0 : settings.releaseOn.size();
             return this;
         }
 
@@ -329,7 +332,7 @@ public final class IdempotencyFilter implements Filter {
             return this;
         }
 
-        /** Further statuses by which the application says that nothing happened. They free the key. */
+        /** Statuses that always come before any effect. They free the key. */
         public Builder releaseOn(int... statuses) {
             settings.releaseOn = Options.statuses("releaseOn", settings.releaseOn, statuses);
             return this;
@@ -459,6 +462,7 @@ public final class IdempotencyFilter implements Filter {
         public IdempotencyFilter build() {
             Engine engine = engine();
             engine.settings().requireCallers();
+            engine.settings().requireRefusals();
             if (authenticatedUser != null && (settings.hasPrincipalFunction || settings.hasFixedPrincipal)) {
                 // A cancel that took the id from a login, as the starter otherwise does, would miss its request.
                 MiddlewareSupport.useUserIds(client, user -> null);

@@ -34,6 +34,8 @@ final class Settings implements Cloneable {
     boolean countsLogins;
     List<String> ignoreCookies = List.of();
     List<Integer> releaseOn = List.of();
+    /** How many of those the starter has set for all handlers, which says nothing about one webhook. */
+    int commonReleaseCount;
     List<Integer> recordStatuses = List.of();
     List<Integer> inFlightStatuses = List.of();
     List<String> recordHeaders = List.of();
@@ -105,6 +107,32 @@ final class Settings implements Cloneable {
                     + ".credentialHeaders(\"Authorization\"), with every header that identifies a caller; or "
                     + ".shared(true) if all callers may get the same responses");
         }
+    }
+
+    /** Throws unless the status lists cover the refusals that nothing else shows to have come before any effect. */
+    void requireRefusals() {
+        if (isWebhook()) {
+            String line = hasImplicitPrincipal ? "@Idempotent:\n    releaseOn = {400, 404}"
+                    : "the filter's builder:\n    .releaseOn(400, 404)";
+            Options.require("releaseOn", releaseOn.size() > commonReleaseCount, Rules.QUESTION_WEBHOOK
+                    + " Add them to " + line + "  // if a wrong signature gets 400, and an unknown path 404");
+            return;
+        }
+        boolean identifiesUsers = hasPrincipalFunction || hasLogin && takesPrincipalFromRequest();
+        boolean isListed = Stream.of(releaseOn, recordStatuses, inFlightStatuses)
+                .anyMatch(statuses -> statuses.contains(Rules.STATUS_UNAUTHENTICATED));
+        Options.require("releaseOn", identifiesUsers || isListed, Rules.QUESTION_LOGIN + (hasImplicitPrincipal ? """
+                 Add one of these to @Idempotent:
+                    releaseOn = 401         // yes: a 401 frees the key, so the retry after a new login runs
+                    inFlightStatuses = 401  // no: a 401 holds the key until a person settles it
+                For all handlers, set semel.http.release-on=401 or semel.http.in-flight-statuses=401. Or name the \
+                signed-in user in an IdempotencyFilterCustomizer bean, with filter.principal(request -> USER_ID).
+                """ : """
+                 Add one of these to the filter's builder:
+                    .releaseOn(401)         // yes: a 401 frees the key, so the retry after a new login runs
+                    .inFlightStatuses(401)  // no: a 401 holds the key until a person settles it
+                Or put your login before the filter, and name its user with .principal(request -> USER_ID).
+                """).stripTrailing());
     }
 
     /** A webhook's keys are scoped by their subscriber. */

@@ -3,10 +3,12 @@ package dev.semel.servlet;
 import dev.semel.OnFailure;
 import dev.semel.internal.stored.RouteOperations;
 import java.util.HashMap;
-import java.util.List;
 import java.util.Map;
 
-/** What a response says about its request's effect. Every status that frees a key is decided here. */
+/**
+ * What a response says about its request's effect. A key is freed only by a status that the user has listed, or by
+ * evidence that the handler didn't run. A status alone is none: a handler may act, and then pass on a provider's.
+ */
 record StatusRules(Settings settings, RequestHead request) {
     enum Meaning {
         COMPLETED,
@@ -17,28 +19,28 @@ record StatusRules(Settings settings, RequestHead request) {
         IN_FLIGHT
     }
 
-    /** The first two come from the store. {@code raised}: an error handler made the response from a failure. */
-    record Attempt(OnFailure onFailure, boolean recovering, boolean raised) {
+    /**
+     * The first two come from the store.
+     *
+     * @param raised an error handler made the response from a failure
+     * @param isGuest the request has no principal, or a placeholder, on a route whose users have one
+     */
+    record Attempt(OnFailure onFailure, boolean recovering, boolean raised, boolean isGuest) {
+        /** A first attempt whose handler has returned. */
+        static Attempt plain(boolean isGuest) {
+            return new Attempt(OnFailure.HOLD, false, false, isGuest);
+        }
     }
 
     /** {@code invitesRetry}: add the Should-Retry headers, set to true. */
     record Decision(Meaning meaning, boolean invitesRetry) {
-    }
-
-    /** For a request without a principal, on a route where others have one. */
-    Decision decideForGuest(int status, Headers headers, Attempt attempt) {
-        return classify(status, headers) == Meaning.COMPLETED && asksForLogin(status, headers)
-                ? new Decision(Meaning.RELEASED, false) : decide(status, headers, attempt);
+        boolean isIndeterminate() {
+            return meaning == Meaning.FAILED || meaning == Meaning.IN_FLIGHT;
+        }
     }
 
     Decision decide(int status, Headers headers, Attempt attempt) {
-        Meaning meaning = classify(status, headers);
-        if (meaning == Meaning.RELEASED) {
-            // Authentication often refuses by throwing. Other statuses may be a provider's, after the handler acted.
-            boolean isRefusal = Rules.STATUS_RELEASED_AFTER_EXCEPTION.contains(status)
-                    || settings.releaseOn.contains(status) || isAcceptedCall(status, headers);
-            return new Decision(attempt.raised() && !isRefusal ? Meaning.FAILED : meaning, false);
-        }
+        Meaning meaning = classify(status, headers, attempt);
         if (meaning == Meaning.COMPLETED) {
             boolean asksProvider = attempt.recovering()
                     && (attempt.onFailure() == OnFailure.RESEND || attempt.onFailure() == OnFailure.RECEIPT);
@@ -47,18 +49,21 @@ record StatusRules(Settings settings, RequestHead request) {
                     || settings.recordStatuses.contains(status);
             return new Decision(asksProvider && !isFinal ? Meaning.FAILED : meaning, false);
         }
-        return new Decision(meaning,
-                attempt.onFailure() != OnFailure.HOLD && Rules.HEADER_SHOULD_RETRY.stream().noneMatch(headers::has));
+        return new Decision(meaning, meaning != Meaning.RELEASED && attempt.onFailure() != OnFailure.HOLD
+                && Rules.HEADER_SHOULD_RETRY.stream().noneMatch(headers::has));
     }
 
-    /** The header lines that tell the caller of a failed handler what to do. */
-    Map<String, String> instructions(Decision decision, Headers headers) {
+    /** The header lines that tell the caller of a failed handler what to do. {@code isNested}: behind the proxy. */
+    Map<String, String> instructions(Decision decision, int status, Headers headers, boolean isNested) {
         Map<String, String> lines = new HashMap<>();
-        if (decision.meaning() == Meaning.COMPLETED || decision.meaning() == Meaning.RELEASED) {
+        if (!decision.isIndeterminate()) {
             return lines;
         }
         if (!headers.has(Rules.HEADER_EFFECT)) {
             lines.put(Rules.HEADER_EFFECT, "unknown");
+        }
+        if (isNested && mayMisleadProxy(status)) {
+            lines.put(Rules.HEADER_ERROR, Rules.PROBLEM_INTERRUPTED.code());
         }
         if (decision.invitesRetry()) {
             Rules.HEADER_SHOULD_RETRY.forEach(name -> lines.put(name, "true"));
@@ -67,10 +72,21 @@ record StatusRules(Settings settings, RequestHead request) {
         return lines;
     }
 
-    Meaning classify(int status, Headers headers) {
-        if (isAcceptedCall(status, headers)) {
-            return Meaning.RELEASED;
+    /** What to add to the reason of an indeterminate key, if a setting could have avoided it. */
+    static String advice(Meaning meaning, int status, Headers headers) {
+        if (headers.has(Rules.HEADER_ERROR)) {
+            return "; " + Rules.STATUS_RELAYED_ADVICE;
         }
+        return meaning == Meaning.FAILED && status >= 300 && status < 500 ? "; " + Rules.STATUS_RELEASE_ADVICE : "";
+    }
+
+    /** Whether a proxy may take this status for a refusal, because it knows no user or is of release 0.7.0. */
+    private boolean mayMisleadProxy(int status) {
+        return Rules.STATUS_MARKED_BEHIND_PROXY.contains(status)
+                || settings.isWebhook() && status >= 300 && status < 500;
+    }
+
+    Meaning classify(int status, Headers headers, Attempt attempt) {
         if (headers.has(Rules.HEADER_ERROR)) {
             // The handler may have acted, and then relayed another service's error.
             return Meaning.IN_FLIGHT;
@@ -85,30 +101,19 @@ record StatusRules(Settings settings, RequestHead request) {
                 || status < 200 || status >= Rules.STATUS_IN_FLIGHT_FROM) {
             return Meaning.IN_FLIGHT;
         }
-        if (status >= 500) {
-            return Meaning.FAILED;
-        }
-        if (Rules.STATUS_RELEASED.contains(status)) {
+        // A webhook's sender never signs in, so its missing principal shows nothing.
+        if (attempt.isGuest() && !settings.isWebhook()
+                && (status == Rules.STATUS_UNAUTHENTICATED || asksForLogin(status, headers))) {
             return Meaning.RELEASED;
         }
-        if (settings.isWebhook() && status >= 300) {
-            // A forged or misrouted delivery must not use up the id of the real one.
-            boolean isRefusal = status < 400 || Rules.STATUS_RELEASED_BY_WEBHOOK.contains(status);
-            return isRefusal ? Meaning.RELEASED : Meaning.FAILED;
+        if (Rules.STATUS_REDIRECTS.contains(status) && isSameResourceElsewhere(headers)) {
+            return attempt.raised() ? Meaning.FAILED : Meaning.RELEASED;
         }
-        if (Rules.STATUS_REDIRECTS.contains(status)) {
-            return isSameResourceElsewhere(headers) ? Meaning.RELEASED : Meaning.COMPLETED;
-        }
-        // The handler may have acted, and then relayed a provider's rate limit.
-        boolean asksForRetry = status >= 400
+        // These ask the caller to try again, which a replay would make pointless. So does a webhook's every error.
+        boolean asksForRetry = Rules.STATUS_FAILED.contains(status) || status >= 300 && settings.isWebhook()
+                || status >= 400
                 && Rules.HEADER_SHOULD_RETRY.stream().map(headers::first).anyMatch("true"::equalsIgnoreCase);
-        return asksForRetry || Rules.STATUS_FAILED.contains(status) ? Meaning.FAILED : Meaning.COMPLETED;
-    }
-
-    /** A pending call's own record guards its effects, and each retry must reach that to learn the result. */
-    static boolean isAcceptedCall(int status, Headers headers) {
-        return status == Rules.CALL_ACCEPTED_STATUS
-                && headers.lines(Rules.HEADER_ERROR).equals(List.of(Rules.CALL_ACCEPTED_CODE));
+        return status >= 500 || asksForRetry ? Meaning.FAILED : Meaning.COMPLETED;
     }
 
     private boolean isSameResourceElsewhere(Headers headers) {
@@ -120,7 +125,7 @@ record StatusRules(Settings settings, RequestHead request) {
 
     /** Whether it redirects to a login page that leads back here. Any other redirect may follow an effect. */
     private boolean asksForLogin(int status, Headers headers) {
-        return Rules.LOGIN_STATUSES.contains(status) && !settings.recordStatuses.contains(status)
+        return Rules.LOGIN_STATUSES.contains(status)
                 && Redirects.location(headers.first("location"), request.path())
                 .filter(to -> headers.lines("location").size() == 1 && !to.query().contains("&"))
                 .filter(to -> Rules.LOGIN_PAGES.stream().anyMatch(RouteOperations.fold(to.path())::endsWith))

@@ -17,8 +17,9 @@ record StoreAnswer(String kind, String reason, String step, long retryAfterMilli
         Completed completed) {
     static final String SETTING_REFUSED = "setting_refused";
     private static final String CANCELLED = "cancelled";
+    private static final String TOO_OLD = "too_old";
     private static final Map<String, Rules.ProblemText> EXPIRED = Map.of(
-            "too_old", Rules.PROBLEM_TOO_OLD, "forgotten", Rules.PROBLEM_FORGOTTEN, CANCELLED, Rules.PROBLEM_CANCELLED);
+            TOO_OLD, Rules.PROBLEM_TOO_OLD, "forgotten", Rules.PROBLEM_FORGOTTEN, CANCELLED, Rules.PROBLEM_CANCELLED);
     private static final Map<String, String> HELD = Map.of(
             "method_changed", Rules.HELD_METHOD_CHANGED,
             "attempts_max", Rules.HELD_ATTEMPTS_MAX,
@@ -43,7 +44,8 @@ record StoreAnswer(String kind, String reason, String step, long retryAfterMilli
             Reply replay = confirmWait(settings, request, StoredResponse.replay(request, completed.outcome()));
             return completed.at() == null ? replay : replay.withHeader(Rules.HEADER_COMPLETED_AT, completed.at());
         } catch (Problem problem) {
-            if (settings.isWebhook() && SETTLED.contains(problem.code())) {
+            // A delivery that is too old may never have run.
+            if (settings.isWebhook() && SETTLED.contains(problem.code()) && !TOO_OLD.equals(reason)) {
                 Reply done = acknowledgement();
                 return confirmWait(settings, request,
                         CANCELLED.equals(reason) ? done : done.withHeader(Rules.HEADER_REPLAYED, "true"));

@@ -1,16 +1,23 @@
 package dev.semel.servlet;
 
 import dev.semel.Outcome;
+import java.util.Base64;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
+import java.util.regex.Matcher;
+import java.util.regex.Pattern;
 import java.util.stream.Stream;
 
 /** Converts a response to an outcome and back, in the proxy's format. */
 final class StoredResponse {
     static final String ALLOW_ORIGIN = "access-control-allow-origin";
     static final String EXPOSE_HEADERS = "access-control-expose-headers";
+    private static final Pattern SESSION_ID = Pattern.compile("(?i)([;?&])(?:"
+            + String.join("|", Rules.REPLAY_SESSION_NAMES) + ")=[^" + Pattern.quote(Rules.REPLAY_SESSION_ENDS)
+            + "]*+(&?)");
+    private static final Pattern HEADER_VALUE = Pattern.compile("[\\t -~\\x80-\\xff]*");
 
     private StoredResponse() {
     }
@@ -86,7 +93,7 @@ final class StoredResponse {
         Stream.of(Rules.REPLAY_ALWAYS, Rules.REPLAY_SAME_ORIGIN, noRetry, settings.recordHeaders, optional)
                 .flatMap(List::stream)
                 .filter(headers::has)
-                .forEach(name -> kept.put(name, headers.joined(name)));
+                .forEach(name -> keep(name, withoutSessionIds(headers.joined(name).replace('\t', ' ')), kept));
         if (!Codings.accepts(request.headers(), headers)) {
             kept.put(Rules.OUTCOME_FIXED_ENCODING, "true");
         }
@@ -94,6 +101,26 @@ final class StoredResponse {
             kept.put(Rules.OUTCOME_ORIGIN, request.headers().first("origin"));
         }
         return kept;
+    }
+
+    private static void keep(String name, String value, Map<String, String> kept) {
+        if (isText(value)) {
+            kept.put(name, value);
+        } else {
+            kept.put(Rules.RAW_HEADER_PREFIX + name, Base64.getEncoder().encodeToString(Bytes.toArray(value)));
+        }
+    }
+
+    /**
+     * Removes the session ids that containers write into URLs for a visitor without a cookie, as in
+     * {@code /done;jsessionid=1A}. Whoever got one in a replay could use that session.
+     */
+    private static String withoutSessionIds(String value) {
+        String rest = value;
+        for (Matcher id = SESSION_ID.matcher(rest); id.find(); id.reset(rest)) {
+            rest = id.replaceFirst(id.group(1).equals("?") && id.group(2).equals("&") ? "?" : "$2");
+        }
+        return rest;
     }
 
     private static boolean isStorable(Map<String, String> headers) {
@@ -111,15 +138,40 @@ final class StoredResponse {
         return Bytes.lossyText(value).replace('\t', ' ');
     }
 
-    private static Map<String, String> replayedHeaders(RequestHead request, Outcome outcome) {
-        Map<String, String> headers = new HashMap<>(outcome.headers());
-        headers.replaceAll((name, value) -> Bytes.utf8(value));
+    private static Map<String, String> recordedBytes(Outcome outcome) throws Problem {
+        Map<String, String> headers = new HashMap<>();
+        try {
+            outcome.headers().forEach((name, value) -> {
+                if (name.startsWith(Rules.RAW_HEADER_PREFIX)) {
+                    byte[] bytes = Base64.getDecoder().decode(value);
+                    headers.put(Bytes.after(name, Rules.RAW_HEADER_PREFIX), Bytes.of(bytes));
+                } else {
+                    headers.put(name, Bytes.utf8(value));
+                }
+            });
+        } catch (IllegalArgumentException notBase64) {
+            throw new Problem(Rules.PROBLEM_NOT_STORED);
+        }
+        return headers;
+    }
+
+    private static Map<String, String> replayedHeaders(RequestHead request, Outcome outcome) throws Problem {
+        Map<String, String> headers = recordedBytes(outcome);
         String origin = request.headers().has("origin") ? request.headers().first("origin") : null;
         if (!Objects.equals(headers.get(Rules.OUTCOME_ORIGIN), origin) && !"*".equals(headers.get(ALLOW_ORIGIN))) {
             headers.keySet().removeAll(Rules.REPLAY_SAME_ORIGIN);
         }
         // A resolver or an operator may have supplied the outcome, so its headers are filtered again.
         headers.keySet().removeIf(name -> !Names.isRecordable(name));
+        if (outcome.status() / 100 == 4) {
+            // A retry would only get the same refusal.
+            headers.keySet().removeAll(Rules.REPLAY_NOT_WITH_4XX);
+        }
+        // Release 0.7.0 recorded session ids.
+        headers.replaceAll((name, value) -> withoutSessionIds(value));
+        if (!headers.values().stream().allMatch(HEADER_VALUE.asMatchPredicate())) {
+            throw new Problem(Rules.PROBLEM_NOT_STORED);
+        }
         expose(request, headers);
         outcome.contentType().ifPresent(type -> headers.put("content-type", Bytes.utf8(type)));
         headers.put(Rules.HEADER_REPLAYED, "true");

@@ -69,15 +69,21 @@ final class ClaimingHandlerAdapter implements HandlerAdapter, HandlerExceptionRe
         }
         boolean hasReceipt = RecoveryAttributes.hasReceipt(HandlerFilter.annotation(handler));
         Call call = new Call(gate, request, (HandlerMethod) handler, hasReceipt ? receipts.get() : null);
+        Exception failure = null;
         try {
             if (claimsInAdvice(call.handler)) {
                 PENDING.set(call);
             } else {
                 call.enter();
             }
-            ModelAndView view = usual.handle(request, hasReceipt ? gate.holdBack(response) : response, handler);
+            HttpServletResponse target = hasReceipt ? gate.holdBack(response) : response;
+            ModelAndView view = usual.handle(request, target, handler);
             if (hasReceipt) {
-                Assert.state(view == null && !request.isAsyncStarted(), HandlerAttributes.RECEIPT_RULE);
+                Assert.state(!request.isAsyncStarted(), HandlerAttributes.RECEIPT_RULE);
+                if (view != null) {
+                    Views.render(view, request, target);
+                    view = null;
+                }
                 gate.commitReceipt();
             }
             if (view == null && !request.isAsyncStarted()) {
@@ -87,13 +93,14 @@ final class ClaimingHandlerAdapter implements HandlerAdapter, HandlerExceptionRe
         } catch (Answered e) {
             return null;
         } catch (Exception e) {
+            failure = e;
             if (call.hasReturned) {
                 gate.failedAfterHandler();
             }
             throw e;
         } finally {
             PENDING.remove();
-            gate.closeReceipt();
+            gate.closeReceipt(failure);
         }
     }
 

@@ -22,7 +22,8 @@ import org.springframework.web.servlet.mvc.method.annotation.StreamingResponseBo
 
 /** Applies a handler's {@link Idempotent} annotation to its filter, over the properties and customizers. */
 final class HandlerAttributes {
-    static final String RECEIPT_RULE = "with RECEIPT, return a response body, and no view, future or stream";
+    static final String RECEIPT_RULE =
+            "with RECEIPT, return a response body, a redirect or a template, and no forward, JSP, future or stream";
     private static final List<Class<?>> UNFINISHED = List.of(Callable.class, CompletionStage.class, Future.class,
             DeferredResult.class, WebAsyncTask.class, ResponseBodyEmitter.class, StreamingResponseBody.class);
 

@@ -97,9 +97,11 @@ public @interface Idempotent {
      * transaction with a receipt, and promises that this transaction is its whole effect.
      *
      * <p>A handler with RECEIPT commits its response with its writes. An exception, or a status that is not recorded,
-     * rolls back; the response of an {@code @ExceptionHandler} then counts by its status. Views, asynchronous results
-     * and an enclosing transaction are refused. Without RECEIPT, the result of a method that returns is recorded even
-     * if its own transaction rolled back, as after a caught SQL error on PostgreSQL.
+     * rolls back; the response of an {@code @ExceptionHandler} then counts by its status. If a first attempt fails in
+     * that way, its key is freed, except behind the proxy. A redirect or a template is rendered before the commit, and
+     * so before an interceptor's {@code postHandle}. Forwards, asynchronous results and an enclosing transaction are
+     * refused. Without RECEIPT, the result of a method that returns is recorded even if its own transaction rolled
+     * back, as after a caught SQL error on PostgreSQL.
      *
      * <p>{@code @Retryable} repeats a handler after any exception only with RESEND or RETRY, and otherwise only after
      * {@code NoEffectException}. Retry advice that is ordered inside Semel's then stops start-up.
@@ -136,7 +138,7 @@ public @interface Idempotent {
     /** For a handler: how long the same request is a retry whatever its key, such as {@code 10s}. */
     String duplicateWindow() default "";
 
-    /** For a handler: a webhook's sender, such as {@code stripe-webhook}. */
+    /** For a handler: a webhook's sender, such as {@code stripe-webhook}. It needs {@link #releaseOn} here too. */
     String preset() default "";
 
     /** For a handler: headers that tell a webhook's subscribers apart. */
@@ -148,7 +150,10 @@ public @interface Idempotent {
     /** For a handler: request headers that must be the same in a retry. */
     String[] fingerprintHeaders() default {};
 
-    /** For a handler: further statuses that free the key. */
+    /**
+     * For a handler: statuses that always come before any effect, and so free the key. For a webhook, list those of its
+     * signature check and body parser. If no user is identified, list 401 here or in {@link #inFlightStatuses}.
+     */
     int[] releaseOn() default {};
 
     /** For a handler: further statuses that are replayed. */

@@ -5,6 +5,7 @@ import static org.assertj.core.api.Assertions.catchThrowable;
 import static org.awaitility.Awaitility.await;
 
 import dev.semel.JdbcReceipts;
+import dev.semel.exception.NotStoredException;
 import dev.semel.junit.SemelExtension;
 import java.sql.Connection;
 import java.sql.SQLException;
@@ -40,11 +41,13 @@ class MariaDbRollbackTest {
         "mariadb,mariadb,1020,thrown", "mysql,mariadb,1020,thrown", "mariadb,mariadb,1020,caught",
         "mariadb,mariadb,1020,nested",
         "mariadb,mariadb,1205,caught", "mysql,mariadb,1205,caught", "mariadb,mariadb,1205,joined",
+        "mariadb,mariadb,1205,thrown", "mysql,mysql,1205,thrown",
         "mariadb,mysql,1205,caught", "mysql,mysql,1205,caught", "mysql,mysql,1205,joined",
         "mariadb,mariadb,1213,thrown", "mariadb,mariadb,1213,caught", "mariadb,mariadb,1213,nested",
         "mariadb,mariadb,1213,joined",
         "mysql,mysql,1213,thrown", "mysql,mysql,1213,caught", "mysql,mysql,1213,nested", "mysql,mysql,1213,joined"})
-    void theRetryLeavesOneRow(String driver, String server, int error, String how) throws SQLException {
+    void onlyAHandlerThatLetsTheErrorPropagateRunsAgain(String driver, String server, int error, String how)
+            throws SQLException {
         sql = new JdbcTemplate(new DriverManagerDataSource(Database.create(driver, server)));
         assertThat(sql.queryForObject("SELECT @@innodb_rollback_on_timeout", boolean.class)).isTrue();
         sql.execute("CREATE TABLE orders (attempt int)");
@@ -72,9 +75,20 @@ class MariaDbRollbackTest {
             Assertions.assertThrows(IllegalStateException.class, () -> nested.executeWithoutResult(
                     status -> catchThrowable(() -> receipts.runOnce(TransactionsTest.REQUEST, int.class, handler))));
         }
-        assertThat(receipts.runOnce(TransactionsTest.REQUEST, int.class, handler).value()).isEqualTo(2);
+        if (how.matches("caught|joined")) {
+            Assertions.assertThrows(
+                    NotStoredException.class, () -> receipts.runOnce(TransactionsTest.REQUEST, int.class, handler));
+            assertThat(calls).hasValue(1);
+            assertThat(sql.queryForList("SELECT attempt FROM orders", int.class)).isEmpty();
+        } else {
+            if (error == 1205) {
+                // Only one of the drivers reports a lock time-out as a conflict, which is tried again at once.
+                catchThrowable(() -> receipts.runOnce(TransactionsTest.REQUEST, int.class, handler));
+            }
+            assertThat(receipts.runOnce(TransactionsTest.REQUEST, int.class, handler).value()).isEqualTo(2);
+            assertThat(sql.queryForList("SELECT attempt FROM orders", int.class)).containsExactly(2);
+        }
         assertThat(errors).containsExactly(error);
-        assertThat(sql.queryForList("SELECT attempt FROM orders", int.class)).containsExactly(2);
     }
 
     private void provoke(int error) {

@@ -68,7 +68,7 @@ class ResilienceTest extends MessagesFixture {
         @Retryable(delay = 1)
         @PreAuthorize("hasAuthority('pay')")
         @PostMapping("/pay/{how}")
-        @Idempotent(onFailure = OnFailure.HOLD, shared = true)
+        @Idempotent(onFailure = OnFailure.HOLD, shared = true, releaseOn = 401)
         public int pay(@PathVariable String how) {
             EFFECTS.add(how);
             return Integer.parseInt(how.equals("works") ? "1" : how);

@@ -72,7 +72,7 @@ class ShutdownTest {
             Files.writeString(Path.of(args[0]), port);
         }
 
-        @Idempotent(shared = true)
+        @Idempotent(shared = true, releaseOn = 401)
         @PostMapping("/pay")
         String pay() {
             return "paid";

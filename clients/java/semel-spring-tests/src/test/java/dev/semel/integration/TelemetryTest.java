@@ -76,7 +76,7 @@ class TelemetryTest extends ShopFixture {
             parents.clear();
             MockHttpServletRequest request = new MockHttpServletRequest("POST", "/orders");
             Map.of("Idempotency-Key", "k", "traceparent", PARENT).forEach(request::addHeader);
-            IdempotencyFilter.builder(client).shared(true).build()
+            IdempotencyFilter.builder(client).shared(true).releaseOn(401).build()
                     .doFilter(request, new MockHttpServletResponse(), new MockFilterChain());
             assertThat(parents).containsExactly(PARENT, PARENT);
         } finally {

@@ -152,16 +152,24 @@ class TransactionsTest extends ShopFixture {
     void aHandlerThatRollsBackItselfIsNoSuccess() throws SQLException {
         Throwable error = catchThrowable(() -> saveWith(receipts, () -> sql.execute("ROLLBACK")));
         assertThat(rows()).isZero();
-        if (getClass() == TransactionsTest.class) {
-            assertThat(error).isInstanceOf(NotStoredException.class);
-            assertThrows(NotStoredException.class, () -> saveWith(receipts, NOTHING));
-            assertThat(rows()).isZero();
-        } else {
-            // In the other databases, a deadlock that the handler has caught looks the same.
-            assertThat(error).hasMessageContaining("rolled back");
-            saveWith(receipts, NOTHING);
-            assertThat(rows()).isOne();
-        }
+        assertThat(error).isInstanceOf(NotStoredException.class);
+        assertThrows(NotStoredException.class, () -> saveWith(receipts, NOTHING));
+        assertThat(rows()).isZero();
+    }
+
+    @Test
+    void aJoinedHandlerThatWritesAfterItsOwnRollbackDoesNotRunAgain() {
+        Runnable escape = () -> {
+            context.getBean(EntityManager.class).flush();
+            sql.execute("ROLLBACK");
+            orders.save();
+            context.getBean(EntityManager.class).flush();
+            sql.execute("COMMIT");
+        };
+        assertThrows(IllegalStateException.class,
+                () -> commit(() -> assertThrows(SQLException.class, () -> saveWith(receipts, escape))));
+        assertThrows(NotStoredException.class, () -> saveWith(receipts, NOTHING));
+        assertThat(rows()).isOne();
     }
 
     @Test

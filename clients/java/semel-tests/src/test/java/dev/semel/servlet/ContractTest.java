@@ -207,10 +207,9 @@ class ContractTest {
                 case "identity", "caller" -> key() == null ? null : identity(file.equals("caller"));
                 case "redirect" -> redirect(vector.get("first").asText());
                 case "claim" -> onlyExpected(claim());
-                case "first_sent" -> createdAt();
+                case "first_sent" -> firstSentAt();
                 case "verdict" -> verdict(decide(vector.get("response"), vector.path("attempt")));
-                case "instruction" -> new StatusRules(settings, request).instructions(
-                        decide(vector.get("response"), vector.path("attempt")), headersOf(vector.get("response")));
+                case "instruction" -> instructions(vector.get("response"), vector.path("attempt"));
                 case "outcome" -> outcome(vector.get("response"));
                 default -> answer(vector.get("answer"));
             };
@@ -221,9 +220,10 @@ class ContractTest {
             return JSON.createObjectNode();
         }
 
-        String createdAt() {
-            RunRequest run = Overrides.placeholders().createdAt(FirstSent.of(request.headers()).orElse(null)).build();
-            String sent = MiddlewareSupport.prepare(CLIENT, run).path("created_at").textValue();
+        String firstSentAt() {
+            RunRequest.Builder run = Overrides.placeholders();
+            FirstSent.of(request.headers()).ifPresent(run::firstSentAt);
+            String sent = MiddlewareSupport.prepare(CLIENT, run.build()).path("first_sent_at").textValue();
             return sent == null || sent.contains(".") ? sent : sent.replace("Z", ".000Z");
         }
 
@@ -304,11 +304,15 @@ class ContractTest {
         StatusRules.Decision decide(JsonNode response, JsonNode given) {
             StatusRules.Attempt attempt = new StatusRules.Attempt(
                     OnFailure.valueOf(given.path("on_failure").asText("hold").toUpperCase(Locale.ROOT)),
-                    given.path("recovering").asBoolean(), given.path("raised").asBoolean());
-            StatusRules rules = new StatusRules(settings, request);
-            return given.path("is_guest").asBoolean()
-                    ? rules.decideForGuest(response.get("status").asInt(), headersOf(response), attempt)
-                    : rules.decide(response.get("status").asInt(), headersOf(response), attempt);
+                    given.path("recovering").asBoolean(), given.path("raised").asBoolean(),
+                    given.path("is_guest").asBoolean());
+            return new StatusRules(settings, request)
+                    .decide(response.get("status").asInt(), headersOf(response), attempt);
+        }
+
+        Map<String, String> instructions(JsonNode response, JsonNode given) {
+            return new StatusRules(settings, request).instructions(decide(response, given),
+                    response.get("status").asInt(), headersOf(response), given.path("is_nested").asBoolean());
         }
 
         ObjectNode verdict(StatusRules.Decision decision) {

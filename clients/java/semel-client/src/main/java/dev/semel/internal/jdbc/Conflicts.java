@@ -14,6 +14,8 @@ public final class Conflicts {
      * transaction. Neither has a SQLSTATE of its own.
      */
     private static final Set<String> MYSQL_ERRORS = Set.of("HY000/1020", "42000/1305");
+    /** With {@code innodb_rollback_on_timeout}, it ends the whole transaction. */
+    private static final String MYSQL_LOCK_TIMEOUT = "HY000/1205";
 
     private Conflicts() {
     }
@@ -31,17 +33,27 @@ public final class Conflicts {
     public static boolean isConflict(Exception error) {
         return sqlErrors(error).anyMatch(sql -> sql instanceof EndedInHandler
                 || hasState(sql, SERIALIZATION_OR_DEADLOCK)
-                || MYSQL_ERRORS.contains(sql.getSQLState() + "/" + sql.getErrorCode()));
+                || MYSQL_ERRORS.contains(code(sql)));
+    }
+
+    /** Whether MySQL, MariaDB or H2 reports a rollback of its own with this error. A null one is none. */
+    static boolean reportsRollback(Throwable error) {
+        return sqlErrors(error).anyMatch(sql -> hasState(sql, SERIALIZATION_OR_DEADLOCK)
+                || MYSQL_ERRORS.contains(code(sql)) || code(sql).equals(MYSQL_LOCK_TIMEOUT));
     }
 
     /** Conflicts, deferred constraints (19 in SQLite) and deferred triggers are certain rollbacks. */
     public static boolean refusedCommit(Exception error) {
         return sqlErrors(error).limit(1).anyMatch(sql -> hasState(sql, SERIALIZATION_OR_DEADLOCK + "|23...|P0001")
-                || (sql.getSQLState() + "/" + sql.getErrorCode()).matches("HY000/1020|null/19"));
+                || code(sql).matches("HY000/1020|null/19"));
     }
 
-    private static Stream<SQLException> sqlErrors(Exception error) {
+    private static Stream<SQLException> sqlErrors(Throwable error) {
         return Throwables.causes(error).filter(SQLException.class::isInstance).map(SQLException.class::cast);
+    }
+
+    private static String code(SQLException error) {
+        return error.getSQLState() + "/" + error.getErrorCode();
     }
 
     private static boolean hasState(SQLException error, String pattern) {

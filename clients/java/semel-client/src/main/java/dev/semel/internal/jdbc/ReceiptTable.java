@@ -177,12 +177,22 @@ public final class ReceiptTable {
     }
 
     /**
-     * In PostgreSQL, a transaction that works but lacks its provisional receipt follows the handler's ROLLBACK. Writes
-     * after that may have committed, so this commits the provisional receipt alone.
+     * A connection that works but lacks its provisional receipt has had a rollback inside the handler, which sent
+     * ROLLBACK or caught a deadlock. Writes after that may have committed, so this commits the provisional receipt
+     * alone. The failure is the handler's exception, or null.
      */
-    public void holdIfLeft(Connection db, Owner claim, String fingerprint) {
+    public void holdIfLeft(Connection db, Owner claim, String fingerprint, Throwable failure) {
         try {
-            if (dialect(db) == Dialect.POSTGRES && !db.getAutoCommit() && read(db, claim.id).outcome() == null) {
+            boolean mayHaveWritten = switch (dialect(db)) {
+                // No error ends its transaction.
+                case POSTGRES -> true;
+                // No write follows a deadlock that propagates.
+                case MYSQL, H2 -> !Conflicts.reportsRollback(failure);
+                // SqliteRollbacks has refused them.
+                case SQLITE -> false;
+            };
+            if (mayHaveWritten && read(db, claim.id).outcome() == null) {
+                db.setAutoCommit(false);
                 db.rollback();
                 if (lock(db, claim.id).outcome() == null) {
                     writeProvisional(db, claim, fingerprint);
