@@ -122,7 +122,7 @@ final class ClaimBatch implements AutoCloseable {
 
     void suspend(Grant claim, Throwable error) {
         String reason = Throwables.unwrap(error) instanceof NeedsPersonException why
-                ? why.getMessage() : client.reasonFor(error);
+                ? why.getMessage() : client.reasonFor(error) + Throwables.adviceOnHidden(error);
         report(claim, "suspend", claim.suspendCommand(reason, Throwables.hasEnded(error)));
     }
 

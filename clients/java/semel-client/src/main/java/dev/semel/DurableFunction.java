@@ -9,6 +9,7 @@ import dev.semel.exception.DeclinedException;
 import dev.semel.exception.Effect;
 import dev.semel.exception.PendingException;
 import dev.semel.exception.SemelException;
+import dev.semel.exception.UnavailableException;
 import dev.semel.internal.Background;
 import dev.semel.internal.OptionalLibraries;
 import dev.semel.internal.Throwables;
@@ -79,6 +80,8 @@ public final class DurableFunction<I, O> {
      * @param principal the caller's id, or {@code "anonymous"} if there are no users. With the starter, also a login.
      * @throws DeclinedException if the call was refused for good
      * @throws PendingException if it has not finished. An interrupt only ends the wait, and the function goes on.
+     * @throws SemelException if Semel is down or refuses the token. An earlier attempt may have had effects, so keep
+     *     the key for the retry.
      */
     public O call(I input, Object key, Object principal) {
         return answerable(false, () -> resultType.decode(submit(input, key, principal, false)));
@@ -169,7 +172,10 @@ public final class DurableFunction<I, O> {
         }
         JpaSession.all().forEach(JpaSession::releaseConnection);
         if (outer == null) {
-            client.requireOpen();
+            if (client.isClosed()) {
+                // As during a shutdown. Another process may serve the retry.
+                throw new UnavailableException("this SemelClient is closed", Effect.NONE, Duration.ZERO, null);
+            }
             return claimAndRun(claim, client.reports()::isDrainEnding);
         }
         // A call inside a step is part of that step, which a worker finishes before it hands over.

@@ -167,8 +167,8 @@ final class DurableStep<T> {
 
     private T goOn() {
         if (lane.error != null) {
-            Log.warn("The request goes on without its optional step '" + name + "': " + attempt.call.grant.describe()
-                    + ". " + lane.error);
+            Log.warn("The call goes on without its optional step '" + name + "': " + attempt.call.grant.describe(),
+                    lane.error);
         }
         if (lane.error instanceof InterruptedException) {
             Thread.currentThread().interrupt();
@@ -240,7 +240,8 @@ final class DurableStep<T> {
             Throwables.provesNoEffect(e);
             Optional<Outcome> halfDone = hasWritten ? receipts.committedBy(grant) : Optional.empty();
             if (halfDone.isPresent()) {
-                Log.warn("The step '" + name + "' has sent COMMIT or ROLLBACK. Leave both to Semel.", e);
+                Log.warn("The step '" + name + "' has sent COMMIT or ROLLBACK, or caught an error that ended its "
+                        + "transaction. Leave both to Semel, and let database errors propagate.", e);
                 return lane.endWith(halfDone.get());
             }
             lane.error = !(Throwables.unwrap(e) instanceof LaterException) ? e : new ConfigurationException(

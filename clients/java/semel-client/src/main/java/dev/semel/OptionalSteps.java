@@ -6,7 +6,11 @@ import java.util.Optional;
 
 /**
  * {@link Steps} that a call can do without. Their result is always empty. If one fails or is held, that is logged and
- * the call goes on; a worker runs the step later if that is safe. A transaction cannot be optional.
+ * the call goes on. A transaction cannot be optional.
+ *
+ * <p>Put them last, because a later step could be the undo of one that has failed. A worker retries an optional step
+ * only after its call's result, if only optional steps began after it, and nothing was declined. Otherwise a person
+ * decides.
  */
 public final class OptionalSteps {
     private final Steps steps;

@@ -280,7 +280,7 @@ public final class SemelClient implements AutoCloseable {
         Optional.ofNullable(worker.get()).ifPresent(Worker::stop);
     }
 
-    void requireOpen() {
+    private void requireOpen() {
         if (closed) {
             throw new IllegalStateException("This SemelClient is closed");
         }

@@ -165,7 +165,7 @@ public final class Steps {
         source.label(name, value);
     }
 
-    /** Steps that the call can do without. */
+    /** Steps that the call can do without. Put them last, or a person has to decide about one that fails. */
     public OptionalSteps optional() {
         return new OptionalSteps(this);
     }

@@ -179,9 +179,8 @@ final class Writes {
 
     /** Only Semel's own messages are known not to quote the request. */
     String describe(Throwable error) {
-        return error instanceof SemelException ? error.getMessage() : client.reasonFor(error) + Throwables
-                .hiddenBy(error).map(cause -> ", which hides a " + cause.getClass().getSimpleName()
-                        + ". That counts only if you throw it unwrapped.").orElse("");
+        return error instanceof SemelException ? error.getMessage()
+                : client.reasonFor(error) + Throwables.adviceOnHidden(error);
     }
 
     /** Rounds up, so that nothing runs early. */

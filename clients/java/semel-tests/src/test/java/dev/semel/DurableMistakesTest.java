@@ -10,6 +10,8 @@ import dev.semel.exception.DeclinedException;
 import dev.semel.exception.LaterException;
 import dev.semel.exception.NoEffectException;
 import dev.semel.exception.PendingException;
+import dev.semel.exception.SemelException;
+import dev.semel.servlet.ErrorAnswer;
 import java.io.IOException;
 import java.util.List;
 import java.util.Map;
@@ -111,6 +113,15 @@ class DurableMistakesTest extends DurableFixture {
     private static void awaitReturn(Thread function) {
         assertDoesNotThrow(() -> Fixtures.await(() -> Stream.of(function.getStackTrace())
                 .noneMatch(frame -> frame.getMethodName().equals("runFunction"))));
+    }
+
+    @Test
+    void aClosedClientAsksForARetry() {
+        var checkout = deploy(Void.class, (steps, none) -> "done");
+        client.close();
+        ErrorAnswer answer = ErrorAnswer.of(assertThrows(SemelException.class, () -> checkout.call(null, "k", "ann")));
+        assertThat(answer.status()).isEqualTo(503);
+        assertThat(answer.headers()).containsEntry("x-should-retry", "true");
     }
 
     @Test

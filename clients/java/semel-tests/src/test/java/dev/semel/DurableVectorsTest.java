@@ -86,15 +86,16 @@ class DurableVectorsTest {
     }
 
     @Test
-    void onlyTheErrorBehindA500IsLogged() throws IOException {
+    void onlyAMistakeAndAFailureOfTheStoreAreLogged() throws IOException {
         Logger logger = Logger.getLogger(ErrorAnswer.class.getName());
         List<Throwable> logged = new ArrayList<>();
         logger.setFilter(entry -> !logged.add(entry.getThrown()));
         try {
             for (JsonNode one : vectors("failure")) {
                 SemelException error = error(one.get("error"));
-                assertThat(ErrorAnswer.of(error).status() == 500).as(one.get("name").asText())
-                        .isEqualTo(logged.contains(error));
+                ErrorAnswer.of(error);
+                assertThat(logged.contains(error)).as(one.get("name").asText())
+                        .isEqualTo(one.at("/expect/json/code").asText().matches("internal|store_unavailable"));
             }
         } finally {
             logger.setFilter(null);

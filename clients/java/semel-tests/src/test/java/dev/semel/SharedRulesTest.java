@@ -10,6 +10,7 @@ import java.nio.file.Path;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.time.Duration;
+import java.util.Collections;
 import java.util.List;
 import java.util.concurrent.atomic.AtomicLong;
 import java.util.concurrent.atomic.AtomicReference;
@@ -114,12 +115,12 @@ class SharedRulesTest extends DurableFixture {
     void conflictsAndLostCommitsShareFiveTries(boolean isStep) {
         onConnection = call -> {
             if (call.getMethod().getName().equals("commit")) {
-                throw new SQLException("planned", effects.size() % 2 == 0 ? "40001" : "08006");
+                throw new SQLException("planned", Collections.frequency(effects, "write") % 2 == 0 ? "40001" : "08006");
             }
             return call.proceed();
         };
         Class<? extends Exception> unknown = isStep ? PendingException.class : IndeterminateException.class;
         assertThrows(unknown, () -> transact(isStep));
-        assertThat(effects).containsExactly("write", "write", "write", "write", "write");
+        assertThat(effects).filteredOn("write"::equals).hasSize(5);
     }
 }

@@ -8,7 +8,6 @@ import java.lang.reflect.InvocationTargetException;
 import java.lang.reflect.UndeclaredThrowableException;
 import java.util.Collections;
 import java.util.Objects;
-import java.util.Optional;
 import java.util.Set;
 import java.util.WeakHashMap;
 import java.util.concurrent.CancellationException;
@@ -46,11 +45,13 @@ public final class Throwables {
         throw (E) error;
     }
 
-    /** A cause that would have decided a step, if the application had not wrapped it. */
-    public static Optional<Throwable> hiddenBy(Throwable error) {
+    /** Advice on a cause that would have decided a step or an item, had the application not wrapped it. Or empty. */
+    public static String adviceOnHidden(Throwable error) {
         return causes(unwrap(error)).skip(1).filter(cause -> cause instanceof DeclinedException
                 || cause instanceof NoEffectException || cause instanceof LaterException
-                || cause instanceof NeedsPersonException).findFirst();
+                || cause instanceof NeedsPersonException).findFirst()
+                .map(cause -> ", which hides a " + cause.getClass().getSimpleName()
+                        + ". That counts only if you throw it unwrapped.").orElse("");
     }
 
     public static Stream<Throwable> causes(Throwable error) {

@@ -5,6 +5,7 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 import com.fasterxml.jackson.databind.node.ObjectNode;
 import com.fasterxml.jackson.databind.util.RawValue;
 import dev.semel.MiddlewareSupport;
+import dev.semel.exception.ConfigurationException;
 import dev.semel.exception.DeclinedException;
 import dev.semel.exception.Effect;
 import dev.semel.exception.ExpiredException;
@@ -25,6 +26,7 @@ import java.util.stream.Collectors;
  */
 public final class ErrorAnswer {
     private static final int INTERNAL_ERROR = 500;
+    private static final String STORE_DOWN = "store_down";
     private static final Map<String, Rules.CallAnswer> ROWS =
             Rules.CALL_ANSWERS.stream().collect(Collectors.toUnmodifiableMap(Rules.CallAnswer::name, row -> row));
     private static final System.Logger LOG = System.getLogger(ErrorAnswer.class.getName());
@@ -40,19 +42,25 @@ public final class ErrorAnswer {
                 && Rules.CALL_ACCEPTED_STATES.contains(row.state());
     }
 
-    /** Logs an error that gets a 500, because the answer does not show its cause. */
+    /** Logs a programming error and a failure of the store, because the answer does not show its cause. */
     public static ErrorAnswer of(SemelException error) {
-        ErrorAnswer answer = new ErrorAnswer(error, false);
-        if (answer.status() == INTERNAL_ERROR) {
+        return new ErrorAnswer(error, false).logged();
+    }
+
+    private ErrorAnswer logged() {
+        if (status() == INTERNAL_ERROR) {
             LOG.log(System.Logger.Level.ERROR, "a call is answered with an internal error", error);
+        } else if (row.name().equals(STORE_DOWN)) {
+            LOG.log(System.Logger.Level.WARNING, "a call is answered with 503, because Semel cannot be used", error);
         }
-        return answer;
+        return this;
     }
 
     /** What an adapter answers. A programming error is left to the framework, which logs it. */
     static Optional<Reply> forAdapter(Throwable error) {
         return Throwables.unwrap(error) instanceof SemelException own && MiddlewareSupport.isAnswerable(own)
                 ? Optional.of(new ErrorAnswer(own, false)).filter(answer -> answer.status() != INTERNAL_ERROR)
+                        .map(ErrorAnswer::logged)
                         .map(answer -> new Reply(answer.status(), answer.headers(), Bytes.of(answer.body())))
                 : Optional.empty();
     }
@@ -145,8 +153,9 @@ public final class ErrorAnswer {
             case "invalid_argument", "quota_exceeded", "rate_limited" ->
                 error.effect() != Effect.NONE ? "unfinished" : error.code();
             case "other_key" -> error.retryable() ? "failed" : "misconfigured";
+            // A refusal by the store, as of an expired token, says nothing about what an earlier attempt has done.
             default -> error.effect() != Effect.NONE ? "unfinished"
-                    : error.retryable() ? "store_down" : "misconfigured";
+                    : error instanceof ConfigurationException ? "misconfigured" : STORE_DOWN;
         };
     }
 }

@@ -25,6 +25,10 @@ public record CallNames(String name, List<String> formerly) {
     private static final Pattern QUOTED_KEY = Pattern.compile("\"((?:[ -~&&[^\"\\\\]]|\\\\[\"\\\\]){1,255})\"");
     private static final Set<String> PLACEHOLDERS =
             Set.of("", "anonymous", "anonymoususer", "guest", "nil", "<nil>", "none", "null", "undefined");
+    /** What an id that was never set looks like. */
+    private static final Set<String> ZERO_UUIDS = Set.of(
+            "00000000-0000-0000-0000-000000000000", "00000000000000000000000000000000",
+            "{00000000-0000-0000-0000-000000000000}", "urn:uuid:00000000-0000-0000-0000-000000000000");
 
     public CallNames {
         if (!IS_NAME.test(name) || !formerly.stream().allMatch(IS_NAME) || formerly.size() > MAX_FORMER_NAMES) {
@@ -45,7 +49,8 @@ public record CallNames(String name, List<String> formerly) {
     /** The members {@code record} and {@code formerly} of a call's claim, without a tenant. */
     public ObjectNode identify(Object key, String user) {
         String bare = bareKey(key);
-        if (user == null || !user.equals("anonymous") && PLACEHOLDERS.contains(user.toLowerCase(Locale.ROOT))) {
+        String folded = user == null ? "" : user.toLowerCase(Locale.ROOT);
+        if (!"anonymous".equals(user) && PLACEHOLDERS.contains(folded) || ZERO_UUIDS.contains(folded)) {
             throw invalid("principal_missing", "Pass the caller's id as the principal, or \"anonymous\" without users");
         }
         String hashed = Digests.sha256Hex(user.getBytes(UTF_8));
