@@ -78,7 +78,8 @@ final class RabbitManualAcks implements InvocationHandler {
             if (isReplaced) {
                 channel.basicAck(tag, false);
             } else {
-                channel.basicNack(tag, false, requeue);
+                // From RabbitMQ 4.3, basicNack doesn't count toward the delivery limit.
+                channel.basicReject(tag, requeue);
             }
         }
     }

@@ -6,11 +6,13 @@ import static org.assertj.core.api.Assertions.assertThat;
 import com.rabbitmq.client.Channel;
 import dev.semel.Claim;
 import dev.semel.exception.IndeterminateException;
+import dev.semel.exception.NoEffectException;
 import dev.semel.spring.Idempotent;
 import java.io.IOException;
 import java.nio.file.Path;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.function.Consumer;
 import java.util.stream.Stream;
 import org.aopalliance.intercept.MethodInterceptor;
@@ -30,6 +32,7 @@ import org.springframework.amqp.rabbit.connection.ConnectionFactory;
 import org.springframework.amqp.rabbit.listener.RabbitListenerEndpointRegistry;
 import org.springframework.amqp.rabbit.listener.SimpleMessageListenerContainer;
 import org.springframework.amqp.rabbit.listener.api.RabbitListenerErrorHandler;
+import org.springframework.aop.framework.ProxyFactory;
 import org.springframework.beans.factory.annotation.Autowired;
 import org.springframework.boot.test.context.runner.ApplicationContextRunner;
 import org.springframework.context.annotation.Bean;
@@ -43,6 +46,8 @@ class RabbitWaitingTest extends MessagesFixture {
     private static final Map<String, Object> DEAD_LETTERING =
             Map.of("x-dead-letter-exchange", "", "x-dead-letter-routing-key", "dead");
     private static final List<String> MANUAL = List.of("throwing", "swallowing", "nacking");
+    /** The calls that the channels of the queue "failing" have got. */
+    private static final List<String> HANDED_BACK = new CopyOnWriteArrayList<>();
     private static RabbitBroker rabbit;
 
     @BeforeAll
@@ -52,6 +57,9 @@ class RabbitWaitingTest extends MessagesFixture {
                 .forEach(name -> rabbit.declare(name, Map.of()));
         MANUAL.forEach(name -> rabbit.declare(name, Map.of()));
         rabbit.declare("dead-lettering", DEAD_LETTERING);
+        rabbit.declare("poisoned", Map.of());
+        rabbit.declare("failing",
+                Map.of("x-delivery-limit", 2, "x-dead-letter-exchange", "", "x-dead-letter-routing-key", "poisoned"));
         rabbit.declare("full", Map.of("x-max-length", 1, "x-overflow", "reject-publish"));
         rabbit.template.execute(channel -> channel.queueBind("routed", "amq.topic", "order.*"));
     }
@@ -144,6 +152,16 @@ class RabbitWaitingTest extends MessagesFixture {
         });
     }
 
+    @Test
+    void withManualAcknowledgmentAMessageThatKeepsFailingIsDeadLettered() {
+        with(Manual.class).run(context -> {
+            send("", "failing", "bad");
+            PATIENTLY.until(() -> rabbit.ready("poisoned") == 1);
+            // Before RabbitMQ 4.3, basicNack counts as a delivery too.
+            assertThat(HANDED_BACK).containsExactly("basicReject", "basicReject", "basicReject");
+        });
+    }
+
     @AutoConfigured("Rabbit")
     static class Containers {
         @Autowired
@@ -196,6 +214,27 @@ class RabbitWaitingTest extends MessagesFixture {
                 factory.setAcknowledgeMode(AcknowledgeMode.MANUAL);
                 factory.setPrefetchCount(1);
             });
+        }
+
+        @Bean
+        SimpleRabbitListenerContainerFactory watched() {
+            return simple(factory -> {
+                factory.setAcknowledgeMode(AcknowledgeMode.MANUAL);
+                factory.setConnectionFactory((ConnectionFactory) watch(connections));
+            });
+        }
+
+        /** Follows a connection factory down to its channels. */
+        private static Object watch(Object target) {
+            ProxyFactory proxy = new ProxyFactory(target);
+            proxy.addAdvice((MethodInterceptor) call -> {
+                String name = call.getMethod().getName();
+                if (name.matches("basicNack|basicReject")) {
+                    HANDED_BACK.add(name);
+                }
+                return name.matches("createConnection|createChannel") ? watch(call.proceed()) : call.proceed();
+            });
+            return proxy.getProxy();
         }
 
         @Bean
@@ -270,6 +309,11 @@ class RabbitWaitingTest extends MessagesFixture {
             EFFECTS.add("throwing " + text);
         }
 
+        @Idempotent(operation = "failing", key = "#text")
+        public void failing(String text) {
+            throw new NoEffectException("the message is bad");
+        }
+
         @Idempotent(operation = "swallowing", key = "#text")
         public void swallowing(String text) {
             EFFECTS.add("swallowing " + text);
@@ -292,6 +336,11 @@ class RabbitWaitingTest extends MessagesFixture {
         public void throwing(String text, Channel channel, @Header(TAG) long tag) throws IOException {
             effects.throwing(text);
             channel.basicAck(tag, false);
+        }
+
+        @RabbitListener(queues = "failing", containerFactory = "watched")
+        public void failing(String text) {
+            effects.failing(text);
         }
 
         @RabbitListener(queues = "swallowing", containerFactory = "manual")
