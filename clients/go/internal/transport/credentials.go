@@ -139,7 +139,8 @@ func (d *reloadingDialer) dial(ctx context.Context, network, address string) (ne
 	return dialer.DialContext(ctx, network, address)
 }
 
-// readTextFile reads UTF-8 with or without a byte order mark, or UTF-16 as Windows PowerShell writes it.
+// readTextFile reads UTF-8, or the encoding that a byte order mark names. Windows PowerShell writes UTF-16. The standard
+// library has no decoder for this, and the SDK has no dependencies.
 func readTextFile(path string) ([]byte, error) {
 	file, err := os.Open(path)
 	if err != nil {
@@ -153,12 +154,12 @@ func readTextFile(path string) ([]byte, error) {
 	if len(data) > maxCredentialFileBytes {
 		return nil, fmt.Errorf("%s is larger than %d bytes", path, maxCredentialFileBytes)
 	}
-	if bytes.HasPrefix(data, []byte{0xff, 0xfe}) {
-		units := make([]uint16, len(data)/2)
-		for i := range units {
-			units[i] = binary.LittleEndian.Uint16(data[2*i:])
+	for _, order := range []binary.ByteOrder{binary.LittleEndian, binary.BigEndian} {
+		if len(data) >= 2 && order.Uint16(data) == '\ufeff' {
+			units := make([]uint16, len(data)/2)
+			_, err = binary.Decode(data, order, units)
+			return []byte(string(utf16.Decode(units[1:]))), err
 		}
-		data = []byte(string(utf16.Decode(units)))
 	}
 	return bytes.TrimPrefix(data, []byte("\ufeff")), nil
 }
