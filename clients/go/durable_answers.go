@@ -14,6 +14,9 @@ import (
 // HTTPAnswer returns the response for an error of [Durable.Call] or [Run]: 422 for [Declined], 503 for [CodePending], 409
 // for a key that Run has left held, and 500 for an error that is not Semel's. It shows the data of a refusal or of [Later],
 // and no error's text, so it logs an error that gets a 500. With net/http, use semelhttp.Error.
+//
+// A refusal by the store, as of an expired token, says nothing about earlier attempts with the key. It is logged too, and
+// gets a retryable 503, so that the caller keeps its key.
 func HTTPAnswer(err error) (status int, headers map[string]string, body []byte) {
 	e, answer := details(err), loggedAnswerOf(err)
 	if errors.As(err, new(allows202)) && e.isAccepted {
@@ -30,7 +33,8 @@ func HTTPAnswer(err error) (status int, headers map[string]string, body []byte) 
 }
 
 // Allow202 marks an error so that [HTTPAnswer] and the adapters answer 202 if its call is pending and the store has promised
-// that it goes on. Use it only if the route's callers know that a 202 is no success, and the route has no other effect.
+// that it goes on. Use it only if the route's callers know that a 202 is no success, and the route has no other effect
+// and no idempotency middleware.
 // Allow202(nil) is nil.
 func Allow202(err error) error {
 	if err == nil {
@@ -71,7 +75,7 @@ func grpcSize(message string) (size int) {
 
 func loggedAnswerOf(err error) contract.CallAnswer {
 	answer := answerOf(err)
-	if err != nil && answer.Status == http.StatusInternalServerError {
+	if err != nil && (answer.Status == http.StatusInternalServerError || answer.Name == "store_down") {
 		slog.Error("semel: a request failed", "error", err)
 	}
 	return answer
@@ -99,12 +103,14 @@ func answerName(err error) string {
 		return e.Reason
 	case slices.Contains([]Code{CodeConflict, CodeExpired, CodeInProgress, "quota_exceeded", "rate_limited"}, e.Code):
 		return string(e.Code)
-	case e.retryable, e.Code == CodeUnavailable:
+	case e.retryable:
 		return "store_down"
 	case e.Code == codeOtherKey && !isMistake(err):
 		return "failed"
 	case e.Code == CodeLeaseLapsed, e.Code == CodeClusterChanged: // A handler may have got this after its effect.
 		return "interrupted"
+	case isMistake(err), e.Code == CodeLater, e.Code == CodeNeedsPerson:
+		return "misconfigured"
 	}
-	return "misconfigured"
+	return "store_down"
 }

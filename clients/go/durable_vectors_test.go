@@ -83,15 +83,15 @@ func (v durableVector) refusal() any {
 	return map[string]any{"status": o.Status, "content_type": o.ContentType, "headers": o.Headers, "body": string(o.Body)}
 }
 
-func TestOnlyTheErrorBehindA500IsLogged(t *testing.T) {
+func TestOnlyTheErrorsThatAnOperatorMustSeeAreLogged(t *testing.T) {
 	var logged strings.Builder
 	defer log.SetOutput(log.Writer())
 	log.SetOutput(&logged)
-	for _, err := range []error{nil, Declined("quiet"), pending(RecordID{}, "quiet", nil), misconfigured("loud")} {
+	for _, err := range []error{nil, Declined("quiet"), pending(RecordID{}, "quiet", nil), misconfigured("loud"), &Error{Code: "unauthenticated", Message: "loud"}} {
 		HTTPAnswer(err)
 		GRPCStatus(err)
 	}
-	if text := logged.String(); strings.Count(text, "loud") != 2 || strings.Count(text, "a request failed") != 2 {
+	if text := logged.String(); strings.Count(text, "loud") != 4 || strings.Count(text, "a request failed") != 4 {
 		t.Errorf("logged %q", text)
 	}
 }

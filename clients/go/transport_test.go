@@ -1,6 +1,7 @@
 package semel_test
 
 import (
+	"context"
 	"crypto/tls"
 	"encoding/json"
 	"errors"
@@ -16,6 +17,7 @@ import (
 	"time"
 
 	semel "github.com/semel-db/semel/clients/go"
+	"github.com/semel-db/semel/clients/go/internal/adapter"
 	"github.com/semel-db/semel/clients/go/internal/devnode"
 	"github.com/semel-db/semel/clients/go/internal/test"
 )
@@ -68,10 +70,16 @@ func TestTLSAndRenewedTokenFromTheEnvironment(t *testing.T) {
 	t.Setenv("SEMEL_CA", ca)
 	t.Setenv("SEMEL_TOKEN", "@"+tokenFile)
 	utf16 := "\xff\xfe" + strings.Join(strings.Split(created.Token+"\r\n", ""), "\x00") + "\x00"
-	for _, renewed := range []string{"\ufeff" + created.Token + "\r\n", utf16} {
+	bigEndian := "\xfe\xff\x00" + strings.Join(strings.Split(created.Token+"\r\n", ""), "\x00")
+	for _, renewed := range []string{created.Token, "\ufeff" + created.Token + "\r\n", utf16, bigEndian} {
 		test.NoError(t, os.WriteFile(tokenFile, []byte("expired"), 0o600))
 		client := test.Must(semel.NewClient(semel.Config{}))
 		test.HasCode(t, errOf(run(client, test.Params(), 1, nil)), "unauthenticated")
+		f := test.Must(semel.NewDurable(client, "checkout", func(context.Context, int) (int, error) { panic("it ran") }))
+		for _, err := range []error{errOf(f.Call(t.Context(), ann, 0)), f.Start(t.Context(), ann, 0), errOf(f.Result(t.Context(), ann, 0))} {
+			status, headers, _ := semel.HTTPAnswer(err) // The key was never read, so its caller must keep it.
+			test.Equal(t, []any{status, headers["x-should-retry"], adapter.Answers(err)}, []any{503, "true", true})
+		}
 		test.NoError(t, os.WriteFile(tokenFile, []byte(renewed), 0o600))
 		test.NoError(t, errOf(run(client, test.Params(), 1, nil)))
 	}
