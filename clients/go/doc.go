@@ -21,8 +21,8 @@
 //     read what its own MarshalJSON or MarshalText writes. A big.Int that is not behind a pointer replays, except in a map.
 //   - In an any, numbers, times, and slices and maps of them replay with the same types. A type of your own counts as its
 //     JSON, and replays as a json.RawMessage.
-//   - A mutex and a field tagged `json:"-"` are left out. A step refuses a result type with such an exported field.
-//     It does not store a result whose own MarshalJSON drops an exported field that is set.
+//   - A mutex and a field tagged `json:"-"` are left out. A step or a durable function refuses a result type with such
+//     an exported field. It does not store a result whose own MarshalJSON drops an exported field that is set.
 //   - A replayed time has the same instant and offset. An empty slice or map under omitempty comes back as nil.
 //   - A deploy may add a field to a request's struct: while it has its zero value, retries match in both directions. In a
 //     map, nil and absent differ. FORMAT.md has the details.

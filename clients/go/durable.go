@@ -65,7 +65,7 @@ func NewDurable[In, Out any](
 		if result.value, err = body(ctx, input); err != nil {
 			return none, err
 		}
-		return l.owner.storable(&result, false), nil
+		return l.owner.storable(&result), nil
 	}
 	if err := client.worker.register(f); err != nil {
 		return nil, err
@@ -78,7 +78,8 @@ func NewDurable[In, Out any](
 // An error with [CodePending] means that the call may have taken effect and has not finished: a worker goes on if the
 // store has the call, and only a retry with the same key makes sure.
 // That is also the error if ctx ends, which stops the wait and not the function. The caller gets
-// the error of the body or of a step only if nothing has taken effect, and the key is then free.
+// the error of the body or of a step only if nothing has taken effect, and the key is then free. An error of the store, as for
+// an expired token, says nothing about earlier attempts, so keep the key.
 //
 // With the context of another durable function, the call is a step of that one.
 func (d *Durable[In, Out]) Call(ctx context.Context, caller Caller, input In) (Out, error) {

@@ -113,7 +113,7 @@ func Check[T any](find func(ctx context.Context, key string) (Finding[T], error)
 			case found.verdict == "":
 				return none, protocol.Undecided, misconfigured("the check returned the zero Finding; return semel.Found or semel.NotFound")
 			case found.verdict == protocol.Found:
-				return own.storable(&typed[T]{found.result}, true), protocol.Found, nil
+				return own.storable(&typed[T]{found.result}), protocol.Found, nil
 			}
 			return none, protocol.NotFound, nil
 		}

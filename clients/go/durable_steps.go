@@ -110,15 +110,15 @@ func (a *durableAttempt) runStep(ctx context.Context, s step) (hasValue bool, er
 		if err := s.effect(ctx, l.grant.DownstreamKey); err != nil {
 			return Outcome{}, err
 		}
-		return l.owner.storable(s.result, true), nil
+		return l.owner.storable(s.result), nil
 	}
 	err = a.runInto(ctx, l, s.result.pointer())
 	return err == nil && !l.isOptional, err
 }
 
 // storable never fails, because an effect may have happened.
-func (o *owner) storable(result stepResult, isStep bool) Outcome {
-	outcome := o.orNotStored(result.encode(isStep))
+func (o *owner) storable(result stepResult) Outcome {
+	outcome := o.orNotStored(result.encode())
 	if len(outcome.Body) > contract.DefaultOutcomeBytesMax {
 		return NotStored()
 	}

@@ -115,10 +115,10 @@ func (o Outcome) decode(pointer any) error {
 	return nil
 }
 
-func encode[T any](value *T, isStep bool) (Outcome, error) {
+func encode[T any](value *T, isDurable bool) (Outcome, error) {
 	outcome, err := JSONOutcome(value)
 	if err == nil {
-		err = jsonvalue.CheckStored(value, outcome.Body, outcome.Headers, isStep)
+		err = jsonvalue.CheckStored(value, outcome.Body, outcome.Headers, isDurable)
 	}
 	return outcome, err
 }

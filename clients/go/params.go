@@ -2,6 +2,8 @@ package semel
 
 import (
 	"cmp"
+	"fmt"
+	"log/slog"
 	"reflect"
 	"time"
 
@@ -45,6 +47,12 @@ type Params struct {
 	// Labels are shown to resolvers and operators, and "semel find" searches their values. There can be 16.
 	Labels map[string]string
 }
+
+// String names the record and leaves out the request, which may hold personal data.
+func (p Params) String() string { return fmt.Sprintf("%s %q", p.Operation, p.Key) }
+
+// LogValue is [Params.String] for log/slog.
+func (p Params) LogValue() slog.Value { return slog.StringValue(p.String()) }
 
 // OnFailure says what a retry does after an attempt has failed or crashed. The store decides, and lets a retry run only
 // if it has the same value as the failed attempt.

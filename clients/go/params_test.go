@@ -2,6 +2,8 @@ package semel
 
 import (
 	"fmt"
+	"log/slog"
+	"strings"
 	"testing"
 )
 
@@ -34,5 +36,15 @@ func BenchmarkRequest(b *testing.B) {
 				}
 			}
 		})
+	}
+}
+
+func TestPrintedParamsShowNoRequest(t *testing.T) {
+	var printed strings.Builder
+	params := Params{Operation: "charge", Key: "k", Request: "card"}
+	fmt.Fprintf(&printed, "%v %+v\n", params, &params)
+	slog.New(slog.NewJSONHandler(&printed, nil)).Info("charging", "params", params)
+	if text := printed.String(); strings.Count(text, "charge") != 3 || strings.Contains(text, "card") {
+		t.Errorf("printed %q", text)
 	}
 }

@@ -60,7 +60,10 @@ func StepID(id string, more ...string) StepOption {
 }
 
 // Optional lets the call finish without a step of [Once] or [Resend]. It always returns the zero value and no error.
-// If it fails, a worker runs it again if that is safe, and otherwise it waits to be resolved.
+//
+// Put optional steps last. A worker runs a failed one again only if that is safe for its kind, the call has its result,
+// only optional steps began after it, and nothing was declined. Otherwise it waits for a person, because a later step may
+// have been its undo.
 func Optional() StepOption { return func(s *stepSettings) { s.optional = true } }
 
 // A step is what [Once], [Resend] and [Retry] ask of their attempt, without the type of the result.
@@ -75,14 +78,14 @@ type step struct {
 
 // A stepResult is a [typed] of any type.
 type stepResult interface {
-	encode(isStep bool) (Outcome, error)
+	encode() (Outcome, error)
 	pointer() any
 }
 
 type typed[T any] struct{ value T }
 
-func (r *typed[T]) encode(isStep bool) (Outcome, error) { return encode(&r.value, isStep) }
-func (r *typed[T]) pointer() any                        { return &r.value }
+func (r *typed[T]) encode() (Outcome, error) { return encode(&r.value, true) }
+func (r *typed[T]) pointer() any             { return &r.value }
 
 // decodeStep overwrites what a pointer points to. A type such as struct{} needs no stored value.
 func decodeStep(outcome Outcome, pointer any) error {

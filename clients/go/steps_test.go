@@ -2,6 +2,7 @@ package semel_test
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"testing"
 	"time"
@@ -90,4 +91,18 @@ func TestStepOfARunNamesItsReplacement(t *testing.T) {
 	})
 	test.Mentions(t, err, "only durable functions have steps")
 	test.Equal(t, charges.Load(), 0)
+}
+
+type redacted struct{ ID, Token string }
+
+func (r redacted) MarshalJSON() ([]byte, error) { return json.Marshal(map[string]string{"ID": r.ID}) }
+
+func TestDurableFunctionGivesNobodyAResultThatHasLostAField(t *testing.T) {
+	f := test.Must(semel.NewDurable(test.DirectClient(t), test.Params().Operation, func(_ context.Context, token string) (redacted, error) {
+		return redacted{"7", token}, nil
+	}))
+	test.Equal(t, test.Must(f.Call(t.Context(), semel.Caller{Key: "whole", Principal: "ann"}, "")), redacted{ID: "7"})
+	for range 2 {
+		test.HasCode(t, errOf(f.Call(t.Context(), ann, "secret")), semel.CodeNotStored)
+	}
 }

@@ -14,7 +14,7 @@ const typesHeader = "semel-go-types"
 
 // CheckStored verifies that a result's JSON decodes to an equal value, and adds the header that this needs, if any. For a
 // step it also checks [Erased], because a later step may save the result.
-func CheckStored[T any](value *T, text []byte, headers map[string]string, isStep bool) error {
+func CheckStored[T any](value *T, text []byte, headers map[string]string, isDurable bool) error {
 	types, err := typesOf(reflect.ValueOf(value))
 	if err = cmp.Or(err, CheckWhole(value)); err != nil {
 		return err
@@ -26,7 +26,7 @@ func CheckStored[T any](value *T, text []byte, headers map[string]string, isStep
 	if err := Decode(text, headers, replay); err != nil {
 		return err
 	}
-	if isStep {
+	if isDurable {
 		err = Erased(value, replay)
 	}
 	return cmp.Or(err, difference(reflect.ValueOf(value), reflect.ValueOf(replay)))
