@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from itertools import product
 from random import Random
 
+from runner.cluster import Json
 from runner.steps import expect
 from runner.waiting import WAIT_S, Failure, eventually
 
@@ -81,6 +82,8 @@ class _Call:
         self._count = 0
         self._failure: Failure | None = None
         self.is_held = False
+        #: The kinds of the required steps that ran after an optional one had failed. None until one has.
+        self._after_failure: set[str] | None = None
 
     async def finish(self) -> None:
         is_first = True
@@ -94,7 +97,7 @@ class _Call:
                 self.is_held |= must_be_held
             if done["result"] == "ok":
                 self._fixture.functions[self.key] = self._run_optional_steps
-                return
+                return await self._continue_if_held(record)
             if not (stop or self.is_held):
                 raise Failure(f"an attempt that nothing has stopped ends with {done}")
             if is_first := record["state"] == "absent":
@@ -102,6 +105,15 @@ class _Call:
             else:
                 await self._fixture.api("wake", record=record["record"])
         raise Failure("the new code does not finish it")
+
+    async def _continue_if_held(self, record: Json) -> None:
+        """R64: a person decides about an optional step that a required one has followed."""
+        is_held, later = record.get("held") == "step", self._after_failure or set()
+        # The store need not learn of a read that only the result follows.
+        if later != {"retry"}:
+            expect(f"whether it is held for an optional step before {sorted(later)}", is_held, bool(later))
+        if is_held:
+            await self._fixture.api("continue", record=record["record"], reason="nothing undoes a step")
 
     def _run_optional_steps(self, lane: Lane) -> None:
         async def run() -> None:
@@ -147,6 +159,10 @@ class _Call:
         event = await lane.order("step", kind=node.op, name=node.name, item=item, optional=node.is_optional)
         if event["event"] != "act":
             return "ok" if event["result"] == "ok" else "refused"
+        if node.is_optional and do == "no_effect":
+            self._after_failure = set()
+        elif not node.is_optional and self._after_failure is not None:
+            self._after_failure.add(node.op)
         self._count += 1
         value = f"{self.key}.{self._count}"
         if (do == "return" and node.op != "retry") or (node.op == "resend" and do != "no_effect"):

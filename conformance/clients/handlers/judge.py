@@ -167,7 +167,7 @@ def _may_be_undone(history: History, step: str) -> bool:
     for attempt in (one for one in attempts if step in one.called):
         of_its_call = [one for one in attempts if one.key == attempt.key]
         called = {_as_step(name) for one in of_its_call for name in one.called}
-        later = called - attempt.ended_before[step] - {step}
+        later = called - set(map(_as_step, attempt.ended_before[step])) - {step}
         is_followed = any(one.partition("#")[0] not in optional for one in later)
         if is_followed or called & refused or any(one.is_declined for one in of_its_call):
             return True

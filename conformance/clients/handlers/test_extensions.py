@@ -127,13 +127,12 @@ def caught(node):
     return Node("on_declined", "", ((node,), ()))
 
 
-def test_an_optional_step_may_stay_open_only_if_the_call_has_a_refusal_and_a_later_step():
-    refused = [harmless("b", "declined", "no")], returned(b="no")
+def test_an_optional_step_may_stay_open_only_if_a_required_step_followed_or_was_declined():
+    refused, acted = ([harmless("b", "declined", "no")], returned(b="no")), ([effect("b")], returned(b="B"))
     assert left_open((MAIL, caught(B)), *refused, "mail", "b") is None
-    assert left_open((caught(B), MAIL), *refused, "b", "mail") == "ends"
-    undone = [*refused[0], effect("a")], returned(b="no", a="A")
-    assert left_open((caught(B), MAIL, A), *undone, "b", "mail", "a") is None
-    assert left_open((MAIL, B), [effect("b")], returned(b="B"), "mail", "b") == "ends"
+    assert left_open((caught(B), MAIL), *refused, "b", "mail") is None
+    assert left_open((MAIL, B), *acted, "mail", "b") is None
+    assert left_open((B, MAIL), *acted, "b", "mail") == "ends"
     assert left_open((MAIL, caught(B)), *refused, "mail", "b", held_steps=set()) == "ends"
 
 
@@ -148,20 +147,20 @@ def test_the_refusal_of_an_optional_step_holds_no_other():
     assert left_open(code, [harmless("b", "declined", "no")], returned(), "mail", "b") == "ends"
 
 
-def test_the_refusal_of_a_call_holds_an_optional_step_only_if_another_step_followed():
+def test_the_refusal_of_a_call_holds_an_optional_step_wherever_it_is():
     def declining(*steps):
         own = attempt(*(step.name for step in steps), is_declined=True)
         answer = Answer("declined", result_of({"b": "B"}))
         return left_open((*steps, Node("decline")), [effect("b")], [answer], attempts=[own])
 
-    assert (declining(MAIL, B), declining(B, MAIL)) == (None, "ends")
+    assert (declining(MAIL, B), declining(B, MAIL)) == (None, None)
 
 
 def test_a_refusal_holds_only_the_optional_steps_of_its_own_call():
     def calling(inner, answers, **facts):
-        code, inner_attempts = (MAIL, caught(Node("call", "pay", ((inner,),)))), [attempt("b", key=":pay", **facts)]
+        code, inner_attempts = (caught(Node("call", "pay", ((inner,),))), MAIL), [attempt("b", key=":pay", **facts)]
         return left_open(
-            code, [harmless("b", "declined", "no")], answers, "mail", ":pay", inner_attempts=inner_attempts
+            code, [harmless("b", "declined", "no")], answers, ":pay", "mail", inner_attempts=inner_attempts
         )
 
     assert calling(B, returned(pay="no"), is_declined=True) is None
@@ -169,7 +168,7 @@ def test_a_refusal_holds_only_the_optional_steps_of_its_own_call():
 
 
 def test_a_read_that_has_lost_a_race_holds_an_optional_step():
-    code, called = (MAIL, together("race", READ, Node("retry", "other"))), ("mail", "read", "other")
+    code, called = (together("race", READ, Node("retry", "other")), MAIL), ("read", "other", "mail")
     won = code, [harmless("read", "ok", "1")], returned(read="1", **{"t#0": "lane 0"}), *called
     assert left_open(*won, positions={"t#0": {0}}, stored_refusals={"other"}) is None
     assert left_open(*won, positions={"t#0": {0}}) == "ends"
