@@ -106,7 +106,9 @@ def test_a_parcel_ships_once_however_long_its_order_is_held(shop: Shop, day: int
     assert "still needs its result" in refusal["detail"]
     assert order(True, key=keys[0], principal="ann") == "done"
 
-    shop.go_to_day(4 * day + 31)
+    # A stop of up to three days needs no confirmation, and so lengthens the evidence windows.
+    unconfirmed_days = 4 * day if day <= 3 else 0
+    shop.go_to_day(4 * day + 31 + unconfirmed_days)
     assert [shop.get(name, "parcel").get("code") for name in ("ship", "fulfil")] == ["not_found"] * 2
 
 

@@ -113,7 +113,7 @@ def test_later_attempts_go_past_an_optional_step_whose_provider_has_asked_for_a_
     @client.durable("checkout")
     def checkout(steps):
         steps.once("mail", lambda: mails.append(1) or raising(NoEffect("429", retry_after=600))(), optional=True)
-        return steps.retry("read", lambda: raising(errors.pop())() if errors else "done")
+        return raising(errors.pop())() if errors else "done"
 
     fails(Pending, checkout)
     assert (checkout(**ANN), client.finish_due(), mails) == ("done", 0, [1])
