@@ -6,6 +6,7 @@
 #[cfg(feature = "server")]
 pub mod budget;
 pub mod clock;
+pub mod connect;
 #[cfg(feature = "server")]
 pub mod duration;
 pub mod entropy;

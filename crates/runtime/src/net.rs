@@ -8,22 +8,18 @@ use std::{
         Arc, Mutex, OnceLock, PoisonError,
         atomic::{AtomicBool, Ordering},
     },
-    time::Duration,
 };
 
-use futures_util::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use futures_util::future::BoxFuture;
 use semel_core::{
     id::{NodeId, Time},
     limits::LISTEN_BACKLOG,
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite},
-    net::{TcpListener, TcpSocket, TcpStream, lookup_host},
-    time::{Instant, sleep},
+    net::{TcpListener, TcpSocket, TcpStream},
+    time::Instant,
 };
-
-/// How long an address may be silent before the name's next one is tried beside it, as RFC 8305 recommends.
-const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(250);
 
 /// Bytes to and from another machine.
 pub trait Io: AsyncRead + AsyncWrite + Unpin + Send {}
@@ -142,23 +138,6 @@ impl TcpNet {
         Self { from: Some(listening).filter(|ip| !ip.is_unspecified()) }
     }
 
-    /// The first connection to any of these addresses. Each is tried once the one before has failed or stayed silent.
-    async fn connect_any(&self, mut addresses: impl Iterator<Item = SocketAddr>) -> io::Result<TcpStream> {
-        let mut failed = io::Error::new(io::ErrorKind::NotFound, "the host name does not resolve");
-        let mut attempts = FuturesUnordered::new();
-        loop {
-            attempts.extend(addresses.next().map(|to| self.connect_from(to)));
-            tokio::select! {
-                attempt = attempts.next() => match attempt {
-                    Some(Ok(stream)) => return Ok(stream),
-                    Some(Err(error)) => failed = error,
-                    None => return Err(failed),
-                },
-                () = sleep(NEXT_ADDRESS_DELAY) => {}
-            }
-        }
-    }
-
     async fn connect_from(&self, to: SocketAddr) -> io::Result<TcpStream> {
         // From loopback nothing but loopback can be reached.
         let fits = |from: &IpAddr| from.is_ipv4() == to.is_ipv4() && from.is_loopback() == to.ip().is_loopback();
@@ -172,8 +151,7 @@ impl TcpNet {
 impl Net for TcpNet {
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
         Box::pin(async move {
-            let stream = self.connect_any(lookup_host(address).await?).await?;
-            stream.set_nodelay(true)?;
+            let stream = crate::connect::to_any(address, |to| self.connect_from(to)).await?;
             Ok(Box::new(stream) as Stream)
         })
     }
@@ -279,29 +257,6 @@ mod tests {
         assert_eq!(&read, b"once");
         drop(listener);
         assert!(net.connect(&address).await.is_err());
-    }
-
-    #[tokio::test]
-    async fn a_silent_or_closed_address_does_not_hide_the_next() {
-        let bound = || {
-            let socket = TcpSocket::new_v4().unwrap();
-            socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-            (socket.local_addr().unwrap(), socket)
-        };
-        let [(silent, full), (closed, _closed), (open, listener)] = [bound(), bound(), bound()];
-        let (_full, _listener) = (full.listen(1).unwrap(), listener.listen(16).unwrap());
-        // A listener whose backlog is full drops further attempts without an answer.
-        let mut backlog = Vec::new();
-        while let Ok(stream) = tokio::time::timeout(NEXT_ADDRESS_DELAY, TcpStream::connect(silent)).await {
-            backlog.push(stream.unwrap());
-        }
-        let net = TcpNet::default();
-        for addresses in [[silent, open, closed], [closed, silent, open], [silent, silent, open]] {
-            let connected = tokio::time::timeout(Duration::from_secs(20), net.connect_any(addresses.into_iter())).await;
-            assert_eq!(connected.unwrap().unwrap().peer_addr().unwrap(), open);
-        }
-        let refused = net.connect_any([closed, closed].into_iter()).await.unwrap_err();
-        assert_eq!(refused.kind(), io::ErrorKind::ConnectionRefused);
     }
 
     #[tokio::test]

@@ -77,9 +77,8 @@ impl Connector {
         if let Some(net) = &self.net {
             return net.connect(&format!("{host}:{port}")).await.map(|stream| Box::new(stream) as Stream);
         }
-        let stream = TcpStream::connect((host.trim_start_matches('[').trim_end_matches(']'), port)).await?;
-        stream.set_nodelay(true)?;
-        Ok(Box::new(stream))
+        let name = (host.trim_start_matches('[').trim_end_matches(']'), port);
+        Ok(Box::new(semel_runtime::connect::to_any(name, TcpStream::connect).await?))
     }
 }
 

@@ -9,20 +9,15 @@ use std::{
     net::SocketAddr,
     pin::Pin,
     task::{Context, Poll, ready},
-    time::Duration,
 };
 
-use futures_util::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use futures_util::future::BoxFuture;
 use rustix::io::Errno;
 use semel_runtime::net::{Listener, Net, Stream, TcpNet};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
-    net::{TcpStream, lookup_host},
-    time::sleep,
+    net::TcpStream,
 };
-
-/// How long an address may stay silent before the next one is tried beside it (RFC 8305, "Happy Eyeballs").
-const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// The operating system's network, for connections to an upstream.
 #[derive(Clone, Copy, Debug, Default)]
@@ -31,35 +26,13 @@ pub struct UpstreamNet;
 impl Net for UpstreamNet {
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
         Box::pin(async move {
-            let addresses = Vec::from_iter(lookup_host(address).await?);
-            let stream = connect_to_any(addresses.into_iter(), TcpStream::connect).await?;
-            stream.set_nodelay(true)?;
+            let stream = semel_runtime::connect::to_any(address, TcpStream::connect).await?;
             Ok(Box::new(Probed { stream, awaits_response: false }) as Stream)
         })
     }
 
     fn listen(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn Listener>>> {
         Box::pin(async move { TcpNet::default().listen(address).await })
-    }
-}
-
-/// The first connection that any of a name's addresses gives, or the last error.
-async fn connect_to_any<A, T, F: Future<Output = io::Result<T>>>(
-    mut addresses: impl ExactSizeIterator<Item = A>,
-    connect: impl Fn(A) -> F,
-) -> io::Result<T> {
-    let mut failed = io::Error::new(io::ErrorKind::NotFound, "the host name does not resolve");
-    let mut attempts = FuturesUnordered::new();
-    loop {
-        attempts.extend(addresses.next().map(&connect));
-        tokio::select! {
-            ended = attempts.next() => match ended {
-                Some(Ok(connection)) => return Ok(connection),
-                Some(Err(error)) => failed = error,
-                None => return Err(failed),
-            },
-            () = sleep(ATTEMPT_DELAY), if addresses.len() > 0 => {}
-        }
     }
 }
 
@@ -125,29 +98,6 @@ mod tests {
         connect::{Protocol, Server},
         engine::upstream::{Failure, Way},
     };
-
-    #[tokio::test]
-    async fn a_silent_or_refusing_address_does_not_hide_the_others() {
-        let connect = async |address| match address {
-            "silent" => std::future::pending().await,
-            "refusing" => Err(io::ErrorKind::ConnectionRefused.into()),
-            "slow" => {
-                sleep(2 * ATTEMPT_DELAY).await;
-                Ok(address)
-            }
-            _ => Ok(address),
-        };
-        for (addresses, wanted) in [
-            (&["silent", "refusing", "open"][..], Ok("open")),
-            (&["slow", "silent"], Ok("slow")),
-            (&["refusing", "refusing"], Err(io::ErrorKind::ConnectionRefused)),
-            (&[], Err(io::ErrorKind::NotFound)),
-        ] {
-            let found =
-                tokio::time::timeout(Duration::from_secs(30), connect_to_any(addresses.iter().copied(), connect));
-            assert_eq!(found.await.unwrap().map_err(|error| error.kind()), wanted);
-        }
-    }
 
     #[tokio::test]
     async fn a_request_is_not_written_to_a_connection_that_the_server_has_closed() {
