@@ -178,6 +178,11 @@ impl Options {
         self.has(FaultKind::HandlerFailure) || self.functions > 0
     }
 
+    /// The replay window of outcomes that must outlast the run, if its stop may be longer than the default one, s.
+    pub fn lasting_replay_s(&self) -> Option<u32> {
+        (self.idle_hours > 0).then(|| (u32::from(self.idle_hours) + 48) * 3_600)
+    }
+
     /// The randomness of one purpose of this run.
     pub fn rng(&self, purpose: &str) -> SmallRng {
         rng(self.seed, purpose)

@@ -107,7 +107,7 @@ impl Setting {
 pub async fn prepare(setting: Rc<Setting>) -> Result<(), Error> {
     let caller = Caller::new(setting.clone(), u16::MAX)?;
     for tenant in draw::tenants(&setting.options) {
-        for (operation, policy) in draw::policies() {
+        for (operation, policy) in draw::policies(&setting.options) {
             let name = Name {
                 tenant: (*tenant).to_owned(),
                 operation: operation.unwrap_or_default().to_owned(),

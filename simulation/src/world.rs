@@ -363,7 +363,7 @@ impl<'a> Run<'a> {
                 slots: slots.clone(),
                 number,
                 answering: None,
-                replay_s: (options.idle_hours > 0).then(|| (u32::from(options.idle_hours) + 48) * 3_600),
+                replay_s: options.lasting_replay_s(),
                 rng: options.rng(&format!("plain {number}")),
                 shelf: Rc::clone(&shelf),
                 broken: Rc::clone(&plain.broken),

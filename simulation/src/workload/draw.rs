@@ -24,14 +24,21 @@ pub fn tenants(options: &Options) -> &'static [&'static str] {
 }
 
 /// What each operation is like: (none: all of the tenant's).
-pub fn policies() -> Vec<(Option<&'static str>, v1::Policy)> {
+pub fn policies(options: &Options) -> Vec<(Option<&'static str>, v1::Policy)> {
     let windows = |replay_s, evidence_s| v1::Policy {
         replay_s: Some(replay_s),
         evidence_s: Some(evidence_s),
         ..v1::Policy::default()
     };
     vec![
-        (None, v1::Policy { effect_ms_max: Some(EFFECT_MS_MAX), ..v1::Policy::default() }),
+        (
+            None,
+            v1::Policy {
+                effect_ms_max: Some(EFFECT_MS_MAX),
+                replay_s: options.lasting_replay_s(),
+                ..v1::Policy::default()
+            },
+        ),
         (Some("transfer"), v1::Policy { on_lapse: Some(OnLapse::Hold.into()), ..v1::Policy::default() }),
         (Some("brief"), windows(2, 4)),
         (Some("again"), v1::Policy { expired_claims: Some(v1::ExpiredClaims::RunAsNew.into()), ..windows(2, 8) }),

@@ -123,9 +123,9 @@ impl Functions {
 
     /// Sets the policy that every backup must hold.
     pub async fn prepare(&self) {
-        if let hours @ 1.. = u32::from(self.shop.setting.options.idle_hours) {
+        if let Some(replay_s) = self.shop.setting.options.lasting_replay_s() {
             // Outcomes are read again after that time.
-            let policy = json!({"replay_s": (hours + 24) * 3_600});
+            let policy = json!({"replay_s": replay_s});
             self.shop.insist("policy/set", json!({"tenant": TENANT, "policy": policy})).await;
             let policy = json!({"replay_s": SHORT_WINDOW_S, "evidence_s": SHORT_WINDOW_S});
             self.shop.set_policy(Some(SHORT_LIVED.name), policy).await;
