@@ -146,6 +146,7 @@ for (const Adapter of [ExpressAdapter, FastifyAdapter]) {
       assert.deepEqual([await result(unstated.post(as())), handler.mock.callCount()], [500, 0]);
       assert.equal(await result(unstated.post(as('ann.1'))), 201);
       for (const expected of [201, 'replayed']) assert.equal(await result(stated.post(as())), expected);
+      await assert.rejects(start(handler, { callers: { ...CALLERS, release: [] } }), /release: \[401\]/);
     });
 
     it('authorizes a replay, and gives each user their own keys', async () => {

@@ -160,6 +160,6 @@ public class Adapters {
 
     public static void main(String[] args) {
         SpringApplication.run(Adapters.class, "--server.address=127.0.0.1", "--server.port=" + args[0],
-                "--semel.http.credential-headers=X-Remote-Uid");
+                "--semel.http.credential-headers=X-Remote-Uid", "--semel.http.release-on=401");
     }
 }

@@ -19,7 +19,7 @@ import { firstSent } from './contract/first-sent.js';
 import { type Identity, nameText, type Resolved } from './contract/identity.js';
 import { findKey, needsBody, takesHeader } from './contract/keys.js';
 import type { HttpRequest, HttpResponse } from './contract/message.js';
-import { refuse } from './contract/options.js';
+import { refuse, requireStatements } from './contract/options.js';
 import { foldPath } from './contract/paths.js';
 import { Problem, unlessProblem } from './contract/problems.js';
 import { nextKey, redirectTarget, relation } from './contract/redirects.js';
@@ -75,6 +75,8 @@ export class Guard<Context> {
     this.settings = toSettings(options);
     this.#addsPrincipal = addsPrincipal && this.settings.upgrade !== 'done' && typeof options.principal === 'function';
     this.#needsUser = hasDefaultPrincipal && this.settings.credentialHeaders.length === 0 && !this.settings.preset;
+    // With `credentialHeaders`, the framework may know none of the users, who would then all be guests.
+    if (hasDefaultPrincipal && !this.#needsUser) requireStatements({ ...this.settings, principal: undefined });
     this.#semel = semel;
     this.#options = options;
   }

@@ -1,6 +1,7 @@
 package dev.semel;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import com.fasterxml.jackson.databind.node.ObjectNode;
 import dev.semel.internal.stored.Digests;
@@ -120,6 +121,14 @@ class SpringCallersTest {
     void aGuestIsRefusedWhereOnlyTheLoginTellsCallersApart() throws Exception {
         assertThat(caller.post("/login-only", "").body()).contains("semel.http.credential-headers", "\"none\"");
         assertThat(caller.post("/login-only", "", "X-User", "ann").body()).isEqualTo("ran");
+    }
+
+    @Test
+    void aLoginThatMayKnowNoCallerMustSayWhatA401Means() {
+        var filter = IdempotencyFilter.builder(Fixtures.client()).deferClaim(request -> null, true)
+                .credentialHeaders("X-Remote-Uid");
+        assertThatThrownBy(filter::build).hasMessageContaining("401");
+        filter.releaseOn(401).build();
     }
 
     @Test

@@ -118,7 +118,8 @@ final class Settings implements Cloneable {
                     + " Add them to " + line + "  // if a wrong signature gets 400, and an unknown path 404");
             return;
         }
-        boolean identifiesUsers = hasPrincipalFunction || hasLogin && takesPrincipalFromRequest();
+        // With credential headers, the login may know none of the users, who would then all be guests.
+        boolean identifiesUsers = hasPrincipalFunction || hasLogin && !statesCallers();
         boolean isListed = Stream.of(releaseOn, recordStatuses, inFlightStatuses)
                 .anyMatch(statuses -> statuses.contains(Rules.STATUS_UNAUTHENTICATED));
         Options.require("releaseOn", identifiesUsers || isListed, Rules.QUESTION_LOGIN + (hasImplicitPrincipal ? """

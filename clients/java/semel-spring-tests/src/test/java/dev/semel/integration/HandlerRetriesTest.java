@@ -43,7 +43,8 @@ class HandlerRetriesTest {
     private static final AtomicInteger TRIES = new AtomicInteger();
 
     private final WebApplicationContextRunner application = new WebApplicationContextRunner()
-            .withUserConfiguration(Routes.class).withPropertyValues("semel.http.credential-headers=Authorization")
+            .withUserConfiguration(Routes.class)
+            .withPropertyValues("semel.http.credential-headers=Authorization", "semel.http.release-on=401")
             .withConfiguration(AutoConfigurations.of(AopAutoConfiguration.class, SemelAutoConfiguration.class));
 
     @Test

@@ -24,7 +24,7 @@ import org.springframework.test.context.ContextConfiguration;
 @SpringBootTest(classes = Shop.class, webEnvironment = SpringBootTest.WebEnvironment.RANDOM_PORT, properties = {
     "server.address=127.0.0.1", "server.shutdown=immediate", "spring.jpa.hibernate.ddl-auto=update",
     "semel.receipts.create-table=true", "management.endpoint.health.show-details=always",
-    "semel.http.credential-headers=Authorization"})
+    "semel.http.credential-headers=Authorization", "semel.http.release-on=401"})
 @ContextConfiguration(initializers = ShopFixture.FreshDatabase.class)
 abstract class ShopFixture {
     @RegisterExtension
