@@ -172,7 +172,9 @@ pub(crate) fn complete(
     let windows = head.edit_completion(|done| {
         (replace(&mut done.replay_until, WHILE_OPEN), replace(&mut done.evidence_until, WHILE_OPEN))
     });
-    let mut progress = before.progress().map_or_else(Progress::default, |progress| Progress {
+    // R64 also holds for a call whose last attempt began before feature level 8.
+    let only_superseded = || Progress { superseded: function.progress.superseded.clone(), ..Progress::default() };
+    let mut progress = before.progress().map_or_else(only_superseded, |progress| Progress {
         attempt: Some(Attempt::Unreported),
         waiters: Vec::new(),
         was_refused: false,
