@@ -100,14 +100,19 @@ impl Sources {
         }
     }
 
-    /// The headers from which a route takes its tenant and principal. Anybody can write them, so only a gateway may.
-    pub(crate) fn gateway_headers(&self, server: &ServerSettings, rules: &Rules) -> impl Iterator<Item = HeaderName> {
+    /// Where a route takes its tenant and principal from, unless that is a secret.
+    pub(crate) fn request_sources(&self, server: &ServerSettings, rules: &Rules) -> impl Iterator<Item = Source> {
         let principal = match self.principal_of(server, rules) {
             PrincipalSource::Plain(source) | PrincipalSource::Hashed(HashedSource::Of(source)) => Some(source),
             _ => None,
         };
-        [self.tenant_of(server, rules).cloned(), principal].into_iter().filter_map(|source| match source {
-            Some(Source::Header(name)) => Some(name),
+        [self.tenant_of(server, rules).cloned(), principal].into_iter().flatten()
+    }
+
+    /// The headers from which a route takes its tenant and principal. Anybody can write them, so only a gateway may.
+    pub(crate) fn gateway_headers(&self, server: &ServerSettings, rules: &Rules) -> impl Iterator<Item = HeaderName> {
+        self.request_sources(server, rules).filter_map(|source| match source {
+            Source::Header(name) => Some(name),
             _ => None,
         })
     }

@@ -214,7 +214,7 @@ impl Proxy {
             }
             (Ok((Some(keyed), body)), Ok(identified)) => {
                 let Identified { who, is_known, is_hashed, unhashed_principal, caller_kind } = identified;
-                let is_authenticated = is_known || self.authorizer.is_some();
+                let is_authenticated = is_known || (self.authorizer.is_some() && rules.public.is_none());
                 let is_guest = caller_kind.is_some_and(|kind| kind != CallerKind::User);
                 (Keyed { unhashed_principal, is_hashed, is_authenticated, caller_kind, is_guest, ..keyed }, who, body)
             }

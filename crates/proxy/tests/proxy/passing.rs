@@ -224,6 +224,22 @@ async fn a_client_without_a_token_gets_401_and_can_sign_in() {
 }
 
 #[tokio::test]
+async fn a_webhook_passes_the_login_and_runs_once() {
+    let auth = Upstream::always(Answer::of(401, "", "sign in")).await;
+    let config = format!(
+        "[proxy]\nauth_url = 'http://{}/auth'\nprincipal.jwt_claim = 'sub'\n[[proxy.route]]
+        match = 'POST /hook'\npreset = 'github-webhook'\nrelease = [400]\nauth = false\nprincipal = 'none'",
+        auth.address()
+    );
+    let setting = Setting::with(&config, Upstream::counting().await).await;
+    let deliver = |path| setting.ask(Asked::post(path).headers("X-GitHub-Delivery: e1"));
+    assert_eq!(deliver("/Hook").await.status, 401);
+    assert_eq!(deliver("/hook").await.status, 201);
+    assert!(deliver("/hook").await.is_replay());
+    assert_eq!((setting.upstream.calls(), auth.calls()), (1, 1));
+}
+
+#[tokio::test]
 async fn a_browser_asks_before_it_sends_and_is_answered_by_the_service() {
     let lines = "Access-Control-Allow-Origin: https://a.example\r\nAccess-Control-Allow-Headers: Idempotency-Key\r\n";
     let config = "[[proxy.route]]\nmatch = \"POST /orders\"\nkey = \"required\"\n";

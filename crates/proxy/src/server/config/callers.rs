@@ -39,8 +39,9 @@ impl Verifiers {
             "can't be false if `principal` is a cookie, a secret or has hash = true",
         )?;
         rules.recovery.check(&secrets)?;
+        let asks_auth_url = self.has_auth_url && rules.public.is_none();
         let knows_callers =
-            self.has_auth_url || self.has_ca || matches!(principal, PrincipalSource::Plain(Source::Header(_)));
+            asks_auth_url || self.has_ca || matches!(principal, PrincipalSource::Plain(Source::Header(_)));
         let reason = "keeps only the requests of known callers; set `auth_url`, `ca` in [proxy.tls] or \
                       principal = { header = \"X-User\" }, or else keep_anonymous = true (--keep-anonymous)";
         refuse_if(rules.recovery.keeps_only_known_callers() && !knows_callers, "keep_request", reason)

@@ -20,7 +20,7 @@ use crate::protocol::{
     route_rules::{ErrorFormat, Rules, Traffic, Upgrade},
     rules::HEADER_RENAMED_KEYS,
     server_settings::{ResolverEndpoint, ServerSettings},
-    who::{PrincipalSource, Sources},
+    who::{PrincipalSource, Source, Sources},
 };
 
 /// Declares a table that also has the inheritable settings. `#[serde(flatten)]` would lose their places in the file and
@@ -225,18 +225,25 @@ impl RouteTable {
             let reason = "must write parameters as {id} or {*rest} in a route with key = \"ignore\"";
             return Err(wrong(&self.r#match, "match", reason));
         }
-        if let Some(auth) = self.auth.as_ref().filter(|auth| !auth.get_ref()) {
-            // A claim would trust an unverified token, and a parameter could hide a path that the upstream protects.
-            if route.key != KeyRule::Ignore || self.r#match.get_ref().contains(['{', '*']) {
-                return Err(wrong(auth, "auth", "= false needs key = \"ignore\" and a `match` without parameters"));
-            }
-            rules.public = Some(self.r#match.get_ref().split_whitespace().collect::<Vec<_>>().join(" "));
-        }
         route.pattern = Some(pattern);
         rules.tenant = parsed("tenant", own.tenant, |value| verifiers.tenant(value))?;
         rules.principal = parsed("principal", own.principal, |value| verifiers.principal(value))?;
         let principal = who.principal_of(server, &rules);
         rules.shared = matches!(principal, PrincipalSource::Shared);
+        if let Some(auth) = self.auth.as_ref().filter(|auth| !auth.get_ref()) {
+            let is_keyed = route.key != KeyRule::Ignore;
+            // Only a webhook's handler checks its sender. A parameter could hide a path that the upstream protects.
+            if (is_keyed && rules.traffic != Traffic::Webhook) || self.r#match.get_ref().contains(['{', '*']) {
+                let reason = "= false needs key = \"ignore\" or a webhook's preset, and a `match` without parameters";
+                return Err(wrong(auth, "auth", reason));
+            }
+            if is_keyed && who.request_sources(server, &rules).any(|source| matches!(source, Source::JwtClaim(_))) {
+                let reason = "= false leaves tokens unverified, so this route can't take its principal or tenant from \
+                              a `jwt_claim`; give it principal = \"none\", or tenant = { fixed = \"NAME\" }";
+                return Err(wrong(auth, "auth", reason));
+            }
+            rules.public = Some(self.r#match.get_ref().split_whitespace().collect::<Vec<_>>().join(" "));
+        }
         verifiers.check(&principal, &options, &rules).map_err(|invalid| self.place(invalid))?;
         Ok((route, rules))
     }

@@ -28,10 +28,13 @@ const RELEASE: &str = "Which statuses always come before any effect? They free t
                        replayed,\nand a 401 or 429 holds its key like a 500.";
 const RELEASE_LINES: &str = "
     release = [401]            # only your login sends 401
-    release = [401, 403, 429]  # or also: only your permission check sends 403, and only your rate limiter 429";
+    release = [401, 403, 429]  # or also: only your permission check sends 403, and only your rate limiter 429
+    release = []               # or none, as when a handler may pass on a provider's 401. Then also set an auth_url,
+                               # which checks the login first, or in_flight_statuses = [401]";
 const RELEASE_FLAGS: &str = "
     --release 401          (only your login sends 401)
-    --release 401,403,429  (or also: only your permission check sends 403, and only your rate limiter 429)";
+    --release 401,403,429  (or also: only your permission check sends 403, and only your rate limiter 429)
+    or release = [] in a configuration file, if a handler may pass on a provider's 401";
 /// After `auth_url` has let a request pass, a 401 is not the login's.
 const RELEASE_LINES_WITH_AUTH_URL: &str = "
     release = []          # none

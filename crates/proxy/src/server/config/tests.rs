@@ -82,6 +82,10 @@ fn an_empty_file_is_the_defaults() {
 fn what_is_wrong_is_said_with_its_line_and_key() {
     let route = |line: &str| format!("[[proxy.route]]\nmatch = \"POST /a\"\n{line}\n");
     let top = |line: &str| format!("[proxy]\n{line}\n");
+    let public_webhook = |line: &str, more: &str| {
+        let route = format!("match = 'POST /hook', preset = 'stripe-webhook', auth = false{more}");
+        format!("auth_url = 'http://127.0.0.1:9000'\n{line}\nroute = [{{ {route} }}]")
+    };
     for (text, wanted) in [
         (top("listen = 1"), "proxy.toml, line 2, column 1: unknown field `listen`"),
         ("[proxi]".to_owned(), "proxy.toml, line 1, column 2: unknown field"),
@@ -132,6 +136,10 @@ fn what_is_wrong_is_said_with_its_line_and_key() {
         (top("tenant = { header = 'a', secret = true }"), "must be one of"),
         (top("route = [{ match = 'POST /login', auth = false }]"), "needs key = \"ignore\""),
         (top("route = [{ match = 'POST /a/{*rest}', key = 'ignore', auth = false }]"), "without parameters"),
+        (top(&public_webhook("principal = { jwt_claim = 'sub' }", "")), "leaves tokens unverified"),
+        (top(&public_webhook("tenant = { jwt_claim = 'org' }", "")), "leaves tokens unverified"),
+        (top(&public_webhook("", ", principal = { jwt_claim = 'sub', hash = true }")), "leaves tokens unverified"),
+        (top(&public_webhook("", ", keep_request = true")), "only the requests of known callers"),
         (top("trusted_proxies = ['10.0.0.0/33']"), "CIDR"),
         (top("cors_origins = ['example.com']"), "https://app.example.com"),
         (top("upstream_host = 'http://a'"), "\"preserve\""),
