@@ -142,7 +142,8 @@ pub async fn told(cluster: &Cluster, node: usize) -> Vec<String> {
     assert!(audit.to_string().contains("planted-evidence") && audit.to_string().contains("planted-reason"), "{audit}");
     told.push(audit);
     for said in &mut told {
-        for name in ["index", "attempt_id"] {
+        // A restart moves `evidence_until` by the time for which the cluster was stopped (R94).
+        for name in ["index", "attempt_id", "evidence_until"] {
             said.as_object_mut().unwrap().remove(name);
         }
     }

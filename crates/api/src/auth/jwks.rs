@@ -105,7 +105,7 @@ impl Key {
         if algorithm != implied && (origin == Origin::BasicFile || !both_are_rsa) {
             return Ok(None);
         }
-        let algorithm = Some(algorithm).filter(|_| named.is_some() || !both_are_rsa || origin == Origin::BasicFile);
+        let algorithm = (named.is_some() || !both_are_rsa || origin == Origin::BasicFile).then_some(algorithm);
         let decoded = DecodingKey::from_jwk(&jwk).map_err(|_| INVALID)?;
         let decoding = match decoded.kind() {
             DecodingKeyKind::RsaModulusExponent { n, e } => {

@@ -195,7 +195,7 @@ fn continuations(entries: &[Entry]) -> impl Iterator<Item = Advice> {
     calls.filter(|call| call.record.recovery.triage.offers(Action::Continue)).map(|call| {
         let meaning = match call.record.recovery.held {
             Some("restored") => "It is not new",
-            Some("step") if call.record.completed_at.is_some() => "Nothing has undone it; retry it",
+            Some("step") if call.record.completed_at.is_some() => "It is still wanted, and nothing has undone it",
             _ => "Let it go on",
         };
         let text = if call.depth > 0 { format!("For {}:", call.phrase()) } else { String::new() };

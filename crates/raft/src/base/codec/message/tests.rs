@@ -331,6 +331,6 @@ fn a_hello_extension_is_appended_and_read_whole_or_not_at_all() {
     assert_eq!(Hello::decode(&newer.encode()).unwrap(), newer);
     let mut newest = newer.clone();
     newest.extension.as_mut().unwrap().measured = Some(Time(5));
-    assert_eq!(newest.encode(), [&bytes[..], &5_u64.to_le_bytes(), &6_u64.to_le_bytes()].concat());
+    assert_eq!(newest.encode(), [&bytes[..], &5_u64.to_le_bytes(), &[0; 8]].concat());
     assert_eq!(Hello::decode(&newest.encode()).unwrap(), newest);
 }
