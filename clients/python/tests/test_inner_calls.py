@@ -82,10 +82,16 @@ def test_a_parcel_ships_once_however_long_its_order_is_held(shop: Shop, day: int
     shop.closed, keys = {"send"}, [f"order-{number}" for number in range(orders)]
     with pytest.raises(semel.Pending):
         order(True, key=keys[0], principal="ann")
+
+    def is_pending(key: str) -> bool:
+        # So many callers can keep a busy node from answering in time, and a caller then tries again.
+        with pytest.raises((semel.Pending, semel.TimedOut, semel.Lost)) as raised:
+            order(False, key=key, principal="ann")
+        return isinstance(raised.value, semel.Pending)
+
     # Side by side, because each of them waits a few seconds for the inner call.
     with ThreadPoolExecutor(orders) as pool:
-        others = [pool.submit(order, False, key=key, principal="ann") for key in keys[1:]]
-    assert all(isinstance(other.exception(), semel.Pending) for other in others)
+        list(pool.map(lambda key: until(lambda: is_pending(key), f"{key} to be pending"), keys[1:]))
     for key in keys:
         shop.steer("stop", "order", key)
     shop.closed.clear()
