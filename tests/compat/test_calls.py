@@ -74,6 +74,16 @@ class Shop:
             else:
                 steer(self.node, "continue", case)
 
+    def is_deferred(self, case):
+        """Whether it crashed in an optional step, which only a worker retries, after the call's result (R64)."""
+        return (case["ending"], case["point"]) == ("crashed", "notify") and not self.is_late
+
+    def wait_until_due(self, case):
+        def due_keys():
+            return [one["record"]["key"] for one in self.node.api("due", {"operations": ["purchase"]})["records"]]
+
+        until(lambda: case["name"] in due_keys(), "the backoff to end")
+
     def assert_ran_the_rest(self, case):
         ran = self.ran(case)
         assert [call["point"] for call in ran] == self.steps_left(case), case
@@ -107,7 +117,11 @@ def check_retries(shop, cases):
     for case in cases:
         shop.settle(case)
         shop.assert_answers(case)
-        shop.assert_ran_the_rest(case)
+        if shop.is_deferred(case):
+            assert not shop.ran(case), f"RAN BEFORE THE RESULT: {case}"
+            shop.wait_until_due(case)
+        else:
+            shop.assert_ran_the_rest(case)
         shop.assert_replays(case)
 
 
@@ -115,6 +129,11 @@ def check_a_pass(shop, cases):
     """One pass finishes what is due, which includes the optional step of a finished call, and touches nothing else."""
     due = [case for case in cases if not shop.holds(case) and (shop.steps_left(case) or not has_result(case))]
     assert request(f"{shop.checkout.url}/finish-due", {}).json() == len(due)
+    # A step that was deferred in that pass needs another.
+    deferred = [case for case in due if shop.is_deferred(case) and case["finisher"] == "worker"]
+    for case in deferred:
+        shop.wait_until_due(case)
+    assert request(f"{shop.checkout.url}/finish-due", {}).json() == len(deferred)
     for case in cases:
         if case in due:
             shop.assert_ran_the_rest(case)
@@ -150,7 +169,7 @@ def test_calls_finish_with_each_effect_once(archive, sdk, age):
         for case in filter(has_result, left):
             shop.assert_replays(case)
         check_retries(shop, retried)
-        check_a_pass(shop, left)
+        check_a_pass(shop, left + list(filter(shop.is_deferred, retried)))
         check_the_worker(shop, left)
         for case in retried:
             shop.assert_ran_the_rest(case)

@@ -70,7 +70,10 @@ def test_an_idle_node_deletes_outcomes_and_keeps_small_tombstones(flags, snapsho
         # A store that is rebuilt from the snapshot has no overwritten rows.
         shutil.rmtree(root / "data/store")
         with Running(root, flags) as node:
-            assert digested(node.call("get", name)) == before
+            after = digested(node.call("get", name))
+            # The time for which the node was stopped doesn't count against the window (R94).
+            assert after.pop("evidence_until") >= before.pop("evidence_until")
+            assert after == before
             assert node.call("claim", claims[0])["answer"] == "expired"
             assert node.call("claim", {**name, "request": OTHER_REQUEST})["answer"] == "conflict"
             assert node.call("complete", reports[0])["state"] == "expired"
