@@ -84,7 +84,10 @@ def test_steps_are_listed_in_the_order_in_which_they_began(api: Api, seed: int) 
 
     assert listed() == names[: len(names) - len(reads)]
     assert call.finish(reads=reads)["state"] == "completed"
-    for name in failed:
+    for name in reversed(failed):
+        # A step that a required one has followed waits for a person (R64), who is asked once the last steps have run.
+        if call.read().get("held") == "step":
+            api("continue", record=call.record, reason="nothing has undone them")
         call.run(name, optional=True)
     assert listed() == names
 
