@@ -54,7 +54,7 @@ pub struct Evidence {
     pub calls: Vec<calls::Call>,
     /// The log, in order.
     pub steps: Vec<Step>,
-    /// First positions of restores, with the positions of their backups.
+    /// The positions of the restores' entries, with the positions of their backups.
     pub restores: BTreeMap<u64, u64>,
     /// Where nodes were seen to apply something else.
     pub diverged: Option<String>,
@@ -187,6 +187,11 @@ impl Evidence {
         self.steps
             .iter()
             .flat_map(|step| step.commands.iter().map(move |(command, applied)| (&**command, applied, step)))
+    }
+
+    /// The position of the backup that the restore command at `index` began with. Its entry may have more commands.
+    pub fn backup_of(&self, index: u64) -> u64 {
+        *self.restores.range(index..).next().expect("every restore is noted").1
     }
 
     /// Whether a restore has undone `position` by the time of the position `at`.

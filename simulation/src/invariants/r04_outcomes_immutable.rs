@@ -19,7 +19,7 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
     for &(logged, ref command, applied) in &commands {
         if logged.is_restore() {
             // What stood at the backup stands again.
-            let backup = evidence.restores.get(&applied.index.0).copied().unwrap_or_default();
+            let backup = evidence.backup_of(applied.index.0);
             for of in stands.values_mut() {
                 let stood = of.range(..=backup).next_back().map(|(_, stood)| *stood);
                 of.insert(applied.index.0, stood.flatten());

@@ -10,7 +10,7 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
         let index = applied.index.0;
         if command.is_restore() {
             // The time that a lost cluster had reached is lost with it, but for that of its backup.
-            let backup = evidence.restores.get(&index).copied().unwrap_or_default();
+            let backup = evidence.backup_of(index);
             now = evidence.steps.iter().filter(|step| step.position <= backup).map(|step| step.time).max().unwrap_or(0);
         }
         if index <= position {
