@@ -65,8 +65,14 @@ pub(super) async fn end(consensus: &Consensus, actor: &str, is_all_recorded: boo
 /// R66: which unknown requests are held although the quarantine has ended. A window of more than a day is left out
 /// once the day is over.
 pub(super) fn still_held(state: &impl State, now: Time) -> Option<String> {
-    let gap = Gap::ended(state).filter(|gap| now < gap.retried_until())?;
-    let (since, until) = (gap.new_after.unwrap_or(gap.end).text(), gap.retried_until().text());
+    let gap = Gap::ended(state)?;
+    // R94: a stop moves both times.
+    let stopped_ms = state.globals().stops.since(gap.end);
+    let [since, until] = [gap.new_after.unwrap_or(gap.end), gap.retried_until()].map(|at| at.plus_ms(stopped_ms));
+    if now >= until {
+        return None;
+    }
+    let (since, until) = (since.text(), until.text());
     let renamed = if loss(state).is_all_recorded {
         "that comes from old code under a name which is being changed"
     } else {

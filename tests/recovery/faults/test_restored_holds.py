@@ -89,6 +89,9 @@ def test_other_names_are_held_until_the_stated_time(box: Sandbox, flags: list[st
         }
         return {name: node.claim(f"{name}-{key}", **fields)["answer"] for name, fields in claims.items()}
 
+    def times_in(statement: str) -> list[datetime]:
+        return [datetime.fromisoformat(time) for time in re.findall(r"\d{4}-\S+Z", statement)]
+
     def held_at(time: datetime) -> set[str]:
         node.kill().start(**clock(round((time - datetime.now(UTC)).total_seconds()))).wait_ready()
         found = answers()
@@ -101,11 +104,16 @@ def test_other_names_are_held_until_the_stated_time(box: Sandbox, flags: list[st
     restore(node, "full")
     stated = box.json("cluster", "end-quarantine", *flags, *node.admin_flags())["still_held"]
     assert stated in " ".join(box.run("cluster", "status", *node.admin_flags()).stdout.split())
-    window_start, names_end = map(datetime.fromisoformat, re.findall(r"\d{4}-\S+Z", stated))
+    window_start, names_end = times_in(stated)
 
+    # A stop doesn't count (R94), so both holds outlast it, and the stated times move.
     names = {"old code"} if flags else {"renamed", "old code"}
-    assert held_at(window_start + WINDOW - MARGIN) == {"window", *names}
-    assert held_at(window_start + WINDOW + timedelta(seconds=1)) == names
-    assert held_at(names_end - MARGIN) == names
-    assert held_at(names_end + timedelta(seconds=1)) == set()
+    stop = timedelta(days=2)
+    assert held_at(datetime.now(UTC) + stop) == {"window", *names}
+    for before, after in zip((window_start, names_end), times_in(node.status()["still_held"]), strict=True):
+        assert abs(after - before - stop) < MARGIN
+
+    # A confirmed one counts.
+    node.confirms_time = True
+    assert held_at(datetime.now(UTC) + stop + timedelta(days=4)) == set()
     assert not node.status().get("still_held")
