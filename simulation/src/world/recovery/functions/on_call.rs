@@ -85,7 +85,7 @@ pub async fn attend(functions: &Functions, case: &Case) {
     };
     let is_left = (is_held && case.is_neglected && record["held"] != "step")
         || lacks_code(case, &record)
-        || (is_held && shop.setting.options.has(FaultKind::ClockJump) && waits_for_gap_end(&record));
+        || (shop.setting.options.has(FaultKind::ClockJump) && losses > 0 && waits_for_gap_end(&record, is_held));
     case.ended_after.set(is_over.then_some(losses));
     case.call.borrow_mut().is_finished = is_finished;
     case.call.borrow_mut().has_vanished = record["code"] == "not_found" && !may_be_absent(case, exposure);
@@ -124,11 +124,16 @@ fn has_ended(case: &Case, record: &Value, exposure: Exposure) -> bool {
 }
 
 /// R21: whether a restore holds a step whose lost owner may act until after the run. The gap ends by the fastest clock.
-fn waits_for_gap_end(record: &Value) -> bool {
+/// A step with a check is not held meanwhile: its call waits, and checks again.
+fn waits_for_gap_end(record: &Value, is_held: bool) -> bool {
     let after_run = time_text(Time(interpose::date_ms(interpose::now() / 1_000_000) + BEYOND_THE_RUN_MS));
     let mut steps = record["steps"].as_array().into_iter().flatten();
     record["may_act_until"].as_str().is_some_and(|until| *until > *after_run)
-        && steps.any(|step| step["waits_for"] == "person" && step["reason"] == "restored")
+        && steps.any(|step| match step["reason"].as_str() {
+            Some("restored") => is_held && step["waits_for"] == "person",
+            Some("earlier_attempt") => !record["waiting"].is_null(),
+            _ => false,
+        })
 }
 
 /// Whether changed code reaches none of the optional steps that could run. The store holds such a call at once if the code
