@@ -50,8 +50,13 @@ def test_a_mail_that_was_not_sent_is_sent_or_listed(box: Sandbox, kept: str, los
     is_over = True
     # A request needs a person once no retry has come for 15 minutes.
     node.kill().start(**clock(1200)).wait_ready()
-    client.finish_due()
-    assert effects["mail"] or is_listed()
+
+    def is_sent_or_listed() -> bool:
+        client.finish_due()
+        return bool(effects["mail"]) or is_listed()
+
+    # One pass gives the call its result, and a later one retries the step.
+    until(is_sent_or_listed, "the mail to be sent or listed")
 
     with suppress(semel.Pending):
         checkout(**CALL)
